@@ -8,7 +8,6 @@
 //! Each feature has one module with its operations. Their JSON forms live alongside them, because HTTP and the CLI's
 //! `-format=json` share them. Clients rely on the keys of those forms and on their order.
 
-pub(crate) mod access;
 pub(crate) mod agent;
 pub(crate) mod backup;
 pub(crate) mod cells;
@@ -31,6 +30,7 @@ pub(crate) mod topics;
 use std::convert::Infallible;
 use std::sync::{Arc, Mutex, OnceLock};
 
+use thane::access::Authorizer;
 use thane::{Error, ErrorCode, ErrorKind};
 use tokio::time::{MissedTickBehavior, interval};
 
@@ -69,6 +69,11 @@ impl Backend {
     /// The agent's metrics, in which front ends count their clients.
     pub(crate) fn metrics(&self) -> Option<&Metrics> {
         self.agent.metrics.as_ref()
+    }
+
+    /// Authenticates the clients of every front end.
+    pub(crate) fn authorizer(&self) -> &Authorizer {
+        &self.agent.authorizer
     }
 
     /// Waits until the agent begins to shut down.

@@ -1,7 +1,7 @@
 //! The agent's full RPC functionality over HTTP, under `/v1/thane/`. It serves shells, browsers, and languages without an
 //! RPC client. See `docs/reference/http-api.md`.
 //!
-//! [`routes`] goes into the server of the crate `thane-http`, whose guard checks the token. Each handler translates its
+//! [`routes`] goes into the server of the crate `thane-http`, whose guard authenticates the client. Each handler translates its
 //! request into an operation of the [API layer](crate::api), and the result into that operation's JSON form.
 
 mod backup;
@@ -24,7 +24,6 @@ mod stream;
 mod tests;
 mod topics;
 
-use std::convert::Infallible;
 use std::sync::Arc;
 
 use axum::Router;
@@ -32,11 +31,14 @@ use axum::extract::{DefaultBodyLimit, FromRequestParts};
 use axum::http::request::Parts;
 use axum::middleware::map_response;
 use axum::routing::{delete, get, post, put};
+use thane::Error;
+use thane::access::{Kind, Level, Principal};
+use thane_http::{Declaration, DeclaredRoute};
 use tokio::sync::Semaphore;
 
 pub(crate) use self::control::ConsulControl;
+use self::response::HttpError;
 pub(crate) use self::response::Reply;
-use crate::api::access::Principal;
 use crate::api::queries::PendingQueries;
 use crate::api::{Backend, Caller};
 use crate::events::kv::Store;
@@ -44,6 +46,14 @@ use crate::metrics;
 
 /// Maximum number of streams across all clients.
 const STREAMS_MAX: usize = 1024;
+
+/// What the agent's own routes need. The web UI's data is computed once for all viewers, so it has one rule. Every other route calls
+/// operations, which have their own declarations.
+pub(crate) const DECLARATIONS: &[DeclaredRoute] = &[
+    ("GET", "/v1/thane/ui/*", Declaration::Needs(Kind::Operator, Level::Read)),
+    ("*", "/v1/thane/*", Declaration::Checked),
+    ("GET", "/metrics", Declaration::Needs(Kind::Agent, Level::Read)),
+];
 
 /// The state shared by all requests.
 #[derive(Debug, Clone)]
@@ -58,11 +68,13 @@ struct Context {
 }
 
 impl FromRequestParts<Context> for Caller {
-    type Rejection = Infallible;
+    type Rejection = HttpError;
 
-    async fn from_request_parts(_parts: &mut Parts, context: &Context) -> Result<Self, Infallible> {
-        // The guard of the server has already checked the token.
-        Ok(Self::new(&context.backend, Principal::Root))
+    async fn from_request_parts(parts: &mut Parts, context: &Context) -> Result<Self, HttpError> {
+        let principal = parts.extensions.get::<Principal>().cloned();
+        let principal =
+            principal.ok_or_else(|| Error::internal("This route is not behind the server's guard."))?;
+        Ok(Self::new(&context.backend, principal))
     }
 }
 

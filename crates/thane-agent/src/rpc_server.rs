@@ -30,7 +30,6 @@ use tokio::task::JoinSet;
 use tracing::{error, info, warn};
 
 use crate::api::Backend;
-use crate::api::access::AuthKey;
 use crate::connection_limiter::{Activity, ConnectionLimiter};
 use crate::drop_counters::NoticeLimit;
 use crate::hostport;
@@ -48,7 +47,6 @@ const ACCEPT_PAUSE: Duration = Duration::from_millis(200);
 #[derive(Debug)]
 struct Shared {
     backend: Arc<Backend>,
-    auth: AuthKey,
 }
 
 /// A listening server.
@@ -56,7 +54,6 @@ struct Shared {
 pub(crate) struct RpcServer {
     listener: Listener,
     _socket_file: Option<SocketFile>,
-    auth: AuthKey,
 }
 
 impl RpcServer {
@@ -65,17 +62,17 @@ impl RpcServer {
     /// # Errors
     /// Go's message, which scripts match (`listen tcp 127.0.0.1:7373: bind: address already in use`), and a suggested
     /// fix.
-    pub(crate) async fn bind(address: &str, auth: AuthKey) -> Result<Self, String> {
+    pub(crate) async fn bind(address: &str) -> Result<Self, String> {
         if let Some(path) = unix_socket::path(address) {
             let (listener, file) = unix_socket::listen(path)?;
-            return Ok(Self { listener, _socket_file: Some(file), auth });
+            return Ok(Self { listener, _socket_file: Some(file) });
         }
         let parts = hostport::split_with_port(address)
             .and_then(|(host, port)| hostport::port(port).map(|port| (host, port)));
         let (host, port) =
             parts.map_err(|problem| format!("listen tcp: {problem}; use -rpc-addr=HOST:PORT"))?;
         match listen(host, port).await {
-            Ok(listener) => Ok(Self { listener: listener.into(), _socket_file: None, auth }),
+            Ok(listener) => Ok(Self { listener: listener.into(), _socket_file: None }),
             Err(error) => Err(format!("listen tcp {address}: {}", bind_failure(host, &error))),
         }
     }
@@ -87,7 +84,7 @@ impl RpcServer {
 
     /// Serves clients until dropped, which closes all connections.
     pub(crate) async fn run(self, backend: Arc<Backend>) {
-        let shared = Arc::new(Shared { backend: Arc::clone(&backend), auth: self.auth });
+        let shared = Arc::new(Shared { backend: Arc::clone(&backend) });
         let _for_cells = cells::serve(&backend);
         let mut clients = JoinSet::new();
         let mut limiter = ConnectionLimiter::new(CLIENTS_MAX);
@@ -158,9 +155,11 @@ mod tests {
 
     /// Plays a conversation: each request, and the errors expected in its responses.
     async fn check(key: &str, conversation: &[(Request, &[&str])]) {
-        let server = RpcServer::bind("127.0.0.1:0", AuthKey::required(key)).await.unwrap();
+        let server = RpcServer::bind("127.0.0.1:0").await.unwrap();
         let mut client = TcpStream::connect(server.local_addr().unwrap()).await.unwrap();
-        let serving = tokio::spawn(server.run(backend(thane::Node::builder()).await));
+        let backend = backend(thane::Node::builder()).await;
+        backend.authorizer().reconfigure(thane::access::AuthorizerSettings::with_root_token(Some(key)));
+        let serving = tokio::spawn(server.run(backend));
         let mut values = ValueDecoder::new();
         for (seq, (request, errors)) in (1..).zip(conversation) {
             let mut bytes = Vec::new();
@@ -225,7 +224,7 @@ mod tests {
 
     #[tokio::test]
     async fn addresses_that_cannot_be_listened_on_are_named() {
-        let taken = RpcServer::bind("127.0.0.1:0", AuthKey::default()).await.unwrap();
+        let taken = RpcServer::bind("127.0.0.1:0").await.unwrap();
         let address = taken.local_addr().unwrap();
         for (text, message) in [
             (address.to_string(), format!("listen tcp {address}: bind: address already in use; is another agent running? choose another \
@@ -249,7 +248,7 @@ mod tests {
                     .to_owned(),
             ),
         ] {
-            assert_eq!(RpcServer::bind(&text, AuthKey::default()).await.unwrap_err(), message);
+            assert_eq!(RpcServer::bind(&text).await.unwrap_err(), message);
         }
     }
 }

@@ -9,6 +9,7 @@ use std::sync::atomic::AtomicBool;
 use std::sync::{Arc, Mutex, OnceLock, PoisonError};
 use std::time::Duration;
 
+use thane::access::Authorizer;
 use thane::{Error, ErrorCode, LeaveError, Network, Replay, SetTagsError, Tags, announced_tags};
 use thane_services::Registry;
 use thane_wire::rpc;
@@ -52,6 +53,7 @@ impl fmt::Debug for KeepTags {
 pub(crate) struct Agent {
     pub(crate) node: thane::Node,
     pub(crate) log: Log,
+    pub(crate) authorizer: Authorizer,
     /// Distributes the agent's events.
     pub(crate) hub: Arc<Hub>,
     /// The handler scripts by event, for the stats.
@@ -97,6 +99,7 @@ impl Agent {
         Self {
             node,
             log,
+            authorizer: Authorizer::default(),
             hub: Arc::default(),
             handlers: Mutex::new(handlers),
             metrics: None,
@@ -130,6 +133,15 @@ impl Agent {
     /// Sets the metrics that the agent reports to.
     pub(crate) fn with_metrics(mut self, metrics: Metrics) -> Self {
         self.metrics = Some(metrics);
+        self
+    }
+
+    /// Restricts the agent's clients. By default, every client may do everything.
+    pub(crate) fn with_authorizer(mut self, authorizer: Authorizer) -> Self {
+        if let Some(metrics) = &self.metrics {
+            metrics.report_access(&authorizer);
+        }
+        self.authorizer = authorizer;
         self
     }
 

@@ -7,14 +7,14 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use bytes::Bytes;
-use thane::cells::{Answers, CELLS_MAX, Listing, Serving, service};
+use thane::access::{Attempt, ClientService, Kind, Need, Principal};
+use thane::cells::{Answers, CELLS_MAX, CallError, Listing, Serving};
 use thane::{Error, ErrorCode, Member, MemberFilter, Node};
-use thane_wire::rpc::{CellEntry, ListCells, RemoveCell};
+use thane_wire::rpc::{CellEntry, ListCells, RemoveCell, Request};
 
 pub(crate) use self::json::Fleet;
-use super::access::Principal;
 use super::events::SendEvent;
-use super::{Backend, Caller, Context, Operation, View, members};
+use super::{Agent, Backend, Caller, Context, Operation, View, members};
 
 /// Maximum time that a cell may take to respond to a ping. Opening a link with a round trip of 3 s takes most of it.
 /// The ping of an unreachable cell fails sooner.
@@ -23,6 +23,10 @@ pub(super) const PING_MAX: Duration = Duration::from_secs(12);
 impl Operation for ListCells {
     type Output = Vec<CellEntry>;
     const VIEW: View = View::Cells;
+
+    fn needs(&self, _agent: &Agent) -> Vec<Need<'_>> {
+        vec![Need::read(Kind::Operator, "")]
+    }
 
     async fn run(self, cx: Context<'_>) -> Result<Self::Output, Error> {
         let cells = cx.node().cells();
@@ -53,6 +57,10 @@ impl Operation for RemoveCell {
     type Output = ();
     const VIEW: View = View::Cells;
 
+    fn needs(&self, _agent: &Agent) -> Vec<Need<'_>> {
+        vec![Need::write(Kind::Operator, "")]
+    }
+
     async fn run(self, cx: Context<'_>) -> Result<Self::Output, Error> {
         cx.node().cells().remove(&self.name).await
     }
@@ -82,27 +90,57 @@ impl Operation for InCells<SendEvent<'_>> {
     type Output = Answers<()>;
     const VIEW: View = View::Cells;
 
+    fn needs(&self, agent: &Agent) -> Vec<Need<'_>> {
+        self.request.needs(agent)
+    }
+
     async fn run(self, cx: Context<'_>) -> Result<Self::Output, Error> {
         let (mode, SendEvent { name, payload, .. }) = (self.request.mode(), self.request);
         Ok(cx.node().cells().user_event(resolve(cx.node(), self.cells).await?, name, payload, mode))
     }
 }
 
+/// The member lists of several cells. The contacts return all members, so this agent filters them.
+#[derive(Debug)]
+pub(crate) struct MemberLists {
+    answers: Answers<Vec<Member>>,
+    principal: Principal,
+}
+
+impl MemberLists {
+    /// Like [`Answers::next`].
+    pub(crate) async fn next(&mut self) -> Option<(String, Result<Vec<Member>, CallError>)> {
+        let (cell, mut members) = self.answers.next().await?;
+        if let Ok(members) = &mut members {
+            members.retain(|member| self.principal.sees(Kind::Node, &member.name));
+        }
+        Some((cell, members))
+    }
+}
+
 impl Operation for InCells<MemberFilter> {
-    type Output = Answers<Vec<Member>>;
+    type Output = MemberLists;
     const VIEW: View = View::Cells;
+
+    fn needs(&self, _agent: &Agent) -> Vec<Need<'_>> {
+        vec![Need::list(Kind::Node, "")]
+    }
 
     async fn run(self, cx: Context<'_>) -> Result<Self::Output, Error> {
         // One error here is clearer than the same error from every cell.
         drop(members::compile(&self.request)?);
-        Ok(cx.node().cells().members(resolve(cx.node(), self.cells).await?, &self.request))
+        let answers = cx.node().cells().members(resolve(cx.node(), self.cells).await?, &self.request);
+        Ok(MemberLists { answers, principal: cx.principal.clone() })
     }
 }
 
-/// An encoded RPC request for a contact of another cell to execute.
+/// The sequence number that marks a forwarded request as an [`Attempt::Fallback`]. Other forwarded requests have 0.
+pub(crate) const FALLBACK_SEQ: u64 = 1;
+
+/// An RPC request for a contact of another cell to execute.
 #[derive(Debug)]
 pub(crate) struct ForwardedRequest {
-    pub(crate) bytes: Vec<u8>,
+    pub(crate) request: Request,
     pub(crate) timeout: Duration,
 }
 
@@ -110,9 +148,20 @@ impl Operation for InCells<ForwardedRequest> {
     type Output = Answers<Bytes>;
     const VIEW: View = View::Cells;
 
+    fn needs(&self, _agent: &Agent) -> Vec<Need<'_>> {
+        // The contact in each cell checks the request.
+        Vec::new()
+    }
+
     async fn run(self, cx: Context<'_>) -> Result<Self::Output, Error> {
-        let ForwardedRequest { bytes, timeout } = self.request;
-        Ok(cx.node().cells().ask(resolve(cx.node(), self.cells).await?, service::RPC, bytes, timeout))
+        let ForwardedRequest { request, timeout } = self.request;
+        let encode = move |attempt| {
+            let mut bytes = Vec::new();
+            request.encode(if attempt == Attempt::Fallback { FALLBACK_SEQ } else { 0 }, &mut bytes);
+            bytes.into()
+        };
+        let cells = resolve(cx.node(), self.cells).await?;
+        Ok(cx.node().cells().ask_as(cx.principal, cells, ClientService::RPC, encode, timeout))
     }
 }
 
@@ -123,11 +172,17 @@ impl Backend {
         F: Future<Output = Result<Bytes, Error>> + Send + 'static,
     {
         let backend = Arc::clone(self);
-        self.agent.node.cells().serve(service::RPC, move |request| {
-            // Other cells are authenticated only by the gossip key. Checking `rpc_auth` is up to the originating agent.
-            let executed = execute(Caller::new(&backend, Principal::Root), request);
-            async { executed.await.map_err(|error| error.to_string()) }
-        })
+        self.agent.node.cells().serve_clients(
+            self.authorizer(),
+            ClientService::RPC,
+            move |principal, request| {
+                let executed = principal.map(|principal| execute(Caller::new(&backend, principal), request));
+                async {
+                    let response = executed.map_err(|error| error.to_string())?.await;
+                    response.map(|body| vec![body]).map_err(|error| error.to_string())
+                }
+            },
+        )
     }
 }
 

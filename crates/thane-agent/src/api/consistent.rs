@@ -3,6 +3,7 @@
 mod json;
 mod overview;
 
+use thane::access::{Kind, Need};
 use thane::consistent::limits::{KEY_BYTES_MAX, STEPS_MAX, VALUE_BYTES_MAX};
 use thane::consistent::{Pair, SessionId, Step};
 use thane::{Error, Node};
@@ -10,7 +11,8 @@ use thane_wire::rpc::{ConsistentEdit, ConsistentKey, ReadConsistentKeys, WriteCo
 
 pub(crate) use self::json::{ConsistentEditDocument, ConsistentKeyDocument, WrittenKey};
 pub(crate) use self::overview::{InspectConsistentKeys, Inspected};
-use super::{Consistency, Context, Operation, View, doubtful_if_stopped};
+use super::store::need_to_read;
+use super::{Agent, Consistency, Context, Operation, View, doubtful_if_stopped};
 
 /// Maximum number of keys in one page.
 const PAGE_KEYS_MAX: usize = 1024;
@@ -31,6 +33,10 @@ impl Operation for ReadConsistentKeys {
         Consistency::unless_stale(self.is_stale)
     }
 
+    fn needs(&self, _agent: &Agent) -> Vec<Need<'_>> {
+        vec![need_to_read(&self.prefix, self.is_whole)]
+    }
+
     async fn run(self, cx: Context<'_>) -> Result<Self::Output, Error> {
         let kv = cx.node().consistent_kv().await?;
         if self.is_whole {
@@ -44,7 +50,9 @@ impl Operation for ReadConsistentKeys {
                 room = room.saturating_sub(pair.key.len() + pair.value.len() + 1);
                 has_room
             };
-            store.list(&self.prefix, after).take(PAGE_KEYS_MAX).take_while(fits).map(key).collect()
+            let visible =
+                store.list(&self.prefix, after).filter(|pair| cx.principal.sees(Kind::Key, &pair.key));
+            visible.take(PAGE_KEYS_MAX).take_while(fits).map(key).collect()
         }))
     }
 }
@@ -64,8 +72,14 @@ impl Operation for ListConsistentKeys<'_> {
         self.consistency
     }
 
+    fn needs(&self, _agent: &Agent) -> Vec<Need<'_>> {
+        vec![Need::list(Kind::Key, self.prefix)]
+    }
+
     async fn run(self, cx: Context<'_>) -> Result<Vec<Pair>, Error> {
-        Ok(cx.node().consistent_kv().await?.list(self.prefix))
+        let mut pairs = cx.node().consistent_kv().await?.list(self.prefix);
+        pairs.retain(|pair| cx.principal.sees(Kind::Key, &pair.key));
+        Ok(pairs)
     }
 }
 
@@ -73,6 +87,10 @@ impl Operation for ListConsistentKeys<'_> {
 impl Operation for WriteConsistentKeys {
     type Output = Vec<ConsistentKey>;
     const VIEW: View = View::ConsistentKeys;
+
+    fn needs(&self, _agent: &Agent) -> Vec<Need<'_>> {
+        self.edits.iter().map(|edit| Need::write(Kind::Key, &edit.key)).collect()
+    }
 
     async fn run(self, cx: Context<'_>) -> Result<Self::Output, Error> {
         if self.edits.len() > STEPS_MAX {

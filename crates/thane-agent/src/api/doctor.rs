@@ -1,5 +1,6 @@
 //! The agent's diagnosis of itself and its cluster, which `thane doctor`, HTTP and the web UI evaluate.
 
+mod access;
 mod diagnosis;
 mod history;
 mod operator;
@@ -7,6 +8,7 @@ mod replicas;
 mod survey;
 
 use thane::Error;
+use thane::access::{Kind, Level, Need};
 use thane_wire::rpc::{Diagnose, Explanation, OrderVoter, Stats};
 
 pub(super) use self::diagnosis::Diagnostics;
@@ -14,7 +16,7 @@ pub(crate) use self::diagnosis::{AskForKeys, silence_sections};
 pub(super) use self::history::SAMPLE_INTERVAL;
 pub(crate) use self::survey::respond_to_surveys;
 use super::explain::explain;
-use super::{Backend, Context, Operation, View, order};
+use super::{Agent, Backend, Context, Operation, View, order};
 use crate::doctor::{self, Report};
 use crate::events::event::rpc_member;
 
@@ -22,8 +24,16 @@ impl Operation for Diagnose {
     type Output = Stats;
     const VIEW: View = View::Cluster;
 
+    fn needs(&self, _agent: &Agent) -> Vec<Need<'_>> {
+        vec![Need::read(Kind::Operator, "")]
+    }
+
     async fn run(self, cx: Context<'_>) -> Result<Stats, Error> {
-        Ok(cx.backend.diagnose(AskForKeys::Now).await)
+        let mut diagnosis = cx.backend.diagnose(AskForKeys::Now).await;
+        if !cx.principal.may(Kind::Keyring, "", Level::Read) {
+            access::redact_gossip_keys(&mut diagnosis);
+        }
+        Ok(diagnosis)
     }
 }
 
@@ -48,6 +58,10 @@ pub(crate) struct Examine(pub(crate) AskForKeys);
 impl Operation for Examine {
     type Output = Examination;
     const VIEW: View = View::Cluster;
+
+    fn needs(&self, _agent: &Agent) -> Vec<Need<'_>> {
+        vec![Need::read(Kind::Operator, "")]
+    }
 
     async fn run(self, cx: Context<'_>) -> Result<Examination, Error> {
         Ok(cx.backend.examine(self.0).await)

@@ -4,11 +4,12 @@ mod json;
 
 use std::sync::Arc;
 
+use thane::access::{Kind, Need};
 use thane::{Coalesce, Error};
 use tracing::{debug, warn};
 
 pub(crate) use self::json::{EventDocument, Payload, SentEvent};
-use super::{Context, Operation, View};
+use super::{Agent, Context, Operation, View};
 use crate::events::hub::Hub;
 use crate::format::go_quote;
 use crate::logging::Log;
@@ -31,6 +32,10 @@ impl Operation for SendEvent<'_> {
     type Output = ();
     const VIEW: View = View::Cluster;
 
+    fn needs(&self, _agent: &Agent) -> Vec<Need<'_>> {
+        vec![Need::send_event(self.name)]
+    }
+
     async fn run(self, cx: Context<'_>) -> Result<(), Error> {
         let (mode, Self { name, payload, coalesce }) = (self.mode(), self);
         let shown = go_quote(&String::from_utf8_lossy(&payload));
@@ -42,13 +47,17 @@ impl Operation for SendEvent<'_> {
 }
 
 /// Grants access to the event hub. The front end subscribes only after it has responded, so that no event overtakes the
-/// response.
+/// response. It must pass each event through [`AgentEvent::visible_to`](crate::events::event::AgentEvent::visible_to).
 #[derive(Debug)]
 pub(crate) struct OpenEvents;
 
 impl Operation for OpenEvents {
     type Output = Arc<Hub>;
     const VIEW: View = View::Cluster;
+
+    fn needs(&self, _agent: &Agent) -> Vec<Need<'_>> {
+        vec![Need::list(Kind::Event, "")]
+    }
 
     async fn run(self, cx: Context<'_>) -> Result<Arc<Hub>, Error> {
         Ok(Arc::clone(&cx.agent().hub))
@@ -62,6 +71,10 @@ pub(crate) struct OpenLog;
 impl Operation for OpenLog {
     type Output = Log;
     const VIEW: View = View::Cluster;
+
+    fn needs(&self, _agent: &Agent) -> Vec<Need<'_>> {
+        vec![Need::read(Kind::Operator, "")]
+    }
 
     async fn run(self, cx: Context<'_>) -> Result<Log, Error> {
         Ok(cx.agent().log.clone())

@@ -8,17 +8,22 @@ use std::collections::BTreeMap;
 use std::net::{IpAddr, SocketAddr};
 use std::time::{Duration, SystemTime, UNIX_EPOCH};
 
+use thane::access::{Kind, Need};
 use thane::{AnswerWay, Cause, Error, ErrorCode, Evidence, LastAnswer, Member, Path, State, TcpProbe, Time};
 use thane_wire::rpc::{Answered, EvidenceRecord, Explain, Explanation};
 
 pub(crate) use self::json::{ExplanationDocument, utc};
-use super::{Context, Operation, View};
+use super::{Agent, Context, Operation, View};
 use crate::format::go_quote;
 use crate::goflags::nearest;
 
 impl Operation for Explain {
     type Output = Explanation;
     const VIEW: View = View::Cluster;
+
+    fn needs(&self, _agent: &Agent) -> Vec<Need<'_>> {
+        vec![Need::read(Kind::Operator, "")]
+    }
 
     async fn run(self, cx: Context<'_>) -> Result<Explanation, Error> {
         explain(cx.node(), &self.node).await

@@ -6,6 +6,7 @@ use std::time::Duration;
 use std::vec;
 
 use futures_util::FutureExt as _;
+use thane::access::{Kind, Level, Need};
 use thane::consistent::{Pair, Step};
 use thane::kv::{Entry, Kv, Update, Value, Watch};
 use thane::{CommandError, Error, Freshness};
@@ -19,7 +20,7 @@ use tokio::time::timeout;
 
 use super::backup::{OpenConsistentKeys, OpenNode, Reserve};
 use super::store::{InspectStore, StoreOperation};
-use super::{Caller, Consistency, Context, Operation, View, consistent};
+use super::{Agent, Caller, Consistency, Context, Operation, View, consistent};
 use crate::events::kv::{Store, entry, size};
 
 /// Maximum number of keys in one page, and its approximate maximum size.
@@ -139,10 +140,12 @@ impl Caller {
         current: &mut Option<Export>,
         request: ExportKeys,
     ) -> Result<ExportPage, Error> {
-        let consul_space = self.call(ConsulSpace).await?.to_owned();
+        // A filtered export would look complete.
+        let mut steps = self.authorize_steps(&[Need::prefix(Kind::Key, &request.prefix, Level::Read)])?;
+        let consul_space = steps.call(ConsulSpace).await?.to_owned();
         let mut export = match current.take().filter(|export| export.next == request) {
             Some(export) => export,
-            None => self.begin_export(request).await?,
+            None => steps.begin_export(request).await?,
         };
         let (mut keys, mut bytes) = (Vec::new(), 0);
         while keys.len() < PAGE_KEYS_MAX
@@ -230,6 +233,10 @@ impl Operation for ImportConsistentKeys {
     type Output = ();
     const VIEW: View = View::ConsistentKeys;
 
+    fn needs(&self, _agent: &Agent) -> Vec<Need<'_>> {
+        self.keys.iter().map(|imported| Need::write(Kind::Key, &imported.key)).collect()
+    }
+
     async fn run(self, cx: Context<'_>) -> Result<(), Error> {
         let step = |ImportedKey { key, value, flags }| {
             consistent::check_size(&key, &value)?;
@@ -243,9 +250,9 @@ impl Operation for ImportConsistentKeys {
 #[cfg(test)]
 mod tests {
     use thane::Node;
+    use thane::access::Principal;
     use thane::kv::{Action, Edit};
 
-    use super::super::access::Principal;
     use super::super::store::InspectStore;
     use super::super::testing::backend;
     use super::*;
@@ -261,7 +268,7 @@ mod tests {
 
     #[tokio::test]
     async fn an_export_of_the_store_never_contains_half_of_a_write() {
-        let mut caller = Caller::new(&backend(Node::builder().kv(true)).await, Principal::Root);
+        let mut caller = Caller::new(&backend(Node::builder().kv(true)).await, Principal::internal());
         let kv = caller.call(InspectStore(Kv::clone)).await.unwrap();
         kv.write((0..2 * UPDATES_PER_TURN).map(|number| put(&format!("m/{number}"), 0)).collect())
             .await

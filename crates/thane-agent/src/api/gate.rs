@@ -2,9 +2,10 @@
 
 use std::sync::Arc;
 
-use thane::{CommandError, Error, Node};
+use thane::access::{Need, Origin, Principal};
+use thane::{CommandError, Error, ErrorCode, Node};
+use thane_wire::rpc::error_text;
 
-use super::access::{AuthKey, Principal};
 use super::store::Watches;
 use super::{Agent, Backend, consistent};
 use crate::events::kv::Store;
@@ -17,6 +18,15 @@ pub(crate) trait Operation: Send + Sized {
     /// The data that it reads or changes.
     const VIEW: View;
 
+    /// Whether it may wait for a long time. It is then canceled as soon as the caller is no longer allowed to make it.
+    const WAITS: bool = false;
+
+    /// The permissions that it needs. An operation that declares none is for root only. Permissions that depend on the data are checked in
+    /// [`Operation::run`], which also filters lists.
+    fn needs(&self, _agent: &Agent) -> Vec<Need<'_>> {
+        root_only::<Self>()
+    }
+
     /// How current that data has to be.
     fn consistency(&self) -> Consistency {
         Consistency::Local
@@ -24,6 +34,11 @@ pub(crate) trait Operation: Send + Sized {
 
     /// Carries it out.
     fn run(self, cx: Context<'_>) -> impl Future<Output = Result<Self::Output, Error>> + Send;
+}
+
+/// The needs of an operation without a declaration.
+pub(super) fn root_only<O>() -> Vec<Need<'static>> {
+    vec![Need::root(std::any::type_name::<O>())]
 }
 
 /// A body of data that an agent serves.
@@ -69,31 +84,118 @@ impl Consistency {
 #[derive(Debug)]
 pub(crate) struct Caller {
     backend: Arc<Backend>,
-    principal: Principal,
+    identity: Identity,
     watches: Watches,
 }
 
+#[derive(Debug)]
+enum Identity {
+    /// A connection that has not presented a token or made a request yet.
+    Unknown(Origin),
+    Known(Principal),
+}
+
 impl Caller {
+    /// Creates the caller for a request that its front end has authenticated.
     pub(crate) fn new(backend: &Arc<Backend>, principal: Principal) -> Self {
-        Self { backend: Arc::clone(backend), principal, watches: Watches::default() }
+        Self {
+            backend: Arc::clone(backend),
+            identity: Identity::Known(principal),
+            watches: Watches::default(),
+        }
+    }
+
+    /// Creates the caller for a connection, which is anonymous until it [authenticates](Self::authenticate).
+    pub(crate) fn connected(backend: &Arc<Backend>, origin: Origin) -> Self {
+        Self {
+            backend: Arc::clone(backend),
+            identity: Identity::Unknown(origin),
+            watches: Watches::default(),
+        }
     }
 
     /// Checks an operation, and runs it.
     pub(crate) async fn call<O: Operation>(&mut self, operation: O) -> Result<O::Output, Error> {
-        self.authorize()?;
+        let (principal, mut lasting_needs) = (self.principal()?, None);
+        if principal.is_checked() {
+            let needs = operation.needs(&self.backend.agent);
+            principal.require_all(&needs)?;
+            if O::WAITS && principal.is_restricted() {
+                lasting_needs = Some(needs.into_iter().map(Need::into_owned).collect::<Vec<_>>());
+            }
+        }
         self.backend.require(O::VIEW, operation.consistency()).await?;
-        operation.run(Context { backend: &self.backend, watches: &mut self.watches }).await
+        let cx = Context { backend: &self.backend, principal: &principal, watches: &mut self.watches };
+        match lasting_needs {
+            None => operation.run(cx).await,
+            // Boxed, so that the futures of all other calls stay small.
+            Some(needs) => Box::pin(while_allowed(principal.clone(), needs, operation.run(cx))).await,
+        }
     }
 
-    /// Fails unless the caller may use the agent.
-    pub(crate) fn authorize(&self) -> Result<(), Error> {
-        self.principal.authorize()
+    /// Checks the needs of a request that consists of several operations, and returns a caller that runs them without further checks.
+    pub(super) fn authorize_steps(&mut self, needs: &[Need<'_>]) -> Result<Self, Error> {
+        self.principal()?.require_all(needs)?;
+        Ok(Self::new(&self.backend, Principal::internal()))
+    }
+
+    /// Returns the caller's current principal.
+    ///
+    /// # Errors
+    /// If the caller may not use the agent at all.
+    pub(crate) fn principal(&mut self) -> Result<Principal, Error> {
+        let principal = match &mut self.identity {
+            Identity::Known(principal) => principal.refresh().map(|()| principal.clone())?,
+            Identity::Unknown(origin) => {
+                let anonymous = self.backend.authorizer().authenticate("", origin)?;
+                self.identity = Identity::Known(anonymous.clone());
+                anonymous
+            }
+        };
+        principal.require_policy()?;
+        Ok(principal)
     }
 
     /// Presents a token. A wrong token after the right one takes nothing away.
-    pub(crate) fn authenticate(&mut self, key: &AuthKey, token: &str) -> Result<(), Error> {
-        self.principal = key.authenticate(token)?;
+    pub(crate) fn authenticate(&mut self, token: &str, origin: &Origin) -> Result<(), Error> {
+        let principal = self.backend.authorizer().authenticate(token, origin).map_err(|error| {
+            // Serf treats an empty token like any other wrong one.
+            if error.code() == Some(ErrorCode::AuthRequired) {
+                Error::denied(error_text::INVALID_AUTH_TOKEN)
+            } else {
+                error
+            }
+        })?;
+        self.identity = Identity::Known(principal);
         Ok(())
+    }
+
+    /// Whether this agent enforces ACLs.
+    pub(crate) fn is_under_acl(&self) -> bool {
+        self.backend.authorizer().is_enforcing()
+    }
+}
+
+/// Runs an operation until its caller loses one of these permissions.
+async fn while_allowed<T>(
+    mut principal: Principal,
+    needs: Vec<Need<'static>>,
+    operation: impl Future<Output = Result<T, Error>>,
+) -> Result<T, Error> {
+    let withdrawn = async {
+        loop {
+            principal.changed().await;
+            principal.refresh()?;
+            principal.require_policy()?;
+            if let Some(lost) = needs.iter().find(|need| !principal.meets(need)) {
+                principal.require(lost.clone())?;
+            }
+        }
+    };
+    tokio::select! {
+        biased;
+        error = withdrawn => error,
+        result = operation => result,
     }
 }
 
@@ -102,6 +204,8 @@ impl Caller {
 #[derive(Debug)]
 pub(crate) struct Context<'a> {
     pub(super) backend: &'a Backend,
+    /// The caller, whose rules filter the result.
+    pub(super) principal: &'a Principal,
     pub(super) watches: &'a mut Watches,
 }
 
@@ -170,7 +274,8 @@ impl Backend {
 
 #[cfg(test)]
 mod tests {
-    use thane::{ErrorCode, ErrorKind};
+    use thane::ErrorKind;
+    use thane::access::{AuthorizerSettings, Client, Interface};
     use thane_wire::rpc::{ListCells, ListServices, ListSessions, ListTopics, ReadKeys, Shared};
 
     use super::super::agent::ReadStats;
@@ -179,19 +284,24 @@ mod tests {
 
     #[tokio::test]
     async fn an_anonymous_caller_may_do_nothing_until_it_presents_the_token() {
-        let key = AuthKey::required("sesame");
-        let mut caller = Caller::new(&backend(Node::builder()).await, key.anonymous());
+        let backend = backend(Node::builder()).await;
+        backend.authorizer().reconfigure(AuthorizerSettings::with_root_token(Some("sesame")));
+        let origin = Origin { interface: Interface::Rpc, client: Client::Unknown };
+        let mut caller = Caller::connected(&backend, origin.clone());
         assert_eq!(caller.call(ReadStats).await.unwrap_err().code(), Some(ErrorCode::AuthRequired));
-        assert_eq!(caller.authenticate(&key, "wrong").unwrap_err().kind(), ErrorKind::Denied);
+        assert_eq!(caller.authenticate("sesam", &origin).unwrap_err().kind(), ErrorKind::Denied);
         assert!(caller.call(ReadStats).await.is_err());
-        caller.authenticate(&key, "sesame").unwrap();
-        assert!(caller.authenticate(&key, "wrong").is_err());
+        caller.authenticate("sesame", &origin).unwrap();
+        assert!(caller.authenticate("sesamf", &origin).is_err());
         assert!(caller.call(ReadStats).await.is_ok());
+
+        backend.authorizer().reconfigure(AuthorizerSettings::with_root_token(Some("another")));
+        assert_eq!(caller.call(ReadStats).await.unwrap_err().kind(), ErrorKind::Denied);
     }
 
     #[tokio::test]
     async fn a_view_that_is_turned_off_is_an_error_and_never_an_empty_list() {
-        let mut caller = Caller::new(&backend(Node::builder()).await, Principal::Root);
+        let mut caller = Caller::new(&backend(Node::builder()).await, Principal::internal());
         for (error, remedy) in [
             (caller.call(ListTopics).await.unwrap_err(), "disable_topics"),
             (caller.call(ListSessions).await.unwrap_err(), "disable_topics"),
@@ -203,7 +313,8 @@ mod tests {
             assert_eq!(error.kind(), ErrorKind::Disabled, "{error}");
             assert!(error.message().contains(remedy), "{error}");
         }
-        let mut caller = Caller::new(&backend(Node::builder().topics(true).kv(true)).await, Principal::Root);
+        let mut caller =
+            Caller::new(&backend(Node::builder().topics(true).kv(true)).await, Principal::internal());
         assert_eq!(caller.call(ListTopics).await, Ok(Vec::new()));
         assert_eq!(caller.call(ReadKeys::default()).await, Ok(Vec::new()));
     }

@@ -4,13 +4,14 @@ mod json;
 
 use std::collections::BTreeMap;
 
+use thane::access::{Kind, Level, Need};
 use thane::{Error, ErrorCode, Key, KeyCommand, KeyReport, Node, Status};
 use thane_wire::legacy_errors::is_empty_keyring;
 use thane_wire::rpc::KeyReply;
 use tracing::info;
 
 pub(crate) use self::json::KeyringReport;
-use super::{Context, Operation, View};
+use super::{Agent, Context, Operation, View};
 use crate::base64_key;
 
 /// The response to a key change from a member that has encryption disabled.
@@ -61,6 +62,10 @@ pub(crate) struct KeyOutcome {
 impl Operation for KeyRequest<'_> {
     type Output = KeyOutcome;
     const VIEW: View = View::Cluster;
+
+    fn needs(&self, _agent: &Agent) -> Vec<Need<'_>> {
+        vec![Need::new(Kind::Keyring, "", if *self == Self::List { Level::Read } else { Level::Write })]
+    }
 
     async fn run(self, cx: Context<'_>) -> Result<KeyOutcome, Error> {
         info!(target: "agent", "{}", self.log_line());

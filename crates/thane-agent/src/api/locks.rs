@@ -5,6 +5,7 @@ mod json;
 use std::sync::Arc;
 use std::time::Duration;
 
+use thane::access::{Kind, Level, Need, Principal};
 use thane::consistent::limits::{LEASE_MS_MAX, NAME_BYTES_MAX};
 use thane::consistent::{
     Check, ConsistentError, ConsistentStore, OnEnd, Pair, Session, SessionId, Step, Why, is_queue_entry,
@@ -15,7 +16,7 @@ use thane_wire::rpc::{ChangeSession, ListSessions, LockEntry, LockTaken, Session
 
 pub(crate) use self::json::{AcquiredLock, LockDocument, OpenedSession, SessionDocument};
 use super::consistent::{check_size, session_id, transact};
-use super::{Consistency, Context, Operation, View, doubtful_if_stopped};
+use super::{Agent, Consistency, Context, Operation, View, doubtful_if_stopped};
 
 /// Maximum time that one request waits for a lock.
 pub(crate) const WAIT_MAX: Duration = Duration::from_secs(30);
@@ -34,6 +35,10 @@ pub(crate) struct OpenSession {
 impl Operation for OpenSession {
     type Output = SessionId;
     const VIEW: View = View::ConsistentKeys;
+
+    fn needs(&self, agent: &Agent) -> Vec<Need<'_>> {
+        vec![Need::write(Kind::Session, agent.node.name().to_owned())]
+    }
 
     async fn run(self, cx: Context<'_>) -> Result<SessionId, Error> {
         let (Self { name, lease_ms }, member) = (self, cx.node().name().to_owned());
@@ -56,8 +61,17 @@ impl Operation for RenewSession {
     type Output = ();
     const VIEW: View = View::ConsistentKeys;
 
+    fn needs(&self, _agent: &Agent) -> Vec<Need<'_>> {
+        // They depend on the session, so `run` checks them.
+        Vec::new()
+    }
+
     async fn run(self, cx: Context<'_>) -> Result<(), Error> {
-        Ok(cx.node().consistent_kv().await?.renew_session(self.0).await?)
+        let kv = cx.node().consistent_kv().await?;
+        if cx.principal.is_checked() {
+            cx.principal.require(Need::renew_session(&kv, self.0, cx.node().name()).await?)?;
+        }
+        Ok(kv.renew_session(self.0).await?)
     }
 }
 
@@ -69,8 +83,17 @@ impl Operation for EndSession {
     type Output = ();
     const VIEW: View = View::ConsistentKeys;
 
+    fn needs(&self, _agent: &Agent) -> Vec<Need<'_>> {
+        // They depend on the session, so `run` checks them.
+        Vec::new()
+    }
+
     async fn run(self, cx: Context<'_>) -> Result<(), Error> {
-        cx.node().consistent_kv().await?.end_session(self.0).await.map_err(doubtful_if_stopped)
+        let kv = cx.node().consistent_kv().await?;
+        if cx.principal.is_checked() {
+            cx.principal.require_all(&Need::end_session(&kv, self.0, cx.node().name()).await?)?;
+        }
+        kv.end_session(self.0).await.map_err(doubtful_if_stopped)
     }
 }
 
@@ -78,6 +101,14 @@ impl Operation for EndSession {
 impl Operation for ChangeSession {
     type Output = String;
     const VIEW: View = View::ConsistentKeys;
+
+    fn needs(&self, agent: &Agent) -> Vec<Need<'_>> {
+        if self.change == "open" {
+            vec![Need::write(Kind::Session, agent.node.name().to_owned())]
+        } else {
+            Vec::new()
+        }
+    }
 
     async fn run(self, cx: Context<'_>) -> Result<String, Error> {
         let Self { change, id, name, lease_ms } = self;
@@ -104,8 +135,12 @@ impl Operation for ReadSessions {
         self.0
     }
 
+    fn needs(&self, _agent: &Agent) -> Vec<Need<'_>> {
+        vec![Need::list(Kind::Session, "")]
+    }
+
     async fn run(self, cx: Context<'_>) -> Result<Self::Output, Error> {
-        Ok(cx.node().consistent_kv().await?.read(sessions))
+        Ok(cx.node().consistent_kv().await?.read(|store| sessions(store, cx.principal)))
     }
 }
 
@@ -113,21 +148,30 @@ impl Operation for ReadSessions {
 /// cannot load.
 const STATUS_WAIT: Duration = Duration::from_secs(3);
 
-/// Reads the local replica, so that `thane order status` can show the holders during an outage.
+/// Reads the local replica, so that `thane order status` can show the holders during an outage. `operator` read shows all of them.
 impl Operation for ListSessions {
     type Output = Vec<SessionEntry>;
     const VIEW: View = View::ConsistentKeys;
 
+    fn needs(&self, _agent: &Agent) -> Vec<Need<'_>> {
+        vec![Need::list(Kind::Session, "")]
+    }
+
     async fn run(self, cx: Context<'_>) -> Result<Self::Output, Error> {
         let loading = || Error::unavailable("this agent has not loaded the consistent keys since it started");
-        let read = tokio::time::timeout(STATUS_WAIT, ReadSessions(Consistency::Local).run(cx));
+        let unfiltered = Principal::internal();
+        let principal =
+            if cx.principal.may(Kind::Operator, "", Level::Read) { &unfiltered } else { cx.principal };
+        let read = async { Ok(cx.node().consistent_kv().await?.read(|store| sessions(store, principal))) };
+        let read = tokio::time::timeout(STATUS_WAIT, read);
         read.await.unwrap_or_else(|_late| Err(loading()))
     }
 }
 
-fn sessions(store: &ConsistentStore) -> Vec<SessionEntry> {
+fn sessions(store: &ConsistentStore, principal: &Principal) -> Vec<SessionEntry> {
     let lock = |key: &Arc<str>| {
-        let holder = store.get(key).filter(|pair| !is_queue_entry(pair))?.holder?;
+        let holder =
+            store.get(key).filter(|pair| !is_queue_entry(pair) && principal.sees(Kind::Key, key))?.holder?;
         Some(LockEntry { key: key.to_string(), fence: holder.fence, time: holder.since })
     };
     let entry = |(id, session): (SessionId, &Session)| SessionEntry {
@@ -138,13 +182,22 @@ fn sessions(store: &ConsistentStore) -> Vec<SessionEntry> {
         time: session.since,
         locks: store.locks_of(id).filter_map(lock).collect(),
     };
-    store.sessions().map(entry).collect()
+    store
+        .sessions()
+        .filter(|(_, session)| principal.sees(Kind::Session, &session.member))
+        .map(entry)
+        .collect()
 }
 
 /// Acquires a lock, waiting in its queue if it is held. If the wait times out, the fencing token is 0.
 impl Operation for TakeLock {
     type Output = LockTaken;
     const VIEW: View = View::ConsistentKeys;
+    const WAITS: bool = true;
+
+    fn needs(&self, _agent: &Agent) -> Vec<Need<'_>> {
+        vec![Need::write(Kind::Key, lock_key(&self.name).to_string())]
+    }
 
     async fn run(self, cx: Context<'_>) -> Result<LockTaken, Error> {
         let Self { name, session, value, wait_ns } = self;
@@ -174,6 +227,10 @@ pub(crate) struct ReleaseLock<'a> {
 impl Operation for ReleaseLock<'_> {
     type Output = ();
     const VIEW: View = View::ConsistentKeys;
+
+    fn needs(&self, _agent: &Agent) -> Vec<Need<'_>> {
+        vec![Need::write(Kind::Key, lock_key(self.name).to_string())]
+    }
 
     async fn run(self, cx: Context<'_>) -> Result<(), Error> {
         let (key, session) = (lock_key(self.name), self.session);
@@ -207,6 +264,11 @@ impl Operation for ReadLocks<'_> {
         self.consistency
     }
 
+    fn needs(&self, _agent: &Agent) -> Vec<Need<'_>> {
+        let key = lock_key(self.name.unwrap_or_default()).to_string();
+        vec![if self.name.is_some() { Need::read(Kind::Key, key) } else { Need::list(Kind::Key, key) }]
+    }
+
     async fn run(self, cx: Context<'_>) -> Result<Self::Output, Error> {
         let (kv, prefix) = (cx.node().consistent_kv().await?, lock_key(""));
         Ok(kv.read(|store| {
@@ -216,7 +278,11 @@ impl Operation for ReadLocks<'_> {
             };
             match self.name {
                 Some(name) => Vec::from_iter(store.get(&lock_key(name)).and_then(lock)),
-                None => store.list(&prefix, None).filter_map(lock).collect(),
+                None => store
+                    .list(&prefix, None)
+                    .filter(|pair| cx.principal.sees(Kind::Key, &pair.key))
+                    .filter_map(lock)
+                    .collect(),
             }
         }))
     }

@@ -5,6 +5,7 @@ mod list;
 
 use std::sync::Arc;
 
+use thane::access::{Kind, Need};
 use thane::{Coordinate, Error, ErrorCode, ForceLeaveError, Member, MemberFilter, Prune};
 use thane_wire::rpc;
 use tracing::{info, warn};
@@ -14,16 +15,37 @@ pub(crate) use self::json::{
 };
 use self::list::Listed;
 pub(super) use self::list::MemberList;
-use super::{Context, Operation, View};
+use super::{Agent, Context, Operation, View};
 use crate::events::event::rpc_member;
 
-/// Lists all members. The result is shared between callers until the node learns something new.
+/// Lists the members. The result is shared between callers that may read all of them, until the node learns something new.
 #[derive(Debug)]
 pub(crate) struct ListMembers;
 
 impl Operation for ListMembers {
     type Output = Arc<Listed>;
     const VIEW: View = View::Cluster;
+
+    fn needs(&self, _agent: &Agent) -> Vec<Need<'_>> {
+        vec![Need::list(Kind::Node, "")]
+    }
+
+    async fn run(self, cx: Context<'_>) -> Result<Self::Output, Error> {
+        Ok(cx.backend.members.now(cx.node()).await.visible_to(cx.principal))
+    }
+}
+
+/// Lists all members for `thane doctor`, whose findings would be wrong with a filtered list.
+#[derive(Debug)]
+pub(crate) struct ListAllMembers;
+
+impl Operation for ListAllMembers {
+    type Output = Arc<Listed>;
+    const VIEW: View = View::Cluster;
+
+    fn needs(&self, _agent: &Agent) -> Vec<Need<'_>> {
+        vec![Need::read(Kind::Operator, "")]
+    }
 
     async fn run(self, cx: Context<'_>) -> Result<Self::Output, Error> {
         Ok(cx.backend.members.now(cx.node()).await)
@@ -37,6 +59,10 @@ pub(crate) struct FindMembers(pub(crate) MemberFilter);
 impl Operation for FindMembers {
     type Output = Vec<rpc::Member>;
     const VIEW: View = View::Cluster;
+
+    fn needs(&self, _agent: &Agent) -> Vec<Need<'_>> {
+        vec![Need::list(Kind::Node, "")]
+    }
 
     async fn run(self, cx: Context<'_>) -> Result<Self::Output, Error> {
         let matches = compile(&self.0)?;
@@ -59,6 +85,10 @@ pub(crate) struct ForceLeave<'a> {
 impl Operation for ForceLeave<'_> {
     type Output = ();
     const VIEW: View = View::Cluster;
+
+    fn needs(&self, _agent: &Agent) -> Vec<Need<'_>> {
+        vec![Need::write(Kind::Operator, "")]
+    }
 
     async fn run(self, cx: Context<'_>) -> Result<(), Error> {
         let Self { name, prune } = self;
@@ -83,6 +113,10 @@ impl Operation for ReadCoordinate<'_> {
     type Output = Option<Coordinate>;
     const VIEW: View = View::Cluster;
 
+    fn needs(&self, _agent: &Agent) -> Vec<Need<'_>> {
+        vec![Need::read(Kind::Node, self.0)]
+    }
+
     async fn run(self, cx: Context<'_>) -> Result<Self::Output, Error> {
         Ok(cx.node().cached_coordinate(self.0).await)
     }
@@ -95,6 +129,10 @@ pub(crate) struct ReadOwnName;
 impl Operation for ReadOwnName {
     type Output = String;
     const VIEW: View = View::Cluster;
+
+    fn needs(&self, agent: &Agent) -> Vec<Need<'_>> {
+        vec![Need::read(Kind::Node, agent.node.name().to_owned())]
+    }
 
     async fn run(self, cx: Context<'_>) -> Result<String, Error> {
         Ok(cx.node().name().to_owned())

@@ -4,13 +4,13 @@ mod json;
 
 use std::sync::Arc;
 
-use thane::access::{Access, Record, Snapshot};
+use thane::access::{Access, Kind, Need, Record, Snapshot};
 use thane::{Error, Freshness, Node};
 use thane_wire::rpc::{ListOperatorRecords, OperatorRecordPage, OperatorSubmission, SubmitOperatorRecords};
 use tracing::info;
 
 pub(crate) use self::json::{AclDocument, SubmissionDocument, TokenEntry};
-use super::{Context, Operation, View};
+use super::{Agent, Context, Operation, View};
 
 /// Returns the node's operator records, which may still be loading.
 pub(super) fn access(node: &Node) -> Result<Access, Error> {
@@ -27,6 +27,10 @@ impl Operation for ReadAcl {
     type Output = Arc<Snapshot>;
     const VIEW: View = View::OperatorRecords;
 
+    fn needs(&self, _agent: &Agent) -> Vec<Need<'_>> {
+        vec![Need::read(Kind::Acl, "")]
+    }
+
     async fn run(self, cx: Context<'_>) -> Result<Arc<Snapshot>, Error> {
         Ok(access(cx.node())?.snapshot())
     }
@@ -35,6 +39,10 @@ impl Operation for ReadAcl {
 impl Operation for ListOperatorRecords {
     type Output = OperatorRecordPage;
     const VIEW: View = View::OperatorRecords;
+
+    fn needs(&self, _agent: &Agent) -> Vec<Need<'_>> {
+        vec![Need::read(Kind::Acl, "")]
+    }
 
     async fn run(self, cx: Context<'_>) -> Result<OperatorRecordPage, Error> {
         let access = access(cx.node())?;
@@ -54,6 +62,10 @@ impl Operation for ListOperatorRecords {
 impl Operation for SubmitOperatorRecords {
     type Output = OperatorSubmission;
     const VIEW: View = View::OperatorRecords;
+
+    fn needs(&self, _agent: &Agent) -> Vec<Need<'_>> {
+        vec![Need::write(Kind::Acl, "")]
+    }
 
     async fn run(self, cx: Context<'_>) -> Result<OperatorSubmission, Error> {
         let records: Result<Vec<_>, _> = self.records.iter().map(|record| Record::decode(record)).collect();

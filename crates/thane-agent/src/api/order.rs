@@ -5,6 +5,7 @@ mod json;
 use std::collections::BTreeMap;
 use std::time::Duration;
 
+use thane::access::{Kind, Need};
 use thane::topics::authority::{Answer, Card, Change, Question, Voter, VoterStatus, service};
 use thane::{Error, ErrorCode, ErrorKind, Node};
 use thane_wire::rpc::{ChangeOrder, OrderStatus, OrderVoter};
@@ -12,7 +13,7 @@ use tokio::task::JoinSet;
 use tokio::time::Instant;
 
 pub(crate) use self::json::{MissingVoter, OrderDocument, Outlook};
-use super::{Context, Operation, View};
+use super::{Agent, Context, Operation, View};
 
 /// Maximum time to wait for a voter's status.
 const PATIENCE: Duration = Duration::from_secs(1);
@@ -38,6 +39,10 @@ pub(super) async fn card(node: &Node) -> Result<Card, Error> {
 impl Operation for OrderStatus {
     type Output = Vec<OrderVoter>;
     const VIEW: View = View::Topics;
+
+    fn needs(&self, _agent: &Agent) -> Vec<Need<'_>> {
+        vec![Need::read(Kind::Operator, "")]
+    }
 
     async fn run(self, cx: Context<'_>) -> Result<Self::Output, Error> {
         voters(cx.node()).await
@@ -136,6 +141,10 @@ impl Operation for ChangeVoters {
     type Output = ();
     const VIEW: View = View::Topics;
 
+    fn needs(&self, _agent: &Agent) -> Vec<Need<'_>> {
+        vec![Need::write(Kind::Operator, "")]
+    }
+
     async fn run(self, cx: Context<'_>) -> Result<(), Error> {
         let node = cx.node();
         let card = card(node).await?;
@@ -158,6 +167,10 @@ impl Operation for ChangeVoters {
 impl Operation for ChangeOrder {
     type Output = ();
     const VIEW: View = View::Topics;
+
+    fn needs(&self, _agent: &Agent) -> Vec<Need<'_>> {
+        vec![Need::write(Kind::Operator, "")]
+    }
 
     async fn run(self, cx: Context<'_>) -> Result<(), Error> {
         let change = match self.change.as_str() {

@@ -5,13 +5,14 @@ mod pending;
 
 use std::time::Duration;
 
+use thane::access::{Kind, Need};
 use thane::{Error, ErrorCode, Query, QueryReplies};
 use thane_wire::rpc::{self, error_text};
 use tracing::{debug, warn};
 
 pub(crate) use self::json::QueryAnswers;
 pub(crate) use self::pending::PendingQueries;
-use super::{Context, Operation, View};
+use super::{Agent, Context, Operation, View};
 use crate::events::event::respond;
 use crate::format::go_quote;
 
@@ -25,6 +26,10 @@ const PING: &str = "_serf_ping";
 impl Operation for rpc::Query {
     type Output = Option<QueryReplies>;
     const VIEW: View = View::Cluster;
+
+    fn needs(&self, _agent: &Agent) -> Vec<Need<'_>> {
+        vec![Need::write(Kind::MemberQuery, &self.name)]
+    }
 
     async fn run(self, cx: Context<'_>) -> Result<Self::Output, Error> {
         let name = self.name.clone();
@@ -77,6 +82,11 @@ pub(crate) struct Respond<'a> {
 impl Operation for Respond<'_> {
     type Output = ();
     const VIEW: View = View::Cluster;
+
+    fn needs(&self, agent: &Agent) -> Vec<Need<'_>> {
+        let query = self.pending.find(self.id, agent.node.now());
+        vec![Need::write(Kind::MemberQuery, query.map(|query| query.name.to_string()).unwrap_or_default())]
+    }
 
     async fn run(self, cx: Context<'_>) -> Result<(), Error> {
         let query = self.pending.find(self.id, cx.node().now());

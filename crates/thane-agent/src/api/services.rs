@@ -4,6 +4,7 @@ use std::collections::BTreeMap;
 use std::time::Duration;
 
 use thane::Error;
+use thane::access::{Kind, Need};
 use thane::services::{Check, Instance, Subject};
 use thane_services::definition::{self, Problem};
 use thane_services::{RegistryError, Source};
@@ -35,14 +36,24 @@ impl Operation for ListServices {
     type Output = Vec<ServiceEntry>;
     const VIEW: View = View::Catalog;
 
+    fn needs(&self, _agent: &Agent) -> Vec<Need<'_>> {
+        vec![Need::list(Kind::Service, &self.name)]
+    }
+
     async fn run(self, cx: Context<'_>) -> Result<Self::Output, Error> {
         let Self { name } = self;
         let services = cx.node().services();
         let catalog = services.catalog().read_loaded()?;
+        let is_visible = |instance: &&Instance| cx.principal.sees_instance(instance);
         Ok(if name.is_empty() {
-            catalog.instances().filter(|instance| !instance.service.is_agent_api()).map(entry).collect()
+            catalog
+                .instances()
+                .filter(|instance| !instance.service.is_agent_api())
+                .filter(is_visible)
+                .map(entry)
+                .collect()
         } else {
-            catalog.service(&name).map(entry).collect()
+            catalog.service(&name).filter(is_visible).map(entry).collect()
         })
     }
 }
@@ -50,6 +61,10 @@ impl Operation for ListServices {
 impl Operation for ListChecks {
     type Output = Vec<CheckEntry>;
     const VIEW: View = View::Catalog;
+
+    fn needs(&self, _agent: &Agent) -> Vec<Need<'_>> {
+        vec![Need::list(Kind::Service, &self.service)]
+    }
 
     async fn run(self, cx: Context<'_>) -> Result<Self::Output, Error> {
         let Self { service, node } = self;
@@ -75,8 +90,10 @@ impl Operation for ListChecks {
         let services = cx.node().services();
         let catalog = services.catalog().read_loaded()?;
         let mut checks = Vec::new();
-        for it in catalog.nodes().filter(|it| node.is_empty() || *it.name == *node) {
-            let on_node: Vec<_> = catalog.on_node(it).collect();
+        let named = catalog.nodes().filter(|it| node.is_empty() || *it.name == *node);
+        for it in named.filter(|named| cx.principal.sees(Kind::Node, &named.name)) {
+            let on_node: Vec<_> =
+                catalog.on_node(it).filter(|instance| cx.principal.sees_instance(instance)).collect();
             let is_wanted =
                 |of: &Instance| service.is_empty() || of.service.name.eq_ignore_ascii_case(&service);
             if on_node.iter().any(|of| is_wanted(of)) || service.is_empty() {
@@ -93,6 +110,11 @@ impl Operation for ListChecks {
 impl Operation for WaitForServices {
     type Output = ServicesChanged;
     const VIEW: View = View::Catalog;
+    const WAITS: bool = true;
+
+    fn needs(&self, _agent: &Agent) -> Vec<Need<'_>> {
+        vec![Need::list(Kind::Service, "")]
+    }
 
     async fn run(self, cx: Context<'_>) -> Result<Self::Output, Error> {
         let mut changes = cx.node().services().catalog().watch(Subject::Any);
@@ -108,6 +130,11 @@ impl Operation for RegisterServices {
     type Output = Vec<String>;
     const VIEW: View = View::Registry;
 
+    fn needs(&self, _agent: &Agent) -> Vec<Need<'_>> {
+        // They depend on the definitions, so `run` checks them.
+        Vec::new()
+    }
+
     async fn run(self, cx: Context<'_>) -> Result<Vec<String>, Error> {
         let Self { file, text } = self;
         let registry = cx.agent().registry()?.clone();
@@ -118,7 +145,10 @@ impl Operation for RegisterServices {
             return Err(Error::invalid(format!("{file}: no services or checks are defined here")));
         };
         let services: Vec<_> = definitions.services.into_iter().map(|it| it.definition).collect();
-        let checks = definitions.checks.into_iter().map(|it| it.definition).collect();
+        let checks: Vec<_> = definitions.checks.into_iter().map(|it| it.definition).collect();
+        if cx.principal.is_checked() {
+            cx.principal.require_all(&registry.needs_to_register(&services, &checks))?;
+        }
         let ids = services.iter().map(|it| it.service.id.clone()).collect();
         registry.register_specs(services, checks, Source::Program).await?;
         Ok(ids)
@@ -129,16 +159,24 @@ impl Operation for DeregisterService {
     type Output = ();
     const VIEW: View = View::Registry;
 
+    fn needs(&self, agent: &Agent) -> Vec<Need<'_>> {
+        needs_to_change(agent, &self.id)
+    }
+
     async fn run(self, cx: Context<'_>) -> Result<(), Error> {
         let Self { id } = self;
         let removed = cx.agent().registry()?.deregister_service(&id);
-        removed.await.map_err(|refused| explained(cx.agent(), refused))
+        removed.await.map_err(|refused| explained(&cx, refused))
     }
 }
 
 impl Operation for MaintainService {
     type Output = ();
     const VIEW: View = View::Registry;
+
+    fn needs(&self, agent: &Agent) -> Vec<Need<'_>> {
+        needs_to_change(agent, &self.id)
+    }
 
     async fn run(self, cx: Context<'_>) -> Result<(), Error> {
         let Self { id, begins, reason } = self;
@@ -149,16 +187,24 @@ impl Operation for MaintainService {
         } else {
             registry.maintain_service(&id, reason).await
         };
-        maintained.map_err(|refused| explained(cx.agent(), refused))
+        maintained.map_err(|refused| explained(&cx, refused))
     }
 }
 
+/// Without a registry, the gate refuses the request.
+fn needs_to_change(agent: &Agent, id: &str) -> Vec<Need<'static>> {
+    agent.registry().iter().map(|registry| registry.need_to_change_service(id)).collect()
+}
+
 /// Only the agent that owns a service can change it, so the error names that agent if the catalog knows it.
-fn explained(agent: &Agent, refused: RegistryError) -> Error {
+fn explained(cx: &Context<'_>, refused: RegistryError) -> Error {
     let RegistryError::UnknownService(id) = &refused else { return refused.into() };
-    let services = agent.node.services();
+    let services = cx.node().services();
     let catalog = services.catalog().read();
-    match catalog.instances().find(|it| it.service.id == *id) {
+    match catalog
+        .instances()
+        .find(|instance| instance.service.id == *id && cx.principal.sees_instance(instance))
+    {
         Some(found) if found.node.is_external() => Error::not_found(format!(
             "the service {id:?} is on the external node {}; change it with /v1/catalog/register or /v1/catalog/deregister",
             found.node.name

@@ -5,17 +5,22 @@ mod json;
 use std::collections::BTreeMap;
 use std::time::Duration;
 
-use thane::kv::{Action, Edit, Kv, Status, Update, Watch};
+use thane::access::{Kind, Need, Principal};
+use thane::cells::DIRECTORY_PREFIX;
+use thane::kv::{Action, Edit, Entry, Kv, Status, Update, Watch};
 use thane::{CommandError, Error};
 use thane_wire::rpc::{
     EditAction, KeyEdit, KeyEntry, KeyUpdate, KeyUpdates, KeysStatus, ReadKeys, Shared, WatchKeys, WriteKeys,
     Written,
 };
-use tokio::time::timeout;
+use tokio::task::coop::consume_budget;
+use tokio::task::yield_now;
+use tokio::time::{Instant, timeout};
 
 pub(crate) use self::json::{EditDocument, KeyDocument, StoreStatus};
 pub(super) use self::json::{decoded, timestamp, version};
-use super::{Caller, Context, Operation, View, doubtful_if_stopped};
+use super::gate::root_only;
+use super::{Agent, Caller, Context, Operation, View, doubtful_if_stopped};
 use crate::events::kv::{Store, entry, size};
 
 /// Maximum number of entries in one response.
@@ -28,12 +33,20 @@ const WAIT_MAX: Duration = Duration::from_secs(60);
 const WATCHES_MAX: usize = 64;
 
 /// An operation that works on either store. By itself it uses the cluster's store, and in [`Shared`] the fleet's.
-pub(crate) trait StoreOperation: Send {
+pub(crate) trait StoreOperation: Send + Sized {
     type Output: Send;
 
     /// Whether the operation must wait until the store has loaded. That includes writes, because a deletion, a counter
     /// update or a compare-and-set depends on the existing keys.
     const NEEDS_KEYS: bool = true;
+
+    /// Like [`Operation::WAITS`].
+    const WAITS: bool = false;
+
+    /// Like [`Operation::needs`].
+    fn needs(&self, _store: Store, _agent: &Agent) -> Vec<Need<'_>> {
+        root_only::<Self>()
+    }
 
     fn apply(self, kv: Kv, cx: Context<'_>) -> impl Future<Output = Result<Self::Output, Error>> + Send;
 }
@@ -45,6 +58,11 @@ const fn view<O: StoreOperation>(store: Store) -> View {
 impl<O: StoreOperation> Operation for O {
     type Output = O::Output;
     const VIEW: View = view::<O>(Store::Own);
+    const WAITS: bool = <O as StoreOperation>::WAITS;
+
+    fn needs(&self, agent: &Agent) -> Vec<Need<'_>> {
+        StoreOperation::needs(self, Store::Own, agent)
+    }
 
     async fn run(self, cx: Context<'_>) -> Result<O::Output, Error> {
         self.apply(cx.node().kv(), cx).await
@@ -54,6 +72,11 @@ impl<O: StoreOperation> Operation for O {
 impl<O: StoreOperation> Operation for Shared<O> {
     type Output = O::Output;
     const VIEW: View = view::<O>(Store::Shared);
+    const WAITS: bool = <O as StoreOperation>::WAITS;
+
+    fn needs(&self, agent: &Agent) -> Vec<Need<'_>> {
+        StoreOperation::needs(&self.0, Store::Shared, agent)
+    }
 
     async fn run(self, cx: Context<'_>) -> Result<O::Output, Error> {
         self.0.apply(cx.node().shared(), cx).await
@@ -74,11 +97,20 @@ impl Caller {
     }
 }
 
+/// The permission to read one whole key, or to list those with a prefix.
+pub(super) fn need_to_read(key: &str, is_whole: bool) -> Need<'_> {
+    if is_whole { Need::read(Kind::Key, key) } else { Need::list(Kind::Key, key) }
+}
+
 /// Reads one key, or one page of the keys with a prefix.
 impl StoreOperation for ReadKeys {
     type Output = Vec<KeyEntry>;
 
-    async fn apply(self, kv: Kv, _cx: Context<'_>) -> Result<Vec<KeyEntry>, Error> {
+    fn needs(&self, _store: Store, _agent: &Agent) -> Vec<Need<'_>> {
+        vec![need_to_read(&self.prefix, self.is_whole)]
+    }
+
+    async fn apply(self, kv: Kv, cx: Context<'_>) -> Result<Vec<KeyEntry>, Error> {
         if self.is_whole {
             return Ok(kv.get(&self.prefix).as_ref().map(entry).into_iter().collect());
         }
@@ -86,8 +118,19 @@ impl StoreOperation for ReadKeys {
             Ok(count @ 1..ENTRIES_MAX) => count,
             _ => ENTRIES_MAX,
         };
-        let after = Some(self.after.as_str()).filter(|after| !after.is_empty());
-        Ok(first_that_fit(kv.list_after(&self.prefix, after, count).iter().map(entry).collect()))
+        let (mut after, mut visible) = (self.after, Vec::new());
+        // An empty page ends a listing, so hidden keys must not take up its space.
+        loop {
+            let page = kv.list_after(&self.prefix, Some(&*after).filter(|after| !after.is_empty()), count);
+            visible.extend(page.iter().filter(|stored| cx.principal.sees(Kind::Key, &stored.key)).map(entry));
+            match page.last() {
+                Some(last) if page.len() == count && visible.len() < count => after = last.key.to_string(),
+                _ => break,
+            }
+            yield_now().await;
+        }
+        visible.truncate(count);
+        Ok(first_that_fit(visible))
     }
 }
 
@@ -103,6 +146,12 @@ fn first_that_fit(entries: Vec<KeyEntry>) -> Vec<KeyEntry> {
 
 impl StoreOperation for WriteKeys {
     type Output = Written;
+
+    fn needs(&self, store: Store, _agent: &Agent) -> Vec<Need<'_>> {
+        let is_in_directory = |key: &str| store == Store::Shared && key.starts_with(DIRECTORY_PREFIX);
+        let kind = |key: &str| if is_in_directory(key) { Kind::Operator } else { Kind::Key };
+        self.edits.iter().map(|edit| Need::write(kind(&edit.key), &edit.key)).collect()
+    }
 
     async fn apply(self, kv: Kv, _cx: Context<'_>) -> Result<Written, Error> {
         let edits = self.edits.into_iter().map(edit).collect::<Result<Vec<_>, _>>()?;
@@ -130,15 +179,24 @@ fn edit(edit: KeyEdit) -> Result<Edit, Error> {
 /// A watch belongs to the caller that started it.
 impl StoreOperation for WatchKeys {
     type Output = KeyUpdates;
+    const WAITS: bool = true;
+
+    fn needs(&self, _store: Store, _agent: &Agent) -> Vec<Need<'_>> {
+        vec![Need::list(Kind::Key, &self.prefix)]
+    }
 
     async fn apply(self, kv: Kv, cx: Context<'_>) -> Result<KeyUpdates, Error> {
-        cx.watches.next(&kv, self).await
+        cx.watches.next(&kv, cx.principal, self).await
     }
 }
 
 impl StoreOperation for KeysStatus {
     type Output = BTreeMap<String, String>;
     const NEEDS_KEYS: bool = false;
+
+    fn needs(&self, _store: Store, agent: &Agent) -> Vec<Need<'_>> {
+        vec![Need::read(Kind::Agent, agent.node.name().to_owned())]
+    }
 
     async fn apply(self, kv: Kv, _cx: Context<'_>) -> Result<Self::Output, Error> {
         let mut numbers = numbers(&kv.status().await?);
@@ -149,11 +207,16 @@ impl StoreOperation for KeysStatus {
     }
 }
 
-/// Reads the store in a way that the other operations do not offer, as the web UI does to list directories.
+/// Reads the store in a way that the other operations do not offer, as the web UI does to list directories. The function must hide the
+/// keys that the caller may not read.
 pub(crate) struct InspectStore<F>(pub(crate) F);
 
 impl<T: Send, F: FnOnce(&Kv) -> T + Send> StoreOperation for InspectStore<F> {
     type Output = T;
+
+    fn needs(&self, _store: Store, _agent: &Agent) -> Vec<Need<'_>> {
+        vec![Need::read(Kind::Operator, "")]
+    }
 
     async fn apply(self, kv: Kv, _cx: Context<'_>) -> Result<T, Error> {
         Ok(self.0(&kv))
@@ -182,25 +245,58 @@ pub(super) fn numbers(status: &Status) -> BTreeMap<String, String> {
 /// The watches of one connection.
 #[derive(Debug, Default)]
 pub(super) struct Watches {
-    all: BTreeMap<u64, Watch>,
+    all: BTreeMap<u64, FilteredWatch>,
     last: u64,
+}
+
+#[derive(Debug)]
+struct FilteredWatch {
+    updates: Watch,
+    prefix: String,
+    /// The principal whose rules have filtered the updates so far.
+    principal: Principal,
 }
 
 impl Watches {
     /// Returns a watch's pending updates. If there are none, waits for the next update until the client's timeout.
-    async fn next(&mut self, kv: &Kv, request: WatchKeys) -> Result<KeyUpdates, Error> {
-        let number = if request.watch == 0 { self.begin(kv, &request.prefix)? } else { request.watch };
+    async fn next(
+        &mut self,
+        kv: &Kv,
+        principal: &Principal,
+        request: WatchKeys,
+    ) -> Result<KeyUpdates, Error> {
+        let number =
+            if request.watch == 0 { self.begin(kv, principal, request.prefix)? } else { request.watch };
         let watch = self.all.get_mut(&number).ok_or_else(|| {
             Error::not_found("this connection has no such watch; use watch number 0 to start one")
         })?;
         let mut updates = Vec::new();
+        if !watch.principal.has_same_rules(principal) {
+            // Other keys are visible now, so the client has to start over.
+            (watch.updates, watch.principal) = (kv.watch(&watch.prefix)?, principal.clone());
+            return Ok(KeyUpdates { watch: number, updates: vec![KeyUpdate::Again] });
+        }
         let mut bytes = 0;
-        let mut wait = Duration::from_nanos(request.wait_ns).min(WAIT_MAX);
+        let deadline = Instant::now() + Duration::from_nanos(request.wait_ns).min(WAIT_MAX);
         while updates.len() < ENTRIES_MAX && bytes < ANSWER_BYTES {
             // Updates that are already queued are returned immediately.
-            let Ok(update) = timeout(wait, watch.next()).await else { break };
-            wait = Duration::ZERO;
+            let wait = if updates.is_empty() {
+                deadline.saturating_duration_since(Instant::now())
+            } else {
+                Duration::ZERO
+            };
+            let update = tokio::select! {
+                biased;
+                () = principal.changed(), if principal.is_restricted() && updates.is_empty() => break,
+                update = timeout(wait, watch.updates.next()) => update,
+            };
+            let Ok(update) = update else { break };
             updates.push(match update.ok_or(CommandError::Stopped)? {
+                Update::Is(Entry { key, .. }) | Update::Gone(key) if !principal.sees(Kind::Key, &key) => {
+                    // A long run of hidden keys must not delay other clients.
+                    consume_budget().await;
+                    continue;
+                }
                 Update::Is(it) => {
                     let it = entry(&it);
                     bytes += size(&it);
@@ -214,13 +310,13 @@ impl Watches {
         Ok(KeyUpdates { watch: number, updates })
     }
 
-    fn begin(&mut self, kv: &Kv, prefix: &str) -> Result<u64, Error> {
+    fn begin(&mut self, kv: &Kv, principal: &Principal, prefix: String) -> Result<u64, Error> {
         if self.all.len() >= WATCHES_MAX {
             return Err(Error::overloaded(format!(
                 "This connection has reached the limit of {WATCHES_MAX} watches; open another connection"
             )));
         }
-        let watch = kv.watch(prefix)?;
+        let watch = FilteredWatch { updates: kv.watch(&prefix)?, prefix, principal: principal.clone() };
         self.last += 1;
         self.all.insert(self.last, watch);
         Ok(self.last)

@@ -6,6 +6,7 @@ mod signing_keys;
 use std::time::Duration;
 
 use bytes::Bytes;
+use thane::access::{Kind, Need};
 use thane::topics::{Delivery, GapReason, Moved, PortableCursor, SequencedBy, StartAt, Summary, authority};
 use thane::{Error, ErrorCode};
 use thane_wire::rpc::{
@@ -14,7 +15,7 @@ use thane_wire::rpc::{
 use tokio::time::timeout;
 
 pub(crate) use self::json::{MemberKeyEntry, MessageDocument, PublishedDocument, TopicEntry, key_made_at};
-use super::{Context, Operation, View, doubtful_if_stopped};
+use super::{Agent, Context, Operation, View, doubtful_if_stopped};
 
 /// Maximum number of messages in one response.
 const MESSAGES_MAX: usize = 1024;
@@ -27,6 +28,10 @@ impl Operation for CreateTopic {
     type Output = ();
     const VIEW: View = View::Topics;
 
+    fn needs(&self, _agent: &Agent) -> Vec<Need<'_>> {
+        vec![Need::write(Kind::Topic, &self.name)]
+    }
+
     async fn run(self, cx: Context<'_>) -> Result<(), Error> {
         Ok(cx.node().create_topic(&self.name, self.settings).await?)
     }
@@ -36,6 +41,10 @@ impl Operation for DeleteTopic {
     type Output = ();
     const VIEW: View = View::Topics;
 
+    fn needs(&self, _agent: &Agent) -> Vec<Need<'_>> {
+        vec![Need::write(Kind::Topic, &self.name)]
+    }
+
     async fn run(self, cx: Context<'_>) -> Result<(), Error> {
         Ok(cx.node().delete_topic(&self.name).await?)
     }
@@ -44,6 +53,10 @@ impl Operation for DeleteTopic {
 impl Operation for ListTopics {
     type Output = Vec<Topic>;
     const VIEW: View = View::Topics;
+
+    fn needs(&self, _agent: &Agent) -> Vec<Need<'_>> {
+        vec![Need::list(Kind::Topic, "")]
+    }
 
     async fn run(self, cx: Context<'_>) -> Result<Vec<Topic>, Error> {
         let topics = cx.node().topics().await?;
@@ -56,13 +69,21 @@ impl Operation for ListTopics {
             waiting,
             differs,
         };
-        Ok(topics.into_iter().map(topic).collect())
+        Ok(topics
+            .into_iter()
+            .filter(|summary| cx.principal.sees(Kind::Topic, &summary.name))
+            .map(topic)
+            .collect())
     }
 }
 
 impl Operation for Publish {
     type Output = Published;
     const VIEW: View = View::Topics;
+
+    fn needs(&self, _agent: &Agent) -> Vec<Need<'_>> {
+        vec![Need::write(Kind::Topic, &self.topic)]
+    }
 
     async fn run(self, cx: Context<'_>) -> Result<Published, Error> {
         let Self { topic, messages, key } = self;
@@ -91,6 +112,11 @@ impl Operation for Publish {
 impl Operation for ReadTopic {
     type Output = TopicPart;
     const VIEW: View = View::Topics;
+    const WAITS: bool = true;
+
+    fn needs(&self, _agent: &Agent) -> Vec<Need<'_>> {
+        vec![Need::read(Kind::Topic, &self.topic)]
+    }
 
     async fn run(self, cx: Context<'_>) -> Result<TopicPart, Error> {
         let topic = cx.node().topic(&self.topic);

@@ -1,5 +1,7 @@
 //! Connecting to an agent, for all commands that need one, and advice on connection errors.
 
+use thane::ErrorKind;
+use thane::access::UNKNOWN_TOKEN;
 use thane_wire::rpc::RpcCommand;
 
 use super::{Failure, remedy};
@@ -69,6 +71,15 @@ fn hint(address: &str, error: &ConnectError) -> String {
             "Check that an agent is running and that '{address}' is the 'RPC addr' that it prints at startup. To use a \
              different address, set -rpc-addr or {ADDRESS_VARIABLE}."
         ),
+        ConnectError::Refused(error) if error.kind() == ErrorKind::Unavailable => {
+            format!(
+                "The agent at '{address}' is starting. If this error persists, check that it can reach its cluster."
+            )
+        }
+        ConnectError::Refused(error) if error.message() == UNKNOWN_TOKEN => {
+            "The token is unknown, has expired or was revoked. 'thane acl list' shows the valid tokens."
+                .to_owned()
+        }
         ConnectError::Refused(_) => format!(
             "The agent at '{address}' denied access. Set -rpc-auth or {TOKEN_VARIABLE} to its 'rpc_auth' token, or \
              leave both empty if it has none."

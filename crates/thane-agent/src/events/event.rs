@@ -1,7 +1,9 @@
 //! Events as they are delivered to streams and handlers.
 
 use std::net::{IpAddr, Ipv4Addr, Ipv6Addr};
+use std::sync::Arc;
 
+use thane::access::{Kind, Principal};
 use thane::{
     Cause, Change, CoalescedEvent, Event, IncomingQuery, Member, MemberEventKind, RespondError, UserEvent,
 };
@@ -108,6 +110,23 @@ impl AgentEvent {
             // Each pattern has a separate watch.
             Self::Key(change) => filter.keys() == Some(&change.pattern),
         }
+    }
+
+    /// Returns the part of the event that a client may receive, if any.
+    pub(crate) fn visible_to(self: &Arc<Self>, principal: &Principal) -> Option<Arc<Self>> {
+        let is_visible = match &**self {
+            _ if !principal.is_restricted() => true,
+            Self::Members { event, members, by } => {
+                let sees = |name: &str| principal.sees(Kind::Node, name);
+                let members: Vec<_> = members.iter().filter(|member| sees(&member.name)).cloned().collect();
+                let (event, by) = (event.clone(), by.clone().filter(|accuser| sees(accuser)));
+                return (!members.is_empty()).then(|| Arc::new(Self::Members { event, members, by }));
+            }
+            Self::User(event) => principal.sees(Kind::Event, &event.name),
+            Self::Query(query) => principal.sees(Kind::MemberQuery, &query.name),
+            Self::Message(_) | Self::Key(_) => false,
+        };
+        is_visible.then(|| Arc::clone(self))
     }
 
     /// Builds the record that streams send. For a query, `query_id` is the ID that the client uses to respond.

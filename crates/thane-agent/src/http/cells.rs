@@ -1,13 +1,15 @@
 //! The cells of the fleet, their members, and events to them.
 
 use std::collections::BTreeMap;
+use std::pin::pin;
 
 use axum::extract::Path;
 use axum::http::StatusCode;
 use axum::response::IntoResponse as _;
+use futures_util::stream::{Stream, StreamExt as _, unfold};
 use serde::Serialize;
 use thane::Error;
-use thane::cells::Answers;
+use thane::cells::CallError;
 use thane_wire::rpc::{ListCells, RemoveCell};
 
 use super::request::Request;
@@ -33,7 +35,10 @@ impl<T: Serialize> Partial<T> {
     }
 }
 
-async fn gather<T: 'static>(mut answers: Answers<T>) -> Partial<BTreeMap<String, T>> {
+async fn gather<T>(
+    answers: impl Stream<Item = (String, Result<T, CallError>)>,
+) -> Partial<BTreeMap<String, T>> {
+    let mut answers = pin!(answers);
     let mut all = Partial { answered: BTreeMap::new(), missed: BTreeMap::new() };
     while let Some((cell, answer)) = answers.next().await {
         match answer {
@@ -61,7 +66,8 @@ pub(super) async fn remove(mut caller: Caller, request: Request) -> Reply {
 pub(super) async fn members(mut caller: Caller, request: Request) -> Reply {
     request.allow(&["cell", "name", "status", "tag"])?;
     let members = InCells { cells: request.all("cell"), request: request.member_filter()? };
-    let Partial { answered, missed } = gather(caller.call(members).await?).await;
+    let lists = unfold(caller.call(members).await?, |mut lists| async { Some((lists.next().await?, lists)) });
+    let Partial { answered, missed } = gather(lists).await;
     let by_cell =
         answered.into_iter().map(|(cell, all)| (cell, all.iter().map(rpc_member).collect())).collect();
     Partial { answered: Members::of_cells(&by_cell), missed }.respond()
@@ -72,7 +78,8 @@ pub(super) async fn send_event(mut caller: Caller, Path(name): Path<String>, req
     let coalesce = request.optional("coalesce").is_none() || request.flag("coalesce")?;
     let event = SendEvent { name: &name, payload: request.payload()?, coalesce };
     let sent = caller.call(InCells { cells: request.all("cell"), request: event }).await?;
-    let Partial { answered, missed } = gather(sent).await;
+    let Partial { answered, missed } =
+        gather(unfold(sent, |mut sent| async { Some((sent.next().await?, sent)) })).await;
     let cells: Vec<_> = answered.into_keys().collect();
     Partial { answered: serde_json::json!({ "event": name, "cells": cells }), missed }.respond()
 }

@@ -4,11 +4,11 @@ use std::sync::Arc;
 
 use axum::body::Body;
 use serde_json::Value;
+use thane::access::Principal;
 use thane_http::{ApiError, BoxFuture, Control, Snapshot};
 use thane_wire::rpc::RestoreBackup;
 
 use super::backup;
-use crate::api::access::Principal;
 use crate::api::agent::{Join, Leave, ReadMetrics, Reload};
 use crate::api::events::SendEvent;
 use crate::api::members::ForceLeave;
@@ -29,8 +29,8 @@ impl ConsulControl {
     }
 
     fn caller(&self) -> Caller {
-        // The server's guard has already checked the token.
-        Caller::new(&self.0, Principal::Root)
+        // Consul's routes check their own permissions.
+        Caller::new(&self.0, Principal::internal())
     }
 }
 

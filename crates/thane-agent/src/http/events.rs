@@ -6,6 +6,7 @@ use std::time::Instant;
 
 use axum::extract::{Path, State};
 use axum::response::sse::Event;
+use thane::access::Principal;
 use thane::{Error, ErrorCode};
 use thane_wire::rpc::Record;
 use tokio::sync::mpsc::{self, Receiver, Sender};
@@ -64,6 +65,7 @@ pub(super) async fn stream(State(context): State<Context>, mut caller: Caller, r
     let missed = Arc::new(AtomicU64::new(0));
     let sink = Arc::new(Sink {
         filters,
+        principal: caller.principal()?,
         queue,
         missed: Arc::clone(&missed),
         pending: Arc::clone(&context.pending),
@@ -89,6 +91,7 @@ enum Item {
 /// Receives the events and log lines for one client from the hub and the log.
 struct Sink {
     filters: Vec<EventFilter>,
+    principal: Principal,
     queue: Sender<Item>,
     missed: Arc<AtomicU64>,
     pending: Arc<PendingQueries>,
@@ -123,11 +126,12 @@ impl Subscriber for Sink {
         if !self.filters.iter().any(|filter| news.event.passes(filter)) {
             return;
         }
-        let id = match &*news.event {
+        let Some(event) = news.event.visible_to(&self.principal) else { return };
+        let id = match &*event {
             AgentEvent::Query(query) => self.pending.add(query.clone()),
             _ => 0,
         };
-        if let Taken::DroppedAndDue(text) = self.put(Item::Event(Arc::clone(&news.event), id)) {
+        if let Taken::DroppedAndDue(text) = self.put(Item::Event(event, id)) {
             warn!(target: "agent", "{text}");
         }
     }
@@ -198,6 +202,7 @@ mod tests {
         let missed = Arc::new(AtomicU64::new(0));
         let sink = Sink {
             filters: Vec::new(),
+            principal: Principal::internal(),
             queue,
             missed: Arc::clone(&missed),
             pending: Arc::default(),

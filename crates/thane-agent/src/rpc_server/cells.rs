@@ -4,8 +4,9 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use bytes::Bytes;
+use thane::access::Attempt;
 use thane::cells::{Answers, CallError, Serving};
-use thane::{Error, ErrorKind, Member, MemberFilter};
+use thane::{Error, ErrorKind, MemberFilter};
 use thane_wire::limits::RPC_BODY_BYTES_MAX;
 use thane_wire::rpc::{
     self, AskCells, CellAnswer, CellAnswers, Command, Request, RequestDecoder, Response, ResponseBody,
@@ -16,7 +17,7 @@ use tokio::time::timeout;
 use super::dispatch::Dispatcher;
 use super::queries;
 use crate::api::agent::ReadStats;
-use crate::api::cells::{ForwardedRequest, InCells};
+use crate::api::cells::{FALLBACK_SEQ, ForwardedRequest, InCells, MemberLists};
 use crate::api::events::SendEvent;
 use crate::api::{Backend, Caller};
 use crate::events::event::rpc_member;
@@ -62,7 +63,7 @@ const QUERY_BYTES_MAX: usize = RPC_BODY_BYTES_MAX - 2 * POLL_BYTES;
 #[derive(Debug)]
 pub(super) enum FanOut {
     Event(Answers<()>),
-    Members(Answers<Vec<Member>>),
+    Members(MemberLists),
     Command(Answers<Bytes>),
 }
 
@@ -90,10 +91,8 @@ impl FanOut {
                 let lasts =
                     if let Request::Query(query) = &request { query.timeout_ns.unsigned_abs() } else { 0 };
                 let timeout = PATIENCE + Duration::from_nanos(lasts).min(QUERY_MAX);
-                let mut bytes = Vec::new();
-                request.encode(0, &mut bytes);
                 Self::Command(
-                    caller.call(InCells { cells, request: ForwardedRequest { bytes, timeout } }).await?,
+                    caller.call(InCells { cells, request: ForwardedRequest { request, timeout } }).await?,
                 )
             }
         })
@@ -113,25 +112,21 @@ impl FanOut {
     }
 
     async fn next(&mut self) -> Option<CellAnswer> {
-        match self {
-            Self::Event(answers) => next_of(answers, |()| response(None)).await,
-            Self::Members(answers) => {
-                next_of(answers, |all| {
-                    response(Some(ResponseBody::Members(all.iter().map(rpc_member).collect())))
-                })
-                .await
-            }
-            Self::Command(answers) => next_of(answers, Vec::from).await,
-        }
+        Some(match self {
+            Self::Event(answers) => cell_answer(answers.next().await?, |()| response(None)),
+            Self::Members(lists) => cell_answer(lists.next().await?, |all| {
+                response(Some(ResponseBody::Members(all.iter().map(rpc_member).collect())))
+            }),
+            Self::Command(answers) => cell_answer(answers.next().await?, Vec::from),
+        })
     }
 }
 
-async fn next_of<T: 'static>(answers: &mut Answers<T>, encode: fn(T) -> Vec<u8>) -> Option<CellAnswer> {
-    let (cell, answer) = answers.next().await?;
-    Some(match answer {
+fn cell_answer<T>((cell, answer): (String, Result<T, CallError>), encode: fn(T) -> Vec<u8>) -> CellAnswer {
+    match answer {
         Ok(answer) => CellAnswer { cell, response: encode(answer), ..CellAnswer::default() },
         Err(error) => failed(cell, error),
-    })
+    }
 }
 
 /// `CellAnswer` has no field for the kind of its error, so the kind travels in `response`.
@@ -173,7 +168,10 @@ async fn execute(mut caller: Caller, request: &[u8]) -> Result<Vec<u8>, Error> {
     let mut decoder = RequestDecoder::new();
     decoder.push(request);
     let request = decoder.next_request().ok().flatten();
-    let (_, request) = request.ok_or_else(|| Error::invalid("cannot decode the command"))?;
+    let (seq, request) = request.ok_or_else(|| Error::invalid("cannot decode the command"))?;
+    if seq == FALLBACK_SEQ && caller.is_under_acl() {
+        return Err(Error::unavailable(Attempt::FALLBACK_REFUSED));
+    }
     check_remote(&request)?;
     let response = match ThaneRequest::try_from(request) {
         Ok(request) => request.serve(0, &mut Dispatcher::new(caller)).await,

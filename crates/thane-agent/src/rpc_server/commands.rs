@@ -5,10 +5,11 @@ use std::net::SocketAddr;
 use std::sync::Arc;
 
 use bytes::Bytes;
+use thane::access::{Client, Interface, Origin, Principal};
 use thane::{Error, ErrorCode, MemberFilter};
 use thane_wire::rpc::{
-    self, Command, KeyReply, Request, Response, ResponseBody, ResponseHeader, ThaneRequest, VERSION,
-    encode_typed_error, error_text,
+    self, Command, Diagnose, KeyReply, Request, Response, ResponseBody, ResponseHeader, RpcCommand as _,
+    ThaneRequest, VERSION, encode_typed_error, error_text,
 };
 use tokio::task::JoinSet;
 use tracing::{error, info, warn};
@@ -22,7 +23,7 @@ use super::streams::EventStream;
 use crate::api::agent::{ChangeTags, Join, Leave, ReadStats};
 use crate::api::events::{OpenEvents, OpenLog, SendEvent};
 use crate::api::keyring::KeyRequest;
-use crate::api::members::{FindMembers, ForceLeave, ListMembers, ReadCoordinate};
+use crate::api::members::{FindMembers, ForceLeave, ListAllMembers, ListMembers, ReadCoordinate};
 use crate::api::queries::{PendingQueries, Respond};
 use crate::api::{Caller, Operation};
 use crate::events::filter::EventFilter;
@@ -49,6 +50,10 @@ pub(super) struct Session {
     pending: Arc<PendingQueries>,
     /// The queries that this client started. They are canceled when the connection closes.
     queries: JoinSet<()>,
+    /// Tasks that close the connection when the principal of a stream or the monitor changes, by the same sequence numbers.
+    watchdogs: BTreeMap<u64, JoinSet<()>>,
+    /// Whether the previous request was a diagnosis, which `thane doctor` follows with a request for the members.
+    is_diagnosing: bool,
     sources: u64,
 }
 
@@ -62,7 +67,7 @@ pub(super) enum Next {
 impl Session {
     pub(super) fn new(shared: Arc<Shared>, outbox: Arc<Outbox>) -> Self {
         Self {
-            dispatcher: Dispatcher::new(Caller::new(&shared.backend, shared.auth.anonymous())),
+            dispatcher: Dispatcher::new(Caller::connected(&shared.backend, origin(&outbox))),
             shared,
             outbox,
             has_shaken_hands: false,
@@ -72,6 +77,8 @@ impl Session {
             monitor: None,
             pending: Arc::default(),
             queries: JoinSet::new(),
+            watchdogs: BTreeMap::new(),
+            is_diagnosing: false,
             sources: 0,
         }
     }
@@ -135,10 +142,13 @@ impl Session {
         }
         // Serf's protocol rejects even unknown commands this way, and sends no body with the error.
         if !matches!(command, Command::Handshake | Command::Auth)
-            && let Err(error) = self.dispatcher.caller.authorize()
+            && let Err(error) = self.dispatcher.caller.principal()
         {
-            warn!(target: "agent.ipc", "Client sending commands before auth");
-            self.refuse(seq, &error, None);
+            if error.code() == Some(ErrorCode::AuthRequired) {
+                warn!(target: "agent.ipc", "Client sending commands before auth");
+            }
+            let body = empty_body(&command).filter(|_| error.code() != Some(ErrorCode::AuthRequired));
+            self.refuse(seq, &error, body);
             return Next::Continue;
         }
         if matches!(request, Request::Unknown { .. }) {
@@ -153,6 +163,7 @@ impl Session {
             }
             Err(request) => self.serf_command(seq, request).await,
         };
+        self.is_diagnosing = responded.is_ok() && command.name() == Diagnose::NAME;
         if let Err(error) = responded {
             self.refuse(seq, &error, empty_body(&command));
         }
@@ -201,7 +212,7 @@ impl Session {
     async fn command_without_body(&mut self, request: Request) -> Result<(), Error> {
         match request {
             Request::Handshake { version } => self.handshake(version),
-            Request::Auth { key } => self.dispatcher.caller.authenticate(&self.shared.auth, &key),
+            Request::Auth { key } => self.dispatcher.caller.authenticate(&key, &origin(&self.outbox)),
             Request::Stop { stop } => {
                 self.stop(stop);
                 Ok(())
@@ -239,7 +250,11 @@ impl Session {
 
     /// Lists the members. This is the most frequent request, so all clients share one encoded body.
     async fn members(&mut self, seq: u64) -> Result<(), Error> {
-        let listed = self.call(ListMembers).await?;
+        let listed = if self.is_diagnosing {
+            self.call(ListAllMembers).await?
+        } else {
+            self.call(ListMembers).await?
+        };
         self.outbox.respond([encoded(&Response::new(seq, "")), listed.body()]);
         Ok(())
     }
@@ -262,10 +277,18 @@ impl Session {
                 "This connection has {QUERIES_MAX} queries in progress; wait for some of them to finish"
             )));
         }
+        let principal = self.dispatcher.caller.principal()?;
         let replies = self.call(query).await?;
         self.respond(seq, None);
         let source = self.next_source();
-        self.queries.spawn(queries::forward(replies, seq, source, Arc::clone(&self.outbox)));
+        let forward = queries::forward(replies, seq, source, Arc::clone(&self.outbox));
+        let watchdog = watchdog(principal, Arc::clone(&self.outbox));
+        self.queries.spawn(async move {
+            tokio::select! {
+                () = forward => {}
+                () = watchdog => {}
+            }
+        });
         Ok(())
     }
 
@@ -286,10 +309,12 @@ impl Session {
                 "This connection has reached the limit of {STREAMS_MAX} streams; stop one or open another connection"
             )));
         }
+        let principal = self.dispatcher.caller.principal()?;
         let hub = self.call(OpenEvents).await?;
+        self.watch(seq, principal.clone());
         self.respond(seq, None);
         let (outbox, pending) = (Arc::clone(&self.outbox), Arc::clone(&self.pending));
-        let stream = Arc::new(EventStream::new(filters, seq, self.next_source(), outbox, pending));
+        let stream = Arc::new(EventStream::new(filters, principal, seq, self.next_source(), outbox, pending));
         self.streams.insert(seq, Arc::clone(&stream));
         self.hub.insert(hub).subscribe(timing, stream);
         Ok(())
@@ -302,7 +327,9 @@ impl Session {
         if self.monitor.is_some() {
             return Err(Error::conflict(error_text::MONITOR_EXISTS));
         }
+        let principal = self.dispatcher.caller.principal()?;
         let log = self.call(OpenLog).await?;
+        self.watch(seq, principal);
         self.respond(seq, None);
         let sink = Arc::new(MonitorSink::new(Arc::clone(&self.outbox), seq, self.next_source()));
         self.monitor = Some(Arc::clone(&sink));
@@ -310,8 +337,13 @@ impl Session {
         Ok(())
     }
 
+    fn watch(&mut self, seq: u64, principal: Principal) {
+        self.watchdogs.entry(seq).or_default().spawn(watchdog(principal, Arc::clone(&self.outbox)));
+    }
+
     /// Stops the stream or monitor with this sequence number, if there is one.
     fn stop(&mut self, seq: u64) {
+        self.watchdogs.remove(&seq);
         if let Some(stream) = self.streams.remove(&seq) {
             stream.stop();
             self.forget_stopped_streams();
@@ -359,6 +391,17 @@ impl Session {
         }
         self.outbox.respond([bytes.into()]);
     }
+}
+
+fn origin(outbox: &Outbox) -> Origin {
+    Origin { interface: Interface::Rpc, client: Client::Address(outbox.client.ip()) }
+}
+
+/// Closes the connection when a principal changes, because Serf's protocol has no way to end a single stream.
+async fn watchdog(principal: Principal, outbox: Arc<Outbox>) {
+    principal.changed().await;
+    info!(target: "agent.ipc", "Closing the connection of client {}: its token or its rules have changed", outbox.client);
+    outbox.end();
 }
 
 fn encoded(response: &Response) -> Bytes {

@@ -3,6 +3,7 @@
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
 
+use thane::access::Principal;
 use tracing::warn;
 
 use super::outbox::{Outbox, Pushed, Source};
@@ -15,6 +16,7 @@ use crate::events::hub::{News, Subscriber};
 #[derive(Debug)]
 pub(super) struct EventStream {
     filters: Vec<EventFilter>,
+    principal: Principal,
     seq: u64,
     source: Source,
     outbox: Arc<Outbox>,
@@ -28,12 +30,13 @@ impl EventStream {
     /// request.
     pub(super) fn new(
         filters: Vec<EventFilter>,
+        principal: Principal,
         seq: u64,
         source: Source,
         outbox: Arc<Outbox>,
         pending: Arc<PendingQueries>,
     ) -> Self {
-        Self { filters, seq, source, outbox, pending, stopped: false.into() }
+        Self { filters, principal, seq, source, outbox, pending, stopped: false.into() }
     }
 
     /// Stops the stream, because the client asked for that or is gone.
@@ -47,13 +50,16 @@ impl Subscriber for EventStream {
         if !self.filters.iter().any(|filter| news.event.passes(filter)) {
             return;
         }
+        let Some(event) = news.event.visible_to(&self.principal) else { return };
         let mut bytes = Vec::new();
-        if let AgentEvent::Query(query) = &*news.event {
+        if let AgentEvent::Query(query) = &*event {
             // Each stream assigns its own ID to the query.
             let id = self.pending.add(query.clone());
-            news.event.to_record(id).encode(self.seq, &mut bytes);
-        } else {
+            event.to_record(id).encode(self.seq, &mut bytes);
+        } else if Arc::ptr_eq(&event, &news.event) {
             news.record().encode(self.seq, &mut bytes);
+        } else {
+            event.to_record(0).encode(self.seq, &mut bytes);
         }
         match self.outbox.record(self.source, bytes) {
             Pushed::Queued | Pushed::Dropped => {}
@@ -87,7 +93,14 @@ mod tests {
 
     fn stream(seq: u64, filters: &str, outbox: &Arc<Outbox>) -> Arc<EventStream> {
         let filters = EventFilter::parse_list(filters).unwrap();
-        Arc::new(EventStream::new(filters, seq, Source(seq), Arc::clone(outbox), Arc::default()))
+        Arc::new(EventStream::new(
+            filters,
+            Principal::internal(),
+            seq,
+            Source(seq),
+            Arc::clone(outbox),
+            Arc::default(),
+        ))
     }
 
     fn records(outbox: &Outbox) -> Vec<(u64, Record)> {

@@ -3,6 +3,7 @@
 use std::sync::Arc;
 
 use serde_json::Value;
+use thane::access::{Kind, Need};
 use thane::{Error, Tags};
 use thane_wire::rpc::{PageAddress, Stats};
 
@@ -21,6 +22,10 @@ pub(crate) struct Join<'a> {
 impl Operation for Join<'_> {
     type Output = usize;
     const VIEW: View = View::Cluster;
+
+    fn needs(&self, agent: &Agent) -> Vec<Need<'_>> {
+        vec![Need::write(Kind::Agent, agent.node.name().to_owned())]
+    }
 
     async fn run(self, cx: Context<'_>) -> Result<usize, Error> {
         cx.agent().join(self.addresses, self.replay).await
@@ -45,6 +50,10 @@ impl Operation for Leave {
     type Output = ShutdownGuard;
     const VIEW: View = View::Cluster;
 
+    fn needs(&self, agent: &Agent) -> Vec<Need<'_>> {
+        vec![Need::write(Kind::Agent, agent.node.name().to_owned())]
+    }
+
     async fn run(self, cx: Context<'_>) -> Result<ShutdownGuard, Error> {
         let agent = Arc::clone(cx.agent());
         // A separate task, so that the agent leaves and stops even if the client disconnects.
@@ -61,6 +70,10 @@ impl Operation for Reload {
     type Output = ();
     const VIEW: View = View::Cluster;
 
+    fn needs(&self, agent: &Agent) -> Vec<Need<'_>> {
+        vec![Need::write(Kind::Agent, agent.node.name().to_owned())]
+    }
+
     async fn run(self, cx: Context<'_>) -> Result<(), Error> {
         cx.agent().reload().await
     }
@@ -73,6 +86,10 @@ pub(crate) struct ReadTags;
 impl Operation for ReadTags {
     type Output = Tags;
     const VIEW: View = View::Cluster;
+
+    fn needs(&self, agent: &Agent) -> Vec<Need<'_>> {
+        vec![Need::read(Kind::Node, agent.node.name().to_owned())]
+    }
 
     async fn run(self, cx: Context<'_>) -> Result<Tags, Error> {
         Ok(cx.node().tags().await)
@@ -90,6 +107,10 @@ impl Operation for ChangeTags<'_> {
     type Output = ();
     const VIEW: View = View::Cluster;
 
+    fn needs(&self, agent: &Agent) -> Vec<Need<'_>> {
+        vec![Need::write(Kind::Node, agent.node.name().to_owned())]
+    }
+
     async fn run(self, cx: Context<'_>) -> Result<(), Error> {
         cx.agent().change_tags(self.set, self.delete).await
     }
@@ -102,6 +123,10 @@ pub(crate) struct ReadStats;
 impl Operation for ReadStats {
     type Output = Stats;
     const VIEW: View = View::Cluster;
+
+    fn needs(&self, agent: &Agent) -> Vec<Need<'_>> {
+        vec![Need::read(Kind::Agent, agent.node.name().to_owned())]
+    }
 
     async fn run(self, cx: Context<'_>) -> Result<Stats, Error> {
         Ok(cx.agent().stats().await)
@@ -116,6 +141,10 @@ impl Operation for ReadMetrics {
     type Output = Value;
     const VIEW: View = View::Cluster;
 
+    fn needs(&self, agent: &Agent) -> Vec<Need<'_>> {
+        vec![Need::read(Kind::Agent, agent.node.name().to_owned())]
+    }
+
     async fn run(self, cx: Context<'_>) -> Result<Value, Error> {
         Ok(cx.backend.metrics().map(Metrics::summary).unwrap_or_default())
     }
@@ -124,6 +153,10 @@ impl Operation for ReadMetrics {
 impl Operation for PageAddress {
     type Output = String;
     const VIEW: View = View::Cluster;
+
+    fn needs(&self, _agent: &Agent) -> Vec<Need<'_>> {
+        vec![Need::read(Kind::Operator, "")]
+    }
 
     async fn run(self, cx: Context<'_>) -> Result<String, Error> {
         let address = cx.agent().http.get().cloned();

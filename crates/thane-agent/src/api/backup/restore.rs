@@ -2,7 +2,7 @@
 
 use std::time::Duration;
 
-use thane::access::{Access, Record};
+use thane::access::{Access, Level, Need, Record};
 use thane::consistent::{ConsistentKv, KeysBackup};
 use thane::kv::Kv;
 use thane::services::{external, prepared};
@@ -83,7 +83,10 @@ struct Plan {
 
 impl Caller {
     pub(crate) async fn begin_upload(&mut self) -> Result<Upload, Error> {
-        Ok(Upload { file: Vec::new(), _slot: self.call(Reserve::Transfer).await? })
+        // The restore itself is audited.
+        let needs: Vec<_> = Need::backup(Level::Write).into_iter().map(Need::routine).collect();
+        let slot = self.authorize_steps(&needs)?.call(Reserve::Transfer).await?;
+        Ok(Upload { file: Vec::new(), _slot: slot })
     }
 
     /// Starts to restore an uploaded file. If this fails, nothing has changed.
@@ -92,6 +95,10 @@ impl Caller {
         upload: Upload,
         options: RestoreBackup,
     ) -> Result<Restore, Error> {
+        self.authorize_steps(&Need::backup(Level::Write))?.begin_restore(upload, options).await
+    }
+
+    async fn begin_restore(&mut self, upload: Upload, options: RestoreBackup) -> Result<Restore, Error> {
         let slot = self.call(Reserve::Restore).await?;
         let mut backup = in_background(move || Backup::read(&upload.file[..])).await??;
         select(&mut backup, &options.only)?;

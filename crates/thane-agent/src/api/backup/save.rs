@@ -1,6 +1,6 @@
 //! Taking a backup.
 
-use thane::access::Access;
+use thane::access::{Access, Level, Need};
 use thane::kv::Kv;
 use thane::services::{external, prepared};
 use thane::{Error, Freshness};
@@ -31,6 +31,10 @@ pub(crate) struct Download {
 impl Caller {
     /// Takes a backup of everything that the cluster replicates. If any of it cannot be read, this fails instead of leaving it out.
     pub(crate) async fn save_backup(&mut self, consistency: Consistency) -> Result<Download, Error> {
+        self.authorize_steps(&Need::backup(Level::Read))?.take_backup(consistency).await
+    }
+
+    async fn take_backup(&mut self, consistency: Consistency) -> Result<Download, Error> {
         let slot = self.call(Reserve::Transfer).await?;
         let manifest = Manifest::now(&self.call(OpenNode).await?);
         let manifest = Manifest { stale: consistency == Consistency::Local, ..manifest };

@@ -3,6 +3,7 @@
 use std::sync::{Arc, Mutex, MutexGuard, OnceLock, PoisonError};
 
 use bytes::Bytes;
+use thane::access::{Kind, Level, Need, Principal};
 use thane::{Member, Node};
 use thane_wire::rpc::ResponseBody;
 
@@ -68,6 +69,15 @@ impl MemberList {
 }
 
 impl Listed {
+    /// Returns the members that a client may read.
+    pub(super) fn visible_to(self: Arc<Self>, principal: &Principal) -> Arc<Self> {
+        if principal.meets(&Need::prefix(Kind::Node, "", Level::Read)) {
+            return self;
+        }
+        let visible = self.members.iter().filter(|member| principal.sees(Kind::Node, &member.name));
+        Arc::new(Self { revision: self.revision, members: visible.cloned().collect(), body: OnceLock::new() })
+    }
+
     /// Returns the encoded response that lists all members.
     pub(crate) fn body(&self) -> Bytes {
         let encoded = || {

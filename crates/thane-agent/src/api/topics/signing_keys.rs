@@ -2,16 +2,21 @@
 
 use base64::Engine as _;
 use base64::engine::general_purpose::STANDARD;
+use thane::access::{Kind, Need};
 use thane::topics::{MemberKey, PublicKey};
 use thane::{Error, Node};
 use thane_wire::rpc::{self, DistrustMemberKey, MemberKeys, RenewMemberKey, TrustMemberKey};
 
-use crate::api::{Context, Operation, View};
+use crate::api::{Agent, Context, Operation, View};
 use crate::base64_key;
 
 impl Operation for MemberKeys {
     type Output = Vec<rpc::MemberKey>;
     const VIEW: View = View::Topics;
+
+    fn needs(&self, _agent: &Agent) -> Vec<Need<'_>> {
+        vec![Need::read(Kind::Operator, "")]
+    }
 
     async fn run(self, cx: Context<'_>) -> Result<Self::Output, Error> {
         list(cx.node()).await
@@ -21,6 +26,10 @@ impl Operation for MemberKeys {
 impl Operation for TrustMemberKey {
     type Output = Vec<rpc::MemberKey>;
     const VIEW: View = View::Topics;
+
+    fn needs(&self, _agent: &Agent) -> Vec<Need<'_>> {
+        vec![Need::write(Kind::Operator, "")]
+    }
 
     async fn run(self, cx: Context<'_>) -> Result<Self::Output, Error> {
         let (node, Self { member, key }) = (cx.node(), self);
@@ -34,6 +43,10 @@ impl Operation for DistrustMemberKey {
     type Output = Vec<rpc::MemberKey>;
     const VIEW: View = View::Topics;
 
+    fn needs(&self, _agent: &Agent) -> Vec<Need<'_>> {
+        vec![Need::write(Kind::Operator, "")]
+    }
+
     async fn run(self, cx: Context<'_>) -> Result<Self::Output, Error> {
         let (node, Self { member, key }) = (cx.node(), self);
         node.distrust_member_key(&member, read(&key)?).await?;
@@ -44,6 +57,10 @@ impl Operation for DistrustMemberKey {
 impl Operation for RenewMemberKey {
     type Output = Vec<rpc::MemberKey>;
     const VIEW: View = View::Topics;
+
+    fn needs(&self, _agent: &Agent) -> Vec<Need<'_>> {
+        vec![Need::write(Kind::Operator, "")]
+    }
 
     async fn run(self, cx: Context<'_>) -> Result<Self::Output, Error> {
         let node = cx.node();
