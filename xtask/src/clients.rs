@@ -87,7 +87,10 @@ const CLIENTS: [Client; 13] = [
     Client {
         name: "prometheus",
         source: Source::Conda("prometheus=2.34.0"),
-        tests: &["prometheus::prometheus_finds_targets_by_consuls_api_by_http_and_by_dns"],
+        tests: &[
+            "prometheus::prometheus_finds_targets_by_consuls_api_by_http_and_by_dns",
+            "prometheus::prometheus_finds_only_the_targets_that_its_token_may_read",
+        ],
     },
     // The conda-forge package contains only the server.
     Client {

@@ -262,6 +262,44 @@ fn cells_are_set_up_as_printed() {
     assert!(session.log().contains(&format!("\nus  b  {}:7947  alive", session.host)), "{}", session.log());
 }
 
+/// The agent as a systemd service, and a client without a token.
+const SERVICE: &str = r#"
+start() {
+    thane agent -node=a -bind="$HOST" -http-addr="$HOST:8500" -data-dir=data -config-dir=etc/thane.d &
+    agent=$!
+    until curl "$HOST:8500/v1/status/leader"; do kill -0 $agent; command sleep 0.1; done
+}
+systemctl() {
+    case $1 in
+        restart) kill $agent; wait $agent || true; start ;;
+        reload) curl -X PUT -H "X-Consul-Token: $SERF_RPC_AUTH" "$HOST:8500/v1/agent/reload" ;;
+    esac
+}
+anonymous() { command curl --noproxy '*' -s -o /dev/null -w 'anonymous %{http_code}\n' "$HOST:8500/v1/kv/web/color"; }
+mkdir -p var/lib/thane
+start
+thane kv put web/color blue
+"#;
+
+#[test]
+fn acls_are_turned_on_as_printed_and_refuse_anonymous_clients_only_at_the_end() {
+    let mut session = Session::new(35);
+    let steps = blocks(&page_with_transcripts("docs/operations/access-control.md"), "sh");
+    let steps: Vec<_> = steps.iter().map(|step| session.here(step) + "anonymous\n").collect();
+    session.run(&format!("{SHELL}{SERVICE}{}", steps.concat()));
+    let log = session.log();
+    let statuses: Vec<_> = log
+        .lines()
+        .filter_map(|line| Some(line.rsplit_once("anonymous ")?.1))
+        .filter(|rest| rest.len() == 3)
+        .collect();
+    assert_eq!(statuses, ["200", "200", "200", "200", "200", "200", "403", "403"], "{log}");
+    for shown in [r#""Description":"web-1""#, r#""action":"key read","resource":"web/color","allowed":true}"#]
+    {
+        assert!(log.contains(shown), "{shown} is missing from {log}");
+    }
+}
+
 #[test]
 fn the_live_page_is_found_as_printed() {
     let mut session = Session::new(14);

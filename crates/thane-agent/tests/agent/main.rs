@@ -10,6 +10,7 @@ mod harness;
 #[path = "../../../thane/tests/nodes/loopback.rs"]
 mod loopback;
 
+mod acl;
 mod addresses;
 mod backup;
 mod bursts;

@@ -2,6 +2,7 @@
 
 use std::process::{Command, Stdio};
 
+use crate::acl::Enforcing;
 use crate::installed;
 use crate::served::{Agent, Folder, PAGE, Site, block, get, wait_for_answers};
 use crate::support::manual::own_host;
@@ -10,13 +11,19 @@ use crate::support::{Reaped, thane};
 #[test]
 fn traefik_routes_to_healthy_instances() {
     let Some(folder) = installed("traefik") else { return };
-    let agent = Agent::start(11, &["-node=a"]);
+    let files = Folder::new("traefik");
+    let acl = Enforcing::start(11, &files);
+    let (agent, token) = (&acl.agent, acl.token(r#"service "hidden" { policy = "deny" }"#, "discovery"));
+    let hidden = Site::start(15, "hidden");
+    let register = format!("services register -name=hidden -address={} -port={}", hidden.host, hidden.port);
+    assert_eq!(thane(&register.split(' ').collect::<Vec<_>>(), &agent.env()).exit_code, Some(0));
     let (one, two) = (Site::start(12, "one"), Site::start(13, "two"));
     agent.register_web("web-1", &one);
     let line = block(PAGE, "sh", "traefik ").replace("127.0.0.1:8500", &agent.http());
     let balancer = format!("{}:8000", own_host(14));
     let mut traefik = Command::new(folder.join("bin/traefik"));
     traefik.args(line.split_whitespace().skip(1)).arg(format!("--entrypoints.web.address={balancer}"));
+    traefik.arg(format!("--providers.consulcatalog.endpoint.token={token}"));
     // Changes are let through once in 2 s otherwise.
     traefik.args(["--providers.providersthrottleduration=100ms", "--log.level=ERROR"]);
     traefik.args(["--global.checknewversion=false", "--global.sendanonymoususage=false"]);
@@ -28,6 +35,8 @@ fn traefik_routes_to_healthy_instances() {
     wait_for_answers(&balancer, &[(200, "two")]);
     drop(two);
     wait_for_answers(&balancer, &[(404, "")]);
+    assert_eq!(get(&balancer, "hidden", "/").unwrap().0, 404);
+    assert_eq!(acl.refusals(), [""; 0]);
 }
 
 #[test]

@@ -154,6 +154,10 @@ fn the_live_page_takes_its_token_from_the_address_and_hides_it() {
     let a = Agent::start_with_token(105, &["-node=a", &format!("-config-file={config}")], "open sesame#1");
     browser.open(&format!("http://{}/ui/", a.http()));
     says(&mut browser, HEADLINE, "Authentication required");
+    browser.js("document.querySelector('.sign-in input').value = 'open sesame#1'; document.querySelector('.sign-in button').click()");
+    says(&mut browser, HEADLINE, "a is alone");
+    browser.js("[...document.querySelectorAll('header button')].at(-1).click()");
+    says(&mut browser, HEADLINE, "Authentication required");
     browser.forget_complaints();
     let mut env = a.env();
     env.insert("SERF_RPC_AUTH".to_owned(), "open sesame#1".to_owned());

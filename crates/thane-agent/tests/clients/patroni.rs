@@ -8,7 +8,7 @@ use std::time::{Duration, Instant};
 
 use serde_json::{Value, json};
 
-use crate::consul::agent_with_locks;
+use crate::acl::Enforcing;
 use crate::firewall::{Network, is_root};
 use crate::installed;
 use crate::served::{Folder, block, get, wait_for_address};
@@ -70,7 +70,8 @@ fn unprivileged(program: &Path) -> Command {
 struct Store {
     /// The name of its section in Patroni's configuration.
     kind: &'static str,
-    address: String,
+    /// The contents of that section.
+    settings: Value,
     /// The seconds that a primary keeps retrying a failed request before it demotes itself.
     retry_timeout: u32,
 }
@@ -90,7 +91,7 @@ impl<'a> Machine<'a> {
             "scope": "demo",
             "name": name,
             "log": {"level": "ERROR"},
-            store.kind: {"host": store.address},
+            store.kind: store.settings,
             "restapi": {"listen": format!("{host}:8008"), "connect_address": format!("{host}:8008")},
             "bootstrap": {
                 "dcs": {
@@ -254,8 +255,15 @@ fn leader(hosts: &[String]) -> Result<String, String> {
 fn no_committed_row_is_lost_with_the_machine_of_the_primary() {
     let Some(programs) = Programs::installed() else { return };
     let folder = Folder::new("patroni");
-    let agent = agent_with_locks(91, &folder);
-    let took = fail_over(&programs, &folder, ("consul", agent.http()), [92, 93, 94]);
+    let acl = Enforcing::start(91, &folder);
+    let token = acl.token_from_manual("service/demo", "");
+    let settings = json!({"host": acl.agent.http(), "token": token, "register_service": true});
+    let took = fail_over(&programs, &folder, ("consul", settings), [92, 93, 94]);
+    assert_eq!(acl.refusals(), [""; 0]);
+    assert_eq!(
+        ["kv/service/demo/config", "kv/service/other/config"].map(|path| acl.status(&token, path)),
+        [200, 403]
+    );
     println!("with Thane another server takes writes after {took:.1?}");
 }
 
@@ -271,7 +279,8 @@ fn the_same_failover_is_timed_with_etcd() {
     );
     command.arg(format!("--listen-peer-urls=http://{host}:2380")).current_dir(folder.path());
     let _etcd = Reaped(command.stderr(Stdio::null()).spawn().unwrap());
-    let took = fail_over(&programs, &folder, ("etcd3", format!("{host}:2379")), [96, 97, 98]);
+    let took =
+        fail_over(&programs, &folder, ("etcd3", json!({"host": format!("{host}:2379")})), [96, 97, 98]);
     println!("with etcd another server takes writes after {took:.1?}");
 }
 
@@ -279,10 +288,10 @@ fn the_same_failover_is_timed_with_etcd() {
 fn fail_over(
     programs: &Programs,
     folder: &Folder,
-    (kind, address): (&'static str, String),
+    (kind, settings): (&'static str, Value),
     hosts: [u8; 3],
 ) -> Duration {
-    let store = Store { kind, address, retry_timeout: 3 };
+    let store = Store { kind, settings, retry_timeout: 3 };
     let mut cluster = Cluster::start(programs, folder, &[store.clone(), store.clone(), store], hosts);
 
     let primary = cluster.primary().unwrap();
@@ -309,7 +318,11 @@ fn fail_over(
 
 /// The stores at three consecutive agents, with the longest retry timeout that Patroni allows for [`TTL`].
 fn stores_at(network: &Network, first: usize) -> [Store; 3] {
-    [0, 1, 2].map(|at| Store { kind: "consul", address: network.http(first + at), retry_timeout: 9 })
+    [0, 1, 2].map(|at| Store {
+        kind: "consul",
+        settings: json!({"host": network.http(first + at)}),
+        retry_timeout: 9,
+    })
 }
 
 /// Patroni uses non-voters, which can always reach a quorum. Each voter is cut off in turn, so the test hits the Raft leader and

@@ -7,6 +7,7 @@ use std::process::{Command, Stdio};
 
 use serde_json::Value;
 
+use crate::acl::Enforcing;
 use crate::installed;
 use crate::served::{Agent, Folder, PAGE, Site, block, get};
 use crate::support::manual::own_host;
@@ -138,4 +139,26 @@ fn prometheus_works_with_the_configurations_of_the_manual() {
         &hosts.map(|last| ("thane".to_owned(), format!("{}:9373", own_host(last)))).into(),
     );
     assert!(get(&address, "", "/api/v1/rules").unwrap().1.contains("ThaneNoQuorum"));
+}
+
+#[test]
+fn prometheus_finds_only_the_targets_that_its_token_may_read() {
+    let Some(programs) = installed("prometheus") else { return };
+    let folder = Folder::new("prometheus-acl");
+    let acl = Enforcing::start(211, &folder);
+    let site = Site::start(212, "one");
+    acl.agent.register_web("web-1", &site);
+    // Without this rule, Prometheus would also find the agent's API.
+    let token = acl.token_from_manual(
+        "node_prefix \"\" { policy = \"read\" }\nagent_prefix",
+        r#"service "consul" { policy = "deny" }"#,
+    );
+    let jobs = format!(
+        "scrape_configs:\n  - job_name: services\n    consul_sd_configs: [{{server: '{}', token: '{token}', refresh_interval: 1s}}]\n",
+        acl.agent.http()
+    );
+    let (address, _prometheus, _folder) = start(&programs, 213, &jobs);
+    wait_for_targets(&address, &[("services".to_owned(), site.address())].into());
+    assert_eq!(acl.refusals(), [""; 0]);
+    assert_eq!(["kv/vault/core", "thane/keyring"].map(|path| acl.status(&token, path)), [403; 2]);
 }

@@ -57,6 +57,8 @@ impl Drop for Folder {
 pub(crate) struct Agent {
     pub(crate) host: String,
     pub(crate) process: Reaped,
+    /// The token that the methods below send.
+    pub(crate) token: String,
 }
 
 impl Agent {
@@ -81,7 +83,7 @@ impl Agent {
         ]);
         command.args([format!("-http-addr={host}:8500"), format!("-dns-addr={host}:8600")]);
         let process = Reaped(command.args(flags).stdout(Stdio::null()).spawn().unwrap());
-        let mut agent = Self { host, process };
+        let mut agent = Self { host, process, token: String::new() };
         let path = format!("/v1/agent/self?token={}", token.replace(' ', "%20").replace('#', "%23"));
         wait_for("an agent with HTTP", || match get(&agent.http(), "", &path) {
             Some((200, _)) => Ok(()),
@@ -102,7 +104,10 @@ impl Agent {
 
     /// What clients find `SERF_RPC_ADDR` for.
     pub(crate) fn env(&self) -> BTreeMap<String, String> {
-        BTreeMap::from([("SERF_RPC_ADDR".to_owned(), format!("{}:7373", self.host))])
+        BTreeMap::from([
+            ("SERF_RPC_ADDR".to_owned(), format!("{}:7373", self.host)),
+            ("SERF_RPC_AUTH".to_owned(), self.token.clone()),
+        ])
     }
 
     /// Registers an instance of `web` at a server, which is checked each second, and waits until it is healthy.
@@ -116,7 +121,9 @@ impl Agent {
         let answer = thane(&[&register[..], &[&id_flag, &address, &port, &check, tag]].concat(), &self.env());
         assert_eq!(answer.exit_code, Some(0), "{answer:?}");
         wait_for("a healthy service", || {
-            let answer = get(&self.http(), "", "/v1/health/service/web?passing").unwrap_or_default();
+            let answer =
+                get(&self.http(), "", &format!("/v1/health/service/web?passing&token={}", self.token))
+                    .unwrap_or_default();
             if answer.1.contains(&format!("\"ID\":\"{id}\"")) { Ok(()) } else { Err(answer.1) }
         });
     }

@@ -1,11 +1,12 @@
 //! Vault stores its secrets in the keys that Thane's voters decide. Of two Vaults one is active, and has a lock for it.
+//! They use a token with the policy that Vault's manual prescribes.
 
 use std::path::{Path, PathBuf};
 use std::process::{Command, Stdio};
 
 use serde_json::{Value, json};
 
-use crate::consul::agent_with_locks;
+use crate::acl::Enforcing;
 use crate::installed;
 use crate::served::{Folder, get};
 use crate::support::manual::own_host;
@@ -25,14 +26,13 @@ struct Vault {
 }
 
 impl Vault {
-    fn start(program: &Path, host: String, storage: &str, folder: &Folder) -> Self {
+    fn start(program: &Path, host: String, storage: &Value, folder: &Folder) -> Self {
         let settings = json!({
             "disable_mlock": true,
             "api_addr": format!("http://{host}:8200"),
             "cluster_addr": format!("http://{host}:8201"),
             "listener": {"tcp": {"address": format!("{host}:8200"), "tls_disable": true}},
-            // The shortest that a session can have.
-            "storage": {"consul": {"address": storage, "session_ttl": "10s"}},
+            "storage": {"consul": storage},
         });
         let settings = folder.write(&format!("{host}.json"), &settings.to_string());
         let process = serve(program, &settings);
@@ -72,8 +72,10 @@ fn check_takeover(last: u8, signal: &str) {
     let Some(programs) = installed("vault") else { return };
     let program = programs.join("bin/vault");
     let folder = Folder::new(&format!("vault-{last}"));
-    let agent = agent_with_locks(last, &folder);
-    let start = |last| Vault::start(&program, own_host(last), &agent.http(), &folder);
+    let acl = Enforcing::start(last, &folder);
+    // The shortest that a session can have.
+    let mut storage = json!({"address": acl.agent.http(), "session_ttl": "10s", "token": acl.token_from_manual("vault/", "")});
+    let start = |last| Vault::start(&program, own_host(last), &storage, &folder);
     let (mut first, second) = (start(last + 1), start(last + 2));
     first.wait_until(NOT_INITIALIZED);
     let keys = first.run("", &["operator", "init", "-key-shares=1", "-key-threshold=1", "-format=json"]);
@@ -99,6 +101,19 @@ fn check_takeover(last: u8, signal: &str) {
     first.run("", &["operator", "unseal", key]);
     first.wait_until(STANDBY);
     assert_eq!(first.run(token, &read).trim(), "marlin");
+    assert_eq!(acl.refusals(), [""; 0]);
+
+    drop(first);
+    storage["path"] = "other/".into();
+    let _elsewhere = Vault::start(&program, own_host(last + 1), &storage, &folder);
+    wait_for("a refusal outside the policy", || {
+        let refusals = acl.refusals();
+        refusals
+            .iter()
+            .any(|refusal| refusal.starts_with("key read other/"))
+            .then_some(())
+            .ok_or(format!("{refusals:?}"))
+    });
 }
 
 #[test]

@@ -1,0 +1,274 @@
+//! Access control between real agents and their clients.
+
+mod audit;
+mod cells;
+mod commands;
+mod consul;
+mod every_entrance;
+mod prepared_queries;
+mod revocation;
+
+use std::fs;
+use std::io::{BufRead as _, BufReader, Read as _, Write as _};
+use std::net::{TcpStream, UdpSocket};
+use std::path::PathBuf;
+use std::process::Command;
+use std::time::{Duration, Instant};
+
+use serde_json::{Value, json};
+use thane_wire::rpc::Request;
+
+use crate::harness::{Agent, Client, DEADLINE};
+
+const ROOT: &str = "the-root-token";
+
+/// An operator's directory, with the key and the agents' files. It is removed with the test.
+struct Operator {
+    directory: PathBuf,
+    public_key: String,
+}
+
+impl Operator {
+    fn new(test: &str) -> Self {
+        let directory = std::env::temp_dir().join(format!("thane-acl-{}-{test}", std::process::id()));
+        fs::create_dir_all(&directory).unwrap();
+        let mut keygen = Command::new(env!("CARGO_BIN_EXE_thane"));
+        let output =
+            keygen.args(["operator", "keygen", "operator.key"]).current_dir(&directory).output().unwrap();
+        assert!(output.status.success(), "{output:?}");
+        Self { directory, public_key: String::from_utf8(output.stdout).unwrap().trim().to_owned() }
+    }
+
+    /// Starts an agent that enforces ACLs, on the loopback address that ends in `host`. `settings` override the defaults.
+    fn start(&self, name: &str, host: u8, settings: &Value) -> Guarded<'_> {
+        let host = crate::loopback::own_host(host);
+        let config = self.configure(name, &host, settings);
+        let agent = Agent::start(&[&format!("-config-file={}", config.display())]);
+        Guarded { operator: self, name: name.to_owned(), host, agent }
+    }
+
+    /// Like [`Self::start`], for the only voter of a cluster.
+    fn start_voter(&self, name: &str, host: u8) -> Guarded<'_> {
+        let agent = self.start(name, host, &json!({ "order_voters": [name], "http_kv": "order" }));
+        wait_until("a leader", || agent.http(ROOT, "GET kv/none").status == 404);
+        agent
+    }
+
+    fn configure(&self, name: &str, host: &str, settings: &Value) -> PathBuf {
+        let mut config = json!({
+            "node_name": name,
+            "acl": true,
+            "rpc_auth": ROOT,
+            "operator_public_keys": [self.public_key],
+            "data_dir": self.directory.join(name),
+            "http_addr": format!("{host}:8500"),
+            "dns_addr": format!("{host}:8600"),
+        });
+        let keys = config.as_object_mut().unwrap();
+        keys.extend(settings.as_object().unwrap().clone());
+        keys.retain(|_, value| !value.is_null());
+        let path = self.directory.join(format!("{name}.json"));
+        fs::write(&path, config.to_string()).unwrap();
+        path
+    }
+}
+
+impl Drop for Operator {
+    fn drop(&mut self) {
+        _ = fs::remove_dir_all(&self.directory);
+    }
+}
+
+/// A running agent, and the ways in which clients reach it.
+struct Guarded<'a> {
+    operator: &'a Operator,
+    name: String,
+    host: String,
+    agent: Agent,
+}
+
+#[derive(Debug)]
+struct Response {
+    status: u16,
+    /// In lowercase.
+    head: String,
+    body: String,
+}
+
+impl Response {
+    /// Reads a response. The body of an event stream is left in the reader.
+    fn read(stream: &mut BufReader<TcpStream>) -> Self {
+        let lines = stream.by_ref().lines().map(Result::unwrap).take_while(|line| !line.is_empty());
+        let head = lines.collect::<Vec<_>>().join("\n").to_lowercase();
+        let mut body = Vec::new();
+        if !head.contains("text/event-stream") {
+            stream.read_to_end(&mut body).unwrap();
+        }
+        let status =
+            head.split(' ').nth(1).unwrap_or_else(|| panic!("no status in {head:?}")).parse().unwrap();
+        Self { status, head, body: String::from_utf8_lossy(&body).into_owned() }
+    }
+
+    fn header(&self, name: &str) -> Option<&str> {
+        self.head.lines().find_map(|line| line.strip_prefix(name)?.strip_prefix(": "))
+    }
+
+    fn is_filtered(&self) -> bool {
+        self.header("x-consul-results-filtered-by-acls") == Some("true")
+    }
+}
+
+impl Guarded<'_> {
+    /// Runs a command with a token. Returns its standard output if it succeeds, and both outputs otherwise.
+    fn run(&self, token: &str, line: &str) -> Result<String, String> {
+        let mut command = Command::new(env!("CARGO_BIN_EXE_thane"));
+        command.args(line.split(' ')).current_dir(&self.operator.directory);
+        command.env("SERF_RPC_ADDR", self.agent.address("RPC addr")).env("SERF_RPC_AUTH", token);
+        let output = command.output().unwrap();
+        let [stdout, stderr] = [output.stdout, output.stderr].map(|bytes| String::from_utf8(bytes).unwrap());
+        if output.status.success() { Ok(stdout) } else { Err(stdout + &stderr) }
+    }
+
+    fn as_root(&self, line: &str) -> String {
+        self.run(ROOT, line).unwrap_or_else(|error| panic!("{line}: {error}"))
+    }
+
+    fn set_policy(&self, name: &str, rules: &str) {
+        fs::write(self.operator.directory.join("policy.hcl"), rules).unwrap();
+        self.as_root(&format!("acl policy set -operator-key=operator.key {name} policy.hcl"));
+    }
+
+    /// Creates a token with an existing policy, and returns its secret.
+    fn token_with(&self, name: &str, flags: &str) -> String {
+        self.as_root(&format!("acl token create -operator-key=operator.key {flags} {name}")).trim().to_owned()
+    }
+
+    /// Creates a policy and a token with the same name, and returns the secret.
+    fn token(&self, name: &str, rules: &str) -> String {
+        self.set_policy(name, rules);
+        self.token_with(name, &format!("-policy={name}"))
+    }
+
+    fn revoke(&self, name: &str) {
+        self.as_root(&format!("acl token revoke -operator-key=operator.key {name}"));
+    }
+
+    /// Replaces the overriding settings, and reloads the agent.
+    fn reload(&self, token: &str, settings: &Value) {
+        self.operator.configure(&self.name, &self.host, settings);
+        assert_eq!(self.http(token, "PUT agent/reload").status, 200);
+    }
+
+    /// Sends `METHOD PATH [BODY]`. A relative path is below `/v1/`, and `STREAM` is a `GET` for an event stream.
+    fn send(&self, token: &str, request: &str) -> BufReader<TcpStream> {
+        let (method, rest) = request.split_once(' ').unwrap();
+        let (path, body) = rest.split_once(' ').unwrap_or((rest, ""));
+        let base = if path.starts_with('/') { "" } else { "/v1/" };
+        let (method, accept) =
+            if method == "STREAM" { ("GET", "text/event-stream") } else { (method, "*/*") };
+        let mut stream = TcpStream::connect((self.host.as_str(), 8500)).unwrap();
+        stream.set_read_timeout(Some(DEADLINE)).unwrap();
+        let head = format!("Accept: {accept}\r\nX-Consul-Token: {token}\r\nContent-Length: {}", body.len());
+        stream
+            .write_all(format!("{method} {base}{path} HTTP/1.0\r\n{head}\r\n\r\n{body}").as_bytes())
+            .unwrap();
+        BufReader::new(stream)
+    }
+
+    fn http(&self, token: &str, request: &str) -> Response {
+        Response::read(&mut self.send(token, request))
+    }
+
+    /// Checks lines of the form `REQUEST -> STATUS [TEXT]`. The body must contain the text, or be equal to it after `=`.
+    fn check(&self, token: &str, transcript: &str) {
+        for line in transcript.lines().map(str::trim).filter(|line| !line.is_empty()) {
+            let (request, expected) = line.split_once(" -> ").unwrap();
+            let (status, text) = expected.split_once(' ').unwrap_or((expected, ""));
+            let response = self.http(token, request);
+            let has_text = text
+                .strip_prefix('=')
+                .map_or(response.body.contains(text), |all| response.body.trim() == all);
+            assert!(response.status.to_string() == status && has_text, "{line}\n{response:?}");
+        }
+    }
+
+    fn rpc(&self, token: &str) -> Client {
+        let mut client = self.agent.client();
+        assert_eq!(client.ask(2, &Request::Auth { key: token.to_owned() }, 1)[0]["Error"], "");
+        client
+    }
+
+    /// Whether DNS has an address for this name.
+    fn resolves(&self, name: &str) -> bool {
+        let labels = name.split('.').flat_map(|label| [label.len() as u8].into_iter().chain(label.bytes()));
+        let query: Vec<_> =
+            [0, 7, 0, 0, 0, 1, 0, 0, 0, 0, 0, 0].into_iter().chain(labels).chain([0, 0, 1, 0, 1]).collect();
+        let socket = UdpSocket::bind("127.0.0.1:0").unwrap();
+        socket.set_read_timeout(Some(DEADLINE)).unwrap();
+        socket.send_to(&query, (self.host.as_str(), 8600)).unwrap();
+        let mut response = [0; 512];
+        socket.recv(&mut response).unwrap();
+        // The number of answers.
+        response[7] > 0
+    }
+}
+
+fn wait_until(what: &str, mut condition: impl FnMut() -> bool) {
+    let deadline = Instant::now() + DEADLINE;
+    while !condition() {
+        assert!(Instant::now() < deadline, "timed out waiting for {what}");
+        std::thread::sleep(Duration::from_millis(50));
+    }
+}
+
+#[test]
+fn acl_names_the_settings_that_it_requires() {
+    let (status, output) = Agent::spawn(&["-acl"]).wait();
+    assert!(
+        !status.success() && output.contains("set operator_public_keys and data_dir and rpc_auth"),
+        "{output}"
+    );
+}
+
+#[test]
+fn a_new_agent_asks_clients_to_retry_until_it_has_the_tokens() {
+    let operator = Operator::new("loading");
+    let a = operator.start("a", 210, &json!({}));
+    let token = a.token_with("app", "-policy=discovery");
+    // A seed that accepts the connection and never responds keeps the first attempt to join pending.
+    let seed = std::net::TcpListener::bind("127.0.0.1:0").unwrap();
+    let b = operator.start("b", 211, &json!({ "retry_join": [seed.local_addr().unwrap().to_string()] }));
+    b.check(&token, "GET agent/members -> 503 try again");
+    b.as_root(&format!("join {}", a.agent.address("Bind addr")));
+    wait_until("the token", || b.http(&token, "GET agent/members").status == 200);
+    wait_until("a refusal", || b.http("unknown", "GET agent/members").status == 403);
+}
+
+#[test]
+fn dns_and_anonymous_clients_follow_their_policies_and_doctor_reports_the_gaps() {
+    let operator = Operator::new("policies");
+    let a = operator.start("a", 212, &json!({}));
+    a.as_root("services register -name=web -port=80");
+    a.as_root("services register -name=db -port=5432");
+    let names = ["web.service.consul", "db.service.consul", "a.node.consul"];
+    assert_eq!(names.map(|name| a.resolves(name)), [true; 3]);
+    a.check("", "GET catalog/services -> 200 ={}\n GET thane/members -> 403");
+    assert!(a.run("", "members").unwrap_err().contains("Authentication required"));
+
+    a.reload(ROOT, &json!({ "acl_dns_policy": "web", "acl_anonymous_policy": "discovery" }));
+    assert_eq!(names.map(|name| a.resolves(name)), [false; 3]);
+    a.check("", "GET catalog/services -> 200 db\n GET kv/a -> 403\n GET acl/token/self -> 403 ACL not found");
+    a.check("mistyped", "GET catalog/services -> 403 =ACL not found");
+    assert!(a.run("", "members").unwrap().contains("alive"));
+
+    let _open = crate::topics::agent("open", Some(&a.agent), &[]);
+    wait_until("all findings", || {
+        let findings = a.http(ROOT, "GET thane/doctor").body;
+        ["acl-anonymous-policy", "acl-policy-missing", "bypass the rules: open"]
+            .iter()
+            .all(|text| findings.contains(text))
+    });
+
+    a.set_policy("web", r#"service "web" { policy = "read" } node_prefix "" { policy = "read" }"#);
+    assert_eq!(names.map(|name| a.resolves(name)), [true, false, true]);
+}

@@ -1,0 +1,106 @@
+//! Changes to tokens and policies apply to requests that are already waiting.
+
+use std::io::{BufRead as _, BufReader, Read as _};
+use std::net::TcpStream;
+
+use serde_json::json;
+use thane_wire::rpc::Request;
+
+use super::{Guarded, Operator, ROOT, Response, wait_until};
+
+/// Starts a query that would block for longer than the test waits.
+fn block(agent: &Guarded<'_>, token: &str, path: &str) -> BufReader<TcpStream> {
+    let first = agent.http(token, &format!("GET {path}"));
+    let query =
+        agent.send(token, &format!("GET {path}&index={}&wait=10m", first.header("x-consul-index").unwrap()));
+    // The agent handles requests in order, so the query is waiting once a later request has its response.
+    agent.http(token, "GET status/leader");
+    query
+}
+
+#[test]
+fn a_revocation_at_another_agent_ends_streams_and_blocking_queries() {
+    let operator = Operator::new("revocation");
+    let a = operator.start("a", 220, &json!({}));
+    let b = operator.start("b", 221, &json!({ "start_join": [a.agent.address("Bind addr")] }));
+    let token = a.token_with("app", "-policy=admin");
+    b.as_root("topics create deploys");
+    wait_until("the token", || b.http(&token, "GET agent/self").status == 200);
+
+    let queries = ["kv/color?raw", "health/service/web?passing", "event/list?name=x"]
+        .map(|path| block(&b, &token, path));
+    let streams = ["events", "kv", "topics/deploys/messages", "ui/events"].map(|path| {
+        let mut stream = b.send(&token, &format!("STREAM thane/{path}"));
+        assert_eq!(Response::read(&mut stream).status, 200);
+        stream
+    });
+    let long_poll = b.send(&token, "GET thane/topics/deploys/messages?from=now&wait=60s");
+    let requests = [
+        Request::Stream { filter: "*".to_owned(), immediate: true },
+        Request::Monitor { log_level: "err".to_owned() },
+    ];
+    let connections = requests.map(|request| {
+        let mut client = b.rpc(&token);
+        assert_eq!(client.ask(3, &request, 1)[0]["Error"], "");
+        client
+    });
+    let mut idle = b.rpc(&token);
+
+    a.revoke("app");
+    for mut query in queries.into_iter().chain([long_poll]) {
+        let response = Response::read(&mut query);
+        assert_eq!((response.status, response.body.trim()), (403, "ACL not found"));
+    }
+    for mut stream in streams {
+        stream.read_to_end(&mut Vec::new()).unwrap();
+    }
+    for mut connection in connections {
+        connection.until_closed();
+    }
+    assert_eq!(idle.ask(3, &Request::Stats, 2)[0]["Error"], "ACL not found");
+}
+
+#[test]
+fn expiry_and_a_narrower_policy_apply_to_waiting_requests() {
+    let operator = Operator::new("narrowing");
+    let agent = operator.start("a", 222, &json!({}));
+    agent.check(ROOT, "PUT kv/public 1 -> 200\n PUT kv/private 1 -> 200");
+    let token = agent.token("app", r#"key_prefix "" { policy = "read" }"#);
+    let [mut one, mut all] = ["kv/private?raw", "kv/?keys"].map(|path| block(&agent, &token, path));
+
+    // A change to another token must not disturb this one.
+    let mut stream = agent.send(&token, "STREAM thane/kv?only-changes");
+    Response::read(&mut stream);
+    agent.token_with("other", "-policy=app");
+    agent.as_root("kv put marker 1");
+    assert!(stream.by_ref().lines().any(|line| line.unwrap().contains("marker")));
+    assert_eq!(Response::read(&mut all).body, r#"["marker","private","public"]"#);
+    let mut all = block(&agent, &token, "kv/?keys");
+
+    agent.set_policy("app", r#"key "public" { policy = "read" }"#);
+    assert_eq!(Response::read(&mut one).status, 403);
+    assert_eq!(Response::read(&mut all).body, r#"["public"]"#);
+    stream.read_to_end(&mut Vec::new()).unwrap();
+
+    let index = agent.http(ROOT, "GET kv/public").header("x-consul-index").unwrap().to_owned();
+    let brief = agent.token_with("brief", "-policy=app -ttl=2s");
+    agent.check(&brief, &format!("GET kv/public?index={index}&wait=10m -> 403 =ACL not found"));
+}
+
+#[test]
+fn a_reload_replaces_the_root_token_but_never_removes_it() {
+    let operator = Operator::new("root");
+    let agent = operator.start("a", 223, &json!({ "acl": false }));
+    let (mut idle, mut stream) = (agent.rpc(ROOT), agent.rpc(ROOT));
+    stream.ask(3, &Request::Stream { filter: "*".to_owned(), immediate: true }, 1);
+
+    agent.reload(ROOT, &json!({ "acl": false, "rpc_auth": "the-next-token" }));
+    agent.check(ROOT, "GET agent/self -> 403");
+    agent.check("the-next-token", "GET agent/self -> 200\n GET acl/token/self -> 401");
+    stream.until_closed();
+    assert_eq!(idle.ask(3, &Request::Stats, 2)[0]["Error"], "Invalid authentication token");
+
+    agent.reload("the-next-token", &json!({ "acl": false, "rpc_auth": null }));
+    agent.check("", "GET agent/self -> 403");
+    agent.agent.wait_for("the old token stays in use");
+}
