@@ -104,6 +104,11 @@ Usage: cargo xtask TASK [OPTIONS]
              --rounds N          number of rounds for failover and spread (20)
              --program PATH      use this binary instead of the release build
 
+  bench acl
+           Measures the CPU time of a cached read without a token, with rpc_auth, and with a token that has a policy.
+             --rounds N          number of measurements per agent (7)
+             --program PATH      use this binary instead of the release build
+
   bench services
            Compares service discovery with real Consul (installed from conda-forge with micromamba): how soon other members
            learn of a new service or a killed agent, the cost of responses, and 5,000 blocking queries.

@@ -53,6 +53,10 @@ pub(crate) fn run(mut arguments: Arguments) -> Result<Outcome> {
         arguments.chore();
         return crate::order::bench::run(arguments);
     }
+    if arguments.is_next("acl") {
+        arguments.chore();
+        return services::acl::run(arguments);
+    }
     if arguments.is_next("services") {
         arguments.chore();
         return services::run(arguments);

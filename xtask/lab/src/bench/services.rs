@@ -1,5 +1,6 @@
 //! `cargo xtask bench services`: runs the same workload on a Thane cluster and a Consul cluster, in turn.
 
+pub(super) mod acl;
 mod client;
 mod cluster;
 

@@ -22,6 +22,7 @@ use super::cluster::{DNS_PORT, HTTP_PORT};
 pub(super) struct Http {
     requests: SendRequest<Full<Bytes>>,
     host: String,
+    token: String,
 }
 
 pub(super) struct Answer {
@@ -55,11 +56,19 @@ impl Http {
         let (requests, connection) = http1::handshake(TokioIo::new(stream)).await?;
         // The task exits when the connection closes.
         tokio::spawn(async move { drop(connection.await) });
-        Ok(Self { requests, host: format!("{ip}:{HTTP_PORT}") })
+        Ok(Self { requests, host: format!("{ip}:{HTTP_PORT}"), token: String::new() })
+    }
+
+    /// Sends this token with every request, unless it is empty.
+    pub(super) fn with_token(self, token: &str) -> Self {
+        Self { token: token.to_owned(), ..self }
     }
 
     async fn send(&mut self, method: Method, path: &str, body: Bytes) -> Result<Answer> {
-        let request = Request::builder().method(method).uri(path).header("host", &self.host);
+        let mut request = Request::builder().method(method).uri(path).header("host", &self.host);
+        if !self.token.is_empty() {
+            request = request.header("x-consul-token", &self.token);
+        }
         self.requests.ready().await?;
         let response = self.requests.send_request(request.body(Full::new(body))?).await?;
         let (status, index) = (response.status(), response.headers().get("x-consul-index"));
