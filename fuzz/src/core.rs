@@ -72,7 +72,7 @@ fn config(cursor: &mut Cursor<'_>) -> Config {
 }
 
 fn key(byte: u8) -> Key {
-    Key::new(&[byte; 16]).expect("16 bytes are a key")
+    Key::new(&[byte; 16]).expect("16 bytes are a valid key")
 }
 
 fn addr(number: u8) -> SocketAddr {
@@ -175,7 +175,7 @@ impl Run {
         while let Some(output) = self.node.poll_output() {
             self.recorder.output(&output);
             count += 1;
-            assert!(count <= OUTPUTS_MAX, "one input leads to {count} outputs and more");
+            assert!(count <= OUTPUTS_MAX, "one input produced at least {count} outputs");
             match output {
                 Output::Send { to, packet } => self.sent(to, packet),
                 Output::Dial { stream, .. } => remember(&mut self.streams, stream),
@@ -236,7 +236,7 @@ impl Run {
                     break;
                 }
             }
-            assert!(self.node.poll_timeout() > self.now, "it asks to be woken in the past, for ever");
+            assert!(self.node.poll_timeout() > self.now, "the node keeps requesting a wake-up in the past");
         }
     }
 
@@ -400,7 +400,8 @@ impl Run {
     fn finish(mut self) {
         self.recorder.settle(&mut self.recorded);
         self.recorder.end(End::Stopped, &mut self.recorded);
-        let mut replay = Replay::with_layers(&self.recorded, layers()).expect("we can read what we write");
+        let mut replay =
+            Replay::with_layers(&self.recorded, layers()).expect("the recording can be read back");
         while let Some(_step) = replay.step().unwrap_or_else(|error| panic!("{error}")) {}
         assert_eq!(replay.end(), Some(End::Stopped));
     }

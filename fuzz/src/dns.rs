@@ -40,10 +40,10 @@ pub(crate) fn dns(data: &[u8]) {
     if let Some(answer) = answer(data, index, zone, Transport::Udp, data.len()) {
         let may_be_extended = data.len() >= 12 + OPT_BYTES && data[10..12] != [0, 0];
         assert!(answer.len() <= PACKET_BYTES || may_be_extended, "{} bytes", answer.len());
-        assert_eq!(answer[..2], data[..2], "it has another ID");
-        assert_eq!(answer[2] >> 7, 1, "it looks like a question");
+        assert_eq!(answer[..2], data[..2], "the response has a different ID");
+        assert_eq!(answer[2] >> 7, 1, "the response has the QR bit unset");
     }
     if let Some(answer) = answer(data, index, zone, Transport::Tcp, 0) {
-        assert!(u16::try_from(answer.len()).is_ok(), "its length cannot be written");
+        assert!(u16::try_from(answer.len()).is_ok(), "the response is too long for TCP");
     }
 }

@@ -62,7 +62,7 @@ fn run(data: &[u8]) {
         let answer =
             world.command(host, |node: &mut Node, now: Time| node.command_layer(now, NUMBER, &command));
         if let Some(Ok(answer)) = answer {
-            assert!(KvAnswer::decode(&answer).is_ok(), "what is answered can be read");
+            assert!(KvAnswer::decode(&answer).is_ok(), "the result can be decoded");
         }
         world.run_for(Duration::from_millis(u64::from(cursor.byte()) * 8));
     }
@@ -82,7 +82,7 @@ fn run(data: &[u8]) {
     world.run_for(MENDING);
     if !agree(&mut world) {
         world.run_for(MENDING);
-        assert!(agree(&mut world), "members do not agree");
+        assert!(agree(&mut world), "the members did not converge");
     }
 }
 

@@ -39,7 +39,7 @@ pub struct Target {
 pub const TARGETS: &[Target] = &[
     Target {
         name: "authority",
-        about: "what members ask the voters of the topics' order, and what these say to each other",
+        about: "requests from members to voters, and messages between voters",
         bytes_max: 2048,
         run: topics::authority,
     },
@@ -58,31 +58,21 @@ pub const TARGETS: &[Target] = &[
     },
     Target { name: "coordinate", about: "coordinates in acks", bytes_max: 512, run: wire::coordinate },
     Target { name: "core", about: "a whole node, any inputs in any order", bytes_max: 4096, run: core::node },
-    Target {
-        name: "exchange",
-        about: "exchanges of state that begin with a digest",
-        bytes_max: 2048,
-        run: wire::exchange,
-    },
+    Target { name: "exchange", about: "digest-based state exchanges", bytes_max: 2048, run: wire::exchange },
     Target {
         name: "filter",
         about: "query filters and their expressions",
         bytes_max: 512,
         run: wire::filter,
     },
-    Target { name: "keyring_file", about: "key ring files", bytes_max: 2048, run: files::keyring },
+    Target { name: "keyring_file", about: "keyring files", bytes_max: 2048, run: files::keyring },
     Target {
         name: "kv",
-        about: "the store of three members, which mishear each other",
+        about: "three store replicas that receive corrupted messages",
         bytes_max: 1024,
         run: kv::kv,
     },
-    Target {
-        name: "mdns",
-        about: "answers and questions by multicast DNS",
-        bytes_max: 2048,
-        run: agent::mdns,
-    },
+    Target { name: "mdns", about: "multicast DNS queries and responses", bytes_max: 2048, run: agent::mdns },
     Target {
         name: "operator",
         about: "the operator records of three members, with damaged messages",
@@ -97,7 +87,7 @@ pub const TARGETS: &[Target] = &[
     },
     Target {
         name: "packet",
-        about: "packets with all their layers, and messages",
+        about: "packets with all their framing, and their messages",
         bytes_max: 4096,
         run: wire::packet,
     },
@@ -131,7 +121,7 @@ pub const TARGETS: &[Target] = &[
     },
     Target {
         name: "services",
-        about: "the services of three members, which mishear each other",
+        about: "three service catalogs that receive corrupted messages",
         bytes_max: 1024,
         run: services::services,
     },
@@ -147,7 +137,7 @@ pub const TARGETS: &[Target] = &[
     Target { name: "tags_file", about: "tags files", bytes_max: 2048, run: agent::tags_file },
     Target {
         name: "texts",
-        about: "spans, addresses, keys and filters on the command line",
+        about: "durations, addresses, keys and filters on the command line",
         bytes_max: 256,
         run: agent::texts,
     },
@@ -157,7 +147,7 @@ pub const TARGETS: &[Target] = &[
         bytes_max: 1024,
         run: topics::topics,
     },
-    Target { name: "dns", about: "questions to the DNS server", bytes_max: 512, run: dns::dns },
+    Target { name: "dns", about: "queries to the DNS server", bytes_max: 512, run: dns::dns },
     Target {
         name: "definition_hcl",
         about: "definition files in HCL",
@@ -166,7 +156,7 @@ pub const TARGETS: &[Target] = &[
     },
     Target {
         name: "definition_request",
-        about: "services and checks in the bodies of requests",
+        about: "services and checks in HTTP request bodies",
         bytes_max: 2048,
         run: definitions::definition_request,
     },

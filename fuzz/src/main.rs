@@ -15,9 +15,9 @@ libfuzzer_sys::fuzz_target!(|data: &[u8]| {
 /// Prints a usage hint when built without libFuzzer.
 #[cfg(not(fuzzing))]
 fn main() -> std::process::ExitCode {
-    #[allow(clippy::print_stderr, reason = "it is all that this program does")]
+    #[allow(clippy::print_stderr, reason = "this binary only prints a usage hint")]
     {
-        eprintln!("start it with `cargo xtask fuzz`");
+        eprintln!("run the fuzzer with `cargo xtask fuzz`");
     }
     std::process::ExitCode::FAILURE
 }

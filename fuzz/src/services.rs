@@ -1,5 +1,5 @@
-//! Three service directories that receive corrupted messages. They must converge to each owner's records, because
-//! owners refute false claims.
+//! Three service catalogs that receive corrupted messages. They must converge to each owner's records,
+//! because owners refute false claims.
 
 use std::net::SocketAddr;
 use std::sync::atomic::{AtomicBool, Ordering};
@@ -69,5 +69,5 @@ pub(crate) fn services(data: &[u8]) {
         })
     };
     // Once corruption stops, the members must converge regardless of what they received.
-    assert!(world.run_until(MENDING, |_| agree()), "members do not agree");
+    assert!(world.run_until(MENDING, |_| agree()), "the members did not converge");
 }

@@ -100,7 +100,7 @@ pub(crate) fn topics(data: &[u8]) {
         let answer = world
             .command(host, |node: &mut Node, now: Time| node.command_layer(now, topics::NUMBER, &command));
         if let Some(Ok(answer)) = answer {
-            assert!(TopicAnswer::decode(&answer).is_ok(), "what is answered can be read");
+            assert!(TopicAnswer::decode(&answer).is_ok(), "the result can be decoded");
         }
         world.run_for(Duration::from_millis(u64::from(cursor.byte()) * 8));
     }

@@ -17,7 +17,7 @@ use crate::cursor::Cursor;
 
 /// Builds a codec with or without a label and keys.
 fn codec(label: bool, keys: bool, verify_incoming: bool) -> Codec {
-    let keys = keys.then(|| [1, 2].map(|byte| Key::new(&[byte; 16]).expect("16 bytes are a key")));
+    let keys = keys.then(|| [1, 2].map(|byte| Key::new(&[byte; 16]).expect("16 bytes are a valid key")));
     let config = CodecConfig {
         label: if label { "l".to_owned() } else { String::new() },
         keyring: Keyring::new(keys.into_iter().flatten()),
@@ -57,7 +57,7 @@ fn there_and_back(codec: &Codec, mut cursor: Cursor<'_>) {
         return;
     }
     let sealed = codec.seal_packet(&messages, checksum, [3; 12]);
-    let opened = codec.open_packet(sealed.into()).expect("we can read what we write");
+    let opened = codec.open_packet(sealed.into()).expect("the recording can be read back");
     assert!(opened.dropped.is_empty(), "{:?}", opened.dropped);
     assert_eq!(opened.messages, messages);
 }
@@ -111,7 +111,7 @@ pub(crate) fn coordinate(data: &[u8]) {
     let Ok(Some(read)) = Coordinate::decode_ack(data) else { return };
     let (mut once, mut twice) = (Vec::new(), Vec::new());
     read.encode_ack(&mut once);
-    let again = Coordinate::decode_ack(&once).ok().flatten().expect("we can read what we write");
+    let again = Coordinate::decode_ack(&once).ok().flatten().expect("the recording can be read back");
     // Compare the encodings, because NaN is not equal to itself.
     again.encode_ack(&mut twice);
     assert_eq!(once, twice);

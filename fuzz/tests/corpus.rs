@@ -1,6 +1,6 @@
 //! Runs each target on its corpus, which includes every input that has ever failed.
 
-#![allow(clippy::unwrap_used, reason = "a test stops at the first surprise")]
+#![allow(clippy::unwrap_used, reason = "tests should panic on unexpected results")]
 
 use std::fs;
 use std::path::Path;
@@ -30,12 +30,15 @@ fn every_target_takes_its_corpus() {
             bytes += input.len() as u64;
             let begun = Instant::now();
             let run = std::panic::catch_unwind(|| (target.run)(&input));
-            assert!(run.is_ok(), "{} fails: see the panic above", file.display());
+            assert!(run.is_ok(), "{} failed; see the panic above", file.display());
             let took = begun.elapsed();
-            assert!(took < INPUT_TIME_MAX, "{} takes {took:?}", file.display());
+            assert!(took < INPUT_TIME_MAX, "{} took {took:?}", file.display());
         }
     }
-    assert!(bytes <= CORPUS_BYTES_MAX, "the corpus has {bytes} bytes: minimise it (cargo xtask fuzz --keep)");
+    assert!(
+        bytes <= CORPUS_BYTES_MAX,
+        "the corpus has {bytes} bytes; minimize it with `cargo xtask fuzz --keep`"
+    );
 }
 
 #[test]

@@ -240,7 +240,7 @@ fn install_some(clients: &[Client]) -> Result<Vec<Missing>> {
     for client in clients {
         let started = Instant::now();
         if client.install(&client.folder())? {
-            println!("    {} is there after {:.1?}", client.name, started.elapsed());
+            println!("    {} was installed in {:.1?}", client.name, started.elapsed());
         } else {
             missing.extend(client.missing());
         }
@@ -300,7 +300,7 @@ fn install_crate(manifest: &str, folder: &Path) -> Result<bool> {
     build.args(["build", "--quiet", "--locked", "--manifest-path", manifest, "--target-dir"]).arg(folder);
     let is_built = process::succeeds(&mut build)?;
     if !is_built {
-        println!("    the program of {manifest} could not be built; it needs crates.io once");
+        println!("    {manifest} could not be built; the first build needs access to crates.io");
         // A directory without the binary would be mistaken for a complete installation.
         _ = fs::remove_dir_all(folder);
     }
@@ -330,8 +330,8 @@ fn install_debian(package: &str, program: &str, folder: &Path) -> Result<bool> {
         return Ok(false);
     };
     let bin = folder.join("bin");
-    fs::create_dir_all(&bin).with_context(|| format!("cannot make {}", bin.display()))?;
-    std::os::unix::fs::symlink(&path, bin.join(program)).context("cannot link to it")?;
+    fs::create_dir_all(&bin).with_context(|| format!("cannot create {}", bin.display()))?;
+    std::os::unix::fs::symlink(&path, bin.join(program)).context("cannot create a link to the binary")?;
     Ok(true)
 }
 

@@ -211,11 +211,11 @@ mod tests {
 
     #[test]
     fn the_table_of_targets_is_read() {
-        std::env::set_current_dir(crate::root()).expect("the repository is there");
-        let targets = targets().expect("it can be read");
+        std::env::set_current_dir(crate::root()).expect("the repository root exists");
+        let targets = targets().expect("the list of targets is readable");
         let packet = targets.iter().find(|target| target.name == "packet").expect("packets are fuzzed");
         assert_eq!(packet.bytes_max, 4096);
-        let folders = fs::read_dir(CORPUS).expect("there is a corpus").count();
-        assert_eq!(folders, targets.len(), "one folder of the corpus for each target");
+        let folders = fs::read_dir(CORPUS).expect("the corpus directory exists").count();
+        assert_eq!(folders, targets.len(), "each target has one corpus directory");
     }
 }

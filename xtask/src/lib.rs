@@ -1,6 +1,6 @@
 //! The code that `xtask` and `xtask-lab` share: option parsing, child processes, and installing third-party software.
 
-#![allow(clippy::print_stdout, reason = "a chore talks to the person who runs it")]
+#![allow(clippy::print_stdout, reason = "development tasks print their progress")]
 #![allow(
     clippy::missing_errors_doc,
     clippy::missing_panics_doc,

@@ -3,7 +3,7 @@
 //! This binary compiles in seconds, so that the first checks of `cargo xtask test` do not wait for a build. The tasks that
 //! link against Thane are in the package `xtask-lab`, which is built when one of them is requested.
 
-#![allow(clippy::print_stdout, reason = "a chore talks to the person who runs it")]
+#![allow(clippy::print_stdout, reason = "development tasks print their progress")]
 
 mod binaries;
 mod compat;

@@ -147,7 +147,10 @@ fn build_and_test(options: &Options, runner: &Runner) {
         runner.note(plan::describe_left_out(&left_out));
         if options.tier == Tier::Quick {
             let checks = CARGO_CHECKS.map(|(name, _)| name).join(", ");
-            runner.note([format!("Also left to `{}`: {checks}, {CONTAINERS}, {CHAOS}", Tier::All.command())]);
+            runner.note([format!(
+                "Also deferred to `{}`: {checks}, {CONTAINERS}, {CHAOS}",
+                Tier::All.command()
+            )]);
         }
 
         let chaos = chaos_job(options, runner);

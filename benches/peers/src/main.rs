@@ -59,7 +59,7 @@ fn main() {
     ];
     let mut samples: Vec<[Vec<f64>; 4]> = peers.iter().map(|_| Default::default()).collect();
     let rounds = std::env::args().nth(1).map_or(Ok(ROUNDS), |rounds| rounds.parse());
-    for _round in 0..rounds.expect("the argument is a number of rounds") {
+    for _round in 0..rounds.expect("the argument must be a number of rounds") {
         for (peer, samples) in peers.iter_mut().zip(&mut samples) {
             let packet = peer.apply_packets().map(|(time, packets)| time / packets as u32);
             let done = [packet, peer.seal_and_open(), peer.idle_second(), peer.merge()];

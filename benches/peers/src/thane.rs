@@ -121,7 +121,7 @@ impl Peer for Thane {
 }
 
 fn alive(member: &Member, incarnation: u32) -> Vec<u8> {
-    let std::net::IpAddr::V4(ip) = member.addr.ip() else { unreachable!("the crowd has IPv4") };
+    let std::net::IpAddr::V4(ip) = member.addr.ip() else { unreachable!("all benchmark members have IPv4 addresses") };
     let alive = Alive {
         incarnation,
         node: &member.name,
@@ -140,7 +140,7 @@ fn state(members: usize) -> Vec<u8> {
     let crowd = Member::first(members);
     let mut records = Vec::new();
     for member in &crowd {
-        let std::net::IpAddr::V4(ip) = member.addr.ip() else { unreachable!("the crowd has IPv4") };
+        let std::net::IpAddr::V4(ip) = member.addr.ip() else { unreachable!("all benchmark members have IPv4 addresses") };
         let state = NodeState {
             name: &member.name,
             addr: &ip.octets(),

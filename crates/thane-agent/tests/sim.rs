@@ -179,7 +179,7 @@ fn settings_are_judged_when_all_are_known() {
 fn a_division_is_measured_again_by_its_seed() {
     let once = sim(&["heal", "-seed=6", "-inputs=20000"]);
     assert!(
-        once.exit_code == Some(0) && once.stdout.starts_with("seed 6: 1 + 2 hosts, divided for 52 s"),
+        once.exit_code == Some(0) && once.stdout.starts_with("seed 6: 1 + 2 hosts, partitioned for 52 s"),
         "{once:?}"
     );
     assert_eq!(sim(&["heal", "-seed=6", "-inputs=20000"]).stdout, once.stdout);

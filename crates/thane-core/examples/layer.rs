@@ -5,7 +5,7 @@
 //! A vote is gossiped to all members that have this layer. Each member keeps every voter's latest vote, so duplicate
 //! messages are harmless. A member that joins later, or misses a vote, gets it in its next state exchange.
 
-#![allow(clippy::print_stdout, reason = "it is what the example is for")]
+#![allow(clippy::print_stdout, reason = "the example prints its results")]
 
 use std::collections::BTreeMap;
 use std::net::SocketAddr;
@@ -87,7 +87,7 @@ impl Layer for Colours {
 
     /// Votes for a color. An empty command requests the result.
     fn command(&mut self, cx: &mut LayerContext<'_>, command: &[u8]) -> Result<Bytes, String> {
-        let colour = str::from_utf8(command).map_err(|_error| "a colour is a word".to_owned())?;
+        let colour = str::from_utf8(command).map_err(|_error| "a color is valid UTF-8".to_owned())?;
         if !colour.is_empty() {
             let name = cx.own_name();
             let number = self.votes.get(&*name).map_or(1, |(last, _)| last + 1);
@@ -102,7 +102,8 @@ impl Layer for Colours {
 /// Returns the result as this member sees it.
 fn result_at(world: &mut World, host: HostId) -> String {
     let result = world.command(host, |node, now| node.command_layer(now, COLOURS, b""));
-    String::from_utf8_lossy(&result.expect("it runs").expect("the layer answers")).into_owned()
+    String::from_utf8_lossy(&result.expect("the process is running").expect("the layer accepts the command"))
+        .into_owned()
 }
 
 /// Has the members vote, and then adds one more member. Returns the result as each member sees it.
@@ -113,7 +114,7 @@ fn vote() -> Vec<(String, String)> {
     for host in &hosts {
         world.set_layers(*host, |_kept| vec![Box::new(Colours::default())]);
     }
-    let (late, early) = hosts.split_last().expect("there are five");
+    let (late, early) = hosts.split_last().expect("the cluster has five members");
     let seed: SocketAddr = world.addr(hosts[0]);
     for host in early {
         world.start(*host);

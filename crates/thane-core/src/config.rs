@@ -21,7 +21,10 @@ use crate::membership::networks::{NETWORKS_MAX, Network, announced_tags, is_reac
 ///
 /// The presets match memberlist's and Serf's. Where they differ, a field's defaults are listed as LAN / WAN / local.
 #[derive(Debug, Clone)]
-#[allow(clippy::struct_excessive_bools, reason = "each is a switch of its own in Serf's configuration too")]
+#[allow(
+    clippy::struct_excessive_bools,
+    reason = "each flag is a separate setting in Serf's configuration too"
+)]
 pub struct Config {
     /// The member's name, which identifies it in the cluster. Must have 1 to [`NAME_BYTES_MAX`] bytes.
     pub name: String,

@@ -515,13 +515,13 @@ impl Node {
         let own = &self.cx.table[self.cx.own];
         assert!(
             matches!(own.state, State::Alive | State::Left),
-            "a node never believes itself {}; it refutes",
+            "a node must never consider itself {}; it must refute",
             own.state
         );
-        assert!(own.status.is_some(), "Serf's layer always knows ourselves");
+        assert!(own.status.is_some(), "Serf's layer always lists the local node");
         assert!(
             !self.dissemination.gossip_sleeps() || !Dissemination::gossip_is_wanted(&self.cx, &self.layers),
-            "gossip sleeps only while there is none"
+            "gossip is idle only while there is nothing to send"
         );
         for stream in self.cx.streams.values() {
             stream.check_invariants();

@@ -313,7 +313,7 @@ mod tests {
             change(&mut config);
             VivaldiClient::new(config).err()
         };
-        assert_eq!(with(|_| {}), None, "the default can be used");
+        assert_eq!(with(|_| {}), None, "the default settings are valid");
         let refused = |name| Some(CoordinateError::Setting(name));
         assert_eq!(with(|config| config.dimensionality = 0), refused("dimensionality"));
         assert_eq!(with(|config| config.dimensionality = 65), refused("dimensionality"));

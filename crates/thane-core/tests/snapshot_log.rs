@@ -1,5 +1,5 @@
 //! The snapshot format: read as Serf reads it and written so that Serf can read it, whether complete or truncated.
-#![allow(clippy::unwrap_used, reason = "a test stops at what it did not expect")]
+#![allow(clippy::unwrap_used, reason = "tests should panic on unexpected results")]
 
 use std::collections::BTreeMap;
 
@@ -435,9 +435,9 @@ fn wherever_a_file_with_events_breaks_off_none_that_it_tells_is_wanted_again() {
             let event =
                 SeenEvent { ltime: ltime.parse().unwrap(), digest: u64::from_str_radix(digest, 16).unwrap() };
             assert!(event.ltime <= restored.marks.declined || restored.seen.contains(&event), "cut at {cut}");
-            assert!(restored.marks.declined >= 3, "cut at {cut}: what was declined stays so");
+            assert!(restored.marks.declined >= 3, "cut at {cut}: declined events stay declined");
         }
-        assert!(restored.marks.declined <= 3, "cut at {cut}: nothing that is not told counts as seen");
+        assert!(restored.marks.declined <= 3, "cut at {cut}: undelivered events must not count as seen");
     }
 }
 

@@ -1,5 +1,5 @@
 //! Nodes that restart from their snapshots, on a network that the tests control.
-#![allow(clippy::unwrap_used, reason = "a test stops at what it did not expect")]
+#![allow(clippy::unwrap_used, reason = "tests should panic on unexpected results")]
 
 #[path = "node/net.rs"]
 #[allow(dead_code, reason = "shared with other tests, which use more of it")]
@@ -65,7 +65,11 @@ fn sf_692_a_restarted_node_takes_what_it_missed_and_nothing_twice() {
     start_with(&mut net, 2, written);
     assert!(net.run_until(ms(5_000), |net| net.all_see(3)));
     net.run(ms(60_000));
-    assert_eq!(user_events(&net, 2), ["missed"], "once, although exchanges bring both again and again");
+    assert_eq!(
+        user_events(&net, 2),
+        ["missed"],
+        "each event is delivered once, although every exchange repeats it"
+    );
     assert_eq!(net.nodes[2].node.marks().event, 2);
 }
 
@@ -288,7 +292,7 @@ fn a_node_that_was_alone_for_a_day_finds_those_it_knew_when_they_return() {
     start_with(&mut net, 2, written.clone());
     net.run(ms(24 * 3_600_000));
     assert!(net.nodes[2].noticed("rejoin_failed"));
-    assert!(net.nodes[2].done.is_empty(), "nobody waits for these attempts");
+    assert!(net.nodes[2].done.is_empty(), "internal joins report no result to the application");
     // The delay grows: a fixed delay of two seconds would give 43,200 attempts a day.
     let dials = net.nodes[2].node.counters().streams_dialed;
     assert!((700..5_000).contains(&dials), "{dials}");
@@ -426,7 +430,11 @@ fn a_lost_member_that_is_told_to_have_left_is_no_longer_looked_for() {
     let now = net.now;
     net.nodes[0].node.force_leave(now, "n1", Prune::Keep).unwrap();
     net.pump();
-    assert_eq!(net.nodes[0].node.counters().lost_given_up, 1, "so that the snapshot can be told");
+    assert_eq!(
+        net.nodes[0].node.counters().lost_given_up,
+        1,
+        "the counter lets the driver update the snapshot"
+    );
     assert_eq!(net.nodes[0].node.to_restore().lost, []);
     net.packets.clear();
     net.run(ms(3_600_000));
@@ -461,7 +469,7 @@ fn a_node_under_a_new_name_does_not_take_itself_for_its_cluster() {
     assert!(!net.nodes[1].noticed("rejoined"));
     assert!(net.nodes[1].dials.iter().all(|(_stream, to)| *to != net.addr(1)));
     start_with(&mut net, 0, Restored::default());
-    assert!(net.run_until(ms(60_000), |net| net.all_see(2)), "it goes on looking for the other");
+    assert!(net.run_until(ms(60_000), |net| net.all_see(2)), "the node keeps looking for the other member");
 }
 
 /// An address that leads back to this node, although it is not the advertised address.
@@ -476,13 +484,13 @@ fn an_exchange_with_ourselves_ends_no_search() {
     bench.collect();
     let request = bench.written.remove(&dialed).unwrap();
     let reply = bench.stream(&request).unwrap();
-    assert_eq!(reply, b"", "our name is another");
+    assert_eq!(reply, b"", "the node does not respond under a different name");
     bench.node.handle_stream_ended(bench.now, dialed);
     bench.collect();
     assert!(!bench.noticed("rejoined"));
     bench.dials.clear();
     bench.run(ms(5_000));
-    assert!(!bench.dials.is_empty(), "it goes on looking");
+    assert!(!bench.dials.is_empty(), "the node keeps looking");
 }
 
 /// A snapshot that is rewritten while the node searches for its cluster still lists the members that it is searching

@@ -1,6 +1,6 @@
 //! The guarantees of a coordinate client beyond the recorded runs.
 
-#![allow(clippy::unwrap_used, reason = "a test stops at what it did not expect")]
+#![allow(clippy::unwrap_used, reason = "tests should panic on unexpected results")]
 
 use std::time::Duration;
 

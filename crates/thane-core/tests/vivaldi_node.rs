@@ -1,6 +1,6 @@
 //! Coordinates in a node: what its acks carry, what it learns from its peers' acks, and what it forgets.
 
-#![allow(clippy::unwrap_used, reason = "a test stops at what it did not expect")]
+#![allow(clippy::unwrap_used, reason = "tests should panic on unexpected results")]
 
 use std::net::SocketAddr;
 use std::time::Duration;
@@ -216,7 +216,7 @@ fn payloads_and_round_trips_are_taken_as_recorded() {
         };
         assert_eq!((rejected, unreadable, told), wanted, "{name}");
         counts[usize::from(accepted) + 2 * usize::from(unreadable == 1)] += 1;
-        assert_eq!(bench.counter("probes_answered"), 1, "{name}: the probe is answered all the same");
+        assert_eq!(bench.counter("probes_answered"), 1, "{name}: the probe is still acknowledged");
     }
     assert_eq!(counts, [9, 5, 4, 0], "refused or empty, accepted, unreadable");
     let (cases, same) = (cases.len(), cases.len() - listed);
@@ -259,10 +259,10 @@ fn a_coordinate_goes_with_the_member_and_with_its_address() {
     bench.tell(addr(PEER), &Message::Dead(goodbye));
     assert_eq!(bench.node.cached_coordinate("peer"), Some(somewhere()), "kept while the member is known");
     bench.announce(2, PEER);
-    assert_eq!(bench.node.cached_coordinate("peer"), Some(somewhere()), "it is where it was");
+    assert_eq!(bench.node.cached_coordinate("peer"), Some(somewhere()), "the member has not moved");
     bench.tell(addr(PEER), &Message::Dead(Dead { incarnation: 2, node: "peer", from: "peer" }));
     bench.announce(3, [127, 0, 0, 3]);
-    assert_eq!(bench.node.cached_coordinate("peer"), None, "nothing is known of its new place");
+    assert_eq!(bench.node.cached_coordinate("peer"), None, "the coordinate is discarded after a move");
 
     bench.answer(ms(10), Some(&payload(&somewhere())));
     assert_eq!(bench.node.cached_coordinate("peer"), Some(somewhere()));

@@ -1,6 +1,6 @@
 //! Coordinates, checked bit for bit against recorded runs of Serf's own library.
 
-#![allow(clippy::unwrap_used, reason = "a test stops at what it did not expect")]
+#![allow(clippy::unwrap_used, reason = "tests should panic on unexpected results")]
 
 use std::collections::BTreeMap;
 use std::time::Duration;
@@ -52,7 +52,7 @@ fn assert_same(got: &Coordinate, wanted: &Coordinate, what: &str) {
 }
 
 fn no_chance() -> f64 {
-    panic!("nothing is left to chance here")
+    panic!("no random number should be drawn here")
 }
 
 fn replay(trace: &str, recorded: &str) -> usize {
@@ -64,7 +64,7 @@ fn replay(trace: &str, recorded: &str) -> usize {
     for (at, step) in steps.iter().enumerate() {
         let node = step["node"].as_str().unwrap();
         if step["forget_node_first"] == true {
-            assert!(filters.remove(node).is_some(), "step {at} forgets somebody it knew");
+            assert!(filters.remove(node).is_some(), "step {at} forgets a known peer");
         }
         let filter = filters.entry(node.to_owned()).or_default();
         let other = coordinate(&step["other"]);
@@ -136,7 +136,7 @@ fn boundary_inputs_as_serf_until_it_would_be_thrown_away() {
                 same += 1;
             }
             (Ok(got), true) => assert!(got.vec.iter().all(|axis| axis.abs() < 3.0), "{node}: {got:?}"),
-            (Ok(_), false) => panic!("{node} must be refused: {}", step["rejected"]),
+            (Ok(_), false) => panic!("{node} must be rejected: {}", step["rejected"]),
             (Err(error), serf_accepts) => {
                 assert_same(client.coordinate(), &before, node);
                 assert_eq!(filter, LatencyFilter::default(), "{node} leaves no trace");
@@ -179,7 +179,7 @@ fn numbers_out_of_range_move_nothing() {
 
 /// A cluster of clients that measure each other as the recording says.
 struct Simulation {
-    /// What the recording is about.
+    /// The name of the recorded scenario.
     shape: &'static str,
     recorded: Value,
     clients: Vec<VivaldiClient>,
@@ -214,7 +214,7 @@ impl Simulation {
             }
             let (truth, other) = (self.truth(i, j), self.clients[j].coordinate().clone());
             let draws = &mut self.draws;
-            let mut random = || draws.next().expect("no more is drawn than was recorded");
+            let mut random = || draws.next().expect("no more random numbers are drawn than were recorded");
             self.clients[i].update(&mut self.filters[i][j], &other, truth, &mut random).unwrap();
         }
     }
@@ -251,7 +251,7 @@ fn simulate(shape: &'static str, recorded: &str) -> Simulation {
     let mut simulation = Simulation::new(shape, recorded);
     simulation.run("picks");
     simulation.assert_at("final");
-    assert_eq!(simulation.draws.len(), 0, "as much is drawn as was recorded");
+    assert_eq!(simulation.draws.len(), 0, "all recorded random numbers are drawn");
     let (average, worst) = simulation.errors();
     for (got, field) in [(average, "error_avg"), (worst, "error_max")] {
         let wanted = number(&simulation.recorded[field]);

@@ -5,7 +5,7 @@
 //! cargo run -p thane-order --example leader
 //! ```
 
-#![allow(clippy::print_stdout, reason = "it is what the example is for")]
+#![allow(clippy::print_stdout, reason = "the example prints its results")]
 
 use std::error::Error;
 
@@ -25,13 +25,13 @@ async fn main() -> Result<(), Box<dyn Error>> {
 
     let at_ada = Election::new(&ada, "reports").await?;
     let leadership = at_ada.campaign("10.0.0.1:8080").await?;
-    println!("ada leads, with the fencing number {}", leadership.fence());
+    println!("ada leads, with fencing token {}", leadership.fence());
 
     let mut at_ben = Election::new(&ben, "reports").await?;
     while at_ben.leader().is_none() {
         at_ben.next_leader().await;
     }
-    let first = at_ben.leader().ok_or("somebody leads")?;
+    let first = at_ben.leader().ok_or("there is a leader")?;
     println!("ben sends his requests to {:?}", first.value);
     assert_eq!(first.fence, leadership.fence());
 
@@ -39,7 +39,7 @@ async fn main() -> Result<(), Box<dyn Error>> {
     let (leadership_of_ben, resigned) = tokio::join!(at_ben.campaign("10.0.0.2:8080"), leadership.release());
     resigned?;
     let second = leadership_of_ben?.fence();
-    println!("ben leads, with the fencing number {second}");
+    println!("ben leads, with fencing token {second}");
     assert!(second > first.fence);
     order.stop().await;
     std::fs::remove_dir_all(folder)?;

@@ -5,7 +5,7 @@
 //! cargo run -p thane-order --example lock
 //! ```
 
-#![allow(clippy::print_stdout, reason = "it is what the example is for")]
+#![allow(clippy::print_stdout, reason = "the example prints its results")]
 
 use std::error::Error;
 use std::sync::{Arc, Mutex, PoisonError};

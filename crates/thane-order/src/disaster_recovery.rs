@@ -16,7 +16,7 @@ use crate::service::{has_members, identity};
 use crate::state_machine::{SNAPSHOT, StoredSnapshot};
 use crate::types::{SnapshotMeta, StoredMembership};
 
-/// The first term of the new log. The last one of the lost log is unknown, but lower.
+/// The first term of the new log. The lost log's last term is unknown, but lower than this.
 const TERM: u64 = RECOVERED_TERM_MIN;
 
 /// Starts a new log after all voters have lost their disks, with this directory's voter as the only voter. Its member

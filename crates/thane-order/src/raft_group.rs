@@ -92,7 +92,7 @@ pub(crate) struct RaftGroup<M> {
     confirmations: Confirmations,
     snapshots: Snapshots,
     admission: Admission,
-    /// The state of a snapshot of which some parts have arrived, with its id.
+    /// The ID of a partially received snapshot, and its bytes so far.
     incoming_snapshot: Mutex<(String, BytesMut)>,
     /// Raft allows only one membership change at a time.
     membership_lock: tokio::sync::Mutex<()>,

@@ -6,8 +6,8 @@
 
 use thane::consistent::limits::LONG_REVISION_MIN;
 
-/// How far an epoch starts above the last known revision when the clock is no help, in milliseconds of the clock. It covers commands that no
-/// member remembers.
+/// How far an epoch starts above the last known revision if the clock is not already ahead of it, in
+/// milliseconds. It covers commands that no member remembers.
 const GAP_MS: u64 = 135_000;
 /// The largest such gap, in revisions.
 pub(crate) const GAP_MAX: u64 = GAP_MS * Scale::LONG.per_ms;
@@ -35,22 +35,24 @@ impl Scale {
 /// Whether a log may be missing revisions that were issued.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) enum History {
-    /// No operator has recovered it.
+    /// The log has never been recovered.
     Original,
-    /// It continues from `thane order recover`.
+    /// The log was recovered with `thane order recover`.
     Recovered,
 }
 
 /// Returns the revision above which an epoch starts. `known` is the highest revision that a voter or a member remembers.
 pub(crate) const fn epoch_floor(clock_ms: u64, known: u64, history: History) -> u64 {
-    // If nothing shows which scale the lost revisions had, only the long one is certain to be above them.
+    // If nothing shows which scale the lost revisions had, only the microsecond scale is certain to be above
+    // them.
     let is_scale_lost = matches!(history, History::Recovered) && known < SHORT_REVISION_MIN;
     let scale = if known >= LONG_REVISION_MIN || is_scale_lost { Scale::LONG } else { Scale::SHORT };
     let clock = scale.at(clock_ms);
     if known < clock { clock } else { known.saturating_add(GAP_MS * scale.per_ms) }
 }
 
-/// Returns the revision above which a cluster that is at `current` continues when it restores a backup that asks for `above`.
+/// Returns the revision above which numbering continues after a restore. `current` is the cluster's revision,
+/// and `above` is the minimum that the backup requires.
 ///
 /// The backup's cluster may have elected leaders since, each of which skipped to its clock. A cluster on the same scale has done so too.
 pub(crate) fn restore_floor(clock_ms: u64, current: u64, above: u64) -> u64 {

@@ -205,7 +205,7 @@ pub(crate) async fn run_groups<M: Member>(member: &M, disk: OpenDisk) -> String 
     problem
 }
 
-/// The members' memory of a total order from before the voters' disks were emptied.
+/// What the members remember of a total order from before the voters lost their disks.
 #[derive(Debug, PartialEq, Eq)]
 enum PastOrder {
     /// There was no earlier order, so this is a new cluster.

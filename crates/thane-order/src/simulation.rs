@@ -179,11 +179,13 @@ async fn is_whole(world: &Arc<World>) -> bool {
 /// Liveness: without faults, all voters catch up, no membership change stays half done, and each voter can lead and commit.
 async fn recovers(world: &Arc<World>) -> (Vec<Wanted>, Vec<String>) {
     let (mut wanted, mut wrong) = (Vec::new(), Vec::new());
-    let Some((_, voters)) = leader(world).await else { return (wanted, vec!["nobody leads".to_owned()]) };
+    let Some((_, voters)) = leader(world).await else {
+        return (wanted, vec!["there is no leader".to_owned()]);
+    };
     let voters = voters.into_iter().filter(|it| it.has_vote);
     for Voter { name, is_reached, behind, .. } in voters {
         if !is_reached || behind.is_none_or(|it| it > 3) {
-            wrong.push(format!("{name} does not take part again"));
+            wrong.push(format!("{name} did not rejoin its group"));
             continue;
         }
         if world.disk(&name).voter_sets() != 1 {
@@ -198,7 +200,7 @@ async fn recovers(world: &Arc<World>) -> (Vec<Wanted>, Vec<String>) {
         let published = publisher.publish(format!("after all, {name}")).await;
         if published.acknowledged.is_none_or(|(at, _)| at - published.since > LEADS_WITHIN.as_nanos() as u64)
         {
-            wrong.push(format!("nothing can be ordered while {name} is to lead"));
+            wrong.push(format!("no message was ordered after leadership was transferred to {name}"));
         }
         wanted.push(published);
     }
@@ -213,7 +215,7 @@ async fn change(world: &Arc<World>, change: Change) {
         let answer =
             world.ask("operator", &member, service(0), question.clone(), Duration::from_secs(5)).await;
         let answer = answer.map(|it| Answer::decode(&it));
-        world.note(&|| format!("{member} answers the operator: {answer:?}"));
+        world.note(&|| format!("{member} responded to the operator: {answer:?}"));
         if matches!(answer, Ok(Ok(Answer::Done | Answer::Refused(_)))) {
             return;
         }
@@ -281,11 +283,11 @@ async fn run(seed: u64, bug: Bug, faults: impl AsyncFnOnce(&Arc<World>) -> bool)
     tokio::time::sleep(PEACE).await;
     let (mut wanted, mut wrong) = if is_to_recover { recovers(&world).await } else { Default::default() };
     for publisher in publishers {
-        wanted.extend(publisher.await.expect("a publisher ends"));
+        wanted.extend(publisher.await.expect("the publisher does not panic"));
     }
     let mut seen = Seen::default();
     for client in clients {
-        let Seen { history, held, restores } = client.await.expect("a client ends");
+        let Seen { history, held, restores } = client.await.expect("the client does not panic");
         seen.history.extend(history);
         seen.held.extend(held);
         seen.restores += restores;
@@ -316,7 +318,7 @@ fn simulate_with(seed: u64, bug: Bug, faults: impl AsyncFnOnce(&Arc<World>) -> b
 
 fn in_virtual_time<T>(story: impl Future<Output = T>) -> T {
     let runtime = tokio::runtime::Builder::new_current_thread().enable_time().start_paused(true).build();
-    runtime.expect("a runtime starts").block_on(story)
+    runtime.expect("the runtime can be created").block_on(story)
 }
 
 /// The seeds to run, random by default. `THANE_SEEDS=1000` sets their number, and `THANE_SEEDS=1@12345` runs a single
@@ -326,7 +328,7 @@ fn seeds(default: u64) -> std::ops::Range<u64> {
     let (count, base) =
         given.split_once('@').map_or((given.as_str(), None), |(count, base)| (count, Some(base)));
     let mut chance = [0; 4];
-    getrandom::fill(&mut chance).expect("there is chance");
+    getrandom::fill(&mut chance).expect("the system provides random numbers");
     let base = base.and_then(|it| it.parse().ok()).unwrap_or(u32::from_le_bytes(chance).into());
     base..base + count.parse().unwrap_or(default)
 }
@@ -346,14 +348,14 @@ fn simulate_all<T: Send>(
                 return;
             }
             if let Some(it) = looks(simulate(seed, bug)) {
-                found.lock().expect("nobody has failed").insert(seed, it);
+                found.lock().expect("the lock is not poisoned").insert(seed, it);
                 next.store(seeds.end, Ordering::Relaxed);
             }
         }
     };
     let threads = std::thread::available_parallelism().map_or(1, usize::from);
     std::thread::scope(|scope| (0..threads).for_each(|_| _ = scope.spawn(work)));
-    found.into_inner().expect("nobody has failed")
+    found.into_inner().expect("the lock is not poisoned")
 }
 
 #[test]
@@ -397,7 +399,7 @@ fn voters_that_have_all_lost_their_disks_do_not_begin_anew_by_themselves() {
     for seed in seeds(5) {
         let run = lose_all(seed, Bug::None);
         assert!(run.wrong.is_empty(), "THANE_SEEDS=1@{seed}: {}", run.wrong.join("\n"));
-        assert!(run.acknowledged > 0, "nothing was published before");
+        assert!(run.acknowledged > 0, "nothing was published before the disks were lost");
         assert!(!lose_all(seed, Bug::ForgetsThePast).wrong.is_empty(), "the planted bug was not caught");
     }
 }
@@ -419,7 +421,7 @@ fn planted_bugs_are_caught() {
     for (bug, trace) in [
         (Bug::NoFlush, "is lost"),
         (Bug::TwoVotes, ""),
-        (Bug::RepeatsCount, "is there twice"),
+        (Bug::RepeatsCount, "appears twice"),
         (Bug::LocksTwice, "has the lock"),
         (Bug::InVoters(PlantedBug::AnswersAnyone), ""),
         (Bug::InVoters(PlantedBug::LeavesChangesHalfDone), "half done"),
@@ -463,7 +465,7 @@ fn snapshots_keep_the_log_short_under_load() {
         world.stop_publishing();
         let mut published = 0;
         for it in publishers {
-            published += it.await.expect("a publisher ends").len();
+            published += it.await.expect("the publisher does not panic").len();
         }
         assert!(published > 800 && entries.iter().all(|it| *it < 300), "{entries:?} of {published}");
     });
@@ -478,7 +480,7 @@ fn a_voter_that_ended_between_two_writes_of_an_earlier_version_returns() {
         world.disk("b").lose_state();
         world.start("b");
         tokio::time::sleep(PEACE).await;
-        let (_, voters) = leader(&world).await.expect("somebody leads");
+        let (_, voters) = leader(&world).await.expect("there is a leader");
         let has_all = |it: &Voter| it.has_vote && it.is_reached && it.behind.is_some_and(|it| it < 3);
         voters.len() == 3 && voters.iter().all(has_all)
     };
@@ -517,7 +519,7 @@ fn a_leader_that_removed_itself_and_failed_gives_the_others_its_vote() {
         tokio::time::sleep(Duration::from_millis(100)).await;
         world.crash("b");
         assert_eq!(["a", "b"].map(|it| world.disk(it).voter_sets()), [2, 1], "only b has the entry");
-        removal.await.expect("the operator gets an answer");
+        removal.await.expect("the operator gets a response");
         world.start("a");
         world.start("b");
         publisher.publish("second".to_owned()).await.acknowledged.is_some()
@@ -530,15 +532,15 @@ fn a_leader_that_removed_itself_and_failed_gives_the_others_its_vote() {
 fn voters_refuse_the_requests_of_whoever_is_no_voter() {
     in_virtual_time(async {
         let (world, mut publisher) = three_voters(Bug::None).await;
-        let (before, _) = leader(&world).await.expect("somebody leads");
-        let disk_of_a = disk_of(&world, "a").await.expect("a voter says who it is");
+        let (before, _) = leader(&world).await.expect("there is a leader");
+        let disk_of_a = disk_of(&world, "a").await.expect("a voter reports its disk ID");
         for to in VOTERS {
-            let disk = disk_of(&world, to).await.expect("a voter says who it is");
+            let disk = disk_of(&world, to).await.expect("a voter reports its disk ID");
             for request in [INTRUDER_DISK, disk, disk_of_a].into_iter().flat_map(|it| requests(50, it)) {
                 let heard = send(&world, INTRUDER, to, &request).await;
                 assert!(
                     matches!(heard, Some(VoterResponse::Failed(_))),
-                    "{to} answers {request:?}: {heard:?}"
+                    "{to} responded to {request:?}: {heard:?}"
                 );
             }
         }
@@ -584,7 +586,7 @@ fn a_voter_that_was_away_follows_voters_that_it_has_not_heard_of() {
             let published = publisher.publish("second".to_owned()).await;
             assert!(published.acknowledged.is_some(), "all replaced: {are_replaced}");
             tokio::time::sleep(Duration::from_secs(2)).await;
-            let (leader, voters) = leader(&world).await.expect("somebody leads");
+            let (leader, voters) = leader(&world).await.expect("there is a leader");
             let c = voters.iter().find(|it| it.name == "c").expect("it is a voter");
             assert!(leader != "c" && c.is_reached && c.behind == Some(0), "{leader} leads {voters:?}");
         });

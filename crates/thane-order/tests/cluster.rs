@@ -1,6 +1,6 @@
 //! Total order among real nodes, as an application sees it.
 
-#![allow(clippy::unwrap_used, reason = "a test stops at the first surprise")]
+#![allow(clippy::unwrap_used, reason = "tests should panic on unexpected results")]
 
 #[allow(dead_code, unreachable_pub, reason = "tests share it")]
 mod members;
@@ -64,7 +64,7 @@ impl Member {
                     return;
                 }
             }
-            assert!(Instant::now() < until, "{} does not take part", self.node.name());
+            assert!(Instant::now() < until, "{} did not become a voter", self.node.name());
             tokio::time::sleep(Duration::from_millis(50)).await;
         }
     }
@@ -233,7 +233,7 @@ async fn reinstalled_voters_discard_their_new_log_when_a_member_remembers_the_ol
         assert_eq!(voter.read("ledger", 1).await, [(1, "old".into())]);
         let until = Instant::now() + PATIENCE;
         while !voter.node.held_authority().is_some_and(|why| why.contains("-above=")) {
-            assert!(Instant::now() < until, "{} gives no advice", voter.node.name());
+            assert!(Instant::now() < until, "{} reports no recovery advice", voter.node.name());
             tokio::time::sleep(Duration::from_millis(20)).await;
         }
     }
@@ -252,7 +252,7 @@ async fn a_log_that_is_in_use_is_kept_but_reused_numbers_are_not_acknowledged() 
     witness.knows("jobs").await;
     let until = Instant::now() + PATIENCE;
     while witness.node.member_keys().await.unwrap().iter().filter(|it| it.member == "(order)").count() < 2 {
-        assert!(Instant::now() < until, "the new key does not arrive");
+        assert!(Instant::now() < until, "the new key did not arrive");
         tokio::time::sleep(Duration::from_millis(20)).await;
     }
     let error = witness.node.topic("ledger").publish("new").await.unwrap_err();
@@ -277,7 +277,7 @@ async fn one_voter_goes_on_when_the_others_are_lost_for_good() {
     }
     let until = Instant::now() + PATIENCE;
     while members[2].own_status().await.unwrap().decided < decided {
-        assert!(Instant::now() < until, "c has not got entry {decided}");
+        assert!(Instant::now() < until, "c did not receive entry {decided}");
         tokio::time::sleep(Duration::from_millis(5)).await;
     }
     for member in members {

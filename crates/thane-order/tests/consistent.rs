@@ -1,7 +1,7 @@
 //! Locks, leaders and consistent keys among real nodes.
 
-#![allow(clippy::many_single_char_names, reason = "members are called a, b and so on")]
-#![allow(clippy::unwrap_used, reason = "a test stops at the first surprise")]
+#![allow(clippy::many_single_char_names, reason = "members are named a, b and so on")]
+#![allow(clippy::unwrap_used, reason = "tests should panic on unexpected results")]
 
 #[allow(dead_code, unreachable_pub, reason = "tests share it")]
 mod members;
@@ -29,7 +29,7 @@ async fn other(name: &str, seed: &Node) -> Node {
 async fn until(what: &str, holds: impl Fn() -> bool) {
     let begun = Instant::now();
     while !holds() {
-        assert!(begun.elapsed() < PATIENCE, "{what} takes too long");
+        assert!(begun.elapsed() < PATIENCE, "timed out waiting for {what}");
         tokio::time::sleep(Duration::from_millis(10)).await;
     }
 }
@@ -48,7 +48,11 @@ async fn a_lock_has_one_holder_in_the_whole_cluster() {
             for _ in 0..5 {
                 let lock = Lock::acquire(&node, "backup").await.unwrap();
                 // Detects a second holder inside the critical section.
-                assert_eq!(std::mem::replace(&mut *inside.lock().unwrap(), 1), 0, "two have the lock");
+                assert_eq!(
+                    std::mem::replace(&mut *inside.lock().unwrap(), 1),
+                    0,
+                    "two holders have the lock"
+                );
                 tokio::task::yield_now().await;
                 *inside.lock().unwrap() = 0;
                 fences.push(lock.fence());

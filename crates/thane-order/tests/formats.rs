@@ -1,6 +1,6 @@
 //! Backward compatibility: every later version opens the files of the first one.
 
-#![allow(clippy::unwrap_used, reason = "a test stops at the first surprise")]
+#![allow(clippy::unwrap_used, reason = "tests should panic on unexpected results")]
 
 use std::fs;
 use std::path::{Path, PathBuf};

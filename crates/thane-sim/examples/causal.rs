@@ -1,6 +1,6 @@
 //! Measures the cost of causal order. `causal MEMBERS RATE` has random members publish `RATE` messages per second, and
 //! reports how many dependencies each message lists and how long messages wait for their dependencies.
-#![allow(clippy::print_stdout, reason = "it is a program that prints what it measures")]
+#![allow(clippy::print_stdout, reason = "this example prints its measurements")]
 
 use std::process::ExitCode;
 use std::time::Duration;
@@ -20,7 +20,7 @@ const ONE_WAY: [Duration; 2] = [Duration::from_micros(200), Duration::from_milli
 fn main() -> ExitCode {
     let numbers: Vec<usize> = std::env::args().skip(1).filter_map(|text: String| text.parse().ok()).collect();
     let [members, rate] = numbers[..] else {
-        eprintln!("usage: causal MEMBERS MESSAGES-A-SECOND");
+        eprintln!("usage: causal MEMBERS MESSAGES-PER-SECOND");
         return ExitCode::from(2);
     };
     let latency: Latency = Latency::Uniform { from: ONE_WAY[0], to: ONE_WAY[1] };
@@ -63,15 +63,15 @@ fn main() -> ExitCode {
     let at = |values: &[f64], share: f64| {
         values.get((values.len() as f64 * share) as usize).or(values.last()).copied().unwrap_or_default()
     };
-    println!("{members} members, {rate} messages a second");
+    println!("{members} members, {rate} messages per second");
     println!(
-        "messages that each one names: {:.1} on average, p99 {:.0}, most {:.0}",
+        "dependencies per message: mean {:.1}, p99 {:.0}, max {:.0}",
         names.iter().sum::<f64>() / names.len().max(1) as f64,
         at(&names, 0.99),
         at(&names, 1.0)
     );
     println!(
-        "{:.1} % of all messages waited for an earlier one: median {:.1} ms, p99 {:.1} ms; a round trip takes {:.1} ms",
+        "{:.1} % of all messages waited for a dependency: median {:.1} ms, p99 {:.1} ms; a round trip takes {:.1} ms",
         100.0 * waits.len() as f64 / taken,
         at(&waits, 0.5) * 1e3,
         at(&waits, 0.99) * 1e3,

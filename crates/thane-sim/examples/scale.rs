@@ -5,7 +5,7 @@
 #![allow(
     clippy::print_stdout,
     clippy::disallowed_methods,
-    reason = "it is a program that measures real time and prints"
+    reason = "this example measures real time and prints the results"
 )]
 
 use std::process::ExitCode;
@@ -50,7 +50,8 @@ impl Stage {
             world.hosts().filter_map(|host| world.node(host)).map(|node| node.stats().members).sum();
         let bytes = resident();
         println!(
-            "{:<10} {real:8.2} s real, {passed:8.2} s virtual ({:.0} times real time), {inputs} inputs ({:.0}/s, {:.0} ns each), {:.0} MiB, {:.1} bytes a pair",
+            "{:<10} {real:8.2} s real, {passed:8.2} s virtual ({:.0} times real time), {inputs} inputs \
+             ({:.0}/s, {:.0} ns each), {:.0} MiB, {:.1} bytes per pair",
             self.name,
             passed / real,
             inputs as f64 / real,
@@ -86,7 +87,7 @@ fn bootstrap(nodes: usize, crashes: u64, seed: u64) {
         world.start(host);
         if host != hosts[0] {
             let joined = world.command(host, |node, now| node.join(now, &[first], Replay::Ignore));
-            assert!(matches!(joined, Some(Ok(_))), "a join begins");
+            assert!(matches!(joined, Some(Ok(_))), "the join starts");
         }
         world.run_for(Duration::from_secs(10) / nodes as u32);
     }
@@ -97,7 +98,7 @@ fn bootstrap(nodes: usize, crashes: u64, seed: u64) {
         all.all(|node| node.stats().live == nodes && node.stats().failed == 0)
     });
     stage.end(&world);
-    println!("every node knows all: {agreed}; {:?}", world.tally());
+    println!("membership is complete: {agreed}; {:?}", world.tally());
     let stage = Stage::begin("crashes", &world);
     let step = nodes / (crashes as usize + 1);
     for crashed in 1..=crashes as usize {
@@ -108,7 +109,7 @@ fn bootstrap(nodes: usize, crashes: u64, seed: u64) {
         all.all(|node| node.stats().failed == crashes as usize)
     });
     stage.end(&world);
-    println!("every node knows the crashes: {known}; {:?}", world.tally());
+    println!("every node detected the crashes: {known}; {:?}", world.tally());
     println!("trace {:016x}", world.trace_hash().value());
 }
 
@@ -125,6 +126,6 @@ fn idle(nodes: usize, seconds: u64, seed: u64) {
     }
     let queued: usize =
         world.hosts().filter_map(|host| world.node(host)).map(|node| node.stats().membership_queue).sum();
-    println!("{queued} statements queued; {:?}", world.tally());
+    println!("{queued} membership messages queued; {:?}", world.tally());
     println!("trace {:016x}", world.trace_hash().value());
 }

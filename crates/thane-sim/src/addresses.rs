@@ -5,7 +5,8 @@ use std::net::{IpAddr, SocketAddr};
 
 use crate::world::HostId;
 
-/// Hosts by address. Most worlds number their addresses consecutively, and then the index follows from the address.
+/// Hosts by address. Most worlds assign consecutive addresses, in which case a host's index can be computed
+/// from its address.
 #[derive(Debug, Default)]
 pub(crate) struct Addresses {
     by_host: Vec<SocketAddr>,
@@ -15,7 +16,7 @@ pub(crate) struct Addresses {
 impl Addresses {
     /// Adds the next host. Returns false if another host has the address.
     pub(crate) fn add(&mut self, addr: SocketAddr, host: HostId) -> bool {
-        debug_assert_eq!(host.index(), self.by_host.len(), "hosts are added one after the other");
+        debug_assert_eq!(host.index(), self.by_host.len(), "hosts must be added in index order");
         self.by_host.push(addr);
         self.by_addr.insert(addr, host).is_none()
     }
@@ -68,9 +69,9 @@ mod tests {
         }
         assert_eq!(addresses.find("10.0.0.2:2".parse().unwrap()), None);
         let (old, new) = (all[1], "10.0.0.9:1".parse().unwrap());
-        assert!(!addresses.change(HostId::numbered(1), all[2]), "it is taken");
+        assert!(!addresses.change(HostId::numbered(1), all[2]), "the address is already in use");
         assert!(addresses.change(HostId::numbered(1), new));
         assert_eq!((addresses.find(old), addresses.find(new)), (None, Some(HostId::numbered(1))));
-        assert!(!addresses.add(all[2], HostId::numbered(7)), "it is taken");
+        assert!(!addresses.add(all[2], HostId::numbered(7)), "the address is already in use");
     }
 }

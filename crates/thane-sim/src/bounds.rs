@@ -78,8 +78,8 @@ const LOST_ASKED_AT_ONCE: f64 = 8.0;
 ///    that missed the message exchanges state with a member that has it within `1 + PATIENCE / ln(1 / q)` push/pull
 ///    intervals.
 ///
-/// With the LAN profile, no loss and an even split, the bound is 16 min for two nodes, 7 min for 50 and 11 min for 500.
-/// After a three-day partition with 30% loss, it is 96 min for two nodes and 16 min for 500.
+/// With the LAN profile, no loss and an even split, the bound is 16 min for two nodes, 7 min for 50 and 11
+/// min for 500. After a three-day partition with 30% loss, it is 96 min for two nodes and 16 min for 500.
 pub fn healing_bound(config: &Config, division: &Division) -> Duration {
     let n = division.hosts;
     let kept = (1.0 - division.loss).max(0.1);

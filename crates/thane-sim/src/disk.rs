@@ -226,7 +226,6 @@ impl Disk {
         Ok(())
     }
 
-    /// Attempts an all-or-nothing write of this many bytes.
     pub(crate) fn takes_whole(&mut self, bytes: usize) -> Result<(), String> {
         self.takes(bytes).map_err(|(_, WriteError)| "no space left on device".to_owned())
     }

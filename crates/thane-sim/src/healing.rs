@@ -22,8 +22,8 @@ const LONGEST: Duration = Duration::from_secs(72 * 3600);
 const LARGEST: usize = 500;
 /// How often the cluster's state is checked.
 const LOOK: Duration = Duration::from_secs(1);
-/// The cluster counts as healed once it has been whole for this long. A short partition may end before any member has
-/// noticed it.
+/// The cluster counts as healed once all members have listed each other for this long. Waiting matters
+/// because a short partition may end before any member has noticed it.
 const STEADY: Duration = Duration::from_secs(10);
 
 /// An experiment in which a cluster is temporarily partitioned.
@@ -33,7 +33,7 @@ pub struct Division {
     pub seed: u64,
     /// The number of hosts, at least 2. They all join through the first host.
     pub hosts: usize,
-    /// The number of hosts on the first host's side. Each side must have at least one.
+    /// The number of hosts on the first host's side. Each side needs at least one host.
     pub here: usize,
     /// How long the partition lasts.
     pub lasting: Duration,
@@ -51,7 +51,7 @@ pub struct Division {
 /// The result of an experiment in which the cluster healed.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct Healed {
-    /// The time that it took to heal.
+    /// The time from the end of the partition until the cluster healed.
     pub took: Duration,
     /// The maximum time allowed.
     pub bound: Duration,
@@ -64,7 +64,7 @@ pub struct Healed {
 pub struct Unhealed {
     /// The experiment that failed.
     pub division: Division,
-    /// The reason.
+    /// A description of the failure.
     pub what: String,
 }
 
@@ -81,7 +81,8 @@ impl fmt::Display for Division {
         let there = self.hosts - self.here;
         write!(
             f,
-            "seed {}: {} + {there} hosts, divided for {:.0} s, {:.0} % loss, {} dead seeds, pace {}",
+            "seed {}: {} + {there} hosts, partitioned for {:.0} s, {:.0} % loss, {} dead seed hosts, pace \
+             {}",
             self.seed,
             self.here,
             self.lasting.as_secs_f64(),
@@ -116,7 +117,7 @@ impl Division {
     /// # Panics
     /// If there are fewer than 2 hosts, or a side has no hosts.
     pub fn run(&self) -> Result<Healed, Box<Unhealed>> {
-        assert!(self.here >= 1 && self.here < self.hosts, "each side has a host: {self}");
+        assert!(self.here >= 1 && self.here < self.hosts, "each side of the partition needs a host: {self}");
         let unhealed = |what: String| Box::new(Unhealed { division: self.clone(), what });
         let quality = Quality { loss: Loss::Uniform(self.loss), ..Quality::good() };
         let mut world = World::new(self.seed, quality);
@@ -130,7 +131,7 @@ impl Division {
         Self::form(&mut world, &hosts);
         let within = convergence_bound(&config, self.hosts);
         if !until(&mut world, within, |world| self.is_one(world, &hosts)) {
-            return Err(unhealed(format!("it did not form within {within:?}")));
+            return Err(unhealed(format!("the cluster did not form within {within:?}")));
         }
         world.partition(&hosts[..self.here]);
         for host in &hosts[..self.dead_seeds] {
@@ -141,13 +142,13 @@ impl Division {
         let (healed, bound) = (world.now(), healing_bound(&config, self));
         let Some(one) = self.one_since(&mut world, &hosts, healed + bound) else {
             let wrong = self.wrong(&world, &hosts);
-            return Err(unhealed(format!("not one cluster within {bound:?}: {wrong}")));
+            return Err(unhealed(format!("the cluster did not heal within {bound:?}: {wrong}")));
         };
         Ok(Healed { took: one.since(healed), bound, inputs: world.tally().inputs })
     }
 
-    /// Runs until the cluster has been whole for [`STEADY`], scaled by the pace. Returns when it became whole, or
-    /// `None` if it is not whole at the deadline.
+    /// Runs until membership has been complete for [`STEADY`], scaled by the pace. Returns when it became
+    /// complete, or `None` if it is incomplete at the deadline.
     fn one_since(&self, world: &mut World, hosts: &[HostId], deadline: Time) -> Option<Time> {
         let pace = self.pace.max(1);
         let mut since = None;
@@ -158,7 +159,8 @@ impl Division {
                 if now.since(since) >= STEADY * pace {
                     return Some(since);
                 }
-                // This compares all pairs, and at a slow pace little changes in between.
+                // Each check compares all pairs of members, so check less often at a slow pace, when little
+                // changes.
                 world.run_for(LOOK * pace);
                 continue;
             }
@@ -195,12 +197,13 @@ impl Division {
             .map(|(a, b)| {
                 let held = a.member(&b.config().name);
                 let held = held.map_or("unknown".into(), |it| format!("{} / {}", it.status, it.state));
-                format!("{} holds {} for {held}", a.config().name, b.config().name)
+                format!("{} lists {} as {held}", a.config().name, b.config().name)
             })
             .collect();
         let too_many = running.iter().filter(|node| node.stats().live > running.len()).count();
         format!(
-            "{} pairs apart, among them {}; {too_many} list a member that is not running",
+            "{} pairs of members are disconnected, including {}; {too_many} members list a member that is \
+             not running",
             apart.len(),
             apart.iter().take(5).cloned().collect::<Vec<_>>().join("; ")
         )

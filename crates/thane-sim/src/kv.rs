@@ -1,4 +1,4 @@
-//! The store on simulated nodes: the application's role, and read and write access.
+//! The key-value store on simulated nodes: its setup, and read and write access for tests.
 
 use std::sync::MutexGuard;
 

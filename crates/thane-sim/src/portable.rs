@@ -5,7 +5,7 @@ use std::f64::consts::{LN_2, SQRT_2};
 
 /// The natural logarithm of a positive number, accurate to about 15 digits.
 pub(crate) fn ln(x: f64) -> f64 {
-    debug_assert!(x > 0.0 && x.is_finite(), "the logarithm of {x}");
+    debug_assert!(x > 0.0 && x.is_finite(), "cannot take the logarithm of {x}");
     let mut mantissa = x;
     let mut exponent = 0;
     while mantissa > SQRT_2 {
@@ -28,7 +28,7 @@ pub(crate) fn exp(x: f64) -> f64 {
     let x = x.clamp(-300.0, 300.0);
     let twos = (x / LN_2).round();
     let rest = x - twos * LN_2;
-    // The rest is at most 0.35: sixteen terms suffice.
+    // The remainder is at most 0.35: sixteen terms suffice.
     let series = (1..=16).rev().fold(1.0, |sum, k| 1.0 + sum * rest / f64::from(k));
     let mut power = 1.0;
     let step = if twos < 0.0 { 0.5 } else { 2.0 };

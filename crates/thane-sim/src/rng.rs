@@ -92,7 +92,7 @@ fn derive(seed: u64, purpose: &'static str, index: u64) -> [u8; 32] {
     bytes[..8].copy_from_slice(&seed.to_le_bytes());
     bytes[8..16].copy_from_slice(&index.to_le_bytes());
     let name = purpose.as_bytes();
-    assert!(name.len() <= 16, "a purpose has at most 16 letters, {purpose:?} has more");
+    assert!(name.len() <= 16, "the purpose {purpose:?} is longer than 16 bytes");
     bytes[16..16 + name.len()].copy_from_slice(name);
     bytes
 }

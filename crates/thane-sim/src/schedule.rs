@@ -56,7 +56,7 @@ impl<T> Schedule<T> {
     pub(crate) fn add(&mut self, at: Time, thing: T) {
         let key = nanos(at) << 64 | u128::from(self.next_number);
         self.next_number += 1;
-        debug_assert!(key > self.last, "{at} lies before what has happened");
+        debug_assert!(key > self.last, "{at} is earlier than the last event taken");
         let place = if let Some(place) = self.free.pop() {
             self.things[place as usize] = Some(thing);
             place
@@ -140,7 +140,7 @@ mod tests {
             assert!(expected.first_key_value().is_none_or(|((first, _), _)| *first > until));
             now = until;
         }
-        assert!(taken > 10_000, "{taken} were taken on the way");
+        assert!(taken > 10_000, "only {taken} events were taken while scheduling");
         while let Some((_, thing)) = schedule.take(Time::NEVER) {
             assert_eq!(Some(thing), expected.pop_first().map(|(_, other)| other));
         }

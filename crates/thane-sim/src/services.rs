@@ -1,4 +1,4 @@
-//! The service directory on simulated nodes: the application's role, and read and write access.
+//! The service catalog on simulated nodes: its setup, and read and write access for tests.
 
 use std::sync::MutexGuard;
 
@@ -12,10 +12,10 @@ use crate::shared_layer::SharedLayer;
 use crate::world::{HostId, Observer, ProcessId, World};
 
 impl<O: Observer> World<O> {
-    /// The service directory of the host's current or last process.
+    /// The service catalog of the host's current or last process.
     ///
     /// # Panics
-    /// If the host has no service directory.
+    /// If the host has no service catalog.
     pub fn services(&self, host: HostId) -> MutexGuard<'_, Services> {
         let services = self.hosts[host.index()].services.as_ref();
         services.unwrap_or_else(|| panic!("{host:?} has no services")).lock()
@@ -37,7 +37,7 @@ impl<O: Observer> World<O> {
         self.hosts[host.index()].config.services = has_services;
     }
 
-    /// Creates the service directory for a new process, unless `layers` already contains one.
+    /// Creates the service catalog for a new process, unless `layers` already contains one.
     pub(crate) fn make_services(&mut self, host: HostId, config: &Config, layers: &mut Vec<Box<dyn Layer>>) {
         if config.services && layers.iter().all(|layer| layer.number() != NUMBER) {
             let services = SharedLayer::new(Services::default());
@@ -46,7 +46,7 @@ impl<O: Observer> World<O> {
         }
     }
 
-    /// Sends the initial commands to a new process's service directory.
+    /// Sends the initial commands to a new process's service catalog.
     ///
     /// # Panics
     /// If the layer cannot read the rows that an earlier process persisted.

@@ -1,8 +1,10 @@
-//! Minimizes a failing scenario before it is reported: fewer hosts, fewer steps, simpler settings and a shorter run.
+//! Shrinks a failing scenario before it is reported, so that it has fewer hosts, fewer steps, simpler
+//! settings and a shorter run.
 //!
-//! Each candidate is run, and replaces the current scenario if it still violates the same rule. A different failure is
-//! a different bug, and does not count. Shrinking uses neither randomness nor a clock, so a failure always shrinks to
-//! the same result. The work is bounded by limits on runs and inputs.
+//! Each smaller candidate is run, and replaces the current scenario if it still violates the same rule. A
+//! candidate that fails differently is discarded, because it shows a different bug. Shrinking uses neither
+//! randomness nor a clock, so a failure always shrinks to the same result. The work is bounded by limits on
+//! runs and inputs.
 
 use std::fmt;
 
@@ -14,7 +16,8 @@ use crate::world::HostId;
 
 /// Maximum number of candidates to run.
 const RUNS_MAX: usize = 250;
-/// The input budget for all candidates, about 30 s of work. It rises to four times the cost of the failing run.
+/// Maximum number of inputs for all candidates together, about 30 s of work. If the failing run was
+/// expensive, the limit is four times its cost instead.
 const INPUTS_MAX: u64 = 6_000_000;
 /// The number of seeds to try for a smaller cluster, since removing hosts changes the network's random draws.
 const SEEDS_TRIED: u64 = 3;
@@ -36,7 +39,7 @@ impl fmt::Display for Shrunk {
         let seed = from.parameters.seed;
         writeln!(
             f,
-            "seed {seed} FAILED at {}; {} hosts and {} steps, shrunk to {} and {} in {} runs:",
+            "seed {seed} FAILED at {}; {} hosts and {} steps, shrunk to {} hosts and {} steps in {} runs:",
             self.original.at,
             from.parameters.hosts,
             from.plan.len(),

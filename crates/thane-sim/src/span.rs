@@ -138,7 +138,7 @@ mod tests {
         }
         assert!(parse("5").is_err_and(|why| why.contains("write 5s for seconds")));
         for wrong in ["", "5", "s", "-1s", "1x", "1s2", "1..2s", "9999999h"] {
-            assert!(parse(wrong).is_err(), "{wrong:?} was taken");
+            assert!(parse(wrong).is_err(), "{wrong:?} was accepted");
         }
     }
 }

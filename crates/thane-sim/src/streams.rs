@@ -194,7 +194,7 @@ impl<O: Observer> World<O> {
             return;
         }
         self.tally.streams_opened += 1;
-        // The dialer's end has an ephemeral port, which is not the member's.
+        // The dialer connects from an ephemeral port, not from its gossip port.
         let mut from = self.addr(dialer);
         from.set_port(32_768 + (conn.0 % 28_000) as u16);
         if let Some(it) = self.conns.get_mut(&conn) {

@@ -99,7 +99,7 @@ impl fmt::Display for Summary {
         )?;
         writeln!(
             f,
-            "user events {}, queries {}, keys changed {}; joins by an operator {}, restarts {}",
+            "user events {}, queries {}, keys changed {}; manual joins {}, manual restarts {}",
             self.events_sent,
             self.queries_asked,
             self.keys_rotated,

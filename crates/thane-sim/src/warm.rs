@@ -39,7 +39,7 @@ impl<O: Observer> World<O> {
         for host in hosts {
             self.tell_state(*host, &state);
             let known = self.node(*host).map_or(0, |node| node.stats().live);
-            assert!(known >= members.len(), "{host:?} took over {known} of {} members", members.len());
+            assert!(known >= members.len(), "{host:?} learned only {known} of {} members", members.len());
         }
     }
 
@@ -74,7 +74,7 @@ impl<O: Observer> World<O> {
             self.observer.output(now, process, &output);
             debug_assert!(
                 !matches!(output, Output::Dial { .. } | Output::Done { .. }),
-                "an exchange asks for no more than itself"
+                "an incoming exchange must not dial or complete a command"
             );
         }
     }
@@ -92,7 +92,7 @@ fn sealed_for(node: &Node, message: &Bytes) -> Option<Bytes> {
         verify_outgoing: true,
         ..CodecConfig::default()
     };
-    let codec = Codec::new(sealed_so).expect("invariant: the node itself runs with this label");
+    let codec = Codec::new(sealed_so).expect("invariant: the node has already validated this label");
     // A fixed nonce is acceptable: it is used only for this message, and only with simulated nodes.
     Some(codec.seal_stream(Role::Dialer, message, [0; 12]).into())
 }

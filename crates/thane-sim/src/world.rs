@@ -292,7 +292,7 @@ pub(crate) struct Host {
     pub(crate) shared: Option<View>,
     /// The key-value layer itself, so that its state can be rolled back.
     pub(crate) kv: Option<SharedLayer<Kv>>,
-    /// The directory of services of its process, if it has one.
+    /// The service catalog of its process, if it has one.
     pub(crate) services: Option<SharedLayer<Services>>,
     /// The offset of its wall clock, which the store uses, in milliseconds.
     pub(crate) wall_ahead: i64,
@@ -439,7 +439,7 @@ impl<O: Observer> World<O> {
         let keys = self.keys_on_disk(host);
         let interner = self.interner.clone().filter(|_| self.hosts.len() >= SHARING_HOSTS_MIN);
         let it = &mut self.hosts[host.index()];
-        assert!(it.node.is_none(), "a process is running on {host:?}");
+        assert!(it.node.is_none(), "a process is already running on {host:?}");
         it.life += 1;
         it.machine_down = false;
         it.heard.clear();
@@ -459,7 +459,7 @@ impl<O: Observer> World<O> {
         let it = &mut self.hosts[host.index()];
         let mut node = match Node::with_layers(config, seed, shown, layers) {
             Ok(node) => node,
-            Err(wrong) => panic!("the configuration of {} is refused: {wrong:?}", it.config.name),
+            Err(wrong) => panic!("the configuration of {} is invalid: {wrong:?}", it.config.name),
         };
         let process = ProcessId { host, life: it.life };
         self.tally.starts += 1;
@@ -515,7 +515,7 @@ impl<O: Observer> World<O> {
     /// If a process is running on the host, because a clock must not change while it is in use.
     pub fn set_clock(&mut self, host: HostId, clock: Clock) {
         let it = &mut self.hosts[host.index()];
-        assert!(it.node.is_none(), "a process reads the clock of {host:?}");
+        assert!(it.node.is_none(), "cannot change the clock of {host:?} while a process is running");
         it.clock = clock;
     }
 
@@ -525,12 +525,12 @@ impl<O: Observer> World<O> {
     /// # Panics
     /// If a process is running on the host.
     pub fn move_host(&mut self, host: HostId) -> SocketAddr {
-        assert!(self.hosts[host.index()].node.is_none(), "a process is reached at the address of {host:?}");
+        assert!(self.hosts[host.index()].node.is_none(), "cannot move {host:?} while a process is running");
         self.tally.moves += 1;
         let number = self.tally.moves as u32;
         let addr = SocketAddr::new(Ipv4Addr::from_bits(0x0a80_0000 + number).into(), 7946);
         let free = self.addrs.change(host, addr);
-        assert!(free, "{addr} is taken");
+        assert!(free, "{addr} is already in use");
         let config = &mut self.hosts[host.index()].config;
         (config.advertise, config.bind_port) = (addr, addr.port());
         addr

@@ -421,7 +421,7 @@ mod tests {
         let names = fs::read_dir(&folder).unwrap().count();
         assert_eq!(names, 2, "only the database and its journal are left");
         let other = DurableFile::new(directory.open(Which::Database).unwrap());
-        assert!(!other.try_lock_range(whole.0, whole.1).unwrap(), "the new file is free for others");
+        assert!(!other.try_lock_range(whole.0, whole.1).unwrap(), "the new file is unlocked");
         drop(files);
         assert!(other.try_lock_range(whole.0, whole.1).unwrap());
         fs::remove_dir_all(&folder).unwrap();

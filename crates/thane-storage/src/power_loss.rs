@@ -394,18 +394,21 @@ fn what_was_answered_for_outlives_failed_syncs_full_disks_restarts_and_losses_of
                     Err(other) => panic!("seed {seed}: {other}"),
                 }
             }
-            assert!(storage.is_some() || failing > 0.0 || is_full, "seed {seed}: a good disk is refused");
+            assert!(
+                storage.is_some() || failing > 0.0 || is_full,
+                "seed {seed}: a healthy disk was rejected"
+            );
         }
         (disk.contents().failing, disk.contents().is_full) = (0.0, false);
         let mut open = storage.take().unwrap_or_else(|| disk.open());
         // The first write after a failure may still report it.
         let written = (0..2).any(|_| open.write(&[change(last + 1)]).is_ok());
-        assert!(written, "seed {seed}: a good disk is not written");
+        assert!(written, "seed {seed}: a write to a healthy disk failed");
         last = check(&mut open, last + 1, seed);
         drop(open);
         check(&mut disk.after_loss().open(), last, seed);
     }
-    assert!(failures > 10 * SEEDS && mended > SEEDS / 2, "{failures} failures, {mended} mended");
+    assert!(failures > 10 * SEEDS && mended > SEEDS / 2, "{failures} failures, {mended} recoveries");
 }
 
 /// Corrupts a file, as a failing disk or a careless copy would.

@@ -1,6 +1,6 @@
 //! A node whose disk accepts no writes keeps running, and reports the failure immediately.
 
-#![allow(clippy::unwrap_used, reason = "a test stops at the first surprise")]
+#![allow(clippy::unwrap_used, reason = "tests should panic on unexpected results")]
 
 use std::time::Duration;
 

@@ -1,6 +1,6 @@
 //! Data directories from earlier versions can be opened.
 
-#![allow(clippy::unwrap_used, reason = "a test stops at the first surprise")]
+#![allow(clippy::unwrap_used, reason = "tests should panic on unexpected results")]
 
 use std::fs;
 

@@ -19,7 +19,7 @@ const FIRST_BYTES_MIN: usize = 64;
 pub(crate) fn compress(message: &[u8]) -> Vec<u8> {
     let lzw = Encoder::new(BitOrder::Lsb, LITERAL_BITS)
         .encode(message)
-        .expect("each byte has a code when literals have eight bits");
+        .expect("every byte is a valid eight-bit literal");
     let mut out = Vec::with_capacity(lzw.len() + 16);
     out.push(kind::COMPRESS);
     Writer::gossip(&mut out).map(2).str("Algo").uint(0_u8).str("Buf").bytes(&lzw);

@@ -59,7 +59,7 @@ pub(crate) fn seal(
     plaintext: &[u8],
     out: &mut Vec<u8>,
 ) {
-    let key = keyring.primary().expect("the callers seal only when there is a key");
+    let key = keyring.primary().expect("callers encrypt only if there is a key");
     let padding = version.padding(plaintext.len());
     out.reserve(version.sealed_len(plaintext.len()));
     out.push(version.byte());
@@ -71,7 +71,7 @@ pub(crate) fn seal(
     let tag = key
         .cipher()
         .seal_in_place_separate_tag(nonce, Aad::from(associated), &mut out[start..])
-        .expect("AES-GCM fails on nothing but absurd lengths");
+        .expect("AES-GCM fails only for plaintexts over 64 GiB");
     out.extend_from_slice(tag.as_ref());
 }
 

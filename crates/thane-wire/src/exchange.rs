@@ -199,7 +199,7 @@ impl Digest {
 }
 
 fn put_length(length: usize, out: &mut Vec<u8>) {
-    out.extend(u32::try_from(length).expect("no message is that long").to_le_bytes());
+    out.extend(u32::try_from(length).expect("a message is shorter than 4 GiB").to_le_bytes());
 }
 
 fn put_state(state: &PushPull, out: &mut Vec<u8>) {

@@ -10,7 +10,7 @@ use crate::{DecodeError, limits};
 
 /// The type byte that starts each message.
 pub mod kind {
-    #![allow(missing_docs, reason = "each constant is the message of that name")]
+    #![allow(missing_docs, reason = "each constant is named after its message")]
     pub const PING: u8 = 0;
     pub const INDIRECT_PING: u8 = 1;
     pub const ACK: u8 = 2;

@@ -17,10 +17,7 @@ const CHECKSUM_BYTES: usize = 5;
 
 /// The settings that apply to all of a node's packets and streams.
 #[derive(Debug, Clone, Default)]
-#[allow(
-    clippy::struct_excessive_bools,
-    reason = "each is one switch of memberlist's configuration, under its name"
-)]
+#[allow(clippy::struct_excessive_bools, reason = "each flag mirrors a memberlist setting of the same name")]
 pub struct CodecConfig {
     /// The cluster's label, at most [`crate::limits::LABEL_BYTES_MAX`] bytes; empty for none.
     pub label: String,
@@ -246,7 +243,7 @@ const COMPRESSION_BYTES_MIN: usize = 128;
 fn pack<M: AsRef<[u8]>>(messages: &[M], header: usize) -> Vec<u8> {
     if let [message] = messages {
         let message = message.as_ref();
-        assert!(u16::try_from(message.len()).is_ok(), "a message is longer than a packet");
+        assert!(u16::try_from(message.len()).is_ok(), "a message is too long for a packet");
         let mut out = Vec::with_capacity(header + message.len());
         out.resize(header, 0);
         out.extend_from_slice(message);
@@ -254,7 +251,7 @@ fn pack<M: AsRef<[u8]>>(messages: &[M], header: usize) -> Vec<u8> {
     }
     assert!(
         (1..=COMPOUND_PARTS_MAX).contains(&messages.len()),
-        "{} messages do not make a packet",
+        "cannot pack {} messages into one packet",
         messages.len()
     );
     let bytes: usize = messages.iter().map(|message| 2 + message.as_ref().len()).sum();
@@ -262,7 +259,7 @@ fn pack<M: AsRef<[u8]>>(messages: &[M], header: usize) -> Vec<u8> {
     out.resize(header, 0);
     out.extend_from_slice(&[kind::COMPOUND, messages.len() as u8]);
     for message in messages {
-        let length = u16::try_from(message.as_ref().len()).expect("a part's length has sixteen bits");
+        let length = u16::try_from(message.as_ref().len()).expect("a part's length fits in 16 bits");
         out.extend_from_slice(&length.to_be_bytes());
     }
     for message in messages {

@@ -10,7 +10,7 @@ use crate::msgpack::Reader;
 
 /// The type byte that starts each message.
 pub mod kind {
-    #![allow(missing_docs, reason = "each constant is the message of that name")]
+    #![allow(missing_docs, reason = "each constant is named after its message")]
     pub const LEAVE: u8 = 0;
     pub const JOIN: u8 = 1;
     pub const PUSH_PULL: u8 = 2;

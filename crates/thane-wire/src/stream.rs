@@ -119,7 +119,7 @@ pub fn encode_error(text: &str, out: &mut Vec<u8>) {
 /// If the message is 4 GiB or larger, which is a bug in the caller.
 pub fn encode_talk(layer: u8, message: &[u8], out: &mut Vec<u8>) {
     out.push(kind::LAYER);
-    let length = u32::try_from(message.len() + 1).expect("the length of a message has 32 bits");
+    let length = u32::try_from(message.len() + 1).expect("the length of a message fits in 32 bits");
     out.extend_from_slice(&length.to_be_bytes());
     out.push(layer);
     out.extend_from_slice(message);
@@ -336,7 +336,7 @@ impl StreamDecoder {
     /// Extracts the message from the buffer once `progress` has found its end.
     fn take_message(&mut self) -> Result<StreamMessage, StreamError> {
         let Stage::Message(progress) = std::mem::replace(&mut self.stage, Stage::Over) else {
-            unreachable!("only a message in progress is taken");
+            unreachable!("take_message is only called while a message is in progress");
         };
         let bytes = Bytes::from(std::mem::take(&mut self.buffer));
         let body = bytes.slice(progress.parts_at..progress.at);
@@ -523,7 +523,7 @@ impl Codec {
         }
         let frame_at = out.len();
         out.push(kind::ENCRYPT);
-        let length = u32::try_from(sealed_len).expect("a frame's length has 32 bits");
+        let length = u32::try_from(sealed_len).expect("a frame's length fits in 32 bits");
         out.extend_from_slice(&length.to_be_bytes());
         let associated = [&out[frame_at..], self.config().label.as_bytes()].concat();
         envelope::seal(

@@ -164,7 +164,7 @@ macro_rules! wire {
 
             fn read(r: &mut $crate::wire::Reader<'_>, field: &'static str) -> Result<Self, $crate::DecodeError> {
                 const KEYS: &[&str] = &[$($key),+];
-                const { assert!($crate::wire::are_in_order(KEYS), "keys are written in their order") };
+                const { assert!($crate::wire::are_in_order(KEYS), "keys must be listed in sorted order") };
                 let mut read = Self::default();
                 r.fields(field, KEYS, |index, r| {
                     match KEYS[index] {

@@ -1,7 +1,7 @@
 //! Hostile input never uses more memory than `limits` allows. This is a separate test binary because it replaces the
 //! allocator to track memory use.
 
-#![allow(clippy::unwrap_used, reason = "a test stops at what it did not expect")]
+#![allow(clippy::unwrap_used, reason = "tests should panic on unexpected results")]
 
 use bytes::Bytes;
 use thane_wire::gossip::{Message, NodeState, kind};
@@ -114,7 +114,10 @@ fn check_packets() {
             let allowed = PACKET_MEMORY_FIXED + PACKET_MEMORY_PER_BYTE * length;
             let packet = Bytes::from(packet);
             let held = peak(|| codec.open_packet(packet.clone()));
-            assert!(held <= allowed, "{what}: {length} bytes held {held}, allowed are {allowed}");
+            assert!(
+                held <= allowed,
+                "{what}: decoding {length} bytes used {held} bytes, but the limit is {allowed}"
+            );
         }
     }
 }
@@ -189,7 +192,10 @@ fn check_streams() {
         let allowed = STREAM_MEMORY_FIXED + STREAM_MEMORY_PER_BYTE * length;
         for piece in [17, 1_500, 70_000] {
             let held = stream_peak(&codec, &bytes, piece);
-            assert!(held <= allowed, "{what}: {length} bytes held {held}, allowed are {allowed}");
+            assert!(
+                held <= allowed,
+                "{what}: decoding {length} bytes used {held} bytes, but the limit is {allowed}"
+            );
         }
     }
     for seed in 0..64 {
@@ -201,7 +207,11 @@ fn check_streams() {
         let bytes = compressed(&vec![kind::USER; expanded]);
         let allowed = STREAM_MEMORY_FIXED + STREAM_MEMORY_PER_BYTE * bytes.len() + STREAM_MEMORY_EXPANSION;
         let held = stream_peak(&plain(), &bytes, 70_000);
-        assert!(held <= allowed, "{expanded} bytes from {} held {held}, allowed are {allowed}", bytes.len());
+        assert!(
+            held <= allowed,
+            "expanding to {expanded} bytes from {} used {held} bytes, but the limit is {allowed}",
+            bytes.len()
+        );
         assert!(held > STREAM_EXPANDED_BYTES_MAX / 2, "the data did not expand at all");
     }
 }

@@ -1,7 +1,7 @@
 //! Ports of memberlist's own byte-level tests that no recording covers: labels, keyrings, checksums, compounds and
 //! compression limits.
 
-#![allow(clippy::unwrap_used, reason = "a test stops at what it did not expect")]
+#![allow(clippy::unwrap_used, reason = "tests should panic on unexpected results")]
 
 use thane_wire::gossip::{Message, kind};
 use thane_wire::limits::{LABEL_BYTES_MAX, PACKET_EXPANDED_BYTES_MAX, STREAM_EXPANDED_BYTES_MAX};
@@ -105,7 +105,7 @@ fn whatever_one_of_our_keys_sealed_is_opened_and_after_its_removal_no_more() {
     for sealed in [&sealed_old, &sealed_new] {
         assert_eq!(both.open_packet(sealed.clone().into()).unwrap().messages, [&message[..]]);
     }
-    assert!(with_keys(&[&old]).open_packet(sealed_new.clone().into()).is_err(), "the primary key seals");
+    assert!(with_keys(&[&old]).open_packet(sealed_new.clone().into()).is_err(), "the primary key encrypts");
     both.keyring_mut().remove(&old).unwrap();
     assert_eq!(both.open_packet(sealed_old.into()), Err(PacketError::Decrypt { keys: 1 }));
     assert!(both.open_packet(sealed_new.into()).is_ok());
@@ -145,7 +145,7 @@ fn an_encrypted_stream_says_its_length_and_stands_for_no_other_label() {
         assert_eq!(sealed.len(), 5 + length);
         let read = |label: &str| push(&codec(label, false), Role::Dialer, &sealed);
         assert_eq!(read("foo"), Ok(Some(StreamMessage::Error("a reply".to_owned()))));
-        assert!(read("bar").is_err(), "the reply bears no label, but is bound to it");
+        assert!(read("bar").is_err(), "the reply has no label header, but is authenticated with the label");
     }
 }
 

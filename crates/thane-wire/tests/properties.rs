@@ -1,6 +1,6 @@
 //! Properties that must hold for any message and any input.
 
-#![allow(clippy::unwrap_used, reason = "a test stops at what it did not expect")]
+#![allow(clippy::unwrap_used, reason = "tests should panic on unexpected results")]
 
 use bytes::Bytes;
 use proptest::collection::vec;

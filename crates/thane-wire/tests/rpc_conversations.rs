@@ -1,6 +1,6 @@
 //! RPC conversations recorded from Serf 0.9.4 and 0.10.1, with a custom client (`rpc_*`, which also sends invalid
 //! requests) and with Serf's own CLI (`client_*`). The recordings represent bytes as `{"$bin": "..."}`.
-#![allow(clippy::unwrap_used, reason = "a test that fails here has failed")]
+#![allow(clippy::unwrap_used, reason = "tests should panic on unexpected results")]
 
 use serde_json::{Value, json};
 use thane_wire::DecodeError;

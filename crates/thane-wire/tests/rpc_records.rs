@@ -1,5 +1,5 @@
 //! Requests, responses and records that the recordings do not cover.
-#![allow(clippy::unwrap_used, reason = "a test that fails here has failed")]
+#![allow(clippy::unwrap_used, reason = "tests should panic on unexpected results")]
 
 use std::collections::BTreeMap;
 

@@ -1,5 +1,5 @@
 //! Decoding never panics on any input, and anything that decodes survives a round trip.
-#![allow(clippy::unwrap_used, reason = "a test that fails here has failed")]
+#![allow(clippy::unwrap_used, reason = "tests should panic on unexpected results")]
 
 use proptest::prelude::*;
 use thane_wire::coordinate::Coordinate;

@@ -1,5 +1,5 @@
 //! Intact and damaged snapshot files must replay as they do in Serf.
-#![allow(clippy::unwrap_used, reason = "a test that fails here has failed")]
+#![allow(clippy::unwrap_used, reason = "tests should panic on unexpected results")]
 
 use serde_json::{Value, json};
 use thane_wire::snapshot::{Line, Replay, replay};

@@ -1,6 +1,6 @@
 //! Checks Serf's messages, tags, filters and coordinates against recordings of Serf 0.9.4 ("old") and its latest source
 //! ("new"). The recordings represent bytes as `{"hex": "..."}`, and nil as null.
-#![allow(clippy::unwrap_used, reason = "a test that fails here has failed")]
+#![allow(clippy::unwrap_used, reason = "tests should panic on unexpected results")]
 
 use serde_json::{Map, Value, json};
 use thane_wire::coordinate::Coordinate;

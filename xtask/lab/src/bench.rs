@@ -92,10 +92,10 @@ pub(crate) fn run(mut arguments: Arguments) -> Result<Outcome> {
     let wishes = Wishes { parts, kinds, agents, rounds, out };
     if let Some(programs) = env::var_os(INSIDE) {
         let programs: Vec<PathBuf> = env::split_paths(&programs).collect();
-        let [serf, thane] = &programs[..] else { bail!("{INSIDE} names two programs") };
+        let [serf, thane] = &programs[..] else { bail!("{INSIDE} must contain two paths") };
         return compare::run(serf, thane, &wishes);
     }
-    println!("==> Serf, to compare with");
+    println!("==> finding Serf for the comparison");
     let serf =
         serf::find_or_install()?.context("`serf` is not installed, and is required for the comparison")?;
     for (tool, package) in [("ip", "iproute2"), ("nft", "nftables"), ("unshare", "util-linux")] {
@@ -107,7 +107,7 @@ pub(crate) fn run(mut arguments: Arguments) -> Result<Outcome> {
     let thane = if program.is_empty() {
         swarm::build_release()?
     } else {
-        find(&program).with_context(|| format!("cannot find the program `{program}`"))?.canonicalize()?
+        find(&program).with_context(|| format!("cannot find the binary `{program}`"))?.canonicalize()?
     };
     inside(&[serf, thane], all)
 }
@@ -123,7 +123,7 @@ fn inside(programs: &[PathBuf], arguments: impl Iterator<Item = String>) -> Resu
         Ok(command)
     };
     process::succeeds_quietly(apart(Command::new("unshare"))?.arg("true"))
-        .context("this needs root, or a kernel that lets users make namespaces")?;
+        .context("the benchmark requires root, or a kernel that allows user namespaces")?;
     // `unshare` dies with this process, and takes the namespace's first process with it.
     let mut command = apart(tied_to_us(Path::new("unshare")))?;
     command.arg(env::current_exe()?).arg("bench").args(arguments);

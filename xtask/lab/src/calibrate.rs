@@ -74,7 +74,7 @@ pub(crate) fn run(mut arguments: Arguments) -> Result<Outcome> {
     let program = arguments.value("--program", String::new())?;
     let logs = arguments.value("--logs", PathBuf::new())?;
     arguments.finish()?;
-    ensure!(kills > 0 && events > 0, "there must be something to compare: at least one kill and one event");
+    ensure!(kills > 0 && events > 0, "at least one kill and one event are required");
     ensure!(
         agents >= 4 * KILLED_AT_ONCE,
         "{agents} agents are too few to kill {KILLED_AT_ONCE} at a time; use at least {}",
@@ -83,15 +83,15 @@ pub(crate) fn run(mut arguments: Arguments) -> Result<Outcome> {
     let program = if program.is_empty() {
         swarm::build_release()?
     } else {
-        process::find(&program).with_context(|| format!("cannot find the program `{program}`"))?
+        process::find(&program).with_context(|| format!("cannot find the binary `{program}`"))?
     };
-    println!("==> {agents} real agents; members are drawn from --seed {seed}");
+    println!("==> {agents} real agents; members are chosen with --seed {seed}");
     let course = Course { agents, rounds: kills.div_ceil(KILLED_AT_ONCE), events, seed };
     let logs = (logs != PathBuf::new()).then_some(logs.as_path());
     let real = real::measure(&program, course, logs)?;
     let longer =
         Course { rounds: course.rounds * SIMULATED_FOR_EACH, events: events * SIMULATED_FOR_EACH, ..course };
-    println!("==> {agents} simulated ones, {SIMULATED_FOR_EACH} times as long");
+    println!("==> {agents} simulated members, running {SIMULATED_FOR_EACH} times as long");
     let simulated = simulated::measure(longer)?;
     Ok(report(&real, &simulated, within))
 }
@@ -109,7 +109,7 @@ fn next_victims(rng: &mut SimRng, agents: usize) -> (Vec<usize>, Duration) {
 }
 
 fn report(real: &Measured, simulated: &Measured, within: f64) -> Outcome {
-    println!("==> mean seconds, with what chance alone may make of them (two standard errors)");
+    println!("==> mean times in seconds, with a margin of two standard errors");
     println!("    {:40}{:>18}{:>18}{:>10}", "", "real", "foretold", "apart");
     let rows = [
         ("a death is known to the first", &real.first_knows, &simulated.first_knows),
@@ -131,7 +131,7 @@ fn report(real: &Measured, simulated: &Measured, within: f64) -> Outcome {
         missed(simulated)
     );
     println!(
-        "==> {} (at most {within} % is asked for), of {} deaths and {} events",
+        "==> {} (the tolerance is {within} %), based on {} failures and {} events",
         if held { "held" } else { "DID NOT HOLD" },
         real.all_know.len(),
         real.event_at_half.len()

@@ -41,7 +41,7 @@ pub(crate) fn run(mut arguments: Arguments) -> Result<Outcome> {
     if let Some([serf, thane]) = namespaces::programs().as_deref() {
         return phases::run(serf, thane, &wishes);
     }
-    println!("==> Serf, to be in the same cluster");
+    println!("==> finding Serf for the mixed cluster");
     let serf =
         serf::find_or_install()?.context("`serf` is not installed, and is required for the mixed cluster")?;
     if !namespaces::are_available() {

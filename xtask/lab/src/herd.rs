@@ -155,7 +155,7 @@ impl Herd {
         extra: Option<Extra>,
     ) -> Result<Self> {
         let most = if matches!(place, Place::Crowd(_)) { CROWD_MAX } else { AGENTS_MAX };
-        ensure!((1..=most).contains(&programs.len()), "a herd has 1 to {most} agents");
+        ensure!((1..=most).contains(&programs.len()), "a cluster must have 1 to {most} agents");
         if let Some(folder) = logs {
             fs::create_dir_all(folder).with_context(|| format!("cannot create {}", folder.display()))?;
         }
@@ -178,12 +178,12 @@ impl Herd {
         if !matches!(self.place, Place::Crowd(_)) {
             return self
                 .wait(SEED_PATIENCE, |news| news.iter().any(|it| it.what == joined(0)))
-                .context("the first agent does not start");
+                .context("the first agent did not start");
         }
         let deadline = Instant::now() + SEED_PATIENCE;
         while let Err(error) = self.ask(0, &["info"]) {
             self.all_run()?;
-            ensure!(Instant::now() < deadline, "the first agent does not start: {error:#}");
+            ensure!(Instant::now() < deadline, "the first agent did not start: {error:#}");
             thread::sleep(Duration::from_millis(20));
         }
         Ok(())
@@ -204,7 +204,7 @@ impl Herd {
 
     /// Runs a client command against an agent, using that agent's binary, and returns its output.
     pub(crate) fn ask(&self, agent: usize, words: &[&str]) -> Result<String> {
-        let (verb, rest) = words.split_first().context("a command has a name")?;
+        let (verb, rest) = words.split_first().context("the command is not empty")?;
         let mut command = self.client(agent, &self.agents[agent].program, false);
         output_of(command.arg(verb).args(rest))
     }
@@ -307,7 +307,7 @@ impl Herd {
         let deadline = Instant::now() + patience;
         while !wanted(&self.kept) {
             let left = deadline.saturating_duration_since(Instant::now());
-            ensure!(!left.is_zero(), "what was waited for did not come within {patience:?}");
+            ensure!(!left.is_zero(), "the expected events were not logged within {patience:?}");
             if let Ok(news) = self.news.recv_timeout(left) {
                 self.kept.push(news);
             }
@@ -361,10 +361,10 @@ impl Herd {
             first
         };
         self.wait(patience, |news| times(news).len() == count - 1)
-            .with_context(|| format!("not all agents report {what:?}"))?;
+            .with_context(|| format!("not all agents reported {what:?}"))?;
         let times = times(&self.kept);
-        let first = times.values().min().copied().context("a herd has more than one agent")?;
-        let last = times.values().max().copied().context("a herd has more than one agent")?;
+        let first = times.values().min().copied().context("the cluster has more than one agent")?;
+        let last = times.values().max().copied().context("the cluster has more than one agent")?;
         Ok((first, last))
     }
 }

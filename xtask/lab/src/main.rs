@@ -1,6 +1,6 @@
 //! Benchmarks and fault injection with real agents. `cargo xtask` starts this binary, and `cargo xtask help` describes it.
 
-#![allow(clippy::print_stdout, reason = "a chore talks to the person who runs it")]
+#![allow(clippy::print_stdout, reason = "development tasks print their progress")]
 
 mod bench;
 mod calibrate;

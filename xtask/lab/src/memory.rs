@@ -13,7 +13,7 @@ pub(crate) fn run(mut arguments: Arguments) -> Result<Outcome> {
     let at_most: f64 = arguments.value("--at-most", 0.5)?;
     let program = arguments.value("--program", String::new())?;
     arguments.finish()?;
-    println!("==> Serf, to compare with");
+    println!("==> finding Serf for the comparison");
     let serf =
         serf::find_or_install()?.context("`serf` is not installed, and is required for the comparison")?;
     let thane = if program.is_empty() { swarm::build_release()? } else { program.into() };
@@ -27,7 +27,7 @@ pub(crate) fn run(mut arguments: Arguments) -> Result<Outcome> {
         println!("    {name:8} {least:>9} {median:>9} {most:>9} {:>9.0}", mean(sizes));
     }
     let ratio = mean(&thane) / mean(&serf);
-    println!("    thane / serf = {ratio:.2} (at most {at_most} is asked for)");
+    println!("    thane / serf = {ratio:.2} (the limit is {at_most})");
     Ok(Outcome::held_if(ratio <= at_most))
 }
 

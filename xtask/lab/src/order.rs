@@ -155,7 +155,7 @@ impl Link {
                 return Ok(incoming);
             }
             let count: usize = self.stream.read(&mut self.buffer).await?;
-            ensure!(count > 0, "the agent has closed the connection");
+            ensure!(count > 0, "the agent closed the connection");
             self.decoder.push(&self.buffer[..count]);
         }
     }
@@ -258,6 +258,6 @@ pub(crate) fn program(given: &str) -> Result<PathBuf> {
         return crate::swarm::build_release();
     }
     let found: PathBuf =
-        crate::process::find(given).with_context(|| format!("cannot find the program `{given}`"))?;
+        crate::process::find(given).with_context(|| format!("cannot find the binary `{given}`"))?;
     Ok(Path::new(&found).canonicalize()?)
 }

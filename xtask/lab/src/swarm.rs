@@ -20,7 +20,7 @@ pub(crate) fn run(mut arguments: Arguments) -> Result<Outcome> {
     let program = if program.is_empty() {
         build_release()?
     } else {
-        find(&program).with_context(|| format!("cannot find the program `{program}`"))?
+        find(&program).with_context(|| format!("cannot find the binary `{program}`"))?
     };
 
     println!("==> starting {agents} agents of {}", program.display());
@@ -70,7 +70,11 @@ fn watch(fleet: &mut Fleet, watched: Duration) -> Result<bool> {
         thread::sleep(LOOK_INTERVAL.min(watched.saturating_sub(started.elapsed())));
         fleet.all_run()?;
         let dissenters = fleet.dissenters()?;
-        println!("    {:3.0?}: {} agents do not see all alive", started.elapsed(), dissenters.len());
+        println!(
+            "    {:3.0?}: {} agents do not list all members as alive",
+            started.elapsed(),
+            dissenters.len()
+        );
         for dissenter in dissenters.iter().take(5) {
             println!("        {dissenter}");
         }
@@ -86,6 +90,6 @@ fn watch(fleet: &mut Fleet, watched: Duration) -> Result<bool> {
 fn report_memory(fleet: &Fleet) -> Result<()> {
     let sizes = fleet.pss_kib()?;
     let (least, median, most) = (sizes[0], sizes[sizes.len() / 2], sizes[sizes.len() - 1]);
-    println!("    memory (PSS) of an agent: {least} KiB least, {median} KiB median, {most} KiB most");
+    println!("    memory (PSS) per agent: minimum {least} KiB, median {median} KiB, maximum {most} KiB");
     Ok(())
 }

@@ -40,7 +40,7 @@ impl Report {
             put(&mut text, format_args!("{same} the same, {listed} listed in COMPATIBILITY.md; "));
         }
         let Sums { topics, covered, .. } = self.sums();
-        put(&mut text, format_args!("{covered} of {topics} topics have a test or a line\n"));
+        put(&mut text, format_args!("{covered} of {topics} topics have a test or a documented difference\n"));
         text
     }
 
@@ -123,7 +123,7 @@ fn table<'a>(
 }
 
 fn put(text: &mut String, what: std::fmt::Arguments<'_>) {
-    text.write_fmt(what).expect("a String takes everything");
+    text.write_fmt(what).expect("writing to a String cannot fail");
 }
 
 #[cfg(test)]
@@ -159,12 +159,15 @@ topics of  topics  tested  differ
 gossip          2       1       1
 
 MISSING  keys are not tested
-207 of 207 recorded cases: 197 the same, 10 listed in COMPATIBILITY.md; 1 of 2 topics have a test or a line
+207 of 207 recorded cases: 197 the same, 10 listed in COMPATIBILITY.md; 1 of 2 topics have a test or a documented difference
 ";
         assert_eq!(report().tables(true), expected);
         let topics = report().tables(false);
         assert!(topics.starts_with("topics of"), "{topics}");
-        assert!(topics.ends_with("tested\n1 of 2 topics have a test or a line\n"), "{topics}");
+        assert!(
+            topics.ends_with("tested\n1 of 2 topics have a test or a documented difference\n"),
+            "{topics}"
+        );
     }
 
     #[test]

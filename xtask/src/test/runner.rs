@@ -60,7 +60,7 @@ impl Runner {
         let lock = File::create(directory.join("lock")).context("cannot create the lock file")?;
         if lock.try_lock().is_err() {
             println!("waiting for another `cargo xtask test` that uses {}", directory.display());
-            lock.lock().context("cannot lock the lock file")?;
+            lock.lock().context("cannot acquire the lock file")?;
         }
         let logs = directory.join("logs");
         // The previous run's logs, if there are any.

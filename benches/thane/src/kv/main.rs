@@ -3,8 +3,8 @@
 //! They cover a single member, a million keys, the traffic between simulated members, and a comparison with another
 //! library.
 
-#![allow(clippy::print_stdout, reason = "the table is the result")]
-#![allow(clippy::unwrap_used, reason = "a benchmark stops at what it did not expect")]
+#![allow(clippy::print_stdout, reason = "the benchmark prints its results")]
+#![allow(clippy::unwrap_used, reason = "benchmarks should panic on unexpected results")]
 
 mod alone;
 mod between;

@@ -59,16 +59,20 @@ pub(crate) fn print_members(rows: &[memory::Row]) {
 /// Prints the notes that explain the numbers.
 pub(crate) fn print_notes(noise: messages::Noise) {
     println!(
-        "Times are medians; the quartiles of their rounds lie {:.0}% apart in the middle, {:.0}% at worst.",
+        "Times are medians. The interquartile range is typically {:.0}% of the median, and at most {:.0}%.",
         100.0 * noise.median,
         100.0 * noise.worst
     );
-    println!("Encoding ends at the bytes for the socket, checksum included; decoding at all messages read.");
     println!(
-        "Memory is heap as asked for, counted when nothing waits to be gossiped; the peak is while learning."
+        "Encoding produces the bytes for the socket, including the checksum. Decoding reads every message."
     );
     println!(
-        "An idle second is one probe with its answer, five gossip rounds, and a share of what is rarer."
+        "Memory is the requested heap size once the gossip queue is empty. The peak occurs while learning \
+         members."
+    );
+    println!(
+        "An idle second includes one probe and its ack, five gossip rounds, and a share of less frequent \
+         work."
     );
 }
 

@@ -10,8 +10,8 @@
 //! That crate counts per thread. A global counter needs atomic operations, which slowed the smallest packets by up to
 //! 75%.
 
-#![allow(clippy::print_stdout, reason = "the table is the result")]
-#![allow(clippy::unwrap_used, reason = "a benchmark stops at what it did not expect")]
+#![allow(clippy::print_stdout, reason = "the benchmark prints its results")]
+#![allow(clippy::unwrap_used, reason = "benchmarks should panic on unexpected results")]
 
 mod format;
 mod memory;

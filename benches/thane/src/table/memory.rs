@@ -46,7 +46,7 @@ pub(crate) fn measure(members: usize) -> Row {
 
     let mut idle = Vec::with_capacity(ROUNDS);
     uncounted(|| idle.extend((0..ROUNDS).map(|_round| bed.idle() / IDLE_SECONDS)));
-    assert_eq!(bed.node.stats().live, members + 1, "nobody was lost meanwhile");
+    assert_eq!(bed.node.stats().live, members + 1, "no member was lost during the measurement");
     Row {
         members,
         bytes: (learned.bytes_current + settled.bytes_current) as f64 / members as f64,

@@ -205,7 +205,9 @@ fn decode_push_pull(codec: &Codec, sealed: &Bytes) -> usize {
     let mut decoder = StreamDecoder::new(Role::Acceptor);
     for chunk in sealed.chunks(CHUNK_BYTES) {
         let Some(message) = decoder.push(codec, chunk).unwrap() else { continue };
-        let StreamMessage::PushPull(exchange) = message else { panic!("another message than was sent") };
+        let StreamMessage::PushPull(exchange) = message else {
+            panic!("the decoded message differs from the one that was sent")
+        };
         black_box(SerfMessage::decode(&exchange.user_state).unwrap());
         return exchange.nodes().filter(|node| black_box(node).is_ok()).count();
     }
@@ -220,7 +222,12 @@ pub(crate) fn measure() -> (Vec<Row>, Noise) {
     for case in &cases {
         for codec in codecs(case.compression) {
             let sealed = Bytes::from(case.load.encode(&codec));
-            assert_eq!(case.load.decode(&codec, &sealed), case.load.len(), "{} is read whole", case.name);
+            assert_eq!(
+                case.load.decode(&codec, &sealed),
+                case.load.len(),
+                "{} is decoded completely",
+                case.name
+            );
             cells.push(sealed.len());
             let sender = codec.clone();
             works.push(Box::new(move || {

@@ -1,4 +1,4 @@
-//! Plain-language descriptions of causes, for operators.
+//! Human-readable descriptions of why a member's state changed, for operators.
 
 use std::fmt;
 use std::net::SocketAddr;
@@ -14,7 +14,7 @@ use crate::util::time::Time;
 pub struct Telling<'a> {
     /// The name of the node whose view this is.
     pub own: &'a str,
-    /// The word for the node: `node` or `agent`.
+    /// The noun that the sentence uses for this node: `node` or `agent`.
     pub kind: &'a str,
     /// The member's state before the change; `None` if it was unknown.
     pub before: Option<State>,
@@ -48,7 +48,8 @@ impl fmt::Debug for Telling<'_> {
     }
 }
 
-/// The cause in words: `it did not refute within 4.2s, so this node declared it failed; accused by web-1, web-3`.
+/// Describes the cause, for example `it did not refute within 4.2s, so this node declared it failed; accused
+/// by web-1, web-3`.
 impl fmt::Display for Cause {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         f.write_str(&self.sentence(&Telling::default()))
@@ -71,11 +72,12 @@ impl Cause {
                 };
                 match by {
                     Some(by) => format!(
-                        "{by} accused it (this {kind}) with incarnation {incarnation}, heard {heard}; {refuted}"
+                        "{by} accused it (this {kind}) with incarnation {incarnation}, received {heard}; \
+                         {refuted}"
                     ),
                     None => format!(
-                        "an incorrect announcement described it (this {kind}) with incarnation {incarnation}, \
-                         heard {heard}; {refuted}"
+                        "an incorrect announcement described it (this {kind}) with incarnation \
+                         {incarnation}, received {heard}; {refuted}"
                     ),
                 }
             }
@@ -83,7 +85,7 @@ impl Cause {
             Self::Accused { by, incarnation, via } => {
                 let verb =
                     if told.before == Some(State::Suspect) { "confirms the suspicion" } else { "accuses it" };
-                format!("{by} {verb} (incarnation {incarnation}), heard {}", told.heard(*via))
+                format!("{by} {verb} (incarnation {incarnation}), received {}", told.heard(*via))
             }
             Self::SuspicionExpired { accusers, timeout, .. } => format!(
                 "it did not refute within {}, so {own} declared it failed; accused by {}",
@@ -112,14 +114,14 @@ impl Cause {
                 format!("it responds at {to} but not at {silent}, so {own} now uses {to}")
             }
             Self::DeclaredDead { by, incarnation, via } => {
-                format!("{by} declared it failed (incarnation {incarnation}), heard {}", told.heard(*via))
+                format!("{by} declared it failed (incarnation {incarnation}), received {}", told.heard(*via))
             }
-            Self::SaidGoodbye { via } => format!("it announced that it left, heard {}", told.heard(*via)),
+            Self::SaidGoodbye { via } => format!("it announced that it left, received {}", told.heard(*via)),
             Self::LeaveIntent { ltime, via } => told.leave_intent(*ltime, *via),
             Self::Missed => "the events that explain this change were missed".to_owned(),
             Self::JoinIntent { ltime, via } => {
                 format!(
-                    "it announced that it joined or rejoined (Lamport time {ltime}), heard {}",
+                    "it announced that it joined or rejoined (Lamport time {ltime}), received {}",
                     told.heard(*via)
                 )
             }
@@ -137,7 +139,7 @@ impl Telling<'_> {
             Some(State::Alive) => "announced itself",
             Some(State::Dead | State::Left | State::Forgotten) => "came back",
         };
-        format!("{what} with incarnation {incarnation}, heard {}", self.heard(via))
+        format!("{what} with incarnation {incarnation}, received {}", self.heard(via))
     }
 
     fn heard(&self, via: Path) -> String {
@@ -153,11 +155,13 @@ impl Telling<'_> {
         // A failed member is unlikely to have sent the intent itself.
         if matches!(self.before, Some(State::Dead | State::Forgotten)) {
             format!(
-                "it was force-left (Lamport time {ltime}; the message does not identify the sender), heard {heard}"
+                "it was force-left (Lamport time {ltime}; the message does not identify the sender), \
+                 received {heard}"
             )
         } else {
             format!(
-                "it is leaving or was force-left (Lamport time {ltime}; the message does not say which), heard {heard}"
+                "it is leaving or was force-left (Lamport time {ltime}; the message does not say which), \
+                 received {heard}"
             )
         }
     }
@@ -204,7 +208,7 @@ fn names(relays: &[&Relay]) -> String {
     }
 }
 
-/// Formats a duration for people: `0.4ms`, `850ms`, `4.2s`, `12s`, `3m`, `5h`, `2d`.
+/// Formats a duration for display: `0.4ms`, `850ms`, `4.2s`, `12s`, `3m`, `5h`, `2d`.
 pub fn span(span: Duration) -> String {
     let (millis, secs) = (span.as_secs_f64() * 1e3, span.as_secs());
     match secs {
@@ -229,7 +233,7 @@ mod tests {
             (Cause::Started, "the node started"),
             (
                 Cause::Announced { incarnation: 1, via },
-                "announced itself with incarnation 1, heard in a packet from 10.0.0.2:7946",
+                "announced itself with incarnation 1, received in a packet from 10.0.0.2:7946",
             ),
             (
                 Cause::SuspicionExpired {
@@ -245,7 +249,8 @@ mod tests {
             ),
             (
                 Cause::Refuted { by: None, incarnation: 3, via: Path::Local },
-                "an incorrect announcement described it (this node) with incarnation 3, heard from this node itself; it refuted",
+                "an incorrect announcement described it (this node) with incarnation 3, received from this \
+                 node itself; it refuted",
             ),
         ] {
             assert_eq!(cause.to_string(), text);

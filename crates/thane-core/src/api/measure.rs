@@ -95,6 +95,6 @@ mod tests {
         let mut all = Measurements::default();
         all.add_time(Measure::Probe, Duration::from_millis(5));
         all.append(measurements);
-        assert_eq!((all.kept.len(), all.missed), (KEPT_MAX, 4), "what was missed before is not forgotten");
+        assert_eq!((all.kept.len(), all.missed), (KEPT_MAX, 4), "earlier drops are still counted");
     }
 }

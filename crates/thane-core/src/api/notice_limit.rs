@@ -50,11 +50,11 @@ mod tests {
         let mut limit = NoticeLimit::default();
         let told = (0..100).filter(|_| limit.admit("x", Time::ZERO).is_some()).count();
         assert_eq!(told, NOTICES_MAX as usize);
-        assert_eq!(limit.admit("y", Time::ZERO), Some(0), "another kind is not affected");
+        assert_eq!(limit.admit("y", Time::ZERO), Some(0), "other kinds are not affected");
         assert_eq!(
             limit.admit("x", Time::ZERO + WINDOW),
             Some(80),
-            "the next one says how many were left out"
+            "the next notice reports how many were suppressed"
         );
         assert_eq!(limit.admit("x", Time::ZERO + WINDOW), Some(0));
     }

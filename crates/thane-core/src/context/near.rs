@@ -43,7 +43,8 @@ const SAMPLE_MIN: usize = 16;
 const LOOK_EVERY: u32 = 8;
 /// Minimum ratio between consecutive round-trip times that separates near from far members.
 const GAP: u32 = 3;
-/// If there is no such gap, the minimum ratio of the median round trip to the round trip of the nearest eighth.
+/// If there is no such gap, members count as near only if the median round trip is this many times the round
+/// trip of the nearest eighth.
 const SLOPE: u32 = 4;
 /// Minimum round trip of a far member, in microseconds. Within a datacenter, differences are noise.
 const FAR_MIN: u32 = 2000;
@@ -143,7 +144,7 @@ impl Near {
         let here = self.part(|answer| answer.rtt <= reach);
         let together = self.part(|answer| answer.from.apart(&there) <= rtt * TOGETHER);
         let wanted = COPIES_MIN.max(COPIES * here);
-        // The number of messages from all members here to all members there, if distance were ignored.
+        // The number of messages that this region would send to the other region if distance were ignored.
         let drawn = here * together * members as f32;
         wanted / drawn.max(wanted)
     }
@@ -246,13 +247,17 @@ mod tests {
     fn near_is_what_is_much_nearer_than_the_rest() {
         for (what, groups, near) in [
             ("one region", &[(64, 1)][..], None),
-            ("one region, and one slow answer", &[(63, 1), (1, 400)], None),
+            ("one region, and one slow ack", &[(63, 1), (1, 400)], None),
             ("one region, in which half are busy", &[(32, 0), (32, 1)], None),
             ("two regions", &[(32, 1), (32, 80)], Some(1)),
             ("five regions", &[(12, 1), (13, 20), (13, 90), (13, 150), (13, 240)], Some(1)),
-            ("hardly anybody here", &[(2, 1), (30, 100), (32, 200)], None),
-            ("few elsewhere", &[(60, 1), (4, 100)], Some(1)),
-            ("everybody at another distance", &[(4, 10), (6, 20), (14, 50), (20, 100), (20, 200)], Some(20)),
+            ("almost all members far away", &[(2, 1), (30, 100), (32, 200)], None),
+            ("few members far away", &[(60, 1), (4, 100)], Some(1)),
+            (
+                "every member at a different distance",
+                &[(4, 10), (6, 20), (14, 50), (20, 100), (20, 200)],
+                Some(20),
+            ),
         ] {
             assert_eq!(reach_of(groups), near, "{what}");
         }

@@ -128,11 +128,11 @@ mod tests {
         assert!(matches!(upsert(&mut intents, "one more", IntentKind::Join, 1, now), Upsert::Refused));
         assert!(
             matches!(upsert(&mut intents, "n7", IntentKind::Leave, 2, now), Upsert::News),
-            "known names still change"
+            "intents about known names are still updated"
         );
         assert!(
             matches!(upsert(&mut intents, "n7", IntentKind::Join, 2, now), Upsert::Old),
-            "of equals the first one stays"
+            "on a tie, the first intent is kept"
         );
         intents.reap(now + Duration::from_secs(300), Duration::from_secs(300));
         assert_eq!(intents.len(), RECENT_INTENTS_MAX);

@@ -12,15 +12,15 @@ pub(crate) const SEARCH_MAX: Duration = Duration::from_secs(15);
 
 #[derive(Debug, Default)]
 pub(crate) struct Search {
-    /// Through seeds, or through a join that the application has announced.
+    /// The search through seeds, or through a join that the application has announced.
     pub(crate) seeds: Attempt,
-    /// Through the members of the previous run.
+    /// The search through the members of the previous run.
     pub(crate) rejoin: Attempt,
     /// The progress that the layers were last notified of.
     pub(crate) reported: Progress,
 }
 
-/// The first attempt to find the cluster in one particular way.
+/// The first attempt to find the cluster by one method.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Default)]
 pub(crate) enum Attempt {
     #[default]

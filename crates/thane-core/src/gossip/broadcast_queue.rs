@@ -184,7 +184,7 @@ impl BroadcastQueue {
     }
 
     fn entry(&self, slot: u32) -> &Entry {
-        self.entries[slot as usize].as_ref().expect("invariant: every place has its entry")
+        self.entries[slot as usize].as_ref().expect("invariant: every ordered slot has an entry")
     }
 
     fn insert(&mut self, message: Arc<Message>, escort: Option<Arc<Message>>, op: Option<OpId>) -> u32 {
@@ -230,7 +230,7 @@ impl BroadcastQueue {
         let (rank, number) = (self.entry(slot).rank(), self.entry(slot).number);
         if let Some(list) = self.order.get_mut(&rank) {
             let at = list.partition_point(|other| number_in(&self.entries, *other) < number);
-            debug_assert_eq!(list.get(at), Some(&slot), "every entry has its place");
+            debug_assert_eq!(list.get(at), Some(&slot), "every entry is in the ordering");
             list.remove(at);
             if list.is_empty() {
                 self.order.remove(&rank);
@@ -307,7 +307,7 @@ impl BroadcastQueue {
                 && let Some(&slot) = list.back()
             {
                 let entry = self.entries[slot as usize].as_ref();
-                let entry = entry.expect("invariant: every place has its entry");
+                let entry = entry.expect("invariant: every ordered slot has an entry");
                 is_full = out.len() + entry.parts() > parts_max;
                 if is_full {
                     break;
@@ -330,7 +330,7 @@ impl BroadcastQueue {
         let mut taken = std::mem::take(&mut self.taken);
         for slot in taken.drain(..) {
             let entry = self.entries[slot as usize].as_mut();
-            let entry = entry.expect("invariant: taken entries are still there");
+            let entry = entry.expect("invariant: entries in the current packet are still queued");
             entry.transmits += 1;
             if entry.transmits >= transmit_limit {
                 self.drop_entry(slot);
@@ -403,29 +403,35 @@ impl BroadcastQueue {
 
     pub(crate) fn check_invariants(&self) {
         let places: usize = self.order.values().map(VecDeque::len).sum();
-        assert_eq!(places, self.len(), "every entry has one place");
+        assert_eq!(places, self.len(), "every entry is in the ordering exactly once");
         for (rank, list) in &self.order {
-            assert!(!list.is_empty(), "nobody has rank {rank:?}");
-            assert!(list.iter().is_sorted_by_key(|slot| number_in(&self.entries, *slot)), "the oldest first");
+            assert!(!list.is_empty(), "no entry has rank {rank:?}");
+            assert!(
+                list.iter().is_sorted_by_key(|slot| number_in(&self.entries, *slot)),
+                "each rank is ordered oldest first"
+            );
             let mut ranks = list.iter().map(|slot| self.entries[*slot as usize].as_ref().map(Entry::rank));
-            assert!(ranks.all(|other| other == Some(*rank)), "each entry is where its rank says");
+            assert!(ranks.all(|other| other == Some(*rank)), "each entry is listed under its rank");
         }
         let mut named = 0;
         for (slot, entry) in self.entries.iter().enumerate() {
             if let Some(name) = entry.as_ref().and_then(|entry| entry.message.about.as_ref()) {
                 let found = self.by_name.find(name, |slot| name_in(&self.entries, slot));
-                assert_eq!(found, Some(MemberId(slot as u32)), "the name {name} leads to its entry");
+                assert_eq!(found, Some(MemberId(slot as u32)), "the name {name} maps to its entry");
                 named += 1;
             }
         }
-        assert_eq!(self.by_name.len(), named, "no other name leads anywhere");
-        assert!(self.taken.is_empty(), "nothing is between the places");
+        assert_eq!(self.by_name.len(), named, "the index has no other names");
+        assert!(self.taken.is_empty(), "each slot is either used or free");
         let escorted = self.entries.iter().flatten().filter(|entry| entry.parts() > 1);
         let escorted: Vec<u64> = escorted.map(|entry| entry.number).collect();
-        assert!(escorted.iter().all(|number| self.escorts.contains_key(number)), "escorts are there");
-        assert_eq!(self.escorts.len(), escorted.len(), "and no others");
+        assert!(
+            escorted.iter().all(|number| self.escorts.contains_key(number)),
+            "every escort belongs to a queued message"
+        );
+        assert_eq!(self.escorts.len(), escorted.len(), "the escort count matches");
         let there = self.entries.iter().flatten().filter(|entry| self.ours.contains(&entry.number));
-        assert_eq!(there.count(), self.ours.len(), "what is ours is there");
+        assert_eq!(there.count(), self.ours.len(), "every local message is queued");
     }
 }
 
@@ -433,7 +439,7 @@ impl BroadcastQueue {
 fn name_in(entries: &[Option<Entry>], slot: MemberId) -> &str {
     let entry = entries[slot.0 as usize].as_ref();
     let name = entry.and_then(|entry| entry.message.about.as_deref());
-    name.expect("invariant: the index leads to statements that are there")
+    name.expect("invariant: the index refers only to queued statements")
 }
 
 /// The number of bytes that an escort adds to a message. It is sent twice.
@@ -442,7 +448,7 @@ fn escort_bytes(escort: &[u8]) -> u32 {
 }
 
 fn number_in(entries: &[Option<Entry>], slot: u32) -> u64 {
-    entries[slot as usize].as_ref().expect("invariant: every place has its entry").number
+    entries[slot as usize].as_ref().expect("invariant: every ordered slot has an entry").number
 }
 
 #[cfg(test)]

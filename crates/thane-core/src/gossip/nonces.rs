@@ -90,7 +90,7 @@ impl Sealing {
     pub(crate) fn nonce(&self, drawn: Drawn, what: Sealed, parts: &[impl AsRef<[u8]>]) -> [u8; 12] {
         let Drawn(mut nonce) = drawn;
         let Some(Entropy(entropy)) = self.entropy else {
-            debug_assert!(!self.is_supplied, "something is sealed without fresh entropy");
+            debug_assert!(!self.is_supplied, "a message was encrypted without fresh entropy");
             return nonce;
         };
         let mut hash = OutputHash::default();

@@ -47,7 +47,8 @@ pub enum Command {
     Call {
         /// The member's name.
         member: String,
-        /// The line to use. Calls on the same line are sent in order over one stream, and do not delay other lines.
+        /// The line, a logical channel to the member. Calls on the same line are sent in order over one
+        /// stream, and do not delay other lines.
         line: u8,
         /// The service to call.
         service: u8,
@@ -305,8 +306,8 @@ impl Layer for Calls {
             cx.close(stream);
             self.over(cx, stream, Status::Broken);
         }
-        // After a partition heals, TCP backoff may stall the stream for as long again. Later calls therefore use a new
-        // stream, and this one times out.
+        // After a partition heals, TCP backoff may stall the stream for as long as the partition lasted.
+        // Later calls therefore use a new stream, and the old stream times out.
         let silent = std::mem::take(&mut self.silent);
         self.lines.retain(|_, it| !silent.contains(it));
         // If the peer is alive and merely slow, its response to the ping keeps the stream open.

@@ -108,7 +108,7 @@ impl ConsistentStore {
     /// Applies a command. `revision` must be higher than the previous command's. `time` is the command's timestamp in
     /// the total order, in milliseconds since the Unix epoch, and is only informational.
     pub fn apply(&mut self, revision: u64, time: u64, command: &Command) -> Applied {
-        debug_assert!(revision > self.revision, "revision {revision} comes after {}", self.revision);
+        debug_assert!(revision > self.revision, "revision {revision} must be higher than {}", self.revision);
         let before = std::mem::replace(&mut self.revision, revision);
         match command {
             Command::Lead { epoch } => {

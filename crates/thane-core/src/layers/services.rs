@@ -1,15 +1,18 @@
-//! A directory of records that each member writes about itself: its services and their health.
+//! The service catalog: a replicated set of records in which each member publishes its own services and their
+//! health.
 //!
-//! [`Services`] is a layer of the core. Every member that has it replicates the records of all others, but only the owner of a record can
-//! change it. The core does not read records: the library `thane` gives them their meaning.
+//! [`Services`] is a built-in layer. Every member that runs it has a replica of all records, but only a
+//! record's owner can change it. Records are opaque bytes here; the `thane` crate defines their format.
 //!
-//! * A change is identified by a dot: the life of the owner's process, and a sequence number (`owner`). If others claim a change that the
-//!   owner has not made, the owner refutes it, as members do in SWIM: it begins a new life, and rewrites all its records.
-//! * Changes travel by gossip until a [rule](crate::stop) ends it. Long records are fetched (`replica`). Anti-entropy repairs what gossip
-//!   lost (`anti_entropy`).
-//! * With storage, a member's own records survive restarts (`persistence`). Other members' records are copied again.
+//! * Each change is identified by a dot, which consists of a *life* and a sequence number (`owner`). A life
+//!   identifies one run of the owner's process. If a peer reports a change that the owner did not make, the
+//!   owner refutes it, much as in SWIM: it starts a new life and republishes all its records.
+//! * Changes are gossiped until a [stop rule](crate::stop) ends their spread. Large records are announced and
+//!   then fetched (`replica`). Anti-entropy repairs anything that gossip missed (`anti_entropy`).
+//! * With storage, a member's own records survive restarts (`persistence`). Other members' records are
+//!   fetched from peers again.
 //! * A replica knows whether it is loading, current or stale (`freshness`).
-//! * Each member independently forgets the records of members that have left, or that failed long ago.
+//! * Each member independently removes the records of members that have left or have been reaped.
 //!
 //! Applications write with [commands](command), and read through a [`View`].
 
@@ -77,7 +80,7 @@ pub struct Services {
 }
 
 impl Services {
-    /// A view of the directory that any thread can read.
+    /// A view of the catalog that any thread can read.
     pub fn view(&self) -> View {
         self.view.clone()
     }
@@ -118,7 +121,7 @@ impl Services {
         self.replica.pacing.is_off = true;
     }
 
-    /// Runs something on the replica, and persists what it changed.
+    /// Runs a closure on the replica, and persists its changes.
     fn with<R>(
         &mut self,
         cx: &mut LayerContext<'_>,
@@ -179,7 +182,8 @@ impl Layer for Services {
         self.replica.judge.member_changed(cx, CATALOG, event);
         if !self.replica.is_alive() {
             self.view.publish(&mut self.view.change(), self.replica.judge.verdict());
-            // Records from a previous run may still be restored, so the first life begins only after a short delay.
+            // Records from a previous run may still be restored, so wait briefly before publishing this
+            // member's records.
             _ = cx.set_timer(timer::BEGIN, BEGIN_AFTER);
             return;
         }

@@ -7,7 +7,8 @@
 //! * Each member delivers messages in the order that the topic guarantees: per-publisher, causal or total (`log`).
 //! * Anti-entropy repairs what gossip missed. Members compare digests after changes and in every push/pull exchange
 //!   (`anti_entropy`).
-//! * For a total order, sequence numbers are assigned by the [`authority`], a Raft group that runs outside the core.
+//! * For a total order, sequence numbers are assigned by the [`authority`], a Raft group that runs outside
+//!   the core.
 //! * Members sign with Ed25519 keys if the topic requires it ([`keys`]).
 //! * With persistent storage, topics survive restarts (`persistence`).
 //!
@@ -84,10 +85,10 @@ pub const NUMBER: u8 = 16;
 
 /// Batches larger than this many bytes are offered instead of pushed, unless the topic sets its own rule.
 const OFFERED_FROM: usize = 1024;
-/// How long to wait for a small batch before requesting it from another member, as a fraction (1/n) of the gossip
-/// interval. Other members are still offering it at that point.
+/// A small batch that was requested but has not arrived is requested from another member after this fraction
+/// (1/n) of the gossip interval. The wait is short, so that other members are still offering the batch.
 const PATIENCE_PART: u32 = 4;
-/// Space reserved in a packet for what precedes a batch: the sending member's name and a few numbers.
+/// Space reserved in a packet for the header before a batch: the sending member's name and a few numbers.
 const PACKET_BESIDE: usize = 16 + crate::config::NAME_BYTES_MAX;
 
 /// Minimum and maximum time between scans for expired messages.
@@ -108,7 +109,7 @@ pub struct Topics {
     registry: Registry,
     /// Whether another member's definitions have arrived since this process started.
     knows_others: bool,
-    /// Topics that lost their name to another member's topic.
+    /// Archived topics, which lost a name conflict with another member's topic.
     archive: Archive,
     by_id: BTreeMap<u64, Topic>,
     rumors: Rumors<MessageBatch>,
@@ -119,7 +120,7 @@ pub struct Topics {
     to_notify: BTreeSet<u64>,
     /// This member's key pair, if the application has set one.
     own_key: Option<OwnKey>,
-    /// Whether that key has been announced to other members.
+    /// Whether this member's key has been announced to other members.
     own_key_is_announced: bool,
     /// The key pairs of the authority's groups, if this member is a voter.
     authority: BTreeMap<u32, OwnKey>,
@@ -144,11 +145,11 @@ struct Topic {
     next: u64,
     /// The digest of this member's last batch, in signed topics.
     last: Bytes,
-    /// When the current run of mismatched comparisons started.
+    /// When the digests began to differ from peers' in every comparison.
     differs: Option<Time>,
     /// When the last message arrived.
     news: Time,
-    /// Whether the topic is read-only because another topic has taken its name.
+    /// Whether the topic is read-only because it was archived after a name conflict.
     is_archived: bool,
 }
 
@@ -191,7 +192,7 @@ impl Topics {
         let is_draft = self.registry.is_draft(name);
         if let Some(draft) = before.as_ref().filter(|it| is_draft && definition.is_deleted && !it.is_deleted)
         {
-            // The draft's creator did not know about the deleted topic, so give the draft the next version.
+            // The draft was created without knowledge of the deleted topic, so give it the next version.
             let version = draft.version.max(definition.version + 1);
             let anew = Definition { version, ..draft.clone() };
             if self.define(cx, &anew, false) {
@@ -235,7 +236,8 @@ impl Topics {
         if counts == *definition {
             return true;
         }
-        // The winner was raised above another definition, which other members have or will receive.
+        // The winner's version was raised to beat another definition, which other members have or will
+        // receive.
         _ = cx.spread(&Packet::definition(&counts));
         false
     }
@@ -304,7 +306,7 @@ impl Topics {
         }
     }
 
-    /// Archives a topic that has lost its name to another topic. Its messages stay readable under a new name until it
+    /// Archives a topic that has lost a name conflict. Its messages stay readable under a new name until it
     /// is deleted.
     fn archive_topic(&mut self, cx: &mut LayerContext<'_>, definition: &Definition, mut topic: Topic) {
         topic.log.close(cx.now());
@@ -339,14 +341,14 @@ impl Topics {
         self.by_id.iter().filter(|(_, topic)| !topic.is_archived)
     }
 
-    /// Publishes the drafts. Another member has sent all of its definitions, so a draft can no longer shadow an
-    /// existing topic.
+    /// Publishes the drafts: topics that were created before this member knew the cluster's topics. A peer
+    /// has now sent all its definitions, so a draft can no longer shadow an existing topic.
     fn release_drafts(&mut self, cx: &mut LayerContext<'_>) {
         self.knows_others = true;
         for name in self.registry.release_drafts() {
             self.persistence.definition_changed(&name);
             if let Some(definition) = self.registry.find(&name) {
-                // If it does not fit in a packet, anti-entropy spreads it.
+                // If the definition does not fit in a packet, anti-entropy spreads it.
                 _ = cx.spread(&Packet::definition(definition));
             }
         }
@@ -386,7 +388,8 @@ impl Topics {
         }
     }
 
-    /// Merges a key claim into the directory. With `is_to_believe`, the key is trusted even if it replaces another key.
+    /// Merges a key claim into the directory. If `is_to_believe` is set, the key is trusted even if it
+    /// replaces another key.
     fn take_claim(&mut self, cx: &mut LayerContext<'_>, claim: &Claim, is_to_believe: bool) -> Claimed {
         let present = || cx.members().into_iter().map(|member| member.name).collect();
         let mut claimed = self.members.take(claim, present);
@@ -474,7 +477,7 @@ impl Topics {
             return;
         };
         if proof == Signed::Doubted {
-            // The operator was warned when the key arrived.
+            // No warning is needed, since one was logged when the untrusted key arrived.
             cx.counters().topic_posts_doubted += 1;
             self.send_key_verdict(cx, &id.sender.member);
             return;
@@ -688,7 +691,8 @@ impl Topics {
         self.trim_in(cx, next);
     }
 
-    /// Starts a new generation of positions. The previous generation's cursors stay valid up to this point.
+    /// Starts a new generation of log positions (see `generations`). Cursors from the previous generation
+    /// stay valid up to the current end of the log.
     fn begin_generation(&mut self, cx: &mut LayerContext<'_>) {
         let generation = self.generations.begin(cx.random(), self.clock(cx.now()));
         self.by_id.values_mut().for_each(|topic| topic.log.is_written_in(generation));
@@ -742,7 +746,8 @@ fn part_of(batch: &MessageBatch, hops: u32, room: usize) -> Part {
     }
 }
 
-/// Returns the header of a batch whose messages were all sent early, if it fits in a packet.
+/// Returns just the header of a batch whose messages were already sent ahead of their ordering, if it fits in
+/// a packet.
 fn header_part(batch: &MessageBatch, hops: u32, room: usize) -> Option<Part> {
     let header = Part::Release { hops, header: batch.header()? };
     let mut bytes = Vec::new();
@@ -825,7 +830,7 @@ impl Layer for Topics {
         let Talk::Said(said) = what else { return };
         let answer = self.turn(cx, said);
         match answer {
-            // If the stream has closed by now, the next comparison picks up the work.
+            // If the stream has already closed, the next comparison resends the data.
             Some(turn) => _ = cx.answer(stream, &turn.encode()),
             None => cx.close(stream),
         }

@@ -102,14 +102,18 @@ mod tests {
             let announced = VersionBytes::new(versions, Capabilities(bits));
             assert_eq!(announced[..6], versions);
             assert_eq!(Capabilities::announced(&announced), Capabilities(bits));
-            assert_ne!(announced[6..].last(), Some(&0), "no zero byte is sent at the end");
+            assert_ne!(announced[6..].last(), Some(&0), "trailing zero bytes are omitted");
         }
-        assert_eq!(*VersionBytes::new(versions, Capabilities::NONE), versions, "as Serf announces itself");
+        assert_eq!(
+            *VersionBytes::new(versions, Capabilities::NONE),
+            versions,
+            "without capabilities, the bytes match Serf's"
+        );
         assert_eq!(Capabilities::announced(&[1, 5]), Capabilities::NONE);
         assert_eq!(
             Capabilities::announced(&[255; 40]),
             Capabilities(u64::MAX),
-            "more than there are bits for"
+            "bytes beyond 64 bits are ignored"
         );
     }
 }

@@ -14,7 +14,7 @@ use std::str::FromStr;
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 #[allow(
     clippy::struct_excessive_bools,
-    reason = "each is a rule of its own, and all combinations make sense"
+    reason = "each flag is an independent rule, and all combinations are valid"
 )]
 pub struct Detector {
     /// Lifeguard's LHA-Probe: the node keeps a health score, requests nacks from relays, and allows more time for

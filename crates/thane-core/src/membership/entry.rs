@@ -365,11 +365,14 @@ impl Entry {
 
     pub(crate) fn check_invariants(&self) {
         let name = &self.name;
-        assert!(self.state != State::Forgotten || self.status.is_some(), "{name} is remembered by nobody");
+        assert!(
+            self.state != State::Forgotten || self.status.is_some(),
+            "{name} is known to neither the detector nor Serf's layer"
+        );
         assert_eq!(
             self.state == State::Suspect,
             self.suspicion().is_some(),
-            "{name}: suspect exactly while a suspicion runs"
+            "{name}: a member is suspect if and only if it has a suspicion"
         );
         if let Some(suspicion) = self.suspicion() {
             suspicion.check_invariants();
@@ -379,7 +382,10 @@ impl Entry {
             full <= EVIDENCE_MAX && (self.first.is_none() || full == 0),
             "{name}: {full} pieces of evidence"
         );
-        assert!(self.measured().is_none() || self.status.is_some(), "{name} is erased and has a coordinate");
+        assert!(
+            self.measured().is_none() || self.status.is_some(),
+            "{name} is erased but still has a coordinate"
+        );
     }
 }
 

@@ -131,7 +131,7 @@ mod tests {
         let other = identify(Some(&interner), None, &heard("b", 7946, b"x"));
         assert_ne!(one, other);
         let moved = identify(Some(&interner), Some(&one), &heard("a", 7947, b"x"));
-        assert_eq!((moved.port, one.port), (7947, 7946), "who knows the old one keeps it");
+        assert_eq!((moved.port, one.port), (7947, 7946), "existing references keep the old identity");
         assert!(Arc::ptr_eq(&moved.name, &one.name));
         assert!(Arc::ptr_eq(&one, &identify(Some(&interner), Some(&one), &heard("a", 7946, b"x"))));
     }
@@ -161,6 +161,6 @@ mod tests {
         let record = |incarnation: u8| shared.alive_record(incarnation.into(), |out| out.push(incarnation));
         assert_eq!((record(3), record(4), record(3)), (Some(&[3][..]), None, Some(&[3][..])));
         let alone = identify(None, None, &heard("a", 7946, b""));
-        assert_eq!(alone.alive_record(3, |out| out.push(3)), None, "a node alone keeps nothing ready");
+        assert_eq!(alone.alive_record(3, |out| out.push(3)), None, "without an interner, nothing is cached");
     }
 }

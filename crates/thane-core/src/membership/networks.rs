@@ -130,10 +130,10 @@ mod tests {
             assert_eq!(route(&own, &meta(theirs)), expected, "{theirs}");
             assert_eq!(route(&[], &meta(theirs)), None, "{theirs}");
         }
-        assert_eq!(route(&own, b"web"), None, "a role of protocol 2");
+        assert_eq!(route(&own, b"web"), None, "protocol 2 metadata has only a role");
         assert_eq!(route(&own, &[]), None);
         let many = "x=10.0.0.9:7,".repeat(NETWORKS_MAX) + "lan=10.0.0.2:7";
-        assert_eq!(route(&own, &meta(&many)), None, "further ones are not looked at");
+        assert_eq!(route(&own, &meta(&many)), None, "networks beyond the limit are ignored");
     }
 
     #[test]
@@ -152,7 +152,7 @@ mod tests {
         assert_eq!(found, Some(("lan".to_owned(), "10.0.0.2:7".parse().unwrap())));
         assert_eq!(shared_network(&[], &other), None);
         assert_eq!(shared_network(&encoded, &meta("dmz=10.0.0.2:7")), None);
-        assert_eq!(announced_tags(&tags, &[]), tags, "one that was set by hand stays");
+        assert_eq!(announced_tags(&tags, &[]), tags, "a tag that was set manually is kept");
     }
 
     #[test]

@@ -170,7 +170,7 @@ mod tests {
         suspicion.confirm(&"foo".into());
         suspicion.excuse(MS(1000));
         assert_eq!(suspicion.ends(), Time::ZERO + MS(1250 + 11_000));
-        assert_eq!(suspicion.total(), MS(1250), "the verdict's evidence tells what the protocol gave");
+        assert_eq!(suspicion.total(), MS(1250), "the reported timeout excludes the pause");
     }
 
     /// memberlist: `state.go`, suspectNode.

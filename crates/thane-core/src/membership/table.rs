@@ -74,12 +74,12 @@ impl Table {
 
     /// Returns an entry without bumping the version, for changing fields that state exchanges do not carry.
     pub(crate) fn aside(&mut self, id: MemberId) -> &mut Entry {
-        self.place_mut(id).as_mut().expect("invariant: a member id in use names an entry")
+        self.place_mut(id).as_mut().expect("invariant: a member id in use refers to an entry")
     }
 
     /// Adds a member. As in memberlist, the detector considers it dead until its announcement has been accepted.
     pub(crate) fn add(&mut self, heard: &Announced<'_>, now: Time, rng: &mut Rng) -> MemberId {
-        debug_assert!(self.find(heard.name).is_none(), "{} is in the table already", heard.name);
+        debug_assert!(self.find(heard.name).is_none(), "{} is already in the table", heard.name);
         let identity = identify(self.interner.as_ref(), None, heard);
         let id = self.place(Entry::new(identity, now));
         let chunks = &self.chunks;
@@ -339,7 +339,7 @@ impl Table {
         assert_eq!(self.len(), entries().count(), "members by name");
         assert!(
             self.iter().all(|(id, entry)| self.find(&entry.name) == Some(id)),
-            "each name leads to its member"
+            "each name maps to its member"
         );
         assert_eq!(self.live, entries().filter(|e| e.is_live()).count(), "live members");
         assert_eq!(self.suspect, entries().filter(|e| e.state == State::Suspect).count(), "suspects");
@@ -347,7 +347,10 @@ impl Table {
         assert_eq!(self.with_status, entries().filter(|e| e.status.is_some()).count(), "with status");
         for (list, status) in [(&self.failed, Status::Failed), (&self.left, Status::Left)] {
             assert_eq!(list.len(), entries().filter(|e| e.status == Some(status)).count(), "{status} list");
-            assert!(list.iter().all(|id| self[*id].status == Some(status)), "{status} list holds only such");
+            assert!(
+                list.iter().all(|id| self[*id].status == Some(status)),
+                "the {status} list has a member with another status"
+            );
         }
         entries().for_each(Entry::check_invariants);
     }
@@ -357,7 +360,7 @@ impl Table {
 fn name_in(chunks: &[Vec<Option<Entry>>], id: MemberId) -> &str {
     let at = id.0 as usize;
     let entry = chunks[at / CHUNK_ENTRIES][at % CHUNK_ENTRIES].as_ref();
-    &entry.expect("invariant: the index leads to members that are there").name
+    &entry.expect("invariant: the index refers only to existing members").name
 }
 
 /// Removes an element by moving the last element into its place, as Serf does.
@@ -371,12 +374,12 @@ impl Index<MemberId> for Table {
     type Output = Entry;
 
     fn index(&self, id: MemberId) -> &Entry {
-        self.get(id).expect("invariant: a member id in use names an entry")
+        self.get(id).expect("invariant: a member id in use refers to an entry")
     }
 }
 
 impl IndexMut<MemberId> for Table {
     fn index_mut(&mut self, id: MemberId) -> &mut Entry {
-        self.slot_mut(id).as_mut().expect("invariant: a member id in use names an entry")
+        self.slot_mut(id).as_mut().expect("invariant: a member id in use refers to an entry")
     }
 }

@@ -92,7 +92,11 @@ impl FailureDetector {
 
     /// Checks that the detector's state is consistent, and that it matches this node's entry.
     pub(in crate::node) fn check_invariants(&self, own: &Entry) {
-        assert_eq!(own.state == State::Left, self.said_goodbye, "left exactly after the goodbye");
+        assert_eq!(
+            own.state == State::Left,
+            self.said_goodbye,
+            "the local node is left if and only if it has sent its leave message"
+        );
         assert_eq!(own.incarnation, self.own_incarnation, "the table holds the last incarnation issued");
         if let Some(probe) = self.prober.current() {
             probe.check_invariants();

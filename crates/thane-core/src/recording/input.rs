@@ -168,9 +168,9 @@ fn put_command(command: &Input, out: &mut Vec<u8>) {
         | Input::SeedsLookedUp { .. }
         | Input::SeedsChanged { .. }
         | Input::Kept { .. }
-        | Input::Restore(_) => unreachable!("the caller has written it"),
+        | Input::Restore(_) => unreachable!("the caller encodes external events"),
         Input::Layer { .. } | Input::Topics(_) | Input::Kv(_) | Input::Services(_) | Input::Call(_) => {
-            unreachable!("it is written as bytes")
+            unreachable!("layer commands are encoded as bytes")
         }
     }
 }

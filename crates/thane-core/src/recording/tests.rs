@@ -303,7 +303,7 @@ fn a_recording_of_the_first_version_opens_whole_and_is_played() {
     let inputs = entries.iter().filter(|entry| matches!(entry, Entry::Input { .. })).count();
     assert_eq!((inputs, torn, entries.last()), (53, 0, Some(&Entry::End(End::Stopped))));
     let mut replay = Replay::new(file).unwrap();
-    assert!(!replay.header().config.near_first, "whoever wrote it drew all members alike");
+    assert!(!replay.header().config.near_first, "the release that wrote it had no proximity-aware gossip");
     let mut sealed = 0;
     loop {
         match replay.step() {
@@ -317,7 +317,7 @@ fn a_recording_of_the_first_version_opens_whole_and_is_played() {
             Err(error) => panic!("{error}"),
         }
     }
-    assert!(replay.checked() >= 5 && sealed >= 5, "{} outputs, {sealed} sealed", replay.checked());
+    assert!(replay.checked() >= 5 && sealed >= 5, "{} outputs, {sealed} encrypted", replay.checked());
 }
 
 /// All passages of a story.
@@ -436,5 +436,5 @@ fn a_recording_of_the_first_version_with_outcomes_is_told_whole() {
         Happening::Member { what: MemberChange::Failed, change } => Some(change.cause.to_string()),
         _ => None,
     });
-    assert!(why.unwrap().contains("so this node declared it failed"), "the reason is told as well");
+    assert!(why.unwrap().contains("so this node declared it failed"), "the story includes the cause");
 }

@@ -174,7 +174,11 @@ mod tests {
             assert_eq!(got, Duration::from_millis(wanted_ms), "confirmations {confirmations}");
         }
         let got = suspicion_total(0, 0, Duration::from_secs(2), Duration::from_secs(30));
-        assert_eq!(got, Duration::from_secs(2), "without hope for confirmations the shortest time applies");
+        assert_eq!(
+            got,
+            Duration::from_secs(2),
+            "if no confirmations are expected, the minimum timeout applies"
+        );
     }
 
     #[test]

@@ -112,7 +112,7 @@ impl NameIndex {
         let mask = self.slots.len() - 1;
         let mut hole = self.home(self.hash(name_of(id).as_bytes()));
         while member(self.slots[hole]) != id {
-            assert_ne!(self.slots[hole], 0, "invariant: a member that is removed is in the index");
+            assert_ne!(self.slots[hole], 0, "invariant: the member being removed is in the index");
             hole = (hole + 1) & mask;
         }
         // Backward-shift deletion: move later entries into the hole, unless the hole is before their home slot.
@@ -221,7 +221,10 @@ mod tests {
         assert_eq!(one, hashes(1));
         for at in 0..one.len() {
             assert_ne!(one[at], other[at]);
-            assert!(one[at + 1..].iter().all(|hash| *hash != one[at]), "no two of a few names collide");
+            assert!(
+                one[at + 1..].iter().all(|hash| *hash != one[at]),
+                "a small set of names has no collisions"
+            );
         }
     }
 }

@@ -53,7 +53,7 @@ mod tests {
                 let got = filter.push(sample.as_f64().unwrap(), size);
                 assert_eq!(got.to_bits(), median.as_f64().unwrap().to_bits(), "size {size}");
             }
-            assert_eq!(usize::from(filter.len), size, "never more than it was told to keep");
+            assert_eq!(usize::from(filter.len), size, "the filter keeps at most `size` samples");
         }
         eprintln!("compat: Vivaldi: medians | cases={0} same={0} listed=0", cases.len());
     }

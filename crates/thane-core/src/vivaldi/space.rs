@@ -129,7 +129,7 @@ mod tests {
     }
 
     fn no_chance() -> f64 {
-        panic!("no direction is drawn for points that are apart")
+        panic!("distinct points need no random direction")
     }
 
     fn assert_near(got: &[f64], wanted: &[f64]) {
@@ -157,7 +157,11 @@ mod tests {
         let mut lowered = origin();
         apply_force(&mut lowered, -5.3, &peer, 1.0e-5, &mut no_chance);
         assert_near(&lowered.vec, &[0.0, 0.0, 5.3]);
-        assert_eq!(lowered.height.to_bits(), 1.0e-5_f64.to_bits(), "never below the least height");
+        assert_eq!(
+            lowered.height.to_bits(),
+            1.0e-5_f64.to_bits(),
+            "the height never falls below the minimum"
+        );
     }
 
     #[test]
@@ -168,7 +172,11 @@ mod tests {
         apply_force(&mut point, 1.0, &origin, 1.0e-5, &mut || draws.next().unwrap());
         assert_near(&[magnitude(&point.vec)], &[1.0]);
         assert_near(&point.vec, &[0.5_f64.sqrt(), -0.5_f64.sqrt(), 0.0]);
-        assert_eq!(point.height.to_bits(), origin.height.to_bits(), "there is no direction in which to rise");
+        assert_eq!(
+            point.height.to_bits(),
+            origin.height.to_bits(),
+            "the height is unchanged for coincident points"
+        );
 
         let mut unlucky = origin.clone();
         apply_force(&mut unlucky, 1.0, &origin, 1.0e-5, &mut || 0.5);

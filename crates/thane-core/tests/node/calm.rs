@@ -20,7 +20,7 @@ fn a_node_with_nothing_to_gossip_is_not_woken_for_it() {
         node.handle_timeout(due);
         wakes += 1;
     }
-    assert!(wakes <= 15, "{wakes} in ten seconds, of which ten to look for somebody to probe");
+    assert!(wakes <= 15, "{wakes} wake-ups in ten seconds; ten are expected, for probes");
     // Rounds are still counted, for Serf's metric, up to the last input, which was at most a second ago.
     let counted = node.counters().gossip_rounds - rounds;
     assert!((45..=55).contains(&counted), "{counted} rounds in ten seconds");
@@ -46,10 +46,10 @@ fn who_joins_alone_gossips_only_itself() {
     net.run(ms(60_000));
     assert!(net.nodes[..5].iter().all(|bench| bench.node.stats().live == 5));
     let queued = |bench: &Bench| bench.node.stats().membership_queue;
-    assert!(net.nodes[..5].iter().all(|bench| queued(bench) == 0), "all has been said");
+    assert!(net.nodes[..5].iter().all(|bench| queued(bench) == 0), "the gossip queues are empty");
     net.join(5, 0);
-    assert_eq!(net.nodes[5].node.stats().live, 6, "it knows all");
-    assert_eq!(queued(&net.nodes[5]), 1, "and only itself is news");
+    assert_eq!(net.nodes[5].node.stats().live, 6, "the newcomer knows all members");
+    assert_eq!(queued(&net.nodes[5]), 1, "the newcomer gossips only its own announcement");
     assert!(net.run_until(ms(20_000), |net| net.all_see(6)));
 }
 
@@ -62,7 +62,7 @@ fn who_joins_with_a_cluster_of_its_own_tells_it_of_the_other() {
     net.run(ms(20_000));
     net.join(1, 2);
     let told = net.run_until(ms(5_000), |net| net.all_see(4));
-    assert!(told, "gossip tells both clusters, long before their next state exchange");
+    assert!(told, "gossip informs both clusters long before their next state exchange");
 }
 
 /// A node that only exchanges state: every 3,000 s, starting after more than 600 s, with an unscheduled exchange after
@@ -98,11 +98,11 @@ fn exchanges(bench: &mut Bench) -> usize {
 #[test]
 fn an_exchange_that_brings_somebody_new_is_followed_by_another() {
     let mut bench = one_that_knows(40);
-    assert_eq!(exchanges(&mut bench), 0, "the first is the cluster as it is");
+    assert_eq!(exchanges(&mut bench), 0, "the first exchange triggers no extra exchange");
     bench.push(false, &[record(50)]);
     assert_eq!(exchanges(&mut bench), 1);
     bench.push(false, &[record(50)]);
-    assert_eq!(exchanges(&mut bench), 0, "nobody new");
+    assert_eq!(exchanges(&mut bench), 0, "no new member, so no extra exchange");
 }
 
 #[test]
@@ -117,7 +117,7 @@ fn an_exchange_out_of_turn_that_fails_is_made_up_for() {
     bench.push(true, &(2..5).map(record).collect::<Vec<_>>());
     // The scheduled exchange may come first.
     let out_of_turn = exchanges(&mut bench);
-    assert!((2..=9).contains(&out_of_turn), "nobody answers, and others are asked: {out_of_turn}");
+    assert!((2..=9).contains(&out_of_turn), "failed exchanges are retried with other members: {out_of_turn}");
     let asked = bench.dials.iter().map(|(_, to)| *to).collect::<BTreeSet<_>>();
     assert!(asked.len() > 1, "{asked:?}");
 }
@@ -129,9 +129,9 @@ fn gossip_of_a_crowd_is_followed_by_an_exchange() {
         numbers.for_each(|number| bench.tell(&alive(&format!("m{number}"), 1, addr_of(number))));
         exchanges(&mut bench)
     };
-    assert_eq!(told(70..73), 0, "three of more than sixty are none");
-    assert_eq!(told(73..76), 1, "six are");
-    assert_eq!(told(76..79), 0, "it is counted anew");
+    assert_eq!(told(70..73), 0, "three new members among more than sixty trigger nothing");
+    assert_eq!(told(73..76), 1, "six new members trigger an exchange");
+    assert_eq!(told(76..79), 0, "the count restarts after an exchange");
     assert_eq!(bench.node.counters().extra_push_pulls, 1);
 }
 

@@ -65,8 +65,8 @@ fn live(life: u32, entropy: impl Fn(u32) -> Option<Entropy>, sealed: &mut Sealed
         }
     }
     let used = node.key_uses().iter().map(|used| used.packets + used.streams).sum::<u64>();
-    assert_eq!(used, count as u64, "each is counted");
-    assert!(node.key_uses()[0].streams > 3, "streams are sealed too");
+    assert_eq!(used, count as u64, "every encryption is counted");
+    assert!(node.key_uses()[0].streams > 3, "streams are encrypted too");
     count
 }
 
@@ -74,8 +74,8 @@ fn live(life: u32, entropy: impl Fn(u32) -> Option<Entropy>, sealed: &mut Sealed
 fn repeated(first: impl Fn(u32) -> Option<Entropy>, second: impl Fn(u32) -> Option<Entropy>) -> usize {
     let mut sealed = Sealed::new();
     let count = live(1, first, &mut sealed) + live(2, second, &mut sealed);
-    assert!(count > 200, "much is sealed: {count}");
-    assert!(sealed.len() < count, "before the image the lives are one");
+    assert!(count > 200, "too few messages were encrypted: {count}");
+    assert!(sealed.len() < count, "both runs are identical before the image was taken");
     sealed.values().filter(|same| same.len() > 1).count()
 }
 
@@ -120,7 +120,7 @@ fn a_question_of_another_life_is_another_question() {
         }
         assert!(
             packets.iter().any(|packet| packet.windows(2).any(|some| some == b"ID")),
-            "the question is sent"
+            "the query is sent"
         );
         packets
     };

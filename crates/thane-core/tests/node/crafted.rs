@@ -118,7 +118,7 @@ fn the_two_forms_of_our_own_address_are_no_conflict() {
     let mut bench = receiver(&row);
     bench.packet(addr_of(5), &with_serf(text(&row["hex"])));
     let counters = bench.node.counters();
-    assert_eq!((counters.name_conflicts, counters.refutations), (0, 1), "what it claims is answered instead");
+    assert_eq!((counters.name_conflicts, counters.refutations), (0, 1), "the claim is refuted instead");
 }
 
 /// The node's state, excluding counters.
@@ -148,7 +148,7 @@ fn packets_that_must_be_dropped_change_nothing() {
         let counters = bench.node.counters();
         if row["verdict"] == "drop" {
             assert!(counters.packets_dropped + counters.messages_dropped > 0, "{} is counted", row["id"]);
-            assert!(!bench.notices.is_empty(), "{} is told", row["id"]);
+            assert!(!bench.notices.is_empty(), "{} is logged", row["id"]);
         }
     }
     assert!(dropped > 60, "{dropped}");
@@ -218,7 +218,7 @@ fn members_with_unfitting_versions_are_left_out_of_an_exchange_alone() {
     let mut bench = Bench::new(quiet("node-a", addr_of(1)));
     bench.push(true, &[super::support::encode_record("odd", 1, addr_of(2), Alive, &misfit)]);
     assert_eq!(bench.node.members().count(), 1);
-    assert!(bench.noticed("stream_failed"), "an exchange of which nothing fits has failed");
+    assert!(bench.noticed("stream_failed"), "an exchange without any compatible member fails");
 }
 
 #[test]
@@ -236,5 +236,5 @@ fn a_flood_of_nonsense_is_told_a_few_times_and_counted() {
     assert_eq!(bench.notices.last().unwrap().suppressed, counters.notices_suppressed);
     bench.tell(&ping("node-a", 1));
     bench.tell(&alive("b", 1, addr_of(2)));
-    assert_eq!(bench.node.members().count(), 2, "and it works on");
+    assert_eq!(bench.node.members().count(), 2, "the node keeps working");
 }

@@ -85,7 +85,7 @@ fn an_announcement_is_put_to_the_application_and_a_veto_ignores_it() {
     bench.tell(&alive("b", 1, addr_of(2)));
     bench.tell(&alive("a", 7, addr_of(1)));
     assert_eq!(scribe.take(), ["b:alive"]);
-    assert_eq!(bench.node.counters().refutations, 1, "what is said of us is answered as ever");
+    assert_eq!(bench.node.counters().refutations, 1, "claims about this node are refuted as usual");
     // Many rejections produce only a few log lines.
     bench.notices.clear();
     for _ in 0..1000 {
@@ -129,7 +129,11 @@ fn what_the_application_sees_is_what_was_said() {
     struct Judge;
     impl Delegate for Judge {
         fn admit_member(&self, member: &Candidate<'_>) -> Result<(), Veto> {
-            assert_eq!(member.addr, addr_of(2), "port 0 is ours, and a mapped address is an IPv4 one");
+            assert_eq!(
+                member.addr,
+                addr_of(2),
+                "port 0 becomes the bind port, and a mapped address becomes IPv4"
+            );
             assert_eq!(member.tags()["role"], "web");
             assert_eq!((member.incarnation, member.state), (9, State::Alive));
             assert_eq!(member.versions, Versions { delegate_current: 4, ..expected() });

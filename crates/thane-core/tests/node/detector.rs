@@ -72,7 +72,7 @@ fn only_lha_suspicion_waits_for_confirmations_and_passes_them_on() {
         bench.take_gossip();
         bench.tell(&suspect("b", 1, "y"));
         bench.tell(&suspect("b", 1, "z"));
-        assert_eq!(ends(&bench), interval * 4, "{detector:?}: confirmed by all who are hoped for");
+        assert_eq!(ends(&bench), interval * 4, "{detector:?}: after all expected confirmations");
         let confirmed = bench.take_gossip();
         assert_eq!(!confirmed.is_empty(), detector.lha_suspicion, "{detector:?}: {confirmed:?}");
     }
@@ -130,8 +130,8 @@ fn only_early_nacks_come_while_they_still_count() {
         bench.run(ms(400));
         assert_eq!(nacked(&mut bench), early_nacks, "early_nacks {early_nacks}: after 80 %");
         bench.run(ms(100));
-        assert_eq!(nacked(&mut bench), !early_nacks, "early_nacks {early_nacks}: after all of it");
+        assert_eq!(nacked(&mut bench), !early_nacks, "early_nacks {early_nacks}: after the full timeout");
         bench.run(ms(1000));
-        assert!(!nacked(&mut bench), "early_nacks {early_nacks}: once is enough");
+        assert!(!nacked(&mut bench), "early_nacks {early_nacks}: only one nack is sent");
     }
 }

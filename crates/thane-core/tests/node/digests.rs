@@ -37,8 +37,8 @@ fn who_knows_the_same_says_so_in_a_few_bytes() {
         let after = exchanges(&net);
         let (made, same, bytes) = (after.0 - before.0, after.1 - before.1, after.2 - before.2);
         assert!(same > 200, "{same} exchanges");
-        assert_eq!(made, 2 * same, "each counts at both ends, and none found anything");
-        assert!(bytes / same < 250, "{} bytes an exchange", bytes / same);
+        assert_eq!(made, 2 * same, "each exchange counts at both ends, and none found a difference");
+        assert!(bytes / same < 250, "{} bytes per exchange", bytes / same);
         let last = net.nodes[0].node.last_comparison().unwrap();
         assert!(last.differing == 0 && net.now.since(last.at) < ms(2000), "{last:?}");
     }
@@ -88,7 +88,7 @@ fn history_reaches_those_who_want_it_through_those_who_do_not() {
     let before = exchanges(&net);
     net.run(ms(20_000));
     let after = exchanges(&net);
-    assert_eq!(after.0 - before.0, 2 * (after.1 - before.1), "all remember the same");
+    assert_eq!(after.0 - before.0, 2 * (after.1 - before.1), "all members remember the same events");
     assert_eq!(delivered(&net), [2, 0, 1]);
 }
 
@@ -98,7 +98,7 @@ fn an_accusation_is_told_to_the_accused() {
     net.nodes[0].tell(&suspect("n1", 1, "n2"));
     assert_eq!(net.nodes[0].node.member("n1").unwrap().state, State::Suspect);
     let refuted = |net: &Net| net.nodes[0].node.member("n1").is_some_and(|n1| n1.state == State::Alive);
-    assert!(net.run_until(ms(5000), refuted), "an exchange lets it speak up");
+    assert!(net.run_until(ms(5000), refuted), "an exchange lets the suspect refute");
     assert!(net.nodes[0].node.member("n1").unwrap().incarnation > 1);
 }
 
@@ -113,7 +113,7 @@ fn who_gives_up_an_exchange_is_no_trouble_for_the_other() {
     encode_talk(0, &turn, &mut message);
     bench.node.handle_stream_data(bench.now, stream, &message);
     bench.collect();
-    assert!(!bench.written[&stream].is_empty(), "it says what it knows of each");
+    assert!(!bench.written[&stream].is_empty(), "the node responds with a digest of each member");
     bench.node.handle_stream_ended(bench.now, stream);
     bench.collect();
     assert!(!bench.noticed("stream_failed"));

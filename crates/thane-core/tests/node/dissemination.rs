@@ -51,7 +51,7 @@ fn the_dead_are_gossiped_to_for_a_while_and_those_who_left_never() {
         assert_eq!(!to_b.is_empty(), hears, "declared dead by {who}, {after} ms ago");
         assert!(
             to_b.iter().all(|(_, message)| **message == dead("b", 1, "a")),
-            "it hears only that it is held for dead: {to_b:?}"
+            "a dead member receives only its own death notice: {to_b:?}"
         );
     }
 }
@@ -68,10 +68,14 @@ fn news_go_out_in_waves_and_never_more_often_than_in_rounds() {
     bench.node.user_event(bench.now, "deploy", b"", false).unwrap();
     bench.run(ms(1));
     let first: BTreeSet<SocketAddr> = receivers(&mut bench).into_iter().collect();
-    assert_eq!(first.len(), 3, "at once");
+    assert_eq!(first.len(), 3, "the first wave is sent immediately");
     bench.run(ms(20));
     let second: BTreeSet<SocketAddr> = receivers(&mut bench).into_iter().collect();
-    assert_eq!((second.len(), first.intersection(&second).count()), (3, 0), "others a moment later");
+    assert_eq!(
+        (second.len(), first.intersection(&second).count()),
+        (3, 0),
+        "the second wave follows a moment later"
+    );
     bench.run(ms(2000));
     assert_eq!(receivers(&mut bench).len(), 2, "thirty members: eight transmissions in all");
 }
@@ -239,7 +243,7 @@ fn check_sizes(config: Config, size: usize) {
     }
     assert!(packets > 50, "{packets}");
     if !bench.codec.config().compression && size <= 1400 {
-        assert!(fullest.0 > size - 60, "room is used: {fullest:?} of {size}");
+        assert!(fullest.0 > size - 60, "packets are filled: {fullest:?} of {size}");
     }
     if size == 65_000 {
         assert_eq!(fullest.1, 127);
@@ -352,7 +356,7 @@ fn a_queue_is_cut_to_its_limit() {
         bench.run(ms(30_000));
         assert_eq!(bench.node.stats().event_queue, limit, "{row}");
         assert_eq!(bench.node.counters().broadcasts_pruned, 10, "{row}");
-        assert_eq!(bench.noticed("queue_depth"), events >= 128, "{row}: the depth from which it is told");
+        assert_eq!(bench.noticed("queue_depth"), events >= 128, "{row}: a notice is logged from depth 128");
     }
     let (cases, same) = (rows.len(), rows.len() - listed);
     eprintln!("compat: limits of queues | cases={cases} same={same} listed={listed}");

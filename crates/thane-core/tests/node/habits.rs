@@ -190,7 +190,7 @@ fn pings_and_their_answers_bear_a_checksum_for_those_who_know_it() {
             source_node: "b",
         }));
         bench.tell(&ping);
-        assert_eq!(bench.sent.len(), 2, "a ping and an answer");
+        assert_eq!(bench.sent.len(), 2, "a ping and an ack");
         for (to, packet) in &bench.sent {
             assert_eq!((*to, packet[0] == 12), (addr_of(2), knows), "{versions:?}");
         }
@@ -226,7 +226,11 @@ fn an_announcement_with_a_few_version_bytes_is_refused_even_of_a_known_member() 
         assert_eq!(passed_on.len(), usize::from(taken), "{length} bytes");
         assert_eq!(bench.node.counters().members_refused, u64::from(!taken), "{length} bytes");
         let told = if length > 6 { &versions[..length] } else { &VERSIONS };
-        assert_eq!(bench.table()["b"].versions, told, "peers are told all six, and its abilities");
+        assert_eq!(
+            bench.table()["b"].versions,
+            told,
+            "peers receive all six version bytes and the capabilities"
+        );
     }
 }
 
@@ -296,7 +300,10 @@ fn ml_311_a_restarted_member_that_remembers_nothing_is_told_and_speaks_up() {
     // It has not joined any member, so n1 receives just one announcement, as gossip would deliver it.
     net.nodes[1].tell(&alive("n2", 1, addr_of(3)));
     assert_eq!(net.nodes[1].node.member("n2").unwrap().state, State::Dead);
-    assert!(net.run_until(ms(1_000), |net| net.nodes[2].node.local().incarnation > last), "it was told");
+    assert!(
+        net.run_until(ms(1_000), |net| net.nodes[2].node.local().incarnation > last),
+        "the restarted member learns of its state and refutes"
+    );
     net.join(2, 0);
     assert!(net.run_until(ms(20_000), |net| net.all_see(3)));
 }
@@ -317,7 +324,7 @@ fn ml_312_nobody_returns_from_the_dead_by_hearsay() {
     }
     assert_eq!(bench.take_events(), [""; 0]);
     assert_eq!(bench.node.member("b").unwrap().state, State::Forgotten);
-    assert_eq!(bench.table().len(), 1, "and is not told to others");
+    assert_eq!(bench.table().len(), 1, "the member is not listed to peers");
     // The member's own announcement with a higher incarnation does.
     bench.tell(&alive("b", 6, addr_of(2)));
     assert_eq!(bench.take_events(), ["join:b"]);
@@ -334,5 +341,8 @@ fn a_node_that_has_left_still_gossips_and_relays() {
     net.pump();
     assert_eq!(net.nodes[1].node.counters().indirect_probes_relayed, relayed + 1);
     net.nodes[1].tell(&alive("newcomer", 1, addr_of(77)));
-    assert!(net.run_until(ms(5_000), |net| net.nodes[0].node.member("newcomer").is_some()), "news goes on");
+    assert!(
+        net.run_until(ms(5_000), |net| net.nodes[0].node.member("newcomer").is_some()),
+        "gossip continues after a leave"
+    );
 }

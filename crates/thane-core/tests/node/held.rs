@@ -32,7 +32,7 @@ fn a_ping_that_leaves_late_has_its_time_from_then_on() {
     bench.run(ms(400));
     resume(&mut bench);
     bench.run(ms(300));
-    assert_eq!(asked(&mut bench), [], "300 ms are not late for an answer");
+    assert_eq!(asked(&mut bench), [], "the ack is not yet late after 300 ms");
     bench.tell(&ack(seq));
     bench.run(ms(100));
     assert_eq!(state(&bench, target), State::Alive);
@@ -46,9 +46,9 @@ fn nobody_is_accused_while_packets_do_not_leave_and_one_turn_is_made_up_for() {
     assert!(bench.sent.is_empty(), "one probe hangs, and no other begins");
     assert_eq!(bench.node.stats().suspect, 0);
     resume(&mut bench);
-    assert_eq!(state(&bench, target), State::Suspect, "its time is long over");
+    assert_eq!(state(&bench, target), State::Suspect, "the probe's deadline has long passed");
     let pings = bench.take_messages().into_iter().filter(|(_, message)| message[0] == 0).count();
-    assert_eq!(pings, 1, "the turn that was missed");
+    assert_eq!(pings, 1, "one overdue probe runs");
 }
 
 #[test]
@@ -82,13 +82,21 @@ fn our_own_rules_conclude_nothing_from_what_was_missed() {
     bench.tell(&suspect("d", 1, "c"));
     bench.tell(&suspect("d", 1, "e"));
     bench.run(ms(60_000));
-    assert_eq!(state(&bench, addr_of(4)), State::Suspect, "its answer could not have been asked for");
+    assert_eq!(
+        state(&bench, addr_of(4)),
+        State::Suspect,
+        "the suspicion does not expire while packets cannot be sent"
+    );
     resume(&mut bench);
     assert_eq!((state(&bench, target), bench.node.stats().health_score), (State::Alive, 1));
     bench.run(ms(1000));
-    assert_eq!(state(&bench, addr_of(4)), State::Suspect, "it is given the lost time");
+    assert_eq!(state(&bench, addr_of(4)), State::Suspect, "the suspicion is extended by the lost time");
     bench.run(ms(30_000));
-    assert_eq!(state(&bench, addr_of(4)), State::Dead, "and no more than that");
+    assert_eq!(
+        state(&bench, addr_of(4)),
+        State::Dead,
+        "the suspicion is extended by no more than the lost time"
+    );
 }
 
 /// A stopped process often finds its socket full first. Both mechanisms then see the same lost time, which must be
@@ -129,9 +137,9 @@ fn exchanges_of_state_go_on_by_the_plain_rules_and_are_made_up_for_by_ours() {
         bench.collect();
         bench.dials.clear();
         bench.run(ms(30_000));
-        assert_eq!(bench.dials.len(), dials[0], "while packets do not leave");
+        assert_eq!(bench.dials.len(), dials[0], "while packets cannot be sent");
         bench.dials.clear();
         resume(&mut bench);
-        assert_eq!(bench.dials.len(), dials[1], "when they leave again");
+        assert_eq!(bench.dials.len(), dials[1], "after sending resumes");
     }
 }

@@ -160,7 +160,11 @@ fn what_is_spread_reaches_all_that_have_the_layer_and_nobody_else() {
         let expected: &[&str] = if puppets.contains(&at) { &["heard tea"] } else { &[] };
         let heard: Vec<&String> = net.nodes[at].told.iter().filter(|it| it.starts_with("heard")).collect();
         assert_eq!(heard, expected, "n{at}");
-        assert_eq!(net.nodes[at].node.counters().messages_dropped, 0, "n{at} was sent what it cannot read");
+        assert_eq!(
+            net.nodes[at].node.counters().messages_dropped,
+            0,
+            "n{at} received a message for a layer that it does not run"
+        );
     }
 }
 
@@ -231,7 +235,7 @@ fn no_layer_gets_more_than_its_share() {
     for timer in 0..limits::TIMERS_MAX {
         command(bench, now, &format!("timer {timer} 5000")).unwrap();
     }
-    command(bench, now, "timer 7 10").expect("one that is set again is no new one");
+    command(bench, now, "timer 7 10").expect("resetting a timer does not count toward the limit");
     assert_eq!(refusal(bench, "timer 9999 10"), "too many timers: the limit is 1024");
     for _ in 0..limits::KEEPING_MAX {
         command(bench, now, "keep x").unwrap();
@@ -310,14 +314,14 @@ fn a_recording_is_played_again_with_its_layers() {
     }
     recorder.settle(&mut file);
     recorder.end(End::Stopped, &mut file);
-    assert_eq!(told, 3, "that it joined, the record, the timer");
+    assert_eq!(told, 3, "one message each for the join, the record and the timer");
     let play = |layers| {
         let mut replay = Replay::with_layers(&file, layers).unwrap();
         while replay.step()?.is_some() {}
         Ok::<u64, thane_core::recording::ReplayError>(replay.checked())
     };
     assert!(play(puppets()).unwrap() >= 4);
-    assert!(play(Vec::new()).is_err(), "without the layer something else comes out");
+    assert!(play(Vec::new()).is_err(), "without the layer, the replay diverges");
 }
 
 #[test]

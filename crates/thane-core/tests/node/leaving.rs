@@ -57,7 +57,7 @@ fn our_goodbye_goes_out_between_two_copies_of_our_leave_intent() {
     bench.node.leave(bench.now).unwrap();
     bench.collect();
     let sent = packets(&mut bench, ms(5000));
-    assert_eq!(sent[0], [leave("a", ltime)], "the intent goes ahead");
+    assert_eq!(sent[0], [leave("a", ltime)], "the intent is sent first");
     let goodbyes = telling(sent);
     let expected = vec![leave("a", ltime), dead("a", 1, "a"), leave("a", ltime)];
     assert_eq!(goodbyes, vec![expected; 2], "as often as any other message");
@@ -72,11 +72,7 @@ fn the_goodbye_of_another_is_passed_on_with_the_intent_that_we_know() {
         bench.tell(&dead("b", 1, from));
         let told = telling(packets(&mut bench, ms(1000)));
         let expected = vec![leave("b", 9), dead("b", 1, from), leave("b", 9)];
-        assert_eq!(
-            told,
-            vec![expected; 2],
-            "by {from}: a death notice too may be the first that somebody hears"
-        );
+        assert_eq!(told, vec![expected; 2], "by {from}: a death notice carries the intent too");
         assert_eq!(bench.take_events(), ["left:b"]);
     }
 }
@@ -128,9 +124,9 @@ fn a_goodbye_whose_intent_is_late_or_lost_is_a_leave() {
     assert_eq!(bench.take_events(), ["left:b"]);
     assert_eq!((of(&bench, "b").status, of(&bench, "b").status_ltime), (Status::Left, 0));
     bench.tell(&leave("b", 9));
-    assert_eq!(bench.take_events(), [""; 0], "it is no news");
+    assert_eq!(bench.take_events(), [""; 0], "no event is emitted");
     assert_eq!((of(&bench, "b").status, of(&bench, "b").status_ltime), (Status::Left, 9));
-    assert!(bench.take_gossip().contains(&leave("b", 9).into()), "but others may not know it");
+    assert!(bench.take_gossip().contains(&leave("b", 9).into()), "the intent is still gossiped");
     bench.tell(&alive("b", 2, addr_of(2)));
     assert_eq!(bench.take_events(), ["join:b"]);
 }

@@ -37,7 +37,7 @@ fn each_probe_is_measured_once_and_a_silent_member_costs_the_whole_interval() {
     let interval = lan(0).probe_interval.as_secs_f64();
     let took = taken(&mut net.nodes[0].node, Measure::Probe);
     assert!(took.iter().any(|seconds| *seconds >= interval), "{took:?}");
-    assert_eq!(net.nodes[0].node.stats().live, 2, "a suspect is alive still");
+    assert_eq!(net.nodes[0].node.stats().live, 2, "a suspect still counts as alive");
 }
 
 #[test]
@@ -62,15 +62,19 @@ fn state_exchanges_have_a_time_and_sizes() {
     for bench in &mut net.nodes {
         bench.node.take_measurements();
     }
-    assert_eq!(net.nodes[1].node.stats().local_state_bytes, 0, "none has taken place");
+    assert_eq!(net.nodes[1].node.stats().local_state_bytes, 0, "no exchange has taken place yet");
     net.join(1, 0);
     let ours = net.nodes[1].node.stats().local_state_bytes as f64;
     let remote = taken(&mut net.nodes[0].node, Measure::RemoteState);
-    assert_eq!(remote, [ours], "what one sends the other receives");
+    assert_eq!(remote, [ours], "both sides measure the same size");
     assert_eq!(taken(&mut net.nodes[1].node, Measure::StateExchange), [0.0]);
     net.down.insert(0);
     net.join(1, 0);
-    assert_eq!(taken(&mut net.nodes[1].node, Measure::StateExchange).len(), 1, "one that failed, too");
+    assert_eq!(
+        taken(&mut net.nodes[1].node, Measure::StateExchange).len(),
+        1,
+        "a failed exchange is measured too"
+    );
 }
 
 #[test]

@@ -59,7 +59,10 @@ fn a_member_recreated_at_another_address_is_back_within_seconds() {
                 net.nodes[node].events.clear();
             }
             net.run(ms(120_000));
-            assert!(all_find(&net, "n1", at) && nobody_stopped(&net), "{what}, {count} nodes: and it stays");
+            assert!(
+                all_find(&net, "n1", at) && nobody_stopped(&net),
+                "{what}, {count} nodes: the new address is kept"
+            );
             let events: Vec<String> = net.nodes.iter().flat_map(|it| it.events.iter().map(short)).collect();
             let about_it: Vec<&String> = events.iter().filter(|event| event.ends_with(":n1")).collect();
             assert!(about_it.is_empty(), "{what}, {count} nodes: {about_it:?}");
@@ -121,7 +124,7 @@ fn a_paused_holder_learns_that_its_name_is_taken() {
         net.down.clear();
         net.silent.clear();
         let stopped = |net: &Net| !net.nodes[1].stops.is_empty();
-        assert!(net.run_until(ms(30_000), stopped), "{count} nodes: it is told");
+        assert!(net.run_until(ms(30_000), stopped), "{count} nodes: the old holder is stopped");
         net.down.insert(1);
         net.run(ms(30_000));
         assert!(all_find(&net, "n1", at) && net.nodes[new].stops.is_empty(), "{count} nodes");
@@ -141,7 +144,7 @@ fn a_name_does_not_go_to_and_fro() {
         net.run(ms(120_000));
         let stopped: Vec<usize> =
             [1, new].into_iter().filter(|at| !net.nodes[*at].stops.is_empty()).collect();
-        assert_eq!(stopped.len(), 1, "one of the two goes: {stopped:?}");
+        assert_eq!(stopped.len(), 1, "exactly one of the two must stop: {stopped:?}");
         for at in (0..count).filter(|at| *at != 1) {
             let joined = net.nodes[at].events.iter().map(short).filter(|it| it == "join:n1").count();
             assert!(joined <= 3, "{joined} times at {at}");
@@ -194,7 +197,7 @@ fn a_goodbye_and_a_new_address_belong_together() {
     bench.packet(addr_of(200), &packet);
     assert_eq!(bench.take_events(), ["join:b"]);
     let passed_on = bench.take_gossip();
-    assert_eq!(passed_on[..3], [goodbye.clone(), back, goodbye], "the others hear both");
+    assert_eq!(passed_on[..3], [goodbye.clone(), back, goodbye], "both messages are gossiped");
 
     let mut bench = held();
     let record = |at, incarnation, state| encode_record("b", incarnation, at, state, &VERSIONS);
@@ -206,5 +209,5 @@ fn a_goodbye_and_a_new_address_belong_together() {
     bench.push(false, &list);
     assert_eq!((bench.take_events(), bench.node.member("b").unwrap().addr), (vec!["join:b".to_owned()], new));
     bench.push(false, &list);
-    assert_eq!(bench.take_events(), [""; 0], "told twice it is no news");
+    assert_eq!(bench.take_events(), [""; 0], "a duplicate emits no event");
 }

@@ -69,7 +69,7 @@ impl Net {
         for at in 1..count {
             net.join(at, 0);
         }
-        assert!(net.run_until(ms(20_000), |net| net.all_see(count)), "{count} nodes find each other");
+        assert!(net.run_until(ms(20_000), |net| net.all_see(count)), "{count} nodes did not converge");
         net
     }
 

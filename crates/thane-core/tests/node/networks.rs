@@ -65,7 +65,7 @@ fn a_member_on_our_network_is_reached_there_and_answers_come_back_the_way_the_pi
         "the cluster sees what it announces"
     );
     let told = bench.table();
-    assert_eq!(told["b"].addr, [127, 0, 0, 2], "and hears it from us");
+    assert_eq!(told["b"].addr, [127, 0, 0, 2], "peers receive the announced address");
     assert_eq!(told["a"].addr, [127, 0, 0, 1]);
     assert_eq!(told["a"].meta, meta("site=10.0.0.1:7946"));
 }
@@ -105,7 +105,7 @@ fn a_member_that_changes_its_networks_is_reached_elsewhere_from_then_on() {
     }
     // Its return after a failure is an ordinary announcement.
     bench.run(ms(30_000));
-    assert_ne!(bench.node.member("b").unwrap().state, State::Alive, "nobody answered");
+    assert_ne!(bench.node.member("b").unwrap().state, State::Alive, "no response was sent");
     announce(&mut bench, "b", 2, 9, "site=10.0.0.7:7946");
     assert_eq!(bench.node.member("b").unwrap().reached_at(), on_site(7));
 }
@@ -179,7 +179,7 @@ fn a_request_to_relay_names_the_announced_address_and_no_way_back() {
         }
         bench.run(ms(1));
     }
-    panic!("nobody was asked");
+    panic!("no request was sent");
 }
 
 #[test]
@@ -278,12 +278,12 @@ fn a_member_that_is_silent_on_the_network_of_the_same_name_is_reached_where_it_a
     for (at, other) in [(0, 1), (1, 0)] {
         let bench = &net.nodes[at];
         let name = format!("n{other}");
-        assert_eq!(bench.events, [], "nobody is accused");
+        assert_eq!(bench.events, [], "no member is accused");
         assert_eq!(bench.node.member(&name).unwrap().reached_at(), net.addr(other));
         let causes: Vec<String> = bench.node.evidence(&name).iter().map(|it| it.cause.to_string()).collect();
         let (silent, to) = (on_site(other as u8 + 1), net.addr(other));
         let rerouted = format!("it responds at {to} but not at {silent}, so this node now uses {to}");
-        assert_eq!(causes[1..], [rerouted], "once, and it stays so");
+        assert_eq!(causes[1..], [rerouted], "the address changes only once");
     }
     // New tags come with the same networks, and change nothing.
     let now = net.now;
@@ -317,6 +317,10 @@ fn a_network_that_has_worked_is_left_only_when_several_probes_in_a_row_find_it_s
     assert_eq!(answered(&mut bench, &[on_site(2), addr_of(2)], 5_000).reached_at(), on_site(2));
     assert_eq!(answered(&mut bench, &[addr_of(2)], 5_000).reached_at(), addr_of(2));
     let back = answered(&mut bench, &[on_site(2)], 5_000);
-    assert_eq!((back.reached_at(), back.state), (on_site(2), State::Alive), "and back again");
+    assert_eq!(
+        (back.reached_at(), back.state),
+        (on_site(2), State::Alive),
+        "the node switches back to the network address"
+    );
     assert!(bench.take_events().iter().all(|event| event != "suspect:b"));
 }

@@ -74,7 +74,7 @@ fn a_probe_pings_the_only_other_member_and_its_answer_settles_it() {
     let counters = bench.node.counters();
     assert_eq!((counters.probes, counters.probes_answered, counters.probes_failed), (1, 1, 0));
     let (_, next) = next_ping(&mut bench);
-    assert_eq!(next, seq.wrapping_add(1), "one sequence number a probe");
+    assert_eq!(next, seq.wrapping_add(1), "one sequence number per probe");
 }
 
 #[test]
@@ -119,14 +119,14 @@ fn silence_makes_suspect_and_the_evidence_says_what_was_tried() {
     bench.clear();
     bench.run(ms(500));
     let asked = asked(&mut bench);
-    assert_eq!(asked.len(), 3, "three of the others are asked: {asked:?}");
+    assert_eq!(asked.len(), 3, "three relays are used: {asked:?}");
     for (relay, same_seq, nack) in &asked {
         assert!(*relay != target && *relay != addr_of(1));
         assert_eq!((*same_seq, *nack), (seq, true), "the probe's own number");
     }
     bench.tell_from(asked[0].0, &encode(&Message::Nack(Nack { seq })));
     bench.run(ms(499));
-    assert_eq!(state(&bench, target), State::Alive, "not before its time");
+    assert_eq!(state(&bench, target), State::Alive, "no verdict before the deadline");
     bench.run(ms(1));
     assert_eq!(state(&bench, target), State::Suspect);
     let name = bench.node.members().find(|member| member.addr == target).unwrap().name;
@@ -140,7 +140,7 @@ fn silence_makes_suspect_and_the_evidence_says_what_was_tried() {
     assert_eq!(failure.health, 2, "two nacks are missing");
     assert!(matches!(bench.events.last(), Some(Event::Suspected(_))));
     let ends = bench.node.suspicion_ends(&name).unwrap();
-    assert!(ends > bench.node.evidence(&name).last().unwrap().at, "it has some time left");
+    assert!(ends > bench.node.evidence(&name).last().unwrap().at, "the suspect has time to refute");
 }
 
 #[test]
@@ -224,9 +224,9 @@ fn health_follows_from_nacks() {
         ("all nacks arrive, and the score was 1", &[VERSIONS; 3], 2, 1, 1),
         ("one nack is missing", &[VERSIONS; 3], 1, 0, 1),
         ("both nacks are missing", &[VERSIONS; 3], 0, 0, 2),
-        ("relays that know no nacks", &[OLD; 3], 0, 0, 1),
-        ("relays that know no nacks cannot send any", &[OLD; 3], 2, 0, 1),
-        ("nobody to ask", &[VERSIONS], 0, 0, 1),
+        ("relays without nack support", &[OLD; 3], 0, 0, 1),
+        ("relays without nack support cannot send any", &[OLD; 3], 2, 0, 1),
+        ("no relays", &[VERSIONS], 0, 0, 1),
     ];
     for (case, versions, nacks, before, after) in cases {
         let mut bench = knowing(prober(), versions);
@@ -242,7 +242,7 @@ fn health_follows_from_nacks() {
             bench.tell_from(*relay, &encode(&Message::Nack(Nack { seq })));
         }
         bench.run(ms(500 + 1000 * u64::from(before) - 1));
-        assert_eq!(state(&bench, target), State::Alive, "{case}: a doubtful node waits longer");
+        assert_eq!(state(&bench, target), State::Alive, "{case}: an unhealthy node waits longer");
         bench.run(ms(1));
         assert_eq!(state(&bench, target), State::Suspect, "{case}");
         assert_eq!(bench.node.stats().health_score, after, "{case}");
@@ -261,7 +261,7 @@ fn a_probe_that_ends_early_blames_no_relay_for_silence() {
         bench.tell_from(*relay, &encode(&Message::Nack(Nack { seq })));
     }
     bench.run(ms(100));
-    assert_eq!(state(&bench, target), State::Suspect, "before its time");
+    assert_eq!(state(&bench, target), State::Suspect, "the probe ends before its deadline");
     assert_eq!(bench.node.stats().health_score, 0);
 }
 
@@ -465,8 +465,8 @@ fn pings_are_answered_where_they_ask_for_it() {
     let from = addr("127.0.0.77:5555");
     let cases: [(&str, Vec<u8>, Option<SocketAddr>); 4] = [
         ("for us", own, Some(from)),
-        ("for nobody in particular", ping("", 7), Some(from)),
-        ("for another", ping("b", 7), None),
+        ("without a target name", ping("", 7), Some(from)),
+        ("for another node", ping("b", 7), None),
         ("for us, to be answered elsewhere", named, Some(addr("127.0.0.50:9999"))),
     ];
     for (case, message, answered) in cases {

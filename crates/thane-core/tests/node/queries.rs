@@ -84,7 +84,7 @@ impl Play {
             }
             "start_query" => Some(self.ask(step)),
             "query_size_probe" => Some(json!(largest_payload())),
-            other => panic!("an operation that this test does not know: {other}"),
+            other => panic!("unknown operation: {other}"),
         };
         let mut seen = self.seen();
         for field in ["op", "desc", "hex", "payload"] {
@@ -197,7 +197,7 @@ impl Play {
 
     fn query_event(&mut self, event: &Event) -> Value {
         let Event::Query(QueryEvent { token, ltime, name, payload, source, .. }) = event else {
-            panic!("no query but {event:?}")
+            panic!("expected a query, but got {event:?}")
         };
         self.last = Some(*token);
         json!({ "ltime": ltime, "name": **name, "payload": hex(payload), "from": **source })
@@ -384,7 +384,7 @@ fn sf_398_a_member_that_fails_during_the_query_is_not_waited_for() {
     let mut net = Net::joined(3);
     net.down.insert(2);
     let query = ask_all(&mut net, &[0, 1]);
-    assert!(!is_over(&net, query), "it is still held for alive");
+    assert!(!is_over(&net, query), "the member is still considered alive");
     let failed = |net: &Net| net.status(0, "n2") == Some(thane_core::Status::Failed);
     assert!(net.run_until(ms(60_000), |net| failed(net) || is_over(net, query)));
     assert!(failed(&net) && is_over(&net, query), "its failure ends the query");

@@ -33,7 +33,7 @@ fn kill(net: &mut Net, at: usize) {
             .filter(|other| !net.down.contains(other))
             .all(|other| net.status(other, &name) == Some(Status::Failed))
     };
-    assert!(net.run_until(ms(60_000), failed), "{name} is found failed by all");
+    assert!(net.run_until(ms(60_000), failed), "{name} is declared failed by all members");
 }
 
 /// Three members remember `n2` as failed at a high incarnation. It restarts at incarnation 1 and joins through a
@@ -55,12 +55,12 @@ fn restarted_behind_their_backs(pause: Duration) {
     start_anew(&mut net, 3);
     net.join(3, 0);
     assert!(net.run_until(ms(10_000), |net| net.status(0, "n3") == Some(Status::Alive)));
-    assert_eq!(net.status(3, "n2"), None, "who is dead is told to nobody as a member");
+    assert_eq!(net.status(3, "n2"), None, "dead members are not passed on to a newcomer");
     start_anew(&mut net, 2);
     assert_eq!(net.nodes[2].node.local().incarnation, 1);
     net.join(2, 3);
     assert!(net.run_until(ms(5_000), |net| net.all_see(4)), "it is stuck as failed");
-    assert!(net.nodes[2].node.local().incarnation >= 7, "it has answered what was held against it");
+    assert!(net.nodes[2].node.local().incarnation >= 7, "the member has refuted its death notice");
 }
 
 #[test]
@@ -92,7 +92,7 @@ fn ml_312_a_member_that_is_gone_does_not_come_back_by_hearsay() {
             net.nodes[at].clear();
         }
         net.down.remove(&3);
-        assert_eq!(net.status(3, "n2"), Some(Status::Alive), "it has slept");
+        assert_eq!(net.status(3, "n2"), Some(Status::Alive), "the paused member missed the departure");
         let gone = if leaves { Status::Left } else { Status::Failed };
         net.run(ms(600_000));
         for at in [0, 1] {
@@ -102,7 +102,7 @@ fn ml_312_a_member_that_is_gone_does_not_come_back_by_hearsay() {
             let ghosts: Vec<&Event> = net.nodes[at].events.iter().filter(back).collect();
             assert!(ghosts.is_empty(), "leaves {leaves}, asleep {asleep}: {ghosts:?}");
         }
-        assert_ne!(net.status(3, "n2"), Some(Status::Alive), "the sleeper has found out");
+        assert_ne!(net.status(3, "n2"), Some(Status::Alive), "the paused member has caught up");
         assert!((0..4).filter(|at| *at != 2).all(|at| net.status(at, "n3") == Some(Status::Alive)));
     }
 }

@@ -25,7 +25,7 @@ fn refused_once(bench: &mut Bench) -> u32 {
         }
         bench.tell(&ack(seq));
     };
-    assert!(bench.dials.is_empty(), "an answer has its time");
+    assert!(bench.dials.is_empty(), "the ack still has time to arrive");
     bench.run(ms(125));
     refuse(bench);
     seq
@@ -84,13 +84,13 @@ fn a_refusal_asks_others_then_accuses_and_tells_witnesses_directly() {
     assert_eq!(relays.len(), 3);
     assert!(relays.iter().all(|(to, number, nack)| *to != addr_of(2) && *number != seq && !nack));
     bench.run(ms(120));
-    assert_eq!(state(&bench), State::Alive, "the others have time to answer");
+    assert_eq!(state(&bench), State::Alive, "the relays have time to respond");
     bench.run(ms(10));
     assert_eq!(state(&bench), State::Suspect);
     let evidence = bench.node.evidence("b");
     let Cause::ProbeFailed(failure) = &evidence.last().unwrap().cause else { panic!("{evidence:?}") };
     assert_eq!((failure.tcp, failure.relays.len()), (TcpProbe::Refused, 3));
-    assert!(failure.relays.iter().all(|relay| !relay.asked_to_nack), "their silence says nothing");
+    assert!(failure.relays.iter().all(|relay| !relay.asked_to_nack), "silence from relays is not evidence");
     let told = accusations(&mut bench);
     assert_eq!(told.len(), 6, "{told:?}");
     assert!(told.iter().all(|(to, message)| *to != addr_of(2) && *message == suspect("b", 1, "a")));
@@ -110,7 +110,7 @@ fn it_takes_more_refusals_the_fewer_others_accuse() {
         assert_eq!(refusals_until_failed(&mut bench, 3900), Some(wanted), "{case}");
         let evidence = bench.node.evidence("b");
         let Cause::Refused { since, accusers: named, .. } = &evidence.last().unwrap().cause else { panic!() };
-        assert!(bench.now.since(*since) >= ms(275) * (wanted - 1), "{case}: they are apart");
+        assert!(bench.now.since(*since) >= ms(275) * (wanted - 1), "{case}: the refusals are spaced out");
         assert_eq!(named.len(), (usize::from(accusers) + 1).min(4), "{case}: {named:?}");
         assert_eq!(bench.node.counters().verdicts_by_refusal, 1, "{case}");
     }
@@ -344,7 +344,7 @@ fn silence_confirms_nothing() {
     assert_eq!(
         (bench.dials.len(), accusations(&mut bench).len()),
         (1, 1),
-        "one look, nothing said but to `b`"
+        "one check, and only `b` receives the accusation"
     );
     assert_eq!(bench.node.suspicion_ends("b"), before);
 }
@@ -362,7 +362,7 @@ fn of_many_that_hear_an_accusation_from_others_few_look() {
         lookers += bench.dials.len();
     }
     // Three of the 59 others on average: 15 of 300.
-    assert!((5..32).contains(&lookers), "{lookers} of 300 looked");
+    assert!((5..32).contains(&lookers), "{lookers} of 300 members checked");
 }
 
 #[test]
@@ -418,7 +418,7 @@ fn without_the_rule_or_without_tcp_nothing_is_looked_at() {
             VERSIONS,
         ),
         ("no pings over TCP", Config { tcp_pings: false, ..prober() }, VERSIONS),
-        ("a member that knows none", prober(), [1, 2, 2, 2, 5, 5]),
+        ("a member without TCP pings", prober(), [1, 2, 2, 2, 5, 5]),
     ];
     for (case, config, versions) in cases {
         let mut bench = knowing(config, &[versions; 4]);
@@ -445,7 +445,11 @@ fn news_of_a_death_go_out_at_once_but_not_without_limit() {
         assert_eq!(rounds, u64::from(spread_at_once), "in one instant");
         bench.run(ms(2000));
         let rounds = bench.node.counters().extra_gossip_rounds;
-        assert_eq!(rounds, 3 * u64::from(spread_at_once), "the other nineteen shared two further ones");
+        assert_eq!(
+            rounds,
+            3 * u64::from(spread_at_once),
+            "the other nineteen updates shared two more rounds"
+        );
     }
 }
 
@@ -511,7 +515,7 @@ fn silence_found_by_four_is_a_verdict_for_the_eager() {
             bench.tell_from(*relay, &encode(&Message::Nack(Nack { seq: *seq })));
         }
         bench.run(ms(50));
-        assert_eq!(state(&bench), State::Suspect, "{case}: its answer has half a second");
+        assert_eq!(state(&bench), State::Suspect, "{case}: the ack has half a second to arrive");
         bench.run(ms(30));
         assert_eq!(state(&bench) == State::Dead, failed, "{case}");
         let confirmed = bench.node.counters().verdicts_by_silence;
@@ -660,7 +664,7 @@ fn the_eager_glance_at_one_other_member_when_somebody_is_accused() {
         let glance = pings(&mut bench);
         assert_eq!(glance.len(), usize::from(eager));
         bench.tell_from(addr_of(77), &suspect("d", 1, "c"));
-        assert!(pings(&mut bench).is_empty(), "not so soon again");
+        assert!(pings(&mut bench).is_empty(), "the extra ping is rate-limited");
         let Some((target, seq)) = glance.first().copied() else { continue };
         assert!(target != addr_of(1) && target != addr_of(2), "{target}");
         if answered {

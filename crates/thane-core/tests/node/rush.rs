@@ -23,7 +23,7 @@ fn fill(bench: &mut Bench, first: usize) -> (usize, std::time::Duration) {
             Err(other) => panic!("{other}"),
         }
     }
-    unreachable!("it ends when it is told to wait")
+    unreachable!("the loop ends when the node applies backpressure")
 }
 
 #[test]
@@ -33,8 +33,8 @@ fn too_many_user_events_are_put_off_and_the_oldest_go_first() {
     bench.run(ms(2000));
     bench.clear();
     let (taken, retry_after) = fill(&mut bench, 0);
-    assert_eq!((taken, retry_after), (64, ms(20)), "an eighth of what members remember waits at most");
-    assert_eq!(bench.node.stats().event_time, 65, "what is put off has no time");
+    assert_eq!((taken, retry_after), (64, ms(20)), "at most an eighth of the event buffer is queued");
+    assert_eq!(bench.node.stats().event_time, 65, "a rejected event uses no Lamport time");
     bench.run(retry_after);
     let mut names: Vec<String> = bench
         .take_messages()
@@ -59,7 +59,7 @@ fn too_many_user_events_are_put_off_and_the_oldest_go_first() {
         bench.run(retry_after.max(ms(20)));
     }
     let a_second = 256 + 1280;
-    assert!((a_second - 100..a_second + 100).contains(&taken), "{taken} were taken in a second");
+    assert!((a_second - 100..a_second + 100).contains(&taken), "{taken} were accepted in a second");
     assert!(bench.node.counters().messages_put_off >= 50);
 }
 
@@ -100,7 +100,7 @@ fn an_event_that_is_missing_in_a_hurry_is_asked_for() {
     assert_eq!(bench.dials.len(), 0, "none is missing");
     tell(&mut bench, 41..80);
     bench.run(ms(90));
-    assert_eq!(bench.dials.len(), 0, "it may still be on its way");
+    assert_eq!(bench.dials.len(), 0, "the event may still be in flight");
     bench.run(ms(2000));
-    assert_eq!(bench.dials.len(), 3, "then three are asked, and nobody seems to have it");
+    assert_eq!(bench.dials.len(), 3, "three members are queried, and none has the event");
 }

@@ -34,22 +34,22 @@ fn sf_305_a_cluster_that_moved_is_found_by_its_names() {
     }
     assert!(net.run_until(ms(20_000), |net| net.status(2, "n1") == Some(Status::Alive)));
     net.nodes[2].node.seeds_changed(net.now, 1);
-    assert_eq!(next_lookup(&mut net, 2, 60_000), None, "it has company");
+    assert_eq!(next_lookup(&mut net, 2, 60_000), None, "another member is alive");
     net.down.extend([0, 1]);
-    next_lookup(&mut net, 2, 300_000).expect("it is alone at last");
+    next_lookup(&mut net, 2, 300_000).expect("the node is now alone");
     // The names still resolve to the departed members, or to nothing.
     let mut last = 0;
     for with in [&[0, 1][..], &[], &[0]] {
         answer(&mut net, 2, with);
-        let pause = next_lookup(&mut net, 2, 200_000).expect("it goes on");
-        assert!(pause > last, "pauses grow: {last} ms, {pause} ms");
+        let pause = next_lookup(&mut net, 2, 200_000).expect("the lookups continue");
+        assert!(pause > last, "the backoff grows: {last} ms, {pause} ms");
         last = pause;
     }
     answer(&mut net, 2, &[3]);
     assert!(net.run_until(ms(5_000), |net| {
         net.status(2, "n3") == Some(Status::Alive) && net.status(3, "n2") == Some(Status::Alive)
     }));
-    assert_eq!(next_lookup(&mut net, 2, 60_000), None, "it has company again");
+    assert_eq!(next_lookup(&mut net, 2, 60_000), None, "another member is alive again");
 }
 
 #[test]
@@ -57,7 +57,7 @@ fn a_name_that_stands_for_us_alone_is_no_way_to_others() {
     let mut net = Net::new([lan(0)]);
     net.nodes[0].node.seeds_changed(net.now, 1);
     net.pump();
-    assert!(asked(&mut net, 0), "at once");
+    assert!(asked(&mut net, 0), "the first wave is sent immediately");
     answer(&mut net, 0, &[0]);
     assert!(net.nodes[0].noticed("seeds_failed"));
     // On none of its networks.
@@ -72,13 +72,13 @@ fn a_name_that_stands_for_us_alone_is_no_way_to_others() {
     assert!(multihomed.nodes[0].noticed("seeds_failed"));
     assert_eq!(multihomed.nodes[0].node.counters().streams_dialed, 0);
     let longest = (0..12).map(|_| {
-        let pause = next_lookup(&mut net, 0, 200_000).expect("for ever");
+        let pause = next_lookup(&mut net, 0, 200_000).expect("the lookups never stop");
         answer(&mut net, 0, &[]);
         pause
     });
     let longest = longest.max().unwrap();
-    assert!((90_000..=150_000).contains(&longest), "two minutes, more or less: {longest} ms");
-    assert!(net.nodes[0].done.is_empty(), "nobody else waits for these joins");
+    assert!((90_000..=150_000).contains(&longest), "the maximum backoff is about two minutes: {longest} ms");
+    assert!(net.nodes[0].done.is_empty(), "internal joins report no result to the application");
 }
 
 /// Old events are only for members that were in the cluster before.
@@ -114,7 +114,7 @@ fn what_happens_while_a_join_waits_for_its_last_address_is_news() {
     let now = net.now;
     net.nodes[0].node.user_event(now, "news", b"", false).unwrap();
     net.join(0, 2);
-    assert_eq!(net.nodes[2].done, [], "the join goes on");
+    assert_eq!(net.nodes[2].done, [], "the join is still in progress");
     let user = |event: &thane_core::Event| match event {
         thane_core::Event::User(event) => Some(event.name.to_string()),
         _ => None,
@@ -165,8 +165,8 @@ fn two_that_see_each_other_look_for_their_seeds_again() {
     let mut last = 0;
     for _ in 0..3 {
         answer(&mut net, 1, &[0]);
-        let pause = next_lookup(&mut net, 1, 200_000).expect("it goes on");
-        assert!(pause > last, "pauses grow: {last} ms, {pause} ms");
+        let pause = next_lookup(&mut net, 1, 200_000).expect("the lookups continue");
+        assert!(pause > last, "the backoff grows: {last} ms, {pause} ms");
         last = pause;
     }
     let told = |net: &Net| {
@@ -177,7 +177,7 @@ fn two_that_see_each_other_look_for_their_seeds_again() {
             .count()
     };
     let before = told(&net);
-    assert!(before <= 2, "once a spell, not at each attempt");
+    assert!(before <= 2, "logged once per outage, not once per attempt");
     answer(&mut net, 1, &[3]);
     assert!(net.run_until(ms(5_000), |net| {
         net.status(3, "n2") == Some(Status::Alive) && net.status(2, "n3") == Some(Status::Alive)
@@ -207,7 +207,7 @@ fn who_is_left_alone_waits_for_no_pause() {
     answer(&mut net, 1, &[0]);
     net.run(ms(1_000));
     net.down.insert(2);
-    let pause = next_lookup(&mut net, 1, 300_000).expect("nobody is there");
+    let pause = next_lookup(&mut net, 1, 300_000).expect("there are no peers");
     assert!(pause < 40_000, "{pause} ms");
 }
 
@@ -266,7 +266,7 @@ fn who_has_new_seeds_has_to_join_them_first() {
     let mut net = Net::new([lan(0)]);
     net.nodes[0].node.seeds_changed(net.now, 1);
     answer(&mut net, 0, &[0]);
-    assert!(net.nodes[0].node.has_joined(), "it is the only seed, so it begins the cluster");
+    assert!(net.nodes[0].node.has_joined(), "the only seed bootstraps the cluster");
     net.nodes[0].node.seeds_changed(net.now, 1);
-    assert!(!net.nodes[0].node.has_joined(), "nobody knows yet whom the new names stand for");
+    assert!(!net.nodes[0].node.has_joined(), "the new names have not been resolved yet");
 }

@@ -264,7 +264,7 @@ fn internal_queries_are_not_told() {
         bench.tell(&user(message));
     }
     assert!(bench.events.is_empty() && bench.sent.is_empty(), "{:?}", bench.events);
-    assert_eq!(bench.node.marks().query, 3, "they count for the snapshot all the same");
+    assert_eq!(bench.node.marks().query, 3, "internal queries still count for the snapshot");
     bench.tell(&user(&query_message(&Query { ltime: 4, id: 3, name: "foo", ..from_b() })));
     assert_eq!(bench.events.len(), 1);
 }
@@ -457,7 +457,7 @@ fn check_refused(bench: &mut Bench, result: &str, words: &str) {
         })
         .filter(|name| name != "_serf_list-keys")
         .collect();
-    assert!(names.is_empty(), "nobody is asked to change anything: {names:?}");
+    assert!(names.is_empty(), "no change is requested: {names:?}");
 }
 
 fn ring<'a>(keys: &[&'a str], primary_key: &'a str, message: &'a str) -> KeyResponse<'a> {

@@ -90,7 +90,7 @@ fn five_who_complain_fail_a_member_that_its_own_word_does_not_bring_back() {
         bench.tell(&complaint("b", "b"));
         bench.tell(&complaint("b", "nobody"));
         let wanted = if fails { Status::Failed } else { Status::Alive };
-        assert_eq!(view(&bench, "b").0, Some(Status::Alive), "{case}: we have not tried it");
+        assert_eq!(view(&bench, "b").0, Some(Status::Alive), "{case}: this node has run no trial");
         run(&mut bench, TRIED, AT_ONCE, |ping| ping % 5 >= 3);
         assert_eq!(view(&bench, "b").0, Some(wanted), "{case}");
         let failed = bench.events.iter().find_map(|event| match event {
@@ -105,9 +105,9 @@ fn five_who_complain_fail_a_member_that_its_own_word_does_not_bring_back() {
         }
         bench.clear();
         bench.tell(&alive("b", 2, addr_of(2)));
-        assert_eq!(view(&bench, "b").0, Some(wanted), "{case}: its word alone");
+        assert_eq!(view(&bench, "b").0, Some(wanted), "{case}: a refutation alone changes nothing");
         run(&mut bench, ms(52_000), AT_ONCE, |_| true);
-        assert_eq!(view(&bench, "b").0, Some(wanted), "{case}: it stays so for sixty seconds");
+        assert_eq!(view(&bench, "b").0, Some(wanted), "{case}: the status holds for sixty seconds");
         run(&mut bench, ms(10_000), AT_ONCE, |_| true);
         assert_eq!(view(&bench, "b").0, Some(Status::Alive), "{case}");
         let back = bench.take_events().iter().filter(|event| *event == "join:b").count();
@@ -183,7 +183,7 @@ fn while_many_are_unsteady_it_is_rather_the_network() {
     }
     let those: Vec<_> = (2..=6).map(addr_of).collect();
     run_with(&mut bench, &those, TRIED, AT_ONCE, |_| false);
-    assert_eq!(bench.node.stats().failed, 3, "a quarter of thirteen");
+    assert_eq!(bench.node.stats().failed, 3, "at most a quarter of the thirteen members are failed");
 }
 
 /// Four of five pings lost, plus a sign of life, cause a complaint. Total silence does not, and a late ack is not a
@@ -194,7 +194,7 @@ fn only_a_member_that_lives_and_answers_too_seldom_is_complained_of() {
     let cases: [(&str, Duration, Answers, bool); 4] = [
         ("one of six", AT_ONCE, |ping| ping % 6 == 5, true),
         ("silent", AT_ONCE, |_| false, false),
-        ("each second one", AT_ONCE, |ping| ping % 2 == 1, false),
+        ("every second ping", AT_ONCE, |ping| ping % 2 == 1, false),
         ("a second and a half late", ms(1500), |_| true, false),
     ];
     for (case, late, answers, complains) in cases {

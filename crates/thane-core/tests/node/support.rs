@@ -44,7 +44,7 @@ pub(crate) fn hex(bytes: &[u8]) -> String {
 }
 
 pub(crate) fn text(value: &Value) -> &str {
-    value.as_str().unwrap_or_else(|| panic!("{value} is no string"))
+    value.as_str().unwrap_or_else(|| panic!("{value} is not a string"))
 }
 
 /// A configuration with no background activity: probes are rare (their interval also sets how long suspicions last),
@@ -227,7 +227,7 @@ impl Bench {
                 Output::LookUpSeeds => self.seed_lookups += 1,
                 Output::Told { what, .. } => self.told.push(String::from_utf8(what.to_vec()).unwrap()),
                 Output::Keep { layer, record, bytes } => self.keep.push((layer, record, bytes)),
-                other => panic!("an output that this bench does not know: {other:?}"),
+                other => panic!("unexpected output: {other:?}"),
             }
         }
     }
@@ -291,7 +291,7 @@ impl Bench {
         let mut messages = Vec::new();
         for (to, packet) in std::mem::take(&mut self.sent) {
             let opened = self.codec.open_packet(packet.into()).unwrap();
-            assert_eq!(opened.dropped, [], "our own packets are whole");
+            assert_eq!(opened.dropped, [], "the node's own packets are valid");
             messages.extend(opened.messages.into_iter().map(|message| (to, without_payload(message))));
         }
         messages
@@ -339,7 +339,7 @@ impl Bench {
         let reply = self.stream(&sealed).unwrap();
         match StreamDecoder::new(Role::Dialer).push(&self.codec, &reply).unwrap() {
             Some(StreamMessage::PushPull(state)) => state,
-            other => panic!("no push/pull but {other:?}"),
+            other => panic!("expected a push/pull, but got {other:?}"),
         }
     }
 
@@ -385,7 +385,7 @@ pub(crate) fn short(event: &Event) -> String {
         Event::Refuted(change) => ("refute", change),
         Event::Query(query) => return format!("query:{}@{}", query.name, query.ltime),
         Event::User(event) => return format!("user:{}@{}", event.name, event.ltime),
-        other => panic!("an event that these tests do not know: {other:?}"),
+        other => panic!("unexpected event: {other:?}"),
     };
     format!("{word}:{}", change.member.name)
 }

@@ -286,7 +286,7 @@ fn a_member_that_comes_back_elsewhere_with_an_old_number_is_asked_to_refute() {
     bench.tell(&alive("node-b", 1, addr_of(22)));
     bench.tell(&alive("node-b", 1, addr_of(22)));
     let told = bench.take_messages();
-    assert_eq!(told, [(addr_of(22), dead("node-b", 5, "node-a").into())], "once an interval");
+    assert_eq!(told, [(addr_of(22), dead("node-b", 5, "node-a").into())], "once per interval");
     bench.tell(&alive("node-b", 6, addr_of(22)));
     assert_eq!(bench.take_events(), ["join:node-b"]);
     assert_eq!(bench.node.member("node-b").unwrap().addr, addr_of(22));

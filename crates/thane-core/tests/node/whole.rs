@@ -57,7 +57,7 @@ fn a_join_without_addresses_ends_at_once() {
     bench.node.join(Time::ZERO, &[], Replay::Old).unwrap();
     bench.collect();
     assert_eq!(*outcome(&bench), Outcome::Join { contacted: 0, failed: Vec::new() });
-    assert_eq!(bench.node.stats().intent_queue, 0, "nobody to tell");
+    assert_eq!(bench.node.stats().intent_queue, 0, "there is no member to notify");
 }
 
 /// memberlist: `memberlist_test.go`, `TestMemberlist_Join_DeadNode`.
@@ -256,7 +256,7 @@ fn a_node_that_left_comes_back_when_started_anew() {
     assert!(net.run_until(ms(20_000), |net| net.all_see(3)));
     net.run(ms(120_000));
     assert!(net.all_see(3));
-    assert!(net.nodes[1].node.local().incarnation > 1, "it had to refute its own goodbye");
+    assert!(net.nodes[1].node.local().incarnation > 1, "it had to refute its own leave message");
 }
 
 // ---- failing ----
@@ -337,7 +337,7 @@ fn a_failed_member_is_forgotten_by_the_detector_first_and_by_serf_a_day_later() 
     assert!(net.run_until(ms(60_000), |net| net.status(0, "n1") == Some(Status::Failed)));
     net.run(ms(35_000));
     assert_eq!(net.nodes[0].node.member("n1").unwrap().state, State::Forgotten);
-    assert!(net.nodes[0].table().len() == 1, "peers are not told of it any more");
+    assert!(net.nodes[0].table().len() == 1, "the member is no longer listed to peers");
     let day = 24 * 3600 * 1000;
     net.run(ms(day - 60_000));
     assert_eq!(net.status(0, "n1"), Some(Status::Failed));
@@ -482,8 +482,12 @@ fn a_node_that_was_paused_doubts_itself_and_accuses_nobody() {
     assert_eq!(after.pauses, before.pauses + 1);
     assert!(net.nodes[0].noticed("paused"));
     assert!(net.nodes[0].node.stats().health_score >= 1);
-    assert_ne!(net.nodes[0].node.member("n1").unwrap().state, State::Dead, "it gets the lost time back");
-    assert!(!net.nodes[0].dials.is_empty(), "a fresh view is asked for at once");
+    assert_ne!(
+        net.nodes[0].node.member("n1").unwrap().state,
+        State::Dead,
+        "the suspicion is extended by the lost time"
+    );
+    assert!(!net.nodes[0].dials.is_empty(), "a state exchange starts immediately");
     assert!(!net.nodes[0].take_events().contains(&"failed:n1".to_owned()));
     for at in [1, 2] {
         net.nodes[at].node.handle_timeout(now);
@@ -529,7 +533,7 @@ fn every_recorded_vote_ends_the_same_way() {
             .encode(&mut response);
             bench.tell(&user(&response));
         }
-        assert_eq!(bench.stops, [], "not before its end");
+        assert_eq!(bench.stops, [], "no result before the vote ends");
         bench.run(ms(60_000));
         let survives = case["name"] == "no_responses" || case["survives"] == true;
         assert_eq!(bench.stops.is_empty(), survives, "{}", case["name"]);
@@ -703,7 +707,7 @@ fn too_many_streams_are_refused_and_room_comes_back() {
     let mut open = 0;
     while bench.node.handle_stream_accepted(bench.now, addr_of(9)).is_some() {
         open += 1;
-        assert!(open <= 4096, "some bound");
+        assert!(open <= 4096, "the number of streams is bounded");
     }
     bench.collect();
     assert!(open >= 128, "memberlist takes 128");

@@ -108,7 +108,8 @@ impl<M: Member> RaftGroup<M> {
         if !matches!(timeout(ROUND_TIMEOUT, self.raft.ensure_linearizable()).await, Ok(Ok(_))) {
             return Err(Answer::Led(None));
         }
-        // After a restore, the new epoch is what separates this history from the lost one. Unused keys need none.
+        // After a restore, only a new epoch distinguishes this history from the lost one. No epoch is needed
+        // if the keys were never used.
         if self.highest_revision() > 0
             && let Some(refusal) = self.cannot_decide()
         {

@@ -42,7 +42,7 @@ pub(super) fn lock<T>(it: &Mutex<T>) -> MutexGuard<'_, T> {
 impl<M: Member> RaftGroup<M> {
     /// Records the highest revision that a member has seen.
     pub(super) fn note_reported(&self, revision: u64) {
-        // No epoch could start above a higher one, so the leader would never stop trying.
+        // No epoch could start above a higher revision, so the leader would retry forever.
         if revision < REVISION_JUMP_MAX - GAP_MAX && !self.member.has_bug(PlantedBug::FencesFall) {
             self.keys.reported.fetch_max(revision, Ordering::Relaxed);
         }
@@ -95,7 +95,7 @@ impl<M: Member> RaftGroup<M> {
         let id = [self.own, term, clock].map(u64::to_be_bytes).concat();
         let lead = Command::Lead { epoch: thane_wire::gossip::digest(&id) };
         let has_bug = self.member.has_bug(PlantedBug::FencesFall);
-        // Once there are revisions, they are above the numbers that an operator has reserved.
+        // If any revision exists, it is already above the numbers that an operator has reserved.
         let reserved = if is_used { 0 } else { self.shared.sequencer().reserved() };
         let above =
             if has_bug { 0 } else { epoch_floor(clock, self.highest_revision().max(reserved), history) };

@@ -17,7 +17,7 @@ use crate::network::PART_BYTES;
 
 /// Maximum time that a poll is held. Earlier releases request more, and would be slow to notice a lost quorum.
 const WAIT_MAX: Duration = Duration::from_secs(2);
-/// The age at which a confirmation is renewed, and the age at which commands are no longer served with it.
+/// The age at which a confirmation is renewed, and the age at which it becomes too old to serve commands.
 const RENEW_AFTER: Duration = Duration::from_millis(500);
 const CONFIRMATION_AGE_MAX: Duration = Duration::from_secs(3);
 /// Approximate maximum size of a response to a poll. It is small, because members use a short timeout to detect a dead voter.

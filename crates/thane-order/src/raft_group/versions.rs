@@ -24,15 +24,15 @@ const ADMISSION_KEPT: Duration = Duration::from_secs(30);
 /// Whether the other voters can read a version of the log.
 #[derive(Debug)]
 pub(super) enum Support {
-    /// All that are running can.
+    /// All running voters can read it.
     Complete,
-    /// This voter cannot.
+    /// The named voter cannot read it.
     MissingOn(String),
     /// A live voter has not responded.
     Unknown,
 }
 
-/// When the voters last turned out to support large transactions.
+/// When all voters were last confirmed to support large transactions.
 #[derive(Debug, Default)]
 pub(super) struct Admission(Mutex<Option<Instant>>);
 

@@ -63,14 +63,14 @@ fn a_view_is_stale_without_a_quorum_and_loading_after_a_restart() {
         world.start("y");
         sleep(Duration::from_secs(6)).await;
         for member in [&*leader, "x"] {
-            let view = world.views.get(member).expect("it runs");
+            let view = world.views.get(member).expect("the process is running");
             assert!(
                 matches!(view.freshness(), Freshness::Stale { age } if age >= Duration::from_secs(6)),
                 "{member}"
             );
             assert_eq!(view.leader(), None);
         }
-        assert_eq!(world.views.get("y").expect("it runs").freshness(), Freshness::Loading);
+        assert_eq!(world.views.get("y").expect("the process is running").freshness(), Freshness::Loading);
         assert_eq!(client.read().await, None);
         followers.for_each(|it| world.start(it));
         sleep(Duration::from_secs(5)).await;

@@ -358,7 +358,7 @@ async fn live(member: Host, disk: SimDisk, mut rng: SimRng) {
         let delay = disk.delay(SimRng::new(rng.u64(), "delay", 0));
         let found = OpenDisk { disk: Disk::simulate(store, delay), content, own, setup };
         let problem = run_groups(&member, found).await;
-        member.world.note(&|| format!("{} rests: {problem}", member.name));
+        member.world.note(&|| format!("{} is suspended: {problem}", member.name));
         tokio::time::sleep(REST).await;
     }
 }
@@ -373,7 +373,7 @@ impl Host {
         let Some(host) = state.hosts.get_mut(&self.name) else { return };
         self.world.note(&|| {
             let ends = batches.iter().map(|it| (it.first, it.payloads.len())).collect::<Vec<(u64, usize)>>();
-            format!("{} is told {ends:?}", self.name)
+            format!("{} received {ends:?}", self.name)
         });
         for Batch { first, time, payloads, .. } in batches {
             for (number, payload) in (first..).zip(payloads) {

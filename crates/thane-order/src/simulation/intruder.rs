@@ -28,7 +28,7 @@ pub(super) async fn send(
 ) -> Option<VoterResponse> {
     let question = request.encode(ANY_DISK);
     let answer = world.ask(from, to, service(0), question, PATIENCE).await.ok()?;
-    Some(VoterResponse::decode(&answer).expect("voters answer with what can be read"))
+    Some(VoterResponse::decode(&answer).expect("the voter's response can be decoded"))
 }
 
 /// All requests that only voters may send, from a candidate or leader with this disk.
@@ -72,6 +72,6 @@ pub(super) async fn intrude(world: Arc<World>) {
         let request = requests(rng.between(1, 100) as u64, disk.unwrap_or(INTRUDER_DISK));
         let request = &request[rng.below(request.len())];
         let response = send(&world, INTRUDER, to, request).await;
-        world.note(&|| format!("{to} answers the intruder's {request:?}: {response:?}"));
+        world.note(&|| format!("{to} responded to the intruder's {request:?}: {response:?}"));
     }
 }

@@ -51,11 +51,11 @@ impl Seen {
             let [(fence, _, until), (next, since, _)] = [pair[0], pair[1]];
             if since < until {
                 wrong.push(format!(
-                    "fence {next} has the lock at {since}, but fence {fence} has it until {until}"
+                    "token {next} has the lock at {since}, but token {fence} has it until {until}"
                 ));
             }
             if next <= fence {
-                wrong.push(format!("the fence falls from {fence} to {next}"));
+                wrong.push(format!("the fencing token decreases from {fence} to {next}"));
             }
         }
         if !thane_sim::check::linearizability::is_linearizable(self.history) {

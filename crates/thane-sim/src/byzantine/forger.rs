@@ -30,9 +30,9 @@ pub(super) struct Forger {
     addr: SocketAddr,
     /// The members' names and addresses.
     members: Vec<(String, SocketAddr)>,
-    /// The highest incarnation that it has seen of each member.
+    /// The highest incarnation seen for each member.
     incarnations: BTreeMap<String, u32>,
-    /// The highest Lamport time that it has seen.
+    /// The highest Lamport time seen.
     ltime: u64,
     overheard: VecDeque<Vec<u8>>,
 }
@@ -72,7 +72,7 @@ impl Forger {
         }
     }
 
-    /// Stores a captured packet, and learns from its contents if it can decrypt them.
+    /// Stores a captured packet, and extracts incarnations and Lamport times if it can be decrypted.
     pub(super) fn overhears(&mut self, packet: &[u8]) {
         if self.overheard.len() == OVERHEARD_MAX {
             self.overheard.pop_front();

@@ -30,10 +30,10 @@ const HESITATION_MAX: Duration = Duration::from_secs(2);
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(deny_unknown_fields)]
 pub struct Byzantine {
-    /// Mean time between two of its messages.
+    /// Mean time between the peer's messages.
     #[serde(with = "span")]
     pub pace: Duration,
-    /// Maximum number of messages that it sends.
+    /// Maximum number of messages that the peer sends.
     pub messages: u32,
     /// Whether it has the cluster's keys. Irrelevant if the cluster is unencrypted.
     pub has_key: bool,

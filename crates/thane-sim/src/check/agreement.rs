@@ -10,13 +10,13 @@ use crate::world::{Ending, ProcessId};
 /// The true state of a member.
 #[derive(Debug, Clone, PartialEq)]
 pub enum Truth {
-    /// It is running, and this is its own record of itself.
+    /// The member is running. This is its own record of itself.
     Runs(ProcessId, Member),
-    /// Its last process has ended.
+    /// The member's last process has exited.
     Ended {
         /// How the process exited.
         ending: Ending,
-        /// Whether it ever left or was forced to leave. If so, its failure may be listed as a leave.
+        /// Whether the member ever left or was force-left. If so, its failure may be listed as a leave.
         ever_left: bool,
         /// Whether the network was healthy throughout the leave, so that every member must know about it.
         leave_was_heard: bool,
@@ -78,17 +78,20 @@ pub fn disagreements(truth: &BTreeMap<String, Truth>, views: &BTreeMap<String, V
 fn differs_from_itself(own: &Member, seen: &Member) -> Option<String> {
     if seen.status != Status::Alive || seen.state != State::Alive {
         return Some(format!(
-            "{} / {} since {}, ltime {}, but it is at {}",
+            "{} / {} since {}, ltime {}, but its actual ltime is {}",
             seen.status, seen.state, seen.state_since, seen.status_ltime, own.status_ltime
         ));
     }
     if seen.incarnation != own.incarnation {
-        return Some(format!("incarnation {}, but it is at {}", seen.incarnation, own.incarnation));
+        return Some(format!(
+            "incarnation {}, but its actual incarnation is {}",
+            seen.incarnation, own.incarnation
+        ));
     }
     if seen.meta != own.meta {
-        return Some("tags that it no longer has".into());
+        return Some("tags are outdated".into());
     }
-    (seen.addr != own.addr).then(|| format!("at {}, but it is at {}", seen.addr, own.addr))
+    (seen.addr != own.addr).then(|| format!("at {}, but its actual address is {}", seen.addr, own.addr))
 }
 
 fn two_opinions(truth: &BTreeMap<String, Truth>, views: &BTreeMap<String, Vec<Member>>) -> Vec<String> {
@@ -144,7 +147,8 @@ pub fn events_agree(delivered: &Delivered, listening: &BTreeMap<ProcessId, u64>)
         for (process, from) in listening {
             if ltime >= *from && !by.contains(process) {
                 wrong.push(format!(
-                    "{process} missed user event {name:?} of time {ltime} (it listens from {from})"
+                    "{process} missed user event {name:?} with Lamport time {ltime} (it must deliver all \
+                     from {from})"
                 ));
             }
         }

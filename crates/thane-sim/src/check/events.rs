@@ -30,7 +30,10 @@ impl Checker for DeliveredAtMostOnce {
         if let Observation::Told(Event::User(event)) = seen
             && !self.seen.insert((process, key_of(event)))
         {
-            return Err(format!("user event {:?} of time {} was delivered again", event.name, event.ltime));
+            return Err(format!(
+                "user event {:?} with Lamport time {} was delivered twice",
+                event.name, event.ltime
+            ));
         }
         Ok(())
     }
@@ -58,12 +61,16 @@ impl Checker for EventsAreGenuine {
             Observation::Told(Event::User(event)) => {
                 let (ltime, name, payload) = key_of(event);
                 match self.sent.get_mut(&(name, payload)) {
-                    None => Err(format!("user event {:?} of time {ltime} was never sent", event.name)),
+                    None => Err(format!(
+                        "user event {:?} with Lamport time {ltime} was delivered, but never sent",
+                        event.name
+                    )),
                     Some(known) => match *known.get_or_insert(ltime) {
                         first if first == ltime => Ok(()),
-                        first => {
-                            Err(format!("user event {:?} has the times {first} and {ltime}", event.name))
-                        }
+                        first => Err(format!(
+                            "user event {:?} was delivered with two Lamport times, {first} and {ltime}",
+                            event.name
+                        )),
                     },
                 }
             }

@@ -49,7 +49,7 @@ impl StoreHistory {
         }
         if let Some(value) = value {
             let before: Option<Done> = self.values.insert(value.to_owned(), done);
-            assert!(before.is_none(), "{value} is written twice: the checker would see nothing");
+            assert!(before.is_none(), "{value} was written twice; the checker requires unique values");
         }
     }
 
@@ -79,7 +79,7 @@ impl StoreHistory {
                     self.replaced.get(value).into_iter().flatten().find(|by: &&Done| !by.may_be_lost)
                 {
                     wrong.push(format!(
-                        "{value:?} is back at {member}: {} had replaced it under {key:?}",
+                        "{value:?} is back at {member}, although {} had replaced it under {key:?}",
                         by.member
                     ));
                 }

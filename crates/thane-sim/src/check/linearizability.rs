@@ -41,7 +41,7 @@ pub enum Action {
 
 impl Action {
     /// Returns the next state, or `None` if the result is impossible in this state.
-    #[expect(clippy::option_option, reason = "a register without a value is a state too")]
+    #[expect(clippy::option_option, reason = "the inner `None` is the state of an empty register")]
     fn apply(self, state: Option<u64>) -> Option<Option<u64>> {
         match self {
             Self::Write(value) => Some(value),
@@ -211,12 +211,12 @@ mod tests {
             ),
             ("a stale read", vec![operation(1, 2, Write(Some(1))), operation(3, 4, Read(None))], false),
             (
-                "a read beside a write",
+                "a read concurrent with a write",
                 vec![operation(1, 9, Write(Some(1))), operation(3, 4, Read(None))],
                 true,
             ),
             (
-                "two reads beside a write, the new value first",
+                "two reads concurrent with a write, the new value first",
                 vec![
                     operation(1, 9, Write(Some(1))),
                     operation(2, 3, Read(Some(1))),
@@ -225,7 +225,7 @@ mod tests {
                 false,
             ),
             (
-                "a lock that two have",
+                "a lock with two holders",
                 vec![
                     operation(1, 2, cas(None, Some(1), Some(true))),
                     operation(3, 4, cas(None, Some(2), Some(true))),
@@ -242,7 +242,7 @@ mod tests {
                 true,
             ),
             (
-                "a write of unknown outcome that comes and goes",
+                "a write of unknown outcome that is seen and then disappears",
                 vec![
                     operation(1, None, Write(Some(1))),
                     operation(2, 3, Read(Some(1))),

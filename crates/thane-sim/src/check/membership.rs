@@ -30,7 +30,7 @@ impl Checker for SelfNeverFails {
         if fine {
             Ok(())
         } else {
-            Err(format!("it is {life:?}, but lists itself as {} / {}", local.status, local.state))
+            Err(format!("the node is {life:?}, but it lists itself as {} / {}", local.status, local.state))
         }
     }
 }
@@ -165,7 +165,7 @@ impl Checker for LeftStaysLeft {
                 let name = change.member.name.to_string();
                 if let Some(since) = self.heard.get(&(process, name)) {
                     return Err(format!(
-                        "{} joined, but it had left, and its leave message arrived here at {since}: {:?}",
+                        "{} was reported as joined, although its leave message had arrived at {since}: {:?}",
                         change.member.name, change.cause
                     ));
                 }
@@ -385,7 +385,7 @@ fn cluster_of(name: &str) -> Option<&str> {
 
 impl Checker for ClustersStayApart {
     fn rule(&self) -> &'static str {
-        "clusters that nobody joined stay apart"
+        "clusters never merge without a join"
     }
 
     fn see(&mut self, _: Time, process: ProcessId, seen: &Observation) -> Result<(), String> {

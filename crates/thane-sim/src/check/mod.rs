@@ -39,7 +39,7 @@ pub use membership::{
 pub use queries::{QueriesEnd, Replies};
 pub use topics::{MessageId, Published, topic_kept_its_promises, topic_outlives_others_of_its_name};
 
-/// Something that happened at one process, as plain data.
+/// An event at one process, as plain data.
 #[derive(Debug, Clone, PartialEq)]
 pub enum Observation {
     /// A process started with this name.
@@ -139,7 +139,7 @@ pub trait Checker: fmt::Debug {
 pub struct Violation {
     /// When, in virtual time.
     pub at: Time,
-    /// The process at which it happened.
+    /// The process that violated the rule.
     pub process: ProcessId,
     /// The rule, as a sentence.
     pub rule: &'static str,

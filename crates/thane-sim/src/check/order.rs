@@ -9,7 +9,7 @@ pub struct Wanted {
     pub text: String,
     /// When it was submitted to the authority.
     pub since: u64,
-    /// The time of the acknowledgement, and the sequence number in it. `None`: the outcome is unknown.
+    /// The time of the acknowledgement, and the sequence number in it. `None` if the outcome is unknown.
     pub acknowledged: Option<(u64, u64)>,
 }
 
@@ -54,10 +54,10 @@ pub fn one_order(wanted: &[Wanted], members: &BTreeMap<String, Vec<Heard>>) -> V
             wrong.push(format!("no member has number {expected}, although number {number} was delivered"));
         }
         if *at < time {
-            wrong.push(format!("time goes back from {time} to {at} at number {number}"));
+            wrong.push(format!("the timestamp decreases from {time} to {at} at number {number}"));
         }
         if let Some(first) = places.insert(text, *number) {
-            wrong.push(format!("{text:?} is there twice, as numbers {first} and {number}"));
+            wrong.push(format!("{text:?} appears twice, as numbers {first} and {number}"));
         }
         (expected, time) = (number + 1, *at);
     }
@@ -143,9 +143,9 @@ mod tests {
         for (members, problem) in [
             (vec![good.clone(), heard(&[(2, 5, "z")])], "b has \"z\" as number 2, but a has \"y\""),
             (vec![heard(&[(1, 5, "x")])], "\"y\" was acknowledged as number 2, but is lost"),
-            (vec![heard(&[(1, 5, "x"), (2, 4, "y")])], "time goes back from 5 to 4 at number 2"),
+            (vec![heard(&[(1, 5, "x"), (2, 4, "y")])], "the timestamp decreases from 5 to 4 at number 2"),
             (vec![heard(&[(1, 5, "x"), (2, 5, "y"), (4, 5, "z")])], "no member has number 3"),
-            (vec![heard(&[(1, 5, "x"), (2, 5, "y"), (3, 5, "y")])], "\"y\" is there twice"),
+            (vec![heard(&[(1, 5, "x"), (2, 5, "y"), (3, 5, "y")])], "\"y\" appears twice"),
             (vec![heard(&[(2, 5, "y"), (1, 5, "x")])], "a received number 2 before 1"),
             (vec![heard(&[(1, 5, "x"), (2, 5, "y"), (3, 5, "q")])], "never published"),
         ] {

@@ -127,14 +127,14 @@ const LIARS_MAX: usize = 101;
 /// The syntax of a fault kind.
 struct Words {
     word: &'static str,
-    /// Whether it requires `for`.
+    /// Whether the fault requires `for`.
     needs_span: bool,
-    /// Whether it requires `every`.
+    /// Whether the fault requires `every`.
     needs_beat: bool,
 }
 
 impl FaultKind {
-    /// Its keyword, and the parameters that it needs.
+    /// The fault's keyword and required parameters.
     fn words(self) -> Words {
         let words = |word, needs_span, needs_beat| Words { word, needs_span, needs_beat };
         match self {
@@ -198,7 +198,7 @@ pub const FAULT_KINDS: &[(&str, &str)] = &[
     ),
     (
         "byzantine malformed+replayed of 2 without key at 10s for 1m every 50ms",
-        "Peers without the key each send 20 times a second; requires encrypted=true.",
+        "Two peers without the key each send 20 messages a second; requires encrypted=true.",
     ),
 ];
 

@@ -63,7 +63,7 @@ pub fn comparison_page(both: &Comparison, command: &str) -> String {
 fn whole(title: &str, body: &str, drawings: &Drawings) -> String {
     // Escape `<`, the only character that could close the script element.
     let data = serde_json::to_string(drawings)
-        .expect("invariant: numbers and words have a form in JSON")
+        .expect("invariant: the chart data is always serializable")
         .replace('<', "\\u003c");
     let (style, script) = (include_str!("html/page.css"), include_str!("html/page.js"));
     format!(

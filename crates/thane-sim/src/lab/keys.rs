@@ -476,7 +476,7 @@ pub(super) fn is_single_latency(text: &str) -> bool {
 fn latency(text: &str) -> Result<Latency, String> {
     let number = |text: &str| match text.parse::<f64>() {
         Ok(number) if number > 0.0 && number <= 100.0 => Ok(number),
-        _ => Err(format!("{text:?} is not a number greater than 0")),
+        _ => Err(format!("{text:?} is not a positive number")),
     };
     let words: Vec<&str> = text.split_whitespace().collect();
     match words[..] {

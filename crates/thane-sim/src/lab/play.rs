@@ -359,7 +359,7 @@ impl Play<'_> {
     fn start(&mut self, host: HostId, is_return: bool) {
         let now = self.world.now();
         if self.world.node(host).is_some() {
-            // Its leave is not complete yet.
+            // The member is still leaving.
             self.plan(now + Duration::from_secs(1), Step::Start { host, is_return });
             return;
         }
@@ -408,7 +408,7 @@ impl Play<'_> {
             let (process, name) = (self.world.process(host), self.world.name(host).to_owned());
             self.meter().show(now, process, || Observation::Dismissing { name });
             self.meter().leaving(host.0, now);
-            // A node that is already leaving just continues.
+            // If the node is already leaving, that leave continues.
             let _refused = self.world.leave(host);
         } else {
             self.meter().crashing(host.0, now, crash == Crash::Machine);

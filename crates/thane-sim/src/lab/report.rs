@@ -15,7 +15,7 @@ pub struct Report {
     pub nodes: usize,
     /// Virtual seconds measured.
     pub seconds: f64,
-    /// Whether it was stopped before its end.
+    /// Whether the run was interrupted.
     pub interrupted: bool,
     /// Virtual seconds that the cluster took to form before the clock started; `null` if it formed afterwards.
     pub formed_before: Option<f64>,

@@ -263,7 +263,8 @@ impl Setup {
         }
         if self.says("reordering_delay") && !self.says("reordering") {
             return wrong(
-                "reordering_delay does nothing without reordering, the share of packets that are held back",
+                "reordering_delay does nothing without reordering; also set reordering to the share of \
+                 packets to delay",
             );
         }
         if self.says("zones") && self.says("matrix") {

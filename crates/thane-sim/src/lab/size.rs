@@ -10,7 +10,7 @@ const PAIR_BYTES: f64 = 72.0;
 const PAIR_BYTES_STARTED: f64 = 119.0;
 /// Bytes per member, excluding its list.
 const MEMBER_BYTES: f64 = 18_000.0;
-/// Lists grow in steps, and briefly need more than they hold.
+/// The ratio of peak to steady memory use. Member lists briefly need extra space while they grow.
 const PEAK: f64 = 1.1;
 /// Additional bytes for a pair in which one member has probed the other.
 const PROBED_PAIR_BYTES: f64 = 300.0;

@@ -49,7 +49,7 @@ mod tests {
 
     #[test]
     fn a_summary_is_that_of_its_numbers() {
-        let summary = Summary::of(&[3.0, 1.0, 2.0, 10.0]).expect("there are numbers");
+        let summary = Summary::of(&[3.0, 1.0, 2.0, 10.0]).expect("the sample is not empty");
         assert_eq!((summary.count, summary.min, summary.median, summary.max), (4, 1.0, 2.0, 10.0));
         assert!((summary.mean - 4.0).abs() < 1e-9);
         assert_eq!(Summary::of(&[]), None);

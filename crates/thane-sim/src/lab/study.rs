@@ -75,7 +75,7 @@ pub fn study(
 }
 
 impl Study {
-    /// Whether it was stopped before all of its runs had finished.
+    /// Whether the study was interrupted before all runs had finished.
     pub fn is_interrupted(&self, runs: usize) -> bool {
         self.reports.len() < runs || self.reports.iter().any(|report| report.interrupted)
     }

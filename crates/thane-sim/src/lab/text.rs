@@ -18,9 +18,7 @@ pub fn findings(study: &Study) -> Vec<String> {
             format!("Every member knew of {number} within {}.", seconds(f64::from(last)))
         } else {
             let pairs = counted(unaware as u64, "case", "cases");
-            format!(
-                "Of {number}, not all were detected in time: in {pairs}, a member never learned of a crash."
-            )
+            format!("Detection of {number} was incomplete: in {pairs}, a member never learned of a crash.")
         });
     }
     let wrong: u64 = reports.iter().map(|report| report.alarms.wrong).sum();
@@ -200,8 +198,8 @@ pub fn comparison(both: &Comparison) -> String {
     lines.join("\n")
 }
 
-/// Describes how B differs from A. One of them is called better only if every run has the metric, and all its runs beat
-/// all runs of the other.
+/// Describes how B differs from A. A setup is called better only if every run has the metric, and its worst
+/// run beats the other setup's best run.
 pub(super) fn verdict(measure: &Measure, both: &Comparison) -> String {
     let (Some(a), Some(b)) = (both.a.summary(measure), both.b.summary(measure)) else { return String::new() };
     if a.median.to_bits() == b.median.to_bits() {

@@ -152,7 +152,7 @@ impl Logs {
             let accusers = node.accusers(&name_of(*about as usize));
             let Some(log) = self.by_member.get_mut(about) else { continue };
             for accuser in accusers.iter().skip(*known) {
-                log.entries.push((at, by, EntryKind::Confirmed, format!("{accuser} accuses it too")));
+                log.entries.push((at, by, EntryKind::Confirmed, format!("{accuser} confirms the suspicion")));
             }
             *known = accusers.len().max(*known);
         }
@@ -189,14 +189,15 @@ pub(super) fn in_words(cause: &Cause) -> String {
                 _ => format!("asked {}", relays.join(", ")),
             };
             format!(
-                "its own probe got no response; {asked}, of which {} got no response either; TCP: {:?}; own health {}",
+                "its own probe got no response; {asked}, of which {} got no response either; TCP: {:?}; \
+                 local health score {}",
                 failure.nacks, failure.tcp, failure.health
             )
         }
         Cause::Accused { by, .. } => format!("{by} accuses it"),
         Cause::SuspicionExpired { accusers, timeout, .. } => {
             let others = accusers.len().saturating_sub(1);
-            format!("not refuted within {:.1} s; {others} had confirmed", timeout.as_secs_f64())
+            format!("not refuted within {:.1} s; confirmations: {others}", timeout.as_secs_f64())
         }
         Cause::DeclaredDead { by, .. } => format!("{by} declares it dead"),
         Cause::Announced { incarnation, .. } => format!("it refutes with incarnation {incarnation}"),

@@ -12,8 +12,9 @@ use crate::world::HostId;
 
 /// A network fault, defined by its senders, its receivers and its effect on their traffic.
 ///
-/// A one-way fault sets only `from` and `to`. A fault of one host's uplink has `to = Hosts::All`. A partition is an
-/// [`Effect::Cut`] in both directions between two sides, and any hosts on neither side bridge it.
+/// A one-way fault sets only `from` and `to`. To affect one host's uplink, set `to` to `Hosts::All`. A
+/// partition is a two-way [`Effect::Cut`] between two groups of hosts; a host in neither group can still
+/// reach both.
 #[derive(Debug, Clone, PartialEq, Serialize, Deserialize)]
 #[serde(deny_unknown_fields)]
 pub struct LinkFault {
@@ -23,10 +24,10 @@ pub struct LinkFault {
     /// The receivers.
     #[serde(default)]
     pub to: Hosts,
-    /// Whether the opposite direction has the fault too.
+    /// Whether the fault also applies in the opposite direction.
     #[serde(default)]
     pub both_ways: bool,
-    /// The effect.
+    /// The effect on the affected packets.
     pub effect: Effect,
     /// If set, the fault turns on and off repeatedly.
     #[serde(default)]
@@ -46,7 +47,7 @@ pub enum Hosts {
     AllBut(Vec<HostId>),
 }
 
-/// The effect on packets. A host always reaches itself.
+/// The effect of a fault on packets. Packets from a host to itself are never affected.
 #[derive(Debug, Clone, Copy, PartialEq, Serialize, Deserialize)]
 #[serde(rename_all = "snake_case", deny_unknown_fields)]
 pub enum Effect {
@@ -129,7 +130,7 @@ impl Hosts {
 }
 
 impl LinkFault {
-    /// The hosts that it names.
+    /// The hosts that are listed explicitly.
     pub(crate) fn hosts_mut(&mut self) -> Vec<&mut HostId> {
         self.from.named().iter_mut().chain(self.to.named()).collect()
     }
@@ -156,7 +157,8 @@ impl LinkFault {
         Self { flapping: Some(Flapping { on, off }), ..self }
     }
 
-    /// The link that affected traffic from `from` to `to` passes through. It belongs to the host that the fault names.
+    /// Returns the link that carries affected traffic from `from` to `to`. It belongs to the host that the
+    /// fault lists explicitly.
     pub(super) fn line(&self, from: HostId, to: HostId) -> Line {
         let is_forward = self.from.has(from) && self.to.has(to);
         let names_receivers = self.from == Hosts::All && self.to != Hosts::All;

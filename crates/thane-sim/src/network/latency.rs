@@ -122,7 +122,7 @@ mod tests {
         let tail = draws(Latency::Pareto { least: 10 * MS, shape: 0.5 });
         // The fraction above one second is (0.01)^0.5 = 10%.
         let slow = tail.iter().filter(|ms| **ms > 1000.0).count() as f64 / tail.len() as f64;
-        assert!(close(slow, 0.1), "{slow} took over a second");
+        assert!(close(slow, 0.1), "{slow} packets took over a second");
         assert!(tail.last().is_some_and(|ms| *ms <= 60_000.0));
         let wide = draws(Latency::Normal { mean: MS, deviation: 10 * MS });
         assert!(wide[0] == 0.0 && wide.iter().filter(|ms| **ms == 0.0).count() > 8000);

@@ -140,7 +140,7 @@ mod tests {
             weather = Some(next);
         }
         let share = f64::from(bad) / f64::from(looks);
-        assert!((share - 0.2).abs() < 0.01, "bad for a share of {share}");
+        assert!((share - 0.2).abs() < 0.01, "the link was in the bad state for {share} of the time");
         let length = f64::from(bad) * 0.01 / f64::from(begun);
         assert!((length - 1.0).abs() < 0.05, "bursts of {length} s");
         assert!((Loss::Bursts(bursts).mean() - 0.2).abs() < 1e-9);

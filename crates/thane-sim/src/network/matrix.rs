@@ -51,7 +51,7 @@ impl Matrix {
     pub fn azure() -> Self {
         match Self::from_csv(include_str!("../../data/azure-rtt.csv")) {
             Ok(matrix) => Self { name: Some("azure"), ..matrix },
-            Err(wrong) => unreachable!("invariant: the built-in matrix can be read: {wrong}"),
+            Err(wrong) => unreachable!("invariant: the built-in matrix is valid: {wrong}"),
         }
     }
 

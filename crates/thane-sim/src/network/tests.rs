@@ -52,8 +52,8 @@ fn faults_come_about_as_often_as_asked() {
         }
     }
     assert!((0.27..0.33).contains(&lost(&all)), "{} lost", lost(&all));
-    assert!((3200..3800).contains(&doubled), "{doubled} of 7000 doubled");
-    assert!((1200..1600).contains(&held), "{held} of 7000 held back");
+    assert!((3200..3800).contains(&doubled), "{doubled} of 7000 packets were duplicated");
+    assert!((1200..1600).contains(&held), "{held} of 7000 packets were held back");
 }
 
 #[test]
@@ -62,7 +62,7 @@ fn a_fault_concerns_only_those_that_it_names_and_ends() {
     let loss = Effect::Loss(Loss::Uniform(0.8));
     let out = network.add(LinkFault::between(Hosts::Only(vec![A]), Hosts::All, loss));
     assert!((0.75..0.85).contains(&lost(&fates(&mut network, A, B, 2000))));
-    assert!(lost(&fates(&mut network, B, A, 2000)) == 0.0, "only what it sends");
+    assert!(lost(&fates(&mut network, B, A, 2000)) == 0.0, "only outgoing packets are lost");
     assert!(network.remove(out) && !network.remove(out));
     network.add(LinkFault::between(Hosts::AllBut(vec![B]), Hosts::Only(vec![A]), loss));
     assert!(lost(&fates(&mut network, C, A, 2000)) > 0.7);
@@ -114,7 +114,7 @@ fn loss_in_bursts_is_lost_together_in_each_direction_for_itself() {
     let is_lost = |fate: &Fate| matches!(fate, Fate::Lost { .. });
     let runs = all.windows(2).filter(|pair| !is_lost(&pair[0]) && is_lost(&pair[1])).count();
     let length = lost(&all) * 200_000.0 / runs as f64;
-    assert!((9.0..12.0).contains(&length), "100 ms are ten packets, not {length}");
+    assert!((9.0..12.0).contains(&length), "a 100 ms burst should lose ten packets, not {length}");
     // If both directions shared one state, their losses would coincide.
     let mut rng = rng();
     let (mut here, mut both, mut now) = (0, 0, Time::ZERO + 3_000_000 * MS);
@@ -161,8 +161,8 @@ fn a_narrow_line_sends_one_after_the_other_and_drops_what_its_queue_does_not_hol
             "packet {number}"
         );
     }
-    assert_eq!(send(&mut network, now, A, C), Fate::Overflow, "one line out, whoever it is for");
-    assert!(matches!(send(&mut network, now, B, A), Fate::Arrives { .. }), "each host has its own");
+    assert_eq!(send(&mut network, now, A, C), Fate::Overflow, "all destinations share the sender's uplink");
+    assert!(matches!(send(&mut network, now, B, A), Fate::Arrives { .. }), "each host has a separate uplink");
     now += 10 * MS;
     let after = 50 * MS + 5 * MS;
     assert_eq!(send(&mut network, now, A, B), Fate::Arrives { after, again: None, held_back: false });
@@ -193,7 +193,7 @@ fn a_host_whose_line_is_narrow_both_ways_has_one_out_and_one_in() {
         let mut rng = rng();
         let mut send = |from, to| network.packet_fate(&mut rng, Time::ZERO, from, to, 972);
         assert!(matches!(send(A, C), Fate::Arrives { .. }));
-        assert_eq!(send(B, C), Fate::Overflow, "what others send to it shares its line");
+        assert_eq!(send(B, C), Fate::Overflow, "all senders share the receiver's downlink");
         assert!(matches!(send(C, A), Fate::Arrives { .. }), "the other direction is free");
         assert_eq!(send(C, B), Fate::Overflow);
         assert!(matches!(send(A, B), Fate::Arrives { .. }));
@@ -225,7 +225,7 @@ fn zones_and_matrices_say_how_far_apart_hosts_are() {
     let half = azure.rtt(0, 2) / 2;
     network.topology = Topology::Matrix { rtt: azure, spread: 0.0 };
     assert_eq!(network.delay(&mut rng, A, C), MS + half);
-    assert_eq!(network.delay(&mut rng, A, A), MS, "nothing lies between a host and itself");
+    assert_eq!(network.delay(&mut rng, A, A), MS, "a host has no latency to itself");
 }
 
 #[test]
@@ -257,7 +257,7 @@ fn every_type_is_read_from_text_and_written_so_that_it_is_read_again() {
     )
     .expect("a quality");
     assert_eq!(quality.latency, Latency::Lognormal { median: 20 * MS, sigma: 0.5 });
-    assert_eq!(quality.reordering_delay, Duration::ZERO, "what is left out is as in a good network");
+    assert_eq!(quality.reordering_delay, Duration::ZERO, "omitted fields default to a healthy network");
     assert!(quality.stream_splits > 0.0);
     let fault: LinkFault = serde_json::from_str(
         r#"{"from": {"only": [0, 1]}, "effect": "cut", "flapping": {"on": "20s", "off": "20s"}}"#,
@@ -275,5 +275,5 @@ fn every_type_is_read_from_text_and_written_so_that_it_is_read_again() {
     again(&fault);
     again(&topology);
     again(&matrix);
-    assert!(serde_json::from_str::<Quality>(r#"{"losss": 0.1}"#).is_err(), "a slip is told");
+    assert!(serde_json::from_str::<Quality>(r#"{"losss": 0.1}"#).is_err(), "a typo is reported");
 }

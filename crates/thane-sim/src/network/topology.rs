@@ -99,7 +99,7 @@ impl Zones {
     /// If there are no zones, or no zone takes any hosts.
     pub fn zone_of(&self, host: HostId) -> &Zone {
         let total: usize = self.zones.iter().map(|zone| zone.hosts).sum();
-        assert!(total > 0, "zones that take no hosts");
+        assert!(total > 0, "no zone has any hosts");
         let mut place = host.index() % total;
         for zone in &self.zones {
             if place < zone.hosts {
@@ -107,7 +107,7 @@ impl Zones {
             }
             place -= zone.hosts;
         }
-        unreachable!("invariant: the place is within the sum");
+        unreachable!("invariant: the position is less than the total size of the zones");
     }
 
     /// The link between two hosts' zones and its index, if one is defined. Later definitions take precedence.

@@ -23,9 +23,9 @@ const SITES: usize = 1000;
 const RUNS: usize = 300;
 
 /// The explanation of the columns.
-const NOTE: &str = "Missed is a share of the sites. Traffic is the number of messages with the rumor, per site. \
-     +- is the standard error of our figures. The paper's figures also have errors, but it does not state its \
-     number of runs.";
+const NOTE: &str = "'missed' is the share of sites that never received the rumor. 'traffic' is the number of rumor \
+     messages per site. +- is the standard error of our figures. The paper's figures also have errors, but \
+     it does not state its number of runs.";
 
 /// The direction of contacts, and the condition on which a spreader stops.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -184,7 +184,7 @@ fn measure(
 /// Parses a printed figure into its value and its maximum rounding error.
 fn read(printed: &str) -> (f64, f64) {
     let decimals: usize = printed.split_once('.').map_or(0, |(_, decimals): (&str, &str)| decimals.len());
-    let value: f64 = printed.parse().expect("invariant: the figures of the paper are numbers");
+    let value: f64 = printed.parse().expect("invariant: the published figures parse as numbers");
     (value, 0.5 / 10.0_f64.powi(decimals as i32))
 }
 

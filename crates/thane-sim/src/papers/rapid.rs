@@ -1,15 +1,16 @@
 //! Rapid's failure scenarios, which test whether members remove all faulty members and no healthy members.
 //!
-//! Rapid reaches consensus on each membership change, so its processes report few distinct cluster sizes and never
-//! remove a healthy member. Gossip has no consensus. This module measures what that costs under Serf's rules, Thane's
-//! default rules and [`Detector::steady`]. It runs a bootstrap through one seed, and scenarios in which ten members of
-//! a large cluster crash, lose all incoming packets for 20 s out of every 40 s, or lose 80% of their packets. The
-//! paper's text applies that loss to outgoing packets and its caption to incoming packets, so we run each direction,
-//! and both together.
+//! Rapid reaches consensus on each membership change, so its processes report few distinct cluster sizes and
+//! never remove a healthy member. Gossip has no consensus. This module measures what that costs under Serf's
+//! rules, Thane's default rules and [`Detector::steady`]. It runs a bootstrap through one seed, and three
+//! faults of ten members in a large cluster. The members crash, lose all incoming packets for 20 s out of
+//! every 40 s, or lose 80% of their packets. The paper's text applies that loss to outgoing packets, but its
+//! caption says incoming packets, so we run each direction, and both together.
 //!
-//! A member is *removed* at an observer from the time that its failure is reported to the observer's application until
-//! its return is. A run is *exact* if, at some moment within 30 s, every faulty member is removed at every healthy
-//! member, and no healthy member ever removes another healthy member. The views of faulty members are ignored.
+//! An observer has *removed* a member once it has reported the member's failure to its application, and until
+//! it reports the member's return. A run is *exact* if, at some moment within 30 s, every faulty member is
+//! removed at every healthy member, and no healthy member ever removes another healthy member. The views of
+//! faulty members are ignored.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
@@ -141,7 +142,8 @@ struct Watch {
     size: BTreeMap<HostId, usize>,
     /// The cluster sizes that were reported.
     sizes: BTreeSet<usize>,
-    /// Pairs of a healthy host and a faulty member that it has removed: currently here, and at any time in `ever`.
+    /// Pairs of a healthy host and a faulty member that it currently lists as removed. `ever` also has the
+    /// past pairs.
     removed: BTreeSet<(HostId, String)>,
     ever: BTreeSet<(HostId, String)>,
     each_removed: Option<Time>,
@@ -365,14 +367,15 @@ pub fn exact(options: &Options, progress: &Progress<'_>) -> Vec<PaperTable> {
     };
     let rows = Scenario::ALL.iter().map(|it| exact_row(*it, &of_scenario(*it).collect::<Vec<_>>())).collect();
     let mut notes = vec![
-        "`exact`: runs in which, within 30 s, there is a moment when every healthy member has removed every \
-         faulty member, and no healthy member ever removes a healthy one. `not in time` and `healthy gone`: \
-         runs that fail the first or the second condition."
+        "`exact`: runs that meet two conditions. At some point within 30 s, all healthy members have \
+         removed all faulty members; and healthy members never remove each other. `not in time` and \
+         `healthy gone`: runs that fail the first or the second condition."
             .to_owned(),
     ];
     for ((scenario, seed), removal) in runs.iter().zip(&removals).filter(|(_, removal)| !removal.is_exact()) {
         notes.push(format!(
-            "Not exact: {}, seed {seed}: all gone after {}, {} removals of healthy members.",
+            "Not exact: {}, seed {seed}: all faulty members removed after {}, {} removals of healthy \
+             members.",
             scenario.title(),
             removal.all_removed.map_or("never".to_owned(), |seconds| format!("{seconds:.1} s")),
             removal.healthy_removed
@@ -425,9 +428,9 @@ fn fault_table(repeats: usize, rows: Vec<Row>) -> PaperTable {
         columns: columns.map(str::to_owned).to_vec(),
         rows,
         notes: vec![
-            "`exact`: the share of runs in which, within 30 s, there is a moment when every healthy member has \
-             removed every faulty member, and no healthy member ever removes a healthy one. The paper's figure \
-             is for memberlist in the rows with Serf's rules (\"never removes all\"), and for Rapid in the rows \
+            "`exact`: the share of runs in which all healthy members have removed all faulty members at \
+             some point within 30 s, and healthy members never remove each other. The paper's figure is for \
+             memberlist in the rows with Serf's rules (\"never removes all\"), and for Rapid in the rows \
              with `steady`."
                 .to_owned(),
             "`each gone`: time until every healthy member has removed every faulty member at least once. `all \
@@ -487,7 +490,7 @@ fn start_row(name: &str, starts: &[(Option<f64>, usize)], paper: [f64; 2]) -> Ro
 fn start_table(rows: Vec<Row>) -> PaperTable {
     PaperTable {
         title: "Bootstrap through one seed, with all other members starting ten seconds later".to_owned(),
-        source: "Figure 5 and table 1 of the paper; both systems are compared with the same runs of ours, which \
+        source: "Figure 5 and Table 1 of the paper. Both systems are compared with the same Thane runs, which \
              use the default rules.".to_owned(),
         key: "members",
         columns: vec!["seconds".to_owned(), "different sizes reported".to_owned()],
@@ -509,6 +512,6 @@ mod tests {
     fn a_start_through_one_seed_is_complete() {
         let (took, sizes) = bootstrap(Detector::thane(), 40, 3);
         assert!(took.is_some_and(|seconds| seconds <= 2.0), "{took:?}");
-        assert_eq!(sizes, 1, "all know all before anybody is asked");
+        assert_eq!(sizes, 1, "membership is complete before the first sample");
     }
 }

@@ -161,7 +161,7 @@ pub fn tables(options: &Options, progress: &Progress<'_>) -> Vec<PaperTable> {
     vec![PaperTable {
         title: "Gossip intervals (200 ms) until a user event reaches a given share of the members".to_owned(),
         source: format!(
-            "Serf's rules, gossip alone; {} runs of ours, up to 300 of the reference.",
+            "Serf's rules, gossip only; {} runs here, and up to 300 in the reference.",
             runs.len()
         ),
         key: "members, loss",
@@ -212,7 +212,10 @@ mod tests {
         let row = row(reference, &spreads.iter().collect::<Vec<_>>());
         for (cell, column) in row.cells.iter().zip(["half", "90 %", "99 %", "last", "copies", "all reached"])
         {
-            let (ours, paper) = (cell.ours.expect("we measure it"), cell.paper.expect("it is known"));
+            let (ours, paper) = (
+                cell.ours.expect("the cell has our result"),
+                cell.paper.expect("the cell has a reference result"),
+            );
             assert!((ours / paper - 1.0).abs() <= 0.2, "{column}: {ours:.2}, reference {paper}");
         }
     }

@@ -52,7 +52,7 @@ impl Watch {
     fn new(members: usize) -> Self {
         let codec = CodecConfig { skip_inbound_label_check: true, ..CodecConfig::default() };
         Self {
-            codec: Codec::new(codec).expect("invariant: no label is too long"),
+            codec: Codec::new(codec).expect("invariant: the label is short enough"),
             sent: 0,
             found: None,
             pings: vec![0; members],
@@ -116,7 +116,8 @@ fn group(seed: u64, members: usize, relays: usize, loss: f64) -> (World<Watch>, 
                 indirect_checks: relays,
                 tcp_pings: false,
                 push_pull_interval: Duration::ZERO,
-                // 3 ceil(ln(n + 1)) periods, and as many transmissions, for the sizes of Figure 4.
+                // The suspicion timeout and the retransmit limit are both 3 ceil(ln(n + 1)), for the group
+                // sizes in Figure 4.
                 suspicion_mult: 7,
                 retransmit_mult: 5,
                 compression: false,
@@ -337,14 +338,14 @@ fn figure_4_table(repeats: usize, sizes: &[(f64, f64)]) -> PaperTable {
         }
     });
     PaperTable {
-        title: "SWIM: 17 processes that join one after the other, after 175 s".to_owned(),
+        title: "SWIM: 17 processes join one at a time; views after 175 s".to_owned(),
         source: format!("Figure 4, SWIM+Inf+Susp; {repeats} runs per row"),
         key: "loss",
         columns: ["stable members", "smallest view", "runs with 17 of 17 %"].map(str::to_owned).into(),
         rows: rows.collect(),
         notes: vec![
-            "Stable members were never declared failed. In the paper, a member that is declared failed stays \
-             out; ours refute it and return, as the smallest view at the end shows."
+            "Stable members were never declared failed. In the paper, a member that is declared failed \
+             stays out; here it refutes the failure and returns, as the smallest final view shows."
                 .to_owned(),
         ],
     }
@@ -359,7 +360,7 @@ mod tests {
     fn the_load_does_not_depend_on_the_size_and_nobody_is_forgotten() {
         for size in [6, 28, 56] {
             let (load, gap) = quiet(size, 1);
-            assert!((load - 2.0).abs() < 0.02, "{size} members: {load} messages a period");
+            assert!((load - 2.0).abs() < 0.02, "{size} members: {load} messages per period");
             assert!((size as u64..2 * size as u64).contains(&gap), "{size} members: {gap} periods");
         }
     }

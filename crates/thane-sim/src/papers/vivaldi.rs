@@ -42,7 +42,7 @@ pub struct Times {
 impl Times {
     /// Reads a row-major matrix in units of `unit_ms`. A value of 0 means missing.
     fn from_rows(name: &'static str, numbers: &[u16], places: usize, unit_ms: f64) -> Self {
-        assert!(numbers.len() == places * places, "{name} is no square of {places} places");
+        assert!(numbers.len() == places * places, "{name} is not a square matrix of {places} places");
         let time = |(index, number): (usize, &u16)| {
             let is_known = *number > 0 && index / places != index % places;
             if is_known { f64::from(*number) * unit_ms } else { f64::NAN }
@@ -102,7 +102,7 @@ pub fn plain_rules() -> VivaldiConfig {
 fn clients(config: &VivaldiConfig, count: usize) -> Vec<VivaldiClient> {
     let client = match VivaldiClient::new(config.clone()) {
         Ok(client) => client,
-        Err(wrong) => unreachable!("invariant: the rules of an experiment are sound: {wrong}"),
+        Err(wrong) => unreachable!("invariant: the experiment's settings are valid: {wrong}"),
     };
     vec![client; count]
 }
@@ -276,7 +276,7 @@ pub fn seattle() -> Vec<Times> {
 fn unpacked(file: &[u8]) -> Vec<u16> {
     let mut bytes = Vec::new();
     if let Err(damage) = GzDecoder::new(file).read_to_end(&mut bytes) {
-        unreachable!("invariant: our own data is whole: {damage}");
+        unreachable!("invariant: the bundled data is intact: {damage}");
     }
     let (low, high) = bytes.split_at(bytes.len() / 2);
     low.iter().zip(high).map(|(low, high)| u16::from_le_bytes([*low, *high])).collect()
@@ -318,7 +318,8 @@ pub fn tables(options: &Options, progress: &Progress<'_>) -> Vec<PaperTable> {
     let accuracy = PaperTable {
         title: "Median relative error of coordinates, by number of cycles".to_owned(),
         source: format!(
-            "Compared with an independent implementation of the same rules, on the same matrices. {} seeds each.",
+            "Compared with an independent implementation of the same rules, on the same matrices. Each row \
+             uses {} seeds.",
             seeds.len()
         ),
         key: "matrix and rules",
@@ -348,7 +349,8 @@ fn wandering_table(seeds: &[u64]) -> PaperTable {
     PaperTable {
         title: "Coordinates under changing latencies: 99 personal devices in Seattle".to_owned(),
         source: format!(
-            "{} time slices, {NEIGHBOURS} fixed peers measured in each; Serf's rules, counted after {WARM_UP} slices.",
+            "Serf's rules over {} time slices, measuring {NEIGHBOURS} fixed peers in each. The first \
+             {WARM_UP} slices are not counted.",
             slices.len()
         ),
         key: "latency filter",
@@ -380,8 +382,9 @@ mod tests {
         assert!(chance.medians[4] > 3.0 * straight.medians[4], "{chance:?}");
     }
 
-    /// Serf's rules must be within 10% of the reference once settled, and within 25% before that, when the reference's
-    /// three runs on 50 places are noisier. This uses the only matrix that is small enough for every test run.
+    /// Serf's rules must be within 10% of the reference once the coordinates have settled. Before that, 25%
+    /// is allowed, because the reference's three runs are noisy. Only the Azure matrix is small enough for
+    /// every test run.
     #[test]
     fn serfs_rules_reach_what_they_reach_elsewhere() {
         let azure = &matrices()[0];
@@ -390,7 +393,7 @@ mod tests {
             seeds.iter().map(|seed| accuracy(azure, &VivaldiConfig::default(), *seed)).collect();
         let reference = rules()[1].reference[0];
         for (at, wanted) in reference.iter().enumerate() {
-            let wanted = wanted.expect("Serf's rules have all references");
+            let wanted = wanted.expect("every cell for Serf's rules has a reference value");
             let ours = match at {
                 5 => mean_of(&runs, |run| run.p90),
                 6 => mean_of(&runs, |run| run.absolute_ms),

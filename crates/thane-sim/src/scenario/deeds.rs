@@ -32,11 +32,11 @@ enum Step {
     Remove,
 }
 
-/// How long others may still gossip about a key rotation that has finished.
+/// How long messages about a finished key rotation may still be gossiped.
 const LATE_KEYS: Duration = Duration::from_secs(10);
 
 impl Run<'_> {
-    /// Executes the actions that need more than one line of code.
+    /// Executes a complex plan step.
     pub(super) fn act_on_more(&mut self, action: &Action) {
         match action {
             Action::Topology(topology) => self.world.network_mut().topology = topology.clone(),

@@ -148,7 +148,8 @@ fn draw_quality(rng: &mut SimRng) -> Quality {
 
 fn draw_bandwidth(rng: &mut SimRng) -> Bandwidth {
     Bandwidth {
-        // From a dozen small packets per second up to more than a cluster of this size can use.
+        // The bandwidth ranges from a dozen small packets per second to more than a cluster of this size can
+        // use.
         bytes_per_second: rng.between(1_000, 20_000) as u64,
         queue_bytes: rng.between(600, 6_000) as u64,
     }
@@ -162,7 +163,7 @@ fn draw_plan(parameters: &Parameters, rng: &mut SimRng) -> Vec<Planned> {
         add(Time::ZERO, action);
     }
     add(Time::ZERO, Action::Start(hosts[0]));
-    // All at once, or one after another.
+    // Start the members all at once, or one after another.
     let spread = if rng.chance(0.3) { Duration::ZERO } else { SECOND * 10 };
     for &host in &hosts[1..] {
         add(Time::ZERO + rng.span(Duration::ZERO, spread), Action::Start(host));
@@ -369,7 +370,7 @@ fn draw_fault(kind: Kind, hosts: &[HostId], rng: &mut SimRng, at: Time, until: T
             vec![planned(at, Action::Block(host, span))]
         }
         Kind::Slow => {
-            // From barely noticeable to unusable.
+            // The slowdown ranges from barely noticeable to unusable.
             let each = MS * (1 << rng.below(9));
             vec![planned(at, Action::Slow(host, each, later.since(at)))]
         }

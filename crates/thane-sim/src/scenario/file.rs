@@ -28,7 +28,7 @@ impl Scenario {
     /// # Panics
     /// Never, because every field can be represented in JSON.
     pub fn to_json(&self) -> String {
-        serde_json::to_string(self).expect("invariant: numbers, words and lists all have a form in JSON")
+        serde_json::to_string(self).expect("invariant: a scenario is always serializable")
     }
 
     /// Parses the output of [`Scenario::to_json`], which may have been reformatted or edited.
@@ -44,7 +44,7 @@ impl Scenario {
         for planned in &scenario.plan {
             if let Some(host) = planned.action.hosts().into_iter().find(|host| host.index() >= hosts) {
                 return Err(PlanError(format!(
-                    "host {} of {:?} is not among its {hosts} hosts",
+                    "host {} of {:?} does not exist; the plan has {hosts} hosts",
                     host.0, planned
                 )));
             }
@@ -112,7 +112,7 @@ pub(super) mod moment {
 
     use crate::span;
 
-    #[expect(clippy::trivially_copy_pass_by_ref, reason = "the form that serde calls")]
+    #[expect(clippy::trivially_copy_pass_by_ref, reason = "serde requires this signature")]
     pub(in crate::scenario) fn serialize<S: Serializer>(moment: &Time, to: S) -> Result<S::Ok, S::Error> {
         span::serialize(&moment.since_start(), to)
     }

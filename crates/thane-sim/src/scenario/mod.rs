@@ -219,7 +219,7 @@ impl fmt::Display for Scenario {
         writeln!(f, "seed {}: {} hosts, {:?} profile, {:?} rules", it.seed, it.hosts, it.profile, it.rules)?;
         writeln!(
             f,
-            "  encrypted {}, labelled {}, compressed {}, joins ask for {:?} events",
+            "  encrypted {}, labeled {}, compressed {}, event replay on join {:?}",
             it.encrypted, it.labelled, it.compressed, it.replay
         )?;
         writeln!(f, "  faults from {} until {}, with {:?}", it.faults_from, it.faults_until, it.quality)?;

@@ -13,9 +13,9 @@ use crate::world::{Crash, HostId};
 
 /// The query timeout.
 const QUERY_TIMEOUT: Duration = Duration::from_secs(5);
-/// Maximum number of attempts for an operation that relies on gossip alone, which is best-effort, as in Serf. With the
-/// local profile, each recipient forwards a message twice, and one member in five misses a query. With the LAN profile,
-/// one in fifty does, so one key command in four misses some member.
+/// Maximum number of attempts for an operation that relies on gossip alone, which is best-effort, as in Serf.
+/// With the local profile, each recipient forwards a message twice, and one member in five misses a query.
+/// With the LAN profile, one member in fifty misses it, so one key command in four misses some member.
 const TRIES: usize = 30;
 /// Maximum duration of a key command.
 const KEYS_TIMEOUT: Duration = Duration::from_secs(60);

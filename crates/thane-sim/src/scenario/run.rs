@@ -220,7 +220,7 @@ impl<'a> Run<'a> {
         self.rekey_the_locked_out()?;
         self.restart_the_impersonated();
         if self.programs.is_empty() {
-            // No process is left, so one is started.
+            // No process is left, so start a new one.
             self.start(self.hosts[0]);
         }
         while self.hosts.iter().any(|host| self.is_joining(*host)) {
@@ -256,7 +256,7 @@ impl<'a> Run<'a> {
 
     /// Waits until all views converge and stay converged, and returns the time of convergence.
     pub(super) fn agree(&mut self, about: &'static str) -> Result<Time, FailureCause> {
-        // With mixed rules, the first host has the slowest.
+        // With mixed rules, the first host has the slowest detector.
         let detector = self.scenario.parameters.rules.of(0);
         let config = Config { detector, ..self.config().clone() };
         let bound = convergence_bound(&config, self.hosts.len());
@@ -314,7 +314,10 @@ impl<'a> Run<'a> {
     // ---- views and the true state ----
 
     pub(super) fn config(&self) -> &Config {
-        self.world.node(self.running()[0]).map(thane_core::Node::config).expect("invariant: it runs")
+        self.world
+            .node(self.running()[0])
+            .map(thane_core::Node::config)
+            .expect("invariant: the process is running")
     }
 
     pub(super) fn running(&self) -> Vec<HostId> {
@@ -352,9 +355,10 @@ impl<'a> Run<'a> {
             && !self.started.iter().any(|host| self.world.name(*host) == &*member.name)
     }
 
-    /// Acts as an operator, and joins parts of the cluster that cannot find each other. Two running processes are in
-    /// the same part if one lists the other as alive or failed (and so keeps trying to reach it) at the correct
-    /// address. The address may be wrong because it was forged, or because the member has moved.
+    /// Acts as an operator, and joins parts of the cluster that cannot find each other. Two running processes
+    /// are in the same part if one lists the other at the correct address, either as alive or as failed,
+    /// since failed members are retried. The address may be wrong because it was forged, or because the
+    /// member has moved.
     fn join_strangers(&mut self) -> Result<(), FailureCause> {
         loop {
             let running = self.running();
@@ -410,7 +414,7 @@ impl<'a> Run<'a> {
         let replay = self.scenario.parameters.replay;
         let joining = match self.world.command(host, |node, now| node.join(now, to, replay)) {
             Some(Ok(op)) => Joining::Trying(op),
-            // It is leaving, and will not join again.
+            // The process is leaving, and will not join again.
             Some(Err(_)) => Joining::Done,
             None => Joining::RetryAt(self.world.now() + JOIN_RETRY),
         };
@@ -446,7 +450,7 @@ impl<'a> Run<'a> {
                 && program.process.life > 1
                 && self.world.snapshot(host).is_some()
             {
-                // It has rejoined by itself.
+                // The process has rejoined by itself.
                 program.joining = Joining::Done;
                 program.listens_from = self.world.node(host).map_or(0, |node| node.stats().event_time);
                 continue;
@@ -459,8 +463,8 @@ impl<'a> Run<'a> {
             to.dedup();
             let alone = self.running().len() == 1;
             if alone && let Some(program) = self.programs.get_mut(&host) {
-                // There is no member to join, so this process starts a new cluster. It keeps its event clock even if it
-                // has left, so it will ignore older events from a member whose clock starts at zero.
+                // There is no member to join, so this process starts a new cluster. It keeps its event clock
+                // even after a leave, so it will ignore early events from members whose clocks start at zero.
                 (program.joining, program.listens_from) = (Joining::Done, program.dealt_with);
                 continue;
             }

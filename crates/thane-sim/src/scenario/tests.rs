@@ -36,7 +36,11 @@ fn scenario(hosts: usize, plan: impl IntoIterator<Item = (u64, Action)>) -> Scen
 fn the_last_one_may_be_about_to_leave_when_the_faults_stop() {
     let alone = scenario(2, [(0, Action::Start(HostId(0))), (29_990, Action::Leave(HostId(0)))]);
     let report = alone.run().unwrap_or_else(|failure| panic!("{failure}"));
-    assert_eq!((report.tally.starts, report.tally.leaves), (2, 1), "somebody is started in its place");
+    assert_eq!(
+        (report.tally.starts, report.tally.leaves),
+        (2, 1),
+        "a new process replaces the one that left"
+    );
 }
 
 #[test]
@@ -79,5 +83,5 @@ fn who_begins_a_cluster_anew_takes_no_event_of_a_time_that_it_has_dealt_with() {
     (parameters.seed, parameters.profile) = (454_541_307_579, Profile::Lan);
     (parameters.faults_from, parameters.faults_until) = (at(0), at(55_262));
     let report = met_by_replay.run().unwrap_or_else(|failure| panic!("{failure}"));
-    assert_eq!((report.tally.leaves, report.operator_joins), (2, 0), "they meet without a join");
+    assert_eq!((report.tally.leaves, report.operator_joins), (2, 0), "the members meet without a join");
 }

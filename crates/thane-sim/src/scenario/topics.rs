@@ -130,7 +130,7 @@ fn missing(told: &BTreeMap<String, Vec<Delivery>>) -> Vec<String> {
         let own: BTreeSet<MessageId> = ids(items).into_iter().collect();
         for (sender, number) in all.difference(&own).filter(|_| !has_gap) {
             missing.push(format!(
-                "{member} is missing message {number} of {} in its life {}",
+                "{member} is missing message {number} from {} (process {})",
                 sender.member, sender.life
             ));
         }

@@ -6,7 +6,7 @@
 use thane_sim::Scenario;
 use thane_sim::sweep::seeds;
 
-/// A few more than 64, since members come and go.
+/// Slightly more than 64, so that sharing stays on while members come and go.
 const HOSTS: usize = 72;
 
 fn number(name: &str) -> Option<u64> {

@@ -70,7 +70,7 @@ fn send_all(
             }
         }
         world.run_for(Duration::from_millis(1));
-        assert!(world.now().since(start) < 120 * SECOND, "{sent:?} of {count} were taken");
+        assert!(world.now().since(start) < 120 * SECOND, "{sent:?} of {count} were accepted");
     }
     world.now().since(start)
 }
@@ -83,11 +83,11 @@ fn check(world: &World<Heard>, hosts: &[HostId], senders: usize, count: usize, w
         let missing: Vec<&String> = all.iter().filter(|name| !heard.contains_key(*name)).collect();
         assert!(
             missing.is_empty(),
-            "{what}: {host:?} misses {} of {}: {missing:?}",
+            "{what}: {host:?} is missing {} of {}: {missing:?}",
             missing.len(),
             all.len()
         );
-        assert!(heard.values().all(|times| *times == 1), "{what}: {host:?} heard something twice");
+        assert!(heard.values().all(|times| *times == 1), "{what}: {host:?} delivered a message twice");
     }
 }
 
@@ -135,7 +135,7 @@ fn every_query_that_is_taken_is_heard_by_all() {
             other => other.map(drop),
         }
     });
-    eprintln!("queries: {:.0} a second", 1400.0 / took.as_secs_f64());
+    eprintln!("queries: {:.0} per second", 1400.0 / took.as_secs_f64());
     world.run_for(3 * SECOND);
     check(&world, &hosts, 2, 700, "queries");
 }

@@ -90,10 +90,10 @@ fn forged_accusations_are_refuted_and_nobody_is_lost() {
         let world = lied_to(seed, seed % 2 == 0, true, Lie::Forged);
         assert!(world.tally().lies_forged > 500);
         let diary = world.observer();
-        assert!(diary.suspected > 10, "nobody believed any accusation");
-        assert!(diary.refuted > 10, "nobody answered them");
-        assert!(diary.user_events > 0, "a holder of the key is believed");
-        assert_eq!(diary.stopped, 0, "a lie stopped somebody");
+        assert!(diary.suspected > 10, "too few forged accusations were accepted");
+        assert!(diary.refuted > 10, "too few forged accusations were refuted");
+        assert!(diary.user_events > 0, "forged events from a peer with the key should be delivered");
+        assert_eq!(diary.stopped, 0, "a forged message stopped a member");
     }
 }
 

@@ -53,7 +53,7 @@ fn run(lie: impl Lie) -> Result<Report, Box<Failure>> {
 /// Plants a bug, and returns the text of the rule that it violated.
 fn broken(lie: impl Lie) -> String {
     let failure = match run(lie) {
-        Ok(report) => panic!("no checker saw the planted bug: {report:?}"),
+        Ok(report) => panic!("no checker caught the planted bug: {report:?}"),
         Err(failure) => failure,
     };
     match failure.cause {
@@ -244,7 +244,7 @@ fn believes(name: &'static str, change: impl Fn(&mut thane_core::Member) + Clone
 #[test]
 #[cfg_attr(debug_assertions, ignore = "long")]
 fn views_that_are_wrong_in_the_end_are_caught() {
-    let of = |text: String, part: &str| assert!(text.contains(part), "{text:?} does not say {part:?}");
+    let of = |text: String, part: &str| assert!(text.contains(part), "{text:?} does not contain {part:?}");
     of(
         believes("n2", |member| member.status = Status::Failed),
         "n1 is wrong about n2, which is running: failed / alive",

@@ -53,9 +53,9 @@ fn cluster(seed: u64, nodes: usize, quality: Quality, rules: impl Fn(usize) -> D
         world.run_for(ms(37));
     }
     let all_know = |world: &Cluster| all_hold(world, nodes, &[]);
-    assert!(world.run_until(ms(200_000), all_know), "{nodes} nodes find each other");
+    assert!(world.run_until(ms(200_000), all_know), "{nodes} nodes did not converge");
     world.run_for(ms(5_000 + seed * 37 % 1000));
-    assert_eq!(world.observer().told, [], "nobody fails in a healthy cluster");
+    assert_eq!(world.observer().told, [], "a member failed in a healthy cluster");
     world.network_mut().quality = quality;
     world
 }
@@ -77,7 +77,7 @@ fn crash(seed: u64, nodes: usize, how: Crash, rules: impl Fn(usize) -> Detector)
     let begun = world.now();
     world.crash(victim, how);
     let known = world.run_until(ms(60_000), |world| all_hold(world, nodes - 1, &[victim]));
-    assert!(known, "seed {seed}: a crash among {nodes} is found in a minute");
+    assert!(known, "seed {seed}: a crash among {nodes} nodes was not detected within a minute");
     let told = &world.observer().told;
     let of_victim: BTreeSet<HostId> = told.iter().map(|(_, host, _)| *host).collect();
     assert!(told.iter().all(|(_, _, name)| *name == format!("n{}", nodes - 1)), "seed {seed}: {told:?}");
@@ -123,7 +123,7 @@ fn a_killed_process_is_known_to_all(nodes: usize, seeds: u64) {
     assert!(thane * 4 <= serf, "{nodes} nodes: {thane:?} is more than a quarter of Serf's {serf:?}");
     assert!(
         both * 10 <= serf * 11,
-        "{nodes} nodes: half of them Serf's, {both:?}, is later than Serf's {serf:?}"
+        "{nodes} nodes: the mixed cluster took {both:?}, longer than Serf's {serf:?}"
     );
 }
 
@@ -164,7 +164,7 @@ fn the_eager_find_a_silent_machine_in_half_of_serfs_time() {
 fn where_no_connection_is_tried_a_killed_process_is_as_silent_as_a_machine() {
     let deaf = Detector { refusals: false, ..Detector::thane() };
     let (first, _) = medians(10, 20, Crash::Process, |_| deaf);
-    assert!(first > ms(4_000), "no suspicion may end before its shortest time: {first:?}");
+    assert!(first > ms(4_000), "a suspicion expired before its minimum timeout: {first:?}");
 }
 
 /// Runs two minutes with packet loss, in which random members are paused for 1 to 8 s or starved (repeatedly paused for
@@ -208,17 +208,19 @@ fn paused_and_starved_members_are_failed_no_more_often_than_by_serfs_rules() {
         for (sum, rules) in sums.iter_mut().zip([Detector::lifeguard(), Detector::thane()]) {
             let runs = (0..16).map(|seed| false_alarms(seed, loss, rules));
             let (all, of_running) = runs.fold((0, 0), |(a, b), (all, running)| (a + all, b + running));
-            println!("loss {loss}: {all} false alarms in 16 runs, {of_running} of running members");
+            println!(
+                "loss {loss}: {all} false alarms in 16 runs, {of_running} of them about running members"
+            );
             *sum = (sum.0 + all, sum.1 + of_running);
         }
     }
     let [serf, thane] = sums;
-    println!("all false alarms, and those of running members: Serf's rules {serf:?}, ours {thane:?}");
+    println!("false alarms (total, about running members): Serf {serf:?}, Thane {thane:?}");
     // Both rule sets may fail a member that is paused for longer than a suspicion, with odds that vary between runs.
     // Over 16 batches of other seeds, Thane's total was 0.96 to 1.14 times Serf's (mean 1.05, standard deviation 0.05).
     // For running members, it was 0.52 to 0.72 times Serf's.
-    assert!(thane.0 * 10 <= serf.0 * 13, "{thane:?}, by Serf's rules {serf:?}");
-    assert!(thane.1 <= serf.1, "{thane:?}, by Serf's rules {serf:?}");
+    assert!(thane.0 * 10 <= serf.0 * 13, "{thane:?}, with Serf's rules {serf:?}");
+    assert!(thane.1 <= serf.1, "{thane:?}, with Serf's rules {serf:?}");
 }
 
 /// A member whose process is down for a fifth of a second is not declared failed.

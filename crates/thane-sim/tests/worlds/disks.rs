@@ -103,7 +103,7 @@ fn who_left_looks_for_nobody_unless_told_to() {
 fn what_a_full_disk_did_not_take_is_written_when_there_is_room() {
     for fault in [DiskFault::Full, DiskFault::Failing] {
         let (mut world, hosts) = cluster(3, 2, false, &Keyring::default());
-        assert_eq!(listed(&world, hosts[1]), 1, "the other");
+        assert_eq!(listed(&world, hosts[1]), 1, "the snapshot lists the other member");
         world.break_disk(hosts[1], fault, 60 * SECOND);
         let to = world.addr(hosts[0]);
         let more: Vec<HostId> = (2..12).map(|number| world.add_lan_host(&format!("n{number}"))).collect();
@@ -114,13 +114,13 @@ fn what_a_full_disk_did_not_take_is_written_when_there_is_room() {
         }
         world.run_for(10 * SECOND);
         assert_eq!(live(&world, hosts[1]), 12);
-        assert!(world.tally().disk_errors > 0, "{fault:?}: every write was taken");
+        assert!(world.tally().disk_errors > 0, "{fault:?}: no write failed");
         if fault == DiskFault::Full {
-            assert!(listed(&world, hosts[1]) < 11, "a full disk took it all");
+            assert!(listed(&world, hosts[1]) < 11, "a full disk accepted every write");
         }
         // The maximum delay between attempts is 30 s.
         world.run_for(95 * SECOND);
-        assert_eq!(listed(&world, hosts[1]), 11, "{fault:?}: something was not written again");
+        assert_eq!(listed(&world, hosts[1]), 11, "{fault:?}: a failed write was not retried");
     }
 }
 
@@ -138,14 +138,17 @@ fn a_machine_that_goes_down_loses_its_last_lines_and_the_next_process_makes_do()
         let before = world.snapshot(hosts[1]).unwrap().len();
         world.crash(hosts[1], Crash::Machine);
         let after = world.snapshot(hosts[1]).unwrap();
-        assert!(after.starts_with(&known[..known.len().min(after.len())]), "what was on the disk changed");
+        assert!(
+            after.starts_with(&known[..known.len().min(after.len())]),
+            "data that had reached the disk changed"
+        );
         assert!(after.len() <= before);
         torn += world.tally().snapshots_torn;
         world.run_for(5 * SECOND);
         world.restart(hosts[1]);
         assert!(world.run_until(30 * SECOND, |world| live(world, hosts[1]) == 3), "seed {seed}");
     }
-    assert!(torn >= 10, "only {torn} of 20 lost anything");
+    assert!(torn >= 10, "only {torn} of 20 crashes lost data");
 }
 
 #[test]
@@ -175,7 +178,7 @@ fn keys_that_were_changed_are_those_of_the_next_process_and_a_full_disk_is_told(
     world.restart(hosts[2]);
     assert_eq!(world.node(hosts[2]).unwrap().config().keyring.primary(), Some(&key(2)));
     world.run_for(5 * SECOND);
-    assert_eq!(live(&world, hosts[2]), 3, "it speaks with the new key");
+    assert_eq!(live(&world, hosts[2]), 3, "the restarted process uses the new key");
     let failed = |host: HostId| {
         let member = world.node(host).and_then(|node| node.member("n2"));
         member.is_none_or(|member| member.status != Status::Alive)

@@ -53,16 +53,23 @@ fn a_blocked_member_is_accused_accuses_one_itself_and_is_taken_back() {
     assert!(world.is_blocked(blocked));
     assert!(
         hosts.iter().all(|host| *host == blocked || suspects_of(&world, *host) >= 1),
-        "everybody accuses it"
+        "all other members suspect the blocked member"
     );
-    assert_eq!(suspects_of(&world, blocked), 0, "it accuses nobody yet: its only probe hangs");
+    assert_eq!(
+        suspects_of(&world, blocked),
+        0,
+        "the blocked member suspects no one yet, because its only probe hangs"
+    );
     assert!(world.node(blocked).unwrap().counters().probes <= probes + 2);
     world.run_for(MS(101));
     assert!(!world.is_blocked(blocked));
     let accuses = world.run_until(MS(50), |world| suspects_of(world, blocked) == 1);
-    assert!(accuses, "that probe is lost as soon as it can go on");
+    assert!(accuses, "the hanging probe fails as soon as the block ends");
     world.run_for(MS(5_000));
-    assert!(hosts.iter().all(|host| suspects_of(&world, *host) == 0), "both answer, and everybody hears it");
+    assert!(
+        hosts.iter().all(|host| suspects_of(&world, *host) == 0),
+        "both suspects refute, and every member learns of it"
+    );
     assert_eq!(world.tally().blocks, 1);
 }
 
@@ -75,7 +82,7 @@ fn role_of(world: &World, member: HostId, at: HostId) -> Option<String> {
 
 #[test]
 fn an_exchange_of_state_brings_news_although_older_packets_wait() {
-    for (block, arrives) in [(MS(4_000), "in time"), (MS(14_000), "after whoever made it has given up")] {
+    for (block, arrives) in [(MS(4_000), "in time"), (MS(14_000), "after the initiator has given up")] {
         let (mut world, hosts) = cluster(5);
         let (blocked, other) = (hosts[4], hosts[1]);
         // Only the packet already read is processed, and it arrived before the update.
@@ -88,7 +95,7 @@ fn an_exchange_of_state_brings_news_although_older_packets_wait() {
         world.command(other, |node, now| node.join(now, &[to], Replay::Ignore).unwrap()).unwrap();
         world.run_for(block.saturating_sub(MS(2_001)));
         assert!(world.is_blocked(blocked));
-        assert_eq!(role_of(&world, other, blocked), None, "its own exchanges wait too");
+        assert_eq!(role_of(&world, other, blocked), None, "the blocked member's outgoing exchanges wait too");
         world.run_for(MS(51));
         assert_eq!(role_of(&world, other, blocked).as_deref(), Some("web"), "{arrives}");
     }
@@ -105,11 +112,11 @@ fn what_waits_is_taken_up_one_by_one_and_the_next_block_stops_it() {
     let before = received(&world);
     world.run_for(MS(35));
     let taken = received(&world) - before;
-    assert!((2..=3).contains(&taken), "{taken} packets in 35 ms, with what else waits");
+    assert!((2..=3).contains(&taken), "{taken} packets were handled in 35 ms");
     world.block(blocked, MS(1_000));
     let before = received(&world);
     world.run_for(MS(999));
     assert_eq!(received(&world), before);
     world.run_for(MS(3_000));
-    assert!(received(&world) > before + 10, "it has caught up");
+    assert!(received(&world) > before + 10, "the member has caught up");
 }

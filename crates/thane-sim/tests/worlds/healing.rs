@@ -22,7 +22,7 @@ fn all_heal(divisions: &[Division]) {
     let mut failures = Vec::new();
     for (division, result) in divisions.iter().zip(results) {
         match result {
-            Ok(it) => println!("{division}: one again after {:.0?}, at most {:.0?}", it.took, it.bound),
+            Ok(it) => println!("{division}: healed after {:.0?}; the bound is {:.0?}", it.took, it.bound),
             Err(unhealed) => failures.push(unhealed.to_string()),
         }
     }

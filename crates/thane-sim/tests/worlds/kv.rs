@@ -184,7 +184,7 @@ impl Cluster {
         while (1..self.hosts.len()).any(|at: usize| versions(self, at) != versions(self, 0)) {
             assert!(
                 self.world.now().since(since) < most,
-                "seed {}: they do not agree after {most:?}: {:?}; {:?}",
+                "seed {}: the stores still differ after {most:?}: {:?}; {:?}",
                 self.world.seed(),
                 self.all(),
                 self.hosts
@@ -381,7 +381,7 @@ fn set_back(seed: u64, is_blind: bool) -> Vec<String> {
             _ => i64::MIN,
         });
         if found != sum {
-            wrong.push(format!("n{at} has counted {found} and not {sum}"));
+            wrong.push(format!("n{at} counted {found} instead of {sum}"));
         }
     }
     wrong

@@ -32,7 +32,7 @@ fn where_nothing_happens_nothing_is_measured() {
     assert!(report.traffic.stream_bytes > 0.0 && report.traffic.busiest_bytes >= report.traffic.packet_bytes);
     let sent: u64 = report.samples.iter().map(|sample| sample.packets).sum();
     let rate = sent as f64 / 20.0 / report.seconds;
-    assert!((rate - report.traffic.packets).abs() < 0.1, "{rate} beside {:?}", report.traffic);
+    assert!((rate - report.traffic.packets).abs() < 0.1, "{rate}, compared with {:?}", report.traffic);
 }
 
 #[test]
@@ -50,9 +50,9 @@ fn every_live_member_knows_of_a_crash_and_the_times_are_in_order() {
     assert_eq!((report.alarms.wrong, report.views_wrong_at_end), (0, 0));
     let [agreement] = &report.agreements[..] else { panic!("{:?}", report.agreements) };
     let slowest = report.crashes.iter().filter_map(|crash| crash.last).fold(0.0, f64::max);
-    assert!((agreement.after.unwrap() - slowest).abs() < 0.2, "{agreement:?} beside {slowest}");
+    assert!((agreement.after.unwrap() - slowest).abs() < 0.2, "{agreement:?}, compared with {slowest}");
     let most = report.samples.iter().map(|sample| (sample.differing, sample.wrong_entries)).max().unwrap();
-    assert_eq!(most, (27, 81), "for a while everybody lists three who are not there");
+    assert_eq!(most, (27, 81), "for a while, every member still lists the three crashed members");
 }
 
 #[test]
@@ -135,7 +135,7 @@ fn a_cluster_that_starts_is_followed_from_the_first_member_on() {
         // The last member cannot know all its peers at the instant that it starts.
         assert!(starts.contains(&last) && last < complete && complete < 60.0, "{setup}: {start:?}");
         assert!(report.formed_before.is_none() && report.view_sizes > 1 && report.views_wrong_at_end == 0);
-        assert!(report.seconds < 60.0, "{setup}: it ends when all agree");
+        assert!(report.seconds < 60.0, "{setup}: the run ends once all lists converge");
     }
     let report = run("nodes=10, fault=join 5 at 5s, duration=30s", 11);
     assert_eq!((report.samples.last().unwrap().up, report.views_wrong_at_end), (15, 0));
@@ -275,7 +275,10 @@ fn news_of_those_that_were_cut_off_is_late_and_not_wrong() {
             (alarms.cut_off, alarms.outdated)
         });
         let (before, after) = alarms.fold((0, 0), |sum, it| (sum.0 + it.0, sum.1 + it.1));
-        assert!(before > 0 && after > 0, "{fault}: {before} declared it failed before, {after} after");
+        assert!(
+            before > 0 && after > 0,
+            "{fault}: {before} members declared it failed before the fault ended, {after} afterwards"
+        );
     }
     // One member being cut off does not excuse false alarms about the others.
     let lossy = "nodes=12, probe_interval=500ms, suspicion_mult=1, suspicion_max_timeout_mult=1, tcp_pings=false, \
@@ -306,7 +309,7 @@ fn slow_and_blocked_members_are_suspected_and_are_not_wronged() {
         let report = run(&format!("nodes=12, detector=swim, fault={fault}, duration=90s"), 16);
         assert_eq!(report.alarms.impaired > 0, of_it, "{fault}: {:?}", report.alarms);
         assert_eq!(report.alarms.wrong_at_healthy, 0, "{fault}: {:?}", report.alarms);
-        assert_eq!(report.views_wrong_at_end, 0, "{fault}: it is taken back");
+        assert_eq!(report.views_wrong_at_end, 0, "{fault}: the member is listed as alive again");
     }
     let fast = run("nodes=12, detector=swim, fault=slow 1ms of node-3 at 2s for 40s, duration=60s", 17);
     assert_eq!((fast.alarms.impaired, fast.alarms.wrong), (0, 0), "{:?}", fast.alarms);
@@ -348,7 +351,7 @@ fn liars_take_no_number_of_a_member() {
     let report = run(setup, 22);
     assert_eq!(report.crashes.iter().map(|it| &*it.member).collect::<Vec<_>>(), ["node-9"]);
     assert_eq!((report.samples.last().unwrap().up, report.views_wrong_at_end), (8, 0));
-    assert_eq!(report, run(setup, 22), "the same seed gives the same lies");
+    assert_eq!(report, run(setup, 22), "the same seed gives the same byzantine messages");
 }
 
 #[test]
@@ -527,7 +530,7 @@ fn a_file_says_the_same_as_keys_and_values() {
     )
     .unwrap();
     assert_eq!(from_file.arguments(), parsed.arguments());
-    assert_eq!(from_file.faults.len(), 2, "those of the scenario are replaced");
+    assert_eq!(from_file.faults.len(), 2, "the scenario's faults are replaced");
     for (file, what) in [
         ("nodes = 3\nloss = 5\n", "line 2: loss"),
         ("[network]\nnodes = 3\n", "line 2: 'nodes' belongs in the table 'cluster'"),

@@ -95,6 +95,10 @@ fn a_leave_is_seen_as_a_leave_with_few_retransmissions_and_loss() {
         // The only remaining failures are at members that miss the leave message itself, and then probe the leaver.
         assert!(seen.failed <= at_most, "{members} members, {loss} lost: {seen:?}");
         assert!(seen.without_intent <= at_most, "{members} members, {loss} lost: {seen:?}");
-        assert_eq!(u64::from(seen.left), count * (members as u64 - 1), "all hear of it in the end");
+        assert_eq!(
+            u64::from(seen.left),
+            count * (members as u64 - 1),
+            "every member eventually learns of the leave"
+        );
     }
 }

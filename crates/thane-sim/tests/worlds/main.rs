@@ -1,7 +1,7 @@
 //! Tests in simulated worlds. They share one binary, so that the generic world is compiled only once.
 
-#![allow(clippy::unwrap_used, reason = "a test stops at the first surprise")]
-#![allow(clippy::print_stdout, reason = "a test names its seeds, and tells what it measured")]
+#![allow(clippy::unwrap_used, reason = "tests should panic on unexpected results")]
+#![allow(clippy::print_stdout, reason = "tests print their seeds and measurements")]
 
 mod both_ways;
 mod bursts;

@@ -86,17 +86,17 @@ fn recreate(seed: u64, bug: Option<fn() -> Box<dyn Saboteur>>) -> Result<Duratio
     world.start(moved);
     join(&mut world, moved, hosts[0]);
     let from = world.now();
-    let what = format!("seed {seed}: {} hosts, {crash:?}, made anew after {pause:?}", hosts.len());
+    let what = format!("seed {seed}: {} hosts, {crash:?}, re-created after {pause:?}", hosts.len());
     if !world.run_until(within, |world| is_found(world, moved)) {
-        return Err(format!("{what}: not found in time"));
+        return Err(format!("{what}: the new address was not found in time"));
     }
     let took = world.now().since(from);
     world.run_for(SECOND * 60);
     if world.hosts().any(|host| world.node(host).is_none()) {
-        return Err(format!("{what}: somebody has stopped"));
+        return Err(format!("{what}: a member has stopped"));
     }
     if !hosts.iter().all(|host| is_found(&world, *host)) {
-        return Err(format!("{what}: somebody was lost later"));
+        return Err(format!("{what}: a member was lost later"));
     }
     Ok(took)
 }
@@ -110,7 +110,7 @@ fn who_is_made_anew_elsewhere_is_found_by_all_within_seconds() {
     assert!(wrong.is_empty(), "{} of {}: {wrong:#?}", wrong.len(), results.len());
     let mut took: Vec<Duration> = results.into_iter().flatten().collect();
     took.sort_unstable();
-    println!("found after {:?} in the middle, {:?} at most", took[took.len() / 2], took.last().unwrap());
+    println!("found after {:?} (median), {:?} (maximum)", took[took.len() / 2], took.last().unwrap());
 }
 
 #[derive(Debug)]
@@ -148,7 +148,7 @@ fn a_member_that_does_not_free_its_name_is_found_out() {
     // With these seeds, it returns to a cluster of 18 before its crash is detected, so only the leave message can help.
     let seeds = (0..20).map(|n| 128 * n + 15);
     let wrong = seeds.filter(|seed| recreate(*seed, Some(|| Box::new(Rude))).is_err()).count();
-    assert!(wrong > 10, "only {wrong} of 20 runs with the bug are found wrong");
+    assert!(wrong > 10, "only {wrong} of 20 runs caught the planted bug");
 }
 
 /// If two live hosts share a name, one stays and the other stops, without disturbing the rest of the cluster.
@@ -168,11 +168,14 @@ fn of_two_namesakes_one_stays() {
         let ended = world.run_until(SECOND * 60, |world| {
             [hosts[1], twin].iter().filter(|host| world.node(**host).is_some()).count() == 1
         });
-        assert!(ended, "seed {seed}: both go on, or none");
+        assert!(ended, "seed {seed}: exactly one of the two must keep running");
         world.run_for(SECOND * 60);
         let stays = if world.node(twin).is_some() { twin } else { hosts[1] };
         assert!(world.node(stays).is_some(), "seed {seed}: both have stopped");
-        assert!(seed & 32 == 0 || stays == hosts[1], "seed {seed}: the one that everybody knew has to go");
+        assert!(
+            seed & 32 == 0 || stays == hosts[1],
+            "seed {seed}: the original holder of the name was stopped"
+        );
         for host in hosts.iter().filter(|host| **host != hosts[1]).chain([&stays]) {
             assert!(is_found(&world, *host), "seed {seed}: {} is not known to all", world.name(*host));
         }

@@ -28,7 +28,8 @@ fn news_cross_between_regions_in_few_copies_and_are_everywhere_as_soon() {
         let of = |key: &str| (measured(&without, key), measured(&with, key));
         let ((bytes, bytes_near), (last, last_near)) = (of("between_bytes"), of("event_all"));
         println!(
-            "seed {seed}: {bytes:.0} and {bytes_near:.0} bytes a second, last after {last:.3} and {last_near:.3} s"
+            "seed {seed}: {bytes:.0} and {bytes_near:.0} bytes per second, last after {last:.3} and \
+             {last_near:.3} s"
         );
         assert!(bytes_near < bytes * 0.25, "seed {seed}");
         assert!(last_near <= last, "seed {seed}");
@@ -74,7 +75,8 @@ fn a_lonely_member_hears_as_soon_as_before() {
             measured(&run(&setup, seed), "event_all")
         });
         println!(
-            "seed {seed}: the last member hears after {without:.3} s, and after {with:.3} s with near peers first"
+            "seed {seed}: the last delivery takes {without:.3} s without proximity-aware gossip, and \
+             {with:.3} s with it"
         );
         assert!(with <= without * 1.05, "seed {seed}");
     }

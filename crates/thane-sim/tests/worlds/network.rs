@@ -84,7 +84,7 @@ fn two_nodes_join_and_each_is_told_of_the_other() {
         let told = world
             .observer()
             .first(holder, |event| matches!(event, Event::Joined(it) if &*it.member.name == about));
-        assert!(told.is_some(), "{holder:?} was not told that {about} joined");
+        assert!(told.is_some(), "{holder:?} did not learn that {about} joined");
     }
 }
 
@@ -94,7 +94,7 @@ fn a_healthy_cluster_accuses_nobody_for_ten_minutes() {
     world.run_for(600 * SECOND);
     assert!(all_alive(&world, &hosts));
     let bad = |event: &Event| matches!(event, Event::Suspected(_) | Event::Failed(_) | Event::Left(_));
-    assert_eq!(world.observer().count(bad), 0, "somebody was accused in a healthy cluster");
+    assert_eq!(world.observer().count(bad), 0, "a member was accused in a healthy cluster");
 }
 
 #[test]
@@ -107,8 +107,8 @@ fn a_crash_is_found_by_all_within_the_longest_suspicion() {
         let found = world.run_until(at_most, |world| {
             hosts[..4].iter().all(|host| sees(world, *host, hosts[4], Status::Failed))
         });
-        assert!(found, "{crash:?} was not found within {at_most:?}");
-        assert!(all_alive(&world, &hosts[..4]), "and nobody else was harmed");
+        assert!(found, "{crash:?} was not detected within {at_most:?}");
+        assert!(all_alive(&world, &hosts[..4]), "no other member may be affected");
     }
 }
 
@@ -120,7 +120,7 @@ fn a_crashed_process_comes_back_under_its_name() {
     world.start(hosts[1]);
     let first = world.addr(hosts[0]);
     world.command(hosts[1], |node, now| node.join(now, &[first], Replay::Ignore).unwrap());
-    assert!(world.run_until(60 * SECOND, |world| all_alive(world, &hosts)), "it did not come back");
+    assert!(world.run_until(60 * SECOND, |world| all_alive(world, &hosts)), "the member did not come back");
 }
 
 #[test]
@@ -131,9 +131,9 @@ fn a_graceful_leave_is_left_everywhere_and_never_failed() {
     let left = |world: &World<Diary>| {
         world.node(hosts[2]).is_none() && rest.iter().all(|host| sees(world, *host, hosts[2], Status::Left))
     };
-    assert!(world.run_until(30 * SECOND, left), "the leave did not reach everybody");
+    assert!(world.run_until(30 * SECOND, left), "the leave did not reach every member");
     world.run_for(300 * SECOND);
-    assert!(left(&world), "it did not stay left");
+    assert!(left(&world), "the member is no longer listed as left");
     assert_eq!(world.observer().count(|event| matches!(event, Event::Failed(_))), 0);
     assert_eq!(world.tally().leaves, 1);
 }
@@ -154,9 +154,9 @@ fn a_node_that_was_paused_for_long_accuses_nobody() {
     world.pause(hosts[3], 60 * SECOND);
     assert!(world.run_until(60 * SECOND, |world| sees(world, hosts[0], hosts[3], Status::Failed)));
     let within = bound(&world, &hosts);
-    assert!(world.run_until(within, |world| all_alive(world, &hosts)), "it did not come back");
+    assert!(world.run_until(within, |world| all_alive(world, &hosts)), "the member did not come back");
     let wrong = world.observer().first(hosts[3], |event| matches!(event, Event::Failed(_)));
-    assert_eq!(wrong, None, "the paused node held others for failed");
+    assert_eq!(wrong, None, "the paused node declared other members failed");
 }
 
 #[test]
@@ -170,12 +170,15 @@ fn a_long_partition_heals_by_itself() {
                 .all(|b| sees(world, *a, *b, Status::Failed) && sees(world, *b, *a, Status::Failed))
         })
     };
-    assert!(world.run_until(120 * SECOND, split), "the sides did not take each other for failed");
-    // Longer than dead members are gossiped to.
+    assert!(world.run_until(120 * SECOND, split), "the two sides did not declare each other failed");
+    // Wait until the dead members no longer receive gossip.
     world.run_for(300 * SECOND);
     world.network_mut().heal();
     let within = bound(&world, &hosts);
-    assert!(world.run_until(within, |world| all_alive(world, &hosts)), "it did not heal within {within:?}");
+    assert!(
+        world.run_until(within, |world| all_alive(world, &hosts)),
+        "the cluster did not heal within {within:?}"
+    );
     assert!(world.tally().packets_cut > 0);
 }
 
@@ -213,7 +216,7 @@ fn user_events_and_tags_reach_everybody_once_over_a_bad_network() {
     let tagged = |world: &World<Diary>| {
         hosts.iter().all(|host| world.node(*host).and_then(|node| node.member("n4")).unwrap().tags() == tags)
     };
-    assert!(world.run_until(within, tagged), "the tags did not reach everybody");
+    assert!(world.run_until(within, tagged), "the tags did not reach every member");
     world.run_for(60 * SECOND);
     assert!(hosts.iter().all(|host| told(&world, *host) == 5), "an event was delivered twice");
     let tally = world.tally();
@@ -330,16 +333,16 @@ fn a_slow_process_answers_one_after_the_other_and_forgets_what_its_buffer_does_n
     let delivered = |world: &World<Diary>| world.tally().packets_delivered;
     world.slow(hosts[1], Duration::from_millis(50), 60 * SECOND);
     world.run_for(20 * SECOND);
-    assert!(world.tally().inputs_queued > 0, "nothing ever waited");
+    assert!(world.tally().inputs_queued > 0, "no input was ever queued");
     assert_eq!(world.tally().slowdowns, 1);
-    assert!(all_alive(&world, &hosts), "50 ms each are fast enough");
+    assert!(all_alive(&world, &hosts), "50 ms per input is fast enough");
     // Two inputs per second are not enough even for the probes.
     world.slow(hosts[1], Duration::from_millis(500), 60 * SECOND);
     let before = delivered(&world);
     world.run_for(60 * SECOND);
     assert!(delivered(&world) > before);
     let accused = |event: &Event| matches!(event, Event::Suspected(it) if &*it.member.name == "n1");
-    assert!(world.observer().count(accused) > 0, "nobody noticed how slow it is");
+    assert!(world.observer().count(accused) > 0, "no member suspected the slow node");
     // It recovers fully once its speed is restored.
     let within = bound(&world, &hosts);
     assert!(world.run_until(within, |world| all_alive(world, &hosts)));
@@ -377,7 +380,7 @@ fn packets_that_are_too_large_for_the_way_are_lost_and_streams_bring_what_they_c
         world.observer().0.iter().filter(user).count()
     };
     assert!(world.run_until(within, |world| hosts.iter().all(|host| told(world, *host) == 5)));
-    assert!(world.tally().packets_oversized > 0, "everything fitted");
+    assert!(world.tally().packets_oversized > 0, "no packet exceeded the MTU");
 }
 
 #[test]
@@ -395,7 +398,7 @@ fn what_one_half_says_reaches_the_other_over_a_host_that_reaches_both() {
         let heard = |host: &HostId| world.observer().first(*host, |event| matches!(event, Event::User(_)));
         hosts.iter().all(|host| heard(host).is_some())
     };
-    assert!(world.run_until(40 * SECOND, heard), "the bridge does not hold");
+    assert!(world.run_until(40 * SECOND, heard), "the events did not cross the bridge");
     assert!(world.tally().packets_cut > 0);
     world.run_for(60 * SECOND);
     let within = bound(&world, &hosts);
@@ -408,8 +411,8 @@ fn a_member_that_hears_nothing_every_twenty_seconds_is_there_again_when_it_ends(
     let deaf = LinkFault::between(Hosts::All, Hosts::Only(vec![hosts[5]]), Effect::Cut);
     world.fault_for(deaf.flapping(20 * SECOND, 20 * SECOND), 130 * SECOND);
     world.run_for(131 * SECOND);
-    assert_eq!(world.tally().flaps, 3, "on at 0, 40, 80 and 120 seconds");
-    assert_eq!(world.network().faults().count(), 0, "it has ended");
+    assert_eq!(world.tally().flaps, 3, "the fault turns on at 0, 40, 80 and 120 seconds");
+    assert_eq!(world.network().faults().count(), 0, "the fault has ended");
     let within = bound(&world, &hosts);
     assert!(world.run_until(within, |world| all_alive(world, &hosts)));
 }

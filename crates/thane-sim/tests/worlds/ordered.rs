@@ -68,7 +68,7 @@ impl Cluster {
         cluster.world.run_for(Duration::from_secs(5));
         let Reply::Routes { routes, card, .. } = cluster.tell(7, Request::Routes(vec![TOPIC.to_owned()]))
         else {
-            panic!("routes are answered with routes")
+            panic!("unexpected reply to a request for routes")
         };
         assert_eq!(card.map(|card: Card| card.voters.len()), Some(VOTERS));
         let topics::authority::Route::Ordered { topic, .. } = routes[0] else { panic!("{routes:?}") };
@@ -78,7 +78,7 @@ impl Cluster {
 
     fn ask(&mut self, at: usize, command: TopicCommand) -> TopicAnswer {
         let answer = self.world.command(self.hosts[at], |node, now| node.command_topics(now, command));
-        answer.expect("it runs").unwrap()
+        answer.expect("the process is running").unwrap()
     }
 
     fn tell(&mut self, at: usize, request: Request) -> Reply {
@@ -98,7 +98,7 @@ impl Cluster {
         let Reply::Ahead(ahead) =
             self.tell(at, Request::Ahead { topic: self.topic, payloads: payloads.clone() })
         else {
-            panic!("what travels ahead has a number")
+            panic!("expected the sequence number of the messages sent early")
         };
         let sender: Sender = match self.tell(at, Request::Routes(Vec::new())) {
             Reply::Routes { sender, .. } => sender,
@@ -134,7 +134,7 @@ impl Cluster {
         let mut told: BTreeMap<String, Vec<Heard>> = BTreeMap::new();
         for at in 0..MEMBERS {
             let TopicAnswer::Read { items, .. } = self.ask(at, read.clone()) else {
-                panic!("reading gives items")
+                panic!("unexpected reply to a read")
             };
             let heard = items.into_iter().map(|item: Delivery| match item {
                 Delivery::Message {
@@ -177,7 +177,7 @@ fn all_members_are_told_what_was_decided_in_one_order() {
         let told: BTreeMap<String, Vec<Heard>> = cluster.told();
         assert_eq!(one_order(&cluster.wanted, &told), [""; 0], "seed {seed}");
         for (member, heard) in told {
-            assert_eq!(heard.len() as u64 + 1, cluster.next, "seed {seed}: {member} lacks some");
+            assert_eq!(heard.len() as u64 + 1, cluster.next, "seed {seed}: {member} is missing messages");
         }
     }
 }

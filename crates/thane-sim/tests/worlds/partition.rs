@@ -85,9 +85,9 @@ impl Divided {
         // Each side retries reaped members about every fourth interval, and may first pick some that are really gone.
         let within = self.world.node(*self.hosts.last().unwrap()).unwrap().config().reconnect_interval * 40
             + self.bound();
-        assert!(self.until(within, |it| it.all_see(running)), "it did not heal within {within:?}");
+        assert!(self.until(within, |it| it.all_see(running)), "the cluster did not heal within {within:?}");
         let took = self.world.now().since(healed);
-        println!("{} hosts, divided at {}: healed after {took:?}", self.hosts.len(), self.at);
+        println!("{} hosts, partitioned at {}: healed after {took:?}", self.hosts.len(), self.at);
     }
 
     /// Whether every running node lists exactly `count` members as alive.

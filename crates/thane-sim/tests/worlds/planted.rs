@@ -84,7 +84,7 @@ fn broken_by(bug: &(impl Saboteur + Clone + 'static)) -> String {
         let host = world.hosts().nth(BROKEN).unwrap();
         world.sabotage(host, bug.clone());
     };
-    found(&scenario(), prepare).expect_err("no checker saw the planted bug")
+    found(&scenario(), prepare).expect_err("no checker caught the planted bug")
 }
 
 /// Creates a replacement node from the old node's state, as modified by `what`.
@@ -310,7 +310,7 @@ fn query_broken_by(bug: fn(Time, Output) -> Vec<Output>) -> String {
             world.sabotage(host, Outputs(bug));
         }
     };
-    found(&scenario(), prepare).expect_err("no checker saw the planted bug")
+    found(&scenario(), prepare).expect_err("no checker caught the planted bug")
 }
 
 #[test]

@@ -2,9 +2,9 @@
 //! rejoin repeatedly and are partitioned. Events are sent in bursts over a network that drops, duplicates and reorders
 //! packets.
 //!
-//! A member must deliver an event at most once across all its runs. It must deliver it at least once if any node that
-//! is running at the end has delivered it, unless the member declined it. The only exception is the last half second
-//! before a crash, which may not have reached the disk.
+//! A member must deliver an event at most once across all its runs. If any node that is running at the end
+//! has delivered the event, the member must deliver it too, unless it joined without replay. The only
+//! exception is the last half second before a crash, which may not have reached the disk.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
@@ -85,10 +85,7 @@ impl Observer for Watch {
 
 /// The kinds of faults that a run may contain.
 #[derive(Debug, Clone, Copy)]
-#[allow(
-    clippy::struct_excessive_bools,
-    reason = "each is a thing that may happen or not, apart from the others"
-)]
+#[allow(clippy::struct_excessive_bools, reason = "each field enables an independent kind of fault")]
 struct Story {
     /// Running and restarted members join their peers without replay.
     joins: bool,
@@ -137,7 +134,7 @@ impl Run {
             returns: BTreeMap::new(),
             heals: None,
         };
-        assert!(run.world.run_until(90 * SECOND, all_alive), "seed {seed}: no cluster");
+        assert!(run.world.run_until(90 * SECOND, all_alive), "seed {seed}: the cluster did not form");
         // A member that crashes before its first lines are written restarts as if it had never joined.
         run.world.run_for(2 * UNWRITTEN);
         for &host in &run.hosts {
@@ -168,7 +165,11 @@ impl Run {
         let latest = self.returns.values().max().copied().unwrap_or(end);
         self.world.run_to(latest);
         self.bring_back(latest);
-        assert!(self.world.run_until(1200 * SECOND, all_alive), "seed {}: no cluster", self.world.seed());
+        assert!(
+            self.world.run_until(1200 * SECOND, all_alive),
+            "seed {}: the cluster did not form",
+            self.world.seed()
+        );
         self.world.run_for(300 * SECOND);
     }
 
@@ -287,7 +288,9 @@ impl Run {
             let keeps_a_file = process.host.index() != FORGETFUL;
             let unwritten = watch.crashed.get(&life).is_some_and(|crash| then + UNWRITTEN >= *crash);
             if life == *process || (keeps_a_file && !unwritten) {
-                wrong.push(format!("{process} delivered {event} again, which {life} had at {then}"));
+                wrong.push(format!(
+                    "{process} delivered {event} again, although {life} had delivered it at {then}"
+                ));
             }
         }
         // Running processes spread every event that they have delivered since they started.
@@ -318,9 +321,7 @@ impl Run {
             let has_declined = life.host.index() == FORGETFUL && watch.joined.contains(life);
             let Some(from) = self.follows_from.get(life).filter(|_| has_declined) else { continue };
             if self.sent_at[event] + 60 * SECOND < *from {
-                wrong.push(format!(
-                    "{life}, which knows nothing of earlier lives, delivered history: {event}"
-                ));
+                wrong.push(format!("{life} has no snapshot, but delivered the old event {event}"));
             }
         }
         wrong

@@ -40,10 +40,10 @@ fn the_rules_miss_and_cost_what_is_known_of_them() {
         let ours: Estimate = Estimate { error, ..figures.missed };
         assert!(
             ours.agrees_with(missed / 100.0, 0.0),
-            "{name}, loss {loss}: missed {ours:?}, known {missed} %"
+            "{name}, loss {loss}: missed {ours:?}, reference {missed} %"
         );
         let ours: Estimate = figures.copies;
-        assert!(ours.agrees_with(copies, 0.05), "{name}, loss {loss}: copies {ours:?}, known {copies}");
+        assert!(ours.agrees_with(copies, 0.05), "{name}, loss {loss}: copies {ours:?}, reference {copies}");
     }
 }
 
@@ -66,7 +66,7 @@ fn comparing_reaches_the_rest() {
     ] {
         let figures: Figures = measured(name, loss);
         let (Some(min), Some(max)) = (figures.periods_min, figures.periods_max) else {
-            panic!("{name}, loss {loss}: it never ended");
+            panic!("{name}, loss {loss}: anti-entropy never finished");
         };
         assert!(at_least <= min && max <= at_most, "{name}, loss {loss}: {min} to {max} periods");
         println!("{name}, loss {loss}: {min} to {max} periods");

@@ -1,5 +1,5 @@
-//! The service directory in simulated clusters. Every member converges to each owner's records, only the owner can
-//! change them, and a flapping check does not flood the cluster.
+//! The service catalog in simulated clusters. Every member converges to each owner's records, only the owner
+//! can change them, and a flapping check does not flood the cluster.
 
 mod freshness;
 
@@ -44,7 +44,10 @@ impl Catalog {
                     self.records.remove(&name);
                 }
                 Change::Written { owner, id, record } => {
-                    assert!(self.members.contains_key(&owner), "a record of {owner}, who is no member");
+                    assert!(
+                        self.members.contains_key(&owner),
+                        "the catalog has a record of {owner}, which is not a member"
+                    );
                     self.records.entry(owner).or_default().insert(id, record);
                 }
                 Change::Removed { owner, id } => {
@@ -178,7 +181,7 @@ impl Cluster {
             assert_eq!(
                 found,
                 self.said[at].0,
-                "seed {}: n{at} has lost what it had written",
+                "seed {}: n{at} lost records that it had persisted",
                 self.world.seed()
             );
         }
@@ -226,7 +229,7 @@ impl Cluster {
         while !self.is_settled() {
             assert!(
                 self.world.now().since(since) < most,
-                "seed {}: they do not agree after {most:?}: {:?}; but the owners say {:?}",
+                "seed {}: the catalogs are still wrong after {most:?}: {:?}; the owners have {:?}",
                 self.world.seed(),
                 self.catalogs.iter().map(short).collect::<Vec<_>>(),
                 self.all_said().keys().collect::<Vec<_>>()
@@ -477,7 +480,7 @@ fn who_is_started_anew_without_services_has_none() {
         cluster.world.run_for(Duration::from_secs(1));
     }
     cluster.world.run_for(Duration::from_secs(60));
-    assert!(!is_known(&mut cluster), "a member has told it to another one again");
+    assert!(!is_known(&mut cluster), "a forgotten record came back through a peer");
 }
 
 #[test]
@@ -496,7 +499,7 @@ fn a_failed_member_is_told_at_once_and_keeps_its_records() {
     cluster.look(0);
     assert_eq!(cluster.catalogs[0].members["n1"], Status::Failed);
     assert_eq!(cluster.catalogs[0].records["n1"]["web"], "blue");
-    assert_eq!(cluster.catalogs[0].members["n0"], Status::Alive, "its own member is told too");
+    assert_eq!(cluster.catalogs[0].members["n0"], Status::Alive, "the catalog lists the local member too");
 }
 
 /// The bytes that a cluster of 10 sends while one check changes state 1,000 times in 100 seconds.
@@ -521,10 +524,13 @@ fn a_check_that_flaps_floods_nobody() {
     // A budget per member and second, for 10 members and 100 seconds.
     let most = 2500 * 10 * 100;
     let (found, planted) = (flap(|_| {}), flap(Services::publish_everything));
-    assert!(found < most && planted > most, "{found} and {planted} bytes, of {most}");
+    assert!(
+        found < most && planted > most,
+        "{found} bytes with pacing, {planted} without; the budget is {most}"
+    );
 }
 
-/// Wraps a member's service directory, and counts the bytes that it sends in state exchanges.
+/// Wraps a member's service catalog, and counts the bytes that it sends in state exchanges.
 #[derive(Debug)]
 struct Overheard(Services, Arc<AtomicUsize>);
 
@@ -582,7 +588,7 @@ fn a_cluster_without_records_says_nothing() {
         world.command(*host, |node, now| node.join(now, &[seed], Replay::Ignore));
         world.run_for(Duration::from_secs(20));
     }
-    assert!(said.swap(0, Ordering::Relaxed) < 1000, "newcomers ask once");
+    assert!(said.swap(0, Ordering::Relaxed) < 1000, "a newcomer queries its peers only once");
     world.crash(hosts[3], Crash::Machine);
     world.run_for(Duration::from_secs(200));
     assert_eq!(said.load(Ordering::Relaxed), 0);
@@ -608,7 +614,7 @@ fn a_large_cluster_at_rest_sends_next_to_nothing() {
     let before = sent(&cluster);
     cluster.world.run_for(Duration::from_secs(120));
     let rate = (sent(&cluster) - before) / 120 / 200;
-    assert!(rate < 150, "{rate} bytes a second");
+    assert!(rate < 150, "{rate} bytes per second");
 }
 
 #[test]

@@ -47,7 +47,7 @@ fn large_failure() -> Box<thane_sim::Failure> {
             return failure;
         }
     }
-    unreachable!("every mix of this size has user events")
+    unreachable!("every scenario of this size has user events")
 }
 
 #[test]
@@ -93,7 +93,7 @@ fn a_sweep_tells_of_a_failure_before_it_shrinks_it() {
     });
     let told = told.into_inner().unwrap();
     let shrinking = summary.failures[0].runs;
-    assert!(shrinking > 1, "it was shrunk");
+    assert!(shrinking > 1, "the scenario was shrunk");
     assert_eq!(told, [(format!("{seed} failed"), 1), ("1 done".to_owned(), 1 + shrinking)]);
 }
 

@@ -15,7 +15,7 @@ fn detector(number: usize) -> Detector {
 
 /// Whether `host` lists `other` as failed.
 fn fails(world: &World, host: HostId, other: HostId) -> bool {
-    let node = world.node(host).expect("it runs");
+    let node = world.node(host).expect("the process is running");
     node.members().any(|member| &*member.name == world.name(other) && member.status == Status::Failed)
 }
 
@@ -48,7 +48,7 @@ fn half_of_a_cluster_fails_an_unsteady_member_and_all_agree_once_it_is_well() {
             assert!(nobody_else(world), "seed {seed}");
             all_judged(world)
         });
-        assert!(found, "seed {seed}: not all that follow the rule have failed it");
+        assert!(found, "seed {seed}: some members with the steady rules have not declared it failed");
         let wavers = world.run_until(SECOND * 30, |world| !all_judged(world) || !nobody_else(world));
         assert!(!wavers, "seed {seed}");
         assert!(world.end_fault(fault));

@@ -65,11 +65,11 @@ fn reuse(seed: u64, bug: Option<JoinsWhoeverIsThere>) -> Option<String> {
     let crash = if seed & 8 == 0 { Crash::Process } else { Crash::Machine };
     world.crash(gone, crash);
     world.run_for(SECOND * 5 + SECOND * (seed as u32 % 120));
-    // Gossip goes to the address until the crash is detected, and the new owner could not tell it from its own
-    // cluster's.
+    // Gossip is sent to the address until the crash is detected. A new owner of the address could not tell
+    // that gossip from its own cluster's.
     let is_noticed =
         |world: &World<Watch>| shop.iter().all(|host| *host == gone || live(world, *host) == shop.len() - 1);
-    assert!(world.run_until(SECOND * 60, is_noticed), "seed {seed}: nobody notices the death");
+    assert!(world.run_until(SECOND * 60, is_noticed), "seed {seed}: the crash was not detected");
     world.move_host(gone);
     let heir = world.add_host(Config::lan("blog/heir", free));
     world.start(heir);
@@ -92,7 +92,12 @@ fn reuse(seed: u64, bug: Option<JoinsWhoeverIsThere>) -> Option<String> {
     }
     for (hosts, size) in [(&shop, shop.len() - 1), (&blog, blog.len() + 1)] {
         for host in hosts.iter().filter(|host| **host != gone) {
-            assert_eq!(live(&world, *host), size, "seed {seed}: {} has lost others", world.name(*host));
+            assert_eq!(
+                live(&world, *host),
+                size,
+                "seed {seed}: {} no longer lists all members of its cluster",
+                world.name(*host)
+            );
         }
     }
     None
@@ -129,6 +134,6 @@ impl Saboteur for JoinsWhoeverIsThere {
 fn a_member_that_does_not_ask_for_the_name_first_is_found_out() {
     for seed in 0..5 {
         let broken = reuse(seed, Some(JoinsWhoeverIsThere::default()));
-        assert_eq!(broken.as_deref(), Some("clusters that nobody joined stay apart"), "seed {seed}");
+        assert_eq!(broken.as_deref(), Some("clusters never merge without a join"), "seed {seed}");
     }
 }

@@ -58,7 +58,7 @@ fn keeps_every_rule(count: usize) {
     if count >= 300 {
         each_fault_fired(&summary);
         let typical = summary.healed_as_typical as f64 / summary.passed as f64;
-        assert!(typical > 0.5, "only {typical:.2} of the runs healed as fast as is typical");
+        assert!(typical > 0.5, "only {typical:.2} of the runs healed within the typical time");
     }
 }
 
@@ -67,7 +67,7 @@ fn each_fault_fired(summary: &Summary) {
     for (what, count) in summary.tally.iter() {
         assert!(count > 0, "no {what} in the whole sweep");
     }
-    assert_eq!(summary.by_rules.len(), 5, "some rules were never in force: {:?}", summary.by_rules);
+    assert_eq!(summary.by_rules.len(), 5, "some rules were never used: {:?}", summary.by_rules);
     assert!(summary.events_sent > 0 && summary.queries_asked > 0 && summary.keys_rotated > 0);
 }
 

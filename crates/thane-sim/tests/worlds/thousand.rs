@@ -43,7 +43,7 @@ fn bootstrap(seed: u64) -> (u64, Duration) {
     // The cluster stays converged, with no accusations.
     let took = world.now().since_start();
     world.run_for(Duration::from_secs(10));
-    assert!(knows_all(&world), "the cluster did not stay whole");
+    assert!(knows_all(&world), "the cluster did not stay converged");
     println!("{NODES} nodes agreed after {took:?}: {:?}", world.tally());
     (world.trace_hash().value(), took)
 }

@@ -66,13 +66,13 @@ fn topics_go_on_while_a_disk_is_full_and_are_kept_again_afterwards() {
         publish(&mut cluster, &mut readers);
         cluster.world.break_disk(cluster.hosts[1], DiskFault::Full, Duration::from_secs(15));
         publish(&mut cluster, &mut readers);
-        assert!(readers[1].told.len() >= 38, "seed {seed}: {} told", readers[1].told.len());
+        assert!(readers[1].told.len() >= 38, "seed {seed}: {} messages delivered", readers[1].told.len());
         let (topic, payloads) = ("new".to_owned(), vec!["here".into()]);
         cluster.ask(1, TopicCommand::Create { name: topic.clone(), settings: Words::new() }).unwrap();
         cluster.ask(1, TopicCommand::Publish { topic: topic.clone(), time: 1, payloads }).unwrap();
         let read = TopicCommand::Read { topic, from: StartAt::Oldest, count: 9, bytes: 999 };
         let Ok(TopicAnswer::Read { items, .. }) = cluster.ask(1, read) else { panic!("seed {seed}") };
-        assert_eq!(items.len(), 1, "seed {seed}: a topic that is made meanwhile is read at once");
+        assert_eq!(items.len(), 1, "seed {seed}: a topic created in the meantime is readable immediately");
         cluster.world.run_for(Duration::from_secs(30));
         publish(&mut cluster, &mut readers);
         cluster.world.crash(cluster.hosts[1], Crash::Machine);
@@ -83,7 +83,7 @@ fn topics_go_on_while_a_disk_is_full_and_are_kept_again_afterwards() {
         let wrong = topic_kept_its_promises(Order::Sender, &cluster.published, &told, true);
         assert_eq!(wrong, [""; 0], "seed {seed}");
         let errors = cluster.world.node(cluster.hosts[1]).unwrap().counters().topic_writes_failed;
-        assert_eq!(errors, 0, "seed {seed}: of the last process");
+        assert_eq!(errors, 0, "seed {seed}: the last process had write errors");
     }
 }
 
@@ -135,7 +135,7 @@ fn who_was_cut_off_catches_up_while_others_go_on_publishing() {
         publish(&mut cluster, 150);
         let told = ids(&cluster.told(5));
         let missing = cluster.published[..20].iter().filter(|it: &&Published| !told.contains(&it.id)).count();
-        assert_eq!(missing, 0, "seed {seed}: of those that were sent meanwhile");
+        assert_eq!(missing, 0, "seed {seed}: messages sent in the meantime are missing");
     }
 }
 
@@ -220,7 +220,7 @@ fn nothing_is_kept_for_longer_than_it_may_even_if_nothing_new_comes() {
     cluster.world.run_for(Duration::from_secs(60));
     assert!(cluster.all_told().values().all(Vec::is_empty));
     let rows = cluster.world.rows(cluster.hosts[1]).of(topics::NUMBER);
-    assert!(rows.keys().all(|key| key[0] != b'e'), "nor on the disk");
+    assert!(rows.keys().all(|key| key[0] != b'e'), "no messages remain on disk either");
     // A reader at this cursor gets the messages that are published after a restart.
     cluster.world.crash(cluster.hosts[1], Crash::Machine);
     cluster.restart(1);
@@ -295,7 +295,7 @@ fn a_member_that_goes_back_in_time_loses_nothing_that_it_publishes() {
             let told = payloads(&cluster.told(at));
             for number in 0..5 {
                 let wanted = format!("after{number}");
-                assert!(told.contains(&wanted), "seed {seed}: n{at} lacks {wanted}: {told:?}");
+                assert!(told.contains(&wanted), "seed {seed}: n{at} is missing {wanted}: {told:?}");
             }
         }
     }
@@ -320,7 +320,11 @@ fn who_is_not_believed_hears_of_it() {
         other => panic!("{other:?}"),
     };
     cluster.wait_until(|cluster| doubters(cluster, TOPIC) == ("n0 n2".to_owned(), true));
-    assert_eq!(doubters(&mut cluster, "unsigned"), (String::new(), false), "everybody takes that");
+    assert_eq!(
+        doubters(&mut cluster, "unsigned"),
+        (String::new(), false),
+        "an unsigned topic does not depend on trust"
+    );
     cluster.ask(2, TopicCommand::Trust { member: "n1".to_owned(), key: None }).unwrap();
     cluster.wait_until(|cluster| doubters(cluster, TOPIC) == ("n0".to_owned(), false));
     cluster.wait_until(|cluster| cluster.trusts_all_keys(1, 2));

@@ -247,7 +247,7 @@ nothing! { (), Diagnose, ListTopics, MemberKeys, RenewMemberKey, OrderStatus, Ke
 macro_rules! variants {
     ($($command:ident $variant:tt = $request:tt;)+) => {
         impl From<ThaneRequest> for Request {
-            #[allow(unreachable_patterns, reason = "only a command without such a variant comes to the last arm")]
+            #[allow(unreachable_patterns, reason = "the last arm only matches commands without a dedicated variant")]
             fn from(request: ThaneRequest) -> Self {
                 match request {
                     $(ThaneRequest::$command $request => Self::$command $variant,)+

@@ -102,7 +102,7 @@ pub struct Nested<const N: usize>;
 
 impl<T: Wire, const N: usize> Form<T> for Nested<N> {
     fn write(value: &T, w: &mut Writer<'_>) {
-        debug_assert_eq!(value.values(), N, "the head counts the values");
+        debug_assert_eq!(value.values(), N, "the array header matches the number of values");
         value.write(w.array(N));
     }
 

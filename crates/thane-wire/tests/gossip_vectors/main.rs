@@ -1,6 +1,6 @@
 //! Test vectors: bytes captured from memberlist and Serf agents, and crafted inputs with their expected verdicts.
 
-#![allow(clippy::unwrap_used, reason = "a test stops at what it did not expect")]
+#![allow(clippy::unwrap_used, reason = "tests should panic on unexpected results")]
 
 mod captured_packets;
 mod captured_streams;
@@ -99,7 +99,7 @@ fn describe(message: &Message<'_>) -> Value {
             }})
         }
         Message::User(payload) => describe_user(payload),
-        other => panic!("a message the recordings do not have: {other:?}"),
+        other => panic!("unexpected message: {other:?}"),
     }
 }
 
@@ -124,7 +124,7 @@ fn describe_node(node: &NodeState<'_>) -> Value {
         NodeStateKind::Suspect => 1,
         NodeStateKind::Dead => 2,
         NodeStateKind::Left => 3,
-        other => panic!("a state the recordings do not have: {other:?}"),
+        other => panic!("unexpected state: {other:?}"),
     };
     json!({
         "Addr": shown(Some(node.addr)), "Incarnation": node.incarnation, "Meta": shown(node.meta),

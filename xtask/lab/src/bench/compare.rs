@@ -95,7 +95,7 @@ pub(super) fn run(serf: &Path, thane: &Path, wishes: &Wishes) -> Result<Outcome>
 fn starts(serf: &Path, thane: &Path, wishes: &Wishes, results: &mut Results) -> Result<()> {
     let began = Instant::now();
     let rounds = wishes.rounds.unwrap_or(STARTS);
-    println!("==> {rounds} starts of each program");
+    println!("==> starting each binary {rounds} times");
     for round in 0..=rounds {
         for (kind, program) in alone(serf, thane, wishes) {
             let figures = if round == 0 { &mut Figures::default() } else { &mut results.figures };
@@ -110,7 +110,7 @@ fn idle(serf: &Path, thane: &Path, wishes: &Wishes, results: &mut Results) -> Re
     let began = Instant::now();
     for agents in wishes.agents.map_or(IDLERS.to_vec(), |only| vec![only]) {
         for _round in 0..wishes.rounds.unwrap_or(1) {
-            println!("==> {agents} agents idle, in clusters side by side");
+            println!("==> measuring concurrent idle clusters of {agents} agents");
             let clusters = side_by_side(serf, thane, wishes, agents)?;
             idle::measure(&clusters, &mut results.figures)?;
         }
@@ -123,7 +123,10 @@ fn rate(serf: &Path, thane: &Path, wishes: &Wishes, results: &mut Results) -> Re
     let (began, agents) = (Instant::now(), wishes.agents.unwrap_or(RATE_AGENTS));
     for _round in 0..wishes.rounds.unwrap_or(1) {
         for kind in &wishes.kinds {
-            println!("==> {agents} agents, {}: events of one member, faster and faster", kind.name());
+            println!(
+                "==> {agents} agents, {}: sending events from one member at increasing rates",
+                kind.name()
+            );
             let start = || join::unmeasured(*kind, &kind.programs(serf, thane, agents));
             rate::measure(start, &mut results.figures)?;
         }
@@ -141,7 +144,7 @@ fn side_by_side(serf: &Path, thane: &Path, wishes: &Wishes, agents: usize) -> Re
 fn kills(serf: &Path, thane: &Path, wishes: &Wishes, results: &mut Results) -> Result<()> {
     let (began, agents) = (Instant::now(), wishes.agents.unwrap_or(KILLS_AGENTS));
     let kills = wishes.rounds.unwrap_or(KILLS);
-    println!("==> {kills} members are killed, in clusters of {agents} side by side");
+    println!("==> killing {kills} members in each of the concurrent clusters of {agents} agents");
     let mut clusters = side_by_side(serf, thane, wishes, agents)?;
     kills::measure(&mut clusters, kills, &mut results.figures)?;
     results.took.insert(Part::Kills, began.elapsed());
@@ -151,7 +154,7 @@ fn kills(serf: &Path, thane: &Path, wishes: &Wishes, results: &mut Results) -> R
 fn crowds(serf: &Path, thane: &Path, wishes: &Wishes, results: &mut Results) -> Result<()> {
     let began = Instant::now();
     let rounds = wishes.rounds.unwrap_or(CROWDS);
-    println!("==> {rounds} agents of each program that know {} members", crowd::CROWD);
+    println!("==> measuring {rounds} agents of each binary with {} known members", crowd::CROWD);
     crowd::answer_pings()?;
     for _round in 0..rounds {
         for (kind, program) in alone(serf, thane, wishes) {

@@ -74,16 +74,16 @@ pub(super) fn run(mut arguments: Arguments) -> Result<Outcome> {
     let logs = arguments.value("--logs", PathBuf::new())?;
     let json = arguments.value("--json", PathBuf::new())?;
     arguments.finish()?;
-    ensure!(kills > 0, "there must be something to compare: at least one kill");
-    println!("==> Serf, to compare with");
+    ensure!(kills > 0, "at least one kill is required");
+    println!("==> finding Serf for the comparison");
     let serf =
         serf::find_or_install()?.context("`serf` is not installed, and is required for the comparison")?;
     let thane = if program.is_empty() {
         swarm::build_release()?
     } else {
-        process::find(&program).with_context(|| format!("cannot find the program `{program}`"))?
+        process::find(&program).with_context(|| format!("cannot find the binary `{program}`"))?
     };
-    println!("==> three clusters of {agents} agents each; victims and pauses are drawn from --seed {seed}");
+    println!("==> three clusters of {agents} agents each; victims and pauses are chosen with --seed {seed}");
     let mut clusters = start(&serf, &thane, agents, &logs)?;
     let mut rng = SimRng::new(seed, "bench", 0);
     for round in 1..=kills {
@@ -97,7 +97,8 @@ pub(super) fn run(mut arguments: Arguments) -> Result<Outcome> {
         strike(&mut clusters, Blow::Pause, victim)?;
     }
     println!(
-        "==> a storm of {storm:?}: in each second one more member is stopped or starved for 1 to 8 seconds"
+        "==> a storm of {storm:?}: every second, another member is paused or starved of CPU for 1 to 8 \
+         seconds"
     );
     let spells = storm::rage(&mut clusters, storm, &mut rng)?;
     let report = report::Report::of(&clusters, &spells);
@@ -119,7 +120,7 @@ fn start(serf: &Path, thane: &Path, agents: usize, logs: &Path) -> Result<Vec<Cl
     {
         let logs = (logs != Path::new("")).then(|| logs.join(kind));
         let mut herd = Herd::start(&programs, Place::loopback(number as u8), logs.as_deref())?;
-        herd.wait_for_all(PATIENCE).with_context(|| format!("the cluster {kind}"))?;
+        herd.wait_for_all(PATIENCE).with_context(|| format!("in the {kind} cluster"))?;
         println!("    {kind}: membership is complete");
         let (killed, paused) = (Times::default(), Times::default());
         clusters.push(Cluster { kind, herd, killed, paused, alarms: Vec::new(), others_told: 0 });

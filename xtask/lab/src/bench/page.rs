@@ -27,13 +27,13 @@ th, td { text-align: right; padding: .2rem .6rem; border-bottom: 1px solid var(-
 
 pub(super) fn page(figures: &Figures) -> String {
     let mut out = format!(
-        "<!doctype html>\n<html lang=\"en\">\n<meta charset=\"utf-8\">\n\
-         <meta name=\"viewport\" content=\"width=device-width\">\n<title>Thane beside Serf</title>\n\
-         <style>{STYLE}</style>\n<h1>Thane beside Serf</h1>\n\
-         <p>The same work on one machine, in turn: agents of Serf, agents of Thane, and half of each.</p>\n"
+        "<!doctype html>\n<html lang=\"en\">\n<meta charset=\"utf-8\">\n<meta name=\"viewport\" \
+         content=\"width=device-width\">\n<title>Thane compared with \
+         Serf</title>\n<style>{STYLE}</style>\n<h1>Thane compared with Serf</h1>\n<p>The same workloads, \
+         run in turn on one machine: Serf agents, Thane agents, and a mix of both.</p>\n"
     );
-    out.push_str("<h2>As good as Serf, so many times</h2>\n");
-    out.push_str("<p>Medians. Right of the line is better than Serf.</p>\n");
+    out.push_str("<h2>Improvement over Serf</h2>\n");
+    out.push_str("<p>Medians. Values to the right of the line are better than Serf's.</p>\n");
     out.push_str(&plot::overview(figures));
     for part in Part::ALL {
         let of_part: Vec<&Figure> = figures.iter().filter(|figure| figure.what.part == part).collect();
@@ -50,8 +50,9 @@ pub(super) fn page(figures: &Figures) -> String {
 }
 
 fn table(figures: &Figures) -> String {
-    let mut out =
-        String::from("<h2>All figures</h2>\n<p>Medians, and the least to the most.</p>\n<table>\n<tr><th>");
+    let mut out = String::from(
+        "<h2>All figures</h2>\n<p>Medians, with the minimum and maximum.</p>\n<table>\n<tr><th>",
+    );
     for kind in Kind::ALL {
         _ = write!(out, "<th>{}", kind.name());
     }

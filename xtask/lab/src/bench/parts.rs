@@ -79,15 +79,19 @@ impl Part {
                 "Time until membership is complete, when agents start simultaneously and join through one running agent."
             }
             Self::Idle => {
-                "Nothing happens, for as long as it takes until each has exchanged its state once. What a node sends, and what it costs."
+                "Traffic, CPU time and memory of an idle node, measured until every member has run one state exchange."
             }
             Self::Event => {
                 "Time from sending a user event at one member until the other members report it over RPC."
             }
-            Self::Rate => "User events through one member, as fast as goes without one being lost anywhere.",
+            Self::Rate => {
+                "The highest rate at which one member can send user events without any member missing one."
+            }
             Self::Query => "Time until every member has acknowledged a query.",
             Self::Kills => "Time from killing a process until the other members report the failure over RPC.",
-            Self::Members => "The list of members by RPC, asked for by one client again and again.",
+            Self::Members => {
+                "Responses per second when one client repeatedly requests the member list over RPC."
+            }
             Self::Topics => "Time until every member delivers a topic message over RPC. Serf has no topics.",
             Self::Kv => {
                 "Time from writing a key until the watches on all members report it. Serf has no store."

@@ -56,11 +56,11 @@ impl Link {
         loop {
             match self.next()? {
                 Some(Incoming::Response(response)) if response.seq == seq => {
-                    ensure!(response.error.is_empty(), "the agent refuses: {}", response.error);
+                    ensure!(response.error.is_empty(), "the agent returned an error: {}", response.error);
                     return Ok(response);
                 }
                 Some(_other) => {}
-                None => bail!("the agent has closed the connection"),
+                None => bail!("the agent closed the connection"),
             }
         }
     }
@@ -97,7 +97,7 @@ impl Link {
                 Ok(count) => self.decoder.push(&buffer[..count]),
                 // The agent was killed.
                 Err(error) if error.kind() == ErrorKind::ConnectionReset => return Ok(None),
-                Err(error) => return Err(error).context("the agent does not respond"),
+                Err(error) => return Err(error).context("the agent did not respond"),
             }
         }
     }
@@ -115,8 +115,8 @@ impl Link {
             // A header and a body.
             let mut values = 0;
             while values < 2 {
-                let count = self.stream.read(&mut buffer).context("the agent does not respond")?;
-                ensure!(count > 0, "the agent has closed the connection");
+                let count = self.stream.read(&mut buffer).context("the agent did not respond")?;
+                ensure!(count > 0, "the agent closed the connection");
                 answers.push(&buffer[..count]);
                 while answers.next_value()?.is_some() {
                     values += 1;

@@ -9,7 +9,7 @@ const CLUSTER: usize = 26;
 const RATIO: usize = 12;
 
 pub(super) fn table(figures: &Figures) -> String {
-    let mut out = String::from("==> medians (least to most), and as multiples of Serf's\n");
+    let mut out = String::from("==> medians (minimum to maximum), and their ratios to Serf's\n");
     _ = write!(out, "    {:NAME$}", "");
     for kind in Kind::ALL {
         _ = write!(out, "{:>CLUSTER$}", kind.name());

@@ -31,7 +31,7 @@ fn send(herd: &mut Herd, sender: usize, number: usize, measured: &mut Measured) 
     herd.ask(sender, &["event", "-coalesce=false", &event])?;
     let (what, agents) = (What::Event(event), herd.len());
     herd.wait(PATIENCE, |news| times(news, &what).len() == agents)
-        .context("an event does not reach everybody")?;
+        .context("an event did not reach every member")?;
     let times = times(&herd.take_news(), &what);
     // The sender delivers the event first.
     let since = times[&sender];
@@ -56,7 +56,7 @@ fn kill(herd: &mut Herd, rng: &mut SimRng, measured: &mut Measured) -> Result<()
             let told = times(news, &what);
             told.len() - victims.iter().filter(|gone| told.contains_key(gone)).count() == others
         })
-        .with_context(|| format!("not all agents report {what:?}"))?;
+        .with_context(|| format!("not all agents reported {what:?}"))?;
     }
     let news = herd.take_news();
     for victim in &victims {

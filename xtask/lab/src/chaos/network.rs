@@ -95,8 +95,8 @@ fn replace_rules(agent: usize, hook: &str, rules: &str) -> Result<()> {
         "flush ruleset\ntable inet chaos {{\nchain {hook} {{\ntype filter hook {hook} priority 0;\n{rules}\n}}\n}}\n"
     );
     let mut child = in_namespace(agent).args(["nft", "-f", "-"]).stdin(Stdio::piped()).spawn()?;
-    child.stdin.take().context("nft has an input")?.write_all(script.as_bytes())?;
-    ensure!(child.wait()?.success(), "nft refuses the rules for {}: {rules}", name(agent));
+    child.stdin.take().context("nft's stdin is piped")?.write_all(script.as_bytes())?;
+    ensure!(child.wait()?.success(), "nft rejected the rules for {}: {rules}", name(agent));
     Ok(())
 }
 

@@ -113,7 +113,7 @@ pub(super) fn run(serf: &Path, thane: &Path, wishes: &Wishes) -> Result<Outcome>
 impl Chaos {
     fn all_phases(&mut self, wishes: &Wishes) -> Result<()> {
         let (agents, spell) = (self.agents, wishes.spell);
-        self.phase("nothing is wrong", MayFail::Nobody, Self::events_reach_all)?;
+        self.phase("no faults", MayFail::Nobody, Self::events_reach_all)?;
         self.phase(&format!("20 % of all packets are lost, for {spell:?}"), MayFail::Anybody, |it| {
             for agent in 0..agents {
                 network::set(agent, Some(&Fault::Loss(20)))?;
@@ -122,14 +122,19 @@ impl Chaos {
             it.pass(spell)
         })?;
         if network::can_delay()? {
-            let title = format!("packets take 40 ms longer, give or take 20, for {spell:?}");
+            let title = format!("packets are delayed by 40 ± 20 ms, for {spell:?}");
             self.phase(&title, MayFail::Nobody, |it| it.delay(spell))?;
         } else {
-            println!("==> no delay: this kernel has no netem");
+            println!("==> skipping packet delay: this kernel has no netem");
         }
         // Other agents can still reach them, so no member may be declared failed.
-        let title =
-            format!("{} does not reach {}, nor {} {}, for {spell:?}", name(0), name(1), name(3), name(2));
+        let title = format!(
+            "{} cannot reach {}, and {} cannot reach {}, for {spell:?}",
+            name(0),
+            name(1),
+            name(3),
+            name(2)
+        );
         self.phase(&title, MayFail::Nobody, |it| {
             network::set(0, Some(&Fault::CutTo(vec![1])))?;
             network::set(3, Some(&Fault::CutTo(vec![2])))?;
@@ -139,15 +144,17 @@ impl Chaos {
         let title = format!("a partition into two halves, for {:?}", wishes.partition);
         self.phase(&title, MayFail::OtherHalf(agents / 2), |it| it.partition(wishes.partition))?;
         for victim in [agents - 2, agents - 1] {
-            let title = format!("{} is killed, and starts again", name(victim));
+            let title = format!("{} is killed and restarted", name(victim));
             self.phase(&title, MayFail::Gone(victim), |it| it.kill(victim))?;
         }
         for victim in [2, 3] {
-            let title = format!("{} is stopped for {STOPPED:?}", name(victim));
+            let title = format!("{} is paused for {STOPPED:?}", name(victim));
             self.phase(&title, MayFail::Gone(victim), |it| it.stop(victim))?;
         }
-        println!("==> no clock steps: a step would be the whole machine's; `thane sim` makes them");
-        self.phase("nothing is wrong any more", MayFail::Nobody, Self::events_reach_all)
+        println!(
+            "==> skipping clock steps, which would affect the whole machine; `thane sim` covers clock faults"
+        );
+        self.phase("no faults, after recovery", MayFail::Nobody, Self::events_reach_all)
     }
 
     /// Runs a fault, and then waits for convergence. Violations are printed and recorded.
@@ -180,7 +187,7 @@ impl Chaos {
             agreed_after,
             wrong: self.wrong.len() - wrong_before,
         };
-        println!("    all agree {} after its end", done.agreed());
+        println!("    all agents agreed {} after the fault ended", done.agreed());
         self.done.push(done);
         Ok(())
     }
@@ -233,7 +240,7 @@ impl Chaos {
         let (first, last) = self.herd.wait_for_others(victim, &failed(victim), PATIENCE)?;
         let after = |at: Instant| at.duration_since(since).as_secs_f64();
         println!(
-            "    known to the first member after {:.2} s, to the last after {:.2} s",
+            "    detected by the first member after {:.2} s, and by the last after {:.2} s",
             after(first),
             after(last)
         );
@@ -296,7 +303,9 @@ impl Chaos {
             }
             if Instant::now() > deadline {
                 let all = self.agents;
-                self.wrong.push(format!("the event {event} has reached {told} of {all} after {PATIENCE:?}"));
+                self.wrong.push(format!(
+                    "the event {event} reached only {told} of {all} agents within {PATIENCE:?}"
+                ));
                 return;
             }
             thread::sleep(Duration::from_millis(100));

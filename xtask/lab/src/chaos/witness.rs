@@ -97,8 +97,8 @@ impl Witness {
         let mut listen = herd.client(agent, &self.client, true);
         listen.args(["monitor", "-format=json", "-log-level=err"]);
         listen.stdin(Stdio::null()).stdout(Stdio::piped()).stderr(Stdio::null());
-        let mut listener = Killed(listen.spawn().context("cannot start what listens to an agent")?);
-        let stream = listener.0.stdout.take().context("what listens to an agent has an output")?;
+        let mut listener = Killed(listen.spawn().context("cannot start the event listener")?);
+        let stream = listener.0.stdout.take().context("the listener's stdout is piped")?;
         self.listeners.insert(agent, (life, listener));
         let (teller, process) = (self.teller.clone(), self.process(agent));
         thread::spawn(move || read(stream, process, &teller));
@@ -195,8 +195,8 @@ fn user_event_in(line: &str) -> Option<UserEvent> {
 
 /// Parses the members in a response. Fields that agents do not report are left empty or zero.
 fn view_in(answer: &Value) -> Result<Vec<Member>> {
-    let listed = answer["members"].as_array().context("a list of members has no members")?;
-    listed.iter().map(|member| member_in(member).context("a list has a member that cannot be read")).collect()
+    let listed = answer["members"].as_array().context("the response has no member list")?;
+    listed.iter().map(|member| member_in(member).context("the response contains an invalid member")).collect()
 }
 
 fn member_in(member: &Value) -> Option<Member> {

@@ -122,7 +122,7 @@ fn print_rate(what: &str, Rate { each_second, median, p99, client_cores }: Rate)
 }
 
 async fn rate(program: &Path, clients: usize, time: Duration) -> Result<()> {
-    println!("==> {VOTERS} voters, messages of {BYTES} bytes, each on the disks of a majority");
+    println!("==> {VOTERS} voters, messages of {BYTES} bytes, each persisted by a majority");
     let folders: Folders = Folders::make("bench")?;
     let (ours, alone): (Rate, Rate) = {
         let herd: Herd = start(program, VOTERS, 0, &folders)?;
@@ -141,7 +141,8 @@ async fn rate(program: &Path, clients: usize, time: Duration) -> Result<()> {
         let write: u64 = voters.iter().map(|it: &OrderVoter| it.sync).max().unwrap_or_default();
         let least: Duration = Duration::from_micros(2 * write);
         println!(
-            "    one write to the disk takes {:.2} ms, so two of them {:.2} ms: one client needs {:.2} times that",
+            "    a disk write takes {:.2} ms, and two take {:.2} ms; a single client's latency is {:.2} \
+             times that",
             write as f64 / 1000.0,
             millis(least),
             millis(alone.median) / millis(least)
@@ -158,7 +159,7 @@ async fn rate(program: &Path, clients: usize, time: Duration) -> Result<()> {
     print_rate("etcd, one client", theirs_alone);
     drop(servers);
     println!(
-        "    Thane has {:.1} times the throughput of etcd; with one client {:.1} times",
+        "    Thane has {:.1} times the throughput of etcd, or {:.1} times with one client",
         ours.each_second / theirs.each_second,
         alone.each_second / theirs_alone.each_second
     );
@@ -167,13 +168,13 @@ async fn rate(program: &Path, clients: usize, time: Duration) -> Result<()> {
 
 /// Measures the rate of acquiring and releasing locks.
 async fn locks(program: &Path, clients: usize, time: Duration) -> Result<()> {
-    println!("==> {VOTERS} voters; a lock is taken and released in a session that exists");
+    println!("==> {VOTERS} voters; clients acquire and release a lock in an existing session");
     let folders = Folders::make("locks")?;
     let ours = {
         let herd = start(program, VOTERS, 5, &folders)?;
         let leader = Link::wait_for(herd.place().ip(0)).await?.leader().await?;
         let took = locks::handover(&ips(&herd), Duration::from_secs(3)).await?;
-        println!("    a holder with a lease of 3 s vanishes: a waiter acquires the lock after {took:.2?}");
+        println!("    after a holder with a 3 s lease dies, a waiter acquires the lock in {took:.2?}");
         locks::rates::<locks::Locks>(&ips(&herd), herd.place().ip(leader), clients, time).await?
     };
     let place = Place::loopback(6);
@@ -187,7 +188,7 @@ async fn locks(program: &Path, clients: usize, time: Duration) -> Result<()> {
         print_rate(&format!("{who}, one client"), one);
     }
     println!(
-        "    Thane has {:.1} times the throughput of etcd; with one client {:.2} times",
+        "    Thane has {:.1} times the throughput of etcd, or {:.2} times with one client",
         ours[0].each_second / theirs[0].each_second,
         ours[1].each_second / theirs[1].each_second
     );
@@ -196,7 +197,7 @@ async fn locks(program: &Path, clients: usize, time: Duration) -> Result<()> {
 
 /// How long publishers wait when the leader is killed.
 async fn failover(program: &Path, rounds: usize) -> Result<()> {
-    println!("==> The leader is killed, {rounds} times");
+    println!("==> Killing the leader {rounds} times");
     let folders: Folders = Folders::make("failover")?;
     let mut herd: Herd = start(program, VOTERS + 1, 2, &folders)?;
     let mut link: Link = Link::wait_for(herd.place().ip(VOTERS)).await?;
@@ -323,7 +324,7 @@ async fn backlog(program: &Path) -> Result<()> {
         link.publish(messages).await?;
     }
     println!(
-        "    published at {:.0} a second, 4,000 at a time",
+        "    published at {:.0} per second, in batches of 4,000",
         BACKLOG as f64 / since.elapsed().as_secs_f64()
     );
     for agent in 0..VOTERS {
@@ -331,11 +332,11 @@ async fn backlog(program: &Path) -> Result<()> {
         let since: Instant = Instant::now();
         let read: usize = link.read_all().await?.len();
         println!(
-            "    {} gives {read} at {:.0} a second",
+            "    {} delivered {read} messages at {:.0} per second",
             name(agent),
             read as f64 / since.elapsed().as_secs_f64()
         );
-        ensure!(read as u64 == BACKLOG, "{read} messages of topic {TOPIC} are not {BACKLOG}");
+        ensure!(read as u64 == BACKLOG, "read {read} messages from topic {TOPIC}, but expected {BACKLOG}");
     }
     Ok(())
 }

@@ -167,7 +167,8 @@ async fn inject(cluster: &mut Cluster, workload: &Workload, fault: &Fault, hold:
     workload.wait_for_watchers(missed).await;
     workload.wait_for_watchers(workload.announce(&everyone).await).await;
     println!(
-        "    {:>5.1} s  {:<42} requests stall for {:>4.1} s, and {:>4.1} s after the repair; {} leads",
+        "    {:>5.1} s  {:<42} requests stall for {:>4.1} s, and {:>4.1} s after the repair; the leader is \
+         {}",
         began.as_secs_f64(),
         fault.to_string(),
         during.as_secs_f64(),

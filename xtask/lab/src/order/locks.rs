@@ -100,6 +100,6 @@ pub(super) async fn handover(ips: &[Ipv4Addr], lease: Duration) -> Result<Durati
     ensure!(holder.link.call(&take(&holder)).await?.fence > 0, "the lock is not free");
     drop(holder);
     let since = Instant::now();
-    ensure!(heir.link.call(&take(&heir)).await?.fence > 0, "the lock has outlived its lease");
+    ensure!(heir.link.call(&take(&heir)).await?.fence > 0, "the lock outlived its lease");
     Ok(since.elapsed())
 }

@@ -19,7 +19,7 @@ const INTERVAL: Duration = Duration::from_millis(200);
 const PATIENCE: Duration = Duration::from_secs(300);
 
 /// A node that replicates all keys.
-#[allow(async_fn_in_trait, reason = "nobody else implements it")]
+#[allow(async_fn_in_trait, reason = "the trait is only implemented in this binary")]
 trait Peer: Sized {
     const NAME: &str;
     /// Starts a node, and joins it to `seed` if given.
@@ -48,7 +48,7 @@ fn main() -> Result<()> {
         runtime.block_on(measure::<thane::Thane>())?,
         runtime.block_on(measure::<chitchat::Peer>())?,
     ];
-    println!("\nBeside chitchat: {NODES} nodes");
+    println!("\nCompared with chitchat: {NODES} nodes");
     let line = |what: &str, show: &dyn Fn(&Figures) -> String| {
         println!("  {what:58} {:>12} {:>12}", show(&all[0]), show(&all[1]));
     };
@@ -91,7 +91,7 @@ async fn until<P: Peer>(nodes: &[P], is_so: impl AsyncFn(&P) -> bool) -> Result<
     let begun = Instant::now();
     for node in nodes {
         while !is_so(node).await {
-            ensure!(begun.elapsed() < PATIENCE, "{} needs more than {PATIENCE:?}", P::NAME);
+            ensure!(begun.elapsed() < PATIENCE, "{} took more than {PATIENCE:?}", P::NAME);
             tokio::time::sleep(Duration::from_millis(1)).await;
         }
     }

@@ -63,28 +63,28 @@ fn each_cause_has_a_sentence_and_a_kind() {
             None,
             State::Alive,
             "joined",
-            "joined with incarnation 1, heard in a state exchange with b (10.0.0.2:40000)",
+            "joined with incarnation 1, received in a state exchange with b (10.0.0.2:40000)",
         ),
         (
             Cause::Announced { incarnation: 5, via },
             Some(State::Suspect),
             State::Alive,
             "refuted",
-            "refuted the suspicion with incarnation 5, heard in a packet from b (10.0.0.2:7946)",
+            "refuted the suspicion with incarnation 5, received in a packet from b (10.0.0.2:7946)",
         ),
         (
             Cause::Announced { incarnation: 5, via: packet("10.0.0.9:1") },
             Some(State::Dead),
             State::Alive,
             "came-back",
-            "came back with incarnation 5, heard in a packet from 10.0.0.9:1",
+            "came back with incarnation 5, received in a packet from 10.0.0.9:1",
         ),
         (
             Cause::Refuted { by: Some("b".into()), incarnation: 3, via },
             Some(State::Alive),
             State::Alive,
             "refuted",
-            "b accused it (this agent) with incarnation 3, heard in a packet from b (10.0.0.2:7946); it refuted with incarnation 4",
+            "b accused it (this agent) with incarnation 3, received in a packet from b (10.0.0.2:7946); it refuted with incarnation 4",
         ),
         (
             probe(3, 3, TcpProbe::Refused, 0),
@@ -112,7 +112,7 @@ fn each_cause_has_a_sentence_and_a_kind() {
             Some(State::Suspect),
             State::Suspect,
             "accused",
-            "b confirms the suspicion (incarnation 4), heard in a packet from b (10.0.0.2:7946)",
+            "b confirms the suspicion (incarnation 4), received in a packet from b (10.0.0.2:7946)",
         ),
         (
             expired,
@@ -126,14 +126,14 @@ fn each_cause_has_a_sentence_and_a_kind() {
             Some(State::Dead),
             State::Dead,
             "leave-intent",
-            "it was force-left (Lamport time 7; the message does not identify the sender), heard in a packet from b (10.0.0.2:7946)",
+            "it was force-left (Lamport time 7; the message does not identify the sender), received in a packet from b (10.0.0.2:7946)",
         ),
         (
             Cause::LeaveIntent { ltime: 7, via },
             Some(State::Alive),
             State::Alive,
             "leave-intent",
-            "it is leaving or was force-left (Lamport time 7; the message does not say which), heard in a packet from b (10.0.0.2:7946)",
+            "it is leaving or was force-left (Lamport time 7; the message does not say which), received in a packet from b (10.0.0.2:7946)",
         ),
     ] {
         assert_eq!(kind(&cause, before), kind_wanted, "{cause:?}");

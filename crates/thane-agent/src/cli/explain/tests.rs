@@ -35,7 +35,7 @@ fn failed() -> Explanation {
         90_000,
         "alive",
         "joined",
-        "joined with incarnation 1, heard in a state exchange with db-2 (10.0.0.4:7946)",
+        "joined with incarnation 1, received in a state exchange with db-2 (10.0.0.4:7946)",
     );
     joined.path = "push-pull".to_owned();
     joined.from = "10.0.0.4:7946".to_owned();
@@ -72,7 +72,7 @@ fn a_failed_member_is_told_as_a_timeline() {
 db-1 (10.0.0.3:7946): failed since 03:12:08 (12s ago), according to web-1.
 It last responded to a probe from web-1 at 03:12:02 (18s ago), round trip 0.4ms.
 
-2026-11-20 02:12:20  25h ago  alive    joined with incarnation 1, heard in a
+2026-11-20 02:12:20  25h ago  alive    joined with incarnation 1, received in a
                                        state exchange with db-2 (10.0.0.4:7946)
                                        (this agent's own health score was 2).
            03:12:03  17s ago  suspect  no answer to web-1's own probe.

@@ -368,11 +368,11 @@ impl Listener {
         let name = member.name.to_string();
         let now = (member.tags()["role"].clone(), member.addr);
         let told = format!("{kind:?} {now:?}");
-        assert_ne!(self.last.insert(name.clone(), told.clone()), Some(told), "{name} was told twice");
+        assert_ne!(self.last.insert(name.clone(), told.clone()), Some(told), "{name} was reported twice");
         let before = match kind {
             MemberEventKind::Join => {
                 let before = self.there.insert(name.clone(), now);
-                assert_eq!(before, None, "{name} joins, and is there");
+                assert_eq!(before, None, "{name} joined, but was already present");
                 return;
             }
             MemberEventKind::Update => {
@@ -384,7 +384,7 @@ impl Listener {
                 self.there.remove(&name)
             }
         };
-        assert!(before.is_none_or(|before| before == now), "{name} goes as it was told");
+        assert!(before.is_none_or(|before| before == now), "{name} must depart with its last reported state");
     }
 }
 

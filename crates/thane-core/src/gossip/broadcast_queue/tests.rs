@@ -84,7 +84,7 @@ fn every_recorded_trace_of_memberlist_is_ours_too() {
                     let dropped = queue.prune(number(op, "limit"));
                     assert_eq!(before - dropped, queue.len());
                 }
-                other => panic!("an operation that this test does not know: {other}"),
+                other => panic!("unknown operation: {other}"),
             }
             odd |= turned_round(&finished(&mut queue), &strings(&op["finished"]), &lengths, op);
             assert_eq!(queue.len(), number(op, "queued_after"), "step {at}: {op}");
@@ -94,7 +94,7 @@ fn every_recorded_trace_of_memberlist_is_ours_too() {
         }
     }
     assert_eq!(steps, 276);
-    assert!(odd_steps <= 8, "{odd_steps} steps differ among messages of one length");
+    assert!(odd_steps <= 8, "{odd_steps} steps differ among messages of equal length");
     let same = steps - odd_steps;
     eprintln!("compat: broadcast queue, steps | cases={steps} same={same} listed={odd_steps}");
 }
@@ -171,8 +171,8 @@ fn the_oldest_of_equals_are_pruned_and_replaced_messages_are_finished() {
         [OpId(3)],
         "a newer statement about the same member replaces the older one"
     );
-    assert_eq!(take(&mut queue, 0, 1000, 5), ["m9", "m2"], "and counts as the newest");
-    assert_eq!(BroadcastQueue::new(Seed::from(0)).prune(0), 0, "an unused queue has nothing to lose");
+    assert_eq!(take(&mut queue, 0, 1000, 5), ["m9", "m2"], "the replacement counts as the newest message");
+    assert_eq!(BroadcastQueue::new(Seed::from(0)).prune(0), 0, "an empty queue has nothing to prune");
 }
 
 #[test]
@@ -183,7 +183,7 @@ fn a_packet_takes_no_more_parts_than_allowed() {
     }
     let mut out = vec![Message::new(None, b"first")];
     queue.take(2, 100_000, 4, 127, &mut out);
-    assert_eq!(out.len(), 127, "the messages that were there already count");
+    assert_eq!(out.len(), 127, "messages already in the packet count toward the limit");
 }
 
 #[test]
@@ -192,7 +192,7 @@ fn an_escort_goes_in_front_and_behind_and_counts_with_its_message() {
     queue.queue(about(Some("a"), "m1", 10), Some(message("e1", 6)), Some(OpId(1)));
     queue.queue(about(Some("b"), "m2", 20), None, None);
     // With its escort, the message is 10 + 2 × (6 + 2) bytes. That makes it the longer one, so it goes first.
-    assert_eq!(take(&mut queue, 2, 27, 4), ["m2"], "all of it must fit");
+    assert_eq!(take(&mut queue, 2, 27, 4), ["m2"], "the message and its escort must fit together");
     assert_eq!(take(&mut queue, 2, 28, 4), ["e1", "m1", "e1"]);
     queue.escort("b", message("e2", 6));
     queue.escort("b", message("e3", 6));
@@ -200,10 +200,10 @@ fn an_escort_goes_in_front_and_behind_and_counts_with_its_message() {
     assert_eq!(take(&mut queue, 2, 1000, 4), ["e2", "m2", "e2", "e1", "m1", "e1"]);
     let mut out = vec![Message::new(None, b"")];
     queue.take(2, 1000, 4, 6, &mut out);
-    assert_eq!(out.len(), 4, "all of it within the number of parts");
+    assert_eq!(out.len(), 4, "the escort counts toward the part limit");
     queue.queue(about(Some("a"), "m3", 10), None, None);
     assert_eq!(queue.take_finished(), [OpId(1)]);
-    assert_eq!(take(&mut queue, 2, 14, 4), ["m3"], "the escort went with the message that was replaced");
+    assert_eq!(take(&mut queue, 2, 14, 4), ["m3"], "the escort was removed along with the replaced message");
 }
 
 #[test]

@@ -71,7 +71,7 @@ impl ConsistentStore {
     /// [`Why::Invalid`] if a key or a value exceeds its limit, and [`Why::Full`] if the result would not fit.
     pub fn restored(&self, backup: KeysBackup, epoch: Epoch) -> Result<Self, Why> {
         let revision = epoch.first;
-        debug_assert!(revision > self.revision, "revision {revision} comes after {}", self.revision);
+        debug_assert!(revision > self.revision, "revision {revision} must be higher than {}", self.revision);
         let mut restored = Self {
             revision,
             epochs: self.epochs.clone(),

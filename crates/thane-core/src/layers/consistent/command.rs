@@ -135,7 +135,7 @@ pub enum Outcome {
 pub struct Refusal {
     /// The index of the step in its transaction.
     pub step: usize,
-    /// The reason.
+    /// A description of the failure.
     pub why: Why,
 }
 
@@ -221,8 +221,9 @@ impl Command {
 
     /// Marks an encoded large transaction as safe to apply, and leaves other commands unchanged.
     ///
-    /// Earlier releases refuse a large transaction, and all replicas must agree on its outcome. So this release refuses it too, unless it
-    /// has this mark. Only a leader adds the mark, and it keeps marked commands away from replicas of earlier releases.
+    /// Earlier releases reject large transactions, and all replicas must reach the same outcome. This release
+    /// therefore rejects them too, unless they have this mark. Only a leader adds the mark, and it keeps
+    /// marked commands away from replicas of earlier releases.
     pub fn admit(encoded: &mut Bytes) {
         if Self::needs_admission(encoded) {
             *encoded = [&[ADMITTED], &encoded[1..]].concat().into();

@@ -6,7 +6,7 @@ use thane_wire::wire::wire;
 
 use super::limits::EPOCHS_MAX;
 
-/// One leader's period in office.
+/// One leader's term.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Default)]
 pub struct Epoch {
     /// A random number.
@@ -49,7 +49,7 @@ impl Epochs {
 
     pub(super) fn includes(&self, position: Position, revision: u64) -> bool {
         if position == Position::default() {
-            // The replica has seen nothing, which counts as a prefix only if the whole history is known.
+            // An empty replica counts as a prefix of this history only if no epochs have been forgotten.
             return self.all.front().is_none_or(|(_, before)| *before == 0);
         }
         let Some(at) = self.all.iter().position(|(epoch, _)| epoch.id == position.epoch) else {

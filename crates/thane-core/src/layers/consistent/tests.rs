@@ -55,7 +55,7 @@ fn a_lock_has_one_holder_and_fences_only_rise() {
     let first = fence(replica.step(acquire("lock", A)).unwrap());
     assert_eq!(replica.step(acquire("lock", B)), Err(Why::Held));
     assert_eq!(replica.step(release("lock", B)), Err(Why::NotHeld));
-    assert_eq!(fence(replica.step(acquire("lock", A)).unwrap()), first, "it holds the lock already");
+    assert_eq!(fence(replica.step(acquire("lock", A)).unwrap()), first, "the session already holds the lock");
     assert_eq!(replica.step(acquire("other", id(3))), Err(Why::NoSession(id(3))));
     replica.step(release("lock", A)).unwrap();
     let second = fence(replica.step(acquire("lock", B)).unwrap());
@@ -77,7 +77,11 @@ fn a_session_that_ends_gives_up_its_locks_and_they_rest_for_a_while() {
         assert_eq!(replica.step(acquire("lock", B)), Err(Why::Delayed));
         let since = replica.0.delays().next().unwrap().1.since;
         replica.run(&Command::EndDelay { key: "lock".into(), since: since - 1 });
-        assert_eq!(replica.step(acquire("lock", B)), Err(Why::Delayed), "that was an earlier delay");
+        assert_eq!(
+            replica.step(acquire("lock", B)),
+            Err(Why::Delayed),
+            "the command refers to an earlier delay"
+        );
         assert_eq!(replica.run(&Command::EndDelay { key: "lock".into(), since }).changed.len(), 1);
         assert!(replica.step(acquire("lock", B)).is_ok());
     }
@@ -90,7 +94,7 @@ fn a_session_that_was_renewed_does_not_expire() {
     let renewed = replica.0.session(A).unwrap().renewed;
     replica.run(&Command::Renew(A));
     replica.run(&Command::Expire { session: A, renewed });
-    let renewed = replica.0.session(A).expect("it was renewed").renewed;
+    let renewed = replica.0.session(A).expect("the session was renewed").renewed;
     replica.run(&Command::Expire { session: A, renewed });
     assert_eq!(replica.0.session(A), None);
     assert_eq!(
@@ -110,7 +114,7 @@ fn compare_and_set_takes_the_revision_of_the_last_change() {
     let delete = |expects| Step::Delete { key: "a".into(), expects: Some(expects) };
     assert_eq!(replica.step(delete(first)), Err(Why::Changed));
     assert!(replica.step(delete(second.modified)).is_ok());
-    assert!(replica.step(delete(first)).is_ok(), "it is gone already");
+    assert!(replica.step(delete(first)).is_ok(), "the session has already ended");
 }
 
 #[test]

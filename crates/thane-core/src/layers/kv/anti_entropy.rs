@@ -483,8 +483,9 @@ impl Replica {
                         self.accept_deletion(contents, it);
                     }
                 }
-                // The peer has nothing in this range, and can request the remainder later. A replica that is catching
-                // up cannot wait for that: only the reply to a write tells it whether the write was deleted.
+                // The peer has nothing in this range, and can request the remainder later. A replica that is
+                // catching up must send everything now, because only the peer's reply shows whether a write
+                // was deleted.
                 Part::Copy { from, until } if from <= until => {
                     let most = if self.judge.is_settled() { GIVEN_MAX } else { usize::MAX };
                     let writes = contents.within(from..=until).take(most);

@@ -1,4 +1,5 @@
-//! The messages and comparisons by which the store's [`Judge`](crate::layers::replication::Judge) learns how fresh it is.
+//! The messages and comparisons that tell the store's [`Judge`](crate::layers::replication::Judge) how fresh
+//! this replica is.
 
 use super::contents::Contents;
 use super::messages::{Message, Part};
@@ -19,7 +20,7 @@ impl Replica {
         }
     }
 
-    /// Tells the receiver of `message` if this replica is not current.
+    /// Adds this replica's state to `message`, unless the replica is current.
     pub(super) fn report_state(&self, message: &mut Message) {
         if let Some(Behind { has_own_data }) = self.judge.report() {
             message.push(&Part::Behind { has_own_data });

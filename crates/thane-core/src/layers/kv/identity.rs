@@ -5,10 +5,11 @@
 //!
 //! * Replicas remember a [fingerprint](print_of) of each recent write. In a comparison, each replica sends a sample of
 //!   its own fingerprints, and the peer reports any that it knows with different contents.
-//! * A writer that learns of such a dot, or of a sequence number beyond its latest, switches to a new writer ID. It
-//!   requests the fingerprints that other members know for the old ID, which show where the two histories diverge.
-//! * It then repeats the writes that it made after that point, and forgets the old dots, so that it receives the writes
-//!   that other replicas have under those dots.
+//! * A writer that learns of a conflicting dot, or of a sequence number that it has not used yet, switches to
+//!   a new writer ID. It requests the fingerprints that other members know for the old ID, which show where
+//!   the two histories diverge.
+//! * It then repeats the writes that it made after that point, and forgets the old dots. It can then receive
+//!   the writes that other replicas hold under those dots.
 
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use std::sync::Arc;
@@ -105,7 +106,7 @@ pub(super) struct Author {
     pub(super) last: u64,
     recent: BTreeMap<u64, OwnWrite>,
     bytes: usize,
-    /// Up to this number, other replicas are known to have the writes.
+    /// Other replicas are known to have all writes up to this sequence number.
     shared: u64,
     /// The number of the last write when digests were last sent.
     compared: u64,
@@ -223,7 +224,7 @@ pub(super) struct Identity {
     twice: BTreeMap<Arc<str>, (u64, i64)>,
     /// The number of replicas that have matched since then.
     same: u32,
-    /// Disables the detection: a planted bug.
+    /// Disables the detection, as a planted bug for tests.
     pub(super) is_blind: bool,
 }
 
@@ -461,8 +462,8 @@ impl Replica {
             .iter()
             .map(|(number, own)| contents.has(&own.key, Dot { writer, number: *number }))
             .collect();
-        // Numbers that both processes have used. Replicas that missed the other write may have accepted ours, while the
-        // rest would report it as deleted.
+        // These numbers were used by both processes. Replicas that missed the other process's write may have
+        // accepted ours, while the rest would report ours as deleted.
         let is_taken = |number: u64| number <= end;
         // Forget these dots, so that other replicas can send their writes.
         for (number, own) in since.iter().filter(|(number, _)| is_taken(*number)) {

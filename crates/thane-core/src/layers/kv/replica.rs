@@ -477,10 +477,10 @@ mod tests {
         let now = Time::from_start(Duration::from_secs(100));
         replica.set_clock(now, 5_000_000);
         for (name, written_ms, until, lasts_ms) in [
-            ("by a clock that is right", 5_000_000, 5_003_000, 3_000),
-            ("by one that is ahead", 9_000_000, 9_003_000, 3_000),
-            ("by one that is behind", 1_000, 4_000, 3_000),
-            ("by an earlier version, after it has seen a later time", 9_000_000, 5_002_000, 2_000),
+            ("with a correct clock", 5_000_000, 5_003_000, 3_000),
+            ("with a clock that is ahead", 9_000_000, 9_003_000, 3_000),
+            ("with a clock that is behind", 1_000, 4_000, 3_000),
+            ("written by an earlier release that had seen a later timestamp", 9_000_000, 5_002_000, 2_000),
         ] {
             let dot = Dot { writer: 1, number: 1 };
             let write = Write { dot, time: written_ms * 1000, until, what: Payload::register(b"") };

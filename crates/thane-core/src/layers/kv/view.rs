@@ -44,8 +44,8 @@ impl View {
         self.freshness.at(now)
     }
 
-    /// Returns how often this replica has finished loading. Every [`Watch`] is woken when the number increases, so a
-    /// reader with its own copy can tell when that copy is complete.
+    /// Returns the number of times that this replica has finished loading. Every [`Watch`] is woken when the
+    /// number increases, so a reader with its own copy can tell when that copy is complete.
     pub fn loads(&self) -> u64 {
         self.loads.load(Ordering::Acquire)
     }

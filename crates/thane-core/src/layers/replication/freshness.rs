@@ -1,11 +1,12 @@
 //! The freshness of a replica: whether it is loading, current or stale.
 //!
-//! A replica has caught up once it has completed a comparison with a replica that is current. A comparison with
-//! one that is behind proves nothing, because two new members are equally empty. When a whole cluster starts, every
-//! replica is behind, so a replica has also caught up once it has compared with all of them.
+//! A replica has caught up once it has completed a comparison with a replica that is current. A comparison
+//! with one that is behind proves nothing, because two new members are equally empty. When a whole cluster
+//! starts, every replica is behind, so a replica also counts as caught up once it has compared with all of
+//! them.
 //!
-//! The store and the directory of services each have a [`Judge`]. They report their comparisons to it, and send the
-//! requests that it asks for.
+//! The store and the service catalog each have a [`Judge`], which decides their freshness. They report each
+//! comparison to it, and contact the peers that it selects.
 
 use std::collections::BTreeSet;
 use std::sync::Arc;
@@ -32,11 +33,12 @@ const ROUND_INTERVAL: Duration = Duration::from_millis(250);
 const NEXT_PEER_DELAY: Duration = Duration::from_millis(10);
 /// Live peers count as unreachable if no copy has begun after this long.
 const SILENCE_MAX: Duration = Duration::from_secs(30);
-/// Members that failed within this time of each other were probably lost to the same partition. Counting older
-/// failures would make a cluster look partitioned whose machines are routinely replaced without leaving.
+/// Members that failed within this time of each other were probably lost to the same partition. If older
+/// failures counted, a cluster whose machines are routinely replaced without leaving would look partitioned.
 const OUTAGE_WINDOW: Duration = Duration::from_secs(300);
 
-/// Commands of the driver, which every layer with a [`Judge`] accepts. They are numbered apart from the layer's own.
+/// Driver commands that every layer with a [`Judge`] accepts. Their tags do not overlap with the layer's own
+/// commands.
 #[derive(Debug)]
 enum DriverCommand {
     ExpectJoin { patience_ms: u64 },
@@ -46,9 +48,9 @@ wire! {
     enum DriverCommand { 64 ExpectJoin { patience_ms } }
 }
 
-/// Encodes the command which announces that the application is about to join a cluster. The store and the directory
-/// of services are loading until that join has ended or `patience` has passed, as if the node had seeds. Send it to
-/// any one of these layers.
+/// Encodes a command that announces that the application is about to join a cluster. The store and the
+/// service catalog are loading until that join has ended or `patience` has passed, as if the node had seeds.
+/// Send it to any one of these layers.
 pub fn expect_join(patience: Duration) -> Bytes {
     let patience_ms = u64::try_from(patience.as_millis()).unwrap_or(u64::MAX);
     wire::encode(&DriverCommand::ExpectJoin { patience_ms }).into()
@@ -69,7 +71,7 @@ pub(crate) fn handle_expect_join(cx: &mut LayerContext<'_>, command: &[u8]) -> b
 pub(crate) struct Judged {
     /// Its name in the log.
     pub(crate) name: &'static str,
-    /// The kinds of the notices that it has become stale, and current again.
+    /// The notice kinds for becoming stale and for becoming current again.
     pub(crate) stale_notice: &'static str,
     pub(crate) current_notice: &'static str,
     /// The layer's timer for [`Judge::begin_round`].
@@ -156,7 +158,7 @@ pub(crate) struct Judge {
     has_matched: bool,
     /// The peers that were behind, and had nothing that this replica is missing.
     exhausted: BTreeSet<Arc<str>>,
-    /// Since when this replica has had live peers without receiving anything from them.
+    /// When this replica began to have live peers that sent it nothing.
     waiting_since: Option<Time>,
     is_copying: bool,
     /// This replica has writes that did not come from a peer during this run.
@@ -255,7 +257,8 @@ impl Judge {
     pub(crate) fn peer_state(&mut self, peer: &str, report: Option<Behind>) -> PeerState {
         let Some(Behind { has_own_data }) = report else { return PeerState::Current };
         if !has_own_data {
-            // Everything that it has is also elsewhere. A seed must not wait for a newcomer to finish its copy.
+            // The peer has no data that other replicas lack. A seed must not wait for a newcomer to finish
+            // its copy.
             self.compared(peer, PeerState::Behind);
         }
         PeerState::Behind

@@ -293,7 +293,7 @@ mod tests {
         assert_eq!(record(&mut node), None, "one record at a time");
         node.handle_kept(now, NUMBER, first, Err("full".to_owned()));
         assert!(!change(&mut node, now, &[4]));
-        assert_eq!(record(&mut node), None, "the disk rests");
+        assert_eq!(record(&mut node), None, "no write is attempted until the retry timer fires");
         let now = now + RETRY;
         node.handle_timeout(now);
         let (second, keys) = record(&mut node).unwrap();
@@ -301,7 +301,7 @@ mod tests {
         node.handle_kept(now, NUMBER, second, Ok(()));
         assert_eq!(told(&mut node).unwrap(), [1, 2, 3, 4][..]);
         assert!(change(&mut node, now, &[0]));
-        assert_eq!(record(&mut node), None, "no rows, no record");
+        assert_eq!(record(&mut node), None, "an empty record is not written");
         change(&mut node, now, &[5]);
         assert!(matches!(record(&mut node), Some((_, keys)) if keys == [5]));
     }

@@ -170,8 +170,8 @@ impl<R: Rumor> Rumors<R> {
 
     // ---- requests ----
 
-    /// Handles the announcement of a missing rumor. Returns whether to request it, which is not the case if it was
-    /// already requested within `patience`.
+    /// Handles the announcement of a missing rumor. Returns true if the rumor should be requested, and false
+    /// if it was already requested within `patience`.
     pub(crate) fn request(&mut self, id: R::Id, hops: u32, now: Time, patience: Duration) -> bool {
         let is_requested = self.requests.get(&id).is_some_and(|(at, _)| now.since(*at) < patience);
         if is_requested || self.requests.len() >= REQUESTS_MAX {
@@ -338,7 +338,7 @@ mod tests {
         }
     }
 
-    /// A layer whose members are never found.
+    /// A layer that no peer runs.
     #[derive(Debug, Default)]
     struct Alone(Rumors<News>);
 
@@ -352,7 +352,7 @@ mod tests {
             rumors.begin(cx, &Arc::new(News(1)), stop::RULES[0], None, 0);
             assert!(rumors.request(2, 5, Time::ZERO, PATIENCE));
             assert!(!rumors.request(2, 4, Time::ZERO + PATIENCE / 2, PATIENCE));
-            let copies = rumors.round(cx, Vec::new(), |_, _, _| panic!("nobody is there"));
+            let copies = rumors.round(cx, Vec::new(), |_, _, _| panic!("there are no peers"));
             assert_eq!((copies, rumors.len(), rumors.ours()), (0, 0, (0, 0)));
             assert_eq!((rumors.arrived(&2), rumors.arrived(&2)), (Some(5), None));
             Ok(Bytes::new())

@@ -32,8 +32,9 @@ const SOON: Duration = Duration::from_millis(20);
 const AGAIN: Duration = Duration::from_secs(1);
 /// Maximum number of new members to notify in one round.
 const GREETED_MAX: usize = 3;
-/// Maximum number of sessions that do not count as caught up because the peer had records of unknown members. The member list
-/// usually follows within moments, but a member that failed before this one joined may never become known.
+/// Maximum number of times that a comparison is repeated because the peer had records of unknown members. The
+/// member list usually follows within moments, but a member that failed before this one joined may never
+/// become known.
 const RETRIES_FOR_MEMBERS_MAX: u32 = 4;
 
 /// An owner whose records are being copied.
@@ -100,7 +101,7 @@ impl AntiEntropy {
         _ = cx.set_timer(timer::JOINED, SOON);
     }
 
-    /// Others may have earlier records of this member.
+    /// Peers may still have records from this member's previous run.
     pub(super) fn announce_soon(&mut self, cx: &mut LayerContext<'_>) {
         if self.announcements == 0 {
             self.announcements = 1;
@@ -173,7 +174,7 @@ impl Replica {
         }
     }
 
-    /// Sends the digest of this replica to a random member, if it is time.
+    /// Sends the digest of this replica to a random member, if a comparison is due.
     pub(super) fn compare(&mut self, cx: &mut LayerContext<'_>, contents: &Contents) {
         if self.anti_entropy.schedule.is_due(cx.now()) {
             match cx.choose(1).first() {
@@ -337,7 +338,7 @@ impl Replica {
         }
     }
 
-    /// Handles a reply, and returns the next request. `None`: the session is over.
+    /// Handles a reply, and returns the next request. Returns `None` if the session is finished.
     fn handle_reply(
         &mut self,
         cx: &mut LayerContext<'_>,
@@ -405,7 +406,8 @@ impl Replica {
         if digest == theirs.digest && seen >= theirs.seen {
             return;
         }
-        // An owner was rolled back if it is behind us on its own records, or is level but has different records.
+        // An owner was rolled back if this replica has later changes of its records, or the same changes with
+        // different contents.
         let is_set_back = *session.with == **owner && seen >= theirs.seen && digest != 0;
         let mut lacking = match known {
             Some(known) => known.lacks(&theirs),
@@ -555,7 +557,7 @@ fn answer_part(contents: &Contents, part: Part, reply: &mut Message) {
             let Some(known) = contents.owner(&owner) else { return };
             let changes = known.changes(&dots);
             if changes.len() < dots.len() {
-                // Some have been replaced since.
+                // Some of the requested records may have been replaced in the meantime.
                 reply.push(&summary(&owner, known.summary()));
             }
             for change in changes {

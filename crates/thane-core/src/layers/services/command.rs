@@ -1,4 +1,4 @@
-//! Commands from the application to the service directory, and their results.
+//! Commands from the application to the service catalog, and their results.
 //!
 //! Reads need no command: see [`super::View`].
 
@@ -9,7 +9,7 @@ use thane_wire::wire::{self, Unbounded, wire};
 
 pub use crate::layers::replication::OnDisk;
 
-/// A command from the application to the directory.
+/// A command from the application to the catalog.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub enum ServicesCommand {
     /// The first command: the wall-clock time of [`Time::ZERO`](crate::Time::ZERO), in milliseconds since 1970.
@@ -19,7 +19,7 @@ pub enum ServicesCommand {
     },
     /// Restore rows that a previous run persisted, ordered by key. This follows [`ServicesCommand::Begin`].
     Restore {
-        /// Some of the rows.
+        /// One batch of rows.
         rows: Vec<(Bytes, Bytes)>,
     },
     /// Persist changes from now on, with [`crate::Output::Keep`].
@@ -29,7 +29,7 @@ pub enum ServicesCommand {
         /// The records.
         records: Vec<OwnRecord>,
     },
-    /// Ask for the [`Status`].
+    /// Request the [`Status`].
     Status,
 }
 
@@ -47,7 +47,7 @@ pub struct OwnRecord {
 /// The result of a command.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub enum ServicesAnswer {
-    /// Done.
+    /// The command succeeded.
     Done,
     /// The result of [`ServicesCommand::Write`].
     Written {
@@ -58,7 +58,7 @@ pub enum ServicesAnswer {
     Status(Status),
 }
 
-/// The state of the directory on one member.
+/// The state of the catalog on one member.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Default)]
 #[non_exhaustive]
 pub struct Status {
@@ -86,7 +86,7 @@ wire! {
 }
 
 impl ServicesCommand {
-    /// Encodes it for [`crate::Node::command_layer`].
+    /// Encodes the value for [`crate::Node::command_layer`].
     pub fn encode(&self) -> Bytes {
         wire::encode(self).into()
     }

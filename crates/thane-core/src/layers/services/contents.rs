@@ -42,7 +42,7 @@ pub(super) struct Contents {
 /// Changes that the reader of the view has not seen yet.
 #[derive(Debug, Clone, Default)]
 struct News {
-    /// Until the reader first reads, everything counts as changed.
+    /// Everything counts as changed until the first read.
     has_reader: bool,
     members: BTreeSet<Arc<str>>,
     records: BTreeSet<(Arc<str>, Arc<str>)>,
@@ -239,7 +239,7 @@ impl Contents {
         }
     }
 
-    /// Makes the reader look at the view again, although no record has changed.
+    /// Wakes the reader, although no record has changed.
     pub(super) fn notify_reader(&mut self) {
         self.news.member_changed(&self.own_name);
     }
@@ -278,7 +278,7 @@ impl Contents {
         }
     }
 
-    /// A record as the application of this member should see it.
+    /// Returns a record as this member's application should see it.
     fn get(&self, owner: &str, id: &str) -> Option<&Bytes> {
         if *owner == *self.own_name {
             self.own.get(id).map(|own| &own.record)

@@ -18,7 +18,7 @@ impl Command for ServicesCommand {
 
     fn execute(self, layer: &mut Services, cx: &mut LayerContext<'_>) -> Result<ServicesAnswer, Error> {
         match self {
-            // The first life of this process as an owner begins after them.
+            // This member publishes its records only after these rows are restored.
             Self::Begin { epoch } => layer.replica.set_epoch(epoch),
             Self::Restore { rows } => {
                 layer.replica.restore(cx, &mut layer.view.change(), &rows).map_err(Error::internal)?;

@@ -1,4 +1,5 @@
-//! The bytes of the directory's messages and commands, held by hashes: members of other versions and recordings have them.
+//! Pins the encoding of the catalog's messages and commands with hashes, because other releases and
+//! recordings depend on it.
 
 use super::command::{OwnRecord, ServicesCommand};
 use super::messages::{Message, Part, read};

@@ -1,4 +1,4 @@
-//! Limits of the service directory.
+//! Limits of the service catalog.
 
 /// Maximum number of records per member.
 pub const RECORDS_MAX: usize = 1 << 16;

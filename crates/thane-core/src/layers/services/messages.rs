@@ -1,4 +1,4 @@
-//! The wire format of the directory: messages in packets, in state exchanges, and in anti-entropy sessions.
+//! The wire format of the catalog: messages in packets, in state exchanges, and in anti-entropy sessions.
 //!
 //! A message consists of its sender's name and a list of parts. Unknown kinds of parts are skipped, so later releases can
 //! add new kinds.
@@ -14,7 +14,7 @@ use super::owner::{Change, Dot};
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub(crate) enum Part {
     // ---- in packets ----
-    /// A change, and over how many hops it has come.
+    /// A change, and the number of hops that it has traveled.
     Update { hops: u32, owner: Arc<str>, change: Change },
     /// The sender has this change.
     Offer { hops: u32, owner: Arc<str>, dot: Dot },
@@ -23,7 +23,7 @@ pub(crate) enum Part {
     /// The sender has seen a change that does not fit in a packet, or a new life of the owner. The receiver fetches it in a
     /// session.
     Notice { hops: u32, owner: Arc<str>, dot: Dot },
-    /// The digest of the sender, to be compared.
+    /// The sender's digest, for comparison.
     Compare(u64),
     /// The digests are equal.
     Same,
@@ -32,7 +32,8 @@ pub(crate) enum Part {
     /// The sender's copy of the receiver's records: the last change that it has seen, and the records' digest.
     Known { seen: Dot, digest: u64 },
     // ---- in sessions ----
-    /// Hashes of all groups of owners. The reply has a summary of each owner behind this name in groups that differ.
+    /// The hashes of all owner groups. The reply summarizes each owner that sorts after this name in a group
+    /// that differs.
     Groups { after: Arc<str>, sums: Vec<u64> },
     /// Requests the summary of one owner.
     Show(Arc<str>),
@@ -140,7 +141,7 @@ mod tests {
             message.push(part);
         }
         let mut bytes = message.into_bytes();
-        // Of a later version.
+        // A part from a later release.
         Writer::rpc(&mut bytes).array(2).uint(200_u8).str("news");
         assert_eq!(read(&bytes), Ok(("ada", parts)));
     }

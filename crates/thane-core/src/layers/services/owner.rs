@@ -38,7 +38,7 @@ pub(crate) struct Change {
 /// A replica's state for one owner, without the records themselves.
 #[derive(Debug, Clone, PartialEq, Eq, Default)]
 pub(crate) struct Summary {
-    /// All changes up to this one were seen.
+    /// All changes up to and including this dot were seen.
     pub(crate) seen: Dot,
     /// [`Owner::digest`].
     pub(crate) digest: u64,
@@ -75,7 +75,7 @@ struct Record {
 
 #[derive(Debug, Clone, Default)]
 pub(crate) struct Owner {
-    /// All changes up to this one were seen.
+    /// All changes up to and including this dot were seen.
     seen: Dot,
     /// Changes beyond `seen` that were seen too, each with the name of the record that it removed.
     ahead: BTreeMap<Dot, Option<Arc<str>>>,
@@ -274,7 +274,8 @@ impl Owner {
         self.insert(id, dot, bytes);
     }
 
-    /// Gives all records new dots in a life after `heard`, so that they replace the copies on other members.
+    /// Gives all records new dots in a life that is higher than `heard`, so that they replace the copies on
+    /// other members.
     pub(crate) fn renew(&mut self, now: u64, heard: Dot) {
         self.seen = self.seen.max(heard);
         self.begin_life(now);
@@ -293,14 +294,14 @@ mod tests {
 
     use super::*;
 
-    /// What an owner does.
+    /// An action of the owner.
     #[derive(Debug, Clone)]
     enum Deed {
         Write(u8, u8),
         Remove(u8),
-        /// A new process, with what the disk has.
+        /// Restart with the persisted records.
         Restart,
-        /// A new process, without a disk.
+        /// Restart without a disk.
         Forget,
         Renew,
     }
@@ -326,7 +327,7 @@ mod tests {
     }
 
     proptest! {
-        /// Whatever gossip loses and reorders, and whoever compares with whom.
+        /// Replicas converge regardless of lost or reordered gossip, and of the order of comparisons.
         #[test]
         fn replicas_that_compare_have_what_the_owner_has(
             deeds in prop::collection::vec(deed(), 1..40),

@@ -46,7 +46,8 @@ impl Pacing {
         _ = cx.set_timer(timer::PUBLISH, GAP);
     }
 
-    /// The timer has fired: returns the records that may be published now, and forgets those that have not changed for a while.
+    /// Handles the timer. Returns the records that may be published now, and forgets records that have not
+    /// changed for a while.
     pub(super) fn take_held(&mut self, cx: &mut LayerContext<'_>) -> BTreeSet<Arc<str>> {
         let now = cx.now();
         self.full_at.retain(|_, full_at| *full_at > now);

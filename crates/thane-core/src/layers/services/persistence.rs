@@ -60,7 +60,7 @@ impl Persistence {
         self.journal.changed(|| Arc::clone(id));
     }
 
-    /// The number to wait for until a command is durable.
+    /// Returns the record number at which a command is durable.
     pub(super) fn number_of(&mut self, cx: &mut LayerContext<'_>, has_changed: bool) -> u64 {
         let number = self.commits.number_of(self.journal.is_on() && has_changed);
         if let Some(failure) = self.journal.failure() {
@@ -140,7 +140,7 @@ impl Replica {
                 }
                 (_, row) => row.err().unwrap_or(DecodeError::Malformed("its name is not valid UTF-8")),
             },
-            // A row of a later version, which this version can ignore.
+            // A row from a later release, which this release can ignore.
             _ => return Ok(()),
         };
         let row = String::from_utf8_lossy(key).into_owned();

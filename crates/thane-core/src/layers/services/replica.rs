@@ -1,4 +1,4 @@
-//! Replicates the service directory by gossip, and refutes false claims about this member's records.
+//! Replicates the service catalog by gossip, and refutes false claims about this member's records.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -54,7 +54,7 @@ impl Rumor for News {
 pub(super) struct Replica {
     /// The wall-clock time of time zero, in milliseconds since 1970.
     epoch: u64,
-    /// Whether this process has begun its life as an owner.
+    /// Whether this process has started publishing its records.
     is_alive: bool,
     pub(super) rumors: Rumors<News>,
     pub(super) anti_entropy: AntiEntropy,
@@ -63,7 +63,7 @@ pub(super) struct Replica {
     pub(super) pacing: Pacing,
     /// Owners that gossip mentioned before they were known as members, each with the sender.
     expected: BTreeMap<Arc<str>, Arc<str>>,
-    /// The latest change that others ascribe to this member, if it has to refute that.
+    /// The latest change that peers wrongly attribute to this member, if it has yet to be refuted.
     refutes: Option<Dot>,
     refuted: Option<Time>,
     /// A planted bug for tests: this member believes every claim about its own records.
@@ -85,7 +85,7 @@ impl Replica {
         self.epoch.saturating_add(u64::try_from(now.since_start().as_millis()).unwrap_or(u64::MAX)).max(1)
     }
 
-    /// Begins this process's life as an owner, once the records of the previous run are restored.
+    /// Starts a life for this process and publishes its records, once those of the previous run are restored.
     pub(super) fn begin_life(&mut self, cx: &mut LayerContext<'_>, contents: &mut Contents) {
         if std::mem::replace(&mut self.is_alive, true) {
             return;
@@ -222,7 +222,7 @@ impl Replica {
         }
     }
 
-    /// A round of gossip, to a few random members.
+    /// Runs a round of gossip to a few random members.
     pub(super) fn round(&mut self, cx: &mut LayerContext<'_>) {
         let header = Message::by(&cx.own_name()).into_bytes();
         let copies = self.rumors.round(cx, header, |News { id, change, .. }, turn, hops| {
@@ -379,7 +379,7 @@ impl Replica {
         }
     }
 
-    /// A member has joined: fetches its records if gossip has named them already.
+    /// Fetches a new member's records if gossip mentioned them before it joined.
     pub(super) fn member_joined(&mut self, cx: &mut LayerContext<'_>, name: &Arc<str>) {
         if let Some(by) = self.expected.remove(name) {
             self.fetch(cx, &by, (Arc::clone(name), Dot::default()));
@@ -401,6 +401,6 @@ impl Replica {
 pub(super) fn send_part(cx: &mut LayerContext<'_>, to: &str, part: &Part) {
     let mut message = Message::by(&cx.own_name());
     message.push(part);
-    // The member may have gone, or the limit of this input is reached. Anti-entropy repairs what is missing then.
+    // The member may be gone, or this input's packet limit may be reached. Anti-entropy repairs the loss.
     _ = cx.send(to, &message.into_bytes());
 }

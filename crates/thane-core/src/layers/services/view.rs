@@ -1,4 +1,4 @@
-//! Lock-based read access to the directory from any thread.
+//! Lock-based read access to the catalog from any thread.
 
 use std::ops::Bound;
 use std::sync::atomic::{AtomicU64, Ordering};
@@ -14,7 +14,7 @@ use crate::api::member::Member;
 use crate::layers::replication::{Published, Verdict};
 use crate::util::time::Time;
 
-/// Read access to the directory of one member. Clones are cheap.
+/// Read access to one member's catalog. Clones are cheap.
 #[derive(Debug, Clone, Default)]
 pub struct View {
     contents: Arc<Mutex<Contents>>,
@@ -52,7 +52,8 @@ impl View {
         self.contents.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
-    /// Publishes a verdict. The lock on `contents` keeps the reader from taking changes that it does not cover yet.
+    /// Publishes the freshness. Holding the lock on `contents` keeps the reader from taking changes that the
+    /// new value does not cover.
     pub(super) fn publish(&self, contents: &mut Contents, verdict: Verdict) {
         if verdict != Verdict::Loading && !self.freshness(Time::ZERO).is_loaded() {
             self.loads.fetch_add(1, Ordering::Release);
@@ -66,8 +67,8 @@ impl View {
         self.freshness.at(now)
     }
 
-    /// Returns how often this replica has finished loading. A reader with its own copy has caught up once it has
-    /// applied the result of a [`View::take_changes`] that followed the latest increase.
+    /// Returns the number of times that this replica has finished loading. After the number increases, a
+    /// reader with its own copy must apply one more [`View::take_changes`] to be up to date.
     pub fn loads(&self) -> u64 {
         self.loads.load(Ordering::Acquire)
     }

@@ -138,7 +138,7 @@ pub struct Progress {
     pub kept: u64,
 }
 
-/// The cluster's knowledge of an earlier authority.
+/// What the cluster knows about a previous authority.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Default)]
 pub struct Past {
     /// Whether other members have been consulted, or there are none.
@@ -181,8 +181,8 @@ pub enum Request {
     },
     /// Reports the progress for each pair of group and topic.
     Progress(Vec<(u32, u64)>),
-    /// Reports what is known about a group from before this voter lost its disk, and queries any members that have not
-    /// been consulted yet.
+    /// Reports what peers know about a group's history from before this voter lost its disk. Also queries any
+    /// members that have not been consulted yet.
     Past(u32),
     /// Switches to a new publisher identity, if the current identity is still `before`. The member's memory was rolled
     /// back, so its next sequence numbers are already taken.
@@ -270,7 +270,8 @@ enum Comparison {
     Done,
 }
 
-/// The search of a voter with an empty disk for an earlier authority.
+/// The state of a voter that started with an empty disk, and is asking its peers whether an authority already
+/// exists.
 #[derive(Debug, Default)]
 pub(super) struct Inquiry {
     /// When the first member was queried.

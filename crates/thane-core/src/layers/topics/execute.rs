@@ -166,7 +166,7 @@ impl Topics {
 
     pub(super) fn announce(&mut self, cx: &mut LayerContext<'_>, definition: &Definition) {
         self.define(cx, definition, false);
-        // If it does not fit in a packet, anti-entropy spreads it.
+        // If the definition does not fit in a packet, anti-entropy spreads it.
         _ = cx.spread(&Packet::definition(definition));
     }
 
@@ -406,7 +406,7 @@ impl Topics {
                 (missed, position) = (log.skip_trimmed(read), log.front());
             }
         }
-        // Trimmed messages count as neither read nor reported as a gap until a read takes place.
+        // Trimmed messages are not reported as a gap until the next read.
         let can_begin = count > 0 || position >= log.front();
         if read.is_none() && can_begin && position & WITHOUT_HISTORY == 0 {
             read = Some(log.version_vector(position));

@@ -4,8 +4,8 @@
 //! virtual machine snapshot is restored. Each process therefore starts a generation with a random number, and a cursor
 //! identifies both the generation and the topic.
 //!
-//! Generations also determine the age of persisted messages. Age is measured in the member's running time, since its
-//! clock may have been changed between runs.
+//! Generations also determine the age of persisted messages. Age is measured in the member's running time,
+//! since its clock may have been changed between runs.
 
 use thane_wire::DecodeError;
 use thane_wire::msgpack::{Reader, Writer};
@@ -193,7 +193,7 @@ mod tests {
         generations.begin(8, 2000);
         assert_eq!(generations.generation_of(&cursor, 1), Some(0));
         assert_eq!(generations.generation_of(&generations.cursor(1, 5, 9), 1), Some(1));
-        // The format of commit 6973862, which had one number for all topics.
+        // The first format, which had one number for all topics.
         let first_form = Cursor { log: 7, position: 5, time: 9 };
         assert_eq!(
             (Generations::is_of(&first_form, 2), generations.generation_of(&first_form, 2)),

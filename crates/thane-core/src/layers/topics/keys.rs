@@ -480,7 +480,7 @@ mod tests {
         let (mut book, taken) = book(&[&old, &new]);
         assert_eq!(taken[1], Claimed::Doubted);
         assert_eq!(book.believe("ada", None), Ok(new.claim.key));
-        assert_eq!([signed(&book, &old), signed(&book, &new)], [Signed::Yes; 2], "old messages stay good");
+        assert_eq!([signed(&book, &old), signed(&book, &new)], [Signed::Yes; 2], "old messages still verify");
         assert!(book.believe("ada", None).unwrap_err().message().contains("are already trusted"));
         assert!(book.believe("ben", None).unwrap_err().message().contains("no key is known for \"ben\""));
         // A stolen key must not be able to sign a successor.
@@ -516,7 +516,7 @@ mod tests {
         let back: Vec<_> = keys.iter().rev().collect();
         let ((one, _), (other, _)) = (book(&forth), book(&back));
         assert_eq!((one.digest(), one.digests().len()), (other.digest(), CLAIMS_MAX));
-        assert_eq!(signed(&one, &keys[0]), Signed::Yes, "what was believed stays so");
+        assert_eq!(signed(&one, &keys[0]), Signed::Yes, "a trusted key stays trusted");
     }
 
     #[test]

@@ -50,7 +50,7 @@ pub(crate) struct Log {
     lingering_bytes: u64,
     /// The total bytes and count of the remaining messages.
     held: (u64, u64),
-    /// Positions of trimmed messages that were history here.
+    /// The positions of trimmed messages that this member had fetched as history.
     trimmed_history: IntervalSet,
     /// The generation of new entries. See [`super::generations`].
     generation: u32,
@@ -62,7 +62,7 @@ pub(crate) struct Log {
     waited: Vec<Duration>,
     /// Dependencies that were declared lost and whose publishers are unknown here.
     lost_deps: BTreeSet<ShortId>,
-    /// The last message of each publisher that no other message depends on.
+    /// The causal frontier: each publisher's last message, unless another message depends on it.
     causal_frontier: BTreeMap<u32, u64>,
     /// The number of consecutive comparisons that brought none of the missing messages.
     fruitless: u32,
@@ -310,7 +310,7 @@ impl Log {
             return Insertion::TooEarly;
         }
         let publisher = self.sender(&batch.id.sender);
-        // New messages say nothing about missing ones.
+        // Receiving new messages does not show that the missing messages can be recovered.
         let fills_a_gap = numbers.start < publisher.known.end();
         publisher.known.add(numbers);
         self.changed(&batch.id.sender);
@@ -556,7 +556,8 @@ impl Log {
             self.fruitless = 0;
             return false;
         }
-        // Several members may respond at the same time, while the member that has the messages is only briefly away.
+        // Several comparisons may finish at once while the only member with the messages is briefly away, so
+        // space out the ones that count.
         if self.counted.is_some_and(|last| now.since(last) < FRUITLESS_GAP) {
             return false;
         }
@@ -669,7 +670,8 @@ impl Log {
         others
     }
 
-    /// Replaces batches with the batch that all other members have under these numbers. It is too late to deliver it.
+    /// Replaces batches with the batch that all other members have under these numbers. The replacement is
+    /// not delivered, since subscribers are already past it.
     pub(crate) fn replace(&mut self, others: &[Arc<MessageBatch>], batch: &Arc<MessageBatch>, now: Time) {
         let publisher = self.sender(&batch.id.sender);
         for other in others {

@@ -428,7 +428,11 @@ mod tests {
         }
         assert_eq!(members[0].digest(), members[1].digest());
         let forgotten = topic(3).deleted("a".to_owned(), 3);
-        assert_eq!(members[0].take(&forgotten, UNUSED), Change::None, "it would only push out a later one");
+        assert_eq!(
+            members[0].take(&forgotten, UNUSED),
+            Change::None,
+            "an old tombstone must not evict a newer one"
+        );
         let mut full = Registry::default();
         assert!((0..TOPICS_MAX).all(|at| full.take(&topic(at), UNUSED) == Change::Later));
         assert!(full.is_full() && full.take(&topic(TOPICS_MAX), UNUSED) == Change::None);

@@ -6,8 +6,9 @@
 //! scheduled state exchange, whose interval at that size is three minutes. (Serf members gossip everything they learn
 //! in their first exchange. Rapid's authors measured 45 s for a thousand of them to converge.)
 //!
-//! A node therefore exchanges state early when it expects more updates, either because an exchange brought new members
-//! or because gossip announced a crowd of them. It stops after an exchange that brings no new members.
+//! A node therefore exchanges state early when it expects more updates, either because an exchange brought
+//! new members or because gossip announced many of them. It stops after an exchange that brings no new
+//! members.
 //!
 //! Peers that support digests (see `digests`) are preferred. Those exchanges are cheap, so they happen sooner, in small
 //! clusters too, and right after a join. With other peers, a node's first exchange does not trigger another: it already
@@ -24,7 +25,7 @@ use crate::util::member_id::MemberId;
 
 /// Maximum cluster size at which scheduled full exchanges are frequent enough.
 const SMALL: usize = 16;
-/// The members announced by gossip since the last exchange count as a crowd once they make up one in this many members.
+/// An extra exchange is triggered once gossip has announced one in this many members since the last exchange.
 const CROWD_SHARE: usize = 16;
 /// Maximum number of extra exchanges per scheduled exchange.
 const EXTRA_MAX: u32 = 8;

@@ -29,7 +29,8 @@ impl Listed {
     }
 }
 
-/// A hash that almost certainly differs between tables, unless they differ only in what members announce.
+/// A hash of the table that ignores the contents of announcements. Any other difference almost certainly
+/// changes it.
 fn digest_of(table: &Table) -> u64 {
     let of_entry = |entry: &Entry| {
         let number = u64::from(entry.number().unwrap_or(u32::MAX));

@@ -83,7 +83,7 @@ impl FailureDetector {
         }
         announcement.is_new = known.is_none() || cx.table[id].state == State::Forgotten;
         if cx.table[id].state == State::Forgotten {
-            // Serf's layer still lists it as failed or left; for the detector it is new.
+            // Serf's layer still lists the member as failed or left, but it is new to the detector.
             cx.table.enter_ring(id, &mut cx.rng);
         }
         self.accept_alive(cx, id, alive, ip, via);
@@ -276,8 +276,8 @@ impl FailureDetector {
         if alive.incarnation < own.incarnation {
             return;
         }
-        // Capabilities may be missing in what Serf's members pass on. Different ones are from before an upgrade of
-        // this node.
+        // Serf members may drop capabilities when they forward an announcement. Different capabilities
+        // predate an upgrade of this node.
         let abilities = Capabilities::announced(alive.versions);
         let same_abilities = abilities == Capabilities::NONE || abilities == own.abilities;
         let same_versions = alive.versions.get(..6) == Some(&own.versions[..]) && same_abilities;
@@ -375,7 +375,8 @@ impl FailureDetector {
         via: Path,
     ) {
         if suspect.incarnation == 0 {
-            // No member has incarnation 0. This is at most a complaint, and complaints in a list do not count.
+            // No member has incarnation 0. This can only be a complaint (see `steady`), and complaints in a
+            // state exchange do not count.
             return;
         }
         let Some(id) = cx.table.find(suspect.node) else { return };

@@ -55,7 +55,7 @@ const COMPLAINTS: usize = 5;
 /// Number of complaints, within a third of their lifetime, beyond which more add no information. Members then stop
 /// running trials on the target and stop forwarding complaints.
 const ENOUGH: usize = 8;
-/// With fewer complaints than this an unsteady member is steady again.
+/// An unsteady member recovers once it has fewer complaints than this.
 const QUIET: usize = 2;
 /// How long a complaint stays valid, in probe intervals.
 const WINDOW: u32 = 30;
@@ -551,8 +551,8 @@ impl FailureDetector {
         dead.node != dead.from && !self.is_trusted(cx, dead.from)
     }
 
-    /// Returns whether a member is neither unsteady nor complained about. Otherwise, its complaints about other members
-    /// are as likely to be wrong as theirs about it.
+    /// Returns whether a member is neither unsteady nor complained about. Complaints from any other member
+    /// are unreliable, since the packet loss may be its own.
     fn is_trusted(&self, cx: &Context, name: &str) -> bool {
         self.steadiness.watched.is_empty() || self.is_trusted_hash(cx, cx.table.hash_of(name))
     }

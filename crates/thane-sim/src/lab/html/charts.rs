@@ -120,9 +120,9 @@ fn detection(studies: &[(&str, &Study)]) -> Chart {
     Chart {
         id: "detection",
         title: "Crash detection time".to_owned(),
-        about: "The share of crashes detected by at least one member, and the share of members that know of a \
-             crash, over time. Further right is slower; if a curve does not reach the top, some members never \
-             learned of a crash."
+        about: "Over time, the share of crashes detected by at least one member, and the share of members \
+             that know of a crash. If a curve does not reach the top, some members never learned of a \
+             crash."
             .to_owned(),
         x: Axis { label: "time since the crash", unit: "s", max: None },
         y: Axis { label: "share", unit: "share", max: Some(1.0) },
@@ -307,7 +307,7 @@ mod tests {
         assert!(bins.len() <= 60, "{}", bins.len());
         assert_eq!(bins.iter().map(|bin| bin.packets).sum::<u64>(), 1000);
         assert_eq!(bins.last().map(|bin| bin.at), Some(1000.0));
-        assert!(bins.iter().all(|bin| bin.differing == 6), "each bin has its worst moment");
+        assert!(bins.iter().all(|bin| bin.differing == 6), "each bin keeps its worst value");
     }
 
     #[test]

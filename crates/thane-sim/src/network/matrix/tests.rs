@@ -28,7 +28,7 @@ fn the_built_in_matrix_has_the_published_times() {
     // Australia Central to Australia East, and to Brazil South, according to the published table.
     assert_eq!(azure.rtt(0, 2), ms(8.0));
     assert_eq!(azure.median(), ms(150.0));
-    assert_eq!(azure.rtt(50, 52), azure.rtt(0, 2), "the 51st host is where the first is");
+    assert_eq!(azure.rtt(50, 52), azure.rtt(0, 2), "host 51 wraps around to the first place");
 }
 
 #[test]
@@ -76,20 +76,20 @@ fn the_same_times_are_read_from_every_form_that_people_save() {
             named("", ["0", "1", "2", "3"], ","),
         ),
         ("numbers of hosts", named("host", ["7", "12", "3", "40"], ",")),
-        ("a heading alone", format!("Berlin,Paris,Oslo,Rome\n{RIGHT}")),
-        ("a heading of numbers alone", format!("0,1,2,3\n{RIGHT}")),
+        ("column names only", format!("Berlin,Paris,Oslo,Rome\n{RIGHT}")),
+        ("numeric column names only", format!("0,1,2,3\n{RIGHT}")),
         ("a heading without a corner, as R writes it", cities.replacen("from,", "", 1)),
-        ("names before the rows alone", cities.lines().skip(1).collect::<Vec<_>>().join("\n")),
-        ("capitals in the heading", cities.replacen("Berlin,Paris", "BERLIN,PARIS", 1)),
+        ("row names only", cities.lines().skip(1).collect::<Vec<_>>().join("\n")),
+        ("uppercase column names", cities.replacen("Berlin,Paris", "BERLIN,PARIS", 1)),
         (
-            "a column of remarks",
+            "a column of comments",
             cities.replacen("Rome\n", "Rome,Remarks\n", 1).replace("25.5\n", "25.5,new\n"),
         ),
         ("quoted cells", format!("\"{}\"", cities.replace(',', "\",\"").replace('\n', "\"\n\""))),
         ("commas in names", cities.replace("Berlin", "\"Berlin, DE\"").replace("Rome", "\"Rome, IT\"")),
         ("semicolons with decimal commas", german.clone()),
         ("semicolons with decimal points", named("from", CITIES, ";")),
-        ("the separator as Excel notes it", format!("sep=;\n{german}")),
+        ("Excel's sep= line", format!("sep=;\n{german}")),
         (
             "decimal commas in quotes",
             cities
@@ -102,16 +102,16 @@ fn the_same_times_are_read_from_every_form_that_people_save() {
         ),
         ("tabs", named("from", CITIES, "\t")),
         ("tabs with decimal commas", named("from", CITIES, "\t").replace('.', ",")),
-        ("blanks, as numpy writes them", RIGHT.replace(',', "  ")),
+        ("spaces, as numpy writes them", RIGHT.replace(',', "  ")),
         ("units", units),
-        ("a unit for each", RIGHT.replace("12.5", "12500us").replace("341.5", "0.3415 s")),
+        ("a unit in every cell", RIGHT.replace("12.5", "12500us").replace("341.5", "0.3415 s")),
         ("a title", format!("Round trips in ms\n{cities}")),
         ("a title as spreadsheets save it", format!("Round trips in ms,,,,\n,,,,\n{cities}")),
         ("two titles", format!("Round trips, in ms\nMay\n{cities}")),
-        ("a title above numbers alone", format!("Round trips in ms\n{RIGHT}")),
+        ("a title above an unlabeled table", format!("Round trips in ms\n{RIGHT}")),
         ("a byte-order mark", format!("\u{feff}{RIGHT}")),
-        ("line ends of Windows", cities.replace('\n', "\r\n")),
-        ("empty lines and cells around", format!("\n,,,,,\n{}\n,,,,,\n,,,,,\n", cities.replace('\n', ",\n"))),
+        ("Windows line endings", cities.replace('\n', "\r\n")),
+        ("empty margins", format!("\n,,,,,\n{}\n,,,,,\n,,,,,\n", cities.replace('\n', ",\n"))),
         ("gaps between the lines", cities.replace('\n', "\n,,,,\n")),
         ("remarks", format!("# measured in May\n{}", cities.replace('\n', "\n  # next\n"))),
         ("rows in another order", {
@@ -125,7 +125,7 @@ fn the_same_times_are_read_from_every_form_that_people_save() {
         }),
         ("the lower triangle", "0\n12.5,0\n218.75,130.25,0\n25.5,9.5,341.5,0\n".to_owned()),
         ("the upper triangle", "0,12.5,218.75,25.5\n,0,130.25,9.5\n,,0,341.5\n,,,0\n".to_owned()),
-        ("dashes for missing ones", cities.replace("Rome,25.5,9.5", "Rome,n/a,-")),
+        ("dashes for missing times", cities.replace("Rome,25.5,9.5", "Rome,n/a,-")),
     ];
     for (form, text) in &ordinary {
         assert_eq!(Matrix::from_csv(text).as_ref(), Ok(&right), "{form}:\n{text}");

@@ -1,9 +1,10 @@
 //! The experiments' parameter grids, and a representative sample of them.
 //!
-//! Running every cell ten times takes hours. The sample uses every third count of anomalous members to represent its
-//! two neighbors, and merges cells with similar results: blocks shorter than a probe cause no failures, and a second of
-//! normal operation is enough to refute almost every false accusation. Each sampled cell is weighted by the number of
-//! cells that it represents, so means over the sample are comparable with means over the grid.
+//! Running every cell ten times takes hours, so we sample the grid. Every third count of anomalous members
+//! represents its two neighbors. Cells with similar results are merged: blocks shorter than a probe cause no
+//! failures, and one second of normal operation is enough to refute almost every false accusation. Each
+//! sampled cell is weighted by the number of cells that it represents, so means over the sample are
+//! comparable with means over the grid.
 
 use std::time::Duration;
 

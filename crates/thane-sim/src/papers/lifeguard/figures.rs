@@ -73,9 +73,9 @@ pub const BY_MEMBERS: [(usize, f64, f64); 9] = [
 /// Interval runs for each number of anomalous members.
 pub(super) const RUNS_BY_MEMBERS: f64 = 480.0;
 
-/// Table VII: Lifeguard as a percentage of SWIM at alpha 5. Each row has alpha and beta, then the median, 99th and
-/// 99.9th percentile of first detection and of full dissemination, then false positives in total and at healthy
-/// members.
+/// Table VII: Lifeguard as a percentage of SWIM at alpha 5. Each row has alpha and beta, the latencies of
+/// first detection and full dissemination (median, 99th and 99.9th percentile), and the false positives (in
+/// total and at healthy members).
 pub(super) const TUNING: [(u32, u32, [f64; 8]); 9] = [
     (2, 2, [53.14, 69.81, 76.08, 55.12, 73.07, 76.20, 98.37, 31.15]),
     (2, 4, [54.10, 72.88, 75.41, 56.28, 76.96, 75.11, 43.64, 22.47]),

@@ -9,14 +9,15 @@
 //!
 //! # Modeling the fault
 //!
-//! The paper's agents are written in Go. Each activity is a task, which the fault stops at a send or after a receive:
-//! one probe and one gossip round hang while sending, and the reader holds one packet. Suspicions only wait on timers,
-//! so they still expire.
+//! The paper's agents are written in Go. Each activity is a goroutine, which the fault blocks before a send
+//! or after a receive. One probe and one gossip round therefore hang while sending, and the packet reader
+//! hangs with one packet in hand. Suspicions only wait on timers, so they still expire.
 //!
-//! Our core does no I/O. [`World::block`] therefore holds its outputs and notifies it, as a driver with a full socket
-//! would ([`thane_core::Node::handle_sends_held`]). Probing and gossip then pause, and each catches up on one turn
-//! afterwards. A probe whose deadline passed during the block fails when it resumes. A state exchange that becomes due
-//! opens its stream, as in memberlist, and is abandoned if nothing can be written for 10 s.
+//! Our core does no I/O. [`World::block`] therefore holds its outputs and notifies it, as a driver with a
+//! full socket would ([`thane_core::Node::handle_sends_held`]). Probing and gossip then pause, and each runs
+//! one overdue round afterwards. A probe whose deadline passed during the block fails when it resumes. A
+//! state exchange that becomes due opens its stream, as in memberlist, and is abandoned if nothing can be
+//! written for 10 s.
 //!
 //! How much a member can receive between two anomalies depends on the paper's machine, so the model includes these
 //! details:
@@ -37,11 +38,12 @@
 //!
 //! # Accuracy
 //!
-//! We ran each of 22 representative cells once, for each of the nine counts of anomalous members. SWIM's median first
-//! detection is 12.1 to 12.4 s over the few anomalies sampled; the published figure is 12.44 s. Compared with Figure 2,
-//! SWIM has 0.7 times the paper's false positives with one anomalous member, 1.1 times with 12, and 1.4 times with 24
-//! and with 32. An accusation from an anomalous member reaches more of the other anomalous members here than in the
-//! paper, where other work on their cores delays it.
+//! We ran each of 22 representative cells once, for each of the nine counts of anomalous members. SWIM's
+//! median first detection is 12.1 to 12.4 s over the few anomalies sampled; the published figure is 12.44 s.
+//! Compared with Figure 2, SWIM has 0.7 times the paper's false positives with one anomalous member, 1.1
+//! times with 12, and 1.4 times with 24 and with 32. The excess arises because an accusation from an
+//! anomalous member reaches more of the other anomalous members here. In the paper, other work on their cores
+//! delays it.
 //!
 //! Lifeguard has so few false positives that a single run of each cell gives only their order of magnitude. We made two
 //! to ten runs of each cell that has any (blocks of 2 s or more). The total is 0.97 times the paper's, and breaks down
@@ -53,10 +55,11 @@
 //! | ratio to the paper | 0.8 | 0.66 | 2.1 | 1.5 | 0.95 | 0.96 | 0.89 | 0.81 | 1.02 |
 //! | uncertainty | 0.3 | 0.07 | 0.2 | 0.1 | 0.07 | 0.06 | 0.07 | 0.07 | 0.10 |
 //!
-//! In our runs, the false positives per anomalous member barely depend on how many such members there are. In one pass
-//! over the 48 cells, each causes 2.4 when there are 4, 2.9 with 8, 3.4 with 16, and 3.8 with 32. The paper has 3.6
-//! with 4, 1.4 with 8, 1.9 with 12, and 3.6 again with 16, which we cannot explain. No model can be within a factor of
-//! 1.5 of the figures for both 4 and 8, unless a member does less harm among 8 than among 4.
+//! In our runs, the false positives per anomalous member barely depend on how many such members there are. In
+//! one pass over the 48 cells, each member causes 2.4 false positives if 4 members are anomalous, 2.9 if 8
+//! are, 3.4 if 16 are, and 3.8 if 32 are. The paper has 3.6 for 4 members, 1.4 for 8, 1.9 for 12, and 3.6
+//! again for 16. We cannot explain that dip. No model can be within a factor of 1.5 of the figures for both 4
+//! and 8, unless a member does less harm among 8 than among 4.
 //!
 //! Most false positives come from blocks of 8 s or more that are 1 or 4 ms apart. At the end of its first block, a
 //! member accuses the member that it was probing. The refutation is queued behind hundreds of packets, of which the
@@ -289,11 +292,13 @@ fn false_positive_table(collected: &[Collected], runs: &str) -> PaperTable {
         title: "Lifeguard: false positives (FP), and those at healthy members (FP-)".to_owned(),
         source: format!("Table IV, alpha 5, beta 6; {runs}"),
         key: "rules",
-        columns: ["FP a run", "FP- a run", "FP % SWIM", "FP- % SWIM", "back s", "p99", "not %"].map(str::to_owned).into(),
+        columns: ["FP a run", "FP- a run", "FP % SWIM", "FP- % SWIM", "back s", "p99", "not %"]
+            .map(str::to_owned)
+            .into(),
         rows: rows(collected, cells),
         notes: vec![
-            "'back' is the time until a falsely failed member is alive again at the member that declared it \
-             failed; 'not' is the share that is still failed when the run ends. The paper has no such columns."
+            "'back' is the time until a false positive is corrected; 'not' is the share of false positives \
+             that are still uncorrected when the run ends. The paper has no such columns."
                 .to_owned(),
         ],
     }
@@ -435,8 +440,8 @@ fn tuning_tables(grid: &Grid, options: &Options, progress: &Progress<'_>) -> Vec
         columns: ["first", "p99", "p99.9", "all", "p99", "p99.9", "FP", "FP-"].map(str::to_owned).into(),
         rows: rows.collect(),
         notes: vec![
-            "The paper always expects 3 confirmations. Thane, like memberlist, expects alpha - 2, so with alpha \
-             2 a suspicion waits for none, and beta has no effect."
+            "The paper always expects 3 confirmations. Thane, like memberlist, expects alpha - 2, so with \
+             alpha 2 a suspicion waits for no confirmations, and beta has no effect."
                 .to_owned(),
         ],
     }]

@@ -244,7 +244,7 @@ fn single(world: &mut World<Watch>, anomalous: &[HostId], block: Duration) {
         world.block(*host, block);
     }
     world.run_for(block);
-    // Reports from the end of the block take a moment to have an effect.
+    // Wait briefly, because messages released at the end of the block may still cause failures.
     world.run_for(Duration::from_secs(1));
     let rest = WATCHED.saturating_sub(block);
     world.run_until(rest, |world| {

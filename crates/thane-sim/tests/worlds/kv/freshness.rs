@@ -56,7 +56,7 @@ fn members_that_join_together_never_serve_a_partial_copy() {
         let Cluster { mut world, hosts, .. } = founder(seed);
         let newcomers: Vec<_> = (0..5).map(|at| newcomer(&mut world, &format!("new{at}"))).collect();
         for host in &newcomers {
-            // They find each other as soon as they find the keys.
+            // The newcomers learn of each other in the same join that finds the member with the keys.
             join(&mut world, *host, &[&newcomers[..], &hosts[..]].concat());
         }
         let mut has_seen_partial_copy = false;

@@ -71,6 +71,9 @@ fn swim_and_lifeguard_come_out_as_published_and_our_rules_accuse_nobody_falsely(
         // Occasionally a member misses the update and gets it in the next state exchange, which happens every 90 s with
         // 128 members.
         let (most, last) = (it.back(0.9).unwrap(), it.back(1.0).unwrap());
-        assert!(most < 1.0 && last < 180.0, "{name}: 9 of 10 back after {most} s, the last after {last} s");
+        assert!(
+            most < 1.0 && last < 180.0,
+            "{name}: 90% of the members were back after {most} s, and the last after {last} s"
+        );
     }
 }

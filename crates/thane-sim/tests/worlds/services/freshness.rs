@@ -1,4 +1,4 @@
-//! The directory is loading until it has every record, and stale while it is cut off.
+//! The catalog is loading until it has every record, and stale while it is cut off.
 
 use std::time::Duration;
 
@@ -56,7 +56,7 @@ fn members_that_join_together_never_serve_a_partial_copy() {
         world.run_for(MINUTE);
         let newcomers: Vec<_> = (0..5).map(|at| newcomer(&mut world, &format!("new{at}"))).collect();
         for host in &newcomers {
-            // They find each other as soon as they find the records.
+            // The newcomers learn of each other in the same join that finds the members with the records.
             join(&mut world, *host, &[&newcomers[..], &hosts[..1]].concat());
         }
         let mut has_seen_partial_copy = false;

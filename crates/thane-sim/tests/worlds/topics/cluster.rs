@@ -72,14 +72,14 @@ impl Cluster {
     pub(crate) fn wait_until(&mut self, mut holds: impl FnMut(&mut Self) -> bool) {
         let until = self.world.now() + Duration::from_secs(60);
         while !holds(self) {
-            assert!(self.world.now() < until, "seed {}: it takes more than a minute", self.world.seed());
+            assert!(self.world.now() < until, "seed {}: timed out after a minute", self.world.seed());
             self.world.run_for(Duration::from_millis(500));
         }
     }
 
     pub(crate) fn ask(&mut self, at: usize, command: TopicCommand) -> Result<TopicAnswer, String> {
         let answer = self.world.command(self.hosts[at], |node, now| node.command_topics(now, command));
-        answer.expect("it runs").map_err(|error| error.to_string())
+        answer.expect("the process is running").map_err(|error| error.to_string())
     }
 
     pub(crate) fn create(&mut self, settings: &[(&str, &str)]) {

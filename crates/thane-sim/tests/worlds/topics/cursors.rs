@@ -130,7 +130,7 @@ fn resume(cluster: &mut Cluster, at: usize, from: &mut PortableCursor) -> (Vec<D
         let command =
             TopicCommand::Resume { topic: TOPIC.to_owned(), from: from_text, count: 3, bytes: u32::MAX };
         let Ok(TopicAnswer::Resumed { start, moved, items, next }) = cluster.ask(at, command) else {
-            panic!("the topic is not there");
+            panic!("the topic does not exist");
         };
         first.get_or_insert(moved);
         let is_end = items.is_empty() && next == start.cursor;
@@ -160,7 +160,7 @@ fn a_subscriber_that_changes_members_reads_each_message_once() {
             let oldest =
                 TopicCommand::Read { topic: TOPIC.to_owned(), from: StartAt::Oldest, count: 0, bytes: 0 };
             let Ok(TopicAnswer::Read { next, .. }) = cluster.ask(0, oldest) else {
-                panic!("no place to begin")
+                panic!("cannot get a starting cursor")
             };
             let mut from = next.into();
             let mut read = resume(&mut cluster, 0, &mut from).0;

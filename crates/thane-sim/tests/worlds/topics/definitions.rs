@@ -128,7 +128,7 @@ fn a_topic_that_a_newcomer_makes_takes_nothing_from_the_cluster() {
         let mut cluster = with_newcomer(seed, &[]);
         cluster.world.run_for(Duration::from_secs(10));
         assert_eq!(changed_by_newcomer(&mut cluster), [""; 0], "seed {seed}");
-        assert_eq!(topics_at(&mut cluster, 4).len(), 1, "seed {seed}: nothing is left of its own");
+        assert_eq!(topics_at(&mut cluster, 4).len(), 1, "seed {seed}: the newcomer's own topic must be gone");
     }
 }
 

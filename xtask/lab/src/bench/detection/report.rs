@@ -29,13 +29,14 @@ impl<'a> Report<'a> {
         let mut bars = vec![
             Bar {
                 what: format!(
-                    "Thane tells all of a killed process in at most a quarter of Serf's time: {:.2} of it",
+                    "all Thane members detect a killed process in at most a quarter of Serf's time (ratio \
+                     {:.2})",
                     ratio(thane)
                 ),
                 held: ratio(thane) <= QUARTER,
             },
             Bar {
-                what: format!("a mixed cluster is no later than Serf: {:.2} of its time", ratio(mixed)),
+                what: format!("a mixed cluster is no slower than Serf (ratio {:.2})", ratio(mixed)),
                 held: ratio(mixed) <= 1.0,
             },
         ];
@@ -43,14 +44,14 @@ impl<'a> Report<'a> {
             let (ours, serfs) = (cluster.alarms.len(), serf.alarms.len());
             bars.push(Bar {
                 what: format!(
-                    "{} has no more false alarms in the storm than Serf: {ours} and {serfs}",
+                    "{} has no more false alarms in the storm than Serf: {ours} compared with {serfs}",
                     cluster.kind
                 ),
                 held: no_more(ours, serfs),
             });
         }
         bars.push(Bar {
-            what: format!("outside the storm Thane tells of nobody that lives: {}", thane.others_told),
+            what: format!("outside the storm, Thane reports no live member as failed: {}", thane.others_told),
             held: thane.others_told == 0,
         });
         Self { clusters, spells, bars }
@@ -61,7 +62,7 @@ impl<'a> Report<'a> {
     }
 
     pub(super) fn table(&self) -> String {
-        let mut out = String::from("==> seconds until members know: median (least to most)\n");
+        let mut out = String::from("==> detection time in seconds: median (minimum to maximum)\n");
         let columns = ["killed: first", "killed: all", "paused: first", "paused: all"];
         _ = writeln!(out, "    {:6}{}", "", columns.map(|it| format!("{it:>22}")).concat());
         for Cluster { kind, killed, paused, .. } in self.clusters {
@@ -71,7 +72,7 @@ impl<'a> Report<'a> {
         let stops = self.spells.iter().filter(|spell| !spell.starved).count();
         _ = writeln!(
             out,
-            "==> false alarms while members were stopped ({stops} times) and starved ({} times)",
+            "==> false alarms while members were paused ({stops} times) and starved ({} times)",
             self.spells.len() - stops
         );
         let columns = ["of stopped", "of starved", "of well ones", "alarms", "members told", "otherwise"];

@@ -13,9 +13,9 @@ use std::{
 };
 use thane_sim::SimRng;
 
-/// Minimum and maximum duration of a spell.
+/// Minimum and maximum duration of a disruption.
 const SPELLS: (Duration, Duration) = (Duration::from_secs(1), Duration::from_secs(8));
-/// The time between the starts of consecutive spells.
+/// The time between the starts of consecutive disruptions.
 const SPELL_EVERY: Duration = Duration::from_secs(1);
 /// The scheduling interval, which is also how long a starved member runs at a time.
 const TICK: Duration = Duration::from_millis(25);
@@ -44,13 +44,13 @@ pub(super) struct Alarm {
     pub(super) judge: usize,
     /// The number of members that reported it.
     pub(super) told_by: usize,
-    /// The victim's spell at that moment, and how long it had lasted.
+    /// The victim's disruption at that moment, and how long it had lasted.
     pub(super) spell: Option<(Spell, Duration)>,
-    /// Whether the first reporter was in a spell itself, or had been in the last few seconds.
+    /// Whether the first reporter was disrupted itself, or had been in the last few seconds.
     pub(super) judge_was_sick: bool,
 }
 
-/// Applies identical spells to all clusters for the given time, and counts the false alarms.
+/// Applies identical disruptions to all clusters for the given time, and counts the false alarms.
 pub(super) fn rage(clusters: &mut [Cluster], storm: Duration, rng: &mut SimRng) -> Result<Vec<Spell>> {
     for cluster in clusters.iter_mut() {
         cluster.herd.take_news();
@@ -124,9 +124,9 @@ fn alarms(news: &[News], agents: usize, spells: &[Spell]) -> Vec<Alarm> {
 
 impl std::fmt::Display for Alarm {
     fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
-        write!(f, "{} told failed by {}", name(self.victim), name(self.judge))?;
+        write!(f, "{} was reported as failed by {}", name(self.victim), name(self.judge))?;
         if self.judge_was_sick {
-            f.write_str(" (sick itself)")?;
+            f.write_str(" (also disrupted)")?;
         }
         write!(f, " and {} more, ", self.told_by - 1)?;
         match self.spell {

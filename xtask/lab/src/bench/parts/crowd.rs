@@ -69,7 +69,7 @@ pub(in crate::bench) fn measure(kind: Kind, program: &Path, figures: &mut Figure
     let since = Instant::now();
     exchange(ip, &state)?;
     while known(&mut link)? <= CROWD {
-        ensure!(since.elapsed() < PATIENCE, "the agent does not take over a list of {CROWD} members");
+        ensure!(since.elapsed() < PATIENCE, "the agent did not accept a list of {CROWD} members");
     }
     figures.add(LEARNS, CROWD, kind, since.elapsed().as_secs_f64() * 1e3);
     thread::sleep(SETTLE);
@@ -88,10 +88,11 @@ fn known(link: &mut Link) -> Result<usize> {
 
 /// Sends the state, and reads the agent's state to the end.
 fn exchange(agent: Ipv4Addr, state: &[u8]) -> Result<()> {
-    let mut stream = TcpStream::connect((agent, AGENT_PORT)).context("the agent does not take a stream")?;
+    let mut stream =
+        TcpStream::connect((agent, AGENT_PORT)).context("the agent did not accept the connection")?;
     stream.set_read_timeout(Some(PATIENCE))?;
     stream.write_all(state)?;
-    stream.read_to_end(&mut Vec::new()).context("the agent does not end the exchange")?;
+    stream.read_to_end(&mut Vec::new()).context("the agent did not finish the state exchange")?;
     Ok(())
 }
 
@@ -135,7 +136,8 @@ fn state() -> Vec<u8> {
 
 /// Responds to pings for all fake members until this process exits.
 pub(in crate::bench) fn answer_pings() -> Result<()> {
-    let socket = UdpSocket::bind((Ipv4Addr::UNSPECIFIED, PORT)).context("cannot be the crowd")?;
+    let socket = UdpSocket::bind((Ipv4Addr::UNSPECIFIED, PORT))
+        .context("cannot bind the socket for the fake members")?;
     let codec = Codec::new(CodecConfig::default())?;
     thread::spawn(move || {
         let mut buffer = vec![0; 65_536];

@@ -44,7 +44,7 @@ pub(super) fn measure(cluster: &Cluster, figures: &mut Figures) -> Result<()> {
             }
         }
         if told.len() < agents {
-            println!("==> {}: {name} has reached {} of {agents} members", cluster.kind.name(), told.len());
+            println!("==> {}: {name} reached only {} of {agents} members", cluster.kind.name(), told.len());
             continue;
         }
         let mut after: Vec<Duration> = told.values().map(|at| at.duration_since(since)).collect();

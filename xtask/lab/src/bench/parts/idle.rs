@@ -88,10 +88,10 @@ struct Look {
 impl Look {
     fn at(cluster: &Cluster) -> Result<Self> {
         let text = output_of(Command::new("nft").args(["-j", "list", "counters", "table", "inet", "bench"]))?;
-        let counters: Value = serde_json::from_str(&text).context("nft does not print JSON")?;
+        let counters: Value = serde_json::from_str(&text).context("the output of nft is not JSON")?;
         let [udp, tcp] =
             ["udp", "tcp"].map(|protocol| counter(&counters, &counter_of(cluster.kind, protocol)));
-        let missing = "nft has lost a counter";
+        let missing = "a counter is missing from the output of nft";
         let cpu = cpu_time(pids(cluster))?;
         Ok(Self { at: Instant::now(), udp: udp.context(missing)?, tcp: tcp.context(missing)?, cpu })
     }

@@ -24,5 +24,6 @@ pub(in crate::bench) fn cluster(kind: Kind, programs: &[&Path], figures: &mut Fi
 
 /// Starts a cluster for another part.
 pub(in crate::bench) fn unmeasured(kind: Kind, programs: &[&Path]) -> Result<Cluster> {
-    cluster(kind, programs, &mut Figures::default()).with_context(|| format!("the cluster {}", kind.name()))
+    cluster(kind, programs, &mut Figures::default())
+        .with_context(|| format!("in the {} cluster", kind.name()))
 }

@@ -47,7 +47,7 @@ pub(in crate::bench) fn measure(clusters: &mut [Cluster], kills: usize, figures:
             let mut told: BTreeMap<usize, f64> = BTreeMap::new();
             while told.len() < others {
                 let next = ears.next(since + PATIENCE).with_context(|| {
-                    format!("{} of {others} members report that {} failed", told.len(), name(victim))
+                    format!("only {} of {others} members reported that {} failed", told.len(), name(victim))
                 })?;
                 if tells(&next.record, victim) {
                     told.entry(next.agent).or_insert(next.at.duration_since(since).as_secs_f64());

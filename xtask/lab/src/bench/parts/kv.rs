@@ -48,7 +48,7 @@ pub(super) fn measure(cluster: &Cluster, figures: &mut Figures) -> Result<()> {
         writer.ask(&Request::WriteKeys(vec![edit]))?;
         let mut after: Vec<Duration> = Vec::new();
         for _ in 0..agents {
-            let at: Instant = told.recv_timeout(WAIT).with_context(|| format!("key {number} got lost"))?;
+            let at: Instant = told.recv_timeout(WAIT).with_context(|| format!("key {number} was lost"))?;
             after.push(at.duration_since(since));
         }
         after.sort_unstable();

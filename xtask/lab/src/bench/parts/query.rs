@@ -49,7 +49,8 @@ pub(super) fn measure(cluster: &Cluster, figures: &mut Figures) -> Result<()> {
             }
         }
         let all = (answered.len() == agents).then(|| since.elapsed().as_secs_f64() * 1e3);
-        let all = all.with_context(|| format!("{} of {agents} members answer a query", answered.len()))?;
+        let all = all
+            .with_context(|| format!("only {} of {agents} members acknowledged the query", answered.len()))?;
         figures.add(ALL_ANSWER, agents, cluster.kind, all);
     }
     Ok(())

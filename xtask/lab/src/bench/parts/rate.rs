@@ -58,7 +58,7 @@ pub(in crate::bench) fn measure(start: impl Fn() -> Result<Cluster>, figures: &m
         };
         let trial = trial(&cluster, pace)?;
         println!(
-            "    {pace:.0} a second: {} sent, {:.0} a second, {} lost",
+            "    target {pace:.0}/s: {} sent at {:.0}/s, {} lost",
             trial.sent, trial.a_second, trial.lost
         );
         if trial.lost == 0 {

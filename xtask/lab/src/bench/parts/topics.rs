@@ -94,7 +94,7 @@ fn send(
     }
     let mut after: Vec<Duration> = Vec::new();
     for reader in readers {
-        let Ok(last) = reader.join() else { bail!("a reader has panicked") };
+        let Ok(last) = reader.join() else { bail!("a reader panicked") };
         after.push(last?.duration_since(since));
     }
     after.sort_unstable();
@@ -126,9 +126,9 @@ fn read(link: &mut Link, topic: &str, count: usize) -> Result<Instant> {
         };
         let missing: Option<&Message> = part.messages.iter().find(|message: &&Message| message.missing > 0);
         if part.messages.is_empty() || missing.is_some() {
-            bail!("{left} messages of {count} to {topic} are missing");
+            bail!("{left} of {count} messages to {topic} are missing");
         }
-        left = left.checked_sub(part.messages.len()).context("messages came twice")?;
+        left = left.checked_sub(part.messages.len()).context("some messages were delivered twice")?;
         from = part.cursor;
     }
     Ok(Instant::now())

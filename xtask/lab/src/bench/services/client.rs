@@ -48,7 +48,9 @@ impl Http {
         let stream = loop {
             match TcpStream::connect((ip, HTTP_PORT)).await {
                 Ok(stream) => break stream,
-                Err(error) if begun.elapsed() > PATIENCE => return Err(error).context("no agent responds"),
+                Err(error) if begun.elapsed() > PATIENCE => {
+                    return Err(error).context("the agent is not responding");
+                }
                 Err(_) => sleep(Duration::from_millis(10)).await,
             }
         };
@@ -104,7 +106,7 @@ impl Http {
         let begun = Instant::now();
         // Consul returns an error until it has a leader.
         while !self.get(path).await.is_ok_and(|answer| answer.is_empty() == is_empty) {
-            ensure!(begun.elapsed() < PATIENCE, "{path} does not change");
+            ensure!(begun.elapsed() < PATIENCE, "{path} did not change in time");
             sleep(Duration::from_millis(1)).await;
         }
         Ok(())
@@ -125,7 +127,7 @@ pub(super) async fn ask_dns(ip: Ipv4Addr, name: &str, until: Instant) -> Result<
         socket.send(&question).await?;
         let size = timeout(PATIENCE, socket.recv(&mut answer)).await??;
         let has_some = Message::from_slice(&answer[..size])?.header_counts().ancount() > 0;
-        ensure!(has_some, "DNS has no records of {name}");
+        ensure!(has_some, "DNS returned no records for {name}");
         count += 1;
     }
     Ok(count)

@@ -67,7 +67,7 @@ async fn cpu_times_once_applied(
     for voter in 0..VOTERS {
         retry(|| async {
             let status = Http::to(cluster.ip(voter)).await?.get(path).await?.status;
-            ensure!(status == expected, "{path} has the status {status} instead of {expected}");
+            ensure!(status == expected, "{path} returned status {status} instead of {expected}");
             Ok(())
         })
         .await?;

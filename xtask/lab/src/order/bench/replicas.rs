@@ -1,7 +1,8 @@
 //! The traffic that the voters send when several non-voters start together and load the consistent keys.
 //!
-//! The links are slow and the keys keep changing, so the transfers overlap and none of them sees a quiet log. There is no peer to
-//! compare with, because Consul's client agents and etcd's clients keep no replica.
+//! The links are slow and the keys keep changing, so the transfers overlap and none of them sees a quiet log.
+//! There is no other system to compare with, because Consul's client agents and etcd's clients keep no
+//! replica.
 
 use super::{PATIENCE, cluster::wait_until_writable};
 use crate::{

@@ -77,7 +77,8 @@ impl Check {
 
 /// Finds reads of one key that returned an older version than a read that had already completed at the same agent.
 ///
-/// An agent keeps its identity when it restarts or loses its disk, and both of its entrances count as one.
+/// An agent keeps its identity when it restarts or loses its disk, and its Consul API and its RPC count as
+/// one source.
 fn backward_reads(reads: &[Observation]) -> Vec<String> {
     let mut violations = Vec::new();
     for agent in reads.iter().map(|read| read.source.agent).collect::<BTreeSet<_>>() {
@@ -153,7 +154,7 @@ impl Progress {
     }
 }
 
-/// The progress of the reads and writes through both entrances of each agent that can reach a quorum.
+/// The progress of the reads and writes through both APIs of each agent that can reach a quorum.
 pub(super) fn request_progress(history: &History, period: &Period) -> Vec<Progress> {
     // A request that began earlier may have been decided before the fault.
     let operations = &history.operations[history.operations.partition_point(|it| it.called < period.began)..];

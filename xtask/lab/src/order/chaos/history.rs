@@ -32,7 +32,7 @@ pub(super) enum Entrance {
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(super) enum Consistency {
-    /// The entrance's default, which must be linearizable.
+    /// The API's default, which must be linearizable.
     Default,
     /// A read from the agent's replica.
     Stale,

@@ -13,7 +13,7 @@ use anyhow::Result;
 use std::time::Duration;
 use tokio::task::JoinSet;
 
-/// Replaces the run's patience, because two of the bugs are only detected once it has passed.
+/// A shorter timeout than in the main run, because two of the bugs are detected only when it expires.
 const PATIENCE: Duration = Duration::from_secs(3);
 /// Maximum time for a check to catch its bug.
 const DEADLINE: Duration = Duration::from_secs(120);

@@ -91,8 +91,8 @@ impl Workload {
     /// Records a period in which the clients at the `served` agents must make progress, and returns the longest stall of
     /// their reads and writes.
     ///
-    /// The period lasts at least `hold`, and then until each client has succeeded or has run out of patience. A fast machine
-    /// therefore moves on quickly, and a slow one does not fail.
+    /// The period lasts at least `hold`, and then until each client has succeeded or has timed out. A fast
+    /// machine therefore moves on quickly, and a slow one does not fail.
     pub(super) async fn observe(&self, label: String, served: &[usize], hold: Duration) -> Duration {
         let began = self.now();
         let mut period = Period { label, began, ended: began, served: served.to_vec() };
@@ -123,7 +123,7 @@ impl Workload {
         None
     }
 
-    /// Records that all watchers must now get this version, and waits until they have it or have run out of patience.
+    /// Records that all watchers must now get this version, and waits until they have it or have timed out.
     pub(super) async fn wait_for_watchers(&self, version: Option<u64>) {
         let Some(version) = version else { return };
         let announced = Announcement { version, since: self.now() };
@@ -169,7 +169,7 @@ async fn create_everywhere(key: &str, agents: &[usize]) -> Result<()> {
                 .await?
                 .context("the key is missing")
         };
-        retry(read).await.with_context(|| format!("{key} does not reach agent {agent}"))?;
+        retry(read).await.with_context(|| format!("{key} did not reach agent {agent}"))?;
     }
     Ok(())
 }

@@ -115,7 +115,7 @@ impl Log {
         times.max()
     }
 
-    /// The end of a generation's positions. Later positions may not mean what that generation's cursors assume.
+    /// The end of a generation's positions. A cursor from that generation is not valid beyond this position.
     pub(crate) fn end_of_generation(&self, generation: u32) -> u64 {
         let later = self.entries.partition_point(|entry| entry.generation <= generation);
         self.entries.get(later).map_or(self.next, |entry| entry.position)

@@ -103,7 +103,7 @@ fn nothing_is_lost_where_more_wait_than_may() {
             "{order}"
         );
         assert_eq!((log.held().2, told(&log).len()), (WAITING_MAX as u64, 0), "{order}");
-        // Anti-entropy brings what is missing, the oldest first.
+        // Anti-entropy fetches the missing messages, oldest first.
         for batch in &batches {
             log.insert(batch, Time::ZERO);
         }
@@ -186,16 +186,20 @@ fn history_ends_where_the_settings_say() {
     for number in 0..4 {
         log.insert(&batch_of("a", number * 2 + 1, &["x", "y"], &[]), at(number));
     }
-    assert_eq!(told(&log), ["y", "x", "y", "x", "y"], "as many as were asked for");
-    assert_eq!(log.read(1, 9, 999).0.len(), 8, "whoever reads on gets the others too");
+    assert_eq!(told(&log), ["y", "x", "y", "x", "y"], "exactly the configured number is retained");
+    assert_eq!(
+        log.read(1, 9, 999).0.len(),
+        8,
+        "a subscriber that is already reading still gets the trimmed messages"
+    );
     assert_eq!(log.read(6, 1, 999).1, 7, "in the middle of a batch");
     log.trim(at(20));
     assert_eq!(log.read(1, 9, 999).0[0], Delivery::Gap { sender: None, count: 2, why: GapReason::Trimmed });
     assert_eq!(log.expires_in(at(20)), Some(Duration::from_millis(41_001)));
     log.trim(at(61) + Duration::from_millis(1));
-    assert_eq!(told(&log), ["x", "y"].repeat(2), "age counts from when a message came");
+    assert_eq!(told(&log), ["x", "y"].repeat(2), "age is measured from arrival");
     log.trim(at(90));
-    assert_eq!((told(&log).len(), log.expires_in(at(90))), (0, None), "the last one goes as well");
+    assert_eq!((told(&log).len(), log.expires_in(at(90))), (0, None), "the last message expires too");
     assert_eq!(
         log.read(6, 9, 999),
         (vec![Delivery::Gap { sender: None, count: 3, why: GapReason::Trimmed }], 9)
@@ -290,7 +294,7 @@ fn whoever_wants_what_is_new_gets_no_history() {
             .collect();
         assert_eq!(numbers, [2, 3, 5]);
         log.compared(Time::ZERO);
-        assert_eq!(log.read(at, 9, 999), (Vec::new(), 6), "from here on all is news");
+        assert_eq!(log.read(at, 9, 999), (Vec::new(), 6), "later messages are not history");
     }
 }
 
@@ -318,7 +322,7 @@ fn histories() -> impl Strategy<Value = Vec<Arc<MessageBatch>>> {
 }
 
 proptest! {
-    /// However batches arrive, each is delivered once, and after its dependencies.
+    /// In whatever order batches arrive, each is delivered once, and after its dependencies.
     #[test]
     fn causal_order_holds_in_every_order_of_arrival(batches in histories(), shuffle in any::<u64>()) {
         let mut arriving = batches.clone();
@@ -333,7 +337,7 @@ proptest! {
             .iter()
             .map(|item| match item {
                 Delivery::Message { sender, number, .. } => ShortId { sender: sender.short(), number: *number },
-                Delivery::Gap { .. } => panic!("nothing is missing: {item:?}"),
+                Delivery::Gap { .. } => panic!("unexpected gap: {item:?}"),
             })
             .collect();
         prop_assert_eq!(told.len(), batches.len());
@@ -352,7 +356,7 @@ proptest! {
     }
 }
 
-/// Rows written by commit 6973862 have no generation.
+/// Rows in the first format have no generation.
 #[test]
 fn entries_of_the_first_version_are_read() {
     let batch = batch_of("a", 1, &["x"], &[]);

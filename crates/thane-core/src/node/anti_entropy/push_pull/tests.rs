@@ -149,7 +149,7 @@ fn only_news_of_a_shared_list_are_read_and_they_come_to_the_same_as_all_of_it() 
         for round in 0..3 {
             let bytes = list_of(&mut sender);
             let message = shares.shared_message(Role::Acceptor, &bytes).expect("the list is known");
-            let news = shares.news_of(&message).expect("it can be read");
+            let news = shares.news_of(&message).expect("the list of targets is readable");
             let read = news.nodes().count();
             assert!(read < 12 && (round > 0 || read > 0), "{read} records were read in round {round}");
             let copy = bytes.to_vec();

@@ -107,7 +107,7 @@ impl Play {
                 assert_eq!(refusal.as_deref(), step["result"].as_str(), "{step}");
             }
             "local_state" => assert_eq!(self.local_state(), recorded_state(&step["result"]), "{step}"),
-            other => panic!("an operation that this test does not know: {other}"),
+            other => panic!("unknown operation: {other}"),
         }
         self.collect();
     }
@@ -192,10 +192,10 @@ impl Play {
         let Some(thane_wire::stream::StreamMessage::PushPull(exchange)) =
             decoder.push(&self.node.cx.codec, &message).unwrap()
         else {
-            panic!("our own state is no push/pull");
+            panic!("the local state is not a push/pull message");
         };
         let SerfMessage::PushPull(state) = SerfMessage::decode(&exchange.user_state).unwrap() else {
-            panic!("our own user state is not Serf's");
+            panic!("the local user state is not a Serf push/pull");
         };
         let payload = |bytes: Option<&[u8]>| match bytes {
             Some(bytes) if !bytes.is_empty() => json!({ "hex": hex(bytes) }),
@@ -481,6 +481,6 @@ fn a_malformed_query_goes_no_further() {
         SerfMessage::Query(query.clone()).encode(&mut message);
         node.serf_message(&message, Path::Local);
         assert_eq!(node.cx.queries.len(), passed_on, "{query:?}");
-        assert_eq!(node.serf.queries.time(), 2, "its time counts all the same");
+        assert_eq!(node.serf.queries.time(), 2, "its Lamport time still advances the clock");
     }
 }

@@ -86,10 +86,14 @@ mod tests {
         volleys.heard("deploy", 7, at(0));
         assert_eq!(volleys.to_join("reload", at(0), ROUND), None);
         assert_eq!(volleys.to_join("deploy", at(400), ROUND), Some(7));
-        assert_eq!(volleys.to_join("deploy", at(401), ROUND), None, "with Serf it would have been heard");
+        assert_eq!(
+            volleys.to_join("deploy", at(401), ROUND),
+            None,
+            "by now, Serf's gossip would have delivered the event"
+        );
         volleys.sent(7);
         volleys.heard("deploy", 7, at(100));
-        assert_eq!(volleys.to_join("deploy", at(110), ROUND), None, "ours replace each other");
+        assert_eq!(volleys.to_join("deploy", at(110), ROUND), None, "a node's own events replace each other");
         volleys.heard("deploy", 8, at(120));
         assert_eq!(volleys.to_join("deploy", at(130), ROUND), Some(8));
     }

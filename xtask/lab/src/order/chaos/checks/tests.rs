@@ -80,7 +80,7 @@ fn only_a_later_read_at_the_same_agent_must_not_be_older() {
     for (name, second, expected) in [
         ("the same version", read(consul(0), 4, 5, 7), true),
         ("an older version", read(consul(0), 4, 5, 6), false),
-        ("an older version at the other entrance", read(rpc(0), 4, 5, 6), false),
+        ("an older version through the other API", read(rpc(0), 4, 5, 6), false),
         ("a concurrent read", read(rpc(0), 2, 5, 6), true),
         ("another agent", read(consul(1), 4, 5, 6), true),
     ] {
@@ -146,7 +146,7 @@ fn each_kind_of_request_must_keep_succeeding_where_a_quorum_is_reachable() {
         ["from 5.00s, during a cut, no progress for 10s: writes at agent-000 (RPC)"]
     );
     failing_writes.periods[0].served.clear();
-    assert!(holds(Check::Progress, &failing_writes), "an agent without a quorum owes no progress");
+    assert!(holds(Check::Progress, &failing_writes), "an agent without a quorum need not make progress");
     assert!(!holds(Check::Progress, &History { ticks: ticks(&[1; 10]), ..healthy }));
 }
 
