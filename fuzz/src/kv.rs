@@ -74,7 +74,7 @@ fn run(data: &[u8]) {
             let answer: Option<KvAnswer> = world
                 .command(*host, ask)
                 .and_then(Result::ok)
-                .and_then(|it: Bytes| KvAnswer::decode(&it).ok());
+                .and_then(|bytes: Bytes| KvAnswer::decode(&bytes).ok());
             matches!(answer, Some(KvAnswer::Status(status)) if status.is_complete && status.differs == 0)
         })
     };

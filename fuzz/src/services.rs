@@ -64,7 +64,7 @@ pub(crate) fn services(data: &[u8]) {
     let views = views.lock().expect("nothing panics with it").clone();
     let agree = || {
         NAMES.iter().zip(&views).all(|(name, owner)| {
-            let own: Vec<_> = owner.own().into_iter().filter_map(|it| Some((it.id, it.record?))).collect();
+            let own: Vec<_> = owner.own().into_iter().filter_map(|own| Some((own.id, own.record?))).collect();
             views.iter().all(|view| view.of(name) == own)
         })
     };

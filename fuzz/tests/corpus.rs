@@ -42,7 +42,7 @@ fn every_target_takes_its_corpus() {
 }
 
 #[test]
-fn each_folder_has_its_target() {
+fn each_corpus_directory_has_a_target() {
     for folder in fs::read_dir(corpus()).unwrap() {
         let name = folder.unwrap().file_name().into_string().unwrap();
         assert!(thane_fuzz::target(&name).is_some(), "corpus/{name} belongs to no target");

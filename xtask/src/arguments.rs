@@ -84,7 +84,7 @@ mod tests {
     }
 
     #[test]
-    fn words_stand_anywhere_between_options() {
+    fn positional_arguments_may_appear_between_options() {
         let mut arguments = arguments("join --agents 7 idle");
         assert!(arguments.is_next("join") && !arguments.is_next("idle"));
         assert_eq!(arguments.value("--agents", 0).unwrap(), 7);
@@ -96,7 +96,7 @@ mod tests {
     }
 
     #[test]
-    fn what_is_left_and_what_does_not_parse_is_refused() {
+    fn leftover_and_invalid_arguments_are_rejected() {
         assert!(arguments("--agents many").value("--agents", 1).is_err());
         assert!(arguments("--agents").value("--agents", 1).is_err());
         assert!(arguments("--unknown").finish().is_err());

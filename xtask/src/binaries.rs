@@ -122,7 +122,7 @@ mod tests {
     }
 
     #[test]
-    fn artifacts_of_tests_are_told_from_others() {
+    fn test_artifacts_are_distinguished_from_other_artifacts() {
         let line = r#"{"reason":"compiler-artifact","manifest_path":"/r/crates/thane-core/Cargo.toml",
             "target":{"kind":["KIND"],"name":"NAME","src_path":"/r/crates/thane-core/src/lib.rs"},
             "profile":{"test":true},"executable":"/r/target/x"}"#

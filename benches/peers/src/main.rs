@@ -74,6 +74,6 @@ fn main() {
             samples.sort_unstable_by(f64::total_cmp);
             samples.get(samples.len() / 2).map_or("-".to_owned(), |median| format!("{median:.2}"))
         });
-        println!("{:10}{}", peer.name(), medians.map(|it| format!("{it:>16}")).concat());
+        println!("{:10}{}", peer.name(), medians.map(|median| format!("{median:>16}")).concat());
     }
 }

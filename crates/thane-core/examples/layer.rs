@@ -139,7 +139,7 @@ fn main() {
 #[cfg(test)]
 mod tests {
     #[test]
-    fn everybody_knows_the_result() {
+    fn every_member_learns_the_result() {
         let results = super::vote();
         assert_eq!(results.len(), 5);
         assert!(results.iter().all(|(_, result)| result == "blue 1, green 3"), "{results:?}");

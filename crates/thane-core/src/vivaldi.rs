@@ -290,7 +290,7 @@ mod tests {
     /// Serf: `client_test.go`, `TestClient_NaN_Defense`. In Serf, every update resets again while the bad sample is in
     /// the window.
     #[test]
-    fn a_poisoned_coordinate_begins_again_and_only_once() {
+    fn a_poisoned_coordinate_is_reset_only_once() {
         for poison in [f64::NAN, f64::INFINITY, 1.0e300] {
             let mut client = client();
             client.coordinate.vec[0] = poison;

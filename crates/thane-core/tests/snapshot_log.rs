@@ -52,7 +52,7 @@ fn as_serf(file: &[u8]) -> (BTreeMap<String, String>, Marks) {
 }
 
 #[test]
-fn files_of_serf_say_here_what_they_say_there() {
+fn serf_snapshots_restore_the_same_state_as_in_serf() {
     let all = files();
     assert_eq!(all.len(), 25);
     let mut listed = 0;
@@ -202,7 +202,7 @@ fn garbage_before_and_after_costs_only_itself() {
 
 /// Differs from Serf, which delivers old events again after a node leaves and returns.
 #[test]
-fn whoever_leaves_forgets_the_others_and_not_what_it_has_seen() {
+fn a_leave_discards_the_members_but_keeps_the_clocks() {
     let (mut log, mut file) = life();
     log.record(Record::Leave);
     append(&mut log, &mut file);
@@ -231,7 +231,7 @@ fn a_name_that_would_break_the_file_is_left_out() {
 }
 
 #[test]
-fn a_disk_that_takes_nothing_costs_a_bounded_memory_and_no_knowledge() {
+fn a_failing_disk_costs_bounded_memory_and_loses_no_state() {
     let mut log = log_of(b"");
     for n in 0..40_000_u32 {
         log.record(Record::Alive(peer("a", n as u8)));
@@ -245,7 +245,7 @@ fn a_disk_that_takes_nothing_costs_a_bounded_memory_and_no_knowledge() {
 }
 
 #[test]
-fn a_file_is_compacted_when_it_is_long_for_what_it_says() {
+fn a_file_is_compacted_when_it_is_large_for_its_member_count() {
     let mut log = log_of(b"");
     let mut file = Vec::new();
     while !log.wants_compaction() {
@@ -379,7 +379,7 @@ fn events_are_remembered_one_by_one() {
 
 /// Serf does not list events, so only the clock is known after a run under Serf.
 #[test]
-fn after_a_life_under_serf_all_up_to_its_clock_counts_as_seen() {
+fn after_a_run_under_serf_all_events_up_to_the_clock_count_as_seen() {
     let (_, mut file) = life_with_events();
     file.extend_from_slice(b"event-clock: 9\n");
     let restored = log_of(&file).restored("");
@@ -425,7 +425,7 @@ fn events_that_are_delivered_during_a_leave_are_remembered_for_a_rejoin() {
 }
 
 #[test]
-fn wherever_a_file_with_events_breaks_off_none_that_it_tells_is_wanted_again() {
+fn a_truncated_file_never_redelivers_the_events_that_it_lists() {
     let (_, file) = life_with_events();
     for cut in 0..=file.len() {
         let restored = log_of(&file[..cut]).restored("");
@@ -442,7 +442,7 @@ fn wherever_a_file_with_events_breaks_off_none_that_it_tells_is_wanted_again() {
 }
 
 #[test]
-fn a_thousand_events_are_told_one_by_one_and_all_before_them_at_once() {
+fn a_thousand_events_are_listed_individually_and_older_ones_by_a_cutoff() {
     let mut log = log_of(b"");
     let mut file = Vec::new();
     for ltime in 1..=3000 {
@@ -461,7 +461,7 @@ fn a_thousand_events_are_told_one_by_one_and_all_before_them_at_once() {
 
 /// One Lamport time has more events than can be listed individually, and some are already in the file.
 #[test]
-fn a_time_that_is_given_up_is_declined_as_a_whole() {
+fn an_evicted_lamport_time_is_declined_entirely() {
     let mut log = log_of(b"");
     let mut file = Vec::new();
     for half in 0..2 {

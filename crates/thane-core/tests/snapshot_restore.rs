@@ -192,7 +192,7 @@ fn sf_465_a_join_without_replay_does_not_cost_what_a_restarted_node_missed() {
 
 /// SF-465: while a join without replay is in progress, history is also declined from a peer that connects first.
 #[test]
-fn sf_465_history_is_declined_whoever_brings_it_during_the_join() {
+fn sf_465_history_from_any_peer_is_declined_during_the_join() {
     let mut net = Net::joined_with([lan(0), lan(1)]);
     fire(&mut net, 0, "history");
     net.run(ms(2_000));
@@ -215,7 +215,7 @@ fn sf_465_history_is_declined_whoever_brings_it_during_the_join() {
 
 /// Members that rejoin their seeds periodically, as a precaution, do not lose events that are in flight.
 #[test]
-fn a_join_within_the_own_cluster_declines_nothing() {
+fn a_join_within_the_same_cluster_declines_nothing() {
     let mut net = Net::joined(3);
     net.run(ms(2_000));
     let now = net.now;
@@ -262,7 +262,7 @@ fn queries_that_were_taken_are_not_taken_again() {
 
 /// ML-311: a restarted node is accepted immediately, although its peers consider it dead at its last incarnation.
 #[test]
-fn ml_311_a_restarted_node_goes_on_above_its_last_incarnation() {
+fn ml_311_a_restarted_node_continues_above_its_last_incarnation() {
     let mut net = Net::joined(2);
     let written = net.nodes[1].node.to_restore();
     net.down.insert(1);
@@ -305,7 +305,7 @@ fn a_node_that_was_alone_for_a_day_finds_those_it_knew_when_they_return() {
 }
 
 #[test]
-fn the_dead_among_those_it_knew_do_not_keep_a_node_from_its_cluster() {
+fn dead_members_in_the_snapshot_do_not_prevent_a_rejoin() {
     let mut net = Net::new([lan(0), lan(1)]);
     let nobody =
         (2..40).map(|n| Peer { name: format!("gone{n}").into(), addr: addr(&format!("127.0.9.{n}:7946")) });
@@ -375,7 +375,7 @@ fn sf_605_the_halves_find_each_other_even_if_all_were_restarted_meanwhile() {
 
 /// The address may since have been reused by a member of another cluster.
 #[test]
-fn whoever_has_taken_the_address_of_a_lost_member_is_left_alone() {
+fn the_new_owner_of_a_lost_members_address_is_left_alone() {
     let mut net = Net::joined_with((0..2).map(forgetful));
     net.down.insert(1);
     assert!(net.run_until(ms(600_000), |net| net.status(0, "n1").is_none()));
@@ -423,7 +423,7 @@ fn the_memory_for_lost_members_is_bounded() {
 }
 
 #[test]
-fn a_lost_member_that_is_told_to_have_left_is_no_longer_looked_for() {
+fn a_lost_member_that_is_reported_as_left_is_no_longer_retried() {
     let mut net = Net::joined_with((0..2).map(forgetful));
     net.down.insert(1);
     assert!(net.run_until(ms(600_000), |net| net.status(0, "n1").is_none()));
@@ -459,7 +459,7 @@ fn a_node_that_leaves_stops_looking() {
 
 /// A renamed machine finds its old name in its snapshot.
 #[test]
-fn a_node_under_a_new_name_does_not_take_itself_for_its_cluster() {
+fn a_renamed_node_does_not_mistake_itself_for_its_cluster() {
     let mut net = Net::new([lan(0), lan(1)]);
     let old_name = Peer { name: "before".into(), addr: net.addr(1) };
     net.down.insert(0);
@@ -535,7 +535,7 @@ fn a_peer_of_ours_is_known_by_either_form_of_an_address() {
 /// A join may hang on a dead address while the cluster keeps running. A node that a known member introduces meanwhile
 /// belongs to this cluster, even if its own list contains no known member.
 #[test]
-fn sf_465_whoever_a_member_introduces_during_a_join_brings_news() {
+fn sf_465_events_from_a_member_introduced_during_a_join_are_not_history() {
     for by_a_member in [true, false] {
         let mut bench = Bench::new(quiet("a", addr_of(1)));
         let record = |name, at| support::encode_record(name, 1, at, NodeStateKind::Alive, &support::VERSIONS);

@@ -236,7 +236,7 @@ fn only_a_direct_answer_in_time_is_measured() {
 }
 
 #[test]
-fn without_coordinates_nothing_is_told_and_nothing_learnt() {
+fn disabled_coordinates_are_neither_sent_nor_learned() {
     let mut bench = Bench::with_peer(|config| config.coordinates = false);
     assert_eq!(bench.node.coordinate(), None);
     assert_eq!(bench.node.stats().coordinate_resets, None);

@@ -325,7 +325,7 @@ impl Disk {
         let Some(folder) = &self.folder else { return (0, 0) };
         let size = |path| std::fs::metadata(path).map_or(0, |it| it.len());
         let used = size(folder.join(FILE)) + size(folder.join(FILE).with_extension("journal"));
-        let free = rustix::fs::statvfs(&**folder).map_or(0, |it| it.f_bavail * it.f_frsize);
+        let free = rustix::fs::statvfs(&**folder).map_or(0, |stats| stats.f_bavail * stats.f_frsize);
         (used, free)
     }
 
@@ -370,7 +370,7 @@ mod tests {
 
     /// Covers everything that Raft does to a log: append, truncate and purge.
     #[test]
-    fn any_life_of_a_log_is_there_after_a_restart() {
+    fn any_sequence_of_log_operations_survives_a_restart() {
         let folder = std::env::temp_dir().join(format!("thane-order-life-{}", std::process::id()));
         for seed in 0..5 {
             std::fs::create_dir_all(&folder).unwrap();

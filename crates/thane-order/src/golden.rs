@@ -161,7 +161,8 @@ fn hash_of<T: Debug>(
 
 #[test]
 fn messages_keep_their_bytes() {
-    let requests = hash_of(request, |it| it.encode(7), |bytes| VoterRequest::decode(bytes).map(|(_, it)| it));
+    let requests =
+        hash_of(request, |request| request.encode(7), |bytes| VoterRequest::decode(bytes).map(|(_, it)| it));
     let responses = hash_of(response, VoterResponse::encode, VoterResponse::decode);
     assert_eq!([requests, responses], [0x274e_2f19_87f0_d8f5, 0x14d6_86a1_c3ea_78da]);
 }
@@ -173,7 +174,7 @@ fn rows_keep_their_bytes() {
         hash_of(entry, encode, decode),
         hash_of(vote, encode, decode),
         hash_of(some_log_id, encode, decode),
-        hash_of(snapshot, |it| wire::encode(it).into(), wire::decode),
+        hash_of(snapshot, |snapshot| wire::encode(snapshot).into(), wire::decode),
         hash_of(sequencer, Sequencer::encode, |row| Sequencer::decode(row)),
     ];
     assert_eq!(

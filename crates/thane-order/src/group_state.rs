@@ -26,7 +26,7 @@ pub(crate) struct GroupState {
 
 /// Extracts the commands for the consistent keys from an entry's messages. Only voters process them.
 pub(crate) fn take_commands(batches: &mut Vec<Batch>) -> Vec<Decided> {
-    let Some(at) = batches.iter().position(|it| it.topic == KEYS_TOPIC) else { return Vec::new() };
+    let Some(at) = batches.iter().position(|batch| batch.topic == KEYS_TOPIC) else { return Vec::new() };
     let Batch { first, time, payloads, .. } = batches.remove(at);
     (first..).zip(payloads).map(|(revision, command)| Decided { revision, time, command }).collect()
 }

@@ -40,7 +40,7 @@ impl Leases {
         }
         let mut due = Vec::new();
         let mut sessions = BTreeMap::new();
-        for (id, session) in store.sessions().filter(|(_, it)| it.lease_ms > 0) {
+        for (id, session) in store.sessions().filter(|(_, session)| session.lease_ms > 0) {
             let known = self.sessions.get(&id).filter(|(renewed, _)| *renewed == session.renewed);
             let (renewed, since) = known.copied().unwrap_or((session.renewed, now));
             sessions.insert(id, (renewed, since));
@@ -105,8 +105,8 @@ mod tests {
         lasts: Duration,
     ) -> Option<(Duration, Vec<Command>)> {
         (0..u32::MAX)
-            .map(|it| it * Duration::from_millis(100))
-            .take_while(|it| *it <= lasts)
+            .map(|step| step * Duration::from_millis(100))
+            .take_while(|elapsed| *elapsed <= lasts)
             .map(|at| (at, leases.due(store, from + at)))
             .find(|(_, due)| !due.is_empty())
     }
@@ -151,7 +151,7 @@ mod tests {
     }
 
     #[test]
-    fn a_leader_that_stood_still_begins_to_measure_anew() {
+    fn a_leader_restarts_its_timers_after_a_stall() {
         let (id, begun) = (SessionId::from_bytes([1; 16]), Instant::now());
         let (store, mut leases) = (store(id), Leases::default());
         assert_eq!(look(&mut leases, &store, begun, LEASE), None);

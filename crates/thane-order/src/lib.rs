@@ -81,7 +81,7 @@ use self::types::{Setup, VoterRequest, VoterResponse};
 #[doc(hidden)]
 pub fn try_bytes(bytes: &Bytes) {
     if let Ok((to, request)) = VoterRequest::decode(bytes) {
-        let again = VoterRequest::decode(&request.encode(to)).map(|it| format!("{it:?}"));
+        let again = VoterRequest::decode(&request.encode(to)).map(|decoded| format!("{decoded:?}"));
         assert_eq!(again, Ok(format!("{:?}", (to, request))));
     }
     if let Ok(response) = VoterResponse::decode(bytes) {
@@ -148,7 +148,7 @@ impl Settings {
                 "{given} voters are too many; three or five are recommended"
             )));
         }
-        if voters.iter().any(|it| it.is_empty() || it.contains(',')) {
+        if voters.iter().any(|voter| voter.is_empty() || voter.contains(',')) {
             return Err(StartError::Setup("a voter's name is empty or contains a comma".to_owned()));
         }
         if !(1..=GROUPS_MAX).contains(groups) {
@@ -156,7 +156,7 @@ impl Settings {
                 "invalid number of groups: {groups}; it must be 1 to {GROUPS_MAX}"
             )));
         }
-        if self.folder.is_none() && voters.iter().any(|it| it == name) {
+        if self.folder.is_none() && voters.iter().any(|voter| voter == name) {
             return Err(StartError::NoFolder { name: name.to_owned() });
         }
         Ok(())
@@ -171,7 +171,7 @@ impl Settings {
         let Self { setup, folder } = self;
         // A member without a data directory can only publish, which the `thane` crate handles.
         let Some(folder) = folder else { return Ok(Order { stop: None, stopped: None }) };
-        let is_voter = setup.voters.iter().any(|it| it == node.name());
+        let is_voter = setup.voters.iter().any(|voter| voter == node.name());
         let (token, all_closed) = std::sync::mpsc::channel();
         let disk = if is_voter || folder.join(disk::FILE).exists() {
             Some(service::open(&folder, &setup, &token).map_err(StartError::Disk)?)

@@ -63,12 +63,14 @@ fn size(entry: &Entry) -> usize {
     match &entry.payload {
         EntryPayload::Normal(command) => {
             let own = match &**command {
-                LogCommand::Decide { own, .. } => own.iter().map(|it| it.len() + 64).sum(),
+                LogCommand::Decide { own, .. } => own.iter().map(|command| command.len() + 64).sum(),
                 LogCommand::Restore { step: RestoreStep::Part { bytes, .. }, .. } => bytes.len(),
                 _ => 0,
             };
             let proposals = command.proposals().iter();
-            proposals.map(|it| it.bytes() + 64 * it.messages() + 64).sum::<usize>() + own + 64
+            proposals.map(|proposal| proposal.bytes() + 64 * proposal.messages() + 64).sum::<usize>()
+                + own
+                + 64
         }
         _ => 64,
     }
@@ -249,8 +251,8 @@ impl RaftLogStorage<TypeConfig> for Log {
     /// the voter could not restart.
     async fn purge(&mut self, upto: LogId) -> Result<(), StorageError<DiskId>> {
         let mut saved = self.saved.subscribe();
-        let is_known = |it: &Result<Option<LogId>, String>| {
-            it.as_ref().map_or(true, |it| it.is_some_and(|it| it.index >= upto.index))
+        let is_known = |state: &Result<Option<LogId>, String>| {
+            state.as_ref().map_or(true, |saved| saved.is_some_and(|id| id.index >= upto.index))
         };
         let is_saved = match timeout(SNAPSHOT_TIMEOUT, saved.wait_for(is_known)).await {
             Ok(Ok(saved)) => saved.clone().map(drop),

@@ -170,8 +170,9 @@ impl<M: Member> VoterConnection<M> {
         patience: Duration,
     ) -> Result<AppendEntriesResponse<DiskId>, Failed> {
         let sends_copies = self.network.member.has_bug(PlantedBug::SendsCopies);
-        let is_same =
-            |it: &InFlight| it.vote == request.vote && it.prev == request.prev_log_id && !sends_copies;
+        let is_same = |pending: &InFlight| {
+            pending.vote == request.vote && pending.prev == request.prev_log_id && !sends_copies
+        };
         let sending = if let Some(sending) = self.sending.take().filter(is_same) {
             sending
         } else {

@@ -205,13 +205,13 @@ impl<M: Member> RaftGroup<M> {
     /// All other voters, by disk and name.
     fn others(&self, metrics: &Metrics) -> Vec<(DiskId, String)> {
         let members = metrics.membership_config.membership();
-        let others = members.voter_ids().filter(|it| *it != self.own).collect::<BTreeSet<DiskId>>();
+        let others = members.voter_ids().filter(|id| *id != self.own).collect::<BTreeSet<DiskId>>();
         let name = |id| Some((id, members.get_node(&id)?.addr.clone()));
         others.into_iter().filter_map(name).collect()
     }
 
     fn is_voter(&self, metrics: &Metrics) -> bool {
-        metrics.membership_config.membership().voter_ids().any(|it| it == self.own)
+        metrics.membership_config.membership().voter_ids().any(|id| id == self.own)
     }
 
     /// The number of reachable voters, including this one, and the total number of voters.
@@ -274,17 +274,19 @@ impl<M: Member> RaftGroup<M> {
                 self.raft
                     .append_entries(request)
                     .await
-                    .map_or_else(|it| failed(it.to_string()), VoterResponse::AppendEntries)
+                    .map_or_else(|error| failed(error.to_string()), VoterResponse::AppendEntries)
             }
             VoterRequest::Vote(request) => {
-                self.vote(request).await.map_or_else(|it| failed(it.to_string()), VoterResponse::Vote)
+                self.vote(request).await.map_or_else(|error| failed(error.to_string()), VoterResponse::Vote)
             }
             VoterRequest::InstallSnapshot { vote, meta, state } => {
                 self.network.last_contact.heard_from_leader();
                 let snapshot = Snapshot { meta, snapshot: Box::new(state) };
                 let installed = self.raft.install_full_snapshot(vote, snapshot).await;
-                installed
-                    .map_or_else(|it| failed(it.to_string()), |it| VoterResponse::InstallSnapshot(it.vote))
+                installed.map_or_else(
+                    |error| failed(error.to_string()),
+                    |response| VoterResponse::InstallSnapshot(response.vote),
+                )
             }
             VoterRequest::SnapshotPart { vote, meta, offset, size, part } => {
                 self.network.last_contact.heard_from_leader();
@@ -296,8 +298,8 @@ impl<M: Member> RaftGroup<M> {
                             .install_full_snapshot(vote, Snapshot { meta, snapshot: Box::new(state) })
                             .await;
                         installed.map_or_else(
-                            |it| failed(it.to_string()),
-                            |it| VoterResponse::InstallSnapshot(it.vote),
+                            |error| failed(error.to_string()),
+                            |response| VoterResponse::InstallSnapshot(response.vote),
                         )
                     }
                     Err(problem) => failed(problem),
@@ -351,11 +353,11 @@ impl<M: Member> RaftGroup<M> {
         let members = metrics.membership_config.membership();
         let leads = self.leads(&metrics);
         let has_leader = leads || self.network.last_contact.leader_silence() < ELECTION_TIMEOUT;
-        let leader = metrics.current_leader.filter(|_| has_leader).and_then(|it| members.get_node(&it));
+        let leader = metrics.current_leader.filter(|_| has_leader).and_then(|id| members.get_node(&id));
         let voters: BTreeSet<DiskId> = members.voter_ids().collect();
         let last = metrics.last_log_index.unwrap_or_default();
         let voter = |(id, node): (&DiskId, &BasicNode)| {
-            let replicated = metrics.replication.as_ref().and_then(|it| it.get(id).copied());
+            let replicated = metrics.replication.as_ref().and_then(|progress| progress.get(id).copied());
             let behind = match replicated {
                 Some(log_id) => Some(last - log_id.map_or(0, |it| it.index).min(last)),
                 None => (*id == self.own).then_some(0),

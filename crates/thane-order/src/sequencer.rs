@@ -98,8 +98,8 @@ impl Sequencer {
     pub(crate) fn known_outcome(&self, proposal: &Proposal) -> Option<Outcome> {
         self.sessions
             .get(&proposal.sender)
-            .filter(|it| it.number == proposal.number)
-            .map(|it| it.again(proposal))
+            .filter(|session| session.number == proposal.number)
+            .map(|session| session.again(proposal))
     }
 
     /// Applies the command of an entry. Returns the results of its proposals, and the numbered messages by topic.
@@ -311,7 +311,7 @@ mod tests {
     }
 
     #[test]
-    fn a_repeat_is_answered_as_the_first_time_and_ordered_once() {
+    fn a_retry_gets_the_original_result_and_is_ordered_once() {
         let mut sequencer = Sequencer::default();
         let again = Proposal { is_again: true, ..proposal("a", 1, &[(7, 2), (8, 1), (7, 1)]) };
         let (first, _) = apply(&mut sequencer, 1, 100, vec![proposal("a", 1, &[(7, 2), (8, 1), (7, 1)])]);
@@ -331,7 +331,7 @@ mod tests {
     }
 
     #[test]
-    fn numbers_go_on_above_those_that_may_be_taken() {
+    fn numbering_continues_above_the_reserved_numbers() {
         let mut sequencer = Sequencer::decode(&Sequencer::above(1000).encode()).unwrap();
         let (outcomes, _) = apply(&mut sequencer, 1, 100, vec![proposal("a", 1, &[(7, 2)])]);
         assert_eq!(outcomes, [Outcome::Ordered { time: 100, firsts: vec![1001] }]);
@@ -341,12 +341,12 @@ mod tests {
 
     #[test]
     #[cfg_attr(debug_assertions, ignore = "long")]
-    fn what_it_remembers_is_bounded_and_fits_one_call() {
+    fn the_state_is_bounded_and_fits_in_one_call() {
         let mut sequencer = Sequencer::default();
         for entry in 0..SESSIONS_MAX as u64 + 10 {
             let name = format!("{entry:0>255}");
             let items: Vec<(u64, usize)> =
-                (0..PROPOSAL_TOPICS_MAX as u64).map(|it| ((entry * 8 + it) << 40, 1)).collect();
+                (0..PROPOSAL_TOPICS_MAX as u64).map(|index| ((entry * 8 + index) << 40, 1)).collect();
             apply(&mut sequencer, entry, 1 << 40, vec![proposal(&name, 1, &items)]);
         }
         assert_eq!((sequencer.sessions.len(), sequencer.topics.len()), (SESSIONS_MAX, TOPICS_MAX));

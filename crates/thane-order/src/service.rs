@@ -282,7 +282,7 @@ async fn bootstrap<M: Member>(member: M, own: DiskId, setup: Setup, raft_groups:
         let mut disks: BTreeMap<DiskId, BasicNode> = [(own, BasicNode::new(member.name()))].into();
         let (mut missing, mut differing): (BTreeSet<&str>, _) = (BTreeSet::new(), None);
         let mut has_begun = false;
-        for name in setup.voters.iter().filter(|it| **it != member.name()) {
+        for name in setup.voters.iter().filter(|voter| **voter != member.name()) {
             match network.call(name, ANY_DISK, &hello, RPC_TIMEOUT).await {
                 Ok(VoterResponse::Hello { disk, has_members, setup: theirs, .. }) => {
                     has_begun |= has_members;

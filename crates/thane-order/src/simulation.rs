@@ -157,7 +157,7 @@ async fn leader(world: &Arc<World>) -> Option<(String, Vec<Voter>)> {
     for member in world.members() {
         let question = Question::Status.encode();
         let answer = world.ask("operator", &member, service(0), question, Duration::from_secs(1)).await;
-        if let Ok(Ok(Answer::Status(status))) = answer.map(|it| Answer::decode(&it))
+        if let Ok(Ok(Answer::Status(status))) = answer.map(|bytes| Answer::decode(&bytes))
             && status.leader.as_ref() == Some(&member)
         {
             return Some((member, status.voters));
@@ -169,9 +169,9 @@ async fn leader(world: &Arc<World>) -> Option<(String, Vec<Voter>)> {
 /// Whether at least three voters have the whole log, and no membership change is in progress. Only then may a voter
 /// lose its disk, because a change that leaves two voters needs both to complete.
 async fn is_whole(world: &Arc<World>) -> bool {
-    let has_all = |it: &Voter| {
-        let is_settled = world.disk(&it.name).voter_sets() == 1;
-        is_settled && it.has_vote && it.is_reached && it.behind.is_some_and(|it| it < 3)
+    let has_all = |voter: &Voter| {
+        let is_settled = world.disk(&voter.name).voter_sets() == 1;
+        is_settled && voter.has_vote && voter.is_reached && voter.behind.is_some_and(|lag| lag < 3)
     };
     leader(world).await.is_some_and(|(_, voters)| voters.len() >= 3 && voters.iter().all(has_all))
 }
@@ -184,7 +184,7 @@ async fn recovers(world: &Arc<World>) -> (Vec<Wanted>, Vec<String>) {
     };
     let voters = voters.into_iter().filter(|it| it.has_vote);
     for Voter { name, is_reached, behind, .. } in voters {
-        if !is_reached || behind.is_none_or(|it| it > 3) {
+        if !is_reached || behind.is_none_or(|lag| lag > 3) {
             wrong.push(format!("{name} did not rejoin its group"));
             continue;
         }
@@ -192,7 +192,9 @@ async fn recovers(world: &Arc<World>) -> (Vec<Wanted>, Vec<String>) {
             wrong.push(format!("{name} still knows of a change of voters that is half done"));
         }
         let until = tokio::time::Instant::now() + LEADS_WITHIN;
-        while leader(world).await.is_none_or(|it| it.0 != name) && tokio::time::Instant::now() < until {
+        while leader(world).await.is_none_or(|current| current.0 != name)
+            && tokio::time::Instant::now() < until
+        {
             change(world, Change::Lead(name.clone())).await;
         }
         let mut publisher = Publisher::new(world, &format!("operator at {name}"), 0);
@@ -214,7 +216,7 @@ async fn change(world: &Arc<World>, change: Change) {
     for member in world.members() {
         let answer =
             world.ask("operator", &member, service(0), question.clone(), Duration::from_secs(5)).await;
-        let answer = answer.map(|it| Answer::decode(&it));
+        let answer = answer.map(|bytes| Answer::decode(&bytes));
         world.note(&|| format!("{member} responded to the operator: {answer:?}"));
         if matches!(answer, Ok(Ok(Answer::Done | Answer::Refused(_)))) {
             return;
@@ -254,7 +256,7 @@ async fn all_disks_lost(world: &Arc<World>) -> bool {
 
 /// Isolates the leader while writes wait for slow disks, for long enough that a snapshot replaces their entries.
 async fn leaders_cut_off(world: &Arc<World>) -> bool {
-    let slow = |extra| MEMBERS.iter().for_each(|it| world.disk(it).slow(extra));
+    let slow = |extra| MEMBERS.iter().for_each(|name| world.disk(name).slow(extra));
     for _ in 0..3 {
         tokio::time::sleep(FAULTS / 15).await;
         slow(Duration::from_millis(300));
@@ -329,7 +331,7 @@ fn seeds(default: u64) -> std::ops::Range<u64> {
         given.split_once('@').map_or((given.as_str(), None), |(count, base)| (count, Some(base)));
     let mut chance = [0; 4];
     getrandom::fill(&mut chance).expect("the system provides random numbers");
-    let base = base.and_then(|it| it.parse().ok()).unwrap_or(u32::from_le_bytes(chance).into());
+    let base = base.and_then(|text| text.parse().ok()).unwrap_or(u32::from_le_bytes(chance).into());
     base..base + count.parse().unwrap_or(default)
 }
 
@@ -360,7 +362,7 @@ fn simulate_all<T: Send>(
 
 #[test]
 #[cfg_attr(debug_assertions, ignore = "long")]
-fn whatever_fails_there_is_one_order_and_nothing_acknowledged_is_lost() {
+fn total_order_holds_and_no_acknowledged_message_is_lost_under_any_fault() {
     let [acknowledged, operations, restores] = [0; 3].map(AtomicUsize::new);
     let seeds = seeds(200);
     let wrong = simulate_all(seeds.clone(), Bug::None, |run| {
@@ -385,7 +387,7 @@ fn whatever_fails_there_is_one_order_and_nothing_acknowledged_is_lost() {
 
 /// The quick tier's sample of the sweep above.
 #[test]
-fn a_few_fresh_seeds_keep_one_order() {
+fn total_order_holds_for_a_few_fresh_seeds() {
     for seed in seeds(4).take(4) {
         let run = simulate(seed, Bug::None);
         assert!(run.wrong.is_empty(), "THANE_SEEDS=1@{seed}: {}", run.wrong.join("\n"));
@@ -394,7 +396,7 @@ fn a_few_fresh_seeds_keep_one_order() {
 
 #[test]
 #[cfg_attr(debug_assertions, ignore = "long")]
-fn voters_that_have_all_lost_their_disks_do_not_begin_anew_by_themselves() {
+fn voters_that_all_lost_their_disks_do_not_start_a_new_log() {
     let lose_all = |seed, bug| simulate_with(seed, bug, all_disks_lost);
     for seed in seeds(5) {
         let run = lose_all(seed, Bug::None);
@@ -439,7 +441,7 @@ fn planted_bugs_are_caught() {
 }
 
 #[test]
-fn a_long_message_gets_through_slow_lines_and_short_ones_follow() {
+fn a_large_message_crosses_slow_links_and_small_messages_follow() {
     let gets_through = async |bug| {
         let (world, mut publisher) = three_voters(bug).await;
         world.slow_lines(1_000_000);
@@ -458,21 +460,21 @@ fn a_long_message_gets_through_slow_lines_and_short_ones_follow() {
 fn snapshots_keep_the_log_short_under_load() {
     in_virtual_time(async {
         let (world, _) = three_voters(Bug::None).await;
-        let publishers = (0..PUBLISHERS).map(|it| tokio::spawn(publish(Arc::clone(&world), it)));
+        let publishers = (0..PUBLISHERS).map(|index| tokio::spawn(publish(Arc::clone(&world), index)));
         let publishers: Vec<_> = publishers.collect();
         tokio::time::sleep(FAULTS).await;
-        let entries = VOTERS.map(|it| world.disk(it).entries());
+        let entries = VOTERS.map(|name| world.disk(name).entries());
         world.stop_publishing();
         let mut published = 0;
         for it in publishers {
             published += it.await.expect("the publisher does not panic").len();
         }
-        assert!(published > 800 && entries.iter().all(|it| *it < 300), "{entries:?} of {published}");
+        assert!(published > 800 && entries.iter().all(|count| *count < 300), "{entries:?} of {published}");
     });
 }
 
 #[test]
-fn a_voter_that_ended_between_two_writes_of_an_earlier_version_returns() {
+fn a_voter_recovers_from_a_crash_between_two_writes_of_an_earlier_version() {
     let returns = async |bug| {
         let (world, mut publisher) = three_voters(bug).await;
         assert!(publisher.publish("second".to_owned()).await.acknowledged.is_some());
@@ -481,7 +483,8 @@ fn a_voter_that_ended_between_two_writes_of_an_earlier_version_returns() {
         world.start("b");
         tokio::time::sleep(PEACE).await;
         let (_, voters) = leader(&world).await.expect("there is a leader");
-        let has_all = |it: &Voter| it.has_vote && it.is_reached && it.behind.is_some_and(|it| it < 3);
+        let has_all =
+            |voter: &Voter| voter.has_vote && voter.is_reached && voter.behind.is_some_and(|lag| lag < 3);
         voters.len() == 3 && voters.iter().all(has_all)
     };
     assert!(in_virtual_time(returns(Bug::None)));
@@ -518,7 +521,7 @@ fn a_leader_that_removed_itself_and_failed_gives_the_others_its_vote() {
         world.crash("a");
         tokio::time::sleep(Duration::from_millis(100)).await;
         world.crash("b");
-        assert_eq!(["a", "b"].map(|it| world.disk(it).voter_sets()), [2, 1], "only b has the entry");
+        assert_eq!(["a", "b"].map(|name| world.disk(name).voter_sets()), [2, 1], "only b has the entry");
         removal.await.expect("the operator gets a response");
         world.start("a");
         world.start("b");
@@ -529,14 +532,14 @@ fn a_leader_that_removed_itself_and_failed_gives_the_others_its_vote() {
 }
 
 #[test]
-fn voters_refuse_the_requests_of_whoever_is_no_voter() {
+fn voters_reject_raft_requests_from_non_voters() {
     in_virtual_time(async {
         let (world, mut publisher) = three_voters(Bug::None).await;
         let (before, _) = leader(&world).await.expect("there is a leader");
         let disk_of_a = disk_of(&world, "a").await.expect("a voter reports its disk ID");
         for to in VOTERS {
             let disk = disk_of(&world, to).await.expect("a voter reports its disk ID");
-            for request in [INTRUDER_DISK, disk, disk_of_a].into_iter().flat_map(|it| requests(50, it)) {
+            for request in [INTRUDER_DISK, disk, disk_of_a].into_iter().flat_map(|id| requests(50, id)) {
                 let heard = send(&world, INTRUDER, to, &request).await;
                 assert!(
                     matches!(heard, Some(VoterResponse::Failed(_))),
@@ -547,7 +550,7 @@ fn voters_refuse_the_requests_of_whoever_is_no_voter() {
         // Nor can a voter impersonate another voter.
         for request in requests(50, disk_of_a)
             .iter()
-            .filter(|it| matches!(it, VoterRequest::Vote(_) | VoterRequest::AppendEntries(_)))
+            .filter(|request| matches!(request, VoterRequest::Vote(_) | VoterRequest::AppendEntries(_)))
         {
             assert!(
                 matches!(send(&world, "b", "c", request).await, Some(VoterResponse::Failed(_))),
@@ -564,7 +567,7 @@ fn voters_refuse_the_requests_of_whoever_is_no_voter() {
 }
 
 #[test]
-fn a_voter_that_was_away_follows_voters_that_it_has_not_heard_of() {
+fn a_returning_voter_follows_voters_that_it_does_not_know() {
     // The voters that it knows either vouch for the new voter, or have all been replaced.
     for are_replaced in [false, true] {
         in_virtual_time(async {
@@ -587,7 +590,7 @@ fn a_voter_that_was_away_follows_voters_that_it_has_not_heard_of() {
             assert!(published.acknowledged.is_some(), "all replaced: {are_replaced}");
             tokio::time::sleep(Duration::from_secs(2)).await;
             let (leader, voters) = leader(&world).await.expect("there is a leader");
-            let c = voters.iter().find(|it| it.name == "c").expect("it is a voter");
+            let c = voters.iter().find(|voter| voter.name == "c").expect("it is a voter");
             assert!(leader != "c" && c.is_reached && c.behind == Some(0), "{leader} leads {voters:?}");
         });
     }

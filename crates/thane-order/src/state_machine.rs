@@ -240,7 +240,10 @@ impl<M: Member> RaftStateMachine<TypeConfig> for StateMachine<M> {
                         self.shared.restore_backup(committed, &mut sequencer, entry.log_id.index);
                     }
                     has_new_key |= sequencer.keys().len() > keys;
-                    let ends = new.iter().map(|it| (it.topic, it.first + it.payloads.len() as u64)).collect();
+                    let ends = new
+                        .iter()
+                        .map(|batch| (batch.topic, batch.first + batch.payloads.len() as u64))
+                        .collect();
                     lock(&self.shared.unpersisted).push_back((entry.log_id, ends));
                     outcome = done;
                     batches.extend(new);
@@ -290,7 +293,7 @@ impl<M: Member> RaftStateMachine<TypeConfig> for StateMachine<M> {
         let saving = Arc::clone(&self.saving);
         let _one_at_a_time = saving.lock().await;
         // Use one transaction, so that the log and the snapshot are consistent after a crash.
-        let replaced = meta.last_log_id.into_iter().flat_map(|it| self.log.purge_writes(it));
+        let replaced = meta.last_log_id.into_iter().flat_map(|id| self.log.purge_writes(id));
         let snapshot = StoredSnapshot { meta: meta.clone(), state: *state };
         save((&self.disk, &self.log), self.group, &snapshot, replaced).await?;
         self.restore(snapshot).map_err(|error| unreadable(&error))?;

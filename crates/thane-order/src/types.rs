@@ -114,7 +114,7 @@ pub(crate) struct Proposal {
 impl Proposal {
     /// Whether it has commands for the consistent keys.
     pub(crate) fn has_commands(&self) -> bool {
-        self.items.iter().any(|it| it.topic == KEYS_TOPIC)
+        self.items.iter().any(|item| item.topic == KEYS_TOPIC)
     }
 
     /// The encoded commands for the consistent keys.
@@ -313,8 +313,8 @@ mod tests {
     fn hex(bytes: &[u8]) -> String {
         bytes
             .iter()
-            .flat_map(|it| [it >> 4, it & 15])
-            .filter_map(|it| char::from_digit(it.into(), 16))
+            .flat_map(|byte| [byte >> 4, byte & 15])
+            .filter_map(|nibble| char::from_digit(nibble.into(), 16))
             .collect()
     }
 
@@ -322,8 +322,8 @@ mod tests {
     fn the_encoding_of_the_first_version_still_holds() {
         let written: Vec<String> = requests()
             .iter()
-            .map(|it| hex(&it.encode(9)))
-            .chain(responses().iter().map(|it| hex(&it.encode())))
+            .map(|request| hex(&request.encode(9)))
+            .chain(responses().iter().map(|response| hex(&response.encode())))
             .collect();
         assert_eq!(written, FIRST);
     }

@@ -59,7 +59,7 @@ impl Member {
         let until = Instant::now() + PATIENCE;
         loop {
             if let Some(status) = self.own_status().await {
-                let own = status.voters.iter().filter(|it| it.name == self.node.name());
+                let own = status.voters.iter().filter(|voter| voter.name == self.node.name());
                 if status.decided > 0 && own.map(|it| it.has_vote).eq([true]) {
                     return;
                 }
@@ -70,14 +70,14 @@ impl Member {
     }
 
     async fn knows(&self, topic: &str) {
-        while self.node.topics().await.unwrap().iter().all(|it| it.name != topic) {
+        while self.node.topics().await.unwrap().iter().all(|known| known.name != topic) {
             tokio::time::sleep(Duration::from_millis(5)).await;
         }
     }
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn all_members_read_one_order_also_after_all_were_killed() {
+async fn all_members_read_the_same_order_even_after_all_were_killed() {
     let (folder, settings) = (Folder::new("killed"), Order::voters(["a", "b", "c"]));
     let members = three(&folder, &settings).await;
     members[0].node.create_topic("ledger", [("order", "total")]).await.unwrap();
@@ -115,7 +115,7 @@ async fn all_members_read_one_order_also_after_all_were_killed() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn without_a_majority_publishers_hear_why_or_go_on_without_an_order() {
+async fn without_a_quorum_publishers_get_an_error_or_continue_unordered() {
     let (folder, settings) = (Folder::new("minority"), Order::voters(["a", "b", "c"]));
     let [a, b, c] = three(&folder, &settings).await;
     a.node.create_topic("strict", [("order", "total")]).await.unwrap();
@@ -145,7 +145,7 @@ async fn without_a_majority_publishers_hear_why_or_go_on_without_an_order() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn voters_come_and_go_and_one_that_lost_its_disk_is_taken_in_again() {
+async fn voters_can_be_changed_and_one_that_lost_its_disk_is_added_again() {
     let (folder, settings) = (Folder::new("change"), Order::voters(["a", "b", "c"]));
     let [a, b, c] = three(&folder, &settings).await;
     a.node.create_topic("ledger", [("order", "total")]).await.unwrap();
@@ -190,7 +190,7 @@ async fn a_voter_can_be_removed_immediately_after_the_leader() {
     members[0].node.create_topic("ledger", [("order", "total")]).await.unwrap();
     members[0].node.topic("ledger").publish("1").await.unwrap();
     let leader = members[0].status().await.unwrap().leader.unwrap();
-    let others: Vec<&Member> = members.iter().filter(|it| it.node.name() != leader).collect();
+    let others: Vec<&Member> = members.iter().filter(|member| member.node.name() != leader).collect();
     others[1].knows("ledger").await;
     others[1].wait_for(|status| status.leader.is_some()).await;
     for name in [&leader, others[0].node.name()] {
@@ -251,7 +251,7 @@ async fn a_log_that_is_in_use_is_kept_but_reused_numbers_are_not_acknowledged() 
     witness.node.join(voters[0].node.local_addr()).await.unwrap();
     witness.knows("jobs").await;
     let until = Instant::now() + PATIENCE;
-    while witness.node.member_keys().await.unwrap().iter().filter(|it| it.member == "(order)").count() < 2 {
+    while witness.node.member_keys().await.unwrap().iter().filter(|key| key.member == "(order)").count() < 2 {
         assert!(Instant::now() < until, "the new key did not arrive");
         tokio::time::sleep(Duration::from_millis(20)).await;
     }
@@ -264,7 +264,7 @@ async fn a_log_that_is_in_use_is_kept_but_reused_numbers_are_not_acknowledged() 
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn one_voter_goes_on_when_the_others_are_lost_for_good() {
+async fn one_voter_continues_after_the_others_are_permanently_lost() {
     let (folder, settings) = (Folder::new("lost"), Order::voters(["a", "b", "c"]));
     let members = three(&folder, &settings).await;
     members[0].node.create_topic("ledger", [("order", "total")]).await.unwrap();
@@ -323,7 +323,7 @@ async fn groups_share_the_work_and_long_messages_travel_ahead() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_publisher_whose_memory_went_back_goes_on_as_another_sender() {
+async fn a_rolled_back_publisher_continues_with_a_new_identity() {
     let (folder, settings) = (Folder::new("reverted"), Order::voters(["a"]));
     let a = Member::start(&folder, "a", &settings, None).await;
     a.node.create_topic("ledger", [("order", "total")]).await.unwrap();
@@ -340,7 +340,7 @@ async fn a_publisher_whose_memory_went_back_goes_on_as_another_sender() {
 }
 
 #[tokio::test]
-async fn wrong_settings_are_refused_with_what_to_do() {
+async fn invalid_settings_are_rejected_with_advice() {
     let node = Node::builder().name("a").bind("127.0.0.1:0").topics(true).start().await.unwrap();
     let refused = |settings: Settings| settings.start(&node).unwrap_err();
     assert_eq!(refused(Order::voters(["a", "b", "c"])), StartError::NoFolder { name: "a".into() });

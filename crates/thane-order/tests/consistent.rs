@@ -137,7 +137,7 @@ async fn a_leader_that_dies_is_replaced_once_its_lease_is_over() {
     let first = Election::new(&b, "reports").await.unwrap();
     let leads = first.campaign_with(options.clone().value("b")).await.unwrap();
     let mut second = Election::new(&c, "reports").await.unwrap();
-    until("the first leader", || second.leader().is_some_and(|it| it.value == "b")).await;
+    until("the first leader", || second.leader().is_some_and(|leader| leader.value == "b")).await;
     let late = second.campaign_with(options.clone().value("c").wait(Duration::from_millis(100))).await;
     assert!(matches!(late, Err(ConsistentError::TimedOut(_))), "{late:?}");
     let begun = Instant::now();
@@ -152,7 +152,7 @@ async fn a_leader_that_dies_is_replaced_once_its_lease_is_over() {
         tokio::time::timeout(PATIENCE, second.campaign_with(options.value("c"))).await.unwrap().unwrap();
     assert!(next.fence() > leads.fence());
     leads.lost().await;
-    until("the second leader", || second.leader().is_some_and(|it| it.value == "c")).await;
+    until("the second leader", || second.leader().is_some_and(|leader| leader.value == "c")).await;
     assert!(second.next_leader().await.is_some());
     c.shutdown().await;
     a.stop().await;
@@ -191,7 +191,7 @@ async fn keys_are_there_again_after_all_voters_were_killed_and_new_voters_get_th
         let kv = node.consistent_kv().await.unwrap();
         kv.catch_up().await.unwrap();
         assert_eq!(kv.get("count").unwrap().value, "299");
-        assert!((0..5).all(|it| kv.get(&format!("long/{it}")).unwrap().value == long));
+        assert!((0..5).all(|index| kv.get(&format!("long/{index}")).unwrap().value == long));
     }
     e.shutdown().await;
     for member in [a, b, c, d] {
@@ -215,7 +215,7 @@ async fn fences_rise_after_a_recovery_and_after_a_restored_backup() {
         member.stop().await;
     }
     recover(&folder.of("c"), "c", false).unwrap();
-    let files = ["order.redb", "order.journal"].map(|it| folder.of("c").join(it));
+    let files = ["order.redb", "order.journal"].map(|name| folder.of("c").join(name));
     let mut backup = None;
     for _ in 0..3 {
         let c = Member::start(&folder, "c", &settings, None).await;
@@ -226,7 +226,7 @@ async fn fences_rise_after_a_recovery_and_after_a_restored_backup() {
         }
         c.stop().await;
         // In the last round, the restored voter has forgotten the previous round's fencing tokens.
-        let saved = backup.get_or_insert_with(|| files.clone().map(|it| std::fs::read(it).unwrap()));
+        let saved = backup.get_or_insert_with(|| files.clone().map(|path| std::fs::read(path).unwrap()));
         for (file, saved) in files.iter().zip(saved) {
             std::fs::write(file, saved).unwrap();
         }
@@ -234,7 +234,7 @@ async fn fences_rise_after_a_recovery_and_after_a_restored_backup() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_session_ends_with_its_member_and_its_locks_rest_for_a_while() {
+async fn a_session_ends_with_its_member_and_its_locks_are_delayed() {
     let (folder, settings) = (Folder::new("sessions"), Order::voters(["a"]));
     let a = Member::start(&folder, "a", &settings, None).await;
     let b = other("b", &a.node).await;
@@ -323,7 +323,7 @@ async fn nobody_writes_to_consistent_keys_by_hand() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn without_voters_it_says_what_is_missing() {
+async fn without_voters_the_error_says_what_is_missing() {
     let node = Node::builder().name("alone").bind("127.0.0.1:0").topics(true).start().await.unwrap();
     let refused = Lock::acquire(&node, "backup").await.unwrap_err().to_string();
     assert!(refused.contains("-order-voters"), "{refused}");

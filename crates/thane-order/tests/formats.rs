@@ -28,7 +28,7 @@ fn start(folder: &Path, node: &Node) -> Result<Order, StartError> {
 }
 
 #[tokio::test]
-async fn the_first_versions_file_opens_and_its_numbers_go_on() {
+async fn the_first_versions_file_opens_and_numbering_continues() {
     let folder = folder("first-version");
     fs::write(folder.join("order.redb"), FIRST).unwrap();
     let node = Node::builder().name("first").bind("127.0.0.1:0").topics(true).start().await.unwrap();
@@ -50,7 +50,7 @@ async fn the_first_versions_file_opens_and_its_numbers_go_on() {
 }
 
 #[tokio::test]
-async fn a_file_that_is_none_is_left_alone() {
+async fn an_invalid_file_is_left_unchanged() {
     let folder = folder("no-file");
     let node = Node::builder().name("first").bind("127.0.0.1:0").topics(true).start().await.unwrap();
     fs::write(folder.join("order.redb"), "something else").unwrap();

@@ -54,7 +54,7 @@ fn main() -> ExitCode {
     }
     let of = |wanted: Measure| {
         let mut values: Vec<f64> =
-            measured.iter().filter(|it| it.measure == wanted).map(|it| it.value).collect();
+            measured.iter().filter(|sample| sample.measure == wanted).map(|it| it.value).collect();
         values.sort_by(f64::total_cmp);
         values
     };

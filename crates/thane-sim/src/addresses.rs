@@ -56,7 +56,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn each_address_leads_to_its_host_in_order_or_not() {
+    fn addresses_map_to_their_hosts_in_any_order() {
         let mut addresses = Addresses::default();
         let all =
             ["10.0.0.1:1", "10.0.0.2:1", "10.0.0.4:1", "10.0.0.3:1", "10.0.0.3:2", "[::1]:1", "9.0.0.1:1"];

@@ -197,8 +197,10 @@ impl<O: Observer> World<O> {
         match input {
             Input::Packet { from, mut bytes } => {
                 let process = ProcessId { host, life: it.life };
-                let heard =
-                    it.saboteur.as_mut().is_none_or(|it| it.hears(self.now, process, from, &mut bytes));
+                let heard = it
+                    .saboteur
+                    .as_mut()
+                    .is_none_or(|saboteur| saboteur.hears(self.now, process, from, &mut bytes));
                 if heard {
                     node.handle_packet(now, from, bytes);
                 }

@@ -196,7 +196,8 @@ impl Division {
             .filter(|(a, b)| !self.holds_for_alive(a, b))
             .map(|(a, b)| {
                 let held = a.member(&b.config().name);
-                let held = held.map_or("unknown".into(), |it| format!("{} / {}", it.status, it.state));
+                let held =
+                    held.map_or("unknown".into(), |member| format!("{} / {}", member.status, member.state));
                 format!("{} lists {} as {held}", a.config().name, b.config().name)
             })
             .collect();

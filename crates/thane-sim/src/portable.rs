@@ -43,7 +43,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn they_agree_with_the_systems_to_twelve_digits() {
+    fn results_match_the_standard_library_to_twelve_digits() {
         for x in [1e-9, 0.001, 0.5, 0.7, 1.0, 1.3, 2.0, 10.0, 12_345.678, 1e12] {
             assert!((ln(x) - f64::ln(x)).abs() <= 1e-12 * f64::ln(x).abs().max(1.0), "ln {x}");
         }

@@ -120,7 +120,7 @@ mod tests {
     }
 
     #[test]
-    fn things_come_in_order_of_time_then_of_scheduling() {
+    fn events_are_ordered_by_time_then_by_scheduling_order() {
         let mut rng = SimRng::new(7, "schedule", 0);
         let mut schedule = Schedule::new();
         let mut expected: BTreeMap<(u64, u64), u64> = BTreeMap::new();

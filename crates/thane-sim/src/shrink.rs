@@ -173,11 +173,11 @@ impl Shrinking<'_> {
 
     fn simpler_settings(&mut self) {
         let simplify: [fn(&mut Scenario); 5] = [
-            |it| it.parameters.quality = Quality::good(),
-            |it| it.parameters.rules = Rules::default(),
-            |it| it.parameters.encrypted = false,
-            |it| it.parameters.labelled = false,
-            |it| it.parameters.compressed = false,
+            |scenario| scenario.parameters.quality = Quality::good(),
+            |scenario| scenario.parameters.rules = Rules::default(),
+            |scenario| scenario.parameters.encrypted = false,
+            |scenario| scenario.parameters.labelled = false,
+            |scenario| scenario.parameters.compressed = false,
         ];
         for simpler in simplify {
             let mut candidate = self.best.scenario.clone();
@@ -188,14 +188,18 @@ impl Shrinking<'_> {
 
     /// Tries ending the faults at the last step, rounding times to whole seconds, and halving all times.
     fn shorter(&mut self) {
-        let stop_with_the_last = |it: &mut Scenario| {
-            let last = it.plan.last().map_or(Time::ZERO, |planned| planned.at);
-            it.parameters.faults_until = it.parameters.faults_until.min(last.max(it.parameters.faults_from));
+        let stop_with_the_last = |scenario: &mut Scenario| {
+            let last = scenario.plan.last().map_or(Time::ZERO, |planned| planned.at);
+            scenario.parameters.faults_until =
+                scenario.parameters.faults_until.min(last.max(scenario.parameters.faults_from));
         };
-        let whole_seconds = |it: &mut Scenario| {
-            map_times(it, |at| Time::from_start(std::time::Duration::from_secs(at.since_start().as_secs())));
+        let whole_seconds = |scenario: &mut Scenario| {
+            map_times(scenario, |at| {
+                Time::from_start(std::time::Duration::from_secs(at.since_start().as_secs()))
+            });
         };
-        let halve = |it: &mut Scenario| map_times(it, |at| Time::from_start(at.since_start() / 2));
+        let halve =
+            |scenario: &mut Scenario| map_times(scenario, |at| Time::from_start(at.since_start() / 2));
         let mut candidate = self.best.scenario.clone();
         stop_with_the_last(&mut candidate);
         self.try_this(&candidate);

@@ -46,10 +46,10 @@ pub fn parse(text: &str) -> Result<Duration, String> {
     }
     let mut nanos = 0.0_f64;
     while !rest.is_empty() {
-        let digits = rest.find(|it: char| !it.is_ascii_digit() && it != '.').ok_or_else(wrong)?;
+        let digits = rest.find(|c: char| !c.is_ascii_digit() && c != '.').ok_or_else(wrong)?;
         let number: f64 = rest[..digits].parse().map_err(|_not_a_number| wrong())?;
         rest = &rest[digits..];
-        let letters = rest.find(|it: char| it.is_ascii_digit() || it == '.').unwrap_or(rest.len());
+        let letters = rest.find(|c: char| c.is_ascii_digit() || c == '.').unwrap_or(rest.len());
         let unit = if &rest[..letters] == "µs" { "us" } else { &rest[..letters] };
         let (_, scale) = UNITS.iter().chain([&DAY]).find(|(name, _)| *name == unit).ok_or_else(wrong)?;
         nanos += number * *scale as f64;
@@ -119,7 +119,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn spans_are_read_as_people_write_them_and_written_so_that_they_are_read_again() {
+    fn durations_are_parsed_and_round_trip() {
         for (text, nanos) in [
             ("0", 0),
             ("200us", 200_000),

@@ -140,7 +140,9 @@ impl<O: Observer> World<O> {
 
     pub(crate) fn close(&mut self, host: HostId, stream: StreamId) {
         let Some((conn, side)) = self.hosts[host.index()].streams.remove(&stream) else { return };
-        if let Some(end) = self.conns.get_mut(&conn).and_then(|it| it.ends[side.index()].as_mut()) {
+        if let Some(end) =
+            self.conns.get_mut(&conn).and_then(|connection| connection.ends[side.index()].as_mut())
+        {
             end.open = false;
         }
         self.push(conn, side, Segment::End);
@@ -149,7 +151,8 @@ impl<O: Observer> World<O> {
 
     /// Handles a node's response to an incoming connection: a stream ID, or `None` if it has too many streams.
     pub(crate) fn accepted(&mut self, host: HostId, conn: ConnId, stream: Option<StreamId>) {
-        let Some(end) = self.conns.get_mut(&conn).and_then(|it| it.ends[Side::Acceptor.index()].as_mut())
+        let Some(end) =
+            self.conns.get_mut(&conn).and_then(|connection| connection.ends[Side::Acceptor.index()].as_mut())
         else {
             // The connection broke before the process accepted it. The failure is already in the process's queue.
             if let Some(stream) = stream {
@@ -307,7 +310,9 @@ impl<O: Observer> World<O> {
 
     /// Reports to one end that the connection failed or broke.
     fn fail(&mut self, conn: ConnId, side: Side, failure: StreamFailure) {
-        let Some(end) = self.conns.get_mut(&conn).and_then(|it| it.ends[side.index()].as_mut()) else {
+        let Some(end) =
+            self.conns.get_mut(&conn).and_then(|connection| connection.ends[side.index()].as_mut())
+        else {
             return;
         };
         if !std::mem::replace(&mut end.open, false) {
@@ -326,8 +331,9 @@ impl<O: Observer> World<O> {
         let mine: Vec<(ConnId, Side)> = self
             .conns
             .iter()
-            .flat_map(|(conn, it)| {
-                [Side::Dialer, Side::Acceptor].map(|side| (*conn, side, it.ends[side.index()].as_ref()))
+            .flat_map(|(conn, connection)| {
+                [Side::Dialer, Side::Acceptor]
+                    .map(|side| (*conn, side, connection.ends[side.index()].as_ref()))
             })
             .filter(|(_, _, end)| end.is_some_and(|end| end.process.host == host && end.open))
             .map(|(conn, side, _)| (conn, side))

@@ -68,7 +68,7 @@ mod tests {
     }
 
     #[test]
-    fn what_is_written_counts_wherever_it_lies() {
+    fn the_hash_depends_on_written_bytes_and_not_on_their_buffer() {
         let hash_of = |pieces: &[&Bytes]| {
             let mut tracer = Tracer::default();
             for bytes in pieces {
@@ -84,7 +84,7 @@ mod tests {
     }
 
     #[test]
-    fn who_and_when_count() {
+    fn the_hash_depends_on_host_and_time() {
         let later = Time::ZERO + std::time::Duration::from_nanos(1);
         let base = hash_of(Time::ZERO, 0, b"abc");
         assert_eq!(base, hash_of(Time::ZERO, 0, b"abc"));

@@ -88,7 +88,7 @@ impl Folder {
 }
 
 fn folder_of(path: &Path) -> &Path {
-    path.parent().filter(|it| !it.as_os_str().is_empty()).unwrap_or(Path::new("."))
+    path.parent().filter(|parent| !parent.as_os_str().is_empty()).unwrap_or(Path::new("."))
 }
 
 /// Makes the names in a directory durable.
@@ -146,12 +146,13 @@ impl Directory for Folder {
     }
 
     fn id(&self, which: Which) -> Option<FileId> {
-        fs::metadata(self.path(which)).ok().map(|it| id_of(&it))
+        fs::metadata(self.path(which)).ok().map(|metadata| id_of(&metadata))
     }
 
     #[cfg(unix)]
     fn free(&self) -> u64 {
-        rustix::fs::statvfs(folder_of(&self.database)).map_or(u64::MAX, |it| it.f_bavail * it.f_frsize)
+        rustix::fs::statvfs(folder_of(&self.database))
+            .map_or(u64::MAX, |stats| stats.f_bavail * stats.f_frsize)
     }
 
     #[cfg(not(unix))]

@@ -279,7 +279,7 @@ impl StorageBackend for DurableFile {
 
     fn unlock_range(&self, start: Bound<u64>, end: Bound<u64>) -> Result<(), BackendError> {
         let mut locks = lock(&self.open.locks);
-        locks.retain(|it| *it != (start, end));
+        locks.retain(|range| *range != (start, end));
         if self.open.is_read_only { Ok(()) } else { self.open.file.unlock_range(start, end) }
     }
 }

@@ -256,7 +256,8 @@ impl Journal {
         let (shared, last, read_only) = match opened {
             // The disk accepts no writes, so replay the journal in memory.
             Err(JournalError::Io(error)) if !is_empty => {
-                let in_memory = files.database.detached().and_then(|it| Ok((it, files.journal.detached()?)));
+                let in_memory =
+                    files.database.detached().and_then(|database| Ok((database, files.journal.detached()?)));
                 let read = in_memory
                     .map_err(JournalError::Io)
                     .and_then(|(database, journal)| start(database, journal));
@@ -296,7 +297,7 @@ impl Journal {
         if let Some(error) = &self.read_only {
             return Err(redb::Error::Io(again(error)));
         }
-        self.unless_failed(|it| it.write(write))
+        self.unless_failed(|journal| journal.write(write))
     }
 
     fn unless_failed(
@@ -452,9 +453,11 @@ impl Shared {
         let mut content = vec![0; length];
         self.file.read(0, &mut content).map_err(failed)?;
         let mut blocks = content.chunks(BLOCK);
-        let id =
-            blocks.next().filter(|it| it.starts_with(&MARK)).and_then(|it| it.get(12..20)?.try_into().ok());
-        Ok(id.is_some_and(|id| blocks.any(|it| Head::read(it, u64::from_le_bytes(id)).is_some())))
+        let id = blocks
+            .next()
+            .filter(|block| block.starts_with(&MARK))
+            .and_then(|block| block.get(12..20)?.try_into().ok());
+        Ok(id.is_some_and(|id| blocks.any(|block| Head::read(block, u64::from_le_bytes(id)).is_some())))
     }
 
     /// Preallocates a new journal.
@@ -674,7 +677,7 @@ mod tests {
     }
 
     #[test]
-    fn all_commits_are_there_at_once_after_a_crash_and_in_the_next_life() {
+    fn all_commits_are_visible_immediately_and_after_a_crash_or_restart() {
         for waits in [false, true] {
             let folder = Folder::new("all");
             let open = || {
@@ -749,7 +752,7 @@ mod tests {
     }
 
     #[test]
-    fn a_database_that_fell_back_to_its_beginning_takes_no_journal_for_a_new_one() {
+    fn a_reset_database_does_not_treat_its_journal_as_new() {
         let folder = Folder::new("beginning");
         let mut files = folder.crash_after(1..=3);
         files[0][BLOCK..6 * BLOCK].fill(0);

@@ -140,7 +140,7 @@ impl Disk {
     /// Restores the power.
     fn after_loss(&self) -> Self {
         let contents = &mut *self.contents();
-        contents.files.iter_mut().for_each(|it| it.lose_power(&mut contents.rng));
+        contents.files.iter_mut().for_each(|file| file.lose_power(&mut contents.rng));
         if contents.rng.chance(0.5) {
             contents.names = contents.synced_names;
         }
@@ -233,18 +233,18 @@ impl File {
 
 impl StorageBackend for File {
     fn len(&self) -> Result<u64, BackendError> {
-        self.while_on(|it| it.now.len() as u64)
+        self.while_on(|content| content.now.len() as u64)
     }
 
     fn read(&self, offset: u64, out: &mut [u8]) -> Result<(), BackendError> {
-        let found = |it: &mut Content| {
-            it.now.get(offset as usize..)?.get(..out.len()).map(|it| out.copy_from_slice(it))
+        let found = |content: &mut Content| {
+            content.now.get(offset as usize..)?.get(..out.len()).map(|bytes| out.copy_from_slice(bytes))
         };
         self.while_on(found)?.ok_or(BackendError::Io(io::ErrorKind::UnexpectedEof.into()))
     }
 
     fn set_len(&self, len: u64) -> Result<(), BackendError> {
-        self.while_on(|it| it.now.resize(len as usize, 0))
+        self.while_on(|content| content.now.resize(len as usize, 0))
     }
 
     fn sync_data(&self) -> Result<(), BackendError> {
@@ -261,15 +261,15 @@ impl StorageBackend for File {
 
     fn write(&self, offset: u64, data: &[u8]) -> Result<(), BackendError> {
         let is_full = self.disk.contents().is_full;
-        self.while_on(|it| {
+        self.while_on(|content| {
             let offset = offset as usize;
             let sectors = || offset / SECTOR..(offset + data.len()).div_ceil(SECTOR);
-            if is_full && !sectors().all(|sector| it.has_room.contains(&sector)) {
+            if is_full && !sectors().all(|sector| content.has_room.contains(&sector)) {
                 return Err(BackendError::Io(io::ErrorKind::StorageFull.into()));
             }
-            it.now[offset..][..data.len()].copy_from_slice(data);
-            it.written.extend(sectors());
-            it.has_room.extend(sectors());
+            content.now[offset..][..data.len()].copy_from_slice(data);
+            content.written.extend(sectors());
+            content.has_room.extend(sectors());
             Ok(())
         })??;
         self.disk.contents().left -= 1;
@@ -318,7 +318,7 @@ fn check(storage: &mut DataDir, last: u64, seed: u64) -> u64 {
 }
 
 #[test]
-fn what_was_answered_for_outlives_a_loss_of_power_and_nothing_is_there_in_part() {
+fn acknowledged_writes_survive_a_power_loss_and_are_atomic() {
     for seed in 0..30 {
         let mut rng = SimRng::new(seed, "power", 0);
         let mut disk = Disk::new(seed);
@@ -342,7 +342,7 @@ fn what_was_answered_for_outlives_a_loss_of_power_and_nothing_is_there_in_part()
 }
 
 #[test]
-fn what_was_answered_for_outlives_failed_syncs_full_disks_restarts_and_losses_of_power() {
+fn acknowledged_writes_survive_failed_syncs_full_disks_restarts_and_power_losses() {
     let (mut failures, mut mended) = (0, 0);
     for seed in 0..SEEDS {
         let mut rng = SimRng::new(seed, "failures", 0);
@@ -378,7 +378,9 @@ fn what_was_answered_for_outlives_failed_syncs_full_disks_restarts_and_losses_of
                 _ => {
                     if rng.chance(0.5) {
                         disk.contents().left = rng.between(1, 60);
-                        _ = storage.as_mut().map(|it| it.write(&[change(last + 1)]).map(|()| last += 1));
+                        _ = storage
+                            .as_mut()
+                            .map(|storage| storage.write(&[change(last + 1)]).map(|()| last += 1));
                     }
                     storage = None;
                     disk = disk.after_loss();
@@ -496,7 +498,7 @@ fn without_room_for_a_new_file_the_old_one_stays_as_it_is() {
 }
 
 #[test]
-fn what_was_answered_for_can_be_read_on_a_full_disk_and_is_kept_when_there_is_room() {
+fn acknowledged_writes_are_readable_on_a_full_disk_and_kept_once_it_has_space() {
     let disk = Disk::new(0);
     let mut storage = disk.open();
     let last = std::cell::Cell::new(0_u64);
@@ -524,7 +526,7 @@ fn what_was_answered_for_can_be_read_on_a_full_disk_and_is_kept_when_there_is_ro
 }
 
 #[test]
-fn after_a_failure_nothing_is_written_over_what_the_database_lacks() {
+fn after_a_failure_unapplied_records_are_never_overwritten() {
     let disk = Disk::new(0);
     let mut storage = disk.open();
     disk.contents().is_full = true;

@@ -22,7 +22,7 @@ impl Storage for Full {
 }
 
 #[tokio::test]
-async fn a_service_that_is_not_durable_is_told_so() {
+async fn a_service_that_could_not_be_persisted_gets_an_error() {
     let builder = Node::builder().name("full").bind("127.0.0.1:0").services(true).storage(Full);
     let node = builder.start().await.unwrap();
     for id in ["a", "b"] {
@@ -38,7 +38,7 @@ async fn a_service_that_is_not_durable_is_told_so() {
 }
 
 #[tokio::test]
-async fn nobody_waits_until_a_full_disk_is_tried_again() {
+async fn callers_do_not_wait_for_the_retry_of_a_full_disk() {
     let node = Node::builder().name("full").bind("127.0.0.1:0").kv(true).storage(Full).start().await.unwrap();
     for number in 0..5 {
         let key = format!("key/{number}");

@@ -77,7 +77,7 @@ async fn next(messages: &mut Messages) -> (String, u32) {
 }
 
 #[tokio::test]
-async fn the_first_versions_folder_opens_with_all_that_is_in_it() {
+async fn the_first_versions_directory_opens_with_all_its_data() {
     let folder = std::env::temp_dir().join(format!("thane-first-version-{}", std::process::id()));
     fs::create_dir_all(&folder).unwrap();
     fs::write(folder.join("thane.redb"), FIRST).unwrap();
@@ -170,7 +170,7 @@ fn first_services() -> Vec<Write> {
 }
 
 #[tokio::test]
-async fn the_first_services_are_restored_before_the_node_hears_of_anything() {
+async fn the_first_services_are_restored_before_the_node_receives_anything() {
     let folder = std::env::temp_dir().join(format!("thane-first-services-{}", std::process::id()));
     let mut kept = DataDir::open(&folder).unwrap();
     let put = |(key, value): (&[u8], &[u8])| Change::Put {
@@ -191,7 +191,7 @@ async fn the_first_services_are_restored_before_the_node_hears_of_anything() {
 }
 
 #[tokio::test]
-async fn what_a_later_version_wrote_is_left_alone() {
+async fn data_from_a_later_version_is_left_unchanged() {
     for layer in [16, 18, 19] {
         let name = format!("thane-later-version-{layer}-{}", std::process::id());
         let folder = std::env::temp_dir().join(name);
@@ -246,7 +246,7 @@ async fn the_first_shared_store_opens_for_its_own_fleet_alone() {
         fs::write(folder.join("thane.journal"), journal).unwrap();
         let builder = Node::builder().name("first").bind("127.0.0.1:0").cell("eu").fleet(fleet);
         let node = builder.storage(DataDir::open(&folder).unwrap()).start().await.ok();
-        assert_eq!(node.as_ref().map(|it| it.shared().get("config/color").unwrap().value), color);
+        assert_eq!(node.as_ref().map(|node| node.shared().get("config/color").unwrap().value), color);
         if let Some(node) = node {
             node.shutdown().await;
         }

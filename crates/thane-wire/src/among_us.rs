@@ -110,7 +110,7 @@ mod tests {
     use crate::gossip::Message;
 
     #[test]
-    fn they_are_read_as_they_are_written() {
+    fn messages_round_trip() {
         let messages = [
             Message::Layer(LayerMessage { layer: 40, message: b"blue" }),
             Message::Layer(LayerMessage { layer: 63, message: b"" }),

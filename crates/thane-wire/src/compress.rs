@@ -112,7 +112,7 @@ mod tests {
 
     /// Output of Go's compressor, for lengths around each change of the code width and each reset of the table.
     #[test]
-    fn what_go_compressed_expands_to_its_input() {
+    fn data_compressed_by_go_expands_to_its_input() {
         let pairs: Vec<Value> =
             serde_json::from_str(include_str!("../tests/vectors/gossip/lzw.json")).unwrap();
         let mut expander = Expander::default();

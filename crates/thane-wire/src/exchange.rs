@@ -314,7 +314,7 @@ mod tests {
     }
 
     #[test]
-    fn what_is_only_announced_takes_no_memory() {
+    fn a_declared_length_allocates_no_memory() {
         for kind in 0..8 {
             let mut bytes = vec![kind];
             bytes.extend([255; 60]);

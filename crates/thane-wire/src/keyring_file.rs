@@ -140,7 +140,7 @@ mod tests {
     }
 
     #[test]
-    fn what_windows_makes_of_the_file_is_read() {
+    fn a_file_saved_on_windows_is_read() {
         let ring = parse(TWO.as_bytes()).unwrap();
         let windows = TWO.replace('\n', "\r\n");
         let marked = format!("\u{feff}{windows}\r\n");
@@ -151,7 +151,7 @@ mod tests {
     }
 
     #[test]
-    fn refusals_say_what_and_which() {
+    fn errors_identify_the_problem_and_the_key() {
         assert_eq!(refusal("[]"), "Keyring file contains no keys");
         assert_eq!(refusal("null"), "Keyring file contains no keys");
         assert!(refusal("[").starts_with("Failed to decode keyring file: EOF"));

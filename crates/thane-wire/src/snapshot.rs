@@ -337,7 +337,7 @@ mod tests {
     }
 
     #[test]
-    fn what_an_editor_of_windows_adds_changes_nothing() {
+    fn a_byte_order_mark_and_carriage_returns_are_ignored() {
         let text = "alive: a 1.2.3.4:5\nalive: b 1.2.3.4:6\nclock: 7\nnot-alive: b\n";
         let plain = replay(text.as_bytes(), false);
         assert_eq!((plain.alive.len(), plain.clock, plain.whole_bytes), (1, 7, text.len()));

@@ -590,7 +590,7 @@ mod tests {
     }
 
     #[test]
-    fn a_conversation_goes_on_however_it_is_cut_up() {
+    fn a_conversation_continues_however_it_is_split() {
         let key = || vec![crate::Key::new(&[7; 16]).unwrap()];
         for (keys, compression) in [(vec![], false), (key(), false), (vec![], true), (key(), true)] {
             let keyring = crate::Keyring::new(keys);

@@ -154,7 +154,7 @@ mod tests {
     }
 
     #[test]
-    fn what_is_no_unicode_is_refused_with_its_place() {
+    fn invalid_text_is_rejected_with_its_position() {
         let half_a_pair = [&utf16("a\nbc", u16::to_le_bytes)[..], b"\x00\xd8"].concat();
         for (file, message) in [
             (

@@ -386,7 +386,7 @@ mod tests {
     }
 
     #[test]
-    fn fields_come_in_any_order_and_unknown_ones_are_passed_over() {
+    fn fields_come_in_any_order_and_unknown_fields_are_skipped() {
         let bytes = b"\x83\xa4Name\xa1x\xa5Later\x91\x05\xa5Count\x02";
         let sample = Sample { count: 2, name: "x".to_owned(), note: None };
         assert_eq!(Sample::read(&mut Reader::new(bytes), "sample"), Ok(sample));

@@ -96,7 +96,7 @@ fn a_stream_begins_with_the_label_of_the_dialer_and_its_reply_has_none() {
 
 /// memberlist: `keyring_test.go`, `TestKeyRing_MultiKeyEncryptDecrypt`.
 #[test]
-fn whatever_one_of_our_keys_sealed_is_opened_and_after_its_removal_no_more() {
+fn any_installed_key_decrypts_until_it_is_removed() {
     let (old, new) = (Key::new(&[1; 16]).unwrap(), Key::new(&[2; 32]).unwrap());
     let message = [kind::USER, 5];
     let sealed_old = with_keys(&[&old]).seal_packet(&[message], Checksum::Omit, NONCE);
@@ -123,7 +123,7 @@ fn without_a_key_nothing_is_encrypted() {
 /// memberlist: `security_test.go`, `TestEncryptDecrypt_V0` and `_V1`. Also covers the stream frame, whose length and
 /// label are authenticated.
 #[test]
-fn an_encrypted_stream_says_its_length_and_stands_for_no_other_label() {
+fn an_encrypted_stream_authenticates_its_length_and_label() {
     let keyring = Keyring::new([Key::new(&[7; 16]).unwrap()]);
     let codec = |label: &str, padded_envelopes| {
         Codec::new(CodecConfig {
@@ -218,7 +218,7 @@ fn packets_are_compressed_where_it_helps_and_streams_always() {
 
 /// memberlist: `util_test.go`, `TestDecompressPayload_Limit`. Differs from memberlist: packets have a separate limit.
 #[test]
-fn what_expands_beyond_the_limit_is_refused() {
+fn data_that_expands_beyond_the_limit_is_rejected() {
     let codec = compressing();
     let expanding_to = |bytes: usize| codec.seal_stream(Role::Dialer, &vec![kind::USER; bytes], NONCE);
     // The decompressed data is not a valid message, but beyond the limit, the size error comes first.

@@ -181,7 +181,7 @@ proptest! {
     }
 
     #[test]
-    fn a_message_that_breaks_off_is_no_message(parts in parts(), cut: prop::sample::Index) {
+    fn a_truncated_message_is_rejected(parts in parts(), cut: prop::sample::Index) {
         for message in parts.messages() {
             let bytes = encoded(&message);
             if !matches!(message, Message::User(_)) {

@@ -53,7 +53,7 @@ impl Drawn {
     }
 
     fn texts(&mut self) -> BTreeMap<String, String> {
-        self.list(|it| (it.text(), it.text())).into_iter().collect()
+        self.list(|drawn| (drawn.text(), drawn.text())).into_iter().collect()
     }
 
     fn value(&mut self) -> KeyValue {
@@ -61,7 +61,7 @@ impl Drawn {
             0 => KeyValue::Value(self.bytes()),
             1 => KeyValue::Counter(self.signed()),
             2 => KeyValue::Set(self.list(Self::text)),
-            _ => KeyValue::Map(self.list(|it| (it.text(), it.bytes())).into_iter().collect()),
+            _ => KeyValue::Map(self.list(|drawn| (drawn.text(), drawn.bytes())).into_iter().collect()),
         }
     }
 
@@ -227,8 +227,12 @@ fn answers(it: &mut Drawn) -> Vec<(Command, ResponseBody)> {
     };
     let note = if it.flag() { it.text() } else { String::new() };
     let part = TopicPart { messages: it.list(Drawn::message), cursor: it.text(), note };
-    let key =
-        |it: &mut Drawn| MemberKey { member: it.text(), key: it.text(), made: it.number(), trust: it.text() };
+    let key = |drawn: &mut Drawn| MemberKey {
+        member: drawn.text(),
+        key: drawn.text(),
+        made: drawn.number(),
+        trust: drawn.text(),
+    };
     vec![
         (Command::Explain, ResponseBody::Explanation(Box::new(it.explanation()))),
         (Command::ListTopics, ResponseBody::Topics(it.list(Drawn::topic))),

@@ -109,7 +109,7 @@ proptest! {
     }
 
     #[test]
-    fn what_an_agent_reads_it_would_read_again(bytes in prop::sample::select(recorded())) {
+    fn decoded_requests_round_trip(bytes in prop::sample::select(recorded())) {
         for (seq, request) in requests(&bytes, usize::MAX).0 {
             let mut out = Vec::new();
             request.encode(seq, &mut out);

@@ -296,7 +296,7 @@ fn lists_beyond_their_limit_are_refused() {
 }
 
 #[test]
-fn what_is_no_value_ends_the_stream() {
+fn an_invalid_value_ends_the_stream() {
     let mut values = ValueDecoder::new();
     values.push(&[0xc1, 0xc0]);
     for _time in 0..2 {

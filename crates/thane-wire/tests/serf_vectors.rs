@@ -442,7 +442,7 @@ fn entries_that_are_not_utf8_cost_only_themselves_in_a_push_pull() {
 }
 
 #[test]
-fn a_relay_to_nowhere_is_readable() {
+fn a_relay_with_an_unusable_address_is_decoded() {
     for ip in [&b"\xc0"[..], b"\xa0", b"\xa3abc"] {
         let bytes = [b"\x09\x81\xa8DestAddr\x82\xa2IP", ip, b"\xa4Port\x07rest"].concat();
         let message = SerfMessage::decode(&bytes).unwrap();

@@ -88,7 +88,7 @@ pub(crate) fn run(mut arguments: Arguments) -> Result<Outcome> {
         parts.extend(Part::ALL);
     }
     let kinds: Vec<Kind> = clusters.split(',').map(Kind::named).collect::<Result<_>>()?;
-    let (agents, rounds) = (Some(agents).filter(|it| *it > 0), Some(rounds).filter(|it| *it > 0));
+    let (agents, rounds) = (Some(agents).filter(|count| *count > 0), Some(rounds).filter(|count| *count > 0));
     let wishes = Wishes { parts, kinds, agents, rounds, out };
     if let Some(programs) = env::var_os(INSIDE) {
         let programs: Vec<PathBuf> = env::split_paths(&programs).collect();

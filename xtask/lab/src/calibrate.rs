@@ -123,7 +123,8 @@ fn report(real: &Measured, simulated: &Measured, within: f64) -> Outcome {
         held &= apart.abs() <= within;
         println!("    {what:40}{:>18}{:>18}{apart:>+8.1} %", summary(real), summary(simulated));
     }
-    let missed = |it: &Measured| format!("{} of {}", it.missed_by_gossip, it.event_at_half.len());
+    let missed =
+        |measured: &Measured| format!("{} of {}", measured.missed_by_gossip, measured.event_at_half.len());
     println!(
         "    {:40}{:>18}{:>18}",
         "events that gossip did not bring to all",
@@ -154,7 +155,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn of_each_death_and_event_the_ends_are_kept() {
+    fn first_and_last_times_are_recorded_for_failures_and_events() {
         let mut measured = Measured::default();
         measured.spread(vec![0.3, 0.0, 0.1, 0.2]);
         measured.spread(vec![0.0, 0.1, 31.0]);

@@ -177,7 +177,7 @@ impl Herd {
     fn wait_for_seed(&mut self) -> Result<()> {
         if !matches!(self.place, Place::Crowd(_)) {
             return self
-                .wait(SEED_PATIENCE, |news| news.iter().any(|it| it.what == joined(0)))
+                .wait(SEED_PATIENCE, |news| news.iter().any(|event| event.what == joined(0)))
                 .context("the first agent did not start");
         }
         let deadline = Instant::now() + SEED_PATIENCE;
@@ -355,7 +355,7 @@ impl Herd {
         let count = self.len();
         let times = |news: &[News]| {
             let mut first: BTreeMap<usize, Instant> = BTreeMap::new();
-            for it in news.iter().filter(|it| it.what == *what && it.agent != victim) {
+            for it in news.iter().filter(|event| event.what == *what && event.agent != victim) {
                 first.entry(it.agent).or_insert(it.at);
             }
             first
@@ -424,7 +424,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn lines_of_both_programs_are_understood() {
+    fn log_lines_of_both_binaries_are_parsed() {
         let cases = [
             (
                 "2026/11/22 04:00:00 [INFO] serf: EventMemberJoin: agent-001 127.9.128.2",

@@ -169,7 +169,7 @@ mod tests {
     }
 
     #[test]
-    fn counts_that_do_not_add_up_are_complained_of() {
+    fn inconsistent_counts_are_reported() {
         let set = |line| parse(line).unwrap();
         assert_eq!(wrong(&set("x | cases=3 same=2 listed=1")), None);
         assert!(wrong(&set("x | cases=3 same=2 listed=0")).is_some());

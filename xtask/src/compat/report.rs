@@ -171,7 +171,7 @@ MISSING  keys are not tested
     }
 
     #[test]
-    fn the_list_has_each_topic_with_what_speaks_for_it() {
+    fn the_list_shows_each_topic_with_its_tests_and_differences() {
         let expected = "\
 gossip
   labels
@@ -184,7 +184,7 @@ MISSING  keys are not tested
     }
 
     #[test]
-    fn programs_get_the_same_numbers() {
+    fn the_json_report_has_the_same_numbers() {
         let json = report().json();
         assert_eq!(
             json["sums"],

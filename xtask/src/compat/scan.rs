@@ -183,7 +183,7 @@ fn tell(n: u8) {
     }
 
     #[test]
-    fn prose_and_types_are_no_functions() {
+    fn prose_and_types_are_not_mistaken_for_functions() {
         for code in ["// a fn of ours", "let f: fn (u8) = g;", "type F = fn(u8);", "the fn x does"] {
             assert_eq!(function_name(code), None, "{code}");
         }

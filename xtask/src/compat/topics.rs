@@ -167,7 +167,7 @@ differs = ["says other words"]
     }
 
     #[test]
-    fn what_is_no_topic_is_refused_with_its_line() {
+    fn invalid_topics_are_rejected_with_their_line() {
         for (text, words) in [
             ("[[topic]]\nname = 3\n", "line 1"),
             ("[[topic]]\nname = \"x\"\n\n[[topic]]\nproof = []\n", "line 4"),
@@ -182,7 +182,7 @@ differs = ["says other words"]
     }
 
     #[test]
-    fn tests_and_words_that_do_not_exist_are_complained_of() {
+    fn missing_tests_and_quotations_are_reported() {
         let differences = "| Serf is silent | Thane says other words | nobody |";
         let check = |text: &str| {
             let mut area = Area { name: "area".to_owned(), topics: parse(text).unwrap() };

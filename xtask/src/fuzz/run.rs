@@ -155,7 +155,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn what_libfuzzer_says_is_read() {
+    fn libfuzzer_output_is_parsed() {
         let said = "#2\tINITED cov: 12 ft: 13 corp: 1/1b exec/s: 0 rss: 40Mb\n\
                     #90\tNEW    cov: 15 ft: 17 corp: 2/4b lim: 4 exec/s: 0 rss: 40Mb L: 3/3 MS: 1 CopyPart-\n\
                     #4096\tpulse  cov: 15 ft: 18 corp: 2/4b lim: 4 exec/s: 2048 rss: 41Mb\n\

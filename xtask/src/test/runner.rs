@@ -158,7 +158,7 @@ impl Runner {
         for job in jobs {
             self.print(&format!("retrying alone: {}", job.name));
             let first: Vec<_> =
-                self.state().tally.failures.extract_if(.., |it| it.name == job.name).collect();
+                self.state().tally.failures.extract_if(.., |failure| failure.name == job.name).collect();
             if !matches!(self.run(job).verdict, Verdict::Failed(_)) {
                 self.state().tally.flaky.extend(first);
             }

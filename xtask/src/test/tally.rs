@@ -72,9 +72,13 @@ impl Tally {
         lines
             .extend(self.skipped.iter().map(|(reason, names)| format!("NOT RUN, {reason}: {}", list(names))));
         lines.extend(
-            self.flaky.iter().map(|it| format!("FLAKY, passed only when retried alone: {}", it.name)),
+            self.flaky
+                .iter()
+                .map(|failure| format!("FLAKY, passed only when retried alone: {}", failure.name)),
         );
-        lines.extend(self.failures.iter().map(|it| format!("FAILED: {}: {}", it.name, it.reason)));
+        lines.extend(
+            self.failures.iter().map(|failure| format!("FAILED: {}: {}", failure.name, failure.reason)),
+        );
         if !self.pending.is_empty() {
             lines.push(format!("FAILED: never started: {}", list(&Vec::from_iter(self.pending.clone()))));
         }

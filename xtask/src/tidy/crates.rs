@@ -176,7 +176,7 @@ mod tests {
     }
 
     #[test]
-    fn a_new_and_a_gone_dependency_are_told_apart() {
+    fn added_and_removed_dependencies_are_reported_separately() {
         let complaints = differences("a: b\na: c\n", "a: b\na: d\n");
         assert!(complaints[0].contains("`a: d` is new"), "{complaints:?}");
         assert!(complaints[1].contains("`a: c` is no longer used"), "{complaints:?}");

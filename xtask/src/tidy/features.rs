@@ -54,7 +54,9 @@ pub(super) fn check(sources: &[Source]) -> Result<Vec<String>> {
     for package in SHIPPED {
         complaints.extend(test_only(package, &units(&["--package", package, BUILD])?));
     }
-    complaints.extend(sources.iter().filter(|it| it.path == Path::new("Dockerfile")).filter_map(dockerfile));
+    complaints.extend(
+        sources.iter().filter(|source| source.path == Path::new("Dockerfile")).filter_map(dockerfile),
+    );
     let minimal = units(&["--package=thane", "--no-default-features", BUILD])?;
     if minimal.iter().any(|unit| unit.name == "domain") {
         complaints.insert("thane: must not depend on `domain` without the `dns` feature".to_owned());
@@ -96,8 +98,9 @@ fn built_twice(units: &BTreeSet<Unit>, workspace: &BTreeSet<Unit>) -> Vec<String
 
 /// A complaint for each test-only unit in the build of a shipped package.
 fn test_only(package: &str, units: &BTreeSet<Unit>) -> Vec<String> {
-    let has =
-        |name: &str, feature: &str| units.iter().any(|it| it.name == name && it.features.contains(feature));
+    let has = |name: &str, feature: &str| {
+        units.iter().any(|unit| unit.name == name && unit.features.contains(feature))
+    };
     let found = TEST_ONLY.iter().filter(|(name, feature)| has(name, feature));
     found
         .map(|(name, feature)| {

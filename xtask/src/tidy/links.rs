@@ -108,7 +108,7 @@ mod tests {
     }
 
     #[test]
-    fn links_lead_to_files_and_headings_or_are_complained_of() {
+    fn broken_links_to_files_and_headings_are_reported() {
         let sources = [
             page(
                 "docs/one.md",

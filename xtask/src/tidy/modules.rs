@@ -155,7 +155,7 @@ mod tests {
     }
 
     #[test]
-    fn what_rides_on_the_node_is_unknown_to_it() {
+    fn the_node_must_not_import_its_layers() {
         let source = |path: &str, text: &str| Source { path: path.into(), text: text.to_owned() };
         let above = source("crates/thane-core/src/layers/topics.rs", "use crate::node::Node;");
         let node = |text| source("crates/thane-core/src/node/layers.rs", text);

@@ -38,7 +38,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn long_prose_and_lost_pages_are_complained_of() {
+    fn long_lines_and_unlinked_pages_are_reported() {
         let page = |path: &str, text: String| Source { path: path.into(), text };
         let long = "x".repeat(PROSE_LINE_MAX + 1);
         let sources = [

@@ -227,7 +227,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_cause_reads_well_behind_the_news() {
+    fn causes_are_described_as_sentences() {
         let via = Path::Packet(SocketAddr::from(([10, 0, 0, 2], 7946)));
         for (cause, text) in [
             (Cause::Started, "the node started"),

@@ -85,7 +85,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn the_oldest_make_room_and_are_counted() {
+    fn the_oldest_measurements_are_dropped_and_counted() {
         let mut measurements = Measurements::default();
         for number in 0..KEPT_MAX + 3 {
             measurements.add(Measure::MessageSent, number as f64);

@@ -244,7 +244,7 @@ mod tests {
     }
 
     #[test]
-    fn near_is_what_is_much_nearer_than_the_rest() {
+    fn members_are_near_only_if_much_closer_than_the_rest() {
         for (what, groups, near) in [
             ("one region", &[(64, 1)][..], None),
             ("one region, and one slow ack", &[(63, 1), (1, 400)], None),

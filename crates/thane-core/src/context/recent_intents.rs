@@ -141,7 +141,7 @@ mod tests {
     }
 
     #[test]
-    fn those_that_stay_are_found_when_others_go() {
+    fn remaining_intents_are_found_after_others_expire() {
         let mut intents = RecentIntents::new(Seed::from(1));
         let at = |secs| Time::ZERO + Duration::from_secs(secs);
         for number in 0..100 {

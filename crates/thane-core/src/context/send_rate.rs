@@ -119,7 +119,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_clock_may_run_on_by_its_steps_at_once_and_then_at_their_pace() {
+    fn a_clock_may_advance_in_a_burst_and_is_then_rate_limited() {
         let allowance = Allowance { time: Duration::from_millis(200), steps: 100 };
         let at = |millis| Time::ZERO + Duration::from_millis(millis);
         let mut pace = Pace::default();

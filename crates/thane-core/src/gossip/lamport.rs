@@ -62,7 +62,7 @@ mod tests {
     /// Replays operations recorded from Serf's clock. That clock is unbounded, so ours rejects the times near the end
     /// of the range.
     #[test]
-    fn every_recorded_operation_is_ours_too() {
+    fn the_clock_matches_every_recorded_operation() {
         let all: serde_json::Value =
             serde_json::from_str(include_str!("../../tests/vectors/serf/small.json")).unwrap();
         let (mut refused, mut same, mut listed) = (0, 0, 0);

@@ -186,7 +186,7 @@ mod tests {
     #[test]
     #[should_panic(expected = "without fresh entropy")]
     #[cfg(debug_assertions)]
-    fn a_driver_that_leaves_entropy_out_is_told() {
+    fn omitting_entropy_panics_in_debug_builds() {
         let mut sealing = Sealing::new(Seed::from(1));
         sealing.supply(Entropy([1; 16]));
         sealing.input_over();
@@ -194,7 +194,7 @@ mod tests {
     }
 
     #[test]
-    fn a_key_that_comes_back_goes_on_counting_and_the_oldest_is_forgotten() {
+    fn a_reused_key_keeps_its_counters_and_the_oldest_key_is_evicted() {
         let mut sealing = Sealing::new(Seed::from(1));
         let packet = Sealed::Packet { checksum: true };
         for number in [1, 1, 2, 1] {

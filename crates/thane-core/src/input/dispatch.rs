@@ -63,7 +63,7 @@ impl Node {
             // These stores have no dedicated input, and `Layer::command` would lose the kinds of their errors.
             Input::Layer { layer: layer @ (kv::SHARED_NUMBER | kv::SYSTEM_NUMBER), command } => {
                 let answer =
-                    self.ask_layer(now, layer, |it, cx| execute_bytes::<KvCommand>(it, cx, &command));
+                    self.ask_layer(now, layer, |target, cx| execute_bytes::<KvCommand>(target, cx, &command));
                 return Answer::Layer(answer);
             }
             Input::Layer { layer: layer @ operator::NUMBER, command } => {
@@ -93,7 +93,7 @@ impl Node {
     /// # Errors
     /// Fails if topics are disabled or the layer rejects the command.
     pub fn command_topics(&mut self, now: Time, command: TopicCommand) -> Result<TopicAnswer, CommandError> {
-        self.ask_layer(now, topics::NUMBER, |it, cx| execute(it, cx, command))
+        self.ask_layer(now, topics::NUMBER, |target, cx| execute(target, cx, command))
     }
 
     /// Executes a command on the key-value store.
@@ -101,7 +101,7 @@ impl Node {
     /// # Errors
     /// Fails if the store is disabled or rejects the command.
     pub fn command_kv(&mut self, now: Time, command: KvCommand) -> Result<KvAnswer, CommandError> {
-        self.ask_layer(now, kv::NUMBER, |it, cx| execute(it, cx, command))
+        self.ask_layer(now, kv::NUMBER, |target, cx| execute(target, cx, command))
     }
 
     /// Executes a command on the service catalog.
@@ -113,7 +113,7 @@ impl Node {
         now: Time,
         command: ServicesCommand,
     ) -> Result<ServicesAnswer, CommandError> {
-        self.ask_layer(now, services::NUMBER, |it, cx| execute(it, cx, command))
+        self.ask_layer(now, services::NUMBER, |target, cx| execute(target, cx, command))
     }
 
     /// Calls another member, or responds to a call.
@@ -121,6 +121,6 @@ impl Node {
     /// # Errors
     /// Fails if topics are disabled or the call cannot be sent.
     pub fn command_calls(&mut self, now: Time, command: calls::Command) -> Result<(), CommandError> {
-        self.ask_layer(now, calls::NUMBER, |it, cx| execute(it, cx, command))
+        self.ask_layer(now, calls::NUMBER, |target, cx| execute(target, cx, command))
     }
 }

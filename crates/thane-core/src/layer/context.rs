@@ -228,7 +228,8 @@ impl LayerContext<'_> {
     /// Fails if the stream is not open or the message is too long.
     pub fn answer(&mut self, stream: StreamId, message: &[u8]) -> Result<(), Refused> {
         is_short(message)?;
-        if !self.cx.streams.get(&stream).is_some_and(|it| it.talks_of(self.number) && it.is_connected()) {
+        if !self.cx.streams.get(&stream).is_some_and(|open| open.talks_of(self.number) && open.is_connected())
+        {
             return Err(Refused::Over);
         }
         self.cx.say_on(stream, self.number, message);
@@ -237,7 +238,7 @@ impl LayerContext<'_> {
 
     /// Closes a stream after its last message has been sent. No further event follows.
     pub fn close(&mut self, stream: StreamId) {
-        if self.cx.streams.get(&stream).is_some_and(|it| it.talks_of(self.number)) {
+        if self.cx.streams.get(&stream).is_some_and(|open| open.talks_of(self.number)) {
             self.cx.take_stream(stream);
             self.cx.close(stream);
         }

@@ -91,7 +91,7 @@ pub fn changes(record: &Bytes) -> Result<Vec<Change>, DecodeError> {
     while !r.is_empty() {
         let is_put = r.bool("change")?;
         let [first, second]: [Bytes; 2] =
-            [r.bytes("key")?, r.bytes("value")?].map(|it| record.slice_ref(it.unwrap_or_default()));
+            [r.bytes("key")?, r.bytes("value")?].map(|bytes| record.slice_ref(bytes.unwrap_or_default()));
         changes.push(if is_put {
             Change::Put { key: first, value: second }
         } else {

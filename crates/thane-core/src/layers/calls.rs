@@ -244,7 +244,7 @@ impl Calls {
 
     fn over(&mut self, cx: &mut LayerContext<'_>, stream: StreamId, status: Status) {
         self.heard.remove(&stream);
-        self.lines.retain(|_, it: &mut StreamId| *it != stream);
+        self.lines.retain(|_, open: &mut StreamId| *open != stream);
         for id in self.waiting.remove(&stream).unwrap_or_default() {
             cx.tell(&wire::encode(&Notification::Ended { id, status, body: Bytes::new() }));
         }
@@ -301,7 +301,7 @@ impl Layer for Calls {
         self.looks = false;
         let is_in_use = |stream: &StreamId| self.waiting.get(stream).is_some_and(|ids| !ids.is_empty());
         let unused: Vec<StreamId> =
-            self.quiet.iter().filter(|it: &&StreamId| !is_in_use(it)).copied().collect();
+            self.quiet.iter().filter(|stream: &&StreamId| !is_in_use(stream)).copied().collect();
         for stream in unused {
             cx.close(stream);
             self.over(cx, stream, Status::Broken);
@@ -309,7 +309,7 @@ impl Layer for Calls {
         // After a partition heals, TCP backoff may stall the stream for as long as the partition lasted.
         // Later calls therefore use a new stream, and the old stream times out.
         let silent = std::mem::take(&mut self.silent);
-        self.lines.retain(|_, it| !silent.contains(it));
+        self.lines.retain(|_, stream| !silent.contains(stream));
         // If the peer is alive and merely slow, its response to the ping keeps the stream open.
         let ping = ping(&cx.own_name());
         for stream in self.lines.values().copied() {
@@ -368,31 +368,32 @@ mod tests {
 
     #[test]
     fn the_bytes_stay_as_they_are() {
-        let draw = |it: &mut Drawn| {
-            let (member, body, line, service) = (it.text(), it.bytes(), it.number() as u8, it.number() as u8);
-            let (stream, id, status) = (it.number(), it.number(), it.one_of(&STATUSES));
-            if it.flag() {
+        let draw = |drawn: &mut Drawn| {
+            let (member, body, line, service) =
+                (drawn.text(), drawn.bytes(), drawn.number() as u8, drawn.number() as u8);
+            let (stream, id, status) = (drawn.number(), drawn.number(), drawn.one_of(&STATUSES));
+            if drawn.flag() {
                 Command::Call { member, line, service, id, body }
             } else {
                 Command::Answer { stream, id, status, body }
             }
         };
         let commands = hash_of(draw, Command::encode, wire::decode);
-        let draw = |it: &mut Drawn| {
-            let (by, body, service) = (it.text(), it.bytes(), it.number() as u8);
-            let (stream, id, status) = (it.number(), it.number(), it.one_of(&STATUSES));
-            if it.flag() {
+        let draw = |drawn: &mut Drawn| {
+            let (by, body, service) = (drawn.text(), drawn.bytes(), drawn.number() as u8);
+            let (stream, id, status) = (drawn.number(), drawn.number(), drawn.one_of(&STATUSES));
+            if drawn.flag() {
                 Notification::Called { stream, id, service, by, body }
             } else {
                 Notification::Ended { id, status, body }
             }
         };
-        let told = hash_of(draw, |it| wire::encode(it).into(), Notification::decode);
+        let told = hash_of(draw, |notification| wire::encode(notification).into(), Notification::decode);
         assert_eq!([commands, told], [0xdfe6_1886_ee3d_d1be, 0xeddf_5df0_1d53_37a6]);
     }
 
     #[test]
-    fn members_read_what_others_say() {
+    fn messages_between_members_round_trip() {
         let body = Bytes::from_static(b"body");
         let call = |by: &str, proof| Message::Call {
             id: 1,

@@ -129,7 +129,7 @@ impl ConsistentStore {
                 _ => Applied::with(Outcome::Done(Vec::new())),
             },
             Command::EndDelay { key, since } => {
-                let is_over = self.delays.get(key).is_some_and(|it| it.since == *since);
+                let is_over = self.delays.get(key).is_some_and(|delay| delay.since == *since);
                 let changed = if is_over { vec![Arc::clone(key)] } else { Vec::new() };
                 if is_over {
                     self.delays.remove(key);

@@ -175,7 +175,10 @@ impl Topics {
 
     /// Looks up a definition by its local name, including archived topics.
     fn definition(&self, name: &str) -> Option<&Definition> {
-        let shared = self.registry.find(name).filter(|it| !it.is_deleted && it.name != authority::NAME);
+        let shared = self
+            .registry
+            .find(name)
+            .filter(|definition| !definition.is_deleted && definition.name != authority::NAME);
         shared.or_else(|| self.archive.find(name))
     }
 
@@ -190,7 +193,8 @@ impl Topics {
         }
         let before = self.registry.find(name).cloned();
         let is_draft = self.registry.is_draft(name);
-        if let Some(draft) = before.as_ref().filter(|it| is_draft && definition.is_deleted && !it.is_deleted)
+        if let Some(draft) =
+            before.as_ref().filter(|known| is_draft && definition.is_deleted && !known.is_deleted)
         {
             // The draft was created without knowledge of the deleted topic, so give it the next version.
             let version = draft.version.max(definition.version + 1);
@@ -200,7 +204,10 @@ impl Topics {
             }
             return false;
         }
-        let ours = before.as_ref().and_then(|it| self.by_id.get(&it.id())).is_some_and(|it| it.log.is_used());
+        let ours = before
+            .as_ref()
+            .and_then(|previous| self.by_id.get(&previous.id()))
+            .is_some_and(|it| it.log.is_used());
         let change = self.registry.take(definition, Used { ours, theirs: is_used });
         if let Some(forgotten) = self.registry.prune() {
             self.persistence.definition_changed(&forgotten);
@@ -251,13 +258,13 @@ impl Topics {
         is_kept: bool,
     ) {
         let (name, id) = (&new.name, new.id());
-        let old = before.and_then(|it| Some((it, self.by_id.remove(&it.id())?)));
-        if let Some(before) = before.filter(|it| it.id() != id) {
+        let old = before.and_then(|previous| Some((previous, self.by_id.remove(&previous.id())?)));
+        if let Some(before) = before.filter(|previous| previous.id() != id) {
             self.persistence.topic_is_gone(before.id());
         }
         let settings = if new.is_deleted { None } else { Some(Settings::from_words(&new.settings)) };
         let same = |topic: &Topic, settings: &Settings| {
-            before.is_some_and(|it| it.id() == id) && topic.settings.token == settings.token
+            before.is_some_and(|previous| previous.id() == id) && topic.settings.token == settings.token
         };
         match (settings, old) {
             (Some(Ok(settings)), Some((_, mut topic)))
@@ -381,7 +388,7 @@ impl Topics {
 
     /// Announces this member's key if any topic is signed, so that other members have it before the first message.
     fn claim_key(&mut self, cx: &mut LayerContext<'_>) {
-        let is_needed = self.by_id.values().any(|it| it.settings.token == Token::Ed25519);
+        let is_needed = self.by_id.values().any(|topic| topic.settings.token == Token::Ed25519);
         if is_needed && let Some(own_key) = &self.own_key {
             let claim = own_key.claim.clone();
             self.take_claim(cx, &claim, true);
@@ -460,7 +467,7 @@ impl Topics {
         let (now, id) = (cx.now(), &batch.id);
         let announced = self.rumors.arrived(id);
         let topic = self.by_id.get_mut(&id.topic);
-        if topic.as_ref().is_some_and(|it| it.log.has(&id.sender, &batch.numbers())) {
+        if topic.as_ref().is_some_and(|topic| topic.log.has(&id.sender, &batch.numbers())) {
             cx.counters().topic_posts_again += 1;
             self.rumors.heard_again(id, by);
             self.compare_duplicate(cx, batch, by);
@@ -607,7 +614,7 @@ impl Topics {
         if topic.is_none() && self.optimistic_topic(&id).is_none() {
             return;
         }
-        if self.has_early(&id) || topic.is_some_and(|it| it.log.has(&id.sender, &numbers)) {
+        if self.has_early(&id) || topic.is_some_and(|topic| topic.log.has(&id.sender, &numbers)) {
             self.rumors.heard_again(&id, Some(by));
             return;
         }

@@ -406,7 +406,7 @@ mod tests {
     }
 
     #[test]
-    fn evidence_in_short_reads_as_it_was_given() {
+    fn compact_evidence_round_trips() {
         let heard = Announced {
             name: "a",
             ip: [10, 0, 0, 1].into(),

@@ -156,7 +156,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn who_has_no_tags_announces_so() {
+    fn a_member_without_tags_announces_an_empty_set() {
         assert_eq!(thane_wire::tags::encode(&thane_wire::tags::Tags::new()), NO_TAGS);
     }
 }

@@ -155,7 +155,7 @@ mod tests {
     }
 
     #[test]
-    fn what_is_ready_is_only_for_its_incarnation() {
+    fn cached_encodings_apply_to_only_one_incarnation() {
         let interner = Interner::new(Seed::from(1));
         let shared = identify(Some(&interner), None, &heard("a", 7946, b""));
         let record = |incarnation: u8| shared.alive_record(incarnation.into(), |out| out.push(incarnation));

@@ -137,7 +137,7 @@ mod tests {
     }
 
     #[test]
-    fn the_tag_names_all_networks_and_what_it_says_is_understood() {
+    fn the_networks_tag_lists_all_networks_and_round_trips() {
         let own = networks(&[("lan", "10.0.0.1:7946"), ("six", "[fd00::1]:7946")]);
         let tags = announced_tags(&Tags::from([("role".to_owned(), "web".to_owned())]), &own);
         assert_eq!(tags[NETWORKS_TAG], "lan=10.0.0.1:7946,six=[fd00::1]:7946");

@@ -156,7 +156,7 @@ mod tests {
 
     /// memberlist: `suspicion_test.go`, `TestSuspicion_Timer_ZeroK`.
     #[test]
-    fn without_hope_for_confirmations_none_is_taken() {
+    fn confirmations_are_ignored_if_none_are_expected() {
         let mut suspicion = suspicion(0);
         assert_eq!(suspicion.total(), MS(500));
         assert!(!suspicion.confirm(&"foo".into()));
@@ -164,7 +164,7 @@ mod tests {
     }
 
     #[test]
-    fn time_that_we_slept_through_is_given_back_on_top() {
+    fn a_pause_extends_the_suspicion() {
         let mut suspicion = suspicion(3);
         suspicion.excuse(MS(10_000));
         suspicion.confirm(&"foo".into());
@@ -175,7 +175,7 @@ mod tests {
 
     /// memberlist: `state.go`, suspectNode.
     #[test]
-    fn in_small_clusters_nobody_is_waited_for() {
+    fn small_clusters_expect_no_confirmations() {
         for (mult, n, k) in [(4, 3, 0), (4, 4, 2), (5, 4, 0), (5, 5, 3), (1, 100, 0), (6, 5, 0), (6, 6, 4)] {
             let terms = SuspicionTerms::new(mult, 6, MS(1000), n);
             assert_eq!(terms.k, k, "mult {mult}, n {n}");

@@ -13,7 +13,7 @@ impl Node {
     /// # Errors
     /// Fails if the layer does not exist or rejects the command.
     pub fn command_layer(&mut self, now: Time, layer: u8, command: &[u8]) -> Result<Bytes, CommandError> {
-        self.ask_layer(now, layer, |it, cx| it.command(cx, command).map_err(CommandError::Layer))
+        self.ask_layer(now, layer, |target, cx| target.command(cx, command).map_err(CommandError::Layer))
     }
 
     /// Makes the built-in layers report [`CommandError::Typed`], which has a kind, instead of [`CommandError::Layer`].

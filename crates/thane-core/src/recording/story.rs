@@ -71,7 +71,7 @@ impl<'a> Story<'a> {
                 Some(Piece::Input { at, input }) => {
                     let input = input.ok();
                     let heard = self.overheard.as_mut().zip(input.as_ref());
-                    let happened = heard.map(|(it, input)| it.hear(input)).unwrap_or_default();
+                    let happened = heard.map(|(overheard, input)| overheard.hear(input)).unwrap_or_default();
                     self.next = Some(Passage { at, input, happened });
                     return Ok(Some(passage));
                 }

@@ -147,7 +147,7 @@ fn read(file: &[u8]) -> Result<(Vec<Entry>, usize), RecordingError> {
 }
 
 #[test]
-fn what_is_recorded_is_read_again() {
+fn recorded_inputs_round_trip() {
     let file = recorded();
     let recording = Recording::open(&file).unwrap();
     let (found, expected) = (recording.header(), header());
@@ -247,7 +247,7 @@ fn an_entry_that_is_missing_is_noticed() {
 }
 
 #[test]
-fn what_was_cut_off_is_read_up_to_there() {
+fn a_truncated_recording_is_read_up_to_the_cut() {
     let file = recorded();
     let begun = Recording::open(&file).unwrap().position();
     let mut longest = 0;
@@ -328,7 +328,7 @@ fn passages(file: &[u8]) -> Vec<Passage> {
 
 /// A later release reports what was recorded, regardless of what it would decide itself.
 #[test]
-fn a_story_tells_what_a_replay_would() {
+fn a_story_matches_a_replay() {
     let file = recorded();
     let mut replay = Replay::new(&file).unwrap();
     let (mut happened, mut expected) = (Vec::new(), Vec::new());
@@ -351,7 +351,7 @@ fn a_story_tells_what_a_replay_would() {
 
 /// An outcome of an unknown kind, or with unknown trailing fields, does not hide other outcomes.
 #[test]
-fn what_a_newer_version_adds_is_passed_over() {
+fn additions_from_newer_versions_are_skipped() {
     let mut bytes = Vec::new();
     Happening::Done("leave".to_owned()).put(&mut bytes);
     bytes.extend(b"and more");
@@ -398,7 +398,7 @@ fn every_cause_is_read_as_it_was_written() {
 
 /// The recording has no outcomes, so the story shows peers' statements and the agent's commands.
 #[test]
-fn a_recording_of_the_first_version_is_told_from_its_inputs() {
+fn a_story_is_derived_from_the_inputs_of_a_first_version_recording() {
     let told = passages(include_bytes!("../../tests/data/encrypted-first-format.thanerec"));
     let heard: Vec<String> = told
         .iter()
@@ -416,7 +416,7 @@ fn a_recording_of_the_first_version_is_told_from_its_inputs() {
 /// The fixture comes from the first release that recorded outcomes. An agent sees a member join, sends an event, sees
 /// the member die, and leaves. The story must be the same regardless of what this release would decide.
 #[test]
-fn a_recording_of_the_first_version_with_outcomes_is_told_whole() {
+fn the_first_recording_with_outcomes_yields_a_complete_story() {
     let path = concat!(env!("CARGO_MANIFEST_DIR"), "/tests/data/first-with-outcomes.thanerec");
     let file = std::fs::read(path).unwrap();
     let told = passages(&file);
@@ -430,7 +430,7 @@ fn a_recording_of_the_first_version_with_outcomes_is_told_whole() {
         ["a Joined", "b Joined", "b Suspected", "b Failed", "a Left"],
         "{happened:#?}"
     );
-    let is_event = |it: &&&Happening| matches!(it, Happening::UserEvent { name, .. } if **name == *"deploy");
+    let is_event = |happening: &&&Happening| matches!(happening, Happening::UserEvent { name, .. } if **name == *"deploy");
     assert_eq!(happened.iter().filter(is_event).count(), 1);
     let why = happened.iter().find_map(|happening| match happening {
         Happening::Member { what: MemberChange::Failed, change } => Some(change.cause.to_string()),

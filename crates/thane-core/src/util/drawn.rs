@@ -62,7 +62,7 @@ impl Drawn {
     }
 
     pub(crate) fn intervals(&mut self) -> IntervalSet {
-        let starts = self.list(|it| 1 + it.below(1 << 50));
+        let starts = self.list(|drawn| 1 + drawn.below(1 << 50));
         starts.into_iter().map(|start| start..start + 1 + self.below(99)).collect()
     }
 }

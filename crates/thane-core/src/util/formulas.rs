@@ -67,7 +67,7 @@ mod tests {
     }
 
     #[test]
-    fn every_recorded_row_is_ours_too() {
+    fn formulas_match_every_recorded_row() {
         let number = |row: &Value, field: &str| row[field].as_u64().unwrap();
         let ms = |row: &Value, field: &str| Duration::from_millis(number(row, field));
         for row in recorded("retransmit_limit") {

@@ -135,7 +135,7 @@ mod tests {
 
     proptest! {
         #[test]
-        fn ranges_are_what_a_set_would_be(
+        fn an_interval_set_behaves_like_a_set(
             ours in prop::collection::vec((1_u64..60, 0_u64..9), 0..12),
             theirs in prop::collection::vec((1_u64..60, 0_u64..9), 0..12),
         ) {

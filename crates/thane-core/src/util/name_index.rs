@@ -185,7 +185,7 @@ mod tests {
     use crate::util::rng::Rng;
 
     #[test]
-    fn finds_what_a_map_finds_whatever_comes_and_goes() {
+    fn the_index_behaves_like_a_map() {
         let mut rng = Rng::new(Seed::from(4));
         let mut index = NameIndex::new(Seed::from(3));
         let names: Vec<String> = (0..300).map(|number| format!("node-{number}")).collect();

@@ -165,7 +165,7 @@ mod tests {
     }
 
     #[test]
-    fn points_on_each_other_part_in_a_drawn_direction() {
+    fn coincident_points_separate_in_a_random_direction() {
         let mut draws = [0.9, 0.1, 0.5].into_iter();
         let mut point = at(&[0.0, 0.0, 0.0], 1.0e-5);
         let origin = point.clone();

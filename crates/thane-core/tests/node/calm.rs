@@ -27,7 +27,7 @@ fn a_node_with_nothing_to_gossip_is_not_woken_for_it() {
 }
 
 #[test]
-fn news_is_gossiped_at_the_round_that_was_due_anyhow() {
+fn gossip_rounds_keep_their_phase_while_idle() {
     let mut net = Net::joined(2);
     net.run(ms(20_000));
     let node = &mut net.nodes[0].node;
@@ -38,7 +38,7 @@ fn news_is_gossiped_at_the_round_that_was_due_anyhow() {
 }
 
 #[test]
-fn who_joins_alone_gossips_only_itself() {
+fn a_lone_joiner_gossips_only_its_own_announcement() {
     let mut net = Net::new((0..6).map(lan));
     for at in 1..5 {
         net.join(at, 0);
@@ -54,7 +54,7 @@ fn who_joins_alone_gossips_only_itself() {
 }
 
 #[test]
-fn who_joins_with_a_cluster_of_its_own_tells_it_of_the_other() {
+fn a_join_between_two_clusters_is_gossiped_to_both() {
     // 0 and 1 are one cluster, 2 and 3 another; 1 joins 2.
     let mut net = Net::new((0..4).map(lan));
     net.join(1, 0);
@@ -96,7 +96,7 @@ fn exchanges(bench: &mut Bench) -> usize {
 }
 
 #[test]
-fn an_exchange_that_brings_somebody_new_is_followed_by_another() {
+fn an_exchange_that_brings_a_new_member_triggers_another() {
     let mut bench = one_that_knows(40);
     assert_eq!(exchanges(&mut bench), 0, "the first exchange triggers no extra exchange");
     bench.push(false, &[record(50)]);
@@ -106,7 +106,7 @@ fn an_exchange_that_brings_somebody_new_is_followed_by_another() {
 }
 
 #[test]
-fn an_exchange_out_of_turn_that_fails_is_made_up_for() {
+fn a_failed_extra_exchange_is_retried() {
     let versions = Capabilities::DIGESTS.behind(VERSIONS);
     let record = |number: u8| {
         encode_record(&format!("m{number}"), 1, addr_of(number), NodeStateKind::Alive, &versions)
@@ -123,7 +123,7 @@ fn an_exchange_out_of_turn_that_fails_is_made_up_for() {
 }
 
 #[test]
-fn gossip_of_a_crowd_is_followed_by_an_exchange() {
+fn gossip_about_many_new_members_triggers_an_exchange() {
     let mut bench = one_that_knows(60);
     let mut told = |numbers: std::ops::Range<u8>| {
         numbers.for_each(|number| bench.tell(&alive(&format!("m{number}"), 1, addr_of(number))));
@@ -136,7 +136,7 @@ fn gossip_of_a_crowd_is_followed_by_an_exchange() {
 }
 
 #[test]
-fn exchanges_out_of_turn_are_few_whatever_comes() {
+fn extra_exchanges_are_limited() {
     let mut bench = one_that_knows(40);
     let mut begun = 0;
     for number in 50..80 {

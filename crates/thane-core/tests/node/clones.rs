@@ -80,7 +80,7 @@ fn repeated(first: impl Fn(u32) -> Option<Entropy>, second: impl Fn(u32) -> Opti
 }
 
 #[test]
-fn two_lives_of_one_image_never_seal_different_bytes_with_one_nonce() {
+fn clones_never_encrypt_different_bytes_with_the_same_nonce() {
     let fresh = |life: u32| {
         move |step: u32| {
             let given = if step < BEFORE { step } else { step + 1_000_000 * life };
@@ -97,7 +97,7 @@ fn two_lives_of_one_image_never_seal_different_bytes_with_one_nonce() {
 }
 
 #[test]
-fn a_question_of_another_life_is_another_question() {
+fn clones_send_queries_with_different_ids() {
     let ask = |entropy: Option<u8>| {
         let config = Config { compression: false, ..Config::lan("a", addr_of(1)) };
         let mut node = Node::new(config, Seed::from(7), Time::ZERO).unwrap();

@@ -157,7 +157,7 @@ fn packets_that_must_be_dropped_change_nothing() {
 /// Sends streams of every verdict, whole and byte by byte. The reply has the right kind, and only valid exchanges
 /// change the state.
 #[test]
-fn streams_get_the_reply_that_they_deserve() {
+fn streams_get_the_expected_reply() {
     for row in rows(STREAMS) {
         let id = text(&row["id"]);
         let bytes = unhex(text(&row["hex"]));
@@ -202,7 +202,7 @@ fn streams_get_the_reply_that_they_deserve() {
 /// `tcp-neg-vsn-incompat`, `tcp-neg-vsn-dead-incompat` and others: the reply is sent, and incompatible members are
 /// skipped.
 #[test]
-fn members_with_unfitting_versions_are_left_out_of_an_exchange_alone() {
+fn an_exchange_skips_only_the_incompatible_members() {
     use thane_wire::gossip::NodeStateKind::{Alive, Dead};
     let misfit = [7, 9, 8, 2, 5, 5];
     for (state, known) in [(Alive, false), (Dead, false)] {
@@ -222,7 +222,7 @@ fn members_with_unfitting_versions_are_left_out_of_an_exchange_alone() {
 }
 
 #[test]
-fn a_flood_of_nonsense_is_told_a_few_times_and_counted() {
+fn a_flood_of_malformed_packets_is_counted_and_logged_a_few_times() {
     let mut bench = Bench::new(quiet("node-a", addr_of(1)));
     for n in 0..10_000_u32 {
         bench.packet(addr_of(5), &[&[99], &n.to_be_bytes()[..]].concat());

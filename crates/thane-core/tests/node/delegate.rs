@@ -71,7 +71,7 @@ fn names(bench: &Bench) -> Vec<String> {
 }
 
 #[test]
-fn an_announcement_is_put_to_the_application_and_a_veto_ignores_it() {
+fn the_delegate_can_veto_an_announcement() {
     let scribe = Scribe::new();
     let mut bench = bench(&scribe);
     bench.tell(&alive("b", 1, addr_of(2)));
@@ -108,7 +108,7 @@ fn an_announcement_without_versions_is_ignored() {
 
 /// memberlist: `state.go`, mergeRemoteState: `NotifyMerge` only if the exchange is part of a join.
 #[test]
-fn only_a_join_is_put_to_the_application_as_a_whole() {
+fn only_joins_are_passed_to_admit_merge() {
     let scribe = Scribe::new();
     let mut bench = bench(&scribe);
     let records = [
@@ -124,7 +124,7 @@ fn only_a_join_is_put_to_the_application_as_a_whole() {
 }
 
 #[test]
-fn what_the_application_sees_is_what_was_said() {
+fn the_delegate_sees_the_announced_values() {
     #[derive(Debug)]
     struct Judge;
     impl Delegate for Judge {
@@ -206,7 +206,7 @@ fn a_join_that_our_own_application_vetoes_fails_with_its_reason() {
 
 /// memberlist: `state.go`, aliveNode, `NotifyConflict`.
 #[test]
-fn the_application_is_told_who_claims_whose_name() {
+fn the_delegate_is_notified_of_name_conflicts() {
     let scribe = Scribe::new();
     let mut bench = bench(&scribe);
     bench.tell(&alive("b", 1, addr_of(2)));
@@ -225,7 +225,7 @@ fn the_application_is_told_who_claims_whose_name() {
 
 /// Serf: `serf.go`, reap, `ReconnectTimeoutOverride`: applies to both failed and departed members.
 #[test]
-fn the_application_says_how_long_the_gone_are_remembered() {
+fn the_delegate_decides_how_long_departed_members_are_remembered() {
     let scribe = Scribe::new();
     *scribe.forget.lock().unwrap() = vec![
         ("failed-short".into(), ms(60_000)),

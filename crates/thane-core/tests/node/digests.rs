@@ -27,7 +27,7 @@ fn exchanges(net: &Net) -> (u64, u64, u64) {
 }
 
 #[test]
-fn who_knows_the_same_says_so_in_a_few_bytes() {
+fn equal_states_are_confirmed_in_a_few_bytes() {
     for keyring in [Keyring::default(), Keyring::new([Key::new(&[7; 16]).unwrap()])] {
         let mut net = Net::joined_with((0..5).map(|at| Config { keyring: keyring.clone(), ..silent(at) }));
         net.nodes[0].node.user_event(net.now, "deploy", &[1; 400], false).unwrap();
@@ -45,7 +45,7 @@ fn who_knows_the_same_says_so_in_a_few_bytes() {
 }
 
 #[test]
-fn what_differs_is_told_and_nothing_else() {
+fn only_the_differences_are_sent() {
     let mut net = Net::joined_with((0..12).map(silent));
     net.run(ms(20_000));
     // The last node receives nothing for a while.
@@ -68,7 +68,7 @@ fn what_differs_is_told_and_nothing_else() {
 
 /// A node that joins without replay declines earlier events, but contributes the events that it sent while alone.
 #[test]
-fn history_reaches_those_who_want_it_through_those_who_do_not() {
+fn old_events_are_relayed_by_members_that_declined_them() {
     let mut net = Net::new((0..3).map(silent));
     let tell = |net: &mut Net, at: usize, name: &str| {
         net.nodes[at].node.user_event(net.now, name, b"", false).unwrap();
@@ -93,7 +93,7 @@ fn history_reaches_those_who_want_it_through_those_who_do_not() {
 }
 
 #[test]
-fn an_accusation_is_told_to_the_accused() {
+fn an_exchange_carries_an_accusation_to_the_accused() {
     let mut net = Net::joined_with((0..3).map(silent));
     net.nodes[0].tell(&suspect("n1", 1, "n2"));
     assert_eq!(net.nodes[0].node.member("n1").unwrap().state, State::Suspect);
@@ -104,7 +104,7 @@ fn an_accusation_is_told_to_the_accused() {
 
 /// As after a pause, the response arrives when the initiator is no longer waiting.
 #[test]
-fn who_gives_up_an_exchange_is_no_trouble_for_the_other() {
+fn an_abandoned_exchange_does_not_affect_the_peer() {
     let mut bench = Bench::new(silent(1));
     let stream = bench.node.handle_stream_accepted(bench.now, addr_of(1)).unwrap();
     let ask = Turn { body: Body::Ask(Digest::default()), sections: Vec::new() };
@@ -126,7 +126,7 @@ struct Guard;
 impl Delegate for Guard {}
 
 #[test]
-fn whoever_knows_no_digests_or_wants_to_see_everybody_is_told_everything() {
+fn peers_without_digests_or_with_a_delegate_get_the_full_state() {
     let plain = Config { abilities: Capabilities::NONE, ..silent(1) };
     let guarded = Config { delegate: Some(Arc::new(Guard)), ..silent(1) };
     for other in [plain, guarded] {

@@ -32,7 +32,7 @@ fn receivers(bench: &mut Bench) -> Vec<SocketAddr> {
 }
 
 #[test]
-fn the_dead_are_gossiped_to_for_a_while_and_those_who_left_never() {
+fn dead_members_receive_gossip_for_a_while_and_left_members_never_do() {
     // Whether the member left voluntarily, how long ago, and whether it receives gossip.
     let window = 30_000;
     for (who, after, hears) in
@@ -58,7 +58,7 @@ fn the_dead_are_gossiped_to_for_a_while_and_those_who_left_never() {
 
 /// An update is sent immediately, and to more members a moment later. Its remaining transmissions wait for the rounds.
 #[test]
-fn news_go_out_in_waves_and_never_more_often_than_in_rounds() {
+fn updates_are_sent_in_waves_within_the_retransmit_limit() {
     let mut bench = Bench::new(Config { gossip_interval: ms(200), ..gossiper() });
     for n in 2..30 {
         bench.tell(&alive(&format!("m{n}"), 1, addr_of(n)));
@@ -82,7 +82,7 @@ fn news_go_out_in_waves_and_never_more_often_than_in_rounds() {
 
 /// A member that forwards an update skips the member that sent it.
 #[test]
-fn nobody_is_told_what_it_said() {
+fn an_update_is_not_sent_back_to_its_sender() {
     for seed in 0..20 {
         let mut bench = Bench::seeded(Config { gossip_interval: ms(200), ..gossiper() }, seed);
         for n in 2..=4 {
@@ -101,7 +101,7 @@ fn nobody_is_told_what_it_said() {
 
 /// Gossip can overtake the response to a join, which defines where history ends.
 #[test]
-fn who_joins_without_history_gets_none_by_gossip() {
+fn a_join_without_replay_gets_no_history_by_gossip() {
     for (replay, heard) in [(Replay::Ignore, 0), (Replay::Old, 1)] {
         let mut bench = Bench::new(gossiper());
         bench.node.join(bench.now, &[addr_of(2)], replay).unwrap();
@@ -119,7 +119,7 @@ fn who_joins_without_history_gets_none_by_gossip() {
 
 /// The sender of one update may not know the other updates in the queue.
 #[test]
-fn whoever_told_the_latest_still_hears_what_came_before() {
+fn the_sender_of_the_latest_update_still_receives_earlier_updates() {
     let mut bench = Bench::new(Config { gossip_interval: ms(200), ..gossiper() });
     for n in 2..=4 {
         bench.tell(&alive(&format!("m{n}"), 1, addr_of(n)));
@@ -251,7 +251,7 @@ fn check_sizes(config: Config, size: usize) {
 }
 
 #[test]
-fn a_checksum_goes_to_those_who_know_it() {
+fn checksums_are_sent_to_peers_that_support_them() {
     for (versions, checksum) in [([1, 5, 2, 2, 5, 5], true), ([1, 4, 2, 2, 5, 5], false)] {
         let mut bench = Bench::new(gossiper());
         bench.tell(&alive_with("b", 1, addr_of(2), b"", &versions));
@@ -437,7 +437,7 @@ fn a_user_event_is_delivered_once_however_often_it_comes() {
 }
 
 #[test]
-fn queued_statements_are_what_was_heard() {
+fn queued_statements_match_the_received_ones() {
     let mut bench = Bench::new(quiet("a", addr_of(1)));
     bench.take_gossip();
     bench.tell(&alive("b", 3, addr_of(2)));
@@ -459,12 +459,12 @@ fn queued_statements_are_what_was_heard() {
 /// Differs from Serf: between two depth checks, a flood of messages fills a queue to at most twice its limit, instead
 /// of exhausting memory.
 #[test]
-fn a_flood_of_messages_stays_within_its_limit_between_two_looks() {
+fn a_flood_of_messages_stays_bounded_between_depth_checks() {
     let mut bench = Bench::new(Config { max_queue_depth: 50, ..quiet("a", addr_of(1)) });
     bench.tell(&alive("b", 1, addr_of(2)));
     for n in 0..1000 {
         bench.node.user_event(bench.now, &format!("e{n}"), b"", false).unwrap();
-        assert!(bench.node.occupancy().all(|it| it.held <= it.limit));
+        assert!(bench.node.occupancy().all(|size| size.held <= size.limit));
     }
     assert_eq!(bench.node.stats().event_queue, 100);
     assert_eq!(bench.node.counters().broadcasts_pruned, 900);

@@ -111,7 +111,7 @@ fn the_numbers_of_pings_begin_anywhere() {
 // ---- peer selection ----
 
 #[test]
-fn the_dead_and_those_who_left_are_neither_probed_nor_asked_to_probe() {
+fn dead_and_left_members_are_neither_probed_nor_used_as_relays() {
     let config = Config { probe_interval: ms(1000), probe_timeout: ms(500), ..quiet("a", addr_of(1)) };
     let mut bench = Bench::new(config);
     for n in 2..=6 {
@@ -137,7 +137,7 @@ fn the_dead_and_those_who_left_are_neither_probed_nor_asked_to_probe() {
 
 /// memberlist: `util_test.go`, `TestKRandomNodes`: if two of eight members are eligible, exactly those two are chosen.
 #[test]
-fn of_few_who_can_be_chosen_none_is_missed() {
+fn all_eligible_members_are_chosen_if_there_are_few() {
     for seed in 0..20 {
         let detector = Detector { spread_at_once: false, ..Detector::thane() };
         let config =
@@ -175,7 +175,7 @@ fn messages_of_one_packet_are_delivered_in_their_order() {
 
 /// Differs from memberlist, which sends pings and acks without a checksum.
 #[test]
-fn pings_and_their_answers_bear_a_checksum_for_those_who_know_it() {
+fn pings_and_acks_have_a_checksum_for_peers_that_support_it() {
     for (versions, knows) in [(VERSIONS, true), ([1, 4, 2, 2, 5, 5], false)] {
         let config = Config { probe_interval: ms(1000), probe_timeout: ms(500), ..quiet("a", addr_of(1)) };
         let mut bench = Bench::new(config);
@@ -199,7 +199,7 @@ fn pings_and_their_answers_bear_a_checksum_for_those_who_know_it() {
 
 /// Differs from memberlist, which queues the refutation under its address, alongside its earlier announcement.
 #[test]
-fn of_what_we_say_about_ourselves_only_the_newest_waits() {
+fn only_the_newest_local_announcement_is_queued() {
     let mut bench = Bench::new(Config { retransmit_mult: 1, ..quiet("a", addr_of(1)) });
     bench.take_gossip();
     bench.node.set_tags(bench.now, Tags::from([("role".to_owned(), "web".to_owned())])).unwrap();
@@ -235,7 +235,7 @@ fn an_announcement_with_a_few_version_bytes_is_refused_even_of_a_known_member() 
 }
 
 #[test]
-fn a_record_in_an_unknown_state_is_passed_over() {
+fn a_record_in_an_unknown_state_is_skipped() {
     let mut bench = Bench::new(quiet("a", addr_of(1)));
     let record = |n: u8, state| encode_record(&format!("m{n}"), 1, addr_of(n), state, &VERSIONS);
     bench.push(true, &[record(2, NodeStateKind::Unknown(9)), record(3, NodeStateKind::Alive)]);
@@ -281,7 +281,7 @@ fn a_user_message_over_a_stream_is_taken_like_one_in_a_packet_and_an_empty_one_i
 /// ML-311: a member restarts at incarnation 1, while peers that it never contacts consider it dead at a higher
 /// incarnation.
 #[test]
-fn ml_311_a_restarted_member_that_remembers_nothing_is_told_and_speaks_up() {
+fn ml_311_a_member_restarted_without_state_is_notified_and_refutes() {
     let mut net = Net::joined(3);
     // Raise its incarnation far above the value with which it will restart.
     for _ in 0..5 {
@@ -310,7 +310,7 @@ fn ml_311_a_restarted_member_that_remembers_nothing_is_told_and_speaks_up() {
 
 /// ML-312: a peer's stale view of a member that this node has forgotten does not bring the member back.
 #[test]
-fn ml_312_nobody_returns_from_the_dead_by_hearsay() {
+fn ml_312_stale_gossip_does_not_revive_a_dead_member() {
     let config = Config { probe_interval: ms(1000), probe_timeout: ms(500), ..quiet("a", addr_of(1)) };
     let mut bench = Bench::new(config);
     bench.tell(&alive("b", 5, addr_of(2)));

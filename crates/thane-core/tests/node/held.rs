@@ -27,7 +27,7 @@ fn resume(bench: &mut Bench) {
 }
 
 #[test]
-fn a_ping_that_leaves_late_has_its_time_from_then_on() {
+fn the_timeout_of_a_delayed_ping_starts_when_it_is_sent() {
     let (mut bench, target, seq) = pinging_into_a_full_socket(Detector::thane());
     bench.run(ms(400));
     resume(&mut bench);
@@ -40,7 +40,7 @@ fn a_ping_that_leaves_late_has_its_time_from_then_on() {
 }
 
 #[test]
-fn nobody_is_accused_while_packets_do_not_leave_and_one_turn_is_made_up_for() {
+fn no_member_is_accused_while_sends_are_held_and_one_probe_runs_late() {
     let (mut bench, target, _) = pinging_into_a_full_socket(Detector::lifeguard());
     bench.run(ms(20_000));
     assert!(bench.sent.is_empty(), "one probe hangs, and no other begins");
@@ -67,7 +67,7 @@ fn the_second_stage_waits_too() {
 }
 
 #[test]
-fn suspicions_go_on_by_the_plain_rules() {
+fn suspicions_keep_running_under_the_plain_rules() {
     let (mut bench, ..) = pinging_into_a_full_socket(Detector::lifeguard());
     bench.tell(&suspect("d", 1, "c"));
     bench.tell(&suspect("d", 1, "e"));
@@ -77,7 +77,7 @@ fn suspicions_go_on_by_the_plain_rules() {
 }
 
 #[test]
-fn our_own_rules_conclude_nothing_from_what_was_missed() {
+fn thanes_rules_draw_no_conclusions_while_sends_are_held() {
     let (mut bench, target, _) = pinging_into_a_full_socket(Detector::thane());
     bench.tell(&suspect("d", 1, "c"));
     bench.tell(&suspect("d", 1, "e"));
@@ -102,7 +102,7 @@ fn our_own_rules_conclude_nothing_from_what_was_missed() {
 /// A stopped process often finds its socket full first. Both mechanisms then see the same lost time, which must be
 /// credited only once.
 #[test]
-fn a_pause_while_packets_do_not_leave_is_given_back_once() {
+fn a_pause_while_sends_are_held_is_credited_once() {
     for held_first in [true, false] {
         let (mut bench, ..) = pinging_into_a_full_socket(Detector::thane());
         if !held_first {
@@ -129,7 +129,7 @@ fn a_pause_while_packets_do_not_leave_is_given_back_once() {
 /// memberlist opens the stream while its packets are stuck, and abandons it if it cannot be served. Thane postpones the
 /// exchange.
 #[test]
-fn exchanges_of_state_go_on_by_the_plain_rules_and_are_made_up_for_by_ours() {
+fn state_exchanges_continue_under_the_plain_rules_and_are_deferred_under_thanes() {
     for (detector, dials) in [(Detector::lifeguard(), [3, 0]), (Detector::thane(), [0, 1])] {
         let config = Config { detector, push_pull_interval: ms(10_000), ..quiet("a", addr_of(1)) };
         let mut bench = knowing(config, &[VERSIONS; 4]);

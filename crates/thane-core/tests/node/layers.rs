@@ -148,7 +148,7 @@ fn refusal(bench: &mut Bench, what: &str) -> String {
 }
 
 #[test]
-fn what_is_spread_reaches_all_that_have_the_layer_and_nobody_else() {
+fn gossip_reaches_exactly_the_members_that_run_the_layer() {
     let puppets = [0, 3, 5, 8];
     let mut net = cluster(9, &puppets);
     let now = net.now;
@@ -158,7 +158,8 @@ fn what_is_spread_reaches_all_that_have_the_layer_and_nobody_else() {
     for at in 0..9 {
         // The sender also receives its own message from the other members.
         let expected: &[&str] = if puppets.contains(&at) { &["heard tea"] } else { &[] };
-        let heard: Vec<&String> = net.nodes[at].told.iter().filter(|it| it.starts_with("heard")).collect();
+        let heard: Vec<&String> =
+            net.nodes[at].told.iter().filter(|line| line.starts_with("heard")).collect();
         assert_eq!(heard, expected, "n{at}");
         assert_eq!(
             net.nodes[at].node.counters().messages_dropped,
@@ -169,7 +170,7 @@ fn what_is_spread_reaches_all_that_have_the_layer_and_nobody_else() {
 }
 
 #[test]
-fn a_member_is_told_alone_by_packet_and_by_gossip() {
+fn a_single_member_is_reached_by_packet_and_by_piggybacking() {
     let mut net = cluster(4, &[0, 1, 2]);
     let now = net.now;
     command(&mut net.nodes[0], now, "send n2 hello").unwrap();
@@ -196,7 +197,7 @@ fn a_conversation_has_as_many_messages_as_it_needs() {
 }
 
 #[test]
-fn layers_exchange_what_they_hold_until_one_has_no_answer() {
+fn layers_exchange_state_until_one_side_has_no_reply() {
     let mut net = cluster(2, &[0, 1]);
     net.run(ms(60_000));
     let all: Vec<&String> = net.nodes.iter().flat_map(|bench| &bench.told).collect();
@@ -206,7 +207,7 @@ fn layers_exchange_what_they_hold_until_one_has_no_answer() {
 }
 
 #[test]
-fn a_record_is_written_before_the_layer_goes_on() {
+fn a_record_is_written_before_the_layer_continues() {
     let mut bench = with_puppet(quiet("a", addr_of(1)), 1);
     let now = bench.now;
     for (what, number) in [("keep x", "0"), ("keep y", "1")] {
@@ -248,13 +249,13 @@ fn no_layer_gets_more_than_its_share() {
     for number in 0..limits::SPREADING_MAX + 100 {
         command(bench, now, &format!("spread {number}")).unwrap();
     }
-    let held = |what| bench.node.occupancy().find(|it| it.what == what).unwrap();
+    let held = |what| bench.node.occupancy().find(|size| size.what == what).unwrap();
     let spreading = held("messages of one layer");
     assert!(spreading.held <= spreading.limit && spreading.held > 0, "{spreading:?}");
 }
 
 #[test]
-fn what_a_layer_cannot_read_is_counted_and_goes_no_further() {
+fn malformed_layer_messages_are_counted_and_not_forwarded() {
     let mut bench = with_puppet(quiet("a", addr_of(1)), 1);
     let dropped = |bench: &Bench| bench.node.counters().messages_dropped;
     for (layer, message) in [(NUMBER, &b"nonsense"[..]), (33, b"hello"), (0, b""), (255, b"x")] {
@@ -336,14 +337,14 @@ fn layers_exchange_nothing_with_a_member_whose_address_has_passed_to_another() {
         net.nodes[1] = with_puppet(heir(name), 9);
         net.nodes[0].told.clear();
         net.run(ms(900));
-        let has_heard = net.nodes[1].told.iter().any(|it| it.starts_with("exchanged"));
+        let has_heard = net.nodes[1].told.iter().any(|line| line.starts_with("exchanged"));
         assert_eq!(has_heard, is_heard, "{name}: {:?}", net.nodes[1].told);
         assert_eq!(net.nodes[1].noticed("state_for_another"), !is_heard, "{name}");
     }
 }
 
 #[test]
-fn who_has_joined_serf_members_alone_waits_for_no_exchange_of_layers() {
+fn a_node_that_joined_only_serf_members_waits_for_no_layer_exchange() {
     let serf = Config { abilities: Capabilities::NONE, ..lan(0) };
     let mut net = Net::of(vec![Bench::seeded(serf, 1), with_puppet(lan(1), 2), with_puppet(lan(2), 3)]);
     net.join(1, 0);
@@ -351,5 +352,5 @@ fn who_has_joined_serf_members_alone_waits_for_no_exchange_of_layers() {
     assert!(net.nodes[1].node.has_joined());
     net.join(2, 0);
     assert!(net.run_until(ms(10_000), |net| net.nodes[2].node.has_joined()), "n1 has the layer too");
-    assert!(net.nodes[2].told.iter().any(|it| it.starts_with("exchanged")), "{:?}", net.nodes[2].told);
+    assert!(net.nodes[2].told.iter().any(|line| line.starts_with("exchanged")), "{:?}", net.nodes[2].told);
 }

@@ -51,7 +51,7 @@ fn telling(packets: Vec<Vec<Vec<u8>>>) -> Vec<Vec<Vec<u8>>> {
 }
 
 #[test]
-fn our_goodbye_goes_out_between_two_copies_of_our_leave_intent() {
+fn the_local_leave_message_is_sent_between_two_copies_of_its_intent() {
     let mut bench = bench();
     let ltime = bench.node.stats().member_time;
     bench.node.leave(bench.now).unwrap();
@@ -64,7 +64,7 @@ fn our_goodbye_goes_out_between_two_copies_of_our_leave_intent() {
 }
 
 #[test]
-fn the_goodbye_of_another_is_passed_on_with_the_intent_that_we_know() {
+fn a_forwarded_leave_message_carries_the_known_intent() {
     for from in ["b", "c"] {
         let mut bench = bench();
         bench.tell(&leave("b", 9));
@@ -78,7 +78,7 @@ fn the_goodbye_of_another_is_passed_on_with_the_intent_that_we_know() {
 }
 
 #[test]
-fn an_intent_that_comes_after_the_goodbye_still_joins_it() {
+fn a_late_intent_is_attached_to_the_queued_leave_message() {
     let mut bench = bench();
     bench.tell(&dead("b", 1, "b"));
     let alone = |bench: &mut Bench| {
@@ -95,7 +95,7 @@ fn an_intent_that_comes_after_the_goodbye_still_joins_it() {
 }
 
 #[test]
-fn nobody_is_said_to_leave_who_did_not() {
+fn no_leave_intent_is_sent_for_a_member_that_did_not_leave() {
     let mut bench = bench();
     bench.tell(&suspect("b", 1, "c"));
     bench.tell(&dead("b", 1, "c"));
@@ -118,7 +118,7 @@ fn a_very_long_name_travels_alone() {
 
 /// Differs from Serf: it reports a failure, and a leave as soon as the intent arrives.
 #[test]
-fn a_goodbye_whose_intent_is_late_or_lost_is_a_leave() {
+fn a_leave_message_without_its_intent_is_still_a_leave() {
     let mut bench = bench();
     bench.tell(&dead("b", 1, "b"));
     assert_eq!(bench.take_events(), ["left:b"]);

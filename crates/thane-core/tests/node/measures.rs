@@ -13,7 +13,7 @@ fn taken(node: &mut Node, wanted: Measure) -> Vec<f64> {
 }
 
 #[test]
-fn nothing_is_measured_before_somebody_asks() {
+fn nothing_is_measured_until_measurements_are_requested() {
     let mut net = Net::joined(2);
     net.run(ms(30_000));
     assert!(net.nodes[0].node.take_measurements().kept.is_empty());

@@ -23,7 +23,10 @@ fn recreate(net: &mut Net, of: usize) -> usize {
 /// Whether all running nodes consider this name alive at this address.
 fn all_find(net: &Net, name: &str, at: SocketAddr) -> bool {
     (0..net.nodes.len()).filter(|node| !net.down.contains(node)).all(|node| {
-        net.nodes[node].node.member(name).is_some_and(|it| it.addr == at && it.status == Status::Alive)
+        net.nodes[node]
+            .node
+            .member(name)
+            .is_some_and(|member| member.addr == at && member.status == Status::Alive)
     })
 }
 
@@ -63,7 +66,8 @@ fn a_member_recreated_at_another_address_is_back_within_seconds() {
                 all_find(&net, "n1", at) && nobody_stopped(&net),
                 "{what}, {count} nodes: the new address is kept"
             );
-            let events: Vec<String> = net.nodes.iter().flat_map(|it| it.events.iter().map(short)).collect();
+            let events: Vec<String> =
+                net.nodes.iter().flat_map(|bench| bench.events.iter().map(short)).collect();
             let about_it: Vec<&String> = events.iter().filter(|event| event.ends_with(":n1")).collect();
             assert!(about_it.is_empty(), "{what}, {count} nodes: {about_it:?}");
         }
@@ -95,7 +99,7 @@ fn no_event_names_the_address_that_was_left() {
 }
 
 #[test]
-fn of_two_living_machines_of_one_name_the_one_that_was_there_stays() {
+fn the_original_holder_keeps_a_name_that_two_live_machines_claim() {
     for count in [3, 5, 12] {
         let mut net = Net::joined(count);
         let new = recreate(&mut net, 1);
@@ -104,7 +108,7 @@ fn of_two_living_machines_of_one_name_the_one_that_was_there_stays() {
         assert!(net.nodes[1].stops.is_empty(), "{count} nodes");
         for at in (0..count).filter(|at| *at != 1) {
             assert_eq!(net.nodes[at].node.member("n1").unwrap().addr, net.addr(1));
-            assert_eq!(net.nodes[at].take_events().iter().filter(|it| *it == "failed:n1").count(), 0);
+            assert_eq!(net.nodes[at].take_events().iter().filter(|event| *event == "failed:n1").count(), 0);
         }
     }
 }
@@ -134,7 +138,7 @@ fn a_paused_holder_learns_that_its_name_is_taken() {
 /// The newcomer cannot reach the old holder, but all other members can. The name changes hands once, and then one of
 /// the two stops.
 #[test]
-fn a_name_does_not_go_to_and_fro() {
+fn a_name_does_not_move_back_and_forth() {
     for count in [4, 8] {
         let mut net = Net::joined(count);
         let new = net.nodes.len();
@@ -146,7 +150,7 @@ fn a_name_does_not_go_to_and_fro() {
             [1, new].into_iter().filter(|at| !net.nodes[*at].stops.is_empty()).collect();
         assert_eq!(stopped.len(), 1, "exactly one of the two must stop: {stopped:?}");
         for at in (0..count).filter(|at| *at != 1) {
-            let joined = net.nodes[at].events.iter().map(short).filter(|it| it == "join:n1").count();
+            let joined = net.nodes[at].events.iter().map(short).filter(|event| event == "join:n1").count();
             assert!(joined <= 3, "{joined} times at {at}");
         }
     }
@@ -175,7 +179,7 @@ fn an_old_address_of_our_own_is_no_rival() {
 /// A leave message and a new address in the same packet or list free the name, even if the member is dead. Sent
 /// separately, they do not.
 #[test]
-fn a_goodbye_and_a_new_address_belong_together() {
+fn a_leave_message_and_a_new_address_must_arrive_together() {
     let (old, new) = (addr_of(2), addr_of(22));
     let held = || {
         let mut bench = Bench::new(quiet("a", addr_of(1)));

@@ -71,7 +71,7 @@ fn a_member_on_our_network_is_reached_there_and_answers_come_back_the_way_the_pi
 }
 
 #[test]
-fn whoever_is_on_no_network_of_ours_is_reached_at_the_address_that_it_announces() {
+fn a_member_without_a_shared_network_is_reached_at_its_announced_address() {
     for networks in ["", "other=10.0.0.2:7946", "site=0.0.0.0:7946", "site=here"] {
         let mut bench = Bench::new(on_both());
         announce(&mut bench, "b", 2, 1, networks);
@@ -214,7 +214,7 @@ fn gossip_exchanges_and_answers_take_the_network_too() {
 }
 
 #[test]
-fn networks_that_nobody_could_use_are_refused_together() {
+fn unusable_networks_are_rejected_together() {
     let config = Config {
         networks: networks(&[
             ("site", on_site(1)),

@@ -113,7 +113,7 @@ fn an_answer_to_another_probe_does_not_count() {
 }
 
 #[test]
-fn silence_makes_suspect_and_the_evidence_says_what_was_tried() {
+fn silence_causes_a_suspicion_whose_evidence_lists_the_attempts() {
     let mut bench = knowing(prober(), &[VERSIONS; 4]);
     let (target, seq) = next_ping(&mut bench);
     bench.clear();
@@ -175,7 +175,7 @@ fn the_last_answer_is_kept_with_its_time_way_and_round_trip() {
 }
 
 #[test]
-fn what_we_refute_is_evidence_about_ourselves() {
+fn refutations_are_recorded_as_local_evidence() {
     let mut bench = knowing(prober(), &[VERSIONS]);
     bench.tell(&suspect("a", 1, "b"));
     let evidence = bench.node.evidence("a");
@@ -279,7 +279,7 @@ fn one_relay_cannot_speak_for_all() {
 }
 
 #[test]
-fn nobody_but_those_who_were_asked_says_that_our_network_is_fine() {
+fn only_nacks_from_the_chosen_relays_count_toward_health() {
     let mut bench = knowing(prober(), &[VERSIONS; 6]);
     let (target, seq) = next_ping(&mut bench);
     bench.run(ms(500));
@@ -322,7 +322,7 @@ fn a_packet_that_could_not_be_sent_asks_others_at_once() {
 
 /// Lifeguard's buddy system.
 #[test]
-fn a_suspect_hears_the_accusation_with_the_ping_and_nothing_else() {
+fn a_ping_to_a_suspect_carries_only_the_accusation() {
     // The default detector would check the suspect before the probe.
     let config = Config { detector: Detector::lifeguard(), ..prober() };
     let mut bench = knowing(config, &[VERSIONS]);
@@ -375,7 +375,7 @@ fn an_answer_over_tcp_saves_a_member_whose_packets_are_lost() {
 }
 
 #[test]
-fn no_answer_over_tcp_saves_nobody() {
+fn a_tcp_ping_without_an_ack_does_not_save_the_member() {
     // The peer's behavior, and the expected evidence.
     type Peer = fn(&mut Bench, u32);
     let cases: [(&str, Peer, TcpProbe); 5] = [

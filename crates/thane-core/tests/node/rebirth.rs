@@ -133,7 +133,7 @@ fn ml_312_only_a_higher_incarnation_brings_a_member_back() {
 /// A member that only other nodes can reach, and that this node has forgotten, would otherwise never learn that it is
 /// considered failed.
 #[test]
-fn a_forgotten_member_that_others_hold_for_alive_is_accused_before_all() {
+fn a_forgotten_member_that_peers_consider_alive_is_accused_by_gossip() {
     let mut bench = Bench::new(quiet("a", addr_of(1)));
     bench.tell(&alive("c", 1, addr_of(3)));
     bench.tell(&alive("b", 5, addr_of(2)));
@@ -149,7 +149,7 @@ fn a_forgotten_member_that_others_hold_for_alive_is_accused_before_all() {
 /// A member is upgraded so quickly that no peer notices. Its new run starts at the incarnation that its peers already
 /// have.
 #[test]
-fn an_announcement_with_the_abilities_of_an_earlier_life_is_refuted() {
+fn an_announcement_with_the_capabilities_of_a_previous_run_is_refuted() {
     let mut bench = Bench::new(quiet("a", addr_of(1)));
     let gossip = bench.take_gossip();
     let own = gossip.iter().find_map(|message| match Message::decode(message) {

@@ -117,7 +117,7 @@ fn it_takes_more_refusals_the_fewer_others_accuse() {
 }
 
 #[test]
-fn whoever_doubts_itself_needs_more() {
+fn an_unhealthy_node_needs_more_refusals() {
     let mut bench = knowing(prober(), &[VERSIONS; 9]);
     bench.tell(&suspect("a", 1, "x"));
     bench.tell(&suspect("a", 2, "x"));
@@ -135,7 +135,7 @@ fn whoever_doubts_itself_needs_more() {
 
 /// Any sign of life ends a look, regardless of earlier refusals.
 #[test]
-fn whoever_speaks_is_not_failed_for_refusing() {
+fn a_sign_of_life_cancels_earlier_refusals() {
     type Sign = fn(&mut Bench, u32);
     let signs: [(&str, Sign); 6] = [
         ("nothing", |_, _| {}),
@@ -168,7 +168,7 @@ fn whoever_speaks_is_not_failed_for_refusing() {
 }
 
 #[test]
-fn who_hears_an_accusation_from_the_accuser_looks_and_tells_the_accused() {
+fn a_direct_accusation_triggers_a_check_that_notifies_the_accused() {
     let mut bench = knowing(listener(), &[VERSIONS; 30]);
     bench.tell_from(addr_of(3), &suspect("b", 1, "c"));
     bench.run(ms(26));
@@ -230,7 +230,7 @@ fn pinged(bench: &mut Bench, at: SocketAddr) -> Option<u32> {
 
 /// The eager detector uses relays from a look's first attempt, so an ack may have come through them.
 #[test]
-fn an_answer_that_others_may_have_brought_is_not_called_direct() {
+fn an_ack_that_may_have_been_relayed_is_not_recorded_as_direct() {
     for (detector, way) in [(Detector::thane(), AnswerWay::Direct), (Detector::eager(), AnswerWay::Relayed)] {
         let mut bench = knowing(Config { detector, ..listener() }, &[VERSIONS; 30]);
         bench.tell_from(addr_of(3), &suspect("b", 1, "c"));
@@ -263,11 +263,11 @@ fn a_wrong_answer_to_a_ping_over_tcp_is_counted_as_that() {
 }
 
 fn look_connections(bench: &Bench) -> usize {
-    bench.node.occupancy().find(|it| it.what == "connections of looks").unwrap().held
+    bench.node.occupancy().find(|size| size.what == "connections of looks").unwrap().held
 }
 
 #[test]
-fn a_connection_that_is_not_open_ends_with_its_look() {
+fn a_pending_connection_ends_with_its_check() {
     let mut bench = knowing(listener(), &[VERSIONS; 30]);
     bench.tell_from(addr_of(3), &suspect("b", 1, "c"));
     bench.run(ms(26));
@@ -305,14 +305,14 @@ fn however_often_a_member_is_accused_connections_to_it_are_few() {
         most = most.max(look_connections(&bench));
     }
     assert_eq!((dials, most), (128, 128));
-    assert!(bench.node.occupancy().all(|it| it.held <= it.limit));
+    assert!(bench.node.occupancy().all(|size| size.held <= size.limit));
     let counters = bench.node.counters();
     assert_eq!((counters.looks, counters.looks_over_limit), (349, 349 - 128));
 }
 
 /// A member that was not tried over TCP, because too many connections were open, does not count as silent.
 #[test]
-fn the_eager_do_not_take_for_silent_whom_they_did_not_try() {
+fn the_eager_detector_does_not_count_an_untried_member_as_silent() {
     for (connections, accuses) in [(127, true), (128, false)] {
         let mut bench = knowing(Config { detector: Detector::eager(), ..listener() }, &[VERSIONS; 30]);
         for incarnation in 1..=connections {
@@ -350,7 +350,7 @@ fn silence_confirms_nothing() {
 }
 
 #[test]
-fn of_many_that_hear_an_accusation_from_others_few_look() {
+fn few_members_check_after_a_secondhand_accusation() {
     let mut lookers = 0;
     for seed in 0..300 {
         let mut bench = Bench::seeded(listener(), seed);
@@ -383,7 +383,7 @@ fn an_accused_member_refutes_with_its_answer() {
 }
 
 #[test]
-fn when_many_refuse_at_once_it_is_rather_the_network() {
+fn many_simultaneous_refusals_are_blamed_on_the_network() {
     let names: Vec<String> = (2..11).map(|n| char::from(b'b' + n - 2).to_string()).collect();
     // How many of nine members refuse, and whether they are declared failed before their suspicions could expire.
     for (refusing, failed) in [(3, true), (6, false)] {
@@ -408,7 +408,7 @@ fn when_many_refuse_at_once_it_is_rather_the_network() {
 }
 
 #[test]
-fn without_the_rule_or_without_tcp_nothing_is_looked_at() {
+fn no_checks_run_without_the_rule_or_without_tcp() {
     let off = |detector| Config { detector, ..prober() };
     let cases = [
         ("Serf's rules", off(Detector::lifeguard()), VERSIONS),
@@ -431,7 +431,7 @@ fn without_the_rule_or_without_tcp_nothing_is_looked_at() {
 }
 
 #[test]
-fn news_of_a_death_go_out_at_once_but_not_without_limit() {
+fn death_notices_are_sent_immediately_but_rate_limited() {
     for spread_at_once in [true, false] {
         let detector = Detector { spread_at_once, ..Detector::thane() };
         let config = Config { gossip_interval: ms(200), detector, ..quiet("a", addr_of(1)) };
@@ -485,7 +485,7 @@ fn answer_glances(bench: &mut Bench) {
 
 /// Applies only if the option is enabled, and only if the node is healthy or a relay vouches for it.
 #[test]
-fn silence_found_by_four_is_a_verdict_for_the_eager() {
+fn the_eager_detector_fails_a_member_that_four_peers_find_silent() {
     // The detector, whether this node is healthy, whether a relay sends a nack, the number of other accusers, and
     // whether `b` is declared failed immediately.
     let cases = [
@@ -525,7 +525,7 @@ fn silence_found_by_four_is_a_verdict_for_the_eager() {
 
 /// A relay that is silent while another responds may have failed too. If all are silent, the fault is probably local.
 #[test]
-fn the_eager_look_at_relays_that_are_silent_beside_others() {
+fn the_eager_detector_checks_silent_relays_if_other_relays_respond() {
     for nacks in 0..=3 {
         let mut bench = knowing(Config { detector: Detector::eager(), ..listener() }, &[VERSIONS; 9]);
         bench.clear();
@@ -576,7 +576,7 @@ fn relays_that_cannot_nack_are_not_silent() {
 
 /// A secondhand accusation may schedule a look for much later. That must not delay a look that is about to begin.
 #[test]
-fn hearsay_does_not_put_off_a_look_that_is_due() {
+fn a_secondhand_accusation_does_not_delay_a_due_check() {
     let mut bench = knowing(Config { detector: Detector::eager(), ..listener() }, &[VERSIONS; 60]);
     bench.tell_from(addr_of(3), &suspect("b", 1, "c"));
     answer_glances(&mut bench);
@@ -595,7 +595,7 @@ fn hearsay_does_not_put_off_a_look_that_is_due() {
 
 /// Two relays that can reach this node but not the target end a probe early, regardless of the health score.
 #[test]
-fn for_the_eager_two_nacks_end_a_probe() {
+fn two_nacks_end_a_probe_with_the_eager_detector() {
     for (detector, wanted) in [(Detector::eager(), State::Suspect), (Detector::thane(), State::Alive)] {
         let mut bench = knowing(Config { detector, ..prober() }, &[VERSIONS; 9]);
         bench.tell(&suspect("a", 1, "x"));
@@ -622,7 +622,7 @@ fn for_the_eager_two_nacks_end_a_probe() {
 /// A death is gossiped only a limited number of times. A member that missed it and accuses the dead member is informed,
 /// if the accusation comes directly from it.
 #[test]
-fn who_accuses_the_dead_is_told_of_the_death() {
+fn a_peer_that_accuses_a_dead_member_receives_the_death_notice() {
     let cases = [
         (Detector::thane(), 4, 1, true),
         (Detector::thane(), 5, 1, false),
@@ -645,7 +645,7 @@ fn who_accuses_the_dead_is_told_of_the_death() {
 
 /// Machines often fail together, so each accusation triggers a ping to one other member, subject to a rate limit.
 #[test]
-fn the_eager_glance_at_one_other_member_when_somebody_is_accused() {
+fn the_eager_detector_pings_one_other_member_after_an_accusation() {
     for (detector, answered) in
         [(Detector::eager(), true), (Detector::eager(), false), (Detector::thane(), true)]
     {

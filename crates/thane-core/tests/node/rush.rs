@@ -27,7 +27,7 @@ fn fill(bench: &mut Bench, first: usize) -> (usize, std::time::Duration) {
 }
 
 #[test]
-fn too_many_user_events_are_put_off_and_the_oldest_go_first() {
+fn excess_user_events_are_deferred_and_the_oldest_are_sent_first() {
     let mut bench = gossiper();
     bench.tell(&alive("b", 1, addr_of(2)));
     bench.run(ms(2000));
@@ -64,7 +64,7 @@ fn too_many_user_events_are_put_off_and_the_oldest_go_first() {
 }
 
 #[test]
-fn who_is_alone_waits_for_nobody() {
+fn a_lone_node_is_not_rate_limited() {
     let mut bench = gossiper();
     for number in 0..3000 {
         bench.node.user_event(bench.now, &format!("e{number}"), b"", false).unwrap();
@@ -72,7 +72,7 @@ fn who_is_alone_waits_for_nobody() {
 }
 
 #[test]
-fn too_many_queries_are_put_off_but_not_those_about_keys() {
+fn excess_queries_are_deferred_except_for_key_queries() {
     let mut bench = gossiper();
     bench.tell(&alive("b", 1, addr_of(2)));
     let ask = |bench: &mut Bench| bench.node.query(bench.now, "q", b"", &QueryParams::default());
@@ -84,7 +84,7 @@ fn too_many_queries_are_put_off_but_not_those_about_keys() {
 }
 
 #[test]
-fn an_event_that_is_missing_in_a_hurry_is_asked_for() {
+fn an_event_that_is_missed_during_a_burst_is_requested() {
     let mut bench = gossiper();
     bench.tell(&alive("b", 1, addr_of(2)));
     let tell = |bench: &mut Bench, ltimes: std::ops::Range<u64>| {

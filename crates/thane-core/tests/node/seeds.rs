@@ -53,7 +53,7 @@ fn sf_305_a_cluster_that_moved_is_found_by_its_names() {
 }
 
 #[test]
-fn a_name_that_stands_for_us_alone_is_no_way_to_others() {
+fn a_name_that_resolves_only_to_this_node_finds_no_members() {
     let mut net = Net::new([lan(0)]);
     net.nodes[0].node.seeds_changed(net.now, 1);
     net.pump();
@@ -98,7 +98,7 @@ fn the_first_join_through_seeds_brings_no_history() {
 
 /// If one address does not respond, the join lasts until the timeout, while the cluster keeps running.
 #[test]
-fn what_happens_while_a_join_waits_for_its_last_address_is_news() {
+fn events_during_a_slow_join_are_not_history() {
     let mut net = Net::new((0..4).map(lan));
     net.join(1, 0);
     let now = net.now;
@@ -148,7 +148,7 @@ fn without_names_and_after_a_leave_nothing_is_looked_up() {
 /// Clients that can see each other lose all seeds simultaneously. The names resolve to a seed that has returned at a
 /// new address.
 #[test]
-fn two_that_see_each_other_look_for_their_seeds_again() {
+fn connected_members_look_for_their_lost_seeds() {
     let mut net = Net::new((0..4).map(lan));
     for at in 1..3 {
         net.join(at, 0);
@@ -173,7 +173,7 @@ fn two_that_see_each_other_look_for_their_seeds_again() {
         net.nodes[1]
             .notices
             .iter()
-            .filter(|it| it.kind.starts_with("seeds") && it.level > Level::Debug)
+            .filter(|notice| notice.kind.starts_with("seeds") && notice.level > Level::Debug)
             .count()
     };
     let before = told(&net);
@@ -193,7 +193,7 @@ fn two_that_see_each_other_look_for_their_seeds_again() {
 
 /// The backoff grows while other members remain. Once they are gone too, the names are the only way back.
 #[test]
-fn who_is_left_alone_waits_for_no_pause() {
+fn a_node_that_is_left_alone_skips_the_backoff() {
     let mut net = Net::new((0..3).map(lan));
     for at in 1..3 {
         net.join(at, 0);
@@ -262,7 +262,7 @@ fn members_of_a_large_cluster_take_turns() {
 
 /// An application that waits for [`thane_core::Node::has_joined`] must neither wait forever nor continue too early.
 #[test]
-fn who_has_new_seeds_has_to_join_them_first() {
+fn a_node_with_new_seeds_has_not_joined_yet() {
     let mut net = Net::new([lan(0)]);
     net.nodes[0].node.seeds_changed(net.now, 1);
     answer(&mut net, 0, &[0]);

@@ -94,7 +94,7 @@ fn query_message(query: &Query<'_>) -> Vec<u8> {
 /// Serf: `serf.go`, `Create` and `Stats`: the first event is the node's own join, the clocks are at 1, and everything
 /// else is empty.
 #[test]
-fn a_fresh_node_tells_of_itself_first_and_its_clocks_stand_at_one() {
+fn a_fresh_node_reports_its_own_join_first_and_starts_its_clocks_at_one() {
     let mut bench = Bench::new(quiet("a", addr_of(1)));
     assert_eq!(bench.take_events(), ["join:a"]);
     let own = bench.node.local();
@@ -122,7 +122,7 @@ fn two_equal_events_in_a_row_are_two() {
 /// Serf: `serf.go`, `Query`: two concurrent queries can share a Lamport time, which is the only key for collecting
 /// their responses. Its IDs have 31 bits.
 #[test]
-fn queries_asked_at_once_have_numbers_of_their_own() {
+fn concurrent_queries_have_distinct_lamport_times_and_ids() {
     let mut bench = Bench::new(quiet("a", addr_of(1)));
     bench.tell(&alive("b", 1, addr_of(2)));
     bench.take_gossip();
@@ -253,7 +253,7 @@ fn statuses_have_serfs_names() {
 
 /// Serf: `internal_query.go`: internal queries are hidden from the application, and a ping gets only an ack.
 #[test]
-fn internal_queries_are_not_told() {
+fn internal_queries_are_not_delivered() {
     let mut bench = Bench::new(quiet("a", addr_of(1)));
     bench.tell(&alive("b", 1, addr_of(2)));
     bench.clear();
@@ -303,7 +303,7 @@ fn a_gossiped_message_is_passed_on_with_all_that_it_carries() {
 
 /// Differs from Serf, which keeps and forwards an intent about a member without a name.
 #[test]
-fn an_intent_about_nobody_is_not_kept() {
+fn an_intent_without_a_name_is_dropped() {
     let mut bench = Bench::new(quiet("a", addr_of(1)));
     bench.tell(&alive("b", 1, addr_of(2)));
     bench.take_gossip();
@@ -318,7 +318,7 @@ fn an_intent_about_nobody_is_not_kept() {
 /// Serf's own test for a message storm: two leaves by one member, with an unnoticed return in between, each circulate
 /// only once.
 #[test]
-fn two_leaves_with_an_unheard_return_between_do_not_echo() {
+fn two_leaves_with_an_unnoticed_return_in_between_do_not_circulate() {
     let mut bench = Bench::new(quiet("a", addr_of(1)));
     bench.tell(&alive("b", 1, addr_of(2)));
     bench.take_gossip();
@@ -354,7 +354,7 @@ fn answer(bench: &mut Bench, (ltime, id): (u64, u32), flags: u32, payload: Optio
 
 /// Serf: in 0.9.4, an ack that arrived while its query was closing could crash the querying node.
 #[test]
-fn what_comes_after_the_end_of_a_query_is_nothing() {
+fn replies_after_the_end_of_a_query_are_ignored() {
     let mut bench = Bench::new(quiet("a", addr_of(1)));
     bench.tell(&alive("b", 1, addr_of(2)));
     bench.take_gossip();
@@ -380,7 +380,7 @@ fn what_comes_after_the_end_of_a_query_is_nothing() {
 
 /// Serf: `query.go`, relayResponse, may choose the querying node as a relay, which then only gets a duplicate.
 #[test]
-fn a_relay_never_goes_through_the_one_who_asked() {
+fn a_response_is_never_relayed_through_the_querying_node() {
     let mut bench = Bench::new(quiet("a", addr_of(1)));
     for n in 2..5 {
         bench.tell(&alive(["b", "c", "d"][n as usize - 2], 1, addr_of(n)));
@@ -466,7 +466,7 @@ fn ring<'a>(keys: &[&'a str], primary_key: &'a str, message: &'a str) -> KeyResp
 
 /// Differs from Serf, where every member except `b` removes the key and can no longer decrypt messages from `b`.
 #[test]
-fn a_key_that_a_live_member_seals_with_is_not_removed() {
+fn a_key_that_a_live_member_encrypts_with_is_not_removed() {
     let texts = [7, 8].map(|byte| Key::new(&[byte; 16]).unwrap().to_base64());
     let [used, other] = [texts[0].as_str(), texts[1].as_str()];
     // An old Serf release does not name the primary key, but lists it first.
@@ -489,7 +489,7 @@ fn with_a_silent_member_no_key_is_removed_or_used() {
 
 /// A member with a truncated key list may not have the key either. For a removal, the truncated list is sufficient.
 #[test]
-fn a_cut_list_of_keys_is_no_leave_to_use_one_that_it_does_not_show() {
+fn a_key_missing_from_a_truncated_list_cannot_become_primary() {
     let texts = [7, 8].map(|byte| Key::new(&[byte; 16]).unwrap().to_base64());
     let cut = ring(&[&texts[0]], &texts[0], "truncated key list response, showing first 1 of 30 keys");
     let (mut bench, _, key) = with_two_keys();
@@ -513,7 +513,7 @@ fn check_goes_on(bench: &mut Bench) {
 }
 
 #[test]
-fn a_key_that_nobody_seals_with_is_removed() {
+fn a_key_that_no_member_encrypts_with_is_removed() {
     let texts = [7, 8].map(|byte| Key::new(&[byte; 16]).unwrap().to_base64());
     let (mut bench, _, key) = with_two_keys();
     let both = ring(&[&texts[0], &texts[1]], &texts[0], "");
@@ -524,7 +524,7 @@ fn a_key_that_nobody_seals_with_is_removed() {
 /// A response can carry any name that its sender chooses. Responses from real members are accepted regardless of what
 /// came before.
 #[test]
-fn invented_names_answer_a_query_only_so_often() {
+fn responses_from_unknown_names_are_limited() {
     let mut bench = Bench::new(quiet("a", addr_of(1)));
     bench.tell(&alive("b", 1, addr_of(2)));
     bench.take_gossip();

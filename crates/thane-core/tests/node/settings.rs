@@ -75,6 +75,6 @@ fn a_node_lives_with_the_largest_numbers() {
             bench.node.handle_timeout(bench.now);
             bench.collect();
         }
-        assert!(bench.node.occupancy().all(|it| it.held <= it.limit));
+        assert!(bench.node.occupancy().all(|size| size.held <= size.limit));
     }
 }

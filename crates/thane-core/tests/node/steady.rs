@@ -72,7 +72,7 @@ const AT_ONCE: Duration = Duration::ZERO;
 const TRIED: Duration = Duration::from_millis(4500);
 
 #[test]
-fn five_who_complain_fail_a_member_that_its_own_word_does_not_bring_back() {
+fn five_complaints_fail_a_member_despite_its_refutation() {
     for (detector, others, complainers, fails) in [
         (Detector::steady(), 12, 5, true),
         (Detector::steady(), 12, 4, false),
@@ -117,7 +117,7 @@ fn five_who_complain_fail_a_member_that_its_own_word_does_not_bring_back() {
 
 /// With five complaints, three of this node's own pings must be lost too.
 #[test]
-fn where_eight_complain_two_lost_pings_of_our_own_bear_them_out() {
+fn two_lost_local_pings_confirm_eight_complaints() {
     for (lost, fails) in [(2, true), (1, false)] {
         let mut bench = among(12, Detector::steady());
         for by in ["c", "d", "e", "f", "g", "h", "i"] {
@@ -133,7 +133,7 @@ fn where_eight_complain_two_lost_pings_of_our_own_bear_them_out() {
 
 /// It is alive and objects, so the other members take it back, as they do with any live member that was force-left.
 #[test]
-fn who_is_force_left_while_it_is_held_for_unsteady_comes_back() {
+fn an_unsteady_member_that_is_force_left_comes_back() {
     let mut bench = among(12, Detector::steady());
     for by in ["c", "d", "e", "f", "g"] {
         bench.tell(&complaint("b", by));
@@ -157,7 +157,7 @@ fn who_is_force_left_while_it_is_held_for_unsteady_comes_back() {
 
 /// Members that attract complaints tend to complain about every other member.
 #[test]
-fn the_complaints_of_those_who_are_complained_of_count_for_nothing() {
+fn complaints_from_members_that_are_complained_about_are_ignored() {
     let mut bench = among(12, Detector::steady());
     for of in ["c", "d", "e"] {
         for by in ["l", "m"] {
@@ -174,7 +174,7 @@ fn the_complaints_of_those_who_are_complained_of_count_for_nothing() {
 }
 
 #[test]
-fn while_many_are_unsteady_it_is_rather_the_network() {
+fn many_unsteady_members_are_blamed_on_the_network() {
     let mut bench = among(12, Detector::steady());
     for of in ["b", "c", "d", "e", "f"] {
         for by in ["h", "i", "j", "k", "l"] {
@@ -189,7 +189,7 @@ fn while_many_are_unsteady_it_is_rather_the_network() {
 /// Four of five pings lost, plus a sign of life, cause a complaint. Total silence does not, and a late ack is not a
 /// loss.
 #[test]
-fn only_a_member_that_lives_and_answers_too_seldom_is_complained_of() {
+fn only_a_live_member_that_loses_most_pings_draws_complaints() {
     type Answers = fn(usize) -> bool;
     let cases: [(&str, Duration, Answers, bool); 4] = [
         ("one of six", AT_ONCE, |ping| ping % 6 == 5, true),
@@ -212,7 +212,7 @@ fn only_a_member_that_lives_and_answers_too_seldom_is_complained_of() {
 /// A member that cannot receive accuses all others. A node that receives such an accusation from a suspect knows that
 /// the suspect is alive.
 #[test]
-fn a_member_that_speaks_and_hears_nothing_is_complained_of() {
+fn a_member_that_sends_but_receives_nothing_draws_complaints() {
     for (from, complains) in [(addr_of(2), true), (addr_of(3), false)] {
         let config = Config { detector: Detector::steady(), tcp_pings: false, ..prober() };
         let mut bench = knowing(config, &[VERSIONS; 12]);
@@ -243,7 +243,7 @@ fn complaints_of_a_member_that_answers_us_are_not_believed() {
 
 /// Three members with packet loss accuse the same member, and this node has missed its refutation.
 #[test]
-fn a_suspect_of_those_who_are_complained_of_has_more_time_if_it_answers_us() {
+fn a_responsive_suspect_gets_more_time_if_its_accusers_are_unreliable() {
     for (answers, fails) in [(true, false), (false, true)] {
         let mut bench = among(12, Detector::steady());
         for of in ["k", "l", "m"] {

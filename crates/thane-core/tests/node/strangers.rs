@@ -46,7 +46,7 @@ fn a_failed_member_is_asked_for_its_name_before_state_is_exchanged() {
 
 /// Its cluster has not noticed yet that the member is gone.
 #[test]
-fn who_has_the_address_of_a_member_that_counts_as_alive_takes_no_gossip_that_comes_with_its_pings() {
+fn the_new_owner_of_an_address_ignores_gossip_in_pings_for_the_previous_owner() {
     let mut net = with_heir(50);
     net.run(ms(1_200_000));
     assert_eq!(names(&net, 0), ["n0", "n1", "n2"]);
@@ -55,7 +55,7 @@ fn who_has_the_address_of_a_member_that_counts_as_alive_takes_no_gossip_that_com
 
 /// Updates are sent between pings, in packets that name no recipient.
 #[test]
-fn who_has_the_address_of_a_member_that_counts_as_alive_takes_no_news_meant_for_it() {
+fn the_new_owner_of_an_address_ignores_updates_for_the_previous_owner() {
     for wait_ms in [1_500, 2_000, 2_500, 3_000] {
         let mut net = with_heir(50);
         net.run(ms(wait_ms));

@@ -217,7 +217,7 @@ fn recorded(row: &Value) -> Value {
 }
 
 #[test]
-fn every_recorded_transition_is_ours_too() {
+fn every_recorded_transition_matches() {
     let all: Value = serde_json::from_str(include_str!("../vectors/gossip/transitions.json")).unwrap();
     let rows = all["transitions"].as_array().unwrap();
     assert_eq!(rows.len(), 281);

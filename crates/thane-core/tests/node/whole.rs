@@ -179,7 +179,7 @@ fn encryption_can_be_introduced_in_a_running_cluster() {
 // ---- leaving ----
 
 #[test]
-fn a_leave_is_told_to_all_and_ends_after_a_moment() {
+fn a_leave_reaches_all_members_and_completes_quickly() {
     let mut net = Net::joined(3);
     let now = net.now;
     net.nodes[1].node.leave(now).unwrap();
@@ -204,7 +204,7 @@ fn a_leave_is_told_to_all_and_ends_after_a_moment() {
 }
 
 #[test]
-fn a_leave_that_cannot_be_told_goes_on_after_its_timeouts() {
+fn a_leave_that_cannot_be_broadcast_continues_after_its_timeouts() {
     // No gossip: the broadcasts never go out.
     let mut bench = Bench::new(quiet("a", addr_of(1)));
     bench.tell(&alive("b", 1, addr_of(2)));
@@ -243,7 +243,7 @@ fn a_node_that_has_left_answers_probes_and_no_accusations() {
 }
 
 #[test]
-fn a_node_that_left_comes_back_when_started_anew() {
+fn a_node_that_left_rejoins_after_a_restart() {
     let mut net = Net::joined(3);
     net.nodes[1].node.leave(net.now).unwrap();
     net.run(ms(10_000));
@@ -262,7 +262,7 @@ fn a_node_that_left_comes_back_when_started_anew() {
 // ---- failing ----
 
 #[test]
-fn a_node_that_stops_is_found_failed_by_all_and_comes_back_in_its_next_life() {
+fn a_stopped_node_is_declared_failed_and_rejoins_after_a_restart() {
     let mut net = Net::joined(4);
     for bench in &mut net.nodes {
         bench.clear();
@@ -374,7 +374,7 @@ fn two_halves_of_a_cluster_find_each_other_again() {
 // ---- force-leave and tags ----
 
 #[test]
-fn a_failed_member_can_be_told_to_have_left_and_be_erased() {
+fn a_failed_member_can_be_force_left_and_pruned() {
     for prune in [Prune::Keep, Prune::Erase] {
         let mut net = Net::joined(3);
         net.down.insert(2);
@@ -430,7 +430,7 @@ fn new_tags_reach_all_and_too_many_are_refused() {
 }
 
 #[test]
-fn a_command_whose_message_does_not_get_out_in_time_says_so() {
+fn a_command_reports_a_broadcast_timeout() {
     let mut bench = Bench::new(quiet("a", addr_of(1)));
     bench.tell(&alive("b", 1, addr_of(2)));
     bench.node.force_leave(bench.now, "c", Prune::Keep).unwrap();
@@ -544,7 +544,7 @@ fn every_recorded_vote_ends_the_same_way() {
 }
 
 #[test]
-fn without_a_ballot_the_newer_namesake_stays_or_of_equals_the_lower_address() {
+fn without_votes_the_higher_incarnation_or_the_lower_address_keeps_the_name() {
     let ours = addr("127.0.0.5:7946");
     for (theirs, incarnation, survives) in [
         ("127.0.0.9:7946", 0, true),
@@ -564,7 +564,7 @@ fn without_a_ballot_the_newer_namesake_stays_or_of_equals_the_lower_address() {
 }
 
 #[test]
-fn of_two_namesakes_the_cluster_keeps_the_one_it_knows() {
+fn a_name_conflict_is_won_by_the_member_that_the_cluster_knows() {
     let mut net = Net::joined_with((0..4).map(lan));
     let mut rival = Bench::seeded(Config { name: "n1".into(), ..lan(4) }, 9);
     rival.now = net.now;
@@ -599,7 +599,7 @@ fn a_vote_can_be_turned_off_and_only_one_is_held_at_a_time() {
 }
 
 #[test]
-fn asked_for_a_name_a_member_tells_what_it_knows() {
+fn a_member_responds_to_a_conflict_query_with_the_holder_that_it_knows() {
     let mut bench = Bench::new(quiet("a", addr_of(1)));
     bench.tell(&alive("b", 1, addr_of(2)));
     bench.take_gossip();
@@ -686,7 +686,7 @@ fn a_lamport_time_absurdly_far_ahead_is_refused_everywhere() {
 }
 
 #[test]
-fn a_rumour_of_our_leaving_is_denied_and_not_passed_on() {
+fn a_leave_intent_about_this_node_is_refuted_and_not_forwarded() {
     let mut bench = Bench::new(quiet("a", addr_of(1)));
     bench.take_gossip();
     let mut rumour = Vec::new();
@@ -735,7 +735,7 @@ fn the_reply_to_an_exchange_shows_what_was_known_before_it() {
 }
 
 #[test]
-fn a_refused_dial_of_a_plain_exchange_is_told_and_nothing_else() {
+fn a_refused_dial_for_a_routine_exchange_is_only_logged() {
     let mut bench = Bench::new(Config { push_pull_interval: ms(1000), ..quiet("a", addr_of(1)) });
     bench.tell(&alive_with("b", 1, addr_of(2), b"", &VERSIONS));
     bench.run(ms(1000));

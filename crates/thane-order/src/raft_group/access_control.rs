@@ -69,7 +69,7 @@ impl<M: Member> RaftGroup<M> {
         let stored = self.raft.metrics().borrow().membership_config.clone();
         let configuration = stored.membership();
         let is_other =
-            |disk| disk == self.own || configuration.get_node(&disk).is_some_and(|it| it.addr != by);
+            |disk| disk == self.own || configuration.get_node(&disk).is_some_and(|node| node.addr != by);
         match request {
             // This request changes nothing, and is sent before there is a membership.
             VoterRequest::Hello { .. } => return true,
@@ -84,7 +84,7 @@ impl<M: Member> RaftGroup<M> {
             _ => {}
         }
         let voters =
-            configuration.voter_ids().filter_map(|it| Some(configuration.get_node(&it)?.addr.clone()));
+            configuration.voter_ids().filter_map(|id| Some(configuration.get_node(&id)?.addr.clone()));
         let mut voters: BTreeSet<String> = voters.collect();
         if voters.is_empty() {
             voters.extend(self.setup.voters.iter().cloned());
@@ -114,7 +114,7 @@ pub(crate) async fn is_voter_elsewhere<M: Member>(
 ) -> bool {
     let is_alone = voters.is_empty();
     let mut answers = JoinSet::new();
-    for voter in voters.into_iter().filter(|it| it != by && *it != member.name()) {
+    for voter in voters.into_iter().filter(|voter| voter != by && *voter != member.name()) {
         let member = member.clone();
         answers.spawn(async move {
             let answer = member.call(&voter, service(group), Question::Status.encode(), RPC_TIMEOUT).await;
@@ -127,7 +127,7 @@ pub(crate) async fn is_voter_elsewhere<M: Member>(
     let mut is_unknown = false;
     while let Some(answer) = answers.join_next().await {
         let Ok(Some(VoterStatus { leader, voters, .. })) = answer else { continue };
-        if voters.iter().any(|it| it.has_vote && it.name == by) {
+        if voters.iter().any(|voter| voter.has_vote && voter.name == by) {
             return true;
         }
         // A voter without a leader may have been removed, in which case its configuration is stale.
@@ -137,7 +137,7 @@ pub(crate) async fn is_voter_elsewhere<M: Member>(
         return false;
     }
     match member.tell_topics(Request::Routes(Vec::new())).await {
-        Ok(Reply::Routes { card: Some(card), .. }) => card.voters.iter().any(|it| it == by),
+        Ok(Reply::Routes { card: Some(card), .. }) => card.voters.iter().any(|voter| voter == by),
         _ => is_alone,
     }
 }

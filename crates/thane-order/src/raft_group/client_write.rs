@@ -77,7 +77,7 @@ impl<M: Member> RaftGroup<M> {
     /// voter is elected in the meantime.
     pub(super) fn detect_stall(&self, metrics: &Metrics, progress: &mut CommitProgress) {
         let applied = metrics.last_applied.map_or(0, |it| it.index);
-        let replicated = metrics.replication.iter().flat_map(|it| it.values().flatten());
+        let replicated = metrics.replication.iter().flat_map(|progress| progress.values().flatten());
         let reached = applied + replicated.map(|it| it.index).sum::<u64>();
         let waits = Arc::strong_count(&self.pending_writes) > 1;
         if !waits || reached != progress.reached || !self.can_commit(metrics) {

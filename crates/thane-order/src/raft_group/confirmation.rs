@@ -70,7 +70,7 @@ impl<M: Member> RaftGroup<M> {
     /// Returns the last confirmation if it is recent enough, and otherwise a new one.
     pub(super) async fn confirmed_within(self: &Arc<Self>, age_max: Duration) -> Confirmed {
         let last = lock(&self.confirmations.last_success).clone();
-        match last.filter(|it| it.age() <= age_max) {
+        match last.filter(|confirmation| confirmation.age() <= age_max) {
             Some(last) => Ok(last),
             None => self.confirm().await,
         }

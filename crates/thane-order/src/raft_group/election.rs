@@ -176,8 +176,8 @@ impl<M: Member> RaftGroup<M> {
                 let (committed, effective) =
                     (state.membership_state.committed(), state.membership_state.effective());
                 committed.log_id() < effective.log_id()
-                    && committed.voter_ids().any(|it| it == own)
-                    && effective.voter_ids().all(|it| it != own)
+                    && committed.voter_ids().any(|id| id == own)
+                    && effective.voter_ids().all(|id| id != own)
                     && last >= *committed.log_id()
             })
             .await

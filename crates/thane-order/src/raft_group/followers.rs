@@ -59,7 +59,7 @@ impl<M: Member> RaftGroup<M> {
         self.member.load_consistent_keys();
         loop {
             tokio::time::sleep(MAINTENANCE_INTERVAL).await;
-            lock(&self.snapshots.0).retain(|it| it.used.elapsed() < SNAPSHOT_KEPT);
+            lock(&self.snapshots.0).retain(|snapshot| snapshot.used.elapsed() < SNAPSHOT_KEPT);
         }
     }
 
@@ -107,16 +107,18 @@ impl<M: Member> RaftGroup<M> {
         let confirmation = self.confirm().await?;
         let answer = Answer::Ends(vec![confirmation.revision + 1]);
         let is_diverged =
-            position != Position::default() && !self.shared.replica.read(|it| it.includes(position));
+            position != Position::default() && !self.shared.replica.read(|store| store.includes(position));
         Ok(Assurance { is_diverged, ..confirmation.assurance() }.after(&answer))
     }
 
     /// Returns a later part of a snapshot. If that snapshot is gone, the download starts over.
     pub(super) fn snapshot_part(&self, revision: u64, offset: u64) -> Answer {
         let mut snapshots = lock(&self.snapshots.0);
-        let is_wanted =
-            |it: &&mut Snapshot| it.position.revision == revision && offset < it.bytes.len() as u64;
-        let part = snapshots.iter_mut().find(is_wanted).map(|it| it.part(offset as usize, PART_BYTES));
+        let is_wanted = |snapshot: &&mut Snapshot| {
+            snapshot.position.revision == revision && offset < snapshot.bytes.len() as u64
+        };
+        let part =
+            snapshots.iter_mut().find(is_wanted).map(|snapshot| snapshot.part(offset as usize, PART_BYTES));
         drop(snapshots);
         part.unwrap_or_else(|| self.first_part(0))
     }

@@ -140,7 +140,7 @@ impl<M: Member> RaftGroup<M> {
 
     /// Adds a disk as a learner, and waits until it has caught up. If it had a vote, it would delay commits until then.
     async fn add_learner(&self, disk: DiskId, name: &str, until: Instant) -> Result<(), Error> {
-        let is_known = |it: &Metrics| it.membership_config.membership().get_node(&disk).is_some();
+        let is_known = |metrics: &Metrics| metrics.membership_config.membership().get_node(&disk).is_some();
         if !is_known(&self.metrics()) {
             self.in_time(self.raft.add_learner(disk, BasicNode::new(name), false)).await?;
         }
@@ -153,7 +153,7 @@ impl<M: Member> RaftGroup<M> {
                 )));
             }
             let last = metrics.last_log_index.unwrap_or_default();
-            let replicated = metrics.replication.as_ref().and_then(|it| *it.get(&disk)?);
+            let replicated = metrics.replication.as_ref().and_then(|progress| *progress.get(&disk)?);
             let has = replicated.map_or(0, |it| it.index);
             if has >= *goal.get_or_insert(last) && replicated.is_some() {
                 if begun.elapsed() < ROUND {
@@ -213,7 +213,7 @@ impl<M: Member> RaftGroup<M> {
     async fn count_reached(&self, metrics: &Metrics, voters: &BTreeSet<DiskId>) -> usize {
         let members = metrics.membership_config.membership();
         let mut answers = JoinSet::new();
-        for id in voters.iter().copied().filter(|it| *it != self.own) {
+        for id in voters.iter().copied().filter(|id| *id != self.own) {
             let Some(node) = members.get_node(&id) else { continue };
             let (network, name, alive) = (
                 self.network.clone(),
@@ -252,10 +252,11 @@ impl<M: Member> RaftGroup<M> {
         }
         let is_reached =
             |id: &&DiskId| **id == self.own || self.network.last_contact.is_reached(**id, REACHABLE_FOR);
-        let can_commit = |it: &&BTreeSet<DiskId>| it.iter().filter(is_reached).count() > it.len() / 2;
+        let can_commit =
+            |voters: &&BTreeSet<DiskId>| voters.iter().filter(is_reached).count() > voters.len() / 2;
         match sets.iter().rev().find(can_commit) {
             Some(voters) => {
-                let ended = self.change_voters(|it| it.clone_from(voters)).await;
+                let ended = self.change_voters(|current| current.clone_from(voters)).await;
                 ended.map_err(|error| {
                     Error::unavailable(format!(
                         "a change of the voters is half done, and cannot be completed yet: {error}"
@@ -277,7 +278,7 @@ impl<M: Member> RaftGroup<M> {
         self.raft.runtime_config().heartbeat(false);
         let until = Instant::now() + 5 * ELECTION_TIMEOUT;
         let elected = loop {
-            let elected = self.metrics().current_leader.filter(|it| *it != self.own);
+            let elected = self.metrics().current_leader.filter(|id| *id != self.own);
             if elected.is_some() || Instant::now() > until {
                 break elected;
             }
@@ -368,7 +369,7 @@ impl<M: Member> RaftGroup<M> {
         let Ok(Reply::Progress(progress)) = self.member.tell_topics(Request::Progress(places)).await else {
             return;
         };
-        let kept = topics.into_iter().zip(progress).map(|(topic, it)| (topic, it.kept)).collect();
+        let kept = topics.into_iter().zip(progress).map(|(topic, progress)| (topic, progress.kept)).collect();
         let Some(kept) = self.shared.kept(&kept) else { return };
         let (entries, bytes) = self.log.size();
         // Each snapshot contains all consistent keys, so large snapshots are written less often.

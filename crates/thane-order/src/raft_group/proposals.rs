@@ -91,7 +91,7 @@ impl<M: Member> RaftGroup<M> {
             !self.leads(&metrics) && self.network.last_contact.leader_silence() < ELECTION_TIMEOUT;
         let leader = metrics.current_leader.filter(|_| has_leader);
         let leader =
-            leader.and_then(|it| Some(metrics.membership_config.membership().get_node(&it)?.addr.clone()));
+            leader.and_then(|id| Some(metrics.membership_config.membership().get_node(&id)?.addr.clone()));
         // A leader that has removed itself is no longer in the configuration.
         let is_cut_off = !has_leader && reached <= voters / 2 && self.is_voter(&metrics);
         Some(if is_cut_off { Answer::NoQuorum { reached, voters } } else { Answer::Led(leader) })
@@ -155,13 +155,14 @@ impl<M: Member> RaftGroup<M> {
     }
 
     async fn propose(self: Arc<Self>, proposals: Vec<Proposal>, _open: OwnedSemaphorePermit) {
-        let keys: Vec<(Sender, u64)> = proposals.iter().map(|it| (it.sender.clone(), it.number)).collect();
+        let keys: Vec<(Sender, u64)> =
+            proposals.iter().map(|proposal| (proposal.sender.clone(), proposal.number)).collect();
         let command = LogCommand::of_proposals(self.member.clock(), proposals);
         let was_leader = self.leads(&self.raft.metrics().borrow());
         let written = self.write(command).await;
         let asked: Vec<Vec<Respond>> = {
             let mut waiting_callers = self.waiting_callers();
-            keys.iter().map(|it| waiting_callers.remove(it).unwrap_or_default()).collect()
+            keys.iter().map(|key| waiting_callers.remove(key).unwrap_or_default()).collect()
         };
         match written {
             Ok(outcomes) => {

@@ -34,8 +34,12 @@ impl<M: Member> RaftGroup<M> {
             if self.member.has_bug(PlantedBug::EndsSessionsByClock) {
                 let now = self.member.clock();
                 due = self.shared.replica.read(|store| {
-                    let is_over = |it: &Session| now.saturating_sub(it.since) > it.lease_ms;
-                    store.sessions().filter(|(_, it)| is_over(it)).map(|(id, _)| Command::End(id)).collect()
+                    let is_over = |session: &Session| now.saturating_sub(session.since) > session.lease_ms;
+                    store
+                        .sessions()
+                        .filter(|(_, session)| is_over(session))
+                        .map(|(id, _)| Command::End(id))
+                        .collect()
                 });
             }
             if look % LOOKS_FOR_MEMBERS == 0 {
@@ -50,8 +54,10 @@ impl<M: Member> RaftGroup<M> {
 
     async fn sessions_of_lost_members(&self, leases: &mut Leases) -> Vec<SessionId> {
         let bound = self.shared.replica.read(|store: &ConsistentStore| {
-            let sessions = store.sessions().filter(|(_, it)| it.checks.iter().any(|it| it == MEMBER_CHECK));
-            sessions.map(|(id, it)| (id, it.member.clone())).collect::<Vec<_>>()
+            let sessions = store
+                .sessions()
+                .filter(|(_, session)| session.checks.iter().any(|check| check == MEMBER_CHECK));
+            sessions.map(|(id, session)| (id, session.member.clone())).collect::<Vec<_>>()
         });
         // If this process stalls during the lookup, the stall must not count as absence.
         let now = Instant::now();

@@ -67,14 +67,14 @@ impl SimDisk {
     /// How many majorities a commit needs according to this disk: two during joint consensus.
     pub(super) fn voter_sets(&self) -> usize {
         let state = self.state();
-        let entries = state.content.log.values().rev().filter_map(|it| decode::<Entry>(it).ok());
-        let changed = entries.into_iter().find_map(|it| match it.payload {
+        let entries = state.content.log.values().rev().filter_map(|bytes| decode::<Entry>(bytes).ok());
+        let changed = entries.into_iter().find_map(|entry| match entry.payload {
             EntryPayload::Membership(members) => Some(members.get_joint_config().len()),
             _ => None,
         });
         // A snapshot begins with its metadata.
         let saved = || decode::<SnapshotMeta>(state.content.state.get(&(0, SNAPSHOT.to_owned()))?).ok();
-        let saved = || saved().map(|it| it.last_membership.membership().get_joint_config().len());
+        let saved = || saved().map(|meta| meta.last_membership.membership().get_joint_config().len());
         changed.or_else(saved).unwrap_or_default()
     }
 
@@ -85,7 +85,7 @@ impl SimDisk {
     /// Purges the log without writing the snapshot, as a crash of an earlier version could.
     pub(super) fn lose_state(&self) {
         let mut state = self.state();
-        let last = state.content.log.values().next_back().and_then(|it| decode::<Entry>(it).ok());
+        let last = state.content.log.values().next_back().and_then(|bytes| decode::<Entry>(bytes).ok());
         let value = encode(&last.map(|it| it.log_id));
         state.content.log.clear();
         state.content.state.remove(&(0, SNAPSHOT.to_owned()));

@@ -58,8 +58,8 @@ fn a_view_is_stale_without_a_quorum_and_loading_after_a_restart() {
         let mut client = Client::new(&world, "x", "client");
         round_trip(&mut client, 1).await;
         let (leader, _) = leader(&world).await.expect("there is a leader");
-        let followers = VOTERS.into_iter().filter(|it| *it != leader);
-        followers.clone().chain(["y"]).for_each(|it| world.crash(it));
+        let followers = VOTERS.into_iter().filter(|name| *name != leader);
+        followers.clone().chain(["y"]).for_each(|name| world.crash(name));
         world.start("y");
         sleep(Duration::from_secs(6)).await;
         for member in [&*leader, "x"] {
@@ -72,7 +72,7 @@ fn a_view_is_stale_without_a_quorum_and_loading_after_a_restart() {
         }
         assert_eq!(world.views.get("y").expect("the process is running").freshness(), Freshness::Loading);
         assert_eq!(client.read().await, None);
-        followers.for_each(|it| world.start(it));
+        followers.for_each(|name| world.start(name));
         sleep(Duration::from_secs(5)).await;
         assert_eq!(world.views.lagging(), [""; 0]);
     });
@@ -111,7 +111,7 @@ fn fencing_tokens_rise_and_views_follow_after_a_restore() {
         let mut client = Client::new(&world, "x", "client");
         let mut fences = vec![fence(&world, "a", "first").await.expect("the lock is free")];
         round_trip(&mut client, 1).await;
-        let backups = VOTERS.map(|it| (it, world.disk(it).backup()));
+        let backups = VOTERS.map(|name| (name, world.disk(name).backup()));
         restart_voters(&world, |voter| world.set_clock(voter, clock_error)).await;
         fences.push(fence(&world, "a", "second").await.expect("the lock is free"));
         round_trip(&mut client, 2).await;

@@ -132,7 +132,7 @@ impl World {
             busy: BTreeMap::new(),
         });
         let (began, publishing_has_ended) = (Instant::now(), AtomicBool::new(false));
-        let tells = std::env::var("THANE_SEEDS").is_ok_and(|it| it.starts_with("1@"));
+        let tells = std::env::var("THANE_SEEDS").is_ok_and(|seeds| seeds.starts_with("1@"));
         Arc::new(Self { bug, seed, began, views: Views::default(), tells, state, publishing_has_ended })
     }
 
@@ -242,7 +242,7 @@ impl World {
     fn way(&self, from: &str, to: &str, bytes: usize) -> Option<Duration> {
         let mut state = self.state();
         let is_cut = from != to
-            && (state.cut_off.as_deref().is_some_and(|it| it == from || it == to)
+            && (state.cut_off.as_deref().is_some_and(|name| name == from || name == to)
                 || state.cuts.iter().any(|cut| cut.0 == from && cut.1 == to));
         let loss = state.loss;
         if is_cut || from != to && state.rng.chance(loss) {
@@ -251,7 +251,7 @@ impl World {
         let way = Duration::from_micros(if from == to { 10 } else { state.rng.between(50, 2000) as u64 });
         let Some(rate) = state.rate.filter(|_| from != to && bytes > LONG_BYTES) else { return Some(way) };
         let now = Instant::now();
-        let until = state.busy.get(from).copied().filter(|it| *it > now).unwrap_or(now)
+        let until = state.busy.get(from).copied().filter(|time| *time > now).unwrap_or(now)
             + Duration::from_secs_f64(bytes as f64 / rate as f64);
         state.busy.insert(from.to_owned(), until);
         Some(until - now + way)
@@ -372,7 +372,10 @@ impl Host {
         let mut state = self.world.state();
         let Some(host) = state.hosts.get_mut(&self.name) else { return };
         self.world.note(&|| {
-            let ends = batches.iter().map(|it| (it.first, it.payloads.len())).collect::<Vec<(u64, usize)>>();
+            let ends = batches
+                .iter()
+                .map(|batch| (batch.first, batch.payloads.len()))
+                .collect::<Vec<(u64, usize)>>();
             format!("{} received {ends:?}", self.name)
         });
         for Batch { first, time, payloads, .. } in batches {
@@ -437,7 +440,8 @@ impl Member for Host {
             }
             Request::Past(_) => {
                 let state = self.world.state();
-                let highest = state.hosts.values().filter_map(|it| Some(*it.told.last_key_value()?.0)).max();
+                let highest =
+                    state.hosts.values().filter_map(|host| Some(*host.told.last_key_value()?.0)).max();
                 let has_begun = highest.is_some() && self.world.bug != Bug::ForgetsThePast;
                 let highest = highest.unwrap_or_default();
                 Reply::Past(Past { is_certain: true, has_begun, highest, is_doubted: false })

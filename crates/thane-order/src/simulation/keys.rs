@@ -94,7 +94,7 @@ impl Client {
                 let to = leader.take().unwrap_or_else(|| MEMBERS[next % MEMBERS.len()].to_owned());
                 let answer =
                     self.world.ask(self.home, &to, service(0), hints.after(&question), CALL_PATIENCE).await;
-                match answer.map(|it| Answer::decode(&it)) {
+                match answer.map(|bytes| Answer::decode(&bytes)) {
                     Ok(Ok(Answer::Published { firsts, .. })) => return firsts.first().copied(),
                     Ok(Ok(Answer::Forgotten)) => return None,
                     Ok(Ok(Answer::Led(other))) => leader = other,
@@ -126,7 +126,7 @@ impl Client {
     pub(super) async fn read(&self) -> Option<Option<u64>> {
         let view = self.world.views.get(self.home)?;
         timeout(PATIENCE, view.catch_up()).await.ok()?.ok()?;
-        Some(view.replica().read(|store| store.get(REGISTER).and_then(|it| number_in(&it.value))))
+        Some(view.replica().read(|store| store.get(REGISTER).and_then(|pair| number_in(&pair.value))))
     }
 }
 
@@ -211,7 +211,7 @@ pub(super) async fn use_keys(world: Arc<World>, client: u32) -> Seen {
         let (action, is_known) = match rng.below(8) {
             0..3 => (Some(Action::Write(Some(new))), it.write(new).await),
             3 => {
-                let done = it.decide(&put(Some(0))).await.map(|it| matches!(it, Outcome::Done(_)));
+                let done = it.decide(&put(Some(0))).await.map(|outcome| matches!(outcome, Outcome::Done(_)));
                 let action = Action::CompareAndSet { expected: None, new: Some(new), is_done: done };
                 (Some(action), done.is_some())
             }

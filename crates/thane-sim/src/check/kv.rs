@@ -28,7 +28,7 @@ struct Done {
 
 /// All values under a key: the one that wins, and its concurrent siblings.
 pub fn values(entry: &Entry) -> BTreeSet<String> {
-    let text = |value: &Value| value.bytes().map(|it| String::from_utf8_lossy(it).into_owned());
+    let text = |value: &Value| value.bytes().map(|bytes| String::from_utf8_lossy(bytes).into_owned());
     std::iter::once(&entry.value).chain(&entry.others).filter_map(text).collect()
 }
 
@@ -69,7 +69,8 @@ impl StoreHistory {
             if found != expected {
                 wrong.push(format!("{member} has different contents from {first}"));
             }
-            for (key, value) in found.iter().flat_map(|(key, values)| values.iter().map(move |it| (key, it)))
+            for (key, value) in
+                found.iter().flat_map(|(key, values)| values.iter().map(move |value| (key, value)))
             {
                 let done: Option<&Done> = self.values.get(value).filter(|done: &&Done| done.key == *key);
                 if done.is_none() {
@@ -125,7 +126,7 @@ mod tests {
     }
 
     #[test]
-    fn what_comes_back_or_is_lost_is_told() {
+    fn reappearing_and_lost_values_are_reported() {
         let mut history: StoreHistory = StoreHistory::default();
         history.wrote("a", Time::ZERO, "key", Some("1"), set(&[]));
         history.wrote("b", Time::ZERO, "key", Some("2"), set(&["1"]));

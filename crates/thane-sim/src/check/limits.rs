@@ -65,7 +65,7 @@ impl Checker for WithinLimits {
                     None => Ok(()),
                 }
             }
-            Observation::Sizes(sizes) => match sizes.iter().find(|it| it.held > it.limit) {
+            Observation::Sizes(sizes) => match sizes.iter().find(|size| size.held > size.limit) {
                 Some(it) => Err(format!("{}: {}, over the limit of {}", it.what, it.held, it.limit)),
                 None => Ok(()),
             },

@@ -276,23 +276,23 @@ mod tests {
 
     /// Tries all orders, which only short histories allow.
     fn by_brute_force(history: &[Operation], done: u32, state: Option<u64>) -> bool {
-        let open = || (0..history.len()).filter(|it| done & 1 << it == 0);
-        if open().all(|it| history[it].returned.is_none()) {
+        let open = || (0..history.len()).filter(|index| done & 1 << index == 0);
+        if open().all(|index| history[index].returned.is_none()) {
             return true;
         }
-        let until = open().filter_map(|it| history[it].returned).min().unwrap_or(u64::MAX);
-        open().filter(|it| history[*it].called <= until).any(|it| {
-            let next = history[it].action.apply(state);
-            next.is_some_and(|next| by_brute_force(history, done | 1 << it, next))
+        let until = open().filter_map(|index| history[index].returned).min().unwrap_or(u64::MAX);
+        open().filter(|index| history[*index].called <= until).any(|index| {
+            let next = history[index].action.apply(state);
+            next.is_some_and(|next| by_brute_force(history, done | 1 << index, next))
         })
     }
 
     proptest! {
         #[test]
-        fn the_search_finds_what_trying_all_orders_finds(
+        fn the_search_agrees_with_brute_force(
             drawn in proptest::collection::vec((0_u64..12, 1_u64..6, 0_u8..8, 0_u64..5, 0_u64..3), 0..8)
         ) {
-            let value = |it: u64| (it > 0).then_some(it);
+            let value = |number: u64| (number > 0).then_some(number);
             let history: Vec<_> = drawn.iter().map(|(called, lasts, kind, one, other)| {
                 let (expected, new) = (value(*one), value(*other));
                 let is_known = *kind % 4 > 0;

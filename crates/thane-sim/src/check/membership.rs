@@ -226,7 +226,8 @@ impl Checker for NobodyIsGivenUp {
                 self.sought.insert(process, names.iter().cloned().collect());
             }
             Observation::View(view) if !self.going.contains(&process) => {
-                let gone = view.iter().filter(|it| matches!(it.status, Status::Leaving | Status::Left));
+                let gone =
+                    view.iter().filter(|member| matches!(member.status, Status::Leaving | Status::Left));
                 let gone: Vec<String> = gone.map(|it| it.name.to_string()).collect();
                 for name in &gone {
                     self.depart(name);
@@ -240,7 +241,9 @@ impl Checker for NobodyIsGivenUp {
                 if let Some(name) = owed.iter().find(lost) {
                     return Err(format!("{name} is no longer listed or retried"));
                 }
-                for member in view.iter().filter(|it| matches!(it.status, Status::Alive | Status::Failed)) {
+                for member in
+                    view.iter().filter(|listed| matches!(listed.status, Status::Alive | Status::Failed))
+                {
                     if !self.departed.contains(&*member.name) && !owed.contains(&*member.name) {
                         owed.insert(member.name.to_string());
                     }
@@ -365,7 +368,7 @@ mod tests {
     }
 
     #[test]
-    fn only_the_goodbye_of_the_highest_incarnation_is_the_last_word() {
+    fn only_a_leave_at_the_highest_incarnation_is_final() {
         for (lives, wanted) in [(&[1][..], true), (&[1, 2], true), (&[3, 3], true), (&[3, 1], false)] {
             assert_eq!(objects(lives), wanted, "{lives:?}");
         }

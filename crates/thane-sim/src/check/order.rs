@@ -88,7 +88,7 @@ pub fn one_order(wanted: &[Wanted], members: &BTreeMap<String, Vec<Heard>>) -> V
 /// Real-time order: a message that was acknowledged before another was sent comes before it.
 fn overtaken(acknowledged: &mut [(&Wanted, u64, u64)]) -> Vec<String> {
     let mut ended: Vec<(u64, u64, &str)> =
-        acknowledged.iter().map(|(it, at, number)| (*at, *number, it.text.as_str())).collect();
+        acknowledged.iter().map(|(message, at, number)| (*at, *number, message.text.as_str())).collect();
     ended.sort_unstable();
     acknowledged.sort_unstable_by_key(|(it, ..)| it.since);
     let (mut next, mut highest): (usize, (u64, &str)) = (0, (0, ""));
@@ -134,7 +134,7 @@ mod tests {
     }
 
     #[test]
-    fn each_promise_that_is_broken_is_told() {
+    fn each_violated_guarantee_is_reported() {
         let all: [Wanted; 3] =
             [wanted("x", 1, Some((2, 1))), wanted("y", 3, Some((4, 2))), wanted("z", 3, None)];
         let good: Vec<Heard> = heard(&[(1, 5, "x"), (2, 5, "y")]);

@@ -28,7 +28,7 @@ pub fn topic_kept_its_promises(
     complete: bool,
 ) -> Vec<String> {
     let sent: BTreeMap<&MessageId, &Published> =
-        published.iter().map(|it: &Published| (&it.id, it)).collect();
+        published.iter().map(|message: &Published| (&message.id, message)).collect();
     let mut wrong: Vec<String> = Vec::new();
     for (member, items) in told {
         let mut before: BTreeSet<MessageId> = BTreeSet::new();
@@ -60,7 +60,9 @@ pub fn topic_kept_its_promises(
                 wrong.push(format!("{member} received {name} twice"));
             }
         }
-        if complete && let Some(missing) = published.iter().find(|it: &&Published| !before.contains(&it.id)) {
+        if complete
+            && let Some(missing) = published.iter().find(|message: &&Published| !before.contains(&message.id))
+        {
             wrong
                 .push(format!("{member} never received message {} of {}", missing.id.1, missing.id.0.member));
         }
@@ -80,13 +82,15 @@ pub fn topic_outlives_others_of_its_name(
         {
             wrong.push(format!("{member} has a different topic definition: {setting} is no longer {value}"));
         }
-        let told = |it: &&Published| {
+        let told = |message: &&Published| {
             items.iter().any(|item| match item {
-                Delivery::Message { sender, number, .. } => (sender, *number) == (&it.id.0, it.id.1),
+                Delivery::Message { sender, number, .. } => {
+                    (sender, *number) == (&message.id.0, message.id.1)
+                }
                 Delivery::Gap { .. } => false,
             })
         };
-        let lost = published.iter().filter(|it| !told(it)).count();
+        let lost = published.iter().filter(|message| !told(message)).count();
         if lost > 0 {
             wrong.push(format!("{member} has lost {lost} messages of the topic"));
         }

@@ -405,7 +405,7 @@ mod tests {
     }
 
     #[test]
-    fn shares_hit_as_many_as_people_count_and_read_as_they_were_written() {
+    fn percentages_select_the_expected_count_and_round_trip() {
         for (text, nodes, count) in [
             ("7%", 100, 7),
             ("55%", 100, 55),
@@ -422,7 +422,7 @@ mod tests {
     }
 
     #[test]
-    fn what_is_missing_or_wrong_is_said() {
+    fn invalid_faults_are_rejected_with_a_reason() {
         for (text, what) in [
             ("", "the fault is empty"),
             ("explode 3", "unknown fault 'explode'"),

@@ -137,7 +137,7 @@ mod tests {
     use crate::lab::Setup;
 
     #[test]
-    fn each_can_be_and_is_what_it_says() {
+    fn every_scenario_is_valid_and_matches_its_settings() {
         assert!(GALLERY.is_sorted_by_key(|named| named.name));
         for named in GALLERY {
             let setup = Setup::named(named.name).unwrap_or_else(|wrong| panic!("{}: {wrong}", named.name));
@@ -153,10 +153,13 @@ mod tests {
             }
             let of_file = Setup::default().with_toml(&file).unwrap_or_else(|wrong| panic!("{file}: {wrong}"));
             assert_eq!(of_file.complete(), Ok(()), "{file}");
-            let runs = |it: &Setup| {
-                let network = (&it.quality, &it.topology);
-                let times = (it.start, it.duration, it.end, it.watch);
-                format!("{:?}", (it.nodes, &it.config, &it.other, network, &it.faults, it.load, times))
+            let runs = |setup: &Setup| {
+                let network = (&setup.quality, &setup.topology);
+                let times = (setup.start, setup.duration, setup.end, setup.watch);
+                format!(
+                    "{:?}",
+                    (setup.nodes, &setup.config, &setup.other, network, &setup.faults, setup.load, times)
+                )
             };
             assert_eq!(runs(&of_file), runs(&setup), "{}", named.name);
         }

@@ -220,7 +220,9 @@ fn compared(page: &mut String, both: &Comparison) {
         if a.is_none() && b.is_none() {
             return None;
         }
-        let show = |it: Option<Summary>| it.map_or_else(|| "–".to_owned(), |it| measure.unit.show(it.median));
+        let show = |summary: Option<Summary>| {
+            summary.map_or_else(|| "–".to_owned(), |summary| measure.unit.show(summary.median))
+        };
         let verdict = verdict(measure, both);
         let class = match () {
             () if verdict.contains("better") => " class=\"good\"",

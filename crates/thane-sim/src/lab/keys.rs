@@ -470,7 +470,7 @@ pub(super) fn in_group(group: &str, name: &str) -> Result<(), SetupError> {
 
 /// Whether the text is a constant latency, to which jitter can be added.
 pub(super) fn is_single_latency(text: &str) -> bool {
-    latency(text).is_ok_and(|it| matches!(it, Latency::Constant(_)))
+    latency(text).is_ok_and(|parsed| matches!(parsed, Latency::Constant(_)))
 }
 
 fn latency(text: &str) -> Result<Latency, String> {

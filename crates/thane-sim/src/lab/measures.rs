@@ -130,8 +130,11 @@ fn of_messages(report: &Report, of: fn(&Spread) -> Option<f64>) -> Option<f64> {
 
 /// The total number of missed deliveries.
 fn missing(spreads: &[Spread], run_seconds: f64) -> Option<f64> {
-    let missed = spreads.iter().filter(|it| it.end(run_seconds) == SpreadEnd::Missed);
-    if_any(!spreads.is_empty(), missed.map(|it| it.members.saturating_sub(it.reached) as u64).sum())
+    let missed = spreads.iter().filter(|spread| spread.end(run_seconds) == SpreadEnd::Missed);
+    if_any(
+        !spreads.is_empty(),
+        missed.map(|spread| spread.members.saturating_sub(spread.reached) as u64).sum(),
+    )
 }
 
 /// Returns the count, or `None` if there was nothing to count.
@@ -162,170 +165,183 @@ const TRAFFIC: &str = "Traffic per member";
 pub const MEASURES: &[Measure] = &[
     Measure {
         better: Better::Neither,
-        ..lower(START, "start_last", "the last member starts after", Unit::Seconds, |it| it.start?.last)
+        ..lower(START, "start_last", "the last member starts after", Unit::Seconds, |report| {
+            report.start?.last
+        })
     },
-    lower(START, "start_complete", "all know each other after", Unit::Seconds, |it| it.start?.complete),
-    lower(START, "start_complete_since_last", "that is, after the last start", Unit::Seconds, |it| {
-        let start = it.start?;
+    lower(START, "start_complete", "all know each other after", Unit::Seconds, |report| {
+        report.start?.complete
+    }),
+    lower(START, "start_complete_since_last", "that is, after the last start", Unit::Seconds, |report| {
+        let start = report.start?;
         Some(start.complete? - start.last?)
     }),
-    lower(CRASHES, "crash_suspected", "first suspicion after", Unit::Seconds, |it| {
-        of_crashes(it, |crash| crash.suspected)
+    lower(CRASHES, "crash_suspected", "first suspicion after", Unit::Seconds, |report| {
+        of_crashes(report, |crash| crash.suspected)
     }),
-    lower(CRASHES, "crash_first", "first member knows after", Unit::Seconds, |it| {
-        of_crashes(it, |crash| crash.first)
+    lower(CRASHES, "crash_first", "first member knows after", Unit::Seconds, |report| {
+        of_crashes(report, |crash| crash.first)
     }),
-    lower(CRASHES, "crash_half", "half of the members know after", Unit::Seconds, |it| {
-        of_crashes(it, |crash| crash.half)
+    lower(CRASHES, "crash_half", "half of the members know after", Unit::Seconds, |report| {
+        of_crashes(report, |crash| crash.half)
     }),
-    lower(CRASHES, "crash_last", "the last member knows after", Unit::Seconds, |it| {
-        of_crashes(it, |crash| crash.last)
+    lower(CRASHES, "crash_last", "the last member knows after", Unit::Seconds, |report| {
+        of_crashes(report, |crash| crash.last)
     }),
-    lower(CRASHES, "crash_known_p90", "90 % of all members know within", Unit::Seconds, |it| {
-        of_all_who_should_know(it, 0.9)
+    lower(CRASHES, "crash_known_p90", "90 % of all members know within", Unit::Seconds, |report| {
+        of_all_who_should_know(report, 0.9)
     }),
-    lower(CRASHES, "crash_known_p99", "99 % of all members know within", Unit::Seconds, |it| {
-        of_all_who_should_know(it, 0.99)
+    lower(CRASHES, "crash_known_p99", "99 % of all members know within", Unit::Seconds, |report| {
+        of_all_who_should_know(report, 0.99)
     }),
-    lower(CRASHES, "crash_slowest", "slowest of all reports", Unit::Seconds, |it| {
+    lower(CRASHES, "crash_slowest", "slowest of all reports", Unit::Seconds, |report| {
         let last = |crash: &Crash| crash.delays.last().map(|delay| f64::from(*delay));
-        at_quantile(it.crashes.iter().map(last), 1.0)
+        at_quantile(report.crashes.iter().map(last), 1.0)
     }),
-    lower(CRASHES, "crash_unaware", "members never told of a crash", Unit::Count, |it| {
-        if_any(!it.crashes.is_empty(), it.crashes.iter().map(|crash| crash.unaware as u64).sum())
+    lower(CRASHES, "crash_unaware", "members never told of a crash", Unit::Count, |report| {
+        if_any(!report.crashes.is_empty(), report.crashes.iter().map(|crash| crash.unaware as u64).sum())
     }),
-    lower(ALARMS, "wrong_alarms", "failures declared of healthy members", Unit::Count, |it| {
-        Some(it.alarms.wrong as f64)
+    lower(ALARMS, "wrong_alarms", "failures declared of healthy members", Unit::Count, |report| {
+        Some(report.alarms.wrong as f64)
     }),
-    lower(ALARMS, "wrong_alarms_at_healthy", "of these declared by healthy members", Unit::Count, |it| {
-        if_any(it.alarms.wrong > 0, it.alarms.wrong_at_healthy)
+    lower(ALARMS, "wrong_alarms_at_healthy", "of these declared by healthy members", Unit::Count, |report| {
+        if_any(report.alarms.wrong > 0, report.alarms.wrong_at_healthy)
     }),
-    lower(ALARMS, "wronged_members", "members wrongly declared failed", Unit::Count, |it| {
-        if_any(it.alarms.wrong > 0, it.alarms.wronged_members)
+    lower(ALARMS, "wronged_members", "members wrongly declared failed", Unit::Count, |report| {
+        if_any(report.alarms.wrong > 0, report.alarms.wronged_members)
     }),
-    lower(ALARMS, "back_after", "taken back after", Unit::Seconds, |it| {
-        it.alarms.back_after_ms_median.map(|millis| millis as f64 / 1e3)
+    lower(ALARMS, "back_after", "taken back after", Unit::Seconds, |report| {
+        report.alarms.back_after_ms_median.map(|millis| millis as f64 / 1e3)
     }),
-    lower(ALARMS, "back_after_slowest", "taken back after, slowest", Unit::Seconds, |it| {
-        it.alarms.back_after_ms_max.map(|millis| millis as f64 / 1e3)
+    lower(ALARMS, "back_after_slowest", "taken back after, slowest", Unit::Seconds, |report| {
+        report.alarms.back_after_ms_max.map(|millis| millis as f64 / 1e3)
     }),
-    lower(ALARMS, "not_back", "not taken back by the end", Unit::Count, |it| {
-        if_any(it.alarms.wrong > 0, it.alarms.not_back)
+    lower(ALARMS, "not_back", "not taken back by the end", Unit::Count, |report| {
+        if_any(report.alarms.wrong > 0, report.alarms.not_back)
     }),
-    lower(ALARMS, "failed_while_paused", "failures declared of paused members", Unit::Count, |it| {
-        if_any(it.alarms.paused > 0, it.alarms.paused)
+    lower(ALARMS, "failed_while_paused", "failures declared of paused members", Unit::Count, |report| {
+        if_any(report.alarms.paused > 0, report.alarms.paused)
     }),
-    lower(ALARMS, "failed_while_impaired", "failures declared of impaired members", Unit::Count, |it| {
-        if_any(it.alarms.impaired > 0, it.alarms.impaired)
+    lower(ALARMS, "failed_while_impaired", "failures declared of impaired members", Unit::Count, |report| {
+        if_any(report.alarms.impaired > 0, report.alarms.impaired)
     }),
-    lower(ALARMS, "failed_while_cut_off", "failures declared across a cut", Unit::Count, |it| {
-        if_any(it.alarms.cut_off > 0, it.alarms.cut_off)
+    lower(ALARMS, "failed_while_cut_off", "failures declared across a cut", Unit::Count, |report| {
+        if_any(report.alarms.cut_off > 0, report.alarms.cut_off)
     }),
-    lower(ALARMS, "failed_late", "failures told of who was back already", Unit::Count, |it| {
-        if_any(it.alarms.outdated > 0, it.alarms.outdated)
+    lower(ALARMS, "failed_late", "failures told of who was back already", Unit::Count, |report| {
+        if_any(report.alarms.outdated > 0, report.alarms.outdated)
     }),
-    lower(ALARMS, "suspicions_of_the_living", "suspicions of members that were up", Unit::Count, |it| {
-        Some(it.alarms.suspicions_of_the_living as f64)
+    lower(ALARMS, "suspicions_of_the_living", "suspicions of members that were up", Unit::Count, |report| {
+        Some(report.alarms.suspicions_of_the_living as f64)
     }),
-    lower(SPREAD, "event_half", "half of the members have it after", Unit::Seconds, |it| {
-        of_events(it, |event| event.half)
+    lower(SPREAD, "event_half", "half of the members have it after", Unit::Seconds, |report| {
+        of_events(report, |event| event.half)
     }),
-    lower(SPREAD, "event_nearly_all", "99 % of the members have it after", Unit::Seconds, |it| {
-        of_events(it, |event| event.nearly_all)
+    lower(SPREAD, "event_nearly_all", "99 % of the members have it after", Unit::Seconds, |report| {
+        of_events(report, |event| event.nearly_all)
     }),
-    lower(SPREAD, "event_all", "the last member has it after", Unit::Seconds, |it| {
-        of_events(it, |event| event.all)
+    lower(SPREAD, "event_all", "the last member has it after", Unit::Seconds, |report| {
+        of_events(report, |event| event.all)
     }),
-    lower(SPREAD, "event_slowest", "slowest of all deliveries", Unit::Seconds, |it| {
+    lower(SPREAD, "event_slowest", "slowest of all deliveries", Unit::Seconds, |report| {
         let last = |event: &Spread| event.delays.last().map(|delay| f64::from(*delay));
-        at_quantile(it.events.iter().map(last), 1.0)
+        at_quantile(report.events.iter().map(last), 1.0)
     }),
-    lower(SPREAD, "event_missed", "deliveries missing", Unit::Count, |it| missing(&it.events, it.seconds)),
+    lower(SPREAD, "event_missed", "deliveries missing", Unit::Count, |report| {
+        missing(&report.events, report.seconds)
+    }),
     Measure {
         better: Better::Higher,
-        ..lower(SPREAD, "query_acks", "queries: acknowledged by", Unit::Share, |it| {
-            (it.queries.acks_expected > 0).then(|| it.queries.acks as f64 / it.queries.acks_expected as f64)
+        ..lower(SPREAD, "query_acks", "queries: acknowledged by", Unit::Share, |report| {
+            (report.queries.acks_expected > 0)
+                .then(|| report.queries.acks as f64 / report.queries.acks_expected as f64)
         })
     },
-    lower(SPREAD, "query_last_ack", "queries: last acknowledgement after", Unit::Seconds, |it| {
-        it.queries.last_ack_median
+    lower(SPREAD, "query_last_ack", "queries: last acknowledgement after", Unit::Seconds, |report| {
+        report.queries.last_ack_median
     }),
-    lower(TOPICS, "message_half", "half of the members have it after", Unit::Seconds, |it| {
-        of_messages(it, |message| message.half)
+    lower(TOPICS, "message_half", "half of the members have it after", Unit::Seconds, |report| {
+        of_messages(report, |message| message.half)
     }),
-    lower(TOPICS, "message_nearly_all", "99 % of the members have it after", Unit::Seconds, |it| {
-        of_messages(it, |message| message.nearly_all)
+    lower(TOPICS, "message_nearly_all", "99 % of the members have it after", Unit::Seconds, |report| {
+        of_messages(report, |message| message.nearly_all)
     }),
-    lower(TOPICS, "message_all", "the last member has it after", Unit::Seconds, |it| {
-        of_messages(it, |message| message.all)
+    lower(TOPICS, "message_all", "the last member has it after", Unit::Seconds, |report| {
+        of_messages(report, |message| message.all)
     }),
-    lower(TOPICS, "message_missed", "deliveries missing", Unit::Count, |it| {
-        missing(&it.messages, it.seconds)
+    lower(TOPICS, "message_missed", "deliveries missing", Unit::Count, |report| {
+        missing(&report.messages, report.seconds)
     }),
-    lower(TOPICS, "message_caught_up", "deliveries that gossip missed", Unit::Count, |it| {
-        Some(it.gossip?.caught_up as f64)
+    lower(TOPICS, "message_caught_up", "deliveries that gossip missed", Unit::Count, |report| {
+        Some(report.gossip?.caught_up as f64)
     }),
-    lower(TOPICS, "message_copies", "a member sends each of them", Unit::Times, |it| Some(it.gossip?.copies)),
-    lower(VIEWS, "agreement", "after a change all lists are right in", Unit::Seconds, |it| {
-        median(it.agreements.iter().map(|agreement| agreement.after))
+    lower(TOPICS, "message_copies", "a member sends each of them", Unit::Times, |report| {
+        Some(report.gossip?.copies)
     }),
-    lower(VIEWS, "agreement_slowest", "the slowest time", Unit::Seconds, |it| {
-        at_quantile(it.agreements.iter().map(|agreement| agreement.after), 1.0)
-            .filter(|_| it.agreements.len() > 1)
+    lower(VIEWS, "agreement", "after a change all lists are right in", Unit::Seconds, |report| {
+        median(report.agreements.iter().map(|agreement| agreement.after))
     }),
-    lower(VIEWS, "agreement_missing", "changes never agreed on", Unit::Count, |it| {
-        let open = it.agreements.iter().filter(|agreement| agreement.after.is_none()).count();
-        if_any(!it.agreements.is_empty(), open as u64)
+    lower(VIEWS, "agreement_slowest", "the slowest time", Unit::Seconds, |report| {
+        at_quantile(report.agreements.iter().map(|agreement| agreement.after), 1.0)
+            .filter(|_| report.agreements.len() > 1)
     }),
-    lower(VIEWS, "views_differing_most", "most members with a wrong list at a time", Unit::Count, |it| {
-        it.samples.iter().map(|sample| sample.differing).max().map(|most| most as f64)
+    lower(VIEWS, "agreement_missing", "changes never agreed on", Unit::Count, |report| {
+        let open = report.agreements.iter().filter(|agreement| agreement.after.is_none()).count();
+        if_any(!report.agreements.is_empty(), open as u64)
     }),
-    lower(VIEWS, "views_wrong_at_end", "members with a wrong list at the end", Unit::Count, |it| {
-        Some(it.views_wrong_at_end as f64)
+    lower(VIEWS, "views_differing_most", "most members with a wrong list at a time", Unit::Count, |report| {
+        report.samples.iter().map(|sample| sample.differing).max().map(|most| most as f64)
     }),
-    lower(VIEWS, "view_sizes", "different cluster sizes seen", Unit::Count, |it| Some(it.view_sizes as f64)),
+    lower(VIEWS, "views_wrong_at_end", "members with a wrong list at the end", Unit::Count, |report| {
+        Some(report.views_wrong_at_end as f64)
+    }),
+    lower(VIEWS, "view_sizes", "different cluster sizes seen", Unit::Count, |report| {
+        Some(report.view_sizes as f64)
+    }),
     Measure {
         better: Better::Neither,
-        ..lower(LIES, "lies", "messages of byzantine peers", Unit::Count, |it| Some(it.lies?.sent as f64))
+        ..lower(LIES, "lies", "messages of byzantine peers", Unit::Count, |report| {
+            Some(report.lies?.sent as f64)
+        })
     },
     Measure {
         better: Better::Higher,
-        ..lower(LIES, "lies_refused", "packets and messages refused", Unit::Count, |it| {
-            Some(it.lies?.refused as f64)
+        ..lower(LIES, "lies_refused", "packets and messages refused", Unit::Count, |report| {
+            Some(report.lies?.refused as f64)
         })
     },
-    lower(LIES, "false_names", "names listed that never were", Unit::Count, |it| {
-        Some(it.lies?.false_names as f64)
+    lower(LIES, "false_names", "names listed that never were", Unit::Count, |report| {
+        Some(report.lies?.false_names as f64)
     }),
-    lower(LIES, "false_events", "false user events, deliveries", Unit::Count, |it| {
-        Some(it.lies?.false_events as f64)
+    lower(LIES, "false_events", "false user events, deliveries", Unit::Count, |report| {
+        Some(report.lies?.false_events as f64)
     }),
-    lower(LIES, "stopped", "members that lost their name and stopped", Unit::Count, |it| {
-        Some(it.lies?.stopped as f64)
+    lower(LIES, "stopped", "members that lost their name and stopped", Unit::Count, |report| {
+        Some(report.lies?.stopped as f64)
     }),
-    lower(TRAFFIC, "packets", "UDP packets sent", Unit::PerSecond, |it| Some(it.traffic.packets)),
-    lower(TRAFFIC, "packet_bytes", "bytes in UDP packets", Unit::BytesPerSecond, |it| {
-        Some(it.traffic.packet_bytes)
+    lower(TRAFFIC, "packets", "UDP packets sent", Unit::PerSecond, |report| Some(report.traffic.packets)),
+    lower(TRAFFIC, "packet_bytes", "bytes in UDP packets", Unit::BytesPerSecond, |report| {
+        Some(report.traffic.packet_bytes)
     }),
-    lower(TRAFFIC, "stream_bytes", "bytes sent over TCP", Unit::BytesPerSecond, |it| {
-        Some(it.traffic.stream_bytes)
+    lower(TRAFFIC, "stream_bytes", "bytes sent over TCP", Unit::BytesPerSecond, |report| {
+        Some(report.traffic.stream_bytes)
     }),
-    lower(TRAFFIC, "between_packets", "UDP packets to other regions", Unit::PerSecond, |it| {
-        Some(it.traffic.between_regions?.packets)
+    lower(TRAFFIC, "between_packets", "UDP packets to other regions", Unit::PerSecond, |report| {
+        Some(report.traffic.between_regions?.packets)
     }),
-    lower(TRAFFIC, "between_bytes", "bytes to other regions", Unit::BytesPerSecond, |it| {
-        let between = it.traffic.between_regions?;
+    lower(TRAFFIC, "between_bytes", "bytes to other regions", Unit::BytesPerSecond, |report| {
+        let between = report.traffic.between_regions?;
         Some(between.packet_bytes + between.stream_bytes)
     }),
-    lower(TRAFFIC, "within_bytes", "bytes within the region", Unit::BytesPerSecond, |it| {
-        let (all, between) = (it.traffic, it.traffic.between_regions?);
+    lower(TRAFFIC, "within_bytes", "bytes within the region", Unit::BytesPerSecond, |report| {
+        let (all, between) = (report.traffic, report.traffic.between_regions?);
         Some(all.packet_bytes + all.stream_bytes - between.packet_bytes - between.stream_bytes)
     }),
-    lower(TRAFFIC, "busiest_bytes", "the busiest member sends", Unit::BytesPerSecond, |it| {
-        Some(it.traffic.busiest_bytes)
+    lower(TRAFFIC, "busiest_bytes", "the busiest member sends", Unit::BytesPerSecond, |report| {
+        Some(report.traffic.busiest_bytes)
     }),
-    lower(TRAFFIC, "peak_bytes", "in the busiest second", Unit::BytesPerSecond, |it| {
-        Some(it.traffic.peak_bytes)
+    lower(TRAFFIC, "peak_bytes", "in the busiest second", Unit::BytesPerSecond, |report| {
+        Some(report.traffic.peak_bytes)
     }),
 ];
 
@@ -336,7 +352,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn values_are_shown_as_people_read_them() {
+    fn values_are_formatted_for_display() {
         for (unit, value, shown) in [
             (Unit::Seconds, 0.0, "0 ms"),
             (Unit::Seconds, 0.9999, "1.00 s"),
@@ -352,7 +368,7 @@ mod tests {
     }
 
     #[test]
-    fn keys_are_there_once() {
+    fn metric_keys_are_unique() {
         let keys: BTreeSet<&str> = MEASURES.iter().map(|measure| measure.key).collect();
         assert_eq!(keys.len(), MEASURES.len());
     }

@@ -281,7 +281,13 @@ impl Meter {
     /// Starts measuring how long all views take to converge after a change.
     pub(super) fn changed(&mut self, what: String, at: Time) {
         // Churn causes constant changes, so one open measurement of each kind is enough.
-        if self.agreements.iter().rev().take(64).any(|it| it.agreed.is_none() && it.what == what) {
+        if self
+            .agreements
+            .iter()
+            .rev()
+            .take(64)
+            .any(|agreement| agreement.agreed.is_none() && agreement.what == what)
+        {
             return;
         }
         self.agreements.push(AgreementRecord { what, at, agreed: None });
@@ -732,7 +738,7 @@ impl Observer for Meter {
                 payload.first_chunk().map(|first: &[u8; 8]| u64::from_be_bytes(*first) as usize);
             let record: Option<&mut MessageRecord> = number.and_then(|number| self.messages.get_mut(number));
             // Members that join later get the topic's history.
-            let Some(record) = record.filter(|it| seat.is_up && seat.up_since <= it.at) else { continue };
+            let Some(record) = record.filter(|sent| seat.is_up && seat.up_since <= sent.at) else { continue };
             record.delays.push(at.since(record.at).as_secs_f32());
             if let Some(word) = record.reached.get_mut(by / 64) {
                 *word |= 1 << (by % 64);

@@ -503,7 +503,7 @@ mod tests {
     }
 
     #[test]
-    fn a_rule_that_is_broken_ends_the_run_and_is_told() {
+    fn a_violation_ends_the_run_and_is_reported() {
         for (rules, broken) in [(true, true), (false, false)] {
             let setup = format!("nodes=5, events=1, duration=30s, rules={rules}");
             let setup = Setup::parse(&setup).unwrap_or_else(|wrong| panic!("{wrong}"));
@@ -513,7 +513,7 @@ mod tests {
             play.go_on(&mut |_| true);
             let report = play.finish();
             assert_eq!(report.seconds < 20.0, broken, "{} s", report.seconds);
-            let told = report.broken_rule.map(|it| (it.member, it.rule));
+            let told = report.broken_rule.map(|broken| (broken.member, broken.rule));
             let rule = "each process delivers each user event at most once".to_owned();
             assert_eq!(told, broken.then(|| ("node-3".to_owned(), rule)));
         }

@@ -486,7 +486,7 @@ impl Setup {
     /// The shell-quoted `thane sim` arguments that reproduce this setup.
     pub fn arguments(&self) -> String {
         let quoted = |text: &str| {
-            let is_plain = |it: char| it.is_ascii_alphanumeric() || "-_.=%/:".contains(it);
+            let is_plain = |c: char| c.is_ascii_alphanumeric() || "-_.=%/:".contains(c);
             if text.chars().all(is_plain) {
                 text.to_owned()
             } else {

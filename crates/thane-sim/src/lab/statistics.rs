@@ -39,7 +39,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn quantiles_are_numbers_that_are_there() {
+    fn quantiles_are_elements_of_the_sample() {
         let sorted = [1, 2, 3, 4];
         for (share, expected) in [(0.0, 1), (0.25, 1), (0.5, 2), (0.51, 3), (0.99, 4), (1.0, 4)] {
             assert_eq!(quantile(&sorted, share), Some(expected), "{share}");
@@ -48,7 +48,7 @@ mod tests {
     }
 
     #[test]
-    fn a_summary_is_that_of_its_numbers() {
+    fn a_summary_matches_its_sample() {
         let summary = Summary::of(&[3.0, 1.0, 2.0, 10.0]).expect("the sample is not empty");
         assert_eq!((summary.count, summary.min, summary.median, summary.max), (4, 1.0, 2.0, 10.0));
         assert!((summary.mean - 4.0).abs() < 1e-9);

@@ -37,7 +37,8 @@ pub fn findings(study: &Study) -> Vec<String> {
     told.extend(of_events(&ends.collect::<Vec<SpreadEnd>>()));
     told.extend(of_lies(reports));
     if study.setup.rules {
-        let mut broken = reports.iter().filter_map(|it| Some((it.seed, it.broken_rule.as_ref()?)));
+        let mut broken =
+            reports.iter().filter_map(|report| Some((report.seed, report.broken_rule.as_ref()?)));
         told.push(match broken.next() {
             None if study.setup.is_forged() => {
                 "No protocol invariant that applies with byzantine peers was violated.".to_owned()
@@ -97,7 +98,7 @@ fn of_starts(study: &Study) -> Option<String> {
         return Some(format!("Not all {nodes} members had started by the end."));
     };
     let started = format!("All {nodes} members had started after {}", seconds(last));
-    Some(match (slowest(|it| it.complete), slowest(|it| Some(it.complete? - it.last?))) {
+    Some(match (slowest(|it| it.complete), slowest(|report| Some(report.complete? - report.last?))) {
         (Some(complete), Some(more)) => {
             format!(
                 "{started}, and knew each other {} later, {} after the first start.",
@@ -119,7 +120,7 @@ fn of_lies(reports: &[Report]) -> Option<String> {
     let sent = counted(sum(|it| it.sent), "byzantine message", "byzantine messages");
     let mut came = Vec::new();
     for (count, one, more) in [
-        (sum(|it| it.false_names as u64), "false name was listed", "false names were listed"),
+        (sum(|lies| lies.false_names as u64), "false name was listed", "false names were listed"),
         (sum(|it| it.false_events), "false user event was delivered", "false user events were delivered"),
         (sum(|it| it.stopped), "member lost its name and stopped", "members lost their names and stopped"),
     ] {
@@ -167,10 +168,10 @@ fn there(study: &Study) -> Vec<(&'static Measure, Summary)> {
 
 /// Adds the heading of a metric's group, unless it has been added already.
 fn heading(lines: &mut Vec<String>, measure: &Measure, is_first: bool, columns: &dyn Fn() -> String) {
-    let position = MEASURES.iter().position(|it| it.key == measure.key).unwrap_or(0);
+    let position = MEASURES.iter().position(|other| other.key == measure.key).unwrap_or(0);
     let is_said = MEASURES[..position]
         .iter()
-        .any(|it| it.group == measure.group && lines.iter().any(|line| line.starts_with(it.group)));
+        .any(|other| other.group == measure.group && lines.iter().any(|line| line.starts_with(other.group)));
     if is_said {
         return;
     }
@@ -190,7 +191,9 @@ pub fn comparison(both: &Comparison) -> String {
         }
         let is_first = lines.is_empty();
         heading(&mut lines, measure, is_first, &|| format!("{:>13}{:>13}  {}", "A", "B", "B beside A"));
-        let show = |it: Option<Summary>| it.map_or_else(|| "-".to_owned(), |it| measure.unit.show(it.median));
+        let show = |summary: Option<Summary>| {
+            summary.map_or_else(|| "-".to_owned(), |summary| measure.unit.show(summary.median))
+        };
         let verdict = verdict(measure, both);
         let line = format!("  {:<WIDTH$}{:>13}{:>13}  {verdict}", measure.title, show(a), show(b));
         lines.push(line.trim_end().to_owned());

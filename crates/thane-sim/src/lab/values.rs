@@ -76,7 +76,7 @@ pub(super) fn bytes_per_second(text: &str) -> Result<u64, String> {
     ];
     let wrong = || format!("invalid bandwidth {text:?}; use a value such as 10MB/s, 500kB/s or 100Mbit/s");
     let amount = text.trim().strip_suffix("/s").ok_or_else(wrong)?;
-    let digits = amount.find(|it: char| !it.is_ascii_digit() && it != '.').ok_or_else(wrong)?;
+    let digits = amount.find(|c: char| !c.is_ascii_digit() && c != '.').ok_or_else(wrong)?;
     let number = amount[..digits].parse::<f64>().map_err(|_not_a_number| wrong())?;
     let unit = amount[digits..].trim();
     let (_, scale) = UNITS.iter().find(|(name, _)| *name == unit).ok_or_else(wrong)?;
@@ -89,7 +89,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn what_people_write_is_read() {
+    fn human_readable_values_are_parsed() {
         assert_eq!(share("5%"), Ok(0.05));
         assert_eq!(share(" 0.25 "), Ok(0.25));
         assert_eq!(share("100 %"), Ok(1.0));
@@ -101,7 +101,7 @@ mod tests {
     }
 
     #[test]
-    fn what_makes_no_sense_is_refused_with_an_example() {
+    fn invalid_values_are_rejected_with_an_example() {
         for wrong in ["-1%", "101%", "2", "x", "", "NaN"] {
             assert!(share(wrong).is_err_and(|why| why.contains("as 0.05 or 5%")), "{wrong}");
         }

@@ -104,7 +104,7 @@ impl Weather {
         };
         // Stream retransmissions are sampled ahead of time, so `now` may be before the last sample. Never move
         // backward.
-        let at = before.map_or(now, |it| it.at.max(now));
+        let at = before.map_or(now, |sample| sample.at.max(now));
         Self { at, bad: rng.chance(chance) }
     }
 

@@ -313,7 +313,7 @@ impl Network {
         let (mut mtu, mut doubled) = (self.quality.mtu, self.quality.duplication);
         for (_, fault) in self.effects(from, to) {
             match fault.effect {
-                Effect::Mtu(least) => mtu = Some(mtu.map_or(least, |it| it.min(least))),
+                Effect::Mtu(least) => mtu = Some(mtu.map_or(least, |current| current.min(least))),
                 Effect::Duplication(share) => doubled = 1.0 - (1.0 - doubled) * (1.0 - share),
                 _ => {}
             }

@@ -57,7 +57,7 @@ fn faults_come_about_as_often_as_asked() {
 }
 
 #[test]
-fn a_fault_concerns_only_those_that_it_names_and_ends() {
+fn a_fault_affects_only_the_listed_hosts_until_it_ends() {
     let mut network = Network::new(Quality::good());
     let loss = Effect::Loss(Loss::Uniform(0.8));
     let out = network.add(LinkFault::between(Hosts::Only(vec![A]), Hosts::All, loss));
@@ -103,7 +103,7 @@ fn a_flapping_fault_comes_and_goes() {
 }
 
 #[test]
-fn loss_in_bursts_is_lost_together_in_each_direction_for_itself() {
+fn burst_loss_is_independent_for_each_direction() {
     let mut quality = Quality::good();
     let bursts = Bursts { every: 1900 * MS, lasting: 100 * MS, within: 1.0, between: 0.0 };
     quality.loss = Loss::Bursts(bursts);
@@ -144,7 +144,7 @@ fn a_packet_larger_than_the_mtu_is_lost_and_its_size_counts_the_headers() {
 }
 
 #[test]
-fn a_narrow_line_sends_one_after_the_other_and_drops_what_its_queue_does_not_hold() {
+fn a_limited_link_serializes_packets_and_drops_on_overflow() {
     let mut quality = Quality::good();
     quality.latency = Latency::Constant(5 * MS);
     // A 972-byte packet with 28 bytes of headers takes 10 ms, and the queue holds five of them.
@@ -172,7 +172,7 @@ fn a_narrow_line_sends_one_after_the_other_and_drops_what_its_queue_does_not_hol
 }
 
 #[test]
-fn a_narrow_line_into_a_host_is_shared_by_all_that_send_to_it() {
+fn a_limited_downlink_is_shared_by_all_senders() {
     let bandwidth = Bandwidth { bytes_per_second: 100_000, queue_bytes: 1000 };
     let mut network = Network::new(Quality::good());
     network.add(LinkFault::between(Hosts::All, Hosts::Only(vec![C]), Effect::Bandwidth(bandwidth)));
@@ -184,7 +184,7 @@ fn a_narrow_line_into_a_host_is_shared_by_all_that_send_to_it() {
 }
 
 #[test]
-fn a_host_whose_line_is_narrow_both_ways_has_one_out_and_one_in() {
+fn a_two_way_bandwidth_limit_has_a_queue_per_direction() {
     let narrow = Effect::Bandwidth(Bandwidth { bytes_per_second: 100_000, queue_bytes: 1000 });
     let of_c = Hosts::Only(vec![C]);
     for (from, to) in [(Hosts::All, of_c.clone()), (of_c, Hosts::All)] {
@@ -249,7 +249,7 @@ fn again<T: serde::Serialize + serde::de::DeserializeOwned + PartialEq + std::fm
 
 /// The network must behave as a scenario file specifies.
 #[test]
-fn every_type_is_read_from_text_and_written_so_that_it_is_read_again() {
+fn every_type_is_parsed_from_text_and_round_trips() {
     let quality: Quality = serde_json::from_str(
         r#"{"latency": {"lognormal": {"median": "20ms", "sigma": 0.5}}, "mtu": 1280,
             "loss": {"every": "5s", "lasting": "200ms", "within": 0.9},

@@ -240,7 +240,7 @@ mod tests {
     }
 
     #[test]
-    fn printed_figures_tell_how_they_were_rounded() {
+    fn printed_figures_yield_their_rounding_error() {
         assert_eq!((read("38"), read("17.5")), ((38.0, 0.5), (17.5, 0.05)));
     }
 }

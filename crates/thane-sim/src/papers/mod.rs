@@ -268,7 +268,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_table_lines_up_ours_beside_the_papers() {
+    fn a_table_aligns_our_results_with_the_published_ones() {
         let table = PaperTable {
             title: "Load".to_owned(),
             source: "Figure 2".to_owned(),
@@ -307,12 +307,12 @@ mod tests {
             let squares = for_each(
                 &items,
                 threads,
-                |it| it * it,
+                |item| item * item,
                 |done| {
                     seen.fetch_max(done, Ordering::Relaxed);
                 },
             );
-            assert_eq!(squares, items.iter().map(|it| it * it).collect::<Vec<_>>());
+            assert_eq!(squares, items.iter().map(|item| item * item).collect::<Vec<_>>());
             assert_eq!(seen.into_inner(), 100);
         }
     }

@@ -322,7 +322,7 @@ pub fn tables(options: &Options, progress: &Progress<'_>) -> Vec<PaperTable> {
     for (rules, _, detector) in RULES {
         faults.extend(Scenario::ALL.map(|scenario| (scenario, rules, detector)));
     }
-    faults.sort_by_key(|(scenario, ..)| Scenario::ALL.iter().position(|it| it == scenario));
+    faults.sort_by_key(|(scenario, ..)| Scenario::ALL.iter().position(|other| other == scenario));
     let with_seeds = |count: usize| (0..count).flat_map(|at| seeds.iter().map(move |seed| (at, *seed)));
     let fault_runs: Vec<(usize, u64)> = with_seeds(faults.len()).collect();
     let start_runs: Vec<(usize, u64)> = with_seeds(sizes.len()).collect();
@@ -363,9 +363,15 @@ pub fn exact(options: &Options, progress: &Progress<'_>) -> Vec<PaperTable> {
         |done| progress(done, runs.len()),
     );
     let of_scenario = |scenario: Scenario| {
-        runs.iter().zip(&removals).filter(move |((it, _), _)| *it == scenario).map(|(_, removal)| removal)
+        runs.iter()
+            .zip(&removals)
+            .filter(move |((other, _), _)| *other == scenario)
+            .map(|(_, removal)| removal)
     };
-    let rows = Scenario::ALL.iter().map(|it| exact_row(*it, &of_scenario(*it).collect::<Vec<_>>())).collect();
+    let rows = Scenario::ALL
+        .iter()
+        .map(|scenario| exact_row(*scenario, &of_scenario(*scenario).collect::<Vec<_>>()))
+        .collect();
     let mut notes = vec![
         "`exact`: runs that meet two conditions. At some point within 30 s, all healthy members have \
          removed all faulty members; and healthy members never remove each other. `not in time` and \
@@ -406,7 +412,7 @@ fn exact_row(scenario: Scenario, removals: &[&Removal]) -> Row {
             count(&|_| true),
             count(&Removal::is_exact),
             count(&|it| !it.is_in_time()),
-            count(&|it| it.healthy_removed > 0),
+            count(&|removal| removal.healthy_removed > 0),
             within(0.5),
             within(0.99),
             within(1.0),
@@ -468,9 +474,9 @@ fn fault_row(scenario: Scenario, rules: &str, removals: &[Removal]) -> Row {
             Cell::ours(mean(&all)),
             Cell::ours(quantile(&all, 1.0)),
             Cell::ours(mean_of(|it| it.stays)),
-            Cell::ours(mean_of(|it| it.healthy_removed as f64)),
-            Cell::ours(mean_of(|it| it.returns as f64)),
-            Cell::ours(mean_of(|it| it.sizes as f64)),
+            Cell::ours(mean_of(|removal| removal.healthy_removed as f64)),
+            Cell::ours(mean_of(|removal| removal.returns as f64)),
+            Cell::ours(mean_of(|removal| removal.sizes as f64)),
         ],
     }
 }

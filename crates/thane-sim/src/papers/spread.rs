@@ -222,7 +222,7 @@ mod tests {
 
     /// With 30 nodes, Serf's convergence page gives 50% after 0.46 s and 99% after 1.07 s.
     #[test]
-    fn the_page_is_computed_as_it_computes_itself() {
+    fn the_formula_matches_serfs_convergence_page() {
         assert!((page(30, 0.0, 0.5) * 0.2 - 0.46).abs() < 0.01);
         assert!((page(30, 0.0, 0.99) * 0.2 - 1.07).abs() < 0.01);
     }

@@ -357,7 +357,7 @@ mod tests {
 
     /// Figure 2: two messages per period at any size. Section 4.3: at most 2n-1 periods between two pings of a member.
     #[test]
-    fn the_load_does_not_depend_on_the_size_and_nobody_is_forgotten() {
+    fn load_is_independent_of_size_and_every_member_is_probed() {
         for size in [6, 28, 56] {
             let (load, gap) = quiet(size, 1);
             assert!((load - 2.0).abs() < 0.02, "{size} members: {load} messages per period");

@@ -158,7 +158,7 @@ fn pairs(times: &Times) -> impl Iterator<Item = (usize, usize, f64)> + '_ {
 
 fn estimate_ms(clients: &[VivaldiClient], from: usize, to: usize) -> f64 {
     distance(clients[from].coordinate(), clients[to].coordinate())
-        .map_or(f64::NAN, |it| it.as_secs_f64() * 1e3)
+        .map_or(f64::NAN, |rtt| rtt.as_secs_f64() * 1e3)
 }
 
 fn errors(times: &Times, clients: &[VivaldiClient]) -> Vec<f64> {
@@ -303,7 +303,7 @@ pub fn tables(options: &Options, progress: &Progress<'_>) -> Vec<PaperTable> {
     for (at, of_seeds) in reached.chunks(seeds.len()).enumerate() {
         let (matrix, rule) = (at / rules.len(), at % rules.len());
         let mut figures: Vec<f64> =
-            (0..CYCLES.len()).map(|it| mean_of(of_seeds, |run| run.medians[it])).collect();
+            (0..CYCLES.len()).map(|index| mean_of(of_seeds, |run| run.medians[index])).collect();
         figures.push(mean_of(of_seeds, |run| run.p90));
         figures.push(mean_of(of_seeds, |run| run.absolute_ms));
         let cells = figures
@@ -366,7 +366,7 @@ mod tests {
 
     /// An exactly embeddable matrix is learned almost perfectly, and a random matrix is not.
     #[test]
-    fn places_on_a_line_are_found_and_chance_is_not() {
+    fn places_on_a_line_are_learned_but_random_latencies_are_not() {
         let places = 12;
         let line = |index: usize| (index / places).abs_diff(index % places) as f64 * 10.0;
         let ms = (0..places * places)
@@ -386,7 +386,7 @@ mod tests {
     /// is allowed, because the reference's three runs are noisy. Only the Azure matrix is small enough for
     /// every test run.
     #[test]
-    fn serfs_rules_reach_what_they_reach_elsewhere() {
+    fn serfs_rules_match_the_reference_accuracy() {
         let azure = &matrices()[0];
         let seeds = crate::sweep::seeds(2004, 6);
         let runs: Vec<Accuracy> =

@@ -169,7 +169,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn shares_have_two_digits_that_count() {
+    fn shares_have_two_significant_digits() {
         for (share, wanted) in [
             (0.0, "0 %"),
             (0.000_003, "0.00030 %"),

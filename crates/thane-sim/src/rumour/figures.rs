@@ -53,7 +53,7 @@ pub fn measure(
         requests: for_each_member(|round: &Round| round.asked),
         last_round: estimate(&|run: &Run| run.last_round() as f64),
         periods_min: periods().flatten().min(),
-        periods_max: periods().max_by_key(|it: &Option<u32>| it.unwrap_or(u32::MAX)).flatten(),
+        periods_max: periods().max_by_key(|count: &Option<u32>| count.unwrap_or(u32::MAX)).flatten(),
         reached: reached(&runs, members),
     }
 }

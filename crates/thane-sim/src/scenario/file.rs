@@ -151,7 +151,7 @@ mod tests {
     }
 
     #[test]
-    fn what_cannot_be_run_is_refused_with_the_reason() {
+    fn invalid_plans_are_rejected_with_a_reason() {
         let good = Scenario::draw(1).to_json();
         let refused = |text: &str| Scenario::from_json(text).expect_err("it is no plan").to_string();
         assert!(refused("{}").contains("missing field `parameters`"));

@@ -371,7 +371,7 @@ impl<'a> Run<'a> {
                     let where_it_is = |b: &HostId| self.world.addr(*b) == member.addr;
                     if let (true, Some(b)) = (tried, b.filter(where_it_is)) {
                         let (keep, lose) = (part[&a], part[&b]);
-                        part.values_mut().filter(|it| **it == lose).for_each(|it| *it = keep);
+                        part.values_mut().filter(|label| **label == lose).for_each(|label| *label = keep);
                     }
                 }
             }

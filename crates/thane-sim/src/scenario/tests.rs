@@ -33,7 +33,7 @@ fn scenario(hosts: usize, plan: impl IntoIterator<Item = (u64, Action)>) -> Scen
 }
 
 #[test]
-fn the_last_one_may_be_about_to_leave_when_the_faults_stop() {
+fn the_last_member_may_be_leaving_when_the_faults_stop() {
     let alone = scenario(2, [(0, Action::Start(HostId(0))), (29_990, Action::Leave(HostId(0)))]);
     let report = alone.run().unwrap_or_else(|failure| panic!("{failure}"));
     assert_eq!(
@@ -44,7 +44,7 @@ fn the_last_one_may_be_about_to_leave_when_the_faults_stop() {
 }
 
 #[test]
-fn the_network_gets_as_bad_as_was_drawn_even_if_nothing_is_planned_then() {
+fn the_network_degrades_even_without_planned_steps() {
     let mut quiet = scenario(4, (0..4).map(|host| (u64::from(host) * 100, Action::Start(HostId(host)))));
     let lost =
         |scenario: &Scenario| scenario.run().unwrap_or_else(|failure| panic!("{failure}")).tally.packets_lost;
@@ -56,7 +56,7 @@ fn the_network_gets_as_bad_as_was_drawn_even_if_nothing_is_planned_then() {
 /// Shrunk from a sweep failure (seed 454541307578). Two members that meet only through replayed packets exchange no
 /// state, so their clocks differ. A member that starts a new cluster keeps its old clock, and ignores earlier events.
 #[test]
-fn who_begins_a_cluster_anew_takes_no_event_of_a_time_that_it_has_dealt_with() {
+fn a_member_that_starts_a_new_cluster_ignores_older_events() {
     let replays = Byzantine {
         pace: Duration::from_nanos(474_587_866),
         messages: 297,

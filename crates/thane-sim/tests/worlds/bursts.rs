@@ -93,7 +93,7 @@ fn check(world: &World<Heard>, hosts: &[HostId], senders: usize, count: usize, w
 
 #[test]
 #[cfg_attr(debug_assertions, ignore = "long")]
-fn every_user_event_that_is_taken_is_heard_by_all() {
+fn every_accepted_user_event_reaches_all_members() {
     let lossy = Quality { loss: Loss::Uniform(0.02), ..Quality::good() };
     let good = vec![
         (7, 3, 1, 900, 10, Quality::good()),
@@ -119,7 +119,7 @@ fn every_user_event_that_is_taken_is_heard_by_all() {
 }
 
 #[test]
-fn every_query_that_is_taken_is_heard_by_all() {
+fn every_accepted_query_reaches_all_members() {
     let (mut world, hosts) = cluster(8, 5, Quality::good());
     let params = QueryParams {
         timeout: Some(Duration::from_millis(500)),

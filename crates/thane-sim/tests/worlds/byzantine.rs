@@ -85,7 +85,7 @@ fn lied_to(seed: u64, encrypted: bool, has_key: bool, lie: Lie) -> World<Diary> 
 
 #[test]
 #[cfg_attr(debug_assertions, ignore = "long")]
-fn forged_accusations_are_refuted_and_nobody_is_lost() {
+fn forged_accusations_are_refuted_and_no_member_is_lost() {
     for seed in 0..5 {
         let world = lied_to(seed, seed % 2 == 0, true, Lie::Forged);
         assert!(world.tally().lies_forged > 500);
@@ -99,7 +99,7 @@ fn forged_accusations_are_refuted_and_nobody_is_lost() {
 
 #[test]
 #[cfg_attr(debug_assertions, ignore = "long")]
-fn a_name_that_was_taken_is_voted_about_and_the_cluster_gets_over_it() {
+fn impersonation_triggers_a_vote_and_the_cluster_recovers() {
     for seed in 0..5 {
         let world = lied_to(40 + seed, seed % 2 == 0, true, Lie::Impersonating);
         assert!(world.tally().lies_impersonating > 500);
@@ -131,7 +131,7 @@ fn malformed_messages_are_dropped_and_counted() {
 }
 
 #[test]
-fn what_was_said_before_moves_nobody() {
+fn replayed_messages_have_no_effect() {
     for seed in 0..5 {
         let world = lied_to(20 + seed, seed % 2 == 0, false, Lie::Replayed);
         assert!(world.tally().lies_replayed > 500);
@@ -142,7 +142,7 @@ fn what_was_said_before_moves_nobody() {
 
 #[test]
 #[cfg_attr(debug_assertions, ignore = "long")]
-fn the_same_seed_tells_the_same_lies() {
+fn the_same_seed_produces_the_same_forgeries() {
     let run = |seed| lied_to(seed, false, true, Lie::Forged).trace_hash();
     assert_eq!(run(30), run(30));
     assert_ne!(run(30), run(31));

@@ -70,7 +70,7 @@ fn is_host(process: ProcessId, index: usize) -> bool {
 }
 
 #[test]
-fn without_a_planted_bug_nobody_objects() {
+fn no_checker_fails_without_a_planted_bug() {
     if let Err(failure) = run(|_, _, _| true) {
         panic!("{failure}");
     }
@@ -165,7 +165,7 @@ fn an_event_that_is_delivered_twice_is_caught() {
 }
 
 #[test]
-fn an_event_that_nobody_sent_or_whose_time_changed_is_caught() {
+fn an_unsent_event_or_a_changed_lamport_time_is_caught() {
     let rule = "every delivered user event matches one that was sent";
     let name = broken(|_, _, seen| {
         if let Observation::Told(Event::User(event)) = seen {
@@ -209,7 +209,7 @@ fn every_size_over_its_limit_is_caught() {
 }
 
 #[test]
-fn whatever_the_core_itself_says_is_over_its_limit_is_caught() {
+fn every_limit_that_the_core_reports_is_checked() {
     let mut world = World::new(0, Quality::good());
     let host = world.add_lan_host("n0");
     world.start(host);
@@ -282,7 +282,7 @@ fn views_that_are_wrong_in_the_end_are_caught() {
 
 #[test]
 #[cfg_attr(debug_assertions, ignore = "long")]
-fn a_crash_that_is_taken_for_a_leave_is_caught() {
+fn a_crash_listed_as_a_leave_is_caught() {
     // Pretend that n3 crashed, so that listing it as left is wrong.
     let text = broken(|_, _, seen| {
         if let Observation::View(view) = seen {
@@ -296,7 +296,7 @@ fn a_crash_that_is_taken_for_a_leave_is_caught() {
 }
 
 #[test]
-fn an_event_that_one_node_never_hears_is_caught() {
+fn an_event_that_one_node_misses_is_caught() {
     let text = broken(|_, process, seen| {
         !(is_host(process, 0) && matches!(seen, Observation::Told(Event::User(_))))
     });

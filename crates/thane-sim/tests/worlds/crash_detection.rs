@@ -129,7 +129,7 @@ fn a_killed_process_is_known_to_all(nodes: usize, seeds: u64) {
 
 #[test]
 #[cfg_attr(debug_assertions, ignore = "long")]
-fn a_killed_process_is_known_to_few_in_a_quarter_of_serfs_time() {
+fn small_clusters_detect_a_killed_process_in_a_quarter_of_serfs_time() {
     for (nodes, seeds) in [(2, 60), (3, 60), (5, 60), (10, 300)] {
         a_killed_process_is_known_to_all(nodes, seeds);
     }
@@ -137,7 +137,7 @@ fn a_killed_process_is_known_to_few_in_a_quarter_of_serfs_time() {
 
 #[test]
 #[cfg_attr(debug_assertions, ignore = "long")]
-fn a_killed_process_is_known_to_many_in_a_quarter_of_serfs_time() {
+fn large_clusters_detect_a_killed_process_in_a_quarter_of_serfs_time() {
     a_killed_process_is_known_to_all(50, 32);
     a_killed_process_is_known_to_all(100, 12);
 }
@@ -152,7 +152,7 @@ fn a_machine_that_dies_silently_is_found_as_by_serf() {
 
 #[test]
 #[cfg_attr(debug_assertions, ignore = "long")]
-fn the_eager_find_a_silent_machine_in_half_of_serfs_time() {
+fn the_eager_detector_finds_a_silent_machine_in_half_of_serfs_time() {
     for nodes in [5, 10] {
         let (_, serf) = medians(nodes, 40, Crash::Machine, |_| Detector::lifeguard());
         let (_, eager) = medians(nodes, 40, Crash::Machine, |_| Detector::eager());
@@ -161,7 +161,7 @@ fn the_eager_find_a_silent_machine_in_half_of_serfs_time() {
 }
 
 #[test]
-fn where_no_connection_is_tried_a_killed_process_is_as_silent_as_a_machine() {
+fn without_tcp_pings_a_killed_process_looks_like_a_dead_machine() {
     let deaf = Detector { refusals: false, ..Detector::thane() };
     let (first, _) = medians(10, 20, Crash::Process, |_| deaf);
     assert!(first > ms(4_000), "a suspicion expired before its minimum timeout: {first:?}");

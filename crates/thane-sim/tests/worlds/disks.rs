@@ -88,7 +88,7 @@ fn a_process_with_its_files_finds_its_cluster_and_one_without_is_alone() {
 }
 
 #[test]
-fn who_left_looks_for_nobody_unless_told_to() {
+fn a_member_that_left_rejoins_only_if_configured_to() {
     for rejoin_after_leave in [false, true] {
         let (mut world, hosts) = cluster(2, 3, rejoin_after_leave, &Keyring::default());
         world.leave(hosts[2]).unwrap().unwrap();
@@ -100,7 +100,7 @@ fn who_left_looks_for_nobody_unless_told_to() {
 }
 
 #[test]
-fn what_a_full_disk_did_not_take_is_written_when_there_is_room() {
+fn failed_writes_are_retried_once_the_disk_has_space() {
     for fault in [DiskFault::Full, DiskFault::Failing] {
         let (mut world, hosts) = cluster(3, 2, false, &Keyring::default());
         assert_eq!(listed(&world, hosts[1]), 1, "the snapshot lists the other member");
@@ -125,7 +125,7 @@ fn what_a_full_disk_did_not_take_is_written_when_there_is_room() {
 }
 
 #[test]
-fn a_machine_that_goes_down_loses_its_last_lines_and_the_next_process_makes_do() {
+fn a_process_recovers_from_a_snapshot_torn_by_a_machine_crash() {
     let mut torn = 0;
     for seed in 0..20 {
         let (mut world, hosts) = cluster(seed, 3, false, &Keyring::default());
@@ -152,7 +152,7 @@ fn a_machine_that_goes_down_loses_its_last_lines_and_the_next_process_makes_do()
 }
 
 #[test]
-fn keys_that_were_changed_are_those_of_the_next_process_and_a_full_disk_is_told() {
+fn key_changes_survive_a_restart_and_a_full_disk_is_reported() {
     let old = Keyring::new([key(1)]);
     let (mut world, hosts) = cluster(5, 3, false, &old);
     let change = |world: &mut World<Diary>, command: KeyCommand| {

@@ -37,7 +37,7 @@ fn suspects_of(world: &World, host: HostId) -> usize {
 }
 
 #[test]
-fn a_blocked_member_is_accused_accuses_one_itself_and_is_taken_back() {
+fn a_blocked_member_is_suspected_suspects_one_peer_and_recovers() {
     let (mut world, hosts) = cluster(3);
     let blocked = hosts[4];
     // Block it just after it sends a ping, while the ack is in flight. An ack that had already arrived would be handled
@@ -81,7 +81,7 @@ fn role_of(world: &World, member: HostId, at: HostId) -> Option<String> {
 }
 
 #[test]
-fn an_exchange_of_state_brings_news_although_older_packets_wait() {
+fn a_state_exchange_overtakes_queued_packets() {
     for (block, arrives) in [(MS(4_000), "in time"), (MS(14_000), "after the initiator has given up")] {
         let (mut world, hosts) = cluster(5);
         let (blocked, other) = (hosts[4], hosts[1]);
@@ -102,7 +102,7 @@ fn an_exchange_of_state_brings_news_although_older_packets_wait() {
 }
 
 #[test]
-fn what_waits_is_taken_up_one_by_one_and_the_next_block_stops_it() {
+fn the_backlog_is_processed_in_order_until_the_next_block() {
     let (mut world, hosts) = cluster(4);
     let blocked = hosts[4];
     world.set_catch_up(blocked, MS(10));

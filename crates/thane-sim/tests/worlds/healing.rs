@@ -31,7 +31,7 @@ fn all_heal(divisions: &[Division]) {
 
 #[test]
 #[cfg_attr(debug_assertions, ignore = "long")]
-fn clusters_heal_whatever_the_partition_lasted() {
+fn clusters_heal_after_a_partition_of_any_length() {
     let seconds = Duration::from_secs;
     all_heal(&[
         Division { lasting: seconds(1), ..halves(1, 1) },
@@ -53,7 +53,7 @@ fn drawn_partitions_heal() {
     let base = RandomState::new().build_hasher().finish() >> 24;
     println!("base {base}");
     let drawn = seeds(base, 60).into_iter().map(|seed| Division::draw(seed, 200_000));
-    let small: Vec<Division> = drawn.filter(|it| it.hosts <= 40).take(12).collect();
+    let small: Vec<Division> = drawn.filter(|division| division.hosts <= 40).take(12).collect();
     all_heal(&small);
 }
 

@@ -81,8 +81,8 @@ impl Cluster {
         let others: Vec<SocketAddr> = self
             .hosts
             .iter()
-            .filter(|it: &&HostId| **it != host && self.world.node(**it).is_some())
-            .map(|it: &HostId| self.world.addr(*it))
+            .filter(|other: &&HostId| **other != host && self.world.node(**other).is_some())
+            .map(|other: &HostId| self.world.addr(*other))
             .collect();
         for _ in 0..5 {
             if others.is_empty() || !is_alone(&self.world) {
@@ -137,7 +137,7 @@ impl Cluster {
         };
         let is_witness =
             |other: &usize| *other != at && self.is_up(*other) && now.since(self.begun[*other]) > UNHEARD;
-        let is_elsewhere: bool = is_whole && (0..self.hosts.len()).any(|it: usize| is_witness(&it));
+        let is_elsewhere: bool = is_whole && (0..self.hosts.len()).any(|index: usize| is_witness(&index));
         if !self.has_disk[at] && !is_elsewhere {
             // Data that exists only in its memory would be lost permanently.
             return;
@@ -179,7 +179,7 @@ impl Cluster {
     fn settle(&mut self, most: Duration) -> Duration {
         let since: Time = self.world.now();
         let versions = |cluster: &Self, at: usize| {
-            cluster.view(at).all("").map(|it: Entry| (it.key, it.version)).collect::<Vec<_>>()
+            cluster.view(at).all("").map(|entry: Entry| (entry.key, entry.version)).collect::<Vec<_>>()
         };
         while (1..self.hosts.len()).any(|at: usize| versions(self, at) != versions(self, 0)) {
             assert!(
@@ -189,7 +189,7 @@ impl Cluster {
                 self.all(),
                 self.hosts
                     .iter()
-                    .map(|it: &HostId| self.world.node(*it).map(|it: &Node| it.stats().live))
+                    .map(|host: &HostId| self.world.node(*host).map(|node: &Node| node.stats().live))
                     .collect::<Vec<_>>()
             );
             self.world.run_for(Duration::from_millis(100));
@@ -299,7 +299,7 @@ fn seeds(most: u64) -> std::ops::Range<u64> {
 
 #[test]
 #[cfg_attr(debug_assertions, ignore = "long")]
-fn members_end_with_what_the_whole_history_says() {
+fn stores_converge_to_the_state_that_the_history_implies() {
     for seed in seeds(60) {
         trouble(seed, 120, None).judge();
     }
@@ -321,7 +321,7 @@ fn is_found(plant: Plant) -> bool {
 }
 
 #[test]
-fn numbers_that_are_used_twice_are_found() {
+fn reused_sequence_numbers_are_caught() {
     assert!(is_found(|cluster: &mut Cluster, at: usize| cluster
         .world
         .reuse_store_writer(cluster.hosts[at], at as u64 + 1)));
@@ -376,7 +376,7 @@ fn set_back(seed: u64, is_blind: bool) -> Vec<String> {
     }
     let mut wrong = cluster.history.judge(&all);
     for at in 0..4 {
-        let found = cluster.view(at).get("hits").map_or(0, |it| match it.value {
+        let found = cluster.view(at).get("hits").map_or(0, |entry| match entry.value {
             Value::Counter(sum) => sum,
             _ => i64::MIN,
         });
@@ -388,7 +388,7 @@ fn set_back(seed: u64, is_blind: bool) -> Vec<String> {
 }
 
 #[test]
-fn a_machine_that_does_not_notice_its_way_back_is_found() {
+fn an_undetected_rollback_is_caught() {
     assert!((0..20).any(|seed| {
         panic::catch_unwind(AssertUnwindSafe(|| set_back(seed, true))).map_or(true, |wrong| !wrong.is_empty())
     }));
@@ -432,7 +432,7 @@ fn set_back_under_load(seed: u64) -> Vec<String> {
 
 #[test]
 #[cfg_attr(debug_assertions, ignore = "long")]
-fn no_acknowledged_write_is_lost_when_a_machine_goes_back() {
+fn no_acknowledged_write_is_lost_in_a_rollback() {
     for seed in seeds(40) {
         let wrong = set_back_under_load(seed);
         assert!(wrong.is_empty(), "seed {seed}: {wrong:#?}");
@@ -441,10 +441,12 @@ fn no_acknowledged_write_is_lost_when_a_machine_goes_back() {
 
 /// A member adopts a peer's record of seen writes before it has the peer's data.
 #[test]
-fn what_was_seen_and_is_taken_over_too_early_is_found() {
+fn a_version_vector_that_is_merged_too_early_is_caught() {
     assert!(is_found(|cluster: &mut Cluster, at: usize| {
-        let disks: Vec<HostId> =
-            (0..cluster.hosts.len()).filter(|it| cluster.has_disk[*it]).map(|it| cluster.hosts[it]).collect();
+        let disks: Vec<HostId> = (0..cluster.hosts.len())
+            .filter(|index| cluster.has_disk[*index])
+            .map(|index| cluster.hosts[index])
+            .collect();
         if !cluster.has_disk[at] {
             return;
         }
@@ -458,7 +460,7 @@ fn what_was_seen_and_is_taken_over_too_early_is_found() {
 
 /// Mimics stores whose tombstones expire: while one member is away, the others forget a deletion.
 #[test]
-fn what_was_deleted_and_is_forgotten_is_found() {
+fn a_forgotten_deletion_is_caught() {
     for forgets in [false, true] {
         let mut cluster: Cluster = Cluster::new(1, Quality::good(), &[true; 3]);
         cluster.change(0, "key", false);
@@ -476,14 +478,18 @@ fn what_was_deleted_and_is_forgotten_is_found() {
         (0..3).for_each(|at: usize| cluster.restart(at));
         cluster.settle(Duration::from_secs(180));
         let wrong: Vec<String> = cluster.history.judge(&cluster.all());
-        assert_eq!(wrong.iter().any(|it: &String| it.contains("is back")), forgets, "{wrong:?}");
+        assert_eq!(
+            wrong.iter().any(|violation: &String| violation.contains("is back")),
+            forgets,
+            "{wrong:?}"
+        );
     }
 }
 
 /// Deletions never expire, so a month's absence does not matter.
 #[test]
 #[cfg_attr(debug_assertions, ignore = "long")]
-fn who_was_away_for_a_month_brings_nothing_back() {
+fn a_member_that_returns_after_a_month_resurrects_nothing() {
     let mut cluster: Cluster = Cluster::new(2, Quality::good(), &[true, false, true]);
     for key in ["old", "new"] {
         cluster.change(0, key, false);
@@ -500,7 +506,7 @@ fn who_was_away_for_a_month_brings_nothing_back() {
 
 #[test]
 #[cfg_attr(debug_assertions, ignore = "long")]
-fn counters_sets_and_maps_have_what_both_halves_did() {
+fn counters_sets_and_maps_merge_both_sides_of_a_partition() {
     for seed in seeds(20) {
         let mut cluster: Cluster = Cluster::new(seed, lossy(), &[true, false, true, false]);
         let text = |text: &str| text.to_owned();
@@ -549,7 +555,7 @@ fn counters_sets_and_maps_have_what_both_halves_did() {
 }
 
 #[test]
-fn values_end_everywhere_and_long_ones_reach_everybody() {
+fn leases_expire_everywhere_and_large_values_reach_every_member() {
     let mut cluster: Cluster = Cluster::new(3, Quality::good(), &[false; 5]);
     cluster.write(0, vec![Edit { lasts: Some(Duration::from_secs(20)), ..put("lease", "mine") }]).unwrap();
     let long: String = "long ".repeat(200_000);
@@ -566,7 +572,7 @@ const HOUR: i64 = 3_600_000;
 
 /// Leases last for the right time, regardless of clock skew and clock changes.
 #[test]
-fn no_clock_ends_the_leases_of_others_or_keeps_its_own() {
+fn clock_skew_neither_shortens_nor_extends_leases() {
     let has_disk = [true, false, true, false, true];
     let mut cluster = Cluster::new(6, Quality::good(), &has_disk);
     let clocks = [0, HOUR, -HOUR, 30_000, -(1 << 40)];
@@ -618,7 +624,7 @@ fn two_halves_with_ten_thousand_keys_each_become_one() {
     cluster.world.run_for(Duration::from_secs(20));
     cluster.heal();
     let is_whole = |world: &World| {
-        world.hosts().all(|host: HostId| world.node(host).is_some_and(|it: &Node| it.stats().live == 4))
+        world.hosts().all(|host: HostId| world.node(host).is_some_and(|node: &Node| node.stats().live == 4))
     };
     assert!(cluster.world.run_until(Duration::from_secs(120), is_whole));
     let took: Duration = cluster.settle(Duration::from_secs(60));
@@ -629,7 +635,7 @@ fn two_halves_with_ten_thousand_keys_each_become_one() {
 /// A few keys with many elements refer to more writes than fit in one message.
 #[test]
 #[cfg_attr(debug_assertions, ignore = "long")]
-fn a_few_sets_with_thousands_of_elements_reach_who_comes_later() {
+fn large_sets_reach_a_member_that_joins_later() {
     let mut cluster = Cluster::new(5, Quality::good(), &[false; 2]);
     cluster.crash(1, Crash::Process);
     for set in 0..14 {
@@ -671,8 +677,8 @@ fn the_store_works_across_members_that_do_not_have_it() {
     for (at, value) in [(0, "blue"), (500, "red"), (998, &long)] {
         world.write_store(hosts[at], vec![put("config/color", value)]).unwrap().unwrap();
         let has_it = |world: &World, host: &HostId| {
-            let entry: Option<Entry> = world.store(*host).and_then(|it: &View| it.get("config/color"));
-            entry.is_some_and(|entry: Entry| entry.value.bytes().is_some_and(|it| it == value))
+            let entry: Option<Entry> = world.store(*host).and_then(|view: &View| view.get("config/color"));
+            entry.is_some_and(|entry: Entry| entry.value.bytes().is_some_and(|bytes| bytes == value))
         };
         let all_have_it = |world: &World| hosts.iter().step_by(2).all(|host: &HostId| has_it(world, host));
         assert!(world.run_until(Duration::from_secs(10), all_have_it), "{} bytes", value.len());

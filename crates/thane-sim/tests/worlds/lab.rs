@@ -74,7 +74,7 @@ fn a_partition_is_no_false_alarm_and_heals() {
     // Each of the eight declares the four failed, and each of the four the eight.
     assert_eq!(report.alarms.cut_off, 64, "{:?}", report.alarms);
     assert_eq!(report.alarms.wrong, 0, "{:?}", report.alarms);
-    let end = report.agreements.iter().find(|it| it.what == "end of partition 4").unwrap();
+    let end = report.agreements.iter().find(|agreement| agreement.what == "end of partition 4").unwrap();
     assert!(end.after.is_some_and(|after| after > 0.0), "{end:?}");
     assert_eq!(report.views_wrong_at_end, 0);
     let [mark] = &report.faults[..] else { panic!("{:?}", report.faults) };
@@ -82,7 +82,7 @@ fn a_partition_is_no_false_alarm_and_heals() {
 }
 
 #[test]
-fn who_is_declared_failed_while_it_stands_still_was_not_wronged() {
+fn failing_a_paused_member_is_not_a_false_alarm() {
     let report = run("nodes=12, fault=pause 1 at 5s for 40s, duration=90s", 5);
     assert_eq!((report.alarms.paused, report.alarms.wrong), (11, 0), "{:?}", report.alarms);
     let back = report.timeline.unwrap();
@@ -118,7 +118,7 @@ fn events_queries_churn_and_restarts_are_followed() {
 
     let report = run("nodes=10, fault=rolling-restart all at 5s for 3s every 6s, duration=90s", 8);
     assert_eq!((report.alarms.wrong, report.views_wrong_at_end), (0, 0), "{:?}", report.alarms);
-    assert!(report.agreements.iter().any(|it| it.what == "return of members"));
+    assert!(report.agreements.iter().any(|agreement| agreement.what == "return of members"));
     let report = run("nodes=20, churn=0.5, away=5s, duration=60s", 9);
     assert!(report.crashes.len() > 8 && report.samples.iter().any(|sample| sample.up < 20));
 }
@@ -164,7 +164,7 @@ fn the_same_seed_gives_the_same_run_on_any_number_of_threads() {
 }
 
 #[test]
-fn a_run_that_is_stopped_tells_what_was_measured_so_far() {
+fn an_interrupted_run_reports_its_measurements_so_far() {
     let setup = Setup::parse("nodes=10, duration=60s").unwrap();
     let mut looks = 0;
     let report = lab::run(&setup, 1, &mut |progress| {
@@ -222,7 +222,7 @@ fn setups_are_refused_with_the_reason() {
 }
 
 #[test]
-fn it_does_not_matter_in_which_order_things_are_said() {
+fn the_order_of_settings_does_not_matter() {
     for (one, other) in [
         ("fault=crash 150 at 10s, nodes=200", "nodes=200, fault=crash 150 at 10s"),
         ("zone_latency=5ms, zones=2", "zones=2, zone_latency=5ms"),
@@ -246,7 +246,7 @@ fn it_does_not_matter_in_which_order_things_are_said() {
 }
 
 #[test]
-fn a_member_that_returns_joins_whoever_is_there() {
+fn a_returning_member_joins_through_any_running_member() {
     for start in ["start=together", "start=one-by-one, start_every=200ms"] {
         let report = run(
             &format!("nodes=6, {start}, fault=rolling-restart all at 20s for 3s every 5s, duration=2m"),
@@ -254,7 +254,7 @@ fn a_member_that_returns_joins_whoever_is_there() {
         );
         assert_eq!((report.samples.last().unwrap().up, report.views_wrong_at_end), (6, 0), "{start}");
         // The first member also rejoined immediately, without waiting for its peers to retry it.
-        let returns = report.agreements.iter().filter(|it| it.what == "return of members");
+        let returns = report.agreements.iter().filter(|agreement| agreement.what == "return of members");
         for it in returns {
             assert!(it.after.is_some_and(|after| after < 8.0), "{start}: {it:?}");
         }
@@ -263,7 +263,7 @@ fn a_member_that_returns_joins_whoever_is_there() {
 
 #[test]
 #[cfg_attr(debug_assertions, ignore = "long")]
-fn news_of_those_that_were_cut_off_is_late_and_not_wrong() {
+fn late_failure_reports_after_a_cut_are_not_false_alarms() {
     // Choose durations that end about when peers declare the member failed, some before and some after.
     for fault in ["mute", "deaf"] {
         let alarms = (50..80).step_by(3).map(|tenths| {
@@ -274,7 +274,7 @@ fn news_of_those_that_were_cut_off_is_late_and_not_wrong() {
             assert_eq!(alarms.wrong_at_healthy, 0, "{setup}: {alarms:?}");
             (alarms.cut_off, alarms.outdated)
         });
-        let (before, after) = alarms.fold((0, 0), |sum, it| (sum.0 + it.0, sum.1 + it.1));
+        let (before, after) = alarms.fold((0, 0), |sum, counts| (sum.0 + counts.0, sum.1 + counts.1));
         assert!(
             before > 0 && after > 0,
             "{fault}: {before} members declared it failed before the fault ended, {after} afterwards"
@@ -288,7 +288,7 @@ fn news_of_those_that_were_cut_off_is_late_and_not_wrong() {
 }
 
 #[test]
-fn a_run_ends_when_all_agree_and_nothing_is_wrong_any_more() {
+fn a_run_ends_once_views_converge_and_no_fault_is_active() {
     for (setup, at_least, at_most) in [
         ("fault=crash 1 at 2s", 2.0, 30.0),
         ("fault=pause 1 at 2s for 1s every 40s", 90.0, 90.0),
@@ -303,7 +303,7 @@ fn a_run_ends_when_all_agree_and_nothing_is_wrong_any_more() {
 }
 
 #[test]
-fn slow_and_blocked_members_are_suspected_and_are_not_wronged() {
+fn failing_slow_or_blocked_members_is_not_a_false_alarm() {
     for (fault, of_it) in [("slow 700ms of node-3 at 2s for 40s", true), ("block node-3 at 2s for 30s", true)]
     {
         let report = run(&format!("nodes=12, detector=swim, fault={fault}, duration=90s"), 16);
@@ -317,7 +317,7 @@ fn slow_and_blocked_members_are_suspected_and_are_not_wronged() {
 
 #[test]
 #[cfg_attr(debug_assertions, ignore = "long")]
-fn who_has_the_key_is_believed_for_a_while_and_who_has_not_is_refused() {
+fn forgeries_are_accepted_only_from_a_peer_with_the_key() {
     let lied = |without: &str| {
         let report = run(
             &format!(
@@ -345,7 +345,7 @@ fn who_has_the_key_is_believed_for_a_while_and_who_has_not_is_refused() {
 }
 
 #[test]
-fn liars_take_no_number_of_a_member() {
+fn byzantine_peers_do_not_use_member_numbers() {
     let setup = "nodes=6, fault=byzantine replayed of 2 at 2s for 5s, fault=join 3 at 10s, \
                  fault=crash node-9 at 15s, duration=40s";
     let report = run(setup, 22);
@@ -368,7 +368,13 @@ fn a_member_with_a_snapshot_finds_the_others_by_itself_unless_its_disk_was_full(
     let back = |faults: &str| {
         let report = run(&format!("nodes=8, snapshots=true, {faults}, duration=2m"), 17);
         assert_eq!(report.views_wrong_at_end, 0, "{faults}");
-        report.agreements.iter().find(|it| it.what == "return of members").unwrap().after.unwrap()
+        report
+            .agreements
+            .iter()
+            .find(|agreement| agreement.what == "return of members")
+            .unwrap()
+            .after
+            .unwrap()
     };
     let at_once = back("fault=crash node-3 at 60s for 20s");
     assert!(at_once < 3.0, "{at_once} s");
@@ -378,12 +384,13 @@ fn a_member_with_a_snapshot_finds_the_others_by_itself_unless_its_disk_was_full(
 }
 
 #[test]
-fn clocks_that_go_wrong_show_in_what_a_member_does() {
+fn clock_drift_affects_the_traffic_of_a_member() {
     // Coordinate updates cause traffic. Without them, only the clocks make a difference.
     let packets =
         |setup: &str| run(&format!("nodes=10, coordinates=false, duration=5m, {setup}"), 19).traffic;
     let (right, wrong) = (packets("loss=0"), packets("clock_drift=50%"));
-    let spread = |it: lab::Traffic| it.busiest_bytes / (it.packet_bytes + it.stream_bytes);
+    let spread =
+        |traffic: lab::Traffic| traffic.busiest_bytes / (traffic.packet_bytes + traffic.stream_bytes);
     // A member with a fast clock sends more than the others.
     assert!(spread(right) < 1.1 && spread(wrong) > 1.1, "{right:?} {wrong:?}");
 }
@@ -395,14 +402,14 @@ fn user_events_are_sent_to_the_end_at_the_rate_that_was_asked_for() {
     assert_eq!(report.events.len(), 2000);
     let samples = &report.samples;
     let bytes = |from: f64, to: f64| -> u64 {
-        samples.iter().filter(|it| it.at > from && it.at <= to).map(|it| it.packet_bytes).sum()
+        samples.iter().filter(|sample| sample.at > from && sample.at <= to).map(|it| it.packet_bytes).sum()
     };
     let (early, late) = (bytes(1.0, 3.0) as f64, bytes(6.0, 8.0) as f64);
     assert!(late > 0.8 * early, "{early} bytes at first, {late} in the end");
 }
 
 #[test]
-fn members_that_were_never_told_are_among_those_who_should_know() {
+fn members_that_never_detect_a_crash_count_in_the_quantiles() {
     let measure = |key: &str| MEASURES.iter().find(|measure| measure.key == key).unwrap();
     // Ten members detect the crash, and ten that are cut off do not.
     let crash = Crash {
@@ -467,7 +474,7 @@ fn a_matrix_is_read_once_whatever_follows_it() {
 }
 
 #[test]
-fn values_of_a_file_mean_what_they_say() {
+fn toml_values_are_interpreted_correctly() {
     let read = |file: &str| Setup::default().with_toml(file);
     for (file, nodes) in
         [("nodes = 0x10", 16), ("nodes = 0b11", 3), ("nodes = 0o17", 15), ("nodes = 1_000", 1000)]
@@ -491,7 +498,7 @@ fn values_of_a_file_mean_what_they_say() {
 }
 
 #[test]
-fn what_a_run_needs_grows_with_the_square_of_the_members() {
+fn memory_estimates_grow_quadratically_with_cluster_size() {
     let large = Setup::parse("nodes=10000, duration=60s").unwrap();
     assert!((7.5e9..9.0e9).contains(&(large.memory_bytes() as f64)), "{}", large.memory_bytes());
     let fitting = large.nodes_within(large.memory_bytes() / 4);
@@ -507,7 +514,7 @@ fn what_a_run_needs_grows_with_the_square_of_the_members() {
 }
 
 #[test]
-fn a_file_says_the_same_as_keys_and_values() {
+fn a_file_is_equivalent_to_keys_and_values() {
     let file = "scenario = \"crash\"\nfaults = [\"pause 2 at 5s for 3s\", \"loss 50% of 2 at 9s\"]\n\n[cluster]\nnodes = 30\n\n\
                 [network]\nloss = 0.02\nlatency = \"normal 5ms 1ms\"\n\n[settings]\nsuspicion_mult = 6\ncompression = false\n\n\
                 [other]\ndetector = \"swim\"\n";
@@ -589,7 +596,7 @@ fn every_key_takes_some_value_and_comes_back_in_the_arguments() {
 }
 
 #[test]
-fn the_page_needs_nothing_from_outside_and_has_what_was_measured() {
+fn the_page_is_self_contained_and_shows_the_measurements() {
     let setup =
         Setup::parse("nodes=10, events=1, detector=serf, fault=power-loss 1 at 2s, duration=25s").unwrap();
     let of = |setup: &Setup| study(setup, &[1, 2], NonZeroUsize::MIN, &|_, _| true).unwrap();
@@ -603,7 +610,7 @@ fn the_page_needs_nothing_from_outside_and_has_what_was_measured() {
         let data = page.split("id=\"data\">").nth(1).unwrap().split("</script>").next().unwrap();
         let data: serde_json::Value = serde_json::from_str(data).unwrap();
         let ids: Vec<&str> =
-            data["charts"].as_array().unwrap().iter().filter_map(|it| it["id"].as_str()).collect();
+            data["charts"].as_array().unwrap().iter().filter_map(|chart| chart["id"].as_str()).collect();
         for id in ["detection", "spread", "views", "traffic"] {
             assert!(ids.contains(&id) && page.contains(&format!("data-chart=\"{id}\"")), "{id} of {ids:?}");
         }
@@ -661,7 +668,7 @@ fn a_range_of_latencies_may_have_two_dots_or_three() {
 
 /// Packets take a fifth of a second here, so the last event has not reached all members when the run ends.
 #[test]
-fn an_event_that_is_under_way_at_the_end_is_not_told_as_missed() {
+fn an_event_still_in_flight_at_the_end_is_not_reported_as_missed() {
     let setup = Setup::parse("nodes=8, events=5, latency=200ms, duration=20s").unwrap();
     let study = study(&setup, &[1, 2, 3], NonZeroUsize::MIN, &|_, _| true).unwrap();
     let under_way = |report: &Report| report.events.iter().any(|event| event.reached < event.members);

@@ -103,7 +103,7 @@ fn recreate(seed: u64, bug: Option<fn() -> Box<dyn Saboteur>>) -> Result<Duratio
 
 #[test]
 #[cfg_attr(debug_assertions, ignore = "long")]
-fn who_is_made_anew_elsewhere_is_found_by_all_within_seconds() {
+fn a_member_recreated_at_a_new_address_is_found_within_seconds() {
     let results: Vec<Result<Duration, String>> =
         some_seeds(200).into_iter().map(|seed| recreate(seed, None)).collect();
     let wrong: Vec<&String> = results.iter().filter_map(|result| result.as_ref().err()).collect();
@@ -144,7 +144,7 @@ fn left_in(bytes: &Bytes) -> bool {
 }
 
 #[test]
-fn a_member_that_does_not_free_its_name_is_found_out() {
+fn a_member_that_does_not_free_its_name_is_caught() {
     // With these seeds, it returns to a cluster of 18 before its crash is detected, so only the leave message can help.
     let seeds = (0..20).map(|n| 128 * n + 15);
     let wrong = seeds.filter(|seed| recreate(*seed, Some(|| Box::new(Rude))).is_err()).count();
@@ -154,7 +154,7 @@ fn a_member_that_does_not_free_its_name_is_found_out() {
 /// If two live hosts share a name, one stays and the other stops, without disturbing the rest of the cluster.
 #[test]
 #[cfg_attr(debug_assertions, ignore = "long")]
-fn of_two_namesakes_one_stays() {
+fn one_of_two_members_with_the_same_name_survives() {
     for seed in some_seeds(150) {
         let (mut world, hosts) = cluster(seed);
         let at: SocketAddr = world.next_addr();

@@ -21,7 +21,7 @@ fn measured(report: &Report, key: &str) -> f64 {
 
 #[test]
 #[cfg_attr(debug_assertions, ignore = "long")]
-fn news_cross_between_regions_in_few_copies_and_are_everywhere_as_soon() {
+fn updates_cross_regions_in_fewer_copies_and_spread_as_fast() {
     let text = "nodes=100, matrix=azure, regions=5, age=5m, events=2, duration=20s";
     for seed in SEEDS {
         let [without, with] = [false, true].map(|near_first| run(&setup(text, near_first), seed));
@@ -39,7 +39,7 @@ fn news_cross_between_regions_in_few_copies_and_are_everywhere_as_soon() {
 
 #[test]
 #[cfg_attr(debug_assertions, ignore = "long")]
-fn where_all_are_equally_far_nothing_changes() {
+fn uniform_latency_leaves_gossip_unchanged() {
     for text in [
         "nodes=50, events=1, duration=90s, fault=crash 2 at 70s",
         "nodes=30, zones=3, coordinates=false, events=1",
@@ -66,7 +66,7 @@ fn with_a_lonely_member() -> Topology {
 
 #[test]
 #[cfg_attr(debug_assertions, ignore = "long")]
-fn a_lonely_member_hears_as_soon_as_before() {
+fn a_distant_member_receives_updates_as_fast_as_before() {
     for seed in SEEDS {
         let [without, with] = [false, true].map(|near_first| {
             let text = "nodes=30, age=1m, events=2, duration=30s";

@@ -78,7 +78,7 @@ fn bound(world: &World<Diary>, hosts: &[HostId]) -> Duration {
 }
 
 #[test]
-fn two_nodes_join_and_each_is_told_of_the_other() {
+fn two_nodes_join_and_learn_of_each_other() {
     let (world, hosts) = cluster(1, 2, Quality::good());
     for (holder, about) in [(hosts[0], "n1"), (hosts[1], "n0")] {
         let told = world
@@ -233,7 +233,7 @@ fn user_events_and_tags_reach_everybody_once_over_a_bad_network() {
 }
 
 #[test]
-fn dialing_nobody_is_refused_and_dialing_a_dead_machine_times_out() {
+fn dialing_a_closed_port_is_refused_and_dialing_a_dead_machine_times_out() {
     let mut world = World::observed(11, Quality::good(), Diary::default());
     let (a, b, c) = (world.add_lan_host("a"), world.add_lan_host("b"), world.add_lan_host("c"));
     world.start(a);
@@ -328,7 +328,7 @@ fn a_clock_that_is_fast_or_slow_shows_in_how_often_a_node_acts() {
 }
 
 #[test]
-fn a_slow_process_answers_one_after_the_other_and_forgets_what_its_buffer_does_not_hold() {
+fn a_slow_process_handles_inputs_in_order_and_drops_on_overflow() {
     let (mut world, hosts) = cluster(19, 8, Quality::good());
     let delivered = |world: &World<Diary>| world.tally().packets_delivered;
     world.slow(hosts[1], Duration::from_millis(50), 60 * SECOND);
@@ -349,7 +349,7 @@ fn a_slow_process_answers_one_after_the_other_and_forgets_what_its_buffer_does_n
 }
 
 #[test]
-fn a_narrow_line_makes_the_core_drop_and_streams_slow_but_the_cluster_lives() {
+fn the_cluster_survives_a_bandwidth_limit() {
     let (mut world, hosts) = cluster(20, 6, Quality::good());
     world.network_mut().quality.bandwidth = Some(Bandwidth { bytes_per_second: 3000, queue_bytes: 3000 });
     for number in 0..40_u8 {
@@ -364,7 +364,7 @@ fn a_narrow_line_makes_the_core_drop_and_streams_slow_but_the_cluster_lives() {
 }
 
 #[test]
-fn packets_that_are_too_large_for_the_way_are_lost_and_streams_bring_what_they_carried() {
+fn streams_deliver_updates_whose_packets_exceed_the_mtu() {
     let (mut world, hosts) = cluster(21, 6, Quality::good());
     world.network_mut().quality.mtu = Some(576);
     for number in 0..5 {
@@ -384,7 +384,7 @@ fn packets_that_are_too_large_for_the_way_are_lost_and_streams_bring_what_they_c
 }
 
 #[test]
-fn what_one_half_says_reaches_the_other_over_a_host_that_reaches_both() {
+fn events_cross_a_partition_through_a_bridging_host() {
     let (mut world, hosts) = cluster(22, 7, Quality::good());
     world.fault_for(LinkFault::partition(hosts[..3].to_vec(), hosts[3..6].to_vec()), 50 * SECOND);
     world.run_for(SECOND);
@@ -406,7 +406,7 @@ fn what_one_half_says_reaches_the_other_over_a_host_that_reaches_both() {
 }
 
 #[test]
-fn a_member_that_hears_nothing_every_twenty_seconds_is_there_again_when_it_ends() {
+fn a_member_recovers_after_a_flapping_inbound_fault() {
     let (mut world, hosts) = cluster(23, 6, Quality::good());
     let deaf = LinkFault::between(Hosts::All, Hosts::Only(vec![hosts[5]]), Effect::Cut);
     world.fault_for(deaf.flapping(20 * SECOND, 20 * SECOND), 130 * SECOND);

@@ -93,8 +93,8 @@ impl Cluster {
     fn publish(&mut self, at: usize, messages: usize, bytes: usize, leader: Option<usize>) {
         let filler: String = " ".repeat(bytes);
         let texts: Vec<String> =
-            (0..messages).map(|it: usize| format!("{} {it} {at}{filler}", self.next)).collect();
-        let payloads: Vec<Bytes> = texts.iter().map(|it: &String| Bytes::from(it.clone())).collect();
+            (0..messages).map(|index: usize| format!("{} {index} {at}{filler}", self.next)).collect();
+        let payloads: Vec<Bytes> = texts.iter().map(|text: &String| Bytes::from(text.clone())).collect();
         let Reply::Ahead(ahead) =
             self.tell(at, Request::Ahead { topic: self.topic, payloads: payloads.clone() })
         else {
@@ -154,7 +154,7 @@ impl Cluster {
 
 #[test]
 #[cfg_attr(debug_assertions, ignore = "long")]
-fn all_members_are_told_what_was_decided_in_one_order() {
+fn all_members_deliver_messages_in_the_decided_order() {
     for seed in 0..24 {
         let mut rng: SimRng = SimRng::new(seed, "ordered", 0);
         let loss: f64 = if seed % 2 == 0 { 0.0 } else { 0.2 };
@@ -184,7 +184,7 @@ fn all_members_are_told_what_was_decided_in_one_order() {
 
 /// A payload that is sent ahead of the commit need not be sent again.
 #[test]
-fn a_long_message_that_travels_ahead_is_sent_once() {
+fn a_large_message_that_is_sent_early_is_sent_only_once() {
     let sent = |start: &str| {
         let mut cluster: Cluster = Cluster::new(3, Quality::good(), &[("start", start)]);
         let bytes = |cluster: &Cluster| {

@@ -44,7 +44,10 @@ impl Divided {
         }
         let mut divided = Self { world, hosts, at };
         let within = divided.bound();
-        assert!(divided.until(within, |it| it.all_see(it.hosts.len())), "the cluster did not form");
+        assert!(
+            divided.until(within, |cluster| cluster.all_see(cluster.hosts.len())),
+            "the cluster did not form"
+        );
         divided
     }
 
@@ -85,7 +88,10 @@ impl Divided {
         // Each side retries reaped members about every fourth interval, and may first pick some that are really gone.
         let within = self.world.node(*self.hosts.last().unwrap()).unwrap().config().reconnect_interval * 40
             + self.bound();
-        assert!(self.until(within, |it| it.all_see(running)), "the cluster did not heal within {within:?}");
+        assert!(
+            self.until(within, |cluster| cluster.all_see(running)),
+            "the cluster did not heal within {within:?}"
+        );
         let took = self.world.now().since(healed);
         println!("{} hosts, partitioned at {}: healed after {took:?}", self.hosts.len(), self.at);
     }
@@ -93,7 +99,9 @@ impl Divided {
     /// Whether every running node lists exactly `count` members as alive.
     fn all_see(&self, count: usize) -> bool {
         self.hosts.iter().filter_map(|host| self.world.node(*host)).all(|node| {
-            let alive = node.members().filter(|it| it.status == Status::Alive && it.state == State::Alive);
+            let alive = node
+                .members()
+                .filter(|member| member.status == Status::Alive && member.state == State::Alive);
             alive.count() == count
         })
     }

@@ -156,7 +156,7 @@ fn a_node_that_forgets_its_clocks_is_found() {
         |done, now, node| {
             if *done == 0 && now > at(40) {
                 *done = 1;
-                *node = reborn(node, now, |it| it.marks.member = 0);
+                *node = reborn(node, now, |restored| restored.marks.member = 0);
             }
         },
         0,
@@ -187,14 +187,14 @@ fn a_node_whose_incarnation_falls_is_found() {
 }
 
 #[test]
-fn a_node_that_forgets_whom_it_knew_is_found() {
+fn a_node_that_forgets_members_is_caught() {
     let rule = broken_by(&Meddles(
         |done, now, node| {
             if *done == 0 && now > at(40) {
                 *done = 1;
-                *node = reborn(node, now, |it| {
-                    it.alive.clear();
-                    it.failed.clear();
+                *node = reborn(node, now, |restored| {
+                    restored.alive.clear();
+                    restored.failed.clear();
                 });
             }
         },
@@ -222,10 +222,10 @@ fn forge(node: &mut Node, now: Time, from: usize, message: &[u8]) {
 }
 
 #[test]
-fn a_departed_member_that_comes_back_by_hearsay_is_found() {
+fn a_departed_member_revived_by_stale_gossip_is_caught() {
     let rule = broken_by(&Meddles(
         |done, now, node| {
-            let gone = node.member(&name(LEAVER)).is_some_and(|it| it.status == Status::Left);
+            let gone = node.member(&name(LEAVER)).is_some_and(|member| member.status == Status::Left);
             if *done == 0 && gone && now > at(75) {
                 *done = 1;
                 let mut message = Vec::new();
@@ -253,7 +253,7 @@ fn a_departed_member_that_comes_back_by_hearsay_is_found() {
 fn a_node_that_never_believes_a_refutation_is_found() {
     let text = broken_by(&Meddles(
         |_, now, node| {
-            let victim = node.member(&name(4)).filter(|it| it.state == State::Alive && now > at(40));
+            let victim = node.member(&name(4)).filter(|member| member.state == State::Alive && now > at(40));
             if let Some(victim) = victim {
                 let mut message = Vec::new();
                 Dead { incarnation: victim.incarnation, node: &name(4), from: &name(0) }.encode(&mut message);
@@ -298,7 +298,7 @@ impl Saboteur for Deaf {
 }
 
 #[test]
-fn a_node_that_accuses_members_in_peace_is_found() {
+fn a_node_that_accuses_members_without_a_fault_is_caught() {
     assert_eq!(broken_by(&Deaf), "without a fault, no running member is suspected or declared failed");
 }
 
@@ -314,7 +314,7 @@ fn query_broken_by(bug: fn(Time, Output) -> Vec<Output>) -> String {
 }
 
 #[test]
-fn a_query_that_hears_a_member_twice_or_never_ends_or_goes_unanswered_is_found() {
+fn duplicate_replies_and_unfinished_or_unanswered_queries_are_caught() {
     let rule = "a query receives each member's reply at most once, and ends by its deadline";
     let twice = query_broken_by(|_, output| match output {
         Output::Reply { reply: QueryReply::Response { .. }, .. } => vec![output.clone(), output],

@@ -379,7 +379,7 @@ fn sf_465_joins_without_replay_and_partitions_cost_no_member_an_event() {
 
 #[test]
 #[cfg_attr(debug_assertions, ignore = "long")]
-fn sf_692_who_returns_takes_what_it_missed_and_who_knows_nothing_takes_no_history() {
+fn sf_692_a_returning_member_gets_missed_events_and_a_new_member_gets_no_history() {
     holds(Story { joins: true, others: true, ..CRASHES }, 201..221);
 }
 

@@ -19,7 +19,7 @@ fn measured(name: &str, loss: f64) -> Figures {
 /// Each row has the percentage that gossip misses, its standard error, and the copies sent per member.
 #[test]
 #[cfg_attr(debug_assertions, ignore = "long")]
-fn the_rules_miss_and_cost_what_is_known_of_them() {
+fn coverage_and_cost_match_the_reference_figures() {
     for (name, loss, missed, missed_error, copies) in [
         ("serf", 0.0, 0.0, 0.0, 18.0),
         ("saturation", 0.0, 0.0003, 0.0003, 11.5),
@@ -56,7 +56,7 @@ fn a_message_is_asked_for_again_when_it_was_lost() {
 
 #[test]
 #[cfg_attr(debug_assertions, ignore = "long")]
-fn comparing_reaches_the_rest() {
+fn anti_entropy_reaches_the_remaining_members() {
     for (name, loss, at_least, at_most) in [
         ("saturation", 0.0, 0, 5),
         ("hops", 0.0, 1, 5),

@@ -75,7 +75,7 @@ struct Cluster {
 }
 
 fn own(id: &str, record: Option<Bytes>) -> OwnRecord {
-    let private = record.clone().map(|it| it.slice(..it.len().min(3))).unwrap_or_default();
+    let private = record.clone().map(|bytes| bytes.slice(..bytes.len().min(3))).unwrap_or_default();
     OwnRecord { id: id.into(), record, private }
 }
 
@@ -119,8 +119,8 @@ impl Cluster {
         let others: Vec<SocketAddr> = self
             .hosts
             .iter()
-            .filter(|it| **it != host && self.world.node(**it).is_some())
-            .map(|it| self.world.addr(*it))
+            .filter(|other| **other != host && self.world.node(**other).is_some())
+            .map(|other| self.world.addr(*other))
             .collect();
         for _ in 0..5 {
             if others.is_empty() || !is_alone(&self.world) {
@@ -191,7 +191,7 @@ impl Cluster {
 
     fn own(&self, at: usize) -> Records {
         let own = self.world.services(self.hosts[at]).view().own();
-        own.into_iter().map(|it| (it.id, it.record.unwrap())).collect()
+        own.into_iter().map(|own| (own.id, own.record.unwrap())).collect()
     }
 
     fn leave(&mut self, at: usize) {
@@ -247,7 +247,7 @@ impl Cluster {
 /// A prefix of each record, for readable failure messages.
 fn short(catalog: &Catalog) -> Vec<String> {
     let records =
-        catalog.records.iter().flat_map(|(owner, records)| records.iter().map(move |it| (owner, it)));
+        catalog.records.iter().flat_map(|(owner, records)| records.iter().map(move |record| (owner, record)));
     let text = |record: &Bytes| String::from_utf8_lossy(&record[..record.len().min(12)]).into_owned();
     records.map(|(owner, (id, record))| format!("{owner}/{id}={}", text(record))).collect()
 }
@@ -340,7 +340,7 @@ fn seeds(most: u64) -> std::ops::Range<u64> {
 
 #[test]
 #[cfg_attr(debug_assertions, ignore = "long")]
-fn what_an_owner_says_is_the_same_everywhere_in_the_end() {
+fn catalogs_converge_to_the_records_of_each_owner() {
     for seed in seeds(40) {
         eprintln!("seed {seed}");
         trouble(seed, 120, |_| {}).settle(SETTLED_MAX);
@@ -356,7 +356,7 @@ fn a_few_histories_end_the_same_on_every_member() {
 }
 
 #[test]
-fn an_owner_that_believes_others_is_found() {
+fn an_owner_that_accepts_false_claims_is_caught() {
     assert!((0..100).any(|seed| {
         let run = || trouble(seed, 120, Services::believe_others).settle(SETTLED_MAX);
         panic::catch_unwind(AssertUnwindSafe(run)).is_err()
@@ -380,7 +380,7 @@ fn nobody_but_the_owner_can_change_a_record() {
 }
 
 #[test]
-fn everybody_hears_of_a_change_within_a_moment() {
+fn a_change_reaches_every_member_quickly() {
     let mut cluster = Cluster::new(1, Quality::good(), &[false; 20]);
     cluster.world.run_for(Duration::from_secs(5));
     for (id, size) in [("short", 1000), ("long", 2500), ("longest", RECORD_BYTES_MAX)] {
@@ -400,7 +400,7 @@ fn everybody_hears_of_a_change_within_a_moment() {
 
 #[test]
 #[cfg_attr(debug_assertions, ignore = "long")]
-fn who_comes_and_who_comes_back_is_complete_at_once() {
+fn new_and_returning_members_catch_up_immediately() {
     for seed in seeds(5) {
         let mut cluster =
             Cluster::new(seed, Quality::good(), &[true, false, true, false, true, false, true, false]);
@@ -424,7 +424,7 @@ fn who_comes_and_who_comes_back_is_complete_at_once() {
         for at in [6, 7] {
             cluster.leave(at);
             let said = std::mem::take(&mut cluster.said[at].0);
-            let is_gone = |it: &Cluster| !it.catalogs[0].records.contains_key(&*format!("n{at}"));
+            let is_gone = |cluster: &Cluster| !cluster.catalogs[0].records.contains_key(&*format!("n{at}"));
             let since = cluster.world.now();
             while !is_gone(&cluster) {
                 assert!(cluster.world.now().since(since) < Duration::from_secs(1));
@@ -441,7 +441,7 @@ fn who_comes_and_who_comes_back_is_complete_at_once() {
 
 /// The outage is too short to be detected, so peers do not notice the member's return.
 #[test]
-fn who_has_nothing_and_is_started_anew_at_once_knows_the_others_at_once() {
+fn a_quickly_restarted_member_without_records_catches_up_immediately() {
     for seed in seeds(5) {
         let mut cluster = Cluster::new(seed, Quality::good(), &[false; 5]);
         cluster.write(0, "web", Some("blue".into()));
@@ -458,7 +458,7 @@ fn who_has_nothing_and_is_started_anew_at_once_knows_the_others_at_once() {
 }
 
 #[test]
-fn who_is_started_anew_without_services_has_none() {
+fn a_member_restarted_without_services_loses_its_records() {
     let mut cluster = Cluster::new(1, Quality::good(), &[false; 5]);
     cluster.write(0, "web", Some("blue".into()));
     cluster.write(1, "db", Some("red".into()));
@@ -469,10 +469,10 @@ fn who_is_started_anew_without_services_has_none() {
     cluster.world.restart(cluster.hosts[1]);
     cluster.join(1);
     let since = cluster.world.now();
-    let is_known = |it: &mut Cluster| {
+    let is_known = |cluster: &mut Cluster| {
         [0, 2, 3, 4].into_iter().any(|at| {
-            it.look(at);
-            it.catalogs[at].records.contains_key("n1")
+            cluster.look(at);
+            cluster.catalogs[at].records.contains_key("n1")
         })
     };
     while is_known(&mut cluster) {
@@ -484,16 +484,16 @@ fn who_is_started_anew_without_services_has_none() {
 }
 
 #[test]
-fn a_failed_member_is_told_at_once_and_keeps_its_records() {
+fn a_failure_is_reported_immediately_and_the_records_are_kept() {
     let mut cluster = Cluster::new(3, Quality::good(), &[false; 4]);
     cluster.write(1, "web", Some("blue".into()));
     cluster.settle(Duration::from_secs(2));
     let host = cluster.hosts[0];
     cluster.crash(1, Crash::Machine);
     let has_failed = |world: &World| {
-        world
-            .node(host)
-            .is_some_and(|node| node.members().any(|it| &*it.name == "n1" && it.status == Status::Failed))
+        world.node(host).is_some_and(|node| {
+            node.members().any(|member| &*member.name == "n1" && member.status == Status::Failed)
+        })
     };
     assert!(cluster.world.run_until(Duration::from_secs(60), has_failed));
     cluster.look(0);
@@ -507,7 +507,7 @@ fn flap(plant: fn(&mut Services)) -> u64 {
     let mut cluster = Cluster::new(1, Quality::good(), &[false; 10]);
     cluster.world.run_for(Duration::from_secs(5));
     plant(&mut cluster.world.services(cluster.hosts[0]));
-    let sent = |it: &Cluster| it.counters(|node| node.counters().packet_bytes_sent);
+    let sent = |cluster: &Cluster| cluster.counters(|node| node.counters().packet_bytes_sent);
     let before = sent(&cluster);
     for state in 0..1000 {
         cluster.write(0, "web", Some(format!("{state} {}", "x".repeat(500)).into()));
@@ -608,8 +608,8 @@ fn a_large_cluster_at_rest_sends_next_to_nothing() {
     }
     cluster.settle(Duration::from_secs(20));
     cluster.world.run_for(Duration::from_secs(60));
-    let sent = |it: &Cluster| {
-        it.counters(|node| node.counters().packet_bytes_sent + node.counters().stream_bytes_sent)
+    let sent = |cluster: &Cluster| {
+        cluster.counters(|node| node.counters().packet_bytes_sent + node.counters().stream_bytes_sent)
     };
     let before = sent(&cluster);
     cluster.world.run_for(Duration::from_secs(120));
@@ -618,12 +618,12 @@ fn a_large_cluster_at_rest_sends_next_to_nothing() {
 }
 
 #[test]
-fn what_does_not_fit_is_refused_with_what_to_do() {
+fn oversized_writes_are_rejected_with_advice() {
     let mut cluster = Cluster::new(1, Quality::good(), &[false]);
     let mut write = |records| cluster.world.write_services(cluster.hosts[0], records).unwrap();
-    let many = |count: usize| (0..count).map(|it| own(&it.to_string(), Some("x".into()))).collect();
+    let many = |count: usize| (0..count).map(|index| own(&index.to_string(), Some("x".into()))).collect();
     let long = |count: usize| {
-        (0..count).map(|it| own(&it.to_string(), Some(vec![0; RECORD_BYTES_MAX].into()))).collect()
+        (0..count).map(|index| own(&index.to_string(), Some(vec![0; RECORD_BYTES_MAX].into()))).collect()
     };
     for (records, expected) in [
         (vec![own(&"n".repeat(2000), None)], "shorten it"),

@@ -76,7 +76,7 @@ fn a_planted_bug_in_a_large_mix_shrinks_to_a_few_hosts_and_steps() {
 
 #[test]
 #[cfg_attr(debug_assertions, ignore = "long")]
-fn a_sweep_tells_of_a_failure_before_it_shrinks_it() {
+fn a_sweep_reports_a_failure_before_shrinking_it() {
     let runs = AtomicUsize::new(0);
     let told = Mutex::new(Vec::new());
     let counted = |world: &mut World<Watch>| {

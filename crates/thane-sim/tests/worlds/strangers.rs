@@ -131,7 +131,7 @@ impl Saboteur for JoinsWhoeverIsThere {
 }
 
 #[test]
-fn a_member_that_does_not_ask_for_the_name_first_is_found_out() {
+fn skipping_the_name_check_is_caught() {
     for seed in 0..5 {
         let broken = reuse(seed, Some(JoinsWhoeverIsThere::default()));
         assert_eq!(broken.as_deref(), Some("clusters never merge without a join"), "seed {seed}");

@@ -48,7 +48,7 @@ fn every_order_holds_where_packets_are_lost_and_members_crash() {
 
 #[test]
 #[cfg_attr(debug_assertions, ignore = "long")]
-fn topics_go_on_while_a_disk_is_full_and_are_kept_again_afterwards() {
+fn topics_keep_working_on_a_full_disk_and_are_persisted_afterwards() {
     for seed in 0..10 {
         let equip = |world: &mut World, host: HostId| world.add_disk(host, false);
         let mut cluster = Cluster::with(seed, Quality::good(), 3, equip);
@@ -88,7 +88,7 @@ fn topics_go_on_while_a_disk_is_full_and_are_kept_again_afterwards() {
 }
 
 #[test]
-fn who_comes_later_gets_what_is_kept_and_long_messages_are_fetched_once() {
+fn a_late_joiner_gets_the_history_and_fetches_large_messages_once() {
     let mut cluster = Cluster::new(3, Quality::good(), 8);
     cluster.world.crash(cluster.hosts[7], Crash::Process);
     cluster.create(&[("keep", "30")]);
@@ -115,7 +115,7 @@ fn who_comes_later_gets_what_is_kept_and_long_messages_are_fetched_once() {
 /// In an unordered topic, the only sign of a missing message is that other members have it.
 #[test]
 #[cfg_attr(debug_assertions, ignore = "long")]
-fn who_was_cut_off_catches_up_while_others_go_on_publishing() {
+fn a_partitioned_member_catches_up_while_others_keep_publishing() {
     for seed in 0..5 {
         let mut cluster = Cluster::new(seed, Quality::good(), 6);
         cluster.create(&[("order", "none")]);
@@ -134,7 +134,8 @@ fn who_was_cut_off_catches_up_while_others_go_on_publishing() {
         assert_eq!(cluster.told(5), [], "seed {seed}");
         publish(&mut cluster, 150);
         let told = ids(&cluster.told(5));
-        let missing = cluster.published[..20].iter().filter(|it: &&Published| !told.contains(&it.id)).count();
+        let missing =
+            cluster.published[..20].iter().filter(|message: &&Published| !told.contains(&message.id)).count();
         assert_eq!(missing, 0, "seed {seed}: messages sent in the meantime are missing");
     }
 }
@@ -190,7 +191,7 @@ fn the_checker_catches_each_broken_promise() {
 
 /// A member without a disk has a new key after each start, but still gets its own earlier messages from its peers.
 #[test]
-fn a_member_that_starts_anew_gets_its_own_messages_back() {
+fn a_member_that_restarts_empty_gets_its_own_messages_back() {
     for seed in 0..5 {
         let mut cluster: Cluster = Cluster::new(seed, Quality::good(), 3);
         cluster.create(&[("token", "ed25519")]);
@@ -207,7 +208,7 @@ fn a_member_that_starts_anew_gets_its_own_messages_back() {
 }
 
 #[test]
-fn nothing_is_kept_for_longer_than_it_may_even_if_nothing_new_comes() {
+fn messages_expire_even_in_an_idle_topic() {
     let equip = |world: &mut World, host: HostId| world.add_disk(host, false);
     let mut cluster = Cluster::with(0, Quality::good(), 3, equip);
     cluster.create(&[("keep", "2"), ("keep-seconds", "60")]);
@@ -249,7 +250,7 @@ fn a_comparison_that_brings_nothing_writes_no_record() {
 
 /// A virtual machine is rolled back to a memory snapshot, and publishes before or after it has synced with its peers.
 #[test]
-fn a_member_that_goes_back_in_time_loses_nothing_that_it_publishes() {
+fn a_rolled_back_member_loses_nothing_that_it_publishes() {
     for (seed, hears_first) in [(0, false), (1, true), (2, false), (3, true)] {
         let mut cluster = Cluster::new(seed, Quality::good(), 4);
         cluster.create(&[]);
@@ -302,7 +303,7 @@ fn a_member_that_goes_back_in_time_loses_nothing_that_it_publishes() {
 }
 
 #[test]
-fn who_is_not_believed_hears_of_it() {
+fn a_publisher_learns_that_its_key_is_not_trusted() {
     let mut cluster = Cluster::new(0, Quality::good(), 3);
     cluster.create(&[("token", "ed25519")]);
     cluster.world.run_for(Duration::from_secs(2));
@@ -332,7 +333,7 @@ fn who_is_not_believed_hears_of_it() {
 }
 
 #[test]
-fn the_first_message_with_a_new_key_already_names_who_drops_it() {
+fn the_first_publish_with_a_new_key_lists_the_members_that_drop_it() {
     let mut cluster = Cluster::new(0, Quality::good(), 3);
     cluster.create(&[("token", "ed25519")]);
     cluster.world.run_for(Duration::from_secs(2));

@@ -158,7 +158,7 @@ mod tests {
     const JOIN: What = What { part: Part::Join, name: "all know all", unit: "s", more_is_better: false };
 
     #[test]
-    fn a_figure_has_its_median_and_stands_beside_serfs() {
+    fn a_figure_has_a_median_and_a_ratio_to_serf() {
         let mut figures = Figures::default();
         for (kind, value) in [(Kind::Serf, 4.0), (Kind::Thane, 3.0), (Kind::Thane, 1.0), (Kind::Thane, 2.0)] {
             figures.add(JOIN, 10, kind, value);

@@ -63,7 +63,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn numbers_have_three_digits_that_count() {
+    fn numbers_have_three_significant_digits() {
         assert_eq!(
             [0.0123, 0.5, 9.999, 12.34, 99.99, 12_345.6].map(short),
             ["0.012", "0.50", "10.0", "12.3", "100", "12346"]

@@ -77,7 +77,7 @@ fn kill(herd: &mut Herd, rng: &mut SimRng, measured: &mut Measured) -> Result<()
 /// When each agent first logged this event.
 fn times(news: &[News], what: &What) -> BTreeMap<usize, Instant> {
     let mut times = BTreeMap::new();
-    for it in news.iter().filter(|it| it.what == *what) {
+    for it in news.iter().filter(|event| event.what == *what) {
         times.entry(it.agent).or_insert(it.at);
     }
     times

@@ -31,7 +31,7 @@ impl Diary {
     /// When each host first saw this event.
     fn times(&self, what: &What) -> BTreeMap<HostId, Time> {
         let mut times = BTreeMap::new();
-        for (at, host, _) in self.0.iter().filter(|(_, _, it)| it == what) {
+        for (at, host, _) in self.0.iter().filter(|(_, _, seen)| seen == what) {
             times.entry(*host).or_insert(*at);
         }
         times

@@ -114,16 +114,16 @@ impl Chaos {
     fn all_phases(&mut self, wishes: &Wishes) -> Result<()> {
         let (agents, spell) = (self.agents, wishes.spell);
         self.phase("no faults", MayFail::Nobody, Self::events_reach_all)?;
-        self.phase(&format!("20 % of all packets are lost, for {spell:?}"), MayFail::Anybody, |it| {
+        self.phase(&format!("20 % of all packets are lost, for {spell:?}"), MayFail::Anybody, |run| {
             for agent in 0..agents {
                 network::set(agent, Some(&Fault::Loss(20)))?;
             }
-            it.events_reach_all()?;
-            it.pass(spell)
+            run.events_reach_all()?;
+            run.pass(spell)
         })?;
         if network::can_delay()? {
             let title = format!("packets are delayed by 40 ± 20 ms, for {spell:?}");
-            self.phase(&title, MayFail::Nobody, |it| it.delay(spell))?;
+            self.phase(&title, MayFail::Nobody, |run| run.delay(spell))?;
         } else {
             println!("==> skipping packet delay: this kernel has no netem");
         }
@@ -135,21 +135,21 @@ impl Chaos {
             name(3),
             name(2)
         );
-        self.phase(&title, MayFail::Nobody, |it| {
+        self.phase(&title, MayFail::Nobody, |run| {
             network::set(0, Some(&Fault::CutTo(vec![1])))?;
             network::set(3, Some(&Fault::CutTo(vec![2])))?;
-            it.events_reach_all()?;
-            it.pass(spell)
+            run.events_reach_all()?;
+            run.pass(spell)
         })?;
         let title = format!("a partition into two halves, for {:?}", wishes.partition);
-        self.phase(&title, MayFail::OtherHalf(agents / 2), |it| it.partition(wishes.partition))?;
+        self.phase(&title, MayFail::OtherHalf(agents / 2), |run| run.partition(wishes.partition))?;
         for victim in [agents - 2, agents - 1] {
             let title = format!("{} is killed and restarted", name(victim));
-            self.phase(&title, MayFail::Gone(victim), |it| it.kill(victim))?;
+            self.phase(&title, MayFail::Gone(victim), |run| run.kill(victim))?;
         }
         for victim in [2, 3] {
             let title = format!("{} is paused for {STOPPED:?}", name(victim));
-            self.phase(&title, MayFail::Gone(victim), |it| it.stop(victim))?;
+            self.phase(&title, MayFail::Gone(victim), |run| run.stop(victim))?;
         }
         println!(
             "==> skipping clock steps, which would affect the whole machine; `thane sim` covers clock faults"
@@ -385,7 +385,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn only_those_may_be_told_failed_who_cannot_be_reached() {
+    fn only_unreachable_members_may_be_reported_as_failed() {
         let told = |may: MayFail, judge, whom| may.allows(judge, &name(whom), 8);
         assert!(!told(MayFail::Nobody, 0, 1));
         assert!(told(MayFail::Gone(1), 0, 1) && !told(MayFail::Gone(1), 0, 2));

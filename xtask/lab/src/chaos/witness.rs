@@ -245,7 +245,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn what_agents_print_becomes_observations() {
+    fn agent_output_is_parsed_into_observations() {
         let line = r#"{"record":"event","event":"user","ltime":7,"name":"deploy","payload":{"text":"","base64":""},"coalesce":true}"#;
         let event = user_event_in(line).unwrap();
         assert_eq!((event.ltime, &*event.name, event.payload.len()), (7, "deploy", 0));

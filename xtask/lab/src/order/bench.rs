@@ -62,7 +62,7 @@ pub(crate) fn run(mut arguments: Arguments) -> Result<Outcome> {
         return runtime.block_on(replicas::run(program)).map(|()| Outcome::Held);
     }
     let program: PathBuf = program(&given)?;
-    let wants = |part: &str| parts.is_empty() || parts.iter().any(|it: &String| it == part);
+    let wants = |part: &str| parts.is_empty() || parts.iter().any(|name: &String| name == part);
     if wants("rate") {
         runtime.block_on(rate(&program, clients, time))?;
     }

@@ -114,8 +114,10 @@ async fn test(program: &Path, options: &Options) -> Result<Outcome> {
     let mut held = all_caught & report_checks(&history, *patience);
     let (acknowledged, violations) = ledger.finish(*patience).await;
     held &= report(&format!("all members have the same order ({acknowledged} messages)"), &violations);
-    held &=
-        report("the agents survive each fault", &Vec::from_iter(completed.err().map(|it| format!("{it:#}"))));
+    held &= report(
+        "the agents survive each fault",
+        &Vec::from_iter(completed.err().map(|error| format!("{error:#}"))),
+    );
     let counts: Vec<_> = fired.iter().map(|(kind, count)| format!("{} {count}", kind.name())).collect();
     let idle = fired.iter().filter(|(_, count)| **count == 0);
     let idle: Vec<_> = idle.map(|(kind, _)| format!("`{}` never took effect", kind.name())).collect();

@@ -168,7 +168,7 @@ impl Etcd {
         }
         let trailers: http::HeaderMap = answer.trailers().await?.unwrap_or_default();
         let status = trailers.get("grpc-status").map(http::HeaderValue::as_bytes);
-        ensure!(status.is_none_or(|it: &[u8]| it == b"0"), "etcd returned an error: {trailers:?}");
+        ensure!(status.is_none_or(|code: &[u8]| code == b"0"), "etcd returned an error: {trailers:?}");
         Ok(received.split_off(5.min(received.len())))
     }
 }

@@ -70,13 +70,13 @@ impl crate::Peer for Peer {
     }
 
     async fn nodes(&self) -> usize {
-        self.handle.with_chitchat(|it| it.live_nodes().count()).await
+        self.handle.with_chitchat(|chitchat| chitchat.live_nodes().count()).await
     }
 
     async fn write(&self, changes: Vec<(String, String)>) -> Result<()> {
-        let write = |it: &mut chitchat::Chitchat| {
+        let write = |chitchat: &mut chitchat::Chitchat| {
             for (key, value) in &changes {
-                it.self_node_state().set(key, value);
+                chitchat.self_node_state().set(key, value);
             }
         };
         self.handle.with_chitchat(write).await;
@@ -84,15 +84,15 @@ impl crate::Peer for Peer {
     }
 
     async fn has(&self, key: &str, value: &str) -> bool {
-        let has = |it: &mut chitchat::Chitchat| {
-            it.node_states().values().any(|state| state.get(key) == Some(value))
+        let has = |chitchat: &mut chitchat::Chitchat| {
+            chitchat.node_states().values().any(|state| state.get(key) == Some(value))
         };
         self.handle.with_chitchat(has).await
     }
 
     async fn count(&self) -> usize {
-        let count = |it: &mut chitchat::Chitchat| {
-            it.node_states().values().map(chitchat::NodeState::num_key_values).sum()
+        let count = |chitchat: &mut chitchat::Chitchat| {
+            chitchat.node_states().values().map(chitchat::NodeState::num_key_values).sum()
         };
         self.handle.with_chitchat(count).await
     }

@@ -53,13 +53,13 @@ fn main() -> Result<()> {
         println!("  {what:58} {:>12} {:>12}", show(&all[0]), show(&all[1]));
     };
     line("", &|it| it.name.to_owned());
-    line("all have a change of 200 bytes after, in the median", &|it| {
-        format!("{:.0} ms", it.all_have_it.as_secs_f64() * 1e3)
+    line("all have a change of 200 bytes after, in the median", &|results| {
+        format!("{:.0} ms", results.all_have_it.as_secs_f64() * 1e3)
     });
-    line("a node at rest sends, each second", &|it| format!("{:.0} B", it.idle));
-    line("a change costs each node, beside that", &|it| format!("{:.0} B", it.change));
-    line("all have 10 MB that one of them wrote after", &|it| seconds(it.all_have_all));
-    line("a new node has 10 MB after", &|it| seconds(it.joiner));
+    line("a node at rest sends, each second", &|results| format!("{:.0} B", results.idle));
+    line("a change costs each node, beside that", &|results| format!("{:.0} B", results.change));
+    line("all have 10 MB that one of them wrote after", &|results| seconds(results.all_have_all));
+    line("a new node has 10 MB after", &|results| seconds(results.joiner));
     Ok(())
 }
 

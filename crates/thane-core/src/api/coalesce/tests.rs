@@ -85,7 +85,7 @@ fn shown(events: &[CoalescedEvent]) -> Vec<(&'static str, Vec<String>)> {
 }
 
 #[test]
-fn members_are_told_as_recorded() {
+fn member_events_match_the_recordings() {
     let recorded = recorded();
     let cases = recorded["member"].as_array().unwrap();
     assert_eq!(cases.len(), 6);
@@ -138,7 +138,7 @@ fn members_are_told_as_recorded() {
 }
 
 #[test]
-fn user_events_are_told_as_recorded() {
+fn user_events_match_the_recordings() {
     let recorded = recorded();
     let cases = recorded["user"].as_array().unwrap();
     assert_eq!(cases.len(), 3);
@@ -228,7 +228,7 @@ fn events_wait_for_quiet_and_never_longer_than_the_period() {
 }
 
 #[test]
-fn a_member_that_fails_and_returns_within_the_window_is_not_told() {
+fn a_member_that_fails_and_returns_within_the_window_is_not_reported() {
     let mut coalescer = both();
     coalescer.push(at(0), member_event("member-join", "a", ""));
     assert_eq!(polled(&mut coalescer, at(1000)).len(), 1);
@@ -263,7 +263,7 @@ fn moved(mut event: Event, ip: &str) -> Event {
 }
 
 #[test]
-fn a_listener_hears_what_differs_from_what_it_was_told() {
+fn a_listener_receives_only_the_changes_since_the_last_report() {
     let (join, leave, failed, update, reap) =
         ("member-join", "member-leave", "member-failed", "member-update", "member-reap");
     // Each case lists the earlier events for `a`, the events within one window, and the expected output.
@@ -299,7 +299,7 @@ fn a_listener_hears_what_differs_from_what_it_was_told() {
 }
 
 #[test]
-fn who_takes_over_an_address_joins_after_the_one_who_had_it_has_gone() {
+fn a_member_that_takes_over_an_address_joins_after_its_former_holder_is_gone() {
     let mut coalescer = both();
     for (name, ip) in [("old", "10.0.0.1"), ("other", "10.0.0.2")] {
         coalescer.push(Time::ZERO, moved(member_event("member-join", name, "web"), ip));
@@ -320,7 +320,7 @@ fn who_takes_over_an_address_joins_after_the_one_who_had_it_has_gone() {
 }
 
 #[test]
-fn after_events_were_missed_the_difference_is_told() {
+fn the_difference_is_reported_after_events_were_missed() {
     let mut coalescer = both();
     for name in ["stays", "fails", "changes", "moves", "is-forgotten"] {
         coalescer.push(Time::ZERO, member_event("member-join", name, "1"));
@@ -391,7 +391,7 @@ impl Listener {
 proptest::proptest! {
     /// Generates arbitrary histories of four members on three addresses, split into windows at arbitrary points.
     #[test]
-    fn whoever_applies_what_it_is_told_ends_with_the_truth(
+    fn a_listener_that_applies_every_event_ends_with_the_correct_list(
         steps in proptest::collection::vec((0..4_usize, 0..8_u8, 0..3_u8, proptest::bool::weighted(0.2)), 0..120)
     ) {
         let mut coalescer = both();

@@ -58,7 +58,7 @@ fn turned_round(got: &[String], wanted: &[String], lengths: &BTreeMap<String, us
 /// briefly, so an older message can appear newer. In those steps, our queue returns a different message of the same
 /// length.
 #[test]
-fn every_recorded_trace_of_memberlist_is_ours_too() {
+fn the_queue_matches_every_recorded_memberlist_trace() {
     let all: Value = serde_json::from_str(include_str!("../../../tests/vectors/gossip/queue.json")).unwrap();
     let (mut steps, mut odd_steps) = (0, 0);
     for trace in all["traces"].as_array().unwrap() {
@@ -100,7 +100,7 @@ fn every_recorded_trace_of_memberlist_is_ours_too() {
 }
 
 #[test]
-fn every_recorded_selection_of_serf_is_ours_too() {
+fn the_queue_matches_every_recorded_serf_selection() {
     let all: Value =
         serde_json::from_str(include_str!("../../../tests/vectors/serf/broadcast_selection.json")).unwrap();
     let cases = all["cases"].as_array().unwrap();
@@ -207,7 +207,7 @@ fn an_escort_goes_in_front_and_behind_and_counts_with_its_message() {
 }
 
 #[test]
-fn in_a_hurry_the_oldest_go_first_and_for_good() {
+fn a_rush_takes_the_oldest_messages_and_removes_them() {
     let mut queue = BroadcastQueue::new(Seed::from(0));
     for at in 0..6 {
         let message = message(&format!("m{at}"), 10 + at);

@@ -62,7 +62,7 @@ pub(super) fn check_caller(
 /// Sends a request to the topics layer, which holds the members' keys.
 fn ask_topics(cx: &mut LayerContext<'_>, request: Request) -> Option<Reply> {
     let command = TopicCommand::Authority(request);
-    match cx.call(topics::NUMBER, |it, cx| execute(it, cx, command))? {
+    match cx.call(topics::NUMBER, |layer, cx| execute(layer, cx, command))? {
         Ok(TopicAnswer::Authority(reply)) => Some(reply),
         _ => None,
     }
@@ -71,7 +71,7 @@ fn ask_topics(cx: &mut LayerContext<'_>, request: Request) -> Option<Reply> {
 /// Returns whether a stream comes from another member's address instead of the caller's. An unknown address is
 /// acceptable, since a caller behind NAT can come from anywhere.
 fn is_elsewhere(cx: &LayerContext<'_>, stream: StreamId, id: MemberId) -> bool {
-    let peer = cx.cx.streams.get(&stream).map(|it| it.peer().ip().to_canonical());
+    let peer = cx.cx.streams.get(&stream).map(|open| open.peer().ip().to_canonical());
     let Some(from) = peer else { return true };
     let is_at = |entry: &Entry| entry.addr().ip() == from || entry.reached_at().ip() == from;
     // A process on the same machine may call from any of its addresses.

@@ -79,7 +79,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_replica_that_has_seen_lost_commands_is_found_out() {
+    fn a_replica_that_has_seen_lost_commands_is_detected() {
         let mut epochs = Epochs::default();
         epochs.begin(Epoch { id: 7, first: 1 }, 0);
         // The voters roll back to revision 5, and continue with another leader.

@@ -74,18 +74,18 @@ fn store() -> ConsistentStore {
 }
 
 fn hex(bytes: &[u8]) -> String {
-    bytes.iter().map(|it| format!("{it:02x}")).collect::<Vec<_>>().concat()
+    bytes.iter().map(|byte| format!("{byte:02x}")).collect::<Vec<_>>().concat()
 }
 
 fn bytes(hex: &str) -> Bytes {
-    let digits: Vec<u32> = hex.chars().filter_map(|it| it.to_digit(16)).collect();
+    let digits: Vec<u32> = hex.chars().filter_map(|digit| digit.to_digit(16)).collect();
     digits.as_chunks::<2>().0.iter().map(|[high, low]| (high << 4 | low) as u8).collect()
 }
 
 #[test]
 fn commands_of_the_first_version_are_read() {
-    assert_eq!(commands().map(|it| hex(&it.encode())), COMMANDS);
-    assert_eq!(COMMANDS.map(|it| Command::decode(&bytes(it))), commands().map(Ok));
+    assert_eq!(commands().map(|command| hex(&command.encode())), COMMANDS);
+    assert_eq!(COMMANDS.map(|encoded| Command::decode(&bytes(encoded))), commands().map(Ok));
 }
 
 #[test]

@@ -98,7 +98,7 @@ impl FromStr for SessionId {
 
     fn from_str(text: &str) -> Result<Self, NoSessionId> {
         let mut bytes = [0; 16];
-        let digits: Vec<u8> = text.bytes().filter(|it| *it != b'-').collect();
+        let digits: Vec<u8> = text.bytes().filter(|byte| *byte != b'-').collect();
         let has_form = text.len() == 36 && [8, 13, 18, 23].iter().all(|at| text.as_bytes()[*at] == b'-');
         if !has_form || digits.len() != 32 || !digits.iter().all(u8::is_ascii_hexdigit) {
             return Err(NoSessionId);
@@ -117,7 +117,9 @@ impl Session {
         self.lease_ms <= LEASE_MS_MAX
             && self.lock_delay_ms <= LEASE_MS_MAX
             && self.checks.len() <= CHECKS_MAX
-            && names.into_iter().all(|it| it.len() <= NAME_BYTES_MAX && !it.chars().any(char::is_control))
+            && names
+                .into_iter()
+                .all(|name| name.len() <= NAME_BYTES_MAX && !name.chars().any(char::is_control))
     }
 }
 
@@ -151,7 +153,7 @@ impl ConsistentStore {
         for key in &changed {
             let released = self.pairs.get(key).filter(|_| session.on_end == OnEnd::Release).cloned();
             let revision = self.revision;
-            self.replace(key, released.map(|it| Pair { holder: None, modified: revision, ..it }));
+            self.replace(key, released.map(|pair| Pair { holder: None, modified: revision, ..pair }));
             if session.lock_delay_ms >= LOCK_DELAY_MS_MIN && self.delays.len() < DELAYS_MAX {
                 let delay = LockDelay { since: revision, lasts_ms: session.lock_delay_ms };
                 self.delays.insert(Arc::clone(key), delay);

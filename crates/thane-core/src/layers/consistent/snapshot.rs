@@ -79,7 +79,7 @@ impl ConsistentStore {
             ..Self::default()
         };
         for pair in pairs {
-            if pair.holder.is_some_and(|it| !store.sessions.contains_key(&it.session)) {
+            if pair.holder.is_some_and(|holder| !store.sessions.contains_key(&holder.session)) {
                 return Err(DecodeError::Malformed("a lock is held by a session that does not exist").into());
             }
             let key = pair.key.clone();

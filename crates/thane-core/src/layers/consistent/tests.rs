@@ -65,7 +65,7 @@ fn a_lock_has_one_holder_and_fences_only_rise() {
 }
 
 #[test]
-fn a_session_that_ends_gives_up_its_locks_and_they_rest_for_a_while() {
+fn ending_a_session_releases_its_locks_after_a_delay() {
     for (on_end, is_there) in [(OnEnd::Release, true), (OnEnd::Delete, false)] {
         let mut replica = Replica::default();
         replica.open(A, on_end, 15_000);
@@ -137,7 +137,7 @@ fn a_transaction_does_everything_or_nothing() {
     let Outcome::Refused(refusals) = replica.run(&Command::Transact(steps.clone())).outcome else {
         panic!("one of its steps must fail")
     };
-    let refused: Vec<_> = refusals.iter().map(|it| (it.step, it.why)).collect();
+    let refused: Vec<_> = refusals.iter().map(|refusal| (refusal.step, refusal.why)).collect();
     assert_eq!(refused, [(4, Why::Missing), (5, Why::Exists)]);
     assert_eq!(ConsistentStore { revision: before.revision, ..replica.0.clone() }, before);
     let applied = replica.run(&Command::Transact(steps[..4].to_vec()));
@@ -158,7 +158,8 @@ fn what_exceeds_a_limit_is_refused_and_locks_can_still_be_given_up() {
     assert_eq!(replica.step(put("a", &format!("{long}x"), None)), Err(Why::Invalid));
     let many = vec![Step::GetTree("".into()); LARGE_STEPS_MAX + 1];
     assert!(matches!(replica.run(&Command::Transact(many)).outcome, Outcome::Refused(_)));
-    let filled = (0..1000).take_while(|it| replica.step(put(&it.to_string(), &long, None)).is_ok()).count();
+    let filled =
+        (0..1000).take_while(|index| replica.step(put(&index.to_string(), &long, None)).is_ok()).count();
     assert_eq!(filled, BYTES_MAX / (VALUE_BYTES_MAX + limits::PAIR_COST + 3));
     assert_eq!(replica.step(put("one more", &long, None)), Err(Why::Full));
     assert!(replica.step(release("lock", A)).is_ok());
@@ -259,7 +260,7 @@ proptest! {
                     differing.push(Arc::clone(&pair.key));
                 }
             }
-            prop_assert!(differing.iter().all(|it| applied.changed.contains(it)), "{differing:?} {applied:?}");
+            prop_assert!(differing.iter().all(|key| applied.changed.contains(key)), "{differing:?} {applied:?}");
         }
         prop_assert_eq!(&replica.0, &other.0);
         prop_assert_eq!(&ConsistentStore::decode(&replica.0.encode()).unwrap(), &replica.0);

@@ -73,10 +73,10 @@ impl Transaction<'_> {
         match step {
             Step::Put { key, value, flags, expects } => {
                 let former = self.store.pairs.get(key);
-                if expects.is_some_and(|it| it != former.map_or(0, |former| former.modified)) {
+                if expects.is_some_and(|expected| expected != former.map_or(0, |former| former.modified)) {
                     return Err(Why::Changed);
                 }
-                let (count, holder) = former.map_or((0, None), |it| (it.lock_index, it.holder));
+                let (count, holder) = former.map_or((0, None), |pair| (pair.lock_index, pair.holder));
                 self.write(&Written { key, value, flags: *flags }, count, holder)
             }
             Step::Acquire { key, value, flags, session } => {
@@ -87,7 +87,7 @@ impl Transaction<'_> {
                     return Err(Why::NoSession(*session));
                 }
                 let former = self.store.pairs.get(key);
-                let (count, holder) = former.map_or((0, None), |it| (it.lock_index, it.holder));
+                let (count, holder) = former.map_or((0, None), |pair| (pair.lock_index, pair.holder));
                 let (count, holder) = match holder {
                     Some(holder) if holder.session == *session => (count, holder),
                     Some(_) => return Err(Why::Held),
@@ -97,13 +97,13 @@ impl Transaction<'_> {
             }
             Step::Release { key, value, flags, session } => {
                 let former = self.store.pairs.get(key);
-                let held = former.filter(|it| it.holder.is_some_and(|it| it.session == *session));
+                let held = former.filter(|pair| pair.holder.is_some_and(|holder| holder.session == *session));
                 let count = held.ok_or(Why::NotHeld)?.lock_index;
                 self.write(&Written { key, value, flags: *flags }, count, None)
             }
             Step::Delete { key, expects } => {
                 let Some(former) = self.store.pairs.get(key) else { return Ok(()) };
-                if expects.is_some_and(|it| it != former.modified) {
+                if expects.is_some_and(|expected| expected != former.modified) {
                     return Err(Why::Changed);
                 }
                 self.replace(key, None);
@@ -111,7 +111,7 @@ impl Transaction<'_> {
             }
             Step::DeleteTree(prefix) => {
                 let keys: Vec<Arc<str>> =
-                    self.store.list(prefix, None).map(|it| Arc::clone(&it.key)).collect();
+                    self.store.list(prefix, None).map(|pair| Arc::clone(&pair.key)).collect();
                 for key in keys {
                     self.replace(&key, None);
                 }

@@ -241,7 +241,9 @@ impl Replica {
     /// Whether a full comparison with a member of this cluster is in progress.
     pub(super) fn is_comparing(&self) -> bool {
         let mut sessions = self.anti_entropy.sessions.iter();
-        sessions.any(|(stream, it)| it.about == Purpose::All && !self.imports.is_from_other_cell(*stream))
+        sessions.any(|(stream, session)| {
+            session.about == Purpose::All && !self.imports.is_from_other_cell(*stream)
+        })
     }
 
     /// Records that another replica has the same digests.
@@ -604,7 +606,7 @@ impl Replica {
                         });
                     }
                 }
-                Part::Dead(refs) => refs.into_iter().for_each(|it| self.accept_deletion(contents, it)),
+                Part::Dead(refs) => refs.into_iter().for_each(|write| self.accept_deletion(contents, write)),
                 other => self.consider(contents, &other, &mut steps),
             }
         }
@@ -645,18 +647,19 @@ impl Replica {
                 }
                 let Difference { ours, theirs } = compare(contents, *span, theirs);
                 steps.extend(ours.into_iter().map(Step::Give));
-                steps.extend(theirs.into_iter().filter_map(|it| self.want(it)));
+                steps.extend(theirs.into_iter().filter_map(|write| self.want(write)));
             }
             Part::Offer(theirs) => {
-                let new = theirs.iter().filter(|it| find(contents, **it).is_none());
-                steps.extend(new.filter_map(|it| self.want(*it)));
+                let new = theirs.iter().filter(|write| find(contents, **write).is_none());
+                steps.extend(new.filter_map(|write| self.want(*write)));
             }
             Part::Want(refs) => {
                 // A write that was offered before this machine was rolled back may be neither present nor deleted.
-                let is_gone = |it: &WriteRef| self.seen.has(it.dot) && !self.identity.is_reused(it.dot);
-                let answer = |it: &WriteRef| match find(contents, *it) {
-                    Some(_) => Some(Step::Send(*it)),
-                    None => is_gone(it).then_some(Step::Dead(*it)),
+                let is_gone =
+                    |write: &WriteRef| self.seen.has(write.dot) && !self.identity.is_reused(write.dot);
+                let answer = |write: &WriteRef| match find(contents, *write) {
+                    Some(_) => Some(Step::Send(*write)),
+                    None => is_gone(write).then_some(Step::Dead(*write)),
                 };
                 steps.extend(refs.iter().filter_map(answer));
             }
@@ -752,7 +755,7 @@ impl Session {
     /// Writes as many pending steps as fit in one message.
     fn write_next(&mut self, contents: &Contents, message: &mut Message) {
         let wanted = &mut self.wanted;
-        write_steps(contents, &mut self.todo, message, |it| _ = wanted.insert(it));
+        write_steps(contents, &mut self.todo, message, |write| _ = wanted.insert(write));
     }
 }
 

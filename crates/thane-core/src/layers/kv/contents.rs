@@ -145,7 +145,7 @@ impl Contents {
         self.sums.add(hash, write.dot.digest());
         let new = if let Some(writes) = self.keys.get_mut(key) {
             let place = (write.what.place(), write.age());
-            let at = writes.partition_point(|it| (it.what.place(), it.age()) < place);
+            let at = writes.partition_point(|other| (other.what.place(), other.age()) < place);
             let before = clashes_at(writes, at);
             writes.insert(at, write);
             self.clashes = self.clashes + clashes_at(writes, at) + clashes_at(writes, at + 1) - before;
@@ -282,7 +282,7 @@ mod tests {
     }
 
     #[test]
-    fn clashes_are_counted_whatever_comes_and_goes() {
+    fn conflicts_are_counted_across_insertions_and_removals() {
         let mut contents = Contents::default();
         let writes: Vec<_> = [
             Payload::register(b"blue"),
@@ -321,7 +321,7 @@ mod tests {
     }
 
     #[test]
-    fn only_so_many_values_stay_in_one_place() {
+    fn concurrent_values_per_slot_are_limited() {
         let mut contents = Contents::default();
         for number in 1..=CONFLICTS_MAX as u64 {
             contents.add("key", write(number, Payload::register(b"")));
@@ -332,7 +332,7 @@ mod tests {
     }
 
     #[test]
-    fn ranges_have_the_same_numbers_whether_they_are_kept_or_reckoned() {
+    fn stored_and_computed_range_hashes_are_equal() {
         let mut contents = Contents::default();
         for number in 1..3000 {
             contents.add(&format!("key {number}"), write(number, Payload::register(b"")));
@@ -348,7 +348,7 @@ mod tests {
     }
 
     #[test]
-    fn what_ends_is_found_in_time() {
+    fn expired_leases_are_found_on_time() {
         let mut contents = Contents::default();
         let at = |seconds| Time::from_start(Duration::from_secs(seconds));
         for until in [30, 10, 20] {

@@ -145,7 +145,7 @@ mod tests {
     }
 
     #[test]
-    fn the_newest_value_is_shown_and_the_others_are_told() {
+    fn the_newest_value_wins_and_the_others_are_listed_as_siblings() {
         let register = |text: &'static str| Value::Register(Bytes::from_static(text.as_bytes()));
         let found =
             entry(&[Payload::register(b"old"), Payload::register(b"new"), Payload::register(b"newest")]);

@@ -44,11 +44,11 @@ impl Drawn {
     }
 
     fn refs(&mut self) -> Vec<WriteRef> {
-        self.list(|it| WriteRef { hash: it.number(), dot: it.dot() })
+        self.list(|drawn| WriteRef { hash: drawn.number(), dot: drawn.dot() })
     }
 
     fn prints(&mut self) -> Vec<(u64, u64)> {
-        self.list(|it| (it.number(), it.number()))
+        self.list(|drawn| (drawn.number(), drawn.number()))
     }
 
     fn sums(&mut self) -> Vec<u64> {
@@ -73,7 +73,7 @@ impl Drawn {
             6 => Part::Fingerprints { writer: self.number(), prints: self.prints() },
             7 => Part::Known { writer: self.number(), prints: self.prints() },
             8 => Part::VersionVectorHashes(self.sums()),
-            9 => Part::VersionVector(self.list(|it| (it.number(), it.intervals()))),
+            9 => Part::VersionVector(self.list(|drawn| (drawn.number(), drawn.intervals()))),
             10 => Part::Hashes { span: self.span(), sums: self.sums() },
             11 => Part::Dots { span: self.span(), refs: self.refs() },
             12 => Part::Copy { from: self.number(), until: self.number() },
@@ -106,7 +106,7 @@ impl Drawn {
 
 #[test]
 fn messages_keep_their_bytes() {
-    let draw = |it: &mut Drawn| (it.text(), vec![it.store_part(), it.store_part()]);
+    let draw = |drawn: &mut Drawn| (drawn.text(), vec![drawn.store_part(), drawn.store_part()]);
     let write = |(by, parts): &(String, Vec<Part>)| {
         let mut message = Message::by(by);
         for part in parts {
@@ -120,15 +120,16 @@ fn messages_keep_their_bytes() {
 
 #[test]
 fn commands_keep_their_bytes() {
-    let draw = |it: &mut Drawn| match it.below(5) {
-        0 => KvCommand::Begin { epoch: it.number() },
-        1 => KvCommand::Restore { rows: it.list(|it| (it.bytes(), it.bytes())) },
+    let draw = |drawn: &mut Drawn| match drawn.below(5) {
+        0 => KvCommand::Begin { epoch: drawn.number() },
+        1 => KvCommand::Restore { rows: drawn.list(|drawn| (drawn.bytes(), drawn.bytes())) },
         2 => KvCommand::Keep,
         3 => KvCommand::Status,
-        _ => KvCommand::Write { now: it.number(), edits: it.list(Drawn::edit) },
+        _ => KvCommand::Write { now: drawn.number(), edits: drawn.list(Drawn::edit) },
     };
     assert_eq!(hash_of(draw, KvCommand::encode, KvCommand::decode), 0x7c0b_23de_d732_db93);
-    let draw = |it: &mut Drawn| OnDisk { number: it.number(), failed: it.number(), reason: it.text() };
-    let hash = hash_of(draw, |it| it.encode().into(), |bytes| OnDisk::decode(bytes));
+    let draw =
+        |drawn: &mut Drawn| OnDisk { number: drawn.number(), failed: drawn.number(), reason: drawn.text() };
+    let hash = hash_of(draw, |on_disk| on_disk.encode().into(), |bytes| OnDisk::decode(bytes));
     assert_eq!(hash, 0x8c0e_818b_c8fc_308c);
 }

@@ -126,7 +126,7 @@ mod tests {
     }
 
     #[test]
-    fn numbers_of_ranges_are_those_of_their_keys() {
+    fn range_hashes_are_the_sums_of_their_key_hashes() {
         let keys =
             || (0..5000_u64).map(|key| (crate::util::digest::mix(key), crate::util::digest::mix(!key)));
         let mut sums = HashTree::default();

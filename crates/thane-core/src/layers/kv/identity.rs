@@ -127,14 +127,14 @@ impl Author {
         self.replaced(replaces);
         let Some(write) = write else { return };
         let ours = replaces.iter().filter(|dot| dot.writer == self.writer);
-        let continued = present
-            .iter()
-            .find(|it| it.what.kind() == Some(Kind::Counter) && ours.clone().any(|dot| *dot == it.dot));
+        let continued = present.iter().find(|earlier| {
+            earlier.what.kind() == Some(Kind::Counter) && ours.clone().any(|dot| *dot == earlier.dot)
+        });
         let own = OwnWrite {
             key: Arc::clone(key),
             print: print_of(hash_of(key), write),
             write: Some(write.clone()),
-            before: continued.map(|it| (it.dot.number, it.what.count())),
+            before: continued.map(|earlier| (earlier.dot.number, earlier.what.count())),
         };
         self.bytes += write.what.len();
         self.recent.insert(write.dot.number, own);
@@ -156,7 +156,7 @@ impl Author {
     /// The numbers in a part of a message that another process has used under this writer id.
     fn foreign_in(&self, part: &Part) -> Vec<u64> {
         let refs = |refs: &[WriteRef]| {
-            let foreign = refs.iter().filter(|it| self.is_foreign(it.dot, Some((it.hash, KEY))));
+            let foreign = refs.iter().filter(|write| self.is_foreign(write.dot, Some((write.hash, KEY))));
             foreign.map(|it| it.dot.number).collect()
         };
         let write = |key: &str, write: &Write| {
@@ -169,10 +169,12 @@ impl Author {
                 let replaced = change.replaced().filter(|(dot, print)| {
                     self.is_foreign(*dot, (*print != 0).then_some((u64::from(*print), !KEY)))
                 });
-                let written = change.write.iter().filter_map(|it| write(&change.key, it));
+                let written = change.write.iter().filter_map(|written| write(&change.key, written));
                 written.chain(replaced.map(|(dot, _)| dot.number)).collect()
             }
-            Part::Writes { key, writes, .. } => writes.iter().filter_map(|it| write(key, it)).collect(),
+            Part::Writes { key, writes, .. } => {
+                writes.iter().filter_map(|written| write(key, written)).collect()
+            }
             Part::Notice { id, .. } if self.is_foreign(id.dot, None) => vec![id.dot.number],
             Part::Dots { refs: it, .. } | Part::Offer(it) | Part::Dead(it) | Part::Want(it) => refs(it),
             Part::VersionVector(writers) => {
@@ -182,7 +184,7 @@ impl Author {
             Part::Known { writer, prints } => {
                 let dot = |number| Dot { writer: *writer, number };
                 let print = |print| (print != UNKNOWN).then_some((print, u64::MAX));
-                let foreign = prints.iter().filter(|(at, it)| self.is_foreign(dot(*at), print(*it)));
+                let foreign = prints.iter().filter(|(at, theirs)| self.is_foreign(dot(*at), print(*theirs)));
                 foreign.map(|(number, _)| *number).collect()
             }
             _ => Vec::new(),
@@ -320,7 +322,7 @@ impl Identity {
     pub(super) fn objection(&self, writer: u64, prints: &[(u64, u64)]) -> Option<Part> {
         let known = |number| Some((number, *self.prints.all.get(&Dot { writer, number })?));
         let mut others: Vec<_> =
-            prints.iter().filter_map(|it| known(it.0).filter(|known| known != it)).collect();
+            prints.iter().filter_map(|theirs| known(theirs.0).filter(|known| known != theirs)).collect();
         let highest = prints.last().map_or(0, |(number, _)| *number);
         let beyond = Dot { writer, number: highest.saturating_add(1) }..=Dot { writer, number: u64::MAX };
         others.extend(self.prints.all.range(beyond).next_back().map(|(dot, print)| (dot.number, *print)));
@@ -356,7 +358,7 @@ impl Replica {
     /// Applies a local change.
     pub(super) fn write(&mut self, cx: &mut LayerContext<'_>, contents: &mut Contents, mut change: Change) {
         let (hash, present) = (hash_of(&change.key), contents.get(&change.key));
-        let print = |(dot, print)| match present.iter().find(|it| it.dot == dot) {
+        let print = |(dot, print)| match present.iter().find(|write| write.dot == dot) {
             Some(write) => short(print_of(hash, write)),
             None => print,
         };
@@ -428,7 +430,8 @@ impl Replica {
         let enough = WITNESSES.min(cx.members().len().saturating_sub(1));
         for part in parts {
             let Part::Known { writer, prints } = part else { continue };
-            let Some(reused) = self.identity.reused.as_mut().filter(|it| it.author.writer == *writer) else {
+            let Some(reused) = self.identity.reused.as_mut().filter(|reused| reused.author.writer == *writer)
+            else {
                 continue;
             };
             reused.known.extend(prints);
@@ -452,7 +455,7 @@ impl Replica {
             Some(own) => own.print != *print,
             None => false,
         };
-        foreign.extend(known.iter().filter(|it| is_foreign(it)).map(|(number, _)| *number));
+        foreign.extend(known.iter().filter(|entry| is_foreign(entry)).map(|(number, _)| *number));
         let (Some(first), Some(end)) = (foreign.first().copied(), foreign.last().copied()) else { return };
         // Both histories contain everything up to the last write on which they agree.
         let agreed = author.recent.range(..first).rev().find(|(number, own)| is_ours(**number, own));
@@ -512,7 +515,7 @@ impl Replica {
             return;
         }
         let is_by = |writes: &[Write], writer| {
-            writes.iter().any(|it| it.dot.writer == writer && it.what.kind() == Some(Kind::Counter))
+            writes.iter().any(|write| write.dot.writer == writer && write.what.kind() == Some(Kind::Counter))
         };
         let twice = std::mem::take(&mut self.identity.twice);
         let (found, open) =

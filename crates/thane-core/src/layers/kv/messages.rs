@@ -348,7 +348,7 @@ mod tests {
     }
 
     #[test]
-    fn keys_are_texts_that_can_be_shown() {
+    fn keys_must_be_printable_strings() {
         for (key, is_good) in
             [("config/color", true), ("é ü", true), ("", false), ("a\nb", false), ("a\0", false)]
         {

@@ -437,7 +437,7 @@ impl Replica {
         (hops, id, hash): (u32, ChangeId, Option<u64>),
     ) {
         let is_here = |hash: u64| {
-            contents.within(hash..=hash).any(|(_, _, writes)| writes.iter().any(|it| it.dot == id.dot))
+            contents.within(hash..=hash).any(|(_, _, writes)| writes.iter().any(|write| write.dot == id.dot))
         };
         let is_known = if id.deletes {
             self.seen.has(id.dot) && !hash.is_some_and(is_here)

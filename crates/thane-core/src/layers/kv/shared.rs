@@ -110,7 +110,10 @@ impl Imports {
 
     /// Returns the slot that records a change to this key, if the change should be gossiped.
     pub(super) fn of(&mut self, key: &Arc<str>) -> Option<&mut Import> {
-        let changes = self.changes.as_mut().filter(|it| it.len() < IMPORTS_MAX || it.contains_key(key))?;
+        let changes = self
+            .changes
+            .as_mut()
+            .filter(|changes| changes.len() < IMPORTS_MAX || changes.contains_key(key))?;
         Some(changes.entry(Arc::clone(key)).or_default())
     }
 }

@@ -91,7 +91,7 @@ impl VersionVector {
 
     /// Adds a set of a writer's numbers. Returns true if any of them is new.
     pub(crate) fn add_all(&mut self, writer: u64, numbers: &IntervalSet) -> bool {
-        self.change(writer, |seen| numbers.ranges().iter().cloned().for_each(|it| seen.add(it)))
+        self.change(writer, |seen| numbers.ranges().iter().cloned().for_each(|range| seen.add(range)))
     }
 
     /// Marks dots as unseen.
@@ -155,7 +155,7 @@ mod tests {
     proptest! {
         /// The hashes depend only on the dots, not on the order in which they were added.
         #[test]
-        fn the_same_writes_give_the_same_numbers(
+        fn the_same_writes_give_the_same_hashes(
             mut dots in prop::collection::vec((0_u64..5, 1_u64..40), 1..60),
             turn in 0_usize..60,
         ) {
@@ -183,7 +183,7 @@ mod tests {
 
     /// Otherwise replicas would compare forever.
     #[test]
-    fn what_there_is_no_room_for_is_never_news() {
+    fn a_dot_that_cannot_be_stored_never_counts_as_new() {
         let mut seen = VersionVector::default();
         for number in 1..=GAPS_MAX as u64 {
             assert!(seen.add(Dot { writer: 1, number: 2 * number + 1 }));

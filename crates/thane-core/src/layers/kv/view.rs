@@ -251,7 +251,7 @@ mod tests {
     }
 
     #[test]
-    fn a_watch_tells_the_state_and_then_each_change() {
+    fn a_watch_reports_the_state_and_then_each_change() {
         let view = View::default();
         put(&view, "config/a", 1);
         put(&view, "other", 2);
@@ -272,7 +272,7 @@ mod tests {
     }
 
     #[test]
-    fn the_end_of_a_conflict_is_no_news_to_those_who_want_changes() {
+    fn a_change_watch_ignores_the_end_of_a_conflict() {
         let view = View::default();
         put(&view, "a", 1);
         let (mut all, mut news) = (view.watch("").unwrap(), view.watch_changes("").unwrap());
@@ -296,7 +296,8 @@ mod tests {
         assert_eq!(view.list("key/", Some("key/00003"), 1)[0].key, "key/00004".into());
         assert_eq!(view.list("key/", Some("a"), 1)[0].key, "key/00001".into());
         let mut watch = view.watch("key/").unwrap();
-        let told = std::iter::from_fn(|| Some(next(&mut watch)).filter(|it| it != "Some(Complete)")).count();
+        let told =
+            std::iter::from_fn(|| Some(next(&mut watch)).filter(|update| update != "Some(Complete)")).count();
         assert_eq!(told as u64, count);
     }
 }

@@ -73,7 +73,8 @@ impl Watches {
 
     /// Wakes only the watches that cover the key.
     fn wake(&mut self, key: &str, is_news: bool) {
-        let wants = |it: &&mut Waiting| key.starts_with(&it.prefix) && (it.wanted == Wanted::All || is_news);
+        let wants =
+            |watch: &&mut Waiting| key.starts_with(&watch.prefix) && (watch.wanted == Wanted::All || is_news);
         for waiting in self.all.values_mut().filter(wants) {
             if !waiting.has_missed {
                 waiting.changed.insert(key.into());
@@ -140,7 +141,7 @@ mod tests {
     }
 
     #[test]
-    fn who_never_reads_costs_no_more_than_the_limit() {
+    fn an_unread_watch_stays_within_its_limit() {
         let mut watches = Watches::default();
         let watch = watches.add("", Wanted::All);
         for key in 0..=CHANGES_WAITING_MAX + 5 {

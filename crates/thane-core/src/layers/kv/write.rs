@@ -170,7 +170,7 @@ impl Wire for Payload {
             let (found, limit) = (bytes.len() as u64, FIELD_BYTES_MAX as u64);
             return Err(DecodeError::TooLarge { what: "a store value", found, limit });
         }
-        let is_text = |name: Option<&[u8]>| name.is_some_and(|it| str::from_utf8(it).is_ok());
+        let is_text = |name: Option<&[u8]>| name.is_some_and(|bytes| str::from_utf8(bytes).is_ok());
         let what = Self(bytes.into());
         let is_good = match bytes.first() {
             None => false,
@@ -224,7 +224,7 @@ mod tests {
     }
 
     #[test]
-    fn each_kind_says_what_it_is_and_where_it_stands() {
+    fn each_value_encodes_its_kind_and_slot() {
         for (what, kind, place, name, value) in [
             (Payload::register(b"blue"), Kind::Register, &b"\0"[..], "", &b"blue"[..]),
             (Payload::register(b""), Kind::Register, b"\0", "", b""),
@@ -240,7 +240,7 @@ mod tests {
     }
 
     #[test]
-    fn what_makes_no_sense_is_malformed() {
+    fn invalid_values_are_malformed() {
         for bytes in [
             &b""[..],
             b"\x01",

@@ -284,7 +284,7 @@ mod tests {
     }
 
     #[test]
-    fn what_a_disk_refuses_is_written_again_with_what_changed_since() {
+    fn a_failed_write_is_retried_together_with_later_changes() {
         let (mut node, now) = (node(1), Time::ZERO);
         assert!(change(&mut node, now, &[2, 1]));
         let (first, keys) = record(&mut node).unwrap();
@@ -307,7 +307,7 @@ mod tests {
     }
 
     #[test]
-    fn what_does_not_fit_a_record_goes_into_the_next_one() {
+    fn overflow_goes_into_the_next_record() {
         let (mut node, now) = (node(RECORD_BYTES_MAX / 2), Time::ZERO);
         assert!(!change(&mut node, now, &[1, 2, 3]));
         let (first, keys) = record(&mut node).unwrap();

@@ -360,7 +360,7 @@ mod tests {
     }
 
     #[test]
-    fn a_member_that_is_alone_ends_its_rumors_and_still_waits_for_what_it_requested() {
+    fn a_lone_member_drops_its_rumors_but_keeps_its_requests() {
         let config = Config::lan("a", "127.0.0.1:7946".parse().unwrap());
         let layers: Vec<Box<dyn Layer>> = vec![Box::new(Alone::default())];
         let mut node = Node::with_layers(config, Seed::from(7), Time::ZERO, layers).unwrap();

@@ -415,7 +415,7 @@ impl Replica {
         };
         let differs = seen == theirs.seen
             && lacking.is_empty()
-            && known.map(|it| it.summary().dots) == Some(theirs.dots.clone());
+            && known.map(|owner| owner.summary().dots) == Some(theirs.dots.clone());
         if is_set_back || differs {
             send_part(cx, owner, &Part::Known { seen, digest });
         }

@@ -103,8 +103,8 @@ fn check(contents: &Contents, records: &[OwnRecord]) -> Result<(), Error> {
     }
     let length = |record: Option<&bytes::Bytes>| record.map_or(0, bytes::Bytes::len);
     let present = contents.published().map_or(0, Owner::bytes);
-    let added: usize = records.iter().map(|it| length(it.record.as_ref())).sum();
-    let replaced = contents.own.iter().filter(|(id, _)| records.iter().any(|it| it.id == **id));
+    let added: usize = records.iter().map(|record| length(record.record.as_ref())).sum();
+    let replaced = contents.own.iter().filter(|(id, _)| records.iter().any(|record| record.id == **id));
     if present + added > OWNER_BYTES_MAX && added > replaced.map(|(_, own)| own.record.len()).sum() {
         return Err(Error::overloaded(format!(
             "this member's services use {} MiB, and the limit is {} MiB; deregister some, or register them on other members",

@@ -45,7 +45,7 @@ impl Drawn {
 
 #[test]
 fn messages_keep_their_bytes() {
-    let draw = |it: &mut Drawn| (it.text(), vec![it.services_part(), it.services_part()]);
+    let draw = |drawn: &mut Drawn| (drawn.text(), vec![drawn.services_part(), drawn.services_part()]);
     let write = |(by, parts): &(String, Vec<Part>)| {
         let mut message = Message::by(by);
         for part in parts {
@@ -59,12 +59,12 @@ fn messages_keep_their_bytes() {
 
 #[test]
 fn commands_keep_their_bytes() {
-    let draw = |it: &mut Drawn| match it.below(5) {
-        0 => ServicesCommand::Begin { epoch: it.number() },
-        1 => ServicesCommand::Restore { rows: it.list(|it| (it.bytes(), it.bytes())) },
+    let draw = |drawn: &mut Drawn| match drawn.below(5) {
+        0 => ServicesCommand::Begin { epoch: drawn.number() },
+        1 => ServicesCommand::Restore { rows: drawn.list(|drawn| (drawn.bytes(), drawn.bytes())) },
         2 => ServicesCommand::Keep,
         3 => ServicesCommand::Status,
-        _ => ServicesCommand::Write { records: it.list(Drawn::own_record) },
+        _ => ServicesCommand::Write { records: drawn.list(Drawn::own_record) },
     };
     assert_eq!(hash_of(draw, ServicesCommand::encode, thane_wire::wire::decode), 0x8e93_6f8d_0dea_e066);
 }

@@ -329,7 +329,7 @@ mod tests {
     proptest! {
         /// Replicas converge regardless of lost or reordered gossip, and of the order of comparisons.
         #[test]
-        fn replicas_that_compare_have_what_the_owner_has(
+        fn replicas_converge_to_the_records_of_the_owner(
             deeds in prop::collection::vec(deed(), 1..40),
             heard in prop::collection::vec((0..3_usize, 0..40_usize), 0..80),
             compared in prop::collection::vec((0..3_usize, 0..3_usize, 0..40_usize), 0..20),
@@ -381,7 +381,8 @@ mod tests {
         let (mut owner, mut replica) = (Owner::default(), Owner::default());
         owner.begin_life(7);
         let id = Arc::from("web");
-        let changes = [Some(Bytes::from("1")), Some(Bytes::from("2")), None].map(|it| owner.write(&id, it));
+        let changes =
+            [Some(Bytes::from("1")), Some(Bytes::from("2")), None].map(|record| owner.write(&id, record));
         for change in changes.iter().rev() {
             assert!(replica.apply(change) && replica.len() == 0);
             assert!(!replica.apply(change));

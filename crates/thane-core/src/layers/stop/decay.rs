@@ -29,7 +29,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn it_goes_on_less_likely_after_each_round() {
+    fn continuing_becomes_less_likely_after_each_round() {
         for (rounds, chance, wanted) in [
             (0, 0.999, Turn::Send(3)),
             (1, 0.899, Turn::Send(3)),

@@ -31,7 +31,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn it_sends_once_unless_the_way_was_long() {
+    fn it_sends_once_unless_the_hop_limit_is_reached() {
         for (rounds, hops, wanted) in [
             (0, 0, Turn::Send(3)),
             (0, 10, Turn::Send(3)),

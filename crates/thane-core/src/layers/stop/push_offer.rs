@@ -41,7 +41,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn it_sends_as_long_as_few_know() {
+    fn it_sends_while_few_members_have_the_message() {
         for (hops, rounds, sent, members, wanted) in [
             (0, 0, 0, 2, Turn::Send(3)),
             (0, 1, 3, 10, Turn::Offer(3)),

@@ -24,7 +24,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn it_offers_16_times_whatever_it_hears() {
+    fn it_offers_16_times_regardless_of_duplicates() {
         for (sent, heard_again, wanted) in
             [(0, 0, Turn::Offer(3)), (15, 100, Turn::Offer(3)), (16, 0, Turn::End), (18, 0, Turn::End)]
         {

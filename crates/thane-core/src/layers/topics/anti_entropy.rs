@@ -177,7 +177,7 @@ impl Topics {
                 answer.wanted.extend(self.detect_rollback(cx, *id, &known.sender, known.numbers.end()));
             }
             batches.extend(self.compare_topic(cx, *id, theirs, &mut answer.wanted));
-            if let Some(topic) = self.by_id.get(id).filter(|it| it.log.has_trimmed(theirs)) {
+            if let Some(topic) = self.by_id.get(id).filter(|topic| topic.log.has_trimmed(theirs)) {
                 answer.known.push((*id, topic.log.known()));
             }
         }

@@ -30,7 +30,7 @@ impl Archive {
         let mut names = (1_u32..).map(|number| {
             let end = format!(".old{number}");
             let room = NAME_BYTES_MAX - end.len();
-            let fits = topic.name.char_indices().take_while(|(at, it)| at + it.len_utf8() <= room);
+            let fits = topic.name.char_indices().take_while(|(at, c)| at + c.len_utf8() <= room);
             fits.map(|(_, it)| it).chain(end.chars()).collect::<String>()
         });
         let name = names.find(|name| !self.0.contains_key(name) && !is_taken(name))?;

@@ -342,7 +342,7 @@ impl Topics {
             Request::Renew { before, life } => {
                 if self.life == before {
                     self.life = life;
-                    self.by_id.values_mut().for_each(|it| (it.next, it.last) = (1, Bytes::new()));
+                    self.by_id.values_mut().for_each(|topic| (topic.next, topic.last) = (1, Bytes::new()));
                 }
                 Ok(Reply::Done)
             }
@@ -360,7 +360,7 @@ impl Topics {
 
     fn past(&mut self, cx: &mut LayerContext<'_>, group: u32) -> Past {
         let sender = Sender::authority(group);
-        let ends = self.by_id.values().map(|it| it.log.end_of(&sender));
+        let ends = self.by_id.values().map(|topic| topic.log.end_of(&sender));
         let highest = ends.max().map_or(0, |end| end.saturating_sub(1));
         let (is_certain, has_begun) = match self.inquiry.first_keys.get(&group).copied() {
             Some(ours) => (self.has_asked_callers(cx), self.members.has_unrelated_key(&sender.member, &ours)),
@@ -381,7 +381,7 @@ impl Topics {
     /// Returns whether enough members have the same digests, and queries those that have not responded.
     fn has_asked(&mut self, cx: &mut LayerContext<'_>) -> bool {
         let (now, own) = (cx.now(), cx.own_name());
-        let others: Vec<Member> = cx.members().into_iter().filter(|it| it.name != own).collect();
+        let others: Vec<Member> = cx.members().into_iter().filter(|member| member.name != own).collect();
         if others.is_empty() {
             let patience = if cx.has_seeds() { SEEKING_TIME } else { ALONE_TIME };
             return now.since_start() >= patience;
@@ -390,7 +390,7 @@ impl Topics {
         if now.since(since) >= ASKED_TIME {
             return true;
         }
-        let open = others.iter().filter(|it| !self.inquiry.same.contains(&*it.name));
+        let open = others.iter().filter(|member| !self.inquiry.same.contains(&*member.name));
         let open: Vec<_> = open.take(ASKED_MAX - self.inquiry.same.len()).map(|it| it.name.clone()).collect();
         for it in &open {
             say(cx, it, &[Part::Compare(self.digests())]);
@@ -405,7 +405,7 @@ impl Topics {
         if self.own_key.is_none() {
             // If the application has set no key, a temporary key for this process is enough.
             let mut seed = KeySeed::default();
-            seed.as_chunks_mut::<4>().0.iter_mut().for_each(|it| *it = cx.random().to_le_bytes());
+            seed.as_chunks_mut::<4>().0.iter_mut().for_each(|chunk| *chunk = cx.random().to_le_bytes());
             let made = self.epoch + cx.now().since_start().as_millis() as u64;
             // If this fails, the callee rejects the call and gives the reason.
             _ = self.take_key(cx, seed, made, false);
@@ -502,7 +502,7 @@ impl Topics {
         if self.card().as_ref() == Some(card) {
             return Ok(Reply::Done);
         }
-        let version = self.registry.find(NAME).map_or(1, |it: &Definition| it.version + 1);
+        let version = self.registry.find(NAME).map_or(1, |definition: &Definition| definition.version + 1);
         let by = cx.own_name().to_string();
         let settings = card.to_words();
         let definition = Definition { name: NAME.to_owned(), version, by, is_deleted: false, settings };

@@ -137,7 +137,7 @@ impl BatchHeader {
 impl MessageBatch {
     /// The header, if all messages were sent early.
     pub(crate) fn header(&self) -> Option<BatchHeader> {
-        if self.origins.is_empty() || self.origins.iter().any(|it| it.ahead == 0) {
+        if self.origins.is_empty() || self.origins.iter().any(|origin| origin.ahead == 0) {
             return None;
         }
         let (_, proof) = parts(&self.whole).ok()?;
@@ -197,7 +197,9 @@ impl MessageBatch {
         w.uint(id.first).uint(time);
         let names: Vec<_> = causal_deps
             .iter()
-            .flat_map(|it| [it.sender.to_be_bytes(), (it.number as u32).to_be_bytes()].concat())
+            .flat_map(|dependency| {
+                [dependency.sender.to_be_bytes(), (dependency.number as u32).to_be_bytes()].concat()
+            })
             .collect();
         w.bytes(&names).array(payloads.len());
         for payload in payloads {
@@ -338,7 +340,7 @@ fn signed<'a>(sender: &Sender, body: &'a [u8]) -> Cow<'a, [u8]> {
 }
 
 pub(super) fn messages_of(origins: &[Origin]) -> u64 {
-    origins.iter().map(|it| u64::from(it.count)).sum()
+    origins.iter().map(|origin| u64::from(origin.count)).sum()
 }
 
 fn parts(whole: &[u8]) -> Result<(&[u8], &[u8]), DecodeError> {
@@ -436,7 +438,7 @@ mod tests {
         assert_eq!(looked_at(&batches), (vec![7], vec![Signed::Yes; 4]));
         // A changed batch breaks the hash chain.
         let mut forged = batches[1].whole.to_vec();
-        let at = forged.windows(3).position(|it| it == [0xc4, 1, b'a']).unwrap();
+        let at = forged.windows(3).position(|window| window == [0xc4, 1, b'a']).unwrap();
         forged[at + 2] = b'b';
         batches[1] = Arc::new(MessageBatch::read(&forged.into()).unwrap());
         assert_eq!(
@@ -446,7 +448,7 @@ mod tests {
     }
 
     #[test]
-    fn what_is_cut_short_is_no_batch() {
+    fn a_truncated_batch_is_rejected() {
         let whole = batch(3, Bytes::new(), Token::Hash, &Keyring::default()).whole;
         for cut in 0..whole.len() {
             assert!(MessageBatch::read(&whole.slice(..cut)).is_err(), "{cut}");

@@ -146,13 +146,13 @@ impl Topics {
 
     /// Lists the members that do not trust this member's key, and queries them for an updated verdict.
     pub(super) fn doubters(&mut self, cx: &mut LayerContext<'_>, topic: Option<&str>) -> TopicAnswer {
-        let is_signed = |name| self.topic(name).is_some_and(|it| it.settings.token == Token::Ed25519);
+        let is_signed = |name| self.topic(name).is_some_and(|topic| topic.settings.token == Token::Ed25519);
         if topic.is_some_and(|name| !is_signed(name)) {
             return TopicAnswer::Doubters { members: Vec::new(), are_all: false, awaits_more: false };
         }
         let awaits_more = self.awaits_verdicts(cx);
         let (present, now) = (cx.members(), cx.now());
-        self.doubts.by.retain(|member, _| present.iter().any(|it| it.name == *member));
+        self.doubts.by.retain(|member, _| present.iter().any(|peer| peer.name == *member));
         let members = self.doubts.by.keys().map(ToString::to_string).collect::<Vec<_>>();
         if let Some(own_key) = self.own_key.as_ref().filter(|_| !members.is_empty())
             && self.doubts.asked.is_none_or(|last| now.since(last) >= GAP)

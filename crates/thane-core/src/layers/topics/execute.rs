@@ -126,7 +126,7 @@ impl Topics {
                 super::limits::TOPICS_MAX
             )));
         }
-        let version = known.map_or(1, |it: &Definition| it.version + 1);
+        let version = known.map_or(1, |definition: &Definition| definition.version + 1);
         let by = cx.own_name().to_string();
         let definition = Definition { name, version, by, is_deleted: false, settings: settings.to_words() };
         let others = cx.choose(1);
@@ -210,7 +210,8 @@ impl Topics {
     fn list(&self, now: Time) -> Vec<Summary> {
         let summary = |definition: &Definition| {
             let topic = self.by_id.get(&definition.id());
-            let differs = topic.and_then(|it: &Topic| Some(now.since(it.differs?.max(it.news)).as_secs()));
+            let differs =
+                topic.and_then(|topic: &Topic| Some(now.since(topic.differs?.max(topic.news)).as_secs()));
             let (messages, bytes, waiting) = topic.map(|it: &Topic| it.log.held()).unwrap_or_default();
             Summary {
                 name: definition.name.clone(),
@@ -222,7 +223,8 @@ impl Topics {
                 differs: differs.unwrap_or_default(),
             }
         };
-        let is_topic = |it: &&Definition| !it.is_deleted && it.name != authority::NAME;
+        let is_topic =
+            |definition: &&Definition| !definition.is_deleted && definition.name != authority::NAME;
         let mut all: Vec<Summary> =
             self.registry.all().filter(is_topic).chain(self.archive.all()).map(summary).collect();
         all.sort_by(|a, b| a.name.cmp(&b.name));
@@ -262,13 +264,15 @@ impl Topics {
         if self
             .by_id
             .get(&id)
-            .is_some_and(|it: &Topic| it.next + payloads.len() as u64 > u64::from(u32::MAX) / 2)
+            .is_some_and(|topic: &Topic| topic.next + payloads.len() as u64 > u64::from(u32::MAX) / 2)
         {
             self.renew_publisher();
             return self.publish(cx, name, time, payloads);
         }
         let mut causal_deps = Vec::new();
-        if let Some(topic) = self.by_id.get(&id).filter(|it: &&Topic| it.settings.order == Order::Causal) {
+        if let Some(topic) =
+            self.by_id.get(&id).filter(|topic: &&Topic| topic.settings.order == Order::Causal)
+        {
             causal_deps = topic.log.causal_frontier(&sender);
         }
         while causal_deps.len() > CAUSAL_DEPS_MAX {
@@ -416,9 +420,9 @@ impl Topics {
         let trimmed = Delivery::Gap { sender: None, count: missed, why: GapReason::Trimmed };
         let mut items = Vec::from_iter((missed > 0 && count > 0).then_some((trimmed, start.cursor)));
         let (found, next) = log.read_unread(position, count - items.len(), bytes, start.read.as_ref());
-        items.extend(found.into_iter().map(|it| {
-            time = time.max(it.time.min(clock));
-            (it.item, generations.cursor(id, it.end, time))
+        items.extend(found.into_iter().map(|found| {
+            time = time.max(found.time.min(clock));
+            (found.item, generations.cursor(id, found.end, time))
         }));
         let next = generations.cursor(id, next, time);
         Ok(TopicAnswer::Resumed { start, moved, items, next })

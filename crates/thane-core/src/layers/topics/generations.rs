@@ -183,7 +183,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_cursor_says_whose_it_is() {
+    fn a_cursor_identifies_its_topic_and_generation() {
         let mut generations = Generations::default();
         generations.begin(7, 1000);
         let cursor = generations.cursor(1, 5 | WITHOUT_HISTORY, 9);

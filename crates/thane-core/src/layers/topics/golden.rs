@@ -26,7 +26,7 @@ impl Drawn {
     }
 
     fn words(&mut self) -> Words {
-        self.list(|it| (it.text(), it.text())).into_iter().collect()
+        self.list(|drawn| (drawn.text(), drawn.text())).into_iter().collect()
     }
 
     fn definition(&mut self) -> Definition {
@@ -50,7 +50,7 @@ impl Drawn {
     fn header(&mut self) -> BatchHeader {
         let sender = Sender::authority(self.below(8) as u32);
         let id = BatchId { topic: self.number(), sender, first: 1 + self.below(1 << 55) };
-        let previous_digest = self.option(|it| it.array::<32>().to_vec()).unwrap_or_default().into();
+        let previous_digest = self.option(|drawn| drawn.array::<32>().to_vec()).unwrap_or_default().into();
         let origins = vec![self.origin(), self.origin()];
         let content =
             Content { payloads: vec![self.bytes()], previous_digest, origins, ..Content::default() };
@@ -83,16 +83,16 @@ impl Drawn {
 
     fn sync_message(&mut self) -> SyncMessage {
         SyncMessage {
-            digests: self.option(|it| std::array::from_fn(|_| it.number())),
+            digests: self.option(|drawn| std::array::from_fn(|_| drawn.number())),
             definitions: self.list(Self::definition),
-            topics: self.option(|it| it.list(|it| (it.number(), it.number()))),
-            known: self.list(|it| (it.number(), it.list(Self::known))),
+            topics: self.option(|drawn| drawn.list(|drawn| (drawn.number(), drawn.number()))),
+            known: self.list(|drawn| (drawn.number(), drawn.list(Self::known))),
             wanted: self.list(Self::range),
             batches: self.list(Self::bytes),
             has_more: self.flag(),
-            known_claims: self.option(|it| it.list(Self::number)),
+            known_claims: self.option(|drawn| drawn.list(Self::number)),
             claims: self
-                .list(|it| (it.claim(), it.flag()))
+                .list(|drawn| (drawn.claim(), drawn.flag()))
                 .into_iter()
                 .map(|(claim, is_trusted)| (is_trusted, claim))
                 .collect(),
@@ -125,10 +125,11 @@ impl Drawn {
             1 => Request::Release { batches: self.list(Self::batch), spreads: self.flag() },
             2 => Request::Ahead { topic: self.number(), payloads: self.list(Self::bytes) },
             3 => Request::Announce(Card { voters: self.list(Self::text), groups: self.number() as u32 }),
-            4 => {
-                Request::Keys { group: self.number() as u32, keys: self.list(|it| (it.array(), it.number())) }
-            }
-            5 => Request::Progress(self.list(|it| (it.number() as u32, it.number()))),
+            4 => Request::Keys {
+                group: self.number() as u32,
+                keys: self.list(|drawn| (drawn.array(), drawn.number())),
+            },
+            5 => Request::Progress(self.list(|drawn| (drawn.number() as u32, drawn.number()))),
             6 => Request::Past(self.number() as u32),
             7 => Request::Renew { before: self.number() as u32, life: self.number() as u32 },
             8 => Request::Unproven,
@@ -149,7 +150,7 @@ impl Drawn {
             5 => TopicCommand::Trust { member: topic, key: self.option(Self::array) },
             6 => TopicCommand::Distrust { member: topic, key: self.array() },
             7 => TopicCommand::Begin { epoch: time },
-            8 => TopicCommand::Restore { rows: self.list(|it| (it.bytes(), it.bytes())) },
+            8 => TopicCommand::Restore { rows: self.list(|drawn| (drawn.bytes(), drawn.bytes())) },
             9 => TopicCommand::Keep,
             10 => TopicCommand::Key { seed: self.array(), made: time, renews: self.flag() },
             11 => {
@@ -168,10 +169,10 @@ impl Drawn {
 
 #[test]
 fn packets_keep_their_bytes() {
-    let draw = |it: &mut Drawn| match it.below(20) {
-        0 => Packet::Claim(it.claim()),
-        1..4 => Packet::Definition(it.definition()),
-        _ => Packet::Parcel { by: it.text(), parts: vec![it.part(), it.part()] },
+    let draw = |drawn: &mut Drawn| match drawn.below(20) {
+        0 => Packet::Claim(drawn.claim()),
+        1..4 => Packet::Definition(drawn.definition()),
+        _ => Packet::Parcel { by: drawn.text(), parts: vec![drawn.part(), drawn.part()] },
     };
     let write = |packet: &Packet| match packet {
         Packet::Claim(claim) => Packet::claim(claim).into(),
@@ -190,7 +191,7 @@ fn packets_keep_their_bytes() {
 #[test]
 fn messages_of_anti_entropy_keep_their_bytes() {
     assert_eq!(
-        hash_of(Drawn::sync_message, |it| it.encode().into(), SyncMessage::decode),
+        hash_of(Drawn::sync_message, |message| message.encode().into(), SyncMessage::decode),
         0x946d_8991_992d_7046
     );
 }

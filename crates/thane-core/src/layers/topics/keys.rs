@@ -225,7 +225,7 @@ impl Keys {
     }
 
     fn believe(&mut self, key: PublicKey) {
-        self.refused.retain(|it| *it != key);
+        self.refused.retain(|other| *other != key);
         if !self.believed.contains(&key) {
             // Evict the key that was trusted first.
             if self.believed.len() == BELIEVED_MAX {
@@ -242,7 +242,7 @@ impl KeyDirectory {
     pub(crate) fn take(&mut self, claim: &Claim, present: impl FnOnce() -> BTreeSet<Arc<str>>) -> Claimed {
         let digest = claim.digest();
         let known = self.0.get(&claim.member);
-        let is_known = |keys: &&Keys| keys.claims.iter().any(|it| it.digest() == digest);
+        let is_known = |keys: &&Keys| keys.claims.iter().any(|claim| claim.digest() == digest);
         if known.is_some_and(|keys| is_known(&keys)) {
             return Claimed::Again;
         }
@@ -254,7 +254,7 @@ impl KeyDirectory {
         }
         let keys = self.0.entry(Arc::clone(&claim.member)).or_default();
         keys.claims.push(claim.clone());
-        keys.claims.sort_by_key(|it| std::cmp::Reverse((it.made, it.digest())));
+        keys.claims.sort_by_key(|claim| std::cmp::Reverse((claim.made, claim.digest())));
         keys.claims.truncate(CLAIMS_MAX);
         if !keys.claims.contains(claim) {
             return Claimed::Again;
@@ -307,7 +307,7 @@ impl KeyDirectory {
         let keys = keys
             .filter(|keys| keys.believed.contains(&key))
             .ok_or_else(|| Error::conflict(format!("this key of {member:?} is not currently trusted")))?;
-        keys.believed.retain(|it| *it != key);
+        keys.believed.retain(|other| *other != key);
         keys.refused.push(key);
         let surplus = keys.refused.len().saturating_sub(BELIEVED_MAX);
         keys.refused.drain(..surplus);
@@ -446,7 +446,7 @@ mod tests {
     }
 
     #[test]
-    fn the_first_key_is_believed_and_what_it_has_signed_and_no_other() {
+    fn only_the_first_key_and_its_signed_successors_are_trusted() {
         let first = own(1, 10, None);
         let (second, thief) = (own(2, 20, Some(&first)), own(3, 30, None));
         let (book, taken) = book(&[&first, &thief, &second, &first]);
@@ -459,7 +459,7 @@ mod tests {
     }
 
     #[test]
-    fn whoever_comes_later_believes_old_messages_too() {
+    fn a_late_joiner_trusts_old_messages_too() {
         let (first, thief) = (own(1, 10, None), own(3, 30, None));
         let second = own(2, 20, Some(&first));
         let (known, _) = book(&[&first, &thief, &second]);
@@ -510,7 +510,7 @@ mod tests {
     }
 
     #[test]
-    fn what_is_kept_is_bounded_and_the_same_everywhere() {
+    fn stored_claims_are_bounded_and_identical_everywhere() {
         let keys: Vec<_> = (1..=20).map(|byte| own(byte, byte.into(), None)).collect();
         let forth: Vec<_> = keys.iter().collect();
         let back: Vec<_> = keys.iter().rev().collect();

@@ -398,7 +398,7 @@ impl Log {
     /// The publishers with this short name. There is almost always just one.
     fn of(&self, sender: u32) -> impl Iterator<Item = &PublisherState> {
         let same: &[Sender] = self.by_short.get(&sender).map_or(&[], Vec::as_slice);
-        same.iter().filter_map(|it| self.senders.get(it))
+        same.iter().filter_map(|publisher| self.senders.get(publisher))
     }
 
     fn wait(&mut self, waiting: BlockedBatch, missing: ShortId) {
@@ -441,7 +441,7 @@ impl Log {
             }
         }
         let (short, last) = (batch.id.sender.short(), batch.numbers().end - 1);
-        self.causal_frontier.entry(short).and_modify(|it| *it = last.max(*it)).or_insert(last);
+        self.causal_frontier.entry(short).and_modify(|number| *number = last.max(*number)).or_insert(last);
     }
 
     /// Returns the batches that can be delivered now that these messages have been delivered or declared lost.
@@ -661,12 +661,12 @@ impl Log {
         // Fast path: it is almost always an exact duplicate.
         let kept =
             self.senders.get(&batch.id.sender).and_then(|publisher| publisher.batches.get(&batch.id.first));
-        if kept.is_some_and(|it| it.whole == batch.whole) {
+        if kept.is_some_and(|stored| stored.whole == batch.whole) {
             return Vec::new();
         }
-        let same = |it: &Arc<MessageBatch>| it.digest() == batch.digest();
+        let same = |other: &Arc<MessageBatch>| other.digest() == batch.digest();
         let mut others = self.batches(&batch.id.sender, &batch.numbers());
-        others.retain(|it| !same(it));
+        others.retain(|other| !same(other));
         others
     }
 

@@ -235,7 +235,7 @@ mod tests {
     }
 
     #[test]
-    fn what_ends_before_it_begins_is_malformed() {
+    fn an_inverted_range_is_malformed() {
         let mut bytes = Packet::parcel("ben");
         wire::write_part(&Part::Ask(MessageRange { topic: 1, sender: 2, numbers: 4..4 }), &mut bytes);
         assert!(Packet::read(&bytes.clone().into()).is_ok());

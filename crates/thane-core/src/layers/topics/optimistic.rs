@@ -56,7 +56,7 @@ impl EarlyBatches {
 impl Topics {
     /// Returns the topic of an early batch, or `None` for any other batch.
     pub(super) fn optimistic_topic(&self, id: &BatchId) -> Option<&Topic> {
-        self.by_id.get(&(id.topic ^ AHEAD)).filter(|it| it.settings.start == Start::Optimistic)
+        self.by_id.get(&(id.topic ^ AHEAD)).filter(|topic| topic.settings.start == Start::Optimistic)
     }
 
     pub(super) fn has_early(&self, id: &BatchId) -> bool {
@@ -99,7 +99,7 @@ impl Topics {
             cx.counters().topic_posts_again += 1;
             return self.rumors.heard_again(&batch.id, by);
         }
-        let Some(rule) = self.optimistic_topic(&batch.id).map(|it| it.rule(batch.whole.len())) else {
+        let Some(rule) = self.optimistic_topic(&batch.id).map(|topic| topic.rule(batch.whole.len())) else {
             return;
         };
         self.early.hold(batch, cx.now());
@@ -130,7 +130,8 @@ impl Topics {
         let mut payloads = Vec::new();
         for Origin { sender, count, ahead } in &header.origins {
             let id = BatchId { topic: header.id.topic ^ AHEAD, sender: sender.clone(), first: *ahead };
-            let batch = self.early.batches.get(&id).filter(|it| it.payloads.len() == *count as usize)?;
+            let batch =
+                self.early.batches.get(&id).filter(|batch| batch.payloads.len() == *count as usize)?;
             payloads.extend_from_slice(&batch.payloads);
         }
         Some(header.with(payloads))

@@ -174,7 +174,7 @@ impl Topics {
                 Item::Member(name) => changes.remove_one(&key(row::MEMBER, name)),
                 Item::Log(id) => {
                     let topic = by_id.get_mut(id);
-                    return topic.is_none_or(|it| it.log.write(*id, changes, RECORD_BYTES_MAX));
+                    return topic.is_none_or(|topic| topic.log.write(*id, changes, RECORD_BYTES_MAX));
                 }
                 Item::Clock { is_due } => {
                     if *is_due || !changes.is_empty() {
@@ -241,10 +241,16 @@ impl Topics {
             row::PLACES => r.u32("places").map(|places| self.generations.restore_first_form(places)),
             row::LIVES => self.generations.restore(r),
             row::CLOCK => r.u64("clock").map(|clock| self.generations.restore_last(clock)),
-            row::ARCHIVED => Definition::read(r, "definition").map(|it| self.restore_archived(cx, it)),
-            row::DRAFT => Definition::read(r, "definition").map(|it| self.registry.is_a_draft(&it.name)),
+            row::ARCHIVED => {
+                Definition::read(r, "definition").map(|definition| self.restore_archived(cx, definition))
+            }
+            row::DRAFT => {
+                Definition::read(r, "definition").map(|definition| self.registry.is_a_draft(&definition.name))
+            }
             row::OWN_KEY => OwnKey::read(r, &cx.own_name()).map(|own_key| self.own_key = Some(own_key)),
-            row::DEFINITION => Definition::read(r, "definition").map(|it| _ = self.define(cx, &it, false)),
+            row::DEFINITION => {
+                Definition::read(r, "definition").map(|definition| _ = self.define(cx, &definition, false))
+            }
             row::MEMBER => self.members.restore(&String::from_utf8_lossy(name), r),
             ENTRY => disk::entry_of(name).ok_or(DecodeError::Truncated).and_then(|(topic, number)| {
                 let Some(it) = self.by_id.get_mut(&topic) else { return Ok(()) };
@@ -255,11 +261,11 @@ impl Topics {
             SENDER => disk::sender_of(name).ok_or(DecodeError::Truncated).and_then(|(topic, sender)| {
                 // This row would mark dropped messages as known. Skip it, so that they are fetched from other members.
                 let it = self.by_id.get_mut(&topic).filter(|_| !self.persistence.damaged.contains(&topic));
-                it.map_or(Ok(()), |it| it.log.restore_sender(&sender, value))
+                it.map_or(Ok(()), |topic| topic.log.restore_sender(&sender, value))
             }),
-            NEXT => disk::topic_of(name)
-                .ok_or(DecodeError::Truncated)
-                .and_then(|topic| self.by_id.get_mut(&topic).map_or(Ok(()), |it| it.log.restore_next(value))),
+            NEXT => disk::topic_of(name).ok_or(DecodeError::Truncated).and_then(|topic| {
+                self.by_id.get_mut(&topic).map_or(Ok(()), |topic| topic.log.restore_next(value))
+            }),
             // Ignore unknown rows, since later releases still write every row that this release reads.
             _ => Ok(()),
         };

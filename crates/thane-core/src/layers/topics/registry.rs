@@ -190,7 +190,7 @@ impl Registry {
     /// The next tombstone to evict, which is the same on all members.
     fn oldest_tombstone(&self) -> Option<(u64, Reverse<&str>)> {
         let deleted = self.all.values().filter(|it| it.is_deleted);
-        deleted.map(|it| (it.deleted_at(), Reverse(it.name.as_str()))).min()
+        deleted.map(|tombstone| (tombstone.deleted_at(), Reverse(tombstone.name.as_str()))).min()
     }
 
     /// Forgets the oldest tombstone if there are too many definitions. Returns its name.
@@ -236,7 +236,7 @@ impl Registry {
                 && self.all.len() >= TOPICS_MAX
                 && self
                     .oldest_tombstone()
-                    .is_none_or(|it| it >= (new.deleted_at(), Reverse(new.name.as_str())));
+                    .is_none_or(|oldest| oldest >= (new.deleted_at(), Reverse(new.name.as_str())));
             if self.is_full() || is_forgotten {
                 return Change::None;
             }
@@ -282,14 +282,16 @@ impl Registry {
     }
 
     pub(crate) fn digest(&self) -> u64 {
-        self.all.values().map(|it| mix(it.rank().1)).fold(0, u64::wrapping_add)
+        self.all.values().map(|definition| mix(definition.rank().1)).fold(0, u64::wrapping_add)
     }
 
     /// Returns the definitions that outrank the peer's, or that the peer does not have.
     pub(crate) fn later_than(&self, theirs: &[Definition]) -> Vec<Definition> {
-        let theirs: BTreeMap<_, _> = theirs.iter().map(|it| (it.name.as_str(), it)).collect();
-        let is_later =
-            |ours: &&Definition| theirs.get(ours.name.as_str()).is_none_or(|it| it.rank() < ours.rank());
+        let theirs: BTreeMap<_, _> =
+            theirs.iter().map(|definition| (definition.name.as_str(), definition)).collect();
+        let is_later = |ours: &&Definition| {
+            theirs.get(ours.name.as_str()).is_none_or(|other| other.rank() < ours.rank())
+        };
         self.all.values().filter(is_later).cloned().collect()
     }
 }
@@ -312,7 +314,7 @@ mod tests {
     }
 
     #[test]
-    fn all_settle_on_the_same_definition_whatever_they_hear_first() {
+    fn members_converge_on_one_definition_in_any_arrival_order() {
         let all = [
             definition(1, "a", "none"),
             definition(1, "b", "causal"),
@@ -341,7 +343,7 @@ mod tests {
     }
 
     #[test]
-    fn what_has_messages_wins_for_members_of_all_versions() {
+    fn the_definition_with_messages_wins_on_all_versions() {
         for by in 0..50 {
             let (used, made) = (definition(1, "a", "causal"), definition(1, &format!("new{by}"), "none"));
             let mut holder = Registry::default();
@@ -364,7 +366,7 @@ mod tests {
     }
 
     #[test]
-    fn where_both_have_messages_two_members_do_not_outbid_each_other_for_ever() {
+    fn two_definitions_with_messages_do_not_outrank_each_other_forever() {
         let both = Used { ours: true, theirs: false };
         for by in 0..50 {
             let definitions = [definition(1, "a", "causal"), definition(1, &format!("b{by}"), "none")];
@@ -373,7 +375,8 @@ mod tests {
                 member.take(definition, UNUSED);
             }
             for _ in 0..3 {
-                let [one, other] = members.each_ref().map(|it| it.find("deploys").unwrap().clone());
+                let [one, other] =
+                    members.each_ref().map(|registry| registry.find("deploys").unwrap().clone());
                 members[0].take(&other, both);
                 members[1].take(&one, both);
             }

@@ -152,7 +152,7 @@ impl Settings {
                         "order=total requires the authority; set authority to required or preferred".into()
                     );
                 }
-                "authority" => one_of(value, &AUTHORITIES).map(|it| settings.authority = it),
+                "authority" => one_of(value, &AUTHORITIES).map(|authority| settings.authority = authority),
                 "start" => one_of(value, &STARTS).map(|start| settings.start = start),
                 "shard" => one_of(value, &SHARDS).map(|shard| settings.shard = shard),
                 _ => return Err(format!("unknown topic setting {name:?}")),
@@ -206,7 +206,7 @@ fn one_of<T: Copy>(name: &str, all: &[(&str, T)]) -> Result<T, String> {
 }
 
 fn name_of<T: PartialEq>(value: &T, all: &[(&'static str, T)]) -> &'static str {
-    all.iter().find(|(_, it)| it == value).map_or("", |(name, _)| name)
+    all.iter().find(|(_, other)| other == value).map_or("", |(name, _)| name)
 }
 
 fn number(text: &str, most: u64) -> Result<u64, String> {
@@ -247,7 +247,7 @@ mod tests {
     }
 
     #[test]
-    fn one_order_for_everybody_needs_the_authority() {
+    fn total_order_requires_the_authority() {
         let total =
             |name: &str, value: &str| Settings::from_words(&words(&[("order", "total"), (name, value)]));
         let settings = total("authority", "preferred").unwrap();
@@ -259,7 +259,7 @@ mod tests {
     }
 
     #[test]
-    fn a_wrong_setting_is_named_with_what_fits() {
+    fn an_invalid_setting_is_reported_with_its_valid_values() {
         for (name, value, problem) in [
             ("order", "any", r#"order is "any", but it must be none, sender, causal, total"#),
             ("authority", "required", "authority applies only to topics with order=total"),

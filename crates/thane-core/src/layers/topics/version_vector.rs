@@ -72,7 +72,7 @@ impl VersionVector {
 
     fn of(&self, publisher: &Sender) -> Option<&IntervalSet> {
         let hash = hash(publisher);
-        self.publishers.iter().rev().find(|(it, _)| *it == hash).map(|(_, numbers)| numbers)
+        self.publishers.iter().rev().find(|(other, _)| *other == hash).map(|(_, numbers)| numbers)
     }
 
     /// Returns whether every publisher that has been read from has an entry.
@@ -103,7 +103,7 @@ impl VersionVector {
 
     fn extend(&mut self, publisher: &Sender, read: impl Iterator<Item = Range<u64>>, time: u64) {
         let hash = hash(publisher);
-        let at = self.publishers.iter().rposition(|(it, _)| *it == hash);
+        let at = self.publishers.iter().rposition(|(other, _)| *other == hash);
         let mut numbers = at.map(|at| self.publishers.remove(at).1).unwrap_or_default();
         read.for_each(|range| numbers.add(range));
         if self.publishers.len() >= PUBLISHERS_MAX {
@@ -250,7 +250,7 @@ fn read_vector<'a>(mut parts: impl Iterator<Item = &'a str>) -> Option<VersionVe
         let mut pieces = part.split('.');
         let hash = u64::from_str_radix(pieces.next()?, 16).ok()?;
         let bounds =
-            pieces.take(2 * RANGES_MAX + 1).map(|it| it.parse().ok()).collect::<Option<Vec<u64>>>()?;
+            pieces.take(2 * RANGES_MAX + 1).map(|piece| piece.parse().ok()).collect::<Option<Vec<u64>>>()?;
         let first = (bounds.len() % 2 == 1).then_some(1);
         let bounds = first.into_iter().chain(bounds).collect::<Vec<_>>();
         let (pairs, _none) = bounds.as_chunks::<2>();
@@ -314,7 +314,7 @@ mod tests {
     }
 
     #[test]
-    fn what_is_no_cursor_is_refused() {
+    fn invalid_cursors_are_rejected() {
         let long = format!("v2.7.3.9_o0{}", "_1.2".repeat(PUBLISHERS_MAX + 1));
         let bounds = (1..99).map(|bound| bound.to_string()).collect::<Vec<_>>();
         let scattered = format!("v2.7.3.9_u0_1.{}", bounds.join("."));
@@ -343,11 +343,14 @@ mod tests {
             cursor.read.as_ref().map(|read| read.has(&publisher(life), number, time))
         };
         let in_order = after(true, &[(1, 3)]);
-        assert_eq!([1, 3, 4].map(|it| seen(&in_order, 1, it, 0)), [Seen::Yes, Seen::Yes, Seen::No].map(Some));
+        assert_eq!(
+            [1, 3, 4].map(|number| seen(&in_order, 1, number, 0)),
+            [Seen::Yes, Seen::Yes, Seen::No].map(Some)
+        );
         assert_eq!(seen(&in_order, 2, 1, 0), Some(Seen::No));
         let in_no_order = after(false, &[(1, 3)]);
         assert_eq!(
-            [1, 3, 4].map(|it| seen(&in_no_order, 1, it, 0)),
+            [1, 3, 4].map(|number| seen(&in_no_order, 1, number, 0)),
             [Seen::No, Seen::Yes, Seen::No].map(Some)
         );
         // The first publisher is evicted. Anything it has written since then cannot have been read.
@@ -359,7 +362,7 @@ mod tests {
 
     #[test]
     fn the_oldest_gaps_give_way() {
-        let read = (0..40).map(|it| (1, 1 + 2 * it)).collect::<Vec<_>>();
+        let read = (0..40).map(|number| (1, 1 + 2 * number)).collect::<Vec<_>>();
         let vector = after(false, &read).read.unwrap();
         let ranges = vector.of(&publisher(1)).unwrap().ranges();
         assert_eq!((ranges.len(), &ranges[0], ranges.last()), (RANGES_MAX, &(1..50), Some(&(79..80))));

@@ -336,7 +336,8 @@ impl FailureDetector {
         holder.incarnation = holder.incarnation.saturating_add(1);
         self.own_incarnation = self.own_incarnation.max(holder.incarnation).saturating_add(1);
         cx.table[cx.own].incarnation = self.own_incarnation;
-        let times = self.claims.taken.as_ref().filter(|it| it.from.addr == from).map_or(0, |it| it.times);
+        let times =
+            self.claims.taken.as_ref().filter(|taken| taken.from.addr == from).map_or(0, |it| it.times);
         self.claims.taken = Some(Taken { from: holder, told: cx.now, times: times + 1 });
         let own = cx.own;
         let told =
@@ -424,7 +425,8 @@ impl FailureDetector {
 
     /// Returns the incarnation of the member's leave message, if one arrived in the current input.
     pub(in crate::node) fn farewell_of(&self, cx: &Context, id: MemberId) -> Option<u32> {
-        let farewell = self.claims.farewell.filter(|it| it.member == id && it.input == cx.inputs);
+        let farewell =
+            self.claims.farewell.filter(|farewell| farewell.member == id && farewell.input == cx.inputs);
         farewell.map(|farewell| farewell.incarnation)
     }
 

@@ -38,7 +38,7 @@ impl Node {
                 .detector
                 .probed(&self.cx)
                 .and_then(|id| self.cx.table[id].measured())
-                .map(|it| payload_of(&it.coordinate)),
+                .map(|measured| payload_of(&measured.coordinate)),
             Some(_) => None,
         };
         self.ack_arrived(&Ack { seq: ack.seq, payload: ack.payload.or(held.as_deref()) });

@@ -480,7 +480,8 @@ impl FailureDetector {
             // Enough members are already checking.
             return;
         }
-        let alive = |it: &MemberId| *it != own && *it != id && cx.table[*it].state == State::Alive;
+        let alive =
+            |other: &MemberId| *other != own && *other != id && cx.table[*other].state == State::Alive;
         let mut told: Vec<MemberId> =
             suspicion.accusers().iter().filter_map(|name| cx.table.find(name)).filter(alive).collect();
         told.truncate(WITNESSES);
@@ -593,7 +594,8 @@ impl FailureDetector {
 
     /// The number of members that could report the target as silent, up to `most`.
     fn able_witnesses(cx: &Context, id: MemberId, most: usize) -> usize {
-        let able = |it: &&MemberId| **it != cx.own && **it != id && cx.table[**it].state == State::Alive;
+        let able =
+            |other: &&MemberId| **other != cx.own && **other != id && cx.table[**other].state == State::Alive;
         cx.table.ring().iter().filter(able).take(most).count()
     }
 

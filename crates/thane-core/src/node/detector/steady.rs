@@ -197,7 +197,7 @@ impl Watched {
     }
 
     fn complaints_within(&self, now: Time, span: Duration) -> usize {
-        self.complaints.iter().filter(|it| now.since(it.at) < span).count()
+        self.complaints.iter().filter(|complaint| now.since(complaint.at) < span).count()
     }
 }
 
@@ -312,7 +312,8 @@ impl FailureDetector {
         }
         let now = cx.now;
         let Some(hash) = self.steadiness.speakers.get(&place(from)) else { return };
-        let Some(watched) = self.steadiness.watched.get_mut(hash).filter(|it| it.addr == from) else {
+        let Some(watched) = self.steadiness.watched.get_mut(hash).filter(|watched| watched.addr == from)
+        else {
             return;
         };
         watched.lived = Some(now);
@@ -366,10 +367,16 @@ impl FailureDetector {
         let number = hash ^ cx.table.hash_of(&cx.table[id].name).rotate_left(32);
         self.lives(cx, complainer);
         let Some(watched) = self.watch(cx, id) else { return };
-        if watched.complaints.iter().any(|it| it.hash == hash && now.since(it.at) < window) {
+        if watched
+            .complaints
+            .iter()
+            .any(|complaint| complaint.hash == hash && now.since(complaint.at) < window)
+        {
             return;
         }
-        watched.complaints.retain(|it| it.hash != hash && now.since(it.at) < window * BACK_AFTER);
+        watched
+            .complaints
+            .retain(|complaint| complaint.hash != hash && now.since(complaint.at) < window * BACK_AFTER);
         if watched.complaints.len() >= KEPT_MAX {
             watched.complaints.remove(0);
         }
@@ -411,7 +418,7 @@ impl FailureDetector {
         }
         let watched = self.steadiness.watched.entry(hash).or_insert_with(|| Watched::new(name.clone(), addr));
         if !is_known || watched.addr != addr {
-            self.steadiness.speakers.retain(|_, it| *it != hash);
+            self.steadiness.speakers.retain(|_, speaker| *speaker != hash);
             self.steadiness.speakers.insert(place(addr), hash);
         }
         (watched.heard_of, watched.addr) = (now, addr);
@@ -454,7 +461,10 @@ impl FailureDetector {
     fn has_news(&self, cx: &Context, name: &str) -> bool {
         let Some(watched) = self.watched(cx, name) else { return true };
         let (now, window, own) = (cx.now, Self::window(cx), &cx.table[cx.own].name);
-        let complained = watched.complaints.iter().any(|it| it.by == *own && now.since(it.at) < window);
+        let complained = watched
+            .complaints
+            .iter()
+            .any(|complaint| complaint.by == *own && now.since(complaint.at) < window);
         !complained && !watched.says_enough(now, window)
     }
 
@@ -560,7 +570,9 @@ impl FailureDetector {
     fn is_trusted_hash(&self, cx: &Context, hash: u64) -> bool {
         let (now, window) = (cx.now, Self::window(cx));
         let watched = self.steadiness.watched.get(&hash);
-        watched.is_none_or(|it| it.unsteady.is_none() && it.complaints_within(now, window) < QUIET)
+        watched.is_none_or(|watched| {
+            watched.unsteady.is_none() && watched.complaints_within(now, window) < QUIET
+        })
     }
 
     /// Returns whether to extend an expired suspicion, because all accusers are themselves complained about and this
@@ -593,7 +605,9 @@ impl FailureDetector {
     fn trusted_complainers(&self, cx: &Context, name: &str) -> impl Iterator<Item = &Arc<str>> {
         let (now, window) = (cx.now, Self::window(cx));
         let complaints = self.watched(cx, name).map(|watched| watched.complaints.as_slice());
-        let counts = move |it: &&Complaint| now.since(it.at) < window && self.is_trusted_hash(cx, it.hash);
+        let counts = move |complaint: &&Complaint| {
+            now.since(complaint.at) < window && self.is_trusted_hash(cx, complaint.hash)
+        };
         complaints.unwrap_or_default().iter().filter(counts).map(|it| &it.by)
     }
 
@@ -671,11 +685,11 @@ impl FailureDetector {
         let (now, window) = (cx.now, Self::window(cx));
         // Sort by name, so that the hash key cannot affect behavior.
         let mut those: Vec<_> =
-            self.steadiness.watched.iter().map(|(hash, it)| (it.name.clone(), *hash)).collect();
+            self.steadiness.watched.iter().map(|(hash, watched)| (watched.name.clone(), *hash)).collect();
         those.sort_unstable();
         for (name, hash) in those {
             let Some(watched) = self.steadiness.watched.get_mut(&hash) else { continue };
-            watched.complaints.retain(|it| now.since(it.at) < window * BACK_AFTER);
+            watched.complaints.retain(|complaint| now.since(complaint.at) < window * BACK_AFTER);
             let Some(id) = cx.table.find(&name) else {
                 self.steadiness.forget(hash);
                 continue;

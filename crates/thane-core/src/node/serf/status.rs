@@ -214,7 +214,8 @@ impl Serf {
 
     fn remember_intent(cx: &mut Context, name: &str, kind: IntentKind, ltime: u64) -> bool {
         let interner = cx.config.interner.as_ref();
-        let named = |name: &str| interner.and_then(|it| it.name(name)).unwrap_or_else(|| name.into());
+        let named =
+            |name: &str| interner.and_then(|interner| interner.name(name)).unwrap_or_else(|| name.into());
         match cx.recent_intents.upsert(name, kind, ltime, cx.now, named) {
             Upsert::News => true,
             Upsert::Old => false,

@@ -167,7 +167,7 @@ fn repetitions_repeat_what_they_do_in_go() {
 }
 
 #[test]
-fn bytes_that_are_no_text_are_one_character_each() {
+fn each_invalid_utf8_byte_counts_as_one_character() {
     for (expression, text, expected) in [
         ("^a.b$", &b"a\xffb"[..], true),
         ("^..$", b"\xe2\x82", true),
@@ -181,7 +181,7 @@ fn bytes_that_are_no_text_are_one_character_each() {
 }
 
 #[test]
-fn errors_name_the_spot_and_the_remedy() {
+fn errors_give_the_position_and_a_fix() {
     for (bad, spot) in [
         ("we**b", "character 3, `**`: "),
         ("a+*?", "character 2, `+*?`: "),
@@ -299,7 +299,7 @@ proptest! {
     }
 
     #[test]
-    fn any_text_is_answered(expression in ".{0,40}", text in prop::collection::vec(any::<u8>(), 0..40)) {
+    fn no_expression_causes_a_panic(expression in ".{0,40}", text in prop::collection::vec(any::<u8>(), 0..40)) {
         if let Ok(pattern) = Pattern::new(&expression) {
             pattern.is_match(&text);
         }

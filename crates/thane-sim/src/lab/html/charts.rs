@@ -189,7 +189,8 @@ fn over_time(
     let first = studies.first().and_then(|(_, study)| study.reports.first());
     let faults = first.map(|report| report.faults.as_slice()).unwrap_or_default();
     let marks = faults.iter().take(MARKS_MAX);
-    let marks = marks.map(|it| Mark { what: it.what.clone(), from: it.from, until: it.until }).collect();
+    let marks =
+        marks.map(|fault| Mark { what: fault.what.clone(), from: fault.from, until: fault.until }).collect();
     let end =
         studies.iter().filter_map(|(_, study)| Some(study.reports.first()?.seconds)).fold(0.0, f64::max);
     Chart {

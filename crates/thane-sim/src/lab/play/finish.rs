@@ -39,9 +39,10 @@ impl Play<'_> {
         });
         let agreements = agreements.collect();
         let since_zero = |at: Time| at.since(zero).as_secs_f64();
-        let start = meter
-            .beginning
-            .map(|it| Started { last: it.last_start.map(since_zero), complete: it.complete.map(since_zero) });
+        let start = meter.beginning.map(|beginning| Started {
+            last: beginning.last_start.map(since_zero),
+            complete: beginning.complete.map(since_zero),
+        });
         let queries = queries(meter);
         let views_wrong_at_end = meter.differing();
         let wronged = std::mem::take(&mut meter.wronged_members);
@@ -95,7 +96,7 @@ impl Play<'_> {
         }
         let refused = |host| {
             let counters = self.world.node(host).map(Node::counters);
-            counters.map_or(0, |it| it.packets_dropped + it.messages_dropped)
+            counters.map_or(0, |counters| counters.packets_dropped + counters.messages_dropped)
         };
         let (tally, meter) = (self.world.tally(), self.world.observer());
         Some(Lied {

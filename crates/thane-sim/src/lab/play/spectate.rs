@@ -82,7 +82,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_spectator_sees_who_fails_and_may_go() {
+    fn a_spectator_sees_failures_and_can_stop_the_run() {
         let setup = Setup::parse("nodes=5, fault=crash 1 at 2s, duration=30s").unwrap();
         let (mut failed, mut faults, mut last) = (Vec::new(), Vec::new(), Time::ZERO);
         let report = watch(&setup, 3, |scene| {

@@ -100,7 +100,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn times_are_read_as_they_are_written_in_their_country() {
+    fn times_are_parsed_with_either_decimal_separator() {
         for (cell, point, comma) in [
             ("12.5", Some(12.5), None),
             ("12,5", None, Some(12.5)),

@@ -140,8 +140,10 @@ fn are_numbered(table: &Table<'_>, top: usize, heading: &[&str], names: &[&str])
     if is_name(corner) {
         // Numeric names are integers, whereas times rarely all are. One typo must not turn a row of times into a
         // header.
-        let are_whole =
-            heading.iter().chain(names).all(|it| it.parse::<f64>().is_ok_and(|it| it.fract() == 0.0));
+        let are_whole = heading
+            .iter()
+            .chain(names)
+            .all(|cell| cell.parse::<f64>().is_ok_and(|number| number.fract() == 0.0));
         return match is_mark(table, top) {
             true => Ok(false),
             false if are_whole && !corner.contains(char::is_numeric) => Ok(true),
@@ -251,7 +253,7 @@ fn by_name(table: &Table<'_>, top: usize, heading: &[&str], names: &[&str]) -> R
 fn is_slip(one: &str, other: &str) -> bool {
     // An accent may be a separate combining character, as on macOS.
     let plain = |name: &str| {
-        let letters = name.chars().filter(|it| it.is_alphanumeric() && !('\u{300}'..'\u{370}').contains(it));
+        let letters = name.chars().filter(|c| c.is_alphanumeric() && !('\u{300}'..'\u{370}').contains(c));
         letters.collect::<String>().to_lowercase()
     };
     let (one, other) = (plain(one), plain(other));

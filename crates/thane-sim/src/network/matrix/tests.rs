@@ -32,7 +32,7 @@ fn the_built_in_matrix_has_the_published_times() {
 }
 
 #[test]
-fn what_is_missing_is_made_up_for() {
+fn missing_times_are_filled_in() {
     let bare = Matrix::from_csv("0,10,20\n12,0,\n20,,0\n").expect("three places");
     assert_eq!((bare.rtt(0, 1), bare.rtt(1, 0)), (ms(10.0), ms(12.0)));
     assert_eq!((bare.rtt(1, 2), bare.rtt(2, 1)), (ms(20.0), ms(20.0)), "the median");
@@ -43,7 +43,7 @@ fn what_is_missing_is_made_up_for() {
 
 /// A stored plan must restore its matrix exactly, regardless of how the CSV heuristics would read those numbers.
 #[test]
-fn a_stored_matrix_is_the_same_again() {
+fn a_stored_matrix_round_trips() {
     let far = named("", CITIES, ",").replace("Oslo,218.75,130.25,0", "Oslo,218.75,130.25,600");
     for text in [RIGHT, &far] {
         let matrix = Matrix::from_csv(text).expect("four places");
@@ -53,7 +53,7 @@ fn a_stored_matrix_is_the_same_again() {
 }
 
 #[test]
-fn the_same_times_are_read_from_every_form_that_people_save() {
+fn all_common_table_formats_yield_the_same_times() {
     let right = Matrix::from_csv(RIGHT).expect("four places");
     let cities = named("from", CITIES, ",");
     let numbers = named("id", ["1", "2", "3", "4"], ",");
@@ -150,7 +150,7 @@ fn the_same_times_are_read_from_every_form_that_people_save() {
 }
 
 #[test]
-fn what_is_no_matrix_is_refused_with_its_place() {
+fn invalid_matrices_are_rejected_with_a_position() {
     let cities = named("from", CITIES, ",");
     let without_last =
         |text: &str| text.trim_end().rsplit_once('\n').map_or(String::new(), |(rest, _)| rest.to_owned());
@@ -202,7 +202,7 @@ fn what_is_no_matrix_is_refused_with_its_place() {
 }
 
 #[test]
-fn some_of_the_places_keep_their_times_to_each_other() {
+fn a_subset_of_places_keeps_its_latencies() {
     let all = Matrix::from_csv(
         ",Berlin,Paris,Oslo,Rome\nBerlin,0,1,2,3\nParis,4,0,5,6\nOslo,7,8,0,9\nRome,10,11,12,0\n",
     )

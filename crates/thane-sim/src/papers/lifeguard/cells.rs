@@ -41,7 +41,7 @@ pub struct Grid {
 impl Grid {
     /// All cells of the paper.
     pub fn full() -> Self {
-        let all = |of: &[u64]| of.iter().map(|it| (*it, 1)).collect::<Vec<_>>();
+        let all = |of: &[u64]| of.iter().map(|millis| (*millis, 1)).collect::<Vec<_>>();
         Self {
             interval: interval(&all(&MEMBERS), &all(&BLOCKS_MS), &all(&BETWEEN_MS)),
             threshold: threshold(&MEMBERS, &BLOCKS_MS),
@@ -93,7 +93,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn the_grids_are_the_papers_and_the_sample_stands_for_all_of_it() {
+    fn the_grids_match_the_paper_and_the_sample_represents_them() {
         let (full, sample) = (Grid::full(), Grid::sample());
         assert_eq!((full.interval.len() * REPEATS, full.threshold.len() * REPEATS), (4320, 540));
         assert_eq!(sample.interval.iter().map(|(_, weight)| weight).sum::<u32>(), 432);

@@ -263,8 +263,11 @@ fn rows(
     cells: impl Fn(&Collected, Option<&figures::Published>) -> Vec<Cell>,
 ) -> Vec<Row> {
     let rows = ROWS.iter().zip(collected);
-    rows.map(|(rules, it)| Row { name: rules.name.to_owned(), cells: cells(it, published(rules.name)) })
-        .collect()
+    rows.map(|(rules, results)| Row {
+        name: rules.name.to_owned(),
+        cells: cells(results, published(rules.name)),
+    })
+    .collect()
 }
 
 fn percent(part: f64, of: f64) -> Option<f64> {
@@ -274,17 +277,23 @@ fn percent(part: f64, of: f64) -> Option<f64> {
 fn false_positive_table(collected: &[Collected], runs: &str) -> PaperTable {
     let swim = (collected[0].false_positives(None), collected[0].false_positives_healthy(None));
     let paper_swim = PUBLISHED[0].false_positives;
-    let cells = |it: &Collected, paper: Option<&figures::Published>| {
-        let ours = (it.false_positives(None), it.false_positives_healthy(None));
+    let cells = |results: &Collected, paper: Option<&figures::Published>| {
+        let ours = (results.false_positives(None), results.false_positives_healthy(None));
         let paper = paper.map(|row| row.false_positives);
-        let never = it.mean_of(None, |outcome| outcome.never_back as f64);
+        let never = results.mean_of(None, |outcome| outcome.never_back as f64);
         vec![
-            Cell { ours: Some(ours.0), paper: paper.map(|it| it.0 / INTERVAL_RUNS) },
-            Cell { ours: Some(ours.1), paper: paper.map(|it| it.1 / INTERVAL_RUNS) },
-            Cell { ours: percent(ours.0, swim.0), paper: paper.and_then(|it| percent(it.0, paper_swim.0)) },
-            Cell { ours: percent(ours.1, swim.1), paper: paper.and_then(|it| percent(it.1, paper_swim.1)) },
-            Cell::ours(it.false_for(0.5)),
-            Cell::ours(it.false_for(0.99)),
+            Cell { ours: Some(ours.0), paper: paper.map(|published| published.0 / INTERVAL_RUNS) },
+            Cell { ours: Some(ours.1), paper: paper.map(|published| published.1 / INTERVAL_RUNS) },
+            Cell {
+                ours: percent(ours.0, swim.0),
+                paper: paper.and_then(|published| percent(published.0, paper_swim.0)),
+            },
+            Cell {
+                ours: percent(ours.1, swim.1),
+                paper: paper.and_then(|published| percent(published.1, paper_swim.1)),
+            },
+            Cell::ours(results.false_for(0.5)),
+            Cell::ours(results.false_for(0.99)),
             Cell::ours(percent(never, ours.0)),
         ]
     };
@@ -335,16 +344,16 @@ fn by_members_table(collected: &[Collected], runs: &str) -> PaperTable {
 
 fn latency_table(collected: &[Collected], runs: usize) -> PaperTable {
     const SHARES: [f64; 3] = [0.5, 0.99, 0.999];
-    let cells = |it: &Collected, paper: Option<&figures::Published>| {
+    let cells = |results: &Collected, paper: Option<&figures::Published>| {
         let first = SHARES
             .iter()
             .enumerate()
-            .map(|(at, share)| Cell { ours: it.first(*share), paper: paper.map(|row| row.first[at]) });
+            .map(|(at, share)| Cell { ours: results.first(*share), paper: paper.map(|row| row.first[at]) });
         let full = SHARES
             .iter()
             .enumerate()
-            .map(|(at, share)| Cell { ours: it.full(*share), paper: paper.map(|row| row.full[at]) });
-        first.chain(full).chain([Cell::ours(it.back(0.5)), Cell::ours(it.back(0.99))]).collect()
+            .map(|(at, share)| Cell { ours: results.full(*share), paper: paper.map(|row| row.full[at]) });
+        first.chain(full).chain([Cell::ours(results.back(0.5)), Cell::ours(results.back(0.99))]).collect()
     };
     let found = collected[0].all(|outcome| &outcome.first).len();
     PaperTable {
@@ -370,17 +379,20 @@ fn load_table(collected: &[Collected], runs: &str) -> PaperTable {
     const MEMBER_SECONDS: f64 = INTERVAL_RUNS * 128.0 * 130.0;
     let (messages, bytes) = (collected[0].messages(), collected[0].bytes());
     let paper_swim = PUBLISHED[0].load;
-    let cells = |it: &Collected, paper: Option<&figures::Published>| {
+    let cells = |results: &Collected, paper: Option<&figures::Published>| {
         let load = paper.map(|row| row.load);
         let gib = f64::from(1 << 30);
         vec![
-            Cell { ours: Some(it.messages()), paper: load.map(|load| load.0 * 1e6 / MEMBER_SECONDS) },
-            Cell { ours: Some(it.bytes()), paper: load.map(|load| load.1 * gib / MEMBER_SECONDS) },
+            Cell { ours: Some(results.messages()), paper: load.map(|load| load.0 * 1e6 / MEMBER_SECONDS) },
+            Cell { ours: Some(results.bytes()), paper: load.map(|load| load.1 * gib / MEMBER_SECONDS) },
             Cell {
-                ours: percent(it.messages(), messages),
-                paper: load.and_then(|it| percent(it.0, paper_swim.0)),
+                ours: percent(results.messages(), messages),
+                paper: load.and_then(|published| percent(published.0, paper_swim.0)),
             },
-            Cell { ours: percent(it.bytes(), bytes), paper: load.and_then(|it| percent(it.1, paper_swim.1)) },
+            Cell {
+                ours: percent(results.bytes(), bytes),
+                paper: load.and_then(|published| percent(published.1, paper_swim.1)),
+            },
         ]
     };
     PaperTable {
@@ -413,20 +425,27 @@ fn tuning_tables(grid: &Grid, options: &Options, progress: &Progress<'_>) -> Vec
     let rules = tuning_rules();
     let collected = collect(&rules, grid, options, progress);
     let (swim, others) = (&collected[0], collected.iter().zip(&rules).skip(1));
-    let values = |it: &Collected| {
-        let latencies =
-            [it.first(0.5), it.first(0.99), it.first(0.999), it.full(0.5), it.full(0.99), it.full(0.999)];
+    let values = |results: &Collected| {
+        let latencies = [
+            results.first(0.5),
+            results.first(0.99),
+            results.first(0.999),
+            results.full(0.5),
+            results.full(0.99),
+            results.full(0.999),
+        ];
         let mut values = latencies.to_vec();
-        values.extend([Some(it.false_positives(None)), Some(it.false_positives_healthy(None))]);
+        values.extend([Some(results.false_positives(None)), Some(results.false_positives_healthy(None))]);
         values
     };
     let of_swim = values(swim);
-    let rows = others.enumerate().map(|(at, (it, rules))| {
+    let rows = others.enumerate().map(|(at, (results, rules))| {
         let paper = TUNING.get(at).map(|row| row.2);
-        let cells = values(it).into_iter().zip(&of_swim).enumerate().map(|(column, (ours, swim))| Cell {
-            ours: ours.zip(*swim).and_then(|(ours, swim)| percent(ours, swim)),
-            paper: paper.map(|row| row[column]),
-        });
+        let cells =
+            values(results).into_iter().zip(&of_swim).enumerate().map(|(column, (ours, swim))| Cell {
+                ours: ours.zip(*swim).and_then(|(ours, swim)| percent(ours, swim)),
+                paper: paper.map(|row| row[column]),
+            });
         Row { name: format!("{} {} {}", rules.name, rules.alpha, rules.beta), cells: cells.collect() }
     });
     vec![PaperTable {

@@ -115,7 +115,7 @@ impl Watch {
         }
         self.first[member].get_or_insert(at);
         self.told[member][observer] = true;
-        let everybody = (0..self.anomalous.len()).all(|it| self.anomalous[it] || self.told[member][it]);
+        let everybody = (0..self.anomalous.len()).all(|host| self.anomalous[host] || self.told[member][host]);
         if everybody {
             self.full[member].get_or_insert(at);
         }
@@ -207,7 +207,7 @@ pub(super) fn run(rules: &Rules, fault: &Fault, seed: u64) -> Outcome {
     }
     for host in &anomalous {
         let core = |host: &HostId| host.index() / MEMBERS_A_CORE;
-        let sharing = anomalous.iter().filter(|it| core(it) == core(host)).count();
+        let sharing = anomalous.iter().filter(|other| core(other) == core(host)).count();
         world.set_catch_up(*host, CATCH_UP * sharing as u32);
     }
     let began = world.now();

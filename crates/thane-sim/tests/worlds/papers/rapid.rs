@@ -5,7 +5,7 @@ use thane_sim::papers::rapid::{Scenario, Until, bootstrap, removal};
 
 #[test]
 #[cfg_attr(debug_assertions, ignore = "long")]
-fn those_that_crash_are_removed_and_nobody_else() {
+fn exactly_the_crashed_members_are_removed() {
     for detector in [Detector::lifeguard(), Detector::thane(), Detector::steady()] {
         for scenario in [Scenario::Crash, Scenario::Vanish] {
             let removal = removal(scenario, detector, 40, 17, Until::TheEnd);
@@ -18,7 +18,7 @@ fn those_that_crash_are_removed_and_nobody_else() {
 /// The paper's finding, for memberlist and for Rapid.
 #[test]
 #[cfg_attr(debug_assertions, ignore = "long")]
-fn those_that_answer_now_and_then_are_removed_by_the_steady_rules_alone() {
+fn only_the_steady_rules_remove_intermittently_responsive_members() {
     for scenario in [Scenario::FlipFlop, Scenario::LossIn, Scenario::LossOut, Scenario::LossBoth] {
         let steady = removal(scenario, Detector::steady(), 60, 1, Until::TheEnd);
         assert!(steady.is_exact(), "{scenario:?}: {steady:?}");
@@ -32,7 +32,7 @@ fn those_that_answer_now_and_then_are_removed_by_the_steady_rules_alone() {
 /// 4 s.
 #[test]
 #[cfg_attr(debug_assertions, ignore = "long")]
-fn many_that_start_at_once_soon_know_all() {
+fn a_simultaneous_start_converges_quickly() {
     for seed in 1..=3 {
         let (took, _) = bootstrap(Detector::thane(), 200, seed);
         assert!(took.is_some_and(|seconds| seconds < 15.0), "seed {seed}: {took:?}");

@@ -62,7 +62,8 @@ impl Cluster {
         let host = self.hosts[at];
         let seed = self.world.addr(self.hosts[usize::from(at == 0)]);
         let is_alone = |world: &World| world.node(host).is_none_or(|node: &Node| node.members().count() < 2);
-        let is_first = self.hosts.iter().all(|it: &HostId| *it == host || self.world.node(*it).is_none());
+        let is_first =
+            self.hosts.iter().all(|other: &HostId| *other == host || self.world.node(*other).is_none());
         while !is_first && is_alone(&self.world) {
             self.world.command(host, |node, now| node.join(now, &[seed], Replay::Ignore));
             self.world.run_until(Duration::from_secs(12), |world: &World| !is_alone(world));
@@ -117,7 +118,7 @@ impl Cluster {
     pub(crate) fn publish(&mut self, at: usize, payloads: &[String]) {
         let seen = ids(&self.told(at));
         let payloads: Vec<Bytes> =
-            payloads.iter().map(|it: &String| Bytes::copy_from_slice(it.as_bytes())).collect();
+            payloads.iter().map(|payload: &String| Bytes::copy_from_slice(payload.as_bytes())).collect();
         let time: u64 = self.world.now().since_start().as_millis() as u64;
         let command = TopicCommand::Publish { topic: TOPIC.to_owned(), time, payloads: payloads.clone() };
         let Ok(TopicAnswer::Published { sender, first }) = self.ask(at, command) else { return };
@@ -203,7 +204,7 @@ pub(crate) fn topics_at(cluster: &mut Cluster, at: usize) -> BTreeMap<String, Wo
     let Ok(TopicAnswer::Topics(topics)) = cluster.ask(at, TopicCommand::List) else {
         panic!("n{at} lists no topics")
     };
-    topics.into_iter().map(|it| (it.name, it.settings)).collect()
+    topics.into_iter().map(|topic| (topic.name, topic.settings)).collect()
 }
 
 /// Reads all available messages.

@@ -14,7 +14,7 @@ use super::cluster::{Cluster, Reader, TOPIC, ids, lossy, payloads, read_all, res
 /// Readers resume across crashes of their member, and get each message exactly once, however slow the disk is.
 #[test]
 #[cfg_attr(debug_assertions, ignore = "long")]
-fn a_place_in_a_topic_outlives_the_process_that_told_it() {
+fn a_cursor_outlives_the_process_that_issued_it() {
     for seed in 0..20 {
         for (order, token) in [(Order::None, "hash"), (Order::Sender, "ed25519"), (Order::Causal, "hash")] {
             let mut cluster: Cluster =
@@ -81,7 +81,7 @@ fn a_reader_gets_all_of_a_burst_or_is_told_how_much_it_missed() {
 }
 
 #[test]
-fn a_cursor_passes_over_nothing_when_a_topic_is_made_anew_or_a_backup_is_restored() {
+fn a_cursor_skips_nothing_after_a_topic_is_recreated_or_a_backup_is_restored() {
     let equip = |world: &mut World, host: HostId| world.add_disk(host, false);
     let mut cluster = Cluster::with(0, Quality::good(), 3, equip);
     let publish = |cluster: &mut Cluster, name: &str| {

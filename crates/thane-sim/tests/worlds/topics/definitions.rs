@@ -14,7 +14,7 @@ use super::cluster::{Cluster, TOPIC, ids, payloads, topics_at};
 /// Two concurrent definitions have different orders. Data persisted under the losing definition must not break a
 /// restart.
 #[test]
-fn who_has_kept_a_topic_under_another_order_starts_again() {
+fn a_member_restarts_with_data_persisted_under_a_different_order() {
     for seed in 0..10 {
         let equip = |world: &mut World, host: HostId| world.add_disk(host, false);
         let mut cluster = Cluster::with(seed, Quality::good(), 4, equip);
@@ -30,8 +30,9 @@ fn who_has_kept_a_topic_under_another_order_starts_again() {
         }
         cluster.world.network_mut().heal();
         cluster.wait_until(|cluster: &mut Cluster| {
-            (0..4)
-                .all(|at: usize| cluster.world.node(cluster.hosts[at]).is_some_and(|it| it.stats().live == 4))
+            (0..4).all(|at: usize| {
+                cluster.world.node(cluster.hosts[at]).is_some_and(|node| node.stats().live == 4)
+            })
         });
         cluster.world.run_for(Duration::from_secs(10));
         cluster.publish(1, &["after".to_owned()]);
@@ -100,7 +101,7 @@ fn with_newcomer(seed: u64, own: &[String]) -> Cluster {
     cluster.world.start(cluster.hosts[4]);
     cluster.ask(4, TopicCommand::Create { name: TOPIC.to_owned(), settings: Words::new() }).unwrap();
     if !own.is_empty() {
-        let payloads = own.iter().map(|it| Bytes::copy_from_slice(it.as_bytes())).collect();
+        let payloads = own.iter().map(|text| Bytes::copy_from_slice(text.as_bytes())).collect();
         let publish = TopicCommand::Publish { topic: TOPIC.to_owned(), time: 1, payloads };
         cluster.ask(4, publish).unwrap();
     }
@@ -123,7 +124,7 @@ fn changed_by_newcomer(cluster: &mut Cluster) -> Vec<String> {
 
 #[test]
 #[cfg_attr(debug_assertions, ignore = "long")]
-fn a_topic_that_a_newcomer_makes_takes_nothing_from_the_cluster() {
+fn a_topic_created_by_a_newcomer_does_not_replace_an_existing_topic() {
     for seed in 0..20 {
         let mut cluster = with_newcomer(seed, &[]);
         cluster.world.run_for(Duration::from_secs(10));
@@ -164,7 +165,7 @@ fn a_newcomer_that_insists_on_its_own_topic_is_found() {
 }
 
 #[test]
-fn messages_of_a_topic_that_gives_way_are_there_under_another_name() {
+fn messages_of_a_losing_topic_are_archived_under_another_name() {
     for seed in 0..10 {
         let mut cluster = with_newcomer(seed, &["early".to_owned()]);
         cluster.world.run_for(Duration::from_secs(10));
@@ -180,7 +181,7 @@ fn messages_of_a_topic_that_gives_way_are_there_under_another_name() {
 }
 
 #[test]
-fn a_topic_that_is_deleted_while_the_disk_fails_stays_away() {
+fn a_topic_deleted_during_a_disk_failure_stays_deleted() {
     let equip = |world: &mut World, host: HostId| world.add_disk(host, false);
     for seed in 0..5 {
         let mut cluster = Cluster::with(seed, Quality::good(), 2, equip);

@@ -64,10 +64,14 @@ impl<'a> Report<'a> {
     pub(super) fn table(&self) -> String {
         let mut out = String::from("==> detection time in seconds: median (minimum to maximum)\n");
         let columns = ["killed: first", "killed: all", "paused: first", "paused: all"];
-        _ = writeln!(out, "    {:6}{}", "", columns.map(|it| format!("{it:>22}")).concat());
+        _ = writeln!(out, "    {:6}{}", "", columns.map(|column| format!("{column:>22}")).concat());
         for Cluster { kind, killed, paused, .. } in self.clusters {
             let figures = [&killed.first, &killed.last, &paused.first, &paused.last];
-            _ = writeln!(out, "    {kind:6}{}", figures.map(|it| format!("{:>22}", summary(it))).concat());
+            _ = writeln!(
+                out,
+                "    {kind:6}{}",
+                figures.map(|seconds| format!("{:>22}", summary(seconds))).concat()
+            );
         }
         let stops = self.spells.iter().filter(|spell| !spell.starved).count();
         _ = writeln!(
@@ -76,15 +80,15 @@ impl<'a> Report<'a> {
             self.spells.len() - stops
         );
         let columns = ["of stopped", "of starved", "of well ones", "alarms", "members told", "otherwise"];
-        _ = writeln!(out, "    {:6}{}", "", columns.map(|it| format!("{it:>14}")).concat());
+        _ = writeln!(out, "    {:6}{}", "", columns.map(|column| format!("{column:>14}")).concat());
         for Cluster { kind, alarms, others_told, .. } in self.clusters {
             let of = |wanted: Option<bool>| {
-                let starved = |it: &&Alarm| it.spell.map(|(spell, _)| spell.starved) == wanted;
+                let starved = |alarm: &&Alarm| alarm.spell.map(|(spell, _)| spell.starved) == wanted;
                 alarms.iter().filter(starved).count()
             };
             let told: usize = alarms.iter().map(|it| it.told_by).sum();
             let figures = [of(Some(false)), of(Some(true)), of(None), alarms.len(), told, *others_told];
-            _ = writeln!(out, "    {kind:6}{}", figures.map(|it| format!("{it:>14}")).concat());
+            _ = writeln!(out, "    {kind:6}{}", figures.map(|count| format!("{count:>14}")).concat());
         }
         for Cluster { kind, alarms, .. } in self.clusters {
             for alarm in alarms {
@@ -164,7 +168,7 @@ mod tests {
     }
 
     #[test]
-    fn chance_is_allowed_for() {
+    fn comparisons_tolerate_random_variation() {
         assert!(no_more(3, 3) && no_more(12, 8));
         assert!(!no_more(10, 1));
     }

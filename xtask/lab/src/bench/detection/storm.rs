@@ -101,7 +101,7 @@ fn alarms(news: &[News], agents: usize, spells: &[Spell]) -> Vec<Alarm> {
     let mut alarms = Vec::new();
     for victim in 0..agents {
         let what = failed(victim);
-        let mut told: Vec<&News> = news.iter().filter(|it| it.what == what).collect();
+        let mut told: Vec<&News> = news.iter().filter(|event| event.what == what).collect();
         told.sort_unstable_by_key(|it| it.at);
         for same in told.chunk_by(|one, next| next.at.duration_since(one.at) < ONE_ALARM) {
             let (first, at) = (same[0].agent, same[0].at);
@@ -145,14 +145,16 @@ mod tests {
     use crate::herd::What;
 
     #[test]
-    fn what_many_tell_of_one_member_is_one_alarm() {
+    fn reports_about_the_same_member_count_as_one_alarm() {
         let start = Instant::now();
         let at = |seconds| start + Duration::from_secs(seconds);
         let news = |agent, victim, seconds| News { at: at(seconds), agent, what: What::Failed(name(victim)) };
         let spells = [Spell { victim: 1, starved: false, from: at(1), until: at(9) }];
         let told = [news(2, 1, 7), news(3, 1, 8), news(2, 1, 40), news(1, 0, 12)];
         let alarms = alarms(&told, 4, &spells);
-        let of = |it: &Alarm| (it.victim, it.judge, it.told_by, it.spell.map(|(_, after)| after.as_secs()));
+        let of = |alarm: &Alarm| {
+            (alarm.victim, alarm.judge, alarm.told_by, alarm.spell.map(|(_, after)| after.as_secs()))
+        };
         let found: Vec<_> = alarms.iter().map(of).collect();
         assert_eq!(found, [(0, 1, 1, None), (1, 2, 2, Some(6)), (1, 2, 1, None)]);
         assert!(alarms[0].judge_was_sick && !alarms[1].judge_was_sick);

@@ -130,7 +130,7 @@ fn counters(clusters: &[Cluster]) -> String {
 
 fn counter(counters: &Value, name: &str) -> Option<Traffic> {
     let all = counters["nftables"].as_array()?;
-    let found = all.iter().map(|it| &it["counter"]).find(|it| it["name"] == name)?;
+    let found = all.iter().map(|item| &item["counter"]).find(|counter| counter["name"] == name)?;
     Some(Traffic { packets: found["packets"].as_f64()?, bytes: found["bytes"].as_f64()? })
 }
 
@@ -148,7 +148,7 @@ mod tests {
     }
 
     #[test]
-    fn it_is_looked_until_all_have_exchanged_their_state() {
+    fn the_window_covers_one_state_exchange_per_member() {
         assert_eq!([10, 32, 50, 64, 200].map(|agents| window(agents).as_secs()), [30, 30, 60, 60, 120]);
     }
 }

@@ -71,7 +71,7 @@ fn watch(ip: Ipv4Addr, teller: &Sender<Instant>) -> Result<()> {
         };
         let KeyUpdates { watch: number, updates } = told;
         watch = number;
-        for _ in updates.iter().filter(|it: &&KeyUpdate| matches!(it, KeyUpdate::Is(_))) {
+        for _ in updates.iter().filter(|update: &&KeyUpdate| matches!(update, KeyUpdate::Is(_))) {
             teller.send(Instant::now())?;
         }
     }

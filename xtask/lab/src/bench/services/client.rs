@@ -37,7 +37,7 @@ impl Answer {
     }
 
     pub(super) fn contains(&self, text: &str) -> bool {
-        self.body.windows(text.len()).any(|it| it == text.as_bytes())
+        self.body.windows(text.len()).any(|window| window == text.as_bytes())
     }
 }
 

@@ -63,12 +63,16 @@ impl Check {
             Self::Linearizable => Vec::from_iter(linearizability::first_violation(&history.operations)),
             Self::Monotonic => [backward_reads(&history.polls), backward_reads(&history.watches)].concat(),
             Self::NeverMissing => missing_keys(history),
-            Self::WatchersCatchUp => {
-                history.announcements.iter().flat_map(|it| late_watchers(history, it, patience)).collect()
-            }
-            Self::Progress => {
-                history.periods.iter().filter_map(|it| stalled_clients(history, it, patience)).collect()
-            }
+            Self::WatchersCatchUp => history
+                .announcements
+                .iter()
+                .flat_map(|announcement| late_watchers(history, announcement, patience))
+                .collect(),
+            Self::Progress => history
+                .periods
+                .iter()
+                .filter_map(|period| stalled_clients(history, period, patience))
+                .collect(),
             Self::Exclusion => overlapping_jobs(&history.ticks),
             Self::Fencing => falling_tokens(&history.ticks),
         }
@@ -121,8 +125,10 @@ pub(super) fn late_watchers(history: &History, announced: &Announcement, patienc
     let is_in_time = |read: &&Observation| read.version >= Some(version) && read.returned <= since + patience;
     let in_time: Vec<_> =
         history.watches.iter().filter(is_in_time).map(|read| (read.source.agent, read.consistency)).collect();
-    let watchers =
-        history.agents.iter().flat_map(|it| [(*it, Consistency::Default), (*it, Consistency::Stale)]);
+    let watchers = history
+        .agents
+        .iter()
+        .flat_map(|agent| [(*agent, Consistency::Default), (*agent, Consistency::Stale)]);
     let describe = |(agent, consistency)| {
         let watcher = if consistency == Consistency::Stale { "stale" } else { "default" };
         format!(
@@ -157,13 +163,14 @@ impl Progress {
 /// The progress of the reads and writes through both APIs of each agent that can reach a quorum.
 pub(super) fn request_progress(history: &History, period: &Period) -> Vec<Progress> {
     // A request that began earlier may have been decided before the fault.
-    let operations = &history.operations[history.operations.partition_point(|it| it.called < period.began)..];
+    let operations = &history.operations
+        [history.operations.partition_point(|operation| operation.called < period.began)..];
     let mut all = Vec::new();
     for &agent in &period.served {
         for source in [Entrance::Consul, Entrance::Rpc].map(|entrance| Source { agent, entrance }) {
             let own = operations.iter().filter(|operation| operation.source == source);
             let (reads, writes): (Vec<&Operation>, _) =
-                own.partition(|it| matches!(it.action, Action::Read(_)));
+                own.partition(|operation| matches!(operation.action, Action::Read(_)));
             for (kind, operations) in [("reads", reads), ("writes", writes)] {
                 let successes = operations.into_iter().filter_map(|operation| operation.returned);
                 all.push(Progress::measure(format!("{kind} at {source}"), successes, period));

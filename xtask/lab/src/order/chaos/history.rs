@@ -160,12 +160,14 @@ impl fmt::Display for Source {
 impl fmt::Display for History {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         let mut lines: Vec<(Duration, &str, &dyn fmt::Debug)> = Vec::new();
-        lines.extend(self.operations.iter().map(|it| (it.called, "register", it as _)));
-        lines.extend(self.polls.iter().map(|it| (it.called, "poll", it as _)));
-        lines.extend(self.watches.iter().map(|it| (it.returned, "watch", it as _)));
-        lines.extend(self.announcements.iter().map(|it| (it.since, "announce", it as _)));
-        lines.extend(self.ticks.iter().map(|it| (it.at, "job", it as _)));
-        lines.extend(self.periods.iter().map(|it| (it.began, "period", it as _)));
+        lines.extend(self.operations.iter().map(|operation| (operation.called, "register", operation as _)));
+        lines.extend(self.polls.iter().map(|poll| (poll.called, "poll", poll as _)));
+        lines.extend(self.watches.iter().map(|watch| (watch.returned, "watch", watch as _)));
+        lines.extend(
+            self.announcements.iter().map(|announcement| (announcement.since, "announce", announcement as _)),
+        );
+        lines.extend(self.ticks.iter().map(|tick| (tick.at, "job", tick as _)));
+        lines.extend(self.periods.iter().map(|period| (period.began, "period", period as _)));
         lines.sort_by_key(|(time, ..)| *time);
         lines.iter().try_for_each(|(time, kind, record)| writeln!(f, "{time:.3?} {kind} {record:?}"))
     }

@@ -57,7 +57,7 @@ impl Workload {
         // Workloads with different bugs share a cluster.
         let prefix = bug.map_or_else(|| "chaos".to_owned(), |bug| format!("{bug:?}"));
         let [register_key, polled_key, watched_key] =
-            ["register", "polled", "watched"].map(|it| format!("{prefix}/{it}"));
+            ["register", "polled", "watched"].map(|name| format!("{prefix}/{name}"));
         create_everywhere(&polled_key, &agents).await?;
         create_everywhere(&watched_key, &agents).await?;
 
@@ -103,7 +103,8 @@ impl Workload {
             let mut history = self.recorder.history();
             let (requests, jobs) =
                 (checks::request_progress(&history, &period), checks::job_progress(&history, &period));
-            if requests.iter().chain(&jobs).all(|it| it.has_succeeded || it.stall > self.patience) {
+            if requests.iter().chain(&jobs).all(|client| client.has_succeeded || client.stall > self.patience)
+            {
                 history.periods.push(period);
                 return requests.iter().map(|it| it.stall).max().unwrap_or_default();
             }

@@ -76,7 +76,7 @@ impl Log {
         let mut batches = Vec::new();
         for (sender, publisher) in &self.senders {
             let lacks = |batch: &&Arc<MessageBatch>| {
-                !theirs.get(sender).is_some_and(|it| it.has_any(&batch.numbers()))
+                !theirs.get(sender).is_some_and(|known| known.has_any(&batch.numbers()))
             };
             batches.extend(publisher.batches.values().filter(lacks).cloned());
         }
@@ -107,7 +107,7 @@ impl Log {
     /// Returns the batches with these numbers from the publisher with this short name.
     pub(crate) fn batches_of(&self, sender: u32, numbers: &Range<u64>) -> Vec<Arc<MessageBatch>> {
         let same: &[Sender] = self.by_short.get(&sender).map_or(&[], Vec::as_slice);
-        same.iter().flat_map(|it| self.batches(it, numbers)).collect()
+        same.iter().flat_map(|publisher| self.batches(publisher, numbers)).collect()
     }
 
     pub(super) fn batches(&self, sender: &Sender, numbers: &Range<u64>) -> Vec<Arc<MessageBatch>> {

@@ -18,7 +18,7 @@ fn batch_of(name: &str, first: u64, payloads: &[&str], after: &[(&str, u32)]) ->
         .iter()
         .map(|(name, number)| ShortId { sender: sender(name).short(), number: (*number).into() })
         .collect();
-    let payloads = payloads.iter().map(|it| Bytes::copy_from_slice(it.as_bytes())).collect();
+    let payloads = payloads.iter().map(|payload| Bytes::copy_from_slice(payload.as_bytes())).collect();
     let proof = Proof { token: Token::None, keyring: &Keyring::default(), own_key: None };
     let content = Content { causal_deps: after, payloads, ..Content::default() };
     Arc::new(MessageBatch::write(id, first * 1000, content, proof).unwrap())
@@ -45,7 +45,7 @@ fn told(log: &Log) -> Vec<String> {
 }
 
 #[test]
-fn each_order_holds_back_what_it_must() {
+fn each_order_holds_back_messages_that_arrive_early() {
     let batches = [
         batch_of("a", 2, &["a2"], &[]),
         batch_of("b", 1, &["b1"], &[("a", 2)]),
@@ -68,7 +68,7 @@ fn each_order_holds_back_what_it_must() {
 }
 
 #[test]
-fn what_nobody_has_is_told_as_lost_and_holds_nothing_up() {
+fn unrecoverable_messages_are_reported_as_lost_and_block_nothing() {
     for order in [Order::None, Order::Sender, Order::Causal] {
         let mut log = log(order);
         log.insert(&batch_of("a", 1, &["a1"], &[]), Time::ZERO);
@@ -91,7 +91,7 @@ fn what_nobody_has_is_told_as_lost_and_holds_nothing_up() {
 
 /// A member returns to a busy topic, so new messages arrive before the messages it missed.
 #[test]
-fn nothing_is_lost_where_more_wait_than_may() {
+fn nothing_is_lost_when_too_many_batches_are_waiting() {
     for order in [Order::Sender, Order::Causal] {
         let keep = Keep { messages: u64::MAX, bytes: 1 << 30, age: Duration::MAX };
         let mut log = Log::new(&Settings { order, keep, ..Settings::default() }, 0);
@@ -113,7 +113,7 @@ fn nothing_is_lost_where_more_wait_than_may() {
 
 /// New messages arrive all the time.
 #[test]
-fn a_loss_is_told_in_a_busy_topic_too() {
+fn a_loss_is_reported_in_a_busy_topic_too() {
     let mut log = log(Order::Sender);
     log.insert(&batch_of("a", 1, &["a1"], &[]), Time::ZERO);
     log.insert(&batch_of("a", 3, &["a3"], &[]), Time::ZERO);
@@ -127,7 +127,7 @@ fn a_loss_is_told_in_a_busy_topic_too() {
 
 /// Messages that wait for a lost one stay in order.
 #[test]
-fn what_waits_for_a_lost_message_keeps_its_order() {
+fn messages_that_wait_for_a_lost_message_keep_their_order() {
     let mut log = log(Order::Causal);
     // The order of publishers in the log follows their hashes.
     let names = ["a", "b", "c", "d"];
@@ -138,7 +138,7 @@ fn what_waits_for_a_lost_message_keeps_its_order() {
     }
     _ = (1..=FRUITLESS_MAX).find(|number| log.compared(after(*number)));
     let told = told(&log);
-    let place = |text: &str| told.iter().position(|it| it == text).unwrap();
+    let place = |text: &str| told.iter().position(|item| item == text).unwrap();
     for name in names {
         let places = ["-1 Lost", &format!("{name}1"), &format!("{name}2"), "e1"].map(place);
         assert!(places.is_sorted() && told.len() == 10, "{told:?}");
@@ -148,21 +148,21 @@ fn what_waits_for_a_lost_message_keeps_its_order() {
 }
 
 #[test]
-fn liars_whose_messages_wait_for_each_other_are_told_in_the_end() {
+fn forged_messages_with_cyclic_dependencies_are_eventually_delivered() {
     let mut log = log(Order::Causal);
     log.insert(&batch_of("a", 1, &["a1"], &[("b", 1)]), Time::ZERO);
     log.insert(&batch_of("b", 1, &["b1"], &[("a", 2)]), Time::ZERO);
     log.insert(&batch_of("a", 2, &["a2"], &[]), Time::ZERO);
     _ = (1..=FRUITLESS_MAX).find(|number| log.compared(after(*number)));
     let mut told = told(&log);
-    told.retain(|it| !it.starts_with('-'));
+    told.retain(|item| !item.starts_with('-'));
     told.sort();
     assert_eq!(told, ["a1", "a2", "b1"]);
     assert!(!log.is_incomplete());
 }
 
 #[test]
-fn what_a_failing_disk_has_not_is_read_but_does_not_count_as_kept() {
+fn unpersisted_messages_are_readable_while_the_disk_fails_but_not_durable() {
     let mut log = log(Order::Sender);
     log.keep_on_disk(true);
     log.insert(&batch_of("a", 1, &["a1"], &[]), Time::ZERO);
@@ -208,7 +208,7 @@ fn history_ends_where_the_settings_say() {
 
 /// A subscriber that skips history still gets a gap for other messages that were trimmed.
 #[test]
-fn whoever_wants_what_is_new_hears_how_much_of_it_was_trimmed() {
+fn a_subscriber_to_new_messages_learns_how_many_were_trimmed() {
     let keep = Keep { messages: 2, ..Keep::default() };
     let mut log = Log::new(&Settings { keep, ..Settings::default() }, 0);
     let now = log.now();
@@ -223,7 +223,7 @@ fn whoever_wants_what_is_new_hears_how_much_of_it_was_trimmed() {
 }
 
 #[test]
-fn members_find_out_what_each_lacks() {
+fn members_determine_which_messages_each_is_missing() {
     let (mut ours, mut theirs) = (log(Order::Sender), log(Order::Sender));
     for number in 1..=6 {
         let batch = batch_of("a", number, &["x"], &[]);
@@ -247,7 +247,7 @@ fn members_find_out_what_each_lacks() {
 }
 
 #[test]
-fn who_comes_later_has_missed_nothing_and_who_was_away_has() {
+fn trimmed_history_is_a_gap_for_a_returning_member_but_not_for_a_new_one() {
     let keep = Keep { messages: 2, ..Keep::default() };
     let mut old = Log::new(&Settings { keep, ..Settings::default() }, 0);
     let (mut new, mut away) = (log(Order::Sender), log(Order::Sender));
@@ -271,7 +271,7 @@ fn who_comes_later_has_missed_nothing_and_who_was_away_has() {
 }
 
 #[test]
-fn whoever_wants_what_is_new_gets_no_history() {
+fn a_subscriber_to_new_messages_gets_no_history() {
     let mut log = log(Order::Sender);
     let (now, fresh) = (log.now(), log.first_position() | WITHOUT_HISTORY);
     for (number, is_history) in [(1, true), (2, false), (3, false), (4, true), (5, false)] {

@@ -129,7 +129,7 @@ fn otherwise() -> Vec<Listed> {
 }
 
 #[test]
-fn only_news_of_a_shared_list_are_read_and_they_come_to_the_same_as_all_of_it() {
+fn merging_only_the_differences_of_a_shared_list_equals_a_full_merge() {
     let first: Vec<Listed> = (0..MEMBERS).map(Listed::alive).collect();
     for (of_sender, of_receiver) in [(&first, &otherwise()), (&otherwise(), &first), (&first, &first)] {
         let interner = Interner::new(Seed::from(1));
@@ -169,7 +169,7 @@ fn only_news_of_a_shared_list_are_read_and_they_come_to_the_same_as_all_of_it() 
 }
 
 #[test]
-fn who_holds_the_same_sends_the_same_piece_of_memory() {
+fn nodes_with_the_same_state_send_the_same_buffer() {
     let interner = Interner::new(Seed::from(1));
     let [mut one, mut other] = ["one", "other"].map(|name| node(name, name.len() as u8, Some(&interner)));
     let first: Vec<Listed> = (0..MEMBERS).map(Listed::alive).collect();

@@ -354,7 +354,7 @@ fn recorded(step: &Value) -> Value {
 /// Adjusts the expected result for steps in which Thane deliberately differs.
 fn deliberate(scenario: &str, at: usize, wanted: &mut Value) -> Instead {
     match (scenario, at) {
-        // Serf erases the member even though it is alive: see `a_member_that_lives_is_not_pruned`.
+        // Serf erases the member even though it is alive: see `a_live_member_is_not_pruned`.
         ("prune_received", 9..) => Instead::OtherTest,
         // Thane rejects such a jump.
         ("lamport_extremes", 1..) => {
@@ -428,7 +428,7 @@ fn every_recorded_scenario_goes_the_same_way() {
 }
 
 #[test]
-fn a_member_that_lives_is_not_pruned() {
+fn a_live_member_is_not_pruned() {
     let mut play = Play::new();
     let alive = json!({ "op": "memberlist_join", "node": "a", "addr": "127.0.0.2", "port": 7946, "vsn": [1, 5, 2, 2, 5, 4] });
     play.step(&alive);

@@ -80,7 +80,7 @@ mod tests {
     }
 
     #[test]
-    fn an_event_joins_those_of_others_and_never_one_of_ours() {
+    fn an_event_shares_its_time_with_remote_events_but_never_with_local_ones() {
         let mut volleys = Volleys::default();
         assert_eq!(volleys.to_join("deploy", at(0), ROUND), None);
         volleys.heard("deploy", 7, at(0));
@@ -99,7 +99,7 @@ mod tests {
     }
 
     #[test]
-    fn a_row_of_events_comes_to_an_end() {
+    fn a_volley_has_a_maximum_duration() {
         let mut volleys = Volleys::default();
         let joined = (0..100).take_while(|round| {
             volleys.heard("tick", 3, at(round * 200));

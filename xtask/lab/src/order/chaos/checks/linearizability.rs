@@ -13,7 +13,8 @@ pub(super) fn first_violation(operations: &[Operation]) -> Option<String> {
     if is_linearizable(known_at(operations, Duration::MAX)) {
         return None;
     }
-    let mut responses: Vec<_> = operations.iter().filter_map(|it| Some((it.returned?, it))).collect();
+    let mut responses: Vec<_> =
+        operations.iter().filter_map(|operation| Some((operation.returned?, operation))).collect();
     responses.sort_by_key(|(returned, _)| *returned);
     let first = responses.partition_point(|(returned, _)| is_linearizable(known_at(operations, *returned)));
     let (returned, Operation { source, called, action, .. }) = responses[first.min(responses.len() - 1)];
@@ -22,9 +23,10 @@ pub(super) fn first_violation(operations: &[Operation]) -> Option<String> {
 
 /// The history as it was known at time `now`, in the checker's terms.
 fn known_at(operations: &[Operation], now: Duration) -> Vec<register::Operation> {
-    let begun = operations.iter().filter(|it| it.called <= now);
-    let operations: Vec<_> =
-        begun.map(|it| Operation { returned: it.returned.filter(|time| *time <= now), ..*it }).collect();
+    let begun = operations.iter().filter(|operation| operation.called <= now);
+    let operations: Vec<_> = begun
+        .map(|operation| Operation { returned: operation.returned.filter(|time| *time <= now), ..*operation })
+        .collect();
     let mut first_reads = BTreeMap::new();
     for operation in &operations {
         if let (Action::Read(Some(value)), Some(returned)) = (operation.action, operation.returned) {
@@ -42,7 +44,7 @@ fn known_at(operations: &[Operation], now: Duration) -> Vec<register::Operation>
             // The deletion has no effect once a later write has replaced the value that it expects.
             (None, Action::Delete { .. }) => operations[index..]
                 .iter()
-                .filter(|it| matches!(it.action, Action::Put(_)))
+                .filter(|operation| matches!(operation.action, Action::Put(_)))
                 .find_map(|it| it.returned),
             (None, Action::Read(_) | Action::Rejected) => return None,
         };

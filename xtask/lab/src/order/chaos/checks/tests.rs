@@ -86,7 +86,11 @@ fn only_a_later_read_at_the_same_agent_must_not_be_older() {
     ] {
         let polled = History { polls: vec![first, second], ..History::default() };
         let watched = History { watches: vec![first, second], ..History::default() };
-        assert_eq!([polled, watched].map(|it| holds(Check::Monotonic, &it)), [expected; 2], "{name}");
+        assert_eq!(
+            [polled, watched].map(|history| holds(Check::Monotonic, &history)),
+            [expected; 2],
+            "{name}"
+        );
     }
 }
 
@@ -95,7 +99,7 @@ fn a_missing_key_is_a_violation_for_readers_and_watchers() {
     for (version, expected) in [(Some(1), true), (None, false)] {
         let polled = History { polls: vec![read(rpc(0), 1, 2, version)], ..History::default() };
         let watched = History { watches: polled.polls.clone(), ..History::default() };
-        assert_eq!([polled, watched].map(|it| holds(Check::NeverMissing, &it)), [expected; 2]);
+        assert_eq!([polled, watched].map(|history| holds(Check::NeverMissing, &history)), [expected; 2]);
     }
 }
 
@@ -159,7 +163,11 @@ fn jobs_must_run_one_at_a_time_with_increasing_tokens() {
         (&[2, 2, 1, 1], [true, false]),
     ] {
         let history = History { ticks: ticks(tokens), ..History::default() };
-        assert_eq!([Check::Exclusion, Check::Fencing].map(|it| holds(it, &history)), expected, "{tokens:?}");
+        assert_eq!(
+            [Check::Exclusion, Check::Fencing].map(|check| holds(check, &history)),
+            expected,
+            "{tokens:?}"
+        );
     }
     let mut same_token = History { ticks: ticks(&[1, 1]), ..History::default() };
     same_token.ticks[1].job = 2;
