@@ -96,7 +96,8 @@ impl Backend {
     }
 }
 
-/// Converts the error from a write that is not idempotent. A stopping node may already have forwarded the write.
+/// Converts the error from a non-idempotent write. If the node is stopping, the outcome is in doubt, because it may
+/// already have forwarded the write.
 fn doubtful_if_stopped(error: impl Into<Error>) -> Error {
     let error = error.into();
     if error.code() == Some(ErrorCode::Stopped) { error.with_kind(ErrorKind::InDoubt) } else { error }

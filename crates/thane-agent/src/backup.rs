@@ -38,7 +38,7 @@ pub(crate) struct Backup {
     pub(crate) consistent: Option<KeysBackup>,
     pub(crate) store: Option<Vec<StoreKey>>,
     pub(crate) topics: Option<Vec<TopicHistory>>,
-    /// The external nodes, services and checks, as the system store has them.
+    /// The external nodes, services and checks, in the format of the system store.
     pub(crate) catalog: Option<Vec<StoreKey>>,
     /// The prepared queries, as the system store has them.
     pub(crate) queries: Option<Vec<StoreKey>>,
@@ -57,7 +57,7 @@ pub(crate) struct Manifest {
     #[serde(skip_serializing_if = "Option::is_none")]
     pub(crate) cell: Option<String>,
     pub(crate) release: String,
-    /// Whether it was taken without contacting the voters, and so may be missing acknowledged writes.
+    /// Whether the backup was taken without contacting the voters, in which case it may be missing acknowledged writes.
     pub(crate) stale: bool,
 }
 
@@ -101,7 +101,7 @@ struct Meta {
 }
 
 impl Manifest {
-    /// The manifest of a backup that `node` takes now.
+    /// Creates the manifest for a backup that `node` is taking now.
     pub(crate) fn now(node: &thane::Node) -> Self {
         Self {
             format: FORMAT,
@@ -115,7 +115,7 @@ impl Manifest {
 }
 
 impl Backup {
-    /// The revision of the consistent keys, or 0 without them.
+    /// The revision of the consistent keys, or 0 if the backup has none.
     pub(crate) fn revision(&self) -> u64 {
         self.consistent.as_ref().map_or(0, |keys| keys.position.revision)
     }
@@ -159,7 +159,7 @@ fn read_records(file: impl BufRead, take: impl FnMut(Record) -> io::Result<()>) 
     archive::read(file, manifest, |state| records::read(state, take))
 }
 
-/// Reads the contents of `state.bin` without the archive around them, for the fuzzer.
+/// Parses a bare `state.bin`, without the enclosing archive, for the fuzzer.
 pub(crate) fn read_unverified(mut state: &[u8]) -> io::Result<Backup> {
     let mut backup = Backup::default();
     records::read(&mut state, |record| record.add_to(&mut backup))?;
@@ -183,14 +183,14 @@ fn manifest(meta: &[u8]) -> Result<Manifest, Error> {
 pub(crate) struct BackupFile(archive::Writer);
 
 impl BackupFile {
-    /// The next `size` bytes. Only the last part is shorter.
+    /// Returns the next `size` bytes. Only the last part may be shorter.
     pub(crate) fn next_part(&mut self, size: usize) -> io::Result<Vec<u8>> {
         let mut part = Vec::new();
         (&mut self.0).take(size as u64).read_to_end(&mut part)?;
         Ok(part)
     }
 
-    /// How much of the data has been read, from 0 to 100.
+    /// The percentage of the data that has been read.
     pub(crate) fn percent(&self) -> u64 {
         self.0.percent()
     }

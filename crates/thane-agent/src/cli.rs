@@ -4,8 +4,8 @@
 //! implements the rules of the CLI package that Serf uses. Error messages go to standard output, because that is where
 //! Serf's users capture them. Only the command list, `-h` output, flag parser errors and hints go to standard error.
 //!
-//! [All others](Command::is_serfs) print only data on standard output, so that `$(thane kv get ...)` never mistakes an
-//! error for a value. They parse everything after their name themselves, since much of it may be data too: `-h`
+//! [All other commands](Command::is_serfs) print only data on standard output, so that `$(thane kv get ...)` never
+//! mistakes an error for a value. They parse all their arguments themselves, since an argument may be data too: `-h`
 //! requests help only in a position where a flag is allowed.
 
 mod acl;

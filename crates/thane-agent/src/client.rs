@@ -408,7 +408,7 @@ impl Client {
                 Ok(Received::Bytes)
             }
             Err(error) => match error.kind() {
-                // Unix reports a timeout with the first, Windows with the second.
+                // Unix reports a timeout as `WouldBlock`, and Windows as `TimedOut`.
                 io::ErrorKind::WouldBlock | io::ErrorKind::TimedOut if timeout.is_some() => {
                     Ok(Received::Nothing)
                 }

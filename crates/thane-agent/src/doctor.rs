@@ -1,5 +1,5 @@
-//! Diagnoses operational problems in an agent or its cluster, based on what agents report. The caller (a command or
-//! HTTP) builds [`View`]s from the agents' responses, and a [`Report`] from the views.
+//! Diagnoses operational problems in an agent or its cluster, based on what agents report. The caller (a command or an
+//! HTTP handler) builds [`View`]s from the agents' responses, and a [`Report`] from the views.
 
 mod acl;
 mod cells;

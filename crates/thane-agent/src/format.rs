@@ -45,12 +45,12 @@ fn is_printable(c: char) -> bool {
     if c.is_ascii() {
         return !c.is_ascii_control();
     }
-    // The leading letter stops combining marks from being escaped, so that only characters without a glyph are.
+    // Prepend a letter so that combining marks are not escaped. Only characters without a glyph should be.
     !format!("a{c}").escape_debug().eq(['a'].into_iter().chain(c.escape_unicode()))
 }
 
-/// `text` with each character escaped that could move a terminal's cursor, change its colours or hide text. Line
-/// feeds and tabs stay: error messages are laid out with them.
+/// Escapes each character that could move a terminal's cursor, change its colors or hide text. Line feeds and tabs are
+/// kept, because error messages use them for layout.
 pub(crate) fn for_terminal(text: &str) -> Cow<'_, str> {
     let is_harmless = |c: char| c == '\n' || c == '\t' || c == ' ' || is_printable(c);
     if text.chars().all(is_harmless) {
@@ -91,8 +91,8 @@ fn escape(text: &str, is_unsafe: fn(char) -> bool) -> Cow<'_, str> {
     Cow::Owned(line)
 }
 
-/// Lines up `rows` in columns: each cell trimmed and padded to the widest of its column, two spaces between columns,
-/// nothing after the last cell of a row. Widths count characters, as Serf's tables do.
+/// Aligns `rows` in columns. Each cell is trimmed and padded to its column's width, with two spaces between columns and
+/// no trailing padding. Widths are measured in characters, as in Serf's tables.
 ///
 /// Differs from Serf: a `|` in a cell is just a character, where Serf would break the cell in two, and line breaks are escaped.
 pub(crate) fn table<const COLUMNS: usize>(rows: &[[String; COLUMNS]]) -> String {

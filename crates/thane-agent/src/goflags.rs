@@ -15,7 +15,7 @@
 //! A flag is defined once, with its default and its help; [`FlagSet::help`] prints what [`FlagSet::parse`] accepts.
 //!
 //! ```text
-//! let flags = FlagSet::new("greet", "greet [flags] NAME", "Greets somebody.").int("times", 1, "How often.");
+//! let flags = FlagSet::new("greet", "greet [flags] NAME", "Prints a greeting.").int("times", 1, "How often.");
 //! let parsed = flags.parse(&args)?;
 //! for _ in 0..parsed.int("times") { .. parsed.args() .. }
 //! ```

@@ -16,7 +16,11 @@ pub mod decoders;
 mod demo;
 #[cfg(all(test, target_os = "linux"))]
 #[path = "../../thane/tests/nodes/dns_server.rs"]
-#[allow(dead_code, clippy::unwrap_used, reason = "shared with the library's tests, which use more of it")]
+#[allow(
+    dead_code,
+    clippy::unwrap_used,
+    reason = "shared with the library's tests, which use more of the module"
+)]
 mod dns_server;
 mod doctor;
 mod drop_counters;
@@ -38,7 +42,11 @@ mod metrics;
 mod output;
 #[cfg(all(test, target_os = "linux"))]
 #[path = "../../thane/tests/nodes/own_network.rs"]
-#[allow(dead_code, clippy::unwrap_used, reason = "shared with the library's tests, which use more of it")]
+#[allow(
+    dead_code,
+    clippy::unwrap_used,
+    reason = "shared with the library's tests, which use more of the module"
+)]
 mod own_network;
 mod page;
 mod places;

@@ -269,11 +269,11 @@ impl Log {
     }
 }
 
-/// Names, tags and errors come from others, so anything that would forge an entry, move the cursor or hide text is escaped.
+/// Names, tags and errors come from other members, so escape anything that could forge a log entry, move the cursor or hide text.
 fn format_line(now: &jiff::Zoned, level: LogLevel, component: &str, text: &str) -> String {
     let time = now.strftime("%Y/%m/%d %H:%M:%S");
     let text = text.trim_end_matches('\n');
-    // Serf's agent logs join errors and the output of handlers on several lines, and that format is kept.
+    // Serf's agent logs join errors and handler output on multiple lines, so we keep that format.
     let text = if component == "agent" { text.into() } else { one_line(text) };
     let mut line = format!("{time} [{level}] {component}: {}", for_terminal(&text));
     if line.len() > LINE_BYTES_MAX {

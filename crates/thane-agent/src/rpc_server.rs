@@ -153,7 +153,7 @@ mod tests {
     use super::*;
     use crate::api::testing::backend;
 
-    /// Plays a conversation: each request, and the errors expected in its responses.
+    /// Sends each request in turn, and checks the errors in its responses.
     async fn check(key: &str, conversation: &[(Request, &[&str])]) {
         let server = RpcServer::bind("127.0.0.1:0").await.unwrap();
         let mut client = TcpStream::connect(server.local_addr().unwrap()).await.unwrap();
@@ -172,7 +172,7 @@ mod tests {
                     }
                     let mut chunk = Vec::new();
                     let count = client.read_buf(&mut chunk).await.unwrap();
-                    assert_ne!(count, 0, "closed before the answer to {request:?}");
+                    assert_ne!(count, 0, "the connection closed before the response to {request:?}");
                     values.push(&chunk);
                 };
                 assert_eq!((header.seq, header.error.as_str()), (seq, *error), "{request:?}");

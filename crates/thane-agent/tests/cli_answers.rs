@@ -1,6 +1,6 @@
-//! The command line against an agent that says what this test wants: refusals, odd members, a sudden end.
+//! The command line against a mock agent: rejections, unusual members, and dropped connections.
 
-#![allow(clippy::unwrap_used, reason = "a test stops at the first surprise")]
+#![allow(clippy::unwrap_used, reason = "a panic is how a test fails")]
 
 mod support;
 
@@ -56,7 +56,7 @@ fn a_force_leave_tells_whether_the_agent_knows_the_name() {
     }
 }
 
-/// Serf passes over them in silence. What scripts see stays the same.
+/// Serf silently ignores these arguments. The output that scripts see is unchanged.
 #[test]
 fn words_that_no_flag_takes_are_named() {
     let address = agent("", with_members(&[member("web-1", &[10, 0, 0, 1])]));
@@ -81,11 +81,11 @@ fn words_that_no_flag_takes_are_named() {
     }
 }
 
-/// Serf takes out the agent that is asked, whoever was named.
+/// Serf makes the contacted agent leave, regardless of the name.
 #[test]
 fn a_leave_with_a_name_takes_nobody_out() {
     let address = agent("", |seq, request| match request {
-        Request::Leave => panic!("the agent was asked to leave"),
+        Request::Leave => panic!("the command made the agent leave"),
         _ => Reply::new(seq, "", None),
     });
     let answer = ask(&address, &["leave", "web-2"]);
@@ -111,7 +111,7 @@ fn a_join_tells_how_many_addresses_were_not_reached() {
             "Could not reach 1 of the 3 addresses. Run 'thane join' with each address separately to see why.\n"
         )
     );
-    // A name may stand for several nodes.
+    // A name may resolve to several nodes.
     assert_eq!(ask(&address, &["join", "a"]).stderr, "");
     let json = ask(&address, &["join", "-format=json", "a", "b", "c"]);
     assert_eq!(
@@ -195,12 +195,15 @@ fn an_agent_that_hangs_up_is_told_of() {
     );
 }
 
-/// Two of three members answer a query; the third does not, and the query goes on for an hour unless it is `over`.
+/// Two of three members respond to a query. The third does not, so the query runs for an hour unless `over` is set.
 fn two_answers(over: bool) -> String {
     agent("", move |seq, request| {
         let mut reply = Reply::new(seq, "", None);
         if let Request::Query(query) = request {
-            assert!(query.end_when_answered, "the agent is to end it when all have answered");
+            assert!(
+                query.end_when_answered,
+                "the agent should end the query once all members have responded"
+            );
             let mut add = |kind, from: &str, payload: Option<&[u8]>| {
                 let record =
                     QueryRecord { kind, from: from.to_owned(), payload: payload.map(<[u8]>::to_vec) };

@@ -1,6 +1,6 @@
-//! The key commands against an encrypted cluster of two agents, call by call as recorded from Serf.
+//! Replays Serf's recorded key commands against an encrypted cluster of two agents.
 
-#![allow(clippy::unwrap_used, reason = "a test stops at the first surprise")]
+#![allow(clippy::unwrap_used, reason = "a panic is how a test fails")]
 
 mod support;
 
@@ -17,7 +17,7 @@ use support::{
     tell_compat, thane, told, wait_for,
 };
 
-/// The keys of the recording: alpha has both from the start, beta the first.
+/// The keys in the recording. Alpha starts with both, and beta with the first.
 const KEYS: [&str; 2] =
     ["ZWTL+bgjHyQPhJRKcFe3ccirc2SFHmc/Nw67l8NQfdk=", "WbL6oaTPom+7RG7Q/INbJWKy09OLar/Hf2SuOAdoQE4="];
 
@@ -32,7 +32,7 @@ impl Pair {
         let ports = short_ports(4);
         let agent = |name: &str, key: &str, gossip: usize, rpc: usize, joins: Option<usize>| {
             let child = program()
-                // With the slowest profile all have eight seconds to answer.
+                // The slowest profile gives members eight seconds to respond.
                 .args(["agent", "-profile=wan", &format!("-node={name}"), &format!("-encrypt={key}")])
                 .arg(format!("-bind=127.0.0.1:{}", ports[gossip]))
                 .arg(format!("-rpc-addr=127.0.0.1:{}", ports[rpc]))
@@ -43,7 +43,7 @@ impl Pair {
         };
         let env = BTreeMap::from([("SERF_RPC_ADDR".to_owned(), format!("127.0.0.1:{}", ports[1]))]);
         let alpha = agent("alpha", KEYS[1], 0, 1, None);
-        // The order matters: what alpha asks while it is alone, beta may hear when it has joined.
+        // The order matters: beta may receive alpha's earlier queries after it joins.
         for flag in ["-install", "-use"] {
             wait_for("alpha to have both keys", || {
                 let answer = thane(&["keys", flag, KEYS[0]], &env);
@@ -64,7 +64,7 @@ impl Pair {
     }
 }
 
-/// In lower case: Serf 0.10.2 and Thane begin some of the members' messages so.
+/// Converts to lowercase, because Serf 0.10.2 and Thane start some member messages with a lowercase letter.
 fn small(lines: Vec<String>) -> Vec<String> {
     lines.into_iter().map(|line| line.to_lowercase()).collect()
 }
@@ -72,7 +72,7 @@ fn small(lines: Vec<String>) -> Vec<String> {
 #[test]
 fn keys_are_managed_as_recorded() {
     let pair = Pair::start();
-    // Papercut 25 of Serf: it would use the key on alpha alone, and beta could no longer talk to it.
+    // Serf would switch to the key on alpha alone, which would cut beta off.
     let answer = pair.ask(&["keys", "-use", KEYS[1]]);
     assert_eq!(answer.exit_code, Some(1), "{answer:?}");
     assert_eq!(
@@ -107,7 +107,7 @@ fn keys_are_managed_as_recorded() {
     tell_compat("keys", recorded.len() + 2, 0);
 }
 
-/// The blocks of events, without what differs from run to run.
+/// Returns the event blocks, without the parts that vary between runs.
 fn events(text: &str) -> Vec<String> {
     let steady = |line: &str| match line.split_once("LTime: ") {
         Some((before, _)) => before.to_owned(),
@@ -148,7 +148,7 @@ fn a_monitor_tells_what_happens_as_recorded(mut pair: Pair, golden: &Golden) {
         (&["query", "q1"], "\tName: \"q1\""),
         (&["tags", "-set", "k=v"], "\tEvent: \"member-update\""),
     ] {
-        // Again if need be: the monitor may not have begun to listen.
+        // Retry if necessary, since the monitor may not be listening yet.
         wait_for(told, || {
             assert_eq!(pair.ask(call).exit_code, Some(0), "{call:?}");
             while let Ok(line) = lines.recv_timeout(Duration::from_secs(2)) {
@@ -161,7 +161,7 @@ fn a_monitor_tells_what_happens_as_recorded(mut pair: Pair, golden: &Golden) {
         });
     }
     pair.alpha.0.kill().unwrap();
-    // The monitor ends with the agent, and its lines with it.
+    // The monitor exits when the agent does, which ends its output.
     for line in lines {
         text.extend([line.as_str(), "\n"]);
     }

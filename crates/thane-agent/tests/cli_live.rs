@@ -1,6 +1,6 @@
-//! The command line against a cluster of three agents, call by call as it was recorded from Serf.
+//! Replays Serf's recorded commands against a cluster of three agents.
 
-#![allow(clippy::unwrap_used, reason = "a test stops at the first surprise")]
+#![allow(clippy::unwrap_used, reason = "a panic is how a test fails")]
 
 mod support;
 
@@ -16,7 +16,7 @@ use support::{
     state_goldens, tell_compat, thane, told, wait_for,
 };
 
-/// Name, recorded ports of gossip and RPC, and flags of each agent in the recording.
+/// The name, gossip port, RPC port and flags of each agent in the recording.
 const AGENTS: [(&str, [u16; 2], &[&str]); 3] = [
     (
         "alpha",
@@ -35,12 +35,12 @@ const AGENTS: [(&str, [u16; 2], &[&str]); 3] = [
     ("gamma-with-a-long-name", [7948, 7375], &[]),
 ];
 
-/// The agents, on ports of their own in place of the recorded ones.
+/// The agents, which use free ports instead of the recorded ones.
 struct Cluster {
     processes: Vec<Reaped>,
-    /// The port that stands for each recorded one.
+    /// Maps each recorded port to the actual port.
     ports: BTreeMap<u16, u16>,
-    /// What alpha has printed.
+    /// Alpha's output so far.
     alpha_said: Arc<Mutex<String>>,
 }
 
@@ -77,10 +77,10 @@ impl Cluster {
         cluster
     }
 
-    /// `text` with this cluster's ports for the recorded ones.
+    /// Replaces the recorded ports in `text` with this cluster's ports.
     fn here(&self, text: &str) -> String {
         let mut text = text.to_owned();
-        // By way of names that no port has, because a port of ours may be one of the recorded ones.
+        // Use placeholders as an intermediate step, because one of our ports may equal a recorded port.
         for recorded in self.ports.keys() {
             text = text.replace(&format!("127.0.0.1:{recorded}"), &format!("127.0.0.1:<{recorded}>"));
             text = text.replace(&format!("\"port\": {recorded}"), &format!("\"port\": <{recorded}>"));
@@ -94,7 +94,7 @@ impl Cluster {
     fn ask(&self, golden: &Golden) -> Answer {
         let address = golden.env.get("SERF_RPC_ADDR").map_or("127.0.0.1:7373", String::as_str);
         let env = BTreeMap::from([("SERF_RPC_ADDR".to_owned(), self.here(address))]);
-        // On a busy machine answers take longer than Serf's did.
+        // On a busy machine, responses take longer than they did in the recording.
         let patient = |argument: &String| argument.replace("-timeout=1s", "-timeout=3s");
         let arguments: Vec<String> =
             golden.argv[1..].iter().map(|argument| self.here(&patient(argument))).collect();
@@ -106,7 +106,7 @@ impl Cluster {
         thane(arguments, &env)
     }
 
-    /// Sends a signal to the agent of this index by name: `STOP`, `CONT`.
+    /// Sends a named signal, such as `STOP` or `CONT`, to the agent with this index.
     fn signal(&self, agent: usize, name: &str) {
         let id = self.processes[agent].0.id().to_string();
         assert!(Command::new("kill").args([&format!("-{name}"), &id]).status().unwrap().success());
@@ -129,10 +129,10 @@ fn sorted_members(json: &str) -> Value {
     value
 }
 
-/// How often members are asked again if not all have answered as recorded.
+/// Maximum number of retries if not all members respond as recorded.
 const ASKED_AGAIN_MAX: usize = 4;
 
-/// Whether a recorded call asks all members something.
+/// Whether a recorded command queries all members.
 fn is_for_all(name: &str) -> bool {
     ["query", "reachability", "keys"].iter().any(|command| name.starts_with(command))
 }
@@ -142,7 +142,7 @@ fn check(cluster: &Cluster, golden: &Golden) {
     let recorded = cluster.here(&golden.stdout);
     let mut answer = cluster.ask(golden);
     if is_for_all(name) {
-        // A busy member may not answer in time, and is asked again.
+        // Retry, because a busy member may not respond in time.
         for _ in 0..ASKED_AGAIN_MAX {
             if answer.exit_code == Some(golden.exit_code) && told(&answer.stdout) == told(&recorded) {
                 break;
@@ -154,7 +154,7 @@ fn check(cluster: &Cluster, golden: &Golden) {
     assert_eq!(answer.exit_code, Some(golden.exit_code), "exit code of {name}: {answer:?}");
     if name.contains("json") && name.starts_with("members") {
         assert_eq!(sorted_members(found), sorted_members(&recorded), "{name}");
-        // Indentation and the order of keys: the same lines, whatever the order of members.
+        // Check indentation and key order by comparing the lines, regardless of the order of the members.
         let lines = |text: &str| {
             let mut lines: Vec<String> =
                 text.lines().map(|line| line.trim_end_matches(',').to_owned()).collect();
@@ -184,7 +184,7 @@ fn check(cluster: &Cluster, golden: &Golden) {
     check_stderr(&answer, golden);
 }
 
-/// Follows alpha until an event has come through, then interrupts the monitor as a person would.
+/// Monitors alpha until an event arrives, and then interrupts the monitor as a user would.
 fn monitor_ends_well_when_interrupted(cluster: &Cluster) {
     let address = cluster.here("127.0.0.1:7373");
     let mut command = program();
@@ -199,11 +199,11 @@ fn monitor_ends_well_when_interrupted(cluster: &Cluster) {
     assert!(lines.any(|line| line == "\tName: \"seen\""), "the event");
     assert_eq!(lines.next().as_deref(), Some("\tPayload: []byte{0x68, 0x69}"));
     assert!(Command::new("kill").args(["-INT", &monitor.0.id().to_string()]).status().unwrap().success());
-    assert!(!lines.any(|line| line.starts_with("Remote side")), "an interrupt is no failure");
+    assert!(!lines.any(|line| line.starts_with("Remote side")), "an interrupt is not a failure");
     assert_eq!(monitor.exit_code(), Some(0));
 }
 
-/// A query and a reachability test that are interrupted end as recorded: exit code 1, no totals.
+/// An interrupted query or reachability test exits as recorded: with status 1, and without totals.
 fn interrupted_queries_fail(cluster: &Cluster, states: &BTreeMap<String, Golden>) {
     for (arguments, seen, end) in [
         (&["query", "-timeout=1h", "-until-timeout", "fail"][..], "Ack from 'beta'", None),
@@ -215,11 +215,11 @@ fn interrupted_queries_fail(cluster: &Cluster, states: &BTreeMap<String, Golden>
                     .stdout
                     .ends_with("Starting reachability test...\nTest interrupted\n")
             );
-            // Somebody who does not answer keeps it waiting.
+            // An unresponsive member keeps the command waiting.
             cluster.signal(1, "STOP");
         }
         let end: Vec<String> = end.into_iter().map(String::from).collect();
-        // A reachability test takes three seconds, and may be over on a busy machine before it is interrupted.
+        // A reachability test takes three seconds, and on a busy machine it may finish before it is interrupted.
         wait_for("an interrupt in time", || {
             let address = cluster.here("127.0.0.1:7373");
             let mut command = program();
@@ -240,7 +240,7 @@ fn interrupted_queries_fail(cluster: &Cluster, states: &BTreeMap<String, Golden>
     });
 }
 
-/// SF-398 and SF-509: a query ends when those who can answer have, or when there are enough answers.
+/// SF-398 and SF-509: a query ends once all eligible members have responded, or once there are enough responses.
 fn a_query_ends_with_enough_answers(cluster: &Cluster) {
     let total = |answer: &Answer| answer.stdout.lines().last().map(str::to_owned);
     for (flags, exit_code, responses) in [
@@ -257,7 +257,7 @@ fn a_query_ends_with_enough_answers(cluster: &Cluster) {
         );
         assert!(start.elapsed() < Duration::from_secs(60), "{flags:?}");
     }
-    wait_for("two of three answers", || {
+    wait_for("two of three responses", || {
         let answer = cluster.alpha(&["query", "-timeout=3s", "-quorum=3", "load"]);
         assert_eq!(answer.exit_code, Some(1), "{answer:?}");
         let are_two = total(&answer).as_deref() == Some("Total Responses: 2")
@@ -278,9 +278,9 @@ fn a_query_ends_with_enough_answers(cluster: &Cluster) {
     assert!(document["to"] == "alpha" && document["rtt_ms"].is_number(), "{answer:?}");
 }
 
-/// What was recorded while somebody interrupted, or tags were odd.
+/// Replays the commands that were recorded with an interrupt or with unusual tags.
 fn odd_calls_end_as_recorded(cluster: &Cluster, states: &BTreeMap<String, Golden>) {
-    // Differ from Serf: the warning goes to standard error, the agent answers, and a bar in a tag is just a character.
+    // Differences from Serf: the warning goes to standard error, the agent responds, and a `|` in a tag is an ordinary character.
     let golden = &states["members_role_json"];
     let answer = cluster.ask(golden);
     let recorded = cluster.here(&golden.stdout);
@@ -302,7 +302,7 @@ fn odd_calls_end_as_recorded(cluster: &Cluster, states: &BTreeMap<String, Golden
 
     let golden = &states["join_unresolvable"];
     let answer = cluster.ask(golden);
-    // The rest is how this machine's resolver says it.
+    // The rest of the message depends on this machine's resolver.
     let (stable, _) = golden.stdout.split_once(": lookup").unwrap();
     assert_eq!((answer.exit_code, answer.stdout.starts_with(stable)), (Some(1), true), "{answer:?}");
 
@@ -319,9 +319,9 @@ fn odd_calls_end_as_recorded(cluster: &Cluster, states: &BTreeMap<String, Golden
     assert_eq!(monitor.exit_code(), Some(golden.exit_code));
 }
 
-/// Two of three members die, are forced to leave and are pruned; then the last one leaves.
+/// Two of three members die, are force-left and are pruned. Then the last member leaves.
 fn a_cluster_that_dies_is_told_as_recorded(cluster: &mut Cluster, states: &BTreeMap<String, Golden>) {
-    // First they only stop: that takes the last one a dozen seconds to be sure of, and so they are still called alive.
+    // First only suspend them. The remaining member needs about 12 s to declare them failed, so they are still listed as alive.
     for member in [1, 2] {
         cluster.signal(member, "STOP");
     }
@@ -336,7 +336,7 @@ fn a_cluster_that_dies_is_told_as_recorded(cluster: &mut Cluster, states: &BTree
     let golden = &states["info_failed"];
     let steady = |text: &str| {
         let mut lines = stable_info(text);
-        // How badly it feels depends on what it tried.
+        // The health score depends on which probes the agent attempted.
         lines.iter_mut().filter(|line| line.contains("health_score")).for_each(|line| line.truncate(13));
         lines
     };
@@ -377,6 +377,7 @@ fn a_cluster_answers_as_recorded() {
     odd_calls_end_as_recorded(&cluster, &states);
     a_cluster_that_dies_is_told_as_recorded(&mut cluster, &states);
     tell_compat("with a cluster", live.len(), 0);
-    // Listed: the warning of -role, a bad expression, a bar in a tag, a query that is over before anybody can interrupt it.
+    // The listed differences: the `-role` warning, an invalid expression, a `|` in a tag, and a query that ends before
+    // it can be interrupted.
     tell_compat("while members fail and leave", 16, 4);
 }

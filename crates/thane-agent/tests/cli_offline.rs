@@ -1,6 +1,6 @@
-//! The command line where no agent is needed: every recorded call of Serf's must give the same streams and exit code.
+//! Commands that need no agent. Each recorded Serf command must produce the same output and exit code.
 
-#![allow(clippy::unwrap_used, reason = "a test stops at the first surprise")]
+#![allow(clippy::unwrap_used, reason = "a panic is how a test fails")]
 
 mod support;
 
@@ -10,10 +10,10 @@ use std::net::SocketAddr;
 use socket2::{Domain, Socket, Type};
 use support::{check_stderr, check_stream, goldens, tell_compat, thane};
 
-/// Where recorded calls expected an agent.
+/// The address at which the recorded commands expected an agent.
 const RECORDED_ADDRESS: &str = "127.0.0.1:7373";
 
-/// An address that refuses connections while the socket is held: nobody listens, and nobody else gets the port.
+/// Returns an address that refuses connections while the socket is held: nothing listens on it, and no other process can bind it.
 fn closed_address() -> (Socket, String) {
     let held = Socket::new(Domain::IPV4, Type::STREAM, None).unwrap();
     held.bind(&SocketAddr::from(([127, 0, 0, 1], 0)).into()).unwrap();
@@ -34,7 +34,7 @@ fn every_recorded_call_is_answered_alike() {
             continue;
         }
         let mut env = golden.env.clone();
-        // The usual port may well be somebody's agent on the machine that runs this test.
+        // A real agent may be using the default port on the machine that runs this test.
         if golden.stdout.contains(RECORDED_ADDRESS) {
             env.insert("SERF_RPC_ADDR".to_owned(), unreachable.clone());
         }
@@ -50,7 +50,7 @@ fn every_recorded_call_is_answered_alike() {
                 assert!(answer.stdout.ends_with("=\n"), "{name}: {answer:?}");
             }
             "rpcaddr_badhost" => {
-                // How the resolver failed depends on the machine.
+                // The resolver's error depends on the machine.
                 let stable = "Error connecting to Serf agent: dial tcp: lookup nosuchhost.invalid";
                 assert!(golden.stdout.starts_with(stable), "{golden:?}");
                 assert!(answer.stdout.starts_with(stable), "{name}: {answer:?}");
@@ -61,7 +61,7 @@ fn every_recorded_call_is_answered_alike() {
             }
         }
         if name == "help_version" {
-            // Serf's has no words at all.
+            // Serf's help for this command is empty.
             listed += 1;
             assert!(answer.stderr.starts_with("Usage: thane version\n"), "{name}: {answer:?}");
         } else {

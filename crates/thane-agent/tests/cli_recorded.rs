@@ -1,6 +1,7 @@
-//! The command line against the bytes that Serf's agent sent to Serf's own: it must ask the same, and say the same.
+//! Runs the command line against the recorded bytes of Serf's agent. It must send the same requests and print the same
+//! output as Serf's CLI.
 
-#![allow(clippy::unwrap_used, reason = "a test stops at the first surprise")]
+#![allow(clippy::unwrap_used, reason = "a panic is how a test fails")]
 
 mod support;
 
@@ -14,7 +15,7 @@ use support::fake_agent::{Reply, agent};
 use support::{Answer, Golden, Reaped, check_stderr, program, rows, thane, told};
 use thane_wire::rpc::{KeyReply, Request, RequestDecoder, ResponseBody, Stats};
 
-/// A recorded call, with what went over its connection after the handshake.
+/// A recorded command, with the traffic on its connection after the handshake.
 #[derive(Deserialize)]
 struct Recording {
     #[serde(flatten)]
@@ -26,7 +27,7 @@ struct Recording {
 struct Exchange {
     send: String,
     reply: String,
-    /// The agent closed the connection instead of an answer.
+    /// The agent closed the connection instead of responding.
     closes: bool,
 }
 
@@ -41,7 +42,7 @@ impl Exchange {
         decoder.next_request().unwrap().unwrap()
     }
 
-    /// The reply for another sequence number than the recorded one.
+    /// Returns the recorded reply with a different sequence number.
     fn reply(&self, recorded_seq: u64, seq: u64) -> Reply {
         let mut bytes = unhex(&self.reply);
         let field = [&[0xa3][..], b"Seq", &[u8::try_from(recorded_seq).unwrap()]].concat();
@@ -54,7 +55,7 @@ impl Exchange {
     }
 }
 
-/// Without what only Thane asks for, and with one form for no filter at all.
+/// Normalizes a request: clears Thane-specific fields, and uses a single form for an empty filter.
 fn plain(request: &Request) -> Request {
     let mut request = request.clone();
     if let Request::Query(query) = &mut request {
@@ -64,8 +65,8 @@ fn plain(request: &Request) -> Request {
     request
 }
 
-/// An agent that says what the recorded one said, to the same requests in the same order. What they may ask besides is whether it is one
-/// of Thane's, who has a key, and who is a member.
+/// A mock agent that expects the recorded requests in order, and sends the recorded responses. It also accepts Thane's
+/// additional requests: for the agent's type, the members' keys, and the member list.
 fn recorded_agent(exchanges: &Arc<Mutex<VecDeque<Exchange>>>) -> String {
     let exchanges = Arc::clone(exchanges);
     agent("", move |seq, request| {
@@ -86,7 +87,7 @@ fn recorded_agent(exchanges: &Arc<Mutex<VecDeque<Exchange>>>) -> String {
     })
 }
 
-/// Follows the log and the events until all that was recorded is there, and interrupts then.
+/// Follows the log and the events until all recorded output has appeared, and then interrupts the command.
 fn interrupted(golden: &Golden, env: &BTreeMap<String, String>) -> Answer {
     let mut command = program();
     command.args(&golden.argv[1..]).envs(env).stdout(Stdio::piped()).stderr(Stdio::piped());
@@ -122,14 +123,15 @@ fn the_bytes_of_serfs_agent_give_what_serf_printed() {
             _ => assert_eq!(answer.stdout, golden.stdout, "{name}"),
         }
         check_stderr(&answer, &golden);
-        // An interrupted monitor just goes, where Serf's stops both streams first; the agent cannot tell.
+        // Thane's monitor simply disconnects when interrupted, whereas Serf's stops both streams first. The effect on
+        // the agent is the same.
         let unasked = left
             .lock()
             .unwrap()
             .iter()
             .filter(|one| !matches!(one.request().1, Request::Stop { .. }))
             .count();
-        assert_eq!(unasked, 0, "{name} did not ask for all");
+        assert_eq!(unasked, 0, "{name} did not send all recorded requests");
     }
     eprintln!("compat: command line: with the bytes of Serf's agent | cases={cases} same={cases} listed=0");
 }

@@ -1,6 +1,6 @@
-//! The contract with scripts of the commands that Serf does not have: standard output has data alone, and data may look like flags.
+//! The scripting contract of Thane's own commands: standard output carries only data, and data may look like flags.
 
-#![allow(clippy::unwrap_used, reason = "a test stops at the first surprise")]
+#![allow(clippy::unwrap_used, reason = "a panic is how a test fails")]
 
 mod support;
 
@@ -14,11 +14,11 @@ use support::fake_agent::{Reply, agent, ask};
 use support::{Answer, program, thane};
 use thane_wire::rpc::{Message, Published, Request, ResponseBody, TopicPart, Written};
 
-/// What an agent was given, as `TOPIC or KEY: PAYLOAD or VALUE`.
+/// The writes that an agent received, as `TOPIC or KEY: PAYLOAD or VALUE`.
 type Log = Arc<Mutex<Vec<String>>>;
 
-/// An agent that takes all that is published and put. How it ends a connection, and what it refuses, is up to `reply`, which is asked with
-/// what came first of a request.
+/// A mock agent that accepts every publish and put. `reply` is called with the first item of each request, and may
+/// reject the request or close the connection.
 fn taking(reply: impl Fn(&str) -> Option<Reply> + Send + Sync + 'static) -> (String, Log) {
     let (log, reply) = (Log::default(), Arc::new(reply));
     let taken = Arc::clone(&log);
@@ -88,7 +88,7 @@ fn why_a_command_failed_is_no_data() {
         assert_eq!((answer.exit_code, answer.stdout.as_str()), (Some(1), ""), "{line}: {answer:?}");
         assert!(!answer.stderr.is_empty(), "{line}");
     }
-    // Who asks for JSON gets it where the data would be, and scripts for Serf find errors where they were.
+    // With `-format=json`, errors go to standard output. Serf's commands also print errors there, as Serf does.
     let json = thane(&["kv", "get", "-format=json", "k"], &nowhere);
     assert!(json.stdout.starts_with(r#"{"error":"Error connecting"#) && json.stderr.is_empty(), "{json:?}");
     let serfs = thane(&["event", "deploy"], &nowhere);
@@ -101,7 +101,7 @@ fn what_follows_a_topic_or_a_key_is_data() {
     for value in
         ["-100", "-x", "--", "-", "-h", "-help", "--help", "-v", "--version", "-rpc-addr=x", "--key=x"]
     {
-        // Standard input is empty here, and so is what is read from it.
+        // Standard input is empty here, so the value read from it is empty too.
         let [published, put] = if value == "-" { ["", "k: "] } else { ["t: ", "k: "] };
         let expected = |it: &str| match (it, value) {
             ("", _) => Vec::new(),
@@ -143,7 +143,7 @@ fn flags_stand_where_the_usage_has_them() {
         assert_eq!((answer.exit_code, answer.stderr.as_str()), (Some(0), ""), "{line:?}: {answer:?}");
         assert_eq!(taken(&log), ["k: -1"], "{line:?}");
     }
-    // More than one word behind the key is a mistake, not a value with a flag forgotten.
+    // Several words after the key are an error, rather than a value followed by a misspelled flag.
     let answer = ask(&address, &["kv", "put", "k", "-ttl=5s", "v"]);
     assert!(answer.exit_code == Some(1) && answer.stderr.starts_with("Expected one key"), "{answer:?}");
     for line in [&["kv", "put", "-h"][..], &["kv", "-h", "put"], &["kv", "put", "k", "v", "--help"]] {
@@ -155,13 +155,13 @@ fn flags_stand_where_the_usage_has_them() {
     assert_eq!(taken(&log), [""; 0]);
 }
 
-/// Publishes lines that come one after the other.
+/// Publishes lines that arrive one at a time.
 fn feed(address: &str, lines: &[u8]) -> Answer {
     let mut command = program();
     command.args(["publish", "t", "-"]).env("SERF_RPC_ADDR", address);
     let mut child =
         command.stdin(Stdio::piped()).stdout(Stdio::piped()).stderr(Stdio::piped()).spawn().unwrap();
-    // It may end before it has read all.
+    // The command may exit before it has read all input.
     _ = child.stdin.take().unwrap().write_all(lines);
     let output = child.wait_with_output().unwrap();
     let text = |bytes| String::from_utf8(bytes).unwrap();
@@ -172,7 +172,7 @@ fn feed(address: &str, lines: &[u8]) -> Answer {
 fn lines_wait_for_an_agent_that_is_restarted() {
     let tries = AtomicUsize::new(0);
     let (address, log) = taking(move |_first| match tries.fetch_add(1, Ordering::Relaxed) {
-        // It ends before it answers, comes back, and has not heard of its topics yet.
+        // The agent stops before it responds, and after the restart it does not know its topics yet.
         0 => Some(Reply { hangs_up: true, ..Reply::default() }),
         1 => Some(Reply::new(2, "there is no topic \"t\"; create it first", None)),
         2 => Some(Reply::new(3, "the node has shut down", None)),
@@ -182,14 +182,17 @@ fn lines_wait_for_an_agent_that_is_restarted() {
     assert_eq!((answer.exit_code, answer.stdout.as_str()), (Some(0), ""), "{answer:?}");
     assert_eq!(taken(&log), ["t: a", "t: b", "t: c"]);
     assert!(answer.stderr.contains("Holding line 1 and later lines"), "{answer:?}");
-    // The last line has no end, and so it may come after the others.
-    let (_, goes_on) = answer.stderr.split_once("Resumed. Published: lines 1 to ").expect("it says so");
+    // The last line has no line break, so it may be sent in a later batch.
+    let (_, goes_on) = answer
+        .stderr
+        .split_once("Resumed. Published: lines 1 to ")
+        .expect("the command reports that it resumed");
     assert!(["2, possibly twice.\n", "3, possibly twice.\n"].contains(&goes_on), "{answer:?}");
 }
 
 #[test]
 fn lines_that_were_not_sent_are_named() {
-    // So many that they do not fit into one request.
+    // Enough lines that they do not fit into one request.
     let lines = (1..=5000).map(|number| number.to_string()).collect::<Vec<_>>().join("\n") + "\n";
     let (address, log) =
         taking(|first| (first != "t: 1").then(|| Reply::new(3, "the topic is closed", None)));
@@ -200,7 +203,7 @@ fn lines_that_were_not_sent_are_named() {
     assert_eq!(answer.stderr, format!("{account}Error publishing: the topic is closed\n"));
 }
 
-/// Agents of the release before read only short cursors. Both versions have to go on with the same file.
+/// Agents of the previous release accept only short cursors. Both releases must be able to resume from the same file.
 #[test]
 fn a_cursor_file_serves_at_agents_of_both_versions() {
     let folder = std::env::temp_dir().join(format!("thane-cursor-{}", std::process::id()));
@@ -230,7 +233,7 @@ fn a_cursor_file_serves_at_agents_of_both_versions() {
         let answer = ask(&address, &["subscribe", "t", "-count=1", &flag]);
         assert_eq!((answer.exit_code, answer.stdout.as_str()), (Some(0), "m\n"), "{answer:?}");
     }
-    // The vector is of the place before, and so the second command does without it.
+    // The vector belongs to the previous position, so the second command does not use it.
     assert_eq!(taken(&log), ["v2.7.3.9_o0_1f.4", "v1.7.3.9", "v1.8.1.10"]);
     assert_eq!(std::fs::read_to_string(&file).unwrap(), "v1.8.1.10\n");
     std::fs::remove_dir_all(&folder).unwrap();

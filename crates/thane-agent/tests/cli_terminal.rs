@@ -1,7 +1,7 @@
-//! What people see: the commands on a terminal.
+//! Command output on a terminal.
 
 #![cfg(unix)]
-#![allow(clippy::unwrap_used, reason = "a test stops at the first surprise")]
+#![allow(clippy::unwrap_used, reason = "a panic is how a test fails")]
 
 mod support;
 
@@ -12,7 +12,7 @@ use support::program;
 use support::terminal::OnTerminal;
 use thane_wire::rpc::{KeyReply, Member, QueryRecord, QueryRecordKind, Record, Request, ResponseBody};
 
-/// Runs a command on a terminal to its end.
+/// Runs a command on a terminal until it exits.
 fn shown(
     address: &str,
     columns: u16,
@@ -52,7 +52,7 @@ fn members_fit_the_terminal_and_a_pipe_gets_every_byte() {
     );
     let (_, detailed) = shown(&address, 60, &[("NO_COLOR", "1")], &["members", "-detailed"]);
     assert!(detailed.contains("Available Protocol Range: [2, 5]\n    dc=east,"), "{detailed}");
-    // Scripts see the table of Serf, however narrow the terminal is that they run in.
+    // Scripts get Serf's table format, however narrow their terminal is.
     let piped = ask(&address, &["members"]);
     assert_eq!(
         piped.stdout,
@@ -75,7 +75,7 @@ fn colours_are_for_terminals_that_want_them() {
     assert!(!json.contains('\x1b'), "{json:?}");
 }
 
-/// Lets the agent go on, once.
+/// Lets the mock agent continue, once.
 #[derive(Default)]
 struct Gate(Mutex<bool>, Condvar);
 
@@ -143,11 +143,11 @@ fn what_takes_long_says_so_on_a_terminal_and_leaves_no_trace() {
         running.wait_for(waiting);
         gate.open();
         let (exit_code, text) = running.finish();
-        assert!(text.contains("\r\x1b[K"), "{arguments:?} leaves its line: {text:?}");
+        assert!(text.contains("\r\x1b[K"), "{arguments:?} did not erase its progress line: {text:?}");
         assert!(text.contains(answer), "{arguments:?}: {text:?}");
         assert_eq!(exit_code, Some(i32::from(arguments[0] == "reachability")), "{arguments:?}: {text:?}");
 
-        // Into a pipe nothing of it comes.
+        // No progress is written to a pipe.
         let piped = ask(&address, arguments);
         assert!(!piped.stdout.contains("waiting") && !piped.stderr.contains("waiting"), "{piped:?}");
     }

@@ -1,6 +1,6 @@
-//! `thane demo --plain` tells its whole story, and `--keep` leaves a cluster that works.
+//! `thane demo --plain` runs all its steps, and `--keep` leaves a working cluster.
 
-#![allow(clippy::unwrap_used, reason = "a test stops at the first surprise")]
+#![allow(clippy::unwrap_used, reason = "a panic is how a test fails")]
 
 mod support;
 
@@ -35,7 +35,7 @@ fn each_step_of_the_story_happens_and_is_told() {
         "ok   left: all three left one by one, with exit code 0",
         "All 8 steps completed",
     ] {
-        let at = rest.find(told).unwrap_or_else(|| panic!("{told:?} is not told, or too early: {story}"));
+        let at = rest.find(told).unwrap_or_else(|| panic!("{told:?} is missing or out of order: {story}"));
         rest = &rest[at + told.len()..];
     }
     for observer in ["ash", "birch", "cedar"] {
@@ -44,7 +44,7 @@ fn each_step_of_the_story_happens_and_is_told() {
     assert!(!story.contains('\u{1b}'), "plain lines have no escapes: {story:?}");
 }
 
-/// On the smallest terminal that is common, nothing runs off the edge, and the table is there to the end.
+/// On the smallest common terminal size, no line overflows and the table stays visible until the end.
 #[cfg(unix)]
 #[test]
 fn a_small_terminal_shows_all_of_it() {
@@ -52,7 +52,7 @@ fn a_small_terminal_shows_all_of_it() {
     let terminal = OnTerminal::start(program.arg("demo").env("TERM", "xterm"), 80);
     let (exit_code, shown) = terminal.finish();
     assert_eq!(exit_code, Some(0), "{shown}");
-    // Frames are drawn over each other, from the line to which the cursor goes back.
+    // Each frame is drawn over the previous one, starting at the line that the cursor returns to.
     let frames: Vec<String> = shown.split("A\r").map(plain).collect();
     assert!(frames.len() > 20, "{shown:?}");
     for frame in &frames {
@@ -65,7 +65,7 @@ fn a_small_terminal_shows_all_of_it() {
     assert_eq!(last.lines().filter(|line| line.contains("  left     -")).count(), 3, "{last}");
 }
 
-/// What is seen of a frame: all but the escape sequences, and the beginning of the one at its end.
+/// Returns the visible text of a frame, without escape sequences, including a partial sequence at the end.
 #[cfg(unix)]
 fn plain(frame: &str) -> String {
     let mut parts = frame.split('\u{1b}');
@@ -76,7 +76,7 @@ fn plain(frame: &str) -> String {
     })
 }
 
-/// The commands that `--keep` prints, as they stand.
+/// Returns the commands that `--keep` prints, verbatim.
 fn commands(story: &str) -> Vec<Vec<String>> {
     let program = env!("CARGO_BIN_EXE_thane");
     let command = |line: &str| {
@@ -86,12 +86,12 @@ fn commands(story: &str) -> Vec<Vec<String>> {
     story.lines().filter_map(command).collect()
 }
 
-/// The processes of a kept cluster; killed when dropped, in case that their leaving is what failed.
+/// The processes of a kept cluster. They are killed on drop, in case they failed to leave.
 struct Kept(Vec<String>);
 
 impl Drop for Kept {
     fn drop(&mut self) {
-        // Most often they are gone already, and there is nobody to tell.
+        // Ignore errors: the processes have usually exited already.
         _ = Command::new("kill").arg("-9").args(&self.0).stderr(Stdio::null()).status();
     }
 }
@@ -139,7 +139,7 @@ fn an_interrupted_demonstration_stops_its_agents() {
     let before: Vec<String> = lines.by_ref().take_while(|line| !line.contains("Killing cedar")).collect();
     let address =
         |line: &String| line.split_whitespace().find(|word| word.starts_with("127.0.0.1:")).map(String::from);
-    // One more stands in the sentence about the join.
+    // Skip the address in the sentence about the join, which ends with a period.
     let addresses: BTreeSet<String> =
         before.iter().filter_map(address).filter(|word| !word.ends_with('.')).collect();
     assert_eq!(addresses.len(), 3, "{before:?}");

@@ -1,6 +1,6 @@
 //! `thane explain` and `thane doctor` on a cluster with one member killed and one suspended.
 
-#![allow(clippy::unwrap_used, reason = "a test stops at the first surprise")]
+#![allow(clippy::unwrap_used, reason = "a panic is how a test fails")]
 
 mod support;
 
@@ -17,7 +17,7 @@ struct Cluster {
 }
 
 impl Cluster {
-    /// Agents `n1`, `n2`, ... that know each other.
+    /// Starts agents `n1`, `n2`, ... in one cluster.
     fn start(size: usize) -> Self {
         let agents = (1..=size).map(|number| {
             let child = program()
@@ -79,7 +79,7 @@ fn wait_for_status(number: usize, name: &str, status: &str) {
 #[test]
 fn a_killed_and_a_suspended_member_are_explained_and_found() {
     let mut cluster = Cluster::start(4);
-    wait_for("the agent to be found well", || {
+    wait_for("doctor to report a healthy agent", || {
         let well = ask(1, &["doctor"]);
         if well.exit_code == Some(0) { Ok(()) } else { Err(format!("{well:?}")) }
     });
@@ -92,7 +92,7 @@ fn a_killed_and_a_suspended_member_are_explained_and_found() {
     wait_for_status(1, "n2", "failed");
     wait_for_status(1, "n3", "failed");
 
-    // Whoever found it out knows what its probe tried, and one of the two did.
+    // The agent that detected the failure has the probe details, and it must be one of these two.
     let killed = [explain(1, "n2"), explain(4, "n2")];
     let probes = killed.iter().flat_map(|why| why["evidence"].as_array().unwrap());
     let refused = probes.filter(|record| record["kind"] == "probe-failed");
@@ -107,9 +107,9 @@ fn a_killed_and_a_suspended_member_are_explained_and_found() {
     assert!(text.lines().all(|line| line.chars().count() <= 100), "{text}");
 
     let peer = format!("-peer-rpc={}:7373", address(4));
-    wait_for("both agents to see the same", || {
+    wait_for("both agents to agree", || {
         let answer = ask(1, &["doctor", "-format=json", &peer]);
-        // The other agent may not answer at once.
+        // The other agent may not respond immediately.
         let Ok(report) = serde_json::from_str::<Value>(&answer.stdout) else {
             return Err(format!("{answer:?}"));
         };
@@ -134,7 +134,7 @@ fn a_killed_and_a_suspended_member_are_explained_and_found() {
     cluster.signal(3, "CONT");
     wait_for_status(1, "n3", "alive");
     assert!(kinds(&explain(1, "n3")).contains(&"came-back"), "{}", explain(1, "n3"));
-    // It knows who accused it, and that it did not run.
+    // The suspended agent knows which members accused it, and that it was stalled.
     wait_for("n3 to have refuted", || {
         let own = explain(3, "n3");
         if kinds(&own).contains(&"refuted") { Ok(()) } else { Err(own.to_string()) }
@@ -157,7 +157,7 @@ fn a_name_that_nobody_has_is_an_error_with_the_nearest_one() {
         .stdout(Stdio::null())
         .spawn();
     let _agent = Reaped(child.unwrap());
-    let answer = wait_for("the agent to answer", || {
+    let answer = wait_for("the agent to respond", || {
         let answer = ask(9, &["explain", "wbe-1"]);
         if answer.stderr.contains("connecting") { Err(answer.stderr) } else { Ok(answer) }
     });

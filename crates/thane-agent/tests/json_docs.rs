@@ -1,8 +1,8 @@
-//! `docs/reference/json.md` says what the commands print: each of its examples is run, and what comes must have the same shape.
+//! Runs each example in `docs/reference/json.md`, and checks that the actual output has the documented shape.
 //!
-//! With `THANE_BLESS=1` the examples are written anew from what the commands print.
+//! With `THANE_BLESS=1`, the examples are regenerated from the actual output.
 
-#![allow(clippy::unwrap_used, reason = "a test stops at the first surprise")]
+#![allow(clippy::unwrap_used, reason = "a panic is how a test fails")]
 
 mod support;
 
@@ -17,7 +17,7 @@ use support::{Answer, Reaped, program, thane, wait_for};
 
 const KEY: &str = "T9jncgl9mbLus+baTTa7q7nPSUrXwbDi2dhbtqir37s=";
 
-/// Addresses as they stand in the text, and those of this run.
+/// Pairs each address in the document with the address used in this run.
 fn addresses() -> [(&'static str, String); 4] {
     [("127.0.0.1", 1), ("127.0.0.2", 2), ("127.0.0.3", 3), ("127.0.0.9", 9)]
         .map(|(shown, last)| (shown, own_host(last)))
@@ -39,7 +39,7 @@ fn start(name: &str, address: &str, flags: &[&str]) -> Reaped {
 }
 
 fn ask(arguments: &[String]) -> Answer {
-    // The leave is for another agent, so that the one that is asked all the time stays.
+    // Make a different agent leave, because all other commands need the main agent.
     let agent = match &*arguments[0] {
         "leave" => "127.0.0.2:7373",
         "cells" | "acl" => "127.0.0.3:7373",
@@ -53,8 +53,8 @@ fn ask(arguments: &[String]) -> Answer {
     answer
 }
 
-/// The first line of the log that a monitor prints, and the user event that is sent then. What the commands before have changed may be told
-/// in between.
+/// Returns the first log line that a monitor prints, and the user event that is sent next. Events from earlier commands
+/// may appear in between.
 fn monitored(arguments: &[String]) -> String {
     let mut command = program();
     command.args(arguments).env("SERF_RPC_ADDR", here("127.0.0.1:7373")).stdout(Stdio::piped());
@@ -67,7 +67,7 @@ fn monitored(arguments: &[String]) -> String {
     format!("{log}\n{event}\n")
 }
 
-/// The examples: the command and what is printed under it, and where that stands in the text.
+/// Returns each example's command, its documented output, and the output's position in the text.
 fn examples(text: &str) -> Vec<(Vec<String>, std::ops::Range<usize>)> {
     const COMMAND: &str = "```sh\nthane ";
     const OUTPUT: &str = "```json\n";
@@ -81,7 +81,7 @@ fn examples(text: &str) -> Vec<(Vec<String>, std::ops::Range<usize>)> {
     found
 }
 
-/// What a value is made of. An empty list and null may stand for anything.
+/// Whether two values have the same structure. An empty list or null matches anything.
 fn same_shape(a: &Value, b: &Value) -> bool {
     match (a, b) {
         (Value::Null, _) | (_, Value::Null) => true,
@@ -97,10 +97,10 @@ fn documents(text: &str) -> Vec<Value> {
     serde_json::Deserializer::from_str(text).into_iter().map(Result::unwrap).collect()
 }
 
-/// How often members are asked again if not all have answered.
+/// Maximum number of retries if not all members respond.
 const ASKED_AGAIN_MAX: usize = 4;
 
-/// What the command prints, if that has the shape of what is shown, or the examples are to be written anew.
+/// Returns the command's output if it has the documented shape, or if the examples are being regenerated.
 fn try_example(command: &[String], shown: &[Value]) -> Result<String, String> {
     let line = command.join(" ");
     let printed = if command[0] == "monitor" {
@@ -118,7 +118,7 @@ fn try_example(command: &[String], shown: &[Value]) -> Result<String, String> {
     if printed.ends_with('\n') && (is_same || std::env::var_os("THANE_BLESS").is_some()) {
         return Ok(printed);
     }
-    Err(format!("{line} prints something else:\n{printed}"))
+    Err(format!("{line} has unexpected output:\n{printed}"))
 }
 
 #[test]
@@ -149,7 +149,7 @@ fn examples_are_what_the_commands_print() {
         }
     });
 
-    // Where members sign, they tell their keys.
+    // Members announce their signing keys once a topic uses signatures.
     assert_eq!(ask(&words("topics create deploys -token=ed25519")).exit_code, Some(0));
     assert_eq!(ask(&words("kv put config/color blue")).exit_code, Some(0));
     let service = "services register -name=web -port=8080 -tag=v1 -check-ttl=1h";
@@ -160,7 +160,7 @@ fn examples_are_what_the_commands_print() {
     for (command, place) in &examples {
         let shown = documents(&text[place.clone()]);
         let mut outcome = try_example(command, &shown);
-        // A busy member may not answer in time, and is asked again.
+        // Retry, because a busy member may not respond in time.
         for _ in 0..ASKED_AGAIN_MAX {
             if outcome.is_ok() || !["query", "reachability", "keys"].contains(&command[0].as_str()) {
                 break;
@@ -223,7 +223,7 @@ fn failures_are_json_with_the_words_of_the_text() {
         assert_eq!(document["error"], error, "{arguments:?}");
         assert!(document["hint"].is_string(), "{arguments:?}: {answer:?}");
     }
-    // What asks for no JSON gets none, nor does a form that there is not.
+    // Errors are plain text if JSON was not requested, or if the format is unknown.
     let answer = thane(&["event", "-format=xml", "a"], &env);
     assert_eq!(answer.stdout, "Encoding error: Invalid output format \"xml\"\n");
 }

@@ -1,7 +1,7 @@
-//! The shell examples of the manual, run as they are printed: one shell for each page, with the built program, on an address of its own.
+//! Runs the manual's shell examples as written. Each page gets its own shell and address, and uses the built binary.
 
 #![cfg(unix)]
-#![allow(clippy::unwrap_used, reason = "a test stops at the first surprise")]
+#![allow(clippy::unwrap_used, reason = "a panic is how a test fails")]
 
 mod support;
 
@@ -16,41 +16,41 @@ use std::process::{Child, Command, Stdio};
 use support::manual::{blocks, own_host};
 use support::{thane, wait_for};
 
-/// What an example has that cannot be run here. Its whole block is left out.
+/// Text that marks an example as impossible to run here. Any block that contains it is skipped.
 const ELSEWHERE: [&str; 15] = [
     "cargo ",
     "docker ",
     "systemctl ",
-    // Names that the machine's DNS servers do not know, and interfaces and networks that it does not have.
+    // Names that this machine cannot resolve, and interfaces and networks that it does not have.
     "_serf._tcp",
     "-advertise=eth1",
     "-advertise-network",
-    // Scripts, which the page has for other programs to run.
+    // Scripts that the page provides for other software to run.
     "#!/bin/sh",
     // Members that are down.
     "thane keys -install \"$OLD\"",
-    // Two ends of a pipe that never end.
+    // The two ends of a pipeline that never exits.
     "while sleep",
-    // Programs of others, and what the demonstration has a test of its own for.
+    // Third-party tools, and the demo, which has its own test.
     "dig @",
     "traefik --",
     "nginx ",
     "thane demo",
-    // Pages that are served until somebody ends that.
+    // Web pages that are served until the user stops them.
     "thane sim -ui",
     "-node=\"$NAME\"",
 ];
 
-/// What the examples find in the shell.
+/// The shell setup for the examples.
 ///
-/// An agent that stands in the foreground is one that the reader ends again: it must start, and leave.
+/// A reader would stop a foreground agent with Ctrl-C, so here such an agent must start and then leave.
 const SHELL: &str = r#"
 set -e
 agents=0
 thane() {
     case $1 in
         agent) shift; exec thane agent -profile=local -rpc-addr="$SERF_RPC_ADDR" "$@" ;;
-        # Findings are no failure of the example.
+        # Findings do not mean that the example failed.
         doctor) command thane "$@" || [ $? = 1 ] ;;
         *) command thane "$@" ;;
     esac
@@ -68,7 +68,7 @@ members() {
         tries=$((tries + 1)); [ $tries -lt 600 ]; command sleep 0.1
     done
 }
-# A refusal ends the examples. A stream has no end, so they show its beginning.
+# An HTTP error fails the example. Streams never end, so only their beginning is read.
 curl() {
     case " $* " in
         *event-stream*) command curl --noproxy '*' -fsS --max-time 3 "$@" || [ $? = 28 ] ;;
@@ -77,7 +77,7 @@ curl() {
 }
 "#;
 
-/// A shell, its agents, and its folder. All of it goes with the test.
+/// A shell with its agents and its directory, all of which are cleaned up on drop.
 struct Session {
     host: String,
     folder: PathBuf,
@@ -94,7 +94,7 @@ impl Session {
         Self { host, folder, shell: None }
     }
 
-    /// What stands in the manual, with the addresses and folders of this session.
+    /// Rewrites text from the manual to use this session's addresses and directories.
     fn here(&self, text: &str) -> String {
         let folder = self.folder.display();
         text.replace("127.0.0.1", &self.host)
@@ -115,12 +115,12 @@ impl Session {
         command
     }
 
-    /// Has a shell begin with this script.
+    /// Starts a shell that runs this script.
     fn start(&mut self, script: &str) {
         fs::write(self.folder.join("script"), script).unwrap();
         let log = File::create(self.folder.join("log")).unwrap();
         let mut shell = self.command("sh");
-        // Agents in the background belong to the group, and end with it.
+        // Background agents belong to the shell's process group, and are killed with it.
         shell.arg("script").process_group(0).stdout(log.try_clone().unwrap()).stderr(log);
         self.shell = Some(shell.spawn().unwrap());
     }
@@ -129,7 +129,7 @@ impl Session {
         String::from_utf8_lossy(&fs::read(self.folder.join("log")).unwrap()).into_owned()
     }
 
-    /// Runs a script to its end, which must be a good one.
+    /// Runs a script, and checks that it exits successfully.
     fn run(&mut self, script: &str) {
         self.start(script);
         self.finish(script);
@@ -138,7 +138,12 @@ impl Session {
     /// Waits until the script that was started has succeeded.
     fn finish(&mut self, script: &str) {
         let status = wait_for("the end of the examples", || {
-            self.shell.as_mut().unwrap().try_wait().unwrap().ok_or_else(|| "they go on".to_owned())
+            self.shell
+                .as_mut()
+                .unwrap()
+                .try_wait()
+                .unwrap()
+                .ok_or_else(|| "the examples are still running".to_owned())
         });
         assert!(status.success(), "{script}\n\n{}", self.log());
     }
@@ -155,7 +160,7 @@ impl Drop for Session {
     }
 }
 
-/// Rewrites what only a person at a terminal can do: to end what runs in the foreground, and to wait long enough.
+/// Automates the steps that need a person at a terminal: stopping foreground commands, and waiting long enough.
 fn as_script(blocks: &[String]) -> String {
     let mut script = SHELL.to_owned();
     let mut agents = Vec::new();
@@ -241,7 +246,7 @@ fn the_guide_works_as_printed() {
 #[test]
 fn services_are_found_as_printed() {
     let mut session = Session::new(8);
-    // A check needs its moment, however busy the machine is.
+    // Wait for the first check result, however busy the machine is.
     let checked = "until command thane services | grep '1 of 1'; do command sleep 0.1; done\nthane services ";
     let examples = examples(&session, &page_with_transcripts("docs/tutorials/service-discovery.md"));
     let examples: Vec<_> =
@@ -328,7 +333,7 @@ fn http_is_used_as_printed() {
     ] {
         assert!(log.contains(shown), "{shown}: {log}");
     }
-    // The first program has what the others use.
+    // The first example defines what the others use.
     let programs = blocks(&text, "python");
     let (first, others) = programs.split_first().unwrap();
     let wanted = ["3", "a v2 is out", "red", "config/color is red", "['a'] {}", "alive"];
@@ -381,7 +386,7 @@ fn the_key_of_a_cluster_is_changed_as_printed() {
     session.run(&as_script(&blocks));
 }
 
-/// An agent of the recipes, and the scripts that their pages have.
+/// Starts an agent for the how-to guides, with the scripts from their pages.
 fn with_scripts(session: &mut Session, flags: &str) {
     let recipes = blocks(&(page("docs/how-to/topics.md") + &page("docs/how-to/load-balancers.md")), "sh");
     let scripts = recipes.iter().filter(|block| block.starts_with("#!/bin/sh"));
@@ -412,7 +417,7 @@ fn a_subscriber_gets_each_message_over_restarts_of_its_agent() {
     with_scripts(&mut session, "-data-dir=data");
     let env = [("SERF_RPC_ADDR".to_owned(), format!("{}:7373", session.host))].into();
     let publish = |message: &str| {
-        wait_for("an agent that takes a message", || {
+        wait_for("an agent that accepts a message", || {
             let answer = thane(&["publish", "deploys", message], &env);
             if answer.exit_code == Some(0) { Ok(()) } else { Err(format!("{answer:?}")) }
         });
@@ -431,12 +436,12 @@ fn a_subscriber_gets_each_message_over_restarts_of_its_agent() {
     again.args(["agent", "-profile=local", "-node=a", "-data-dir=data"]);
     again.args([format!("-bind={}", session.host), format!("-rpc-addr={}:7373", session.host)]);
     let _again = wait_for("the agent to start again", || {
-        // The folder may still be locked.
+        // The data directory may still be locked.
         let mut agent = support::Reaped(again.stdout(Stdio::null()).spawn().unwrap());
         wait_for("its RPC", || match agent.0.try_wait().unwrap() {
             Some(status) => Ok(Err(status.to_string())),
             None if thane(&["info"], &env).exit_code == Some(0) => Ok(Ok(())),
-            None => Err("it does not answer".to_owned()),
+            None => Err("the agent does not respond".to_owned()),
         })
         .map(|()| agent)
     });
@@ -450,7 +455,7 @@ fn a_balancer_has_the_live_members() {
     with_scripts(&mut session, "-event-handler=member-join=backends");
     let list = session.folder.join("web.conf");
     let wanted = format!("server {}:8080;\n", session.host);
-    wait_for("the list of the balancer", || match fs::read_to_string(&list) {
+    wait_for("the load balancer's server list", || match fs::read_to_string(&list) {
         Ok(found) if found == wanted => Ok(()),
         found => Err(format!("{found:?}: {}", session.log())),
     });
@@ -488,7 +493,7 @@ fn backups_and_recoveries_work_as_printed() {
     let mut session = Session::new(31);
     // The commands of numbered steps are indented.
     let page = with_transcripts(page("docs/operations/backup-and-restore.md").lines().map(str::trim_start));
-    // What has gone wrong before a section starts.
+    // The failure to set up before each section.
     let mishap = |heading: &str| match heading {
         "Restore a backup" => "thane kv -consistent delete vault/core/keyring; thane kv put config/color red",
         "Recover from a lost majority" => "stop b c; rm -r /var/lib/b /var/lib/c",

@@ -1,6 +1,6 @@
-//! `thane agent -record` and `thane sim replay`: a cluster in which one member is killed, and why, told again afterwards.
+//! `thane agent -record` and `thane sim replay`: records a cluster in which one member is killed, and explains the failure afterward.
 
-#![allow(clippy::unwrap_used, reason = "a test stops at the first surprise")]
+#![allow(clippy::unwrap_used, reason = "a panic is how a test fails")]
 
 mod support;
 
@@ -15,7 +15,7 @@ use ::thane::recording::{End, Entry, Node, Recorder, Recording};
 use serde_json::Value;
 use support::{Answer, Reaped, get, program, thane, wait_for};
 
-/// A directory of the test's own, removed at its end.
+/// A temporary directory that is removed on drop.
 struct Directory(PathBuf);
 
 impl Directory {
@@ -58,7 +58,7 @@ fn unwrapped(text: &str) -> String {
     text.split_whitespace().collect::<Vec<_>>().join(" ")
 }
 
-/// Agents `n1`, which records, `n2` and `n3`, that know each other.
+/// Starts agents `n1`, `n2` and `n3` in one cluster. Only `n1` records.
 fn start(recording: &Path) -> Vec<Reaped> {
     let agents = (1..=3).map(|number| {
         let child = program()
@@ -80,13 +80,13 @@ fn start(recording: &Path) -> Vec<Reaped> {
     agents
 }
 
-/// The pieces of evidence without what depends on when one asks.
+/// Returns the evidence, without the parts that depend on the time of the request.
 fn evidence(explanation: &Value) -> Vec<Value> {
     let mut pieces = explanation["evidence"].as_array().unwrap().clone();
     for piece in &mut pieces {
         let fields = piece.as_object_mut().unwrap();
         fields.remove("seconds_ago");
-        // Two clocks were read, one after the other.
+        // The two clocks were read at slightly different times.
         fields.remove("at");
     }
     pieces
@@ -104,7 +104,7 @@ fn a_recorded_agent_tells_afterwards_why_a_member_was_declared_failed() {
         if members.contains("n3") { Ok(()) } else { Err(members) }
     });
     let live = json(&["explain", "-format=json", "n3"]);
-    // While it runs, and after it was killed: what is in the file is whole.
+    // The file is readable both while the agent is running and after it was killed.
     let so_far = json(&["sim", "replay", "-format=json", path]);
     assert_eq!((&so_far["same_as_recorded"], &so_far["end"]), (&Value::Bool(true), &Value::Null));
     assert_eq!(run(&["force-leave", "-prune", "n3"]).exit_code, Some(0));
@@ -124,7 +124,7 @@ fn a_recorded_agent_tells_afterwards_why_a_member_was_declared_failed() {
     }
     assert!(timeline.iter().all(|line| line["member"] == "n3"), "{replay}");
 
-    // At the moment it failed the replay knows what the agent knew.
+    // At the time of the failure, the replay has the same state as the agent had.
     let failed = timeline.iter().find(|line| line["kind"] == "failed").unwrap();
     let until = format!("{}s", failed["seconds"].as_f64().unwrap() + 0.001);
     let arguments = ["sim", "replay", "-format=json", "-member=n3", "-until", &until, path];
@@ -138,15 +138,15 @@ fn a_recorded_agent_tells_afterwards_why_a_member_was_declared_failed() {
     let everybody = run(&["sim", "replay", "-until", &until, path]).stdout;
     assert!(everybody.contains(&format!("n2  {}:7946  alive", address(2))), "{everybody}");
 
-    // Past the end there is nothing to be known.
+    // There is no state after the end of the recording.
     let late = unwrapped(&run(&["sim", "replay", "-until=100h", path]).stdout);
     assert!(late.contains(", where the recording ends:") && late.contains("the agent stopped"), "{late}");
     let late = json(&["sim", "replay", "-format=json", "-until=100h", path]);
     let last = &late["timeline"].as_array().unwrap().last().unwrap()["at"];
-    // A busy agent writes a little more after the last thing that is worth a line.
+    // A busy agent records a little more after the last entry that produces a line.
     assert!(last.as_str() <= late["moment"].as_str() && late["moment"].is_string(), "{late}");
 
-    // What was printed can be given: the line of that time is among those up to it, and among those from it on.
+    // A printed time is valid input. Its line is included whether the time is used as the upper or the lower bound.
     let printed = run(&["sim", "replay", "-member=n3", path]).stdout;
     let line = printed.lines().find(|line| line.contains("  n3 failed: ")).unwrap();
     let (at, _) = line.split_once("  n3").unwrap();
@@ -154,7 +154,7 @@ fn a_recorded_agent_tells_afterwards_why_a_member_was_declared_failed() {
         let some = run(&["sim", "replay", "-member=n3", flag, at, path]).stdout;
         assert!(some.contains(line), "{flag} {at}: {some}");
     }
-    // Somebody looks from a little before on.
+    // A user may ask for a time shortly before the start.
     let started = &printed.lines().next().unwrap().split_once("starting at ").unwrap().1;
     let day = started.split_whitespace().next().unwrap();
     let early = run(&["sim", "replay", "-from", &format!("{day} 00:00:00"), path]).stdout;
@@ -186,7 +186,7 @@ fn writes_are_named_and_routine_commands_are_hidden(path: &str) {
     assert!(all.contains("bytes for the store"), "{all}");
 }
 
-/// The live page has the whole recording, and time stands still at its end.
+/// The web UI shows the whole recording, and its clock stops at the end.
 fn the_page_shows_it(path: &str) {
     let mut replay = program().args(["sim", "replay", "-ui", path]).stdout(Stdio::piped()).spawn().unwrap();
     let told = BufReader::new(replay.stdout.take().unwrap()).lines().next().unwrap().unwrap();
@@ -200,7 +200,7 @@ fn the_page_shows_it(path: &str) {
     }
     let (_, why) = get(address, "", "/v1/thane/ui/explain/n2").unwrap();
     assert!(why.contains(r#""evidence":[{"#), "{why}");
-    assert_eq!(get(address, "example.com", "/ui/").unwrap().0, 403, "a name of somebody else");
+    assert_eq!(get(address, "example.com", "/ui/").unwrap().0, 403, "a foreign host name is rejected");
 }
 
 fn a_damaged_file_is_told(directory: &Directory, whole: &[u8]) {
@@ -219,7 +219,7 @@ fn a_damaged_file_is_told(directory: &Directory, whole: &[u8]) {
         errors.contains("is damaged at byte ") || errors.contains("last entry is incomplete"),
         "{answer:?}"
     );
-    // What comes before is shown.
+    // The part before the damage is still shown.
     assert!(answer.stdout.contains("n1 joined: the agent started"), "{answer:?}");
 
     let answer = replayed(&whole[..middle]);
@@ -241,7 +241,7 @@ fn what_cannot_be_played_or_recorded_is_told() {
     assert!(answer.stdout.contains("/nowhere/n1.rec: no such file or directory"), "{answer:?}");
 }
 
-/// Written by the first version that recorded. This one would have decided otherwise from the event on.
+/// Written by the first version that supported recording. This version makes different decisions from the user event onward.
 const FIRST: &str =
     concat!(env!("CARGO_MANIFEST_DIR"), "/../thane-core/tests/data/encrypted-first-format.thanerec");
 
@@ -263,7 +263,7 @@ fn a_recording_without_outcomes_is_told_as_far_as_its_inputs_show() {
     assert!(document["told_from"].is_string() && document["problem"].is_string(), "{document}");
 }
 
-/// The node that recorded had other settings than the recording says: so its decisions are not those of whoever plays it.
+/// The recorded node ran with different settings than the recording states, so the replay's decisions diverge.
 #[test]
 fn what_this_version_would_not_decide_is_told_as_it_was_recorded() {
     let first = fs::read(FIRST).unwrap();

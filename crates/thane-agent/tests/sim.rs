@@ -1,6 +1,6 @@
-//! `thane sim` as a command: what it prints, where it writes, and how it fails.
+//! The `thane sim` command: its output, its files, and its errors.
 
-#![allow(clippy::unwrap_used, reason = "a test stops at the first surprise")]
+#![allow(clippy::unwrap_used, reason = "a panic is how a test fails")]
 
 mod support;
 
@@ -13,7 +13,7 @@ fn sim(arguments: &[&str]) -> Answer {
     thane(&[&["sim"], arguments].concat(), &BTreeMap::new())
 }
 
-/// A folder of this test's own, which goes with it.
+/// A temporary directory that is removed on drop.
 struct Folder(PathBuf);
 
 impl Folder {
@@ -45,12 +45,15 @@ fn a_run_tells_its_seed_first_and_last_and_does_the_same_again() {
     assert_eq!(*lines.last().unwrap(), format!("To run it again: {command}"));
     assert!(first.stdout.contains("\nEvery member knew of 1 crash within "), "{first:?}");
     assert!(first.stdout.contains("\n  first member knows after "), "{first:?}");
-    // The command that was printed, with its flags in other places.
+    // Run the printed command, with its flags in a different order.
     let again =
         sim(&["run", "fault=crash 1 at 10s", "-duration", "40s", "-loss", "1%", "nodes=8", "-seed", "7"]);
     assert_eq!(first.stdout, again.stdout);
     let other = sim(&["-nodes=8", "-duration=1s"]);
-    assert!(other.exit_code == Some(0) && other.stdout.contains("\nSeed "), "a seed is drawn: {other:?}");
+    assert!(
+        other.exit_code == Some(0) && other.stdout.contains("\nSeed "),
+        "a random seed is chosen: {other:?}"
+    );
 }
 
 #[test]
@@ -85,12 +88,12 @@ fn a_matrix_beside_the_scenario_is_found_from_anywhere() {
     let folder = Folder::new("beside");
     let (setup, matrix) = (folder.file("far.toml"), folder.file("rtt.csv"));
     std::fs::write(&setup, "nodes = 4\nduration = \"1s\"\n[network]\nmatrix = \"rtt.csv\"\n").unwrap();
-    // As Excel saves it in Germany, in Windows' own code page.
+    // The format that Excel saves in a German locale, in the Windows code page.
     let table = b"\xd6lprinz;K\xf6ln;Z\xfcrich\r\nK\xf6ln;0;12,5\r\nZ\xfcrich;12,5;0\r\n";
     std::fs::write(&matrix, table).unwrap();
     let answer = sim(&[&setup, "-seed=1"]);
     assert_eq!(answer.exit_code, Some(0), "{answer:?}");
-    // The command that does the same again works from here.
+    // The printed command reproduces the run from this directory.
     assert!(answer.stdout.contains(&format!("-set matrix={matrix}")), "{answer:?}");
     std::fs::write(&matrix, "0,12.5\n12.5\n").unwrap();
     let answer = sim(&[&setup]);
@@ -98,7 +101,7 @@ fn a_matrix_beside_the_scenario_is_found_from_anywhere() {
     assert!(answer.stderr.contains("rtt.csv: line 2 has 1 cells, but other lines have 2"), "{answer:?}");
     std::fs::write(&matrix, b"PK\x03\x04").unwrap();
     assert!(sim(&[&setup]).stderr.contains("it is a spreadsheet or an archive; save the table as CSV"));
-    // Notepad's "Unicode", and a letter in a code that the file does not name.
+    // Notepad's "Unicode" (UTF-16), and a character in an undeclared encoding.
     let text = "\u{feff}nodes = 4\nduration = \"1s\"\n";
     std::fs::write(&setup, text.encode_utf16().flat_map(u16::to_le_bytes).collect::<Vec<u8>>()).unwrap();
     assert_eq!(sim(&[&setup]).exit_code, Some(0));
@@ -161,12 +164,12 @@ fn two_settings_stand_beside_each_other() {
 
 #[test]
 fn settings_are_judged_when_all_are_known() {
-    // The scenario has five crashes, and A and B say how many members there are.
+    // The scenario has five crashes, and A and B set the number of members.
     let answer = sim(&["crash", "-nodes=3", "-crash=1", "-duration=12s"]);
     assert_eq!(answer.exit_code, Some(0), "{answer:?}");
     let answer = sim(&["compare", "-fault=crash 4 at 1s", "-duration=2s", "nodes=4", "nodes=3"]);
     assert!(answer.stderr.contains("'crash 4 at 1s' targets 4 of 3 nodes"), "{answer:?}");
-    // A report of before is not lost to a setup that cannot be.
+    // An invalid setup does not overwrite an existing report.
     let folder = Folder::new("judged");
     let page = folder.file("report.html");
     std::fs::write(&page, "of yesterday").unwrap();
@@ -310,7 +313,7 @@ fn the_rules_that_end_gossip_stand_side_by_side() {
 #[test]
 #[cfg_attr(debug_assertions, ignore = "long")]
 fn papers_are_listed_and_run() {
-    assert!(sim(&["paper"]).stdout.contains("demers  "), "it is listed");
+    assert!(sim(&["paper"]).stdout.contains("demers  "), "the paper is listed");
     let answer = sim(&["paper", "demers"]);
     assert!(answer.exit_code == Some(0) && answer.stdout.contains("Table 3; 1000 sites"), "{answer:?}");
 }

@@ -3,7 +3,7 @@
 //! ```
 //! use thane_config::document::{self, Format, Value};
 //!
-//! let tree = document::parse("port = 80 # as ever", Format::Hcl)?;
+//! let tree = document::parse("port = 80 # HTTP", Format::Hcl)?;
 //! let Value::Map(entries) = tree.value else { panic!() };
 //! assert_eq!((&*entries[0].name, &entries[0].tree.value), ("port", &Value::Integer(80)));
 //! # Ok::<(), document::SyntaxError>(())

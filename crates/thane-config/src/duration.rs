@@ -86,7 +86,7 @@ pub fn format(nanos: i64) -> String {
     }
 }
 
-/// `value` / 10^`places` without trailing zeros.
+/// Formats `value` / 10^`places` without trailing zeros.
 fn decimal(value: u64, places: u32) -> String {
     let unit = 10_u64.pow(places);
     let (whole, fraction) = (value / unit, value % unit);

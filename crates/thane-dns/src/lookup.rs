@@ -25,7 +25,7 @@ const ALIASES_MAX: usize = 3;
 const REFRESH_SECONDS: u32 = 3600;
 const RETRY_SECONDS: u32 = 600;
 const EXPIRE_SECONDS: u32 = 86_400;
-/// The priority of all instances: their weights share the load.
+/// The SRV priority of every instance. It is the same for all, so the weights alone distribute the load.
 const PRIORITY: u16 = 1;
 /// The size of the smallest record, an IPv4 address.
 const RECORD_BYTES_MIN: usize = 16;
@@ -60,7 +60,7 @@ struct Lookup<'a> {
     zone: &'a Zone,
     principal: &'a Principal,
     turn: usize,
-    /// More records than fit into the response, so that it is still marked as truncated.
+    /// Maximum number of records to collect. This is more than fit into a response, so that the response is still marked as truncated.
     records_max: usize,
     /// See [`VISITS_MAX`].
     visits: Cell<usize>,
@@ -140,8 +140,8 @@ impl Lookup<'_> {
         }
     }
 
-    /// Returns whether a name has names below it, or records of another type. Resolvers walk down from the domain (RFC 9156), and take
-    /// NXDOMAIN to deny everything below a name (RFC 8020).
+    /// Returns whether a name has subdomains, or records of another type. Resolvers walk down from the domain (RFC
+    /// 9156), and treat NXDOMAIN as denying everything below a name (RFC 8020).
     fn exists_without_records(&self, name: &Name, queried: QueryName) -> bool {
         // `_web._tcp.consul` has only SRV records.
         let is_short_form = queried == QueryName::Nothing;
@@ -211,7 +211,7 @@ impl Lookup<'_> {
         let has_tag = move |instance: &&Instance| {
             tag.is_empty() || instance.service.tags.iter().any(|other| other.eq_ignore_ascii_case(tag))
         };
-        // Instances are ordered by node. A node with many checks and many instances is judged only once.
+        // Instances are ordered by node, so the checks of a node with many instances are evaluated only once.
         let mut judged: Option<(&'i Arc<Node>, Health)> = None;
         let visible = instances.filter(|instance| self.principal.sees_instance(instance));
         visible.filter(has_tag).filter_map(move |instance| {
@@ -276,7 +276,7 @@ impl Lookup<'_> {
 
     // ---- addresses and host names ----
 
-    /// The records of a name with these addresses. If all are host names, it is an alias of one of them.
+    /// Returns the records for a name with these addresses. If they are all host names, the result is a CNAME to one of them.
     fn host(&self, hosts: &[&str], rtype: Rtype, aliases: usize) -> Vec<Record> {
         let mut seen = BTreeSet::new();
         let ips = hosts.iter().filter_map(|host| host.parse::<IpAddr>().ok());
@@ -300,7 +300,7 @@ impl Lookup<'_> {
         vec![record]
     }
 
-    /// Adds the addresses of the host that a record points to, or notes that recursors may know them.
+    /// Adds the addresses of the host that a record points to, or marks the host for resolution by the recursors.
     fn follow(&self, record: &mut Record, host: Name, rtype: Rtype, aliases: usize) {
         match QueryName::read(&host, Rtype::A, self.zone) {
             QueryName::Elsewhere | QueryName::Reverse(_) => record.unresolved = Some((host, rtype)),
@@ -392,7 +392,7 @@ fn address(ip: IpAddr, rtype: Rtype) -> Option<Data> {
     }
 }
 
-/// Returns whether the dotted `name` consists of further labels in front of `parent`.
+/// Returns whether the dotted `name` is a subdomain of `parent`.
 fn is_below(name: &str, parent: &str) -> bool {
     let Some(dot) = name.len().checked_sub(parent.len() + 1) else { return false };
     matches!(&name.as_bytes()[dot..], [b'.', rest @ ..] if rest.eq_ignore_ascii_case(parent.as_bytes()))
@@ -402,7 +402,7 @@ fn host_name(text: &str) -> Option<Name> {
     under(text.trim_end_matches('.'), &Name::root_vec())
 }
 
-/// The metadata of a node, one record for each key. (RFC 1464. Consul: `dns.go`, encodeKVasRFC1464.)
+/// Encodes a node's metadata as one TXT record per key. (RFC 1464. Consul: `dns.go`, encodeKVasRFC1464.)
 fn texts(node: &Node) -> impl Iterator<Item = Record> {
     node.meta.iter().filter_map(|(key, value)| {
         let text = if key.to_ascii_lowercase().starts_with("rfc1035-") {

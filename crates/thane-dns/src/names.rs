@@ -102,7 +102,7 @@ fn text(label: &Label) -> String {
     String::from_utf8_lossy(label.as_slice()).into_owned()
 }
 
-/// The first label of the name for an address.
+/// Encodes an address as the first label of an `addr` name.
 pub(crate) fn digits(ip: IpAddr) -> String {
     match ip {
         IpAddr::V4(ip) => format!("{:08x}", ip.to_bits()),
@@ -121,7 +121,7 @@ fn address(digits: &str) -> Option<IpAddr> {
     }
 }
 
-/// The address of a name in a reverse zone.
+/// Parses the address from a name in a reverse zone.
 fn reverse(name: &Name) -> Option<IpAddr> {
     let labels: Vec<String> = name.iter().map(text).collect();
     let [digits @ .., zone, arpa, _root] = &labels[..] else { return None };

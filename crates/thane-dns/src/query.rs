@@ -25,7 +25,7 @@ pub enum Transport {
 #[derive(Debug, Clone)]
 pub(crate) struct Query {
     pub(crate) header: Header,
-    /// The name, in the case in which it was written.
+    /// The queried name, with its original case.
     pub(crate) name: Name,
     pub(crate) rtype: Rtype,
     pub(crate) class: Class,

@@ -69,7 +69,7 @@ impl Recursors {
                     failure = Some(answer);
                 }
                 Err(error) => {
-                    tracing::debug!(target: "agent.dns", "recursor {server} did not answer: {error}");
+                    tracing::debug!(target: "agent.dns", "recursor {server} did not respond: {error}");
                 }
             }
         }
@@ -127,7 +127,7 @@ async fn by_packet(server: SocketAddr, question: &[u8], answer_bytes_max: usize)
     socket.connect(server).await?;
     let mut sent = question.to_vec();
     let mut id = [0; 2];
-    getrandom::fill(&mut id).map_err(|_unavailable| io::Error::other("no random numbers"))?;
+    getrandom::fill(&mut id).map_err(|_unavailable| io::Error::other("cannot generate a random query ID"))?;
     sent[..2].copy_from_slice(&id);
     socket.send(&sent).await?;
     let mut answer = vec![0; answer_bytes_max + 1];

@@ -19,13 +19,13 @@ pub(crate) type Data = ZoneRecordData<Vec<u8>, Name>;
 
 /// The size of the header, which is also the offset of the question's name.
 const HEADER_BYTES: usize = 12;
-/// Bytes of a question without its name.
+/// The size of a question in bytes, excluding its name.
 const QUESTION_BYTES: usize = 4;
-/// Bytes of a record without its owner and data.
+/// The size of a record in bytes, excluding its owner name and data.
 const RECORD_BYTES: usize = 10;
 /// The size of the OPT record.
 const OPT_BYTES: usize = 11;
-/// Bytes of a pointer to an earlier name.
+/// The size of a compression pointer in bytes.
 const POINTER_BYTES: usize = 2;
 /// The first offset that a compression pointer cannot reach.
 const POINTER_END: usize = 1 << 14;
@@ -37,7 +37,7 @@ pub(crate) struct Record {
     pub(crate) owner: Option<Name>,
     pub(crate) data: Data,
     pub(crate) addresses: Vec<IpAddr>,
-    /// A host of another domain, whose records of this type belong to `addresses`.
+    /// A host in another domain. Its records of this type still have to be added to `addresses`.
     pub(crate) unresolved: Option<(Name, Rtype)>,
 }
 
@@ -175,13 +175,14 @@ impl Room {
         Self { bytes: bytes + query.edns.map_or(0, |_| OPT_BYTES), bytes_max: query.answer_bytes_max }
     }
 
-    /// The first records, as many as fit together with their addresses.
+    /// Takes as many leading records as fit, together with their addresses.
     fn take<'a>(&mut self, records: &'a [Record]) -> &'a [Record] {
         let fitting = records.iter().take_while(|record| {
             let owner = record.owner.as_ref().map_or(POINTER_BYTES, Name::len);
             let data = record.data.rdlen(false).unwrap_or(u16::MAX);
             let record_bytes = owner + RECORD_BYTES + usize::from(data);
-            // A pointer reaches the host if it would do so with all addresses before it.
+            // The host name can be a compression target only if it would still be within pointer range with all
+            // addresses placed before it.
             let is_near = self.bytes + record_bytes < POINTER_END;
             let host = record.target().filter(|_| !is_near).map_or(POINTER_BYTES, Name::len);
             let addresses = record.addresses.iter().map(|ip| if ip.is_ipv4() { 4 } else { 16 });
@@ -203,7 +204,7 @@ enum Owner<'a> {
     Whole(&'a Name),
 }
 
-/// A record as it is written.
+/// A record that is ready to be encoded.
 struct Written<'a> {
     owner: Owner<'a>,
     ttl: Ttl,

@@ -40,7 +40,7 @@ const CONNECTIONS_MAX: usize = 256;
 const IDLE_MAX: Duration = Duration::from_secs(10);
 /// Maximum number of UDP queries waiting for recursors. Additional queries are dropped, and clients retry.
 const WAITING_MAX: usize = 512;
-/// With this many waiting, a query no longer waits for a catalog that is loading, so that room is left for other domains.
+/// Once this many queries are waiting, new queries no longer wait for the catalog to load. This reserves capacity for other domains.
 const WAITING_FOR_CATALOG_MAX: usize = WAITING_MAX / 2;
 /// Delay after a socket error, so that a persistent error does not cause a busy loop.
 const FAILURE_PAUSE: Duration = Duration::from_millis(100);
@@ -134,7 +134,7 @@ impl Server {
         self.addr
     }
 
-    /// Returns a handle to the numbers of requests that this server has handled.
+    /// Returns a handle to this server's request counters.
     pub fn request_counts(&self) -> RequestCounts {
         self.counts.clone()
     }

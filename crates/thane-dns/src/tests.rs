@@ -1,4 +1,4 @@
-//! Questions and answers as bytes.
+//! Tests with encoded queries and responses.
 
 use std::collections::BTreeSet;
 use std::time::{Duration, Instant};
@@ -12,7 +12,7 @@ use thane::services::{Check, Health, Index, NodeRecord, Service, Weights};
 
 use super::*;
 
-/// Bytes that a question without EDNS may bring.
+/// Maximum size of a response to a query without EDNS.
 const PACKET_BYTES: usize = 512;
 
 fn zone(settings: Settings) -> Zone {
@@ -46,7 +46,7 @@ fn node(name: &str, address: &str, services: Vec<Service>) -> (String, NodeRecor
     (name.to_owned(), record, services)
 }
 
-/// The records of an answer as text, those of hosts last.
+/// Formats the records of a response as text, with the additional host records last.
 fn records(index: &Index, zone: &Zone, name: &str, rtype: Rtype) -> Vec<String> {
     let answer = answer(&question(name, rtype, None), index, zone, Transport::Tcp, 0).unwrap();
     let message = Message::from_octets(answer).unwrap();
@@ -92,7 +92,7 @@ fn each_address_has_one_target() {
         service("same", "web", "10.0.0.9", 4),
         service("twin", "web", "10.0.0.9", 4),
     ];
-    // A name that has no place in DNS.
+    // This name is not valid in DNS.
     let other = node("a..b", "10.0.0.8", vec![service("other", "web", "", 5)]);
     let index = Index::of([node("db-1.internal", "10.0.0.9", services), other]);
     assert_eq!(
@@ -162,7 +162,7 @@ fn only_a_name_with_nothing_below_it_is_denied() {
             assert_eq!(outcome(name, rtype), (Rcode::NXDOMAIN, 0, 1), "{name} {rtype}");
         }
     }
-    assert_eq!(outcome("_web._tcp", Rtype::A), (Rcode::NOERROR, 0, 1), "it has SRV records");
+    assert_eq!(outcome("_web._tcp", Rtype::A), (Rcode::NOERROR, 0, 1), "the name has SRV records");
 }
 
 #[test]
@@ -241,7 +241,7 @@ fn an_unknown_version_of_edns_is_named() {
     assert_eq!((message.opt_rcode().to_int(), message.header_counts().ancount()), (16, 0));
 }
 
-/// A service with instances of all kinds, some of which are at their node.
+/// A service with instances of all kinds, some of which use their node's address.
 fn crowd(count: usize) -> Index {
     let instance = |i: usize| {
         let address = match i % 4 {
@@ -281,7 +281,7 @@ fn what_fits_is_sent_and_the_rest_is_flagged() {
                     "{count} {rtype} {size}"
                 );
                 assert!(message.iter().all(|record| record.is_ok()));
-                // Each target that is an address comes with it.
+                // Each target that is an IP address has a matching address record.
                 let targets = message
                     .answer()
                     .unwrap()
@@ -297,7 +297,7 @@ fn what_fits_is_sent_and_the_rest_is_flagged() {
     }
 }
 
-/// Whether there are more records of this type.
+/// Whether the response omits some records of this type.
 fn is_cut(index: &Index, rtype: Rtype, count: u16) -> bool {
     let fits = |address: &str| match rtype {
         Rtype::A => address.parse::<std::net::Ipv4Addr>().is_ok(),
@@ -308,7 +308,7 @@ fn is_cut(index: &Index, rtype: Rtype, count: u16) -> bool {
     usize::from(count) < index.service("many").filter(|it| fits(it.address())).count()
 }
 
-/// Prints the time of an answer. It is below 30 µs when optimised; the limit here leaves room for a busy machine without that.
+/// Prints the time per response. It is below 30 µs in a release build; the limit here allows for a debug build on a busy machine.
 #[test]
 fn an_answer_does_not_depend_on_the_number_of_services() {
     let services = (0..1000).map(|i| {
@@ -343,7 +343,7 @@ fn any_name() -> impl Strategy<Value = Vec<u8>> {
 }
 
 proptest! {
-    /// Any name and type, and then a few damaged bytes.
+    /// Queries with any name and type, and a few corrupted bytes.
     #[test]
     fn no_question_without_edns_brings_a_long_answer(
         name in any_name(),

@@ -69,7 +69,7 @@ pub enum SettingsError {
     #[error("a TTL of {0:?} is too long; the maximum is {TTL_SECONDS_MAX} seconds")]
     Ttl(Duration),
     /// There are too many recursors. A query that gets no response is sent to each of them.
-    #[error("there are {0} recursors; use {RECURSORS_MAX} at most")]
+    #[error("there are {0} recursors, but the maximum is {RECURSORS_MAX}")]
     Recursors(usize),
 }
 

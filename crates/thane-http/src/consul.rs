@@ -58,7 +58,7 @@ pub(crate) struct Shared {
 }
 
 impl Shared {
-    /// Creates the state, and starts to record the node's events.
+    /// Creates the state, and starts recording the node's events.
     pub(crate) fn new(node: &thane::Node) -> Self {
         let events = events::Recent::follow(node);
         node.services().prepared_queries().set_fallback(prepared::instances_in);

@@ -1,7 +1,7 @@
 //! `/openapi.json`: the `OpenAPI` 3.1 description of the API, for people and for client generators.
 //!
-//! The document always describes Consul's routes. An application describes its own in a function that it passes to
-//! [`Api::router_with`]. The function runs when the document is first requested, so a server that is never asked pays nothing.
+//! The document always describes Consul's routes. An application describes its own routes in a function that it passes to
+//! [`Api::router_with`]. The function runs when the document is first requested, so it costs nothing until then.
 //!
 //! ```
 //! use thane_http::openapi::Document;
@@ -42,7 +42,7 @@ use crate::{Api, JSON, consul};
 /// Where the document is served.
 pub(crate) const PATH: &str = "/openapi.json";
 
-/// All routes behind the guard. The server attaches them to requests for the document.
+/// All routes behind the guard. The server attaches this list to each request for the document.
 #[derive(Debug, Clone)]
 pub(crate) struct ServedRoutes(pub(crate) Router);
 

@@ -86,7 +86,7 @@ impl FromRequestParts<Api> for Principal {
 
 /// The decoded name, ID or key at the end of a path. It may contain slashes, and is empty if the path omits it.
 ///
-/// Its route is written twice: `/v1/kv/` and `/v1/kv/{*name}`.
+/// Each such route is registered twice: as `/v1/kv/` and as `/v1/kv/{*name}`.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub(crate) struct Name(pub(crate) String);
 
@@ -100,7 +100,7 @@ impl<S: Send + Sync> FromRequestParts<S> for Name {
     }
 }
 
-/// The body of a request, within the limits of size and time.
+/// The body of a request, subject to the size and time limits.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub(crate) struct Content(pub(crate) Bytes);
 

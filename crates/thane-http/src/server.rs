@@ -1,7 +1,8 @@
 //! The HTTP server, for any routes: connection limits, timeouts and TLS.
 //!
-//! [`serve`] accepts connections and passes each request to a [`Site`], which runs the `guard`, calls the router and formats the response.
-//! hyper speaks HTTP/1.1. Between it and the socket, `connection` accepts what Go's server would accept, because Consul clients rely on that.
+//! [`serve`] accepts connections and passes each request to a [`Site`], which runs the `guard`, calls the router and
+//! formats the response. hyper implements HTTP/1.1. The `connection` module sits between hyper and the socket, and
+//! tolerates everything that Go's server does, because Consul clients rely on that.
 
 mod connection;
 pub(crate) mod declarations;
@@ -97,7 +98,7 @@ impl Tls {
         let chain = CertificateDer::pem_file_iter(certificate).and_then(Iterator::collect);
         let chain: Vec<_> = chain.map_err(|error| cannot(certificate, &error))?;
         if chain.is_empty() {
-            return Err(cannot(certificate, &"it has no certificate"));
+            return Err(cannot(certificate, &"the file contains no certificate"));
         }
         let secret = PrivateKeyDer::from_pem_file(key).map_err(|error| cannot(key, &error))?;
         let provider = Arc::new(rustls::crypto::aws_lc_rs::default_provider());

@@ -1,4 +1,4 @@
-//! An agent in one process, for tests of its answers.
+//! An in-process agent, for testing responses.
 
 use std::future::Future;
 use std::sync::Arc;
@@ -13,7 +13,7 @@ use thane_services::Registry;
 
 use crate::{Api, BoxFuture, Control, KeysFrom, Settings, Site};
 
-/// A program around the node that does nothing.
+/// A host application that does nothing.
 #[derive(Debug)]
 struct Idle;
 
@@ -43,14 +43,14 @@ impl Control for Idle {
     }
 }
 
-/// A member with the API.
+/// A member that serves the API.
 #[derive(Debug, Clone)]
 pub(crate) struct Agent {
     pub(crate) api: Api,
     site: Site,
 }
 
-/// What a client sees.
+/// A response, as a client sees it.
 #[derive(Debug)]
 pub(crate) struct Answer {
     pub(crate) status: StatusCode,
@@ -69,7 +69,7 @@ impl Answer {
 }
 
 impl Agent {
-    /// An agent alone, named `a` and with the tag `zone=z1`.
+    /// Starts a single agent named `a`, with the tag `zone=z1`.
     pub(crate) async fn start() -> Self {
         Self::start_with(KeysFrom::Store).await
     }
@@ -110,13 +110,16 @@ impl Agent {
         self.ask("PUT", target, body).await
     }
 
-    /// The answer to a read that waits, once `change` has happened.
+    /// Starts a blocking read, runs `change`, and returns the response.
     pub(crate) async fn get_after(&self, target: &str, change: impl Future<Output = ()>) -> Answer {
         let (waiting, target) = (self.clone(), target.to_owned());
         let answer = tokio::spawn(async move { waiting.get(&target).await });
-        // Whether the read or the change comes first must not matter.
+        // The result must be the same whether the read or the change comes first.
         tokio::task::yield_now().await;
         change.await;
-        tokio::time::timeout(Duration::from_secs(10), answer).await.expect("it is told").unwrap()
+        tokio::time::timeout(Duration::from_secs(10), answer)
+            .await
+            .expect("the blocking query returns")
+            .unwrap()
     }
 }

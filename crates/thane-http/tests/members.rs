@@ -1,8 +1,8 @@
-//! What one agent does for another one.
+//! Requests that one agent forwards to another.
 
-#![allow(clippy::unwrap_used, reason = "a test stops at the first surprise")]
+#![allow(clippy::unwrap_used, reason = "a panic is how a test fails")]
 
-#[allow(dead_code, unreachable_pub, reason = "tests share it")]
+#[allow(dead_code, unreachable_pub, reason = "the module is shared between tests")]
 mod replay;
 
 use std::time::{Duration, Instant};
@@ -24,7 +24,7 @@ async fn put(agent: &Agent, path: &str, body: &Value) -> (u16, String) {
     (answer.status, answer.text())
 }
 
-/// Waits until an agent answers with this.
+/// Waits until an agent returns this response.
 async fn until(agent: &Agent, path: &str, what: impl Fn(&Value) -> bool) {
     let begun = Instant::now();
     loop {

@@ -1,8 +1,8 @@
-//! Who may ask, and what the server does with requests that no client would send.
+//! Access control, and the server's handling of malformed requests.
 
-#![allow(clippy::unwrap_used, reason = "a test stops at the first surprise")]
+#![allow(clippy::unwrap_used, reason = "a panic is how a test fails")]
 
-#[allow(dead_code, unreachable_pub, reason = "tests share it")]
+#[allow(dead_code, unreachable_pub, reason = "the module is shared between tests")]
 mod replay;
 
 use std::net::SocketAddr;
@@ -82,7 +82,7 @@ async fn pages_of_other_origins_change_nothing() {
     ] {
         let put = Request::put("/v1/agent/service/register", r#"{"Name": "web"}"#).with("Origin", origin);
         assert_eq!(ask(agent.http, &put).await.status, status, "{origin:?}");
-        // Reading is harmless: the browser does not show the answer to the page.
+        // Reads are harmless, because the browser does not expose the response to the page.
         let get = Request::get("/v1/agent/services").with("Origin", origin);
         assert_eq!(ask(agent.http, &get).await.status, 200, "{origin:?}");
     }
@@ -217,13 +217,13 @@ async fn a_connection_can_be_used_after_a_refusal() {
     for path in ["/v1/query", "/v1/session/create", "/v1/none", "/v1/kv/a?cas=1"] {
         let head = format!("PUT {path} HTTP/1.1\r\nHost: localhost\r\nContent-Length: 2\r\n\r\n");
         stream.write_all(head.as_bytes()).await.unwrap();
-        // An answer that does not wait for the body would be written by now.
+        // If the server did not wait for the body, it would have responded by now.
         tokio::time::sleep(Duration::from_millis(20)).await;
         stream.write_all(b"{}").await.unwrap();
         let mut answer = [0; 12];
         stream.read_exact(&mut answer).await.unwrap_or_else(|error| panic!("before {path}: {error}"));
         assert!(answer.starts_with(b"HTTP/1.1 "), "{path}: {answer:?}");
-        // The rest of it has come with it.
+        // The rest of the response has arrived too.
         let mut rest = [0; 4096];
         assert_ne!(stream.read(&mut rest).await.unwrap(), 0, "{path}");
     }
@@ -293,7 +293,7 @@ async fn any_route_times_out_if_its_client_stalls() {
     let route = async move |body: axum::body::Body| {
         started.send(()).unwrap();
         _ = axum::body::to_bytes(body, usize::MAX).await;
-        // More than the socket buffers hold.
+        // Send more than the socket buffers can hold.
         vec![0_u8; 64 << 20]
     };
     let own = Router::new().route("/own", any(route));
@@ -410,7 +410,7 @@ async fn a_path_with_two_slashes_is_redirected_unless_it_names_something() {
 #[tokio::test]
 async fn the_same_is_served_over_tls_with_the_latest_certificate() {
     let agent = agent(Settings::default(), Limits::default()).await;
-    // A key for tests alone: it protects nothing.
+    // This key is only for tests, and protects nothing.
     let folder = Path::new(env!("CARGO_MANIFEST_DIR")).join("tests/tls");
     let (certificate, key) = (folder.join("certificate.pem"), folder.join("key.pem"));
     assert!(Tls::read(&key, &certificate).unwrap_err().contains("key.pem"));

@@ -1,8 +1,8 @@
-//! What was recorded from Consul, replayed in process.
+//! Replays recordings of Consul against an in-process agent.
 
-#![allow(clippy::unwrap_used, reason = "a test stops at the first surprise")]
+#![allow(clippy::unwrap_used, reason = "a panic is how a test fails")]
 
-#[allow(dead_code, unreachable_pub, reason = "tests share it")]
+#[allow(dead_code, unreachable_pub, reason = "the module is shared between tests")]
 mod replay;
 mod transactions;
 
@@ -19,7 +19,7 @@ macro_rules! topics {
     };
 }
 
-/// With an agent whose keys its voter decides.
+/// Defines tests that use an agent whose keys are replicated by its own voter.
 macro_rules! ordered_topics {
     ($($name:ident $topic:literal)*) => {
         $(

@@ -1,8 +1,8 @@
-//! Many clients that want the same.
+//! Many clients that send the same request.
 
-#![allow(clippy::unwrap_used, reason = "a test stops at the first surprise")]
+#![allow(clippy::unwrap_used, reason = "a panic is how a test fails")]
 
-#[allow(dead_code, unreachable_pub, reason = "tests share it")]
+#[allow(dead_code, unreachable_pub, reason = "the module is shared between tests")]
 mod replay;
 
 use std::time::{Duration, Instant};
@@ -12,9 +12,9 @@ use replay::client::{Answer, Request, ask};
 use tokio::io::{AsyncReadExt, AsyncWriteExt};
 use tokio::net::TcpStream;
 
-/// Clients, unless the environment has another number: each needs two open files here.
+/// The default number of clients, which the environment can override. Each needs two file descriptors in this process.
 const WAITING: usize = 300;
-/// What one may cost here, with its own end of the connection and without optimization.
+/// Maximum memory per client in a debug build, including the client's end of the connection.
 const BYTES_MAX: usize = 40 << 10;
 
 fn resident_bytes() -> usize {
@@ -22,7 +22,7 @@ fn resident_bytes() -> usize {
     pages.split(' ').nth(1).and_then(|it| it.parse::<usize>().ok()).unwrap_or_default() * 4096
 }
 
-/// The processor time of this thread, which server and clients share here.
+/// Returns the CPU time of this thread, which runs both the server and the clients.
 fn processor_time() -> Duration {
     let times = std::fs::read_to_string("/proc/thread-self/schedstat").unwrap_or_default();
     Duration::from_nanos(times.split(' ').next().and_then(|it| it.parse().ok()).unwrap_or_default())
@@ -50,7 +50,7 @@ async fn all_who_wait_are_answered_at_once_and_cost_little() {
         client.write_all(request.as_bytes()).await.unwrap();
         clients.push(client);
     }
-    // Requests are answered in their order, so the last one waits once this has an answer.
+    // Requests are handled in order, so once this one gets a response, all earlier ones are blocking.
     ask(agent.http, &Request::get("/v1/status/leader")).await;
     tokio::time::sleep(Duration::from_millis(300)).await;
     let each = resident_bytes().saturating_sub(before) / waiting;
@@ -65,9 +65,9 @@ async fn all_who_wait_are_answered_at_once_and_cost_little() {
     }
     let (took, used) = (begun.elapsed(), processor_time().saturating_sub(used));
     println!(
-        "{waiting} clients waited: {each} bytes each, all answered after {took:?} with {used:?} of the processor"
+        "{waiting} clients waited: {each} bytes each, all served after {took:?} using {used:?} of CPU time"
     );
-    assert!(each < BYTES_MAX, "{each} bytes for each that waits");
+    assert!(each < BYTES_MAX, "{each} bytes per waiting client");
 }
 
 #[tokio::test]
@@ -97,7 +97,7 @@ async fn an_answer_is_kept_until_it_changes() {
         first = body;
     }
     println!(
-        "{:?} of the processor for each answer, with its client",
+        "{:?} of CPU time per response, including the client",
         processor_time().saturating_sub(used) / times
     );
     let changed = Request::put("/v1/agent/service/register", r#"{"Name": "s-500", "Tags": ["new"]}"#);

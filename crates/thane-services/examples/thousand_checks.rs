@@ -83,13 +83,13 @@ fn processor_time() -> Duration {
     Duration::new(time.tv_sec.unsigned_abs(), u32::try_from(time.tv_nsec).unwrap_or_default())
 }
 
-#[expect(clippy::print_stdout, reason = "this is its answer")]
+#[expect(clippy::print_stdout, reason = "the example prints its results")]
 fn report(what: &str, began: Instant, used: Duration) {
     let (took, used) = (began.elapsed(), processor_time().saturating_sub(used));
     println!("{:5.1} % of a core, {used:.1?} in {took:.1?}, {what}", 100.0 * used.div_duration_f64(took));
 }
 
-#[expect(clippy::print_stdout, reason = "its parent reads the address")]
+#[expect(clippy::print_stdout, reason = "the parent process reads the address from standard output")]
 async fn serve() -> Result<()> {
     let listener = TcpListener::bind("127.0.0.1:0").await?;
     println!("{}", listener.local_addr()?);

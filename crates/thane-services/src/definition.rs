@@ -1,6 +1,6 @@
 //! Definitions of services and checks, from files and from requests.
 //!
-//! Both have the same keys, from one table for a service and one for a check. Only their spelling differs.
+//! Files and requests share one table of keys for services and one for checks. Only the spelling of the keys differs.
 
 mod address;
 mod check;
@@ -117,12 +117,12 @@ impl Probe {
     }
 }
 
-/// Health as text.
+/// Serializes a health status as a string.
 mod health {
     use serde::{Deserialize, Deserializer, Serializer, de::Error};
     use thane::services::Health;
 
-    #[expect(clippy::trivially_copy_pass_by_ref, reason = "serde calls it so")]
+    #[expect(clippy::trivially_copy_pass_by_ref, reason = "serde requires this signature")]
     pub(super) fn serialize<S: Serializer>(health: &Health, to: S) -> Result<S::Ok, S::Error> {
         to.serialize_str(health.as_str())
     }

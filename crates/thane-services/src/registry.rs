@@ -52,9 +52,9 @@ pub enum Source {
 /// How to treat the checks from an earlier registration of the service.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum ExistingChecks {
-    /// They stay, unless the new registration has one with the same ID.
+    /// Existing checks are kept, unless the new registration has a check with the same ID.
     Keep,
-    /// They are removed.
+    /// Existing checks are removed.
     Replace,
 }
 
@@ -86,7 +86,7 @@ pub enum RegistryError {
     Invalid(String),
     /// A previous run persisted data that this release cannot read.
     #[error(
-        "cannot read the persisted state of the service {service:?}: {reason}; start the version that wrote it"
+        "cannot read the persisted state of the service {service:?}: {reason}; run the Thane version that wrote it"
     )]
     Unreadable {
         /// The ID of the service, or empty for the node's checks.
@@ -144,7 +144,7 @@ impl Drop for Running {
 #[derive(Debug)]
 pub(crate) struct Shared {
     node: thane::Node,
-    /// Held from the draft of a change until it is applied, so that records are written in the order of the changes.
+    /// Held while a change is drafted and applied, so that records are written in the order of the changes.
     changing: Arc<tokio::sync::Mutex<()>>,
     state: Mutex<State>,
     /// Wakes the driver when the schedule has changed.
@@ -255,12 +255,13 @@ impl Registry {
         Counters { probes_not_run: state.probes_not_run.total(), outputs_cut: state.outputs_cut.total() }
     }
 
-    /// Follows this member's services and checks. The value changes once the methods above return the new state.
+    /// Watches this member's services and checks. The value changes once the methods above return the new state.
     pub fn changes(&self) -> watch::Receiver<u64> {
         self.0.shared.applied.subscribe()
     }
 
-    /// Follows the failures of this member's checks. The value changes whenever a check turns critical, or is removed while it is not critical.
+    /// Watches for failures of this member's checks. The value changes whenever a check turns critical, or is removed
+    /// while it is not critical.
     pub fn failures(&self) -> watch::Receiver<FailureMark> {
         self.0.shared.state().failures.subscribe()
     }
@@ -539,7 +540,7 @@ impl Shared {
             draft.rewrite(renewed);
             Ok(())
         });
-        // Entries that do not reach the disk are behind. Catching up retries them, and logs the failure.
+        // Entries that fail to reach the disk are marked as behind. `catch_up` retries them, and logs the failure.
         _ = saving.await;
     }
 

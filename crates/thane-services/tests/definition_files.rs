@@ -1,6 +1,6 @@
-//! Definition files that Consul 1.7.3 was given, and what they mean here.
+//! Definition files that were recorded with Consul 1.7.3, and how Thane interprets them.
 
-#![allow(clippy::unwrap_used, reason = "a test stops at the first surprise")]
+#![allow(clippy::unwrap_used, reason = "a panic is how a test fails")]
 
 use std::collections::BTreeMap;
 use std::fs;
@@ -14,7 +14,7 @@ use thane_services::definition::files::{self, Definitions, Problem, validate};
 use thane_services::definition::{Located, ServiceDefinition};
 use thane_services::document::{self, Format};
 
-/// A folder of its own, which is removed at the end.
+/// A temporary directory that is removed on drop.
 struct Folder(PathBuf);
 
 impl Folder {
@@ -28,7 +28,7 @@ impl Folder {
         Self(path)
     }
 
-    /// What is said of the folder, with names of files only.
+    /// Returns the problems found in the directory, with paths reduced to file names.
     fn problems(&self) -> Vec<String> {
         let folder = format!("{}/", self.0.display());
         let shown = validate(&self.0).into_iter().map(|problem| problem.to_string().replace(&folder, ""));
@@ -49,7 +49,7 @@ fn read(name: &str, text: &str) -> Result<Definitions, Vec<Problem>> {
     files::read(name, text, &tree, format)
 }
 
-/// A service as `agent/services` has it.
+/// Returns a service in the format of `agent/services`.
 fn answer(service: &Located<ServiceDefinition>) -> Value {
     let service = &service.definition.service;
     let addresses = service.tagged_addresses.iter();
@@ -66,7 +66,7 @@ fn answer(service: &Located<ServiceDefinition>) -> Value {
     answer
 }
 
-/// The recorded files, with an address where the recording machine had its own.
+/// Returns the recorded files, with a fixed address in place of the recording machine's.
 fn recorded() -> Value {
     let text = include_str!("vectors/definitions.json");
     let text = text.replace("$backend_ip", "127.0.0.1").replace("$backend", "127.0.0.1:1");
@@ -117,7 +117,7 @@ fn every_form_that_people_write_means_what_it_means_to_consul() {
     assert_eq!((backup.definition.checks[0].initial, &*backup.place), (Health::Passing, "11-ttl.json:1:13"));
 }
 
-/// Files that Consul's `validate` accepts, though its agent refuses them at its start, or that Thane reads as settings of its own.
+/// Files that `consul validate` accepts, but that Consul's agent rejects at startup or that Thane reads as its own settings.
 const STRICTER: [&str; 3] =
     ["", r#"{"service": {"port": 1}}"#, r#"{"service": {"name": "w", "check": {"http": "http://x/"}}}"#];
 
@@ -128,9 +128,9 @@ fn wrong_files_are_refused_with_their_place_as_by_consul() {
         let (file, text) = (case["file"].as_str().unwrap(), case["text"].as_str().unwrap());
         let folder = Folder::new(&format!("refused{number}"), [(file, text.as_bytes())]);
         let errors: Vec<_> = validate(&folder.0).into_iter().filter(|problem| problem.is_error).collect();
-        // Consul crashes on several services in one file.
+        // Consul crashes if one file has several services.
         let has_crashed = case["says"].as_str().is_some_and(|says| says.starts_with("panic"));
-        // Later versions of Consul know this key.
+        // Later versions of Consul support this key.
         let is_newer = text.contains("h2ping");
         let is_accepted = (case["ok"] == true || has_crashed || is_newer)
             && !(file == "a.json" && STRICTER.contains(&text));
@@ -155,7 +155,7 @@ fn a_problem_names_line_key_and_remedy() {
         (
             "a.hcl",
             "service {\n  name = \"w\"\n  check {\n    script = \"/bin/true\"\n    interval = \"10s\"\n  }\n}",
-            "a.hcl:4:14: service.check.script: this is the old form of args: write args = [\"PROGRAM\", \"ARGUMENT\"]",
+            "a.hcl:4:14: service.check.script: this key has been replaced by args: write args = [\"PROGRAM\", \"ARGUMENT\"]",
         ),
         (
             "a.hcl",
@@ -165,12 +165,12 @@ fn a_problem_names_line_key_and_remedy() {
         (
             "a.toml",
             "[[services]]\nname = \"w\"\nport = \"80\"",
-            "a.toml:3:8: services[0].port: a whole number without quotes belongs here, not a string",
+            "a.toml:3:8: services[0].port: expected an integer without quotes, found a string",
         ),
         (
             "a.toml",
             "[services]\nname = \"w\"",
-            "a.toml:1:1: services: a list, [{ ... }], belongs here, not a map",
+            "a.toml:1:1: services: expected a list such as [{ ... }], found a map",
         ),
         (
             "a.json",
@@ -213,7 +213,7 @@ fn settings_of_the_agent_are_no_problem_beside_definitions() {
     assert!(validate(&folder.0.join("missing.json"))[0].is_error);
 }
 
-/// The files as editors and shells save them: Windows' line ends, tabs, a byte-order mark, UTF-16, nothing behind the last line.
+/// The forms in which editors and shells save files: Windows line endings, tabs, a byte order mark, UTF-16, and no final newline.
 fn saved(text: &str) -> [(&'static str, Vec<u8>); 6] {
     let windows = text.replace('\n', "\r\n");
     let marked = format!("\u{feff}{windows}");
@@ -223,8 +223,8 @@ fn saved(text: &str) -> [(&'static str, Vec<u8>); 6] {
         ("tabs", tabs.into_bytes()),
         ("a mark", marked.clone().into_bytes()),
         ("UTF-16", marked.encode_utf16().flat_map(u16::to_le_bytes).collect()),
-        ("UTF-16 without a mark", windows.encode_utf16().flat_map(u16::to_be_bytes).collect()),
-        ("no line end", text.trim_end().into()),
+        ("UTF-16 without a byte order mark", windows.encode_utf16().flat_map(u16::to_be_bytes).collect()),
+        ("no final newline", text.trim_end().into()),
     ]
 }
 
@@ -255,7 +255,7 @@ fn files_mean_the_same_however_they_are_saved() {
     assert!(problems[0].contains("line 2, column 12") && problems[0].contains("UTF-8"), "{problems:?}");
 }
 
-/// A value with this sign between keys and values. With `=` both TOML and HCL have it.
+/// Formats a value with this separator between keys and values. With `=`, the result is valid in both TOML and HCL.
 fn written(value: &Value, assign: &str) -> String {
     match value {
         Value::Array(elements) => {
@@ -272,7 +272,7 @@ fn written(value: &Value, assign: &str) -> String {
     }
 }
 
-/// The entries of a map as lines and blocks of HCL.
+/// Formats the entries of a map as HCL lines and blocks.
 fn blocks(value: &Value) -> String {
     let lines = value.as_object().unwrap().iter().map(|(key, value)| match value {
         Value::Object(_) => format!("{key} {{\n{}}}\n", blocks(value)),

@@ -1,6 +1,6 @@
-//! Bodies of requests that were recorded from Consul 1.7.3, and what they mean here.
+//! Request bodies that were recorded with Consul 1.7.3, and how Thane interprets them.
 
-#![allow(clippy::unwrap_used, reason = "a test stops at the first surprise")]
+#![allow(clippy::unwrap_used, reason = "a panic is how a test fails")]
 
 use std::time::Duration;
 
@@ -9,7 +9,7 @@ use thane::services::Health;
 use thane_services::definition::request::{self, RequestError};
 use thane_services::definition::{CheckDefinition, Probe, Protocol, files};
 
-/// The status of the answer to a body, and the sentence that clients show.
+/// Returns the response status for a body, and the error message that clients display.
 fn answer(path: &str, body: &[u8]) -> (u16, String) {
     let result = match path {
         "agent/service/register" => request::service(body).map(drop),
@@ -29,7 +29,7 @@ fn bodies_are_accepted_and_refused_as_by_consul() {
     assert!(requests.len() > 70);
     for request in requests {
         let (path, body) = (request["path"].as_str().unwrap(), request["body"].as_str().unwrap());
-        // An address where the recording machine had its own.
+        // Use a fixed address in place of the recording machine's.
         let body = body.replace("$backend_ip", "127.0.0.1").replace("$backend", "127.0.0.1:1");
         let body = &body.replace("$closed", "127.0.0.1:2");
         let (status, text) = answer(path, body.as_bytes());
@@ -43,9 +43,9 @@ fn a_refusal_names_the_field_and_the_remedy() {
     for (body, expected) in [
         (r#"{"Name": "x", "Nonsense": 1}"#, "Nonsense: unknown key"),
         (r#"{"Name": "x", "Prot": 1}"#, "Prot: unknown key; did you mean Port?"),
-        (r#"{"Name": "x", "Port": "80"}"#, "Port: a whole number without quotes belongs here, not a string"),
-        (r#"{"Name": "x", "Port": 80.5}"#, "Port: a whole number without quotes belongs here, not a number"),
-        (r#"{"Name": "x", "Tags": ["a", 1]}"#, "Tags[1]: a quoted string belongs here, not a number"),
+        (r#"{"Name": "x", "Port": "80"}"#, "Port: expected an integer without quotes, found a string"),
+        (r#"{"Name": "x", "Port": 80.5}"#, "Port: expected an integer without quotes, found a number"),
+        (r#"{"Name": "x", "Tags": ["a", 1]}"#, "Tags[1]: expected a quoted string, found a number"),
         (
             r#"{"Name": "x", "Checks": [{"TTL": "1s"}, {"TTL": "5"}]}"#,
             "Checks[1].TTL: the unit is missing: write a number with its unit, such as 30s, 1m30s or 24h",

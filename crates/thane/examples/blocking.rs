@@ -3,7 +3,7 @@
 //! ```text
 //! cargo run -p thane --example blocking
 //! ```
-#![allow(clippy::print_stdout, reason = "it is what the example is for")]
+#![allow(clippy::print_stdout, reason = "the example prints its results")]
 
 use std::error::Error;
 use std::thread;

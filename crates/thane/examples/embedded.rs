@@ -6,7 +6,7 @@
 //! ```
 //!
 //! It shuts down gracefully, within a second, on Ctrl-C, `docker stop` or a systemd stop.
-#![allow(clippy::print_stdout, reason = "it is what the example is for")]
+#![allow(clippy::print_stdout, reason = "the example prints its results")]
 
 use std::env;
 use std::error::Error;

@@ -1,5 +1,5 @@
 //! The sample in README.md, which contains everything below this header.
-#![allow(clippy::print_stdout, reason = "it is what the sample is for")]
+#![allow(clippy::print_stdout, reason = "the example prints its results")]
 
 use std::time::Duration;
 

@@ -39,7 +39,7 @@ pub(crate) fn host_name() -> Result<String, StartError> {
         // The kernel reports `(none)` if no host name is set.
         .find(|name| !name.is_empty() && name != "(none)")
         .ok_or_else(|| StartError::NoName {
-            problem: "the system reports none, and HOSTNAME is not set".to_owned(),
+            problem: "the system reports no host name, and HOSTNAME is not set".to_owned(),
         })
 }
 

@@ -217,8 +217,13 @@ mod tests {
         let v6 = interface("eth0", "2001:db8::1");
         let ip = |text: &str| Some(text.parse::<Ipv4Addr>().unwrap());
         for (case, interfaces, route, chosen) in [
-            ("default route wins", vec![&lo, &docker, &eth], ip("10.1.2.3"), ip("10.1.2.3")),
-            ("no default route: the first", vec![&lo, &docker, &eth], None, ip("172.17.0.1")),
+            ("the default route takes precedence", vec![&lo, &docker, &eth], ip("10.1.2.3"), ip("10.1.2.3")),
+            (
+                "without a default route, the first address is used",
+                vec![&lo, &docker, &eth],
+                None,
+                ip("172.17.0.1"),
+            ),
             (
                 "public route, private on the same interface",
                 vec![&docker, &public, &eth],
@@ -281,7 +286,11 @@ mod tests {
         let choose = |name: &str, bind: &str| choose_on_interface(&interfaces, name, bind.parse().unwrap());
         assert_eq!(choose("eth0", "0.0.0.0:7"), Ok("10.1.2.3:7".parse().unwrap()));
         assert_eq!(choose("lo", "127.0.0.1:7"), Ok("127.0.0.1:7".parse().unwrap()));
-        assert_eq!(choose("eth2", "0.0.0.0:7"), Ok("10.7.0.1:7".parse().unwrap()), "its label is no name");
+        assert_eq!(
+            choose("eth2", "0.0.0.0:7"),
+            Ok("10.7.0.1:7".parse().unwrap()),
+            "a label is not an interface name"
+        );
         assert_eq!(choose("eth2:2", "0.0.0.0:7"), Ok("10.7.0.2:7".parse().unwrap()));
         for (name, bind, part) in [
             ("eth0", "127.0.0.1:7", "Interface 'eth0' has no '127.0.0.1' address"),
@@ -330,7 +339,7 @@ mod tests {
             let problem = choose_of_machine(&interfaces, text);
             assert!(problem.as_ref().is_err_and(|problem| problem.contains(part)), "{text}: {problem:?}");
         }
-        assert_eq!(machine_ip("10.0.0.1"), Ok(None), "an address is no choice");
+        assert_eq!(machine_ip("10.0.0.1"), Ok(None), "an IP address does not select an interface");
     }
 
     #[test]

@@ -62,7 +62,7 @@ pub enum Profile {
 /// ```
 #[derive(Default)]
 #[must_use = "a builder does nothing until it is started"]
-#[expect(clippy::struct_excessive_bools, reason = "each is a setting of its own")]
+#[expect(clippy::struct_excessive_bools, reason = "each bool is a separate setting")]
 pub struct Builder {
     name: Option<String>,
     bind: Option<String>,

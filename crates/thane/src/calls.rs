@@ -44,7 +44,7 @@ use crate::node::{Inner, Node};
 /// Maximum number of calls queued for one service. Further callers receive a busy error.
 pub const QUEUE_MAX: usize = 256;
 
-/// The service for changes to the catalog that one agent forwards to another.
+/// The call service for catalog changes that one agent forwards to another.
 pub const CATALOG_SERVICE: u8 = 9;
 /// The number that earlier releases use instead of [`CATALOG_SERVICE`]. It belongs to the last Raft group.
 pub const FORMER_CATALOG_SERVICE: u8 = 8;
@@ -215,8 +215,8 @@ impl LayerHandle for PendingCalls {
     }
 }
 
-/// The service that a call is meant for. A catalog change is an action byte followed by a JSON object. No Raft request starts that way:
-/// those with the same first byte continue with a msgpack string or array.
+/// Returns the service that a call is meant for. A catalog change is an action byte followed by a JSON object. No Raft request
+/// starts that way: a Raft request with the same first byte continues with a msgpack string or array.
 fn addressee(service: u8, body: &[u8]) -> u8 {
     match (service, body) {
         (FORMER_CATALOG_SERVICE, [1 | 2, b'{' | b' ' | b'\t' | b'\r' | b'\n', ..]) => CATALOG_SERVICE,
@@ -355,7 +355,7 @@ mod tests {
             assert_eq!(addressee(last_group, change), CATALOG_SERVICE);
             assert_eq!(addressee(service(0), change), service(0));
         }
-        // The length of a name or a list could be mistaken for a character of JSON.
+        // A length byte could be mistaken for a JSON character.
         for length in 0..=128 {
             let sender = Sender { member: "{".repeat(length).into(), life: 123 };
             let publish = Question::Publish { sender, number: 123, is_again: false, items: Vec::new() };

@@ -7,7 +7,7 @@
 //!
 //! let lock = Lock::acquire(&node, "backup").await?;
 //! // The storage rejects writes with a lower token than the highest that it has seen.
-//! println!("write with the fencing number {}", lock.fence());
+//! println!("write with fencing token {}", lock.fence());
 //! lock.release().await?;
 //! # Ok(())
 //! # }

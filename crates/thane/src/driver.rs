@@ -288,7 +288,7 @@ fn warn_of_openness(config: &Config) {
 async fn supervise(driver: Box<Driver>, ending: Ending) {
     let stopped = match tokio::spawn(driver.run()).await {
         Ok((stopped, last)) => {
-            // Only this task sets it.
+            // Only this task sets the value.
             _ = ending.last.set(last);
             stopped
         }

@@ -210,11 +210,11 @@ mod tests {
             let victim = Victim::start("keyring_file::tests::victim", &path, last + 1);
             let (_, begun) = victim.first_step();
             while begun.elapsed() < wait {
-                step_of(&load(&path).unwrap()).expect("a whole ring at any moment");
+                step_of(&load(&path).unwrap()).expect("the file always holds a complete keyring");
             }
             let (said, _) = victim.kill();
             let told = said.steps.last().map_or(last, |(step, _)| *step);
-            let found = step_of(&load(&path).unwrap()).expect("a whole ring");
+            let found = step_of(&load(&path).unwrap()).expect("the file holds a complete keyring");
             // `first_step` consumed the first step, which is no later than any other.
             assert!(
                 found == told || found == told + 1 || (said.steps.is_empty() && found > last),

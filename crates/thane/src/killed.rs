@@ -62,7 +62,7 @@ impl Victim {
 
     /// Waits for the victim's first step.
     pub(crate) fn first_step(&self) -> (u64, Instant) {
-        self.steps.recv_timeout(Duration::from_secs(60)).expect("the victim begins")
+        self.steps.recv_timeout(Duration::from_secs(60)).expect("the victim starts working")
     }
 
     /// Kills the victim. Returns its output and the time of the kill.

@@ -8,7 +8,7 @@
 //! let node = thane::Node::builder().name("web").bind("127.0.0.1:0").kv(true).start().await?;
 //! let kv = node.kv();
 //! kv.put("config/color", "blue").await?;
-//! assert_eq!(kv.get("config/color").expect("it is there").value.bytes().unwrap(), "blue");
+//! assert_eq!(kv.get("config/color").expect("the key exists").value.bytes().unwrap(), "blue");
 //! assert_eq!(kv.count("visits", 2).await?, 2);
 //!
 //! // Yields the current entries, and then each change.

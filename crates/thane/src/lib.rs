@@ -142,7 +142,7 @@ pub use member_filter::MemberFilter;
 pub use node::{Coalesce, JoinReport, Node, Stopped};
 pub use query::{IncomingQuery, Query, QueryReplies, REPLY_QUEUE_MAX, Reply};
 pub use resolve::{look_up, parse_ip};
-#[allow(deprecated, reason = "programs that use the former names still compile")]
+#[allow(deprecated, reason = "code that uses the former names must still compile")]
 pub use thane_core::Layer;
 pub use thane_core::{
     AnswerWay, BroadcastTimeout, Candidate, Cause, Change, CoalesceConfig, CommandError, Comparison, Config,

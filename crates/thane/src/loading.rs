@@ -8,7 +8,7 @@ use crate::{CommandError, Error};
 
 /// Maximum time that a request waits for a view that is loading. Consul holds a request equally long while it has no leader.
 pub const LOADING_WAIT_MAX: Duration = Duration::from_secs(7);
-/// The first and the longest interval between checks.
+/// The initial and maximum interval between checks.
 const CHECK_INTERVAL_MIN: Duration = Duration::from_millis(1);
 const CHECK_INTERVAL_MAX: Duration = Duration::from_millis(50);
 

@@ -47,7 +47,7 @@ use crate::topics::orderer::Orderer;
 /// let db = thane::Node::builder().name("db").bind("127.0.0.1:0").tag("role", "db").start().await?;
 /// let report = web.join([db.local_addr().to_string()]).await?;
 /// assert_eq!(report.contacted, 1);
-/// assert_eq!(web.member("db").await.expect("we have just met").tags()["role"], "db");
+/// assert_eq!(web.member("db").await.expect("db has joined").tags()["role"], "db");
 /// db.leave().await?;
 /// db.shutdown().await;
 /// # Ok(())

@@ -273,9 +273,9 @@ impl Node {
     /// }
     ///
     /// assert!(matches!(replies.next().await, Some(Reply::Ack { .. })));
-    /// let Some(Reply::Response { from, payload }) = replies.next().await else { panic!("an answer") };
+    /// let Some(Reply::Response { from, payload }) = replies.next().await else { panic!("expected a response") };
     /// assert_eq!((&*from, &*payload), ("web", b"0.42".as_slice()));
-    /// assert_eq!(replies.next().await, None, "all have answered");
+    /// assert_eq!(replies.next().await, None, "all members have responded");
     /// # Ok(())
     /// # }
     /// ```

@@ -66,7 +66,7 @@ impl RecordedNode {
     pub(crate) fn accept(&mut self, now: Time, input: Input) -> Option<StreamId> {
         match self.handle(now, input) {
             Answer::Stream(stream) => stream,
-            other => unreachable!("a stream was answered with {other:?}"),
+            other => unreachable!("unexpected response to an accepted stream: {other:?}"),
         }
     }
 

@@ -128,7 +128,7 @@ impl Resolver {
 }
 
 #[cfg(not(feature = "dns"))]
-#[expect(clippy::unused_async, reason = "the signatures must match those with the feature")]
+#[expect(clippy::unused_async, reason = "the signatures must be the same with and without the feature")]
 impl Resolver {
     async fn query_host(&self, host: &str) -> Result<Vec<IpAddr>, Problem> {
         Err(Problem::NoDnsClient { name: host.to_owned() })

@@ -102,8 +102,7 @@ impl Services {
         loading::wait(LOADING_WAIT_MAX, ensure_loaded, |until| self.node.pause_until(until)).await
     }
 
-    /// Registers a service of this member, or replaces the one with the same ID. `private` is stored with it on this
-    /// member's disk.
+    /// Registers a service of this member, or replaces the service with the same ID. `private` is stored with it on this member's disk.
     ///
     /// # Errors
     /// The same as for [`Services::write`].

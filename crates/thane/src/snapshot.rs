@@ -49,7 +49,10 @@ pub(crate) struct Opened {
 ///
 /// A truncated last line is removed. If the file is missing but an interrupted compaction left its replacement behind,
 /// the replacement is used.
-#[expect(clippy::needless_pass_by_value, reason = "the thread that runs it owns what it works on")]
+#[expect(
+    clippy::needless_pass_by_value,
+    reason = "the thread that runs this function must own its arguments"
+)]
 pub(crate) fn open(path: PathBuf, rejoin_after_leave: bool) -> Result<Opened, StartError> {
     let wrong = |problem: String| StartError::Snapshot { path: path.clone(), problem };
     let failed = |error: &io::Error| wrong(format!("open {}: {}", path.display(), file_error(error)));
@@ -377,7 +380,8 @@ impl Writer {
         let text = self.log.compacted();
         let beside = files::with_suffix(&self.path, ".compact");
         if fs::read(&beside).is_ok_and(|found| !is_snapshot(&found)) {
-            let problem = format!("{} is in the way and is not a snapshot; move it", beside.display());
+            let problem =
+                format!("{} is in the way and is not a snapshot; move or delete it", beside.display());
             return Err(io::Error::other(problem));
         }
         files::write_beside(&beside, &self.path, &text, 0o644)?;
@@ -411,7 +415,7 @@ impl Writer {
     fn tell_unwritable(&mut self) {
         let count = self.log.unwritable();
         if count > 0 && self.unwritable_told == 0 {
-            tracing::warn!(target: "thane::serf", kind = "snapshot_name", "a member with a line break in its name is left out of the snapshot: rename it");
+            tracing::warn!(target: "thane::serf", kind = "snapshot_name", "a member was omitted from the snapshot because its name contains a line break; rename the member");
         }
         self.unwritable_told = count;
     }

@@ -117,7 +117,7 @@ mod tests {
     #[tokio::test]
     async fn a_port_that_only_udp_has_taken_is_taken() {
         let mut others = Vec::new();
-        // A port that is free for UDP may be taken for TCP.
+        // A port that is free for UDP may be in use for TCP.
         let error = loop {
             let other = UdpSocket::bind("127.0.0.1:0").await.unwrap();
             let error = listen(other.local_addr().unwrap()).unwrap_err();

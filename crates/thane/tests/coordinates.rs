@@ -1,6 +1,6 @@
 //! Round-trip times between members, as the library reports them.
 
-#![allow(clippy::unwrap_used, reason = "a test stops at what it did not expect")]
+#![allow(clippy::unwrap_used, reason = "a panic is how a test fails")]
 
 use std::time::Duration;
 
@@ -24,7 +24,7 @@ async fn start(name: &str, coordinates: bool) -> Node {
 async fn members_that_probe_each_other_know_how_far_apart_they_are() {
     let (web, db) = (start("web", true).await, start("db", true).await);
     assert_eq!(web.coordinate().await, web.cached_coordinate("web").await);
-    assert_eq!(web.rtt("web", "db").await, None, "nobody has been met yet");
+    assert_eq!(web.rtt("web", "db").await, None, "no other member is known yet");
     web.join([db.local_addr().to_string()]).await.unwrap();
     let measured = async {
         loop {
@@ -39,7 +39,7 @@ async fn members_that_probe_each_other_know_how_far_apart_they_are() {
         assert!(Duration::ZERO < rtt && rtt < Duration::from_secs(1), "{rtt:?} on one machine");
     }
     assert!(web.cached_coordinate("db").await.is_some());
-    assert_ne!(web.coordinate().await.unwrap().vec, [0.0; 8], "it has moved");
+    assert_ne!(web.coordinate().await.unwrap().vec, [0.0; 8], "the coordinate has moved");
     assert_eq!(web.rtt("web", "nobody").await, None);
     assert_eq!(web.stats().await.coordinate_resets, Some(0));
 }

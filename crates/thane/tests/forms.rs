@@ -1,7 +1,7 @@
 //! Every form in which applications pass addresses. This is mostly a compile test: code that compiled before must still
 //! compile.
 
-#![allow(clippy::unwrap_used, reason = "a test stops at what it did not expect")]
+#![allow(clippy::unwrap_used, reason = "a panic is how a test fails")]
 
 use std::borrow::Cow;
 use std::collections::{BTreeSet, HashSet};

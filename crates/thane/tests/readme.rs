@@ -1,6 +1,6 @@
 //! The example in README.md matches the source, and behaves as a service should.
 #![cfg(unix)]
-#![allow(clippy::unwrap_used, reason = "a test stops at what it did not expect")]
+#![allow(clippy::unwrap_used, reason = "a panic is how a test fails")]
 
 use std::io::{BufRead as _, BufReader, Read as _};
 use std::path::Path;

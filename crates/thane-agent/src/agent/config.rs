@@ -54,7 +54,7 @@ pub(super) fn add_flags(set: FlagSet) -> FlagSet {
 /// Reads the settings and the service and check definitions from the flags and the files that they name.
 ///
 /// # Errors
-/// The first problem, as it is to be shown.
+/// The first problem, formatted for display.
 pub(super) fn read(given: &Parsed) -> Result<(Layer, Specs), String> {
     let flags = from_flags(given)?;
     let mut config = Layer::defaults();

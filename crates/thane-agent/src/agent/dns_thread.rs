@@ -45,7 +45,7 @@ impl DnsThread {
         };
         let thread = thread::Builder::new().name("thane-dns".to_owned()).spawn(run);
         thread.map_err(|error| format!("cannot start a thread: {error}"))?;
-        started.await.map_err(|_panicked| "its thread has ended unexpectedly".to_owned())?
+        started.await.map_err(|_panicked| "the DNS thread exited unexpectedly".to_owned())?
     }
 
     pub(super) fn addr(&self) -> SocketAddr {

@@ -11,7 +11,7 @@ const RESERVE: usize = 4096;
 pub(super) struct FileLimit(usize);
 
 impl FileLimit {
-    /// The limit at which no other limit of the agent has to shrink.
+    /// The smallest file limit that does not force the agent to lower its other limits.
     fn sufficient() -> usize {
         Limits::default().connections + RESERVE
     }

@@ -46,7 +46,7 @@ pub(super) struct ServingSettings {
 }
 
 impl ServingSettings {
-    /// Reads them from the configuration.
+    /// Reads the settings from the configuration.
     ///
     /// # Errors
     /// If the settings conflict.
@@ -82,7 +82,7 @@ impl ServingSettings {
         })
     }
 
-    /// The address of a server with its name, for the banner.
+    /// The name and address of each server, for the banner.
     pub(super) fn addresses(&self) -> impl Iterator<Item = (&'static str, &str)> {
         let addresses = [("HTTP addr", &self.http_addr), ("DNS addr", &self.dns_addr)];
         addresses.into_iter().filter_map(|(name, address)| Some((name, address.as_deref()?)))
@@ -105,7 +105,7 @@ impl ServingSettings {
         }
     }
 
-    /// The HTTP address, if it is certain to need a token. A host name is not resolved.
+    /// Returns the HTTP address if it is a non-loopback IP address, and therefore needs a token. Host names are not resolved.
     pub(super) fn exposed_http_addr(&self) -> Option<&str> {
         let address = self.http_addr.as_deref().filter(|address| unix_socket::path(address).is_none())?;
         let (host, _port) = host_and_port("http-addr", address).ok()?;
@@ -127,7 +127,7 @@ impl ServingSettings {
         self.tls.as_ref().filter(|_| self.http_addr.is_some()).map(|(_certificate, key)| key.as_path())
     }
 
-    /// Whether the flags ask for services.
+    /// Whether the settings enable services.
     pub(super) fn is_on(&self) -> bool {
         self.is_enabled || self.http_addr.is_some() || self.dns_addr.is_some()
     }
@@ -161,7 +161,7 @@ impl Serving {
         let has_cell = agent.node.cells().own().is_some();
         let serves_http = settings.has_services() && (has_cell || serving.http_addr.is_some());
         if serves_http {
-            // Nothing else sets this value.
+            // This is the only place that sets the value, so it cannot fail.
             _ = agent.http_kv.set(serving.keys);
         }
         // A voter has a data directory. Other agents without HTTP have nothing to report.
@@ -219,7 +219,7 @@ impl Serving {
                     local.set_ip(agent.node.advertise_addr().ip());
                 }
                 let scheme = if tls.is_some() { "https" } else { "http" };
-                // Nothing else sets this value.
+                // This is the only place that sets the value, so it cannot fail.
                 _ = agent.http.set(format!("{scheme}://{local}"));
                 api_addr = Some((scheme, local));
             }
@@ -257,13 +257,13 @@ async fn announce_api(node: thane::Node, api: Option<(&'static str, SocketAddr)>
     // A loopback address would send clients on other machines to themselves.
     let is_local_cluster = is_loopback(node.advertise_addr().ip());
     let reachable = api.filter(|(_, addr)| is_local_cluster || !is_loopback(addr.ip()));
-    // Each start announces it again, so it does not matter whether it reaches the disk.
+    // The API is announced again on every start, so the announcement need not reach the disk.
     if let Err(WriteError::Refused(error)) = node.services().announce_api(reachable).await {
         warn!(target: "agent", "cannot announce the HTTP API as the service 'consul': {error}");
     }
 }
 
-/// Reads `ADDR` or `ADDR:PORT`.
+/// Parses `ADDR` or `ADDR:PORT`.
 fn recursor(text: &str) -> Result<SocketAddr, String> {
     const PORT: u16 = 53;
     let plain = text.parse::<IpAddr>().map(|ip| SocketAddr::new(ip, PORT));

@@ -31,7 +31,7 @@ const DURATION_MIN: Duration = Duration::from_secs(1);
 const VALID_NAME_BYTES_MAX: usize = 128;
 
 /// The agent's settings.
-#[expect(clippy::struct_excessive_bools, reason = "each is a key of its own, as operators know it")]
+#[expect(clippy::struct_excessive_bools, reason = "each bool is a separate configuration key")]
 #[derive(Debug, Clone, PartialEq)]
 pub(super) struct Settings {
     /// `None` to use the host name.
@@ -85,7 +85,7 @@ pub(super) struct Settings {
     pub(super) statsd_addr: Option<String>,
     pub(super) metrics_addr: Option<String>,
     pub(super) serving: ServingSettings,
-    /// Services and checks of the definition files.
+    /// The services and checks from the definition files.
     pub(super) definitions: Specs,
     config: Layer,
     /// Printed before the agent starts and on each reload.
@@ -94,7 +94,7 @@ pub(super) struct Settings {
 
 /// Settings that are passed to the node unchanged. `None` keeps the node's default.
 #[derive(Debug, Clone, PartialEq, Default)]
-#[allow(clippy::struct_excessive_bools, reason = "each is a key of its own in configuration files too")]
+#[allow(clippy::struct_excessive_bools, reason = "each bool is a separate configuration key")]
 pub(super) struct Tuning {
     pub(super) detector: Detector,
     pub(super) reconnect_interval: Option<Duration>,
@@ -548,7 +548,7 @@ impl Tuning {
 /// limited. A name that defaults to the host name is not checked. (Serf: `serf.go`, `ValidateNodeName`; its agent
 /// accepts the key but ignores it.)
 fn validate_name(name: Option<&str>) -> Result<(), String> {
-    const { assert!(VALID_NAME_BYTES_MAX <= NAME_BYTES_MAX, "a valid name is one that can be announced") }
+    const { assert!(VALID_NAME_BYTES_MAX <= NAME_BYTES_MAX, "every valid name must fit into an announcement") }
     let Some(name) = name else { return Ok(()) };
     if name.len() > VALID_NAME_BYTES_MAX {
         return Err(format!(

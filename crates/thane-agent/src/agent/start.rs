@@ -386,7 +386,7 @@ fn describe(failure: &StartError) -> String {
     }
 }
 
-/// A number that is not positive means the default, as in Serf.
+/// Zero or a negative number selects the default, as in Serf.
 pub(super) fn checked_protocol(given: i64) -> Result<Option<u8>, String> {
     let refused = |word: &str| {
         Err(format!("Error creating Serf: Protocol version '{given}' too {word}. Must be in range: [2, 5]"))

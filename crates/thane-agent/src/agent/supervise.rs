@@ -151,11 +151,11 @@ struct Supervisor<'a> {
 
 /// How the agent exits.
 enum End {
-    /// It has left the cluster, as requested.
+    /// The agent has left the cluster, as requested.
     Orderly,
-    /// It exits without leaving, or has failed.
+    /// The agent exits without leaving, or has failed.
     Abrupt,
-    /// It received SIGQUIT, and stops immediately.
+    /// The agent received SIGQUIT, and stops immediately.
     Quit,
 }
 

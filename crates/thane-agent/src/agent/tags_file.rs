@@ -80,8 +80,8 @@ pub(super) fn decode(text: &[u8]) -> Result<Tags, String> {
 
 /// Encodes tags as Go does: sorted, indented by two spaces, with HTML characters escaped and no trailing newline.
 pub(super) fn encode(tags: &Tags) -> String {
-    let text =
-        serde_json::to_string_pretty(tags).unwrap_or_else(|error| unreachable!("texts are JSON: {error}"));
+    let text = serde_json::to_string_pretty(tags)
+        .unwrap_or_else(|error| unreachable!("a map of strings always serializes to JSON: {error}"));
     let mut escaped = String::with_capacity(text.len());
     for character in text.chars() {
         match character {

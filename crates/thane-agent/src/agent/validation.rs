@@ -1,4 +1,4 @@
-//! A dry run of the agent's start, for `thane services validate`. Every error comes from the code that the start itself runs.
+//! A dry run of the agent's startup, for `thane services validate`. It uses the same validation code as a real startup.
 
 use thane_order::{Order, StartError};
 use thane_services::Registry;
@@ -12,9 +12,9 @@ use crate::logging::LogLevel;
 /// The messages that an agent would print about its configuration files.
 #[derive(Debug, Default)]
 pub(crate) struct Findings {
-    /// Messages that the agent would print before it starts, and settings that it could be missing unless a flag adds them.
+    /// The warnings that the agent would print at startup, plus required settings that are missing unless a flag supplies them.
     pub(crate) warnings: Vec<String>,
-    /// The reasons why it would not start.
+    /// The errors that would prevent the agent from starting.
     pub(crate) errors: Vec<String>,
 }
 

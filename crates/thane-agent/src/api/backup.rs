@@ -1,6 +1,6 @@
 //! Saving and restoring backups.
 //!
-//! A backup spans several views, so these are methods of [`Caller`] that pass through the gate once for each of them.
+//! A backup spans several views, so these operations are methods of [`Caller`], which pass through the gate once per view.
 
 mod json;
 mod operator;
@@ -33,7 +33,7 @@ const EXPORTS_MAX: usize = 16;
 const SYNC_TIMEOUT: Duration = Duration::from_secs(15);
 const SYNC_POLL: Duration = Duration::from_millis(50);
 
-/// The limits on work that holds a copy of the cluster's data in memory.
+/// Limits the number of concurrent operations that hold a copy of the cluster's data in memory.
 #[derive(Debug)]
 pub(super) struct Slots {
     transfers: Arc<Semaphore>,
@@ -146,7 +146,7 @@ impl Caller {
     }
 }
 
-/// Whether the cluster has voters, or is configured to get some.
+/// Whether the cluster has voters, or is configured to have them.
 async fn has_voters(node: &Node) -> Result<bool, Error> {
     Ok(node.missing_authority().await.is_some() || node.authority().await?.is_some())
 }

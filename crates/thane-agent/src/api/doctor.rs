@@ -37,7 +37,7 @@ impl Operation for Diagnose {
     }
 }
 
-/// The agent's knowledge of its cluster and itself.
+/// Everything that the agent knows about its cluster and itself.
 #[derive(Debug)]
 pub(crate) struct Examination {
     own: doctor::View,

@@ -26,7 +26,7 @@ use crate::events::kv::{Store, entry, size};
 /// Maximum number of keys in one page, and its approximate maximum size.
 const PAGE_KEYS_MAX: usize = 1024;
 const PAGE_BYTES: usize = 256 << 10;
-/// How many updates are read before other clients get a turn.
+/// The number of updates to read before yielding to other clients.
 const UPDATES_PER_TURN: usize = 1024;
 /// How long a reader tries to catch up with the store's writers.
 const CATCH_UP_TIMEOUT: Duration = Duration::from_secs(45);
@@ -101,10 +101,10 @@ impl Follower {
     }
 }
 
-/// An export whose remaining pages a client has yet to read.
+/// A paginated export that a client has not finished reading.
 #[derive(Debug)]
 pub(crate) struct Export {
-    /// The request that continues it.
+    /// The request for the next page.
     next: ExportKeys,
     revision: u64,
     is_stale: bool,
@@ -134,7 +134,7 @@ impl Key {
 }
 
 impl Caller {
-    /// Reads a page. It comes from the export in `current` if the request continues that one, and otherwise from a new export.
+    /// Reads a page. Uses the export in `current` if the request asks for its next page, and otherwise starts a new export.
     pub(crate) async fn export_page(
         &mut self,
         current: &mut Option<Export>,
@@ -188,8 +188,8 @@ impl Caller {
         Ok(Export { next: request, revision, is_stale, keys: keys.into_iter(), _slot: slot })
     }
 
-    /// The store keeps flags in companion keys. An export attaches them to the keys that they belong to, so that they survive a prefix and
-    /// a move to the consistent keys.
+    /// The store keeps flags in companion keys. An export attaches the flags to their own keys, so that they are
+    /// preserved when only a prefix is exported, or when the keys are imported as consistent keys.
     async fn store_keys(&mut self, store: Store, request: &ExportKeys) -> Result<Vec<Key>, Error> {
         let ExportKeys { prefix, after, .. } = request;
         let companion = |key: &str| format!("{FLAGS_PREFIX}{key}");

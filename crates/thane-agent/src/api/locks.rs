@@ -97,7 +97,7 @@ impl Operation for EndSession {
     }
 }
 
-/// The RPC's single command for the three operations above.
+/// A single RPC command covers all three of the operations above.
 impl Operation for ChangeSession {
     type Output = String;
     const VIEW: View = View::ConsistentKeys;

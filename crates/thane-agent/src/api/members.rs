@@ -95,7 +95,7 @@ impl Operation for ForceLeave<'_> {
         let (mode, note) = if prune { (Prune::Erase, " (prune)") } else { (Prune::Keep, "") };
         info!(target: "agent", "Force leaving node{note}: {name}");
         let result = cx.node().force_leave(name, mode).await.map_err(|error| match error {
-            // Serf's message.
+            // The message matches Serf's.
             ForceLeaveError::NotSpread(_) => {
                 Error::from(error).with_message("timed out broadcasting node removal")
             }

@@ -187,7 +187,7 @@ impl Operation for ChangeOrder {
     }
 }
 
-/// The leader cannot tell a member that does not respond from a name that does not exist.
+/// The leader cannot distinguish an unresponsive member from a name that does not exist.
 async fn explain_failed_add(node: &Node, name: &str, error: Error) -> Error {
     if error.kind() == ErrorKind::Unreachable
         && node.members().await.iter().all(|member| *member.name != *name)

@@ -167,7 +167,7 @@ impl Operation for ReadTopic {
     }
 }
 
-/// Explains to the client why its cursor could not be used as it was.
+/// Explains to the client why reading could not resume exactly at its cursor.
 fn why_moved(moved: Moved) -> &'static str {
     match moved {
         Moved::OtherTopic => {

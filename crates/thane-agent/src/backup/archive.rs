@@ -16,7 +16,7 @@ use super::BYTES_MAX;
 const META: &str = "meta.json";
 const STATE: &str = "state.bin";
 const SUMS: &str = "SHA256SUMS";
-/// Maximum size of anything in the archive other than the state.
+/// Maximum size of each archive entry other than the state.
 const SMALL_BYTES_MAX: u64 = 64 << 10;
 /// Tar pads each entry to a multiple of this size, and ends with two empty blocks.
 const BLOCK: usize = 512;
@@ -32,7 +32,7 @@ struct Tar {
     state: Chunks,
     size: u64,
     written: u64,
-    /// The checksums of the meta data and the state, until they have been written.
+    /// The checksums of the metadata and the state. They are kept until they have been written.
     sums: Option<[Context; 2]>,
 }
 
@@ -76,7 +76,7 @@ impl Tar {
 
 impl Read for Tar {
     fn read(&mut self, buffer: &mut [u8]) -> io::Result<usize> {
-        // Filling the buffer spares the compressor a call for each small record.
+        // Fill the buffer first, to avoid calling the compressor for each small record.
         let mut filled = self.pending.read(buffer)?;
         while filled < buffer.len()
             && let Some(chunk) = self.next_chunk()
@@ -123,7 +123,7 @@ fn sums_file(sums: [Context; 2]) -> String {
     text
 }
 
-/// Reads an archive to its end, and verifies the checksums. `read_state` must consume the whole state.
+/// Reads a whole archive, and verifies its checksums. `read_state` must consume the whole state.
 pub(super) fn read<T>(
     mut file: impl BufRead,
     read_meta: impl FnOnce(&[u8]) -> Result<T, Error>,
@@ -141,7 +141,7 @@ pub(super) fn read<T>(
         }));
     }
     let mut archive = tar::Archive::new(MultiGzDecoder::new(GZIP_MAGIC.chain(file)));
-    // Raw mode does not buffer the extension headers of a hostile archive.
+    // Use raw mode, so that a malicious archive cannot make us buffer large extension headers.
     let mut entries = archive.entries().map_err(damaged)?.raw(true);
     let mut next = |name: &str, size_max: u64| {
         let entry = entries.next().transpose().map_err(damaged)?;

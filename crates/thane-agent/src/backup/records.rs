@@ -1,7 +1,7 @@
 //! The contents of `state.bin`: a header, and then one record for each section, key, topic and message.
 //!
-//! The framing follows Consul's snapshots, where a type byte precedes each msgpack value, because recent versions of
-//! `consul snapshot inspect` walk through it.
+//! The framing matches Consul's snapshots, with a type byte before each msgpack value, because recent versions of
+//! `consul snapshot inspect` parse it.
 
 use std::io::{self, BufRead, Read as _};
 
@@ -17,7 +17,7 @@ use thane_wire::wire::{self, Form, Reader, Wire as _, Writer, wire};
 use super::{Backup, Message, StoreKey, TopicHistory};
 use crate::events;
 
-/// The msgpack map `{"LastIndex": N}`, up to the eight bytes of the number.
+/// The start of the msgpack map `{"LastIndex": N}`, without the eight bytes of `N`.
 const HEADER: &[u8; 12] = b"\x81\xa9LastIndex\xcf";
 /// A record type that Consul does not use, and msgpack's marker for bytes with a 32-bit length.
 const FRAME: [u8; 2] = [0xf0, 0xc6];
@@ -93,7 +93,7 @@ pub(super) fn header(revision: u64) -> Vec<u8> {
     [&HEADER[..], &revision.to_be_bytes()].concat()
 }
 
-/// The records of a backup, in the order of the file.
+/// Returns the records of a backup, in file order.
 pub(super) fn of(backup: Backup) -> Vec<Record> {
     let mut records = Vec::new();
     if let Some(KeysBackup { position, pairs }) = backup.consistent {
@@ -163,12 +163,12 @@ impl Record {
     }
 }
 
-/// The section or topic that a record belongs to, which an earlier record must have started.
+/// Returns the section or topic that a record belongs to. Fails if no earlier record has started it.
 pub(super) fn started<T>(section: Option<T>) -> io::Result<T> {
     section.ok_or_else(|| io::Error::other("a record is outside its section"))
 }
 
-/// Reads the state to its end.
+/// Reads all records of the state.
 pub(super) fn read(
     state: &mut dyn BufRead,
     mut take: impl FnMut(Record) -> io::Result<()>,
@@ -185,7 +185,7 @@ pub(super) fn read(
         if frame != FRAME {
             return Err(io::Error::other("invalid record"));
         }
-        // The buffer grows with the bytes that arrive, not with the announced length.
+        // Grow the buffer as bytes arrive, rather than trusting the declared length.
         let (length, mut body) = (u64::from(u32::from_be_bytes(length)), Vec::new());
         if state.take(length).read_to_end(&mut body)? as u64 != length {
             return Err(io::ErrorKind::UnexpectedEof.into());

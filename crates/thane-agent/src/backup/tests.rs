@@ -147,7 +147,7 @@ fn a_flipped_bit_never_changes_what_is_read() {
     for at in 0..intact.len() {
         let mut file = intact.to_vec();
         file[at] ^= 1 << (at % 8);
-        // Gzip has a few bits without meaning, such as the time in its header.
+        // Gzip has a few bits that do not affect the contents, such as the timestamp in its header.
         assert!(Backup::read(&file[..]).ok().is_none_or(|backup| backup == sample()), "byte {at}");
     }
 }

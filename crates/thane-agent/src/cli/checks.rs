@@ -9,7 +9,7 @@ use crate::client::{CheckEntry, ListChecks};
 use crate::goflags::{FlagSet, Parsed};
 use crate::terminal::Style;
 
-/// The column of the output, which may be long.
+/// The index of the output column, which may be long.
 const OUTPUT: usize = 4;
 
 pub(super) fn flags() -> FlagSet {

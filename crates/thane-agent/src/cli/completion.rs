@@ -1,4 +1,4 @@
-//! `thane completion`: scripts that let a shell complete commands and flags, made from the same definitions as the help.
+//! `thane completion`: shell completion scripts, generated from the same definitions as the help.
 
 use std::fmt::Write as _;
 

@@ -308,7 +308,7 @@ mod tests {
         };
         assert_eq!(refusal(3, 3, 3), None);
         assert_eq!(refusal(1, 3, 3), None);
-        assert_eq!(refusal(0, 2, 3), None, "the members refuse it themselves");
+        assert_eq!(refusal(0, 2, 3), None, "the members reject the request themselves");
         let words = |text: Option<String>| text.expect("a refusal");
         assert!(words(refusal(3, 2, 3)).starts_with("no other key is known to be on all 3 live members, "));
         assert!(words(refusal(3, 0, 3)).starts_with("no other key is known to be on all 3 live members, "));
@@ -318,7 +318,7 @@ mod tests {
     #[test]
     fn a_live_member_that_lacks_the_key_or_is_silent_keeps_it_from_use() {
         assert_eq!(refusal(3, 3), None);
-        assert_eq!(refusal(0, 3), None, "the members refuse it themselves");
+        assert_eq!(refusal(0, 3), None, "the members reject the request themselves");
         let words = |text: Option<String>| text.expect("a refusal");
         assert!(words(refusal(2, 3)).starts_with("2 of 3 live members are known to have the key; "));
         for having in 0..3 {

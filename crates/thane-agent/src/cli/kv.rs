@@ -449,10 +449,10 @@ fn status(parsed: &Parsed, output: &mut Output) -> Result<(), Failure> {
         _ if found.contains_key("stale_seconds") => {
             format!("stale for {} s: the other members are unreachable", number("stale_seconds"))
         }
-        (0, 0, _) => "not compared with another member yet".to_owned(),
-        (0, to_come, _) => format!("about {to_come} keys are still to come"),
+        (0, 0, _) => "not yet synchronized with another member".to_owned(),
+        (0, to_come, _) => format!("loading; about {to_come} keys remaining"),
         (_, _, 0 | 1) => "complete".to_owned(),
-        (.., seconds) => format!("others have had something else for {seconds} s"),
+        (.., seconds) => format!("out of sync with other members for {seconds} s"),
     };
     let memory = match number("bytes") {
         small @ ..0x10_0000 => format!("{} KiB", small.div_ceil(1 << 10)),
@@ -468,7 +468,7 @@ fn status(parsed: &Parsed, output: &mut Output) -> Result<(), Failure> {
     .map(|row: [&str; 2]| row.map(str::to_owned))
     .into();
     if number("kept") == 0 {
-        rows.push(["disk".to_owned(), "takes nothing; the agent's log says why".to_owned()]);
+        rows.push(["disk".to_owned(), "writes are failing; see the agent's log".to_owned()]);
     }
     Ok(output.table(&rows, 1, |_column, _cell| None)?)
 }

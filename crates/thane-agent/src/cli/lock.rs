@@ -37,7 +37,7 @@ const NOT_RUN: i32 = 126;
 const NOT_FOUND: i32 = 127;
 /// Maximum time to wait for the release of the lock. If that fails, the lease expires.
 const RELEASE_MAX: Duration = Duration::from_secs(5);
-/// Maximum time to wait for the end of a session that does not hold the lock.
+/// Maximum time to wait when ending a session that does not hold the lock.
 const WITHDRAW_MAX: Duration = Duration::from_secs(1);
 
 pub(super) fn flags() -> FlagSet {
@@ -115,7 +115,7 @@ enum Event {
     ChildExited,
 }
 
-/// Drives a [`Claim`].
+/// Performs the I/O for a [`Claim`].
 struct Lock<'a> {
     name: &'a str,
     claim: Claim,

@@ -122,7 +122,7 @@ mod tests {
         fn wait_for(&self, part: &str) {
             let deadline = Instant::now() + Duration::from_secs(60);
             while !self.text().contains(part) {
-                assert!(Instant::now() < deadline, "{part:?} does not come: {:?}", self.text());
+                assert!(Instant::now() < deadline, "{part:?} never appeared: {:?}", self.text());
                 thread::yield_now();
             }
         }

@@ -15,7 +15,7 @@ use crate::client::{DeregisterService, ListServices, MaintainService, RegisterSe
 use crate::goflags::{FlagSet, Parsed};
 use crate::terminal::Style;
 
-/// The commands of the group, sorted by name.
+/// The subcommands, sorted by name.
 pub(super) const COMMANDS: &[Command] = &[
     Command {
         name: "deregister",
@@ -139,7 +139,7 @@ fn show(parsed: &Parsed, output: &mut Output) -> Result<(), Failure> {
     let entries = call(parsed, "listing services", &ListServices { name: name.to_owned() })?;
     if entries.is_empty() {
         let message = format!("There is no service '{name}'.");
-        return Err(Failure::mendable(message, "'thane services' lists them."));
+        return Err(Failure::mendable(message, "Run 'thane services' to list the services."));
     }
     if format == Format::Json {
         let entries: Vec<_> = entries.iter().map(Entry::of).collect();
@@ -223,7 +223,7 @@ fn register(parsed: &Parsed, output: &mut Output) -> Result<(), Failure> {
         (None, []) => return Err(Failure::Usage("Specify -name or definition files.")),
         (Some(service), []) => {
             let text = service.to_string().into_bytes();
-            // The agent would report positions in a file that the user has never seen.
+            // The agent's error would refer to positions in a generated file that the user has never seen.
             if let Err(problems) = read_spec_contents(FLAGS_FILE, &text) {
                 return Err(Failure::told(problems.iter().map(flag_problem).collect::<Vec<_>>().join("\n")));
             }
@@ -239,7 +239,7 @@ fn register(parsed: &Parsed, output: &mut Output) -> Result<(), Failure> {
     }
     for request in &requests {
         for id in call(parsed, "registering services", request)? {
-            output.line(&format!("Service '{id}' is registered."))?;
+            output.line(&format!("Registered service '{id}'."))?;
         }
     }
     Ok(())
@@ -255,7 +255,7 @@ fn flag_problem(problem: &Problem) -> String {
     }
 }
 
-/// The definition that the flags describe; `None` without a name.
+/// Builds a definition from the flags. Returns `None` if no name was given.
 fn described(parsed: &Parsed) -> Result<Option<Value>, Failure> {
     let text = |flag: &str| Some(parsed.string(flag)).filter(|text| !text.is_empty());
     let Some(name) = text("name") else { return Ok(None) };
@@ -296,7 +296,7 @@ fn deregister(parsed: &Parsed, output: &mut Output) -> Result<(), Failure> {
     let id =
         the_only(parsed, "Specify exactly one service ID. List the IDs with 'thane services show NAME'.")?;
     call(parsed, "removing the service", &DeregisterService { id: id.to_owned() })?;
-    Ok(output.line(&format!("Service '{id}' is gone."))?)
+    Ok(output.line(&format!("Deregistered service '{id}'."))?)
 }
 
 fn maint_flags() -> FlagSet {
@@ -307,7 +307,7 @@ fn maint_flags() -> FlagSet {
          applies to all of the agent's services. Use -disable to end maintenance.",
     ))
     .mixed()
-    .bool("disable", false, "End the maintenance.")
+    .bool("disable", false, "Disable maintenance mode.")
     .string("reason", "", "Reason for the maintenance, shown to operators.")
     .example("thane services maint -reason='new disk' web-1")
 }
@@ -320,7 +320,7 @@ fn maint(parsed: &Parsed, output: &mut Output) -> Result<(), Failure> {
     };
     let begins = !parsed.bool("disable");
     let request = MaintainService { id: id.to_owned(), begins, reason: parsed.string("reason").to_owned() };
-    call(parsed, "changing the maintenance", &request)?;
+    call(parsed, "setting maintenance mode", &request)?;
     let what = if id.is_empty() { "This node".to_owned() } else { format!("Service '{id}'") };
     Ok(output.line(&format!("{what} is {}.", if begins { "in maintenance" } else { "back" }))?)
 }

@@ -1,4 +1,4 @@
-//! `thane template`: files that follow the cluster, such as the configuration of a load balancer.
+//! `thane template`: keeps files such as a load balancer's configuration in sync with the cluster.
 
 mod data;
 mod jinja;
@@ -63,13 +63,13 @@ fn run_once(parsed: &Parsed, jobs: &mut [Job], output: &mut Output) -> Result<()
     let ended = jobs.iter_mut().zip(started).map(|(job, progress)| job.finish(output).unwrap_or(progress));
     match ended.filter(|progress| *progress == Progress::Failed).count() {
         0 => Ok(()),
-        failed => Err(Failure::Aside(format!("{failed} of them failed."))),
+        failed => Err(Failure::Aside(format!("{failed} of the files could not be updated."))),
     }
 }
 
 fn follow(parsed: &Parsed, jobs: &mut [Job], output: &mut Output) -> Result<(), Failure> {
     let quiet = duration(parsed, "quiet", QUIET_DEFAULT);
-    // Started first, so that a change during the first rendering is not missed.
+    // Start watching first, so that a change during the first render is not missed.
     let mut watch = Watch::start(parsed, jobs.iter().map(|job| job.template().to_owned()).collect())?;
     loop {
         let mut has_failed = false;

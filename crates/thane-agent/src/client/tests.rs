@@ -110,7 +110,7 @@ fn an_agent_that_holds_the_connection_and_says_nothing_is_given_up() {
     let error = client.members().unwrap_err();
     assert!(matches!(error, RpcError::Silent(SHORT)), "{error:?}");
     // Socket timers may fire slightly early.
-    assert!(started.elapsed() + Duration::from_millis(20) >= SHORT, "it had its time");
+    assert!(started.elapsed() + Duration::from_millis(20) >= SHORT, "the client waited for the full timeout");
     drop(client);
     thread.join().unwrap();
 }

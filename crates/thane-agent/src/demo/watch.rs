@@ -56,12 +56,7 @@ pub(super) enum Word {
         by: Option<String>,
     },
     /// A user event.
-    User {
-        /// Its name.
-        name: String,
-        /// Its payload.
-        payload: String,
-    },
+    User { name: String, payload: String },
     /// The connection to the agent has closed.
     Gone,
 }

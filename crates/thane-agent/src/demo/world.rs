@@ -14,9 +14,7 @@ const FEED_LINES_MAX: usize = 100;
 /// How an agent is started.
 #[derive(Debug, Clone)]
 pub(super) struct Plan {
-    /// Its name.
     pub(super) name: &'static str,
-    /// Its tags.
     pub(super) tags: &'static [(&'static str, &'static str)],
     /// Its ports on 127.0.0.1.
     pub(super) ports: Ports,
@@ -99,12 +97,7 @@ pub(super) enum Happening {
         accuser: Option<String>,
     },
     /// A user event.
-    User {
-        /// Its name.
-        name: String,
-        /// Its payload.
-        payload: String,
-    },
+    User { name: String, payload: String },
 }
 
 impl Happening {
@@ -263,7 +256,7 @@ impl World {
         self.agents[observer].statuses.get(self.name(member)).copied().unwrap_or(Sight::Nothing)
     }
 
-    /// The state of `member` in the view of `observer`: its status, and a suspicion if it was reported.
+    /// Returns how `observer` sees `member`: its status, or suspect if a suspicion was reported.
     pub(super) fn sight(&self, observer: usize, member: usize) -> Sight {
         let name = self.name(member);
         match self.status(observer, member) {
@@ -274,7 +267,7 @@ impl World {
         }
     }
 
-    /// A single state for a member: the worst in all views, or the way it ended if no view is left.
+    /// Combines all views of a member into the worst state. If no view is left, returns how its process ended.
     pub(super) fn worst_sight(&self, member: usize) -> Sight {
         let worst = self.numbers().map(|observer| self.sight(observer, member)).max();
         worst.filter(|sight| *sight != Sight::Nothing).unwrap_or(self.agents[member].end)

@@ -35,7 +35,7 @@ fn kinds(findings: &[Finding]) -> Vec<(&'static str, Severity)> {
     for finding in findings {
         assert!(
             document.contains(&format!("`{}`", finding.kind)),
-            "docs/reference/json.md lacks {}",
+            "docs/reference/json.md does not mention {}",
             finding.kind
         );
     }
@@ -258,7 +258,7 @@ fn what_is_not_measured_is_said() {
 fn versions_that_differ_are_a_note() {
     let mut own = view("a", ALIVE, &[]);
     own.members[1].versions = [1, 5, 2, 2, 4, 4];
-    assert_eq!(kinds(&checks::all(&own, &[], &[])), [], "what is understood may differ");
+    assert_eq!(kinds(&checks::all(&own, &[], &[])), [], "the supported protocol ranges may differ");
     own.members[1].versions[5] = 5;
     assert_eq!(kinds(&checks::all(&own, &[], &[])), [("versions-differ", Severity::Note)]);
 }
@@ -352,7 +352,7 @@ fn a_service_and_a_place_in_trouble_are_told_with_their_names() {
     ];
     check(&values, &[("place-silent", Severity::Error), ("service-unhealthy", Severity::Warning)]);
     let own = view("a", &[("a", 1, "alive"), ("b", 2, "alive"), ("c", 3, "failed")], &values);
-    assert_eq!(own.troubled_members().count(), 0, "the place is its cause");
+    assert_eq!(own.troubled_members().count(), 0, "the location's finding covers its members");
     let entries = Report::of(&own, &[], &[], &[], &[]).entries();
     let told: Vec<_> = entries.iter().map(|it| (it.subject.as_str(), it.what.as_str())).collect();
     assert_eq!(

@@ -162,7 +162,7 @@ mod tests {
             "kv:config/*",
             "*",
         ] {
-            assert!(EventFilter::parse(good).is_some(), "{good:?} must be a filter");
+            assert!(EventFilter::parse(good).is_some(), "{good:?} must be a valid filter");
         }
         for bad in [
             "",
@@ -179,7 +179,7 @@ mod tests {
             "topic:",
             "kv:",
         ] {
-            assert!(EventFilter::parse(bad).is_none(), "{bad:?} must be refused");
+            assert!(EventFilter::parse(bad).is_none(), "{bad:?} must be rejected");
         }
     }
 

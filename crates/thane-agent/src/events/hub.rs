@@ -195,7 +195,7 @@ mod tests {
         quick.is_gone.store(true, Ordering::Relaxed);
         hub.tell(&event(3), Timing::AtOnce);
         assert_eq!((quick.heard(), calm.heard()), (vec![1], vec![2]));
-        assert_eq!(hub.lock().told.len(), 1, "who is gone is forgotten");
+        assert_eq!(hub.lock().told.len(), 1, "closed subscribers are removed");
     }
 
     #[test]

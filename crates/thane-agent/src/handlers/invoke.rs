@@ -538,7 +538,7 @@ mod tests {
             let mut command = Command::new("/bin/sh");
             command.arg("-c").arg(format!("({job}) & echo started"));
             let ended = timeout(Duration::from_secs(30), run_command(command, b"", limit)).await;
-            let ended = ended.expect("the job is still there").unwrap().unwrap();
+            let ended = ended.expect("the background job is still running").unwrap().unwrap();
             assert_eq!((ended.output.text().as_str(), ended.status.code()), ("started\n", Some(0)));
             let said = done.read_to_end();
             let path = go.0.clone();

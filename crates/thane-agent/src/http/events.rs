@@ -213,7 +213,7 @@ mod tests {
             assert_eq!(put(text), Taken::Queued);
         }
         assert!(matches!(put("4"), Taken::DroppedAndDue(_)));
-        assert_eq!(put("5"), Taken::Dropped, "one notice is enough for a while");
+        assert_eq!(put("5"), Taken::Dropped, "the warning is rate-limited");
         let mut read = Vec::new();
         read.extend([waiting.recv().await, waiting.recv().await]);
         assert_eq!(put("6"), Taken::Queued);
@@ -225,7 +225,7 @@ mod tests {
         let read: Vec<String> = read.iter().flatten().map(shown).collect();
         assert_eq!(read, ["1", "2", "3", "missed 2", "6"]);
         let mut events = Events { waiting, missed, hub };
-        assert_eq!(events.next().await.map(|events| events.len()), Some(1), "the last one too is told");
+        assert_eq!(events.next().await.map(|events| events.len()), Some(1), "a trailing gap is reported too");
         drop(events);
         assert_eq!(put("8"), Taken::Gone);
     }

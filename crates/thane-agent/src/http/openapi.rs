@@ -27,7 +27,7 @@ const TEXT: &str = "text/plain";
 /// Adds the agent's own routes to the document.
 pub(crate) fn describe(api: &mut Document) {
     api.introduce(
-        "Thane's own API is under `/v1/thane/`. It offers what the `thane` command does, with the same JSON. It rejects unknown query \
+        "Thane's own API is under `/v1/thane/`. It has the same features and JSON as the `thane` command. It rejects unknown query \
          parameters, and names the kind of an error in the `X-Thane-Error` header. Some errors also name a specific cause in \
          `X-Thane-Error-Code`.",
     );
@@ -56,7 +56,7 @@ fn errors(api: &mut Document) {
             ErrorKind::Invalid => "A parameter or the body is invalid.",
             ErrorKind::NotFound => "The requested item does not exist.",
             ErrorKind::Conflict => "The request conflicts with the current state.",
-            // The server's guard rejects such a request, and describes that response as `forbidden`.
+            // The server's guard rejects these requests, and documents its response as `forbidden`.
             ErrorKind::Denied => continue,
             ErrorKind::Overloaded => "A rate or capacity limit was reached. Retry later.",
             ErrorKind::Internal => "The agent failed to carry out the request.",
@@ -102,7 +102,7 @@ fn takes_payload(operation: &mut Operation) {
     operation.takes_as(BYTES, any()).takes(named("PayloadInput")).errors("too-large");
 }
 
-/// Declares that the request must have a body.
+/// Declares that the request body is required.
 fn required_body(operation: &mut Operation) {
     operation.requires_body().errors("too-large");
 }

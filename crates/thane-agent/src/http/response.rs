@@ -29,7 +29,7 @@ pub(super) fn raw(value: Vec<u8>) -> Response {
 }
 
 /// Responds with success and no body.
-#[allow(clippy::unnecessary_wraps, reason = "it ends handlers that may fail before")]
+#[allow(clippy::unnecessary_wraps, reason = "it is the last expression of handlers that return a Result")]
 pub(super) fn done() -> Reply {
     Ok(StatusCode::NO_CONTENT.into_response())
 }

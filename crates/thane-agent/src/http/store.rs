@@ -167,8 +167,7 @@ pub(super) fn key_in_body<T>(
     key: &str,
     convert: fn(KeyDocument) -> Result<T, Error>,
 ) -> Result<T, Error> {
-    const FORM: &str =
-        r#"{"value": "..."}, or another form of a key; to store JSON itself, say Content-Type: text/plain"#;
+    const FORM: &str = r#"{"value": "..."}, or another JSON form of a key; to store JSON itself, set Content-Type: text/plain"#;
     let mut fields: Map<String, Value> = request.json(FORM)?;
     fields.insert("key".to_owned(), key.into());
     let invalid = |reason: &dyn Display| Error::invalid(format!("The body is not {FORM}: {reason}."));
@@ -290,7 +289,7 @@ impl Source for Changes {
             let request = WatchKeys { prefix: self.prefix.clone(), watch: self.watch, wait_ns };
             self.caller.call_on(self.store, request).await
         };
-        // The watch ends with the node.
+        // The watch ends when the node stops.
         let KeyUpdates { watch, updates } = updates.ok()?;
         self.watch = watch;
         Some(updates.iter().filter_map(|update| self.event(update)).collect())

@@ -124,7 +124,7 @@ fn a_monitor_that_is_behind_costs_one_notice_and_no_flood() {
     assert_eq!(
         other.texts(),
         ["[INFO] agent: one", "[INFO] agent: two", "[WARN] agent.ipc: Dropping logs to ipc.client: test"],
-        "the notice about a drop must not beget another"
+        "a notice about a drop must not trigger another notice"
     );
 }
 
@@ -137,5 +137,5 @@ fn monitors_that_are_gone_are_forgotten_though_no_line_is_for_them() {
         log.write(LogLevel::Info, "agent.ipc", "Accepted client");
         monitor.gone.store(true, Ordering::Relaxed);
     }
-    assert_eq!(log.lock().monitors.len(), 1, "only the last, until the next one comes");
+    assert_eq!(log.lock().monitors.len(), 1, "only the last sink remains, until the next one is added");
 }

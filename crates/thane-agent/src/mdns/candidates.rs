@@ -132,10 +132,14 @@ mod tests {
             candidates.joined(address(number), start + Duration::from_secs(number.into()));
         }
         let later = start + Duration::from_secs(5_000);
-        assert_eq!(candidates.judge(address(1), later), Verdict::Skip, "it was heard of again");
+        assert_eq!(candidates.judge(address(1), later), Verdict::Skip, "the address was seen again");
         candidates.failed(address(5_000), later);
         assert_eq!(candidates.known.len(), KNOWN_MAX);
         assert_eq!(candidates.judge(address(1), later), Verdict::Skip);
-        assert_eq!(candidates.judge(address(2), later), Verdict::New, "this one made room");
+        assert_eq!(
+            candidates.judge(address(2), later),
+            Verdict::New,
+            "the least recently seen address was evicted"
+        );
     }
 }

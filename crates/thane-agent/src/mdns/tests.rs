@@ -114,12 +114,12 @@ fn each_recorded_question_is_answered_as_serf_answers_it() {
     let mut same = 0;
     for json in RECORDED {
         for (at, (serfs, ours)) in questions_and_answers(json, "cl").into_iter().enumerate() {
-            // Queries such as "ANY of the instance" name only alpha. Whatever Serf responded is the reference.
+            // Queries such as an ANY query for the instance name only alpha. Serf's recorded response is the reference.
             assert_eq!(ours, serfs, "to question {at}");
             same += 1;
         }
     }
-    // Papercut 34: Serf responds to no query that names a cluster with a space.
+    // Serf never responds to a query for a cluster name that contains a space.
     let mut listed = 0;
     for json in WITH_SPACE {
         for (at, (serfs, ours)) in questions_and_answers(json, "my cl").into_iter().enumerate() {
@@ -143,7 +143,7 @@ fn answers_are_hardly_larger_than_serfs() {
     assert_eq!(ours[0].len(), packets[1].bytes.len() + "serfhost".len());
 }
 
-/// Papercut 34: Serf never responds to queries for such a name.
+/// Serf never responds to queries for such a name.
 #[test]
 fn names_with_a_space_are_answered() {
     let agent = identity("my cl", "alpha", 7946);
@@ -195,7 +195,7 @@ fn what_is_missing_is_asked_for() {
     let next = found.next_questions();
     assert_eq!(next.len(), 1);
     assert!(names::same(&next[0].0, &names.instance));
-    assert_eq!(found.next_questions().len(), 0, "nothing is asked twice");
+    assert_eq!(found.next_questions().len(), 0, "no query is sent twice");
     assert_eq!(found.take(here, &only(&whole, 1..2)), []);
     let next = found.next_questions();
     assert!(names::same(&next[0].0, &names.host));
@@ -292,7 +292,7 @@ impl Joins {
             }
         };
         let outcome = timeout(limit, waiting).await;
-        assert!(outcome.is_ok(), "{wanted:?} were to be joined, but only {:?} were", self.all());
+        assert!(outcome.is_ok(), "expected joins of {wanted:?}, but got only {:?}", self.all());
     }
 }
 
@@ -355,7 +355,7 @@ async fn agents_find_each_other_over_ipv6_alone() {
     };
     if let Err(error) = sent {
         // With only loopback, there is no route for IPv6 multicast unless one is configured.
-        println!("skipped: this machine sends nothing to groups of IPv6: {error}");
+        println!("skipped: this machine cannot send IPv6 multicast: {error}");
         return;
     }
     let v6_only = |node: &str, advertise: &str| MdnsConfig {
@@ -500,8 +500,8 @@ async fn serf_and_thane_find_each_other() {
         .stdout(Stdio::null())
         .stderr(Stdio::null())
         .spawn();
-    let _serf = Killed(serf.expect("serf, or THANE_WITHOUT_PEERS=1, is needed"));
+    let _serf = Killed(serf.expect("this test needs serf; install it, or set THANE_WITHOUT_PEERS=1"));
     joins.wait_within(ROUNDS, &[&format!("{address}:7946")]).await;
     let found = timeout(ROUNDS, ours.accept()).await;
-    assert!(found.is_ok(), "Serf did not come to the address that we answered with");
+    assert!(found.is_ok(), "Serf did not connect to the address in our response");
 }

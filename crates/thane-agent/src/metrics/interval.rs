@@ -206,7 +206,7 @@ mod tests {
         }
         intervals.add(&Name::plain("serf.events"), Kind::Counter, 3, 3.0, at(3));
         intervals.add(&Name::plain("memberlist.health.score"), Kind::Gauge, 1, 2.0, at(4));
-        assert_eq!(intervals.dump(""), "", "the running interval is not shown");
+        assert_eq!(intervals.dump(""), "", "the current interval is not shown");
         intervals.advance(at(11).now);
         let (start, updated) = (go_time(at(0).now), go_time(at(3).now));
         assert_eq!(
@@ -225,7 +225,7 @@ mod tests {
         let mut intervals = Intervals::new(at(0).now);
         let gauge = Name::plain("memberlist.health.score");
         intervals.add(&gauge, Kind::Gauge, 1, 2.0, at(1));
-        assert_eq!(intervals.summary()["Gauges"][0]["Value"], 2.0, "there is only the running one");
+        assert_eq!(intervals.summary()["Gauges"][0]["Value"], 2.0, "only the current interval exists");
         for value in [1.0, 3.0] {
             intervals.add(&Name::plain("serf.msgs.sent"), Kind::Timer, 1, value, at(2));
         }

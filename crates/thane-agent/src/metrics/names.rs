@@ -1,4 +1,4 @@
-//! Metric names, and the cap on names that others choose.
+//! Metric names, and the cap on the number of user-chosen names.
 
 use std::collections::BTreeSet;
 use std::sync::Arc;

@@ -124,12 +124,12 @@ async fn look_up(address: &str, known: &mut Vec<SocketAddr>) -> io::Result<()> {
             return Ok(());
         }
         Ok(Err(problem)) => problem,
-        Err(_elapsed) => format!("lookup {host}: no answer yet"),
+        Err(_elapsed) => format!("lookup {host}: no response yet"),
     };
     if known.is_empty() {
         return Err(io::Error::other(problem));
     }
-    debug!(target: "agent", "Metrics go where {address} was before: {problem}");
+    debug!(target: "agent", "Sending metrics to the previously resolved address of {address}: {problem}");
     Ok(())
 }
 

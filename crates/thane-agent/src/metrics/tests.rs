@@ -140,7 +140,7 @@ async fn statsd_gets_serfs_names_in_serfs_lines() {
     let (missing, same): (Vec<String>, Vec<String>) =
         RECORDED.iter().flat_map(|json| names(json)).partition(|name| !ours.contains(name));
     // Of Go's runtime metrics, Thane has an equivalent only for the number of goroutines.
-    assert!(missing.iter().all(|name| name.contains(".runtime.")), "Serf has these as well: {missing:?}");
+    assert!(missing.iter().all(|name| name.contains(".runtime.")), "metrics that only Serf has: {missing:?}");
     let cases = same.len() + missing.len();
     eprintln!(
         "compat: agent telemetry, names of metrics | cases={cases} same={} listed={}",
@@ -212,7 +212,7 @@ async fn statsite_gets_the_same_over_a_stream_and_again_after_it_was_gone() {
     timeout(DEADLINE, found).await.unwrap();
     assert!(
         metrics.shared.sinks[0].dropped.load(Ordering::Relaxed) > 0,
-        "what was lost meanwhile is counted"
+        "metrics lost in the meantime are counted"
     );
 }
 
@@ -229,7 +229,7 @@ async fn a_sink_that_takes_nothing_costs_a_bounded_queue() {
     assert!(metrics.prometheus().contains("thane_metrics_lost_total{sink=\"statsite\"} 500\n"));
 }
 
-/// Papercut 44: event names become metric names, but their number is capped.
+/// Event names become metric names, but their number is capped.
 #[tokio::test]
 async fn names_that_others_choose_are_capped() {
     let (metrics, _tasks) = start(MetricsConfig::default()).await;
@@ -270,13 +270,13 @@ async fn the_dump_has_serfs_lines_and_gauges_name_the_host_only_beside_a_sink() 
             };
             // Retry if the metrics were split across two intervals.
             if interval() == begun {
-                assert_eq!(running, "", "the running interval is not shown");
+                assert_eq!(running, "", "the current interval is not shown");
                 break (text, tasks);
             }
         };
         assert!(text.contains(gauge), "{text}");
         for line in text.lines() {
-            assert!(forms.contains(&form(line)), "no line of Serf's looks like {line}");
+            assert!(forms.contains(&form(line)), "Serf has no line that looks like {line}");
         }
         ours.extend(text.lines().map(kind_and_name));
         assert!(
@@ -291,7 +291,7 @@ async fn the_dump_has_serfs_lines_and_gauges_name_the_host_only_beside_a_sink() 
     // The dump that was recorded without a sink used a different event name.
     let same = |line: &&str| ours.contains(&kind_and_name(line)) || line.contains("serf.events.deploy'");
     let (same, missing): (Vec<&str>, Vec<&str>) = recorded().partition(same);
-    assert!(missing.iter().all(|line| line.contains(".runtime.")), "Serf has these as well: {missing:#?}");
+    assert!(missing.iter().all(|line| line.contains(".runtime.")), "lines that only Serf has: {missing:#?}");
     let cases = same.len() + missing.len();
     eprintln!(
         "compat: agent telemetry, lines of dumps | cases={cases} same={} listed={}",
@@ -541,7 +541,7 @@ fn check_histogram(family: &str, samples: &[Sampled]) {
             _ => panic!("{name} in {family}"),
         }
     }
-    assert!(bound == f64::NEG_INFINITY, "{family} ends in its middle");
+    assert!(bound == f64::NEG_INFINITY, "{family} is truncated");
 }
 
 #[tokio::test]

@@ -319,7 +319,7 @@ mod tests {
         let other = Cursor { life: cursor.life ^ 1, ..cursor };
         assert!(log.after(other).is_none() && log.after(Cursor { number: 2, ..cursor }).is_none());
         (0..CHANGES_MAX as u64).for_each(|number| add(&log, 20 + number, Kind::Back, "b"));
-        assert!(log.after(start).is_none(), "the first one is forgotten");
+        assert!(log.after(start).is_none(), "the first change was evicted");
         assert!(log.after(cursor).is_some());
         log.begin_anew(9_000);
         assert!(log.after(cursor).is_none());

@@ -136,7 +136,7 @@ impl File {
             let mut encoder = GzEncoder::new(Vec::new(), Compression::best());
             let slim = str::from_utf8(self.bytes).map(slim).unwrap_or_default();
             let written = encoder.write_all(slim.as_bytes()).and_then(|()| encoder.finish());
-            written.expect("a vector can always be written to").into()
+            written.expect("writing to a Vec cannot fail").into()
         };
         self.compressed.get_or_init(compress).clone()
     }

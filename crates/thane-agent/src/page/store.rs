@@ -13,12 +13,12 @@ use crate::events::kv;
 
 /// Maximum number of rows in a listing.
 const ROWS_MAX: usize = 500;
-/// Maximum number of keys counted for a listing. Beyond this, folders have no counts.
+/// Maximum number of keys counted for a listing. Beyond this, directories have no counts.
 const COUNTED_MAX: usize = 20_000;
 /// Maximum number of bytes shown of a value.
 const VALUE_BYTES_MAX: usize = 64 << 10;
 
-/// The folders and keys directly under a prefix.
+/// The directories and keys directly under a prefix.
 #[derive(Debug, Default, PartialEq, Serialize)]
 pub(crate) struct KeyList {
     folders: Vec<Folder>,
@@ -57,7 +57,7 @@ pub(crate) struct StoredKey {
     ends: u64,
 }
 
-#[expect(clippy::trivially_copy_pass_by_ref, reason = "serde asks for it")]
+#[expect(clippy::trivially_copy_pass_by_ref, reason = "serde requires this signature")]
 fn is_zero(number: &u64) -> bool {
     *number == 0
 }
@@ -93,7 +93,7 @@ impl KeyList {
         let mut counted = 0;
         let mut after: Option<String> = None;
         while list.folders.len() + list.keys.len() < ROWS_MAX {
-            // Once enough keys have been counted, read one key per folder and skip the rest.
+            // Once enough keys have been counted, read one key per directory and skip the rest.
             let entries = page(after.as_deref(), if counted < COUNTED_MAX { 256 } else { 1 });
             let Some(last) = entries.last() else { return list };
             after = Some(last.key.to_string());
@@ -101,7 +101,7 @@ impl KeyList {
                 if let Some(folder) = list.add(prefix, entry, counted < COUNTED_MAX)
                     && counted >= COUNTED_MAX
                 {
-                    // This sorts after every key in the folder.
+                    // This sorts after every key in the directory.
                     after = Some(format!("{folder}\u{10ffff}"));
                 }
                 counted += 1;
@@ -111,7 +111,7 @@ impl KeyList {
         list
     }
 
-    /// Adds a key, and returns its folder if it is in one.
+    /// Adds a key, and returns its directory if it is in one.
     fn add(&mut self, prefix: &str, entry: ListedKey, is_counted: bool) -> Option<String> {
         let Some(slash) = entry.key[prefix.len()..].find('/') else {
             self.keys.push(entry);

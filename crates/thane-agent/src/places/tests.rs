@@ -51,7 +51,7 @@ fn without_tags_places_are_found_by_round_trips() {
     coordinates.coordinates.remove("m1-03");
     places.update("m0-00", &members, &coordinates);
     assert_eq!(names(&places), ["near m0-00", "near m1-02"]);
-    assert_eq!(places.spot("m1-03"), Spot::default(), "it was not measured yet");
+    assert_eq!(places.spot("m1-03"), Spot::default(), "the member has not been measured yet");
     let (members, coordinates) = cluster(&[("", 0.0, 9)]);
     let mut places = Places::default();
     places.update("m0-00", &members, &coordinates);
@@ -110,9 +110,9 @@ fn a_place_is_silent_when_its_members_fail_together() {
         let silent = places.silent(&members);
         silent.into_iter().map(|it| (it.place, it.failed.len(), it.members, it.since)).collect::<Vec<_>>()
     };
-    assert_eq!(fail(9, 4, &[100, 100, 101, 102]), [], "two of its members are still there");
+    assert_eq!(fail(9, 4, &[100, 100, 101, 102]), [], "two of the location's members remain");
     assert_eq!(fail(13, 1, &[103]), [("ohio".to_owned(), 5, 6, at(100))]);
-    assert_eq!(fail(9, 5, &[100, 900, 1700, 2500, 3300]), [], "one after the other over an hour");
+    assert_eq!(fail(9, 5, &[100, 900, 1700, 2500, 3300]), [], "the failures are spread over an hour");
 }
 
 proptest! {

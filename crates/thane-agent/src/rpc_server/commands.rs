@@ -229,7 +229,7 @@ impl Session {
                 let respond = Respond { pending: &self.pending, id, payload: payload.unwrap_or_default() };
                 self.dispatcher.caller.call(respond).await
             }
-            other => unreachable!("invariant: {} is answered elsewhere", other.command()),
+            other => unreachable!("invariant: {} is handled elsewhere", other.command()),
         }
     }
 

@@ -344,8 +344,8 @@ mod tests {
             assert_eq!(outbox.record(Source(1), vec![number as u8]), Pushed::Queued);
         }
         assert_eq!(outbox.record(Source(1), vec![1]), Pushed::DroppedAndDue(1));
-        assert_eq!(outbox.record(Source(1), vec![2]), Pushed::Dropped, "one notice is enough for a while");
-        assert_eq!(outbox.record(Source(2), vec![3]), Pushed::Queued, "another source is not concerned");
+        assert_eq!(outbox.record(Source(1), vec![2]), Pushed::Dropped, "the warning is rate-limited");
+        assert_eq!(outbox.record(Source(2), vec![3]), Pushed::Queued, "other sources are not affected");
         outbox.respond([vec![4].into()]);
         let batch = batch(&outbox);
         assert_eq!((batch.len(), batch[0], &batch[RECORDS_MAX..]), (RECORDS_MAX + 2, 0, &[3, 4][..]));
@@ -365,9 +365,9 @@ mod tests {
             .filter(|pushed| *pushed != Pushed::Dropped)
             .collect();
         let expected: Vec<Pushed> = (0..10).map(|minute| Pushed::DroppedAndDue(minute * 6000 + 1)).collect();
-        assert_eq!(told, expected, "each notice says how many are lost so far");
+        assert_eq!(told, expected, "each notice reports the total dropped so far");
         assert_eq!((queue.entries.len(), queue.bytes), (RECORDS_MAX, RECORDS_MAX * 100));
-        assert!(drop_counters::RPC_RECORDS.total() >= before + 60_000, "the doctor is told");
+        assert!(drop_counters::RPC_RECORDS.total() >= before + 60_000, "the drops are counted for doctor");
     }
 
     #[tokio::test]
@@ -378,7 +378,7 @@ mod tests {
             assert_eq!(outbox.record(Source(source), large.clone()), Pushed::Queued);
         }
         assert_eq!(outbox.record(Source(9), vec![0]), Pushed::DroppedAndDue(1));
-        assert_eq!(batch(&outbox).len(), large.len(), "an entry larger than a batch goes alone");
+        assert_eq!(batch(&outbox).len(), large.len(), "an entry larger than a batch is written separately");
         assert_eq!(outbox.record(Source(9), vec![0]), Pushed::Queued);
     }
 

@@ -1,4 +1,4 @@
-//! Addresses as people write them, and machines that tell little of themselves.
+//! Addresses in the forms that users write, and machines that expose little information about themselves.
 
 use std::process::Command;
 
@@ -45,12 +45,12 @@ fn numbers_that_only_some_read_as_an_address_join_and_command_nobody() {
     }
 }
 
-/// As in a chroot or in gVisor; and an interface whose only address has a label, which Serf's agent finds too.
+/// `/proc` is missing, as in a chroot or gVisor. The interface's only address has a label, which Serf's agent also handles.
 #[test]
 #[cfg(target_os = "linux")]
 fn an_agent_starts_without_proc_on_an_address_with_a_label() {
     let Some(host) = crate::own_host::OwnHost::possible() else {
-        eprintln!("this machine makes no namespaces with interfaces; nothing was tested");
+        eprintln!("skipped: this machine cannot create network namespaces with interfaces");
         return;
     };
     let script = "ip address add 10.9.8.7/24 dev v0 label v0:1 && mount -t tmpfs none /proc && exec \"$@\"";

@@ -1,4 +1,4 @@
-//! Many user events in a row, over one connection and without waiting for answers.
+//! Bursts of user events, sent over one connection without waiting for responses.
 
 use std::collections::BTreeSet;
 use std::thread;
@@ -9,7 +9,7 @@ use thane_wire::rpc::Request;
 use crate::handlers::event;
 use crate::harness::Agent;
 
-/// Nearly twice as many as members remember.
+/// Nearly twice the number of events that members remember.
 const EVENTS: u64 = 900;
 
 #[test]
@@ -36,13 +36,13 @@ fn every_event_that_is_answered_with_success_is_heard_by_all() {
         event(&format!("job-{number}"), "").encode(2 + number, &mut bytes);
         sender.send(&bytes);
     }
-    // Another client is not held up.
+    // The burst does not block other clients.
     let members = seed.client().ask(2, &Request::Members, 2);
     assert_eq!(members[1]["Members"].as_array().unwrap().len(), 3);
     for number in 0..EVENTS {
-        assert_eq!(sender.take(1), [json!({"Error": "", "Seq": 2 + number})], "answers keep their order");
+        assert_eq!(sender.take(1), [json!({"Error": "", "Seq": 2 + number})], "responses arrive in order");
     }
     for listener in listeners {
-        listener.join().expect("a member heard all");
+        listener.join().expect("a member receives every event");
     }
 }

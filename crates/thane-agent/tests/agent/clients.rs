@@ -1,4 +1,4 @@
-//! What RPC clients get, and what those get that behave badly.
+//! The RPC server's behavior toward clients, including misbehaving ones.
 
 use std::time::{Duration, Instant};
 
@@ -51,7 +51,7 @@ fn streams_tell_of_members_and_only_who_asks_hears_of_suspicion() {
     let member = &joined[1]["Members"][0];
     assert_eq!((&member["Name"], &member["Status"]), (&json!("beta"), &json!("alive")));
     assert_eq!((&member["Addr"], &member["Tags"]), (&json!({"$bin": "7f000001"}), &json!({"role": "db"})));
-    // It dies without a word.
+    // The agent is killed without leaving.
     drop(beta);
     let suspected = client.take(2);
     assert_eq!((&suspected[0], &suspected[1]["Event"]), (&ok(3), &json!("member-suspect")));
@@ -69,14 +69,14 @@ fn streams_tell_of_members_and_only_who_asks_hears_of_suspicion() {
 #[test]
 fn what_happens_to_members_is_held_and_told_together_unless_a_stream_wants_it_at_once() {
     let alpha = Agent::start(&["-node=alpha"]);
-    // Our own join was held, too; it is not part of what follows.
+    // Our own join event was held too. Skip it, since it is not part of this test.
     alpha.wait_for("agent: Received event: member-join");
     let (mut held, mut at_once) = (alpha.client(), alpha.client());
     for (client, immediate) in [(&mut held, false), (&mut at_once, true)] {
         let stream = Request::Stream { filter: "member-join,member-update".to_owned(), immediate };
         assert_eq!(client.ask(2, &stream, 1), [ok(2)]);
     }
-    // The second change hides the first one.
+    // Coalescing replaces the first change with the second.
     let began = Instant::now();
     for (seq, role) in [(3, "web"), (4, "db")] {
         let tags = Some([("role".to_owned(), role.to_owned())].into());
@@ -90,12 +90,12 @@ fn what_happens_to_members_is_held_and_told_together_unless_a_stream_wants_it_at
     let both_were_held = began.elapsed() < Duration::from_millis(900);
     let mut told = held.take_until(|value| value.get("Event").is_some());
     if !both_were_held && told["Members"][0]["Tags"] == json!({"role": "web"}) {
-        // A machine this slow makes two windows of it.
+        // On a machine this slow, the changes fall into two coalescing windows.
         told = held.take_until(|value| value.get("Event").is_some());
     }
     assert_eq!((&told["Event"], told["Members"].as_array().unwrap().len()), (&json!("member-update"), 1));
     assert_eq!(told["Members"][0]["Tags"], json!({"role": "db"}));
-    // What was told is not told again with the next event. (In Serf it is, with every one.)
+    // A delivered event is not repeated with the next event. (Serf repeats it every time.)
     let beta = Agent::start(&["-node=beta", &format!("-join={}", alpha.address("Bind addr"))]);
     let told = held.take_until(|value| value.get("Event").is_some());
     assert_eq!((&told["Event"], &told["Members"][0]["Name"]), (&json!("member-join"), &json!("beta")));
@@ -111,7 +111,7 @@ fn user_events_whose_sender_allows_it_are_held_and_the_newest_of_a_name_is_told(
     let agent = Agent::start(&["-node=alpha"]);
     let mut client = agent.client();
     assert_eq!(client.ask(2, &Request::Stream { filter: "user".to_owned(), immediate: false }, 1), [ok(2)]);
-    // In one piece, so that all three are there within the second that the first is held.
+    // Send them in one write, so that all three arrive during the second for which the first is held.
     let mut bytes = Vec::new();
     for (seq, name, coalesce) in [(3, "deploy", true), (4, "deploy", true), (5, "at once", false)] {
         Request::Event { name: name.to_owned(), payload: None, coalesce }.encode(seq, &mut bytes);
@@ -145,7 +145,7 @@ fn a_monitor_gets_the_backlog_and_what_follows() {
     client.take_until(has(
         "[DEBUG] agent: Requesting user event send: deploy. Coalesced: false. Payload: \"x\"",
     ));
-    assert!(!agent.said().contains("[INFO]"), "the agent's own level is another: {}", agent.said());
+    assert!(!agent.said().contains("[INFO]"), "the agent's own log level is unchanged: {}", agent.said());
 }
 
 #[test]
@@ -192,7 +192,7 @@ fn a_bad_expression_is_answered_and_the_connection_goes_on() {
 #[test]
 fn hostile_bytes_cost_their_connection_and_nothing_else() {
     let agent = Agent::start(&["-node=alpha"]);
-    // Announces of 4 GiB, nesting without end, a key of the wrong type.
+    // Declared lengths of 4 GiB, unbounded nesting, and a key of the wrong type.
     let large_text = [&[0x82, 0xa7][..], b"Command", &[0xdb, 0xff, 0xff, 0xff, 0xff]].concat();
     for bytes in [
         vec![0xdd; 64],
@@ -203,7 +203,7 @@ fn hostile_bytes_cost_their_connection_and_nothing_else() {
     ] {
         let mut client = agent.connect();
         client.send(&bytes);
-        // Some only announce more than is there; for those the end of the client's side decides.
+        // Some inputs only declare more data than they contain. Those fail when the client disconnects.
         drop(client);
     }
     let mut endless = agent.connect();
@@ -227,15 +227,18 @@ fn a_client_that_does_not_read_is_let_go_and_costs_the_others_nothing() {
     let mut seq = 2;
     let deadline = Instant::now() + 2 * DEADLINE;
     while !agent.said().contains("has read nothing for 10s; closing its connection") {
-        assert!(Instant::now() < deadline, "the client was not let go:\n{}", agent.said().len());
+        assert!(Instant::now() < deadline, "the client was not disconnected:\n{}", agent.said().len());
         for _burst in 0..50 {
             seq += 1;
             assert_eq!(busy.ask(seq, &event("load", payload.clone()), 1), [ok(seq)]);
         }
     }
     let drops = agent.said().matches("Dropping ").count();
-    // On a slow machine the client is let go before anything has to be dropped.
-    assert!(drops <= 1, "one line a minute, however many of the {seq} events were dropped: {drops}");
+    // On a slow machine, the client is disconnected before any record has to be dropped.
+    assert!(
+        drops <= 1,
+        "expected one log line per minute, regardless of how many of the {seq} events were dropped: {drops}"
+    );
 }
 
 #[test]
@@ -254,11 +257,14 @@ fn a_client_over_the_limit_is_refused() {
         if client.first() == Some(ok(1)) {
             break;
         }
-        assert!(Instant::now() < deadline, "there is no room although all clients have gone");
+        assert!(
+            Instant::now() < deadline,
+            "new clients are still rejected after all others have disconnected"
+        );
     }
 }
 
-/// More than there is room for: the one that has been silent for longest makes room for who speaks.
+/// At the connection limit, the client that has been silent longest is evicted in favor of an active client.
 #[test]
 fn silent_clients_keep_nobody_out() {
     let agent = Agent::start(&["-node=alpha"]);
@@ -266,7 +272,7 @@ fn silent_clients_keep_nobody_out() {
     let mut silent: Vec<_> = (0..300).map(|_client| agent.connect()).collect();
     let mut late = agent.client();
     assert_eq!(silent[0].until_closed(), Vec::<Value>::new());
-    // Who has spoken stays, and may be silent from then on.
+    // A client that has sent a request is never evicted, even if it is idle afterward.
     for mut client in [first, agent.client()] {
         assert_eq!(client.ask(2, &Request::Stop { stop: 0 }, 1), [ok(2)]);
     }

@@ -1,4 +1,4 @@
-//! What configuration files and a reload do to a running agent.
+//! Configuration files and reloads, on a running agent.
 
 use std::fs;
 use std::io::{Read as _, Write as _};
@@ -10,7 +10,7 @@ use thane_wire::rpc::{Request, error_text};
 
 use crate::harness::{Agent, DEADLINE};
 
-/// A directory that goes away with this.
+/// A temporary directory that is removed on drop.
 struct Directory(PathBuf);
 
 impl Directory {
@@ -29,7 +29,7 @@ impl Directory {
 
 impl Drop for Directory {
     fn drop(&mut self) {
-        // What cannot be removed is left to the system.
+        // Files that cannot be removed are left to the system.
         drop(fs::remove_dir_all(&self.0));
     }
 }
@@ -93,14 +93,14 @@ fn a_reload_replaces_handlers_level_and_tags_and_names_what_needs_a_restart() {
     let stats = agent.client().ask(2, &Request::Stats, 2);
     assert_eq!(stats[1]["tags"], json!({"v": "2"}));
     assert_eq!(stats[1]["event_handlers"], json!({"user:go": handler(&new).split_once('=').unwrap().1}));
-    // What it reloads, it obeys.
+    // The reloaded setting takes effect: the agent now leaves on SIGTERM.
     agent.signal("TERM");
     let (status, output) = agent.wait();
     assert_eq!(status.code(), Some(0), "{output}");
     assert!(output.contains("==> Gracefully shutting down agent...\n"), "{output}");
 }
 
-/// Papercuts 21 and 22: a reload keeps the tags of a tags file, and tags that do not fit never get into it.
+/// A reload keeps the tags from a tags file, and oversized tags are never written to it.
 #[test]
 fn a_tags_file_survives_reloads_and_tags_that_do_not_fit() {
     let directory = Directory::new("tags");
@@ -145,8 +145,8 @@ fn a_key_ring_file_encrypts() {
     Agent::start(&["-node=second", "-encrypt=ZWTL+bgjHyQPhJRKcFe3ccirc2SFHmc/Nw67l8NQfdk=", &join])
         .wait_for("Synced with 1");
     let (status, _output) = Agent::spawn(&["-node=third", &join]).wait();
-    assert_eq!(status.code(), Some(1), "without a key nobody joins");
-    assert_eq!(fs::read_to_string(&file).unwrap(), keys, "nothing changed, nothing is written");
+    assert_eq!(status.code(), Some(1), "an agent without the key cannot join");
+    assert_eq!(fs::read_to_string(&file).unwrap(), keys, "an unchanged file is not rewritten");
 }
 
 #[test]
@@ -154,7 +154,7 @@ fn metrics_go_to_statsd_and_are_served_to_prometheus() {
     let directory = Directory::new("metrics");
     let statsd = std::net::UdpSocket::bind("127.0.0.1:0").unwrap();
     statsd.set_read_timeout(Some(DEADLINE)).unwrap();
-    // Free a moment ago; nobody else here takes ports of this address.
+    // The port was free a moment ago, and no other test uses this address.
     let free = std::net::TcpListener::bind("127.0.0.9:0").unwrap().local_addr().unwrap();
     let text = format!(r#"{{"statsd_addr": "{}", "metrics_addr": "{free}"}}"#, statsd.local_addr().unwrap());
     let file = directory.write("c.json", &text);
@@ -166,7 +166,7 @@ fn metrics_go_to_statsd_and_are_served_to_prometheus() {
         let mut datagram = [0; 2048];
         match statsd.recv(&mut datagram) {
             Ok(bytes) => received.push_str(&String::from_utf8_lossy(&datagram[..bytes])),
-            // A machine that was suspended interrupts what has a time limit.
+            // Suspending the machine interrupts a call that has a timeout.
             Err(error) => assert_eq!(error.kind(), std::io::ErrorKind::Interrupted),
         }
     }
@@ -181,14 +181,14 @@ fn metrics_go_to_statsd_and_are_served_to_prometheus() {
     );
 }
 
-/// Only whole intervals of ten seconds are shown, so this takes about as long.
+/// Only completed ten-second intervals are shown, so this test takes about that long.
 #[test]
 fn sigusr1_writes_the_last_minute_to_standard_error() {
     let directory = Directory::new("usr1");
     let errors = directory.0.join("stderr");
     let agent = Agent::command(&["-event-handler=user=true"]);
     let command_line: Vec<_> = agent.get_args().map(std::ffi::OsStr::to_owned).collect();
-    // The harness keeps standard output; a shell puts the other one into a file.
+    // The harness captures standard output, so use a shell to redirect standard error to a file.
     let mut command = std::process::Command::new("/bin/sh");
     command
         .args(["-c", "exec 2>\"$0\"; exec \"$@\""])
@@ -205,7 +205,7 @@ fn sigusr1_writes_the_last_minute_to_standard_error() {
         "[C] 'serf-agent.serf.events.deploy_now': Count: 1 Sum: 1.000 LastUpdated: ",
         "[S] 'serf-agent.agent.invoke.true': Count: 1 Sum: ",
         "[S] 'serf-agent.memberlist.gossip': Count: ",
-        // How well it feels depends on the machine.
+        // The health score depends on the machine's load.
         "[G] 'serf-agent.memberlist.health.score': ",
     ];
     loop {
@@ -232,7 +232,7 @@ fn the_banner_names_the_cluster_to_discover() {
     );
 }
 
-/// What a key ring file, a tags file and a snapshot have in common: the next start finds what the last one left.
+/// Like a keyring file and a tags file, a snapshot carries state from one run to the next.
 #[test]
 fn a_snapshot_finds_the_cluster_again() {
     let directory = Directory::new("snapshot");

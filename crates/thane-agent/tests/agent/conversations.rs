@@ -1,5 +1,5 @@
-//! Conversations recorded from Serf that need an agent of their own: with a token, with keys, that is about to leave, whose neighbour
-//! comes and goes. See `vectors/README.md`.
+//! Conversations recorded from Serf that each need a dedicated agent: one with a token, one with keys, one that is
+//! about to leave, or one whose peer comes and goes. See `vectors/README.md`.
 
 use std::collections::BTreeMap;
 use std::path::PathBuf;
@@ -14,10 +14,10 @@ use crate::loopback::short_host;
 const K1: &str = "ZWTL+bgjHyQPhJRKcFe3ccirc2SFHmc/Nw67l8NQfdk=";
 const K2: &str = "WbL6oaTPom+7RG7Q/INbJWKy09OLar/Hf2SuOAdoQE4=";
 
-/// The recorded address of beta. Ours have as many characters, so that they can stand in for it in recorded bytes.
+/// Beta's recorded address. Our addresses have the same length, so that they can replace it in the recorded bytes.
 const RECORDED_BETA: &str = "127.0.0.1:7947";
 
-/// The recordings of this file by name, each used once.
+/// This file's recordings, by name. Each is used once.
 struct Recordings(BTreeMap<String, Value>);
 
 impl Recordings {
@@ -31,7 +31,7 @@ impl Recordings {
     }
 }
 
-/// Two agents that know each other, at an address of their own.
+/// Two agents in one cluster, on a dedicated address.
 struct Pair {
     alpha: Agent,
     beta: Agent,
@@ -48,8 +48,8 @@ impl Pair {
         for agent in [&alpha, &beta] {
             agent.wait_until("two members", |said| said.matches("EventMemberJoin: ").count() == 2);
         }
-        // Both joins are held for a second, together or one by one, and are no part of what follows.
-        alpha.wait_until("the event of beta's join", |said| {
+        // Both join events are held for a second, and may arrive together or separately. They are not part of the recording.
+        alpha.wait_until("beta's join event", |said| {
             let (_, after) = said.split_once("EventMemberJoin: beta").unwrap_or_default();
             after.contains("Received event: member-join")
         });
@@ -61,12 +61,12 @@ impl Pair {
         self.replay_with(&recordings.steps(name), name, |_moment| {});
     }
 
-    /// Replays with alpha; `at` is told of each moment: `send N`, or the event that is expected next.
+    /// Replays a conversation with alpha. `at` is called at each step, with `send N` or the name of the next expected event.
     fn replay_with(&self, steps: &[Value], name: &str, at: impl FnMut(&str)) {
         Replay::new(&self.alpha, &self.beta_address).run(steps, name, at);
     }
 
-    /// Waits until alpha holds beta for failed.
+    /// Waits until alpha considers beta failed.
     fn wait_for_failure(&self) {
         self.alpha.wait_for("EventMemberFailed: beta");
     }
@@ -83,7 +83,7 @@ impl Replay {
     }
 
     fn run(&mut self, steps: &[Value], name: &str, mut at: impl FnMut(&str)) {
-        // Answers of one sequence number come first, then its log records.
+        // For each sequence number, the responses come before the log records.
         let mut answers = BTreeMap::<u64, usize>::new();
         for (number, step) in steps.iter().enumerate() {
             at(&format!("send {number}"));
@@ -102,7 +102,7 @@ impl Replay {
         }
     }
 
-    /// Takes values until there are all that are expected; each record of an event when it is due.
+    /// Reads values until all expected values have arrived. Each event record is read when it is due.
     fn expect(
         &mut self,
         expected: &[Value],
@@ -124,7 +124,7 @@ impl Replay {
                 logs.retain(|log| !line.ends_with(log.as_str()));
                 continue;
             }
-            // What is not an answer announces a line of the log.
+            // Any other header introduces a log line.
             if let Some(left) = value["Seq"].as_u64().and_then(|seq| answers.get_mut(&seq)) {
                 if *left == 0 {
                     continue;
@@ -142,7 +142,7 @@ impl Replay {
     }
 }
 
-/// The sequence numbers of requests for the log.
+/// The sequence numbers of the monitor requests.
 fn monitors(bytes: &[u8]) -> Vec<u64> {
     let mut decoder = RequestDecoder::new();
     decoder.push(bytes);
@@ -150,14 +150,14 @@ fn monitors(bytes: &[u8]) -> Vec<u64> {
     requests.filter(|(_, request)| matches!(request, Request::Monitor { .. })).map(|(seq, _)| seq).collect()
 }
 
-/// What is expected but for log lines, and these; counts the answers of sequence numbers that have a monitor.
+/// Splits the expected values into log lines and everything else. Also counts the responses for each sequence number that has a monitor.
 fn without_logs(expected: &[Value], answers: &mut BTreeMap<u64, usize>) -> (Vec<Value>, Vec<String>) {
     let (mut values, mut logs) = (Vec::<Value>::new(), Vec::new());
     for value in expected {
         match value["Log"].as_str() {
             Some(line) => {
                 logs.push(line.to_owned());
-                // The header of the record.
+                // Remove the record's header too.
                 values.pop();
             }
             None => values.push(value.clone()),
@@ -169,7 +169,7 @@ fn without_logs(expected: &[Value], answers: &mut BTreeMap<u64, usize>) -> (Vec<
     (values, logs)
 }
 
-/// The value without what differs from run to run.
+/// Strips the parts of a value that vary between runs.
 fn steady(mut value: Value) -> Value {
     if let Some(ltime) = value.get_mut("LTime") {
         *ltime = Value::Null;
@@ -186,13 +186,13 @@ fn steady(mut value: Value) -> Value {
             member["Addr"] = addr.into();
         }
     }
-    // Serf 0.10.1 and newer ones differ in their first letter.
+    // Serf 0.10.1 and later versions capitalize the first letter differently.
     if let Some(messages) = value.get_mut("Messages").and_then(Value::as_object_mut) {
         for message in messages.values_mut() {
             *message = message.as_str().unwrap().to_lowercase().into();
         }
     }
-    // How a name cannot be resolved depends on the machine, and its ports on the run.
+    // Resolver errors depend on the machine, and port numbers vary between runs.
     if let Some(error) = value["Error"].as_str()
         && let Some((before, reason)) = error.split_once("Failed to resolve ")
     {
@@ -202,7 +202,7 @@ fn steady(mut value: Value) -> Value {
     value
 }
 
-/// Tells how many recordings gave the same, for the table of `cargo xtask compat`.
+/// Prints the number of matching recordings, for the table of `cargo xtask compat`.
 fn tell(what: &str, same: usize, listed: usize) {
     eprintln!("compat: RPC conversations, {what} | cases={} same={same} listed={listed}", same + listed);
 }
@@ -225,7 +225,7 @@ fn an_agent_with_a_token_lets_in_who_has_it() {
     for name in same {
         Replay::new(&alpha, RECORDED_BETA).run(&recordings.steps(name), name, |_moment| {});
     }
-    // Differs from Serf, which refuses the body once more as if it were a request.
+    // Differs from Serf, which also rejects the body as if it were a second request.
     let name = "auth_required_command_with_body";
     let mut steps = recordings.steps(name);
     let refusals = steps[3]["expect"].as_array_mut().unwrap();
@@ -255,7 +255,7 @@ fn two_agents_answer_as_recorded() {
     for name in same {
         pair.replay(&recordings, name);
     }
-    // Differs from Serf, which closes the connection at bytes where it expects text.
+    // Differs from Serf, which closes the connection if it gets binary data where it expects a string.
     for (name, seq) in [("edge_bin_for_string", 2), ("edge_str_bin", 3)] {
         let mut steps = recordings.steps(name);
         assert_eq!(steps.pop(), Some(json!({"closed": true})));
@@ -263,7 +263,7 @@ fn two_agents_answer_as_recorded() {
         replay.run(&steps, name, |_moment| {});
         assert_eq!(replay.client.take(1), [json!({"Error": "", "Seq": seq})], "{name}");
     }
-    // Differs from Serf, which closes the connection without a word.
+    // Differs from Serf, which closes the connection without a response.
     let mut steps = recordings.steps("members_filtered_bad_regex");
     assert_eq!(steps.pop(), Some(json!({"closed": true})));
     let mut replay = Replay::new(&pair.alpha, &pair.beta_address);
@@ -278,7 +278,7 @@ fn two_agents_answer_as_recorded() {
 fn an_ipv6_address_has_sixteen_bytes() {
     let six = Agent::start(&["-node=six", "-bind=[::1]:0"]);
     let mut steps = Recordings::load().steps("members_ipv6");
-    // Its port is the run's own.
+    // The port varies between runs.
     let port: u64 = six.address("Bind addr").rsplit(':').next().unwrap().parse().unwrap();
     steps[3]["expect"][1]["Members"][0]["Port"] = port.into();
     Replay::new(&six, RECORDED_BETA).run(&steps, "members_ipv6", |_moment| {});
@@ -295,11 +295,11 @@ fn a_query_lasts_as_long_as_the_profile_says() {
         if moment == last_send {
             began = Instant::now();
         } else if moment == format!("send {}", steps.len() - 5) {
-            // The answer is to come too late.
+            // Delay the response until after the deadline.
             std::thread::sleep(Duration::from_millis(310));
         }
     });
-    assert!(began.elapsed() >= Duration::from_millis(3200), "it ended after {:?}", began.elapsed());
+    assert!(began.elapsed() >= Duration::from_millis(3200), "the query ended after {:?}", began.elapsed());
     tell("the default timeout", 1, 0);
 }
 
@@ -324,7 +324,7 @@ fn leaving_agents_answer_as_recorded() {
     Replay::new(&pair.beta, RECORDED_BETA).run(&recordings.steps("leave"), "leave", |_moment| {});
     assert_eq!(pair.beta.wait().0.code(), Some(0));
 
-    // With this profile a leave takes some five seconds, and what is to happen meanwhile does so on a busy machine, too.
+    // With this profile a leave takes about five seconds, which is enough for the concurrent steps even on a busy machine.
     let slow_leave = ["-profile=wan"];
     let pair = Pair::start(&slow_leave, &slow_leave);
     pair.replay_with(&recordings.steps("commands_while_leaving"), "commands_while_leaving", |moment| {
@@ -347,7 +347,7 @@ fn leaving_agents_answer_as_recorded() {
     tell("leaving", 3, 1);
 }
 
-/// The steps with only what is told of one member. Differs from Serf, which tells updates of others again and again.
+/// Keeps only the events about one member. Differs from Serf, which keeps repeating updates about other members.
 fn only_of(member: &str, mut steps: Vec<Value>) -> Vec<Value> {
     for step in &mut steps {
         let Some(expected) = step["expect"].as_array_mut() else { continue };
@@ -403,7 +403,7 @@ fn members_that_come_and_go_are_told_as_recorded() {
     tell("members that come and go", 0, 2);
 }
 
-/// A folder that goes with the test.
+/// A temporary directory that is removed on drop.
 struct Folder(PathBuf);
 
 impl Folder {
@@ -430,7 +430,7 @@ fn keys_are_managed_as_recorded() {
     let mut pair = Pair::start(&[&ring], &[&beta]);
     pair.replay(&recordings, "keys_rotation");
 
-    // Differs from Serf, which uses a key that one member lacks, and cuts that one off.
+    // Differs from Serf, which switches to a key even if one member does not have it, and so cuts that member off.
     let steps = recordings.steps("keys_errors");
     let (cut_off, rest) = steps.split_at(6);
     let mut replay = Replay::new(&pair.alpha, &pair.beta_address);
@@ -441,7 +441,7 @@ fn keys_are_managed_as_recorded() {
         assert_eq!(header["Error"], error, "{body}");
         assert_eq!(body["Messages"]["beta"], "requested key is not in the keyring", "{body}");
     }
-    // From there on the recorded beta is cut off.
+    // From this point on, beta is cut off in the recording.
     pair.beta.kill();
     pair.wait_for_failure();
     replay.run(rest, "keys_errors", |_moment| {});

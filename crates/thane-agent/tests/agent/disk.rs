@@ -1,4 +1,4 @@
-//! Files that an agent keeps: on a disk that takes nothing, and when the agent is killed.
+//! The agent's files, when the disk is full and when the agent is killed.
 
 use std::fs;
 use std::path::PathBuf;
@@ -12,7 +12,7 @@ use crate::harness::{Agent, DEADLINE};
 
 const KEYS: [&str; 2] = ["MDEyMzQ1Njc4OWFiY2RlZg==", "ZmVkY2JhOTg3NjU0MzIxMA=="];
 
-/// A directory of the test's own, removed at its end.
+/// A temporary directory that is removed on drop.
 struct Directory(PathBuf);
 
 impl Directory {
@@ -34,7 +34,7 @@ impl Drop for Directory {
     }
 }
 
-/// What sets one tag.
+/// Builds a request that sets one tag.
 fn set(key: &str, value: &str) -> Request {
     Request::Tags { tags: Some([(key.to_owned(), value.to_owned())].into()), delete: None }
 }
@@ -43,7 +43,7 @@ fn count(text: &str, part: &str) -> usize {
     text.matches(part).count()
 }
 
-/// An agent that may not make any file longer than it is, as on a full disk. `release` makes room.
+/// An agent that cannot grow any file, as on a full disk. `release` lifts the limit.
 #[cfg(target_os = "linux")]
 struct OnFullDisk(Agent);
 
@@ -68,8 +68,8 @@ impl OnFullDisk {
     }
 }
 
-/// Whatever cannot be written is told once, with what to do, and once when it is over; requests that need the disk are refused as
-/// by Serf; the agent goes on, and what was saved before stays.
+/// Each write failure is logged once with a remedy, and so is the recovery. Requests that need the disk are rejected,
+/// as in Serf. The agent keeps running, and previously saved data is preserved.
 #[cfg(target_os = "linux")]
 #[test]
 fn a_full_disk_costs_one_line_a_file_and_nothing_that_was_saved() {
@@ -106,10 +106,10 @@ fn a_full_disk_costs_one_line_a_file_and_nothing_that_was_saved() {
         "[ERR] serf: Failed to write keyring file: open {ring}: file too large; free some disk space"
     );
     agent.0.wait_for(&told_ring);
-    // As in Serf the key is in use: without it the agent would be locked out by the next step.
+    // As in Serf, the key is installed anyway. Otherwise the next step would lock the agent out.
     let list = client.ask(5, &Request::ListKeys, 2);
     assert_eq!(list[1]["Keys"].as_object().unwrap().len(), 2, "{list:?}");
-    assert_eq!(contents(), before, "what was saved stays");
+    assert_eq!(contents(), before, "previously saved data is preserved");
 
     agent.release();
     agent.0.wait_for(&format!("the snapshot {snapshot} is writable again"));
@@ -123,10 +123,14 @@ fn a_full_disk_costs_one_line_a_file_and_nothing_that_was_saved() {
     assert!(KEYS.iter().all(|key| ring_now.contains(key)), "{ring_now}");
     assert_eq!(tags_now, "{\n  \"a\": \"1\",\n  \"b\": \"2\"\n}");
     let said = agent.0.said();
-    assert_eq!((count(&said, &told), count(&said, &told_ring)), (1, 1), "each is told once:\n{said}");
+    assert_eq!(
+        (count(&said, &told), count(&said, &told_ring)),
+        (1, 1),
+        "each problem is logged once:\n{said}"
+    );
 }
 
-/// Paths that lead to no file: the start says which and why, and nothing is left running.
+/// If a path is unusable, startup fails with the path and the reason, and nothing is left running.
 #[test]
 fn files_that_cannot_be_used_are_named_at_the_start() {
     let directory = Directory::new("unusable");
@@ -145,7 +149,7 @@ fn files_that_cannot_be_used_are_named_at_the_start() {
     }
 }
 
-/// Which would overwrite each other's.
+/// Two agents that shared a file would overwrite each other's data.
 #[test]
 fn two_agents_do_not_get_one_file() {
     let directory = Directory::new("shared");
@@ -160,13 +164,13 @@ fn two_agents_do_not_get_one_file() {
             format!("{path} is in use by another agent or node on this machine; give each its own file");
         assert!(said.contains(&reason), "{said}");
     }
-    // However an agent ends, the next one gets its files.
+    // However an agent exits, the next agent can claim its files.
     first.signal("KILL");
     first.wait();
     Agent::start(&["-node=first", &flags[0], &flags[1]]);
 }
 
-/// Killed at any moment, an agent leaves the tags that it has said are set, or those that it was about to set.
+/// No matter when an agent is killed, the file holds either the last confirmed tags or the tags that were being set.
 #[test]
 fn a_tags_file_is_replaced_whole_even_by_an_agent_that_is_killed() {
     let directory = Directory::new("killed");
@@ -180,7 +184,7 @@ fn a_tags_file_is_replaced_whole_even_by_an_agent_that_is_killed() {
             let pad = pad.clone();
             move || {
                 let mut answered = last;
-                // Until the agent is gone.
+                // Keep setting tags until the agent is killed.
                 for step in last + 1.. {
                     let tags = [("step".to_owned(), step.to_string()), ("pad".to_owned(), pad.clone())];
                     let mut bytes = Vec::new();
@@ -195,7 +199,7 @@ fn a_tags_file_is_replaced_whole_even_by_an_agent_that_is_killed() {
                 answered
             }
         });
-        // Once it has begun, at another moment in each round.
+        // Kill the agent after it has started writing, at a different moment in each round.
         let begun = std::time::Instant::now();
         while step_in(&path).is_none_or(|step| step <= last) {
             assert!(begun.elapsed() < DEADLINE, "no tags were set");
@@ -206,19 +210,22 @@ fn a_tags_file_is_replaced_whole_even_by_an_agent_that_is_killed() {
         let answered = answered.join().unwrap();
         let step = step_in(&path).unwrap();
         assert!(fs::read_to_string(&path).unwrap().contains(&pad));
-        assert!(step == answered || step == answered + 1, "{step} in the file, {answered} answered");
+        assert!(
+            step == answered || step == answered + 1,
+            "the file has step {step}, but {answered} were confirmed"
+        );
         last = step;
     }
 }
 
-/// The step that a tags file was written in; `None` before there is one. What is there is always whole.
+/// Returns the step that wrote the tags file, or `None` if there is no file yet. The file must always be complete.
 fn step_in(path: &str) -> Option<u64> {
     let text = fs::read_to_string(path).ok()?;
     let tags: serde_json::Value = serde_json::from_str(&text).unwrap();
     Some(tags["step"].as_str().unwrap().parse().unwrap())
 }
 
-/// The lines that Serf's users look for after a restart.
+/// Checks the log lines that Serf users look for after a restart.
 #[test]
 fn a_restart_with_a_snapshot_is_told_in_serfs_words() {
     let directory = Directory::new("rejoin");
@@ -237,7 +244,7 @@ fn a_restart_with_a_snapshot_is_told_in_serfs_words() {
     ] {
         b.wait_for(&line);
     }
-    // Without anybody there.
+    // Restart again, this time with no other member running.
     drop((a, b));
     let b = Agent::start(&["-node=b", &snapshot, "-rejoin"]);
     b.wait_for("[WARN] serf: Failed to re-join any previously known node");

@@ -1,4 +1,4 @@
-//! Members that an agent finds by DNS names (SF-305).
+//! Discovery of members through DNS names (SF-305).
 
 use crate::dns_server::{DnsServer, Record};
 use crate::harness::Agent;
@@ -25,7 +25,7 @@ fn sf_305_retry_join_looks_its_names_up_anew_and_heals_by_them() {
     c.wait_for("Join completed. Synced with 1 initial agents");
     c.wait_for("EventMemberJoin: a 127.0.0.1");
 
-    // The cluster comes up elsewhere while this agent is alone.
+    // The cluster restarts at a different address while this agent is alone.
     drop(a);
     let b = Agent::start(&["-node=b"]);
     dns.set("_serf._tcp.test", [Record::service("here.test", port(&b))]);

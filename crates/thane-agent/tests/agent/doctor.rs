@@ -1,4 +1,4 @@
-//! Findings of `thane doctor` about the agent that it asks: handler scripts, files, keys, and a restart.
+//! The findings of `thane doctor` about the queried agent: handler scripts, files, keys, and restarts.
 
 use std::fs;
 use std::time::Instant;
@@ -6,17 +6,17 @@ use std::time::Instant;
 use crate::harness::{Agent, DEADLINE};
 use crate::topics::{agent, thane};
 
-/// Asks until the report has all of this; gives it.
+/// Polls until the report contains all of these strings, and returns it.
 fn report(agent: &Agent, wanted: &[&str]) -> String {
     let until = Instant::now() + DEADLINE;
     loop {
         let report = thane(agent, &["doctor"]).1;
-        // Where the lines of a terminal end says nothing.
+        // Ignore line wrapping, which depends on the terminal.
         let words = report.split_whitespace().collect::<Vec<_>>().join(" ");
         if wanted.iter().all(|wanted| words.contains(wanted)) {
             return words;
         }
-        assert!(Instant::now() < until, "{wanted:?} did not come in:\n{report}");
+        assert!(Instant::now() < until, "{wanted:?} never appeared in:\n{report}");
         std::thread::sleep(std::time::Duration::from_millis(50));
     }
 }
@@ -35,7 +35,7 @@ fn a_script_that_fails_and_files_that_cannot_be_written_are_told() {
     ];
     let agent = agent("alone", None, &flags.each_ref().map(String::as_str));
     assert!(!thane(&agent, &["doctor"]).1.contains("written"));
-    // As when a volume goes away.
+    // Simulate a volume that disappears.
     fs::remove_dir_all(&folder).unwrap();
     assert!(thane(&agent, &["event", "deploy"]).0 && thane(&agent, &["event", "other"]).0);
     thane(&agent, &["keys", "-install=T9jncgl9mbLus+baTTa7q7nPSUrXwbDi2dhbtqir37s="]);
@@ -53,7 +53,7 @@ fn a_script_that_fails_and_files_that_cannot_be_written_are_told() {
     assert!(!report.contains("handler 'true'"), "{report}");
 }
 
-/// It missed a change of keys, or was given the key of another cluster.
+/// The agent missed a key rotation, or was given another cluster's key.
 #[test]
 fn a_wrong_key_is_no_matter_of_the_network() {
     let first = agent("first", None, &["-encrypt=cg8StVXbQJ0gPvMd9o7yrg=="]);

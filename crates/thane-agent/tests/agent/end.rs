@@ -1,4 +1,4 @@
-//! How an agent ends: signals, leaves over RPC, exit codes.
+//! Agent shutdown: signals, leaves over RPC, and exit codes.
 
 use serde_json::json;
 use thane::recording::{End, Recording};
@@ -6,7 +6,7 @@ use thane_wire::rpc::Request;
 
 use crate::harness::Agent;
 
-/// With this profile a leave takes some five seconds, and what is to happen meanwhile does so on a busy machine, too.
+/// With this profile a leave takes about five seconds, which is enough for the concurrent steps even on a busy machine.
 const SLOW_LEAVE: &str = "-profile=wan";
 
 #[test]
@@ -115,7 +115,7 @@ fn a_leave_goes_on_when_its_client_has_gone_and_joins_are_refused_meanwhile() {
     assert_eq!(status.code(), Some(0), "{output}");
 }
 
-/// Whoever quits an agent wants to see what it did: the recording is whole.
+/// Operators often quit an agent to see what it did, so the recording must be complete.
 #[test]
 fn an_agent_that_quits_ends_its_recording_first() {
     let path = std::env::temp_dir().join(format!("thane-quit-{}", std::process::id()));
@@ -131,12 +131,13 @@ fn an_agent_that_quits_ends_its_recording_first() {
     assert_eq!(recording.end(), Some(End::Stopped));
 }
 
-/// Containers that share a host name, and machines cloned from one image: supervisors start again what ends with another code than 0.
+/// Name conflicts are common among containers that share a host name and machines cloned from one image. The exit code
+/// must be nonzero, so that a supervisor restarts the agent.
 #[test]
 fn whoever_has_the_name_of_another_member_ends_with_1_and_says_what_to_do() {
     let first = Agent::start(&["-node=box"]);
     let join = format!("-join={}", first.address("Bind addr"));
-    // It votes for the one that it knows.
+    // The witness votes for the agent that it already knows.
     let _witness = Agent::start(&["-node=witness", &join]);
     first.wait_for("EventMemberJoin: witness");
     let second = Agent::start(&["-node=box", &join]);

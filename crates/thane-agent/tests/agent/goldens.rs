@@ -1,8 +1,7 @@
-//! Runs of Serf's agent, repeated with Thane: see `vectors/README.md`.
+//! Replays recorded runs of Serf's agent with Thane. See `vectors/README.md`.
 //!
-//! What the agent says of its own accord must be there line by line and in the order of the recording. A line may go on
-//! with what to do about it, and others may follow or stand between: they are ours. Log lines come in an order of
-//! their own, since several things happen at once; each must be there.
+//! Every line that Serf's agent printed directly must appear, in the recorded order. Thane may append a remedy to a line, and may add
+//! lines. Every recorded log line must appear too, but in any order, since several things happen concurrently.
 
 use std::fs;
 use std::net::TcpListener;
@@ -19,20 +18,20 @@ use serde_json::Value;
 use crate::harness::{Agent, DEADLINE};
 use crate::own_host::{self, OwnHost};
 
-/// A recording that Thane answers differently on purpose; each is in COMPATIBILITY.md.
+/// A recording from which Thane differs on purpose. Each is listed in COMPATIBILITY.md.
 struct Different {
     name: &'static str,
     why: &'static str,
-    /// What of each difference must be told, in their order; there are no others.
+    /// A substring of each expected difference, in order. No other differences are allowed.
     differences: &'static [&'static str],
-    /// What the output contains.
+    /// Text that the output must contain.
     says: &'static str,
 }
 
 const DIFFERENT: &[Different] = &[
     Different {
         name: "cfg_compression",
-        why: "enable_compression in a file is honoured",
+        why: "enable_compression in a file is honored",
         differences: &["\"    Message Compression Enabled: true\" is missing"],
         says: "    Message Compression Enabled: false",
     },
@@ -44,19 +43,19 @@ const DIFFERENT: &[Different] = &[
     },
     Different {
         name: "cfg_mdns",
-        why: "the key mdns is that of the newest Serf",
+        why: "the mdns key comes from the latest Serf",
         differences: &["comes up: true"],
         says: "                   mDNS cluster: x",
     },
     Different {
         name: "cfg_msgpack_key",
-        why: "MsgpackUseNewTimeFormat is a key of the newest Serf",
+        why: "MsgpackUseNewTimeFormat comes from the latest Serf",
         differences: &["comes up: true"],
         says: "agent: shutdown complete",
     },
     Different {
         name: "cfg_event_limit_9k",
-        why: "an event that fits no packet is refused",
+        why: "an event that does not fit into a packet is rejected",
         differences: &[
             "Error sending event: the encoded message has 9031 bytes, but a packet holds only 1395",
         ],
@@ -64,7 +63,7 @@ const DIFFERENT: &[Different] = &[
     },
     Different {
         name: "tagsfile_toobig",
-        why: "tags that do not fit never get into the file",
+        why: "oversized tags are never written to the file",
         differences: &["t.json has mode None and None"],
         says: "agent: shutdown complete",
     },
@@ -92,7 +91,7 @@ const DIFFERENT: &[Different] = &[
     },
     Different {
         name: "bind_port0",
-        why: "the banner shows the port that was found, another one each time",
+        why: "the banner shows the bound port, which differs on each run",
         differences: &["serfhost 127.0.0.1:", "Bind addr: '127.0.0.1:0'\" is missing"],
         says: "Bind addr: '127.0.0.1:",
     },
@@ -116,19 +115,19 @@ const DIFFERENT: &[Different] = &[
     },
     Different {
         name: "sig_usr1",
-        why: "an agent's own announcement is no message that it received",
+        why: "an agent does not count its own announcement as a received message",
         differences: &["\"[C] 'serf-agent.memberlist.msg.alive': Count: \" is missing on standard error"],
         says: "agent: shutdown complete",
     },
     Different {
         name: "cfg_trailing_garbage",
-        why: "what follows the end of a file may be a setting, an encryption key above all",
+        why: "trailing data in a file may contain a setting, such as an encryption key",
         differences: &["comes up: false"],
         says: "invalid character 'g' after top-level value; at ",
     },
     Different {
         name: "syslog_none",
-        why: "an agent goes on without a system log, and says so",
+        why: "an agent without syslog prints a warning and keeps running",
         differences: &["comes up: true"],
         says: "==> Warning: no syslog daemon is listening at /dev/log",
     },
@@ -141,33 +140,33 @@ const DIFFERENT: &[Different] = &[
 ];
 
 impl Different {
-    /// What of the outcome is not as listed.
+    /// Describes how the outcome deviates from the listed differences, if it does.
     fn missed(&self, outcome: &Outcome) -> Option<&'static str> {
         let found = &outcome.differences;
         if found.is_empty() {
-            Some("is as recorded: take it off the list")
+            Some("matches the recording; remove it from the list")
         } else if found.len() != self.differences.len()
             || !found.iter().zip(self.differences).all(|(found, listed)| found.contains(listed))
         {
-            Some("differs in another way than listed")
+            Some("differs, but not in the listed way")
         } else if !outcome.output.contains(self.says) {
-            Some("does not say what is listed")
+            Some("does not print the listed text")
         } else {
             None
         }
     }
 }
 
-/// Lines of the log that need not be there, or not at that moment.
+/// Log lines that may be absent, or may appear at a different time.
 const VOLATILE: &[&str] = &["Received event", "Serf shutdown detected", "EventMemberUpdate", "script output"];
 
-/// The line that ends the start.
+/// The line that marks the end of startup.
 const IS_UP: &str = "==> Log data will now stream in as it occurs:";
 
-/// How many agents run at a time.
+/// The number of agents that run concurrently.
 const AT_A_TIME: usize = 6;
 
-/// How long a file may take to become as recorded, or to differ as listed.
+/// Maximum time for a file to reach its expected contents.
 const FILE_PATIENCE: Duration = Duration::from_secs(10);
 
 #[test]
@@ -215,20 +214,20 @@ fn agents_do_what_serfs_did() {
     let same = cases - listed - left_out;
     if left_out > 0 {
         eprintln!(
-            "this machine makes no namespaces with interfaces: {left_out} recordings were not replayed"
+            "this machine cannot create network namespaces with interfaces, so {left_out} recordings were skipped"
         );
     }
     eprintln!("compat: agent start and signals | cases={cases} same={same} listed={listed}");
 }
 
-/// How a recording went.
+/// The result of replaying a recording.
 struct Outcome {
-    /// What was not as recorded, in the order of the run.
+    /// The differences from the recording, in the order in which they occurred.
     differences: Vec<String>,
     output: String,
 }
 
-/// Repeats one recording; `listed` are the differences that are meant.
+/// Replays one recording. `listed` holds the intended differences.
 fn replay(golden: &Value, own_host: Option<OwnHost>, listed: &'static [&'static str]) -> Outcome {
     let on = own_host.filter(|_host| golden["host"].is_string());
     let host = Host::new(golden["name"].as_str().unwrap(), on, listed);
@@ -248,13 +247,13 @@ fn replay(golden: &Value, own_host: Option<OwnHost>, listed: &'static [&'static 
             differences.extend(host.step(&agent, step).err());
         }
         if stopped_with.is_some() {
-            // What is to be seen only after a while, such as a join that is tried again.
+            // Wait for output that appears only after a delay, such as a join retry.
             let mut awaited = log_lines(expected);
             awaited.retain(|line| {
                 let missing = format!("{line:?} is missing");
                 line.contains("oin") && !listed.iter().any(|listed| missing.contains(listed))
             });
-            agent.wait_until("what was recorded", |output| {
+            agent.wait_until("the recorded output", |output| {
                 let output = host.seen(output);
                 awaited.iter().all(|line| output.contains(line))
             });
@@ -284,7 +283,7 @@ fn replay(golden: &Value, own_host: Option<OwnHost>, listed: &'static [&'static 
     Outcome { differences, output }
 }
 
-/// Lines that should be in the output.
+/// Returns the expected lines that are missing from the output.
 fn missing_lines(expected: &str, output: &str) -> Vec<String> {
     let mut missing = Vec::new();
     let mut rest: Vec<&str> = output.lines().collect();
@@ -299,26 +298,26 @@ fn missing_lines(expected: &str, output: &str) -> Vec<String> {
     missing
 }
 
-/// What the agent says itself, up to the usage text, which is in our own words.
+/// Returns the lines that the agent prints directly, up to the usage text, whose wording is Thane's own.
 fn own_lines(expected: &str) -> Vec<&str> {
     let is_log = |line: &str| ["    [", "\t", ", "].iter().any(|start| line.starts_with(start));
     let lines = expected.lines().filter(|line| !line.is_empty() && !is_log(line));
     lines.map(|line| line.split("<usage text").next().unwrap_or_default()).collect()
 }
 
-/// The log lines that must be there.
+/// Returns the log lines that must appear.
 fn log_lines(expected: &str) -> Vec<&str> {
     let lines = expected.lines().filter(|line| line.starts_with("    ["));
     lines.filter(|line| !VOLATILE.iter().any(|volatile| line.contains(volatile))).collect()
 }
 
-/// What stands for Serf's host: a directory, and a loopback address of its own or a host of its own, so that all can use
-/// Serf's ports.
+/// A stand-in for Serf's host: a directory, plus a dedicated loopback address or network namespace, so that every agent
+/// can use Serf's ports.
 struct Host {
     directory: PathBuf,
     address: String,
     own: Option<OwnHost>,
-    /// The differences that are meant.
+    /// The intended differences.
     listed: &'static [&'static str],
 }
 
@@ -352,7 +351,7 @@ impl Host {
         Agent::run(command)
     }
 
-    /// What the agent wrote to standard error.
+    /// Returns the agent's standard error.
     fn complaints(&self) -> String {
         fs::read_to_string(self.directory.join("standard-error")).unwrap_or_default()
     }
@@ -365,12 +364,12 @@ impl Host {
         }
     }
 
-    /// A text with our address in place of Serf's.
+    /// Replaces Serf's address with ours.
     fn ours(&self, text: &str) -> String {
         text.replace("127.0.0.1", &self.address)
     }
 
-    /// The output as it would be on Serf's host: its name and address, and no times.
+    /// Normalizes the output to match Serf's host: its name and address, and no timestamps.
     fn seen(&self, output: &str) -> String {
         let name = fs::read_to_string("/proc/sys/kernel/hostname").unwrap();
         let mut text = String::new();
@@ -403,7 +402,7 @@ impl Host {
         } else {
             let argv =
                 step["cli"].as_array().unwrap().iter().skip(1).map(|argument| argument.as_str().unwrap());
-            // On a busy machine an answer takes longer than Serf's did.
+            // On a busy machine, a response takes longer than it did in the recording.
             let argv =
                 argv.map(|argument| if argument == "-timeout=300ms" { "-timeout=3s" } else { argument });
             let mut command = match self.own {
@@ -432,7 +431,7 @@ impl Host {
         Ok(())
     }
 
-    /// Sends a signal and waits for what it does.
+    /// Sends a signal, and waits for its effect.
     fn signal(&self, agent: &Agent, signal: &str) {
         match signal {
             "HUP" if agent.said().contains("==> Caught signal: interrupt") => agent.signal(signal),
@@ -443,9 +442,9 @@ impl Host {
                         || output.contains("==> Failed to reload configs")
                 });
             }
-            // Nothing is known before the first interval is over.
+            // There are no metrics until the first interval is complete.
             "USR1" => {
-                // What the node counts itself is read from time to time, so it may come an interval later.
+                // The node's own counters are sampled periodically, so they may appear one interval later.
                 let all = ["serf.member.join'", "memberlist.gossip'"];
                 let deadline = Instant::now() + 2 * DEADLINE;
                 while !all.iter().all(|name| self.complaints().contains(name)) {
@@ -463,7 +462,7 @@ impl Host {
         }
     }
 
-    /// Waits until a file is as recorded, or until it differs as listed.
+    /// Waits until a file matches the recording, or differs in the listed way.
     fn check_file(&self, name: &str, step: &Value) -> Result<(), String> {
         let path = self.directory.join(name);
         let deadline = Instant::now() + FILE_PATIENCE;
@@ -476,7 +475,7 @@ impl Host {
             let found = format!("{name} has mode {mode:?} and {content:?}");
             let is_listed = self.listed.iter().any(|listed| found.contains(listed));
             let is_late = Instant::now() >= deadline;
-            // A file that is to differ may be as recorded on its way there.
+            // A file that is expected to differ may match the recording temporarily.
             if is_same && (self.listed.is_empty() || is_late) {
                 return Ok(());
             }
@@ -488,7 +487,7 @@ impl Host {
     }
 }
 
-/// Words separated by one space, and tags in one order: Serf shows them in any.
+/// Normalizes whitespace and sorts tags, which Serf prints in random order.
 fn words(text: &str) -> String {
     let sorted = |word: &str| {
         // A trailing comma is punctuation, not a list.
@@ -502,7 +501,7 @@ fn words(text: &str) -> String {
     text.split_whitespace().map(sorted).collect::<Vec<_>>().join(" ")
 }
 
-/// The part of the stats that does not differ from run to run.
+/// Returns the part of the stats that does not vary between runs.
 fn handlers_of(stats: &str) -> String {
     let from = stats.find("event_handlers:").unwrap();
     stats[from..stats.find("runtime:").unwrap()].trim().to_owned()
@@ -510,7 +509,7 @@ fn handlers_of(stats: &str) -> String {
 
 impl Drop for Host {
     fn drop(&mut self) {
-        // What cannot be removed is left to the system.
+        // Files that cannot be removed are left to the system.
         drop(fs::remove_dir_all(&self.directory));
     }
 }

@@ -1,4 +1,4 @@
-//! What Serf's agent was recorded to do with event handlers, done again with Thane's: see `vectors/README.md`.
+//! Replays recordings of Serf's event handlers with Thane's agent. See `vectors/README.md`.
 
 use std::collections::BTreeMap;
 use std::fs;
@@ -48,7 +48,7 @@ fn recorded() -> Recorded {
     serde_json::from_str(include_str!("vectors/handlers.json")).unwrap()
 }
 
-/// A folder of the test's own, removed with what is in it.
+/// A temporary directory that is removed on drop.
 struct Folder(PathBuf);
 
 impl Folder {
@@ -70,22 +70,22 @@ impl Drop for Folder {
     }
 }
 
-/// Scripts at a time.
+/// The number of cases that run concurrently.
 const AT_ONCE: usize = 4;
 
-/// What Thane does otherwise on purpose.
+/// An intentional difference from Serf.
 enum Differs {
-    /// Handlers run at the same time: each in its own order.
+    /// Handlers run concurrently, and each sees its events in order.
     Lanes,
-    /// A job in the background is not waited for.
+    /// The agent does not wait for a background job.
     JobGoesOn,
-    /// A query is answered while the script of another handler runs.
+    /// A query gets its response while another handler's script is running.
     NotHeldUp,
-    /// The handler that is done first answers, not the first one in the configuration.
+    /// The response comes from the handler that finishes first, not from the first one in the configuration.
     FirstDone,
-    /// Output that was cut is told of.
+    /// Truncated output is reported.
     TruncationTold,
-    /// An RPC client hears of a query while its handler runs: there is a test for it beside this one.
+    /// An RPC client receives a query while its handler is running. A separate test covers this.
     StreamFirst,
 }
 
@@ -124,7 +124,7 @@ fn handlers_do_what_serfs_were_recorded_to_do() {
     eprintln!("compat: agent event handlers | cases={cases} same={} listed={listed}", cases - listed);
 }
 
-/// What came of a case.
+/// The result of replaying a case.
 struct Replay {
     stdouts: Vec<String>,
     files: BTreeMap<String, String>,
@@ -142,7 +142,7 @@ impl Replay {
         }
         command.current_dir(&folder.0);
         let agent = Agent::run(command);
-        // Each was given its first command when the start had been told to the handlers.
+        // In the recordings, the first command was sent after the handlers had received the initial join.
         agent.wait_for("Received event: member-join");
         let rpc = agent.address("RPC addr");
         let stdouts: Vec<String> = case.actions.iter().map(|action| act(action, &rpc, &case.name)).collect();
@@ -155,7 +155,7 @@ impl Replay {
         let differs = differs(&case.name);
         let enough = |log: &[String]| match differs {
             Some(Differs::StreamFirst) => true,
-            // The answer that is not late has no line of its own.
+            // The response is not late here, so that log line is missing.
             Some(Differs::NotHeldUp | Differs::JobGoesOn) => log.len() + 1 >= wanted,
             Some(Differs::TruncationTold) => log.len() > wanted,
             _ => log.len() >= wanted,
@@ -173,7 +173,7 @@ impl Replay {
             }
             thread::sleep(Duration::from_millis(10));
         };
-        // The lines of one message come one by one; at the end all are there.
+        // The lines of a multi-line message arrive one by one, so read the log again at the end.
         agent.signal("TERM");
         let (_status, said) = agent.wait();
         Self { stdouts, files, log: told(&said) }
@@ -204,7 +204,7 @@ impl Replay {
                 expected.retain(|line| !line.contains("slow, execution exceeding"));
             }
             Some(Differs::Lanes) => {
-                // What is left of a line without its time.
+                // Strip the timestamp.
                 let letters: String =
                     self.files["log"].lines().filter_map(|line| line.chars().next()).collect();
                 assert_eq!(letters.replace('C', ""), "ABAB", "each lane keeps its order");
@@ -237,17 +237,17 @@ impl Replay {
     }
 }
 
-/// Whether it depends on the machine that a script was found slow. A script is for certain if it sleeps for longer than the
-/// second that it may take, and if it was slow in the recording.
+/// Whether this line reports a slow script only because of machine load. A script is reliably slow only if it sleeps
+/// for more than the one-second threshold, and was also slow in the recording.
 fn is_by_luck(line: &str, case: &Behaviour) -> bool {
     let is_certain = || case.log.iter().any(|recorded| recorded == line && !line.contains("sleep 1"));
     line.contains("slow, execution exceeding") && !is_certain()
 }
 
-/// Gives a command to the agent; what it printed.
+/// Runs a command against the agent, and returns its output.
 fn act(action: &Action, rpc: &str, name: &str) -> String {
     let (command, rest) = action.argv.split_first().unwrap();
-    // Where an answer is not meant to be late, there is time for it on a busy machine.
+    // Unless the response is meant to be late, allow extra time for a busy machine.
     let patient = |argument: &String| match argument.as_str() {
         "-timeout=300ms" | "-timeout=1s" if name != "late_response" => "-timeout=3s".to_owned(),
         _ => argument.clone(),
@@ -263,14 +263,14 @@ fn act(action: &Action, rpc: &str, name: &str) -> String {
     String::from_utf8(output.stdout).unwrap()
 }
 
-/// Acks and answers come in any order.
+/// Acks and responses arrive in any order.
 fn lines(text: &str) -> Vec<&str> {
     let mut lines: Vec<&str> = text.lines().collect();
     lines.sort_unstable();
     lines
 }
 
-/// The lines of an agent's log about events and scripts, with the lines that belong to them.
+/// Returns the log lines about events and scripts, including their continuation lines.
 fn told(said: &str) -> Vec<String> {
     let mut told: Vec<String> = Vec::new();
     let log = said.split_once("as it occurs:\n\n").map_or("", |(_start, log)| log);
@@ -295,7 +295,7 @@ fn told(said: &str) -> Vec<String> {
     told.iter().map(|line| steady(line)).collect()
 }
 
-/// Shells say it in words of their own when they do not find a command.
+/// Each shell words its "command not found" error differently.
 fn steady(line: &str) -> String {
     match line.split_once("script output: /bin/sh: ") {
         Some((start, end)) if end.ends_with("not found") => format!("{start}script output: not found"),
@@ -309,7 +309,7 @@ fn query(name: &str, payload: &[u8], timeout: Duration) -> Request {
     Request::Query(Query { name: name.to_owned(), payload, timeout_ns, ..Query::default() })
 }
 
-/// With Serf, the stream of a client hears of a query only when the handlers are done; here it is the client who is first.
+/// In Serf, a client's stream receives a query only after the handlers have finished. In Thane, the client gets it first.
 #[test]
 fn of_a_client_and_a_handler_the_first_to_answer_is_heard() {
     let agent =
@@ -329,7 +329,7 @@ fn of_a_client_and_a_handler_the_first_to_answer_is_heard() {
     );
 }
 
-/// Everything that the agent gives to scripts and that does not come from whoever started it.
+/// Dumps everything that the agent itself passes to a script, excluding the inherited environment.
 const DUMP: &str = "{ env | grep -E '^(SERF_|OUTER=)' | sort; echo ---; od -An -v -tx1 | tr -d ' \\n'; echo; echo ===; } >> dump";
 
 #[test]
@@ -360,7 +360,7 @@ fn scripts_see_what_serfs_were_recorded_to_see() {
     let beta =
         Agent::start(&["-node=be ta", "-tag=role=d\tb", "-tag=note=line1\nline2\tx", "-tag=comma=a,b=c"]);
     let gamma = Agent::start(&["-node=gamma"]);
-    // The two are one cluster, so that alpha learns of both at the same moment.
+    // These two join each other first, so that alpha learns of both at the same time.
     let join = || Request::Join { existing: Some(vec![beta.address("Bind addr")]), replay: false };
     assert_eq!(gamma.client().ask(2, &join(), 2)[1], serde_json::json!({"Num": 1}));
     beta.wait_for("EventMemberJoin: gamma");
@@ -384,7 +384,7 @@ fn scripts_see_what_serfs_were_recorded_to_see() {
     gamma.signal("INT");
     expect(&["member-leave"]);
     alpha.signal("INT");
-    // Serf's agent is gone before the script, if it runs at all, has read anything. Ours waits for it.
+    // Serf's agent exits before the script has read its input, if the script runs at all. Thane's agent waits for the script.
     let own_leave = recorded.iter().find(|case| case.name == "member-leave_self").unwrap();
     assert_eq!(own_leave.stdin, "");
     let stdin = hex(b"alpha\t127.0.0.1\tweb\tDc=east=1,a-b=1,a_b=2,my-tag.x=v 1,role=web\n");
@@ -405,14 +405,14 @@ fn tell_events(client: &mut Client, expect: &mut impl FnMut(&[&str])) {
         ("user_binary", "bin", b"\0\xff\n\0", false),
     ];
     for (seq, (case, name, payload, coalesce)) in (10..).zip(events) {
-        // One that has none, and one that has an empty one.
+        // One event has no payload, and another has an empty payload.
         let payload = (case != "user_nopayload").then(|| payload.to_vec());
         client.ask(seq, &Request::Event { name: name.to_owned(), payload, coalesce }, 1);
         expect(&[case]);
     }
 }
 
-/// What the scripts have written, one after the other.
+/// The output of the scripts, in order.
 struct Story<'a> {
     folder: &'a Folder,
     seen: usize,
@@ -432,7 +432,7 @@ impl Story<'_> {
         };
         self.seen += 1;
         let (environ, stdin) = dump.trim_end_matches("===\n").split_once("---\n").unwrap();
-        // Two tags share this one.
+        // Two tags map to the same variable, and either may win.
         let variables = |variables: &mut dyn Iterator<Item = String>| -> Vec<String> {
             let mut variables: Vec<String> =
                 variables.map(|variable| variable.replace("SERF_TAG_A_B=2", "SERF_TAG_A_B=1")).collect();
@@ -442,7 +442,7 @@ impl Story<'_> {
         let found = variables(&mut environ.lines().map(str::to_owned));
         assert_eq!(found, variables(&mut case.environ.iter().cloned()), "{}", case.name);
         let sorted = |bytes: Vec<u8>| -> Vec<Vec<u8>> {
-            // Tags are in any order; a comma may also be within one, but on both sides.
+            // Tags come in any order. A tag may contain a comma, but it is then split the same way on both sides.
             let mut parts: Vec<Vec<u8>> =
                 bytes.split(|byte| matches!(byte, b',' | b'\t' | b'\n')).map(<[u8]>::to_vec).collect();
             parts.sort();

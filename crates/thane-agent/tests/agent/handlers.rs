@@ -12,7 +12,7 @@ use thane_wire::rpc::{Query, Request};
 
 use crate::harness::{Agent, DEADLINE};
 
-/// A file that scripts write to, removed at the end.
+/// A file that scripts write to. It is removed on drop.
 pub(crate) struct Scratch(PathBuf);
 
 impl Scratch {
@@ -31,7 +31,7 @@ impl Scratch {
             if found.contains(text) {
                 return found;
             }
-            assert!(Instant::now() < deadline, "{text:?} did not come in:\n{found}");
+            assert!(Instant::now() < deadline, "{text:?} never appeared in:\n{found}");
             std::thread::sleep(Duration::from_millis(10));
         }
     }
@@ -98,7 +98,7 @@ fn a_slow_script_delays_neither_other_scripts_nor_streams() {
     agent.wait_for("slow, execution exceeding 1s");
 }
 
-/// A named pipe that this test holds open: a script that reads from it hangs until the test is over.
+/// A named pipe that the test holds open, so that a script that reads from it blocks until the test ends.
 pub(crate) struct Hang {
     pub(crate) path: PathBuf,
     pub(crate) held: fs::File,
@@ -109,7 +109,7 @@ impl Hang {
         let path = std::env::temp_dir().join(format!("thane-agent-test-{}-hang-{name}", std::process::id()));
         _ = fs::remove_file(&path);
         assert!(Command::new("mkfifo").arg(&path).status().unwrap().success());
-        // Open both ways, so that neither side waits for the other.
+        // Open for both reading and writing, so that neither side blocks.
         let held = fs::OpenOptions::new().read(true).write(true).open(&path).unwrap();
         Self { path, held }
     }
@@ -125,7 +125,7 @@ impl Drop for Hang {
     }
 }
 
-/// What the agent serves at `/metrics`.
+/// Fetches the agent's `/metrics`.
 fn metrics(address: &str) -> String {
     let mut stream = TcpStream::connect(address).unwrap();
     stream.set_read_timeout(Some(DEADLINE)).unwrap();
@@ -135,19 +135,19 @@ fn metrics(address: &str) -> String {
     text
 }
 
-/// The value of a sample whose line begins so; 0 if there is none.
+/// Returns the value of the sample with this prefix, or 0 if there is none.
 fn sample(text: &str, start: &str) -> f64 {
     let line = text.lines().find(|line| line.starts_with(start));
     line.map_or(0.0, |line| line.rsplit_once(' ').unwrap().1.parse().unwrap())
 }
 
-/// A port that was free a moment ago, of an address that is the test's alone.
+/// Returns a port that was free a moment ago, on an address that only this test uses.
 fn free_address(ip: &str) -> String {
     std::net::TcpListener::bind((ip, 0)).unwrap().local_addr().unwrap().to_string()
 }
 
-/// One handler that hangs costs a queue of 4,096 events and a line a minute; another handler and the stream of a client get
-/// every event meanwhile, and queries are answered.
+/// A hung handler costs only a queue of 4,096 events and one log line per minute. Other handlers and client streams
+/// still get every event, and queries still get responses.
 #[test]
 fn sf_369_a_handler_that_hangs_blocks_nothing_else() {
     const EVENTS: usize = 4_150;
@@ -174,14 +174,14 @@ fn sf_369_a_handler_that_hangs_blocks_nothing_else() {
     assert_eq!(response["Payload"]["$bin"], "616c6976650a");
     let text = metrics(&metrics_addr);
     let script = hang.script();
-    // One is being handled, and 4,096 wait.
+    // One event is being handled, and 4,096 are queued.
     let dropped = sample(&text, &format!("thane_handler_events_dropped_total{{script=\"{script}\"}}"));
     assert!((dropped - (EVENTS - 4_097) as f64).abs() < f64::EPSILON, "{dropped} dropped");
     agent.wait_for("slow, execution exceeding 1s");
     agent.wait_for("is too slow: 4096");
     let said = agent.said();
     let lines = said.lines().filter(|line| line.contains(&script));
-    // On a slow machine it is told each minute that it still runs.
+    // On a slow machine, the agent also logs once a minute that the script is still running.
     let lines: Vec<&str> = lines.filter(|line| !line.contains("has been running for")).collect();
     let about = |words: &str| lines.iter().filter(|line| line.contains(words)).count();
     assert_eq!(about("slow, execution exceeding 1s"), 1, "{lines:#?}");
@@ -213,10 +213,10 @@ fn a_handler_with_a_time_limit_is_ended_and_the_next_event_gets_its_turn() {
         assert!(Instant::now() < deadline, "{}", metrics(&metrics_addr));
         std::thread::sleep(Duration::from_millis(10));
     }
-    assert_eq!(agent.said().matches("was killed after").count(), 1, "one line a minute");
+    assert_eq!(agent.said().matches("was killed after").count(), 1, "at most one log line per minute");
 }
 
-/// A worker that a script started, that has closed its output and ignores the request to end, is ended with it.
+/// A worker that a script started is killed with the script, even if it has closed its output and ignores SIGTERM.
 #[test]
 fn nothing_that_a_script_started_outlives_its_time_limit() {
     let alive = Hang::new("worker");
@@ -240,18 +240,18 @@ fn nothing_that_a_script_started_outlives_its_time_limit() {
         2
     });
     assert_eq!(told.recv_timeout(DEADLINE).expect("the worker came up").1, "up\n");
-    // The pipe ends when nobody has it open for writing any more.
+    // The pipe reaches end-of-file once no process has it open for writing.
     drop(alive);
     assert_eq!(told.recv_timeout(DEADLINE).expect("the worker is gone").0, 0);
 }
 
-/// Without a time limit a script outlives its agent, as with Serf: it may be what restarts the agent. With one it does not, for
-/// nobody would end it any more.
+/// Without a timeout, a script outlives its agent, as in Serf, since the script may be restarting the agent. With a
+/// timeout it is stopped, because nothing would enforce the timeout afterward.
 #[test]
 fn a_script_outlives_its_agent_unless_it_has_a_time_limit() {
     for limit in [None, Some("-event-handler-timeout=1h")] {
         let (alive, go) = (Hang::new("alive"), Hang::new("go"));
-        // It holds the first pipe open for as long as it lives.
+        // The script holds the first pipe open for as long as it runs.
         let script = format!(
             "exec 3>{}; echo up >&3; read go <{}; echo on >&3",
             alive.path.display(),

@@ -1,4 +1,4 @@
-//! An agent process, and a client that sends and receives bytes.
+//! An agent process, and a raw RPC client.
 
 use std::io::{BufRead, BufReader, ErrorKind, Read, Write};
 use std::net::TcpStream;
@@ -11,10 +11,10 @@ use serde_json::{Map, Value, json};
 use thane_wire::msgpack::{Kind, Reader};
 use thane_wire::rpc::{Request, ValueDecoder};
 
-/// How long a condition may take on a busy machine.
+/// Maximum time to wait for a condition, allowing for a busy machine.
 pub(crate) const DEADLINE: Duration = Duration::from_secs(90);
 
-/// A running agent. It is killed when this goes away.
+/// A running agent, which is killed on drop.
 pub(crate) struct Agent {
     child: Child,
     output: Arc<Output>,
@@ -27,8 +27,8 @@ struct Output {
 }
 
 impl Agent {
-    /// What starts an agent on free ports. With the default profile joins have ten seconds and queries three; with the local one
-    /// they have one, and a busy machine takes longer now and then.
+    /// Builds the command that starts an agent on free ports. The default profile allows ten seconds for joins and three
+    /// for queries. The local profile allows one second, which a busy machine occasionally exceeds.
     pub(crate) fn command(flags: &[&str]) -> Command {
         let mut command = Command::new(env!("CARGO_BIN_EXE_thane"));
         command.arg("agent");
@@ -42,12 +42,12 @@ impl Agent {
         command
     }
 
-    /// Starts an agent and does not wait.
+    /// Starts an agent without waiting for it.
     pub(crate) fn spawn(flags: &[&str]) -> Self {
         Self::run(Self::command(flags))
     }
 
-    /// Starts a command whose output is to be followed.
+    /// Starts a command, and captures its output.
     pub(crate) fn run(mut command: Command) -> Self {
         command.stdin(Stdio::null()).stdout(Stdio::piped());
         let mut child = command.spawn().unwrap();
@@ -67,24 +67,24 @@ impl Agent {
         agent
     }
 
-    /// Waits until the output contains `text`; gives all of it.
+    /// Waits until the output contains `text`, and returns the whole output.
     pub(crate) fn wait_for(&self, text: &str) -> String {
         self.wait_until(&format!("{text:?}"), |output| output.contains(text))
     }
 
-    /// Waits until the output is as wanted; gives all of it.
+    /// Waits until the output satisfies a condition, and returns the whole output.
     pub(crate) fn wait_until(&self, what: &str, wanted: impl Fn(&str) -> bool) -> String {
         let deadline = Instant::now() + DEADLINE;
         let mut held = self.output.text.lock().unwrap_or_else(PoisonError::into_inner);
         while !wanted(&held.0) {
             let left = deadline.saturating_duration_since(Instant::now());
-            assert!(!left.is_zero() && !held.1, "{what} did not come in:\n{}", held.0);
+            assert!(!left.is_zero() && !held.1, "{what} never appeared in:\n{}", held.0);
             held = self.output.grown.wait_timeout(held, left).unwrap_or_else(PoisonError::into_inner).0;
         }
         held.0.clone()
     }
 
-    /// Whether the agent comes as far as saying `text`, rather than ending before.
+    /// Whether the agent prints `text` before it exits.
     pub(crate) fn says(&self, text: &str) -> bool {
         let deadline = Instant::now() + DEADLINE;
         let mut held = self.output.text.lock().unwrap_or_else(PoisonError::into_inner);
@@ -96,19 +96,19 @@ impl Agent {
                 return false;
             }
             let left = deadline.saturating_duration_since(Instant::now());
-            assert!(!left.is_zero(), "the agent neither said {text:?} nor ended:\n{}", held.0);
+            assert!(!left.is_zero(), "the agent neither printed {text:?} nor exited:\n{}", held.0);
             held = self.output.grown.wait_timeout(held, left).unwrap_or_else(PoisonError::into_inner).0;
         }
     }
 
-    /// Waits for the end of the process; its exit status and all it said.
+    /// Waits for the process to exit, and returns its status and output.
     pub(crate) fn wait(mut self) -> (ExitStatus, String) {
         let deadline = Instant::now() + DEADLINE;
         let status = loop {
             if let Some(status) = self.child.try_wait().unwrap() {
                 break status;
             }
-            assert!(Instant::now() < deadline, "the agent did not end:\n{}", self.said());
+            assert!(Instant::now() < deadline, "the agent did not exit:\n{}", self.said());
             thread::sleep(Duration::from_millis(5));
         };
         let deadline = Instant::now() + DEADLINE;
@@ -121,12 +121,12 @@ impl Agent {
         (status, text)
     }
 
-    /// Everything so far.
+    /// Returns the output so far.
     pub(crate) fn said(&self) -> String {
         self.output.text.lock().unwrap_or_else(PoisonError::into_inner).0.clone()
     }
 
-    /// The process.
+    /// Returns the process ID.
     pub(crate) fn id(&self) -> u32 {
         self.child.id()
     }
@@ -140,10 +140,10 @@ impl Agent {
     /// Sends a signal by name: `INT`, `TERM`, `HUP`, `STOP`, `CONT`.
     pub(crate) fn signal(&self, name: &str) {
         let status = Command::new("kill").arg(format!("-{name}")).arg(self.child.id().to_string()).status();
-        assert!(status.unwrap().success(), "signal {name} could not be sent");
+        assert!(status.unwrap().success(), "could not send signal {name}");
     }
 
-    /// The address after a label of the banner.
+    /// Returns the address with this label in the banner.
     pub(crate) fn address(&self, label: &str) -> String {
         let output = self.wait_for("Message Compression Enabled");
         let line =
@@ -151,14 +151,14 @@ impl Agent {
         line.split('\'').nth(1).unwrap().to_owned()
     }
 
-    /// A client with its handshake done.
+    /// Connects a client, and completes the handshake.
     pub(crate) fn client(&self) -> Client {
         let mut client = self.connect();
         assert_eq!(client.ask(1, &Request::Handshake { version: 1 }, 1), [json!({"Error": "", "Seq": 1})]);
         client
     }
 
-    /// A client that has said nothing.
+    /// Connects a client without sending anything.
     pub(crate) fn connect(&self) -> Client {
         Client::connect(&self.address("RPC addr"))
     }
@@ -166,7 +166,7 @@ impl Agent {
 
 impl Drop for Agent {
     fn drop(&mut self) {
-        // It may have ended already.
+        // The process may have exited already.
         _ = self.child.kill();
         _ = self.child.wait();
     }
@@ -191,7 +191,7 @@ impl Output {
     }
 }
 
-/// A client that knows nothing of the protocol but msgpack.
+/// A client that understands msgpack, but nothing else of the protocol.
 pub(crate) struct Client {
     socket: TcpStream,
     decoder: ValueDecoder,
@@ -206,12 +206,12 @@ impl Client {
         Self { socket, decoder: ValueDecoder::new(), closed: false }
     }
 
-    /// Sends bytes as they are. The agent may have closed the connection.
+    /// Sends raw bytes. The agent may have closed the connection.
     pub(crate) fn send(&mut self, bytes: &[u8]) {
         _ = self.socket.write_all(bytes);
     }
 
-    /// Sends a request and takes this many values.
+    /// Sends a request, and reads this many values.
     pub(crate) fn ask(&mut self, seq: u64, request: &Request, values: usize) -> Vec<Value> {
         let mut bytes = Vec::new();
         request.encode(seq, &mut bytes);
@@ -219,7 +219,7 @@ impl Client {
         self.take(values)
     }
 
-    /// Takes this many values.
+    /// Reads this many values.
     pub(crate) fn take(&mut self, values: usize) -> Vec<Value> {
         let mut taken = Vec::new();
         while taken.len() < values {
@@ -231,11 +231,11 @@ impl Client {
         taken
     }
 
-    /// Takes values until one is as wanted; gives that one.
+    /// Reads values until one satisfies the condition, and returns that value.
     pub(crate) fn take_until(&mut self, wanted: impl Fn(&Value) -> bool) -> Value {
         let deadline = Instant::now() + DEADLINE;
         loop {
-            assert!(Instant::now() < deadline, "the value that was waited for did not come");
+            assert!(Instant::now() < deadline, "the expected value never arrived");
             let value = self.next().expect("the agent closed the connection");
             if wanted(&value) {
                 return value;
@@ -248,12 +248,12 @@ impl Client {
         self.next()
     }
 
-    /// Waits until the agent closes the connection; everything that came before.
+    /// Waits until the agent closes the connection, and returns the values received until then.
     pub(crate) fn until_closed(&mut self) -> Vec<Value> {
         std::iter::from_fn(|| self.next()).collect()
     }
 
-    /// The next value; `None` at the end of the connection.
+    /// Returns the next value, or `None` once the connection is closed.
     fn next(&mut self) -> Option<Value> {
         let mut chunk = vec![0; 16 << 10];
         loop {
@@ -266,9 +266,9 @@ impl Client {
             match self.socket.read(&mut chunk) {
                 Ok(0) => self.closed = true,
                 Ok(bytes) => self.decoder.push(&chunk[..bytes]),
-                // A machine that was suspended interrupts what has a time limit.
+                // Suspending the machine interrupts a call that has a timeout.
                 Err(error) if error.kind() == ErrorKind::Interrupted => {}
-                // What the agent had not read is answered by the system with a reset.
+                // If the agent closes the connection with unread data, the kernel sends a reset.
                 Err(error) if error.kind() == ErrorKind::ConnectionReset => self.closed = true,
                 Err(error) => panic!("nothing came: {error}"),
             }
@@ -276,7 +276,7 @@ impl Client {
     }
 }
 
-/// Any msgpack value as JSON; bin is told from text.
+/// Converts any msgpack value to JSON, keeping binary data distinct from strings.
 fn to_json(reader: &mut Reader<'_>) -> Value {
     match reader.kind().unwrap() {
         Kind::Nil => {
@@ -308,7 +308,7 @@ fn to_json(reader: &mut Reader<'_>) -> Value {
                 (0..count).map(|_entry| (reader.str("key").unwrap().to_owned(), to_json(reader))).collect();
             Value::Object(entries)
         }
-        Kind::Extension => panic!("no extension has a place in this protocol"),
+        Kind::Extension => panic!("this protocol has no extension types"),
     }
 }
 

@@ -1,4 +1,4 @@
-//! What the RPC can do, over HTTP: each route as a user asks it.
+//! The HTTP equivalents of the RPC commands, called as a user would.
 
 mod catalog;
 mod errors;
@@ -19,7 +19,7 @@ use socket2::{Domain, Socket, Type};
 
 use crate::harness::{Agent, DEADLINE};
 
-/// An address that no other process of the tests uses.
+/// An address that no other test process uses.
 fn own_address(last: u8) -> String {
     format!("{}:8500", crate::loopback::own_host(last))
 }
@@ -30,7 +30,7 @@ pub(crate) struct Served {
     address: String,
 }
 
-/// An answer: its status, its headers and its body.
+/// An HTTP response.
 #[derive(Debug)]
 struct Answer {
     status: u16,
@@ -54,7 +54,7 @@ impl Served {
     }
 
     pub(crate) fn send(&self, method: &str, path: &str, headers: &str, body: impl AsRef<[u8]>) -> TcpStream {
-        // With so small a buffer, a client that does not read is noticed soon.
+        // With such a small buffer, the agent quickly notices a client that does not read.
         let socket = Socket::new(Domain::IPV4, Type::STREAM, None).unwrap();
         socket.set_recv_buffer_size(8 << 10).unwrap();
         socket.connect(&self.address.parse::<SocketAddr>().unwrap().into()).unwrap();
@@ -84,7 +84,7 @@ impl Served {
         self.ask("GET", path, "").json()
     }
 
-    /// Does something that has no answer but that it is done.
+    /// Sends a request whose successful response has no body.
     fn change(&self, method: &str, path: &str, body: &str) {
         let answer = self.ask(method, path, body);
         assert_eq!((answer.status, answer.body.as_str()), (204, ""), "{method} {path}");
@@ -108,7 +108,7 @@ impl Served {
 /// Reads events as a browser does.
 struct EventStream {
     lines: BufReader<TcpStream>,
-    /// That of the last event.
+    /// The ID of the last event.
     id: String,
 }
 
@@ -119,7 +119,7 @@ impl EventStream {
         (bytes > 0).then(|| line.trim_end_matches(['\r', '\n']).to_owned())
     }
 
-    /// The next event with data; `None` at the end of the stream.
+    /// Returns the next event that has data, or `None` at the end of the stream.
     fn next(&mut self) -> Option<Value> {
         let mut data = None;
         loop {
@@ -185,7 +185,7 @@ fn events_come_as_the_monitor_shows_them() {
                         "coalesce": false});
     assert_eq!(event, wanted);
 
-    // A program that listens can answer queries, too.
+    // A client that listens to the stream can respond to queries too.
     let mut answers = alpha.stream_of("POST", "queries/load", "");
     let query = events.next_until(|event| event["event"] == "query");
     alpha.change("POST", &format!("responses/{}", query["id"]), "0.7");
@@ -212,7 +212,7 @@ fn a_reader_that_connects_again_gets_each_message_once() {
     let publish = |text: &str| alpha.ask("POST", "topics/deploys/messages", text).json();
     let text = |message: &Value| message["payload"]["text"].as_str().unwrap().to_owned();
 
-    // The stream knows where it is before the first message comes.
+    // The stream reports its position before the first message arrives.
     let mut stream = alpha.stream("topics/deploys/messages", "");
     while stream.id.is_empty() {
         let line = stream.line().unwrap();
@@ -223,7 +223,7 @@ fn a_reader_that_connects_again_gets_each_message_once() {
         for number in 0..10 {
             assert_eq!(publish(&format!("{round}{number}"))["member"], "alpha");
         }
-        // Each connection breaks somewhere else.
+        // Each connection breaks at a different point.
         let mut stream = alpha.stream("topics/deploys/messages", &format!("Last-Event-ID: {id}\r\n"));
         for _ in 0..=round {
             read.push(text(&stream.next().unwrap()));
@@ -254,7 +254,7 @@ fn who_reads_slowly_misses_no_message_and_is_told_of_missed_events() {
     };
     let json = "Content-Type: application/json\r\n";
     let (mut messages, mut events) = (None, alpha.stream("events?filter=user&immediate", ""));
-    // More than the sockets between the two hold.
+    // Send more than the socket buffers can hold.
     for first in (0..1500).step_by(500) {
         let path = "/v1/thane/topics/load/messages?order=sender&token=none";
         let published = alpha.ask_with("POST", path, json, &batch(first)).json();
@@ -307,7 +307,7 @@ fn keys_are_written_read_and_watched() {
     assert_eq!(alpha.get("kv/user")["map"], json!({"name": "Ada"}));
     assert_eq!(alpha.ask("GET", "kv/user?field=name", "").body, "Ada");
 
-    // What was read can be written elsewhere.
+    // The response to a read is a valid body for a write.
     let (json, user) = ("Content-Type: application/json\r\n", json!({"map": {"name": "Ada"}}).to_string());
     let copied = alpha.ask_with("PUT", "/v1/thane/kv/config/user?ttl=1h", json, &user);
     assert_eq!(copied.status, 204, "{copied:?}");
@@ -325,7 +325,7 @@ fn keys_are_written_read_and_watched() {
     assert_eq!(alpha.get("kv-status")["keys"], 5);
 }
 
-/// A list is written in pages, and must be whole.
+/// A list is sent in pages, and must be complete.
 #[test]
 fn a_long_list_of_keys_is_complete() {
     let alpha = Served::start(7, &["-node=alpha"]);
@@ -461,7 +461,7 @@ fn metrics_are_on_the_same_server() {
     assert_eq!(answer.status, 200);
     assert!(answer.head.contains("content-type: text/plain; version=0.0.4"), "{answer:?}");
     assert!(answer.body.contains("# TYPE thane_packets_sent_total counter\n"), "{answer:?}");
-    // Where tools look for them that know Consul.
+    // Tools written for Consul look for metrics at this path.
     let answer = alpha.ask_with("GET", "/v1/agent/metrics?format=prometheus", "", "");
     assert!(answer.status == 307 && answer.head.contains("location: /metrics\r\n"), "{answer:?}");
     let summary = alpha.ask_with("GET", "/v1/agent/metrics", "", "").json();
@@ -491,11 +491,11 @@ fn a_member_that_hangs_does_not_hold_up_the_live_page() {
         assert!(page.starts_with("event: all\n"), "{page}");
         page.contains("keys-silent")
     };
-    // The page begins before the members have told their keys.
+    // The page loads before the members have reported their keys.
     assert!(!tells_of_keys());
     let deadline = Instant::now() + DEADLINE;
     while !tells_of_keys() {
-        assert!(Instant::now() < deadline, "the page never says that a member does not tell its keys");
+        assert!(Instant::now() < deadline, "the page must not claim that a member failed to report its keys");
         sleep(Duration::from_millis(50));
     }
 }

@@ -1,4 +1,4 @@
-//! SF-684: IPv6 addresses to join, with and without brackets, ports, names and zones.
+//! SF-684: joining IPv6 addresses, with and without brackets, ports, names and zones.
 
 use std::fs;
 use std::net::TcpListener;
@@ -6,16 +6,16 @@ use std::process::Command;
 
 use crate::harness::Agent;
 
-/// Whether this machine has IPv6 at all. Where it has not, the test says that it showed nothing.
+/// Whether this machine supports IPv6. If it does not, the test reports that it was skipped.
 fn has_ipv6() -> bool {
     let has = TcpListener::bind("[::1]:0").is_ok();
     if !has {
-        eprintln!("this machine has no IPv6 loopback address; nothing was tested");
+        eprintln!("skipped: this machine has no IPv6 loopback address");
     }
     has
 }
 
-/// `thane join` through the agent at this RPC address: its exit code and what it printed.
+/// Runs `thane join` against the agent at this RPC address, and returns its exit code and output.
 fn join(mut program: Command, rpc_addr: &str, address: &str) -> (Option<i32>, String) {
     let output = program.args(["join", &format!("-rpc-addr={rpc_addr}"), address]).output().unwrap();
     (output.status.code(), String::from_utf8_lossy(&output.stdout).into_owned())
@@ -54,7 +54,7 @@ fn sf_684_ipv6_members_are_joined_by_flags_files_and_commands() {
     for agent in agents.iter().map(|(_name, agent)| agent).chain([&commanded]) {
         agent.wait_for("EventMemberJoin: first ::1");
     }
-    // What cannot be meant is refused with the reason, and joins nobody.
+    // Invalid addresses are rejected with a reason, and no member is joined.
     for (given, part) in [
         ("[::1", "brackets are only allowed around an IPv6 address"),
         ("[::1]7946", "brackets are only allowed around an IPv6 address"),
@@ -69,13 +69,13 @@ fn sf_684_ipv6_members_are_joined_by_flags_files_and_commands() {
     drop(fs::remove_dir_all(directory));
 }
 
-/// A missing port is the joining agent's own, so that two agents need two addresses; and only a network interface has a zone.
+/// The port defaults to the joining agent's own, so two agents need two addresses. A zone also requires a real network interface.
 #[test]
 #[cfg(target_os = "linux")]
 fn sf_684_ipv6_members_are_joined_without_ports_and_with_zones() {
     use crate::own_host::OwnHost;
     let Some(host) = OwnHost::possible() else {
-        eprintln!("this machine makes no namespaces with interfaces; nothing was tested");
+        eprintln!("skipped: this machine cannot create network namespaces with interfaces");
         return;
     };
     let flags = |node: &str, bind: &str, rpc: &str, more: &[&str]| {
@@ -102,7 +102,7 @@ fn sf_684_ipv6_members_are_joined_without_ports_and_with_zones() {
     for name in ["bare ::1", "bracketed 127.0.0.1"] {
         first.wait_for(&format!("EventMemberJoin: {name}"));
     }
-    // One that listens on all addresses, the link-local one among them, which no member can announce.
+    // This agent listens on all addresses, including the link-local address, which no member can advertise.
     let all = beside(&flags("all", "[::]:7950", "7376", &["-advertise=[fd00::12]:7950"]));
     let (code, said) = join(host.beside(first.id(), program), "127.0.0.1:7374", "[fe80::12%v0]:7950");
     assert_eq!((code, said.as_str()), (Some(0), "Successfully joined cluster by contacting 1 nodes.\n"));

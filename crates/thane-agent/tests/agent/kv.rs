@@ -1,4 +1,4 @@
-//! The store of keys and values between agents, as people use it: by commands, files and handlers, and through kills.
+//! The key-value store across real agents: commands, files, handlers, and recovery from kills.
 
 use std::fs;
 use std::io::{BufRead as _, BufReader, Write as _};
@@ -11,7 +11,7 @@ use crate::harness::{Agent, DEADLINE};
 use crate::topics::agent;
 use crate::topics_kept::Folder;
 
-/// How often an agent is killed while so many write to it.
+/// The number of times that an agent is killed, and the number of clients that write to it meanwhile.
 const KILLS: u64 = 10;
 const WRITERS: usize = 2;
 
@@ -21,7 +21,7 @@ fn command(agent: &Agent, words: &[&str]) -> Command {
     command
 }
 
-/// The exit code, standard output and standard error.
+/// Runs `thane kv`, and returns its exit code, standard output and standard error.
 fn kv(agent: &Agent, words: &[&str]) -> (i32, String, String) {
     let Output { status, stdout, stderr } = command(agent, words).output().unwrap();
     (status.code().unwrap(), String::from_utf8(stdout).unwrap(), String::from_utf8(stderr).unwrap())
@@ -75,7 +75,7 @@ fn keys_reach_all_members_their_watchers_and_handlers() {
     }
 }
 
-/// A change that was made just before an agent starts is still spread by the others, and reaches it both ways: by gossip and as part of the first copy.
+/// A change made just before an agent starts is still being gossiped, so the agent receives it twice: by gossip and in its initial copy.
 #[test]
 fn an_agent_that_starts_handles_only_what_changes_after_that() {
     let first = agent("first", None, &[]);
@@ -117,16 +117,16 @@ fn what_is_exported_is_the_same_when_it_is_imported() {
     assert_eq!((code, exported.lines().count()), (0, 5), "{exported}");
     fs::write(file.path(), &exported).unwrap();
     let to: Agent = agent("to", None, &[]);
-    assert_eq!(kv(&to, &["import", &file.path()]), done("5 keys are written.\n"));
+    assert_eq!(kv(&to, &["import", &file.path()]), done("Imported 5 keys.\n"));
     assert_eq!(kv(&to, &["export"]), done(&exported));
     assert_eq!(kv(&to, &["list"]), done("bytes\nhosts\nlimits\ntext\nvisits\n"));
     fs::write(file.path(), "{\"key\":\"a\",\"value\":\"1\"}\n{\"key\":\"b\"}\n").unwrap();
     let (code, _, text): (i32, String, String) = kv(&to, &["import", &file.path()]);
     assert!(code == 1 && text.starts_with("Line 2 is not a valid key: it must have one of"), "{text}");
-    assert!(text.contains("Line 1 is written."), "{text}");
+    assert!(text.contains("Line 1 was imported."), "{text}");
 }
 
-/// The largest keys that the store takes need more than one request.
+/// The largest keys that the store accepts need more than one request.
 #[test]
 fn an_export_of_large_keys_is_imported() {
     let file = Scratch::new("kv-large");
@@ -137,23 +137,23 @@ fn an_export_of_large_keys_is_imported() {
         "{{\"key\":\"hosts\",\"set\":[{elements}]}}\n{{\"key\":\"pages\",\"map\":{{\"a\":\"{field}\",\"b\":\"{field}\"}}}}\n{{\"key\":\"zone\",\"value\":\"eu\"}}\n"
     );
     fs::write(file.path(), &lines).unwrap();
-    assert_eq!(kv(&from, &["import", &file.path()]), done("3 keys are written.\n"));
+    assert_eq!(kv(&from, &["import", &file.path()]), done("Imported 3 keys.\n"));
     let (_, exported, _) = kv(&from, &["export"]);
     assert_eq!(exported.len(), lines.len());
     fs::write(file.path(), &exported).unwrap();
-    assert_eq!(kv(&from, &["import", &file.path()]), done("3 keys are written.\n"));
+    assert_eq!(kv(&from, &["import", &file.path()]), done("Imported 3 keys.\n"));
     assert_eq!(kv(&from, &["export"]).1, exported);
-    // What the agent refuses is named, though it went with others.
+    // The error names the rejected line, even though it was sent in a batch.
     let long = "k".repeat(600);
     let lines = ["a", &long, "b"].map(|key| format!("{{\"key\":\"{key}\",\"value\":\"1\"}}\n"));
     fs::write(file.path(), lines.concat()).unwrap();
     let (code, out, err) = kv(&from, &["import", &file.path()]);
     let text = out + &err;
-    assert!(code == 1 && text.contains("line 2") && text.contains("Line 1 is written."), "{text}");
+    assert!(code == 1 && text.contains("line 2") && text.contains("Line 1 was imported."), "{text}");
     assert_eq!(kv(&from, &["list"]), done("a\nhosts\npages\nzone\n"));
 }
 
-/// As 'rm -f' does, a script deletes what may be there or not.
+/// As with `rm -f`, a script can delete a key whether or not it exists.
 #[test]
 fn deleting_what_is_not_there_ends_at_once() {
     let folder = Scratch::new("kv-missing");
@@ -174,7 +174,7 @@ fn a_lease_of_no_time_is_refused() {
     assert_eq!(kv(&agent, &["list"]), done(""));
 }
 
-/// Whoever was told that a key is written finds it, whatever became of the agent meanwhile. `THANE_KILLS` says how often it is killed.
+/// An acknowledged write survives, even if the agent is killed. `THANE_KILLS` sets the number of kills.
 #[test]
 fn nothing_that_was_acknowledged_is_lost_when_an_agent_is_killed() {
     let kills: u64 = std::env::var("THANE_KILLS").map_or(KILLS, |number: String| number.parse().unwrap());
@@ -186,7 +186,7 @@ fn nothing_that_was_acknowledged_is_lost_when_an_agent_is_killed() {
         let address: String = agent.address("RPC addr").clone();
         for (writer, written) in written.iter_mut().enumerate() {
             let found: usize = kv(&agent, &["list", &format!("{writer}/")]).1.lines().count();
-            // The last one may be there without an answer.
+            // The last write may have been applied without being acknowledged.
             assert!((*written..=*written + 1).contains(&found), "round {round}: {found} of {written}");
             *written = found;
         }

@@ -45,7 +45,7 @@ fn wait_for_waiters(agent: &Agent, count: usize) {
     }
 }
 
-/// A holder of the lock, and its fencing number. Its command ends with its standard input, and so with the test.
+/// Starts a lock holder, and returns it with its fencing token. Its command exits when its standard input closes at the end of the test.
 fn hold(agent: &Agent, prelude: &str) -> (Child, u64) {
     let script = format!("{prelude}; echo $THANE_FENCE; read line || read line");
     let mut holder = lock(agent, &["-lease=4s"], &script);
@@ -172,7 +172,7 @@ fn a_waiter_survives_a_restart_of_its_agent_and_the_only_voter() {
     let mut waiter = lock(&a, &["-lease=2s"], "true");
     wait_for_waiters(&a, 1);
     a.kill();
-    // The holder gives up after more than the waiter's lease.
+    // The holder gives up only after the outage has outlasted the waiter's lease.
     assert_eq!(rest_of_output(&mut holder), "");
     holder.wait().unwrap();
     let _a = start();
@@ -189,7 +189,7 @@ fn a_job_is_stopped_when_its_key_is_deleted_or_thane_lock_is_killed() {
     assert_eq!(holder.wait().unwrap().code(), Some(128 + 15));
 
     let (mut holder, _) = hold(&a, "(setsid sh -c 'sleep 30; echo survived' &)");
-    // By the time another client has been turned away, the watchdog has started.
+    // By the time another client has been refused the lock, the watchdog has started.
     assert_eq!(lock(&a, &["-wait=100ms"], "true").wait().unwrap().code(), Some(75));
     holder.kill().unwrap();
     assert_eq!(rest_of_output(&mut holder), "");

@@ -1,4 +1,4 @@
-//! The logs of several agents, line by line as Serf's agents were recorded to write them: see `vectors/README.md`.
+//! Compares the logs of several agents line by line with recordings of Serf's agents. See `vectors/README.md`.
 
 use std::collections::BTreeSet;
 
@@ -8,10 +8,10 @@ use thane_wire::rpc::Request;
 
 use crate::harness::Agent;
 
-/// Where alpha is, which was recorded at 127.0.0.1.
+/// Alpha's address, which was 127.0.0.1 in the recording.
 const ALPHA_IP: &str = "127.0.84.1";
 
-/// A busy machine, and what the others think of who was held up.
+/// Lines caused by a busy machine: a stalled member, and the other members' reactions to it.
 const BY_LUCK: [&str; 5] = [
     "this node did not run for",
     "suspecting ",
@@ -27,15 +27,15 @@ struct Story {
     lines: BTreeSet<String>,
 }
 
-/// The distinct lines of a log from INFO up, without their times and with names for addresses.
+/// Returns the distinct log lines at INFO and above, without timestamps and with addresses replaced by names.
 fn lines(said: &str, names: &[(&str, &str)]) -> BTreeSet<String> {
     let mut lines: Vec<String> = Vec::new();
     for line in said.lines().filter(|line| !line.is_empty()) {
-        // `    2026/11/21 19:45:38 [INFO] agent: text`, and what follows it.
+        // `    2026/11/21 19:45:38 [INFO] agent: text`, and its continuation lines.
         if line.starts_with("    2") && line.get(24..25) == Some("[") {
             lines.push(line[24..].to_owned());
         } else if line.starts_with("==> ") {
-            // The agent itself, not its log.
+            // The agent printed this directly, so it is not a log line.
         } else if let Some(last) = lines.last_mut() {
             last.push('\n');
             last.push_str(line);
@@ -53,16 +53,16 @@ fn lines(said: &str, names: &[(&str, &str)]) -> BTreeSet<String> {
     lines.into_iter().filter(|line| !line.starts_with("[DEBUG]") && !is_by_luck(line)).map(named).collect()
 }
 
-/// Lines that are ours to word otherwise; each is in COMPATIBILITY.md.
+/// Lines that Thane words differently on purpose. Each is listed in COMPATIBILITY.md.
 fn is_listed(story: &Story, line: &str) -> bool {
     // Before 0.10 the address of a failed join had no port.
     (story.version == "0.9.4" && line.contains("* Failed to join 127.0.0.1: dial"))
-        // Two lines of Serf's, one of ours.
+        // Thane logs one line where Serf logs these two.
         || line.starts_with("[ERR] memberlist: Conflicting address for beta.")
         || line.starts_with("[ERR] serf: Node name conflicts with another node")
 }
 
-/// What Thane says instead of two of those, and about its store, which Serf does not have.
+/// Lines that only Thane logs: the replacements for two of the lines above, and a line about the store, which Serf does not have.
 fn is_ours(line: &str) -> bool {
     [
         "[INFO] serf: other members know beta at BETA; checking whether it is still running there",
@@ -88,7 +88,7 @@ fn logs_have_the_lines_that_serfs_were_recorded_to_have() {
                 listed += 1;
             }
         }
-        // Of the winner of a name only the end of its log was kept.
+        // For the winner of a name conflict, the recording has only the end of the log.
         if story.version == "0.10.1" && story.name != "name_conflict_first_beta" {
             let beyond: Vec<&String> =
                 found.iter().filter(|line| !story.lines.contains(*line) && !is_ours(line)).collect();
@@ -98,13 +98,13 @@ fn logs_have_the_lines_that_serfs_were_recorded_to_have() {
     eprintln!("compat: agent log lines | cases={} same={same} listed={listed}", same + listed);
 }
 
-/// Plays the stories; the lines of each.
+/// Runs the scenarios, and returns the log lines of each.
 fn tell() -> Vec<(&'static str, BTreeSet<String>)> {
-    // Taken and given back, so that nobody listens there yet. No other test uses this IP, so nobody else will either.
+    // Bind and release the port, so that nothing listens on it yet. No other test uses this IP.
     let taken = std::net::TcpListener::bind((ALPHA_IP, 0)).unwrap();
     let alpha_addr = taken.local_addr().unwrap().to_string();
     drop(taken);
-    // With the slowest profile there are eight seconds for the votes about beta's name.
+    // The slowest profile allows eight seconds for the vote on beta's name.
     let retry = format!("-retry-join={alpha_addr}");
     let beta = Agent::start(&["-node=beta", "-profile=wan", &retry, "-retry-interval=1s"]);
     beta.wait_for("retrying in 1s");

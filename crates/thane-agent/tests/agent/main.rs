@@ -1,10 +1,10 @@
-//! Tests of a live `thane agent` process: its start, its RPC, its handlers, its end.
+//! Tests of a real `thane agent` process: startup, RPC, handlers and shutdown.
 //!
-//! Each test starts agents of its own on free ports of 127.0.0.1, waits for conditions under a deadline and never for a
-//! fixed time, and ends what it started.
+//! Each test starts its own agents on free ports of 127.0.0.1, and stops them afterward. Tests wait for conditions with
+//! a deadline, never for a fixed time.
 
 #![cfg(unix)]
-#![allow(clippy::unwrap_used, reason = "a failed step is a failed test")]
+#![allow(clippy::unwrap_used, reason = "a panic is how a test fails")]
 
 mod harness;
 #[path = "../../../thane/tests/nodes/loopback.rs"]
@@ -21,7 +21,7 @@ mod conversations;
 mod disk;
 mod dns;
 #[path = "../../../thane/tests/nodes/dns_server.rs"]
-#[allow(dead_code, reason = "shared with the library's tests, which use more of it")]
+#[allow(dead_code, reason = "shared with the library's tests, which use more of the module")]
 mod dns_server;
 mod doctor;
 mod end;

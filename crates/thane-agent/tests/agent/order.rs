@@ -1,6 +1,6 @@
-//! Handlers of member events: what happened last wins, and nothing is left out.
+//! Handlers for member events: the latest event wins, and no event is lost.
 //!
-//! A balancer's file is kept by two scripts, one for joins and one for leaves, as many people do it.
+//! A common setup: two scripts maintain a load balancer's file, one for joins and one for leaves.
 
 use std::fs;
 use std::io::Write as _;
@@ -10,7 +10,7 @@ use std::time::{Duration, Instant};
 use crate::handlers::{Hang, Scratch, event};
 use crate::harness::{Agent, DEADLINE};
 
-/// The file, the scripts that keep it, and what they have done.
+/// The file, the scripts that maintain it, and a log of their actions.
 struct Balancer {
     servers: Scratch,
     done: Scratch,
@@ -26,7 +26,7 @@ impl Balancer {
         balancer
     }
 
-    /// Looks first whether the server answers, which takes a moment.
+    /// The join script first checks whether the server responds, which takes a moment.
     fn join(&self) -> String {
         let (servers, done) = (self.servers.path(), self.done.path());
         format!(
@@ -34,7 +34,7 @@ impl Balancer {
         )
     }
 
-    /// Writes a new file and moves it over the old one.
+    /// The leave script writes a new file and renames it over the old one.
     fn leave(&self, drain: &str) -> String {
         let (servers, done) = (self.servers.path(), self.done.path());
         format!(
@@ -49,7 +49,7 @@ impl Balancer {
         servers
     }
 
-    /// Waits until the scripts have done all this.
+    /// Waits until the scripts have logged all these actions.
     fn wait_for(&self, lines: &[&str]) {
         for line in lines {
             self.done.wait_for(&format!("{line}\n"));
@@ -140,13 +140,13 @@ fn after_a_reload_the_old_handlers_finish_first() {
     client.ask(4, &event("three", ""), 1);
     agent.wait_for("Received event: user-event: three");
     (&go.held).write_all(b"go\ngo\n").unwrap();
-    // A shell reads its input ahead, so the second one may miss its line.
+    // A shell reads ahead in its input, so the second script may miss its line.
     file.wait_for("old one");
     (&go.held).write_all(b"go\ngo\n").unwrap();
     assert_eq!(file.wait_for("new three"), "begun\nold one\nbegun\nold two\nnew three\n");
 }
 
-/// What handlers of all member events are told of one member, with its tags.
+/// Returns the events, with tags, that a handler for all member events received about one member.
 fn told_of(file: &Scratch, name: &str) -> Vec<String> {
     let text = fs::read_to_string(file.path()).unwrap_or_default();
     let about = |line: &str| {
@@ -174,7 +174,7 @@ fn a_tag_that_is_set_after_the_join_does_not_hide_the_join() {
         assert!(output.status.success(), "{output:?}");
     }
     file.wait_for("worker=yes");
-    // On a busy machine the tag may come after the join was told.
+    // On a busy machine, the tag may arrive after the join event was delivered.
     let told = told_of(&file, "web");
     assert!(told[0].starts_with("member-join") && told.last().unwrap().ends_with("worker=yes"), "{told:?}");
 }
@@ -189,7 +189,7 @@ fn the_new_tags_of_an_agent_that_was_started_again_are_told() {
     file.wait_for("version=1");
     web.kill();
     lb.wait_for("EventMemberFailed: web");
-    // Mostly before the failure is told, which takes a second.
+    // This usually happens before the failure event is delivered, which takes a second.
     let join = format!("-join={}", lb.address("Bind addr"));
     let _web = Agent::start(&["-node=web", &address, &join, "-tag=version=2"]);
     file.wait_for("version=2");
@@ -199,13 +199,13 @@ fn the_new_tags_of_an_agent_that_was_started_again_are_told() {
     );
 }
 
-/// In a container the agent is mostly process 1, and whoever loses its parent becomes its child.
+/// In a container the agent is usually PID 1, so it adopts orphaned processes.
 #[cfg(target_os = "linux")]
 #[test]
 fn as_process_1_it_reaps_whom_handlers_leave_behind() {
     let alone = ["--pid", "--fork", "--kill-child", "--mount-proc"];
     if !Command::new("unshare").args(alone).arg("true").output().is_ok_and(|output| output.status.success()) {
-        eprintln!("skipped: this machine lets nobody make a process 1 (unshare --pid)");
+        eprintln!("skipped: this machine does not allow PID namespaces (unshare --pid)");
         return;
     }
     let file = Scratch::new("orphans");

@@ -1,7 +1,7 @@
-//! A host of its own for one process: network, host name and system log apart from this machine's.
+//! An isolated host for one process, with its own network, host name and syslog.
 //!
-//! It is made of Linux namespaces, which root may make, and on many machines everybody. Where they cannot be made the
-//! tests that need them say so.
+//! It is built from Linux namespaces, which root can create, and on many machines so can any user. If they cannot be
+//! created, the tests that need them report that they were skipped.
 
 use std::process::Command;
 use std::sync::OnceLock;
@@ -9,11 +9,11 @@ use std::sync::OnceLock;
 /// The host's name.
 pub(crate) const NAME: &str = "serfhost";
 
-/// What makes a namespace: as root, or as the owner of a user namespace.
+/// The ways to create the namespaces: as root, or as the owner of a user namespace.
 const WAYS: [&[&str]; 2] =
     [&["--net", "--uts", "--mount"], &["--map-root-user", "--net", "--uts", "--mount"]];
 
-/// Loopback, `v0`, `v1` without an address, and no system log. The first argument are `v0`'s addresses.
+/// Sets up loopback, `v0`, and `v1` without an address, and hides syslog. The first argument lists the addresses of `v0`.
 const SET_UP: &str = r#"set -e
 hostname serfhost
 ip link set lo up
@@ -34,14 +34,14 @@ done
 shift
 exec "$@""#;
 
-/// Such a host, which exists as long as a process is on it.
+/// An isolated host, which exists for as long as a process runs on it.
 #[derive(Debug, Clone, Copy)]
 pub(crate) struct OwnHost {
     way: usize,
 }
 
 impl OwnHost {
-    /// A host to start processes on; `None` if this machine makes none.
+    /// Returns a host to start processes on, or `None` if this machine cannot create one.
     pub(crate) fn possible() -> Option<Self> {
         static WAY: OnceLock<Option<usize>> = OnceLock::new();
         let works = |way: &usize| {
@@ -51,14 +51,14 @@ impl OwnHost {
         WAY.get_or_init(|| (0..WAYS.len()).find(works)).map(|way| Self { way })
     }
 
-    /// What starts a program on a new host, whose interface `v0` has these addresses, with spaces between.
+    /// Builds a command that runs on a new host, whose interface `v0` has these space-separated addresses.
     pub(crate) fn start(self, v0: &str, program: &str, arguments: &[String]) -> Command {
         let mut command = Command::new("unshare");
         command.args(WAYS[self.way]).args(["--", "sh", "-c", SET_UP, "sh", v0, program]).args(arguments);
         command
     }
 
-    /// What starts a program on the host that this process is on.
+    /// Builds a command that runs on the same host as the given process.
     pub(crate) fn beside(self, process: u32, program: &str) -> Command {
         let mut command = Command::new("nsenter");
         command.args(["--target", &process.to_string(), "--net", "--uts"]);

@@ -1,4 +1,4 @@
-//! What `cargo deb` packs beside the program: the agent starts with it, systemd takes it, and nothing is left out.
+//! The files that `cargo deb` packages with the binary: the agent starts with them, systemd accepts them, and none is missing.
 
 use std::fs;
 use std::os::unix::net::UnixDatagram;
@@ -10,13 +10,13 @@ use toml::de::{DeTable, DeValue};
 
 use crate::harness::{Agent, DEADLINE};
 
-/// The exposure that `systemd-analyze security` may find, in tenths. A service without restrictions has 96.
+/// Maximum exposure score from `systemd-analyze security`, in tenths. An unrestricted service scores 96.
 const EXPOSURE_MAX: u8 = 20;
 
-/// As `thane keygen` prints it.
+/// A key in the format that `thane keygen` prints.
 const KEY: &str = "MDEyMzQ1Njc4OWFiY2RlZjAxMjM0NTY3ODlhYmNkZWY=";
 
-/// A directory that goes away with this.
+/// A temporary directory that is removed on drop.
 struct Directory(PathBuf);
 
 impl Directory {
@@ -26,7 +26,7 @@ impl Directory {
         Self(path)
     }
 
-    /// The path of a file in it with this text.
+    /// Writes a file in the directory, and returns its path.
     fn write(&self, name: &str, text: &str) -> String {
         let path = self.0.join(name);
         fs::write(&path, text).unwrap();
@@ -44,7 +44,7 @@ fn packaged(name: &str) -> String {
     fs::read_to_string(Path::new("packaging").join(name)).unwrap()
 }
 
-/// The example configuration, with its data in a directory of the test's.
+/// Returns the example configuration, with its data paths moved into the test's directory.
 fn configuration(directory: &Directory) -> String {
     let text = packaged("thane.toml");
     assert!(text.contains("\"/var/lib/thane/"), "{text}");
@@ -58,7 +58,7 @@ fn an_agent_starts_with_the_example_configuration_and_tells_systemd_when_it_list
     let socket = directory.0.join("notify");
     let manager = UnixDatagram::bind(&socket).unwrap();
     manager.set_read_timeout(Some(DEADLINE)).unwrap();
-    // Nobody answers at this address, so the agent would wait long if it waited for others.
+    // Nothing responds at this address, so startup would be slow if the agent waited for the join.
     let mut command = Agent::command(&[&format!("-config-file={file}"), "-retry-join=127.0.0.1:1"]);
     let agent = Agent::run({
         command.env("NOTIFY_SOCKET", &socket);
@@ -67,7 +67,7 @@ fn an_agent_starts_with_the_example_configuration_and_tells_systemd_when_it_list
     let mut told = [0; 64];
     let length = manager.recv(&mut told).unwrap();
     assert_eq!(String::from_utf8_lossy(&told[..length]).trim_end(), "READY=1");
-    // What is ready answers.
+    // Once the agent reports that it is ready, it must accept clients.
     agent.client();
     assert!(directory.0.join("snapshot").is_file());
 }
@@ -90,17 +90,17 @@ fn every_setting_that_the_example_names_is_one() {
     }
 }
 
-/// Runs a command of `systemd-analyze` on the unit; nothing where there is no systemd.
+/// Runs a `systemd-analyze` command on the unit. Returns `None` if systemd is not installed.
 fn analyze(arguments: &[&str]) {
     let directory = Directory::new(arguments[0]);
-    // The program need not be installed.
+    // The binary need not be installed.
     let unit = packaged("thane.service").replace("/usr/bin/thane", env!("CARGO_BIN_EXE_thane"));
     let file = directory.write("thane.service", &unit);
     let Ok(output) = Command::new("systemd-analyze").args(arguments).arg(&file).output() else {
-        return eprintln!("there is no systemd-analyze here");
+        return eprintln!("systemd-analyze is not installed");
     };
     let complaints = String::from_utf8_lossy(&output.stderr);
-    // What it says of other units of this machine is not ours.
+    // Ignore messages about this machine's other units.
     let is_ours = complaints.lines().any(|line| line.contains("thane.service:"));
     assert!(output.status.success() && !is_ours, "{complaints}{}", String::from_utf8_lossy(&output.stdout));
 }
@@ -115,7 +115,7 @@ fn the_unit_lays_little_open() {
     analyze(&["security", "--offline=true", "--no-pager", &format!("--threshold={EXPOSURE_MAX}")]);
 }
 
-/// Which files the package has, as its list names them: source, then place.
+/// Returns the package's assets as pairs of source and destination.
 fn assets() -> Vec<(String, String)> {
     let manifest = fs::read_to_string("Cargo.toml").unwrap();
     let mut found = DeValue::Table(DeTable::parse(&manifest).unwrap().into_inner());
@@ -145,13 +145,13 @@ fn all_that_is_there_to_be_packed_is_packed() {
                 Some((before, after)) => file.starts_with(before) && file.ends_with(after),
                 None => source == file,
             });
-            assert!(by_itself || is_listed, "{file} is in no asset of Cargo.toml");
+            assert!(by_itself || is_listed, "{file} is not listed in the assets of Cargo.toml");
         }
     }
     for (source, _) in
         assets.iter().filter(|(source, _)| !source.contains('*') && !source.starts_with("target/"))
     {
-        assert!(Path::new(source).is_file(), "{source} is not there");
+        assert!(Path::new(source).is_file(), "{source} does not exist");
     }
 }
 
@@ -172,8 +172,8 @@ fn files_that_the_unit_and_the_example_name_are_packed() {
                 continue;
             }
             named += 1;
-            assert!(places.iter().any(|place| place == word), "{word} is not packed: {places:?}");
+            assert!(places.iter().any(|place| place == word), "{word} is not packaged: {places:?}");
         }
     }
-    assert!(named > 1, "the unit names the program, at least");
+    assert!(named > 1, "the unit must at least name the binary");
 }

@@ -1,4 +1,4 @@
-//! Queries: conversations recorded from Serf, and what handlers answer.
+//! Queries: conversations recorded from Serf, and responses from handlers.
 
 use std::time::{Duration, Instant};
 
@@ -7,7 +7,7 @@ use thane_wire::rpc::{Query, Request};
 
 use crate::harness::{Agent, Client, unhex};
 
-/// Two agents that know each other. Gives the first.
+/// Starts two agents in one cluster.
 fn pair(alpha: &[&str], beta: &[&str]) -> (Agent, Agent) {
     let (alpha, beta) = (Agent::start(alpha), Agent::start(beta));
     let existing = Some(vec![beta.address("Bind addr")]);
@@ -23,11 +23,11 @@ fn recorded_queries_go_as_they_went_with_serf() {
         &["-node=alpha", "-tag=role=web", "-tag=dc=east"],
         &["-node=beta", "-tag=role=db", "-tag=dc=west", "-event-handler=query:load=echo 0.42"],
     );
-    // Beta has told its coordinate once alpha has probed it.
+    // Alpha learns beta's coordinate when it probes beta.
     let coordinate = Request::GetCoordinate { node: "beta".to_owned() };
     let (mut client, start) = (alpha.client(), Instant::now());
     while client.ask(2, &coordinate, 2)[1]["Ok"] != json!(true) {
-        assert!(start.elapsed() < Duration::from_secs(30), "alpha does not learn where beta is");
+        assert!(start.elapsed() < Duration::from_secs(30), "alpha never learned beta's coordinate");
     }
     let conversations: Vec<Value> = serde_json::from_str(include_str!("vectors/queries.json")).unwrap();
     assert!(conversations.len() > 15);
@@ -38,7 +38,7 @@ fn recorded_queries_go_as_they_went_with_serf() {
     eprintln!("compat: RPC conversations, queries | cases={cases} same={cases} listed=0");
 }
 
-/// Sends as recorded, each time after so many values as had come by then. All values must be the recorded ones, in any order.
+/// Sends each recorded request once the recorded number of values has arrived. The values must match the recording, in any order.
 fn replay(agent: &Agent, conversation: &Value) {
     let name = conversation["name"].as_str().unwrap();
     let mut client = agent.connect();
@@ -59,7 +59,7 @@ fn replay(agent: &Agent, conversation: &Value) {
     assert_eq!(sorted(found), sorted(recorded), "{name}");
 }
 
-/// A request in hexadecimal digits that gives 3 s for the answers instead of 1 s or 1.5 s.
+/// Rewrites a hex-encoded request to allow 3 s for responses instead of 1 s or 1.5 s.
 fn patient(bytes: &str) -> String {
     /// The key `Timeout` and the first byte of its value.
     const KEY: &str = "a754696d656f7574ce";
@@ -69,7 +69,7 @@ fn patient(bytes: &str) -> String {
         .fold(bytes.to_owned(), |bytes, short| bytes.replace(&format!("{KEY}{short}"), &longer))
 }
 
-/// The value without what differs from run to run.
+/// Strips the parts of a value that vary between runs.
 fn steady(mut value: Value) -> Value {
     if let Some(ltime) = value.get_mut("LTime") {
         *ltime = Value::Null;
@@ -83,7 +83,7 @@ fn steady(mut value: Value) -> Value {
     value
 }
 
-/// Asks, and gives all records up to the last.
+/// Sends a query, and returns all of its records.
 fn ask(client: &mut Client, query: Query) -> Vec<Value> {
     assert_eq!(client.ask(7, &Request::Query(query), 1), [json!({"Error": "", "Seq": 7})]);
     let mut records = Vec::new();
@@ -108,7 +108,7 @@ fn sf_398_a_query_over_the_rpc_may_end_when_all_have_answered() {
     let start = Instant::now();
     let records = ask(&mut alpha.client(), Query { timeout_ns: 60_000_000_000, ..named("load") });
     assert_eq!(records.len(), 4, "{records:?}");
-    assert!(start.elapsed() < Duration::from_secs(30), "it waited for the deadline");
+    assert!(start.elapsed() < Duration::from_secs(30), "the query waited for its deadline");
 }
 
 #[test]
@@ -142,7 +142,7 @@ fn handlers_answer_as_serfs_do() {
     assert!(input.starts_with("query|input|") && input.ends_with("\nin\n"), "{input}");
     assert_eq!(answer("b", 30_000).map(|text| text.len()), Some(960));
     assert_eq!(answer("twice", 30_000).as_deref(), Some("one\n"));
-    // What the script of `a` says must come in time to be refused.
+    // The output of the script for `a` must arrive before the deadline, so that it is rejected for its size.
     for (silent, timeout_ms) in
         [("fails", 1_000), ("silent", 1_000), ("a", 6_000), ("late", 1_000), ("nobody", 1_000)]
     {
@@ -165,7 +165,7 @@ fn handlers_answer_as_serfs_do() {
 fn a_query_ends_with_the_connection_that_asked() {
     let agent = Agent::start(&["-node=alpha"]);
     for _round in 0..300 {
-        // More than a client may have, and more than a node may have if none ended.
+        // Send enough queries to exceed the limit per client, and also the limit per node if none of them ended.
         let mut client = agent.client();
         for seq in 2..7 {
             let query = Query { timeout_ns: 3_600_000_000_000, ..named("forever") };

@@ -19,7 +19,7 @@ fn recorded_conversations_go_as_they_went_with_serf() {
     }
     let cases = conversations.len();
     eprintln!("compat: RPC conversations, one client | cases={cases} same={cases} listed=0");
-    // Whatever they said, the agent goes on.
+    // The agent must still be running after all these conversations.
     assert_eq!(alpha.client().ask(2, &Request::Stop { stop: 0 }, 1), [json!({"Error": "", "Seq": 2})]);
 }
 
@@ -39,7 +39,7 @@ fn replay(agent: &Agent, conversation: &Value) {
     }
 }
 
-/// The value without what differs from run to run.
+/// Strips the parts of a value that vary between runs.
 fn steady(mut value: Value) -> Value {
     for section in ["runtime", "serf"] {
         if let Some(entries) = value.get_mut(section).and_then(Value::as_object_mut) {

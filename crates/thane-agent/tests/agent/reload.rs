@@ -1,4 +1,4 @@
-//! Hangups: at an easy moment, under load, and while the agent still joins; and other signals before it is up.
+//! SIGHUP while the agent is idle, under load, and still joining, and other signals during startup.
 
 use std::fs;
 use std::net::TcpListener;
@@ -28,7 +28,7 @@ impl Config {
         self.directory.join(name).display().to_string()
     }
 
-    /// Replaces the file at once, so that nobody reads half of it.
+    /// Replaces the file atomically, so that the agent never reads a partial file.
     fn replace(&self, text: &str) {
         fs::write(self.path("new"), text).unwrap();
         fs::rename(self.path("new"), self.path("c.json")).unwrap();
@@ -41,7 +41,7 @@ impl Config {
 
 impl Drop for Config {
     fn drop(&mut self) {
-        // What cannot be removed is left to the system.
+        // Files that cannot be removed are left to the system.
         drop(fs::remove_dir_all(&self.directory));
     }
 }
@@ -59,7 +59,7 @@ fn reloads(output: &str) -> usize {
     output.matches("agent: configuration reloaded").count()
 }
 
-/// Waits until the configuration of this round holds, which its tag tells.
+/// Waits until this round's configuration is in effect, as shown by its tag.
 fn wait_for_round(client: &mut Client, seq: &mut u64, round: u64) {
     let deadline = Instant::now() + DEADLINE;
     loop {
@@ -68,12 +68,12 @@ fn wait_for_round(client: &mut Client, seq: &mut u64, round: u64) {
         if stats[1]["tags"] == json!({"round": round.to_string()}) {
             return;
         }
-        assert!(Instant::now() < deadline, "round {round} is not read: {}", stats[1]);
+        assert!(Instant::now() < deadline, "round {round} was not loaded: {}", stats[1]);
         std::thread::sleep(Duration::from_millis(10));
     }
 }
 
-/// Each event goes to the handlers of its time, whichever those are, and to no others; the last configuration holds.
+/// Each event goes only to the handlers that were configured when it occurred, and the last configuration stays in effect.
 #[test]
 fn hangups_under_load_lose_no_event_and_the_last_configuration_holds() {
     const ROUNDS: u64 = 20;
@@ -89,7 +89,7 @@ fn hangups_under_load_lose_no_event_and_the_last_configuration_holds() {
     config.replace(&text(0));
     let agent = Agent::start(&["-node=alpha", &config.flag(), "-event-handler=user:end=true"]);
     let mut client = agent.client();
-    // A script that never ends is no reason to wait.
+    // A script that never exits must not block the reload.
     send_event(&mut client, 2, "slow");
     agent.wait_for("Received event: user-event: slow");
     let mut seq = 3;
@@ -100,8 +100,8 @@ fn hangups_under_load_lose_no_event_and_the_last_configuration_holds() {
             send_event(&mut client, seq, "load");
             seq += 1;
         }
-        // Several pending signals are one; in every other round nothing is awaited. Of several reloads each may be the one that
-        // counts, so what it brought is awaited, not how many there were.
+        // Pending signals are merged, and every other round does not wait at all. So wait for the new configuration to
+        // take effect, rather than counting reloads.
         if round % 2 == 0 {
             wait_for_round(&mut client, &mut seq, round);
         }
@@ -117,14 +117,14 @@ fn hangups_under_load_lose_no_event_and_the_last_configuration_holds() {
     let rounds: Vec<u64> = ran().lines().map(|line| line.parse().unwrap()).collect();
     assert!(rounds.iter().all(|round| *round <= ROUNDS));
     wait_for_round(&mut client, &mut seq, ROUNDS);
-    // The last handlers are those that run now.
+    // The handlers from the last reload are the active ones.
     send_event(&mut client, seq, "load");
     agent.wait_until("the last event", |_output| ran().lines().count() as u64 > wanted);
     assert_eq!(ran().lines().last(), Some(ROUNDS.to_string().as_str()));
-    // Nobody is left behind: the slow script goes with the test.
+    // Kill the slow script, so that it does not outlive the test.
     let scripts = std::process::Command::new("pgrep").arg("-P").arg(agent.id().to_string()).output();
     for script in String::from_utf8(scripts.unwrap().stdout).unwrap().lines() {
-        // It may have ended.
+        // The script may have exited already.
         _ = std::process::Command::new("kill").arg(script).status();
     }
 }
@@ -163,10 +163,10 @@ fn what_a_hangup_cannot_change_stays_and_is_named() {
         let answer = client.ask(seq, &Request::Auth { key: key.to_owned() }, 1);
         assert_eq!(answer, [json!({"Error": expected, "Seq": seq})]);
     }
-    assert!(!agent.said().contains("joining: [127.0.0.1:1]"), "nobody is joined anew");
+    assert!(!agent.said().contains("joining: [127.0.0.1:1]"), "a reload does not join again");
 }
 
-/// Serf dies of them. Whoever is joined here takes the connection and says nothing.
+/// These signals would kill Serf's agent. The seed here accepts the connection and never responds.
 #[test]
 fn signals_during_the_first_join_do_what_they_do_later() {
     let silent = TcpListener::bind("127.0.0.1:0").unwrap();
@@ -178,7 +178,7 @@ fn signals_during_the_first_join_do_what_they_do_later() {
         (agent, connection)
     };
     let (agent, _connection) = start();
-    // Clients are answered meanwhile, as by Serf: of one member.
+    // In the meantime the agent serves clients, as Serf's does, and lists only itself.
     let members = agent.client().ask(2, &Request::Members, 2);
     assert_eq!(members[1]["Members"].as_array().unwrap().len(), 1);
     config.replace(r#"{"leave_on_terminate": true}"#);
@@ -203,7 +203,7 @@ fn signals_during_the_first_join_do_what_they_do_later() {
     assert_eq!(status.code(), Some(1), "{output}");
 }
 
-/// A pipe that nobody writes to answers like a disk that is gone.
+/// Reading from a pipe without a writer blocks, like reading from a hung disk.
 #[test]
 fn a_file_that_cannot_be_read_to_its_end_holds_up_no_agent() {
     let config = Config::new("hanging", "{}");

@@ -1,4 +1,4 @@
-//! How an agent comes up, or says why it does not.
+//! Agent startup, and the errors that prevent it.
 
 use std::process::Command;
 
@@ -17,7 +17,7 @@ fn the_banner_follows_serfs_layout_and_the_log_follows_the_banner() {
     ]);
     let output = agent.wait_for("[INFO] agent: Received event: member-join");
     let (bind, rpc) = (agent.address("Bind addr"), agent.address("RPC addr"));
-    assert!(!bind.ends_with(":0") && !rpc.ends_with(":0"), "ports are the real ones: {bind} {rpc}");
+    assert!(!bind.ends_with(":0") && !rpc.ends_with(":0"), "the banner shows the bound ports: {bind} {rpc}");
     let expected = format!(
         "==> Starting Serf agent...
 ==> Starting Serf agent RPC...
@@ -35,7 +35,7 @@ fn the_banner_follows_serfs_layout_and_the_log_follows_the_banner() {
     "
     );
     assert!(output.starts_with(&expected), "{output}");
-    // A busy machine may have held it up, of which it tells.
+    // A busy machine may have stalled the agent, which then logs a warning.
     let is_meant = |line: &&str| !line.contains("this node did not run for");
     let log: Vec<&str> = output[expected.len() - 4..].lines().filter(is_meant).collect();
     for (line, text) in log.iter().zip([
@@ -164,7 +164,7 @@ fn retries_to_join_end_the_agent_when_they_are_used_up() {
 #[test]
 fn an_ipv6_agent_shows_sixteen_address_bytes() {
     if std::net::TcpListener::bind("[::1]:0").is_err() {
-        eprintln!("this machine has no IPv6; nothing was tested");
+        eprintln!("skipped: this machine has no IPv6");
         return;
     }
     let agent = Agent::start(&["-node=six", "-bind=[::1]:0"]);

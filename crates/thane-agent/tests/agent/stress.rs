@@ -1,4 +1,4 @@
-//! An agent among those that mean it ill, and under an operating system that does.
+//! An agent under stress from hostile clients and a hostile operating system.
 
 use std::io::{BufRead, BufReader};
 use std::process::{Child, Command, Stdio};
@@ -18,7 +18,7 @@ fn event(name: &str) -> Request {
     Request::Event { name: name.to_owned(), payload: None, coalesce: false }
 }
 
-/// Requests of all kinds with some of their bytes changed, the same in every run.
+/// Returns requests of all kinds with some bytes corrupted, deterministically.
 fn malformed(round: u64) -> Vec<u8> {
     let requests = [
         Request::Handshake { version: 1 },
@@ -32,7 +32,7 @@ fn malformed(round: u64) -> Vec<u8> {
     for (seq, request) in (1..).zip(&requests) {
         request.encode(seq, &mut bytes);
     }
-    // Numerical Recipes' generator; its high bits are the random ones.
+    // The generator from Numerical Recipes. Only its high bits are sufficiently random.
     let mut state = round;
     for _change in 0..=round % 4 {
         state = state.wrapping_mul(6_364_136_223_846_793_005).wrapping_add(1_442_695_040_888_963_407);
@@ -58,7 +58,7 @@ fn malformed_requests_do_not_disturb_those_who_listen() {
         for round in 0..400 {
             let mut client = Client::connect(&address);
             client.send(&malformed(round));
-            // Every other one stays, as far as the agent lets it, and reads nothing.
+            // Every other client stays connected for as long as the agent allows, and reads nothing.
             if round % 2 == 0 {
                 staying.push(client);
             }
@@ -82,7 +82,7 @@ fn malformed_requests_do_not_disturb_those_who_listen() {
     assert!(ltimes.is_sorted_by(|a, b| a < b), "events are lost or out of order: {ltimes:?}");
     let _staying = attackers.join().unwrap();
     agent.wait_for("[ERR] agent.ipc: Failed to evaluate request");
-    assert_eq!(agent.client().ask(2, &Request::Members, 2)[0], ok(2), "after {errors} errors and more");
+    assert_eq!(agent.client().ask(2, &Request::Members, 2)[0], ok(2), "after at least {errors} errors");
 }
 
 #[test]
@@ -103,7 +103,7 @@ fn an_agent_that_was_suspended_comes_back_and_accuses_nobody() {
         agent.wait_until("cedar's return", |output| output.matches("EventMemberJoin: cedar").count() >= 2);
     }
     held_up.wait_for("this node did not run for");
-    // Whoever accuses does so at once: all its timers are overdue.
+    // Any accusation would come immediately, because all of the resumed agent's timers are overdue.
     let deadline = Instant::now() + Duration::from_secs(3);
     while Instant::now() < deadline {
         let members = held_up.client().ask(2, &Request::Members, 2).remove(1);
@@ -137,13 +137,13 @@ fn an_agent_goes_on_when_nobody_reads_its_output_any_longer() {
         if let Some(status) = child.0.try_wait().unwrap() {
             break status;
         }
-        assert!(Instant::now() < deadline, "the agent did not end");
+        assert!(Instant::now() < deadline, "the agent did not exit");
         thread::sleep(Duration::from_millis(5));
     };
     assert_eq!(status.code(), Some(0));
 }
 
-/// Whoever reads the log stops, and goes on later: lines are lost meanwhile, their number is told, and nothing else waits.
+/// If the log's reader pauses, lines are dropped and their number is reported when it resumes. Nothing else blocks.
 #[test]
 fn a_reader_of_the_log_that_hangs_costs_lines_and_nothing_else() {
     let mut child = Killed(Agent::command(&["-node=alpha", "-log-level=debug"]).spawn().unwrap());
@@ -155,7 +155,7 @@ fn a_reader_of_the_log_that_hangs_costs_lines_and_nothing_else() {
     read_until("Log data will now stream in");
     let mut client = Client::connect(banner.split('\'').nth(1).unwrap());
     assert_eq!(client.ask(1, &Request::Handshake { version: 1 }, 1), [ok(1)]);
-    // The pipe takes 64 KiB and the queue 1,024 lines; these are far more.
+    // This is far more than the pipe (64 KiB) and the queue (1,024 lines) can hold.
     let payload = Some(vec![b'x'; 400]);
     for seq in 2..1_900 {
         let event = Request::Event { name: "said".to_owned(), payload: payload.clone(), coalesce: false };
@@ -168,7 +168,7 @@ fn a_reader_of_the_log_that_hangs_costs_lines_and_nothing_else() {
     read_until("Received event: user-event: after");
 }
 
-/// A process that ends with the test.
+/// A process that is killed on drop.
 struct Killed(Child);
 
 impl Drop for Killed {
@@ -196,12 +196,12 @@ fn a_script_that_never_ends_holds_up_neither_the_agent_nor_its_end() {
         "{output}"
     );
     for script in String::from_utf8(children.unwrap().stdout).unwrap().lines() {
-        // It would sleep on for a while after the test.
+        // Otherwise the script would keep sleeping after the test.
         _ = Command::new("kill").arg(script).status();
     }
 }
 
-/// Serf tries again in a tight loop, with a log line each.
+/// In this situation Serf retries in a tight loop, and logs a line each time.
 #[test]
 #[cfg(target_os = "linux")]
 fn an_agent_without_free_descriptors_says_so_once_and_waits_before_it_accepts_again() {
@@ -214,19 +214,19 @@ fn an_agent_without_free_descriptors_says_so_once_and_waits_before_it_accepts_ag
     let clients: Vec<_> = (0..60).map(|_| std::net::TcpStream::connect(&address).unwrap()).collect();
     let failed = "[ERR] agent.ipc: Failed to accept client: ";
     agent.wait_for(failed);
-    // What a tight loop would cost in this time: all of it.
+    // A tight loop would use the CPU for this whole period.
     let (before, window) = (cpu_ticks(agent.id()), Duration::from_secs(1));
     thread::sleep(window);
     let spent = cpu_ticks(agent.id()) - before;
-    assert!(spent < 50, "{spent} of 100 ticks were spent on nothing");
+    assert!(spent < 50, "the agent used {spent} of 100 CPU ticks while idle");
     assert_eq!(agent.said().matches(failed).count(), 1, "{}", agent.said());
     drop(clients);
-    // Once there are descriptors again, clients are answered.
+    // Once descriptors are available again, clients are served.
     let mut client = Client::connect(&address);
     assert_eq!(client.ask(1, &Request::Handshake { version: 1 }, 1), [ok(1)]);
 }
 
-/// Processor time of a process, in hundredths of a second. (Linux: `/proc/PID/stat`, fields 14 and 15.)
+/// Returns a process's CPU time, in hundredths of a second. (Linux: `/proc/PID/stat`, fields 14 and 15.)
 #[cfg(target_os = "linux")]
 fn cpu_ticks(process: u32) -> u64 {
     let stat = std::fs::read_to_string(format!("/proc/{process}/stat")).unwrap();

@@ -1,4 +1,4 @@
-//! Topics between agents, as people use them: by commands, pipes, cursor files and handlers.
+//! Topics across real agents: commands, pipes, cursor files and handlers.
 
 use std::fs;
 use std::io::{Read as _, Write as _};
@@ -22,18 +22,18 @@ fn command(agent: &Agent, words: &[&str]) -> Command {
     command
 }
 
-/// Whether a command succeeded, and what it printed; with a failure, on standard error too.
+/// Runs a command, and returns whether it succeeded and its output. On failure, the output includes standard error.
 pub(crate) fn thane(agent: &Agent, words: &[&str]) -> (bool, String) {
     let Output { status, stdout, stderr } = command(agent, words).output().unwrap();
     let said = if status.success() { stdout } else { [stdout, stderr].concat() };
     (status.success(), String::from_utf8(said).unwrap())
 }
 
-/// Until the agent has heard of it.
+/// Waits until the agent knows the topic.
 pub(crate) fn wait_for_topic(agent: &Agent, topic: &str) {
     let until: Instant = Instant::now() + DEADLINE;
     while !thane(agent, &["topics", "show", topic]).0 {
-        assert!(Instant::now() < until, "{topic} does not come");
+        assert!(Instant::now() < until, "topic {topic} never arrived");
         std::thread::sleep(Duration::from_millis(20));
     }
 }
@@ -104,7 +104,7 @@ fn a_subscriber_goes_on_where_it_was_and_gives_up_when_told() {
     let mut waiting = command(&alone, &["subscribe", "log"]);
     let waiting = waiting.stdout(Stdio::piped()).stderr(Stdio::piped()).spawn().unwrap();
     assert!(thane(&alone, &["topics", "delete", "log"]).0);
-    // It hears of that at once, or finds the topic gone.
+    // The subscriber is notified of the deletion immediately, or finds that the topic is gone.
     let ended: Output = waiting.wait_with_output().unwrap();
     assert!(
         !ended.status.success()

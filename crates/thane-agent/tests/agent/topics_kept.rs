@@ -1,4 +1,4 @@
-//! Topics that outlive their agents, and members that lose their keys.
+//! Topics that survive agent restarts, and members that lose their signing keys.
 
 use std::fs;
 use std::path::PathBuf;
@@ -9,7 +9,7 @@ use serde_json::Value;
 use crate::harness::{Agent, DEADLINE};
 use crate::topics::{agent, thane, wait_for_topic};
 
-/// A folder of an agent's own, gone with the test.
+/// An agent's temporary data directory, which is removed on drop.
 pub(crate) struct Folder(PathBuf);
 
 impl Folder {
@@ -73,13 +73,13 @@ fn all_agents_of_a_cluster_are_killed_and_its_topics_are_there_again() {
     assert_eq!(
         thane(&second, &["subscribe", "deploys", &from, "-count=2"]),
         (true, "v2\nv3\n".to_owned()),
-        "the place counts for the new process"
+        "the cursor is still valid after the restart"
     );
     assert_eq!(
         thane(&first, &["subscribe", "deploys", "-from=oldest", "-count=3"]),
         (true, "v1\nv2\nv3\n".to_owned())
     );
-    assert_eq!(wait_for_keys(&first, "second", 1), keys, "it signs with the same key");
+    assert_eq!(wait_for_keys(&first, "second", 1), keys, "the restarted agent signs with the same key");
     let taken: Agent = Agent::spawn(&["-node=third", &here.flag()]);
     taken.wait_for("is in use by another member; give each member its own data directory");
 }
@@ -107,11 +107,11 @@ fn a_member_that_has_lost_its_key_is_not_believed_until_an_operator_says_so() {
         thane(&first, &["subscribe", "deploys", "-from=oldest", "-count=1", "-timeout=30s"]),
         (true, "v1\n".to_owned())
     );
-    // A key that was stolen.
+    // Distrust a key, as if it had been stolen.
     let stolen: String = keys_of(&first, "second").swap_remove(1).0;
     assert!(thane(&first, &["topics", "distrust", "second", &stolen]).0);
     assert_eq!(states(&keys_of(&first, "second")), ["trusted", "distrusted"]);
-    // One that its predecessor has signed needs nobody.
+    // A key that is signed by its predecessor is trusted without an operator.
     assert!(thane(&second, &["topics", "renew-key"]).0);
     assert!(thane(&second, &["publish", "deploys", "v2"]).0);
     assert_eq!(

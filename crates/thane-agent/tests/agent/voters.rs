@@ -1,4 +1,4 @@
-//! Agents that give messages one order, as an operator meets them.
+//! Total order with real voters, from an operator's point of view.
 
 use std::fs;
 use std::path::PathBuf;
@@ -11,7 +11,7 @@ use crate::handlers::Scratch;
 use crate::harness::{Agent, DEADLINE};
 use crate::topics::{agent, thane, wait_for_topic};
 
-/// The data folders of a test's agents, gone with it.
+/// The agents' temporary data directories, which are removed on drop.
 pub(crate) struct Folders(PathBuf);
 
 impl Folders {
@@ -39,14 +39,14 @@ pub(crate) fn output_of(agent: &Agent, words: &[&str]) -> Output {
     command.args(words).env("SERF_RPC_ADDR", agent.address("RPC addr")).output().unwrap()
 }
 
-/// All that a command says, on both outputs.
+/// Returns a command's standard output and standard error.
 pub(crate) fn said(agent: &Agent, words: &[&str]) -> (bool, String) {
     let output = output_of(agent, words);
     let said = [output.stdout, output.stderr].concat();
     (output.status.success(), String::from_utf8(said).unwrap())
 }
 
-/// Waits until a command says this, and gives all of it.
+/// Reruns a command until its output contains this text, and returns the whole output.
 pub(crate) fn wait_until_said(agent: &Agent, words: &[&str], wanted: &str) -> (bool, String) {
     let until = Instant::now() + 2 * DEADLINE;
     loop {
@@ -54,12 +54,12 @@ pub(crate) fn wait_until_said(agent: &Agent, words: &[&str], wanted: &str) -> (b
         if all.1.contains(wanted) {
             return all;
         }
-        assert!(Instant::now() < until, "{words:?} does not say {wanted:?}, but {}", all.1);
+        assert!(Instant::now() < until, "{words:?} did not print {wanted:?}, but printed {}", all.1);
         std::thread::sleep(Duration::from_millis(50));
     }
 }
 
-/// Waits until the voters are as wanted.
+/// Waits until the voters are in the expected state.
 fn wait_for(agent: &Agent, wanted: impl Fn(&Value) -> bool) {
     let until: Instant = Instant::now() + 2 * DEADLINE;
     loop {
@@ -102,7 +102,7 @@ fn voters_are_set_up_by_one_flag_and_looked_after_by_commands() {
     assert_eq!(thane(&d, &["order", "transfer", "b"]), (true, "'b' leads.\n".to_owned()));
     wait_for(&d, |status: &Value| state(status, "b") == Some("leads"));
     b.kill();
-    assert!(thane(&d, &["publish", "ledger", "four"]).0, "the others go on");
+    assert!(thane(&d, &["publish", "ledger", "four"]).0, "the other voters keep working");
     wait_for(&d, |status: &Value| state(status, "b") == Some("unreachable") && status["may_fail"] == 0);
     let (is_well, said): (bool, String) = thane(&d, &["doctor", "-format=json"]);
     assert!(!is_well && said.contains("\"order-voter\""), "{said}");
@@ -153,7 +153,7 @@ fn a_majority_that_is_missing_is_named_with_what_to_do() {
     assert!(all.contains("Restart b, c with the same -data-dir"), "{all}");
     let (is_well, all) = said(&a, &["doctor"]);
     assert!(!is_well && all.contains("no quorum (1 of the 2 required voters available)"), "{all}");
-    assert!(!all.contains("remove the voter"), "that needs a majority: {all}");
+    assert!(!all.contains("remove the voter"), "removing a voter needs a majority: {all}");
 }
 
 #[test]
@@ -212,7 +212,7 @@ fn when_the_only_voter_has_lost_its_disk_a_person_decides_and_numbers_go_on_risi
     for number in ["one", "two"] {
         assert!(thane(&b, &["publish", "ledger", number]).0);
     }
-    // Only the voter has a message for certain when it is answered, and its disk is about to be lost.
+    // When a publish is acknowledged, only the voter is guaranteed to have the message, and its disk is about to be lost.
     assert_eq!(thane(&b, &["subscribe", "ledger", "-from=oldest", "-until-now"]).1, "one\ntwo\n");
     a.kill();
     fs::remove_dir_all(folders.of("a")).unwrap();
@@ -236,7 +236,7 @@ fn when_the_only_voter_has_lost_its_disk_a_person_decides_and_numbers_go_on_risi
     assert!(is_done && all.contains("thane topics trust \"(order)\""), "{all}");
     let a = voter(Some(&b));
     wait_for(&a, |status| status["works"] == true);
-    // Its new key is trusted by nobody else yet, and whoever publishes there hears that.
+    // No other member trusts the voter's new key yet, and publishers on those members are warned about it.
     let (is_done, all) =
         wait_until_said(&b, &["publish", "ledger", "unheard"], "does not trust their new key");
     assert!(!is_done, "{all}");
@@ -253,5 +253,8 @@ fn when_the_only_voter_has_lost_its_disk_a_person_decides_and_numbers_go_on_risi
         assert!(Instant::now() < until, "a has {at_a:?}, and b has {at_b:?}");
         std::thread::sleep(Duration::from_millis(200));
     }
-    assert!(!said(&a, &["order", "recover", "-node=a", "-above=7", &folder]).0, "it has an order now");
+    assert!(
+        !said(&a, &["order", "recover", "-node=a", "-above=7", &folder]).0,
+        "total order is available now"
+    );
 }

@@ -1,4 +1,4 @@
-//! Load balancers find their servers, started as `docs/how-to/load-balancers.md` describes.
+//! Load balancers discover their backends, configured as `docs/how-to/load-balancers.md` describes.
 
 use std::process::{Command, Stdio};
 
@@ -58,7 +58,7 @@ fn haproxy_goes_on_when_an_instance_dies() {
     drop(one);
     for request in 0..20 {
         let answer = get(&balancer, "", "/");
-        assert_eq!(answer, Some((200, "two".to_owned())), "request {request} after the other one's death");
+        assert_eq!(answer, Some((200, "two".to_owned())), "request {request} after the other backend died");
     }
     let three = Site::start(25, "three");
     agent.register_web("web-1", &three);
@@ -71,7 +71,7 @@ fn caddy_finds_its_servers_through_coredns() {
     let (Some(caddy), Some(coredns)) = (installed("caddy"), installed("coredns")) else { return };
     let agent = Agent::start(81, &["-node=a"]);
     let one = Site::start(82, "one");
-    // An A record has no port, so that all have the same.
+    // An A record has no port, so all instances must use the same port.
     let two = Site::start_at(83, one.port, "two");
     agent.register_web("web-1", &one);
     agent.register_web("web-2", &two);

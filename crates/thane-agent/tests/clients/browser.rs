@@ -1,6 +1,6 @@
-//! A headless Chromium, driven by its own protocol over a pipe: no port and no driver program.
+//! A headless Chromium, controlled through its debugging protocol over a pipe, so that it needs neither a port nor a driver.
 //!
-//! Chromium reads commands from file descriptor 3 and answers on 4. Each is a JSON document with a zero byte behind it.
+//! Chromium reads commands from file descriptor 3 and responds on 4. Each message is a JSON document followed by a zero byte.
 
 use std::io::{BufRead as _, BufReader, Write as _};
 use std::path::Path;
@@ -16,14 +16,14 @@ use serde_json::{Value, json};
 use crate::served::Folder;
 use crate::support::Reaped;
 
-/// How long Chromium may take for anything.
+/// The timeout for any Chromium operation.
 const PATIENCE: Duration = Duration::from_secs(60);
 
 /// A browser with one page.
 pub(crate) struct Browser {
     commands: ChildStdin,
     answers: Receiver<Value>,
-    /// What the page has done and complained of so far.
+    /// The page's events and errors so far.
     events: Vec<Value>,
     last: u64,
     session: Option<String>,
@@ -33,15 +33,15 @@ pub(crate) struct Browser {
 
 impl Browser {
     pub(crate) fn start(program: &Path) -> Self {
-        // Two browsers with one folder would become one.
+        // Two browsers with the same profile directory would share one process.
         static STARTED: AtomicU32 = AtomicU32::new(0);
         let folder = Folder::new(&format!("browser-{}", STARTED.fetch_add(1, Ordering::Relaxed)));
-        // The shell gives the pipes the numbers that Chromium looks for.
+        // The shell moves the pipes to the descriptors that Chromium expects.
         let mut command = Command::new("sh");
         command.args(["-c", r#"exec "$0" "$@" 3<&0 4>&1 </dev/null >/dev/null 2>&1"#]).arg(program);
         command.args(["--headless=new", "--no-sandbox", "--disable-gpu", "--hide-scrollbars"]);
         command.args(["--remote-debugging-pipe", &format!("--user-data-dir={}", folder.path().display())]);
-        // It must speak with the agent alone.
+        // The browser must connect only to the agent.
         command.args(["--disable-background-networking", "--disable-component-update", "--no-first-run"]);
         command.arg("about:blank").stdin(Stdio::piped()).stdout(Stdio::piped());
         let mut child = command.spawn().unwrap();
@@ -74,7 +74,7 @@ impl Browser {
         browser
     }
 
-    /// Runs a command of the protocol.
+    /// Runs a protocol command.
     #[expect(clippy::needless_pass_by_value, reason = "callers build the parameters in place")]
     pub(crate) fn call(&mut self, method: &str, params: Value) -> Value {
         self.last += 1;
@@ -91,8 +91,8 @@ impl Browser {
                     return answer["result"].clone();
                 }
                 Ok(event) => self.events.push(event),
-                Err(RecvTimeoutError::Timeout) => panic!("{method} is not answered"),
-                Err(RecvTimeoutError::Disconnected) => panic!("the browser has ended"),
+                Err(RecvTimeoutError::Timeout) => panic!("{method} got no response"),
+                Err(RecvTimeoutError::Disconnected) => panic!("the browser has exited"),
             }
         }
     }
@@ -101,7 +101,7 @@ impl Browser {
         self.call("Page.navigate", json!({ "url": url }));
     }
 
-    /// Sets the size of the window, and whether the system prefers dark colours.
+    /// Sets the window size, and whether the system prefers a dark theme.
     pub(crate) fn look(&mut self, width: u32, height: u32, is_dark: bool) {
         let size = json!({ "width": width, "height": height, "deviceScaleFactor": 1, "mobile": false });
         self.call("Emulation.setDeviceMetricsOverride", size);
@@ -110,7 +110,7 @@ impl Browser {
         self.call("Emulation.setEmulatedMedia", features);
     }
 
-    /// What an expression of JavaScript gives. Promises are awaited.
+    /// Evaluates a JavaScript expression. Promises are awaited.
     pub(crate) fn js(&mut self, expression: &str) -> Value {
         let params = json!({ "expression": expression, "awaitPromise": true, "returnByValue": true });
         let answer = self.call("Runtime.evaluate", params);
@@ -118,11 +118,11 @@ impl Browser {
         answer["result"]["value"].clone()
     }
 
-    /// Waits until an expression is true. If that does not come, `shown` says what is there instead.
+    /// Waits until an expression is true. On timeout, the failure message includes the value of `shown`.
     pub(crate) fn wait(&mut self, expression: &str, shown: &str) {
         let deadline = Instant::now() + PATIENCE;
         while self.js(&format!("!!({expression})")) != true {
-            assert!(Instant::now() < deadline, "{expression} does not become true: {}", self.js(shown));
+            assert!(Instant::now() < deadline, "{expression} never became true: {}", self.js(shown));
             std::thread::sleep(Duration::from_millis(50));
         }
     }
@@ -137,15 +137,15 @@ impl Browser {
         self.call("Input.dispatchKeyEvent", up);
     }
 
-    /// A picture of the window, as PNG.
+    /// Takes a PNG screenshot of the window.
     pub(crate) fn picture(&mut self) -> Vec<u8> {
         let answer = self.call("Page.captureScreenshot", json!({ "format": "png" }));
         STANDARD.decode(answer["data"].as_str().unwrap()).unwrap()
     }
 
-    /// Errors and warnings of the page, those about its policy among them.
+    /// Returns the page's errors and warnings, including content security policy violations.
     pub(crate) fn complaints(&mut self) -> Vec<String> {
-        // Whatever came before this answer is in the list then.
+        // Once this call returns, all earlier events are in the list.
         self.js("0");
         let text = |event: &Value| match event["method"].as_str() {
             Some("Runtime.exceptionThrown") => Some(event["params"]["exceptionDetails"].to_string()),
@@ -163,7 +163,7 @@ impl Browser {
         taken
     }
 
-    /// Forgets complaints that were to be expected.
+    /// Discards expected errors and warnings.
     pub(crate) fn forget_complaints(&mut self) {
         self.js("0");
         self.events.clear();

@@ -1,4 +1,4 @@
-//! The command `consul`, with `CONSUL_HTTP_ADDR` set to an agent's address.
+//! The `consul` CLI, with `CONSUL_HTTP_ADDR` set to a Thane agent.
 
 use std::cell::RefCell;
 use std::collections::BTreeSet;
@@ -9,13 +9,13 @@ use crate::installed;
 use crate::served::{Agent, Folder, get};
 use crate::support::{Reaped, thane, wait_for};
 
-/// The page that lists the commands that work.
+/// The manual page that lists the supported commands.
 const PAGE: &str = include_str!("../../../../docs/operations/migrate-from-consul.md");
 
 struct Consul {
     program: PathBuf,
     http: String,
-    /// The first words of all that was run and succeeded.
+    /// The names of the commands that have run successfully.
     ran: RefCell<BTreeSet<String>>,
 }
 
@@ -31,7 +31,7 @@ impl Consul {
         command
     }
 
-    /// What a call says that must succeed.
+    /// Runs a command that must succeed, and returns its output.
     fn run(&self, arguments: &[&str]) -> String {
         let output = self.command(arguments).output().unwrap();
         assert!(output.status.success(), "{arguments:?}: {output:?}");
@@ -39,7 +39,7 @@ impl Consul {
         String::from_utf8(output.stdout).unwrap()
     }
 
-    /// Runs a call that must say this. Columns are as wide as they have to be.
+    /// Runs a command whose output must contain this text, ignoring column widths.
     fn says(&self, call: &str, wanted: &str) {
         let arguments: Vec<&str> = call.split(' ').collect();
         let said = self.run(&arguments);
@@ -123,7 +123,7 @@ fn the_commands_of_consul_work_that_the_manual_lists() {
 
     let listed = PAGE.lines().find_map(|line| line.strip_prefix("| works | ")).unwrap();
     let listed: BTreeSet<String> = listed.split('`').skip(1).step_by(2).map(str::to_owned).collect();
-    assert_eq!(consul.ran.into_inner(), listed, "the page about Consul lists what works");
+    assert_eq!(consul.ran.into_inner(), listed, "the manual lists the supported Consul commands");
 }
 
 fn snapshots(consul: &Consul, folder: &Folder) {
@@ -160,9 +160,9 @@ fn keys(consul: &Consul, agent: &Agent, folder: &Folder) {
     assert_eq!(consul.run(&["kv", "export", "a"]), exported);
 }
 
-/// `consul watch`, which runs a command for what there is, and again when that changes.
+/// `consul watch`, which runs a command for the current state and again after each change.
 struct Watch {
-    /// What the command was given last.
+    /// The file with the command's latest input.
     file: PathBuf,
     _process: Reaped,
 }
@@ -204,7 +204,7 @@ fn watches(consul: &Consul, folder: &Folder) {
     event.gives(r#""Payload":"djQx""#);
     nodes.gives(r#""Node":"b""#);
     let registered = r#"{"service": {"name": "web", "port": 8081, "tags": ["v2"], "check": {"ttl": "1m"}}}"#;
-    // Below the folder that the agent reads.
+    // Use a subdirectory, so that the agent does not load the file itself.
     std::fs::create_dir_all(folder.path().join("sent")).unwrap();
     let file = folder.write("sent/web.json", registered);
     consul.says(&format!("services register {file}"), "Registered service: web");
@@ -219,11 +219,11 @@ fn watches(consul: &Consul, folder: &Folder) {
     assert!(!new.contains("djQx"), "the handler got the first event again: {new}");
 }
 
-/// An agent whose keys its voter decides, so that clients can lock them.
+/// Starts an agent whose keys are replicated by its own voter, so that clients can lock them.
 pub(crate) fn agent_with_locks(last: u8, folder: &Folder) -> Agent {
     let data = format!("-data-dir={}", folder.path().join("data").display());
     let agent = Agent::start(last, &["-node=a", "-order-voters=a", &data, "-http-kv=order"]);
-    wait_for("a leader of the voters", || match get(&agent.http(), "", "/v1/kv/none?consistent") {
+    wait_for("a Raft leader", || match get(&agent.http(), "", "/v1/kv/none?consistent") {
         Some((404, _)) => Ok(()),
         answer => Err(format!("{answer:?}")),
     });
@@ -239,13 +239,13 @@ fn consul_lock_never_runs_more_holders_than_it_may() {
         let mut command = consul.command(&[&["lock", "-child-exit-code"][..], arguments].concat());
         Reaped(command.current_dir(folder.path()).spawn().unwrap())
     };
-    // `mkdir` fails while another holder has the folder.
+    // `mkdir` fails while another holder has the directory.
     let mut holders = [(); 4].map(|()| lock(&["one", "mkdir held && sleep 0.1 && rmdir held"]));
     assert_eq!(holders.each_mut().map(Reaped::exit_code), [Some(0); 4]);
-    // 2 stands for every failure of the child.
+    // `consul lock` exits with status 2 for any failure of the child.
     assert_eq!(lock(&["one", "exit 3"]).exit_code(), Some(2));
 
-    // Each of the two waits until the other one runs too, or until the test has removed the folder.
+    // Each holder waits until the other is running too, or until the test has removed the directory.
     let mut both = [("a", "b"), ("b", "a")].map(|(own, other)| {
         let script = format!("touch {own}; while [ -e {own} ] && [ ! -e {other} ]; do sleep 0.1; done");
         lock(&["-n=2", "two", &script])

@@ -1,8 +1,8 @@
-//! Programs that others wrote for Serf's agent and for Consul's, unmodified, against Thane's. `cargo xtask clients` puts them into the
-//! target folder, and `cargo xtask test --all` does so first.
+//! Unmodified third-party Serf and Consul clients, tested against Thane's agent. `cargo xtask clients` installs them
+//! into the target directory, and `cargo xtask test --all` runs that first.
 
 #![cfg(unix)]
-#![allow(clippy::unwrap_used, reason = "a failed step is a failed test")]
+#![allow(clippy::unwrap_used, reason = "a panic is how a test fails")]
 
 #[path = "../support/mod.rs"]
 mod support;
@@ -34,26 +34,26 @@ use support::loopback::Block;
 use support::manual::blocks;
 use support::{Reaped, program, thane, wait_for};
 
-/// Names those of the clients that could not be installed, whose tests pass without having run.
+/// Lists the clients that could not be installed. Their tests are skipped.
 const WITHOUT_CLIENTS: &str = "THANE_WITHOUT_CLIENTS";
 
-/// The folder that a client was put into; `None` if it is to be done without.
+/// Returns the directory in which a client is installed, or `None` if its tests should be skipped.
 fn installed(client: &str) -> Option<PathBuf> {
     let without = std::env::var(WITHOUT_CLIENTS).unwrap_or_default();
     if without.split(',').any(|name| name == client) {
-        eprintln!("{client} could not be installed; its test does not run");
+        eprintln!("{client} could not be installed; skipping its test");
         return None;
     }
     let folder = PathBuf::from(env!("CARGO_TARGET_TMPDIR")).parent().unwrap().join("clients").join(client);
     assert!(
         folder.is_dir(),
-        "{} is missing: run `cargo xtask clients`, or go without by {WITHOUT_CLIENTS}={client}",
+        "{} is missing: run `cargo xtask clients`, or skip it with {WITHOUT_CLIENTS}={client}",
         folder.display()
     );
     Some(folder)
 }
 
-/// Agent alpha with a token, and beta, which has joined it; killed with the test.
+/// Agent alpha, which has a token, and beta, which has joined it. Both are killed on drop.
 struct Cluster {
     host: String,
     beta: Reaped,
@@ -96,10 +96,10 @@ impl Drop for Cluster {
     }
 }
 
-/// Runs a client to its end, which must be a good one.
+/// Runs a client, and checks that it exits successfully.
 fn check(client: &mut Command) {
     let mut client = Reaped(client.spawn().unwrap());
-    assert_eq!(client.exit_code(), Some(0), "what it did not like is on standard error");
+    assert_eq!(client.exit_code(), Some(0), "the client failed; see its standard error");
 }
 
 #[test]
@@ -114,10 +114,10 @@ fn the_python_package_serfclient_works_unmodified() {
             .args([&cluster.host, &ALPHA_RPC.to_string(), &BETA_RPC.to_string()])
             .env("PYTHONPATH", package),
     );
-    assert_eq!(cluster.beta.exit_code(), Some(0), "beta was told to leave");
+    assert_eq!(cluster.beta.exit_code(), Some(0), "the client made beta leave");
 }
 
-/// The first program of the page connects. Each other one goes on from there.
+/// The page's first Python example connects, and each later example builds on it.
 #[test]
 fn the_python_programs_of_the_manual_work() {
     let Some(package) = installed("serfclient") else { return };
@@ -148,7 +148,7 @@ fn the_python_package_py_consul_works_unmodified() {
     let mut python = Command::new("python3");
     python.arg("-B").arg(script).args([&agent.host, "8500", &site.address()]).env("PYTHONPATH", package);
     check(&mut python);
-    assert_eq!(agent.process.exit_code(), Some(0), "it was told to leave");
+    assert_eq!(agent.process.exit_code(), Some(0), "the client made the agent leave");
 }
 
 #[test]
@@ -166,5 +166,5 @@ fn the_rust_crate_serf_rpc_works_unmodified() {
     });
     let guarded = format!("{}:{ALPHA_RPC}", cluster.host);
     check(Command::new(folder.join("debug/serf-rpc-check")).args([guarded, rpc]));
-    assert_eq!(six.exit_code(), Some(0), "it was told to leave");
+    assert_eq!(six.exit_code(), Some(0), "the client made the agent leave");
 }

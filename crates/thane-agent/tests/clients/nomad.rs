@@ -42,7 +42,7 @@ job "web" {
 }
 "#;
 
-/// Ended by an interrupt, with which it ends its jobs too.
+/// A Nomad process. It is stopped with an interrupt, so that it stops its jobs too.
 struct Nomad {
     program: PathBuf,
     address: String,
@@ -88,7 +88,7 @@ fn nomad_registers_the_services_of_its_jobs() {
     let mut command = Command::new(&program);
     command.args(["agent", "-dev", "-log-level=ERROR", &format!("-config={settings}")]).stdout(Stdio::null());
     let nomad = Nomad { program, address: format!("{host}:4646"), process: command.spawn().unwrap() };
-    wait_for("a client of Nomad", || {
+    wait_for("a Nomad client", || {
         let nodes = nomad.run(&["node", "status"])?;
         if nodes.contains("ready") { Ok(()) } else { Err(nodes) }
     });
@@ -100,7 +100,7 @@ fn nomad_registers_the_services_of_its_jobs() {
         if answer.contains("_nomad-task-") { Ok(()) } else { Err(answer) }
     });
     nomad.run(&["job", "stop", "-detach", "web"]).unwrap();
-    wait_for("the end of its service", || {
+    wait_for("the job's service to be removed", || {
         let answer = health("");
         if answer == "[]" { Ok(()) } else { Err(answer) }
     });

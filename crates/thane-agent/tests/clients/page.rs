@@ -1,4 +1,4 @@
-//! The live page in a real browser, with real agents.
+//! The web UI in a real browser, with real agents.
 
 use std::io::{BufRead as _, BufReader, Write as _};
 use std::net::TcpStream;
@@ -16,10 +16,10 @@ const HEADLINE: &str = "(document.querySelector('h1')?.textContent ?? '')";
 const SIDE: &str = "(document.getElementById('side')?.textContent ?? '')";
 const MAIN: &str = "(document.getElementById('main')?.textContent ?? '')";
 
-/// A name that would be markup, and part of an address.
+/// A member name that contains HTML markup and URL syntax.
 const ODD_NAME: &str = "<img src=x onerror=alert(1)> a/b?c#d&e";
 
-/// `None` if it is to be done without.
+/// Returns `None` if browser tests should be skipped.
 fn start_browser() -> Option<Browser> {
     Some(Browser::start(&installed("chromium")?.join("bin/chromium")))
 }
@@ -28,7 +28,7 @@ fn says(browser: &mut Browser, place: &str, text: &str) {
     browser.wait(&format!("{place}.includes({})", Value::from(text)), place);
 }
 
-/// Looks for barriers in each view, light and dark, wide and narrow.
+/// Checks each view for accessibility problems, in light and dark themes and at wide and narrow sizes.
 fn check_accessibility(browser: &mut Browser, axe: &str) {
     for (width, is_dark) in [(1280, false), (1280, true), (400, false)] {
         browser.look(width, 800, is_dark);
@@ -79,7 +79,7 @@ fn the_live_page_tells_what_happens_and_why() {
     says(&mut browser, MAIN, "3 alive");
     says(&mut browser, HEADLINE, "No problems found");
 
-    // Whatever a member is called, it is text.
+    // A member's name is always rendered as plain text.
     browser.js("location.hash = '#/members'");
     browser.js(&format!(
         "[...document.querySelectorAll('.members a')].find((it) => it.textContent === {}).click()",
@@ -121,7 +121,7 @@ fn the_live_page_tells_what_happens_and_why() {
     browser.js("history.back()");
     browser.wait("location.hash === '#/map'", "location.hash");
 
-    // A slider goes back to when all were there.
+    // Move the slider back to a time when all members were alive.
     browser.js(
         "{ const it = document.querySelector('[type=range]'); it.value = -5; it.dispatchEvent(new Event('input')); }",
     );
@@ -133,7 +133,7 @@ fn the_live_page_tells_what_happens_and_why() {
     hang(&mut browser, &a);
 }
 
-/// An agent that hangs is noticed, and the page goes on where it stopped.
+/// The page detects a hung agent, and resumes where it left off once the agent recovers.
 fn hang(browser: &mut Browser, agent: &Agent) {
     let signal = |name: &str| {
         let pid = agent.process.0.id().to_string();
@@ -150,7 +150,7 @@ fn the_live_page_takes_its_token_from_the_address_and_hides_it() {
     let Some(mut browser) = start_browser() else { return };
     let folder = Folder::new("token");
     let config = folder.write("token.json", r#"{"rpc_auth": "open sesame#1"}"#);
-    // The helper waits for an answer without a token.
+    // The plain `start` helper would wait for a response to a request without a token.
     let a = Agent::start_with_token(105, &["-node=a", &format!("-config-file={config}")], "open sesame#1");
     browser.open(&format!("http://{}/ui/", a.http()));
     says(&mut browser, HEADLINE, "Authentication required");
@@ -163,7 +163,7 @@ fn the_live_page_takes_its_token_from_the_address_and_hides_it() {
     env.insert("SERF_RPC_AUTH".to_owned(), "open sesame#1".to_owned());
     let address = thane(&["ui", "-print"], &env).stdout;
     assert!(address.starts_with(&format!("http://{}/ui/#token=", a.http())), "{address}");
-    // The same page would only go to another place in itself.
+    // Leave the page first. Otherwise only the URL fragment would change, and the page would not reload.
     browser.open("about:blank");
     browser.open(address.trim());
     says(&mut browser, HEADLINE, "a is alone");
@@ -230,7 +230,7 @@ fn the_locks_view_shows_holders_waiters_and_stale_data_as_text() {
     assert_eq!(browser.complaints(), [""; 0]);
 }
 
-/// Members of the picture, each with its place and what runs there.
+/// The members in the screenshot, each with its location and services.
 const CAST: [(&str, &str, &str); 11] = [
     ("web-1", "paris", "storefront"),
     ("web-2", "paris", "storefront"),
@@ -245,10 +245,10 @@ const CAST: [(&str, &str, &str); 11] = [
     ("cache-2", "tokyo", "redis"),
 ];
 
-/// Larger pictures make the README slow.
+/// Larger images make the README slow to load.
 const PICTURE_BYTES_MAX: usize = 300_000;
 
-/// With `THANE_BLESS=1` the picture goes into the manual.
+/// With `THANE_BLESS=1`, the screenshot is written into the manual.
 #[test]
 fn the_picture_of_the_readme_is_made_of_real_agents() {
     let Some(mut browser) = start_browser() else { return };
@@ -276,7 +276,7 @@ fn the_picture_of_the_readme_is_made_of_real_agents() {
     thane(&["event", "deploy", "storefront 2026.12.2"], &agents[0].env());
     agents.remove(2);
     says(&mut browser, SIDE, "web-3 has failed");
-    // The rings around those that have just changed fade.
+    // Wait for the rings around recently changed members to fade.
     std::thread::sleep(Duration::from_secs(5));
     let picture = browser.picture();
     assert!(picture.len() < PICTURE_BYTES_MAX, "{} bytes", picture.len());
@@ -285,7 +285,7 @@ fn the_picture_of_the_readme_is_made_of_real_agents() {
     }
 }
 
-/// A simulation on the live page.
+/// A simulation shown in the web UI.
 struct Simulation {
     address: String,
     _process: Reaped,
@@ -305,16 +305,16 @@ impl Simulation {
     }
 }
 
-/// Bytes that came over the network since the last call.
+/// Returns the number of bytes received since the last call.
 fn received(browser: &mut Browser) -> u64 {
     browser.js("0");
     let bytes = browser.take_events("Network.dataReceived");
     bytes.iter().filter_map(|event| event["params"]["encodedDataLength"].as_u64()).sum()
 }
 
-/// `cargo test --release -p thane-agent --test clients -- --ignored --nocapture page::` prints what a page costs.
+/// `cargo test --release -p thane-agent --test clients -- --ignored --nocapture page::` prints the web UI's resource usage.
 #[test]
-#[ignore = "it measures, and takes minutes"]
+#[ignore = "a benchmark that takes minutes"]
 fn what_the_page_costs() {
     let mut browser = start_browser().unwrap();
     browser.look(1280, 800, false);

@@ -1,4 +1,4 @@
-//! Patroni runs three Postgres servers as one cluster. Thane takes the place of Consul: its voters decide who is the primary.
+//! Patroni runs three Postgres servers as one cluster, with Thane in place of Consul. Thane's voters decide which server is the primary.
 
 use std::collections::BTreeMap;
 use std::path::{Path, PathBuf};
@@ -18,11 +18,11 @@ use crate::support::{Reaped, program, wait_for};
 /// The lifetime of the primary's lock. It is the shortest that Patroni accepts.
 const TTL: Duration = Duration::from_secs(20);
 
-/// Where the programs are.
+/// The locations of the binaries.
 struct Programs {
     /// The Python packages.
     patroni: PathBuf,
-    /// The folder of `postgres`, `psql` and the others.
+    /// The directory that contains `postgres`, `psql` and the other tools.
     postgresql: PathBuf,
 }
 
@@ -53,14 +53,14 @@ impl Programs {
     }
 }
 
-/// A command that does not run as root, which Postgres refuses.
+/// Builds a command that does not run as root, because Postgres refuses to.
 fn unprivileged(program: &Path) -> Command {
     if !is_root() {
         return Command::new(program);
     }
     let mut command = Command::new("setpriv");
     command.args(["--reuid=postgres", "--regid=postgres", "--clear-groups"]);
-    // Python and the clients may be in a folder that only root can read.
+    // Python and the clients may be in a directory that only root can read.
     command.args(["--inh-caps=+dac_override", "--ambient-caps=+dac_override"]).arg(program);
     command
 }
@@ -145,7 +145,7 @@ impl Drop for Machine<'_> {
     }
 }
 
-/// The servers that work, by their role: `leader`, `sync_standby` or `replica`.
+/// Returns the working servers by role: `leader`, `sync_standby` or `replica`.
 fn roles(hosts: &[String]) -> BTreeMap<String, String> {
     let answer = hosts.iter().find_map(|host| get(&format!("{host}:8008"), "", "/cluster"));
     let (_, body) = answer.unwrap_or_default();
@@ -184,7 +184,7 @@ impl Database {
     /// Writes rows 1, 2, 3 and so on. Sends each number once the row is committed, until the receiver is gone.
     fn write_rows(&self, committed: &Sender<u32>) {
         for row in 1.. {
-            // The answer to a commit can be lost with the primary, so the row may be there already.
+            // The response to a commit can be lost with the primary, so the row may already exist.
             let insert = format!("INSERT INTO rows VALUES ({row}) ON CONFLICT DO NOTHING");
             wait_for("a committed row", || self.run(&insert));
             if committed.send(row).is_err() {
@@ -267,7 +267,7 @@ fn no_committed_row_is_lost_with_the_machine_of_the_primary() {
     println!("with Thane another server takes writes after {took:.1?}");
 }
 
-/// The yardstick for the test above.
+/// The baseline for the test above.
 #[test]
 #[ignore = "`cargo xtask clients --all` runs it"]
 fn the_same_failover_is_timed_with_etcd() {
@@ -335,7 +335,7 @@ fn the_primary_stays_and_can_fail_over_while_one_voter_is_cut_from_the_others() 
     let folder = Folder::new("patroni-non-voters");
     let mut cluster = Cluster::start(&programs, &folder, &stores_at(&network, 3), [92, 93, 94]);
 
-    // A demotion restarts the server, so its start time also reveals one that is over before the next query.
+    // A demotion restarts the server, so the start time also reveals a demotion that ended between two queries.
     let identity = || cluster.database.run("SELECT inet_server_addr(), pg_postmaster_start_time()");
     let original = identity().unwrap();
     for voter in 0..3 {

@@ -1,4 +1,4 @@
-//! Prometheus finds what to measure in the three ways that it has.
+//! Prometheus discovers its targets in each of its three supported ways.
 
 use std::collections::BTreeSet;
 use std::net::UdpSocket;
@@ -13,7 +13,7 @@ use crate::served::{Agent, Folder, PAGE, Site, block, get};
 use crate::support::manual::own_host;
 use crate::support::{Reaped, wait_for};
 
-/// A program that has a `resolv.conf` of its own.
+/// Builds a command with a private `resolv.conf`.
 fn with_resolver(resolvers: &str, program: &Path) -> Command {
     let mut command = Command::new("unshare");
     let script = "mount --bind \"$0\" /etc/resolv.conf && exec \"$@\"";
@@ -24,7 +24,7 @@ fn with_resolver(resolvers: &str, program: &Path) -> Command {
 #[test]
 fn prometheus_finds_targets_by_consuls_api_by_http_and_by_dns() {
     let Some(programs) = installed("prometheus") else { return };
-    // Prometheus asks the name servers of the machine, whose port is 53.
+    // Prometheus queries the machine's name servers, which must be on port 53.
     let dns = own_host(41);
     let folder = Folder::new("prometheus");
     let resolvers = folder.write("resolv.conf", &format!("nameserver {dns}\n"));
@@ -36,7 +36,7 @@ fn prometheus_finds_targets_by_consuls_api_by_http_and_by_dns() {
     let (one, two) = (Site::start(42, "one"), Site::start(43, "two"));
     agent.register_web("web-1", &one);
     let http = agent.http();
-    // Each pauses for so long between two questions.
+    // `refresh_interval` sets the pause between two queries.
     let mut jobs = vec![
         ("consul", format!("consul_sd_configs: [{{server: '{http}', refresh_interval: 1s}}]")),
         (
@@ -55,7 +55,7 @@ fn prometheus_finds_targets_by_consuls_api_by_http_and_by_dns() {
         let names = "names: [web.service.consul], type: SRV, refresh_interval: 1s";
         jobs.push(("dns", format!("dns_sd_configs: [{{{names}}}]")));
     } else {
-        eprintln!("this takes the rights of root: Prometheus is not asked to find targets by DNS");
+        eprintln!("skipped discovery by DNS, which requires root");
     }
     let scrape: Vec<_> =
         jobs.iter().map(|(name, how)| format!("  - job_name: {name}\n    {how}\n")).collect();
@@ -67,13 +67,13 @@ fn prometheus_finds_targets_by_consuls_api_by_http_and_by_dns() {
     prometheus.arg(format!("--storage.tsdb.path={}", folder.path().join("data").display()));
     let _prometheus = Reaped(prometheus.args(["--log.level=error"]).stdout(Stdio::null()).spawn().unwrap());
     wait_for("Prometheus", || get(&address, "", "/-/ready").filter(|it| it.0 == 200).ok_or(String::new()));
-    // It collects what it finds for 5 s, so that the second one has to be noticed by then.
+    // Prometheus batches discovery results for 5 s, so it must notice the second instance within that time.
     agent.register_web("web-2", &two);
     let wanted: BTreeSet<(String, String)> = jobs
         .iter()
         .flat_map(|(job, _)| {
             [&one, &two].map(|site| {
-                // SRV records have names.
+                // SRV records contain names rather than addresses.
                 let instance = if *job == "dns" { site.name_in_dns() } else { site.address() };
                 ((*job).to_owned(), instance)
             })

@@ -1,4 +1,4 @@
-//! What the clients of Consul's API are tested with: agents that serve it, and small web servers to be found.
+//! Fixtures for testing Consul clients: agents that serve the API, and small web servers to discover.
 
 use std::collections::BTreeMap;
 use std::io::{BufRead as _, BufReader, Write as _};
@@ -14,7 +14,7 @@ pub(crate) use crate::support::get;
 use crate::support::manual::{blocks, own_host};
 use crate::support::{Reaped, program, thane, wait_for};
 
-/// The page whose examples the clients are started with.
+/// The manual page whose examples configure the clients.
 pub(crate) const PAGE: &str = include_str!("../../../../docs/how-to/load-balancers.md");
 
 /// Returns the code block of a page that contains this text.
@@ -23,7 +23,7 @@ pub(crate) fn block(page: &str, language: &str, text: &str) -> String {
     found.unwrap_or_else(|| panic!("no {language} block contains {text:?}"))
 }
 
-/// A folder that is removed with the test.
+/// A temporary directory that is removed on drop.
 #[derive(Debug)]
 pub(crate) struct Folder(PathBuf);
 
@@ -38,7 +38,7 @@ impl Folder {
         &self.0
     }
 
-    /// Writes a file; its path.
+    /// Writes a file, and returns its path.
     pub(crate) fn write(&self, name: &str, text: &str) -> String {
         let path = self.0.join(name);
         std::fs::write(&path, text).unwrap();
@@ -52,7 +52,7 @@ impl Drop for Folder {
     }
 }
 
-/// An agent with an address of its own, on which it serves HTTP and DNS.
+/// An agent that serves HTTP and DNS on a dedicated address.
 #[derive(Debug)]
 pub(crate) struct Agent {
     pub(crate) host: String,
@@ -62,12 +62,12 @@ pub(crate) struct Agent {
 }
 
 impl Agent {
-    /// Starts one whose HTTP answers.
+    /// Starts an agent, and waits until it responds over HTTP.
     pub(crate) fn start(last: u8, flags: &[&str]) -> Self {
         Self::start_with_token(last, flags, "")
     }
 
-    /// The same of one that wants a token.
+    /// Like [`Self::start`], but for an agent that requires a token.
     pub(crate) fn start_with_token(last: u8, flags: &[&str], token: &str) -> Self {
         Self::start_from(program(), last, flags, token)
     }
@@ -89,8 +89,8 @@ impl Agent {
             Some((200, _)) => Ok(()),
             answer => Err(format!("{answer:?}")),
         });
-        // Else it was somebody else who answered.
-        assert!(agent.process.0.try_wait().unwrap().is_none(), "{} is taken already", agent.host);
+        // Otherwise, the response came from a different process.
+        assert!(agent.process.0.try_wait().unwrap().is_none(), "{} is already in use", agent.host);
         agent
     }
 
@@ -102,7 +102,7 @@ impl Agent {
         format!("{}:8600", self.host)
     }
 
-    /// What clients find `SERF_RPC_ADDR` for.
+    /// Returns the environment that points clients at this agent's RPC address.
     pub(crate) fn env(&self) -> BTreeMap<String, String> {
         BTreeMap::from([
             ("SERF_RPC_ADDR".to_owned(), format!("{}:7373", self.host)),
@@ -110,7 +110,7 @@ impl Agent {
         ])
     }
 
-    /// Registers an instance of `web` at a server, which is checked each second, and waits until it is healthy.
+    /// Registers a server as an instance of `web` with a check every second, and waits until it is healthy.
     pub(crate) fn register_web(&self, id: &str, site: &Site) {
         let address = format!("-address={}", site.host);
         let port = format!("-port={}", site.port);
@@ -129,7 +129,7 @@ impl Agent {
     }
 }
 
-/// A web server whose each answer is its name. It closes its port when it is dropped.
+/// A web server that responds to every request with its name. It closes its port on drop.
 #[derive(Debug)]
 pub(crate) struct Site {
     pub(crate) host: String,
@@ -164,7 +164,7 @@ impl Site {
         format!("{}:{}", self.host, self.port)
     }
 
-    /// The same with the name that the address has in DNS.
+    /// Returns the server's endpoint with its `addr` DNS name in place of the IP address.
     pub(crate) fn name_in_dns(&self) -> String {
         let hex: Vec<_> =
             self.host.split('.').map(|it| format!("{:02x}", it.parse::<u8>().unwrap())).collect();
@@ -180,7 +180,7 @@ impl Drop for Site {
     }
 }
 
-/// Answers one request. Checks that only connect send none.
+/// Serves one request. TCP checks connect without sending any.
 fn answer(stream: &TcpStream, name: &str) {
     _ = stream.set_read_timeout(Some(Duration::from_secs(5)));
     let mut request = BufReader::new(stream).lines().map_while(Result::ok);
@@ -193,9 +193,9 @@ fn answer(stream: &TcpStream, name: &str) {
     }
 }
 
-/// Asks a load balancer for `web` until its answers are exactly these, one after another.
+/// Requests `web` from a load balancer until consecutive responses are exactly these.
 pub(crate) fn wait_for_answers(balancer: &str, wanted: &[(u16, &str)]) {
-    wait_for("answers of a load balancer", || {
+    wait_for("responses from the load balancer", || {
         let answers: Vec<_> = (0..6).map(|_| get(balancer, "web", "/").unwrap_or_default()).collect();
         let is_one =
             |it: &(u16, String), wanted: &(u16, &str)| it.0 == wanted.0 && it.1.starts_with(wanted.1);

@@ -12,7 +12,7 @@ use crate::served::{Folder, get};
 use crate::support::manual::own_host;
 use crate::support::{Reaped, wait_for};
 
-/// What `/v1/sys/health` answers.
+/// The status codes of `/v1/sys/health`.
 const ACTIVE: u16 = 200;
 const STANDBY: u16 = 429;
 const NOT_INITIALIZED: u16 = 501;
@@ -45,13 +45,13 @@ impl Vault {
     }
 
     fn wait_until(&self, wanted: u16) {
-        wait_for("a state of Vault", || match get(&format!("{}:8200", self.host), "", "/v1/sys/health") {
+        wait_for("Vault's state", || match get(&format!("{}:8200", self.host), "", "/v1/sys/health") {
             Some((status, _)) if status == wanted => Ok(()),
             answer => Err(format!("{wanted} is wanted: {answer:?}")),
         });
     }
 
-    /// What a call says that must succeed.
+    /// Runs a command that must succeed, and returns its output.
     fn run(&self, token: &str, arguments: &[&str]) -> String {
         let mut command = Command::new(&self.program);
         command.args(arguments).env("VAULT_ADDR", format!("http://{}:8200", self.host));
@@ -67,7 +67,7 @@ fn serve(program: &Path, settings: &str) -> Reaped {
     Reaped(command.spawn().unwrap())
 }
 
-/// Ends the active one of two Vaults with a signal. The other one must then have its secrets.
+/// Stops the active Vault server with a signal, and checks that the standby takes over with the same secrets.
 fn check_takeover(last: u8, signal: &str) {
     let Some(programs) = installed("vault") else { return };
     let program = programs.join("bin/vault");
@@ -121,7 +121,7 @@ fn a_vault_that_stops_leaves_its_secrets_to_the_other_one() {
     check_takeover(95, "-TERM");
 }
 
-/// The session of the killed one ends after twice its TTL. Its lock can be taken 15 s later.
+/// The killed server's session expires after twice its TTL, and its lock becomes available 15 s later.
 #[test]
 #[ignore = "`cargo xtask clients --all` runs it"]
 fn a_vault_that_is_killed_leaves_its_secrets_to_the_other_one() {

@@ -1,4 +1,4 @@
-//! Each command line against agents of both kinds, and both command lines side by side.
+//! Runs each CLI against both kinds of agent, and compares the two CLIs.
 
 use crate::harness::{Agent, Answer, BOTH, Cluster, Kind, Profile, with_cluster, with_programs};
 use std::collections::{BTreeMap, BTreeSet};
@@ -11,7 +11,7 @@ fn pair(cluster: &Cluster) -> [Agent; 2] {
     [thane, serf]
 }
 
-/// The lines of an answer as a set: the order of members is arbitrary.
+/// Returns the output's lines as a set, because the order of members is arbitrary.
 fn lines(answer: &Answer) -> BTreeSet<&str> {
     answer.stdout.lines().map(str::trim_end).collect()
 }
@@ -49,7 +49,7 @@ fn both_programs_print_the_same_json_of_the_same_agent() {
     });
 }
 
-/// `info`'s text as section and key to value.
+/// Parses the output of `info` into a map from section and key to value.
 fn info(agent: &Agent, program: Kind) -> BTreeMap<(String, String), String> {
     let answer = agent.cli(program, &["info"]).succeeded();
     let mut section = "";
@@ -58,7 +58,8 @@ fn info(agent: &Agent, program: Kind) -> BTreeMap<(String, String), String> {
         if let Some((key, value)) = line.strip_prefix('\t').and_then(|line| line.split_once(" = ")) {
             values.insert((section.to_owned(), key.to_owned()), value.to_owned());
         } else {
-            section = line.strip_suffix(':').unwrap_or_else(|| panic!("{line:?} is no section: {answer:#?}"));
+            section =
+                line.strip_suffix(':').unwrap_or_else(|| panic!("{line:?} is not a section: {answer:#?}"));
         }
     }
     values
@@ -90,7 +91,7 @@ fn info_has_the_same_keys_on_both_kinds_and_the_same_values_through_both_program
                         agent.name()
                     );
                 }
-                // Both programs ask one after the other, so what changes by itself may differ.
+                // The two CLIs run one after the other, so values that change over time may differ.
                 answer.retain(|(section, key), _| {
                     section != "runtime" && key != "health_score" && !key.ends_with("_queue")
                 });
@@ -99,7 +100,7 @@ fn info_has_the_same_keys_on_both_kinds_and_the_same_values_through_both_program
             key_sets.push(info(agent, Kind::Serf).into_keys().collect::<BTreeSet<_>>());
             let json = BOTH.map(|program| agent.cli(program, &["info", "-format=json"]).succeeded().stdout);
             for text in json {
-                let document: serde_json::Value = serde_json::from_str(&text).expect("it is JSON");
+                let document: serde_json::Value = serde_json::from_str(&text).expect("the output is JSON");
                 assert_eq!(document["agent"]["name"], agent.name());
             }
         }
@@ -164,7 +165,7 @@ fn a_monitor_says_so_when_the_agent_ends() {
             let monitors = BOTH.map(|program| cluster.monitor(program, &agent));
             agent.kill();
             for monitor in &monitors {
-                cluster.wait_for("the monitor's last words", || {
+                cluster.wait_for("the monitor's final message", || {
                     let text = monitor.text();
                     let last_words = "Remote side ended the monitor! This usually means that the\n\
                                       remote side has exited or crashed.\n";
@@ -182,7 +183,7 @@ fn a_monitor_shows_the_log_lines_of_the_level_it_asks_for() {
             for program in BOTH {
                 agent.cli(program, &["monitor", "-log-level=LOUD"]).refused("Unknown log level: LOUD");
                 let monitor = cluster.monitor(program, &agent);
-                cluster.wait_for("the joining of the agent itself in the backlog", || {
+                cluster.wait_for("the agent's own join in the log backlog", || {
                     let text = monitor.text();
                     let line = format!("[INFO] serf: EventMemberJoin: {} {}", agent.name(), agent.ip());
                     if text.contains(&line) { Ok(()) } else { Err(text) }
@@ -192,8 +193,8 @@ fn a_monitor_shows_the_log_lines_of_the_level_it_asks_for() {
     });
 }
 
-/// Whether scripts see the same: the exit code, and where something is printed. Ours may add a hint on stderr to an error on stdout, and
-/// a line about words that it does not use.
+/// Whether scripts see the same exit code and the same streams. Thane may add a hint on stderr to an error on stdout,
+/// and a line about unused arguments.
 fn alike(thane: &Answer, serf: &Answer) -> bool {
     let unused = thane.stderr.starts_with("Not used: ") && thane.stderr.lines().count() == 1;
     let hint = unused || thane.code != Some(0) && !thane.stderr.is_empty() && !thane.stdout.is_empty();

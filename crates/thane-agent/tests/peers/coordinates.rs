@@ -1,10 +1,10 @@
-//! Round trips between members of both kinds, as either program estimates them.
+//! Round-trip estimates between Thane and Serf members, from both kinds of agent.
 
 use std::collections::BTreeMap;
 
 use crate::harness::{Agent, BOTH, Kind, Profile, with_cluster};
 
-/// What `serf rtt` says of two members, in milliseconds, asked of this agent.
+/// Returns this agent's `serf rtt` estimate for two members, in milliseconds.
 fn estimate(agent: &Agent, a: &str, b: &str) -> Result<f64, String> {
     let answer = agent.cli(Kind::Serf, &["rtt", a, b]);
     let milliseconds = answer
@@ -12,11 +12,11 @@ fn estimate(agent: &Agent, a: &str, b: &str) -> Result<f64, String> {
         .strip_prefix(&format!("Estimated {a} <-> {b} rtt: "))
         .and_then(|rest| rest.trim_end().strip_suffix(" ms"))
         .and_then(|number| number.parse().ok());
-    milliseconds.ok_or_else(|| format!("asked {} for {a} and {b}: {answer:?}", agent.name()))
+    milliseconds.ok_or_else(|| format!("queried {} for {a} and {b}: {answer:?}", agent.name()))
 }
 
-/// Each agent probes a member a second, so after some seconds everybody has measured everybody. Serf's agents take our
-/// coordinates, and we theirs, without a word in any log; both programs' agents give estimates for every pair.
+/// Each agent probes one member per second, so all pairs are measured within a few seconds. Serf and Thane accept each
+/// other's coordinates without logging anything, and both give estimates for every pair.
 #[test]
 fn every_agent_estimates_every_round_trip() {
     with_cluster(Profile::Local, |cluster| {
@@ -47,7 +47,7 @@ fn every_agent_estimates_every_round_trip() {
                 assert!(stats.contains("coordinate_resets = 0"), "{}: {stats}", agent.name());
             }
             let log = agent.log();
-            // Neither program has anything to say about coordinates that it takes.
+            // Neither agent logs anything about the coordinates that it accepts.
             let refused = |line: &&str| line.contains("oordinate") || line.contains("ping version");
             assert_eq!(log.lines().find(refused), None, "{}", agent.name());
         }

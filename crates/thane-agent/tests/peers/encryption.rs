@@ -1,20 +1,19 @@
-//! Encrypted clusters: every key size, key rings, and who is refused.
+//! Encrypted clusters: every key size, keyrings, and rejected agents.
 
 use crate::harness::{BOTH, Cluster, Kind, Profile, with_cluster};
 use std::fs;
 
-/// Base64 of 16, 24 and 32 bytes.
+/// Keys of 16, 24 and 32 bytes, in base64.
 const KEYS: [&str; 3] = [
     "bm90IGEgc2VjcmV0IGF0IQ==",
     "YSBrZXkgZm9yIHRlc3RzIGFsb25lISEh",
     "dGhpcnR5LXR3byBieXRlcyBmb3IgdGhlc2UgdGVzdHM=",
 ];
 
-/// Another key of 32 bytes.
+/// A different 32-byte key.
 const OTHER_KEY: &str = "YW4gb3RoZXIga2V5IG9mIHRoaXJ0eS10d28gYnl0ZXM=";
 
-/// What both kinds log when bytes arrive that they cannot decrypt, or that are encrypted and should not be, and what
-/// the side that sent them logs.
+/// The lines that sender and receiver log when data cannot be decrypted, or is unexpectedly encrypted.
 pub(crate) fn tolerate_refusals(cluster: &Cluster) {
     for text in [
         "[ERR] memberlist: failed to receive: ",
@@ -47,7 +46,7 @@ fn a_cluster_of_both_kinds_runs_with_a_key_of_every_size() {
                 sender.own_cli(&["event", "-coalesce=false", sender.name()]).succeeded();
             }
             for agent in agents {
-                cluster.wait_for("an event from each", || {
+                cluster.wait_for("an event from each agent", || {
                     let count = agent.recorded().len();
                     if count == 3 { Ok(()) } else { Err(format!("{count} events at {}", agent.name())) }
                 });
@@ -77,7 +76,7 @@ fn a_crash_in_an_encrypted_cluster_is_seen_by_both_kinds() {
     });
 }
 
-/// Neither may join the other, by command or at the start, and both stay alone.
+/// Checks that neither agent can join the other, by command or at startup, and that both stay alone.
 fn refuse_each_other(first: Option<&str>, second: Option<&str>) {
     with_cluster(Profile::Local, |cluster| {
         tolerate_refusals(cluster);
@@ -93,7 +92,7 @@ fn refuse_each_other(first: Option<&str>, second: Option<&str>) {
             }
             let late = launch(second_kind, second).joining(&one).build();
             let answer = late.start_to_its_end();
-            assert_eq!(answer.code, Some(1), "a join at the start that fails ends the agent: {answer:#?}");
+            assert_eq!(answer.code, Some(1), "a failed join at startup stops the agent: {answer:#?}");
             for alone in [&one, &two] {
                 cluster.wait_until_all_alive(&[alone]);
             }
@@ -120,7 +119,7 @@ fn an_encrypted_and_an_unencrypted_agent_refuse_each_other() {
 fn a_serf_agent_with_a_ring_of_keys_and_thane_agents_with_its_first_key_are_one_cluster() {
     with_cluster(Profile::Local, |cluster| {
         let path = cluster.path("ring.json");
-        fs::write(&path, format!("[{:?}, {OTHER_KEY:?}]\n", KEYS[2])).expect("the key ring can be written");
+        fs::write(&path, format!("[{:?}, {OTHER_KEY:?}]\n", KEYS[2])).expect("the keyring can be written");
         let ring = format!("-keyring-file={}", path.display());
         let serf = cluster.agent(Kind::Serf).flag(ring).recording("user").start();
         let first = cluster.agent(Kind::Thane).key(KEYS[2]).recording("user").joining(&serf).start();
@@ -131,7 +130,7 @@ fn a_serf_agent_with_a_ring_of_keys_and_thane_agents_with_its_first_key_are_one_
             agent.own_cli(&["event", "-coalesce=false", agent.name()]).succeeded();
         }
         for agent in agents {
-            cluster.wait_for("an event from each", || {
+            cluster.wait_for("an event from each agent", || {
                 let count = agent.recorded().len();
                 if count == 3 { Ok(()) } else { Err(format!("{count} events at {}", agent.name())) }
             });

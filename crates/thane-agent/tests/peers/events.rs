@@ -1,4 +1,4 @@
-//! User events and member events, both ways, as handlers and `monitor` see them.
+//! User events and member events in both directions, as handlers and `monitor` see them.
 
 use crate::harness::{Agent, BOTH, Cluster, Kind, Profile, Recorded, with_cluster};
 use std::{
@@ -7,7 +7,7 @@ use std::{
     os::unix::ffi::OsStrExt,
 };
 
-/// A Thane agent and a Serf agent that keep all their events, in one cluster.
+/// Starts a Thane agent and a Serf agent in one cluster, both recording all their events.
 fn recording_pair(cluster: &Cluster) -> [Agent; 2] {
     let [thane, serf] = BOTH.map(|kind| cluster.agent(kind).recording("*").start());
     serf.join(&thane);
@@ -25,7 +25,7 @@ fn names_and_inputs(agent: &Agent) -> Vec<(String, Vec<u8>)> {
     events.map(|event| (event.variable("SERF_USER_EVENT").to_owned(), event.input)).collect()
 }
 
-/// One event about this member, as [`member_events`] has it.
+/// Formats an event about this member like [`member_events`].
 fn member_event(word: &str, member: &Agent) -> String {
     format!("member-{word} {} {}", member.name(), member.ip())
 }
@@ -55,7 +55,7 @@ fn a_user_event_sent_anywhere_reaches_every_handler_once_with_its_bytes() {
                 let arguments = [OsStr::new("event"), OsStr::new(&name), payload];
                 let answer = sender.cli(program, &arguments).succeeded();
                 assert_eq!(answer.stdout, format!("Event '{name}' dispatched! Coalescing enabled: true\n"));
-                // A handler's input ends with a newline, added if need be.
+                // A handler's input ends with a newline, which is added if necessary.
                 let mut input = payload.as_bytes().to_vec();
                 input.push(b'\n');
                 expected.push((name, input));
@@ -147,7 +147,7 @@ fn every_member_of_a_mixed_cluster_gets_each_event_exactly_once() {
                 if seen == expected { Ok(()) } else { Err(format!("{} saw {seen:?}", agent.name())) }
             });
         }
-        // One more event is a marker: once it is everywhere, a duplicate of the others would have been seen.
+        // Send one more event as a marker. Once it has arrived everywhere, any duplicate of the earlier events would have arrived too.
         seed.own_cli(&["event", "-coalesce=false", "marker"]).succeeded();
         for agent in &agents {
             cluster.wait_for("the marker", || {
@@ -204,7 +204,7 @@ fn handlers_of_both_kinds_see_members_join_change_leave_and_fail() {
         for agent in &watchers {
             expected.insert(member_event("join", agent));
         }
-        // What a Serf agent may see besides.
+        // Additional events that a Serf agent may see.
         let mut excused = BTreeSet::new();
         let wait = |expected: &BTreeSet<String>, excused: &BTreeSet<String>| {
             for agent in &watchers {
@@ -232,8 +232,8 @@ fn handlers_of_both_kinds_see_members_join_change_leave_and_fail() {
             assert_eq!(leaver.wait_for_end(), Some(0));
             expected.insert(member_event("leave", &leaver));
             if kind == Kind::Serf {
-                // Serf gossips the intent and the goodbye apart. In a cluster this small, with this profile, each goes out twice, and
-                // another Serf agent that hears only the goodbye at first reports a failure before the leave.
+                // Serf gossips the leave intent and the leave message separately. In a cluster this small, this profile sends each
+                // only twice. A Serf agent that gets the leave message first reports a failure before the leave.
                 excused.insert(member_event("failed", &leaver));
             }
             wait(&expected, &excused);
@@ -251,7 +251,7 @@ fn a_handlers_member_line_has_name_address_role_and_tags() {
             let watcher = cluster.agent(kind).recording("member-join").start();
             let member = cluster.agent(kind.other()).tag("role", "db").tag("note", "a\tb");
             let member = member.joining(&watcher).start();
-            let line = cluster.wait_for("the line of the member", || {
+            let line = cluster.wait_for("the member's line", || {
                 let lines: Vec<_> = watcher.recorded().iter().flat_map(Recorded::lines).collect();
                 let found = lines.iter().find(|line| line.starts_with(member.name())).cloned();
                 found.ok_or_else(|| format!("{lines:?}"))
@@ -323,9 +323,9 @@ fn earlier_events_are_replayed_only_to_those_who_ask() {
             let curious = cluster.agent(seed_kind.other()).recording("user").start();
             let modern = cluster.agent(seed_kind.other()).recording("user").start();
             curious.join_by(curious.kind(), &["-replay", &seed.gossip_address()]);
-            // What is still being passed on when a member joins is news to it.
+            // A member that joins would receive any event that is still being gossiped.
             for teller in [&seed, &curious] {
-                cluster.wait_for("the event to be told", || {
+                cluster.wait_for("the event to be delivered", || {
                     let info = teller.own_cli(&["info"]).stdout;
                     if info.contains("event_queue = 0") { Ok(()) } else { Err(info) }
                 });

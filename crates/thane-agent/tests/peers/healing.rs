@@ -1,16 +1,16 @@
-//! Clusters that were stopped as a whole, or cut in two for longer than anybody is remembered.
+//! Clusters that were stopped entirely, or partitioned for longer than failed members are remembered.
 
 use crate::harness::{Agent, BOTH, Halves, Kind, Profile, with_cluster};
 use std::fs;
 
-/// SF-333: all are killed at once, one of them had failed before and comes back without its disk; they find each other without
-/// an operator.
+/// SF-333: all members are killed together, and one that had failed earlier returns without its disk. They must find
+/// each other without an operator.
 #[test]
 fn sf_333_live_a_cluster_whose_members_were_all_killed_finds_itself_again() {
     with_cluster(Profile::Local, |cluster| {
         cluster.tolerate_lost_members();
         for text in [
-            // Serf tries once, while the others do not run yet.
+            // Serf tries to rejoin only once, when the others are not running yet.
             "[WARN] serf: Failed to re-join any previously known node",
             "[WARN] memberlist: Refuting an alive message for ",
             "[WARN] memberlist: refuting an announcement that this node did not make",
@@ -30,7 +30,7 @@ fn sf_333_live_a_cluster_whose_members_were_all_killed_finds_itself_again() {
         let all: Vec<&Agent> = machines.iter().collect();
         cluster.wait_until_settled(&all);
 
-        let (lost, others) = all.split_last().expect("there are five");
+        let (lost, others) = all.split_last().expect("there are five agents");
         lost.kill();
         let mut expected: Vec<_> = others.iter().map(|machine| (machine.name(), "alive")).collect();
         expected.push((lost.name(), "failed"));
@@ -51,10 +51,10 @@ fn sf_333_live_a_cluster_whose_members_were_all_killed_finds_itself_again() {
         for machine in others {
             assert_eq!(machine.wait_for_end(), None);
         }
-        // Whoever was down has nothing to find the others by. They remember it.
+        // The member that was down has no snapshot to find the others with, but they remember it.
         fs::remove_file(lost.snapshot_path()).expect("the snapshot can be removed");
         lost.start();
-        // Serf's first: when each of them looks for the others, nobody answers.
+        // Start the Serf agents first, so that no member responds when they try to rejoin.
         for kind in [Kind::Serf, Kind::Thane] {
             for machine in others.iter().filter(|machine| machine.kind() == kind) {
                 machine.start();
@@ -64,7 +64,7 @@ fn sf_333_live_a_cluster_whose_members_were_all_killed_finds_itself_again() {
     });
 }
 
-/// SF-605: each half has forgotten the other when the network is whole again.
+/// SF-605: by the time the partition heals, each half has forgotten the other.
 #[test]
 fn sf_605_live_a_partition_that_outlasts_all_memory_heals_by_itself() {
     with_cluster(Profile::Local, |cluster| {

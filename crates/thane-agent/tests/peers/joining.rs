@@ -1,4 +1,4 @@
-//! One cluster of both kinds, whoever joins whom.
+//! Thane and Serf agents form one cluster, regardless of which joins which.
 
 use crate::harness::{Agent, BOTH, Cluster, Kind, Profile, members_through, with_cluster};
 
@@ -34,7 +34,7 @@ fn ten_agents_started_apart_become_one_cluster_by_the_join_command_of_either_pro
     with_cluster(Profile::Lan, |cluster| {
         let agents: Vec<Agent> = (0..10).map(|n| cluster.agent(BOTH[n % 2]).start()).collect();
         for n in 1..agents.len() {
-            // A chain: each agent joins the one before it, asked by its own program, then by the other, in turn.
+            // Each agent joins the previous one, alternating between its own CLI and the other CLI.
             let (joiner, target) = (&agents[n], &agents[n - 1]);
             let program = if n % 4 < 2 { joiner.kind() } else { joiner.kind().other() };
             let answer = joiner.join_by(program, &[&target.gossip_address()]);
@@ -87,7 +87,7 @@ fn a_join_counts_the_addresses_that_answered_and_fails_only_if_none_did() {
                 assert!(answer.stdout.contains(&nobody), "the address is named: {answer:#?}");
             }
             let (thane_address, serf_address) = (thane.gossip_address(), serf.gossip_address());
-            // Again if a busy machine held one of the two up for longer than a join waits.
+            // Retry if a busy machine stalled either side for longer than the join timeout.
             cluster.wait_for("both to be joined", || {
                 let answer = joiner.own_cli(&["join", &nobody, &thane_address, &serf_address]);
                 let are_joined = answer.stdout == "Successfully joined cluster by contacting 2 nodes.\n";
@@ -134,7 +134,7 @@ fn an_advertised_address_is_the_one_that_others_see_and_probe() {
     with_cluster(Profile::Local, |cluster| {
         let seed = cluster.agent(Kind::Serf).start();
         for kind in BOTH {
-            // It listens on the other port too: advertised alone, that port would not answer probes.
+            // Bind to the other port too. If it were only advertised, probes to it would get no response.
             let launch = cluster.agent(kind);
             let ip = launch.ip();
             let member = launch
@@ -150,7 +150,7 @@ fn an_advertised_address_is_the_one_that_others_see_and_probe() {
                     Err(format!("{rows:?}"))
                 }
             });
-            let row = rows.iter().find(|row| row.name == member.name()).expect("it is listed");
+            let row = rows.iter().find(|row| row.name == member.name()).expect("the member is listed");
             assert_eq!((row.address.as_str(), row.port), (format!("{ip}:7950").as_str(), 7950));
             assert_eq!(row.status, "alive");
         }

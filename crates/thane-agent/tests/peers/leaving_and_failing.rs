@@ -1,8 +1,8 @@
-//! Members that leave, crash, pause and return, each seen from both kinds.
+//! Members that leave, crash, pause and return, as seen by both Thane and Serf.
 
 use crate::harness::{Agent, BOTH, Cluster, Kind, Profile, with_cluster};
 
-/// One watcher of each kind and a member of `kind` that joined through the watcher of the other kind.
+/// Starts one watcher of each kind, and a member of `kind` that joins through the watcher of the other kind.
 fn watched(cluster: &Cluster, kind: Kind) -> (Agent, Agent, Agent) {
     let thane = cluster.agent(Kind::Thane).start();
     let serf = cluster.agent(Kind::Serf).joining(&thane).start();
@@ -23,12 +23,12 @@ fn wait_for_status(cluster: &Cluster, watchers: [&Agent; 2], member: &Agent, sta
 fn a_member_leaves(leave: impl Fn(&Agent)) {
     for kind in BOTH {
         with_cluster(Profile::Local, |cluster| {
-            // A member that returns hears from the others that it has left, and refutes that.
+            // A returning member learns from the others that it has left, and refutes that.
             cluster.tolerate("[WARN] memberlist: Refuting a dead message");
             cluster.tolerate("[WARN] memberlist: refuting a death notice by ");
             let (thane, serf, member) = watched(cluster, kind);
             leave(&member);
-            assert_eq!(member.wait_for_end(), Some(0), "a graceful leave ends with 0");
+            assert_eq!(member.wait_for_end(), Some(0), "a graceful leave exits with status 0");
             wait_for_status(cluster, [&thane, &serf], &member, "left");
             member.start();
             member.join(&thane);
@@ -66,7 +66,7 @@ fn a_crashed_member_fails_and_is_back_once_it_runs_again() {
             let (thane, serf, member) = watched(cluster, kind);
             member.kill();
             wait_for_status(cluster, [&thane, &serf], &member, "failed");
-            // It joins by the seed in its flags.
+            // The agent rejoins through the seed in its flags.
             member.start();
             cluster.wait_until_all_alive(&[&thane, &serf, &member]);
         });
@@ -205,7 +205,7 @@ fn half_of_ten_members_crash_and_the_other_half_agrees_on_it() {
         for agent in dead {
             agent.start();
         }
-        // The seed crashed too, so those that return know each other at once, and one join ties them to the rest.
+        // The seed crashed too, so the returning members find each other immediately, and one join connects them to the rest.
         dead[0].join(living[0]);
         cluster.wait_until_all_alive(&agents.iter().collect::<Vec<_>>());
     });

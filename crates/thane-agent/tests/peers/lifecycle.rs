@@ -1,17 +1,17 @@
-//! How an agent starts, fails to start, and ends: the same for both programs.
+//! Agent startup, startup failures and shutdown must be the same in Thane and Serf.
 
 use crate::harness::{BOTH, Cluster, Kind, Launch, Profile, with_cluster};
 use std::net::TcpListener;
 use std::time::{Duration, Instant};
 
-/// How many leaves may be over before their second signal.
+/// Maximum number of leaves that may complete before the second signal arrives.
 const LEAVES_MAX: usize = 5;
 
 #[test]
 fn the_exit_code_tells_a_leave_from_an_end_without_one() {
     with_cluster(Profile::Local, |cluster| {
         for kind in BOTH {
-            // Serf prints its banner just before it handles signals. A command takes longer than that gap.
+            // Serf prints its banner just before it installs signal handlers. Running a command takes long enough to close that gap.
             let start = || {
                 let agent = cluster.agent(kind).start();
                 agent.own_cli(&["members"]).succeeded();
@@ -37,7 +37,7 @@ fn a_second_signal_during_a_leave_ends_the_agent_at_once() {
     with_cluster(Profile::Local, |cluster| {
         cluster.tolerate_lost_members();
         for kind in BOTH {
-            // The leave takes about a second, and on a busy machine it may be over before the second signal comes.
+            // The leave takes about a second, and on a busy machine it may complete before the second signal arrives.
             let is_ended = (0..LEAVES_MAX).any(|_| {
                 let seed = cluster.agent(kind.other()).start();
                 let agent = cluster.agent(kind).joining(&seed).start();
@@ -45,7 +45,7 @@ fn a_second_signal_during_a_leave_ends_the_agent_at_once() {
                 agent.signal("INT");
                 let deadline = Instant::now() + Duration::from_secs(60);
                 while !agent.log().contains("Gracefully shutting down agent...") {
-                    assert!(Instant::now() < deadline, "the leave does not begin: {}", agent.log());
+                    assert!(Instant::now() < deadline, "the leave did not start: {}", agent.log());
                     std::thread::sleep(Duration::from_millis(5));
                 }
                 agent.signal("INT");
@@ -53,7 +53,7 @@ fn a_second_signal_during_a_leave_ends_the_agent_at_once() {
                 assert!(matches!(code, Some(0 | 1)), "{code:?}: {}", agent.log());
                 code == Some(1)
             });
-            assert!(is_ended, "{} leaves to their end in spite of a second signal", kind.word());
+            assert!(is_ended, "{} completed its leave despite a second signal", kind.word());
         }
     });
 }
@@ -113,7 +113,7 @@ fn an_occupied_gossip_address_ends_the_start_with_that_address() {
     });
 }
 
-/// Starts both programs with `flags`; both must refuse with exit code 1, on the same streams.
+/// Starts both binaries with `flags`. Both must exit with status 1, and write to the same streams.
 #[track_caller]
 fn both_refuse_to_start(cluster: &Cluster, flags: &[&str]) {
     let [thane, serf] = BOTH.map(|kind| {
@@ -166,7 +166,7 @@ fn a_wrong_flag_or_value_ends_the_start_in_the_same_way_for_both_programs() {
 #[test]
 fn an_agent_with_a_taken_name_gives_way() {
     for (first, second) in [(Kind::Thane, Kind::Serf), (Kind::Serf, Kind::Thane)] {
-        // With the fastest profile all votes must come within 1.6 s, or whoever asks for them ends.
+        // With the fastest profile, all votes must arrive within 1.6 s, or the agent that requested them exits.
         with_cluster(Profile::Lan, |cluster| {
             for text in [
                 "Name conflict",
@@ -188,9 +188,9 @@ fn an_agent_with_a_taken_name_gives_way() {
             cluster.wait_for("the late agent to run", || {
                 if late.log().contains("Log data will now stream") { Ok(()) } else { Err(late.log()) }
             });
-            // Its own join may fail because the others refuse the name, or succeed; the vote follows either way.
+            // The agent's own join may succeed, or fail because the others reject the name. The vote happens either way.
             late.own_cli(&["join", &holder.gossip_address()]);
-            // Thane's is to be started again by whoever watches over it.
+            // Thane exits with a failure status, so that its supervisor restarts it.
             let code = i32::from(second == Kind::Thane);
             assert_eq!(late.wait_for_end(), Some(code), "{}", late.log());
             cluster.wait_until_all_alive(&[&holder, &witness, &other]);

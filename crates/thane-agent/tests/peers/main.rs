@@ -1,17 +1,16 @@
-//! Thane beside the real Serf.
+//! Interoperability tests with real Serf agents.
 //!
-//! Each test starts agents of both kinds as processes on loopback addresses of their own, drives them through both
-//! command lines, and waits until both say the same. After every test the agents' logs are read: a
-//! warning or an error that the story does not explain fails the test, because Thane must never send anything that
-//! Serf complains about, and must understand all that Serf sends.
+//! Each test starts Thane and Serf agents on dedicated loopback addresses, drives them through both CLIs, and waits
+//! until they agree. Afterward, any unexpected warning or error in an agent's log fails the test: Thane must never send
+//! anything that Serf complains about, and must understand everything that Serf sends.
 //!
 //! `cargo xtask test` installs `serf` and runs them. Variables:
 //!
 //! - `THANE_WITHOUT_PEERS=1` skips them, for machines that cannot have `serf`;
-//! - `THANE_PROGRAM` and `SERF_PROGRAM` name other programs to play the two parts. With `THANE_PROGRAM=serf` the
-//!   tests themselves are checked: what they ask of Thane, Serf must do as well.
+//! - `THANE_PROGRAM` and `SERF_PROGRAM` select other binaries for the two roles. With `THANE_PROGRAM=serf` the
+//!   tests themselves are checked: Serf must pass everything that they require of Thane.
 //!
-//! The story of a network that is cut needs network namespaces: root, or a system that lets everybody have them.
+//! The partition test needs network namespaces, which require root or a system that allows them for all users.
 
 mod cells;
 mod cli_cross;

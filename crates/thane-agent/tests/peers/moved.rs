@@ -1,8 +1,8 @@
-//! A member that is made anew at another address takes its name along, beside Serf too.
+//! A member that is re-created at a different address keeps its name, even in a cluster with Serf agents.
 
 use crate::harness::{Agent, Cluster, Kind, Profile, with_cluster};
 
-/// Waits until each of these agents lists `web` as alive where it is now.
+/// Waits until each of these agents lists `web` as alive at its new address.
 fn wait_until_found(cluster: &Cluster, agents: &[&Agent], web: &Agent) {
     let wanted = web.gossip_address();
     cluster.wait_for("web to be found at its new address", || {
@@ -23,7 +23,7 @@ fn wait_until_found(cluster: &Cluster, agents: &[&Agent], web: &Agent) {
 fn made_anew(is_noticed: bool) {
     with_cluster(Profile::Lan, |cluster| {
         cluster.tolerate_lost_members();
-        // Whom the new one joins hears of it before it knows that its name is held.
+        // The seed learns of the new address while the name is still held by the old one.
         for text in ["Conflicting address for web", "Name conflict for 'web'", "names must be unique"] {
             cluster.tolerate(text);
         }
@@ -40,7 +40,7 @@ fn made_anew(is_noticed: bool) {
         }
         let new = cluster.named_agent(Kind::Thane, "web").joining(&serf).start();
         wait_until_found(cluster, &stay, &new);
-        assert!(new.ended().is_none(), "it goes on");
+        assert!(new.ended().is_none(), "the agent keeps running");
     });
 }
 

@@ -1,5 +1,5 @@
-//! Moving a running cluster from Serf to Thane and back, one machine at a time: the other program is started with the
-//! configuration directory, key ring, tags file, snapshot, handlers, name and address of the first.
+//! Migrating a running cluster from Serf to Thane and back, one machine at a time. The new binary reuses the old one's
+//! configuration directory, keyring, tags file, snapshot, handlers, name and address.
 
 use crate::harness::{Agent, BOTH, Cluster, Kind, Load, Profile, members_through, with_cluster};
 use std::collections::BTreeSet;
@@ -8,28 +8,29 @@ use std::time::Duration;
 const FIRST_KEY: &str = "dGhpcnR5LXR3byBieXRlcyBmb3IgdGhlc2UgdGVzdHM=";
 const SECOND_KEY: &str = "YW4gb3RoZXIga2V5IG9mIHRoaXJ0eS10d28gYnl0ZXM=";
 
-/// How long a member may still be held for failed or left once its agent runs again. On an idle machine it is about a second.
+/// Maximum time for which a member may still be listed as failed or left after its agent has restarted. On an idle
+/// machine this takes about a second.
 const RETURN_MAX: Duration = Duration::from_secs(60);
 
-/// How long an event may take to be handled everywhere. Serf may send all copies of one to a member that has just died. Then it
-/// comes with an exchange of state. Each member begins one in 30 s, with a partner drawn by chance.
+/// Maximum time for an event to be handled everywhere. Serf may send all copies of an event to a member that has just died.
+/// The event then spreads by state exchange, which each member starts every 30 s with a random peer.
 const EVENTS_MAX: Duration = Duration::from_secs(300);
 
-/// How a machine's agent is ended.
+/// How a machine's agent is stopped.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 enum End {
-    /// By the service manager, and the other program is there before anybody notices.
+    /// The service manager restarts it with the other binary before any member notices.
     Restart,
-    /// By the service manager; the others have noticed before the other program is started.
+    /// The service manager stops it, and the other members notice before the other binary starts.
     Stop,
-    /// By `leave`, after which the others hold it for left.
+    /// It leaves gracefully, so the other members mark it as left.
     Leave,
-    /// By a crash, which the others notice.
+    /// It crashes, and the other members detect the failure.
     Crash,
 }
 
 impl End {
-    /// What the others hold the machine for before it is back, if they are given the time to notice.
+    /// The status that other members report while the machine is down, if they have time to notice.
     fn status(self) -> Option<&'static str> {
         match self {
             Self::Restart => None,
@@ -43,7 +44,7 @@ fn others<'a>(machines: &'a [Agent], than: &Agent) -> Vec<&'a Agent> {
     machines.iter().filter(|machine| machine.name() != than.name()).collect()
 }
 
-/// Waits until each of `machines` has handled all events that were sent, each once.
+/// Waits until each of `machines` has handled every sent event exactly once.
 #[track_caller]
 pub(crate) fn wait_for_events(cluster: &Cluster, machines: &[&Agent], sent: &[String]) {
     let sent: BTreeSet<&String> = sent.iter().collect();
@@ -59,12 +60,12 @@ pub(crate) fn wait_for_events(cluster: &Cluster, machines: &[&Agent], sent: &[St
             }
             let missing: Vec<_> = sent.difference(&seen).take(9).collect();
             let strange: Vec<_> = seen.difference(&sent).take(9).collect();
-            Err(format!("{} misses {missing:?} and has {strange:?}", machine.name()))
+            Err(format!("{} is missing {missing:?} and has unexpected {strange:?}", machine.name()))
         });
     }
 }
 
-/// Waits until the snapshot says all that the agent knows: what is not there yet when it crashes, nobody can know of.
+/// Waits until the snapshot has caught up with the agent, since anything unsaved would be lost in a crash.
 pub(crate) fn wait_for_snapshot(cluster: &Cluster, machine: &Agent) {
     cluster.wait_for("the snapshot to be written", || {
         let info = machine.own_cli(&["info"]).stdout;
@@ -88,19 +89,19 @@ fn wait_for_status(cluster: &Cluster, machines: &[Agent], machine: &Agent, statu
     cluster.wait_for_members(&others, &expected);
 }
 
-/// Ends the machine's agent and starts the other program in its place, while events flow on the others.
+/// Stops the machine's agent and starts the other binary in its place, while events keep flowing through the other machines.
 fn move_machine(cluster: &Cluster, machines: &[Agent], machine: &Agent, end: End, load: &Load) {
     let others = others(machines, machine);
     load.expect_answers(None);
-    // What arrives while Serf leaves is handled and not noted in its snapshot; and what either program has noted, it may end
-    // before it has handled it. No successor could know of that.
+    // Pause the load. Serf handles events that arrive during a leave without recording them in its snapshot, and either binary
+    // may exit after recording an event but before handling it. The successor could not detect either case.
     load.send_through(&[]);
     let all: Vec<&Agent> = machines.iter().collect();
     wait_for_events(cluster, &all, &load.sent());
     match end {
         End::Restart | End::Stop => {
             machine.signal("TERM");
-            assert_eq!(machine.wait_for_end(), Some(1), "an end without a leave");
+            assert_eq!(machine.wait_for_end(), Some(1), "an exit without a leave");
         }
         End::Leave => {
             machine.own_cli(&["leave"]).succeeded();
@@ -123,14 +124,14 @@ fn move_machine(cluster: &Cluster, machines: &[Agent], machine: &Agent, end: End
     load.check();
 }
 
-/// What must hold between two moves: the machine has its keys and tags and answers, whichever program runs.
+/// Checks the invariants between two migrations: each machine has its keys and tags and responds, whichever binary it runs.
 fn check_machines(cluster: &Cluster, machines: &[Agent], load: &Load, keys: &[&str], tags: &[&str]) {
     load.expect_answers(Some(machines.len()));
     let before = load.queries();
     for machine in machines {
-        assert_eq!(machine.keyring(), keys, "the key ring of {}", machine.name());
+        assert_eq!(machine.keyring(), keys, "the keyring of {}", machine.name());
         for program in BOTH {
-            // A busy machine may not answer in time, and is asked again.
+            // Retry, because a busy machine may not respond in time.
             cluster.wait_for("all keys to be on all machines", || {
                 let answer = machine.cli(program, &["keys", "-list"]);
                 let row = |key: &&str| format!("{key}  [{}/{}]", machines.len(), machines.len());
@@ -147,13 +148,13 @@ fn check_machines(cluster: &Cluster, machines: &[Agent], load: &Load, keys: &[&s
             }
         }
     }
-    cluster.wait_for("a query that all answer", || {
+    cluster.wait_for("a query that all members respond to", || {
         load.check();
         if load.queries() > before { Ok(()) } else { Err(format!("{} queries", load.queries())) }
     });
 }
 
-/// Nobody was told more often that a member failed than it did, and what is told last is that it is there.
+/// Checks that no handler saw more failures than really happened, and that the last event for each member reports it as alive.
 fn check_member_events(cluster: &Cluster, machines: &[Agent], failures: usize) {
     for watcher in machines {
         for machine in others(machines, watcher) {
@@ -163,8 +164,8 @@ fn check_member_events(cluster: &Cluster, machines: &[Agent], failures: usize) {
                     noted.filter(|(kind, name)| name == machine.name() && kind != "member-update");
                 of_machine.map(|(kind, _)| kind).collect()
             };
-            // The newest may still be held, to be told together with others.
-            cluster.wait_for("the handlers to be told that all are there", || {
+            // The latest event may still be held for coalescing.
+            cluster.wait_for("the handlers to see all members alive", || {
                 let told = of_machine();
                 let is_there = told.last().is_some_and(|kind| kind == "member-join");
                 if is_there {
@@ -184,12 +185,13 @@ fn check_member_events(cluster: &Cluster, machines: &[Agent], failures: usize) {
 fn a_running_cluster_is_moved_from_serf_to_thane_and_back_one_machine_at_a_time() {
     with_cluster(Profile::Lan, |cluster| {
         cluster.tolerate_lost_members();
-        // Serf begins anew at incarnation 1, and so does Thane with a snapshot of Serf's: they hear of what was announced before.
+        // Serf restarts at incarnation 1, and so does Thane with a Serf snapshot. Both then have to refute their own
+        // earlier announcements.
         cluster.tolerate("[WARN] memberlist: Refuting an alive message for ");
         cluster.tolerate("[WARN] memberlist: refuting an announcement that this node did not make");
-        // Whoever pings a machine in the very moment in which its program changes takes it for the old one.
+        // A member that pings a machine just as its binary changes still assumes the old binary.
         cluster.tolerate("[ERR] memberlist: msg type (129) not supported ");
-        // A client that has all answers goes before the query's end.
+        // A client that has all responses disconnects before the query ends.
         cluster.tolerate("[ERR] agent.ipc: Failed to stream ");
         let machines: Vec<Agent> = (1..=4)
             .map(|number| {
@@ -216,10 +218,10 @@ fn a_running_cluster_is_moved_from_serf_to_thane_and_back_one_machine_at_a_time(
         for (number, (machine, end)) in machines.iter().zip(forth).enumerate() {
             move_machine(cluster, &machines, machine, end, &load);
             if number == 1 {
-                // Two of each kind write the new key into their files.
+                // Two agents of each kind write the new key to their files.
                 for (program, flag) in [(Kind::Serf, "-install"), (Kind::Thane, "-use")] {
-                    // Again, as an operator would, if a busy machine did not answer in time.
-                    cluster.wait_for("the key to be changed on all", || {
+                    // Retry, as an operator would, if a busy machine did not respond in time.
+                    cluster.wait_for("the key to change on all members", || {
                         let answer = machine.cli(program, &["keys", flag, SECOND_KEY]);
                         if answer.code == Some(0) { Ok(()) } else { Err(format!("{answer:?}")) }
                     });
@@ -228,8 +230,8 @@ fn a_running_cluster_is_moved_from_serf_to_thane_and_back_one_machine_at_a_time(
             }
             check_machines(cluster, &machines, &load, &keys, &["from-serf"]);
         }
-        // Once more the same program: now its own lines follow Serf's in the snapshot.
-        // What it is asked to send just before it ends goes to nobody.
+        // Restart the same binary once more, so that the snapshot has its own lines after Serf's. Pause the load first,
+        // because events submitted just before it exits would never be sent.
         load.send_through(&[]);
         wait_for_events(cluster, &all, &load.sent());
         machines[0].signal("TERM");
@@ -249,7 +251,8 @@ fn a_running_cluster_is_moved_from_serf_to_thane_and_back_one_machine_at_a_time(
         let sent = load.finish();
         assert!(sent.len() > 50, "only {} events were sent", sent.len());
         wait_for_events(cluster, &all, &sent);
-        // Each machine went twice, and the first once more, not always by failing; a busy machine may lose one more.
+        // Each machine was stopped twice, and the first one a third time, though not always as a failure. A busy
+        // machine may add one more failure.
         check_member_events(cluster, &machines, 4);
     });
 }

@@ -1,15 +1,15 @@
-//! Queries and keys over clusters of both kinds, asked through both programs.
+//! Queries and key operations in mixed clusters, through both CLIs.
 
 use crate::harness::{Agent, Answer, BOTH, Cluster, Kind, Profile, with_cluster};
 use std::collections::BTreeSet;
 use std::time::{Duration, Instant};
 
-/// Base64 of 32 bytes each.
+/// Keys of 32 bytes, in base64.
 const OLD_KEY: &str = "dGhpcnR5LXR3byBieXRlcyBmb3IgdGhlc2UgdGVzdHM=";
 const NEW_KEY: &str = "YW4gb3RoZXIga2V5IG9mIHRoaXJ0eS10d28gYnl0ZXM=";
 const THIRD_KEY: &str = "YSB0aGlyZCBrZXkgb2YgdGhpcnR5LXR3byBieXRlcyE=";
 
-/// A Thane agent and a Serf agent whose handlers answer.
+/// Starts a Thane agent and a Serf agent, both with query handlers.
 fn pair(cluster: &Cluster) -> [Agent; 2] {
     let [thane, serf] = BOTH.map(|kind| {
         let handler = format!("-event-handler=query:who=echo {}; cat", kind.word());
@@ -20,7 +20,7 @@ fn pair(cluster: &Cluster) -> [Agent; 2] {
     [thane, serf]
 }
 
-/// The lines in any order.
+/// Returns the lines in an order-independent form.
 fn lines(answer: &Answer) -> BTreeSet<&str> {
     answer.stdout.lines().collect()
 }
@@ -37,8 +37,8 @@ fn both_kinds_answer_the_queries_of_both_through_both_programs() {
             &["query", "-timeout=1s", "_serf_ping"],
             &["reachability"],
         ] {
-            // A busy member may not answer in time, and is asked again.
-            cluster.wait_for("four answers alike", || {
+            // Retry, because a busy member may not respond in time.
+            cluster.wait_for("four identical responses", || {
                 let mut answers = Vec::new();
                 for agent in &agents {
                     for program in BOTH {
@@ -51,14 +51,14 @@ fn both_kinds_answer_the_queries_of_both_through_both_programs() {
                 if alike { Ok(()) } else { Err(format!("{flags:?}: {answers:#?}")) }
             });
         }
-        // A client that has enough goes before the query's end.
+        // A client that has enough responses disconnects before the query ends.
         cluster.tolerate("[ERR] agent.ipc: Failed to stream ");
         let start = Instant::now();
         let answer = agents[0].own_cli(&["query", "-timeout=1h", "who"]).succeeded();
         assert!(answer.stdout.ends_with("Total Acks: 2\nTotal Responses: 2\n"), "{answer:#?}");
         let answer = agents[1].cli(Kind::Thane, &["query", "-timeout=1h", "-first=2", "who"]).succeeded();
         assert!(answer.stdout.ends_with("Total Responses: 2\n"), "{answer:#?}");
-        assert!(start.elapsed() < Duration::from_secs(60), "it waited for the deadline");
+        assert!(start.elapsed() < Duration::from_secs(60), "the query waited for its deadline");
     });
 }
 
@@ -72,12 +72,12 @@ fn keys_are_rotated_from_either_side_and_no_member_is_locked_out() {
         cluster.wait_until_settled(&agents);
         let rotate = |agent: &Agent, program: Kind, old: &str, new: &str| {
             for (flag, key) in [("-install", new), ("-use", new), ("-remove", old)] {
-                cluster.wait_for("the key to be changed on both", || {
+                cluster.wait_for("the key to change on both agents", || {
                     let answer = agent.cli(program, &["keys", flag, key]);
                     if answer.code == Some(0) { Ok(()) } else { Err(format!("{answer:?}")) }
                 });
             }
-            cluster.wait_for("both to list the new key alone", || {
+            cluster.wait_for("both agents to list only the new key", || {
                 let answer = agent.cli(program, &["keys", "-list"]);
                 let listed = answer.stdout.ends_with(&format!("\n{new}  [2/2]\n"));
                 if answer.code == Some(0) && listed { Ok(()) } else { Err(format!("{answer:?}")) }
@@ -88,14 +88,14 @@ fn keys_are_rotated_from_either_side_and_no_member_is_locked_out() {
         rotate(&serf, Kind::Thane, OLD_KEY, NEW_KEY);
         rotate(&thane, Kind::Serf, NEW_KEY, OLD_KEY);
 
-        // A member that lacks a key: the others have it from before it came.
-        // Those who come late answer what was asked by a member that was alone, which has no room for that.
+        // Set up members that are missing a key, which the others installed before those members joined. The latecomers respond
+        // to queries that an agent sent while it was alone, and it has no buffer space for their responses.
         cluster.tolerate("[WARN] serf: Failed to deliver query response, dropping");
-        // They also hear what was asked before, in any order, and may have the old key in use.
+        // They also receive the earlier key queries in any order, so the old key may still be their primary key.
         cluster.tolerate("[ERR] serf: Failed to remove key: Removing the primary key is not allowed");
         let [lone_thane, lone_serf] = BOTH.map(|kind| {
             let lone = cluster.agent(kind).key(THIRD_KEY).start();
-            // What it asks while it is alone, others may hear when it has joined.
+            // Other members may receive the queries that this agent sent before it joined.
             for flag in ["-install", "-use"] {
                 lone.own_cli(&["keys", flag, OLD_KEY]).succeeded();
             }
@@ -105,9 +105,9 @@ fn keys_are_rotated_from_either_side_and_no_member_is_locked_out() {
         lone_thane.join(&thane);
         let all = [&thane, &serf, &lone_thane, &lone_serf];
         cluster.wait_until_settled(&all);
-        // Of a busy member that does not answer in time another thing is said, and it is asked again.
+        // A busy member that does not respond in time causes a different error, so retry.
         let refused = |agent: &Agent, program: Kind, why: &[String]| {
-            cluster.wait_for("all to say who lacks the key", || {
+            cluster.wait_for("all agents to report the missing key", || {
                 let refusal = agent.cli(program, &["keys", "-use", THIRD_KEY]);
                 assert_eq!(refusal.code, Some(1), "{refusal:#?}");
                 let is_told = why.iter().all(|why| refusal.stdout.contains(why));

@@ -1,7 +1,6 @@
-//! A whole life of a mixed cluster in which no Serf agent has anything to complain about.
+//! The full life cycle of a mixed cluster, in which no Serf agent may log any problem.
 //!
-//! Every story ends with a look at the Serf agents' logs; these are the stories that try most kinds of message in
-//! one run, with nothing tolerated.
+//! Every test ends by checking the Serf agents' logs. These tests exercise the most message types in one run, and tolerate no warnings.
 
 use crate::harness::{Agent, BOTH, Kind, Profile, with_cluster};
 
@@ -21,7 +20,7 @@ fn serf_says_nothing_bad(flags: &[&str]) {
         cluster.wait_until_all_alive(&all);
 
         for (n, agent) in agents.iter().enumerate() {
-            // Long and repetitive, so that compression has something to do.
+            // Long and repetitive, so that it gets compressed.
             let payload = "all work and no play ".repeat(n * 4);
             agent.own_cli(&["event", "-coalesce=false", "work", &payload]).succeeded();
             agent.own_cli(&["tags", "-set", &format!("number={n}")]).succeeded();
@@ -43,7 +42,7 @@ fn serf_says_nothing_bad(flags: &[&str]) {
             }
         }
 
-        // A full exchange of state with each Serf agent, started from both sides.
+        // Exchange the full state with each Serf agent, initiated from both sides.
         for agent in &agents[1..] {
             agent.join(&seed);
             seed.join(agent);

@@ -1,13 +1,14 @@
-//! Recordings of an agent whose cluster is Serf's.
+//! Recordings of a Thane agent in a Serf cluster.
 
 use crate::harness::{Cluster, Kind, Profile, with_cluster};
 
-/// Plays the recording of this name, and gives what it says.
+/// Replays the recording with this name, and returns the output.
 #[track_caller]
 fn replay(cluster: &Cluster, name: &str) -> String {
     let mut command = Kind::Thane.command();
-    let output = command.args(["sim", "replay"]).arg(cluster.path(name)).output().expect("it can be started");
-    let told = String::from_utf8(output.stdout).expect("it tells text");
+    let output =
+        command.args(["sim", "replay"]).arg(cluster.path(name)).output().expect("the replay command starts");
+    let told = String::from_utf8(output.stdout).expect("the output is UTF-8");
     assert!(output.status.success(), "{told}");
     told
 }
@@ -26,7 +27,7 @@ fn a_life_among_serf_agents_is_played_again_as_it_was() {
         victim.kill();
         let failed = [(thane.name(), "alive"), (serf.name(), "alive"), (victim.name(), "failed")];
         cluster.wait_for_members(&[&thane, &serf], &failed);
-        cluster.wait_for("the recording to tell of all", || {
+        cluster.wait_for("the recording to contain every event", || {
             let told = replay(cluster, "thane.rec");
             let name = victim.name();
             let all = [format!("{name} failed: "), "user-event: deploy".into(), "Same as recorded: ".into()];

@@ -1,9 +1,9 @@
-//! Members that end and come back while events flow: each event is handled once.
+//! Members that stop and return while events are being sent. Each event must be handled exactly once.
 
 use crate::harness::{Agent, BOTH, Cluster, Kind, Load, Profile, with_cluster};
 use crate::moving::{wait_for_events, wait_for_snapshot};
 
-/// Waits until `count` more events were sent.
+/// Waits until `count` more events have been sent.
 fn wait_for_sent(cluster: &Cluster, load: &Load, count: usize) {
     let enough = load.sent().len() + count;
     cluster.wait_for("more events to be sent", || {
@@ -13,7 +13,7 @@ fn wait_for_sent(cluster: &Cluster, load: &Load, count: usize) {
     });
 }
 
-/// A Serf agent and a Thane agent that stay, in one cluster.
+/// Starts a Serf agent and a Thane agent that stay in the cluster throughout the test.
 fn stayers(cluster: &Cluster) -> [Agent; 2] {
     cluster.tolerate_lost_members();
     let [serf, thane] = [Kind::Serf, Kind::Thane].map(|kind| cluster.machine(kind, kind.word()).start());
@@ -22,8 +22,8 @@ fn stayers(cluster: &Cluster) -> [Agent; 2] {
     [serf, thane]
 }
 
-/// SF-448, SF-465, SF-692: with a snapshot, neither a restart nor a leave nor a crash costs an event or brings one twice, whether
-/// the rejoin or the configured join is first.
+/// SF-448, SF-465, SF-692: with a snapshot, no event is lost or duplicated by a restart, a leave or a crash, whether
+/// the rejoin or the configured join completes first.
 #[test]
 fn sf_448_465_692_live_a_member_that_ends_and_returns_under_load_handles_each_event_once() {
     with_cluster(Profile::Lan, |cluster| {
@@ -37,21 +37,21 @@ fn sf_448_465_692_live_a_member_that_ends_and_returns_under_load_handles_each_ev
         let load = Load::start(&stay);
         wait_for_sent(cluster, &load, 5);
 
-        // Told to end, it notes what it handles and handles what it notes, each event for itself.
+        // On SIGTERM, the agent's snapshot records exactly the events that it has handled.
         member.signal("TERM");
         assert_eq!(member.wait_for_end(), Some(1));
         wait_for_sent(cluster, &load, 5);
         member.start();
         cluster.wait_until_all_alive(&all);
 
-        // While it leaves it hears only part of what is sent, and in no order.
+        // While it is leaving, the agent receives only some of the events, and in arbitrary order.
         member.own_cli(&["leave"]).succeeded();
         assert_eq!(member.wait_for_end(), Some(0));
         wait_for_sent(cluster, &load, 5);
         member.start();
         cluster.wait_until_all_alive(&all);
 
-        // A crash spares nothing that is not on the disk.
+        // A crash loses everything that is not on disk, so wait for the snapshot first.
         load.send_through(&[]);
         wait_for_events(cluster, &all, &load.sent());
         wait_for_snapshot(cluster, &member);
@@ -66,8 +66,8 @@ fn sf_448_465_692_live_a_member_that_ends_and_returns_under_load_handles_each_ev
     });
 }
 
-/// SF-692: without a snapshot nobody knows what it has handled, so nothing from before its return comes, of what it has handled
-/// before and of what it has missed.
+/// SF-692: without a snapshot, the agent cannot know which events it has handled. It therefore skips all events from
+/// before its return, both handled and missed.
 #[test]
 fn sf_692_live_a_member_without_a_snapshot_returns_and_handles_nothing_again() {
     with_cluster(Profile::Lan, |cluster| {
@@ -88,7 +88,7 @@ fn sf_692_live_a_member_without_a_snapshot_returns_and_handles_nothing_again() {
         }
         event("missed");
         wait_for_events(cluster, &[&serf, &thane], &["first".to_owned(), "missed".to_owned()]);
-        // What is still being passed on when a member returns is news to it.
+        // A returning member would receive any event that is still being gossiped.
         cluster.wait_until_told("event_queue", &[&serf, &thane]);
         for member in &members {
             member.start();

@@ -1,10 +1,10 @@
-//! Changing the key of a running cluster of both kinds: nobody who is there is locked out, and whoever was away gets back in.
+//! Key rotation in a running mixed cluster. No live member is locked out, and a member that was down can rejoin.
 
 use crate::encryption::tolerate_refusals;
 use crate::harness::{Agent, Answer, BOTH, Cluster, Kind, Load, Profile, statuses_through, with_cluster};
 use crate::moving::wait_for_events;
 
-/// Base64 of 32 bytes each.
+/// Keys of 32 bytes, in base64.
 pub(crate) const KEYS: [&str; 5] = [
     "dGhpcnR5LXR3byBieXRlcyBmb3IgdGhlc2UgdGVzdHM=",
     "YW4gb3RoZXIga2V5IG9mIHRoaXJ0eS10d28gYnl0ZXM=",
@@ -13,10 +13,10 @@ pub(crate) const KEYS: [&str; 5] = [
     "ZmlmdGgga2V5IHRoYXQgaGFzIDMyIGJ5dGVzIGFzIHQ=",
 ];
 
-/// Two machines of each kind in one cluster, all with this key in their key rings.
+/// Starts two machines of each kind in one cluster, all with this key in their keyrings.
 fn mixed_cluster(cluster: &Cluster, key: &str) -> Vec<Agent> {
     cluster.tolerate_lost_members();
-    // A client that has all answers goes before the query's end.
+    // A client that has all responses disconnects before the query ends.
     cluster.tolerate("[ERR] agent.ipc: Failed to stream ");
     let machines: Vec<Agent> = (0..4)
         .map(|number| {
@@ -32,30 +32,31 @@ fn mixed_cluster(cluster: &Cluster, key: &str) -> Vec<Agent> {
     machines
 }
 
-/// One step of a rotation. An operator repeats it if a busy member did not answer in time, and so does this.
+/// Runs one step of a rotation. Like an operator, it retries if a busy member did not respond in time.
 pub(crate) fn step(cluster: &Cluster, agent: &Agent, program: Kind, flag: &str, key: &str) -> Answer {
-    cluster.wait_for("the key to be changed on all", || {
+    cluster.wait_for("the key to change on all members", || {
         let answer = agent.cli(program, &["keys", flag, key]);
         if answer.code == Some(0) { Ok(answer) } else { Err(format!("{answer:?}")) }
     })
 }
 
-/// Waits until each of `machines` has exactly these keys in its file, the one in use first.
+/// Waits until each of `machines` has exactly these keys in its file, with the primary key first.
 pub(crate) fn wait_for_keys(cluster: &Cluster, machines: &[&Agent], keys: &[&str]) {
     for machine in machines {
-        cluster.wait_for("the key ring file", || {
+        cluster.wait_for("the keyring file", || {
             let found = machine.keyring();
             if found == keys { Ok(()) } else { Err(format!("{} has {found:?}", machine.name())) }
         });
     }
 }
 
-/// Ends the machine's agent as a crash would, once its snapshot names the others, so that its next life finds them. Waits until
-/// these know it.
+/// Crashes the machine's agent once its snapshot lists the other members, so that it can rejoin them after a restart.
+/// Waits until they have detected the failure.
 ///
-/// No queries are sent meanwhile. Serf sends four copies of a message in so small a cluster, and counts those that go to the dead.
+/// Queries are paused in the meantime. In a cluster this small, Serf sends only four copies of a message, including
+/// those that go to dead members.
 fn crash(cluster: &Cluster, load: &Load, machine: &Agent, others: &[&Agent]) {
-    cluster.wait_for("the snapshot to name all", || machine.remembers(others));
+    cluster.wait_for("the snapshot to list all members", || machine.remembers(others));
     load.expect_answers(None);
     cluster.wait_until_told("query_queue", others);
     machine.kill();
@@ -63,22 +64,22 @@ fn crash(cluster: &Cluster, load: &Load, machine: &Agent, others: &[&Agent]) {
     load.expect_answers(Some(others.len()));
 }
 
-/// What `others` list when this machine has failed.
+/// Returns the member list that `others` should have once this machine has failed.
 fn members_without<'a>(machine: &'a Agent, others: &[&'a Agent]) -> Vec<(&'a str, &'static str)> {
     let live = others.iter().map(|other| (other.name(), "alive"));
     live.chain([(machine.name(), "failed")]).collect()
 }
 
-/// Waits until `count` more queries were answered by all.
+/// Waits until all members have responded to `count` more queries.
 fn wait_for_queries(cluster: &Cluster, load: &Load, count: usize) {
     let enough = load.queries() + count;
-    cluster.wait_for("queries to be answered by all", || {
+    cluster.wait_for("all members to respond to queries", || {
         load.check();
         if load.queries() >= enough { Ok(()) } else { Err(format!("{} of {enough}", load.queries())) }
     });
 }
 
-/// Nobody was ever told that one of `machines` failed.
+/// Checks that no handler ever saw one of `machines` fail.
 #[track_caller]
 fn check_nobody_failed(machines: &[&Agent]) {
     for watcher in machines {
@@ -119,13 +120,13 @@ fn keys_are_rotated_from_every_side_under_load_and_nobody_notices() {
     });
 }
 
-/// A member that has only the old key is down while the others change to a new one, and comes back.
+/// A member that has only the old key is down while the others rotate to a new key, and then returns.
 fn sf_579_a_member_returns(kind: Kind) {
     with_cluster(Profile::Lan, |cluster| {
         tolerate_refusals(cluster);
         for text in [
             "[WARN] serf: Failed to re-join",
-            // As long as it is alone, what it hears of the others waits for somebody to tell it to.
+            // While the agent is alone, its gossip queue fills up because it has no peers to send to.
             "the event queue holds",
             "[WARN] memberlist: dropped a packet from ",
             "[WARN] memberlist: Refuting an alive message for ",
@@ -144,7 +145,7 @@ fn sf_579_a_member_returns(kind: Kind) {
         let load = Load::start(&live);
         crash(cluster, &load, away, &live);
 
-        // Those who are there change the key. Each step succeeds, and says who was not asked.
+        // The live members rotate the key. Each step succeeds, and names the members that were skipped.
         let [old, new] = [KEYS[0], KEYS[1]];
         for flag in ["-install", "-use"] {
             let answer = step(cluster, live[0], Kind::Thane, flag, new);
@@ -156,7 +157,7 @@ fn sf_579_a_member_returns(kind: Kind) {
         wait_for_keys(cluster, &live, &[new, old]);
         wait_for_keys(cluster, &[away], &[old]);
 
-        // It is not let in as it is, and disturbs nobody.
+        // With only the old key, the member cannot rejoin, and does not disturb the others.
         away.start();
         wait_for_queries(cluster, &load, 2);
         assert_eq!(
@@ -165,7 +166,7 @@ fn sf_579_a_member_returns(kind: Kind) {
         );
         cluster.wait_for_members(&live, &members_without(away, &live));
 
-        // First way: the new key goes into its key ring before it starts.
+        // First remedy: add the new key to the member's keyring before it starts.
         away.signal("TERM");
         away.wait_for_end();
         away.write_keyring(&[new, old]);
@@ -174,7 +175,7 @@ fn sf_579_a_member_returns(kind: Kind) {
         step(cluster, away, kind.other(), "-remove", old);
         wait_for_keys(cluster, &all, &[new]);
 
-        // It misses a whole rotation, with the old key removed everywhere.
+        // The member misses a whole rotation, including the removal of the old key.
         let [old, new] = [KEYS[1], KEYS[2]];
         crash(cluster, &load, away, &live);
         for (flag, key) in [("-install", new), ("-use", new), ("-remove", old)] {
@@ -182,11 +183,11 @@ fn sf_579_a_member_returns(kind: Kind) {
         }
         wait_for_keys(cluster, &live, &[new]);
 
-        // Second way, without touching its files: the others use the old key again until it is back.
+        // Second remedy, which leaves the member's files alone: the others switch back to the old key until it has rejoined.
         for flag in ["-install", "-use"] {
             step(cluster, live[0], Kind::Thane, flag, old);
         }
-        // Serf obeys a request to remove the key that is still under way when it returns.
+        // Serf would obey a key removal that is still being gossiped when it returns.
         cluster.wait_until_told("query_queue", &live);
         away.start();
         cluster.wait_until_all_alive(&all);

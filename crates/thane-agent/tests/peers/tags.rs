@@ -1,4 +1,4 @@
-//! Tags: given at the start, changed while running, read by the other kind and used to choose members.
+//! Tags in a mixed cluster: set at startup, changed at run time, and used to filter members.
 
 use crate::harness::{Agent, BOTH, Cluster, Kind, Member, Profile, members_through, with_cluster};
 use std::collections::BTreeMap;
@@ -11,7 +11,7 @@ fn tags<const N: usize>(pairs: [(&str, &str); N]) -> BTreeMap<String, String> {
     pairs.into_iter().map(|(key, value)| (key.to_owned(), value.to_owned())).collect()
 }
 
-/// Waits until `observer` lists these tags of `member`, through either command line.
+/// Waits until `observer` lists these tags for `member`, through both CLIs.
 #[track_caller]
 fn wait_for_tags(cluster: &Cluster, observer: &Agent, member: &Agent, expected: &BTreeMap<String, String>) {
     for kind in BOTH {

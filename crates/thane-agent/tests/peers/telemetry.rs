@@ -1,6 +1,6 @@
-//! What agents of both kinds tell statsd of one and the same story.
+//! Compares the statsd metrics that Thane and Serf agents send for the same scenario.
 
-#![allow(clippy::unwrap_used, reason = "a failed step is a failed test")]
+#![allow(clippy::unwrap_used, reason = "a panic is how a test fails")]
 
 use std::collections::BTreeMap;
 use std::fs;
@@ -10,7 +10,7 @@ use std::thread;
 
 use crate::harness::{Agent, BOTH, Cluster, Kind, Profile, with_cluster};
 
-/// A statsd that keeps what it gets, by name and type.
+/// A mock statsd server that stores the metrics it receives, by name and type.
 struct Sink {
     socket: UdpSocket,
     values: Arc<Values>,
@@ -41,7 +41,7 @@ impl Sink {
 
 type Values = Mutex<BTreeMap<String, Vec<f64>>>;
 
-/// Reads until an empty datagram comes.
+/// Reads until an empty datagram arrives.
 fn read(socket: &UdpSocket, values: &Values) {
     let mut buffer = [0; 2_048];
     while let Ok((length @ 1.., _from)) = socket.recv_from(&mut buffer) {
@@ -58,15 +58,15 @@ fn read(socket: &UdpSocket, values: &Values) {
 
 impl Drop for Sink {
     fn drop(&mut self) {
-        // The reader ends with it.
+        // An empty datagram stops the reader.
         if let Ok(address) = self.socket.local_addr() {
             self.socket.send_to(&[], address).ok();
         }
     }
 }
 
-/// Names of Go's runtime, of which Thane has no counterpart; of the store, which Serf has not; and those that are told only now and then, by chance in the one
-/// agent and not in the other.
+/// Metrics to ignore: Go runtime metrics, which Thane does not have; store metrics, which Serf does not have; and
+/// occasional metrics, which may appear in only one of the agents.
 const NOT_COMPARED: [&str; 5] = [
     ".runtime.",
     ".thane.kv.",
@@ -75,13 +75,13 @@ const NOT_COMPARED: [&str; 5] = [
     "memberlist.queue.broadcasts",
 ];
 
-/// Both agents join each other, see a third member come, change and fail, and hear events and queries. What the one tells by
-/// whatever name, so does the other; and the numbers that must be equal are.
+/// The two agents join each other, see a third member join, change and fail, and receive events and queries. They must
+/// report the same metric names, and the same values where those are deterministic.
 #[test]
 fn both_tell_statsd_the_same_names() {
     with_cluster(Profile::Local, |cluster| {
         cluster.tolerate_lost_members();
-        // Serf says so of a script that does not read its input.
+        // Serf logs this for a script that does not read its input.
         cluster.tolerate("[ERR] Error writing payload: ");
         let sinks = BOTH.map(|kind| (kind, Sink::start()));
         let agents = sinks.each_ref().map(|(kind, sink)| sink.agent(cluster, *kind));
@@ -96,7 +96,7 @@ fn both_tell_statsd_the_same_names() {
             agent.own_cli(&["tags", "-set", "a=b"]).succeeded();
         }
         third.kill();
-        cluster.wait_for("both to tell the same names", || {
+        cluster.wait_for("both agents to report the same names", || {
             let [ours, theirs] = sinks.each_ref().map(|(_kind, sink)| {
                 let mut names: Vec<String> = sink.values().into_keys().collect();
                 names.retain(|name| !NOT_COMPARED.iter().any(|part| name.contains(part)));
@@ -104,7 +104,7 @@ fn both_tell_statsd_the_same_names() {
             });
             let told = |name: &str| theirs.iter().any(|theirs| theirs == name);
             let missing: Vec<&String> = theirs.iter().filter(|name| !ours.contains(name)).collect();
-            // Versions of Serf before 0.10 know less.
+            // Serf versions before 0.10 have fewer metrics.
             let newer = ["memberlist.size.", "memberlist.node.instances."];
             let unknown: Vec<&String> = ours
                 .iter()
@@ -113,11 +113,11 @@ fn both_tell_statsd_the_same_names() {
             let failed = theirs.iter().any(|name| name.contains("serf.member.failed"));
             match (failed, missing.as_slice(), unknown.as_slice()) {
                 (true, [], []) => Ok(()),
-                _ => Err(format!("Serf alone tells {missing:?}, Thane alone {unknown:?}")),
+                _ => Err(format!("only Serf reports {missing:?}, and only Thane reports {unknown:?}")),
             }
         });
-        // Whatever is counted about members, events and queries comes to the same.
-        cluster.wait_for("both to tell the same numbers", || {
+        // The counts of members, events and queries must be equal.
+        cluster.wait_for("both agents to report the same values", || {
             let sums = sinks.each_ref().map(|(_kind, sink)| {
                 let mut sums = sink.values();
                 sums.retain(|name, _values| name.ends_with("|c") && name.contains(".serf."));

@@ -1,4 +1,4 @@
-//! An agent that says what a test wants: refusals, odd members, a sudden end.
+//! A scriptable mock agent, for testing rejections, unusual members and dropped connections.
 
 use std::collections::BTreeMap;
 use std::io::{Read as _, Write as _};
@@ -9,12 +9,12 @@ use thane_wire::rpc::{Member, Request, RequestDecoder, Response, ResponseBody, e
 
 use super::{Answer, thane};
 
-/// What the agent sends for a request, and whether it hangs up then.
+/// The mock's response to a request, and whether it then closes the connection.
 #[derive(Default)]
 pub(crate) struct Reply {
     pub(crate) bytes: Vec<u8>,
     pub(crate) hangs_up: bool,
-    /// What it waits for before it sends `later`.
+    /// The condition to wait for before sending `later`.
     pub(crate) wait: Option<Box<dyn FnOnce()>>,
     pub(crate) later: Vec<u8>,
 }
@@ -27,8 +27,8 @@ impl Reply {
     }
 }
 
-/// An agent that lets in whoever has its token, and answers each request as it is told. Gives its address; its threads
-/// end with the test.
+/// Starts a mock agent that accepts clients with its token, and responds to each request as scripted. Returns its
+/// address. Its threads run until the test exits.
 pub(crate) fn agent(
     token: &'static str,
     reply: impl Fn(u64, &Request) -> Reply + Send + Clone + 'static,
@@ -81,7 +81,7 @@ fn serve(stream: &mut TcpStream, token: &str, reply: impl Fn(u64, &Request) -> R
     }
 }
 
-/// Asks the agent at `address`.
+/// Runs a command against the agent at `address`.
 pub(crate) fn ask(address: &str, arguments: &[&str]) -> Answer {
     thane(arguments, &BTreeMap::from([("SERF_RPC_ADDR".to_owned(), address.to_owned())]))
 }
@@ -98,7 +98,7 @@ pub(crate) fn member(name: &str, addr: &[u8]) -> Member {
     }
 }
 
-/// Answers everything with these members.
+/// Responds to every request with these members.
 pub(crate) fn with_members(members: &[Member]) -> impl Fn(u64, &Request) -> Reply + Send + Clone + 'static {
     let members = members.to_vec();
     move |seq, _request| Reply::new(seq, "", Some(ResponseBody::Members(members.clone())))

@@ -1,11 +1,11 @@
-//! The common parts of the tests of the manual's examples.
+//! Shared helpers for testing the manual's examples.
 
-/// A loopback address of this process, by its last number.
+/// Returns the loopback address in this process's block that has this last byte.
 pub(crate) fn own_host(last: u8) -> String {
     super::loopback::own_host(last)
 }
 
-/// The code blocks of a page in this language, without their indentation.
+/// Returns a page's code blocks in this language, without their indentation.
 pub(crate) fn blocks(page: &str, language: &str) -> Vec<String> {
     let mut found = Vec::new();
     let mut lines = page.lines();

@@ -1,7 +1,7 @@
-//! What the tests of the command line share: recorded calls, running the program, comparing what it says.
+//! Shared helpers for the CLI tests: loading recorded commands, running the binary, and comparing its output.
 
-#![allow(dead_code, reason = "each test program uses its own part")]
-#![allow(clippy::unwrap_used, reason = "a test stops at the first surprise")]
+#![allow(dead_code, reason = "each test binary uses a different part")]
+#![allow(clippy::unwrap_used, reason = "a panic is how a test fails")]
 
 pub(crate) mod fake_agent;
 #[path = "../../../thane/tests/nodes/loopback.rs"]
@@ -17,7 +17,7 @@ use std::time::{Duration, Instant};
 
 use serde::Deserialize;
 
-/// A recorded call of Serf's command line.
+/// A recorded run of Serf's CLI.
 #[derive(Debug, Deserialize)]
 pub(crate) struct Golden {
     pub(crate) name: String,
@@ -32,7 +32,7 @@ pub(crate) fn goldens(json: &str) -> Vec<Golden> {
     serde_json::from_str(json).unwrap()
 }
 
-/// What a call said, and how it ended.
+/// A command's output and exit code.
 #[derive(Debug)]
 pub(crate) struct Answer {
     pub(crate) exit_code: Option<i32>,
@@ -40,32 +40,32 @@ pub(crate) struct Answer {
     pub(crate) stderr: String,
 }
 
-/// The program, untouched by the environment of whoever runs the tests.
+/// Builds a command for the binary, isolated from the environment of the test run.
 pub(crate) fn program() -> Command {
     let mut command = Command::new(env!("CARGO_BIN_EXE_thane"));
     command.env_remove("SERF_RPC_ADDR").env_remove("SERF_RPC_AUTH").stdin(Stdio::null());
     command
 }
 
-/// The recorded calls of `cli_states.json`, which were made while something happened, by name.
+/// Returns the commands in `cli_states.json` by name. They were recorded while the cluster was changing.
 pub(crate) fn state_goldens() -> BTreeMap<String, Golden> {
     let all = goldens(include_str!("../goldens/cli_states.json"));
     all.into_iter().map(|golden| (golden.name.clone(), golden)).collect()
 }
 
-/// Tells how many recordings gave the same, for the table of `cargo xtask compat`.
+/// Prints the number of matching recordings, for the table of `cargo xtask compat`.
 pub(crate) fn tell_compat(what: &str, same: usize, listed: usize) {
     eprintln!("compat: command line: {what} | cases={} same={same} listed={listed}", same + listed);
 }
 
-/// Runs the program to its end.
+/// Runs the binary to completion.
 pub(crate) fn thane<A: AsRef<str>>(arguments: &[A], env: &BTreeMap<String, String>) -> Answer {
     let output = program().envs(env).args(arguments.iter().map(AsRef::as_ref)).output().unwrap();
     let text = |bytes| String::from_utf8(bytes).unwrap();
     Answer { exit_code: output.status.code(), stdout: text(output.stdout), stderr: text(output.stderr) }
 }
 
-/// Compares a stream with the recorded one, in which a help text is left out but for what it names.
+/// Compares a stream with the recording. Help text is compared only by the names that it mentions.
 pub(crate) fn check_stream(what: &str, found: &str, recorded: &str) {
     let Some(start) = recorded.find("<usage text") else {
         return assert_eq!(found, recorded, "{what}");
@@ -85,8 +85,8 @@ pub(crate) fn check_stream(what: &str, found: &str, recorded: &str) {
     }
 }
 
-/// Compares standard error with the recorded one. A call that fails may say one line more there, how to mend it, and
-/// must do so where no help text says it. One that succeeds may not, unless it did less than it was asked to.
+/// Compares standard error with the recording. A failing command may add one line with a hint, and must do so unless it
+/// prints the help. A successful command may add a line only if it did less than requested.
 pub(crate) fn check_stderr(answer: &Answer, golden: &Golden) {
     let (name, recorded) = (&golden.name, golden.stderr.as_str());
     if recorded.contains("<usage text") {
@@ -107,7 +107,7 @@ pub(crate) fn check_stderr(answer: &Answer, golden: &Golden) {
             "join_partial" => {
                 "Could not reach 1 of the 2 addresses. Run 'thane join' with each address separately to see why.\n"
             }
-            // Words that the command has no use for, and how to say what may be meant.
+            // A warning about unused arguments, with a suggestion.
             _ if hint.starts_with("Not used: ") && hint.lines().count() == 1 => {
                 let (words, _) = hint["Not used: ".len()..].split_once("; ").unwrap_or_default();
                 assert!(!words.is_empty() && golden.argv.join(" ").ends_with(words), "{name}: {hint}");
@@ -119,16 +119,16 @@ pub(crate) fn check_stderr(answer: &Answer, golden: &Golden) {
     } else if golden.stdout.contains("<usage text") {
         assert!(hint.is_empty() || is_hint, "the hint of {name}: {answer:?}");
     } else {
-        assert!(is_hint, "{name} should say how to mend it: {answer:?}");
+        assert!(is_hint, "{name} should suggest a fix: {answer:?}");
     }
 }
 
-/// `count` ports of four digits, free for UDP and TCP. Columns are then as wide as in the recordings.
+/// Returns `count` four-digit ports that are free for UDP and TCP, so that columns have the same width as in the recordings.
 pub(crate) fn short_ports(count: usize) -> Vec<u16> {
     (0..count).map(|_| loopback::short_port()).collect()
 }
 
-/// Waits until `found` has something, and fails with the last reason why not after a minute.
+/// Waits until `found` returns a value. After a minute, fails with the last error.
 pub(crate) fn wait_for<T>(what: &str, mut found: impl FnMut() -> Result<T, String>) -> T {
     let deadline = Instant::now() + Duration::from_secs(60);
     loop {
@@ -145,11 +145,11 @@ pub(crate) fn wait_for<T>(what: &str, mut found: impl FnMut() -> Result<T, Strin
 pub(crate) struct Reaped(pub(crate) Child);
 
 impl Reaped {
-    /// Waits for the end of the process, and gives its exit code.
+    /// Waits for the process to exit, and returns its exit code.
     pub(crate) fn exit_code(&mut self) -> Option<i32> {
-        wait_for("the end of a process", || match self.0.try_wait().unwrap() {
+        wait_for("the process to exit", || match self.0.try_wait().unwrap() {
             Some(status) => Ok(status.code()),
-            None => Err("it goes on".to_owned()),
+            None => Err("the process is still running".to_owned()),
         })
     }
 }
@@ -161,7 +161,7 @@ impl Drop for Reaped {
     }
 }
 
-/// The rows of a table with their tags sorted, in any order: what is left to chance in Serf's own tables.
+/// Normalizes a table's rows and tags, whose order is random in Serf's output.
 pub(crate) fn rows(table: &str) -> BTreeSet<String> {
     let sorted_tags = |cell: &str| {
         let (padding, cell) = cell.split_at(cell.len() - cell.trim_start().len());
@@ -174,7 +174,7 @@ pub(crate) fn rows(table: &str) -> BTreeSet<String> {
     table.lines().map(row).collect()
 }
 
-/// The lines in an order of their own, because members answer in any; without the time that it took.
+/// Sorts the lines, because members respond in any order, and removes the elapsed time.
 pub(crate) fn told(text: &str) -> Vec<String> {
     let steady = |line: &str| match line.split_once("Query time: ") {
         Some(_) => "Query time".to_owned(),
@@ -185,7 +185,7 @@ pub(crate) fn told(text: &str) -> Vec<String> {
     lines
 }
 
-/// What `info` says of the agent itself; the rest are counters, or belongs to the machine.
+/// Returns the stable part of `info`, which describes the agent itself. The rest is counters and machine details.
 pub(crate) fn stable_info(text: &str) -> Vec<String> {
     let is_volatile = |line: &str| {
         ["arch", "cpu_count", "goroutines", "max_procs", "os", "version"]
@@ -196,14 +196,14 @@ pub(crate) fn stable_info(text: &str) -> Vec<String> {
                 .iter()
                 .any(|key| line.contains(key))
     };
-    // Of those the key alone counts.
+    // For volatile lines, compare only the key.
     let stable = |line: &str| {
         if is_volatile(line) { line.split(" = ").next().unwrap().to_owned() } else { line.to_owned() }
     };
     text.lines().map(stable).collect()
 }
 
-/// The status and the body of an answer; `None` if nobody answers. Without a host it is the address.
+/// Returns the status and body of a response, or `None` if the server does not respond. An empty host defaults to the address.
 pub(crate) fn get(address: &str, host: &str, path: &str) -> Option<(u16, String)> {
     let mut stream = TcpStream::connect(address).ok()?;
     stream.set_read_timeout(Some(Duration::from_secs(10))).ok()?;

@@ -1,4 +1,4 @@
-//! A terminal for a program: a pseudo-terminal whose other end a test reads.
+//! A pseudo-terminal for running a command, whose other end the test reads.
 
 use std::fs::{File, OpenOptions};
 use std::io::{ErrorKind, Read as _};
@@ -12,7 +12,7 @@ use rustix::termios::{Winsize, tcsetwinsize};
 
 use super::Reaped;
 
-/// A program whose standard output and error are one terminal.
+/// A process whose standard output and standard error go to the same terminal.
 pub(crate) struct OnTerminal {
     pub(crate) process: Reaped,
     chunks: Receiver<Vec<u8>>,
@@ -21,7 +21,7 @@ pub(crate) struct OnTerminal {
 }
 
 impl OnTerminal {
-    /// Starts a program on a terminal with this many columns.
+    /// Starts a command on a terminal with this many columns.
     pub(crate) fn start(command: &mut Command, columns: u16) -> Self {
         let ours = openpt(OpenptFlags::RDWR | OpenptFlags::NOCTTY | OpenptFlags::CLOEXEC).unwrap();
         grantpt(&ours).unwrap();
@@ -31,7 +31,7 @@ impl OnTerminal {
         tcsetwinsize(&theirs, Winsize { ws_row: 25, ws_col: columns, ws_xpixel: 0, ws_ypixel: 0 }).unwrap();
         command.stdout(Stdio::from(theirs.try_clone().unwrap())).stderr(Stdio::from(theirs));
         let process = Reaped(command.spawn().unwrap());
-        // The terminal is at its end when nobody has it open, and the command's copies are open while it lives.
+        // The terminal reaches end-of-file only once all handles are closed, and the command holds copies of them.
         command.stdout(Stdio::null()).stderr(Stdio::null());
         let (send, chunks) = mpsc::channel();
         thread::spawn(move || {
@@ -42,7 +42,7 @@ impl OnTerminal {
                     Ok(0) => return,
                     Ok(count) if send.send(chunk[..count].to_vec()).is_ok() => {}
                     Err(error) if error.kind() == ErrorKind::Interrupted => {}
-                    // How Linux tells that the other end is closed.
+                    // Linux reports a closed terminal with this error.
                     Ok(_) | Err(_) => return,
                 }
             }
@@ -62,7 +62,7 @@ impl OnTerminal {
         }
     }
 
-    /// Waits for the program's end; gives all that was shown, with plain line ends.
+    /// Waits for the process to exit, and returns its whole output with Unix line endings.
     pub(crate) fn finish(mut self) -> (Option<i32>, String) {
         let exit_code = self.process.exit_code();
         while let Ok(chunk) = self.chunks.recv_timeout(Duration::from_secs(60)) {

@@ -132,7 +132,7 @@ mod tests {
             ("---\nnode_name: a", "otherwise convert it"),
         ] {
             let Err(json::Fault::Syntax { message, at }) = json::only_value(text.as_bytes()) else {
-                panic!("{text} is taken for JSON")
+                panic!("{text} was accepted as JSON")
             };
             let found = remedy(text, at, &message);
             assert!(found.is_some_and(|found| found.contains(expected)), "{text}: {message}: {found:?}");
@@ -145,7 +145,11 @@ mod tests {
         let at = |what: &str| text.find(what).unwrap();
         assert_eq!(shown_line(text, at("'ü'")).unwrap(), "\n    \t\"bind\": 'ü',\n    \t        ^");
         assert_eq!(shown_line(text, at("\"encrypt_key")), None);
-        assert_eq!(shown_line(text, at("\"log_level")), None, "what is above may go on here");
+        assert_eq!(
+            shown_line(text, at("\"log_level")),
+            None,
+            "a secret on the previous line may continue here"
+        );
         assert_eq!(shown_line(text, at("\"MDEy")), None);
         assert_eq!(shown_line("", 0), None);
         assert_eq!(shown_line("{", 1).as_deref(), Some("\n    {\n     ^"));

@@ -145,7 +145,7 @@ impl Reader<'_> {
         for (number, expected) in word.bytes().enumerate() {
             if self.peek() != Some(expected) {
                 let expected = char::from(expected);
-                debug_assert!(number > 0, "the first letter chose the word");
+                debug_assert!(number > 0, "the keyword was chosen by its first letter");
                 return Err(self.invalid(&format!("in literal {word} (expecting '{expected}')")));
             }
             self.at += 1;

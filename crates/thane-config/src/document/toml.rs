@@ -74,7 +74,7 @@ mod tests {
             assert_eq!(mistake.at, Some(at), "{text:?}: {}", mistake.message);
         }
         let nested = format!("a = {}", "[".repeat(100_000));
-        assert!(document(&nested).is_err(), "deep nesting is refused");
+        assert!(document(&nested).is_err(), "deep nesting is rejected");
         assert!(document("a = 99999999999999999999").unwrap_err().message.contains("too large"));
     }
 }

@@ -12,7 +12,7 @@ const OTHER: usize = 6;
 const DROPPED: usize = 7;
 const TRANSPORTS: [&str; 2] = ["udp", "tcp"];
 
-/// The numbers of requests that a [`Server`](super::Server) has handled since it started. Clones share the numbers.
+/// Counters of the requests that a [`Server`](super::Server) has handled since it started. Clones share the counters.
 #[derive(Debug, Clone, Default)]
 pub struct RequestCounts(Arc<[[AtomicU64; OUTCOMES.len()]; TRANSPORTS.len()]>);
 

@@ -22,7 +22,7 @@ pub(super) struct PacketSocket {
     wildcard: Option<PktInfoUdpSocket>,
 }
 
-/// The way back to the sender of a packet.
+/// The addressing needed to reply to a packet.
 #[derive(Debug, Clone, Copy)]
 pub(super) struct Route {
     pub(super) client: SocketAddr,
@@ -41,7 +41,7 @@ impl PacketSocket {
         Ok(Self { socket: UdpSocket::from_std(wildcard.try_clone_std()?)?, wildcard: Some(wildcard) })
     }
 
-    /// Receives a packet, and returns its length. Cancelling this loses nothing.
+    /// Receives a packet, and returns its length. Cancel-safe.
     pub(super) async fn receive(&self, buffer: &mut [u8]) -> io::Result<(usize, Route)> {
         let Some(wildcard) = &self.wildcard else {
             let (length, client) = self.socket.recv_from(buffer).await?;
@@ -69,7 +69,7 @@ impl PacketSocket {
 }
 
 /// Encodes the control message that sets the source address of a packet, and leaves the interface to the routing table. See cmsg(3).
-#[expect(clippy::host_endian_bytes, reason = "the kernel of this host reads it")]
+#[expect(clippy::host_endian_bytes, reason = "the local kernel reads this in native byte order")]
 fn source_message(source: IpAddr) -> Vec<u8> {
     const HEADER_BYTES: usize = size_of::<usize>() + size_of::<[i32; 2]>();
     let ([level, kind], data) = match source {

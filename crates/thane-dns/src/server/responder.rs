@@ -48,7 +48,7 @@ pub(super) enum Next {
     Nothing,
     /// Send this response.
     Answer(Vec<u8>),
-    /// The response has to wait for something.
+    /// The response cannot be sent immediately.
     Ask(Box<Unfinished>),
 }
 

@@ -1,4 +1,4 @@
-//! A client that shows answers as text.
+//! A DNS client that formats responses as text.
 
 use std::net::SocketAddr;
 use std::time::Duration;
@@ -13,7 +13,7 @@ use tokio::time::timeout;
 
 const PATIENCE: Duration = Duration::from_secs(20);
 
-/// A question with everything that can be chosen.
+/// A query with all its options.
 #[derive(Debug, Clone, Copy)]
 pub(crate) struct Question<'a> {
     pub(crate) name: &'a str,
@@ -47,8 +47,8 @@ impl<'a> Question<'a> {
     }
 }
 
-/// An answer as text, like that of `dig`.
-#[expect(clippy::struct_field_names, reason = "the sections are called so")]
+/// A response as text, similar to the output of `dig`.
+#[expect(clippy::struct_field_names, reason = "the fields are named after the DNS sections")]
 #[derive(Debug, Clone, PartialEq, Eq, Default)]
 pub(crate) struct Answer {
     pub(crate) rcode: String,
@@ -110,7 +110,7 @@ pub(crate) async fn by_packet(server: SocketAddr, question: &[u8]) -> Option<Vec
     Some(answer)
 }
 
-/// A connection for several questions.
+/// A TCP connection for several queries.
 pub(crate) struct Connection(TcpStream);
 
 impl Connection {
@@ -124,7 +124,7 @@ impl Connection {
         self.0.write_all(&bytes).await.unwrap();
     }
 
-    /// The next answer; `None` if the server has closed the connection.
+    /// Returns the next response, or `None` if the server has closed the connection.
     pub(crate) async fn receive(&mut self) -> Option<Vec<u8>> {
         let read = async {
             let length = self.0.read_u16().await.ok()?;
@@ -132,7 +132,7 @@ impl Connection {
             self.0.read_exact(&mut answer).await.unwrap();
             Some(answer)
         };
-        timeout(PATIENCE, read).await.expect("the server neither answers nor closes the connection")
+        timeout(PATIENCE, read).await.expect("the server neither responded nor closed the connection")
     }
 }
 

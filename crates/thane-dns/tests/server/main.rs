@@ -1,6 +1,6 @@
-//! A server on loopback, and its clients.
+//! Tests of a real server on loopback.
 
-#![allow(clippy::unwrap_used, reason = "a test stops at the first surprise")]
+#![allow(clippy::unwrap_used, reason = "a panic is how a test fails")]
 
 mod client;
 mod loading;
@@ -12,7 +12,7 @@ use thane::Node;
 use thane::services::Service;
 use thane_dns::{Server, Settings};
 
-/// A node with a directory of services, and a server that answers from it.
+/// Starts a node with services enabled, and a DNS server for its catalog.
 async fn start(settings: Settings, services: Vec<Service>) -> (Node, Server) {
     let builder = Node::builder().name("node-1").bind("127.0.0.1:0").services(true);
     let node = builder.tag("rack", "r1").start().await.unwrap();

@@ -1,4 +1,4 @@
-//! The answers of a real Consul, by UDP and TCP.
+//! Compares responses over UDP and TCP with recordings of a real Consul agent.
 
 use serde_json::Value;
 use thane::services::{Check, Health, Service, Weights};
@@ -43,7 +43,7 @@ fn registered(body: &Value) -> Service {
     }
 }
 
-/// Whether a recorded record is the same, but for a number that may be any.
+/// Whether a record matches the recording, apart from a number that may vary.
 fn is_same(recorded: &str, record: &str) -> bool {
     match recorded.split_once("$uint") {
         Some((before, after)) => record
@@ -61,7 +61,7 @@ fn compare(step: &Value, answer: &Answer) -> Result<(), String> {
     }
     let size = step["dns"]["edns"].as_u64().map(|size| size as u16);
     if answer.edns != size {
-        return Err(format!("it takes {:?} bytes", answer.edns));
+        return Err(format!("the response takes {:?} bytes", answer.edns));
     }
     let sections =
         [("answer", &answer.answer), ("authority", &answer.authority), ("additional", &answer.additional)];
@@ -84,7 +84,7 @@ fn compare(step: &Value, answer: &Answer) -> Result<(), String> {
     }
     let bytes_max = step["bytes"].as_u64().filter(|_| step["thane"].is_null());
     match bytes_max {
-        Some(max) if answer.bytes as u64 > max => Err(format!("it has {} bytes", answer.bytes)),
+        Some(max) if answer.bytes as u64 > max => Err(format!("the response has {} bytes", answer.bytes)),
         _ => Ok(()),
     }
 }
@@ -134,5 +134,5 @@ async fn each_recorded_question_has_its_answer() {
         }
     }
     assert!(wrong.is_empty(), "{} of {asked}:\n{}", wrong.len(), wrong.join("\n"));
-    assert!(asked > 60, "only {asked} questions were asked");
+    assert!(asked > 60, "only {asked} queries were sent");
 }

@@ -1,4 +1,4 @@
-//! Other domains, and services with host names.
+//! Queries for other domains, and services whose addresses are host names.
 
 use std::net::SocketAddr;
 
@@ -13,16 +13,16 @@ use tokio::task::JoinSet;
 use super::client::{Answer, Connection, Question, ask, by_packet};
 use super::{service, start};
 
-/// What a recursor does with each question.
+/// How a mock recursor handles each query.
 #[derive(Debug, Clone, Copy)]
 enum Manner {
-    /// Gives this many addresses by way of an alias, and truncates by UDP what does not fit into 512 bytes.
+    /// Responds with this many addresses behind a CNAME. Over UDP, it truncates responses that exceed 512 bytes.
     Answers(u8),
     Fails(Rcode),
     Silent,
 }
 
-/// A recursor on loopback. It ends when this is dropped.
+/// A mock recursor on loopback, which stops on drop.
 struct Recursor {
     addr: SocketAddr,
     _tasks: JoinSet<()>,
@@ -97,7 +97,7 @@ async fn other_domains_are_asked_at_the_first_recursor_that_answers() {
     let answer = ask(server.addr(), "example.com", Rtype::A).await;
     assert_eq!((&*answer.rcode, &*answer.flags), ("NOERROR", "QR RD RA"));
     assert_eq!(answer.answer[1], "real.example.com. 60 IN A 192.0.2.1");
-    // Reverse names that nobody here has are theirs too. Our own domain is not.
+    // Unknown reverse names are forwarded too, but names in our own domain are not.
     assert_eq!(ask(server.addr(), "9.9.9.10.in-addr.arpa", Rtype::PTR).await.rcode, "NOERROR");
     assert_eq!(ask(server.addr(), "none.service.consul", Rtype::A).await.flags, "QR AA RD RA");
 }
@@ -138,7 +138,7 @@ async fn the_host_name_of_a_service_comes_with_its_addresses() {
     let answer = ask(server.addr(), "db.service.consul", Rtype::SRV).await;
     assert_eq!(answer.answer, ["db.service.consul. 0 IN SRV 1 1 7 db.example.com."]);
     assert_eq!(answer.additional, expected[1..]);
-    // Without an answer of theirs the name has to do.
+    // If the recursors do not respond, the response has only the name.
     let (settings, _recursors) = with_recursors(&[Manner::Fails(Rcode::SERVFAIL)]).await;
     let (_node, server) = start(settings, vec![service("db", "db.example.com", 7)]).await;
     assert_eq!(ask(server.addr(), "db.service.consul", Rtype::A).await.answer, expected[..1]);

@@ -1,4 +1,4 @@
-//! Connections, packets, and the end.
+//! TCP connections, UDP packets, and shutdown.
 
 use domain::base::iana::Rtype;
 use thane::services::Service;
@@ -30,13 +30,13 @@ async fn whoever_sends_nonsense_is_left_and_others_are_answered() {
     let mut connection = Connection::open(server.addr()).await;
     connection.send(&[0xff; 40]).await;
     assert_eq!(connection.receive().await, None);
-    // A length that no question has.
+    // This length is invalid for a query.
     let mut stream = TcpStream::connect(server.addr()).await.unwrap();
     stream.write_all(&[0xff; 2]).await.unwrap();
     let mut connection = Connection::open(server.addr()).await;
     connection.send(&Question::new("web.service.consul", Rtype::A).bytes()).await;
     assert!(connection.receive().await.is_some());
-    // Packets that are no questions get no answer: the next one is for the question after them.
+    // Packets that are not queries are ignored, so the next response belongs to the query that follows them.
     let socket = UdpSocket::bind("127.0.0.1:0").await.unwrap();
     socket.connect(server.addr()).await.unwrap();
     let question = Question::new("web.service.consul", Rtype::A).bytes();
@@ -55,7 +55,7 @@ async fn addresses_take_turns_and_places_keep_their_order() {
     let (_node, server) = start(Settings::default(), (1..=3).map(instance).collect()).await;
     let (mut first, mut places) = (Vec::new(), Vec::new());
     for _ in 0..6 {
-        // As resolvers ask: both families, and the other one has nothing.
+        // Resolvers query both address families, and the other family has no records.
         assert_eq!(ask(server.addr(), "web.service.consul", Rtype::AAAA).await.answer.len(), 0);
         first.push(ask(server.addr(), "web.service.consul", Rtype::A).await.answer.remove(0));
         places.push(ask(server.addr(), "web.service.consul", Rtype::SRV).await.answer);

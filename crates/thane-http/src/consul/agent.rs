@@ -43,7 +43,7 @@ fn wants_text(params: &Params, headers: &HeaderMap) -> bool {
     params.get("format").map_or_else(accepts_text, |it| it == "text")
 }
 
-/// Returns a member in Consul's format, where some tags carry what are cluster-wide settings in Thane.
+/// Converts a member to Consul's format, in which some tags carry settings that are cluster-wide in Thane.
 fn member_entry(api: &Api, member: &Member) -> serde_json::Value {
     let settings = api.settings();
     let mut tags = member.tags();
@@ -62,7 +62,7 @@ fn member_entry(api: &Api, member: &Member) -> serde_json::Value {
         "Addr": member.addr.ip().to_string(),
         "Port": member.addr.port(),
         "Tags": tags,
-        // As in Serf.
+        // The value matches Serf's.
         "Status": match member.status {
             Status::Alive => 1,
             Status::Leaving => 2,
@@ -136,7 +136,7 @@ async fn itself(State(api): State<Api>) -> Result<Response, ApiError> {
 }
 
 async fn version(State(api): State<Api>) -> Result<Response, ApiError> {
-    // A Consul that was built without a date reports this one.
+    // Consul reports this date if it was built without one.
     let date = "1970-01-01T00:00:01Z";
     blocking::json(
         &json!({ "SHA": "", "BuildDate": date, "HumanVersion": api.settings().consul_version, "FIPS": "" }),

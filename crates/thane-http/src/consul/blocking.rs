@@ -28,13 +28,13 @@ const WAIT_DEFAULT: Duration = Duration::from_secs(300);
 const WAIT_MAX: Duration = Duration::from_secs(600);
 /// Each wait is extended by a varying amount up to this fraction, so that clients do not all return together.
 const SPREAD: u32 = 16;
-/// Minimum time between two changes that a client is woken for. An isolated change is delivered immediately, but a rollout is combined into
-/// few responses, because clients often do expensive work after each one.
+/// Minimum time between two wakeups of a client. An isolated change is delivered immediately, but a rollout is combined
+/// into a few responses, because clients often do expensive work after each response.
 const RESPONSE_INTERVAL: Duration = Duration::from_millis(50);
-/// Pause after a notification that did not change the response, which bounds the work of checking.
+/// The pause after a notification that did not change the response. It bounds the cost of re-evaluating the query.
 const RECHECK_INTERVAL: Duration = Duration::from_millis(5);
-/// Delay of a response that is probably not new to the client, whose index comes from a member that is ahead. Without it, a client that
-/// alternates between members would poll in a tight loop for as long as they differ.
+/// The delay for a response that the client probably already has, because its index comes from a member that is ahead. Without
+/// it, a client that alternates between members would poll in a tight loop for as long as they differ.
 const CATCH_UP: Duration = Duration::from_millis(500);
 /// Maximum wait if the client's index matches the hash but is older than the last change, because the hash bits may have collided.
 const DOUBTFUL_WAIT: Duration = Duration::from_secs(1);
@@ -103,7 +103,7 @@ impl Answer {
 
 /// A source of notifications that a response may have changed.
 pub(crate) trait Changes: Send {
-    /// Waits for the next change. It may also return without one.
+    /// Waits for the next change. May return spuriously.
     fn changed(&mut self) -> impl Future<Output = ()> + Send;
 }
 
@@ -169,7 +169,7 @@ pub(crate) async fn respond(
     };
     if !answer.is_known_by(known, now()) && answer.is_old_for(known) {
         drop(answer);
-        // This ends early if the member learns of a change.
+        // The wait ends early if this member learns of a change.
         _ = tokio::time::timeout(CATCH_UP, changes.changed()).await;
         answer = evaluate()?;
     }
@@ -261,7 +261,7 @@ mod tests {
     }
 
     proptest! {
-        /// A client goes from one member to another. Their clocks differ, and each has learned of the change at another time.
+        /// A client switches between members whose clocks differ, and which learned of the change at different times.
         #[test]
         fn a_client_waits_at_any_member_once_it_knows_the_answer(
             hash: u64,
@@ -276,7 +276,7 @@ mod tests {
                     prop_assert!(next > index && next < 1 << 53, "{index}, then {next}");
                     index = next;
                 }
-                prop_assert!(answer.is_known_by(index, changed), "it is asked again at once");
+                prop_assert!(answer.is_known_by(index, changed), "the client repeats its request immediately");
             }
         }
     }

@@ -7,7 +7,8 @@ use super::blocking::Answer;
 
 /// Maximum number of cached responses.
 const ENTRIES_MAX: usize = 4096;
-/// Maximum total size of the cached requests and bodies. A single larger response is cached alone, because it needs sharing the most.
+/// Maximum total size of the cached requests and bodies. A response that exceeds it is still cached, as the only entry,
+/// because it benefits most from sharing.
 const BYTES_MAX: usize = 32 << 20;
 /// Minimum size of a body that is cached only to save memory.
 const SHARED_BYTES_MIN: usize = 16 << 10;

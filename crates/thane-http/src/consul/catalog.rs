@@ -146,7 +146,7 @@ async fn node(api: Api, name: String, read: Read, form: Form) -> Result<Response
         };
         let mut hash = digest_of_node(node);
         let mut services = BTreeMap::new();
-        // Clients expect the services that were registered on a node. In Consul, only servers have an additional one.
+        // Clients expect only the services that were registered on a node. In Consul, only servers also list the `consul` service.
         for instance in index.on_node(node).filter(|instance| !instance.service.is_agent_api()) {
             let entry = ServiceEntry::listed(instance);
             if read.principal.sees_instance(instance) && reads::fits(filter.as_ref(), &entry)? {

@@ -40,7 +40,7 @@ async fn keys_of(api: &Api) -> Result<ConsistentKv, ApiError> {
 }
 
 /// The error for a request that the voters did not decide. Consul clients recognize its prefix and retry.
-#[expect(clippy::needless_pass_by_value, reason = "it is given to `map_err`")]
+#[expect(clippy::needless_pass_by_value, reason = "it is passed to `map_err`")]
 fn undecided(error: ConsistentError) -> ApiError {
     match error.refusal() {
         Some(Why::NoSession(id)) => ApiError::internal(format!("invalid session \"{id}\"")),
@@ -56,9 +56,10 @@ fn undecided(error: ConsistentError) -> ApiError {
 /// How current a response has to be.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 enum Mode {
-    /// It reflects every acknowledged write. Consul has a cheaper default and a stricter `consistent`; one round trip serves both here.
+    /// The response reflects every acknowledged write. Consul has a cheaper default mode and a stricter `consistent`
+    /// mode; Thane serves both with one round trip.
     Linearizable,
-    /// It comes from the local replica, unless that is older than `max_stale`.
+    /// The response comes from the local replica, unless the replica is older than `max_stale`.
     Stale { age_max: Duration },
 }
 
@@ -76,7 +77,7 @@ impl Mode {
         })
     }
 
-    /// Returns the time since the last contact with the leader if the replica may be read as it is.
+    /// Returns the time since the last contact with the leader, if the replica may be read without confirmation.
     fn accepts(self, kv: &ConsistentKv) -> Option<Duration> {
         let Self::Stale { age_max } = self else { return None };
         Some(kv.last_contact()).filter(|age| *age <= age_max && kv.freshness().is_loaded())
@@ -114,7 +115,7 @@ async fn respond(
         // A non-blocking query needs no index yet, and finding the index of a prefix means visiting every key.
         let (is_lost, changed) =
             if known > 0 { kv.read_scope(&scope, |store| store.skips(known)) } else { (false, 0) };
-        // After a restore, the current data can be older than the client's. Clients start over when an index falls.
+        // After a restore, the current data can be older than the client's. Clients start over when an index decreases.
         let is_new = changed > known || is_lost && changed.max(1) != known;
         if let Some(changes) = changes.as_mut().filter(|_| !is_new && !is_over) {
             is_confirmed = tokio::select! {
@@ -153,7 +154,7 @@ fn read_shared(
     read: impl Fn(&ConsistentStore) -> Result<Payload, ApiError>,
 ) -> Result<Answer, ApiError> {
     let cache = &api.keys().answers;
-    // A restore changes the revision of every prefix, but can give a single key other contents at the same revision.
+    // A restore changes the revision of every prefix, but can change a single key's contents without changing its revision.
     let is_versioned = matches!(scope, Scope::Prefix(_));
     if is_versioned && let Some(cached) = cache.get(request, kv.read_scope(scope, |_| ()).1) {
         return Ok(cached);

@@ -47,7 +47,7 @@ enum Action {
     Deregister = 2,
 }
 
-/// The nodes in the catalog that have the name of a request.
+/// The catalog nodes that match the node name in a request.
 #[derive(Debug, Default)]
 struct Targets {
     member: Option<Member>,
@@ -128,7 +128,7 @@ async fn handle(
             {
             }
         };
-        // The change has been made either way. A later one may already have replaced it.
+        // The change has been applied even if this times out. A later change may already have replaced it.
         _ = tokio::time::timeout(ARRIVAL_TIMEOUT, arrived).await;
     }
     blocking::json(&true)

@@ -39,7 +39,7 @@ struct Match {
 /// A step from an object to one of its fields.
 #[derive(Debug, Clone, PartialEq, Eq)]
 enum Step {
-    /// A field that each object has. Where Consul leaves it out, it is empty, 0 or false.
+    /// A field that every object has. If Consul omits it, it counts as empty, 0 or false.
     Field(&'static str),
     /// An entry that may be missing.
     Entry(String),

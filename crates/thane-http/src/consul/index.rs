@@ -6,7 +6,7 @@
 //! Agents of earlier releases use a longer layout. A client that sends such an index gets its response in the same layout, so its index does
 //! not fall during an upgrade, and it can block at old and new agents alike.
 
-/// The clocks of members may differ by this many milliseconds, which includes the time that a change takes to reach them.
+/// Maximum difference between members' clocks in milliseconds, including the time that a change takes to reach them.
 pub(super) const CLOCKS_DIFFER_MAX: u64 = 10_000;
 
 /// How a time and a hash are packed into an index.
@@ -43,7 +43,7 @@ pub(crate) fn index(changed: u64, hash: u64) -> u64 {
     Layout::SHORT.pack(changed, hash)
 }
 
-/// Like [`index`], but above an index that the client has, which may come from a member whose clock is ahead.
+/// Like [`index`], but the result is greater than the client's index, which may come from a member whose clock is ahead.
 pub(super) fn index_after(known: u64, changed: u64, hash: u64) -> u64 {
     let layout = Layout::of(known);
     let time = changed.max(time_of(known));
@@ -62,7 +62,7 @@ pub(super) const fn has_hash(index: u64, hash: u64) -> bool {
     (index ^ hash) & Layout::of(index).hash_mask() == 0
 }
 
-/// Returns whether any member can have issued this index yet.
+/// Returns whether any member could have issued this index by now.
 pub(super) fn is_possible(index: u64, now: u64) -> bool {
     time_of(index) <= now.max(Layout::SHORT.begin).saturating_add(CLOCKS_DIFFER_MAX)
 }

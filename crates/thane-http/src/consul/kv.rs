@@ -175,9 +175,10 @@ async fn read(
     let known = params.get("index").and_then(|it| it.parse().ok());
     let (request, waits) = (wanted.identify(&key, &principal), waiting.is_some());
     blocking::respond(&params, waiting, || {
-        // A member that started alone is loading again when it meets other replicas.
+        // A member that started alone returns to the loading state when it meets other replicas.
         store.ensure_loaded().map_err(ApiError::internal)?;
-        // The version can lag behind a write. A watcher is woken when it catches up, but a plain read must see the write.
+        // The version can lag behind a write. A watcher is woken when the version catches up, but a plain read must see
+        // the write immediately.
         let version = if waits { keys.waiting.version(&key) } else { None };
         let mut answer = match version.and_then(|version| keys.answers.get(&request, version)) {
             Some(cached) => cached,
@@ -213,7 +214,7 @@ struct Found {
     /// `None` if no key matches.
     body: Option<Bytes>,
     hash: u64,
-    /// The time of the last write that is still there, in milliseconds since 1970.
+    /// The time of the latest write among the existing keys, in milliseconds since 1970.
     written: u64,
 }
 
@@ -367,7 +368,7 @@ pub(crate) fn too_long(bytes: usize) -> ApiError {
     ApiError::new(StatusCode::PAYLOAD_TOO_LARGE, text)
 }
 
-/// The flags of a write.
+/// Parses the flags of a write.
 pub(crate) fn flags_of(params: &Params) -> Result<u64, ApiError> {
     match params.get("flags").filter(|it| !it.is_empty()).map(str::parse) {
         None => Ok(0),

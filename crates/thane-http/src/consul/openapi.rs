@@ -48,7 +48,7 @@ fn parameters(api: &mut Document) {
     api.parameter(
         "index",
         integer(),
-        "Block until the result differs from the one with this `X-Consul-Index`.",
+        "Block until the result differs from the result with this `X-Consul-Index`.",
     );
     api.parameter("wait", duration(), "Maximum time to block. Defaults to 5 minutes, and is capped at 10.");
 

@@ -56,7 +56,7 @@ impl FromRequestParts<Api> for Read {
 #[derive(Debug)]
 pub(crate) struct Found {
     body: Bytes,
-    /// Independent of the order of the elements, so that reordering wakes no client.
+    /// A hash that does not depend on the order of the elements, so that reordering wakes no client.
     hash: u64,
 }
 
@@ -126,7 +126,7 @@ impl Read {
         let catalog = services.catalog();
         let watched = blocking::waits(&self.params)?.then(|| api.relays().watch(catalog, subjects));
         let evaluate = || {
-            // A member that started alone is loading again when it meets other members.
+            // A member that started alone returns to the loading state when it meets other members.
             let index = catalog.read_loaded().map_err(ApiError::internal)?;
             let changed = subjects.iter().map(|it| index.changed(it)).max().unwrap_or_default();
             let version = Version { changed, outputs_changed: index.outputs_changed() };
@@ -157,7 +157,7 @@ pub(crate) fn with_age(mut response: Response, catalog: &Catalog) -> Response {
     response
 }
 
-/// `None`: nothing is watched.
+/// `None` means that nothing is watched.
 impl<C: Changes> Changes for Option<C> {
     async fn changed(&mut self) {
         match self {

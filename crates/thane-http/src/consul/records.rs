@@ -149,7 +149,7 @@ struct Proxy {
 
 const NO_PROXY: Proxy = Proxy { mesh_gateway: Nothing {}, expose: Nothing {} };
 
-/// A service, as `agent/services` and `health/service` have it.
+/// A service in the format of `agent/services` and `health/service`.
 #[derive(Debug, Serialize)]
 #[serde(rename_all = "PascalCase")]
 pub(crate) struct ServiceEntry<'a> {
@@ -174,7 +174,7 @@ pub(crate) struct ServiceEntry<'a> {
     listed: Option<Listed>,
 }
 
-/// The fields that a service has only in the catalog.
+/// The fields that only the catalog returns for a service.
 #[derive(Debug, Serialize)]
 #[serde(rename_all = "PascalCase")]
 struct Listed {
@@ -391,7 +391,7 @@ mod tests {
         assert_eq!(
             node_id("db-1"),
             "68150cfc-45bd-82a7-a166-bb670b0a71ae",
-            "members of other versions compute the same"
+            "the hash must be stable across versions"
         );
         assert_ne!(node_id("db-1"), node_id("db-2"));
     }

@@ -44,7 +44,7 @@ impl Selection {
         self.tags.iter().all(has_tag) && self.has_with_any_tags(instance)
     }
 
-    /// Whether nodes matter.
+    /// Whether the selection depends on the nodes.
     pub(crate) fn is_about_nodes(&self) -> bool {
         !self.node_meta.is_empty() || !self.principal.meets(&Need::prefix(Kind::Node, "", Level::Read))
     }

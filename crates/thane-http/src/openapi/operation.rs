@@ -5,7 +5,7 @@ use serde_json::{Map, Value, json};
 use super::schema::{Schema, string};
 use crate::JSON;
 
-/// One method on one path. Its methods can be chained.
+/// An operation: one HTTP method on one path. Calls to its builder methods can be chained.
 ///
 /// [`returns`](Self::returns), [`returns_as`](Self::returns_as), [`streams`](Self::streams) and [`returns_header`](Self::returns_header)
 /// describe the response with status 200, or the one most recently started with [`status`](Self::status).

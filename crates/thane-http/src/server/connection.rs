@@ -52,7 +52,7 @@ pub(super) struct Connection<T> {
     framing: Framing,
     /// Escaped input that hyper has not read yet.
     escaped: Bytes,
-    /// The next check on a client whose input has ended before its response.
+    /// The timer for the next liveness check, for a client that closed its sending side before receiving the response.
     liveness_check: Option<Pin<Box<Sleep>>>,
     /// Whether the next byte that hyper writes was already sent as the probe.
     is_probe_sent: bool,
@@ -91,7 +91,7 @@ impl<T: Transport> Connection<T> {
             ready!(check.as_mut().poll(context));
             match phase {
                 _ if self.budget.is_waiting() => {}
-                // An event stream has no byte to send early. It ends with the client's input, as in Go.
+                // An event stream has no byte to send early, so it ends when the client closes its sending side, as in Go.
                 Phase::Streaming => return Poll::Ready(Ok(())),
                 Phase::Handling | Phase::WaitingToWrite if !self.is_probe_sent => {
                     // hyper flushes the transport after every read.

@@ -86,5 +86,5 @@ fn indent(body: &[u8]) -> Option<Bytes> {
 fn gzip(body: &[u8]) -> Bytes {
     let mut encoder = GzEncoder::new(Vec::new(), Compression::fast());
     let written = encoder.write_all(body).and_then(|()| encoder.finish());
-    written.expect("a vector can always be written to").into()
+    written.expect("writing to a Vec cannot fail").into()
 }

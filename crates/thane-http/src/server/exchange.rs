@@ -18,7 +18,7 @@ pub(super) enum Phase {
     Idle,
     /// A handler is running.
     Handling,
-    /// A handler is waiting to change something, for example to acquire a lock. It must not outlive its client.
+    /// A handler is waiting to make a change, such as acquiring a lock. It must be canceled if the client disconnects.
     WaitingToWrite,
     /// hyper is reading a response body.
     Sending,
@@ -54,7 +54,7 @@ impl Exchange {
         response.map(|body| Outgoing { body, exchange: self.clone() })
     }
 
-    /// Notes that hyper's buffer is empty, and returns whether that has completed a response.
+    /// Records that hyper's buffer is empty, and returns whether that completed a response.
     pub(super) fn flushed(&self) -> bool {
         let mut phase = self.lock();
         let is_complete = *phase == Phase::Flushing;

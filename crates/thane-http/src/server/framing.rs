@@ -1,8 +1,8 @@
 //! Percent-encodes the characters that Go's server accepts in a request target and hyper rejects.
 //!
-//! `curl 'localhost:8500/v1/agent/services?filter=Service=="web"'` sends its quotes as they are. hyper has no option to accept them, so they
-//! are encoded before it reads them. Finding each target on a persistent connection without touching any body means following the framing
-//! of the requests. hyper remains the judge of what is valid: after anything unexpected, the bytes pass through unchanged.
+//! `curl 'localhost:8500/v1/agent/services?filter=Service=="web"'` sends its quotes unescaped. hyper has no option to accept them, so we
+//! encode them before hyper reads them. To find each target on a persistent connection without altering any body, we track the framing of
+//! the requests. hyper still decides what is valid: after any unexpected input, bytes pass through unchanged.
 
 /// Maximum number of bytes that are kept of a header or a chunk size line.
 const LINE_BYTES_MAX: usize = 64;
@@ -22,7 +22,7 @@ enum State {
     Method,
     Target,
     Version,
-    /// In the headers, with the body that they have announced so far.
+    /// Reading headers. Holds the body framing that they have declared so far.
     Headers(BodyLength),
     Body {
         left: u64,
@@ -32,7 +32,7 @@ enum State {
         left: u64,
     },
     Trailers,
-    /// The framing was not understood, so nothing more is changed.
+    /// The framing could not be parsed, so all further input passes through unchanged.
     Lost,
 }
 
@@ -175,7 +175,7 @@ mod tests {
 
     use super::*;
 
-    /// A body that looks like a request with something to escape.
+    /// A body that looks like a request whose target needs escaping.
     const DECOY: &str = "\r\n\r\nGET /\"a\" HTTP/1.1\r\n\r\n";
 
     fn escape(framing: &mut Framing, input: &[u8], read_bytes: usize) -> Vec<u8> {

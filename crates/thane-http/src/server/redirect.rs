@@ -36,7 +36,7 @@ impl Redirect {
         Some(Self { status, location })
     }
 
-    /// Sends the request to `route`, and redirects it if its path names nothing.
+    /// Sends the request to `route`, and redirects it if nothing exists at its literal path.
     pub(super) async fn unless_found<F: Future<Output = Response>>(
         self,
         request: Parts,

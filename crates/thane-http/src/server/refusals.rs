@@ -1,4 +1,4 @@
-//! The reasons for which the server turns away or disconnects a client, and their log.
+//! The reasons for which the server rejects or disconnects a client, and a rate-limited log of them.
 
 use std::collections::BTreeMap;
 use std::net::IpAddr;

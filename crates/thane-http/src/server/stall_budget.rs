@@ -9,12 +9,12 @@ use tokio::time::{Instant, Sleep, sleep};
 /// Minimum average rate of a transfer. Without it, an occasional byte would hold a connection forever.
 const BYTES_PER_SECOND_MIN: u32 = 1024;
 
-/// A budget of time to wait for a client. Waiting spends it, and transferred bytes refill it.
+/// A time budget for waiting on a client. Waiting drains it, and transferring bytes refills it.
 #[derive(Debug)]
 pub(super) struct StallBudget {
     stall_max: Duration,
     left: Duration,
-    /// Only exists during a wait, so a client that keeps up costs no timer.
+    /// Exists only during a wait, so a client that keeps up needs no timer.
     timer: Option<Pin<Box<Sleep>>>,
 }
 

@@ -100,7 +100,7 @@ pub(super) async fn respond<F: Future<Output = Response>>(
     let mut response = route(Request::from_parts(parts, Body::new(upload.clone()))).await;
     let has_timed_out = upload.lock().has_timed_out;
     if has_timed_out {
-        // The route only knows that the body was incomplete.
+        // The route can tell only that the body was incomplete, not that it timed out.
         response = ApiError::body_timeout().into_response();
     }
     if has_timed_out || !tokio::time::timeout(DRAIN_TIME_MAX, upload.drain()).await.unwrap_or_default() {

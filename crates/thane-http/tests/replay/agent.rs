@@ -1,4 +1,4 @@
-//! A node with its registry and an HTTP server, as an agent has them.
+//! A node with its registry and an HTTP server, as in a real agent.
 
 use std::net::SocketAddr;
 use std::path::PathBuf;
@@ -14,7 +14,7 @@ use thane_services::Registry;
 use tokio::net::TcpListener;
 use tokio::task::JoinHandle;
 
-/// Everything of one agent. It ends when this is dropped.
+/// An in-process agent, which stops on drop.
 #[derive(Debug)]
 pub struct Agent {
     pub node: thane::Node,
@@ -23,7 +23,7 @@ pub struct Agent {
     pub site: Site,
     pub backend: Backend,
     tasks: Vec<JoinHandle<()>>,
-    /// The voter, with its folder.
+    /// The voter and its data directory.
     voter: Option<(Order, PathBuf)>,
 }
 
@@ -56,7 +56,7 @@ impl Agent {
         Self { node, registry, http, site, backend, tasks, voter: None }
     }
 
-    /// An agent whose keys are decided by its own voter.
+    /// Starts an agent whose keys are replicated by its own voter.
     pub async fn start_with_voter(name: &str, test: &str) -> Self {
         let settings = Settings { keys: KeysFrom::Order, ..Settings::default() };
         let mut agent = Self::start_with(name, settings, Limits::default(), Router::new()).await;
@@ -74,7 +74,7 @@ impl Agent {
     }
 }
 
-/// What an agent does around its node.
+/// The operations that a real agent provides to the API.
 #[derive(Debug)]
 struct Program(thane::Node);
 
@@ -111,7 +111,7 @@ impl Control for Program {
     }
 }
 
-/// An HTTP server that checks ask.
+/// An HTTP server for health checks to probe.
 #[derive(Debug)]
 pub struct Backend {
     pub address: SocketAddr,
@@ -139,7 +139,7 @@ impl Backend {
         Self { address, status, task }
     }
 
-    /// What it answers from now on.
+    /// Sets the response to future requests.
     pub fn answer_with(&self, status: u16) {
         self.status.store(status, Ordering::Relaxed);
     }

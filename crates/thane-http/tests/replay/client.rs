@@ -1,4 +1,4 @@
-//! A client that sends exactly what it is told to.
+//! An HTTP client that sends exactly the given request.
 
 use std::collections::BTreeMap;
 use std::net::SocketAddr;
@@ -9,7 +9,7 @@ use tokio::net::TcpStream;
 
 use super::Names;
 
-/// A request as it is sent.
+/// A raw request.
 #[derive(Debug, Clone, Default)]
 pub struct Request {
     pub method: String,
@@ -36,7 +36,7 @@ impl Request {
         self
     }
 
-    /// A request as a step has it.
+    /// Reads the request from a recorded step.
     pub fn read(step: &Value, names: &Names) -> Self {
         let headers = step["headers"].as_object().into_iter().flatten();
         let body = match &step["body"] {
@@ -67,11 +67,11 @@ impl Request {
     }
 }
 
-/// What came back.
+/// A parsed response.
 #[derive(Debug, Clone, Default)]
 pub struct Answer {
     pub status: u16,
-    /// With names in small letters.
+    /// The headers, with lowercase names.
     pub headers: BTreeMap<String, String>,
     pub body: Vec<u8>,
 }
@@ -85,29 +85,29 @@ impl Answer {
         serde_json::from_slice(&self.body).unwrap_or_else(|error| panic!("{error}: {}", self.text()))
     }
 
-    /// Reads an answer that ended with its connection.
+    /// Parses a response that was terminated by the end of its connection.
     pub fn read(bytes: &[u8]) -> Self {
-        let end = bytes.windows(4).position(|it| it == b"\r\n\r\n").expect("an answer has headers");
+        let end = bytes.windows(4).position(|it| it == b"\r\n\r\n").expect("a response has headers");
         let head = String::from_utf8_lossy(&bytes[..end]).into_owned();
         let (first, headers) = head.split_once("\r\n").unwrap_or((&head, ""));
         let headers = headers.split("\r\n").filter_map(|it| it.split_once(": "));
         Self {
-            status: first.split(' ').nth(1).and_then(|it| it.parse().ok()).expect("an answer has a status"),
+            status: first.split(' ').nth(1).and_then(|it| it.parse().ok()).expect("a response has a status"),
             headers: headers.map(|(name, value)| (name.to_lowercase(), value.to_owned())).collect(),
             body: bytes[end + 4..].to_vec(),
         }
     }
 }
 
-/// Sends a request on a connection of its own.
+/// Sends a request on a new connection.
 pub async fn ask(to: SocketAddr, request: &Request) -> Answer {
     Answer::read(&send(to, &request.bytes(to)).await)
 }
 
-/// Sends these bytes, and returns what comes until the connection ends.
+/// Sends these bytes, and returns everything received until the connection closes.
 pub async fn send(to: SocketAddr, bytes: &[u8]) -> Vec<u8> {
     let mut stream = TcpStream::connect(to).await.unwrap();
-    // The server may answer and close before it has read everything.
+    // The server may respond and close the connection before it has read everything.
     _ = stream.write_all(bytes).await;
     let mut answer = Vec::new();
     _ = stream.read_to_end(&mut answer).await;

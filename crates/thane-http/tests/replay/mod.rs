@@ -1,4 +1,4 @@
-//! Replays what was recorded from Consul against a fresh agent: `vectors/README.md` has the rules.
+//! Replays recordings of Consul against a new agent. See `vectors/README.md` for the rules.
 
 pub mod agent;
 pub mod client;
@@ -13,25 +13,25 @@ use serde_json::Value;
 use self::agent::Agent;
 use self::client::{Answer, Request, ask};
 
-/// What a busy machine may add to the time of an answer.
+/// Extra response time allowed for a busy machine.
 const SLOWNESS: Duration = Duration::from_secs(3);
 
-/// Steps that are no HTTP, such as questions for DNS.
+/// Handles steps other than HTTP requests, such as DNS queries.
 pub type Other<'a> = &'a dyn Fn(&Value, &Names) -> Result<(), String>;
 
-/// Names that steps use, and what they stand for.
+/// The variables that steps use, with their values.
 #[derive(Debug, Default)]
 pub struct Names(BTreeMap<String, String>);
 
 impl Names {
-    /// Puts in what `$name` and `${name}` stand for. Kinds such as `$uint` stay.
+    /// Substitutes `$name` and `${name}`. Type placeholders such as `$uint` are left unchanged.
     pub fn fill(&self, text: &str) -> String {
         let name = Regex::new(r"\$\{?(\w+)\}?").unwrap();
         let replace = |found: &Captures<'_>| self.0.get(&found[1]).cloned().unwrap_or(found[0].to_owned());
         name.replace_all(text, replace).into_owned()
     }
 
-    /// Whether an answer has what is wanted, and maybe more.
+    /// Whether a response contains at least the expected values.
     pub fn fits(&self, want: &Value, got: &Value) -> bool {
         match (want, got) {
             (Value::String(want), _) if want == "$any" => true,
@@ -65,20 +65,20 @@ impl Names {
     }
 }
 
-/// Replays a file of this folder's `vectors`.
+/// Replays a file from the `vectors` directory.
 ///
 /// # Panics
-/// With all steps that were answered otherwise.
+/// If any response differs from the recording. The message lists all such steps.
 pub async fn replay(topic: &str) {
     let agent = Agent::start("node-1").await;
     let path = Path::new(env!("CARGO_MANIFEST_DIR")).join(format!("tests/vectors/{topic}.json"));
     replay_file(&path, &agent, &|step, _| Err(format!("an unknown step: {step}"))).await;
 }
 
-/// As [`replay`], with an agent whose keys its voter decides.
+/// Like [`replay`], but with an agent whose keys are replicated by its own voter.
 ///
 /// # Panics
-/// As [`replay`].
+/// See [`replay`].
 pub async fn replay_ordered(topic: &str) {
     let agent = Agent::start_with_voter("node-1", topic).await;
     let path = Path::new(env!("CARGO_MANIFEST_DIR")).join(format!("tests/vectors/{topic}.json"));
@@ -88,7 +88,7 @@ pub async fn replay_ordered(topic: &str) {
 /// Replays a file against an agent.
 ///
 /// # Panics
-/// With all steps that were answered otherwise.
+/// If any response differs from the recording. The message lists all such steps.
 pub async fn replay_file(path: &Path, agent: &Agent, other: Other<'_>) {
     let topic: Value = serde_json::from_slice(&std::fs::read(path).unwrap()).unwrap();
     let backend = agent.backend.address;
@@ -152,7 +152,7 @@ async fn wait_until(
         }
         tokio::time::sleep(Duration::from_millis(20)).await;
     }
-    Err("it did not come".to_owned())
+    Err("the response never arrived".to_owned())
 }
 
 async fn ask_and_compare(step: &Value, agent: &Agent, names: &mut Names) -> Result<(), String> {
@@ -238,7 +238,7 @@ fn compare_indexes(step: &Value, answer: &Answer, names: &mut Names) -> Result<(
     if holds { Ok(()) } else { Err(format!("{relation}: {left}, {right}")) }
 }
 
-/// A part of an answer: `count`, `keys`, or a path that is taken from each element.
+/// Extracts part of a response: `count`, `keys`, or a path that is applied to each element.
 fn pick(json: &Value, path: &str) -> Value {
     match (path, json) {
         ("count", Value::Array(list)) => list.len().into(),

@@ -17,7 +17,7 @@ use crate::registry::{RegistryError, Shared};
 const CATCH_UP_INTERVAL: Duration = Duration::from_secs(10);
 /// Minimum pause between two writes of renewed expiries.
 const SAVE_PAUSE_MIN: Duration = Duration::from_millis(250);
-/// The pause also lasts this many times as long as the write, so that a slow disk does not hold up checks and reports.
+/// The pause is also at least this many times the duration of the last write, so that a slow disk does not block checks and reports.
 const SAVE_PAUSE_FACTOR: u32 = 10;
 /// How long the driver sleeps when nothing is scheduled.
 const IDLE: Duration = Duration::from_secs(3600);
@@ -121,7 +121,7 @@ impl Shared {
         .await
     }
 
-    /// Makes the checks critical whose TTL ran out while no process was running.
+    /// Marks checks as critical if their TTL expired while the agent was not running.
     pub(crate) async fn expire_overdue(self: &Arc<Self>) {
         let expired = self.state().schedule.expire_overdue(self.now());
         if !expired.is_empty() {

@@ -5,7 +5,7 @@ use std::collections::VecDeque;
 /// Maximum size of an output, as in Consul.
 pub(super) const OUTPUT_BYTES_MAX: usize = 4 << 10;
 
-/// Cuts an output to the maximum size.
+/// Truncates an output to the maximum size.
 pub(crate) fn shortened(mut output: String) -> String {
     output.truncate(prefix(&output, OUTPUT_BYTES_MAX).len());
     output
@@ -31,7 +31,7 @@ impl Tail {
         self.bytes.drain(..surplus);
     }
 
-    /// Returns the output. If it was cut, it starts with the same notice as in Consul.
+    /// Returns the output. If it was truncated, it starts with the same notice as in Consul.
     pub(super) fn text(&mut self) -> String {
         let kept = self.bytes.len();
         let text = String::from_utf8_lossy(self.bytes.make_contiguous());

@@ -38,9 +38,9 @@ const USER_AGENT: &str = "Consul Health Check";
 pub(super) enum Outcome {
     /// The state of the service, and the output that explains it.
     Result(Health, String),
-    /// The agent could not run the probe for this reason, which says nothing about the service.
+    /// The agent could not run the probe. Contains the reason, which says nothing about the service's health.
     NotRun(String),
-    /// The probe gave up waiting for others to finish.
+    /// The probe timed out waiting for other probes to finish.
     Starved,
 }
 
@@ -54,8 +54,8 @@ impl Outcome {
     }
 }
 
-/// The numbers of concurrent network probes and scripts that together use at most a quarter of `files` descriptors. The agent's HTTP
-/// server leaves twice as many. A script needs two descriptors.
+/// Returns the maximum numbers of concurrent network probes and scripts, which together use at most a quarter of `files`
+/// descriptors. The agent's HTTP server leaves twice that many free. A script needs two descriptors.
 fn concurrency(files: usize) -> (usize, usize) {
     ((files / 16 * 3).min(CONNECTIONS_MAX), (files / 32).min(SCRIPTS_MAX))
 }

@@ -1,4 +1,4 @@
-//! When each check runs, expires, or has its service deregistered.
+//! Schedules when each check runs, when it expires, and when its service is deregistered.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::hash::{BuildHasher as _, RandomState};
@@ -18,13 +18,13 @@ use crate::registry::Defined;
 
 /// Minimum interval of a check, as in Consul.
 const INTERVAL_MIN: Duration = Duration::from_secs(1);
-/// A new check first runs within this time, so that a service is found soon after its registration, and after a restart of the agent.
+/// A new check first runs within this time, so that a service becomes discoverable soon after it is registered or the agent restarts.
 const SOON: Duration = Duration::from_secs(1);
 /// The delay before a probe that could not run is retried.
 const RETRY_DELAY: Duration = Duration::from_secs(1);
-/// Maximum time between two turns while there are TTL checks, so that a pause of the process is noticed.
+/// Maximum time between scheduler turns while there are TTL checks, so that a process pause is detected.
 const PULSE: Duration = Duration::from_secs(1);
-/// A turn that is this late means that the process was paused or starved of CPU time.
+/// A turn that is this late indicates that the process was paused or starved of CPU time.
 const LATE: Duration = Duration::from_secs(1);
 
 /// All checks of this member that have a definition.
@@ -37,7 +37,7 @@ pub(crate) struct Schedule {
     with_ttl: usize,
     /// The scheduled time of the next turn.
     next_turn: Option<Time>,
-    /// The number of the last definition.
+    /// The generation number of the most recent definition.
     generation: u64,
 }
 
@@ -53,11 +53,11 @@ struct Scheduled {
     second_at: Option<Time>,
     probing: Option<AbortHandle>,
     pace: Pace,
-    /// Its place in [`Schedule::due`].
+    /// The check's key in [`Schedule::due`].
     due_at: Option<Time>,
 }
 
-/// A probe that begins.
+/// A probe to start.
 #[derive(Debug, Clone)]
 pub(super) struct Start {
     pub(super) check: String,
@@ -73,7 +73,7 @@ pub(super) struct Turn {
     pub(super) expired: Vec<String>,
     /// Services that were critical for too long.
     pub(super) deregistered: Vec<String>,
-    /// When the next turn is.
+    /// Returns the time of the next turn.
     pub(super) next: Option<Time>,
 }
 
@@ -157,7 +157,7 @@ impl Schedule {
         }
     }
 
-    /// Records the outcome of a probe. Returns the state and the output to publish, if they are to change.
+    /// Records the outcome of a probe. Returns the state and output to publish, if they should change.
     pub(super) fn probed(
         &mut self,
         id: &str,

@@ -1,7 +1,7 @@
-//! Limits the number of concurrent probes, without letting probes that hang starve those that do not.
+//! Limits the number of concurrent probes, without letting hung probes starve the others.
 //!
-//! Slow probes are entitled to three quarters of the slots. A probe that turns out to be slow may stay in one of the others while any slot
-//! is free. Otherwise it is canceled, and queues with the slow probes.
+//! Slow probes get three quarters of the slots. A probe that turns out to be slow may keep a slot outside that share as
+//! long as some slot is free. Otherwise it is canceled, and queued with the slow probes.
 
 use std::pin::pin;
 use std::time::Duration;
@@ -13,9 +13,9 @@ use tokio::time::{Instant, sleep, timeout, timeout_at};
 const QUICK_TIME_MAX: Duration = Duration::from_secs(1);
 /// Maximum time that a probe waits for a slot.
 const QUEUE_TIME_MAX: Duration = Duration::from_secs(30);
-/// How often a slow probe in a borrowed slot checks whether it has to give way.
+/// How often a slow probe in a borrowed slot checks whether it must release the slot.
 const GIVE_WAY_INTERVAL: Duration = Duration::from_millis(100);
-/// The smallest number of slots that can be divided.
+/// The minimum number of slots that can be split into shares.
 const SLOTS_MIN: usize = 4;
 
 /// How fast the latest probe of a check was.
@@ -29,7 +29,7 @@ pub(super) enum Pace {
 /// The slots for one kind of probe.
 #[derive(Debug)]
 pub(super) struct Slots {
-    /// Every running probe holds one of these.
+    /// Every running probe holds one of these permits.
     all: Semaphore,
     /// The share of slow probes.
     slow: Semaphore,

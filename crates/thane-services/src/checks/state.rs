@@ -14,7 +14,7 @@ const DEREGISTER_AFTER_MIN: Duration = Duration::from_secs(60);
 /// every service out of rotation, but an unconfirmed state must not last.
 const NOT_RUN_MAX: u32 = 2;
 
-/// An event that is caused by the passing of time.
+/// An event triggered by a timer.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(super) enum Due {
     /// The application has not reported within the TTL.
@@ -26,9 +26,9 @@ pub(super) enum Due {
 /// The consequence of a probe that could not run.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(super) enum NotRun {
-    /// The state stays, and the probe should be retried without waiting for the interval.
+    /// The state is unchanged, and the probe should be retried without waiting for the interval.
     Retry,
-    /// It counts as a failure, with the result of [`CheckState::probed`].
+    /// The attempt counts as a failure. Contains the result of [`CheckState::probed`].
     Failed(Option<Health>),
 }
 
@@ -38,13 +38,13 @@ pub(super) struct CheckState {
     health: Health,
     /// Whether `health` is a result rather than the initial state. The first result ignores the thresholds.
     has_result: bool,
-    /// The latest run of results that are all failures or all successes.
+    /// The current streak of consecutive failures or successes.
     streak: Streak,
-    /// Whether a warning comes from failed probes, so that leaving it takes `success_before_passing` successes.
+    /// Whether the warning state was caused by failed probes, in which case recovery takes `success_before_passing` successes.
     is_degraded: bool,
     /// The number of consecutive probes that could not run.
     not_run: u32,
-    /// The start of the period in which the service has been seen to be critical.
+    /// When the service was first observed to be critical, in the current critical period.
     critical_since: Option<Time>,
     ttl: Ttl,
 }
@@ -106,7 +106,8 @@ impl CheckState {
         NotRun::Failed(self.count(check, Health::Critical, now))
     }
 
-    /// Records that a probe gave up waiting for a slot. The state has been unconfirmed for a long time, so this is a failure at once.
+    /// Records that a probe timed out waiting for a slot. The state has been unconfirmed for a long time, so this
+    /// counts as an immediate failure.
     pub(super) fn starved(&mut self, check: &CheckSpec, now: Time) -> Option<Health> {
         self.not_run = NOT_RUN_MAX + 1;
         self.count(check, Health::Critical, now)
@@ -154,7 +155,7 @@ impl CheckState {
     fn set(&mut self, health: Health, now: Time) {
         (self.health, self.has_result) = (health, true);
         let since = self.critical_since.unwrap_or(now);
-        // A service that cannot be probed may be healthy, and its deregistration would outlast the agent's problem.
+        // A service that cannot be probed may be healthy, and would stay deregistered after the agent's problem is fixed.
         let is_seen_critical = health == Health::Critical && self.not_run <= NOT_RUN_MAX;
         self.critical_since = is_seen_critical.then_some(since);
     }
@@ -169,7 +170,7 @@ impl CheckState {
         }
     }
 
-    /// Shortens the first TTL to what an earlier process had left of it.
+    /// Shortens the first TTL to the time that remained from the previous run.
     pub(super) fn expire_by(&mut self, latest: Time) {
         if let Ttl::Until(at) = &mut self.ttl {
             *at = latest.min(*at);

@@ -14,7 +14,7 @@ const PUNCTUATION: &str = ".-_:[]%/";
 #[derive(Debug, Clone, PartialEq, Eq, Error)]
 #[non_exhaustive]
 pub enum InvalidAddress {
-    /// The address contains a character that could end it in a configuration file.
+    /// The address contains a character that could act as a delimiter in a configuration file.
     #[error("the address \"{}\" contains {character:?}: use an IP address or a host name", shown(address))]
     Character {
         /// The rejected address.

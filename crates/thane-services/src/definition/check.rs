@@ -28,9 +28,9 @@ pub(super) enum Owner {
     Named,
 }
 
-/// The values of a check as they were read. An empty string or list means that the key is missing.
+/// The raw values of a check. An empty string or list means that the key is missing.
 #[derive(Debug, Default)]
-#[expect(clippy::struct_excessive_bools, reason = "each one is a key of the definition")]
+#[expect(clippy::struct_excessive_bools, reason = "each bool is a separate key of the definition")]
 struct Draft {
     id: String,
     name: String,
@@ -119,7 +119,11 @@ const FIELDS: &[Field<Draft>] = &[
         },
     )),
     field("script", "Script", |_, tree, from| {
-        unsupported(tree, from, "this is the old form of args: write args = [\"PROGRAM\", \"ARGUMENT\"]");
+        unsupported(
+            tree,
+            from,
+            "this key has been replaced by args: write args = [\"PROGRAM\", \"ARGUMENT\"]",
+        );
     }),
     either(field("docker_container_id", "DockerContainerID", |_, tree, from| {
         unsupported(tree, from, "Docker checks are not supported: write args = [\"docker\", \"exec\", ...]");
@@ -147,7 +151,7 @@ const FIELDS: &[Field<Draft>] = &[
     field("partition", "Partition", |_, tree, from| only_default(tree, from)),
 ];
 
-/// Rejects a key unless its value is empty, which is how some clients send every key that they do not use.
+/// Rejects a key unless its value is empty. Some clients send an empty value for every key that they do not use.
 fn unsupported(tree: &Tree, from: &mut Decoder, advice: &str) {
     let mut value = String::new();
     from.text(tree, &mut value);

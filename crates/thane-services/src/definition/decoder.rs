@@ -125,7 +125,7 @@ impl Decoder {
         }
     }
 
-    /// Adds a note, once for each document.
+    /// Adds a warning, at most once per document.
     pub(super) fn note(&mut self, at: usize, note: impl Into<String>) {
         let note = note.into();
         if self.notes.len() < FAULTS_MAX && self.notes.iter().all(|(_, other)| *other != note) {
@@ -133,7 +133,7 @@ impl Decoder {
         }
     }
 
-    /// Reads a value that this key leads to.
+    /// Decodes a value nested under this key.
     pub(super) fn within<R>(&mut self, key: &str, read: impl FnOnce(&mut Self) -> R) -> R {
         let length = self.path.len();
         if !self.path.is_empty() && !key.starts_with('[') {
@@ -206,7 +206,7 @@ impl Decoder {
             Value::List(_) => "a list",
             Value::Map(_) => "a map",
         };
-        self.fault(tree.at, format!("{wanted} belongs here, not {found}"));
+        self.fault(tree.at, format!("expected {wanted}, found {found}"));
     }
 
     pub(super) fn text(&mut self, tree: &Tree, into: &mut String) {
@@ -216,7 +216,7 @@ impl Decoder {
         }
     }
 
-    /// A name or an ID, which cannot contain control characters.
+    /// Reads a name or an ID, which cannot contain control characters.
     pub(super) fn id(&mut self, tree: &Tree, into: &mut String) {
         self.text(tree, into);
         if into.contains(char::is_control) {
@@ -224,7 +224,7 @@ impl Decoder {
         }
     }
 
-    /// The address of a service or a node.
+    /// Reads the address of a service or a node.
     pub(super) fn address(&mut self, tree: &Tree, into: &mut String) {
         self.text(tree, into);
         if let Err(invalid) = validate_address(into) {
@@ -245,7 +245,7 @@ impl Decoder {
             Value::Float(number) if number.fract() == 0.0 && number.abs() <= WHOLE_MAX => {
                 *into = number as i64;
             }
-            _ => self.wrong(tree, "a whole number without quotes"),
+            _ => self.wrong(tree, "an integer without quotes"),
         }
     }
 
@@ -258,10 +258,10 @@ impl Decoder {
         }
     }
 
-    /// A list of strings. As in Go, `null` is an empty string.
+    /// Reads a list of strings. As in Go, a `null` element is an empty string.
     pub(super) fn texts(&mut self, tree: &Tree, into: &mut Vec<String>) {
         let Value::List(elements) = &tree.value else {
-            self.wrong(tree, "a list of strings, [\"...\"],");
+            self.wrong(tree, "a list of strings such as [\"...\"]");
             return;
         };
         *into = vec![String::new(); elements.len()];
@@ -272,7 +272,7 @@ impl Decoder {
         }
     }
 
-    /// The values of a map by their names. As in Go, `null` is the default value.
+    /// Reads a map. As in Go, `null` yields the default value.
     pub(super) fn map<V: Default>(
         &mut self,
         tree: &Tree,
@@ -292,7 +292,7 @@ impl Decoder {
         }
     }
 
-    /// A duration; `None` for an empty one.
+    /// Reads a duration. An empty value yields `None`.
     pub(super) fn duration(&mut self, tree: &Tree, into: &mut Option<Duration>) {
         let read = match &tree.value {
             Value::Text(text) if text.is_empty() => Ok(Duration::ZERO),
@@ -303,7 +303,7 @@ impl Decoder {
                 whole.ok_or_else(|| "not a valid number of nanoseconds".to_owned())
             }
             _ => {
-                self.wrong(tree, "a duration in quotes, such as \"30s\",");
+                self.wrong(tree, "a duration in quotes, such as \"30s\"");
                 return;
             }
         };
@@ -327,12 +327,12 @@ impl Decoder {
         }
     }
 
-    /// A list of maps. In HCL each block may be an element.
+    /// Decodes a list of maps. In HCL, each element may be a separate block.
     pub(super) fn several(&mut self, tree: &Tree, mut read: impl FnMut(&mut Self, &Tree)) {
         match (&tree.value, self.source) {
             (Value::List(elements), _) => self.elements(elements, read),
             (Value::Map(_), Source::File(Format::Hcl)) => read(self, tree),
-            _ => self.wrong(tree, "a list, [{ ... }],"),
+            _ => self.wrong(tree, "a list such as [{ ... }]"),
         }
     }
 
@@ -346,7 +346,7 @@ impl Decoder {
     }
 }
 
-/// A name or value for a message, without control characters.
+/// Formats a name or value for a message, without control characters.
 pub(super) fn shown(text: &str) -> String {
     let shorter: String =
         text.chars().take(SHOWN_CHARS_MAX).map(|c| if c.is_control() { '\u{fffd}' } else { c }).collect();

@@ -1,4 +1,4 @@
-//! Definition files, as Consul's agent reads them: JSON, HCL and TOML with any number of services and checks.
+//! Definition files in the formats that Consul's agent reads: JSON, HCL and TOML, with any number of services and checks.
 
 mod plain;
 
@@ -96,7 +96,7 @@ pub fn has_definitions(tree: &Tree, format: Format) -> bool {
     }
 }
 
-/// Reads a definition file of this name. `tree` is its `text`.
+/// Reads the definition file with this name. `tree` is the result of parsing `text`.
 ///
 /// # Errors
 /// All problems, in file order.
@@ -137,7 +137,7 @@ pub fn read_specs(shown_file: &str, text: &str, tree: &Tree, format: Format) -> 
     Ok(Specs { services, checks, notes })
 }
 
-/// Finds places in a file, in one pass if they are requested in order: a file may have thousands of services.
+/// Converts byte offsets to positions. Ascending offsets take a single pass, which matters because a file may have thousands of services.
 struct Places<'a> {
     file: &'a str,
     text: &'a str,
@@ -253,7 +253,7 @@ pub fn validate(path: &Path) -> Vec<Problem> {
     problems
 }
 
-/// The warnings about these files, and the reasons for which a registry would reject them.
+/// Returns the warnings for these files, and the errors that would make a registry reject them.
 fn problems_of(files: Vec<Specs>) -> Vec<Problem> {
     let mut specs = Specs::merged(files);
     let mut problems = std::mem::take(&mut specs.notes);
@@ -261,7 +261,7 @@ fn problems_of(files: Vec<Specs>) -> Vec<Problem> {
     problems
 }
 
-/// The definitions of a file; `None` if it has none.
+/// Reads a file's definitions, or returns `None` if it has none.
 fn examine(file: &Path) -> Result<Option<Specs>, Vec<Problem>> {
     let shown_file = file.display().to_string();
     match folder::contents(file, folder::FILE_BYTES_MAX) {

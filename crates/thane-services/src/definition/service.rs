@@ -216,7 +216,7 @@ fn complete(from: &mut Decoder, at: usize, service: &mut Service) {
     }
 }
 
-/// Adds the address under the names of its family, as Consul's agent does.
+/// Adds the address under the tagged address names for its IP family, as Consul's agent does.
 fn add_families(service: &mut Service) {
     let names = match service.address.parse() {
         Ok(IpAddr::V4(_)) => ["lan_ipv4", "wan_ipv4"],

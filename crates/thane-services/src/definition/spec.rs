@@ -1,7 +1,7 @@
 //! Definitions together with the options that [`CheckDefinition`] has no field for.
 //!
-//! Applications construct [`CheckDefinition`] and match on [`Probe`] exhaustively, so neither can grow. Additional settings belong in
-//! [`CheckOptions`], which can.
+//! Applications construct [`CheckDefinition`] with struct literals and match on [`Probe`] exhaustively, so neither can
+//! be extended. New settings belong in [`CheckOptions`].
 
 use serde::{Deserialize, Serialize};
 use thane::services::Service;

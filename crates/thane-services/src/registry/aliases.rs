@@ -34,7 +34,7 @@ impl Aliases {
         }
     }
 
-    /// The aliases that depend directly on the checks of a service. All of them depend on the node's.
+    /// Returns the aliases that depend directly on a service's checks. Every alias depends on the node's checks.
     fn depending_on<'a>(&'a self, service: &'a str) -> impl Iterator<Item = &'a str> {
         let from_service = self.0.range((service.to_owned(), String::new())..);
         from_service
@@ -59,7 +59,7 @@ struct Verdict {
 }
 
 impl Verdict {
-    /// The verdict on the worst of these checks of an entry.
+    /// Returns the verdict for the worst of these checks.
     fn of<'a>(entry: &Entry, checks: impl Iterator<Item = &'a Check>) -> Self {
         let Some(check) = checks.min_by_key(|check| Reverse(check.health)) else {
             return Self { health: Health::Passing, output: NO_CHECKS.to_owned() };
@@ -124,7 +124,7 @@ impl Draft<'_> {
         stale
     }
 
-    /// Computes the verdict on the node and on every target of a stale alias.
+    /// Computes the verdict for the node and for every target of a stale alias.
     fn verdicts<'a>(&self, stale: &'a BTreeMap<String, Stale>) -> BTreeMap<&'a str, Verdict> {
         let mut followers = BTreeMap::from([(NODE, Vec::new())]);
         for Stale { home, target } in stale.values() {
@@ -134,7 +134,7 @@ impl Draft<'_> {
             .keys()
             .filter_map(|service| Some((*service, self.own_verdict(service, stale)?)))
             .collect();
-        // The worst cause spreads first, so the first verdict that reaches a service is final.
+        // Propagate the worst verdicts first, so that the first verdict to reach a service is final.
         causes.sort_by_key(|(_, verdict)| verdict.rank());
         let mut verdicts = BTreeMap::new();
         for (origin, verdict) in causes {
@@ -149,7 +149,7 @@ impl Draft<'_> {
         verdicts
     }
 
-    /// The verdict on a service without its stale aliases. Its other aliases are up to date, so their targets need not be visited.
+    /// Returns a service's verdict, ignoring its stale aliases. Its other aliases are up to date, so their targets need not be visited.
     fn own_verdict(&self, service: &str, stale: &BTreeMap<String, Stale>) -> Option<Verdict> {
         match self.entry(&RecordId::service(service)) {
             Some(entry) => {

@@ -7,7 +7,7 @@ use thane::Time;
 /// Minimum time between two log lines about the same kind of problem.
 const LOG_INTERVAL: Duration = Duration::from_secs(10);
 
-/// How often the registry has had each problem since it started.
+/// How often each problem has occurred since the registry started.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Default)]
 #[non_exhaustive]
 pub struct Counters {

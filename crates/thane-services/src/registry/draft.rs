@@ -16,13 +16,13 @@ use crate::definition::{CheckDefinition, CheckSpec, Probe, ServiceSpec, validate
 #[derive(Debug)]
 pub(crate) struct Draft<'a> {
     pub(super) state: &'a State,
-    /// The entries that the change has touched; `None`: removed.
+    /// The entries that the change has modified. `None` means that the entry is removed.
     pub(super) entries: BTreeMap<RecordId, Option<Entry>>,
     /// The service of each check that was added, moved or removed.
     checks: BTreeMap<String, Option<String>>,
     /// Entries to write even if their announced contents are unchanged.
     rewritten: BTreeSet<RecordId>,
-    /// Entries with a newer report than the disk has.
+    /// Entries whose latest report has not been saved to disk.
     unsaved: BTreeSet<RecordId>,
 }
 
@@ -47,7 +47,7 @@ impl<'a> Draft<'a> {
         }
     }
 
-    /// The entry as a copy that may be changed.
+    /// Returns a mutable copy of the entry.
     pub(super) fn edit(&mut self, id: &RecordId) -> Option<&mut Entry> {
         let before = || self.state.entries.get(id).map(|entry| Entry::clone(entry));
         self.entries.entry(id.clone()).or_insert_with(before).as_mut()
@@ -271,7 +271,7 @@ impl<'a> Draft<'a> {
         }
         let Some(entry) = self.edit(&home) else { return };
         entry.set_result(check, health, output);
-        // A status reported by a client cannot be recovered. All other checks run again after a restart.
+        // A status reported by a client would be lost on a restart, whereas all other checks simply run again.
         let defined = entry.defined.get(check);
         if defined.is_some_and(|defined| {
             defined.announced.is_some() && matches!(defined.spec.definition.probe, Probe::Ttl(_))
@@ -296,7 +296,7 @@ impl<'a> Draft<'a> {
         self.rewritten.extend(self.state.behind.iter().cloned());
     }
 
-    /// The entries that have changed, and the records to write before they apply.
+    /// Returns the changed entries, and the records to write before the changes are applied.
     pub(super) fn finish(mut self) -> Result<Changes, RegistryError> {
         self.follow_aliases();
         let mut writes = Vec::new();

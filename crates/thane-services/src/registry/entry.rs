@@ -1,4 +1,4 @@
-//! The contents of one record, and the private data that this member stores with it.
+//! The registry's state for one service or node: its announced record, plus private data that only this member stores.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -14,15 +14,15 @@ use crate::definition::{CheckSpec, Probe};
 #[derive(Debug, Clone)]
 pub(super) struct Entry {
     pub(super) about: About,
-    /// The origin of the service's registration.
+    /// Whether the service was registered by a client or by a definition file.
     pub(super) source: Source,
     /// The originally registered tags, if they have been overridden.
     pub(super) registered_tags: Option<Vec<String>>,
-    /// The check definitions, by ID. Maintenance checks and checks of machines without an agent have no definition.
+    /// The check definitions, by check ID. Maintenance checks and external checks have no definition.
     pub(super) defined: BTreeMap<String, Defined>,
 }
 
-/// The contents of a record, with the newest outputs of its checks. These are ordered by ID.
+/// The service or node that an entry describes. Its checks are sorted by ID, and have their latest outputs.
 #[derive(Debug, Clone)]
 pub(super) enum About {
     Node(Arc<NodeRecord>),
@@ -32,14 +32,14 @@ pub(super) enum About {
 /// A check that the agent runs, or whose status a client reports.
 #[derive(Debug, Clone)]
 pub(crate) struct Defined {
-    /// Its ID, name and service are set.
+    /// The check's settings, with the default ID, name and service filled in.
     pub(crate) spec: Arc<CheckSpec>,
     pub(super) source: Source,
     /// Whether the status is an actual result rather than the initial status from the definition.
     pub(crate) has_result: bool,
-    /// The output that other members have, if there is a newer one.
+    /// The output that was last announced to other members. `None` if it equals the latest output.
     pub(super) announced: Option<String>,
-    /// The expiry to save, if this is a TTL check that has been healthy or has had a report.
+    /// The TTL expiry to persist. It is set once a TTL check has been healthy or has received a report.
     pub(super) expiry: Option<Expiry>,
 }
 
@@ -78,12 +78,12 @@ impl Entry {
         self.checks().get(at)
     }
 
-    /// The ID of the service that a check mirrors, if it is an alias.
+    /// Returns the ID of the service that this check mirrors, or `None` if the check is not an alias.
     pub(super) fn alias_target(&self, check: &str) -> Option<&str> {
         self.defined.get(check)?.alias_target()
     }
 
-    /// The IDs of the alias checks, each with the ID of its target.
+    /// Returns the ID of each alias check, paired with the ID of the service that it mirrors.
     pub(super) fn aliases(&self) -> impl Iterator<Item = (&str, &str)> {
         self.defined.iter().filter_map(|(id, defined)| Some((id.as_str(), defined.alias_target()?)))
     }
@@ -102,8 +102,8 @@ impl Entry {
         self.checks_mut().retain(|it| it.id != id);
     }
 
-    /// Sets the result of a check. The output is announced only for the first result and when the status changes. Until
-    /// then, other members keep the previous output.
+    /// Sets the result of a check. The output is announced only with the first result and with each status change. In
+    /// between, other members keep the previous output.
     pub(super) fn set_result(&mut self, id: &str, health: Health, output: String) {
         let Some(before) = self.check(id) else { return };
         let has_other_state = before.health != health;
@@ -126,7 +126,7 @@ impl Entry {
         }
     }
 
-    /// Gives an expiry to each healthy TTL check that has none, and returns whether there was such a check.
+    /// Starts the TTL of each non-critical TTL check that has no expiry yet. Returns whether any TTL was started.
     pub(super) fn start_ttls(&mut self, now: SystemTime) -> bool {
         let healthy = self.checks().iter().filter(|check| check.health != Health::Critical);
         let mut has_changed = false;
@@ -190,7 +190,7 @@ impl Defined {
         true
     }
 
-    /// The time until the saved expiry.
+    /// Returns the time remaining until the saved expiry.
     pub(crate) fn remaining_ttl(&self) -> Option<Duration> {
         self.expiry.map(|expiry| expiry.remaining(SystemTime::now()))
     }

@@ -12,7 +12,7 @@ const MARGIN_MIN: Duration = Duration::from_secs(1);
 /// Maximum time by which a saved expiry is rounded up.
 const MARGIN_MAX: Duration = Duration::from_secs(60);
 
-/// The Unix time in milliseconds by which a TTL has run out, unless another report arrives.
+/// The Unix time in milliseconds by which a TTL will have expired, unless another report arrives.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
 pub(super) struct Expiry(u64);
 
@@ -27,7 +27,7 @@ impl Expiry {
         Self(u64::try_from(unix.as_millis()).unwrap_or(u64::MAX))
     }
 
-    /// Whether it is still accurate for a TTL that starts now. It is too late if the clock has been set back.
+    /// Whether this expiry is still accurate for a TTL that starts now. If the clock has been set back, the expiry is too late.
     pub(super) fn covers(self, ttl: Duration, now: SystemTime) -> bool {
         (Self::after(ttl, now)..=Self::new(ttl, now)).contains(&self)
     }

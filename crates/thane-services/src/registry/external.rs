@@ -90,7 +90,7 @@ pub(super) async fn start(external: ExternalServices) -> AbortHandle {
     let mut imported = external.import().await;
     let task = tokio::spawn(async move {
         while let Err(error) = imported {
-            tracing::warn!(target: "services", "cannot hand this agent's external services over to the cluster, retrying in {IMPORT_RETRY:?}: {error}");
+            tracing::warn!(target: "services", "cannot migrate this agent's external services to the cluster, retrying in {IMPORT_RETRY:?}: {error}");
             tokio::time::sleep(IMPORT_RETRY).await;
             imported = external.import().await;
         }

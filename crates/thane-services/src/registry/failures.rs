@@ -1,4 +1,4 @@
-//! Remembers that a check has failed, even if it passes again before anyone looks.
+//! Tracks check failures, so that a brief failure is noticed even if the check has recovered since.
 
 use std::collections::BTreeMap;
 
@@ -12,7 +12,7 @@ pub struct FailureMark(u64);
 #[derive(Debug, Default)]
 pub(super) struct Failures {
     latest: watch::Sender<FailureMark>,
-    /// Each check that is not critical, with the latest mark at the time it recovered or was registered.
+    /// For each check that is not critical, the mark at which it recovered or was registered.
     healthy_since: BTreeMap<String, FailureMark>,
 }
 

@@ -1,4 +1,4 @@
-//! Maintenance: a critical check that people switch on and off.
+//! Maintenance mode, implemented as a critical check that operators turn on and off.
 
 use thane::services::{Check, Health, RecordId};
 
@@ -13,7 +13,7 @@ const NODE_CHECK: &str = "_node_maintenance";
 /// The ID prefix of a service's maintenance check.
 const SERVICE_CHECK: &str = "_service_maintenance:";
 
-/// Whether the check says that something is in maintenance.
+/// Whether this is a maintenance check.
 pub(super) fn is_maintenance(check: &Check) -> bool {
     check.kind == KIND
 }

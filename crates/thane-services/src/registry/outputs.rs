@@ -14,7 +14,7 @@ pub(super) enum Outputs {
     Full,
     /// Only the beginning of the outputs of checks that are not passing.
     Brief,
-    /// No outputs. The record is then as large as it was when its checks were registered.
+    /// No outputs are included, so the record is the same size as when its checks were registered.
     Omitted,
 }
 

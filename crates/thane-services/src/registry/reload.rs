@@ -115,7 +115,7 @@ impl Draft<'_> {
         }
         for (id, entry) in self.state.own_entries() {
             if entry.service().is_some() && entry.source == Source::File && !present.contains(&id.service) {
-                // A file may have moved one of its checks to another service, where it stays.
+                // If a file has moved one of this service's checks to another service, that check is kept.
                 self.remove_service(&id.service)?;
                 continue;
             }

@@ -1,4 +1,4 @@
-//! The private part of a record: what a later process needs besides that which is announced.
+//! The private part of a record: the data that is needed after a restart, but is not announced to other members.
 //!
 //! The first byte is the version. JSON follows, so that later versions can add fields.
 
@@ -18,7 +18,7 @@ use crate::definition::{CheckDefinition, CheckOptions, CheckSpec};
 /// The version of the stored format. If you change the meaning of a field, increment this and keep reading older versions.
 const VERSION: u8 = 1;
 
-/// Maximum size of what is persisted for the checks of one service or node.
+/// Maximum size of the persisted data for the checks of one service or node.
 const PRIVATE_BYTES_MAX: usize = 256 << 10;
 
 #[derive(Debug, Default, Serialize, Deserialize)]
@@ -40,7 +40,7 @@ struct StoredCheck {
     is_from_file: bool,
     #[serde(default)]
     has_result: bool,
-    /// The newest output, if others have an older one.
+    /// The latest output, if it differs from the announced output.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     output: Option<String>,
     #[serde(default, skip_serializing_if = "Option::is_none")]
@@ -52,7 +52,8 @@ fn source(is_from_file: bool) -> Source {
 }
 
 impl Entry {
-    /// The private part of the record. If it would be too large, the outputs in it are cut: they must never prevent a change of state.
+    /// Encodes the private part of the record. If it would be too large, the outputs are truncated, because they must
+    /// never prevent a status change.
     pub(super) fn private(&self) -> Result<Bytes, RegistryError> {
         let fair_share = PRIVATE_BYTES_MAX / 4 / self.defined.len().max(1);
         let mut size = 0;
@@ -94,7 +95,8 @@ impl Entry {
         Ok(bytes.into())
     }
 
-    /// Reads what [`Entry::record`] and [`Entry::private`] have written. `None`: the record is about nothing that a registry has.
+    /// Decodes the output of [`Entry::record`] and [`Entry::private`]. Returns `None` for a kind of record that the
+    /// registry does not manage.
     pub(super) fn restore(write: Write) -> Result<Option<Self>, RegistryError> {
         let Write { id, record, private } = write;
         let about = match record {
@@ -123,7 +125,7 @@ impl Entry {
 
 fn read(private: &[u8]) -> Result<Stored, String> {
     match private.split_first() {
-        // Written by an application that does without a registry.
+        // The record was written by an application that does not use a registry.
         None => Ok(Stored::default()),
         Some((&VERSION, json)) => serde_json::from_slice(json).map_err(|error| error.to_string()),
         Some((version, _)) => {

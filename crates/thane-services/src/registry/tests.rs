@@ -51,7 +51,7 @@ async fn register(registry: &Registry, definition: ServiceDefinition) {
     registry.register_service(definition, ExistingChecks::Keep, Source::Program).await.unwrap();
 }
 
-/// The IDs of all checks, with their states and newest outputs.
+/// Returns the ID, state and latest output of every check.
 fn states(registry: &Registry) -> Vec<(String, Health, String)> {
     registry
         .checks()
@@ -79,14 +79,16 @@ fn writes(
     draft.finish().unwrap().writes.into_iter().map(|write| write.id.service).collect()
 }
 
-/// Waits until a state is reached: probes take their time.
+/// Waits until a state is reached, since probes take time.
 async fn until(registry: &Registry, holds: impl Fn(&Registry) -> bool) {
     let reached = async {
         while !holds(registry) {
             tokio::time::sleep(Duration::from_millis(5)).await;
         }
     };
-    timeout(PATIENCE, reached).await.unwrap_or_else(|_| panic!("the checks stay {:?}", states(registry)));
+    timeout(PATIENCE, reached)
+        .await
+        .unwrap_or_else(|_| panic!("the checks are still {:?}", states(registry)));
 }
 
 #[tokio::test]
@@ -145,7 +147,7 @@ async fn registering_again_keeps_states_and_writes_nothing() {
     };
     assert_eq!(again(definition.clone()), [""; 0]);
     assert_eq!(again(web("web", 81, vec![ttl(None)])), ["web"]);
-    // An output alone is not written, and a healthy service does not vanish because of another TTL.
+    // A new output alone is not written, and changing the TTL does not make a healthy service disappear.
     assert_eq!(
         writes(&registry, |draft| {
             draft.set_result("service:web", Health::Passing, "still fine".to_owned());
@@ -166,7 +168,11 @@ async fn checks_of_an_earlier_registration_stay_unless_they_are_replaced() {
     assert_eq!(ids(&registry), ["_service_maintenance:web", "one", "two"]);
     let three = web("web", 1, vec![ttl(Some("three"))]);
     registry.register_service(three, ExistingChecks::Replace, Source::Program).await.unwrap();
-    assert_eq!(ids(&registry), ["_service_maintenance:web", "three"], "people end maintenance, not programs");
+    assert_eq!(
+        ids(&registry),
+        ["_service_maintenance:web", "three"],
+        "replacing the checks does not end maintenance"
+    );
 }
 
 #[tokio::test]
@@ -176,7 +182,7 @@ async fn scripts_come_only_from_files() {
     let definition = web("web", 1, vec![script]);
     let refused = registry.register_service(definition.clone(), ExistingChecks::Keep, Source::Program).await;
     assert_eq!(refused, Err(RegistryError::ScriptFromProgram("service:web".to_owned())));
-    assert!(registry.services().is_empty(), "all or nothing");
+    assert!(registry.services().is_empty(), "the change is atomic");
     registry.reload(vec![definition], Vec::new()).await.unwrap();
     until(&registry, |it| health(it, "service:web") == Health::Passing).await;
 }
@@ -247,7 +253,7 @@ async fn an_alias_follows_its_service_at_once() {
     registry.report("service:db", Health::Warning, "slow".to_owned()).await.unwrap();
     let expected = (Health::Warning, "Aliased check \"Service 'web' check\" failing: slow".to_owned());
     assert_eq!((state("service:alias"), state("service:second")), (expected.clone(), expected));
-    // Services that follow each other do not keep a state that is over.
+    // Services that alias each other recover once the original failure is gone.
     register(&registry, web("db", 1, vec![ttl(None), alias("second")])).await;
     registry.report("service:db", Health::Critical, String::new()).await.unwrap();
     assert_eq!(
@@ -289,7 +295,7 @@ async fn files_that_are_read_again_change_only_what_differs() {
     let lost = CheckDefinition { service_id: Some("none".to_owned()), ..ttl(Some("lost")) };
     registry.reload(vec![web("d", 1, vec![])], vec![lost]).await.unwrap_err();
     registry.reload(vec![web("d", 1, vec![]), web("d", 2, vec![])], vec![]).await.unwrap_err();
-    assert_eq!(ports(&registry), expected, "one mistake, and all stays as it was");
+    assert_eq!(ports(&registry), expected, "one invalid definition leaves everything unchanged");
 
     registry.deregister_service("c").await.unwrap();
     registry.reload(again(), Vec::new()).await.unwrap();
@@ -315,7 +321,7 @@ async fn tags_from_elsewhere_stay_until_the_service_has_others() {
     registry.override_tags("db", vec!["primary".to_owned()]).await.unwrap();
     registry.override_tags("db", vec!["primary".to_owned(), "v2".to_owned()]).await.unwrap();
     register(&registry, tagged(&["replica"], true)).await;
-    assert_eq!(tags(), ["primary", "v2"], "its program registers it every few seconds");
+    assert_eq!(tags(), ["primary", "v2"], "the client registers the service every few seconds");
     register(&registry, tagged(&["other"], true)).await;
     assert_eq!(tags(), ["other"]);
 }
@@ -341,7 +347,10 @@ async fn machines_without_an_agent_have_services_too() {
             .next()
     };
     assert_eq!(found(), Some(("ext".to_owned(), "10.9.9.9".to_owned(), 1)));
-    assert!(registry.services().is_empty() && registry.checks().is_empty(), "they are not this agent's own");
+    assert!(
+        registry.services().is_empty() && registry.checks().is_empty(),
+        "external services do not belong to this agent"
+    );
     drop(registry);
     let registry = Registry::start(&node).await.unwrap();
     registry.deregister_external("ext", ExternalPart::Check("c".to_owned())).await.unwrap();
@@ -375,7 +384,7 @@ async fn external_nodes_and_the_agent_api_are_not_restored_as_registrations() {
     assert_eq!(index.service("consul").count(), 1);
 }
 
-/// The record of a machine with an address.
+/// Builds the record of a machine with an address.
 struct NodeRecordOf(&'static str);
 
 impl From<NodeRecordOf> for thane::services::NodeRecord {
@@ -393,7 +402,7 @@ async fn everything_is_there_after_a_restart() {
     registry.report("service:web", Health::Passing, "two".to_owned()).await.unwrap();
     registry.maintain_service("other", Some("new disk".to_owned())).await.unwrap();
     registry.maintain_node(Some("dust".to_owned())).await.unwrap();
-    // The last output of a program is written soon, and by itself.
+    // A client's latest output is saved shortly afterward, without another request.
     until(&registry, |it| it.0.shared.state().behind.is_empty()).await;
     let (services, checks) = (registry.services(), registry.checks());
     drop(registry);
@@ -453,7 +462,7 @@ async fn a_ttl_that_ends_says_what_its_program_said_last() {
     assert_eq!(states(&registry)[0].2, expected);
     register(&registry, web("web", 80, vec![short(60)])).await;
     tokio::time::sleep(Duration::from_millis(100)).await;
-    assert_eq!(states(&registry)[0].2, expected, "it does not say it twice");
+    assert_eq!(states(&registry)[0].2, expected, "the expiry notice is not repeated");
 }
 
 #[tokio::test]
@@ -469,7 +478,7 @@ async fn a_service_may_go_while_its_check_runs() {
     registry.deregister_service("web").await.unwrap();
     let mut request = Vec::new();
     let read = tokio::io::AsyncReadExt::read_to_end(&mut stream, &mut request);
-    _ = timeout(PATIENCE, read).await.expect("the request ends with the service");
+    _ = timeout(PATIENCE, read).await.expect("deregistering the service cancels its probe");
     assert!(registry.checks().is_empty());
 }
 
@@ -514,7 +523,7 @@ async fn a_client_that_hangs_up_leaves_nothing_half_done() {
             ExistingChecks::Keep,
             Source::Program,
         );
-        // Polled a few times at most, and then dropped.
+        // Poll the future a few times at most, and then drop it.
         let hangs_up = async {
             for _ in 0..port % 4 {
                 tokio::task::yield_now().await;
@@ -536,7 +545,7 @@ async fn a_client_that_hangs_up_leaves_nothing_half_done() {
 async fn what_the_disk_does_not_have_is_written_again() {
     let (node, registry) = registry().await;
     register(&registry, web("web", 1, vec![])).await;
-    // As after a disk that has failed: the one still there, the other removed meanwhile.
+    // Simulate the state after a disk failure: one service still exists, and the other was removed in the meantime.
     let gone = Service { id: "gone".to_owned(), name: "gone".to_owned(), ..Service::default() };
     node.services().register(gone, &[]).await.unwrap();
     let behind = ["web", "gone"].map(RecordId::service);
@@ -546,14 +555,14 @@ async fn what_the_disk_does_not_have_is_written_again() {
             draft.register_service(web("web", 1, vec![]), ExistingChecks::Keep, Source::Program)
         }),
         ["web"],
-        "whoever registers it again learns whether it lasts"
+        "a client that registers again learns whether the registration is durable"
     );
     registry.0.shared.rescheduled.notify_one();
     until(&registry, |it| it.0.shared.state().behind.is_empty()).await;
     assert_eq!(node.services().own().len(), 1);
 }
 
-/// The private part of a record as the first version has written it, behind the version. Later ones have to read it, with this result.
+/// The private part of a record as the first release wrote it, without its version byte. Later releases must read it with this result.
 const PERSISTED: &str = include_str!("tests/persisted_1.json");
 
 #[test]
@@ -588,7 +597,7 @@ fn what_the_first_version_has_persisted_is_read() {
     assert_eq!(
         String::from_utf8_lossy(&private[1..]),
         PERSISTED.trim_end(),
-        "another format is another version"
+        "a format change requires a new version"
     );
 
     let mut private = vec![1];
@@ -646,7 +655,7 @@ async fn a_failure_is_remembered_after_the_check_has_recovered() {
     assert!(registry.has_failed_since("disk", after));
 }
 
-/// The state and output of a node check as other members have them.
+/// Returns the state and output of a node check, as announced to other members.
 fn announced(node: &thane::Node, id: &str) -> (Health, String) {
     let catalog = node.services().catalog().clone();
     let index = catalog.read();
@@ -657,7 +666,7 @@ fn announced(node: &thane::Node, id: &str) -> (Health, String) {
 #[tokio::test]
 async fn long_outputs_never_prevent_a_change_of_state() {
     let (node, registry) = registry().await;
-    // The notes leave room in the record for a few short outputs, and the long ID leaves none for the name of an output's own record.
+    // The notes leave space in the record for only a few short outputs, and the ID is too long to name a separate output record.
     let ids: Vec<_> = (0..30).map(|number| number.to_string()).chain(["x".repeat(1023)]).collect();
     let checks = ids.iter().map(|id| CheckDefinition {
         name: "c".to_owned(),
@@ -827,7 +836,7 @@ async fn a_missing_or_outdated_expiry_is_saved_without_a_change_of_state() {
     assert_eq!(health(&registry, "service:web"), Health::Passing);
     drop(registry);
 
-    // This is what a clock that has been set back leaves behind.
+    // This simulates a clock that has been set back.
     let distant = 99_999_999_999_999_u64;
     assert!(replace_expiry(&node, distant.into()).await.is_u64());
     let registry = Registry::start(&node).await.unwrap();

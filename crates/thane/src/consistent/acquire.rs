@@ -1,4 +1,4 @@
-//! Acquiring a lock in a session: carries out the decisions of a [`Contender`].
+//! Acquires a lock in a session by executing the decisions of a [`Contender`].
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -106,7 +106,7 @@ struct Attempt<'a> {
     kv: &'a ConsistentKv,
     contender: Contender,
     watched: Option<Watched>,
-    /// The delay before the queue entry is removed. `None`: there is no entry.
+    /// The delay before the queue entry is removed, or `None` if there is no entry.
     removal: Option<Duration>,
 }
 

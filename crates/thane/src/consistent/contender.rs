@@ -55,7 +55,7 @@ pub(super) struct Contender {
     entry: Arc<str>,
     /// The revision at which this contender last wrote its entry.
     joined: Option<u64>,
-    /// Its rank in the queue, once it has one.
+    /// This contender's rank in the queue, once it has one.
     ticket: Option<u64>,
     /// The lock's pair after a successful acquisition.
     taken: Option<Pair>,
@@ -203,7 +203,7 @@ impl Contender {
         self.entry.len() <= KEY_BYTES_MAX && store.bytes() + self.entry.len() + PAIR_COST <= BYTES_MAX
     }
 
-    /// Times the first waiter's turn. Returns the next step toward its removal, and when that step is due.
+    /// Tracks how long the first waiter has had its turn. Returns the next step toward removing it, and when that step is due.
     fn time_turn(&mut self, first: &Entry<'_>, stagger: Duration, now: Instant) -> (Instant, Action) {
         let revision = first.pair.modified;
         self.stall.take_if(|stall| stall.first != revision);

@@ -29,7 +29,7 @@ pub struct Leader {
 ///
 /// let election = Election::new(&node, "reports").await?;
 /// let leadership = election.campaign("10.0.0.7:8080").await?;
-/// println!("this process leads, with the fencing number {}", leadership.fence());
+/// println!("this process leads, with fencing token {}", leadership.fence());
 /// tokio::select! {
 ///     () = leadership.lost() => println!("another process leads"),
 ///     _ = tokio::signal::ctrl_c() => leadership.release().await?,

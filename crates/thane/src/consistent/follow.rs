@@ -37,9 +37,7 @@ impl Replicas {
 
 impl Node {
     /// Makes this node's applications read the given replica instead of the node's own. Pass `None` to switch back.
-    #[deprecated(
-        note = "every node keeps its own replica, and watchers of that one survive a voter's restart"
-    )]
+    #[deprecated(note = "every node keeps its own replica, whose watchers survive a voter's restart")]
     pub fn provide_replica(&self, replica: Option<Replica>) {
         *self.inner.replicas.provided.write().unwrap_or_else(PoisonError::into_inner) = replica;
     }

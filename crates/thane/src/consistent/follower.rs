@@ -371,7 +371,7 @@ impl Follower {
         let revision = self.replica.revision();
         self.highest_revision = self.highest_revision.max(revision);
         self.stuck_since = (revision < self.wanted_revision).then(|| self.stuck_since.unwrap_or(now));
-        // Only a confirmation ends loading: an assurance may be older than what this member served before it restarted.
+        // Only a confirmation ends loading, because an assurance may be older than the data that this member served before it restarted.
         if let Some(assurance) =
             assurance.filter(|it| it.revision <= revision && self.current_as_of.is_some())
         {
@@ -541,7 +541,7 @@ impl Follower {
         let round = std::mem::replace(&mut self.failures, Failures { rounds, ..Failures::default() });
         self.paused_since = Some(now);
         self.wants_reconnect = round.has_unreachable;
-        // Until the replica is stale this may be an election, which reads wait out.
+        // Until the replica is stale, the failure may just be an election, so reads keep waiting.
         if let Some(ticket) = round.first_ticket
             && matches!(self.freshness(now), Freshness::Stale { .. })
         {

@@ -20,7 +20,7 @@ use crate::node::Node;
 /// // Succeeds only if the key has not been written since.
 /// kv.put_if("config/limit", "200", written.modified).await?;
 /// kv.catch_up().await?;
-/// assert_eq!(kv.get("config/limit").expect("it is there").value, "200");
+/// assert_eq!(kv.get("config/limit").expect("the key exists").value, "200");
 /// # Ok(())
 /// # }
 /// ```
@@ -57,7 +57,7 @@ impl ConsistentKv {
         self.node.inner.replicas.provided().unwrap_or_else(|| self.node.view().replica().clone())
     }
 
-    /// Returns how current this member's replica is. It becomes stale after 5 s without contact to a leader that has a quorum.
+    /// Returns how current this member's replica is. It becomes stale after 5 s without contact with a leader that has a quorum.
     pub fn freshness(&self) -> Freshness {
         self.node.view().freshness()
     }

@@ -1,7 +1,7 @@
 //! The queue of a lock: how waiters are stored in the consistent keys, and how to list them.
 //!
-//! A waiter is an empty key, `waiters/KEY@SESSION`, that its session holds, so it disappears with the session. The queue only decides whose turn it is.
-//! Mutual exclusion rests on the lock's own key, which also excludes clients that do not queue.
+//! A waiter is an empty key, `waiters/KEY@SESSION`, held by the waiter's session, so it disappears with the session. The queue only
+//! decides whose turn it is. Mutual exclusion comes from the lock's own key, which also excludes clients that do not queue.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;

@@ -110,7 +110,7 @@ impl Changes {
     /// It may also return without a change, for example after this member has loaded a snapshot.
     pub async fn next(&mut self) {
         if self.0.changed().await.is_err() {
-            // The replica is gone, and with it the node.
+            // The replica is gone, so the node has stopped.
             std::future::pending::<()>().await;
         }
     }

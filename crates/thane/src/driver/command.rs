@@ -66,7 +66,7 @@ impl Response {
     /// The error for a response that does not match its command. This is a bug in Thane, but must not crash the
     /// application.
     pub(crate) fn unexpected(&self) -> CommandError {
-        debug_assert!(false, "a command was answered with {self:?}");
+        debug_assert!(false, "unexpected response to a command: {self:?}");
         tracing::error!(target: "thane::driver", kind = "unknown_outcome", "unexpected result of a command: {self:?}; this is a bug in thane, please report it");
         CommandError::Stopped
     }
@@ -153,7 +153,7 @@ impl Driver {
             answer(reply, Response::Done(outcome));
         } else {
             // The core completes each command exactly once.
-            debug_assert!(false, "{op:?} ended as {outcome:?}, and is not known");
+            debug_assert!(false, "unknown operation {op:?} completed with {outcome:?}");
             tracing::error!(target: "thane::driver", kind = "unknown_outcome", "unexpected result of {op:?}: {outcome:?}; this is a bug in thane, please report it");
         }
     }

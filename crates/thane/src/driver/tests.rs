@@ -76,7 +76,7 @@ fn that_packets_are_held_is_told_before_all_else() {
     // The last reported failure made the core send, and the socket was full.
     failures.sends_held = true;
     assert!(matches!(failures.next(FAILURES_AT_ONCE_MAX), Some(Failure::SendsHeld)));
-    assert!(failures.next(FAILURES_AT_ONCE_MAX + 1).is_none(), "it is told once");
+    assert!(failures.next(FAILURES_AT_ONCE_MAX + 1).is_none(), "the failure is reported once");
     failures.sends_held = true;
     assert!(matches!(failures.next(0), Some(Failure::SendsHeld)));
 }

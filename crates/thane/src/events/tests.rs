@@ -44,9 +44,9 @@ async fn a_full_queue_counts_and_ends_with_one_marker_in_its_place() {
 async fn nobody_gets_a_marker_without_having_missed_something() {
     let hub = Arc::new(Hub::default());
     let mut events = hub.subscribe();
-    hub.mark(&mut || unreachable!("nobody asked"));
+    hub.mark(&mut || unreachable!("no subscriber requested a marker"));
     hub.publish(user(1));
-    hub.end(&mut || unreachable!("nobody missed anything"));
+    hub.end(&mut || unreachable!("no subscriber missed anything"));
     assert_eq!(ltime(events.next().await), 1);
     assert_eq!(events.next().await, None);
 }
@@ -64,7 +64,11 @@ async fn the_end_brings_the_marker_first() {
     }
     assert!(matches!(events.next().await, Some(Event::Missed(Missed { count: 1, .. }))));
     assert_eq!(events.next().await, None);
-    assert_eq!(hub.subscribe().next().await, None, "a subscription after the end is at its end");
+    assert_eq!(
+        hub.subscribe().next().await,
+        None,
+        "a subscription that starts after shutdown ends immediately"
+    );
 }
 
 #[tokio::test(start_paused = true)]

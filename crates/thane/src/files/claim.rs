@@ -177,7 +177,7 @@ mod tests {
                 scope.spawn(|| {
                     for _ in 0..20 {
                         let Ok(claim) = Claim::take(&file) else { continue };
-                        fs::create_dir(&busy).expect("nobody else has it");
+                        fs::create_dir(&busy).expect("no other process holds the claim");
                         fs::remove_dir(&busy).unwrap();
                         drop(claim);
                     }

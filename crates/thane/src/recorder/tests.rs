@@ -53,7 +53,7 @@ async fn a_disk_that_does_not_keep_up_ends_the_recording_without_a_gap() {
     while recorder.state.is_some() {
         recorder.input(Time::ZERO, &packet(60_000));
         told += 1;
-        assert!(told < 10_000, "what waits must be bounded");
+        assert!(told < 10_000, "the buffer must be bounded");
     }
     for _ in 0..5 {
         recorder.input(Time::ZERO, &packet(1));
@@ -77,7 +77,7 @@ async fn a_disk_that_is_full_ends_the_recording_and_nothing_else() {
     let end = std::time::Instant::now() + Duration::from_secs(20);
     while recorder.unrecorded() == 0 {
         recorder.input(Time::ZERO, &packet(PIECE_BYTES));
-        assert!(std::time::Instant::now() < end, "the failure never became known");
+        assert!(std::time::Instant::now() < end, "the failure was never reported");
         std::thread::yield_now();
     }
     recorder.finish().await;

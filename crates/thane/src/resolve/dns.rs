@@ -449,11 +449,15 @@ mod tests {
         };
         for (case, said, expected) in [
             ("nothing yet", vec![None, None], None),
-            ("the second has it", vec![None, has()], Some(1)),
-            ("the second does not know it", vec![None, nobody()], None),
-            ("nor does the first", vec![nobody(), nobody()], Some(0)),
-            ("the first fails", vec![fails(), nobody()], Some(1)),
-            ("the first fails, the third lacks it", vec![fails(), None, lacks()], None),
+            ("the second server has the name", vec![None, has()], Some(1)),
+            ("the second server does not know the name", vec![None, nobody()], None),
+            ("the first server does not know it either", vec![nobody(), nobody()], Some(0)),
+            ("the first server fails", vec![fails(), nobody()], Some(1)),
+            (
+                "the first server fails, and the third does not know the name",
+                vec![fails(), None, lacks()],
+                None,
+            ),
             ("all fail", vec![fails(), fails()], None),
         ] {
             assert_eq!(believed(&said, Kind::A), expected, "{case}");
@@ -466,8 +470,8 @@ mod tests {
         let mut targets = [target(2, 5), target(1, 30), target(1, 0), target(1, 10)];
         let mut draws = vec![(40, 11), (10, 0), (10, 10), (5, 3)].into_iter();
         in_order(&mut targets, |max| {
-            let (expected, drawn) = draws.next().expect("one draw a record");
-            assert_eq!(max, expected, "the weights that are left");
+            let (expected, drawn) = draws.next().expect("one draw per record");
+            assert_eq!(max, expected, "each draw uses the remaining weights");
             drawn
         });
         assert_eq!(targets.map(|target| target.host), ["1-30", "1-0", "1-10", "2-5"]);

@@ -62,7 +62,7 @@ async fn begin(host: &str) -> Result<Answer, Problem> {
     let failed = |reason: String| Problem::System { name: host.to_owned(), reason };
     let permit = THREADS.acquire().await.map_err(|closed| failed(closed.to_string()))?;
     let mut lookups = lock();
-    // Another caller may have started the look-up meanwhile.
+    // Another caller may have started the lookup in the meantime.
     if let Some(answer) = lookups.get(host).filter(|answer| is_good(answer)) {
         return Ok(answer.clone());
     }
@@ -137,7 +137,7 @@ mod tests {
         assert!(!lock().contains_key("late.invalid."));
         let failure = told(Instant::now(), Err(Problem::no_host("localhost", None)));
         lock().insert("localhost".to_owned(), failure);
-        assert!(look_up("localhost").await.is_ok(), "it is asked anew");
+        assert!(look_up("localhost").await.is_ok(), "the name is resolved again");
     }
 
     #[test]

@@ -28,7 +28,7 @@ const EVENTS_MAX: usize = 1024;
 /// A part of the catalog that can be watched for changes. Service names are lowercase.
 #[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord)]
 pub enum Subject {
-    /// Anything at all.
+    /// Any change to the catalog.
     Any,
     /// All services, without their checks: their names, tags and metadata.
     Names,
@@ -131,7 +131,7 @@ impl Catalog {
     /// # Errors
     /// [`ErrorKind::Unavailable`](crate::ErrorKind::Unavailable) while the catalog is loading.
     pub fn read_loaded(&self) -> Result<RwLockReadGuard<'_, Index>, Error> {
-        // Loading can both end and begin while the lock is being taken.
+        // Loading may both finish and restart while we wait for the lock.
         self.ensure_loaded()?;
         let index = self.read();
         self.ensure_loaded()?;
@@ -140,7 +140,7 @@ impl Catalog {
 
     /// A receiver that is notified when the subject changes. Its value is the time of the last change.
     pub fn watch(&self, subject: Subject) -> watch::Receiver<u64> {
-        // Locked first, so that a change which the read misses still finds the sender.
+        // Take the lock first, so that a change that the read misses is still sent to this receiver.
         let mut waited_for = self.waited_for();
         let changed = self.read().changed(&subject);
         if !waited_for.contains_key(&subject) && waited_for.len().is_power_of_two() {
@@ -204,7 +204,7 @@ impl Catalog {
         _ = tokio::time::timeout(limit, is_compared.wait_for(|it| *it)).await;
     }
 
-    /// Waits for a change that concerns the background work for external services.
+    /// Waits for a change that affects the background work for external services.
     pub(super) async fn upkeep_needed(&self) {
         self.0.upkeep_needed.notified().await;
     }

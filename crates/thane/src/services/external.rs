@@ -23,8 +23,8 @@
 //! of different parts merge. Of two concurrent registrations of the same part, the later one wins. A registration wins over a concurrent
 //! deregistration.
 //!
-//! Keys are replicated one by one, so the record of a node or service names its checks. A check that is named but missing counts as
-//! critical: an instance never looks healthier than it was registered.
+//! Keys are replicated individually, so the record of a node or service lists its checks. A check that is listed but
+//! missing counts as critical, so an instance never looks healthier than it was registered.
 
 mod copies;
 pub(super) mod item;
@@ -50,7 +50,8 @@ use crate::topics::now;
 
 /// The prefix of external nodes, services and checks in the system store.
 pub const PREFIX: &str = "catalog/";
-/// How much longer than a failed member its deregistrations are kept. Members do not all forget it at the same time.
+/// How long a failed member's deregistrations are kept after the member is forgotten, since members do not all forget
+/// it at the same time.
 const REMOVAL_MARGIN: Duration = Duration::from_secs(3600);
 
 /// A machine without an agent.
@@ -144,7 +145,7 @@ pub enum ExternalError {
     NotWritten(#[from] WriteError),
 }
 
-/// Sets the value of an entry under [`PREFIX`] to the one that the catalog shows, if there are concurrent ones. A backup must save that value.
+/// If an entry under [`PREFIX`] has concurrent values, selects the value that the catalog shows. A backup must save that value.
 pub fn resolve_conflict(entry: &mut Entry) {
     if !entry.others.is_empty()
         && let Some(winner) = Stamped::of(entry)
@@ -215,7 +216,7 @@ impl ExternalServices {
         let catalog = self.services.catalog();
         let reaped_after = self.node().read(|core| core.config().reconnect_timeout).await;
         let removal_lease = reaped_after.unwrap_or_default().saturating_add(REMOVAL_MARGIN);
-        // Each plan must see the edits of the one before it. Waiting for the disk comes later, so that changes can share an fsync.
+        // Each plan must see the previous plan's edits. We wait for the disk afterward, so that changes can share an fsync.
         let turn = self.node().inner.turns.external_services.lock().await;
         catalog.refresh();
         let edits = {
@@ -229,7 +230,7 @@ impl ExternalServices {
         Ok(self.node().system().persisted(number).await?)
     }
 
-    /// Returns the number to wait for until the edits are durable.
+    /// Returns the write number to wait on for the edits to be durable.
     async fn write_to_memory(&self, edits: Vec<Edit>) -> Result<u64, WriteError> {
         let (system, mut last) = (self.node().system(), 0);
         for batch in edits.chunks(EDITS_MAX) {

@@ -273,10 +273,12 @@ impl Record {
                     service.tagged_addresses.extend(entries);
                 }
                 (Part::Check(check), Some(Self::Node(node))) => node.checks.push(check),
-                _ => return Err(DecodeError::Malformed("a record has parts that do not belong together")),
+                _ => {
+                    return Err(DecodeError::Malformed("the record contains an invalid combination of parts"));
+                }
             }
         }
-        record.ok_or(DecodeError::Malformed("a record has no part that this version knows"))
+        record.ok_or(DecodeError::Malformed("the record contains no part that this version supports"))
     }
 }
 

@@ -40,7 +40,7 @@ fn names(path: &Path) -> Vec<Arc<str>> {
 fn wait_for(path: &Path, what: &str) {
     let end = Instant::now() + Duration::from_secs(20);
     while !fs::read_to_string(path).is_ok_and(|text| text.contains(what)) {
-        assert!(Instant::now() < end, "{what:?} never came into {}", path.display());
+        assert!(Instant::now() < end, "{what:?} never appeared in {}", path.display());
         std::thread::sleep(Duration::from_millis(5));
     }
 }
@@ -219,7 +219,7 @@ async fn a_full_disk_keeps_what_waits_until_there_is_room() {
     writer.log.record(alive("a"));
     writer.flush();
     assert!(writer.trouble.is_some());
-    assert!(writer.log.is_dirty(), "it is kept");
+    assert!(writer.log.is_dirty(), "the unwritten data is kept");
     // There is no retry until the backoff has elapsed.
     writer.trouble.as_mut().unwrap().retry_at = Instant::now() + Duration::from_secs(3600);
     writer.file = opened.file;
@@ -551,9 +551,9 @@ mod killed {
                 }
                 is_it
             });
-            assert!(ahead.is_some(), "the file is that of no moment after step {event}");
+            assert!(ahead.is_some(), "the file matches no state after step {event}");
         }
         println!("{last} steps, {compacted} compactions seen");
-        assert!(compacted > 0, "no compaction was met");
+        assert!(compacted > 0, "no compaction was observed");
     }
 }

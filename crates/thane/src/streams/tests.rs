@@ -22,7 +22,7 @@ async fn connected(streams: &mut Streams) -> TcpStream {
 
 async fn next(streams: &mut Streams) -> What {
     let event = tokio::time::timeout(DEADLINE, streams.events.recv()).await.expect("an event in time");
-    let event = event.expect("the sender is ours");
+    let event = event.expect("the streams hold a sender");
     assert_eq!(event.stream, ID);
     event.what
 }
@@ -109,7 +109,7 @@ async fn a_stream_closed_while_it_connects_ends_at_once() {
     streams.dial(ID, addr, DEADLINE).unwrap();
     streams.close(ID);
     all_tasks_end(&mut streams).await;
-    assert!(streams.events.try_recv().is_err(), "nothing is told of a stream that nobody wants");
+    assert!(streams.events.try_recv().is_err(), "an abandoned stream reports no events");
 }
 
 #[tokio::test]
@@ -137,7 +137,7 @@ async fn a_peer_that_floods_waits_for_the_driver() {
         }
     };
     tokio::time::timeout(DEADLINE, full).await.expect("the queue fills");
-    assert!(!flood.is_finished(), "the peer is held up while nobody takes its bytes");
+    assert!(!flood.is_finished(), "the peer is blocked while its bytes go unread");
     let mut received = 0;
     while received < BYTES {
         match next(&mut streams).await {
@@ -162,10 +162,7 @@ async fn too_many_writes_are_refused_and_so_are_too_many_streams() {
         assert!(written < 1000, "writes are bounded");
     }
     streams.abort(ID);
-    assert!(
-        streams.write(ID, vec![0].into()).is_ok(),
-        "a stream that has failed takes anything and sends nothing"
-    );
+    assert!(streams.write(ID, vec![0].into()).is_ok(), "a failed stream accepts writes and discards them");
 
     let (_listener, addr) = listener().await;
     let mut begun = 0;

@@ -293,7 +293,7 @@ impl Answer {
         Self::read(&mut Reader::new(answer), "answer")
     }
 
-    /// Encodes an [`Answer::Refused`] followed by the kind of its error, which earlier releases ignore.
+    /// Encodes an [`Answer::Refused`] followed by its error kind, which earlier releases ignore.
     pub fn encode_refusal(error: &Error) -> Bytes {
         let mut bytes = wire::encode(&Self::Refused(error.to_string()));
         Writer::rpc(&mut bytes).str(error.kind().name());

@@ -24,7 +24,7 @@ async fn two_nodes_meet_and_each_hears_of_it() {
     let seen = b.member("a").await.unwrap();
     assert_eq!((seen.addr, seen.status), (a.advertise_addr(), Status::Alive));
     assert_eq!(a.stats().await.live, 2);
-    assert!(!a.evidence("b").await.is_empty(), "there is a reason why b is alive");
+    assert!(!a.evidence("b").await.is_empty(), "there is evidence for why b is alive");
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
@@ -118,7 +118,7 @@ async fn tags_travel_and_are_checked() {
 
     let large = Tags::from([("role".to_owned(), "x".repeat(600))]);
     assert_eq!(a.set_tags(large).await, Err(SetTagsError::Refused(CommandError::TagsTooLarge)));
-    assert_eq!(a.tags().await, tags, "the old ones stay");
+    assert_eq!(a.tags().await, tags, "the old tags remain");
 }
 
 #[tokio::test]
@@ -158,7 +158,7 @@ async fn a_leave_is_seen_as_such_and_is_final() {
         _ => None,
     });
     assert_eq!(left.await, Ok("a".to_owned()));
-    assert_eq!(a.leave().await, Ok(()), "leaving twice is leaving");
+    assert_eq!(a.leave().await, Ok(()), "a second leave succeeds");
     assert_eq!(a.join([b.local_addr().to_string()]).await, Err(JoinError::AfterLeave));
     a.shutdown().await;
     assert_eq!(status(&b, "a").await, Some(Status::Left));
@@ -199,5 +199,5 @@ async fn a_shutdown_without_leave_is_seen_as_a_failure_with_evidence() {
     wait_for_status(&b, "a", Status::Left).await;
     wait_for_status(&c, "a", Status::Left).await;
     b.force_leave("a", Prune::Erase).await.unwrap();
-    assert_eq!(status(&b, "a").await, None, "a is forgotten at once");
+    assert_eq!(status(&b, "a").await, None, "a is forgotten immediately");
 }

@@ -63,7 +63,7 @@ async fn the_application_hears_of_a_name_that_two_claim() {
     wait_for_status(&node, "twin", Status::Alive).await;
     // Whether the join counts as a success is not the point here.
     _ = join(&second, &node).await;
-    let (name, port) = in_time("the conflict is told", told.recv()).await.unwrap();
+    let (name, port) = in_time("the conflict is reported", told.recv()).await.unwrap();
     assert_eq!((name.as_str(), port), ("twin", second.local_addr().port()));
 }
 
@@ -87,6 +87,6 @@ async fn the_application_says_how_long_a_failed_member_is_remembered() {
     wait_for_status(&short, "dying", Status::Alive).await;
     dying.shutdown().await;
     wait_for_status(&long, "dying", Status::Failed).await;
-    eventually("short has forgotten it", async || status(&short, "dying").await.is_none()).await;
+    eventually("short has forgotten the member", async || status(&short, "dying").await.is_none()).await;
     assert_eq!(status(&long, "dying").await, Some(Status::Failed));
 }

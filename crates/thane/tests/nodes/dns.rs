@@ -14,13 +14,13 @@ async fn asking(name: &str, dns: &DnsServer) -> Node {
 
 /// Returns the reason that no member was found under this name.
 async fn problem(node: &Node, name: &str) -> String {
-    match in_time("an answer about a name", node.join([name])).await {
+    match in_time("the lookup completes", node.join([name])).await {
         Err(JoinError::NoneContacted(failed)) => {
             assert_eq!(failed.len(), 1, "{failed:?}");
             assert_eq!(failed[0].0, name);
             failed[0].1.clone()
         }
-        other => panic!("{name} should lead nowhere, not to {other:?}"),
+        other => panic!("{name} should not resolve, but gave {other:?}"),
     }
 }
 
@@ -109,7 +109,7 @@ async fn sf_305_hosts_of_a_service_are_looked_up_side_by_side() {
     }
     second.set("_serf._tcp.test", hosts.map(|host| Record::service(host, port)));
     let c = builder("c").dns_servers([first.addr(), second.addr()]).start().await.unwrap();
-    let report = in_time("a join by a service", c.join(["_serf._tcp.test"])).await.unwrap();
+    let report = in_time("a join through a service name", c.join(["_serf._tcp.test"])).await.unwrap();
     assert!(report.contacted >= 1, "{report:?}");
 }
 
@@ -199,7 +199,7 @@ async fn sf_305_a_node_that_was_cut_off_finds_the_cluster_where_its_name_leads_n
     let dns = DnsServer::start("127.0.0.1");
     let c = builder("c").dns_servers([dns.addr()]).seeds(["_serf._tcp.test"]).start().await.unwrap();
     // At first, the name does not even exist.
-    super::eventually("the name was asked for", async || !dns.take_asked().is_empty()).await;
+    super::eventually("the name was queried", async || !dns.take_asked().is_empty()).await;
     let a = start("a").await;
     dns.set("here.test", [Record::address("127.0.0.1")]);
     dns.set("_serf._tcp.test", [Record::service("here.test", a.local_addr().port())]);

@@ -111,7 +111,7 @@ async fn changes_on_both_sides_of_a_partition_merge() {
     let c = start("c", "127.0.0.1:0", &Disk::default()).await;
     c.join(b.local_addr()).await.unwrap();
     c.services().loaded().await.unwrap();
-    assert_eq!(shown(&c), merged, "a catalog that is loaded has them");
+    assert_eq!(shown(&c), merged, "a loaded catalog includes them");
     let mut changes = b.services().catalog().watch(Subject::service("z"));
     deregister(&c, "shared", Part::Node).await;
     in_time("the watcher wakes", changes.changed()).await.unwrap();

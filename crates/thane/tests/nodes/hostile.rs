@@ -158,7 +158,7 @@ async fn a_flood_of_packets_holds_up_nobody() {
 async fn still_well(a: &Node, b: &Node) {
     for (here, there) in [(a, b), (b, a)] {
         let before = here.counters().await.probes_answered;
-        eventually("probes are answered", async || here.counters().await.probes_answered > before).await;
+        eventually("probes get responses", async || here.counters().await.probes_answered > before).await;
         // A flooded node loses acks, and then refutes the resulting suspicion.
         wait_for_status(here, there.name(), Status::Alive).await;
     }

@@ -46,7 +46,7 @@ async fn an_error_names_each_seed_and_the_reason() {
     taken.shutdown().await;
     let node = builder("node").seeds([&seed, "not a name"]).start().await.unwrap();
     let Err(JoinError::NoneContacted(failed)) = node.joined(Duration::from_secs(2)).await else {
-        panic!("there is nobody to join")
+        panic!("there is no member to join")
     };
     let why = |given: &str| &failed.iter().find(|(seed, _)| seed == given).unwrap().1;
     assert!(why(&seed).contains("connection refused"), "{failed:?}");
@@ -54,7 +54,7 @@ async fn an_error_names_each_seed_and_the_reason() {
     // Before the first attempt.
     let node = builder("hasty").seeds([&seed]).start().await.unwrap();
     let Err(JoinError::NoneContacted(failed)) = node.joined(Duration::ZERO).await else {
-        panic!("there was no time to join anybody")
+        panic!("there was no time to join any member")
     };
     assert_eq!(failed.len(), 1, "{failed:?}");
 }

@@ -67,7 +67,11 @@ async fn three_nodes_change_their_key_and_their_files() {
 
     all_of(&nodes[0].install_key(new.clone()).await.unwrap(), 3);
     for file in &files {
-        assert_eq!(in_file(file), layout(&[old.clone(), new.clone()]), "it is written before the answer");
+        assert_eq!(
+            in_file(file),
+            layout(&[old.clone(), new.clone()]),
+            "the file is written before the response"
+        );
     }
     all_of(&nodes[1].use_key(new.clone()).await.unwrap(), 3);
     for file in &files {
@@ -106,7 +110,7 @@ async fn a_key_that_somebody_lacks_is_not_used_and_the_somebody_named() {
     assert_eq!(report.result(), Err("1/3 nodes reported failure".to_owned()));
     assert_eq!(report.messages.keys().collect::<Vec<_>>(), ["c"]);
     let list = nodes[1].list_keys().await.unwrap();
-    assert_eq!(list.primary_keys, [(old.to_base64(), 3)].into(), "nobody has changed");
+    assert_eq!(list.primary_keys, [(old.to_base64(), 3)].into(), "no member changed its key");
 }
 
 #[tokio::test]
@@ -126,7 +130,7 @@ async fn a_key_that_somebody_still_seals_with_is_not_removed_and_the_somebody_na
     assert_eq!(report.result(), Err("1/3 nodes reported failure".to_owned()), "{report:?}");
     assert_eq!(report.messages.keys().collect::<Vec<_>>(), ["c"]);
     let list = nodes[1].list_keys().await.unwrap();
-    assert_eq!(list.keys, [(old.to_base64(), 3), (new.to_base64(), 3)].into(), "nobody has forgotten it");
+    assert_eq!(list.keys, [(old.to_base64(), 3), (new.to_base64(), 3)].into(), "no member removed the key");
 
     // Once it encrypts with the new key like the other members, the old key can be removed.
     all_of(&nodes[0].use_key(new.clone()).await.unwrap(), 3);

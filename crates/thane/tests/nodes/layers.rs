@@ -61,7 +61,7 @@ impl Layer for Notes {
     }
 
     fn on_persisted(&mut self, cx: &mut LayerContext<'_>, record: u64, result: Result<(), String>) {
-        let note: String = self.being_kept.remove(&record).expect("it was to be kept");
+        let note: String = self.being_kept.remove(&record).expect("the record was submitted for persisting");
         match result {
             Ok(()) => {
                 self.take(cx, &note);
@@ -77,7 +77,7 @@ fn with_notes(name: &str) -> Builder {
 }
 
 async fn told(events: &mut Events) -> String {
-    event(events, "a layer tells something", |event| match event {
+    event(events, "a notification from the layer", |event| match event {
         Event::Told(told) if told.layer == NOTES => Some(String::from_utf8_lossy(&told.what).into_owned()),
         _ => None,
     })
@@ -99,7 +99,7 @@ async fn a_layer_keeps_then_spreads_and_whoever_comes_later_catches_up() {
     let author = with_notes("author").keep_records(keep).start().await.unwrap();
     let (reader, mut heard) = with_notes("reader").start_with_events().await.unwrap();
     join(&reader, &author).await;
-    assert_eq!(author.command_layer(NOTES, "one").await.unwrap(), "", "it is not kept yet");
+    assert_eq!(author.command_layer(NOTES, "one").await.unwrap(), "", "the record is not persisted yet");
     assert_eq!(told(&mut heard).await, "one");
     let records: Vec<(u8, Bytes)> =
         stored.lock().unwrap().iter().map(|record| (record.layer, record.bytes.clone())).collect();
@@ -107,7 +107,7 @@ async fn a_layer_keeps_then_spreads_and_whoever_comes_later_catches_up() {
 
     let late = with_notes("late").start().await.unwrap();
     join(&late, &reader).await;
-    eventually("the late one has caught up", async || {
+    eventually("the late member has caught up", async || {
         late.command_layer(NOTES, "").await.unwrap() == "one\n"
     })
     .await;

@@ -19,7 +19,7 @@ async fn a_leave_that_a_shutdown_cuts_short_has_begun() {
         () = std::future::ready(()) => {}
     }
     node.shutdown().await;
-    event(&mut events, "it has left", |event| matches!(event, Event::Left(_)).then_some(())).await;
+    event(&mut events, "the node has left", |event| matches!(event, Event::Left(_)).then_some(())).await;
     assert_eq!(leave.await, Err(LeaveError::Stopped));
 }
 
@@ -78,7 +78,7 @@ async fn a_wildcard_node_talks_to_ipv4_members() {
     wait_for_status(&a, "b", Status::Alive).await;
     // Probes use UDP in both directions.
     for node in [&a, &b] {
-        eventually("a probe is answered", async || node.counters().await.probes_answered > 0).await;
+        eventually("a probe gets a response", async || node.counters().await.probes_answered > 0).await;
     }
     assert_eq!(a.io_counters().await.send_errors, 0);
 }

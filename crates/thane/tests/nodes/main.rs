@@ -1,5 +1,5 @@
 //! Complete nodes on loopback, with real sockets, short intervals, and conditions awaited under a deadline.
-#![allow(clippy::unwrap_used, reason = "in a test it is the check")]
+#![allow(clippy::unwrap_used, reason = "a panic is how a test fails")]
 
 mod clusters;
 mod delegate;
@@ -59,7 +59,7 @@ async fn start(name: &str) -> Node {
     builder(name).start().await.unwrap()
 }
 
-/// Nodes of these names in one cluster, each knowing all the others.
+/// Starts a cluster of nodes with these names, and waits until they all know each other.
 async fn cluster<const N: usize>(names: [&str; N]) -> [Node; N] {
     let mut nodes = Vec::new();
     for name in names {

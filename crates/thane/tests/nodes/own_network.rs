@@ -24,7 +24,7 @@ pub(crate) fn entered(module: &str, test: &str) -> bool {
     };
     let works = |way: &&&[&str]| unshare(way, &["true"]).is_ok_and(|made| made.status.success());
     let Some(way) = WAYS.iter().find(works) else {
-        eprintln!("this machine makes no namespaces; nothing was tested");
+        eprintln!("skipped: this machine cannot create namespaces");
         return false;
     };
     // The first segment is the crate, which test names omit.
@@ -32,7 +32,7 @@ pub(crate) fn entered(module: &str, test: &str) -> bool {
     let program = std::env::current_exe().unwrap();
     let ran = unshare(way, &[program.to_str().unwrap(), "--exact", &name, "--nocapture"]).unwrap();
     let said = [ran.stdout, ran.stderr].map(|text| String::from_utf8_lossy(&text).into_owned()).concat();
-    assert!(ran.status.success() && said.contains("1 passed"), "{name} in a network of its own:\n{said}");
+    assert!(ran.status.success() && said.contains("1 passed"), "{name} in its private network:\n{said}");
     false
 }
 

@@ -102,7 +102,7 @@ async fn without_all_answers_or_when_asked_to_it_ends_at_the_deadline() {
     let begun = Instant::now();
     let replies = a.query(Query::new("q").timeout(timeout).until_deadline()).await.unwrap();
     assert_eq!(all(replies).await.1, set(["a"]));
-    assert!(begun.elapsed() >= timeout, "although all had answered");
+    assert!(begun.elapsed() >= timeout, "the query must run until its deadline");
 }
 
 #[tokio::test]
@@ -163,7 +163,7 @@ async fn who_no_longer_listens_makes_room_for_others() {
     let full = a.query(long("q")).await.unwrap_err();
     assert_eq!(full, QueryError::Refused(CommandError::TooManyQueries { limit: 1024 }));
     replies.clear();
-    super::eventually("there is room again", async || a.query(long("q")).await.is_ok()).await;
+    super::eventually("capacity is available again", async || a.query(long("q")).await.is_ok()).await;
 }
 
 #[tokio::test]

@@ -22,7 +22,7 @@ async fn a_host_is_found_past_a_dead_server_and_failing_domains() {
     let (a, c) = (start("a").await, start("c").await);
     let seed = format!("seed:{}", a.local_addr().port());
     // The first attempt may time out; the second reuses the result that the system has found by then.
-    let joined = in_time("a join by a short name", async {
+    let joined = in_time("a join through a short name", async {
         match c.join([&seed]).await {
             Ok(report) => report.contacted,
             Err(_too_late) => c.join([&seed]).await.unwrap().contacted,
@@ -46,7 +46,7 @@ async fn a_service_is_found_past_a_dead_server_and_failing_domains() {
     set_resolv_conf(
         "nameserver 127.0.0.53\nnameserver 127.0.0.54\nsearch one.test two.test three.test\noptions timeout:2\n",
     );
-    assert_eq!(in_time("a join by a short service", c.join(["_serf"])).await.unwrap().contacted, 1);
+    assert_eq!(in_time("a join through a short service name", c.join(["_serf"])).await.unwrap().contacted, 1);
     wait_for_status(&c, "a", Status::Alive).await;
     // The dead server was waited for once.
     assert!(dead.take_asked().iter().filter(|asked| asked.contains("three.test")).count() == 0);
@@ -70,7 +70,7 @@ fn a_silent_server_holds_up_no_blocking_task_and_one_who_is_found_no_join() {
                 tokio::time::timeout(Duration::from_secs(60), thane::look_up(name, 1)).await
             })
         });
-        super::eventually("the server was asked", async || !dead.take_asked().is_empty()).await;
+        super::eventually("the server was queried", async || !dead.take_asked().is_empty()).await;
         let written = tokio::task::spawn_blocking(|| "written");
         assert_eq!(tokio::time::timeout(Duration::from_secs(5), written).await.unwrap().unwrap(), "written");
         let report =

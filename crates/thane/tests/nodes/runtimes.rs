@@ -43,7 +43,7 @@ fn without_a_runtime_that_can_run_it_no_node_starts() {
     let bare = Builder::new_current_thread().build().unwrap();
     let error = bare.block_on(builder("a").start()).unwrap_err();
     assert!(error.to_string().contains("enable_all()"), "{error}");
-    // Time, but no sockets.
+    // This runtime has timers, but no I/O driver.
     let timed = Builder::new_current_thread().enable_time().build().unwrap();
     let error = timed.block_on(builder("a").start()).unwrap_err();
     assert!(error.to_string().contains("enable_all()"), "{error}");

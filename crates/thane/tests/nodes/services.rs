@@ -42,8 +42,8 @@ async fn a_service_is_found_everywhere_until_its_member_is_gone() {
     }
     let mut watch = a.services().catalog().watch(Subject::service("Web"));
     c.services().register(web("late", 2), &[]).await.unwrap();
-    assert_eq!(found(&c.services()).len(), 2, "it is in the own catalog at once");
-    in_time("who waits is woken", watch.changed()).await.unwrap();
+    assert_eq!(found(&c.services()).len(), 2, "the local catalog has the service immediately");
+    in_time("the watcher is woken", watch.changed()).await.unwrap();
     for node in [a, b, c] {
         has(node, &[("b", 1, passing), ("c", 2, passing)]).await;
     }

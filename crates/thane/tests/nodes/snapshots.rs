@@ -34,7 +34,7 @@ async fn a_node_that_was_killed_finds_its_cluster_and_hears_nothing_twice() {
     assert_eq!(event(&mut events, "the event", user_event).await, "seen");
     let path = directory.path("b");
     // The timer flushes it, without any further event.
-    eventually("the snapshot has it", async || {
+    eventually("the snapshot is flushed", async || {
         fs::read_to_string(&path).is_ok_and(|text| text.contains("event-clock: 1\n"))
     })
     .await;
@@ -49,7 +49,7 @@ async fn a_node_that_was_killed_finds_its_cluster_and_hears_nothing_twice() {
     wait_for_status(&b, "a", Status::Alive).await;
     wait_for_status(&a, "b", Status::Alive).await;
     assert_eq!(event(&mut events, "an event", user_event).await, "missed");
-    assert!(b.local_member().await.incarnation >= 2, "above its last life");
+    assert!(b.local_member().await.incarnation >= 2, "the incarnation is higher than in the previous run");
     // This holds even if it requests a replay of all old events.
     b.join_with([a.local_addr().to_string()], Replay::Old).await.unwrap();
     a.user_event("next", "", Coalesce::No).await.unwrap();

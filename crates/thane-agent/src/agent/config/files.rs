@@ -17,9 +17,9 @@ use crate::hostport::error_text;
 /// The reason why a file cannot be used.
 #[derive(Debug)]
 pub(in crate::agent) enum Rejected {
-    /// Its definitions have these problems.
+    /// The file's service or check definitions have these problems.
     Definitions { file: String, problems: Vec<Problem> },
-    /// It cannot be read or parsed, or its settings are invalid. The message includes the name of the file.
+    /// The file cannot be read or parsed, or its settings are invalid. The message includes the file name.
     Other(String),
 }
 
@@ -48,7 +48,7 @@ impl fmt::Display for Rejected {
     }
 }
 
-/// The settings and the definitions in a file. One of the two is empty.
+/// The contents of a file: either settings or definitions, never both.
 type Contents = (Layer, Specs);
 
 /// Reads files and the files in directories, in the given order. Returns their settings, and the services and checks that they define.
@@ -88,7 +88,7 @@ fn read_path(given: &str) -> Vec<Result<Contents, Rejected>> {
     }
 }
 
-/// Returns the expanded path for messages, and the files that it stands for.
+/// Returns the expanded path, for use in messages, and the files to read from it.
 fn list(given: &str) -> Result<(String, Vec<PathBuf>), String> {
     let path = home::expand(given)?;
     let shown = path.display().to_string();
@@ -111,7 +111,7 @@ fn read_file(path: &Path) -> Result<Contents, Rejected> {
 /// Decodes a file that contains either settings or definitions. The format is JSON unless the extension says otherwise.
 ///
 /// # Errors
-/// The first error with its position, or all of a definition file, as it is to be shown.
+/// The first error with its position, formatted for display. For a definition file, all errors are reported.
 pub(in crate::agent) fn understand(shown: &str, file: &[u8]) -> Result<Contents, Rejected> {
     let text = &*text::decode(file).map_err(|reason| format!("Error decoding '{shown}': {reason}"))?;
     let format = Format::of(Path::new(shown)).unwrap_or(Format::Json);

@@ -87,7 +87,7 @@ pub(super) struct Key {
     pub(super) name: &'static str,
     pub(super) kind: Kind,
     pub(super) flag: Option<Flag>,
-    /// The key's names in earlier Serf releases and in Consul, whose files look much the same.
+    /// Aliases for the key: its names in earlier Serf releases, and in Consul's similar configuration files.
     pub(super) also: &'static [&'static str],
     /// The default as a user would write it, or empty if there is none.
     pub(super) default: &'static str,
@@ -483,6 +483,10 @@ mod tests {
                 "default of {name}"
             );
         }
-        assert_eq!(rows.len(), KEYS.len(), "docs/reference/configuration.md has a row for no key");
+        assert_eq!(
+            rows.len(),
+            KEYS.len(),
+            "docs/reference/configuration.md has a row for a key that does not exist"
+        );
     }
 }

@@ -171,7 +171,7 @@ impl Layer {
 
     fn get(&self, name: &str, kinds: &[Kind]) -> Option<&Setting> {
         let key = key(name);
-        assert!(kinds.contains(&key.kind), "key {name} is of another kind than asked for: {:?}", key.kind);
+        assert!(kinds.contains(&key.kind), "key {name} does not have the requested kind: {:?}", key.kind);
         self.settings.get(key.name)
     }
 }
@@ -192,7 +192,7 @@ mod tests {
         Setting::Map(list.iter().map(|(name, value)| ((*name).to_owned(), (*value).to_owned())).collect())
     }
 
-    /// The merge rules (section 3.4), each with an earlier value, a later one, and the result.
+    /// Checks each merge rule with an earlier value, a later value, and the expected result.
     #[test]
     fn each_kind_merges_by_its_rule() {
         let (text, int) = (|text: &str| Setting::Text(text.to_owned()), Setting::Int);

@@ -48,7 +48,7 @@ fn flags_override_files_and_files_override_what_came_before() {
     assert_eq!(config.text("node_name"), Some("b"));
     assert_eq!(config.map("tags"), [("k".into(), "flag".into()), ("only".into(), "a".into())].into());
     assert_eq!(config.list("start_join"), ["1", "2", "3"]);
-    assert!(config.bool("replay_on_join"), "what is on stays on");
+    assert!(config.bool("replay_on_join"), "a later source cannot turn a boolean off");
     assert_eq!((config.text("profile"), config.int("protocol")), (Some("wan"), 0));
 }
 
@@ -236,7 +236,10 @@ fn whoever_asks_for_encryption_gets_it_or_is_refused() {
         refused,
         "Error: -tag encrypt_key=... sets a tag, which is visible to all members; write -encrypt"
     );
-    assert!(layered::<&str>(&[], &[], &["-tag=encrypt=yes"]).is_ok(), "this one is meant");
+    assert!(
+        layered::<&str>(&[], &[], &["-tag=encrypt=yes"]).is_ok(),
+        "an ordinary value is accepted as a tag"
+    );
 }
 
 #[test]

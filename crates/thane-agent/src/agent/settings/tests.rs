@@ -106,12 +106,11 @@ fn small_durations_are_raised_with_a_warning() {
             "Warning: 'RejoinAfterLeave' enabled without snapshot file",
         ]
     );
-    assert_eq!(found.tags["role"], "web", "the role wins");
+    assert_eq!(found.tags["role"], "web", "the role flag takes precedence");
     assert!(settings(&["-rejoin", "-snapshot=x"]).warnings.is_empty());
 }
 
-/// Serf advertises its default port regardless of the bind port (7, no. 26). We do the same, because port mappings rely
-/// on it, but print a warning.
+/// Serf advertises its default port regardless of the bind port. We do the same, because port mappings rely on it, but print a warning.
 #[tokio::test]
 async fn an_advertised_address_without_a_port_gets_serfs_and_a_warning() {
     let place = settings(&["-bind=127.0.0.1:7950", "-advertise=10.1.2.3"]).place().await.unwrap();
@@ -195,8 +194,12 @@ fn what_only_files_can_say_arrives() {
     assert!(!config.name_conflict_resolution && !config.coordinates && !config.near_first && !config.topics);
     assert_eq!(config.detector, Detector::eager());
     settings(&["-detector=serf"]).tuning.apply(&mut config);
-    assert!(config.topics, "unless told otherwise");
-    assert_eq!(config.dead_node_reclaim_time, Duration::from_millis(1), "a name is free at once by default");
+    assert!(config.topics, "topics are enabled by default");
+    assert_eq!(
+        config.dead_node_reclaim_time,
+        Duration::from_millis(1),
+        "by default, a name can be reused immediately"
+    );
     assert_eq!(config.detector, Detector::lifeguard());
 }
 

@@ -1,4 +1,4 @@
-//! Restoring a backup: verifies the file, checks that the cluster can take every section, and only then changes anything.
+//! Restoring a backup. Nothing changes until the file has been verified and the cluster is known to accept every section.
 
 use std::time::Duration;
 
@@ -47,7 +47,7 @@ impl Upload {
     }
 }
 
-/// A restore in progress. It continues if this is dropped, so a client that disconnects cannot leave it half done.
+/// A restore in progress. It continues even if this handle is dropped, so a client that disconnects cannot leave it half done.
 #[derive(Debug)]
 pub(crate) struct Restore {
     activity: watch::Receiver<String>,
@@ -120,7 +120,7 @@ impl Caller {
         Ok(Restore { activity, task })
     }
 
-    /// An empty section is skipped if the cluster does not have its feature. Any other section is then an error.
+    /// If the cluster does not have a section's feature, the section is skipped if it is empty, and is an error otherwise.
     async fn plan(&mut self, backup: Backup) -> Result<Plan, Error> {
         let mut plan = Plan::default();
         if let Some(keys) = backup.store {
@@ -226,7 +226,7 @@ fn select(backup: &mut Backup, only: &[String]) -> Result<(), Error> {
 }
 
 impl Plan {
-    /// The consistent keys go first: the voters may still refuse them, and then nothing has changed.
+    /// Restores the consistent keys first, so that nothing has changed if the voters reject them.
     async fn execute(mut self, show: &(dyn Fn(String) + Sync)) -> Result<RestoreReport, Error> {
         let mut report = RestoreReport::default();
         if let Some((kv, keys)) = self.consistent.take() {
@@ -243,7 +243,7 @@ impl Plan {
         Ok(report)
     }
 
-    /// Restores the sections that cannot change in one step.
+    /// Restores the sections that cannot be replaced atomically.
     async fn execute_gradual_sections(
         self,
         report: &mut RestoreReport,

@@ -22,14 +22,14 @@ const PART_BYTES: usize = 1 << 20;
 /// A backup that has been taken, and is being sent to a client.
 #[derive(Debug)]
 pub(crate) struct Download {
-    /// The revision of the consistent keys, or 0 without them.
+    /// The revision of the consistent keys, or 0 if the backup has none.
     pub(crate) revision: u64,
     file: Box<BackupFile>,
     _slot: OwnedSemaphorePermit,
 }
 
 impl Caller {
-    /// Takes a backup of everything that the cluster replicates. If any of it cannot be read, this fails instead of leaving it out.
+    /// Takes a backup of everything that the cluster replicates. Fails if any part cannot be read, rather than omitting that part.
     pub(crate) async fn save_backup(&mut self, consistency: Consistency) -> Result<Download, Error> {
         self.authorize_steps(&Need::backup(Level::Read))?.take_backup(consistency).await
     }

@@ -15,12 +15,12 @@ use tokio::time::timeout;
 use super::now;
 use crate::backup::{RESTORE_MARKER, StoreKey};
 
-/// How long the deletion of the marker may take to arrive from the agent that ran the restore.
+/// Maximum time to wait for the marker's deletion to replicate from the agent that ran the restore.
 const MARKER_TIMEOUT: Duration = Duration::from_secs(2);
 /// Maximum number of edits in one write, and their approximate maximum size.
 const BATCH_EDITS_MAX: usize = 1000;
 const BATCH_BYTES: usize = 1 << 20;
-/// How many keys are compared before other clients get a turn.
+/// The number of keys to compare before yielding to other clients.
 const KEYS_PER_TURN: usize = 1024;
 
 /// Waits briefly for the marker to disappear, so that a backup right after a restore succeeds on every agent.
@@ -51,8 +51,8 @@ pub(super) async fn mark_complete(kv: &Kv) -> Result<(), Error> {
     Ok(kv.delete(RESTORE_MARKER).await?)
 }
 
-/// Makes the keys under `prefix` equal to `keys`, and returns how many of them have not expired. Keys that already match are not
-/// written, so their watchers and handlers stay quiet.
+/// Makes the keys under `prefix` equal to `keys`, and returns the number of unexpired keys. Keys that already match are
+/// not written, so they trigger no watchers or handlers.
 pub(super) async fn restore(
     kv: &Kv,
     prefix: &str,
@@ -63,7 +63,7 @@ pub(super) async fn restore(
     let keys: Vec<&StoreKey> = keys.iter().filter(|key| key.expires.is_none_or(|at| at > started)).collect();
     let wanted: BTreeSet<&str> = keys.iter().map(|key| &*key.key).chain([RESTORE_MARKER]).collect();
     let mut batch = Batch { kv, edits: Vec::new(), bytes: 0 };
-    // Deleting first makes room in a store that is nearly full.
+    // Delete first, to free up space in a store that is nearly full.
     for (index, entry) in kv.list(prefix).enumerate() {
         if !wanted.contains(&*entry.key) {
             let delete =
@@ -89,7 +89,7 @@ pub(super) async fn restore(
     Ok(keys.len() as u64)
 }
 
-/// The edits that give a key its saved value, whatever type it has now.
+/// Returns the edits that restore a key's saved value, regardless of its current type.
 fn edits(StoreKey { key, value, expires }: &StoreKey, now: u64) -> Vec<Edit> {
     let mut actions = vec![Action::Delete];
     match value {

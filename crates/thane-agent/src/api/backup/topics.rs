@@ -1,7 +1,7 @@
 //! The topics' section of a backup.
 //!
-//! A message is numbered and signed by its publisher, so only that process could put it back unchanged. A restore therefore publishes the
-//! payloads again, in their order. Subscribers cannot unsee a message, so it never removes or repeats one.
+//! A message is numbered and signed by its publisher, so only that process could restore it unchanged. A restore therefore republishes
+//! the payloads in their original order. Deliveries cannot be undone, so a restore never removes or repeats a message.
 
 use bytes::Bytes;
 use thane::topics::{Delivery, Order, Settings, Summary, Topic};
@@ -54,7 +54,7 @@ fn settings(topic: &TopicHistory) -> Result<Settings, Error> {
         .map_err(|reason| unsupported(&format!("the topic {:?}", topic.name), &reason))
 }
 
-/// Fails if this cluster cannot have one of the topics.
+/// Fails if this cluster does not support one of the topics.
 pub(super) async fn check(node: &Node, topics: &[TopicHistory]) -> Result<(), Error> {
     for topic in topics {
         if settings(topic)?.order == Order::Total && !topic.messages.is_empty() && !has_voters(node).await? {
@@ -98,13 +98,13 @@ pub(super) async fn restore(
     Ok(())
 }
 
-/// The saved messages to append to a topic that already exists, or `None` if it has moved on since the backup.
+/// Returns the saved messages to append to an existing topic, or `None` if the topic has changed since the backup.
 fn missing_messages<'a>(
     saved: &'a [Message],
     present: &[Message],
     expired_before: u64,
 ) -> Option<&'a [Message]> {
-    // The topic may be empty because these very messages were delivered and have expired.
+    // The topic may be empty because the saved messages were already delivered and have since expired.
     if present.is_empty() && !saved.is_empty() && saved.iter().all(|message| message.time < expired_before) {
         return None;
     }

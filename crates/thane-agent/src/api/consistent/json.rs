@@ -55,7 +55,7 @@ impl Holder {
 #[serde(default, deny_unknown_fields)]
 pub(crate) struct ConsistentEditDocument {
     key: String,
-    /// As in [`ConsistentEdit`].
+    /// The action, with the same values as in [`ConsistentEdit`].
     action: String,
     value: String,
     /// A value that is not UTF-8.
@@ -69,7 +69,7 @@ pub(crate) struct ConsistentEditDocument {
 impl ConsistentEditDocument {
     pub(crate) fn edit(self) -> Result<ConsistentEdit, Error> {
         let Self { key, action, value, base64, session, cas } = self;
-        // The voters would ignore the extra field, while the client believed that it guarded the write.
+        // The voters would ignore the extra field, and the client would wrongly assume that the write was conditional.
         let uses_session = matches!(action.as_str(), "acquire" | "release");
         if uses_session && cas.is_some() {
             return Err(Error::invalid(format!("the action {action:?} does not take \"cas\"")));

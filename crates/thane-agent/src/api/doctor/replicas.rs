@@ -11,7 +11,7 @@ use crate::api::Agent;
 use crate::backup::RESTORE_MARKER;
 use crate::replicas::{CONSISTENT, Replicas};
 
-/// The limits are part of the diagnosis, because `thane doctor` may be of a different release than the agent.
+/// The diagnosis includes the limits, because `thane doctor` and the agent may run different releases.
 pub(super) async fn sections(agent: &Agent, survey: Survey) -> Stats {
     let replicas = Replicas::read(&agent.node).await;
     let mut sections = Stats::new();
@@ -31,7 +31,7 @@ pub(super) async fn sections(agent: &Agent, survey: Survey) -> Stats {
     if agent.node.kv().get(RESTORE_MARKER).is_some() {
         add("store", "restore", &"incomplete");
     }
-    // Of the catalog, only the external services have a limit for the whole cluster.
+    // External services are the only part of the catalog with a cluster-wide limit.
     if let Ok(system) = agent.node.system().status().await {
         add("catalog", "keys", &system.keys);
         add("catalog", "keys_max", &SYSTEM_KEYS_MAX);

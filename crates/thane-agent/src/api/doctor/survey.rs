@@ -24,7 +24,7 @@ const SERVICE: u8 = 31;
 const MEMBERS_MAX: usize = 32;
 /// Maximum time that a paused member can delay a diagnosis.
 const TIMEOUT: Duration = Duration::from_secs(2);
-/// Maximum age of the survey on which the web UI bases its findings.
+/// Maximum age of the survey that the web UI uses for its findings.
 const AGE_MAX: Duration = Duration::from_secs(30);
 
 /// One agent's response. Unknown fields are ignored, so that later releases can add more.

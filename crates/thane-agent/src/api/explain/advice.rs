@@ -49,7 +49,7 @@ fn unreachable(member: &Member, evidence: &[Evidence], own: &str) -> Vec<String>
             by.join(", ")
         )];
     }
-    // Only what happened since it was last alive counts.
+    // Consider only events since the member was last alive.
     let recent = evidence.iter().rev().take_while(|piece| piece.state != State::Alive);
     if recent.clone().any(|piece| matches!(piece.cause, Cause::Refused { .. })) {
         return vec![refused(&addr)];

@@ -115,7 +115,7 @@ mod tests {
         assert_eq!(listed.members[0].tags()["role"], "web");
         assert_ne!(listed.body(), first);
         list.tidy();
-        assert!(list.lock().list.is_some(), "somebody has asked since the start");
+        assert!(list.lock().list.is_some(), "the list was requested since the last cleanup");
         list.tidy();
         assert!(list.lock().list.is_none());
     }

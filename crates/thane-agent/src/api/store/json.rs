@@ -228,7 +228,7 @@ impl KeyDocument {
 #[serde(default, deny_unknown_fields)]
 pub(crate) struct EditDocument {
     key: String,
-    /// As in [`KeyEdit`].
+    /// The action, with the same values as in [`KeyEdit`].
     action: String,
     /// The element of a set, or the name of a field.
     name: String,

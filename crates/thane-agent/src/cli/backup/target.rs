@@ -18,7 +18,7 @@ impl Target {
         if fs::metadata(path).is_ok_and(|found| !found.is_file()) {
             return Err(io::Error::other("it is not a regular file; use - to write to standard output"));
         }
-        // A symbolic link keeps pointing to the backup.
+        // If the path is a symbolic link, write to its target so that the link is preserved.
         let path = fs::canonicalize(path).unwrap_or_else(|_new| path.to_owned());
         let mut temporary = path.clone().into_os_string();
         temporary.push(format!(
@@ -46,7 +46,7 @@ impl Target {
     pub(super) fn commit(self) -> io::Result<()> {
         fs::rename(&self.temporary, &self.path)?;
         let directory = self.path.parent().filter(|parent| !parent.as_os_str().is_empty());
-        // Not every file system can sync a directory, and the file itself is complete.
+        // Ignore errors: not every file system can sync a directory, and the file itself is complete.
         _ = File::open(directory.unwrap_or(Path::new("."))).and_then(|directory| directory.sync_all());
         Ok(())
     }

@@ -50,7 +50,7 @@ pub(super) fn write_all(client: &mut Client, edits: Vec<KeyEdit>) -> Result<(), 
     client.call(&WriteConsistentKeys { edits: edits.into_iter().map(edit).collect() }).map(drop)
 }
 
-/// The edit for a line of an export.
+/// Converts a line of an export to an edit.
 pub(super) fn imported(document: KeyDocument) -> Result<KeyEdit, thane::Error> {
     let (key, value) = document.plain()?;
     Ok(KeyEdit { value, ..KeyEdit::new(key, EditAction::Put) })

@@ -65,7 +65,8 @@ pub(super) fn run(parsed: &Parsed, output: &mut Output) -> Result<(), Failure> {
         }
     }
     import.write()?;
-    Ok(output.line(&format!("{} keys are written.", import.count))?)
+    let noun = if import.count == 1 { "key" } else { "keys" };
+    Ok(output.line(&format!("Imported {} {noun}.", import.count))?)
 }
 
 fn unreadable(line: u64, error: &io::Error) -> String {
@@ -118,15 +119,18 @@ impl Unit {
     /// Describes the entries that were written before the failed line.
     fn before(self, number: u64) -> String {
         match number {
-            1 => "Nothing is written.".to_owned(),
-            2 => format!("{} 1 is written.", self.one),
-            _ => format!("{} 1 to {} are written.", self.many, number - 1),
+            1 => "Nothing was imported.".to_owned(),
+            2 => format!("{} 1 was imported.", self.one),
+            _ => format!("{} 1 to {} were imported.", self.many, number - 1),
         }
     }
 
     fn refused(self, number: u64, error: &RpcError) -> Failure {
         let state = if error.is_in_doubt() {
-            format!("{} {number} and later ones may have been written; import the file again.", self.one)
+            format!(
+                "{} {number} and everything after it may have been imported; import the file again.",
+                self.one
+            )
         } else {
             self.before(number)
         };
@@ -217,7 +221,7 @@ impl Import {
     }
 
     fn send(&mut self, batch: &[Waiting]) -> Result<(), RpcError> {
-        // Earlier releases do not know this command, so it is used only where it is needed.
+        // Earlier releases do not support this command, so use it only when necessary.
         if self.is_consistent && batch.iter().any(|waiting| waiting.flags > 0) {
             let key = |Waiting { edit, flags, .. }: &Waiting| ImportedKey {
                 key: edit.key.clone(),

@@ -74,7 +74,7 @@ pub(super) struct Claim {
     step_at: Option<Instant>,
     /// Whether a session was ever opened.
     has_begun: bool,
-    /// Whether the job has started. From then on, a lock that is lost stays lost.
+    /// Whether the job has started. After that, a lost lock is never reacquired.
     is_holding: bool,
     is_revoked: bool,
     problem: Option<RpcError>,
@@ -123,7 +123,8 @@ impl Claim {
         self.give_up_at
     }
 
-    /// When the lock counts as lost unless a renewal succeeds. The last third of the lease is for the job to stop.
+    /// The time at which the lock is considered lost unless a renewal succeeds. This leaves the last third of the lease
+    /// for stopping the job.
     pub(super) fn lost_at(&self) -> Option<Instant> {
         self.session.as_ref().map(|session| session.renewed + self.lease / RENEWALS * (RENEWALS - 1))
     }
@@ -235,7 +236,7 @@ impl Claim {
         if is_waiting { self.lease.saturating_sub(part.max(RENEWAL_MARGIN)).max(part) } else { part }
     }
 
-    /// Handles the end of the session: a waiter starts over with a new session, and a holder has lost its lock.
+    /// Handles the end of the session. A waiter starts over with a new session, and a holder has lost its lock.
     fn session_ended(&mut self, now: Instant) {
         if self.is_holding {
             self.is_revoked = true;

@@ -1,4 +1,4 @@
-//! The command of `thane lock`, with every process that it starts.
+//! The command that `thane lock` runs, and all its descendant processes.
 //!
 //! On Linux this process adopts orphaned descendants, so the job has ended exactly when none of them is a child of this process.
 
@@ -18,7 +18,7 @@ use super::{earliest, report};
 
 /// The time between SIGTERM and SIGKILL for processes that outlive an interrupted command. The lock is held meanwhile.
 const LEFTOVER_GRACE: Duration = Duration::from_secs(10);
-/// How long background processes may outlive the command before a message explains the delay.
+/// How long background processes may outlive the command before we print a message that explains the delay.
 const NOTICE_AFTER: Duration = Duration::from_secs(1);
 /// How often SIGKILL is repeated, for processes that were forked at the last moment.
 const KILL_INTERVAL: Duration = Duration::from_millis(50);
@@ -76,7 +76,7 @@ impl Job {
             let tree = ProcessTree::read();
             unrelated.extend(tree.with_descendants(tree.children(getpid().as_raw_pid())));
         }
-        // The watchdog comes first, so that the job never runs without it.
+        // Start the watchdog first, so that the job never runs without it.
         let mut watchdog = Watchdog::start(lock, fence, kill_grace, &unrelated);
         if let Some(watchdog) = &mut watchdog {
             watchdog.allow(limit, None);

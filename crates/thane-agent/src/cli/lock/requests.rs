@@ -22,7 +22,7 @@ pub(super) struct Requests {
 struct Shared {
     parsed: Parsed,
     name: String,
-    /// The description of this process that is stored with the lock.
+    /// Describes this process. The description is stored with the lock.
     holder: String,
     idle: Mutex<Vec<Client>>,
     events: Sender<Event>,

@@ -48,7 +48,7 @@ pub(super) fn listen(events: Sender<Event>) -> io::Result<()> {
     Ok(())
 }
 
-/// Terminates the process with the signal's default action, so that a calling shell stops its script too.
+/// Terminates the process with the signal's default action, so that a calling shell script is interrupted too.
 pub(super) fn die_of(signal: Signal) -> ! {
     _ = emulate_default_handler(signal.as_raw());
     process::exit(128 + signal.as_raw());

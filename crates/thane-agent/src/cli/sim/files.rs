@@ -36,7 +36,7 @@ pub(super) fn table(path: &str) -> Result<String, String> {
     let size = home::expand(path).ok().and_then(|path| std::fs::metadata(path).ok()).map_or(0, |it| it.len());
     if let Some(room) = room::of_this_process().filter(|room| room.bytes / TABLE_COPIES < size) {
         return Err(format!(
-            "it is {}, and {} leaves too little memory to read it",
+            "the file size is {}, and {} leaves too little memory to read it",
             room::told(size),
             room.limit
         ));

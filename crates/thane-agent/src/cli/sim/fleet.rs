@@ -121,7 +121,10 @@ pub(super) fn run(parsed: &Parsed, output: &mut Output) -> Result<(), Failure> {
     if end > 0 {
         progress.note("crashing members");
         fleet.crash_share(end as f64 / 100.0, Crash::Process);
-        say(format!("loss    {end} % crash; an event sent at the same time {}", event(&mut fleet)?))?;
+        say(format!(
+            "loss    {end} % of the members crash; an event sent at the same time {}",
+            event(&mut fleet)?
+        ))?;
     }
     Ok(say("All guarantees hold.".to_owned())?)
 }

@@ -100,7 +100,7 @@ impl Selection {
             }
         };
         let member = Some(parsed.string("member")).filter(|name| !name.is_empty()).map(str::to_owned);
-        // A moment before the start of the recording sets no lower bound.
+        // A time before the start of the recording imposes no lower bound.
         let from = moment("from")?.flatten();
         let filter = Filter { member, from, to: last("to")?, all: parsed.bool("all") };
         Ok(Self { filter, until: last("until")? })
@@ -282,7 +282,7 @@ fn play(
     }
 }
 
-/// Shows a step's happenings, and then its lines.
+/// Shows a step's events for the web UI, and then its timeline lines.
 fn show_all(
     at: Time,
     happened: impl Iterator<Item = Happening>,
@@ -414,7 +414,7 @@ fn explanation(
     let at = telling.reached.at;
     let view = telling.view().ok_or_else(|| Failure::told("Nothing was replayed."))?;
     let explained = played::explain(view, agent, Clock::at(at, clocks.unix_ns(at)), name);
-    explained.map_err(|problem| Failure::told(format!("At that time {problem}")))
+    explained.map_err(|problem| Failure::told(format!("At that point in the recording, {problem}")))
 }
 
 /// Formats the member list at the time reached.

@@ -76,7 +76,7 @@ fn at_once(failure: &thane_sim::Failure) -> String {
     )
 }
 
-/// Runs one seed, and shows everything that was drawn from it.
+/// Runs one seed, and prints the plan that was generated from it.
 fn one(seed: u64, output: &mut Output) -> Result<(), Failure> {
     let scenario = Scenario::draw(seed);
     output.line(&scenario.to_string())?;

@@ -1,4 +1,4 @@
-//! The functions by which templates read members, services and keys.
+//! The template functions that read members, services and keys.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::fs;
@@ -18,13 +18,13 @@ use crate::events::event::ip_of;
 use crate::events::kv::shown;
 use crate::goflags::Parsed;
 
-/// An environment whose functions query the agent. They fail while the agent is loading, so a partial copy is never rendered.
+/// A template environment whose functions query the agent. They fail while the agent is loading, so incomplete data is never rendered.
 pub(super) struct Data {
     environment: Environment<'static>,
     shared: Shared,
 }
 
-/// The result of a template.
+/// A rendered template.
 #[derive(Debug)]
 pub(super) struct Rendered {
     pub(super) text: String,
@@ -47,12 +47,12 @@ impl Shared {
     }
 }
 
-/// Turns a failed request into an error of the template.
+/// Converts a failed request to a template error.
 fn answered<T>(answer: Result<T, RpcError>) -> Result<T, Error> {
     answer.map_err(|reason| Error::new(ErrorKind::InvalidOperation, reason.to_string()))
 }
 
-/// Returns whether the agent has the requested data, but cannot serve it yet.
+/// Whether the error means that the agent supports the request, but cannot serve it yet.
 pub(super) fn is_unavailable(error: &RpcError) -> bool {
     matches!(error, RpcError::Agent(error) if error.kind() == thane::ErrorKind::Unavailable)
 }
@@ -62,7 +62,7 @@ pub(super) fn is_unavailable(error: &RpcError) -> bool {
 struct MemberData {
     name: String,
     address: String,
-    /// The address as it is written before a port.
+    /// The address in a form that a port can be appended to.
     host: String,
     port: u16,
     status: String,
@@ -78,7 +78,7 @@ struct ServiceData {
     address: String,
     /// The address if it is an IP address, and empty for a hostname.
     ip: String,
-    /// The address as it is written before a port.
+    /// The address in a form that a port can be appended to.
     host: String,
     port: i64,
     /// `host:port`.
@@ -91,7 +91,7 @@ struct ServiceData {
 impl TryFrom<ServiceEntry> for ServiceData {
     type Error = String;
 
-    /// Agents of earlier releases accept any text as an address, which could add directives to the rendered file.
+    /// Agents from earlier releases accept any string as an address, which could inject directives into the rendered file.
     fn try_from(entry: ServiceEntry) -> Result<Self, String> {
         let ServiceEntry { name, id, node, address, port, health, tags, meta } = entry;
         validate_address(&address)
@@ -104,7 +104,7 @@ impl TryFrom<ServiceEntry> for ServiceData {
     }
 }
 
-/// Puts an IPv6 address in brackets, and returns any other address as it is.
+/// Puts an IPv6 address in brackets, and returns any other address unchanged.
 fn host(address: &str) -> String {
     let (ip, _zone) = address.split_once('%').unwrap_or((address, ""));
     if ip.parse::<std::net::Ipv6Addr>().is_ok() { format!("[{address}]") } else { address.to_owned() }
@@ -145,8 +145,8 @@ impl Data {
     }
 }
 
-/// Waits while the agent is still joining its cluster. The member list does not report its freshness, but it is complete by
-/// the time that the catalog or the store has loaded.
+/// Waits while the agent is still joining its cluster. The member list does not report its freshness, but it is
+/// complete once the catalog or the store has loaded.
 fn wait_for_cluster(client: &mut Client) -> Result<(), RpcError> {
     // A Serf agent would close the connection on these commands.
     if !client.is_thane() {

@@ -1,11 +1,11 @@
-//! The template language: `minijinja`, with the filters of Jinja that it does not have.
+//! The template language: `minijinja`, plus the Jinja filters that it is missing.
 
 use std::fmt::Write as _;
 
 use minijinja::value::{ArgType, Kwargs, Rest, from_args};
 use minijinja::{AutoEscape, Environment, Error, HtmlEscape, UndefinedBehavior, Value};
 
-/// Maximum number of steps in one rendering, so that an endless loop ends.
+/// Maximum number of steps per render, to stop infinite loops.
 const FUEL: u64 = 50_000_000;
 
 pub(super) fn environment() -> Environment<'static> {

@@ -1,4 +1,4 @@
-//! Keeps one file up to date, without letting its commands hold up the other files.
+//! Keeps one file up to date, without letting its commands block the other files.
 
 use std::collections::BTreeSet;
 use std::path::Path;
@@ -11,15 +11,15 @@ use super::data::{Data, Rendered};
 use super::target::{Target, Written};
 use crate::cli::Output;
 
-/// How long the next file waits for the commands of this one. As long as commands are quick, files are updated in the order of the
-/// arguments, so one reload after the last file covers them all.
+/// How long to wait for this file's commands before moving on to the next file. As long as commands are fast, files are
+/// updated in argument order, so a single reload after the last file covers all of them.
 const HEAD_START: Duration = Duration::from_secs(1);
 
 /// The state of a file after an attempt to update it.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(super) enum Progress {
     UpToDate,
-    /// Its check or its command is still running.
+    /// The file's check or command is still running.
     Running,
     Failed,
 }
@@ -29,7 +29,7 @@ pub(super) struct Job {
     target: Arc<Target>,
     /// The result of the write that is in progress.
     running: Option<Receiver<Result<Written, String>>>,
-    /// The warnings of the last rendering, which are not repeated.
+    /// The warnings from the last render, kept so that they are not printed again.
     warnings: BTreeSet<String>,
 }
 
@@ -42,7 +42,8 @@ impl Job {
         self.target.template()
     }
 
-    /// Renders and writes the file, unless the previous write is still running. A write that outlasts this call invokes `wake` at its end.
+    /// Renders and writes the file, unless the previous write is still running. If the write is still running when this
+    /// returns, it calls `wake` when it finishes.
     pub(super) fn update(
         &mut self,
         data: &Data,

@@ -5,11 +5,11 @@ use std::process::{Child, Command, ExitStatus};
 use std::thread;
 use std::time::{Duration, Instant};
 
-/// The first and the longest interval at which a command is checked for its exit.
+/// The initial and maximum interval at which to poll for a command's exit.
 const POLL_INTERVAL_MIN: Duration = Duration::from_millis(1);
 const POLL_INTERVAL_MAX: Duration = Duration::from_millis(50);
 
-/// Why a command has failed. The messages follow the name of the command.
+/// Why a command failed. Each message is printed after the name of the command.
 #[derive(Debug, thiserror::Error)]
 pub(super) enum ShellError {
     #[error("could not be run: {0}")]
@@ -31,7 +31,7 @@ pub(super) fn run(command: &str, timeout: Option<Duration>) -> Result<(), ShellE
 }
 
 fn run_within(mut shell: Command, limit: Duration) -> Result<ExitStatus, ShellError> {
-    // The process that hangs is usually a child of the shell, so the whole group has to be killed.
+    // The hung process is usually a child of the shell, so kill the whole process group.
     #[cfg(unix)]
     std::os::unix::process::CommandExt::process_group(&mut shell, 0);
     let (mut child, started, mut interval) = (shell.spawn()?, Instant::now(), POLL_INTERVAL_MIN);

@@ -19,7 +19,7 @@ pub(super) struct Target {
     check: Option<String>,
     /// Maximum run time of the command, and of the check.
     timeout: Option<Duration>,
-    /// Whether the command has yet to succeed for the current contents.
+    /// Whether the command still has to run successfully for the current contents.
     is_due: AtomicBool,
 }
 
@@ -96,7 +96,7 @@ impl Target {
         self.follow_up()
     }
 
-    /// Runs the command after a change. It stays due until it succeeds.
+    /// Runs the command after a change. It is retried on later calls until it succeeds.
     fn follow_up(&self) -> Result<Written, String> {
         self.is_due.store(self.command.is_some(), Ordering::Relaxed);
         if let Some(command) = &self.command {

@@ -1,4 +1,4 @@
-//! Notices that something has changed which templates may show.
+//! Detects changes to the data that templates can use.
 
 use std::fs;
 use std::path::PathBuf;
@@ -16,11 +16,11 @@ use crate::goflags::Parsed;
 const WAIT: Duration = Duration::from_secs(30);
 /// Delay before retrying an agent that is unreachable or cannot provide the data.
 const RETRY: Duration = Duration::from_secs(5);
-/// The same if the data is still loading. The agent has already held the request for several seconds.
+/// The retry delay while the data is still loading. It is short because the agent has already held the request for several seconds.
 const RETRY_WHILE_LOADING: Duration = Duration::from_millis(250);
 /// The interval at which templates are checked for edits.
 const LOOK: Duration = Duration::from_secs(1);
-/// The events that say something about members.
+/// The event filter for membership changes.
 const MEMBER_EVENTS: &str = "member-join,member-leave,member-failed,member-update,member-reap";
 
 /// One thread each for watching members, services, keys and the templates. The threads run until the process exits.
@@ -39,7 +39,7 @@ impl Watch {
             let watching = move || {
                 loop {
                     if let Ok(client) = connect(&parsed) {
-                        // Whatever happened while there was no connection.
+                        // Anything may have changed while we were disconnected.
                         told(&tell);
                         // Any other error means that the agent is gone, or has this feature turned off.
                         if follow(client, &tell).is_err_and(|error| is_unavailable(&error)) {
@@ -72,13 +72,13 @@ impl Watch {
         Ok(Self { changes, tell })
     }
 
-    /// Returns a function that ends a [`Watch::wait`] as a change would.
+    /// Returns a function that wakes [`Watch::wait`] as if something had changed.
     pub(super) fn waker(&self) -> impl FnOnce() + Send + use<> {
         let tell = self.tell.clone();
         move || told(&tell)
     }
 
-    /// Waits for a change, and returns whether there was one in time.
+    /// Waits for a change. Returns false on timeout.
     pub(super) fn wait(&mut self, limit: Option<Duration>) -> bool {
         match limit {
             None => self.changes.recv().is_ok(),
@@ -88,7 +88,7 @@ impl Watch {
 }
 
 fn told(tell: &SyncSender<()>) {
-    // If it is full, a change is noted already.
+    // If the channel is full, a notification is already pending.
     _ = tell.try_send(());
 }
 

@@ -1,4 +1,4 @@
-//! The persistent record of the keys that a pattern's handlers have run for.
+//! A persistent record of the key states that a pattern's handlers have processed.
 //!
 //! The store's own file cannot serve this purpose: a change reaches it before the handler runs, and it does not say
 //! which keys were deleted.
@@ -32,7 +32,7 @@ const RETRY_DELAY: Duration = Duration::from_secs(10);
 pub(super) struct Fingerprint(u64);
 
 impl Fingerprint {
-    /// Saved while a handler is pending, so that the next start runs it again whatever the key's state is then.
+    /// The fingerprint saved while a handler is pending, so that the handler runs again after a restart regardless of the key's state.
     const PENDING: Self = Self(0);
 
     /// Unlike [`Entry::version`], the fingerprint does not change when a losing concurrent value is removed.

@@ -151,8 +151,8 @@ impl Follower {
             {}
             return;
         };
-        // After a restart, the record determines what is new. On the first run the store does, since it knows which
-        // keys it merely copied.
+        // After a restart, the record determines which changes are new. On the first run the store does, since it knows
+        // which keys came from its initial copy.
         let changes = if record.load().await { None } else { Some(changes) };
         tokio::select! {
             _stopped = self.track(record, changes) => {}
@@ -160,7 +160,7 @@ impl Follower {
         }
     }
 
-    /// Keeps the record in step with the store. Handlers run for `changes`, or else for each difference from the record.
+    /// Keeps the record in sync with the store. Handlers run for `changes` if given, and otherwise for each difference from the record.
     async fn track(&self, record: &HandledKeys, mut changes: Option<Watch>) -> Option<()> {
         self.loaded().await?;
         let mut all = match self.kv.watch(self.prefix()) {
@@ -174,10 +174,10 @@ impl Follower {
         let mut unlisted = record.keys();
         let mut is_listed = false;
         loop {
-            #[allow(clippy::single_match_else, reason = "the two ways to wait are of equal rank")]
+            #[allow(clippy::single_match_else, reason = "the two branches are equally important")]
             let update = match &mut changes {
                 Some(changes) => tokio::select! {
-                    // A change must be pending before it is recorded.
+                    // Mark the change as pending before recording it.
                     biased;
                     change = changes.next() => {
                         self.report(change?).await?;

@@ -13,7 +13,7 @@ pub(super) fn describe(api: &mut Document) {
         .query("stale", boolean(), "Use this agent's data without contacting the voters.")
         .returns_as("application/gzip", any());
     api.put("/v1/thane/backup", "Restore a backup")
-        .details("A number in the response is missing if its section was not restored.")
+        .details("The response omits the counts for sections that were not restored.")
         .query(
             "only",
             string(),

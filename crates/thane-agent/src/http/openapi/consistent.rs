@@ -55,7 +55,7 @@ fn keys(api: &mut Document) {
         versioned_key().optional("value", string(), "A value that is valid UTF-8.").optional(
             "base64",
             base64(),
-            "Any other value.",
+            "A value that is not valid UTF-8.",
         ),
     );
     api.schema(
@@ -117,7 +117,7 @@ fn locks(api: &mut Document) {
             "The body is stored with the lock, to describe the holder. The holder may repeat the request. Waiters get the lock in \
              order of arrival, and keep their place if they repeat a request within 2s of its timeout.",
         )
-        .required_query("session", string(), "The session that is to hold the lock.")
+        .required_query("session", string(), "The session that will hold the lock.")
         .query("wait", duration(), "How long to wait if the lock is held, up to 30s. Defaults to no wait.")
         .with(takes_payload)
         .returns(holder())

@@ -50,7 +50,7 @@ fn schemas(api: &mut Document) {
                 "The number of members that have each key. Set only when listing.",
             )
             .field("messages", map(string()), "Messages from individual members, by name.")
-            .field("nodes", integer(), "The number of members that were asked.")
+            .field("nodes", integer(), "The number of members that were queried.")
             .field("responses", integer(), "")
             .field("errors", integer(), "")
             .field("not_asked", list(string()), "Failed members, which did not receive the change.")

@@ -117,7 +117,11 @@ fn explanation(api: &mut Document) {
         .field("name", string(), "")
         .field("addr", string(), "The address that the member advertises.")
         .field("reached_at", string(), "The address that this agent uses to reach it.")
-        .field("network", string().nullable(), "The named network that both are on, if any.")
+        .field(
+            "network",
+            string().nullable(),
+            "The named network that the agent and the member share, if any.",
+        )
         .field("status", string(), "The Serf status: `alive`, `leaving`, `left` or `failed`.")
         .field(
             "state",
@@ -144,7 +148,7 @@ fn explanation(api: &mut Document) {
     );
     let probe = object()
         .field("relays", list(string()), "The members that were asked to probe indirectly.")
-        .field("nacked", list(string()), "The relays that reported that they received no ack either.")
+        .field("nacked", list(string()), "The relays that also reported no ack.")
         .field("tcp", string(), "The outcome of the TCP fallback.");
     api.schema(
         "Evidence",
@@ -159,7 +163,7 @@ fn explanation(api: &mut Document) {
             )
             .field("state", string(), "The member's state after the change.")
             .field("incarnation", integer(), "")
-            .field("text", string(), "A description for people.")
+            .field("text", string(), "A human-readable description.")
             .field("by", list(string()), "The accusers.")
             .field("path", string(), "How the update reached this agent.")
             .field("from", string(), "The peer that delivered the update.")
@@ -188,7 +192,7 @@ fn diagnosis(api: &mut Document) {
             .field("kind", string(), "A stable identifier, such as `member-failed`.")
             .field("subject", string(), "The member, service or key concerned.")
             .field("what", string(), "The problem.")
-            .field("remedy", string(), "How to fix it.")
+            .field("remedy", string(), "How to fix the problem.")
             .optional("since", integer(), "Unix time in milliseconds. Present only in the web UI's stream."),
     );
 }

@@ -35,7 +35,7 @@ fn schemas(api: &mut Document) {
             .field("missing", list(missing), "The unavailable voters, if there is no quorum.")
             .field("voters", list(named("Voter")), "")
             .field("sessions", list(named("LockSession")), "")
-            .optional("sessions_error", string(), "Why the sessions are unknown."),
+            .optional("sessions_error", string(), "The error, if the sessions could not be listed."),
     );
     api.schema(
         "Voter",

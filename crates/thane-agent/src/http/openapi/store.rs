@@ -88,7 +88,7 @@ fn write_errors(operation: &mut Operation) {
 fn value() -> Schema {
     object()
         .optional("value", string(), "A value that is valid UTF-8.")
-        .optional("base64", base64(), "Any other value.")
+        .optional("base64", base64(), "A value that is not valid UTF-8.")
         .optional("counter", integer(), "")
         .optional("set", list(string()), "")
         .optional("map", map(string().or(object().field("base64", base64(), ""))), "")
@@ -144,7 +144,7 @@ fn schemas(api: &mut Document) {
             .field(
                 "differs",
                 integer(),
-                "For how many seconds this replica has differed from other members'.",
+                "How long this replica has been out of sync with other members, in seconds.",
             )
             .field("kept", boolean(), "Whether the store is persisted to disk.")
             .field("spreading", integer(), "The number of changes that are still being gossiped.")

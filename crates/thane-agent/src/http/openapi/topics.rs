@@ -19,7 +19,7 @@ pub(super) fn describe(api: &mut Document) {
         .takes(object().field(
             "settings",
             map(string()),
-            "Named as in a topic's `settings`. They override the parameters.",
+            "Settings, with the same names as in a topic's `settings`. They override the query parameters.",
         ))
         .returns(named("Topic"))
         .errors("conflict too-large overloaded");
@@ -28,7 +28,7 @@ pub(super) fn describe(api: &mut Document) {
         .errors("not-found");
     api.post("/v1/thane/topics/{name}/messages", "Publish one or more messages")
         .details("If the request has topic settings, the topic is created first.")
-        .query("key", string(), "With `shard=key`, the key that selects the group of voters.")
+        .query("key", string(), "With `shard=key`, the key that selects the Raft group.")
         .with(settings)
         .with(takes_payload)
         .takes(named("PayloadInput").or(list(named("PayloadInput"))))
@@ -50,7 +50,7 @@ pub(super) fn describe(api: &mut Document) {
         .header("Last-Event-ID", "The cursor at which to resume a stream. Takes precedence over `from`.")
         .with(can_stream)
         .returns(named("MessageBatch"))
-        .streams(named("Message").or(object().field("error", string(), "Why the stream ends.")))
+        .streams(named("Message").or(object().field("error", string(), "The reason why the stream ended.")))
         .errors("not-found");
 
     schemas(api);
@@ -73,7 +73,7 @@ fn settings(operation: &mut Operation) {
         .query(
             "shard",
             one_of("topic sender key"),
-            "With several groups of voters, the unit that is ordered.",
+            "With several Raft groups, the scope within which messages are totally ordered.",
         )
         .query("stop", string(), "The rule for when members stop forwarding a message. Defaults to `auto`.")
         .query("keep", integer(), "Maximum number of messages to retain. Defaults to 10,000.")
@@ -90,12 +90,16 @@ fn schemas(api: &mut Document) {
             .field("by", string(), "The member that created the topic.")
             .field("settings", map(string()), "")
             .field("messages", integer(), "The number of messages that this agent retains.")
-            .field("bytes", integer(), "Their size in memory.")
-            .field("waiting", integer(), "The number of messages that are waiting for earlier ones.")
+            .field("bytes", integer(), "The size of the retained messages in memory, in bytes.")
+            .field(
+                "waiting",
+                integer(),
+                "The number of messages that are held back until earlier messages arrive.",
+            )
             .field(
                 "differs",
                 integer(),
-                "For how many seconds this copy has differed from other members' without progress.",
+                "How long this copy has been out of sync without making progress, in seconds.",
             ),
     );
     api.schema(

@@ -1,4 +1,4 @@
-//! The freshness of the service catalog at the agent's entrances, and the files that `thane template` renders from it.
+//! The freshness of the service catalog in each of the agent's interfaces, and the files that `thane template` renders from it.
 
 use std::fs;
 use std::process::{Command, Stdio};
@@ -6,7 +6,7 @@ use std::process::{Command, Stdio};
 use super::*;
 use crate::voters::Folders;
 
-/// The reads of the catalog, with a request body.
+/// The requests that read the catalog, with their bodies.
 const READS: [(&str, &str, &str); 5] = [
     ("GET", "/v1/catalog/services", ""),
     ("GET", "/v1/catalog/service/web", ""),
@@ -98,7 +98,7 @@ fn a_command_that_hangs_holds_up_only_its_own_file() {
     let folders = Folders::new("catalog-hanging");
     let (first, _) = template_file(&folders, "first", "first");
     let (second, second_out) = template_file(&folders, "second", "second");
-    // The first command can only end once the second file is written.
+    // The first command exits only once the second file has been written.
     let waiting = format!("{first}:until [ -e {second_out} ]; do sleep 0.05; done");
     assert!(served.template(&["-once", &waiting, &second]).status().unwrap().success());
 

@@ -1,4 +1,4 @@
-//! The kind of an error decides its status, whatever its message says.
+//! An error's kind determines its HTTP status, regardless of its message.
 
 use std::process::Command;
 
@@ -12,7 +12,7 @@ impl Answer {
         self.head.lines().find_map(|line| line.strip_prefix(name)?.strip_prefix(": ")).unwrap_or_default()
     }
 
-    /// The status, the kind and the code.
+    /// Returns the response's status, error kind and error code.
     pub(super) fn error(&self) -> (u16, &str, &str) {
         (self.status, self.header("x-thane-error"), self.header("x-thane-error-code"))
     }

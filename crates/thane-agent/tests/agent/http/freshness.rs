@@ -1,4 +1,4 @@
-//! What Consul clients learn about the freshness of consistent keys.
+//! How the freshness of consistent keys is reported to Consul clients.
 
 use super::*;
 use crate::voters::Folders;
@@ -49,7 +49,7 @@ fn a_member_reports_a_lost_leader_and_finds_the_restarted_voter_by_itself() {
     assert!(stale.header("x-consul-lastcontact").parse::<u64>().unwrap() >= 5000, "{stale:?}");
     assert_eq!(b.consul("GET", "status/leader", "").json(), "");
 
-    // The voter has no seeds, so the member has to rejoin it. The watcher is there throughout.
+    // The voter has no seeds, so the member has to rejoin it. The watcher keeps running throughout.
     let mut watcher = b.send("GET", &format!("/v1/{blocking}&stale&raw"), "", "");
     let a = Served::consul_voter(150, &folders);
     assert_eq!(a.consul("PUT", "kv/primary", "restarted").body, "true");
@@ -75,6 +75,6 @@ fn an_identical_value_keeps_its_index_and_a_discarded_index_returns_immediately(
     assert_eq!(index(), before);
     a.consul("PUT", "kv/app/color?flags=1", "blue");
     assert_ne!(index(), before);
-    // The first epoch starts at the clock, so this revision is in no history of these voters.
+    // The first epoch's revisions start at the current time, so these voters have never issued this revision.
     assert_eq!(a.consul("GET", "kv/missing?index=1000&wait=5m", "").header("x-consul-index"), "1");
 }

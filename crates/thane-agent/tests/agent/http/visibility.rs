@@ -1,4 +1,4 @@
-//! What the metrics, `doctor` and the web UI report about the voters and the replicas.
+//! The state of the voters and the replicas, as the metrics, `doctor` and the web UI report it.
 
 use std::net::UdpSocket;
 use std::thread::sleep;
@@ -101,7 +101,10 @@ fn a_lost_quorum_shows_in_the_metrics_in_doctor_and_in_the_web_ui() {
     assert_eq!(newcomer.get("ui/consistent"), json!({"freshness": "loading", "age_ms": 0}));
     let metrics =
         newcomer.wait_for_samples(&["thane_view_freshness{view=\"consistent\",state=\"loading\"} 1"]);
-    assert!(!metrics.contains("thane_locks_held"), "a replica that is loading has no numbers:\n{metrics}");
+    assert!(
+        !metrics.contains("thane_locks_held"),
+        "a replica that is loading has no size metrics:\n{metrics}"
+    );
 }
 
 #[test]

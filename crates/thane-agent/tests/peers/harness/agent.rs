@@ -1,4 +1,4 @@
-//! One agent as a process of its own.
+//! An agent process.
 
 use super::{
     Answer, Kind, logs,
@@ -17,13 +17,13 @@ use std::{
     time::{Duration, Instant},
 };
 
-/// How long an agent may take to start or to end. A start with an unreachable seed waits 10 s for it.
+/// Maximum time for an agent to start or exit. An unreachable seed delays startup by 10 s.
 const PROCESS_DEADLINE: Duration = Duration::from_secs(60);
 
-/// The line that an agent prints once it runs and, with `-join`, has joined.
+/// The line that an agent prints once it is running and, with `-join`, has joined.
 const RUNNING_LINE: &str = "Log data will now stream in as it occurs";
 
-/// An agent that was started at least once. Clones are handles of the same process.
+/// An agent that has been started at least once. Clones refer to the same process.
 #[derive(Clone, Debug)]
 pub(crate) struct Agent(Rc<Process>);
 
@@ -32,10 +32,10 @@ struct Process {
     kind: Cell<Kind>,
     name: String,
     ip: Ipv4Addr,
-    /// The path of its files without their extensions: `log` (standard output), `err` and `events`.
+    /// The base path of the agent's files, which have the extensions `log` (standard output), `err` and `events`.
     files: PathBuf,
     arguments: Vec<OsString>,
-    /// The command line that runs it and the commands that ask it, if it is not run directly.
+    /// A command prefix for running the agent and its CLI commands. Empty if they run directly.
     prefix: Vec<OsString>,
     child: RefCell<Option<Child>>,
 }
@@ -51,7 +51,7 @@ impl Agent {
         Self::within(Vec::new(), kind, name, ip, files, arguments)
     }
 
-    /// One that is run by the command line `prefix`, as are the commands that ask it.
+    /// Runs the agent and its CLI commands under `prefix`.
     pub(crate) fn within(
         prefix: Vec<OsString>,
         kind: Kind,
@@ -64,12 +64,12 @@ impl Agent {
         Self(Rc::new(Process { kind, name, ip, files, arguments, prefix, child }))
     }
 
-    /// The program that plays it.
+    /// Whether the agent runs Thane or Serf.
     pub(crate) fn kind(&self) -> Kind {
         self.0.kind.get()
     }
 
-    /// From the next start on another program plays it: same flags, same files, same address.
+    /// Switches to a different binary for the next start, with the same flags, files and address.
     #[track_caller]
     pub(crate) fn hand_over_to(&self, kind: Kind) {
         assert!(self.0.child.borrow().is_none(), "{} still runs", self.name());
@@ -96,8 +96,8 @@ impl Agent {
 
     /// Starts the process, on the same address and with the same flags as before, and waits until it runs.
     ///
-    /// With the fastest profile a join has one second. If a busy machine held one of the two up for so long, the agent ends, and is
-    /// started once more, as a service manager would.
+    /// The fastest profile allows one second for a join. If a busy machine stalls either side for that long, the agent
+    /// exits and is restarted, as a service manager would do.
     #[track_caller]
     pub(crate) fn start(&self) {
         assert!(self.0.child.borrow().is_none(), "{} runs already", self.name());
@@ -107,13 +107,13 @@ impl Agent {
         }
     }
 
-    /// Starts the process; whether it runs, or has ended because a join took too long.
+    /// Starts the process. Returns false if it exited because a join timed out.
     #[track_caller]
     fn comes_up(&self, deadline: Instant) -> bool {
         let before = self.log().len();
         self.spawn();
         loop {
-            // It is looked at before the log, which is whole then.
+            // Check for an exit before reading the log, so that the log is complete if the process has exited.
             let ended = self.ended();
             let said = self.log().split_off(before);
             if said.contains(RUNNING_LINE) {
@@ -124,7 +124,7 @@ impl Agent {
                     return false;
                 }
                 panic!(
-                    "{} ended with {status} while it started:\n{}{}",
+                    "{} exited with {status} during startup:\n{}{}",
                     self.name(),
                     self.log(),
                     self.errors()
@@ -135,14 +135,14 @@ impl Agent {
         }
     }
 
-    /// Has this agent join another, told to by its own program.
+    /// Joins another agent, using this agent's own CLI.
     #[track_caller]
     pub(crate) fn join(&self, other: &Self) -> Answer {
         self.join_by(self.kind(), &[&other.gossip_address()])
     }
 
-    /// Has this agent join by `kind`'s command line, with these arguments; again if one of the two was held up for longer than the
-    /// second that a join has with the fastest profile.
+    /// Runs `join` with these arguments using the CLI of `kind`. Retries if either side stalled for longer than the
+    /// fastest profile's one-second timeout.
     #[track_caller]
     pub(crate) fn join_by(&self, kind: Kind, arguments: &[&str]) -> Answer {
         let deadline = Instant::now() + PROCESS_DEADLINE;
@@ -155,7 +155,7 @@ impl Agent {
         }
     }
 
-    /// Starts the process and waits for its end: for starts that must fail.
+    /// Starts the process and waits for it to exit. Use this for startups that must fail.
     #[track_caller]
     pub(crate) fn start_to_its_end(&self) -> Answer {
         self.spawn();
@@ -175,7 +175,7 @@ impl Agent {
         *self.0.child.borrow_mut() = Some(child);
     }
 
-    /// Runs a command of `kind`'s command line against this agent. The first argument is the command's name.
+    /// Runs a command against this agent, using the CLI of `kind`. The first argument is the command's name.
     pub(crate) fn cli<A: AsRef<OsStr>>(&self, kind: Kind, arguments: &[A]) -> Answer {
         let (command, rest) = arguments.split_first().expect("a command has a name");
         let address = OsString::from(format!("-rpc-addr={}", self.rpc_address()));
@@ -183,7 +183,7 @@ impl Agent {
         kind.run_within(&self.0.prefix, line)
     }
 
-    /// Runs a command of this agent's own program against it.
+    /// Runs a command against this agent, using its own CLI.
     pub(crate) fn own_cli<A: AsRef<OsStr>>(&self, arguments: &[A]) -> Answer {
         self.cli(self.kind(), arguments)
     }
@@ -192,50 +192,50 @@ impl Agent {
     #[track_caller]
     pub(crate) fn signal(&self, signal: &str) {
         let child = self.0.child.borrow();
-        let id = child.as_ref().unwrap_or_else(|| panic!("{} does not run", self.name())).id();
+        let id = child.as_ref().unwrap_or_else(|| panic!("{} is not running", self.name())).id();
         let status = Command::new("sh").args(["-c", &format!("kill -{signal} {id}")]).status();
         assert!(status.is_ok_and(|status| status.success()), "cannot send {signal} to {}", self.name());
     }
 
-    /// Ends the process as a crash would.
+    /// Kills the process, to simulate a crash.
     #[track_caller]
     pub(crate) fn kill(&self) {
         self.signal("KILL");
-        assert_eq!(self.wait_for_end(), None, "{} ended by itself", self.name());
+        assert_eq!(self.wait_for_end(), None, "{} exited unexpectedly", self.name());
     }
 
-    /// Waits for the end of the process; its exit code, or `None` if a signal ended it.
+    /// Waits for the process to exit. Returns its exit code, or `None` if a signal killed it.
     #[track_caller]
     pub(crate) fn wait_for_end(&self) -> Option<i32> {
-        let mut child = self.0.child.take().unwrap_or_else(|| panic!("{} does not run", self.name()));
+        let mut child = self.0.child.take().unwrap_or_else(|| panic!("{} is not running", self.name()));
         wait_until(&mut child, Instant::now() + PROCESS_DEADLINE)
-            .unwrap_or_else(|| panic!("{} did not end:\n{}{}", self.name(), self.log(), self.errors()))
+            .unwrap_or_else(|| panic!("{} did not exit:\n{}{}", self.name(), self.log(), self.errors()))
             .code()
     }
 
-    /// How the process ended, if it has ended by itself.
+    /// Returns the exit status, if the process has exited.
     pub(crate) fn ended(&self) -> Option<ExitStatus> {
         let mut child = self.0.child.borrow_mut();
         child.as_mut()?.try_wait().ok()?
     }
 
-    /// Everything written to standard output, over all starts.
+    /// Returns the standard output of all runs.
     pub(crate) fn log(&self) -> String {
         read(&self.file("log"))
     }
 
-    /// Everything written to standard error, over all starts.
+    /// Returns the standard error of all runs.
     pub(crate) fn errors(&self) -> String {
         read(&self.file("err"))
     }
 
-    /// What the agent's recording event handler was given, in order. The agent must have been built with one.
+    /// Returns the events that the agent's recording handler received, in order. The agent must have been built with that handler.
     #[track_caller]
     pub(crate) fn recorded(&self) -> Vec<Recorded> {
         recorder::records_in(&self.file("events"))
     }
 
-    /// The path of its files without their extensions.
+    /// The base path of the agent's files.
     pub(super) fn files(&self) -> &Path {
         &self.0.files
     }

@@ -1,4 +1,4 @@
-//! A story's cluster: its addresses, its agents, its files, and the waiting for what should become true.
+//! A test cluster: its addresses, agents and files, and helpers that wait for conditions.
 
 use super::{
     Agent, BOTH, Kind, Machine, Monitor, logs,
@@ -21,26 +21,26 @@ use std::{
     time::{Duration, Instant},
 };
 
-/// How long a condition may take to become true. The slowest thing waited for, a failure seen by ten agents with
-/// LAN timing, takes about 15 s on an idle machine.
+/// Maximum time to wait for a condition. The slowest one, a failure seen by ten agents with LAN timing, takes about 15
+/// s on an idle machine.
 const CONDITION_DEADLINE: Duration = Duration::from_secs(90);
 
-/// How long after an operator pruned a member without an effect everywhere he does so again.
+/// The delay before repeating a prune that has not reached every member.
 const PRUNE_AGAIN: Duration = Duration::from_secs(20);
 
-/// Lines of each agent's log that a failed story prints.
+/// The number of lines of each agent's log that a failed test prints.
 const LOG_LINES_SHOWN: usize = 80;
 
 /// The timing that the agents of a cluster run with.
 #[derive(Clone, Copy, Debug)]
 pub(crate) enum Profile {
-    /// The fastest, for most stories.
+    /// The fastest profile, which most tests use.
     Local,
-    /// The default of both programs: no `-profile` is given.
+    /// The default of both Thane and Serf, used when no `-profile` is given.
     Lan,
 }
 
-/// A cluster of agents of both kinds.
+/// A cluster of Thane and Serf agents.
 #[derive(Debug)]
 pub(crate) struct Cluster {
     profile: Profile,
@@ -52,8 +52,8 @@ pub(crate) struct Cluster {
     tolerated: RefCell<Vec<String>>,
 }
 
-/// Runs `story` with an empty cluster, then checks that the agents' logs are as they should be. If the story fails,
-/// the end of each agent's log is printed.
+/// Runs `story` with an empty cluster, and then checks the agents' logs for unexpected problems. If it fails, the end
+/// of each agent's log is printed.
 #[track_caller]
 pub(crate) fn with_cluster(profile: Profile, story: impl FnOnce(&Cluster)) {
     with_programs(|| {
@@ -74,7 +74,7 @@ impl Cluster {
         static NEXT: AtomicU32 = AtomicU32::new(0);
         let number = NEXT.fetch_add(1, Ordering::Relaxed);
         let directory = env::temp_dir().join(format!("thane-peers-{}-{number}", process::id()));
-        fs::create_dir_all(&directory).expect("a temporary directory can be made");
+        fs::create_dir_all(&directory).expect("a temporary directory can be created");
         Self {
             profile,
             block: Block::take(),
@@ -86,20 +86,20 @@ impl Cluster {
         }
     }
 
-    /// An agent to be started, named after its kind and number, on an address of its own.
+    /// Prepares an agent on a new address, named after its kind and number.
     pub(crate) fn agent(&self, kind: Kind) -> Launch<'_> {
         let number = self.hosts_used.get() + 1;
         self.named_agent(kind, &format!("{}-{number}", kind.word()))
     }
 
-    /// An agent to be started, on an address of its own.
+    /// Prepares a named agent on a new address.
     pub(crate) fn named_agent(&self, kind: Kind, name: &str) -> Launch<'_> {
         let host = self.hosts_used.get() + 1;
         self.hosts_used.set(host);
         self.named_agent_at(kind, name, self.block.address(host))
     }
 
-    /// An agent to be started on the address of one that is gone.
+    /// Prepares an agent on the address of an agent that is gone.
     pub(crate) fn named_agent_at(&self, kind: Kind, name: &str, ip: Ipv4Addr) -> Launch<'_> {
         let mut arguments = vec![
             format!("-node={name}").into(),
@@ -110,37 +110,37 @@ impl Cluster {
         if matches!(self.profile, Profile::Local) {
             arguments.push("-profile=local".into());
         }
-        // Names may repeat within a story, files may not.
+        // Agent names may repeat within a test, but file names must be unique.
         let number = self.launches.replace(self.launches.get() + 1);
         let files = self.directory.join(format!("{number}-{name}"));
         Launch { cluster: self, kind, name: name.to_owned(), ip, files, arguments }
     }
 
-    /// An agent to be started whose settings are all in a file, as on a machine that somebody looks after.
+    /// Prepares an agent whose settings are all in a file, as on a production machine.
     pub(crate) fn machine(&self, kind: Kind, name: &str) -> Machine<'_> {
         let host = self.hosts_used.get() + 1;
         self.hosts_used.set(host);
         self.machine_at(kind, name, self.block.address(host))
     }
 
-    /// The same, on an address that is not one of the story's.
+    /// Like [`Self::machine`], but on an address outside the cluster's range.
     pub(crate) fn machine_at(&self, kind: Kind, name: &str, ip: Ipv4Addr) -> Machine<'_> {
         let number = self.launches.replace(self.launches.get() + 1);
         let directory = self.directory.join(format!("{number}-{name}"));
         Machine::new(self, kind, name, ip, directory, matches!(self.profile, Profile::Local))
     }
 
-    /// Takes an agent under supervision.
+    /// Adds an agent to those that the cluster monitors.
     pub(super) fn adopt(&self, agent: &Agent) {
         self.agents.borrow_mut().push(agent.clone());
     }
 
-    /// A path for a file of the story.
+    /// Returns the path of a file in the test's directory.
     pub(crate) fn path(&self, name: &str) -> PathBuf {
         self.directory.join(name)
     }
 
-    /// Starts `monitor` of `kind`'s command line against `agent`, and waits until it shows the agent's log.
+    /// Starts `monitor` against `agent` using the CLI of `kind`, and waits until it shows the agent's log.
     #[track_caller]
     pub(crate) fn monitor(&self, kind: Kind, agent: &Agent) -> Monitor {
         let monitor =
@@ -151,25 +151,25 @@ impl Cluster {
         monitor
     }
 
-    /// Says that a log line with this text belongs to the story.
+    /// Allows log lines that contain this text.
     pub(crate) fn tolerate(&self, text: &str) {
         self.tolerated.borrow_mut().push(text.to_owned());
     }
 
-    /// Says that members crash or stop answering in this story, so that the others may complain of it.
+    /// Allows the warnings that members log when other members crash or stop responding.
     pub(crate) fn tolerate_lost_members(&self) {
         for text in logs::LOST_MEMBERS {
             self.tolerate(text);
         }
     }
 
-    /// Waits until `condition` holds; it says otherwise why it does not.
+    /// Waits until `condition` holds. Until then, it returns the reason why it does not.
     #[track_caller]
     pub(crate) fn wait_for<T>(&self, what: &str, condition: impl FnMut() -> Result<T, String>) -> T {
         self.wait_within(CONDITION_DEADLINE, what, condition)
     }
 
-    /// The same with a time limit of its own.
+    /// Like [`Self::wait_for`], but with a custom timeout.
     #[track_caller]
     pub(crate) fn wait_within<T>(
         &self,
@@ -185,7 +185,7 @@ impl Cluster {
             };
             for agent in self.agents.borrow().iter() {
                 if let Some(status) = agent.ended() {
-                    panic!("{} ended with {status} while waiting for {what}: {reason}", agent.name());
+                    panic!("{} exited with {status} while waiting for {what}: {reason}", agent.name());
                 }
             }
             assert!(Instant::now() < deadline, "waited {limit:?} for {what}: {reason}");
@@ -193,14 +193,14 @@ impl Cluster {
         }
     }
 
-    /// Waits until each of `agents` lists exactly `expected` (name and status), then checks that all of them tell
-    /// one and the same story, addresses, tags and versions included, through both command lines.
+    /// Waits until each of `agents` lists exactly `expected` (name and status). Then checks through both CLIs that they
+    /// all agree, including on addresses, tags and versions.
     #[track_caller]
     pub(crate) fn wait_for_members(&self, agents: &[&Agent], expected: &[(&str, &str)]) {
         self.wait_for_members_within(CONDITION_DEADLINE, agents, expected);
     }
 
-    /// The same with a time limit of its own.
+    /// Like [`Self::wait_for_members`], but with a custom timeout.
     #[track_caller]
     pub(crate) fn wait_for_members_within(
         &self,
@@ -230,17 +230,17 @@ impl Cluster {
         });
     }
 
-    /// Waits until each of `agents` lists exactly them all as alive.
+    /// Waits until each of `agents` lists exactly these agents, all alive.
     #[track_caller]
     pub(crate) fn wait_until_all_alive(&self, agents: &[&Agent]) {
         let expected: Vec<_> = agents.iter().map(|agent| (agent.name(), "alive")).collect();
         self.wait_for_members(agents, &expected);
     }
 
-    /// Waits until each of `agents` lists exactly them all as alive, and has heard of all joins.
+    /// Waits until each of `agents` lists exactly these agents, all alive, and has received all join intents.
     ///
-    /// That matters before a forced leave: from an agent whose member clock is behind, it carries a Lamport time that
-    /// others find older than the join it is about, and ignore.
+    /// This matters before a force-leave. If the sender's member clock is behind, the force-leave has an older Lamport
+    /// time than the member's join, so other members ignore it.
     #[track_caller]
     pub(crate) fn wait_until_settled(&self, agents: &[&Agent]) {
         self.wait_until_all_alive(agents);
@@ -257,8 +257,8 @@ impl Cluster {
         });
     }
 
-    /// Waits until each of `agents` has passed on all that this queue held, as `info` names it. Whoever starts later hears none of
-    /// it by gossip.
+    /// Waits until each of `agents` has emptied the gossip queue with this name in `info`. Agents that start later then
+    /// receive none of those messages by gossip.
     #[track_caller]
     pub(crate) fn wait_until_told(&self, queue: &str, agents: &[&Agent]) {
         let empty = format!("{queue} = 0");
@@ -271,9 +271,10 @@ impl Cluster {
         }
     }
 
-    /// Has `asked` prune a failed member by `program`'s command line, and waits until `other` lists it no longer, either.
+    /// Makes `asked` prune a failed member using the CLI of `program`, and waits until `other` no longer lists the member either.
     ///
-    /// Only gossip tells of it, and that of the fastest profile now and then goes to the dead member both times. Then it is done again.
+    /// A prune spreads only by gossip, and the fastest profile occasionally sends both copies to the dead member. In
+    /// that case the prune is repeated.
     #[track_caller]
     pub(crate) fn prune(&self, asked: &Agent, program: Kind, member: &Agent, other: &Agent) {
         let prune = || asked.cli(program, &["force-leave", "-prune", member.name()]).succeeded();
@@ -290,14 +291,14 @@ impl Cluster {
         });
     }
 
-    /// Fails if an agent died of a panic, or if one complained of something the story does not explain: Serf must
-    /// find nothing wrong in what Thane sends, and Thane must understand all that Serf sends.
+    /// Fails if an agent panicked, or logged a problem that the test does not allow. Serf must accept everything that
+    /// Thane sends, and Thane must understand everything that Serf sends.
     #[track_caller]
     fn check_logs(&self) {
         let tolerated = self.tolerated.borrow();
         let was_held_up = self.agents.borrow().iter().any(|agent| logs::tells_of_a_hold_up(&agent.log()));
         for agent in self.agents.borrow().iter() {
-            assert_eq!(agent.ended(), None, "{} ended by itself", agent.name());
+            assert_eq!(agent.ended(), None, "{} exited unexpectedly", agent.name());
             let errors = agent.errors();
             assert!(!errors.contains("panic"), "{} panicked:\n{errors}", agent.name());
             let log = agent.log();
@@ -309,7 +310,7 @@ impl Cluster {
     fn print_logs(&self) {
         for agent in self.agents.borrow().iter() {
             let (log, errors) = (agent.log(), agent.errors());
-            // Each look at the members leaves such a line; they say nothing.
+            // Every poll of the member list logs this line, so omit it.
             let polls = "agent.ipc: Accepted client";
             let lines: Vec<_> =
                 log.lines().filter(|line| !line.contains(polls)).chain(errors.lines()).collect();
@@ -324,25 +325,25 @@ impl Cluster {
 impl Drop for Cluster {
     fn drop(&mut self) {
         self.agents.get_mut().clear();
-        // What is left behind in the temporary directory harms nobody, so a failure here is not worth a panic.
+        // Leftover temporary files are harmless, so a failure here is not worth a panic.
         fs::remove_dir_all(&self.directory).ok();
     }
 }
 
-/// An agent to be started.
+/// An agent that has not been started yet.
 #[derive(Debug)]
 pub(crate) struct Launch<'a> {
     cluster: &'a Cluster,
     kind: Kind,
     name: String,
     ip: Ipv4Addr,
-    /// The path of its files, without their extensions.
+    /// The base path of the agent's files.
     files: PathBuf,
     arguments: Vec<OsString>,
 }
 
 impl Launch<'_> {
-    /// The address it will have.
+    /// The address that the agent will use.
     pub(crate) fn ip(&self) -> Ipv4Addr {
         self.ip
     }
@@ -353,7 +354,7 @@ impl Launch<'_> {
         self
     }
 
-    /// Adds `-join` of another agent.
+    /// Adds `-join` with another agent's address.
     pub(crate) fn joining(self, seed: &Agent) -> Self {
         self.flag(format!("-join={}", seed.ip()))
     }
@@ -368,20 +369,20 @@ impl Launch<'_> {
         self.flag(format!("-encrypt={key}"))
     }
 
-    /// Adds an event handler that keeps what it is given for [`Agent::recorded`].
+    /// Adds an event handler that records its events for [`Agent::recorded`].
     pub(crate) fn recording(self, filter: &str) -> Self {
         let handler = recorder::handler_in(&self.files, filter);
         self.flag(format!("-event-handler={handler}"))
     }
 
-    /// The agent, not yet started.
+    /// Creates the agent without starting it.
     pub(crate) fn build(self) -> Agent {
         let agent = Agent::new(self.kind, self.name, self.ip, self.files, self.arguments);
         self.cluster.adopt(&agent);
         agent
     }
 
-    /// The agent, running.
+    /// Creates and starts the agent.
     #[track_caller]
     pub(crate) fn start(self) -> Agent {
         let agent = self.build();

@@ -1,4 +1,4 @@
-//! A network of two halves that can be cut: two network namespaces and a cable between them.
+//! A network that can be partitioned: two network namespaces, connected by a virtual cable.
 
 use super::program::{found, setpriv_is_present, wait_until};
 use std::{
@@ -11,26 +11,26 @@ use std::{
     time::{Duration, Instant},
 };
 
-/// How long a command of `ip` may take.
+/// The timeout for an `ip` command.
 const COMMAND_DEADLINE: Duration = Duration::from_secs(20);
 
-/// The two halves. Their namespaces live as long as the two processes that hold them, and end with this value.
+/// The two halves of the network. Each namespace is held open by a process, which is killed on drop.
 #[derive(Debug)]
 pub(crate) struct Halves {
     holders: [Child; 2],
-    /// Options of `nsenter`, before the process.
+    /// The `nsenter` options that precede the process ID.
     enters: Vec<&'static str>,
 }
 
 impl Halves {
-    /// Makes them, or says on standard error why that cannot be done on this system, which many do not let programs do.
+    /// Creates the namespaces. Many systems do not allow this, in which case the reason is printed on standard error.
     pub(crate) fn make() -> Option<Self> {
         let programs = ["unshare", "nsenter", "ip"];
         if let Some(missing) = programs.into_iter().find(|program| !found(Path::new(program))) {
-            eprintln!("skipped: without the program `{missing}` there is no network to cut");
+            eprintln!("skipped: `{missing}` is needed to partition the network");
             return None;
         }
-        // A namespace for users gives the right to have one for the network, to those who are not root.
+        // A user namespace lets an unprivileged user create a network namespace.
         for (unshares, enters) in
             [(&["-n"][..], &["-n"][..]), (&["-U", "-r", "-n"], &["-U", "--preserve-credentials", "-n"])]
         {
@@ -38,7 +38,7 @@ impl Halves {
                 return Some(halves);
             }
         }
-        eprintln!("skipped: this system does not let this user make network namespaces");
+        eprintln!("skipped: this user cannot create network namespaces");
         None
     }
 
@@ -70,21 +70,21 @@ impl Halves {
         Ipv4Addr::new(10, 254, 254, host)
     }
 
-    /// What a command line must begin with to run in a half.
+    /// Returns the command prefix for running in one half.
     pub(crate) fn prefix(&self, half: usize) -> Vec<OsString> {
         let holder = self.holders[half].id().to_string();
         let words = ["nsenter", "-t", &holder];
         words.into_iter().chain(self.enters.iter().copied()).map(OsString::from).collect()
     }
 
-    /// Lets whatever goes from one half to the other get lost, without an error to anybody.
+    /// Silently drops all traffic between the halves.
     #[track_caller]
     pub(crate) fn cut(&self) {
-        // It goes to a card that is not there.
+        // Send the packets to a MAC address that does not exist.
         self.both("ip neigh replace {} lladdr 02:00:00:00:00:99 nud permanent dev cable");
     }
 
-    /// Makes the network whole again.
+    /// Heals the partition.
     #[track_caller]
     pub(crate) fn mend(&self) {
         self.both("ip neigh del {} dev cable");
@@ -101,7 +101,7 @@ impl Halves {
         }
     }
 
-    /// Whether the command works in a half.
+    /// Runs a command in one half, and returns whether it succeeded.
     fn run(&self, half: usize, line: &str) -> bool {
         let prefix = self.prefix(half);
         let mut command = Command::new(&prefix[0]);
@@ -125,7 +125,7 @@ fn hosts(half: usize) -> RangeInclusive<u8> {
     if half == 0 { 1..=4 } else { 5..=8 }
 }
 
-/// A command that dies with the thread that starts it, where the system can do that.
+/// Builds a command that is killed when the thread that started it exits, if the system supports that.
 fn command(program: &str) -> Command {
     if setpriv_is_present() {
         let mut command = Command::new("setpriv");
@@ -136,7 +136,7 @@ fn command(program: &str) -> Command {
     }
 }
 
-/// Starts a process that holds the namespace in which `command` runs what follows; `None` if it cannot.
+/// Starts a process that keeps the namespace of `command` alive. Returns `None` on failure.
 fn hold(mut command: Command) -> Option<Child> {
     command.args(["sh", "-c", "echo held && exec sleep 3600"]);
     let mut child = command.stdin(Stdio::null()).stdout(Stdio::piped()).stderr(Stdio::null()).spawn().ok()?;

@@ -1,4 +1,4 @@
-//! A steady flow of user events and queries from all sides, while a story goes on.
+//! A steady background load of user events and queries, sent through all members.
 
 use super::{Agent, Kind};
 use std::{
@@ -10,21 +10,20 @@ use std::{
     time::Duration,
 };
 
-/// The time between two commands. It is the pace of the load; nothing waits for it.
+/// The interval between commands. It only sets the rate of the load; no test waits on it.
 const PACE: Duration = Duration::from_millis(100);
 
-/// Every how many-th command is a query.
+/// One in this many commands is a query.
 const QUERY_EVERY: usize = 8;
 
-/// Somebody through whom events are sent.
+/// A member through which events are sent.
 #[derive(Clone, Debug)]
 struct Sender {
     name: String,
     rpc_address: String,
 }
 
-/// A thread that sends user events with names of their own, and queries, through members in turn and through both programs in
-/// turn, until it is told to end.
+/// A thread that sends uniquely named user events and queries until it is stopped. It rotates through the members and both CLIs.
 #[derive(Debug)]
 pub(crate) struct Load {
     shared: Arc<Shared>,
@@ -41,7 +40,7 @@ struct Shared {
 #[derive(Debug, Default)]
 struct State {
     senders: Vec<Sender>,
-    /// How many members a query must be answered by; no queries are sent if `None`.
+    /// The number of members that must respond to each query. If `None`, no queries are sent.
     answers: Option<usize>,
     sent: Vec<String>,
     queries: usize,
@@ -49,7 +48,7 @@ struct State {
 }
 
 impl Load {
-    /// Begins to send through these members.
+    /// Starts sending through these members.
     pub(crate) fn start(agents: &[&Agent]) -> Self {
         let shared = Arc::new(Shared::default());
         let of_thread = Arc::clone(&shared);
@@ -59,7 +58,7 @@ impl Load {
         load
     }
 
-    /// Sends through these members from now on; once this returns, nothing is under way through others. With none it pauses.
+    /// Switches to these members. Once this returns, no command is in progress on any other member. An empty list pauses the load.
     pub(crate) fn send_through(&self, agents: &[&Agent]) {
         let sender =
             |agent: &&Agent| Sender { name: agent.name().to_owned(), rpc_address: agent.rpc_address() };
@@ -67,29 +66,29 @@ impl Load {
         self.shared.changed.notify_all();
     }
 
-    /// Sends queries as well from now on, each of which this many members must answer; or no more of them.
+    /// Starts sending queries to which this many members must respond. `None` stops the queries.
     pub(crate) fn expect_answers(&self, count: Option<usize>) {
         self.shared.lock().answers = count;
     }
 
-    /// The names of the events that were sent until now.
+    /// Returns the names of the events sent so far.
     pub(crate) fn sent(&self) -> Vec<String> {
         self.shared.lock().sent.clone()
     }
 
-    /// How many queries were answered by all until now.
+    /// Returns the number of queries so far to which all members responded.
     pub(crate) fn queries(&self) -> usize {
         self.shared.lock().queries
     }
 
-    /// Fails if a command did not work.
+    /// Fails if any command failed.
     #[track_caller]
     pub(crate) fn check(&self) {
         let state = self.shared.lock();
         assert!(state.faults.is_empty(), "while events and queries were sent: {:#?}", state.faults);
     }
 
-    /// Ends it; the names of all events that were sent.
+    /// Stops the load, and returns the names of all events that were sent.
     #[track_caller]
     pub(crate) fn finish(mut self) -> Vec<String> {
         self.end();
@@ -101,7 +100,7 @@ impl Load {
         self.shared.ends.store(true, Ordering::Relaxed);
         self.shared.changed.notify_all();
         if let Some(thread) = self.thread.take() {
-            // What went wrong in it is among the faults, or was printed as its panic.
+            // Any error in the thread has been recorded as a fault, or printed as a panic.
             thread.join().ok();
         }
     }

@@ -1,20 +1,20 @@
-//! What an agent's log may hold after a story.
+//! The warnings and errors that an agent's log may contain after a test.
 
-/// Warnings that say nothing about what a peer sent.
+/// Warnings that are unrelated to anything that a peer sent.
 const ALWAYS_FINE: [&str; 5] = [
     "[WARN] serf: Shutdown without a Leave",
     "[WARN] agent: Serf shutdown detected, quitting",
-    // A busy machine, or one that was suspended.
+    // The machine was busy or suspended.
     HELD_UP,
     " slow, execution exceeding 1s",
-    // An agent that was just about to send when it closed its socket and ended.
+    // The agent closed its socket on exit just as it was about to send.
     "use of closed network connection",
 ];
 
-/// What an agent says that was suspended, or that a busy machine held up.
+/// The warning that an agent logs after it was suspended or stalled.
 const HELD_UP: &str = "[WARN] memberlist: this node did not run for ";
 
-/// What the agents of a cluster say of each other when one of them was held up.
+/// The warnings that agents log about each other after one of them has stalled.
 const AFTER_HOLD_UP: [&str; 10] = [
     "[ERR] memberlist: Failed fallback ping: ",
     "[WARN] memberlist: Refuting a suspect message",
@@ -22,14 +22,14 @@ const AFTER_HOLD_UP: [&str; 10] = [
     "[WARN] memberlist: refuting a suspicion by ",
     TIMEOUTS[0],
     TIMEOUTS[1],
-    // The other side of an exchange that took too long.
+    // The peer's side of an exchange that timed out.
     TIMEOUTS[2],
     TIMEOUTS[3],
     TIMEOUTS[4],
     TIMEOUTS[5],
 ];
 
-/// How an exchange ends for which one of the two was too slow: in the words of both programs, and of those who were not waited for.
+/// The messages that Thane and Serf log on either side of an exchange that timed out.
 const TIMEOUTS: [&str; 6] = [
     "i/o timeout",
     "no response within ",
@@ -39,24 +39,24 @@ const TIMEOUTS: [&str; 6] = [
     CLOSED_EARLY,
 ];
 
-/// How Thane says that the other side has ended an exchange, or itself.
+/// Thane's messages for an exchange that ended early, because the peer closed it or exited.
 const CLOSED_EARLY: &str = "the peer closed the stream after ";
 
-/// How many complaints of each agent may come from others that were held up. Thane says so of itself, and then there may be any
-/// number. Serf does not; but what is wrong with every ping or every exchange is told every second.
+/// Maximum number of warnings per agent that may be attributed to a stalled peer. Thane reports its own stalls, in which case there
+/// is no limit. Serf does not, but a real protocol error would be logged every second and exceed this limit.
 const AFTER_HOLD_UP_MAX: usize = 4;
 
-/// Whether a command or an agent that ended tells of an exchange that took too long.
+/// Whether the output of a command or an agent reports a timed-out exchange.
 pub(crate) fn tells_of_a_timeout(said: &str) -> bool {
     TIMEOUTS.iter().any(|words| said.contains(words))
 }
 
-/// Whether an agent tells that it was held up.
+/// Whether an agent reports that it was stalled.
 pub(crate) fn tells_of_a_hold_up(log: &str) -> bool {
     log.contains(HELD_UP)
 }
 
-/// What both say when a member they talk to is gone or paused, or when others thought so of them.
+/// The warnings that Thane and Serf log when a peer is gone or paused, or when they are suspected themselves.
 pub(crate) const LOST_MEMBERS: [&str; 14] = [
     "[ERR] memberlist: Failed fallback ping: ",
     "[ERR] memberlist: Push/Pull with ",
@@ -74,8 +74,7 @@ pub(crate) const LOST_MEMBERS: [&str; 14] = [
     "[WARN] memberlist: refuting a death notice by ",
 ];
 
-/// The warnings and errors in `log` that nothing in `tolerated` explains, nor that somebody in the cluster was held up, if that is
-/// known or may be.
+/// Returns the warnings and errors in `log` that are explained neither by `tolerated` nor by a known or possible stall in the cluster.
 pub(crate) fn complaints(log: &str, tolerated: &[String], was_held_up: bool) -> Vec<String> {
     let has_any = |text: &str, fine: &[&str]| fine.iter().any(|fine| text.contains(fine));
     let (mut complaints, mut goes_on) = (Vec::<String>::new(), false);
@@ -86,7 +85,7 @@ pub(crate) fn complaints(log: &str, tolerated: &[String], was_held_up: bool) -> 
         } else if is_first(line) {
             goes_on = false;
         } else if goes_on && let Some(complaint) = complaints.last_mut() {
-            // Why something failed may be in lines of its own.
+            // The reason for a failure may be on continuation lines.
             complaint.push('\n');
             complaint.push_str(line);
         }
@@ -99,7 +98,7 @@ pub(crate) fn complaints(log: &str, tolerated: &[String], was_held_up: bool) -> 
     if was_held_up || by_luck.len() <= AFTER_HOLD_UP_MAX { bad } else { [bad, by_luck].concat() }
 }
 
-/// Whether a line of a log begins an entry: `2026/11/21 19:45:38 [INFO] agent: text`, with or without spaces before it.
+/// Whether a line starts a log entry, as in `2026/11/21 19:45:38 [INFO] agent: text`, with or without indentation.
 fn is_first(line: &str) -> bool {
     line.trim_start().starts_with(|first: char| first.is_ascii_digit()) && line.contains(" [")
 }

@@ -1,5 +1,4 @@
-//! A machine that somebody looks after: an agent with all its settings, its keys, tags and snapshot in files, which outlive the
-//! program that uses them.
+//! A production-like machine: an agent whose settings, keys, tags and snapshot are all in files that outlive the process.
 
 use super::{Agent, Cluster, Kind};
 use serde_json::{Map, Value, json};
@@ -10,9 +9,8 @@ use std::{
     path::{Path, PathBuf},
 };
 
-/// Notes each user event and each member of each member event as one line. All of it is built into the shell, so that many
-/// events cost little, and each line is one write, so that handlers may run at the same time. All input is read, because Serf
-/// complains of handlers that leave some.
+/// Logs each user event, and each member of a member event, as one line. The script uses only shell builtins, which keeps events cheap.
+/// Each line is a single write, so handlers can run concurrently. It reads all its input, because Serf logs an error otherwise.
 const SCRIPT: &str = r#"
 while read -r name _; do
     case "$SERF_EVENT" in member-*) printf '%s %s\n' "$SERF_EVENT" "$name" ;; esac
@@ -40,11 +38,11 @@ impl<'a> Machine<'a> {
         directory: PathBuf,
         is_local: bool,
     ) -> Self {
-        fs::create_dir_all(directory.join("serf.d")).expect("the machine's directory can be made");
+        fs::create_dir_all(directory.join("serf.d")).expect("the machine's directory can be created");
         let script = directory.join("note.sh");
         fs::write(&script, SCRIPT).expect("the script can be written");
         let journal = directory.join("journal");
-        fs::write(&journal, "").expect("the journal can be made");
+        fs::write(&journal, "").expect("the journal can be created");
         let mut machine = Self {
             cluster,
             kind,
@@ -79,32 +77,32 @@ impl<'a> Machine<'a> {
         self
     }
 
-    /// Runs its agent, and the commands that ask it, by this command line.
+    /// Runs the agent and its CLI commands under this command prefix.
     pub(crate) fn within(mut self, prefix: Vec<OsString>) -> Self {
         self.prefix = prefix;
         self
     }
 
-    /// Keeps keys in a file, with these to begin with.
+    /// Stores the keys in a keyring file, starting with these.
     pub(crate) fn keyring(self, keys: &[&str]) -> Self {
         let path = self.directory.join("keyring.json");
-        fs::write(&path, json!(keys).to_string()).expect("the key ring can be written");
+        fs::write(&path, json!(keys).to_string()).expect("the keyring can be written");
         self.with("keyring_file", path.to_string_lossy())
     }
 
-    /// Keeps tags in a file.
+    /// Stores the tags in a file.
     pub(crate) fn tags_file(self) -> Self {
         let path = self.directory.join("tags.json");
         self.with("tags_file", path.to_string_lossy())
     }
 
-    /// Keeps a snapshot.
+    /// Enables a snapshot.
     pub(crate) fn snapshot(self) -> Self {
         let path = self.directory.join("snapshot");
         self.with("snapshot_path", path.to_string_lossy())
     }
 
-    /// Its agent, not yet started.
+    /// Creates the agent without starting it.
     pub(crate) fn build(self) -> Agent {
         let text = Value::Object(self.settings).to_string();
         let configuration = self.directory.join("serf.d");
@@ -116,7 +114,7 @@ impl<'a> Machine<'a> {
         agent
     }
 
-    /// Its agent, running.
+    /// Creates and starts the agent.
     #[track_caller]
     pub(crate) fn start(self) -> Agent {
         let agent = self.build();
@@ -125,14 +123,14 @@ impl<'a> Machine<'a> {
     }
 }
 
-/// What the agent of a [`Machine`] has in its files.
+/// Access to the files of a [`Machine`]'s agent.
 impl Agent {
-    /// The names of all user events that the handlers were given, in order, over all starts.
+    /// Returns the names of the user events that the handlers received in all runs, in order.
     pub(crate) fn noted_user_events(&self) -> Vec<String> {
         self.notes().lines().filter_map(|line| Some(line.strip_prefix("user ")?.to_owned())).collect()
     }
 
-    /// Kind and member of all member events that the handlers were given, in order, over all starts.
+    /// Returns the kind and member of the member events that the handlers received in all runs, in order.
     pub(crate) fn noted_member_events(&self) -> Vec<(String, String)> {
         let notes = self.notes();
         let events = notes.lines().filter(|line| line.starts_with("member-"));
@@ -140,43 +138,42 @@ impl Agent {
     }
 
     fn notes(&self) -> String {
-        fs::read_to_string(self.machine_file("journal")).expect("the agent is that of a machine")
+        fs::read_to_string(self.machine_file("journal")).expect("the agent was built from a Machine")
     }
 
-    /// Where the snapshot is.
     pub(crate) fn snapshot_path(&self) -> PathBuf {
         self.machine_file("snapshot")
     }
 
-    /// The text of the snapshot.
+    /// Returns the contents of the snapshot.
     pub(crate) fn snapshot(&self) -> String {
-        let bytes = fs::read(self.snapshot_path()).expect("the machine keeps a snapshot");
+        let bytes = fs::read(self.snapshot_path()).expect("the machine has a snapshot");
         String::from_utf8_lossy(&bytes).into_owned()
     }
 
-    /// Whether the snapshot names all of `others` as alive, so that the agent's next life looks for them.
+    /// Whether the snapshot lists all of `others` as alive, so that the agent rejoins them after a restart.
     pub(crate) fn remembers(&self, others: &[&Self]) -> Result<(), String> {
         let snapshot = self.snapshot();
         for other in others {
             let alive = format!("alive: {} {}", other.name(), other.gossip_address());
             let gone = format!("not-alive: {}", other.name());
             if snapshot.lines().rfind(|line| *line == alive || *line == gone) != Some(&alive) {
-                return Err(format!("{alive:?} does not hold in {snapshot}"));
+                return Err(format!("{alive:?} is not the state in {snapshot}"));
             }
         }
         Ok(())
     }
 
-    /// The keys in the key ring file, the one in use first.
+    /// Returns the keys in the keyring file, with the primary key first.
     pub(crate) fn keyring(&self) -> Vec<String> {
-        let bytes = fs::read(self.machine_file("keyring.json")).expect("the machine keeps its keys");
-        serde_json::from_slice(&bytes).expect("a key ring file is a list of texts")
+        let bytes = fs::read(self.machine_file("keyring.json")).expect("the machine has a keyring file");
+        serde_json::from_slice(&bytes).expect("a keyring file is a list of strings")
     }
 
-    /// Puts these keys into the key ring file, the one to use first, as an operator would.
+    /// Writes these keys to the keyring file with the primary key first, as an operator would.
     pub(crate) fn write_keyring(&self, keys: &[&str]) {
         fs::write(self.machine_file("keyring.json"), json!(keys).to_string())
-            .expect("the key ring can be written");
+            .expect("the keyring can be written");
     }
 
     fn machine_file(&self, name: &str) -> PathBuf {

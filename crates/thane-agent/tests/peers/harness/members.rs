@@ -1,4 +1,4 @@
-//! The member list as either command line tells it.
+//! The member list, as either CLI reports it.
 
 use super::{Agent, Kind};
 use serde_json::Value;
@@ -17,7 +17,7 @@ pub(crate) struct Member {
     pub(crate) protocol: BTreeMap<String, u64>,
 }
 
-/// What the command line of `kind` lists when it asks `agent`, sorted by name, or why it cannot.
+/// Lists the members of `agent` using the CLI of `kind`, sorted by name.
 pub(crate) fn members_through(kind: Kind, agent: &Agent) -> Result<Vec<Member>, String> {
     let answer = agent.cli(kind, &["members", "-format=json"]);
     if answer.code != Some(0) {
@@ -28,7 +28,7 @@ pub(crate) fn members_through(kind: Kind, agent: &Agent) -> Result<Vec<Member>, 
     Ok(members)
 }
 
-/// Name and status of each member that the command line of `kind` lists when it asks `agent`.
+/// Lists the name and status of each member of `agent`, using the CLI of `kind`.
 pub(crate) fn statuses_through(kind: Kind, agent: &Agent) -> Result<Vec<(String, String)>, String> {
     let members = members_through(kind, agent)?.into_iter();
     Ok(members.map(|member| (member.name, member.status)).collect())

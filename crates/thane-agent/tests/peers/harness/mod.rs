@@ -1,4 +1,4 @@
-//! Agents of both kinds as processes, and the means to watch and drive them.
+//! Thane and Serf agent processes, and helpers to observe and control them.
 
 mod agent;
 mod cluster;

@@ -1,4 +1,4 @@
-//! The two programs under test, and how one command of either is run.
+//! The two binaries under test, and helpers to run their commands.
 
 use std::{
     env,
@@ -11,22 +11,21 @@ use std::{
     time::{Duration, Instant},
 };
 
-/// How long one command may take before the test fails. Serf's slowest, a forced leave with pruning, needs about
-/// 6 s; the rest is room for a busy machine.
+/// The timeout for one command. Serf's slowest command, a force-leave with pruning, takes about 6 s. The rest allows for a busy machine.
 const COMMAND_DEADLINE: Duration = Duration::from_secs(60);
 
-/// Which of the two programs plays a part.
+/// Thane or Serf.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum Kind {
     Thane,
     Serf,
 }
 
-/// Both programs, for stories that hold either way round.
+/// Both kinds, for tests that apply in both directions.
 pub(crate) const BOTH: [Kind; 2] = [Kind::Thane, Kind::Serf];
 
 impl Kind {
-    /// The other program.
+    /// Returns the other kind.
     pub(crate) fn other(self) -> Self {
         match self {
             Self::Thane => Self::Serf,
@@ -34,7 +33,7 @@ impl Kind {
         }
     }
 
-    /// A word for node names and messages.
+    /// Returns a label for node names and messages.
     pub(crate) fn word(self) -> &'static str {
         match self {
             Self::Thane => "thane",
@@ -50,13 +49,13 @@ impl Kind {
         env::var_os(variable).map_or_else(|| PathBuf::from(default), PathBuf::from)
     }
 
-    /// A command of this program that dies with the thread that starts it, where the system can do that, and sees
-    /// none of the variables that would change what it does.
+    /// Builds a command for this binary, without the environment variables that would change its behavior. If the
+    /// system supports it, the process is killed when the thread that started it exits.
     pub(crate) fn command(self) -> Command {
         self.command_within(&[])
     }
 
-    /// The same, run by the command line `prefix`.
+    /// Like [`Self::command`], but runs under `prefix`.
     pub(crate) fn command_within(self, prefix: &[OsString]) -> Command {
         let mut words = prefix.to_vec();
         if setpriv_is_present() {
@@ -69,12 +68,12 @@ impl Kind {
         command
     }
 
-    /// Runs one command of this program to its end.
+    /// Runs a command to completion.
     pub(crate) fn run<A: AsRef<OsStr>>(self, arguments: impl IntoIterator<Item = A>) -> Answer {
         self.run_with(arguments, &[])
     }
 
-    /// The same, run by the command line `prefix`.
+    /// Like [`Self::run`], but runs under `prefix`.
     pub(crate) fn run_within<A: AsRef<OsStr>>(
         self,
         prefix: &[OsString],
@@ -83,7 +82,7 @@ impl Kind {
         self.answer(self.command_within(prefix), arguments)
     }
 
-    /// Runs one command of this program to its end, with the environment `variables`.
+    /// Like [`Self::run`], but with these environment `variables`.
     pub(crate) fn run_with<A: AsRef<OsStr>>(
         self,
         arguments: impl IntoIterator<Item = A>,
@@ -101,26 +100,26 @@ impl Kind {
     }
 }
 
-/// What a command printed, and its exit code.
+/// A command's output and exit code.
 #[derive(Debug)]
 pub(crate) struct Answer {
     /// The command line, for messages.
     pub(crate) command: String,
-    /// `None` if a signal ended it.
+    /// `None` if a signal killed the command.
     pub(crate) code: Option<i32>,
     pub(crate) stdout: String,
     pub(crate) stderr: String,
 }
 
 impl Answer {
-    /// The answer itself, once it has said that all went well.
+    /// Asserts that the command succeeded, and returns `self`.
     #[track_caller]
     pub(crate) fn succeeded(self) -> Self {
         assert_eq!(self.code, Some(0), "`{}` should succeed: {self:#?}", self.command);
         self
     }
 
-    /// The answer itself, once it has refused with exit code 1 and `words` on standard output.
+    /// Asserts that the command exited with status 1 and printed `words` on standard output, and returns `self`.
     #[track_caller]
     pub(crate) fn refused(self, words: &str) -> Self {
         assert_eq!(self.code, Some(1), "`{}` should fail: {self:#?}", self.command);
@@ -135,7 +134,7 @@ fn answer_of(mut command: Command, line: String) -> Answer {
     let stdout = reader_of(child.stdout.take());
     let stderr = reader_of(child.stderr.take());
     let code = wait_until(&mut child, Instant::now() + COMMAND_DEADLINE)
-        .unwrap_or_else(|| panic!("`{line}` did not end within {COMMAND_DEADLINE:?}"))
+        .unwrap_or_else(|| panic!("`{line}` did not exit within {COMMAND_DEADLINE:?}"))
         .code();
     let text = |reader: thread::JoinHandle<Vec<u8>>| {
         String::from_utf8_lossy(&reader.join().expect("a reader does not panic")).into_owned()
@@ -143,18 +142,18 @@ fn answer_of(mut command: Command, line: String) -> Answer {
     Answer { command: line, code, stdout: text(stdout), stderr: text(stderr) }
 }
 
-/// Both outputs are read while the command runs, so that a full pipe cannot hold it up.
+/// Both streams are read while the command runs, so that a full pipe cannot block it.
 fn reader_of(pipe: Option<impl Read + Send + 'static>) -> thread::JoinHandle<Vec<u8>> {
     let mut pipe = pipe.expect("the output is piped");
     thread::spawn(move || {
         let mut bytes = Vec::new();
-        // An error here is the end of a killed process; what was read until then is the output.
+        // An error here means that the process was killed. Keep the output read so far.
         pipe.read_to_end(&mut bytes).ok();
         bytes
     })
 }
 
-/// How `child` ended, or `None` if it was still running and had to be killed.
+/// Returns the exit status of `child`, or `None` if it timed out and was killed.
 pub(crate) fn wait_until(child: &mut Child, deadline: Instant) -> Option<ExitStatus> {
     loop {
         match child.try_wait() {
@@ -169,15 +168,14 @@ pub(crate) fn wait_until(child: &mut Child, deadline: Instant) -> Option<ExitSta
     }
 }
 
-/// Runs `story` if both programs can run, with a place among the stories that may run at the same time.
+/// Runs `story` if both binaries are available, once a concurrency slot is free.
 ///
-/// Nothing is skipped in silence: without `serf` the test fails, unless `THANE_WITHOUT_PEERS` says that this is
-/// known.
+/// Nothing is skipped silently: without `serf` the test fails, unless `THANE_WITHOUT_PEERS` is set.
 #[track_caller]
 pub(crate) fn with_programs(story: impl FnOnce()) {
     if env::var_os("THANE_WITHOUT_PEERS").is_some_and(|value| value != "0" && !value.is_empty()) {
         eprintln!(
-            "skipped: THANE_WITHOUT_PEERS is set; unset it and run `cargo xtask test` to test beside Serf"
+            "skipped: THANE_WITHOUT_PEERS is set; unset it and run `cargo xtask test` to test against Serf"
         );
         return;
     }
@@ -185,8 +183,7 @@ pub(crate) fn with_programs(story: impl FnOnce()) {
         let program = kind.program();
         assert!(
             found(&program),
-            "cannot find the program `{}`; run `cargo xtask test`, which installs it, or set THANE_WITHOUT_PEERS=1 \
-             to go without the tests beside Serf",
+            "cannot find `{}`; run `cargo xtask test`, which installs it, or set THANE_WITHOUT_PEERS=1 to skip the tests against Serf",
             program.display()
         );
     }
@@ -207,8 +204,7 @@ pub(crate) fn setpriv_is_present() -> bool {
     *PRESENT.get_or_init(|| found(Path::new("setpriv")))
 }
 
-/// A place among the clusters that run at the same time, so that a small machine is not asked for more than it can
-/// do within the protocol's timeouts.
+/// A slot that limits the number of concurrent clusters, so that a small machine can still meet the protocol's timeouts.
 struct Place;
 
 static TAKEN: Mutex<usize> = Mutex::new(0);

@@ -1,4 +1,4 @@
-//! Watching events: a handler script that keeps what it is given, and a running `monitor`.
+//! Event observers: a handler script that records its input, and a running `monitor`.
 
 use super::{Agent, Kind};
 use std::{
@@ -8,8 +8,8 @@ use std::{
     process::{Child, Stdio},
 };
 
-/// Keeps each invocation as two files, whole or not at all: they are made under a name that the reader ignores and
-/// get their final one at the end. Names begin with the time, so they sort in order.
+/// Records each invocation atomically as two files, which are written under a name that the reader ignores and then
+/// renamed. Names start with a timestamp, so they sort chronologically.
 const SCRIPT: &str = r#"
 record="$1/$(date +%s%N)-$$"
 env | grep '^SERF_' > "$record.env.part"
@@ -42,13 +42,12 @@ impl Recorded {
     }
 }
 
-/// Writes the script and gives the `-event-handler` value that records events of `filter` for the agent with these
-/// files.
+/// Writes the script, and returns the `-event-handler` value that records the events that match `filter` for the agent with these files.
 pub(crate) fn handler_in(files: &Path, filter: &str) -> String {
     let script = files.with_extension("sh");
     fs::write(&script, SCRIPT).expect("the script can be written");
     let records = files.with_extension("events");
-    fs::create_dir_all(&records).expect("the directory of records can be made");
+    fs::create_dir_all(&records).expect("the directory for records can be created");
     format!("{filter}=sh '{}' '{}'", script.display(), records.display())
 }
 
@@ -73,7 +72,7 @@ fn record_at(path: &Path) -> Recorded {
     }
 }
 
-/// A running `monitor` command; it ends with this value.
+/// A running `monitor` command, which is killed on drop.
 #[derive(Debug)]
 pub(crate) struct Monitor {
     child: Child,
@@ -81,9 +80,9 @@ pub(crate) struct Monitor {
 }
 
 impl Monitor {
-    /// Starts `monitor` of `kind`'s command line against `agent`, with its output in `output`.
+    /// Starts `monitor` against `agent` using the CLI of `kind`, with its output in `output`.
     pub(crate) fn start(kind: Kind, agent: &Agent, output: PathBuf) -> Self {
-        let file = File::create(&output).expect("the monitor's output can be made");
+        let file = File::create(&output).expect("the monitor's output file can be created");
         let mut command = kind.command();
         command.args(["monitor", "-log-level=DEBUG", &format!("-rpc-addr={}", agent.rpc_address())]);
         command.stdout(file).stderr(Stdio::null());
@@ -91,12 +90,12 @@ impl Monitor {
         Self { child, output }
     }
 
-    /// What it has printed so far.
+    /// Returns the output so far.
     pub(crate) fn text(&self) -> String {
         String::from_utf8_lossy(&fs::read(&self.output).unwrap_or_default()).into_owned()
     }
 
-    /// The blocks that it has printed, one an event: field to value in Go's syntax.
+    /// Returns one block per printed event, each mapping a field to its value in Go's syntax.
     pub(crate) fn events(&self) -> Vec<BTreeMap<String, String>> {
         let text = self.text();
         let mut blocks = Vec::new();

@@ -70,7 +70,7 @@ async fn deregister(State(api): State<Api>, principal: Principal, Name(id): Name
     Ok(api.registry().deregister_service(&id).await?)
 }
 
-/// The reason for maintenance, which `enable` switches on or off.
+/// Returns the maintenance reason. The `enable` parameter turns maintenance on or off.
 fn maintenance(params: &Params) -> Result<Option<String>, ApiError> {
     if params.get("enable").unwrap_or_default().is_empty() {
         return Err(ApiError::bad_request("Missing value for enable"));
@@ -160,7 +160,7 @@ impl<'a> ChecksByService<'a> {
     }
 }
 
-/// A service of this agent, and how healthy it is.
+/// A service of this agent, with its health.
 #[derive(Debug, Serialize)]
 #[serde(rename_all = "PascalCase")]
 struct HealthOfService<'a> {
@@ -180,7 +180,7 @@ impl<'a> HealthOfService<'a> {
     }
 }
 
-/// Load balancers look at the status alone.
+/// Load balancers check only the HTTP status, so it must reflect the health.
 fn health_response(
     health: Option<Health>,
     is_text: bool,

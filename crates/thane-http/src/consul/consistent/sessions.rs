@@ -24,7 +24,7 @@ use crate::{Api, ApiError, Params};
 const CREATE: &str = "/v1/session/create";
 /// The check that represents the member's health.
 const MEMBER_CHECK: &str = "serfHealth";
-/// Consul gives a session twice its TTL, and clients count on that.
+/// Consul expires a session after twice its TTL, and clients rely on that.
 const LEASE: u64 = 2;
 /// The minimum and maximum TTL.
 const TTLS: [Duration; 2] = [Duration::from_secs(10), Duration::from_secs(24 * 3600)];
@@ -170,7 +170,7 @@ async fn create(
     verify()?;
     let kv = keys_of(&api).await?;
     let id = kv.open_session(session.clone()).await.map_err(undecided)?;
-    // A check that failed in the meantime had no session to invalidate yet.
+    // If a check failed before the session existed, the watcher had nothing to invalidate.
     if let Err(error) = verify() {
         // If this fails, no client knows the session, so it never holds a lock.
         _ = kv.end_session(id).await;

@@ -1,4 +1,4 @@
-//! `/v1/txn`: several operations on keys, of which either all or none take effect.
+//! `/v1/txn`: several operations on keys, applied atomically.
 //!
 //! A transaction that only reads is evaluated on this member's replica, like any other read. The others go through the Raft log.
 
@@ -118,7 +118,7 @@ fn reads<'a>(operations: &'a [Operation], store: &'a ConsistentStore) -> impl It
     operations.iter().flat_map(move |operation| operation.reads(store))
 }
 
-/// Fails as soon as the pairs, on top of `bytes`, exceed the size of a response.
+/// Fails as soon as `bytes` plus the size of the pairs exceeds the maximum response size.
 fn ensure_fits<'a>(pairs: impl IntoIterator<Item = &'a Pair>, mut bytes: usize) -> Result<(), ApiError> {
     let mut pairs = pairs.into_iter();
     while bytes <= ANSWER_BYTES_MAX {
@@ -154,7 +154,8 @@ fn read(store: &ConsistentStore, operations: &[Operation]) -> Outcome {
 
 /// Submits a transaction to the voters.
 async fn write(kv: &ConsistentKv, operations: &[Operation]) -> Result<Outcome, ApiError> {
-    // Every replica collects the results, so their size is checked in advance. Only a tree can be much larger than a stale replica suggests.
+    // Every replica collects the results, so check their size in advance. Only a prefix read can be much larger than a
+    // stale replica suggests.
     if operations.iter().any(|operation| matches!(operation, Operation::Step(Step::GetTree(_)))) {
         kv.catch_up().await.map_err(undecided)?;
     }

@@ -80,7 +80,7 @@ fn target(index: &Index, instance: &Instance, datacenter: &str) -> Target {
         Ok(IpAddr::V6(address)) => format!("[{address}]:{}", service.port),
         _ => format!("{address}:{}", service.port),
     };
-    // Commas around each tag, so that a pattern such as `.*,v1,.*` finds it.
+    // Surround each tag with commas, so that a pattern such as `.*,v1,.*` matches it.
     let tags = format!(",{},", service.tags.join(","));
     let port = service.port.to_string();
     let plain = [

@@ -30,7 +30,7 @@ async fn agent() -> Agent {
 async fn prometheus_gets_the_labels_that_it_makes_from_consul() {
     let agent = agent().await;
     let targets = agent.get("/v1/sd/prometheus?service=web").await;
-    assert_eq!(targets.headers["content-type"], "application/json", "Prometheus accepts nothing else");
+    assert_eq!(targets.headers["content-type"], "application/json", "Prometheus requires this content type");
     assert_eq!(
         targets.json()[0],
         json!({"targets": ["127.0.0.1:80"], "labels": {
@@ -66,7 +66,7 @@ async fn prometheus_gets_the_labels_that_it_makes_from_consul() {
 #[tokio::test]
 async fn envoy_gets_weights_health_and_zones() {
     let agent = agent().await;
-    // As Envoy sends it: with much that does not matter here.
+    // A request as Envoy sends it, with many fields that we ignore.
     let request = json!({
         "version_info": "", "response_nonce": "",
         "node": {"id": "e1", "cluster": "edge", "extensions": []},
@@ -82,7 +82,7 @@ async fn envoy_gets_weights_health_and_zones() {
         })
     };
     let kind = "type.googleapis.com/envoy.config.endpoint.v3.ClusterLoadAssignment";
-    // One host name, or one port of 0, and Envoy refuses all of it.
+    // A single host name or zero port would make Envoy reject the whole response.
     let endpoints = [endpoint("127.0.0.1", "HEALTHY", 5), endpoint("fd00::2", "DEGRADED", 1)];
     assert_eq!(
         answer["resources"],

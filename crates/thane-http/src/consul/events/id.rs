@@ -1,7 +1,8 @@
 //! The ID of an event, which also determines its index.
 //!
-//! `consul watch` finds the last event that it has handled by folding each ID into a number, the XOR of its two halves, and comparing that
-//! with the index of its previous response. It starts over if an index falls. So an ID is built to fold into a short, rising number.
+//! `consul watch` finds the last event that it handled by folding each ID into a number (the XOR of its two halves) and
+//! comparing that with the index of its previous response. It starts over if an index decreases. IDs are therefore
+//! built to fold into short, increasing numbers.
 
 use std::fmt;
 
@@ -9,7 +10,8 @@ use serde::{Serialize, Serializer};
 
 use crate::consul::fingerprint::Fingerprint;
 
-/// The low bits of an index, which tell events with the same Lamport time apart. Indexes have 14 digits for 1.5 billion events.
+/// The number of low bits in an index that distinguish events with the same Lamport time. An index stays within 14
+/// digits for 1.5 billion events.
 const HASH_BITS: u32 = 16;
 /// Lamport times are capped here, so that an index stays exact in JavaScript.
 const LTIME_MAX: u64 = (1 << (52 - HASH_BITS)) - 1;
@@ -25,7 +27,7 @@ impl EventId {
     pub(super) fn new(name: &str, payload: &[u8], ltime: u64) -> Self {
         let digest = |seed| Fingerprint::new().number(seed).number(ltime).text(name).bytes(payload).finish();
         let index = ltime.min(LTIME_MAX) << HASH_BITS | digest(1) >> (u64::BITS - HASH_BITS);
-        // The top two bits are the variant. The low half inherits them, because an index has none there.
+        // The top two bits are the UUID variant. They carry over into the low half, because those bits of an index are always zero.
         let high = digest(0) & !(0b11 << 62) & !(0xf << 12) | 0b10 << 62 | 8 << 12;
         Self { high, low: high ^ index }
     }

@@ -14,7 +14,7 @@ use super::target::{event_for, fired};
 const EVENTS_MAX: usize = 256;
 /// Maximum size of their names and payloads.
 const BYTES_MAX: usize = 1 << 20;
-/// The index of an empty list. It is not 0, with which a client would not block.
+/// The index of an empty list. It cannot be 0, because a client with index 0 would not block.
 const EMPTY: u64 = 1;
 
 /// The last events that this member has received. Clones are cheap.
@@ -90,7 +90,7 @@ impl Log {
         } else {
             (Progress::Unchanged, known)
         };
-        // A client skips the events that it has handled only if it finds its index among the IDs. Otherwise they have to be left out here.
+        // A client skips the events that it has handled only if it finds its index among the IDs. Otherwise we have to omit them here.
         let omits_handled =
             progress == Progress::Advanced && named().all(|logged| logged.event.id.index() != known);
         let events = named().filter(|logged| !omits_handled || logged.index > known);

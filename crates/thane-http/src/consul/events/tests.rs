@@ -27,7 +27,7 @@ async fn events_of_others_are_in_the_list_and_own_ones_reach_others() {
     let fired = agent.put("/v1/event/fire/deploy", "v42").await.json();
     let list = listed(&agent, 2).await;
     assert_eq!(list[0]["Payload"], json!("djQx"));
-    assert_eq!(list[1], fired, "the same ID wherever one asks");
+    assert_eq!(list[1], fired, "every member reports the same ID");
 
     let mut seen = Vec::new();
     while seen.len() < 2 {
@@ -91,7 +91,10 @@ async fn only_members_that_are_meant_see_an_event() {
                 break event;
             }
         };
-        assert_ne!(&*event.name, "deploy", "a member without this API must not take it for its own");
+        assert_ne!(
+            &*event.name, "deploy",
+            "a member without this API must not treat the event as meant for it"
+        );
         let told = event_for("a", node.services().catalog(), event);
         let told = told.map(|it| (it.name.to_string(), it.payload));
         assert_eq!(told, is_meant.then(|| ("deploy".to_owned(), "v1".into())), "{target}");

@@ -248,7 +248,7 @@ impl Parser<'_> {
                 Kind::Object(fields) => {
                     let Some((name, next)) = fields.iter().find(|(it, _)| it == name) else {
                         let known: Vec<&str> = fields.iter().map(|(it, _)| *it).collect();
-                        let what = format!("unknown field {name:?}; there are {}", known.join(", "));
+                        let what = format!("unknown field {name:?}; valid fields are {}", known.join(", "));
                         return Err(self.wrong_at(field.at, &what));
                     };
                     path.push(Step::Field(name));

@@ -26,13 +26,13 @@ fn conditions_are_read_as_consul_reads_them() {
         ("Service.Meta.v == 1", true),
         ("Service.Meta[\"external-source\"] == nomad", true),
         ("Service.Meta.external-source != nomad", false),
-        // An entry that is missing is empty, and equal to nothing.
+        // A missing entry is empty, and is not equal to any value.
         ("Service.Meta.none == \"\"", false),
         ("Service.Meta.none != x", true),
         ("Service.Meta.none is empty and Service.Meta.empty is empty", true),
         ("Service.Meta.none is not empty or Service.Meta.none matches \".*\"", false),
         ("Node.Meta is empty and Node.Meta.rack not contains r", true),
-        // A field that was left out has the default of its type.
+        // An omitted field has its type's default value.
         ("Service.Kind == \"\" and Service.Kind is empty and Service.Weights.Passing == 0", true),
         ("v1 in Service.Tags and Service.Tags contains \"traefik.enable=true\"", true),
         ("v in Service.Tags", false),
@@ -44,13 +44,13 @@ fn conditions_are_read_as_consul_reads_them() {
         (r"Service.Service matches `^\w{3,20}$` and Service.Service not matches `^\w{4,200}$`", true),
         (r"Service.Service matches `^\Qweb\E$` and Service.Service not matches `^web{,1}$`", true),
         ("Service.Service matches `^w\\w+$` and Service.Service not matches \"^\\\\d\"", true),
-        // One element is enough, also for what is negated.
+        // One matching element is enough, even for a negated operator.
         ("Checks.Status == warning", true),
         ("Checks.Status != passing", true),
         ("not Checks.Status != passing", false),
         ("Checks.Status == critical", false),
         ("Checks is not empty", true),
-        // `and` binds more closely than `or`, and `not` more closely than both.
+        // `and` binds more tightly than `or`, and `not` more tightly than both.
         ("Service.Port == 80 or Service.Port == 1 and Service.Port == 2", true),
         ("(Service.Port == 80 or Service.Port == 1) and Service.Port == 2", false),
         ("not Service.Port == 1 and not not Service.Port == 80", true),
@@ -68,8 +68,11 @@ fn a_wrong_filter_says_where_and_what() {
     let deep = "(".repeat(100) + "ID == x";
     let patterns = ["ID matches x"; 17].join(" or ");
     let cases = [
-        ("Foo == 1", "character 1: unknown field \"Foo\"; there are ID, Service, Kind"),
-        ("ID == é and Weights.Foo == 1", "character 13: unknown field \"Foo\"; there are Passing, Warning"),
+        ("Foo == 1", "character 1: unknown field \"Foo\"; valid fields are ID, Service, Kind"),
+        (
+            "ID == é and Weights.Foo == 1",
+            "character 13: unknown field \"Foo\"; valid fields are Passing, Warning",
+        ),
         ("ID.x == 1", "unknown field \"x\""),
         ("Port == eighty", "character 9: Port is a whole number"),
         ("EnableTagOverride == 2", "EnableTagOverride is true or false"),
@@ -133,7 +136,7 @@ impl Plain {
             Self::PortIsNot(port) => format!("ServicePort != {port}"),
             Self::HasTag(tag) => format!("{} in ServiceTags", json!(tag)),
             Self::Not(it) => format!("not ({})", it.text()),
-            // Only brackets that are needed, so that the order of operators is tried too.
+            // Add parentheses only where necessary, so that operator precedence is tested too.
             Self::And(a, b) => format!("{} and {}", a.bound(), b.bound()),
             Self::Or(a, b) => format!("{} or {}", a.text(), b.text()),
         }

@@ -23,7 +23,7 @@ pub(super) fn is_companion(key: &str) -> bool {
     key.starts_with(FLAGS_PREFIX)
 }
 
-/// The key that a change is about.
+/// Returns the key that a change applies to.
 pub(super) fn owner(key: &str) -> &str {
     key.strip_prefix(FLAGS_PREFIX).unwrap_or(key)
 }
@@ -32,17 +32,17 @@ fn digest(value: &[u8]) -> u64 {
     Fingerprint::new().bytes(value).finish()
 }
 
-/// The key and the value that give `flags` to `key` in the store, for as long as it has this `value`.
+/// Returns the companion key and value that attach `flags` to `key` for as long as it has this `value`.
 pub fn flags_entry(key: &str, value: &[u8], flags: u64) -> (String, Vec<u8>) {
     (companion(key), format!("{flags} {:016x}", digest(value)).into_bytes())
 }
 
-/// The flags of a key with this `value`, given its `entry` under [`FLAGS_PREFIX`].
+/// Returns the flags of a key with this `value`, given its `entry` under [`FLAGS_PREFIX`].
 pub fn stored_flags(entry: &Entry, value: &[u8]) -> u64 {
     std::iter::once(entry.clone()).collect::<Flags>().get(owner(&entry.key), value)
 }
 
-/// The flags of some keys.
+/// The flags of a set of keys.
 #[derive(Debug, Default)]
 pub(super) struct Flags(BTreeMap<Arc<str>, (u64, u64)>);
 

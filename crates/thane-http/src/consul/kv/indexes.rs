@@ -59,11 +59,11 @@ mod tests {
     fn a_change_has_a_later_time_and_nothing_else_has() {
         let indexes = Indexes::since(100);
         let changed = |hash, written| indexes.changed("a".to_owned(), hash, written);
-        // An old value, the same again, a new one, and its end.
+        // An old value, the same value again, a new value, and then a deletion.
         assert_eq!([changed(1, 50), changed(1, 60), changed(2, 170), changed(0, 0)], [100, 100, 170, 171]);
         for other in 0..=ANSWERS_MAX {
             indexes.changed(other.to_string(), 1, 0);
         }
-        assert!(changed(0, 0) >= 171, "what is forgotten does not fall either");
+        assert!(changed(0, 0) >= 171, "the index of a forgotten response does not decrease either");
     }
 }

@@ -25,11 +25,11 @@ async fn flags_belong_to_the_value_with_which_they_came() {
     };
     set(&agent, "/v1/kv/d/a?flags=18446744073709551615", "one").await;
     set(&agent, "/v1/kv/d/b", "one").await;
-    assert_eq!(store.get("d/a").unwrap().value.bytes().unwrap(), "one", "the value is plain for others");
+    assert_eq!(store.get("d/a").unwrap().value.bytes().unwrap(), "one", "other clients see the plain value");
     assert_eq!(flags("/v1/kv/d/?recurse").await, [json!(u64::MAX), json!(0)]);
     assert_eq!(agent.get("/v1/kv/?keys").await.json(), json!(["d/a", "d/b"]));
 
-    // Others know nothing of flags.
+    // Other clients are unaware of flags.
     store.put("d/a", "two").await.unwrap();
     assert_eq!(flags("/v1/kv/d/a").await, [json!(0)]);
 
@@ -95,7 +95,7 @@ async fn a_client_waits_for_a_key_until_it_changes() {
         let gone = gone.await;
         assert!(gone.status == 404 && gone.index() > after.index(), "{target}: {gone:?}");
         let plain = agent.get(target.split('&').next().unwrap()).await;
-        assert_eq!(plain.index(), gone.index(), "an index never falls");
+        assert_eq!(plain.index(), gone.index(), "an index never decreases");
     }
 }
 
@@ -104,7 +104,7 @@ async fn only_a_change_of_the_answer_wakes_a_client() {
     let agent = Agent::start().await;
     set(&agent, "/v1/kv/a", "1").await;
     let pair = agent.get("/v1/kv/a").await;
-    // Some clients wait with the index of the pair.
+    // Some clients block on the index of the pair.
     let modified = pair.json()[0]["ModifyIndex"].as_u64().unwrap();
     for index in [pair.index(), modified] {
         let target = format!("/v1/kv/a?index={index}&wait=300ms");

@@ -17,13 +17,14 @@ pub(super) struct Waiting(Mutex<Places>);
 struct Places {
     /// The version of each watched prefix.
     prefixes: BTreeMap<String, watch::Sender<u64>>,
-    /// The number of changes so far. Versions come from it, so a prefix that is watched again never reuses a version for other contents.
+    /// The number of changes so far. Versions are drawn from this counter, so a prefix that is watched again never
+    /// reuses a version for different contents.
     changes: u64,
     is_followed: bool,
 }
 
 impl Waiting {
-    /// Notifications of changes to keys with this prefix, from now on.
+    /// Subscribes to future changes of keys with this prefix.
     pub(super) fn watch(self: &Arc<Self>, store: &Kv, prefix: &str) -> Result<Place, ApiError> {
         let mut places = self.lock();
         if !places.is_followed {
@@ -93,7 +94,7 @@ pub(super) struct Place {
 impl Changes for Place {
     async fn changed(&mut self) {
         Changes::changed(&mut self.changes).await;
-        // If the copy takes longer, the query reports the error.
+        // If loading takes longer, the query reports the error.
         _ = self.store.loaded().await;
     }
 }
@@ -101,7 +102,7 @@ impl Changes for Place {
 impl Drop for Place {
     fn drop(&mut self) {
         let mut places = self.waiting.lock();
-        // Its own receiver is still there.
+        // This subscription's own receiver is still counted.
         if places.prefixes.get(&self.prefix).is_some_and(|it| it.receiver_count() <= 1) {
             places.prefixes.remove(&self.prefix);
         }

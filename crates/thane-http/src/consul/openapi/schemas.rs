@@ -64,7 +64,11 @@ fn catalog(api: &mut Document) {
     );
     api.schema(
         "NodeServices",
-        object().field("Node", named("Node"), "").field("Services", map(named("Service")), "By service ID."),
+        object().field("Node", named("Node"), "").field(
+            "Services",
+            map(named("Service")),
+            "Keyed by service ID.",
+        ),
     );
     api.schema(
         "NodeServiceList",

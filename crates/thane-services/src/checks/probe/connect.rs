@@ -15,7 +15,7 @@ use super::tls;
 const LOOKUPS_MAX: usize = 32;
 static LOOKUPS: Semaphore = Semaphore::const_new(LOOKUPS_MAX);
 
-/// Errors that mean that the agent or its host is missing a resource or an address family.
+/// Errors that indicate a local problem: the agent or its host has run out of a resource, or does not support an address family.
 const AGENT_ERRORS: [Errno; 7] = [
     Errno::MFILE,
     Errno::NFILE,
@@ -26,7 +26,7 @@ const AGENT_ERRORS: [Errno; 7] = [
     Errno::AFNOSUPPORT,
 ];
 
-/// Why a probe failed, by who is to blame.
+/// Why a probe failed, classified by whether the service or the agent is at fault.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub(super) enum Problem {
     /// The service did not respond correctly.
@@ -49,7 +49,7 @@ impl Problem {
         }
     }
 
-    /// Picks the problem to report for a host with several addresses: the first one that says something about the service.
+    /// Picks the problem to report for a host with several addresses: the first one that concerns the service rather than the agent.
     pub(super) fn most_telling(problems: Vec<Self>) -> Self {
         let first = problems.into_iter().min_by_key(|problem| matches!(problem, Self::Agent(_)));
         first.unwrap_or_else(|| Self::Service("no such host".to_owned()))
@@ -125,7 +125,7 @@ pub(super) async fn connect(host: &str, port: u16, deadline: Instant) -> Result<
     let addresses = resolve("tcp", host, port, deadline).await?;
     let mut problems = Vec::new();
     for (tried, address) in addresses.iter().enumerate() {
-        // An address that never responds must leave time for the others.
+        // Limit each attempt, so that an unresponsive address leaves time for the others.
         let share = (deadline - Instant::now()) / (addresses.len() - tried) as u32;
         problems.push(match timeout_at(Instant::now() + share, TcpStream::connect(address)).await {
             Ok(Ok(stream)) => return Ok(stream),

@@ -1,4 +1,4 @@
-//! The standard health service of gRPC: one call with one field each way.
+//! gRPC's standard health service: a single call whose request and response each have one field.
 //!
 //! <https://github.com/grpc/grpc/blob/master/doc/health-checking.md>
 
@@ -64,7 +64,7 @@ async fn call(scheme: &str, address: &str, service: &str, stream: Stream) -> Res
             // The server may only send more once this capacity is released.
             body.flow_control().release_capacity(bytes.len()).map_err(words)?;
             if answer.len() + bytes.len() > ANSWER_BYTES_MAX {
-                return Err("the response is too long for a health service".to_owned());
+                return Err("the response is too long to be a gRPC health response".to_owned());
             }
             answer.extend_from_slice(&bytes);
         }
@@ -73,9 +73,9 @@ async fn call(scheme: &str, address: &str, service: &str, stream: Stream) -> Res
         }
         match status(&answer) {
             Some(SERVING) => Ok(()),
-            Some(0) => Err("the service says UNKNOWN".to_owned()),
-            Some(2) => Err("the service says NOT_SERVING".to_owned()),
-            Some(3) => Err("the service says SERVICE_UNKNOWN".to_owned()),
+            Some(0) => Err("the service reported status UNKNOWN".to_owned()),
+            Some(2) => Err("the service reported status NOT_SERVING".to_owned()),
+            Some(3) => Err("the service reported status SERVICE_UNKNOWN".to_owned()),
             _ => Err("the response is malformed".to_owned()),
         }
     };
@@ -95,7 +95,7 @@ fn check_status(headers: &HeaderMap) -> Result<(), String> {
     }
 }
 
-/// `HealthCheckRequest` in a frame of gRPC.
+/// Encodes a `HealthCheckRequest` in a gRPC frame.
 fn message(service: &str) -> Bytes {
     let mut field = BytesMut::new();
     if !service.is_empty() {
@@ -115,7 +115,7 @@ fn message(service: &str) -> Bytes {
     frame.freeze()
 }
 
-/// The field `status` of `HealthCheckResponse`, which is 0 unless it is there.
+/// Decodes the `status` field of a `HealthCheckResponse`, which defaults to 0.
 fn status(frame: &[u8]) -> Option<u64> {
     let (head, message) = frame.split_at_checked(5)?;
     let length = u32::from_be_bytes(head.get(1..)?.try_into().ok()?);

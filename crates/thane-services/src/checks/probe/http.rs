@@ -139,7 +139,7 @@ impl<'a> Request<'a> {
         fields
     }
 
-    /// Turns this into the request that a redirect asks for. (Go: `client.go`, `Client.do`.)
+    /// Updates this request to follow a redirect. (Go: `client.go`, `Client.do`.)
     fn redirect(&mut self, response: &Response) -> Result<(), String> {
         let Response { status, location, .. } = response;
         let location =
@@ -169,7 +169,7 @@ fn is_one_of(name: &str, names: &[&str]) -> bool {
     names.iter().any(|other| other.eq_ignore_ascii_case(name))
 }
 
-/// Spells a method as Go's errors do: `Get` for `GET`.
+/// Capitalizes a method name as Go's errors do: `Get` for `GET`.
 fn title_case(method: &str) -> String {
     let mut characters = method.chars();
     let first = characters.next().map(|first| first.to_ascii_uppercase());

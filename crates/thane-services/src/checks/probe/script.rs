@@ -62,14 +62,14 @@ fn failure(reason: &str, output: &str) -> Problem {
 }
 
 async fn execute(command: &mut Command, tail: &mut Tail) -> io::Result<ExitStatus> {
-    // One pipe for both streams, so that their order stays.
+    // Use one pipe for both streams, so that their order is preserved.
     let (output, writer) = io::pipe()?;
     let mut output = pipe::Receiver::from_owned_fd(output.into())?;
     command.stdin(Stdio::null()).stdout(writer.try_clone()?).stderr(writer).process_group(0);
     let (mut child, _listed) = children::spawn(command)?;
     let id = child.id().and_then(|id| i32::try_from(id).ok());
     let mut group = Group(id.and_then(Pid::from_raw));
-    // As long as the command has its copies of the writing end, the output does not end.
+    // The command holds copies of the pipe's write end, which would prevent end-of-file.
     command.stdout(Stdio::null()).stderr(Stdio::null());
     let mut read = std::pin::pin!(async {
         let mut buffer = vec![0; 4096];
@@ -84,7 +84,7 @@ async fn execute(command: &mut Command, tail: &mut Tail) -> io::Result<ExitStatu
             status
         }
     };
-    // Background processes that it started on purpose keep running.
+    // Background processes that the script started deliberately keep running.
     group.0 = None;
     status
 }

@@ -21,7 +21,7 @@ pub(super) async fn tcp(
     deadline: Instant,
 ) -> Result<String, Problem> {
     let mut stream = open(address, tls, &[], deadline).await?;
-    // Servers log a TLS connection that ends without a closing alert. The result no longer depends on it.
+    // Servers log an error if a TLS connection ends without a closing alert. A failure to send it does not affect the result.
     _ = timeout_at(deadline, stream.shutdown()).await;
     Ok(format!("{} connect {address}: Success", if tls.is_some() { "TCP+TLS" } else { "TCP" }))
 }
@@ -31,7 +31,8 @@ pub(super) async fn udp(address: &str, deadline: Instant) -> Result<String, Prob
     let (host, port) = target("udp", address).await?;
     let mut problems = Vec::new();
     for peer in resolve("udp", host, port, deadline).await? {
-        // Once an address has failed, silence proves nothing about the next one unless there is time to wait for its error.
+        // Once one address has failed, silence from the next counts as success only if there is enough time left to
+        // receive an ICMP error.
         if !problems.is_empty() && Instant::now() >= deadline {
             break;
         }

@@ -38,7 +38,7 @@ async fn run_for(probe: Probe, timeout: Duration) -> (Health, String) {
     result(&Probes::new(), &check(probe, timeout).into()).await
 }
 
-/// Runs a check that has these keys in a request.
+/// Runs a check that is defined by these request keys.
 async fn run_json(keys: &str) -> (Health, String) {
     result(&Probes::new(), &spec(keys)).await
 }
@@ -60,7 +60,7 @@ async fn listen() -> (TcpListener, String) {
     (listener, address)
 }
 
-/// An address where nobody listens.
+/// Returns an address on which nothing listens.
 async fn closed() -> String {
     listen().await.1
 }
@@ -80,7 +80,7 @@ async fn read_request(stream: &mut TcpStream) -> String {
     String::from_utf8(request).unwrap()
 }
 
-/// A server that gives these answers, one for each connection. Returns its address, and the requests that it gets.
+/// Starts a server that sends these responses, one per connection. Returns its address, and the requests that it receives.
 async fn serve(answers: &[&str]) -> (String, tokio::task::JoinHandle<Vec<String>>) {
     let (listener, address) = listen().await;
     let answers: Vec<_> = answers.iter().map(|answer| (*answer).to_owned()).collect();
@@ -120,7 +120,7 @@ async fn a_request_is_as_its_check_says() {
     let (address, requests) = serve(&["HTTP/1.1 200 OK\r\nContent-Length: 0\r\n\r\n"]).await;
     let port = address.rsplit_once(':').unwrap().1;
     let probe = Probe::Http {
-        // As Fabio writes it.
+        // This is the format that Fabio sends.
         url: format!("http://me:secret@[127.0.0.1]:{port}/health?deep=1"),
         method: "POST".to_owned(),
         header: BTreeMap::from([("X-Own".to_owned(), vec!["1".to_owned(), "2".to_owned()])]),
@@ -206,7 +206,7 @@ async fn a_body_without_end_does_not_hide_the_status() {
         let (mut stream, _) = listener.accept().await.unwrap();
         read_request(&mut stream).await;
         stream.write_all(b"HTTP/1.1 200 OK\r\n\r\n").await.unwrap();
-        // Until the probe has enough.
+        // Keep sending until the probe disconnects.
         while stream.write_all(&[b'x'; 1024]).await.is_ok() {}
     });
     let (health, output) = run(get(format!("http://{address}/"))).await;
@@ -268,7 +268,7 @@ async fn the_exit_code_of_a_script_is_the_state() {
 async fn a_script_out_of_time_is_killed_with_all_that_it_started() {
     let (listener, address) = listen().await;
     let port = address.rsplit_once(':').unwrap().1;
-    // The connection ends when the last of the processes is gone.
+    // The connection closes when the last process has exited.
     let text = format!("exec 3<>/dev/tcp/127.0.0.1/{port}; echo begun; sleep 600 & sleep 600");
     let args = ["/bin/bash", "-c", &text].map(str::to_owned).to_vec();
     let running = run_for(Probe::Script { args }, Duration::from_secs(2));
@@ -282,7 +282,7 @@ async fn a_script_out_of_time_is_killed_with_all_that_it_started() {
     assert_eq!(read, 0);
 }
 
-/// A health service that gives each service its own answer.
+/// Starts a gRPC health server that responds differently for each service.
 async fn serve_grpc() -> String {
     let (listener, address) = listen().await;
     tokio::spawn(async move {
@@ -328,7 +328,7 @@ async fn the_health_service_of_grpc_is_asked() {
     for (service, health, end) in [
         ("", Health::Passing, "success"),
         ("/up", Health::Passing, "success"),
-        ("/down", Health::Critical, "the service says NOT_SERVING"),
+        ("/down", Health::Critical, "the service reported status NOT_SERVING"),
         ("/none", Health::Critical, "rpc error: code = 5 desc = unknown"),
     ] {
         let target = format!("{address}{service}");
@@ -341,7 +341,7 @@ async fn the_health_service_of_grpc_is_asked() {
     assert_eq!(health, Health::Critical, "{output}");
 }
 
-/// Accepts TLS with a certificate that nobody trusts, and speaks this protocol in it.
+/// Starts a TLS server with an untrusted certificate that speaks this protocol.
 async fn serve_tls(protocol: &str, answer: &'static [u8]) -> String {
     use rustls::pki_types::{CertificateDer, PrivateKeyDer};
 
@@ -383,7 +383,7 @@ async fn a_certificate_that_nobody_trusts_is_accepted_only_if_the_check_says_so(
     let (health, output) = run(Probe::Grpc { target, use_tls: true, tls_skip_verify: true }).await;
     assert!(
         health == Health::Critical && !output.contains("tls: "),
-        "TLS works, and the rest does not: {output}"
+        "the handshake succeeds, but the request fails: {output}"
     );
 }
 

@@ -1,4 +1,4 @@
-//! TLS for checks. It accepts the same certificates as Go's `crypto/tls` in the cases that internal services commonly have.
+//! TLS for checks. For the setups that are common among internal services, it accepts the same certificates as Go's `crypto/tls`.
 
 mod p521;
 
@@ -55,7 +55,7 @@ impl Client<'_> {
         let name = self.server_name.unwrap_or(host);
         let name = match (ServerName::try_from(name.to_owned()), stream.peer_addr()) {
             (Ok(name), _) => name,
-            // Nothing is compared with the name, and an IP address is not sent.
+            // The name is not verified, and an IP address is never sent as the server name.
             (Err(_), Ok(peer)) if self.skip_verify => peer.ip().into(),
             (Err(_), _) => return Err(Problem::Service(format!("tls: {name:?} is not a valid server name"))),
         };
@@ -76,7 +76,7 @@ impl Tls {
 async fn system_certificates() -> Result<Vec<CertificateDer<'static>>, Problem> {
     let found = tokio::task::spawn_blocking(rustls_native_certs::load_native_certs).await;
     let found = found.map_err(|error| Problem::Agent(error.to_string()))?;
-    // The list is kept for the life of the process, so it must not be missing the files that could not be opened just now.
+    // The list is cached for the life of the process, so it must not omit files that were only temporarily unreadable.
     let is_transient =
         |kind: &ErrorKind| matches!(kind, ErrorKind::Io { inner, .. } if is_agent_error(inner));
     match found.errors.iter().find(|error| is_transient(&error.kind)) {
@@ -91,7 +91,7 @@ fn trusting(trusted: Vec<CertificateDer<'static>>) -> Result<ClientConfig, Probl
     let chains = WebPkiServerVerifier::builder_with_provider(Arc::new(roots), provider()).build();
     let chains = chains.map_err(|_no_roots| {
         let advice = "install the package \"ca-certificates\", or set \"tls_skip_verify\"";
-        Problem::Service(format!("tls: this machine trusts no certificate authority: {advice}"))
+        Problem::Service(format!("tls: this machine has no trusted certificate authorities: {advice}"))
     })?;
     config(Verifier::Trust { chains, trusted })
 }
@@ -114,7 +114,7 @@ fn provider() -> Arc<CryptoProvider> {
 
 #[derive(Debug)]
 enum Verifier {
-    /// Accepts a certificate that has a chain to a trusted one, or that is itself trusted.
+    /// Accepts a certificate that chains to a trusted certificate, or is itself trusted.
     Trust { chains: Arc<WebPkiServerVerifier>, trusted: Vec<CertificateDer<'static>> },
     /// Accepts any certificate without parsing it, so X.509 version 1 and short keys work too. The handshake signature is not checked
     /// either: it only proves that the server has the key of a certificate that anyone could have created.

@@ -25,7 +25,7 @@ fn tcp(id: &str) -> Defined {
     defined(id, Probe::Tcp { address: "127.0.0.1:1".to_owned() })
 }
 
-/// The checks whose probes begin, with the time of each, while turns are taken when they are due.
+/// Runs each turn when it is due, and returns the checks whose probes start, with their start times.
 async fn begun(schedule: &mut Schedule, until: Time) -> Vec<(u64, String)> {
     let mut begun = Vec::new();
     let mut now = schedule.next_turn.unwrap_or_default();
@@ -36,7 +36,7 @@ async fn begun(schedule: &mut Schedule, until: Time) -> Vec<(u64, String)> {
             over.abort_handle()
         });
         now = turn.next.unwrap_or(Time::NEVER);
-        // The probes end.
+        // Let the probes finish.
         tokio::task::yield_now().await;
     }
     begun
@@ -48,7 +48,11 @@ async fn checks_are_spread_over_the_interval_and_stay_so() {
     for id in 0..200 {
         schedule.set(&tcp(&id.to_string()), Health::Critical, at(0));
     }
-    assert_eq!(begun(&mut schedule, at(1000)).await.len(), 200, "each has its first result within a second");
+    assert_eq!(
+        begun(&mut schedule, at(1000)).await.len(),
+        200,
+        "each check has its first result within a second"
+    );
     let later = begun(&mut schedule, at(21_000)).await;
     for second in 11..21 {
         let count = later.iter().filter(|(at, _)| at / 1000 == second).count();

@@ -29,11 +29,16 @@ fn at(seconds: u64) -> Time {
 
 #[test]
 fn results_count_when_there_are_enough_in_a_row() {
-    // The results in their order, and the state after each.
+    // Each case lists the results in order, and the state after each.
     for (name, passing, critical, steps) in [
-        ("each one counts", 0, 0, vec![(Passing, Passing), (Critical, Critical), (Warning, Warning)]),
-        ("the first one counts at once", 3, 3, vec![(Passing, Passing)]),
-        ("also a bad one", 3, 3, vec![(Critical, Critical), (Passing, Critical)]),
+        (
+            "every result takes effect",
+            0,
+            0,
+            vec![(Passing, Passing), (Critical, Critical), (Warning, Warning)],
+        ),
+        ("the first result takes effect immediately", 3, 3, vec![(Passing, Passing)]),
+        ("so does a first failure", 3, 3, vec![(Critical, Critical), (Passing, Critical)]),
         (
             "two in a row",
             2,
@@ -48,7 +53,12 @@ fn results_count_when_there_are_enough_in_a_row() {
                 (Passing, Passing),
             ],
         ),
-        ("a warning is no failure", 9, 9, vec![(Passing, Passing), (Warning, Warning), (Passing, Passing)]),
+        (
+            "a warning is not a failure",
+            9,
+            9,
+            vec![(Passing, Passing), (Warning, Warning), (Passing, Passing)],
+        ),
         (
             "a warning counts as a success",
             2,
@@ -122,7 +132,7 @@ fn a_service_is_deregistered_after_at_least_a_minute() {
     for (after, expected) in [(1, 60), (60, 60), (90, 90)] {
         let rules = CheckDefinition { deregister_after: Some(Duration::from_secs(after)), ..tcp() };
         let mut state = CheckState::new(&rules, Critical, false, at(0));
-        assert_eq!(state.deadline(&rules), None, "nobody knows yet whether it is critical");
+        assert_eq!(state.deadline(&rules), None, "the check is not known to be critical yet");
         state.probed(&rules.clone().into(), Critical, at(10));
         state.probed(&rules.clone().into(), Critical, at(20));
         assert_eq!(state.deadline(&rules), Some(at(10 + expected)), "after {after} s");
@@ -131,7 +141,7 @@ fn a_service_is_deregistered_after_at_least_a_minute() {
         state.probed(&rules.clone().into(), Critical, at(40));
         assert_eq!(state.poll(&rules, at(39 + expected)), None);
         assert_eq!(state.poll(&rules, at(40 + expected)), Some(Due::Deregister));
-        assert_eq!(state.poll(&rules, at(40 + expected)), None, "it is asked for once");
+        assert_eq!(state.poll(&rules, at(40 + expected)), None, "the deregistration is requested once");
     }
     let of_the_node =
         CheckDefinition { service_id: None, deregister_after: Some(Duration::from_secs(1)), ..tcp() };
@@ -145,7 +155,7 @@ fn programs_get_a_whole_ttl_after_the_process_was_stopped() {
     let mut state = CheckState::new(&rules, Passing, true, at(0));
     state.resumed(&rules, Duration::from_secs(60), at(62));
     assert_eq!((state.poll(&rules, at(71)), state.poll(&rules, at(72))), (None, Some(Due::Expired)));
-    // The time without a processor is no time in which the service was seen to be critical.
+    // Time during which the process was paused does not count toward how long the service was critical.
     state.resumed(&rules, Duration::from_secs(600), at(700));
     assert_eq!((state.poll(&rules, at(731)), state.poll(&rules, at(732))), (None, Some(Due::Deregister)));
 }
@@ -155,7 +165,7 @@ fn health() -> impl Strategy<Value = Health> {
 }
 
 proptest! {
-    /// A simple model: the state changes sides only after so many results of the other side in a row.
+    /// Compares with a simple model: the state flips only after the required number of consecutive opposite results.
     #[test]
     fn the_state_is_the_last_result_that_was_confirmed(
         results in proptest::collection::vec(health(), 1..40),

@@ -14,7 +14,7 @@ use crate::definition::duration;
 use crate::definition::service::{self, only_default};
 use crate::document::{Tree, Value};
 
-/// A request to register or to deregister something in the catalog. Both have the same keys.
+/// A request to register or deregister something in the catalog. Both kinds have the same keys.
 #[derive(Debug, Clone, PartialEq, Eq, Default)]
 #[non_exhaustive]
 pub struct CatalogChange {
@@ -36,7 +36,7 @@ impl CatalogChange {
         }
     }
 
-    /// Checks that a deregistration does not remove the whole node because it names a part with the keys of a registration.
+    /// Rejects a deregistration that names a service or check with the keys of a registration, since it would remove the whole node.
     ///
     /// # Errors
     /// If it has `ID`, `Service` or a check, but neither `ServiceID` nor `CheckID`.
@@ -52,7 +52,7 @@ impl CatalogChange {
         }
     }
 
-    /// Checks what only a registration requires.
+    /// Checks the requirements that apply only to a registration.
     ///
     /// # Errors
     /// If the address is missing, or the node's ID is not a UUID.
@@ -202,7 +202,7 @@ const CHECK: &[Field<external::ExternalCheck>] = &[
     field("output", "Output", |read, tree, from| from.text(tree, &mut read.check.output)),
     field("status", "Status", |read, tree, from| health(tree, from, &mut read.check.health)),
     field("type", "Type", |read, tree, from| {
-        // An empty type must not replace the one that follows from the definition.
+        // An empty type must not replace the type derived from the definition.
         if tree.value != Value::Text(String::new()) {
             from.text(tree, &mut read.check.kind);
         }
@@ -283,7 +283,7 @@ const DEFINITION: &[(&str, Type)] = &[
     ("UDP", Type::Text),
 ];
 
-/// The type of a check whose definition has this key.
+/// Maps each definition key to the check type that it implies.
 const KINDS: &[(&str, &str)] = &[
     ("GRPC", "grpc"),
     ("HTTP", "http"),

@@ -43,7 +43,7 @@ impl Feed {
             }
         }
         if self.view.loads() != loads {
-            // Loading has ended before the waker was in place.
+            // Loading finished before the waker was registered.
             waker.wake();
         }
         (updates, loads)
@@ -59,7 +59,7 @@ impl Feed {
             && self.loads_applied.load(Ordering::Acquire) == self.view.loads()
     }
 
-    /// Waits until there may be something to take.
+    /// Waits until there may be pending updates.
     pub(super) async fn changed(&self) {
         self.signal.0.notified().await;
     }

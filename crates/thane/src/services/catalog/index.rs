@@ -29,9 +29,9 @@ pub struct Node {
     /// The member that announces the node. A member announces itself. Empty for an [external](crate::services::external)
     /// node, which belongs to the cluster.
     pub owner: Arc<str>,
-    /// Its address: an IP address, or a host name of a machine without an agent.
+    /// The node's IP address. A machine without an agent may have a host name instead.
     pub address: String,
-    /// Its metadata: the tags of a member.
+    /// The node's metadata. For a member, these are its tags.
     pub meta: BTreeMap<String, String>,
     /// The checks that apply to all of the node's services. For a member, the first is [`MEMBER_CHECK`].
     pub checks: Vec<Check>,
@@ -39,7 +39,7 @@ pub struct Node {
     pub created: u64,
     /// When it last changed in the local catalog.
     pub changed: u64,
-    /// A hash of address and metadata, the same on all members.
+    /// A hash of the address and metadata, which is the same on all members.
     pub digest: u64,
     /// A hash of the states of its checks, the same on all members.
     pub health_digest: u64,
@@ -116,9 +116,9 @@ pub struct Index {
     now: u64,
     /// The last time when only outputs changed.
     outputs_changed: u64,
-    /// The catalog's part of the system store, and the copies of it that members announce.
+    /// The catalog's keys in the system store, and the copies of them that members announce.
     external: Records,
-    /// The members that have failed. Their records can be deregistered from elsewhere.
+    /// The members that have failed. Other members may deregister their records.
     failed: BTreeMap<Arc<str>, Member>,
 }
 
@@ -128,7 +128,7 @@ impl Index {
         Self { forgotten: now, now, ..Self::default() }
     }
 
-    /// A catalog of these nodes with their services, to be read without a cluster.
+    /// Builds a standalone catalog from these nodes and their services, for use without a cluster.
     pub fn of(nodes: impl IntoIterator<Item = (String, NodeRecord, Vec<Service>)>) -> Self {
         let (mut index, mut touched) = (Self::new(1), Touched::default());
         for (name, NodeRecord { address, meta, checks }, services) in nodes {
@@ -485,7 +485,7 @@ impl Index {
         } else if !id.service.is_empty() {
             self.remove_instance(&(key, id.service.as_str().into()), touched);
         } else if is_own {
-            // The member is still there, and its own checks are gone.
+            // The member still exists, but its node checks were removed.
             let node = self.nodes.get(&key).map(Arc::clone);
             if let Some(node) = node {
                 let checks = node.checks[..1].to_vec();
@@ -537,7 +537,7 @@ impl Index {
 struct Touched {
     subjects: BTreeSet<Subject>,
     events: Vec<InstanceEvent>,
-    /// Members whose records must be applied again, because a deregistration has begun or ceased to hide some of them.
+    /// Members whose records must be reapplied, because a deregistration has started or stopped hiding some of them.
     to_reread: BTreeSet<Arc<str>>,
     needs_upkeep: bool,
 }
@@ -548,7 +548,7 @@ pub(crate) struct Applied {
     /// The subjects, and the time of the change.
     pub(super) subjects: Vec<(Subject, u64)>,
     pub(super) events: Vec<InstanceEvent>,
-    /// Whether the changes may give the upkeep of external services something to do.
+    /// Whether the changes may require background work for external services.
     pub(super) needs_upkeep: bool,
 }
 
@@ -629,7 +629,7 @@ mod tests {
         assert_eq!(
             touched(index, service("1", "db", Health::Critical, "")),
             [Subject::Names, node.clone(), db.clone(), web.clone()],
-            "also those who wait for its old name"
+            "watchers of the old name are woken too"
         );
         assert_eq!((index.service("web").count(), index.service("db").count()), (0, 1));
         assert_eq!(touched(index, member("a", Status::Failed)), [Subject::Checks, node.clone(), db.clone()]);
@@ -660,7 +660,7 @@ mod tests {
         assert_eq!(told(service("1", "web", Health::Passing, "at 5")), ["web registered"]);
         assert!(told(service("1", "web", Health::Passing, "at 6")).is_empty());
         assert_eq!(told(service("1", "web", Health::Critical, "")), ["web critical"]);
-        assert!(told(member("a", Status::Failed)).is_empty(), "its own checks are as they were");
+        assert!(told(member("a", Status::Failed)).is_empty(), "the instance's own checks are unchanged");
         assert_eq!(told(service("1", "db", Health::Critical, "")), ["web deregistered", "db registered"]);
         assert_eq!(told(Change::MemberGone("a".into())), ["db deregistered"]);
     }

@@ -1,10 +1,11 @@
 //! Copies of external services for members of earlier releases, which have no system store.
 //!
-//! Those members know only records that another member announces. So while the cluster has any of them, each external node has one
-//! *holder*, which announces copies of it. They forward their changes to that holder, as they would to any owner.
+//! Those members understand only records that another member announces. As long as the cluster has any such member,
+//! each external node therefore has one *holder*, which announces copies of it. Older members forward their changes to
+//! the holder, as they would to any owner.
 //!
-//! Every member sees all copies, so no election is needed. A holder keeps its nodes, the lowest name wins if there are two, and members
-//! take turns in picking up a node without a holder.
+//! Every member sees all copies, so no election is needed. A holder keeps its nodes. If a node has two holders, the
+//! lowest name wins. If it has none, members take turns to adopt it.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
@@ -20,16 +21,16 @@ use super::records::Copies;
 use crate::services::catalog::Node;
 use crate::services::{Index, NodeRecord, Record, RecordId, Service};
 
-/// How long each member waits for the one before it to pick up a node.
+/// How long each member waits for the previous candidate to adopt a node.
 pub(super) const TURN: Duration = Duration::from_secs(1);
 
-/// Changes of this member's copies of one node. `None` removes a copy.
+/// Changes to this member's copies of one node. `None` removes a copy.
 pub(super) type Changes = Vec<(RecordId, Option<Bytes>)>;
 
 /// The members with services, by release.
 #[derive(Debug, Default)]
 pub(super) struct Peers {
-    /// Members without a system store. Failed ones count, so that they find the copies as soon as they restart.
+    /// Members without a system store. Failed members are included, so that they find the copies as soon as they restart.
     pub(super) earlier: BTreeMap<Arc<str>, Status>,
     /// The live members that can be holders.
     pub(super) candidates: BTreeSet<Arc<str>>,
@@ -45,7 +46,7 @@ impl Peers {
             if has(services::NUMBER) && !has(SYSTEM_NUMBER) {
                 earlier.insert(member.name, member.status);
             } else if has(SYSTEM_NUMBER) && matches!(member.status, Status::Alive | Status::Leaving) {
-                // A holder without calls cannot receive forwarded changes, so it comes last.
+                // A holder that does not support calls cannot receive forwarded changes, so it ranks last.
                 order.push((!has(calls::NUMBER), member.name));
             }
         }
@@ -58,7 +59,7 @@ impl Peers {
 /// Decides which copies one member announces.
 #[derive(Debug, Default)]
 pub(super) struct Holder {
-    /// Since when each node has been without a holder.
+    /// The time at which each node lost its holder.
     vacant: BTreeMap<Arc<str>, Time>,
     /// Whether this member is waiting for its turn to pick up a node.
     pub(super) is_waiting: bool,
@@ -120,7 +121,7 @@ fn encode(mut record: Record) -> Bytes {
     record.encode_as_copy()
 }
 
-/// Leaves out what a failed holder has announced identically. Earlier releases keep its copies, and would list both.
+/// Omits the copies that a failed holder has already announced. Earlier releases keep that holder's copies, and would list both.
 fn without(mut copies: BTreeMap<String, Bytes>, abandoned: &[&Copies]) -> BTreeMap<String, Bytes> {
     let is_known = |id: &str, copy: &[u8]| abandoned.iter().any(|known| known.get(id) == Some(&digest(copy)));
     copies.retain(|id, copy| id.is_empty() || !is_known(id, copy));

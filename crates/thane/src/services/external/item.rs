@@ -20,7 +20,8 @@ use crate::services::record::Service;
 pub(crate) const REMOVALS: &str = "removed/";
 /// The version of the values. Fields can be appended without raising it.
 const VERSION: u32 = 1;
-/// Maximum size of a name in a key, so that three of them fit. A longer name is abbreviated, and the value has all of it.
+/// Maximum size of a name in a key, chosen so that three names fit. A longer name is abbreviated in the key, and stored
+/// in full in the value.
 const SEGMENT_BYTES_MAX: usize = 140;
 
 /// The value of one key.
@@ -37,8 +38,8 @@ pub(crate) enum Item {
         check: ExternalCheck,
     },
     Removal(Removal),
-    /// Takes the place of a deregistered check while a node or service still names it. Rewriting that record instead would undo its
-    /// concurrent deregistration.
+    /// Replaces a deregistered check while a node or service still refers to it. Rewriting the parent record instead
+    /// could undo a concurrent deregistration of the parent.
     Tombstone {
         node: String,
         check: String,
@@ -55,7 +56,8 @@ pub(crate) struct Removal {
 
 /// An item with the time at which a client last set it, in milliseconds since 1970.
 ///
-/// The stamp decides between concurrent values. The store's own timestamps cannot, because some writes only repeat an item.
+/// The stamp decides between concurrent values. The store's own timestamps cannot be used for this, because some writes
+/// only rewrite an item unchanged.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub(crate) struct Stamped {
     pub(crate) stamp: u64,
@@ -120,18 +122,18 @@ impl Item {
 impl Stamped {
     /// The stamp of a node that was created only because a service or check needed one. Any other value wins.
     pub(crate) const PROVISIONAL: u64 = 0;
-    /// The stamp of an item that was taken over from a failed member of an earlier release, and of the removal that hides the original.
-    /// That member may have a newer value.
+    /// The stamp of an item adopted from a failed member of an earlier release, and of the removal that hides the
+    /// original. That member may have a newer value.
     pub(crate) const ADOPTED: u64 = 1;
     /// The stamp of an item that a member has imported from its earlier release. Any registration is newer.
     pub(crate) const IMPORTED: u64 = 2;
 
-    /// An item that names no checks.
+    /// Creates an item that refers to no checks.
     pub(crate) fn new(stamp: u64, item: Item) -> Self {
         Self { stamp, item, checks: Vec::new() }
     }
 
-    /// Returns the winner among the readable values of an entry. It names the checks of all of them.
+    /// Returns the winner among an entry's readable values. The result refers to the checks of all those values.
     pub(crate) fn of(entry: &Entry) -> Option<Self> {
         let values = entry.others.iter().rev().chain([&entry.value]);
         let readable = values.filter_map(|value| Self::decode(value.bytes()?));

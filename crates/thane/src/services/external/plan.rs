@@ -1,7 +1,7 @@
 //! Decides which edits of the system store a request needs. Nothing here has side effects.
 //!
-//! Other replicas may apply edits one by one, and usually do so in order. So checks are written before their service and deleted after
-//! it. In any other order, the instance is critical until all edits have arrived.
+//! Other replicas may apply edits one by one, and usually do so in order. Checks are therefore written before their service and
+//! deleted after it. If the edits arrive in any other order, the instance is critical until all have arrived.
 
 use std::collections::BTreeSet;
 use std::time::Duration;
@@ -13,7 +13,7 @@ use crate::kv::{Action, Edit};
 use crate::services::catalog::Node;
 use crate::services::{Check, Index, MEMBER_CHECK, Service};
 
-/// While there are this many removals, no more are written for names that this member does not know.
+/// Maximum number of removals. At this limit, no more are written for names that this member does not know.
 const REMOVALS_MAX: usize = 4096;
 
 /// The edits of one request.
@@ -66,7 +66,8 @@ impl<'a> Plan<'a> {
             self.delete_checks(&name, &service.id);
         }
         let mut parents = Vec::new();
-        // A service that gets a new check is repeated in order to name it. The old stamp lets a concurrent change of the service win.
+        // Rewrite a service that gains a check, so that it refers to the check. Keep the old stamp, so that a
+        // concurrent change to the service wins.
         let is_new = |new: &&ExternalCheck| {
             records.parents_naming(&name, &new.check.id).all(|parent| parent != new.service_id)
         };
@@ -77,7 +78,7 @@ impl<'a> Plan<'a> {
         parents.extend(service.map(|service| self.stamped(Item::Service { node: name.clone(), service })));
 
         if let Some(kept) = kept {
-            // Likewise, repeating the node keeps it alive for its new parts.
+            // Likewise, rewrite the node so that it continues to exist for its new parts.
             if !parents.is_empty() || !extended.is_empty() {
                 self.put_parent(kept.clone(), &checks);
             }
@@ -112,7 +113,7 @@ impl<'a> Plan<'a> {
         // A member that has started since the failure has none of the failed member's records, and may not even know its name.
         let is_unknown = index.node(name).is_none() && records.count_removals(REMOVALS_MAX) < REMOVALS_MAX;
         if is_unknown || index.has_failed(name) {
-            // Without this check, the services of a dead machine would pass.
+            // Without this health check, the services of a dead machine would appear healthy.
             let is_liveness = matches!(part, Part::Check(id) if id == MEMBER_CHECK);
             self.hide(name, name, if is_liveness { Part::Node } else { part.clone() }, self.now);
         }
@@ -137,7 +138,8 @@ impl<'a> Plan<'a> {
         }
     }
 
-    /// Deletes adopted services whose member is back, unless they have been registered since. That member has the current ones.
+    /// Deletes adopted services whose member has returned, unless they were registered again in the meantime. That
+    /// member has the current versions.
     pub(super) fn hand_back(&mut self) {
         let (index, records) = (self.index, self.records);
         let announced = index.nodes().filter(|node| !node.is_member() && !node.is_external());
@@ -151,7 +153,7 @@ impl<'a> Plan<'a> {
         }
     }
 
-    /// Discards the removals that concern a member which is alive again.
+    /// Discards the removals for a member that is alive again.
     ///
     /// That member may have come back upgraded, and imported external services that were deregistered while it was down.
     pub(super) fn settle_removals(&mut self, owner: &str) {
@@ -174,7 +176,7 @@ impl<'a> Plan<'a> {
         }
     }
 
-    /// Stamps an item so that it wins over the present one, even if this member's clock is slow.
+    /// Stamps an item so that it wins over the current value, even if this member's clock is behind.
     fn stamped(&self, item: Item) -> Stamped {
         let after_present =
             self.records.at_key_of(&item).map_or(0, |present| present.stamp.saturating_add(1));
@@ -301,7 +303,7 @@ pub(super) fn items_of<'a>(
         checks: checks.iter().map(|check| check.id.clone()).collect(),
     };
     let about = ExternalNode { meta: node.meta.clone(), ..ExternalNode::new(&node.name, &node.address) };
-    // The catalog makes up a node without an address for services whose node record is missing.
+    // The catalog synthesizes a node without an address for services whose node record is missing.
     let about = (!node.address.is_empty()).then(|| parent(Item::Node(about), &node.checks));
     let services = index.on_node(node).flat_map(move |instance| {
         let Service { id, checks, .. } = &*instance.service;

@@ -22,7 +22,7 @@ pub(crate) struct Records {
     named: BTreeSet<(String, String, String)>,
     /// The ID and the name of each node that has an ID.
     ids: BTreeSet<(String, String)>,
-    /// After the watch has overflowed: the keys that it has not repeated yet.
+    /// After the watch has overflowed, the keys that it has not resent yet.
     unconfirmed: BTreeSet<Arc<str>>,
     /// By node, and then by the member that announces them.
     copies: BTreeMap<String, BTreeMap<Arc<str>, Copies>>,
@@ -85,7 +85,7 @@ impl Records {
             .filter_map(|(node, _, id)| self.check(node, id))
     }
 
-    /// The IDs of the checks that a service or node names, but that have neither a record nor a tombstone.
+    /// The IDs of the checks that a service or node refers to, but that have neither a record nor a tombstone.
     pub(crate) fn missing_checks<'a>(
         &'a self,
         node: &'a str,
@@ -95,7 +95,7 @@ impl Records {
         named.filter(move |id| self.get(node, &Part::Check((*id).clone())).is_none())
     }
 
-    /// The IDs of the services that name a check. An empty ID stands for the node.
+    /// The IDs of the services that refer to a check. An empty ID stands for the node.
     pub(crate) fn parents_naming<'a>(
         &'a self,
         node: &'a str,

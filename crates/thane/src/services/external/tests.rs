@@ -1,4 +1,4 @@
-//! Decisions about external services, on catalogs that are fed by hand.
+//! Tests of the decisions about external services, on catalogs that the tests populate directly.
 
 use std::net::SocketAddr;
 use std::sync::Arc;
@@ -91,7 +91,7 @@ impl Replica {
         self.apply(vec![change]);
     }
 
-    /// Has `owner` announce a service, on itself if `node` is empty.
+    /// Makes `owner` announce a service. An empty `node` means the owner itself.
     fn announce(&mut self, owner: &str, node: &str, service: Service) {
         let id = |service: &str| RecordId { node: node.to_owned(), ..RecordId::service(service) };
         let about = NodeRecord { address: "192.0.2.1".to_owned(), ..NodeRecord::default() };
@@ -354,7 +354,7 @@ fn the_records_of_a_member_are_hidden_only_while_it_is_failed() {
     replica.announce("a", "", Service { checks: vec![check("up")], ..service("api", 1) });
     replica.announce("a", "", service("web", 2));
     let all = ["a/api:1 up", "a/web:2"];
-    assert_eq!(replica.plan(|plan| plan.deregister("a", &Part::Node)).1, [], "it is alive");
+    assert_eq!(replica.plan(|plan| plan.deregister("a", &Part::Node)).1, [], "the member is alive");
 
     replica.set_status("a", Status::Failed);
     for (part, left) in [
@@ -373,7 +373,7 @@ fn the_records_of_a_member_are_hidden_only_while_it_is_failed() {
     assert_eq!(replica.shown(), all);
     replica.change(|plan| plan.settle_removals("a"));
     replica.set_status("a", Status::Failed);
-    assert_eq!(replica.shown(), all, "the second failure starts afresh");
+    assert_eq!(replica.shown(), all, "the second failure starts with no removals");
 }
 
 #[test]
@@ -411,7 +411,10 @@ fn earlier_releases_get_exactly_one_copy_of_each_service() {
     let mut replica = Replica::new();
     let (a, b, start) = (&mut Holder::default(), &mut Holder::default(), Time::ZERO);
     replica.register(registration("db", service("sql", 1), &[]));
-    assert!(replica.review(a, "a", &[("a", Alive), ("b", Alive)], start).is_empty(), "nobody needs copies");
+    assert!(
+        replica.review(a, "a", &[("a", Alive), ("b", Alive)], start).is_empty(),
+        "no member needs copies"
+    );
 
     let mixed = [("a", Alive), ("b", Alive), ("old", Alive)];
     assert!(replica.review(b, "b", &mixed, start).is_empty() && b.is_waiting, "a comes first");

@@ -14,12 +14,13 @@ use crate::kv::{Action, WriteError};
 
 /// Minimum time between two passes, so that a burst of changes needs few of them.
 const PAUSE: Duration = Duration::from_millis(50);
-/// Maximum time between two passes while there are external services. A member that restarts with another release may cause no event.
+/// Maximum time between two passes while there are external services. A member may restart with a different release
+/// without causing an event.
 const INTERVAL: Duration = Duration::from_secs(10);
 
 impl ExternalServices {
-    /// Moves the external services that an earlier release has persisted as this member's own records into the system store. Call it
-    /// before the member serves clients. If it fails, they stay this member's own, and it can be called again.
+    /// Imports the external services that an earlier release persisted as this member's own records, and moves them into the system
+    /// store. Call this before the member serves clients. If it fails, the records are unchanged and the call can be retried.
     ///
     /// # Errors
     /// If the system store is full, or the disk fails.
@@ -36,8 +37,8 @@ impl ExternalServices {
         }
         let receipt_key = item::receipt_key(own);
         if !replacements.is_empty() {
-            // The two writes below are not atomic. After a crash between them, the receipt prevents a second import, which would undo
-            // the deregistrations since the first.
+            // The two writes below are not atomic. After a crash between them, the receipt prevents a second import,
+            // which would undo any deregistrations since the first import.
             let hashes = replacements.iter().filter_map(|(_, copy)| copy.as_deref().map(digest));
             let receipt = Bytes::copy_from_slice(&hashes.fold(0, u64::wrapping_add).to_be_bytes());
             if system.get(&receipt_key).is_some_and(|entry| entry.value.bytes() == Some(&receipt)) {
@@ -56,8 +57,8 @@ impl ExternalServices {
 
     /// Does this member's share of the background work, until the node stops. It sleeps while the cluster has no external services.
     ///
-    /// Without it, members of earlier releases may not see external services, and this member's services stay deregistered when it
-    /// fails for a second time.
+    /// If this is not running, members on earlier releases may not see external services, and this member's services
+    /// stay deregistered if it fails a second time.
     pub async fn run_upkeep(self) {
         let (catalog, mut holder, mut last_error) = (self.services.catalog(), Holder::default(), None);
         let work = async {
@@ -94,7 +95,7 @@ impl ExternalServices {
             result = result.and(self.write_copies(changes).await.map(drop));
         }
 
-        // Members of earlier releases cannot settle their own removals.
+        // Members on earlier releases cannot clean up their own removals.
         let revived = peers.earlier.iter().filter(|(_, status)| peers.rank == 0 && **status == Status::Alive);
         let owners: Vec<_> = revived.map(|(name, _)| &**name).chain([own]).collect();
         let settled = self.change(|plan| {
@@ -109,7 +110,7 @@ impl ExternalServices {
         result.and(settled.await)
     }
 
-    /// Returns the number to wait for until the copies are durable.
+    /// Returns the write number to wait on for the copies to be durable.
     async fn write_copies(&self, changes: Changes) -> Result<u64, WriteError> {
         let view = &self.node().inner.directory.view;
         let own = |id, record| OwnRecord { id, record, private: Bytes::new() };

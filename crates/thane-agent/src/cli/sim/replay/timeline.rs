@@ -242,7 +242,7 @@ impl Timeline {
     }
 }
 
-/// Kind, member, text, and whether it is ordinary.
+/// A line's kind, member and text, and whether it is routine.
 type Description<'a> = (&'static str, Option<&'a str>, String, bool);
 
 /// Describes an input from the network or from an operator.
@@ -358,7 +358,7 @@ fn word(what: MemberChange) -> &'static str {
     }
 }
 
-/// Returns the kind, member and text of a happening that can be described without the member list.
+/// Returns the kind, member and text of an event that can be described without the member list.
 fn of_others(happening: &Happening) -> Option<(&'static str, Option<&str>, String)> {
     Some(match happening {
         Happening::UserEvent { name, ltime, payload_bytes } => {

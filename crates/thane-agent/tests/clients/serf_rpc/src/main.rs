@@ -1,6 +1,6 @@
-//! Does with an agent what the crate `serf-rpc` 0.2.0 can do with one of Serf's. Its arguments are the RPC addresses of an agent with the token
-//! `sesame` and of one without a token that has an IPv6 address. (The crate
-//! understands no IPv4 addresses, no events, no coordinates that are not there and no joins that fail, neither from Serf.)
+//! Exercises everything that the `serf-rpc` 0.2.0 crate can do with a Serf agent. The arguments are two RPC addresses:
+//! an agent with the token `sesame`, and an agent with no token and an IPv6 address. (Even with Serf, the crate cannot
+//! handle IPv4 addresses, events, missing coordinates or failed joins.)
 
 use std::net::SocketAddr;
 use std::sync::atomic::{AtomicBool, Ordering};
@@ -9,16 +9,16 @@ use std::time::Duration;
 use futures::executor::block_on;
 use serf_rpc::Client;
 
-/// The agent was told to leave, or is about to be.
+/// Whether the leave request has been sent, or is about to be.
 static LEAVING: AtomicBool = AtomicBool::new(false);
 
 fn main() {
-    // A thread of the crate that does not understand an answer would leave us waiting for ever.
+    // If one of the crate's threads cannot parse a response, it panics and would leave us waiting forever.
     std::panic::set_hook(Box::new(|panic| {
         eprintln!("{panic}");
         if LEAVING.load(Ordering::SeqCst) {
-            // It minds that the agent closes the connection when it has answered. The main thread, which has the answer too, ends the process
-            // at once; if it has none, this does.
+            // The crate panics when the agent closes the connection after responding to the leave. If the main thread
+            // got the response, it exits the process immediately. Otherwise this hook does.
             std::thread::sleep(Duration::from_secs(5));
         }
         std::process::exit(1);
@@ -52,6 +52,6 @@ fn main() {
         LEAVING.store(true, Ordering::SeqCst);
         client.leave().await.expect("a leave");
     });
-    // Its threads end with the process, not with their connections.
+    // The crate's threads keep running after their connections close, so exit explicitly.
     std::process::exit(0);
 }

@@ -15,7 +15,7 @@ use crate::{Api, Parts};
 /// Maximum time between two scans. A scan also finds sessions that another agent created for a check that was already critical.
 const SCAN: Duration = Duration::from_millis(500);
 
-/// Returns a check of the session that has been critical or missing after `mark`. Only the session's own member knows that.
+/// Returns a check of the session that has been critical or missing since `mark`. Only the session's own member has this information.
 pub(super) fn failed_check<'a>(api: &Api, session: &'a Session, mark: FailureMark) -> Option<&'a str> {
     if session.member != api.node().name() {
         return None;
@@ -34,7 +34,7 @@ pub(in crate::consul) async fn watch_checks(api: Weak<Parts>) {
         upkeep.spawn(api.node.services().prepared_queries().run_upkeep(kv.clone()));
     }
     let mut scanned = FailureMark::default();
-    // Sessions stay here until they are gone, because their check may recover during an outage of the voters.
+    // Keep each session in this set until it is gone, because its check may recover while the voters are unavailable.
     let mut invalid = BTreeSet::new();
     let mut requests = JoinSet::new();
     while let Some(api) = api.upgrade().map(Api) {

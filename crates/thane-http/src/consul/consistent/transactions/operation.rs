@@ -1,4 +1,4 @@
-//! The operations of a transaction, as Consul's clients write them.
+//! The operations of a transaction, in the format that Consul clients send.
 
 use std::sync::Arc;
 
@@ -59,7 +59,7 @@ pub(super) struct KeyRequest {
     session: Option<String>,
 }
 
-/// Why an operation has failed.
+/// Why an operation failed.
 #[derive(Debug, PartialEq, Eq, Serialize)]
 #[serde(rename_all = "PascalCase")]
 pub(super) struct Failure {
@@ -160,7 +160,7 @@ impl Operation {
         }
     }
 
-    /// Describes a refusal in Consul's words.
+    /// Describes a rejection with Consul's wording.
     pub(super) fn failure(&self, op_index: usize, why: Why) -> Failure {
         let (Self::GetOrEmpty(key)
         | Self::Step(

@@ -1,7 +1,8 @@
-//! Translates a transaction that writes into the steps of the replicated state machine, and its outcome back.
+//! Translates a write transaction into steps for the replicated state machine, and translates the outcome back.
 //!
-//! The state machine has no `get-or-empty`, and replicas of earlier releases could not learn one. So the plan predicts whether the key will
-//! exist, and either reads it or checks that it is missing. A wrong prediction refuses the whole transaction, which is then tried again.
+//! The state machine has no `get-or-empty`, and adding it would break replicas on earlier releases. The plan therefore
+//! predicts whether the key will exist, and either reads it or checks that it is missing. If a prediction is wrong, the
+//! whole transaction is rejected and then retried.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
@@ -20,7 +21,7 @@ pub(super) struct Plan<'a> {
 /// The keys that earlier steps of a transaction have written or deleted.
 #[derive(Debug, Default)]
 struct Effects {
-    /// The size of each written value that is still there.
+    /// The size of each written value that a later step has not deleted.
     written: BTreeMap<Arc<str>, usize>,
     deleted: BTreeSet<Arc<str>>,
     deleted_trees: Vec<Arc<str>>,
@@ -64,7 +65,8 @@ fn read_or_miss(key: &Arc<str>, exists: bool) -> Step {
 
 impl<'a> Plan<'a> {
     pub(super) fn new(operations: &'a [Operation], store: &ConsistentStore) -> Self {
-        // A check yields no result, so its pair takes an additional step. That must not turn a small transaction into a large one.
+        // A check yields no result, so reading its pair takes an additional step. The extra steps must not turn a small
+        // transaction into a large one.
         let steps_max =
             if operations.len() > limits::STEPS_MAX { limits::LARGE_STEPS_MAX } else { limits::STEPS_MAX };
         let mut spare = steps_max.saturating_sub(operations.len());
@@ -104,7 +106,7 @@ impl<'a> Plan<'a> {
         bytes
     }
 
-    /// Corrects the predictions that were refused, and returns the other refusals. If there are none, the plan is worth another attempt.
+    /// Corrects the wrong predictions, and returns the remaining rejections. If there are none, the plan can be retried.
     pub(super) fn revise(&mut self, refusals: &[Refusal]) -> Vec<Failure> {
         let mut failures = Vec::new();
         for refusal in refusals {
@@ -131,7 +133,7 @@ impl<'a> Plan<'a> {
                     results.extend(pairs.next().map(without_value));
                 }
                 (_, Step::GetTree(prefix)) => {
-                    // The tree ends where its keys stop ascending, or at a key that a later step creates.
+                    // The results of a prefix read end where the keys stop ascending, or at a key that a later step creates.
                     let start = results.len();
                     while let Some(pair) = pairs.next_if(|pair| {
                         pair.key.starts_with(&**prefix)

@@ -52,8 +52,8 @@ async fn over_http1(
     lines.extend(request.header_fields().iter().map(|(name, value)| format!("{name}: {value}")));
     let message = format!("{}\r\nConnection: close\r\n\r\n{}", lines.join("\r\n"), request.body);
 
-    // A script behind xinetd or socat responds without reading the request, and may close the connection before it is written. So the
-    // response is read concurrently, and alone decides the result.
+    // A script behind xinetd or socat responds without reading the request, and may close the connection before the
+    // request is written. We therefore read the response concurrently, and ignore write errors.
     let (reader, mut writer) = tokio::io::split(stream);
     let write = async {
         if writer.write_all(message.as_bytes()).await.is_ok() {

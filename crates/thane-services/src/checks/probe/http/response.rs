@@ -127,7 +127,7 @@ async fn read_line(reader: &mut (impl AsyncBufRead + Unpin)) -> io::Result<Vec<u
     Ok(line)
 }
 
-/// Appends up to `length` bytes, as far as the output has room for them.
+/// Appends up to `length` bytes, subject to the output's size limit.
 async fn read_body(
     reader: &mut (impl AsyncBufRead + Unpin),
     length: u64,

@@ -1,5 +1,5 @@
-//! URLs as Go's `net/url` reads them: characters that are not allowed in a path are escaped instead of rejected, and the URL of a check is
-//! otherwise sent as it was written.
+//! Parses URLs like Go's `net/url`: characters that are not allowed in a path are escaped rather than rejected, and the
+//! rest of the URL is sent as written.
 
 use std::borrow::Cow;
 use std::fmt;
@@ -42,7 +42,7 @@ impl Url {
         Self::resolve(None, &Reference::split(text))
     }
 
-    /// Returns the URL that a redirect from this one leads to. (RFC 3986, section 5.2.)
+    /// Resolves a redirect target relative to this URL. (RFC 3986, section 5.2.)
     pub(super) fn join(&self, location: &str) -> Result<Self, String> {
         let url = Self::resolve(Some(self), &Reference::split(location))?;
         Ok(Self { path: without_dot_segments(&url.path), ..url })

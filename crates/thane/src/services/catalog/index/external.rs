@@ -16,7 +16,7 @@ use crate::services::record::{Check, Health, Record, RecordId, Service};
 
 /// The owner of external nodes. No member has an empty name.
 const CLUSTER: &str = "";
-/// The output of a check that a node or service names, but whose record is absent.
+/// The output shown for a check that a node or service refers to, but whose record is missing.
 const MISSING_OUTPUT: &str = "This check has not arrived yet, or was removed by a concurrent deregistration. \
                               If this persists, register or deregister the check.";
 
@@ -39,7 +39,7 @@ impl Index {
         Some(check.definition.as_str()).filter(|definition| !definition.is_empty())
     }
 
-    /// Whether this member has failed. That is false for one that has left, or is unknown.
+    /// Whether this member has failed. Returns false if it has left or is unknown.
     pub fn has_failed(&self, member: &str) -> bool {
         self.failed.contains_key(member)
     }
@@ -151,7 +151,8 @@ impl Index {
         checks
     }
 
-    /// A hash of the fields that only external nodes have. Without them it is 0, so that indexes match earlier releases' indexes.
+    /// A hash of the fields that only external nodes have. It is 0 if they are absent, so that indexes stay compatible
+    /// with earlier releases.
     pub(super) fn digest_of_details(&self, (name, owner): &NodeKey) -> u64 {
         let node = (**owner == *CLUSTER).then(|| self.external.node(name)).flatten();
         let has_details = |node: &&ExternalNode| {
