@@ -70,14 +70,14 @@ const CLIENTS: [Client; 13] = [
         name: "consul",
         source: Source::Conda("consul=1.7.3"),
         tests: &[
-            "consul::the_commands_of_consul_work_that_the_manual_lists",
+            "consul::the_consul_commands_listed_in_the_manual_work",
             "consul::consul_lock_never_runs_more_holders_than_it_may",
         ],
     },
     Client {
         name: "vault",
         source: Source::Conda("vault=2.0.1"),
-        tests: &["vault::a_vault_that_stops_leaves_its_secrets_to_the_other_one"],
+        tests: &["vault::the_standby_takes_over_when_vault_stops"],
     },
     Client {
         name: "traefik",
@@ -106,7 +106,7 @@ const CLIENTS: [Client; 13] = [
     Client {
         name: "haproxy",
         source: Source::Debian("haproxy"),
-        tests: &["balancers::haproxy_goes_on_when_an_instance_dies"],
+        tests: &["balancers::haproxy_keeps_serving_when_an_instance_dies"],
     },
     Client { name: "nginx", source: Source::Debian("nginx"), tests: &["nginx::nginx_follows_a_service"] },
     Client { name: "chromium", source: Source::Debian("chromium"), tests: PAGE },
@@ -119,7 +119,7 @@ const CLIENTS: [Client; 13] = [
 ];
 
 const PAGE: &[&str] = &[
-    "page::the_live_page_tells_what_happens_and_why",
+    "page::the_web_ui_shows_what_happens_and_why",
     "page::the_locks_view_shows_holders_waiters_and_stale_data_as_text",
     "page::the_live_page_takes_its_token_from_the_address_and_hides_it",
     "page::the_picture_of_the_readme_is_made_of_real_agents",

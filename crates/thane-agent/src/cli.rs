@@ -773,7 +773,12 @@ mod tests {
             for command in std::iter::once(group).chain(group.subcommands()) {
                 for flag in (command.flags)().infos() {
                     let before = switches.insert(flag.name, flag.is_switch);
-                    assert!(before.is_none_or(|it| it == flag.is_switch), "-{} of {}", flag.name, group.name);
+                    assert!(
+                        before.is_none_or(|was_switch| was_switch == flag.is_switch),
+                        "-{} of {}",
+                        flag.name,
+                        group.name
+                    );
                 }
             }
         }

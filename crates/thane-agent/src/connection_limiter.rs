@@ -65,7 +65,7 @@ mod tests {
     use super::*;
 
     #[tokio::test]
-    async fn who_is_silent_for_longest_goes_first_and_who_speaks_stays() {
+    async fn the_oldest_silent_connection_is_evicted_and_active_connections_stay() {
         let (mut limiter, mut tasks) = (ConnectionLimiter::new(3), JoinSet::new());
         let mut add = |limiter: &mut ConnectionLimiter| {
             let activity = Activity::default();

@@ -108,7 +108,7 @@ impl<'a> Report<'a> {
     /// Returns the errors and warnings for the web UI, worst first.
     pub(crate) fn entries(&self) -> Vec<FindingEntry> {
         let own = self.own;
-        let is_alone = |it: &&Member| it.status == "failed" && !own.fell_with_its_place(&it.name);
+        let is_alone = |member: &&Member| member.status == "failed" && !own.fell_with_its_place(&member.name);
         let suspects = own.section("suspect").keys().filter(|name| !own.fell_with_its_place(name));
         let many = [
             ("member-failed", Severity::Error, "failed", own.members.iter().filter(is_alone).count()),
@@ -126,8 +126,9 @@ impl<'a> Report<'a> {
             remedy: checks::ONE_CAUSE.to_owned(),
             since: None,
         });
-        let is_left =
-            |it: &&Finding| it.severity != Severity::Note && many.iter().all(|(kind, ..)| *kind != it.kind);
+        let is_left = |finding: &&Finding| {
+            finding.severity != Severity::Note && many.iter().all(|(kind, ..)| *kind != finding.kind)
+        };
         let rest = self.findings.iter().filter(is_left).map(Finding::entry);
         let mut entries: Vec<_> = together.chain(rest).collect();
         entries.sort_by_key(|entry| entry.severity != Severity::Error.name());

@@ -162,7 +162,7 @@ mod tests {
     }
 
     #[test]
-    fn errors_of_the_system_are_told_as_go_tells_them() {
+    fn system_errors_are_worded_as_in_go() {
         let refused = io::Error::from_raw_os_error(111);
         #[cfg(target_os = "linux")]
         assert_eq!(error_text(&refused), "connection refused");

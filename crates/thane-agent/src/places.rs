@@ -73,8 +73,8 @@ pub(crate) struct Measured {
 impl Measured {
     /// Returns the coordinates that have converged, which takes a member about two minutes.
     fn settled(&self) -> BTreeMap<Arc<str>, Coordinate> {
-        let settled = self.coordinates.iter().filter(|(_, it)| it.error <= ERROR_MAX);
-        settled.map(|(name, it)| (Arc::clone(name), it.clone())).collect()
+        let settled = self.coordinates.iter().filter(|(_, coordinate)| coordinate.error <= ERROR_MAX);
+        settled.map(|(name, coordinate)| (Arc::clone(name), coordinate.clone())).collect()
     }
 
     /// Returns the last round-trip time that this member measured directly, in milliseconds.
@@ -173,7 +173,7 @@ impl Places {
         }
         // Between the local member and another single-member location, use the measured round-trip time.
         let alone = |number: usize| {
-            let group = numbers.iter().position(|it| *it == number).map(|at| &groups[at]);
+            let group = numbers.iter().position(|candidate| *candidate == number).map(|at| &groups[at]);
             group.filter(|group| group.members.len() == 1).map(|group| &group.members[0])
         };
         let own_trip = |a: usize, b: usize| {

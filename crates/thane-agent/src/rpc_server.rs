@@ -182,7 +182,7 @@ mod tests {
     }
 
     #[tokio::test]
-    async fn without_the_key_each_command_is_refused_once_and_the_connection_goes_on() {
+    async fn without_the_key_each_command_is_refused_once_and_the_connection_stays_open() {
         let auth = |key: &str| Request::Auth { key: key.to_owned() };
         let event = || Request::Event { name: "deploy".to_owned(), payload: None, coalesce: false };
         let required = &["Authentication required"][..];
@@ -208,7 +208,7 @@ mod tests {
     }
 
     #[tokio::test]
-    async fn without_a_key_on_our_side_only_the_empty_one_is_right() {
+    async fn a_server_without_a_key_accepts_only_the_empty_key() {
         let auth = |key: &str| Request::Auth { key: key.to_owned() };
         check(
             "",

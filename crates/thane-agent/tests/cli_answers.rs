@@ -41,7 +41,7 @@ fn a_role_filter_warns_without_spoiling_json() {
 }
 
 #[test]
-fn a_force_leave_tells_whether_the_agent_knows_the_name() {
+fn a_force_leave_reports_whether_the_agent_knows_the_name() {
     let address = agent("", with_members(&[member("alpha", &[127, 0, 0, 1])]));
     let quiet = ask(&address, &["force-leave", "alpha"]);
     assert_eq!((quiet.exit_code, quiet.stdout.as_str(), quiet.stderr.as_str()), (Some(0), "", ""));
@@ -83,7 +83,7 @@ fn words_that_no_flag_takes_are_named() {
 
 /// Serf makes the contacted agent leave, regardless of the name.
 #[test]
-fn a_leave_with_a_name_takes_nobody_out() {
+fn a_leave_with_a_name_removes_no_member() {
     let address = agent("", |seq, request| match request {
         Request::Leave => panic!("the command made the agent leave"),
         _ => Reply::new(seq, "", None),
@@ -97,7 +97,7 @@ fn a_leave_with_a_name_takes_nobody_out() {
 }
 
 #[test]
-fn a_join_tells_how_many_addresses_were_not_reached() {
+fn a_join_reports_how_many_addresses_were_not_reached() {
     let address = agent("", |seq, request| match request {
         Request::Join { .. } => Reply::new(seq, "", Some(ResponseBody::Join { contacted: 2 })),
         _ => Reply::new(seq, "", None),
@@ -133,7 +133,7 @@ fn members_are_sorted_and_a_bar_in_a_tag_stays_where_it_is() {
 }
 
 #[test]
-fn a_monitor_tells_events_and_the_agents_end_as_recorded() {
+fn a_monitor_prints_events_and_the_agents_exit_as_recorded() {
     let mut changed = member("alpha", &[127, 0, 0, 1]);
     changed.tags = [("k".to_owned(), "v".to_owned())].into();
     let records = [
@@ -184,7 +184,7 @@ remote side has exited or crashed.
 }
 
 #[test]
-fn an_agent_that_hangs_up_is_told_of() {
+fn a_closed_connection_is_reported() {
     let address = agent("", |seq, _request| Reply { hangs_up: true, ..Reply::new(seq, "too late", None) });
     let silent = agent("", |_seq, _request| Reply { hangs_up: true, ..Reply::default() });
     assert_eq!(ask(&address, &["event", "deploy"]).stdout, "Error sending event: too late\n");
@@ -241,7 +241,7 @@ fn sf_509_a_query_ends_with_the_first_answers_or_with_a_quorum() {
 }
 
 #[test]
-fn sf_509_a_quorum_that_is_missed_is_a_failure_with_all_that_came() {
+fn sf_509_a_missed_quorum_fails_but_prints_all_responses() {
     let over = two_answers(true);
     for (flags, exit_code, stderr) in [
         (&["-first=3"][..], 0, ""),

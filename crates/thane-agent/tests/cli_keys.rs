@@ -140,7 +140,7 @@ fn a_monitor_tells_what_happens_as_recorded(mut pair: Pair, golden: &Golden) {
     let stdout = monitor.0.stdout.take().unwrap();
     let (line, lines) = mpsc::channel();
     thread::spawn(move || {
-        BufReader::new(stdout).lines().map_while(Result::ok).try_for_each(|it| line.send(it))
+        BufReader::new(stdout).lines().map_while(Result::ok).try_for_each(|text| line.send(text))
     });
     let mut text = String::new();
     for (call, told) in [

@@ -72,7 +72,7 @@ fn every_recorded_call_is_answered_alike() {
 }
 
 #[test]
-fn slips_in_names_and_values_are_answered_with_what_may_have_been_meant() {
+fn typos_in_names_and_values_get_suggestions() {
     for (arguments, exit_code, hint) in [
         (&["mebmers"][..], 127, "Unknown command 'mebmers'; did you mean 'members'?\n"),
         (&["bogus"], 127, "Unknown command 'bogus'\n"),

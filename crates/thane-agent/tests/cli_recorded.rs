@@ -102,7 +102,7 @@ fn interrupted(golden: &Golden, env: &BTreeMap<String, String>) -> Answer {
 }
 
 #[test]
-fn the_bytes_of_serfs_agent_give_what_serf_printed() {
+fn serfs_recorded_responses_produce_serfs_output() {
     let recordings: Vec<Recording> = serde_json::from_str(include_str!("goldens/cli_client.json")).unwrap();
     let cases = recordings.len();
     for Recording { golden, exchanges } in recordings {

@@ -25,12 +25,13 @@ fn taking(reply: impl Fn(&str) -> Option<Reply> + Send + Sync + 'static) -> (Str
     let address = agent("", move |seq, request| {
         let (given, body) = match request {
             Request::Publish(publish) => {
-                let given = publish.messages.iter().map(|it| (publish.topic.clone(), it.clone())).collect();
+                let given =
+                    publish.messages.iter().map(|message| (publish.topic.clone(), message.clone())).collect();
                 (given, ResponseBody::Published(Published::default()))
             }
             Request::WriteKeys(edits) => {
                 let given: Vec<(String, Vec<u8>)> =
-                    edits.iter().map(|it| (it.key.clone(), it.value.clone())).collect();
+                    edits.iter().map(|edit| (edit.key.clone(), edit.value.clone())).collect();
                 (given, ResponseBody::KeysWritten(Written::default()))
             }
             _ => return Reply::new(seq, "Unsupported command", None),
@@ -55,7 +56,7 @@ fn taken(log: &Log) -> Vec<String> {
 }
 
 #[test]
-fn why_a_command_failed_is_no_data() {
+fn errors_are_not_printed_as_data() {
     let nowhere = BTreeMap::from([("SERF_RPC_ADDR".to_owned(), "127.0.0.1:1".to_owned())]);
     for line in [
         "kv get k",
@@ -103,10 +104,10 @@ fn what_follows_a_topic_or_a_key_is_data() {
     {
         // Standard input is empty here, so the value read from it is empty too.
         let [published, put] = if value == "-" { ["", "k: "] } else { ["t: ", "k: "] };
-        let expected = |it: &str| match (it, value) {
+        let expected = |prefix: &str| match (prefix, value) {
             ("", _) => Vec::new(),
-            (it, "-") => vec![it.to_owned()],
-            (it, value) => vec![format!("{it}{value}")],
+            (prefix, "-") => vec![prefix.to_owned()],
+            (prefix, value) => vec![format!("{prefix}{value}")],
         };
         for (line, expected) in [
             (&["publish", "t", value][..], expected(published)),
@@ -128,7 +129,7 @@ fn what_follows_a_topic_or_a_key_is_data() {
 }
 
 #[test]
-fn flags_stand_where_the_usage_has_them() {
+fn flags_are_accepted_where_the_usage_shows_them() {
     let (address, log) = taking(nothing_else);
     let addressed = format!("-rpc-addr={address}");
     for line in [

@@ -91,7 +91,7 @@ impl Gate {
 }
 
 #[test]
-fn what_takes_long_says_so_on_a_terminal_and_leaves_no_trace() {
+fn slow_commands_show_progress_on_a_terminal_and_erase_it() {
     for (arguments, waiting, answer) in [
         (&["query", "load"][..], "waiting for responses (", "Total Responses: 1\n"),
         (&["reachability"], "waiting for acks (", "Missing acks from:\n\talpha\n"),

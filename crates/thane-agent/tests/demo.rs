@@ -14,7 +14,7 @@ use support::terminal::OnTerminal;
 use support::{Reaped, program, thane};
 
 #[test]
-fn each_step_of_the_story_happens_and_is_told() {
+fn each_step_of_the_demo_runs_and_is_printed() {
     let answer = thane(&["demo", "--plain"], &BTreeMap::new());
     let story = &answer.stdout;
     assert_eq!((answer.exit_code, answer.stderr.as_str()), (Some(0), ""), "{story}");
@@ -47,7 +47,7 @@ fn each_step_of_the_story_happens_and_is_told() {
 /// On the smallest common terminal size, no line overflows and the table stays visible until the end.
 #[cfg(unix)]
 #[test]
-fn a_small_terminal_shows_all_of_it() {
+fn the_demo_fits_on_a_small_terminal() {
     let mut program = program();
     let terminal = OnTerminal::start(program.arg("demo").env("TERM", "xterm"), 80);
     let (exit_code, shown) = terminal.finish();

@@ -149,7 +149,7 @@ fn a_killed_and_a_suspended_member_are_explained_and_found() {
 }
 
 #[test]
-fn a_name_that_nobody_has_is_an_error_with_the_nearest_one() {
+fn an_unknown_name_is_an_error_with_a_suggestion() {
     let address = format!("{}:7373", address(9));
     let child = program()
         .args(["agent", "-profile=local", "-node=web-1", "-bind=127.0.0.1:0"])

@@ -195,7 +195,7 @@ fn every_command_with_the_flag_has_an_example() {
 }
 
 #[test]
-fn failures_are_json_with_the_words_of_the_text() {
+fn json_errors_have_the_same_wording_as_text_errors() {
     let nowhere = ("SERF_RPC_ADDR".to_owned(), "127.0.0.1:1".to_owned());
     let env = BTreeMap::from([nowhere]);
     for (command, error) in [

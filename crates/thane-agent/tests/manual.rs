@@ -250,7 +250,7 @@ fn services_are_found_as_printed() {
     let checked = "until command thane services | grep '1 of 1'; do command sleep 0.1; done\nthane services ";
     let examples = examples(&session, &page_with_transcripts("docs/tutorials/service-discovery.md"));
     let examples: Vec<_> =
-        examples.iter().map(|it| it.replace("sleep 1\nthane services ", checked)).collect();
+        examples.iter().map(|example| example.replace("sleep 1\nthane services ", checked)).collect();
     assert!(examples.len() >= 4, "{examples:?}");
     session.run(&as_script(&examples));
     let log = session.log();
@@ -505,7 +505,7 @@ fn backups_and_recoveries_work_as_printed() {
         let heading = section.lines().next().unwrap().trim_start_matches(['#', ' ']);
         // The tests of third-party clients run `consul snapshot`.
         let commands: String =
-            blocks(section, "sh").into_iter().filter(|it| !it.starts_with("consul ")).collect();
+            blocks(section, "sh").into_iter().filter(|block| !block.starts_with("consul ")).collect();
         if !commands.is_empty() {
             let commands =
                 commands.replace("thane order add b", "settled 1; start_others; thane order add b");

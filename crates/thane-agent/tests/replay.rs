@@ -93,7 +93,7 @@ fn evidence(explanation: &Value) -> Vec<Value> {
 }
 
 #[test]
-fn a_recorded_agent_tells_afterwards_why_a_member_was_declared_failed() {
+fn a_replay_explains_why_a_member_was_declared_failed() {
     let directory = Directory::new();
     let recording = directory.0.join("n1.rec");
     let path = recording.to_str().unwrap();
@@ -230,7 +230,7 @@ fn a_damaged_file_is_told(directory: &Directory, whole: &[u8]) {
 }
 
 #[test]
-fn what_cannot_be_played_or_recorded_is_told() {
+fn replay_and_recording_errors_are_reported() {
     let answer = run(&["sim", "replay", "/nowhere/n1.rec"]);
     assert!(answer.exit_code == Some(1) && answer.stderr.contains("Cannot read the recording"), "{answer:?}");
     let answer = run(&["sim", "replay"]);
@@ -246,7 +246,7 @@ const FIRST: &str =
     concat!(env!("CARGO_MANIFEST_DIR"), "/../thane-core/tests/data/encrypted-first-format.thanerec");
 
 #[test]
-fn a_recording_without_outcomes_is_told_as_far_as_its_inputs_show() {
+fn a_recording_without_outcomes_shows_only_its_inputs() {
     let answer = run(&["sim", "replay", FIRST]);
     let told = unwrapped(&answer.stdout);
     assert_eq!(answer.exit_code, Some(0), "{answer:?}");
@@ -265,7 +265,7 @@ fn a_recording_without_outcomes_is_told_as_far_as_its_inputs_show() {
 
 /// The recorded node ran with different settings than the recording states, so the replay's decisions diverge.
 #[test]
-fn what_this_version_would_not_decide_is_told_as_it_was_recorded() {
+fn a_diverging_replay_shows_the_recorded_outcomes() {
     let first = fs::read(FIRST).unwrap();
     let mut inputs = Recording::open(&first).unwrap();
     let mut header = inputs.header().clone();

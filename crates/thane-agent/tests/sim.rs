@@ -35,7 +35,7 @@ impl Drop for Folder {
 }
 
 #[test]
-fn a_run_tells_its_seed_first_and_last_and_does_the_same_again() {
+fn a_run_prints_its_seed_first_and_last_and_is_reproducible() {
     let line = ["--nodes", "8", "-loss=1%", "-crash", "1", "-duration", "40s", "-seed=7"];
     let first = sim(&line);
     assert_eq!((first.exit_code, first.stderr.as_str()), (Some(0), ""), "{first:?}");
@@ -84,7 +84,7 @@ fn files_reports_and_several_seeds() {
 }
 
 #[test]
-fn a_matrix_beside_the_scenario_is_found_from_anywhere() {
+fn a_matrix_next_to_the_scenario_is_found_from_any_directory() {
     let folder = Folder::new("beside");
     let (setup, matrix) = (folder.file("far.toml"), folder.file("rtt.csv"));
     std::fs::write(&setup, "nodes = 4\nduration = \"1s\"\n[network]\nmatrix = \"rtt.csv\"\n").unwrap();
@@ -111,7 +111,7 @@ fn a_matrix_beside_the_scenario_is_found_from_anywhere() {
 
 #[cfg(target_os = "linux")]
 #[test]
-fn what_memory_cannot_hold_and_nobody_can_wait_for_is_refused_at_once() {
+fn runs_that_are_too_large_or_too_long_are_rejected_immediately() {
     let script = format!("ulimit -v 1500000; exec {} sim -nodes 5000 idle", env!("CARGO_BIN_EXE_thane"));
     let answer = std::process::Command::new("sh").args(["-c", &script]).output().unwrap();
     let told = String::from_utf8(answer.stderr).unwrap();
@@ -135,7 +135,7 @@ fn what_memory_cannot_hold_and_nobody_can_wait_for_is_refused_at_once() {
 }
 
 #[test]
-fn two_settings_stand_beside_each_other() {
+fn two_settings_are_compared_side_by_side() {
     let answer = sim(&[
         "compare",
         "-nodes=8",
@@ -163,7 +163,7 @@ fn two_settings_stand_beside_each_other() {
 }
 
 #[test]
-fn settings_are_judged_when_all_are_known() {
+fn settings_are_validated_once_all_are_known() {
     // The scenario has five crashes, and A and B set the number of members.
     let answer = sim(&["crash", "-nodes=3", "-crash=1", "-duration=12s"]);
     assert_eq!(answer.exit_code, Some(0), "{answer:?}");
@@ -216,7 +216,7 @@ fn the_documentation_names_every_key_and_every_fault() {
 }
 
 #[test]
-fn mistakes_are_told_with_what_to_do() {
+fn mistakes_are_reported_with_a_fix() {
     for (arguments, told, hint) in [
         (&["-nodes=x"][..], "Invalid simulation: nodes: \"x\" is not an integer", "thane sim keys"),
         (&["-scenario=krach"], "unknown scenario 'krach'; the choices are bootstrap", "thane sim list"),
@@ -279,7 +279,7 @@ fn each_command_explains_itself() {
 }
 
 #[test]
-fn the_rules_that_end_gossip_stand_side_by_side() {
+fn stop_rules_are_compared_side_by_side() {
     let folder = Folder::new("rules");
     let page = folder.file("rules.html");
     let line = ["rules", "-nodes=50", "-loss=10%", "-profile=wan", "-runs=20", "-html", &page];

@@ -68,7 +68,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn slips_are_told_from_other_words() {
+    fn typos_are_distinguished_from_other_words() {
         let names = ["join", "retry-join", "rpc-addr", "tag", "bind"];
         for (typed, expected) in [
             ("jion", Some("join")),

@@ -270,7 +270,8 @@ impl Lookup<'_> {
     /// each name has one address.
     fn is_at_its_node(&self, instance: &Instance) -> bool {
         let node = &instance.node;
-        let is_known_by_name = || self.index.node(&node.name).is_some_and(|it| it.address == node.address);
+        let is_known_by_name =
+            || self.index.node(&node.name).is_some_and(|named| named.address == node.address);
         instance.address() == node.address && (node.is_member() || is_known_by_name())
     }
 
@@ -364,7 +365,8 @@ impl Lookup<'_> {
     }
 
     fn soa(&self) -> Record {
-        let changed = [Subject::Names, Subject::Nodes, Subject::Checks].map(|it| self.index.changed(&it));
+        let changed =
+            [Subject::Names, Subject::Nodes, Subject::Checks].map(|subject| self.index.changed(&subject));
         let serial = changed.into_iter().max().unwrap_or_default() / 1000;
         let soa = Soa::new(
             self.at_origin("ns"),

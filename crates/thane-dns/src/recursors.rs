@@ -79,7 +79,8 @@ impl Recursors {
     /// Resolves a host to addresses of one type, or of both types for [`Rtype::ANY`].
     pub(crate) async fn addresses(&self, host: &Name, rtype: Rtype) -> Vec<IpAddr> {
         let mut ips = Vec::new();
-        for one in [Rtype::A, Rtype::AAAA].into_iter().filter(|it| [*it, Rtype::ANY].contains(&rtype)) {
+        for one in [Rtype::A, Rtype::AAAA].into_iter().filter(|family| [*family, Rtype::ANY].contains(&rtype))
+        {
             let Some(question) = question(host, one) else { continue };
             let mut answer = self.ask(&question, Transport::Udp, PACKET_BYTES.into()).await;
             if answer.as_deref().is_some_and(|answer| Header::for_message_slice(answer).tc()) {

@@ -116,7 +116,7 @@ impl Server {
         let zone = Zone::new(settings)?;
         let (packets, streams, addr) =
             listen(addr).await.map_err(|error| StartError::Listen { addr, error })?;
-        if let Some(own) = zone.settings.recursors.iter().find(|it| **it == addr) {
+        if let Some(own) = zone.settings.recursors.iter().find(|recursor| **recursor == addr) {
             return Err(StartError::OwnRecursor(*own));
         }
         let responder = Arc::new(

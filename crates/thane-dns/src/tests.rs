@@ -60,7 +60,7 @@ fn records(index: &Index, zone: &Zone, name: &str, rtype: Rtype) -> Vec<String> 
 }
 
 #[test]
-fn weights_are_those_of_the_state_and_fit_into_a_record() {
+fn weights_depend_on_health_and_fit_into_a_record() {
     let with = |id: &str, health, passing, warning| Service {
         weights: Weights { passing, warning },
         checks: vec![Check { health, ..Check::default() }],
@@ -77,7 +77,7 @@ fn weights_are_those_of_the_state_and_fit_into_a_record() {
         let question = question("web.service.consul", Rtype::SRV, None);
         let answer = answer(&question, &index, &zone, Transport::Udp, 0).unwrap();
         let message = Message::from_octets(answer).unwrap();
-        message.answer().unwrap().limit_to::<Srv<_>>().map(|it| it.unwrap().data().weight()).collect()
+        message.answer().unwrap().limit_to::<Srv<_>>().map(|record| record.unwrap().data().weight()).collect()
     };
     assert_eq!(weights(false), [u16::MAX, 0]);
     assert_eq!(weights(true), [u16::MAX]);
@@ -179,7 +179,7 @@ fn resolving_the_targets_of_a_large_service_takes_bounded_work() {
 }
 
 #[test]
-fn metadata_are_texts_that_can_be_read_back() {
+fn metadata_is_served_as_parsable_txt_records() {
     let meta = [(" a=b", "c`d"), ("rfc1035-spf", "v=spf1"), ("long", &"x".repeat(300))];
     let meta = meta.map(|(key, value)| (key.to_owned(), value.to_owned())).into();
     let record = NodeRecord { address: "fd00::1".to_owned(), meta, ..NodeRecord::default() };
@@ -196,7 +196,7 @@ fn metadata_are_texts_that_can_be_read_back() {
 }
 
 #[test]
-fn the_time_to_live_is_that_of_all_records() {
+fn the_ttl_applies_to_all_records() {
     let index = Index::of([node("a", "10.0.0.9", vec![service("1", "web", "", 1)])]);
     let zone = zone(Settings { ttl: Duration::from_secs(30), ..Settings::default() });
     for name in ["web.service.consul", "none.service.consul"] {
@@ -208,7 +208,7 @@ fn the_time_to_live_is_that_of_all_records() {
 }
 
 #[test]
-fn messages_that_are_no_plain_question_are_refused_briefly() {
+fn messages_other_than_plain_queries_get_a_short_error() {
     let (index, zone) = (Index::of([]), zone(Settings::default()));
     let good = question("consul", Rtype::SOA, None);
     let rcode = |change: fn(&mut Vec<u8>)| {
@@ -260,7 +260,7 @@ fn crowd(count: usize) -> Index {
 }
 
 #[test]
-fn what_fits_is_sent_and_the_rest_is_flagged() {
+fn oversized_responses_are_truncated_and_flagged() {
     let zone = zone(Settings::default());
     for count in [0, 1, 7, 200, 3000] {
         let index = crowd(count);
@@ -286,11 +286,13 @@ fn what_fits_is_sent_and_the_rest_is_flagged() {
                     .answer()
                     .unwrap()
                     .limit_to::<Srv<_>>()
-                    .map(|it| it.unwrap().data().target().to_string());
-                let targets: BTreeSet<_> = targets.filter(|it| it.ends_with("consul")).collect();
-                let hosts =
-                    message.additional().unwrap().filter(|it| it.as_ref().unwrap().rtype() != Rtype::OPT);
-                let hosts: BTreeSet<_> = hosts.map(|it| it.unwrap().owner().to_string()).collect();
+                    .map(|record| record.unwrap().data().target().to_string());
+                let targets: BTreeSet<_> = targets.filter(|target| target.ends_with("consul")).collect();
+                let hosts = message
+                    .additional()
+                    .unwrap()
+                    .filter(|record| record.as_ref().unwrap().rtype() != Rtype::OPT);
+                let hosts: BTreeSet<_> = hosts.map(|record| record.unwrap().owner().to_string()).collect();
                 assert_eq!(targets, hosts);
             }
         }
@@ -305,7 +307,7 @@ fn is_cut(index: &Index, rtype: Rtype, count: u16) -> bool {
         Rtype::ANY => address.parse::<std::net::IpAddr>().is_ok(),
         _ => true,
     };
-    usize::from(count) < index.service("many").filter(|it| fits(it.address())).count()
+    usize::from(count) < index.service("many").filter(|instance| fits(instance.address())).count()
 }
 
 /// Prints the time per response. It is below 30 µs in a release build; the limit here allows for a debug build on a busy machine.
@@ -334,11 +336,11 @@ fn an_answer_does_not_depend_on_the_number_of_services() {
 fn any_name() -> impl Strategy<Value = Vec<u8>> {
     let label = prop_oneof![
         4 => prop::sample::select(vec!["many", "service", "node", "addr", "consul", "dc1", "_tcp", "_many", "0a000001", "arpa", "in-addr"])
-            .prop_map(|it| it.as_bytes().to_vec()),
+            .prop_map(|label| label.as_bytes().to_vec()),
         1 => prop::collection::vec(any::<u8>(), 1..=63),
     ];
     prop::collection::vec(label, 0..12).prop_map(|labels| {
-        labels.into_iter().flat_map(|it| [vec![it.len() as u8], it].concat()).chain([0]).collect()
+        labels.into_iter().flat_map(|label| [vec![label.len() as u8], label].concat()).chain([0]).collect()
     })
 }
 

@@ -97,9 +97,9 @@ impl Zone {
         let domain = settings.domain.trim_end_matches('.');
         let origin = under(domain, &Name::root_vec());
         let origin = origin.ok_or_else(|| SettingsError::Domain(settings.domain.clone()))?;
-        let datacenter = Some(&settings.datacenter).filter(|it| !it.contains('.'));
+        let datacenter = Some(&settings.datacenter).filter(|label| !label.contains('.'));
         let datacenter = datacenter
-            .and_then(|it| under(it, &origin))
+            .and_then(|label| under(label, &origin))
             .ok_or_else(|| SettingsError::Datacenter(settings.datacenter.clone()))?;
         if datacenter.len() > SUFFIX_BYTES_MAX {
             return Err(SettingsError::TooLong { bytes: datacenter.len() });

@@ -118,9 +118,9 @@ pub(crate) fn routes(keys: KeysFrom) -> Router<Api> {
 }
 
 async fn root(State(api): State<Api>, headers: HeaderMap) -> Response {
-    let accepted = headers.get(header::ACCEPT).and_then(|it| it.to_str().ok());
+    let accepted = headers.get(header::ACCEPT).and_then(|value| value.to_str().ok());
     match api.settings().page {
-        Some(page) if accepted.is_some_and(|it| it.contains("text/html")) => {
+        Some(page) if accepted.is_some_and(|types| types.contains("text/html")) => {
             Redirect::temporary(page).into_response()
         }
         _ => "Consul Agent".into_response(),

@@ -34,17 +34,17 @@ impl Params {
 
     /// Whether a parameter is present, regardless of its value.
     pub fn has(&self, name: &str) -> bool {
-        self.0.iter().any(|(it, _)| it == name)
+        self.0.iter().any(|(key, _)| key == name)
     }
 
     /// The first value of a parameter.
     pub fn get(&self, name: &str) -> Option<&str> {
-        self.0.iter().find(|(it, _)| it == name).map(|(_, value)| value.as_str())
+        self.0.iter().find(|(key, _)| key == name).map(|(_, value)| value.as_str())
     }
 
     /// All values of a parameter.
     pub fn all<'a>(&'a self, name: &'a str) -> impl Iterator<Item = &'a str> {
-        self.0.iter().filter(move |(it, _)| it == name).map(|(_, value)| value.as_str())
+        self.0.iter().filter(move |(key, _)| key == name).map(|(_, value)| value.as_str())
     }
 
     /// Reads a Boolean parameter. A parameter without a value is true.

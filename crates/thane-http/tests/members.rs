@@ -43,7 +43,7 @@ async fn only_a_service_that_allows_it_gets_new_tags_from_elsewhere() {
     for (id, allows) in [("open", true), ("closed", false)] {
         let service = json!({ "Name": id, "Port": 5432, "Tags": ["replica"], "EnableTagOverride": allows });
         assert_eq!(put(&b, "/v1/agent/service/register", &service).await.0, 200);
-        until(&a, &format!("/v1/catalog/service/{id}"), |it| it[0]["ServiceTags"][0] == "replica").await;
+        until(&a, &format!("/v1/catalog/service/{id}"), |body| body[0]["ServiceTags"][0] == "replica").await;
     }
     let tags = |id: &str| {
         let service = json!({ "ID": id, "Service": id, "Port": 5432, "Tags": ["primary"] });
@@ -52,7 +52,7 @@ async fn only_a_service_that_allows_it_gets_new_tags_from_elsewhere() {
     assert_eq!(put(&a, "/v1/catalog/register", &tags("open")).await, (200, "true".to_owned()));
     let own = ask(b.http, &Request::get("/v1/agent/service/open")).await.json();
     assert_eq!(own["Tags"], json!(["primary"]));
-    until(&a, "/v1/catalog/service/open", |it| it[0]["ServiceTags"][0] == "primary").await;
+    until(&a, "/v1/catalog/service/open", |body| body[0]["ServiceTags"][0] == "primary").await;
     let (status, text) = put(&a, "/v1/catalog/register", &tags("closed")).await;
     assert_eq!((status, text.contains("EnableTagOverride")), (403, true), "{text}");
     assert_eq!(put(&a, "/v1/catalog/register", &tags("none")).await.0, 404);
@@ -67,7 +67,7 @@ async fn any_agent_changes_an_external_service() {
     let (a, b) = pair().await;
     let mail = |port: u16| json!({ "Node": "ext", "Address": "10.9.9.9", "Service": { "Service": "mail", "Port": port } });
     assert_eq!(put(&a, "/v1/catalog/register", &mail(25)).await.0, 200);
-    until(&b, "/v1/catalog/service/mail", |it| it[0]["ServicePort"] == 25).await;
+    until(&b, "/v1/catalog/service/mail", |body| body[0]["ServicePort"] == 25).await;
     assert_eq!(put(&b, "/v1/catalog/register", &mail(26)).await.0, 200);
     let found = ask(b.http, &Request::get("/v1/catalog/service/mail")).await.json();
     assert_eq!((found.as_array().unwrap().len(), &found[0]["ServicePort"]), (1, &json!(26)));
@@ -80,7 +80,7 @@ async fn any_agent_changes_an_external_service() {
     }
     let from_go = json!({ "Node": "EXT", "Address": "", "Datacenter": "", "ServiceID": "", "CheckID": "" });
     assert_eq!(put(&b, "/v1/catalog/deregister", &from_go).await.0, 200);
-    until(&b, "/v1/catalog/nodes", |it| it.as_array().unwrap().len() == 2).await;
+    until(&b, "/v1/catalog/nodes", |body| body.as_array().unwrap().len() == 2).await;
 }
 
 #[tokio::test]
@@ -118,7 +118,7 @@ async fn changes_that_an_earlier_release_forwards_reach_the_catalog() {
 async fn agents_give_indexes_that_the_others_understand() {
     let (a, b) = pair().await;
     assert_eq!(put(&a, "/v1/agent/service/register", &json!({ "Name": "web" })).await.0, 200);
-    until(&b, "/v1/health/service/web", |it| it.as_array().unwrap().len() == 1).await;
+    until(&b, "/v1/health/service/web", |body| body.as_array().unwrap().len() == 1).await;
     let mut index = "0".to_owned();
     for (agent, waits) in [(&a, false), (&b, true), (&a, true)] {
         let begun = Instant::now();

@@ -171,7 +171,7 @@ async fn answers_have_the_form_that_a_client_asks_for() {
 }
 
 #[tokio::test]
-async fn requests_that_make_no_sense_harm_nobody() {
+async fn malformed_requests_are_harmless() {
     let limits = Limits { header_time: Duration::from_millis(300), ..Limits::default() };
     let agent = agent(Settings::default(), limits).await;
     let status = |answer: &[u8]| if answer.is_empty() { 0 } else { Answer::read(answer).status };

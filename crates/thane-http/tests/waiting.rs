@@ -19,18 +19,19 @@ const BYTES_MAX: usize = 40 << 10;
 
 fn resident_bytes() -> usize {
     let pages = std::fs::read_to_string("/proc/self/statm").unwrap_or_default();
-    pages.split(' ').nth(1).and_then(|it| it.parse::<usize>().ok()).unwrap_or_default() * 4096
+    pages.split(' ').nth(1).and_then(|number| number.parse::<usize>().ok()).unwrap_or_default() * 4096
 }
 
 /// Returns the CPU time of this thread, which runs both the server and the clients.
 fn processor_time() -> Duration {
     let times = std::fs::read_to_string("/proc/thread-self/schedstat").unwrap_or_default();
-    Duration::from_nanos(times.split(' ').next().and_then(|it| it.parse().ok()).unwrap_or_default())
+    Duration::from_nanos(times.split(' ').next().and_then(|number| number.parse().ok()).unwrap_or_default())
 }
 
 #[tokio::test]
-async fn all_who_wait_are_answered_at_once_and_cost_little() {
-    let waiting = std::env::var("THANE_TEST_WAITING").ok().and_then(|it| it.parse().ok()).unwrap_or(WAITING);
+async fn blocked_clients_are_cheap_and_all_woken_promptly() {
+    let waiting =
+        std::env::var("THANE_TEST_WAITING").ok().and_then(|number| number.parse().ok()).unwrap_or(WAITING);
     let agent = Agent::start("a").await;
     let register = |id: usize| {
         let body = format!(r#"{{"ID": "web-{id}", "Name": "web", "Port": 80}}"#);

@@ -44,7 +44,7 @@ async fn main() -> Result<()> {
     }
     report("to register them again", began, used);
     tokio::time::sleep(INTERVAL + Duration::from_secs(1)).await;
-    let passing = registry.checks().iter().filter(|it| it.check.health == Health::Passing).count();
+    let passing = registry.checks().iter().filter(|own| own.check.health == Health::Passing).count();
     let (began, used) = (Instant::now(), processor_time());
     tokio::time::sleep(MEASURED).await;
     report(&format!("to check {CHECKS} services every {INTERVAL:?}; {passing} pass"), began, used);

@@ -53,8 +53,9 @@ fn read(name: &str, text: &str) -> Result<Definitions, Vec<Problem>> {
 fn answer(service: &Located<ServiceDefinition>) -> Value {
     let service = &service.definition.service;
     let addresses = service.tagged_addresses.iter();
-    let addresses: BTreeMap<_, _> =
-        addresses.map(|(name, it)| (name, json!({"Address": it.address, "Port": it.port}))).collect();
+    let addresses: BTreeMap<_, _> = addresses
+        .map(|(name, tagged)| (name, json!({"Address": tagged.address, "Port": tagged.port})))
+        .collect();
     let mut answer = json!({
         "ID": service.id, "Service": service.name, "Tags": service.tags, "Meta": service.meta, "Port": service.port,
         "Address": service.address, "EnableTagOverride": service.enable_tag_override,
@@ -74,13 +75,13 @@ fn recorded() -> Value {
 }
 
 #[test]
-fn every_form_that_people_write_means_what_it_means_to_consul() {
+fn every_definition_form_is_interpreted_as_in_consul() {
     let recorded = recorded();
     let files = recorded["files"].as_object().unwrap();
     let all =
         Definitions::merged(files.iter().map(|(name, text)| read(name, text.as_str().unwrap()).unwrap()));
     let services: BTreeMap<_, _> =
-        all.services.iter().map(|it| (&*it.definition.service.id, answer(it))).collect();
+        all.services.iter().map(|located| (&*located.definition.service.id, answer(located))).collect();
     assert_eq!(json!(services), recorded["services"]);
 
     let mut checks = BTreeMap::new();
@@ -101,8 +102,9 @@ fn every_form_that_people_write_means_what_it_means_to_consul() {
     }
     let recorded = recorded["checks"].as_object().unwrap().iter();
     let text = |value: &Value| value.as_str().unwrap().to_owned();
-    let recorded: BTreeMap<_, _> =
-        recorded.map(|(id, it)| (id.clone(), (text(&it["Notes"]), text(&it["ServiceID"])))).collect();
+    let recorded: BTreeMap<_, _> = recorded
+        .map(|(id, check)| (id.clone(), (text(&check["Notes"]), text(&check["ServiceID"]))))
+        .collect();
     assert_eq!(checks, recorded);
 
     let notes: Vec<_> = all.notes.iter().map(ToString::to_string).collect();
@@ -113,7 +115,7 @@ fn every_form_that_people_write_means_what_it_means_to_consul() {
             "10-mesh.hcl:4:11: connect and proxy are ignored: Thane has no service mesh",
         ]
     );
-    let backup = all.services.iter().find(|it| it.definition.service.id == "backup").unwrap();
+    let backup = all.services.iter().find(|located| located.definition.service.id == "backup").unwrap();
     assert_eq!((backup.definition.checks[0].initial, &*backup.place), (Health::Passing, "11-ttl.json:1:13"));
 }
 
@@ -200,7 +202,7 @@ fn a_problem_names_line_key_and_remedy() {
 }
 
 #[test]
-fn settings_of_the_agent_are_no_problem_beside_definitions() {
+fn agent_settings_are_allowed_alongside_definitions() {
     let files = [
         ("agent.json", r#"{"node_name": "a"}"#),
         ("web.hcl", "service { name = \"web\" }"),
@@ -278,7 +280,7 @@ fn blocks(value: &Value) -> String {
         Value::Object(_) => format!("{key} {{\n{}}}\n", blocks(value)),
         Value::Array(elements) if !elements.is_empty() && elements.iter().all(Value::is_object) => {
             let elements: Vec<_> =
-                elements.iter().map(|it| format!("{key} {{\n{}}}\n", blocks(it))).collect();
+                elements.iter().map(|element| format!("{key} {{\n{}}}\n", blocks(element))).collect();
             elements.concat()
         }
         other => format!("{key} = {}\n", written(other, "=")),
@@ -316,7 +318,7 @@ proptest! {
     #![proptest_config(ProptestConfig { cases: 200, failure_persistence: None, ..ProptestConfig::default() })]
 
     #[test]
-    fn all_formats_say_the_same(services in vec(a_service(), 1..4)) {
+    fn all_formats_are_equivalent(services in vec(a_service(), 1..4)) {
         let document = json!({"services": services});
         let equals = format!("services = {}", written(&document["services"], "="));
         let read = |name: &str, text: &str| {

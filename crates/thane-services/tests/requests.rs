@@ -89,7 +89,7 @@ fn no_spelling_of_a_key_changes_its_meaning() {
 }
 
 #[test]
-fn what_is_left_out_has_consuls_defaults() {
+fn omitted_keys_have_consuls_defaults() {
     let check = request::check(br#"{"Name": "n", "TCP": "a:1", "Interval": "200ms"}"#).unwrap();
     let expected = CheckDefinition {
         id: None,
@@ -110,8 +110,12 @@ fn what_is_left_out_has_consuls_defaults() {
     let service =
         request::service(br#"{"Name": "n", "Address": "::1", "Port": 5, "Weights": {"Passing": 7}}"#)
             .unwrap();
-    let addresses: Vec<_> =
-        service.service.tagged_addresses.into_iter().map(|(name, it)| (name, it.address, it.port)).collect();
+    let addresses: Vec<_> = service
+        .service
+        .tagged_addresses
+        .into_iter()
+        .map(|(name, tagged)| (name, tagged.address, tagged.port))
+        .collect();
     assert_eq!(addresses, [("lan_ipv6".into(), "::1".into(), 5), ("wan_ipv6".into(), "::1".into(), 5)]);
     assert_eq!((service.service.weights.passing, service.service.weights.warning), (7, 1));
 }
@@ -125,8 +129,11 @@ fn a_machine_without_an_agent_has_services_and_checks() {
     let service = external.service.unwrap();
     assert_eq!((&*service.id, &*service.name, service.port), ("mail", "mail", 25));
     assert!(service.tagged_addresses.is_empty());
-    let checks: Vec<_> =
-        external.checks.iter().map(|it| (&*it.service_id, &*it.check.id, it.check.health)).collect();
+    let checks: Vec<_> = external
+        .checks
+        .iter()
+        .map(|external| (&*external.service_id, &*external.check.id, external.check.health))
+        .collect();
     assert_eq!(checks, [("mail", "c", Health::Passing), ("", "d", Health::Critical)]);
 }
 

@@ -200,7 +200,7 @@ mod tests {
     }
 
     #[test]
-    fn what_a_full_disk_does_not_take_leaves_the_old_content() {
+    fn a_full_disk_preserves_the_old_contents() {
         let path = scratch("full");
         let old = vec![b'o'; 300];
         fs::write(&path, &old).unwrap();
@@ -219,7 +219,7 @@ mod tests {
     }
 
     #[test]
-    fn a_link_stays_one_even_if_it_leads_to_nothing_yet() {
+    fn a_link_is_preserved_even_if_its_target_is_missing() {
         let directory = scratch("links");
         fs::create_dir_all(directory.join("real")).unwrap();
         let link = directory.join("link");

@@ -203,7 +203,7 @@ mod tests {
 
     /// No matter when a node is killed, its file holds a complete keyring: the last one confirmed, or the next.
     #[test]
-    fn a_key_ring_is_replaced_whole_even_by_a_node_that_is_killed() {
+    fn a_keyring_is_replaced_atomically_even_if_the_node_is_killed() {
         let path = std::env::temp_dir().join(format!("thane-keyring-killed-{}", std::process::id()));
         let mut last = 0;
         for wait in moments(12, Duration::from_millis(200)) {

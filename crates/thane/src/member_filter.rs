@@ -32,11 +32,13 @@ impl MemberFilter {
         let tags = self.tags.iter().map(|(key, expression)| Ok((key.clone(), compile(expression)?)));
         let tags = tags.collect::<Result<Vec<_>, String>>()?;
         Ok(move |member: &Member| {
-            name.as_ref().is_none_or(|it| it.is_match(member.name.as_bytes()))
-                && status.as_ref().is_none_or(|it| it.is_match(member.status.to_string().as_bytes()))
-                && tags
-                    .iter()
-                    .all(|(key, it)| it.is_match(tags::raw_value(&member.meta, key).unwrap_or_default()))
+            name.as_ref().is_none_or(|pattern| pattern.is_match(member.name.as_bytes()))
+                && status
+                    .as_ref()
+                    .is_none_or(|pattern| pattern.is_match(member.status.to_string().as_bytes()))
+                && tags.iter().all(|(key, pattern)| {
+                    pattern.is_match(tags::raw_value(&member.meta, key).unwrap_or_default())
+                })
         })
     }
 }

@@ -673,7 +673,7 @@ impl Node {
 
     /// Sleeps on the node's runtime, because the caller may have none. Returns `None` if that runtime has shut down.
     pub(crate) async fn pause_until(&self, moment: Instant) -> Option<()> {
-        if Handle::try_current().is_ok_and(|it| it.id() == self.inner.runtime.id()) {
+        if Handle::try_current().is_ok_and(|handle| handle.id() == self.inner.runtime.id()) {
             sleep_until(moment).await;
             return Some(());
         }

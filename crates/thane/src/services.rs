@@ -231,7 +231,7 @@ impl Services {
             }
             let about = id.encode();
             let former = view.own_names(&about).into_iter();
-            for id in former.filter(|it| *it != about && !outputs.contains(it)) {
+            for id in former.filter(|former_id| *former_id != about && !outputs.contains(former_id)) {
                 records.push(OwnRecord { id, record: None, private: Bytes::new() });
             }
             records.push(OwnRecord { id: about, record: record.map(|it| it.encode()), private });

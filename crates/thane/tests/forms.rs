@@ -45,7 +45,7 @@ fn sown<'a>(seeds: &'a [&'a str]) -> Builder {
 }
 
 #[test]
-fn own_addresses_are_taken_in_all_forms() {
+fn local_addresses_are_accepted_in_all_forms() {
     let text = "127.0.0.1:0".to_owned();
     let builders = [
         Node::builder().bind("127.0.0.1:0"),
@@ -75,7 +75,7 @@ fn own_addresses_are_taken_in_all_forms() {
 }
 
 #[tokio::test]
-async fn others_are_joined_in_all_forms() {
+async fn peer_addresses_are_accepted_in_all_forms() {
     let start = async |name: &str| Node::builder().name(name).bind("127.0.0.1:0").start().await.unwrap();
     let (node, other) = (start("a").await, start("b").await);
     let addr = other.local_addr();

@@ -17,7 +17,7 @@ fn blocks(fence: &str) -> Vec<&'static str> {
 }
 
 #[test]
-fn the_readme_has_the_very_text_that_is_tested() {
+fn the_readme_contains_the_tested_sample() {
     let file = include_str!("../examples/readme.rs");
     let (_header, sample) = file.split_once("\n\n").unwrap();
     let blocks = blocks("```rust,no_run");
@@ -53,7 +53,7 @@ impl Drop for Sample {
 }
 
 #[test]
-fn the_sample_runs_without_its_seed_says_what_is_wrong_and_ends_at_once_when_told_to() {
+fn the_sample_runs_without_its_seed_reports_errors_and_exits_promptly_on_sigterm() {
     let mut first = Sample::start();
     let mut lines = BufReader::new(first.0.stdout.take().unwrap()).lines().map_while(Result::ok);
     let is_up = lines.any(|line| line == "web-1 is at 127.0.0.1:7948");

@@ -97,7 +97,7 @@ mod tests {
     }
 
     #[test]
-    fn one_file_cannot_be_two() {
+    fn one_file_cannot_serve_two_purposes() {
         let directory = TestDirectory::new("own-files");
         std::fs::write(directory.path("k"), "[]").unwrap();
         std::os::unix::fs::symlink("k", directory.path("link")).unwrap();
@@ -123,7 +123,7 @@ mod tests {
     }
 
     #[test]
-    fn paths_that_keep_nothing_are_told() {
+    fn paths_that_persist_nothing_cause_a_warning() {
         let found =
             read(&["-snapshot=/dev/null".to_owned(), "-tags-file=$HOME/tags.json".to_owned()]).unwrap();
         assert!(found.snapshot_path.is_none());

@@ -122,7 +122,7 @@ mod tests {
     }
 
     #[test]
-    fn what_is_saved_is_loaded() {
+    fn saved_tags_are_loaded() {
         let directory = TestDirectory::new("tags");
         let file = TagsFile::new(directory.path("t.json"));
         assert_eq!(file.load(), Ok(None));

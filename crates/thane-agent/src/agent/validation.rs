@@ -88,7 +88,7 @@ mod tests {
     }
 
     #[test]
-    fn whatever_stops_the_agent_is_an_error() {
+    fn every_startup_failure_is_an_error() {
         let web = ("a.json", r#"{"service": {"name": "web"}}"#);
         let check =
             |service| format!(r#"{{"check": {{"name": "c", "service_id": "{service}", "ttl": "1m"}}}}"#);

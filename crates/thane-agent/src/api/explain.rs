@@ -74,7 +74,8 @@ impl Known {
             return Err(unknown(name, members));
         };
         let people = People::new(agent, members);
-        let own_tags = members.iter().find(|it| it.name.as_ref() == agent.as_str()).map(|own| &own.meta[..]);
+        let own_tags =
+            members.iter().find(|member| member.name.as_ref() == agent.as_str()).map(|own| &own.meta[..]);
         let network =
             own_tags.filter(|_| name != agent).and_then(|own| thane::shared_network(own, &member.meta));
         let answered = answered.as_ref().map(|answer| Answered {

@@ -100,7 +100,7 @@ fn describe(group: u32, said: &BTreeMap<String, Option<VoterStatus>>) -> Vec<Ord
         }
     };
     let has_lost_vote = |name: &str, status: &VoterStatus| {
-        leader.is_none() && !status.voters.iter().any(|it| it.name == name && it.has_vote)
+        leader.is_none() && !status.voters.iter().any(|voter| voter.name == name && voter.has_vote)
     };
     let voter = |Voter { name, has_vote, is_reached, behind }: Voter| {
         let status = said.get(&name).and_then(Option::as_ref);
@@ -122,7 +122,7 @@ fn describe(group: u32, said: &BTreeMap<String, Option<VoterStatus>>) -> Vec<Ord
             member: name,
             state: state.to_owned(),
             decided: of(|it| it.decided),
-            behind: behind.map_or(-1, |it| i64::try_from(it).unwrap_or(i64::MAX)),
+            behind: behind.map_or(-1, |entries| i64::try_from(entries).unwrap_or(i64::MAX)),
             sync: of(|it| it.sync.0),
             slowest: of(|it| it.sync.1),
             used: of(|it| it.disk.0),
@@ -217,12 +217,13 @@ async fn lead(node: &Node, card: &Card, group: u32, member: &str) -> Result<(), 
         let asked = ask(node, group, &Change::Lead(member.to_owned())).await;
         let voters = loop {
             let voters = status_of(node, card, group).await;
-            if voters.iter().any(|it| it.state == "leads") || Instant::now() > until {
+            if voters.iter().any(|voter| voter.state == "leads") || Instant::now() > until {
                 break voters;
             }
             tokio::time::sleep(LOOK).await;
         };
-        let Some(leader) = voters.iter().find(|it| it.state == "leads").map(|it| it.member.as_str()) else {
+        let Some(leader) = voters.iter().find(|voter| voter.state == "leads").map(|it| it.member.as_str())
+        else {
             return Err(Error::in_doubt(format!(
                 "{member} did not become the leader, and there is currently no leader; see 'thane order status'"
             )));
@@ -230,7 +231,7 @@ async fn lead(node: &Node, card: &Card, group: u32, member: &str) -> Result<(), 
         if leader == member {
             return Ok(());
         }
-        let can_lead = voters.iter().any(|it| it.member == member && it.state == "follows");
+        let can_lead = voters.iter().any(|voter| voter.member == member && voter.state == "follows");
         if !can_lead || Instant::now() > until {
             let why = asked.err().unwrap_or_else(|| Error::unavailable(format!("{member} was not elected")));
             let message = format!("the leader is {leader}, not {member}: {why}");

@@ -136,9 +136,9 @@ impl StoreOperation for ReadKeys {
 
 fn first_that_fit(entries: Vec<KeyEntry>) -> Vec<KeyEntry> {
     let mut bytes = 0;
-    let fits = |it: &KeyEntry| {
+    let fits = |entry: &KeyEntry| {
         let is_first = bytes == 0;
-        bytes += size(it);
+        bytes += size(entry);
         is_first || bytes <= ANSWER_BYTES
     };
     entries.into_iter().take_while(fits).collect()

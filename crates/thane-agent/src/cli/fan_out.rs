@@ -52,7 +52,7 @@ pub(super) fn each(
     }
     let cells = match cell(parsed) {
         Some(cell) => vec![cell.to_owned()],
-        None if parsed.is_on("raw") || parsed.args().get(1).is_some_and(|it| it == "-") => {
+        None if parsed.is_on("raw") || parsed.args().get(1).is_some_and(|argument| argument == "-") => {
             return Err(Failure::Usage(
                 "Standard input and -raw work with only one cell; select it with -cell.",
             ));
@@ -203,7 +203,11 @@ impl Report {
         if cell(parsed).is_some() {
             return documents.next();
         }
-        Some(documents.flat_map(|it| if let Value::Array(items) = it { items } else { vec![it] }).collect())
+        Some(
+            documents
+                .flat_map(|document| if let Value::Array(items) = document { items } else { vec![document] })
+                .collect(),
+        )
     }
 
     /// Lists the cells in which the command failed on standard error.

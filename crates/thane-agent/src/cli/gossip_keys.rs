@@ -150,10 +150,16 @@ fn absent_members(client: &mut Client, words: &Words) -> Vec<String> {
         client.members_filtered(&failed).unwrap_or_default().into_iter().map(|member| member.name).collect();
     names.sort();
     // Check for a cell first, because Serf's agent closes the connection on an unknown command.
-    if client.stats().is_ok_and(|stats| stats.get("agent").is_some_and(|it| it.contains_key("cell"))) {
-        let silent =
-            client.call(&ListCells { pings: true }).into_iter().flatten().filter(|it| it.status == "silent");
-        return silent.map(|it| format!("cell {}", it.name)).chain(failed_in_all_cells(client)).collect();
+    if client
+        .stats()
+        .is_ok_and(|stats| stats.get("agent").is_some_and(|section| section.contains_key("cell")))
+    {
+        let silent = client
+            .call(&ListCells { pings: true })
+            .into_iter()
+            .flatten()
+            .filter(|cell| cell.status == "silent");
+        return silent.map(|cell| format!("cell {}", cell.name)).chain(failed_in_all_cells(client)).collect();
     }
     names
 }
@@ -316,7 +322,7 @@ mod tests {
     }
 
     #[test]
-    fn a_live_member_that_lacks_the_key_or_is_silent_keeps_it_from_use() {
+    fn a_key_is_not_used_if_a_live_member_is_missing_it_or_silent() {
         assert_eq!(refusal(3, 3), None);
         assert_eq!(refusal(0, 3), None, "the members reject the request themselves");
         let words = |text: Option<String>| text.expect("a refusal");

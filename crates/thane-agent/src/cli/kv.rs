@@ -412,8 +412,10 @@ fn line(update: &KeyUpdate, format: Format) -> Result<Option<Vec<u8>>, Failure> 
         (KeyUpdate::Complete, Format::Json) => Ok(Some(br#"{"complete":true}"#.to_vec())),
         (KeyUpdate::Again, Format::Json) => Ok(Some(br#"{"again":true}"#.to_vec())),
         (KeyUpdate::Is(entry), Format::Text) => {
-            let value: Vec<u8> =
-                shown(&entry.value).into_iter().map(|it: u8| if it == b'\n' { b' ' } else { it }).collect();
+            let value: Vec<u8> = shown(&entry.value)
+                .into_iter()
+                .map(|byte: u8| if byte == b'\n' { b' ' } else { byte })
+                .collect();
             Ok(Some([entry.key.as_bytes(), b" = ", &value].concat()))
         }
         (KeyUpdate::Gone(key), Format::Text) => Ok(Some(format!("{key} is gone").into_bytes())),
@@ -441,7 +443,7 @@ fn status(parsed: &Parsed, output: &mut Output) -> Result<(), Failure> {
     let format = Format::of(parsed)?;
     let found = ask(parsed, &mut connect(parsed)?, KeysStatus)
         .map_err(|error| failed("getting the store's status", &error))?;
-    let number = |name: &str| found.get(name).and_then(|it| it.parse::<u64>().ok()).unwrap_or_default();
+    let number = |name: &str| found.get(name).and_then(|text| text.parse::<u64>().ok()).unwrap_or_default();
     if format == Format::Json {
         return Ok(output.line(&as_json(&StoreStatus::of(&found))?)?);
     }

@@ -132,7 +132,7 @@ mod tests {
     /// The Debian package is built without running the binary, so it uses checked-in pages. `THANE_BLESS=1` regenerates
     /// them.
     #[test]
-    fn packaged_pages_are_those_of_the_program() {
+    fn packaged_pages_match_the_binary() {
         let folder = Path::new(env!("CARGO_MANIFEST_DIR")).join("packaging/man");
         let mut pages = BTreeMap::from([("thane.1".to_owned(), overview())]);
         for command in COMMANDS {
@@ -162,7 +162,7 @@ mod tests {
     }
 
     #[test]
-    fn text_stays_text() {
+    fn text_is_escaped_for_troff() {
         assert_eq!(plain(r".a\-b"), r"\&.a\e\-b");
         assert_eq!(plain("'a'"), r"\&'a'");
     }

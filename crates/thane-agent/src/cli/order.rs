@@ -92,8 +92,8 @@ fn status(parsed: &Parsed, output: &mut Output) -> Result<(), Failure> {
             output.line(&as_json(&OrderDocument::of(&voters, &outlook, &missing, &sessions))?)?;
         }
         Format::Text => {
-            let has_groups = voters.iter().any(|it| it.group > 0);
-            let rows: Vec<[String; 5]> = voters.iter().map(|it| row(it, has_groups)).collect();
+            let has_groups = voters.iter().any(|voter| voter.group > 0);
+            let rows: Vec<[String; 5]> = voters.iter().map(|voter| row(voter, has_groups)).collect();
             output.table(&rows, 1, |_column, _cell| None)?;
             output.line(&outlook.sentence())?;
             for it in &missing {
@@ -225,7 +225,8 @@ fn recover(parsed: &Parsed, output: &mut Output) -> Result<(), Failure> {
         return Err(Failure::Usage("-node is required: give the agent's node name."));
     }
     if parsed.is_set("above") {
-        let Some(taken) = u64::try_from(parsed.int("above")).ok().filter(|it| *it > 0 && !only_looks) else {
+        let Some(taken) = u64::try_from(parsed.int("above")).ok().filter(|number| *number > 0 && !only_looks)
+        else {
             return Err(Failure::Usage("-above must be at least 1, and cannot be combined with -look."));
         };
         thane_order::begin_anew(Path::new(folder), name, taken)

@@ -140,7 +140,7 @@ mod tests {
     }
 
     #[test]
-    fn the_line_is_renewed_with_the_news_and_erased_in_the_end() {
+    fn the_line_is_updated_and_finally_erased() {
         let screen = Screen::default();
         let progress = Progress::on(Box::new(screen.clone()), "waiting", Duration::from_millis(1));
         screen.wait_for("waiting (0 s)");
@@ -151,7 +151,7 @@ mod tests {
     }
 
     #[test]
-    fn what_is_over_soon_shows_nothing() {
+    fn a_fast_command_shows_no_progress() {
         let screen = Screen::default();
         drop(Progress::on(Box::new(screen.clone()), "waiting", Duration::from_secs(3600)));
         assert_eq!(screen.text(), "");

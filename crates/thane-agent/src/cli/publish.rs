@@ -51,7 +51,7 @@ pub(super) fn run(parsed: &Parsed, output: &mut Output) -> Result<(), Failure> {
         (Some(published), 1, doubt)
     };
     if format == Format::Json {
-        let first = first.as_ref().map(|it| PublishedDocument::of(topic, it, count, &doubt.by));
+        let first = first.as_ref().map(|published| PublishedDocument::of(topic, published, count, &doubt.by));
         output.line(&as_json(&first)?)?;
     }
     if doubt.is_by_all {

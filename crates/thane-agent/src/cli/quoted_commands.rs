@@ -17,7 +17,8 @@ fn sources(directory: &Path) -> Vec<PathBuf> {
         let is_test = path.ends_with("tests.rs") || path.ends_with("quoted_commands.rs");
         if path.is_dir() {
             files.extend(sources(&path));
-        } else if !is_test && path.extension().is_some_and(|it| it == "rs" || it == "js") {
+        } else if !is_test && path.extension().is_some_and(|extension| extension == "rs" || extension == "js")
+        {
             files.push(path);
         }
     }
@@ -48,7 +49,7 @@ fn quoted(source: &str) -> Vec<String> {
 /// Whether `word` is a literal name, as opposed to a placeholder or a format argument.
 fn is_literal(word: &str) -> bool {
     word.starts_with(|first: char| first.is_ascii_lowercase())
-        && word.chars().all(|it| it.is_ascii_lowercase() || it == '-')
+        && word.chars().all(|character| character.is_ascii_lowercase() || character == '-')
 }
 
 /// Describes what the command line would reject in these arguments, if anything.

@@ -85,9 +85,13 @@ fn list(parsed: &Parsed, output: &mut Output) -> Result<(), Failure> {
     if format == Format::Json {
         return Ok(output.line(&as_json(&services)?)?);
     }
-    let row = |it: &Summary<'_>| {
-        let tags: Vec<_> = it.tags.iter().copied().collect();
-        [it.name.to_owned(), format!("{} of {} passing", it.passing, it.instances), tags.join(",")]
+    let row = |summary: &Summary<'_>| {
+        let tags: Vec<_> = summary.tags.iter().copied().collect();
+        [
+            summary.name.to_owned(),
+            format!("{} of {} passing", summary.passing, summary.instances),
+            tags.join(","),
+        ]
     };
     let rows: Vec<_> = services.iter().map(row).collect();
     Ok(output.table(&rows, 2, |_column, _cell| None)?)
@@ -145,10 +149,19 @@ fn show(parsed: &Parsed, output: &mut Output) -> Result<(), Failure> {
         let entries: Vec<_> = entries.iter().map(Entry::of).collect();
         return Ok(output.line(&as_json(&entries)?)?);
     }
-    let row = |it: &ServiceEntry| {
-        let address =
-            if it.port == 0 { it.address.clone() } else { format!("{}:{}", shown(&it.address), it.port) };
-        [it.node.clone(), it.id.clone(), address, it.health.clone(), it.tags.join(",")]
+    let row = |instance: &ServiceEntry| {
+        let address = if instance.port == 0 {
+            instance.address.clone()
+        } else {
+            format!("{}:{}", shown(&instance.address), instance.port)
+        };
+        [
+            instance.node.clone(),
+            instance.id.clone(),
+            address,
+            instance.health.clone(),
+            instance.tags.join(","),
+        ]
     };
     let rows: Vec<_> = entries.iter().map(row).collect();
     Ok(output.table(

@@ -77,9 +77,9 @@ fn show(parsed: &Parsed, output: &mut Output, keys: &[MemberKey]) -> Result<(), 
         let entries: Vec<_> = keys.iter().map(MemberKeyEntry::of).collect();
         return Ok(output.line(&as_json(&entries)?)?);
     }
-    let row = |it: &MemberKey| {
-        let made = key_made_at(it).map_or_else(String::new, |at| format!("made {at}"));
-        [it.member.clone(), it.key.clone(), it.trust.clone(), made]
+    let row = |member_key: &MemberKey| {
+        let made = key_made_at(member_key).map_or_else(String::new, |at| format!("made {at}"));
+        [member_key.member.clone(), member_key.key.clone(), member_key.trust.clone(), made]
     };
     let rows: Vec<_> = keys.iter().map(row).collect();
     Ok(output.table(&rows, 2, |_column, _cell| None)?)

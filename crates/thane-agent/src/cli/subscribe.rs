@@ -167,7 +167,8 @@ fn kept(file: &Path) -> Result<Option<String>, Failure> {
     };
     // The vector is optional. If its position does not match, an earlier release has moved the cursor since.
     let portable = fs::read_to_string(vector_file(file)).map(|text| text.trim().to_owned());
-    let portable = portable.ok().filter(|it| has_vector(it) && without_vector(it) == cursor);
+    let portable =
+        portable.ok().filter(|candidate| has_vector(candidate) && without_vector(candidate) == cursor);
     Ok(Some(portable.unwrap_or(cursor)).filter(|text| !text.is_empty()))
 }
 

@@ -63,7 +63,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn bad_addresses_are_told_as_go_tells_them() {
+    fn bad_addresses_get_the_same_errors_as_in_go() {
         for (address, message) in [
             ("", "dial tcp: missing address"),
             ("127.0.0.1", "dial tcp: address 127.0.0.1: missing port in address"),

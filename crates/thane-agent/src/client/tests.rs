@@ -64,7 +64,7 @@ fn records_that_overtake_an_answer_are_kept_in_order() {
 }
 
 #[test]
-fn an_agents_refusal_and_its_end_are_told_apart() {
+fn a_rejection_is_distinguished_from_a_closed_connection() {
     let (address, thread) = agent(|seq, request| match request {
         Request::Handshake { .. } => Some(response(seq, "", None)),
         Request::Auth { .. } => Some(response(seq, error_text::INVALID_AUTH_TOKEN, None)),
@@ -92,7 +92,7 @@ fn an_agents_refusal_and_its_end_are_told_apart() {
 const SHORT: Duration = Duration::from_millis(50);
 
 #[test]
-fn an_agent_that_holds_the_connection_and_says_nothing_is_given_up() {
+fn a_silent_agent_causes_a_timeout() {
     // The kernel accepts the connection and our bytes, even though the listener never does.
     let suspended = TcpListener::bind("127.0.0.1:0").unwrap();
     let address = suspended.local_addr().unwrap().to_string();
@@ -116,7 +116,7 @@ fn an_agent_that_holds_the_connection_and_says_nothing_is_given_up() {
 }
 
 #[test]
-fn whoever_is_no_agent_is_found_out() {
+fn a_server_that_is_not_an_agent_is_detected() {
     let listener = TcpListener::bind("127.0.0.1:0").unwrap();
     let address = listener.local_addr().unwrap();
     let thread = thread::spawn(move || {

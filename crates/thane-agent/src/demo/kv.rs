@@ -113,7 +113,7 @@ impl<'a> Story<'a> {
             vec![[String::new(), String::new(), NAMES[0].into(), NAMES[1].into(), NAMES[2].into()]];
         for key in keys {
             let value = |store: &Vec<KeyEntry>| {
-                let text = |it: &KeyValue| String::from_utf8_lossy(&shown(it)).into_owned();
+                let text = |stored: &KeyValue| String::from_utf8_lossy(&shown(stored)).into_owned();
                 let Some(entry) = store.iter().find(|entry| entry.key == *key) else { return "-".to_owned() };
                 let all = std::iter::once(&entry.value).chain(&entry.others).map(text);
                 all.collect::<Vec<_>>().join(" and ")

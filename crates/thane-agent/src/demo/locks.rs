@@ -77,7 +77,7 @@ impl<'a> Story<'a> {
         })?;
         let first = leader.unwrap_or_default();
         let second = (first + 1) % NAMES.len();
-        let [here, there] = [first, second].map(|it| NAMES[it]);
+        let [here, there] = [first, second].map(|index| NAMES[index]);
         self.stage.say(&format!("ash, birch and cedar are voters. They elected {here} as the leader."))?;
 
         let mut storage = Storage::default();
@@ -99,7 +99,7 @@ impl<'a> Story<'a> {
             .say(&format!("{here}'s machine fails, taking down both the lock holder and the leader."))?;
         let mut new_leader = None;
         self.stage.wait("elect a new leader", |stage| {
-            new_leader = leader_of(stage, second).filter(|it| *it != first);
+            new_leader = leader_of(stage, second).filter(|leader| *leader != first);
             Ok(new_leader.is_some())
         })?;
         let seconds = since.elapsed().as_secs_f64();
@@ -178,6 +178,6 @@ impl<'a> Story<'a> {
 fn leader_of(stage: &mut Stage<'_>, agent: usize) -> Option<usize> {
     // The request fails at first, until a majority is up.
     let voters = stage.clients[agent].call(&OrderStatus).ok()?;
-    let leader = voters.iter().find(|it| it.state == "leads")?;
+    let leader = voters.iter().find(|voter| voter.state == "leads")?;
     NAMES.iter().position(|name| *name == leader.member)
 }

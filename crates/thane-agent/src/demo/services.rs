@@ -208,7 +208,7 @@ fn instances(stage: &mut Stage<'_>) -> Result<Vec<ServiceEntry>, Failure> {
 }
 
 fn healthy(stage: &mut Stage<'_>) -> Result<Vec<ServiceEntry>, Failure> {
-    Ok(instances(stage)?.into_iter().filter(|it| it.health == "passing").collect())
+    Ok(instances(stage)?.into_iter().filter(|instance| instance.health == "passing").collect())
 }
 
 /// Sends a request to the next healthy instance, and falls back to the following ones if it fails.
@@ -222,7 +222,7 @@ fn request(
     *turn += 1;
     for (attempt, at) in (0..instances.len()).map(|attempt| (attempt, (*turn + attempt) % instances.len())) {
         let Ok(name) = ask(&instances[at]) else { continue };
-        if let Some(agent) = NAMES.iter().position(|it| *it == name) {
+        if let Some(agent) = NAMES.iter().position(|candidate| *candidate == name) {
             answered[agent] += 1;
         }
         *retried += u32::from(attempt > 0);

@@ -126,8 +126,9 @@ impl<'a> Stage<'a> {
         for (at, client) in self.clients.iter_mut().enumerate() {
             let members = client.members().map_err(|error| failed("list the members", error))?;
             let sees = |of: usize| {
-                wanted(at, of)
-                    .is_none_or(|status| members.iter().any(|it| it.name == NAMES[of] && it.status == status))
+                wanted(at, of).is_none_or(|status| {
+                    members.iter().any(|member| member.name == NAMES[of] && member.status == status)
+                })
             };
             if !(0..NAMES.len()).all(sees) {
                 return Ok(false);

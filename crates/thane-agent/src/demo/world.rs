@@ -327,7 +327,7 @@ mod tests {
     }
 
     #[test]
-    fn suspicion_shows_until_something_else_is_heard_of_the_member() {
+    fn a_suspicion_is_shown_until_the_next_event_for_the_member() {
         let mut world = world();
         assert_eq!(world.sight(0, 1), Sight::Nothing);
         world.hear(0, 1, members(&[("a", "alive"), ("b", "alive")]), Duration::ZERO);
@@ -348,7 +348,7 @@ mod tests {
     }
 
     #[test]
-    fn news_of_an_earlier_life_are_not_believed() {
+    fn reports_from_a_previous_run_are_ignored() {
         let mut world = world();
         world.begin_life(0);
         world.hear(0, 1, members(&[("a", "alive")]), Duration::ZERO);

@@ -20,7 +20,7 @@ pub(super) fn check(voters: &[OrderVoter], members: &[Member]) -> Vec<Finding> {
     let mut findings: Vec<Finding> = Vec::new();
     // Groups have the same voters, so a problem in several groups is reported once.
     let by_name: BTreeMap<&str, &OrderVoter> =
-        voters.iter().map(|it: &OrderVoter| (it.member.as_str(), it)).collect();
+        voters.iter().map(|voter: &OrderVoter| (voter.member.as_str(), voter)).collect();
     match majority {
         Majority::Leads => {}
         Majority::IsThere => findings.push(Finding::new(
@@ -43,7 +43,7 @@ pub(super) fn check(voters: &[OrderVoter], members: &[Member]) -> Vec<Finding> {
              the others are permanently lost, recover from one remaining voter: see 'thane order recover -h'.",
         )),
     }
-    let votes: usize = by_name.values().filter(|it: &&&OrderVoter| it.state != "learns").count();
+    let votes: usize = by_name.values().filter(|voter: &&&OrderVoter| voter.state != "learns").count();
     if votes > 0 && votes.is_multiple_of(2) {
         findings.push(Finding::new(
             Severity::Warning,
@@ -71,11 +71,11 @@ enum Majority {
 impl Majority {
     fn of(voters: &[OrderVoter]) -> Self {
         let mut groups: BTreeMap<u64, Vec<&str>> = BTreeMap::new();
-        for it in voters.iter().filter(|it| it.state != "learns") {
+        for it in voters.iter().filter(|voter| voter.state != "learns") {
             groups.entry(it.group).or_default().push(&it.state);
         }
         let of_group = |states: Vec<&str>| {
-            let there = states.iter().filter(|it| matches!(**it, "leads" | "follows")).count();
+            let there = states.iter().filter(|state| matches!(**state, "leads" | "follows")).count();
             let needed = states.len() / 2 + 1;
             match states.contains(&"leads") {
                 _ if there < needed => Self::IsMissing { there, needed },
@@ -167,10 +167,10 @@ fn one(name: &str, voter: &OrderVoter, majority: Majority) -> Vec<Finding> {
 /// Reports voters that share a machine, and so would fail together.
 fn together(voters: &BTreeMap<&str, &OrderVoter>, members: &[Member]) -> Option<Finding> {
     let mut machines: BTreeMap<&[u8], Vec<&str>> = BTreeMap::new();
-    for member in members.iter().filter(|it: &&Member| voters.contains_key(it.name.as_str())) {
+    for member in members.iter().filter(|member: &&Member| voters.contains_key(member.name.as_str())) {
         machines.entry(member.addr.as_deref()?).or_default().push(&member.name);
     }
-    let names: &Vec<&str> = machines.values().find(|it: &&Vec<&str>| it.len() > 1)?;
+    let names: &Vec<&str> = machines.values().find(|names: &&Vec<&str>| names.len() > 1)?;
     Some(Finding::new(
         Severity::Warning,
         "order-one-machine",
@@ -196,7 +196,7 @@ mod tests {
         let kinds = |voters: &[OrderVoter], members: &[Member]| {
             let findings: Vec<Finding> = check(voters, members);
             assert!(
-                findings.iter().all(|it: &Finding| document.contains(&format!("`{}`", it.kind))),
+                findings.iter().all(|finding: &Finding| document.contains(&format!("`{}`", finding.kind))),
                 "{findings:?}"
             );
             findings.iter().map(|it: &Finding| it.kind).collect::<Vec<&str>>()
@@ -213,7 +213,10 @@ mod tests {
         assert_eq!(kinds(&good[1..], &[]), ["order-stopped", "order-even"]);
         let alone = [voter("a", "leads"), voter("b", "unreachable"), voter("c", "unreachable")];
         assert_eq!(kinds(&alone, &[]), ["order-stopped", "order-voter", "order-voter"]);
-        assert!(check(&alone, &[]).iter().all(|it| !it.remedy.contains("thane order remove")), "that fails");
+        assert!(
+            check(&alone, &[]).iter().all(|finding| !finding.remedy.contains("thane order remove")),
+            "that fails"
+        );
         for (bad, kind) in [
             (voter("c", "unreachable"), "order-voter"),
             (voter("c", "rests"), "order-voter"),

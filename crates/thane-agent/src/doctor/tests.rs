@@ -61,7 +61,7 @@ fn a_healthy_agent_has_no_findings() {
 }
 
 #[test]
-fn what_counts_lately_matters_and_what_was_long_ago_is_a_note() {
+fn recent_counts_keep_their_severity_and_old_counts_are_notes() {
     for (counter, kind, severity) in [
         ("packets_undecryptable", "undecryptable", Severity::Error),
         ("packets_mislabeled", "wrong-label", Severity::Warning),
@@ -78,7 +78,7 @@ fn what_counts_lately_matters_and_what_was_long_ago_is_a_note() {
 }
 
 #[test]
-fn dropped_packets_are_told_once_by_their_reason_and_with_their_sender() {
+fn dropped_packets_are_reported_once_with_their_reason_and_sender() {
     let values = [
         ("recent", "packets_dropped", "5"),
         ("total", "packets_dropped", "5"),
@@ -112,7 +112,7 @@ fn health_queues_ports_and_packet_sizes_are_looked_at() {
 }
 
 #[test]
-fn files_that_cannot_be_written_and_handlers_that_fail_are_told_with_the_reason() {
+fn unwritable_files_and_failing_handlers_are_reported_with_the_reason() {
     for (file, severity) in
         [("key ring", Severity::Error), ("snapshot", Severity::Error), ("recording", Severity::Warning)]
     {
@@ -135,7 +135,7 @@ fn files_that_cannot_be_written_and_handlers_that_fail_are_told_with_the_reason(
     check(&handler("1", "true"), &[("handler-failed", Severity::Note)]);
     check(&handler("3", "false"), &[("handler-failed", Severity::Warning)]);
     let mut long_ago = handler("1", "false");
-    long_ago.iter_mut().filter(|it| it.1 == "seconds_ago").for_each(|it| it.2 = "700");
+    long_ago.iter_mut().filter(|row| row.1 == "seconds_ago").for_each(|row| row.2 = "700");
     check(&long_ago, &[("handler-failed", Severity::Note)]);
     let findings = checks::all(&view("a", ALIVE, &handler("3", "false")), &[], &[]);
     assert_eq!(findings[0].subject, "handler './deploy.sh'");
@@ -146,7 +146,7 @@ fn files_that_cannot_be_written_and_handlers_that_fail_are_told_with_the_reason(
 }
 
 #[test]
-fn a_restart_is_no_load_of_the_machine() {
+fn a_restart_is_not_blamed_on_host_load() {
     let refuted =
         [("recent", "refutations", "1"), ("total", "refutations", "1"), ("agent", "uptime_seconds", "20")];
     check(&refuted, &[("accused", Severity::Warning)]);
@@ -163,7 +163,7 @@ fn a_restart_is_no_load_of_the_machine() {
 }
 
 #[test]
-fn who_has_the_wrong_key_is_not_sent_to_the_firewall() {
+fn a_wrong_key_is_not_blamed_on_the_firewall() {
     let values = [
         ("recent", "streams_failed", "9"),
         ("recent", "streams_undecryptable", "9"),
@@ -172,7 +172,9 @@ fn who_has_the_wrong_key_is_not_sent_to_the_firewall() {
     ];
     let findings = checks::all(&view("a", &[("a", 1, "alive")], &values), &[], &[]);
     assert_eq!(kinds(&findings), [("alone", Severity::Error), ("undecryptable", Severity::Error)]);
-    assert!(findings.iter().all(|it| it.remedy.contains("key") && !it.remedy.contains("firewall")));
+    assert!(
+        findings.iter().all(|finding| finding.remedy.contains("key") && !finding.remedy.contains("firewall"))
+    );
     // Here the other agents use the wrong key, and this agent is a single-member cluster.
     let findings = checks::all(&view("a", &[("a", 1, "alive")], &values[..3]), &[], &[]);
     assert_eq!(kinds(&findings), [("alone", Severity::Note), ("undecryptable", Severity::Error)]);
@@ -200,7 +202,7 @@ fn keys_must_be_on_all_members_and_one_of_them_in_use() {
 }
 
 #[test]
-fn a_report_tells_keys_apart_without_giving_them_away() {
+fn a_report_identifies_keys_without_revealing_them() {
     let (first, second) =
         ("T9jncgl9mbLus+baTTa7q7nPSUrXwbDi2dhbtqir37s=", "mP5l5NpJ6SKQB0bP7DRfk6aJeT6x604J3ToJKJYH1Fs=");
     let values = [
@@ -227,7 +229,7 @@ fn a_report_tells_keys_apart_without_giving_them_away() {
 }
 
 #[test]
-fn streams_that_fail_while_nobody_does_mean_a_closed_port() {
+fn failing_streams_without_failed_members_indicate_a_closed_port() {
     check(&[("recent", "streams_failed", "2"), ("total", "streams_failed", "9")], &[]);
     check(&[("recent", "streams_failed", "3")], &[("streams-failed", Severity::Warning)]);
     // A member that missed a key rotation still has an open port.
@@ -247,7 +249,7 @@ fn streams_that_fail_while_nobody_does_mean_a_closed_port() {
 }
 
 #[test]
-fn what_is_not_measured_is_said() {
+fn skipped_checks_are_listed() {
     let own = view("a", ALIVE, &[("settings", "udp_buffer_size", "1400"), ("health", "encrypted", "true")]);
     let unchecked = checks::unchecked(&own, &[view("b", ALIVE, &[])]);
     assert_eq!(unchecked.len(), 1, "{unchecked:?}");
@@ -264,7 +266,7 @@ fn versions_that_differ_are_a_note() {
 }
 
 #[test]
-fn an_agent_without_company_is_told_so() {
+fn an_agent_without_peers_is_reported() {
     let own = view("a", &[("a", 1, "alive")], &[]);
     assert_eq!(kinds(&checks::all(&own, &[], &[])), [("alone", Severity::Note)]);
     let own = view("a", &[("a", 1, "alive"), ("b", 2, "left")], &[]);
@@ -336,7 +338,7 @@ fn failed_b() -> Explanation {
 }
 
 #[test]
-fn a_service_and_a_place_in_trouble_are_told_with_their_names() {
+fn unhealthy_services_and_locations_are_reported_by_name() {
     let values = [
         ("service_failing.1", "service", "web"),
         ("service_failing.1", "failing", "2"),
@@ -354,7 +356,7 @@ fn a_service_and_a_place_in_trouble_are_told_with_their_names() {
     let own = view("a", &[("a", 1, "alive"), ("b", 2, "alive"), ("c", 3, "failed")], &values);
     assert_eq!(own.troubled_members().count(), 0, "the location's finding covers its members");
     let entries = Report::of(&own, &[], &[], &[], &[]).entries();
-    let told: Vec<_> = entries.iter().map(|it| (it.subject.as_str(), it.what.as_str())).collect();
+    let told: Vec<_> = entries.iter().map(|entry| (entry.subject.as_str(), entry.what.as_str())).collect();
     assert_eq!(
         told,
         [
@@ -365,7 +367,7 @@ fn a_service_and_a_place_in_trouble_are_told_with_their_names() {
 }
 
 #[test]
-fn many_failed_members_are_one_thing_on_the_page() {
+fn many_failed_members_are_one_finding_in_the_web_ui() {
     let members: Vec<_> =
         (2..7).map(|octet| (["b", "c", "d", "e", "f"][octet - 2], octet as u8, "failed")).collect();
     let own = view("a", &[&[("a", 1, "alive"), ("z", 9, "alive")], &members[..]].concat(), &[]);
@@ -375,7 +377,7 @@ fn many_failed_members_are_one_thing_on_the_page() {
 }
 
 #[test]
-fn members_in_trouble_are_told_with_their_cause() {
+fn troubled_members_are_reported_with_the_cause() {
     let own = view("a", &[("a", 1, "alive"), ("b", 2, "failed"), ("c", 3, "alive")], &[]);
     let mut why = failed_b();
     let wanted = Finding::new(
@@ -439,7 +441,7 @@ Not checked:
 
 /// A cluster of a thousand members reaches this point in 25 days.
 #[test]
-fn a_key_that_has_sealed_enough_is_to_be_changed() {
+fn a_heavily_used_key_must_be_rotated() {
     let sealed = |packets: &'static str, window: &'static str, age: &'static str| {
         [
             ("sealed", "packets", packets),

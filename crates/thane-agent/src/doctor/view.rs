@@ -113,7 +113,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn accusations_of_the_earlier_run_come_at_the_start() {
+    fn accusations_at_startup_concern_the_previous_run() {
         let second = 1_000_000_000;
         let refuted = |at: i64| EvidenceRecord {
             at_ns: at * second,

@@ -268,7 +268,7 @@ pub(crate) mod tests {
     }
 
     #[test]
-    fn log_lines_are_those_that_scripts_look_for() {
+    fn log_lines_match_what_scripts_expect() {
         let via = Path::Local;
         for (event, expected) in [
             (Event::Joined(change(Cause::Started)), "EventMemberJoin: beta 10.0.0.2"),

@@ -185,7 +185,7 @@ mod tests {
     }
 
     #[test]
-    fn each_hears_of_events_in_his_own_time_until_he_is_gone() {
+    fn each_subscriber_receives_events_with_its_timing_until_it_is_gone() {
         let (hub, quick, calm) =
             (Hub::default(), Arc::new(Listener::default()), Arc::new(Listener::default()));
         hub.subscribe(Timing::AtOnce, quick.clone());
@@ -199,7 +199,7 @@ mod tests {
     }
 
     #[test]
-    fn what_is_held_is_for_the_former_and_the_rest_for_the_successor() {
+    fn held_events_go_to_the_former_subscriber_and_later_events_to_its_successor() {
         let (hub, former, next) =
             (Hub::default(), Arc::new(Listener::default()), Arc::new(Listener::default()));
         hub.subscribe(Timing::Coalesced, former.clone());

@@ -114,7 +114,7 @@ mod tests {
     }
 
     #[test]
-    fn a_star_stands_for_any_end() {
+    fn a_star_matches_any_suffix() {
         for (pattern, key, is_meant) in [
             ("config/*", "config/color", true),
             ("config/*", "config", false),

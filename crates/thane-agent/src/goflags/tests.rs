@@ -27,7 +27,7 @@ fn defaults_hold_until_a_flag_is_given() {
 }
 
 #[test]
-fn flags_may_stand_behind_arguments_only_where_that_is_said() {
+fn flags_may_follow_arguments_only_where_allowed() {
     let arguments: Vec<String> = ["a", "-name", "x", "b", "--", "-count"].map(String::from).to_vec();
     let mixed = flags().mixed().parse(&arguments).unwrap();
     assert_eq!((mixed.string("name"), mixed.args()), ("x", &["a", "b", "-count"].map(String::from)[..]));
@@ -202,7 +202,7 @@ Logs:
 }
 
 #[test]
-fn an_argument_that_is_no_text_keeps_its_bytes() {
+fn a_non_utf8_argument_keeps_its_bytes() {
     use std::os::unix::ffi::OsStringExt as _;
 
     let raw = ["-replay".into(), "-name=x".into(), "n".into(), OsString::from_vec(vec![b'a', 0xff])];

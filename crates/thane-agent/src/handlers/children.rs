@@ -76,7 +76,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn the_state_of_a_process_stands_behind_its_name() {
+    fn the_state_of_a_process_follows_its_name() {
         for (stat, ended) in [
             ("7 (sleep) Z 1 7 7 0 -1", true),
             ("7 (a) Z 2 (b) Z 1 7", true),
@@ -89,7 +89,7 @@ mod tests {
     }
 
     #[tokio::test]
-    async fn what_is_ours_keeps_its_exit_code() {
+    async fn our_own_children_keep_their_exit_codes() {
         let (mut child, ours) = spawn(Command::new("/bin/sh").args(["-c", "exit 7"])).unwrap();
         let stat = format!("/proc/{}/stat", child.id().unwrap());
         while !orphans::has_ended(&std::fs::read_to_string(&stat).unwrap(), std::process::id()) {

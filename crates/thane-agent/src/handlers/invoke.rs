@@ -530,7 +530,7 @@ mod tests {
 
     /// The background job outlives the script, and writing output neither blocks nor kills it.
     #[tokio::test]
-    async fn a_background_job_holds_nobody_up_and_goes_on() {
+    async fn a_background_job_keeps_running_without_blocking_the_lane() {
         for limit in [None, Some(Duration::from_secs(600))] {
             let (go, done) = (Fifo::new("background-go"), Fifo::new("background-done"));
             // More output than the pipe can hold.
@@ -557,7 +557,7 @@ mod tests {
     }
 
     #[tokio::test]
-    async fn input_that_nobody_reads_is_no_failure() {
+    async fn unread_input_is_not_a_failure() {
         let ended = shell("exec <&-; exit 0", &vec![b'x'; 1 << 20]).await;
         assert!(ended.status.success());
     }
@@ -596,7 +596,7 @@ mod tests {
     }
 
     #[tokio::test]
-    async fn a_script_out_of_time_ends_with_all_that_it_started() {
+    async fn a_script_that_times_out_is_killed_with_its_descendants() {
         let fifo = Fifo::new("children");
         let held = fifo.read_to_end();
         // A child in the background, and one that the shell waits for.
@@ -615,13 +615,13 @@ mod tests {
     }
 
     #[tokio::test]
-    async fn a_script_that_ends_in_time_is_as_one_without_a_limit() {
+    async fn a_timeout_does_not_affect_a_script_that_exits_in_time() {
         let ended = limited("echo out; exit 3", Duration::from_secs(60)).await.unwrap();
         assert_eq!((ended.output.text().as_str(), ended.status.code()), ("out\n", Some(3)));
     }
 
     #[tokio::test]
-    async fn a_script_that_nobody_waits_for_any_more_ends_only_if_it_had_a_limit() {
+    async fn an_abandoned_script_is_stopped_only_if_it_had_a_timeout() {
         for limit in [Some(Duration::from_secs(600)), None] {
             let fifo = Fifo::new(&format!("dropped-{}", limit.is_some()));
             let path = fifo.0.clone();

@@ -197,7 +197,7 @@ mod tests {
 
     /// The client reads nothing at first, then some items, and finally all of them.
     #[tokio::test]
-    async fn what_was_dropped_is_told_in_its_place() {
+    async fn dropped_items_are_reported_at_their_position() {
         let (queue, mut waiting) = mpsc::channel(3);
         let missed = Arc::new(AtomicU64::new(0));
         let sink = Sink {

@@ -245,7 +245,10 @@ mod tests {
             let found = request("/", kind, body).await.payloads();
             match (found, payloads) {
                 (Ok(found), Ok(wanted)) => {
-                    assert_eq!(found, wanted.iter().map(|it| it.as_bytes().to_vec()).collect::<Vec<_>>());
+                    assert_eq!(
+                        found,
+                        wanted.iter().map(|payload| payload.as_bytes().to_vec()).collect::<Vec<_>>()
+                    );
                 }
                 (Err(error), Err(part)) => assert!(error.message().contains(part), "{error:?}"),
                 (found, wanted) => panic!("{body}: {found:?}, not {wanted:?}"),

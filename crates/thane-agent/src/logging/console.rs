@@ -157,7 +157,7 @@ mod tests {
     }
 
     #[test]
-    fn the_three_styles_are_those_of_serf() {
+    fn the_three_styles_match_serf() {
         let written = Arc::new(Mutex::new(Vec::new()));
         let console = Console::start(Paused { go: None, written: Arc::clone(&written) }).unwrap();
         console.output("Starting");

@@ -105,7 +105,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn components_are_those_of_serf() {
+    fn component_names_match_serf() {
         for (target, expected) in [
             ("thane::serf", "serf"),
             ("thane::memberlist", "memberlist"),

@@ -339,7 +339,7 @@ mod tests {
     }
 
     #[test]
-    fn messages_are_those_that_serf_sends() {
+    fn messages_match_serf() {
         let place = Place::new("recorded");
         let listener = place.listen();
         let mut cases = 0;
@@ -385,7 +385,7 @@ mod tests {
     }
 
     #[tokio::test]
-    async fn without_a_system_log_lines_wait_for_one_and_the_operator_hears_of_it() {
+    async fn without_syslog_lines_are_queued_and_the_operator_is_warned() {
         let place = Place::new("nobody");
         let sink = place.open("USER").unwrap();
         let warning = sink.warning().unwrap();
@@ -403,7 +403,7 @@ mod tests {
     }
 
     #[test]
-    fn a_stream_will_do_where_there_are_no_datagrams() {
+    fn a_stream_socket_is_used_if_there_is_no_datagram_socket() {
         let place = Place::new("stream");
         let listener = UnixListener::bind(place.socket()).unwrap();
         let sink = place.open("daemon").unwrap();
@@ -447,7 +447,7 @@ mod tests {
     }
 
     #[tokio::test]
-    async fn a_log_that_was_restarted_gets_what_was_said_meanwhile() {
+    async fn a_restarted_daemon_receives_the_queued_lines() {
         let place = Place::new("restart");
         let sink = {
             let _first = place.listen();

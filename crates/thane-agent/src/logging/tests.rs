@@ -96,7 +96,7 @@ fn lines_are_held_back_until_the_gate_opens_and_filtered_by_level() {
 }
 
 #[test]
-fn a_monitor_gets_the_backlog_at_its_own_level_and_then_what_comes() {
+fn a_monitor_gets_the_backlog_at_its_own_level_and_then_new_lines() {
     let (log, _written) = log();
     for number in 0..RING_LINES + 2 {
         log.write(LogLevel::Debug, "agent", &number.to_string());

@@ -119,13 +119,13 @@ mod tests {
     }
 
     #[test]
-    fn the_own_address_is_no_candidate() {
+    fn the_local_address_is_not_a_candidate() {
         let mut candidates = Candidates::new(address(0));
         assert_eq!(candidates.judge(address(0), Instant::now()), Verdict::Skip);
     }
 
     #[test]
-    fn the_address_not_heard_of_for_longest_makes_room() {
+    fn the_least_recently_seen_address_is_evicted() {
         let mut candidates = Candidates::new(address(0));
         let start = Instant::now();
         for number in 1..=KNOWN_MAX as u16 {

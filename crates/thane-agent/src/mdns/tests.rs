@@ -78,14 +78,14 @@ fn only(bytes: &[u8], kept: Range<usize>) -> Vec<u8> {
     let mut copy = MessageBuilder::new_vec();
     *copy.header_mut() = message.header();
     let mut copy = copy.question();
-    questions.for_each(|it| copy.push(it.unwrap()).unwrap());
+    questions.for_each(|question| copy.push(question.unwrap()).unwrap());
     let mut copy = copy.answer();
     let answers = answers.into_records::<Any<'_>>().enumerate().filter(|(at, _)| kept.contains(at));
-    answers.for_each(|(_, it)| copy.push(it.unwrap()).unwrap());
+    answers.for_each(|(_, record)| copy.push(record.unwrap()).unwrap());
     let mut copy = copy.authority();
-    authority.into_records::<Any<'_>>().for_each(|it| copy.push(it.unwrap()).unwrap());
+    authority.into_records::<Any<'_>>().for_each(|record| copy.push(record.unwrap()).unwrap());
     let mut copy = copy.additional();
-    additional.into_records::<Any<'_>>().for_each(|it| copy.push(it.unwrap()).unwrap());
+    additional.into_records::<Any<'_>>().for_each(|record| copy.push(record.unwrap()).unwrap());
     copy.finish()
 }
 
@@ -182,7 +182,7 @@ fn an_answer_for_another_cluster_gives_nothing() {
 
 /// Avahi may send the PTR, SRV and address records in separate packets.
 #[test]
-fn what_is_missing_is_asked_for() {
+fn missing_records_are_queried() {
     let here = SocketAddr::from(([127, 0, 0, 1], PORT));
     let agent = identity("cl", "alpha", 7946);
     let names = Names::new("cl", "alpha", "serfhost").unwrap();
@@ -373,8 +373,8 @@ async fn agents_find_each_other_over_ipv6_alone() {
 /// disappears and appears again.
 #[cfg(target_os = "linux")]
 #[tokio::test]
-async fn interfaces_that_come_later_are_listened_and_asked_on() {
-    if !own_network::entered(module_path!(), "interfaces_that_come_later_are_listened_and_asked_on") {
+async fn new_interfaces_are_used_for_listening_and_querying() {
+    if !own_network::entered(module_path!(), "new_interfaces_are_used_for_listening_and_querying") {
         return;
     }
     let config =
@@ -453,7 +453,7 @@ async fn joined_addresses_are_joined_together_and_only_once() {
 }
 
 #[tokio::test]
-async fn what_cannot_work_is_refused_with_a_reason() {
+async fn invalid_settings_are_rejected_with_a_reason() {
     let never = |_addresses: Vec<String>| async { Ok(0) };
     let refused = |config: MdnsConfig| start(config, never).unwrap_err().to_string();
     let good = on_loopback("cl", "node", "127.0.0.1:7946");

@@ -120,18 +120,17 @@ impl Intervals {
             let metrics = interval.metrics.iter().filter(move |((kind, _), _)| *kind == wanted);
             metrics.map(|((_, name), aggregate)| (name.text(), aggregate))
         };
-        let gauge =
-            |(name, it): (String, &Aggregate)| json!({ "Name": name, "Value": it.last, "Labels": {} });
-        let sum = |(name, it): (String, &Aggregate)| {
+        let gauge = |(name, aggregate): (String, &Aggregate)| json!({ "Name": name, "Value": aggregate.last, "Labels": {} });
+        let sum = |(name, aggregate): (String, &Aggregate)| {
             json!({
                 "Name": name,
-                "Count": it.count,
-                "Rate": it.sum / INTERVAL_SECONDS as f64,
-                "Sum": it.sum,
-                "Min": it.min,
-                "Max": it.max,
-                "Mean": it.sum / it.count.max(1) as f64,
-                "Stddev": it.deviation(),
+                "Count": aggregate.count,
+                "Rate": aggregate.sum / INTERVAL_SECONDS as f64,
+                "Sum": aggregate.sum,
+                "Min": aggregate.min,
+                "Max": aggregate.max,
+                "Mean": aggregate.sum / aggregate.count.max(1) as f64,
+                "Stddev": aggregate.deviation(),
                 "Labels": {},
             })
         };

@@ -94,15 +94,17 @@ impl Raft {
         let help = "1 if this agent is a Raft voter, otherwise 0.";
         text.gauge("thane_raft_is_voter", help, u8::from(!self.groups.is_empty()));
         for (name, help, value) in GROUP_GAUGES {
-            let samples = self.groups.iter().filter_map(|it| Some(([("group", &*it.label)], value(it)?)));
+            let samples =
+                self.groups.iter().filter_map(|group| Some(([("group", &*group.label)], value(group)?)));
             text.family(name, "gauge", help, samples);
         }
         // Only a leader contacts every voter, so the other voters cannot report these.
         let leading = || self.groups.iter().filter(|group| group.role == Role::Leader);
         for (name, help, value) in PEER_GAUGES {
-            let peers = leading().flat_map(|group| distinct_voters(&group.status).map(move |it| (group, it)));
-            let samples = peers.filter_map(|(group, it)| {
-                Some(([("group", &*group.label), ("voter", &*it.name)], value(it)?))
+            let peers =
+                leading().flat_map(|group| distinct_voters(&group.status).map(move |voter| (group, voter)));
+            let samples = peers.filter_map(|(group, voter)| {
+                Some(([("group", &*group.label), ("voter", &*voter.name)], value(voter)?))
             });
             text.family(name, "gauge", help, samples);
         }

@@ -160,7 +160,9 @@ fn is_blocking(uri: &Uri) -> bool {
 }
 
 pub(super) fn write_dns(text: &mut Text, counts: &RequestCounts) {
-    let samples = counts.iter().map(|it| ([("transport", it.transport), ("code", it.outcome)], it.requests));
+    let samples = counts
+        .iter()
+        .map(|count| ([("transport", count.transport), ("code", count.outcome)], count.requests));
     let help = "DNS requests by response code. Requests that got no response have the code dropped.";
     text.family("thane_dns_requests_total", "counter", help, samples);
 }

@@ -119,7 +119,7 @@ pub(super) fn write_access(text: &mut Text, authorizer: &Authorizer) {
 /// Clients choose the names of checks and services, so they are not labels.
 pub(super) fn write_checks(text: &mut Text, states: &[Health], counters: Counters) {
     let counts = [Health::Passing, Health::Warning, Health::Critical]
-        .map(|state| (state.as_str(), states.iter().filter(|it| **it == state).count()));
+        .map(|state| (state.as_str(), states.iter().filter(|found| **found == state).count()));
     let help =
         "Health checks registered on this agent, by state. Maintenance mode counts as a critical check.";
     text.labelled("thane_health_checks", help, "state", &counts);

@@ -247,7 +247,7 @@ async fn names_that_others_choose_are_capped() {
 }
 
 #[tokio::test]
-async fn the_dump_has_serfs_lines_and_gauges_name_the_host_only_beside_a_sink() {
+async fn the_dump_has_serfs_lines_and_gauges_name_the_host_only_with_a_sink() {
     let recorded = || DUMPS.iter().flat_map(|dump| dump.lines());
     let forms: BTreeSet<String> = recorded().map(form).collect();
     let mut ours: BTreeSet<String> = BTreeSet::new();
@@ -398,8 +398,8 @@ async fn silent_connections_keep_no_scraper_out() {
 /// statsd restarts while DNS is not responding. The cached address is used, and the pending lookup blocks nothing else.
 #[cfg(target_os = "linux")]
 #[test]
-fn metrics_go_where_a_name_led_while_dns_is_silent() {
-    if !own_network::entered(module_path!(), "metrics_go_where_a_name_led_while_dns_is_silent") {
+fn metrics_use_the_cached_address_while_dns_is_down() {
+    if !own_network::entered(module_path!(), "metrics_use_the_cached_address_while_dns_is_down") {
         return;
     }
     let dns = DnsServer::start_at("127.0.0.53:53");

@@ -122,7 +122,7 @@ mod tests {
     }
 
     #[test]
-    fn what_fits_is_left_as_it_is() {
+    fn a_table_that_fits_is_unchanged() {
         let expected =
             "alpha  10.0.0.1:7946   ALIVE  dc=east,role=web,version=12\nb      10.0.0.22:7946  LEFT";
         assert_eq!(shown(80), expected);
@@ -130,7 +130,7 @@ mod tests {
     }
 
     #[test]
-    fn what_does_not_fit_is_broken_in_its_column_or_stands_below() {
+    fn a_cell_that_does_not_fit_is_wrapped_or_placed_below_its_row() {
         assert_eq!(
             shown(56),
             "alpha  10.0.0.1:7946   ALIVE  dc=east,role=web,\n                              version=12\n\

@@ -273,7 +273,7 @@ fn merged<'a>(changes: impl Iterator<Item = &'a Change>) -> Vec<Change> {
 /// Merges a change into an earlier one of the same kind, and returns whether it could.
 fn join(merged: &mut [Change], change: &Change) -> bool {
     let What::Members(new) = &change.what else { return false };
-    for earlier in merged.iter_mut().rev().take_while(|it| it.at + TOGETHER >= change.at) {
+    for earlier in merged.iter_mut().rev().take_while(|earlier| earlier.at + TOGETHER >= change.at) {
         let What::Members(known) = &mut earlier.what else { continue };
         if earlier.kind == change.kind && known.why == new.why {
             known.members.extend(new.members.iter().cloned());
@@ -307,7 +307,7 @@ mod tests {
     }
 
     #[test]
-    fn a_reader_goes_on_where_it_stopped() {
+    fn a_reader_resumes_where_it_stopped() {
         let log = ChangeLog::new(5);
         let start = log.end();
         add(&log, 10, Kind::Failed, "b");
@@ -326,7 +326,7 @@ mod tests {
     }
 
     #[test]
-    fn the_history_says_since_when_it_is_whole() {
+    fn the_history_reports_since_when_it_is_complete() {
         let log = ChangeLog::new(5);
         for at in [100, 5_000, 10_000] {
             add(&log, at, Kind::Failed, "b");
@@ -339,7 +339,7 @@ mod tests {
     }
 
     #[test]
-    fn many_who_fail_together_are_one_change() {
+    fn simultaneous_failures_are_one_change() {
         use Kind::{Failed, Suspect};
         let log = ChangeLog::new(0);
         let start = log.end();

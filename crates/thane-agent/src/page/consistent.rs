@@ -95,7 +95,7 @@ impl Contents {
                 .waiters
                 .iter()
                 .take(WAITERS_MAX)
-                .map(|it| SessionEntry::of(store, it.session))
+                .map(|waiter| SessionEntry::of(store, waiter.session))
                 .collect(),
             more_waiters: lock.waiters.len().saturating_sub(WAITERS_MAX),
         });
@@ -111,8 +111,10 @@ impl Contents {
 
 impl SessionEntry {
     fn of(store: &ConsistentStore, id: SessionId) -> Self {
-        let (name, member) =
-            store.session(id).map(|it| (it.name.clone(), it.member.clone())).unwrap_or_default();
+        let (name, member) = store
+            .session(id)
+            .map(|session| (session.name.clone(), session.member.clone()))
+            .unwrap_or_default();
         Self { session: id.to_string(), name, member }
     }
 }

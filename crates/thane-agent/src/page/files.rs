@@ -98,7 +98,7 @@ fn answer(name: &str, asked: &HeaderMap) -> Response {
         _ => "text/javascript; charset=utf-8",
     };
     let has = |name: header::HeaderName, value: &str| {
-        asked.get_all(name).iter().any(|it| it.to_str().is_ok_and(|it| it.contains(value)))
+        asked.get_all(name).iter().any(|header| header.to_str().is_ok_and(|text| text.contains(value)))
     };
     let tag = file.tag();
     let mut response = if has(header::IF_NONE_MATCH, tag) {
@@ -166,7 +166,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn every_file_of_the_folder_is_served() {
+    fn every_file_in_the_directory_is_served() {
         let folder = concat!(env!("CARGO_MANIFEST_DIR"), "/page");
         let mut found: Vec<_> = std::fs::read_dir(folder)
             .unwrap()

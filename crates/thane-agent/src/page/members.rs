@@ -87,7 +87,7 @@ impl Follower {
         !self
             .known
             .get(name)
-            .is_some_and(|it| it.is_there() && it.changed.is_none_or(|at| at.elapsed() > ARRIVAL))
+            .is_some_and(|known| known.is_there() && known.changed.is_none_or(|at| at.elapsed() > ARRIVAL))
     }
 
     /// Adds a change to the log. `spot` looks up the member's location.
@@ -164,7 +164,7 @@ mod tests {
     use crate::events::event::tests::member;
 
     #[test]
-    fn who_was_there_before_is_back() {
+    fn a_known_member_is_shown_as_returning() {
         let log = ChangeLog::new(0);
         let (start, mut follower) = (log.end(), Follower::default());
         let clock = Clock::at(Time::ZERO, 7_000_000);

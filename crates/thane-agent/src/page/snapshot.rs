@@ -65,7 +65,9 @@ impl Page {
         let places = self.places();
         let mut tags = SharedTags::default();
         let members = members.iter();
-        let members = members.map(|it| entry(it, places.spot(&it.name), tags.number(it), &clock)).collect();
+        let members = members
+            .map(|member| entry(member, places.spot(&member.name), tags.number(member), &clock))
+            .collect();
         let everything = Everything {
             now: millis(clock.unix_now_ns),
             agent: about,

@@ -48,8 +48,8 @@ pub(super) async fn events(
         );
         ApiError::new(StatusCode::SERVICE_UNAVAILABLE, text)
     })?;
-    let accepted = headers.get_all(header::ACCEPT_ENCODING).iter().filter_map(|it| it.to_str().ok());
-    let is_compressed = accepted.into_iter().any(|it| it.contains("gzip"));
+    let accepted = headers.get_all(header::ACCEPT_ENCODING).iter().filter_map(|value| value.to_str().ok());
+    let is_compressed = accepted.into_iter().any(|encoding| encoding.contains("gzip"));
     let stream = Stream {
         changes: page.source().log().subscribe(),
         summaries: page.watch_summaries(),

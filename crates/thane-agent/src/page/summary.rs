@@ -271,7 +271,7 @@ mod tests {
     }
 
     #[test]
-    fn only_what_has_changed_is_told() {
+    fn only_changed_parts_are_sent() {
         let before = parts("[]", &[("a", "1"), ("b", "2"), ("c", "3")]);
         let now = parts("[]", &[("a", "1"), ("b", "4")]);
         for (before, object) in [

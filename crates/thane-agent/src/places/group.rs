@@ -103,7 +103,8 @@ fn by_distance(coordinates: &Coordinates, centres: &mut Vec<Arc<str>>) -> BTreeM
 
 /// Starts with the previous centers, and adds the member farthest from all centers until every member is near one.
 fn choose_centres(coordinates: &Coordinates, former: &[Arc<str>]) -> Vec<Arc<str>> {
-    let Some(first) = former.iter().chain(coordinates.keys()).find(|it| coordinates.contains_key(*it)) else {
+    let Some(first) = former.iter().chain(coordinates.keys()).find(|name| coordinates.contains_key(*name))
+    else {
         return Vec::new();
     };
     let mut centres = vec![Arc::clone(first)];
@@ -146,8 +147,8 @@ impl Group {
     pub(super) fn inside_ms(&self, coordinates: &Coordinates) -> Option<f64> {
         let middle = self.middle(coordinates)?;
         let others = self.members.iter().filter_map(|name| coordinates.get(name));
-        let others = others.filter(|it| !std::ptr::eq(*it, middle));
-        let mut trips: Vec<_> = others.filter_map(|it| round_trip_ms(middle, it)).collect();
+        let others = others.filter(|other| !std::ptr::eq(*other, middle));
+        let mut trips: Vec<_> = others.filter_map(|other| round_trip_ms(middle, other)).collect();
         trips.sort_unstable_by(f64::total_cmp);
         trips.get(trips.len() / 2).copied()
     }

@@ -50,7 +50,11 @@ fn upright(points: Vec<Point>) -> Vec<Point> {
     let centred: Vec<Point> =
         points.iter().map(|point| (point.0 - sum.0 / count, point.1 - sum.1 / count)).collect();
     let product = |of: fn(&Point) -> f64| centred.iter().map(of).sum::<f64>();
-    let (xx, yy, xy) = (product(|it| it.0 * it.0), product(|it| it.1 * it.1), product(|it| it.0 * it.1));
+    let (xx, yy, xy) = (
+        product(|point| point.0 * point.0),
+        product(|point| point.1 * point.1),
+        product(|point| point.0 * point.1),
+    );
     let (sin, cos) = (-0.5 * (2.0 * xy).atan2(xx - yy)).sin_cos();
     let turned: Vec<Point> = centred.iter().map(|(x, y)| (x * cos - y * sin, x * sin + y * cos)).collect();
     let flip = |value: f64| if value > 0.0 { -1.0 } else { 1.0 };
@@ -77,7 +81,7 @@ mod tests {
     }
 
     #[test]
-    fn unmeasured_and_missing_places_are_no_trouble() {
+    fn unmeasured_and_missing_places_are_handled() {
         assert!(flatten(&[]).is_empty());
         assert_eq!(flatten(&[vec![Some(0.0)]]), [(0.0, 0.0)]);
         let unknown = vec![vec![Some(0.0), None], vec![None, Some(0.0)]];

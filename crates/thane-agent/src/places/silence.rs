@@ -35,7 +35,8 @@ impl Places {
             }
         }
         let silent = |(place, members): (usize, Vec<&Member>)| {
-            let mut failed: Vec<_> = members.iter().filter(|it| it.status == Status::Failed).collect();
+            let mut failed: Vec<_> =
+                members.iter().filter(|member| member.status == Status::Failed).collect();
             failed.sort_by_key(|member| member.state_since);
             let latest = failed.last()?.state_since;
             let first = failed.iter().position(|member| latest.since(member.state_since) <= TOGETHER)?;

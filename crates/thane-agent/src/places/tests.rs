@@ -59,7 +59,7 @@ fn without_tags_places_are_found_by_round_trips() {
 }
 
 #[test]
-fn places_keep_their_numbers_whoever_comes_and_goes() {
+fn places_keep_their_numbers_as_members_change() {
     let mut places = Places::default();
     let (members, coordinates) = cluster(&[("paris", 0.0, 9), ("ohio", 90.0, 4)]);
     places.update("m0-00", &members, &coordinates);
@@ -75,7 +75,7 @@ fn places_keep_their_numbers_whoever_comes_and_goes() {
 }
 
 #[test]
-fn few_members_are_places_of_their_own() {
+fn in_a_small_cluster_each_member_is_a_place() {
     let (members, coordinates) = cluster(&[("paris", 0.0, 2), ("ohio", 90.0, 1)]);
     let mut places = Places::default();
     places.update("m0-00", &members, &coordinates);
@@ -83,9 +83,9 @@ fn few_members_are_places_of_their_own() {
 }
 
 #[test]
-fn a_new_member_is_measured_by_probes_before_its_coordinate_says_anything() {
+fn a_new_member_is_measured_by_probes_before_its_coordinate_converges() {
     let (members, mut measured) = cluster(&[("", 0.0, 1), ("", 90.0, 1)]);
-    measured.coordinates.values_mut().for_each(|it| it.error = 1.5);
+    measured.coordinates.values_mut().for_each(|coordinate| coordinate.error = 1.5);
     let mut places = Places::default();
     places.update("m0-00", &members, &measured);
     assert_eq!((places.spot("m1-00").ms, places.all()[0].trips[1]), (None, None));
@@ -108,7 +108,10 @@ fn a_place_is_silent_when_its_members_fail_together() {
             (member.status, member.state_since) = (Status::Failed, at(*seconds));
         }
         let silent = places.silent(&members);
-        silent.into_iter().map(|it| (it.place, it.failed.len(), it.members, it.since)).collect::<Vec<_>>()
+        silent
+            .into_iter()
+            .map(|silence| (silence.place, silence.failed.len(), silence.members, silence.since))
+            .collect::<Vec<_>>()
     };
     assert_eq!(fail(9, 4, &[100, 100, 101, 102]), [], "two of the location's members remain");
     assert_eq!(fail(13, 1, &[103]), [("ohio".to_owned(), 5, 6, at(100))]);

@@ -383,7 +383,7 @@ mod tests {
     }
 
     #[tokio::test]
-    async fn the_end_lets_what_waits_go_first() {
+    async fn queued_entries_are_written_before_the_end() {
         let outbox = outbox();
         outbox.respond([vec![1].into()]);
         outbox.end();

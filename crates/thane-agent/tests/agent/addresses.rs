@@ -5,7 +5,7 @@ use std::process::Command;
 use crate::harness::Agent;
 
 #[test]
-fn numbers_that_only_some_read_as_an_address_join_and_command_nobody() {
+fn ambiguous_numeric_addresses_are_rejected() {
     let agent = Agent::start(&["-node=alpha", "-retry-join=127.1"]);
     agent.wait_for("lookup 127.1: no such host; an IPv4 address has four numbers");
     let rpc = format!("-rpc-addr={}", agent.address("RPC addr"));

@@ -13,7 +13,7 @@ use crate::harness::Agent;
 const EVENTS: u64 = 900;
 
 #[test]
-fn every_event_that_is_answered_with_success_is_heard_by_all() {
+fn every_acknowledged_event_reaches_all_members() {
     let seed = Agent::start(&["-node=a", "-bind=127.0.55.1:0"]);
     let join = format!("-join={}", seed.address("Bind addr"));
     let others = ["127.0.55.2", "127.0.55.3"]

@@ -37,7 +37,7 @@ fn streams_get_each_event_once_until_they_are_stopped() {
 }
 
 #[test]
-fn streams_tell_of_members_and_only_who_asks_hears_of_suspicion() {
+fn streams_report_member_events_and_suspicions_are_opt_in() {
     let alpha = Agent::start(&["-node=alpha"]);
     let mut client = alpha.client();
     for (seq, filter) in [(2, "*"), (3, "member-suspect")] {
@@ -67,7 +67,7 @@ fn streams_tell_of_members_and_only_who_asks_hears_of_suspicion() {
 }
 
 #[test]
-fn what_happens_to_members_is_held_and_told_together_unless_a_stream_wants_it_at_once() {
+fn member_events_are_coalesced_unless_a_stream_is_immediate() {
     let alpha = Agent::start(&["-node=alpha"]);
     // Our own join event was held too. Skip it, since it is not part of this test.
     alpha.wait_for("agent: Received event: member-join");
@@ -107,7 +107,7 @@ fn what_happens_to_members_is_held_and_told_together_unless_a_stream_wants_it_at
 }
 
 #[test]
-fn user_events_whose_sender_allows_it_are_held_and_the_newest_of_a_name_is_told() {
+fn coalescing_delivers_only_the_newest_user_event_of_a_name() {
     let agent = Agent::start(&["-node=alpha"]);
     let mut client = agent.client();
     assert_eq!(client.ask(2, &Request::Stream { filter: "user".to_owned(), immediate: false }, 1), [ok(2)]);
@@ -149,7 +149,7 @@ fn a_monitor_gets_the_backlog_and_what_follows() {
 }
 
 #[test]
-fn coordinates_are_told_of_members_that_have_one() {
+fn coordinates_are_returned_for_members_that_have_one() {
     let agent = Agent::start(&["-node=alpha"]);
     let mut client = agent.client();
     let own = client.ask(2, &Request::GetCoordinate { node: "alpha".to_owned() }, 2);
@@ -177,7 +177,7 @@ fn stats_have_serfs_sections_and_keys() {
 }
 
 #[test]
-fn a_bad_expression_is_answered_and_the_connection_goes_on() {
+fn a_bad_expression_gets_an_error_and_the_connection_stays_open() {
     let agent = Agent::start(&["-node=alpha"]);
     let mut client = agent.client();
     let filtered =
@@ -217,7 +217,7 @@ fn hostile_bytes_cost_their_connection_and_nothing_else() {
 }
 
 #[test]
-fn a_client_that_does_not_read_is_let_go_and_costs_the_others_nothing() {
+fn a_client_that_does_not_read_is_disconnected_without_affecting_others() {
     let agent = Agent::start(&["-node=alpha", "-log-level=info"]);
     let mut idle = agent.client();
     idle.ask(2, &Request::Stream { filter: "*".to_owned(), immediate: false }, 1);
@@ -266,7 +266,7 @@ fn a_client_over_the_limit_is_refused() {
 
 /// At the connection limit, the client that has been silent longest is evicted in favor of an active client.
 #[test]
-fn silent_clients_keep_nobody_out() {
+fn silent_clients_do_not_lock_out_others() {
     let agent = Agent::start(&["-node=alpha"]);
     let first = agent.client();
     let mut silent: Vec<_> = (0..300).map(|_client| agent.connect()).collect();

@@ -35,7 +35,7 @@ impl Drop for Directory {
 }
 
 #[test]
-fn a_token_from_a_file_is_asked_for() {
+fn a_token_from_a_file_is_required() {
     let directory = Directory::new("auth");
     let file = directory.write("c.toml", "rpc_auth = \"sesame\"\nnode_name = \"guarded\"\n");
     let agent = Agent::start(&[&format!("-config-file={file}")]);
@@ -123,7 +123,7 @@ fn a_tags_file_survives_reloads_and_tags_that_do_not_fit() {
 }
 
 #[test]
-fn an_interrupt_can_be_told_not_to_leave() {
+fn leaving_on_interrupt_can_be_disabled() {
     let directory = Directory::new("skip");
     let file = directory.write("c.json", r#"{"skip_leave_on_interrupt": true}"#);
     let agent = Agent::start(&[&format!("-config-file={file}")]);
@@ -134,7 +134,7 @@ fn an_interrupt_can_be_told_not_to_leave() {
 }
 
 #[test]
-fn a_key_ring_file_encrypts() {
+fn a_keyring_file_enables_encryption() {
     let directory = Directory::new("keyring");
     let keys = "[\"ZWTL+bgjHyQPhJRKcFe3ccirc2SFHmc/Nw67l8NQfdk=\", \"MDEyMzQ1Njc4OWFiY2RlZg==\"]";
     let file = directory.write("k.json", keys);

@@ -208,7 +208,7 @@ fn tell(what: &str, same: usize, listed: usize) {
 }
 
 #[test]
-fn an_agent_with_a_token_lets_in_who_has_it() {
+fn an_agent_with_a_token_admits_clients_that_present_it() {
     let recordings = Recordings::load();
     let folder = Folder::new("conversation-auth");
     let file = folder.0.join("auth.json");
@@ -304,7 +304,7 @@ fn a_query_lasts_as_long_as_the_profile_says() {
 }
 
 #[test]
-fn whoever_listens_hears_the_agents_end() {
+fn streaming_clients_see_the_agent_shut_down() {
     let alpha = Agent::start(&["-node=alpha"]);
     alpha.wait_for("Received event: member-join");
     let steps = Recordings::load().steps("stream_agent_terminates");
@@ -368,7 +368,7 @@ fn only_of(member: &str, mut steps: Vec<Value>) -> Vec<Value> {
 }
 
 #[test]
-fn members_that_come_and_go_are_told_as_recorded() {
+fn membership_changes_are_reported_as_recorded() {
     let recordings = Recordings::load();
     let pair = Pair::start(&["-tag=role=web", "-tag=dc=east"], &["-tag=role=db", "-tag=dc=west"]);
     let host = pair.beta_address.strip_suffix(":7947").unwrap().to_owned();
@@ -453,7 +453,7 @@ fn keys_are_managed_as_recorded() {
 }
 
 #[test]
-fn a_member_that_is_suspended_is_missed_among_those_with_keys() {
+fn a_suspended_member_is_missing_from_the_key_report() {
     let encrypted = format!("-encrypt={K1}");
     let flags = [encrypted.as_str()];
     let pair = Pair::start(&flags, &flags);

@@ -72,7 +72,7 @@ impl OnFullDisk {
 /// as in Serf. The agent keeps running, and previously saved data is preserved.
 #[cfg(target_os = "linux")]
 #[test]
-fn a_full_disk_costs_one_line_a_file_and_nothing_that_was_saved() {
+fn a_full_disk_logs_one_line_per_file_and_loses_no_saved_data() {
     let directory = Directory::new("full");
     let [snapshot, ring, tags] = ["snapshot", "ring", "tags"].map(|name| directory.path(name));
     let before = ["alive: gone 127.0.0.1:9\nclock: 4\n", &format!("[\"{}\"]", KEYS[0]), "{\"a\": \"1\"}"];
@@ -151,7 +151,7 @@ fn files_that_cannot_be_used_are_named_at_the_start() {
 
 /// Two agents that shared a file would overwrite each other's data.
 #[test]
-fn two_agents_do_not_get_one_file() {
+fn two_agents_cannot_share_a_file() {
     let directory = Directory::new("shared");
     let [snapshot, tags] = ["snapshot", "tags"].map(|name| directory.path(name));
     let flags = [format!("-snapshot={snapshot}"), format!("-tags-file={tags}")];
@@ -227,7 +227,7 @@ fn step_in(path: &str) -> Option<u64> {
 
 /// Checks the log lines that Serf users look for after a restart.
 #[test]
-fn a_restart_with_a_snapshot_is_told_in_serfs_words() {
+fn a_restart_with_a_snapshot_logs_serfs_messages() {
     let directory = Directory::new("rejoin");
     let snapshot = format!("-snapshot={}", directory.path("snapshot"));
     let a = Agent::start(&["-node=a"]);

@@ -8,7 +8,7 @@ fn port(agent: &Agent) -> u16 {
 }
 
 #[test]
-fn sf_305_retry_join_looks_its_names_up_anew_and_heals_by_them() {
+fn sf_305_retry_join_resolves_its_names_again_and_heals_through_them() {
     let dns = DnsServer::start("127.0.0.1");
     dns.set("here.test", [Record::address("127.0.0.1")]);
     let server = format!("-dns-server={}", dns.addr());
@@ -52,7 +52,7 @@ fn sf_305_join_takes_services_and_several_servers_from_a_file() {
 }
 
 #[test]
-fn a_dns_server_that_is_no_address_is_refused_with_the_remedy() {
+fn an_invalid_dns_server_is_rejected_with_a_fix() {
     let (status, said) = Agent::spawn(&["-dns-server=dns.example"]).wait();
     assert_eq!(status.code(), Some(1));
     let expected = "==> Failed to start the Serf agent: Error creating Serf: Invalid DNS server 'dns.example': it must be an \

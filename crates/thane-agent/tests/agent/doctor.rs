@@ -22,7 +22,7 @@ fn report(agent: &Agent, wanted: &[&str]) -> String {
 }
 
 #[test]
-fn a_script_that_fails_and_files_that_cannot_be_written_are_told() {
+fn failing_scripts_and_unwritable_files_are_reported() {
     let folder = std::env::temp_dir().join(format!("thane-agent-test-{}-doctor", std::process::id()));
     fs::create_dir_all(&folder).unwrap();
     let (snapshot, ring) = (folder.join("snapshot"), folder.join("keys.json"));
@@ -55,7 +55,7 @@ fn a_script_that_fails_and_files_that_cannot_be_written_are_told() {
 
 /// The agent missed a key rotation, or was given another cluster's key.
 #[test]
-fn a_wrong_key_is_no_matter_of_the_network() {
+fn a_wrong_key_is_not_blamed_on_the_network() {
     let first = agent("first", None, &["-encrypt=cg8StVXbQJ0gPvMd9o7yrg=="]);
     let join = format!("-retry-join={}", first.address("Bind addr"));
     let other = "-encrypt=T9jncgl9mbLus+baTTa7q7nPSUrXwbDi2dhbtqir37s=";
@@ -65,7 +65,7 @@ fn a_wrong_key_is_no_matter_of_the_network() {
 }
 
 #[test]
-fn a_restart_is_no_load_of_the_machine() {
+fn a_restart_is_not_blamed_on_host_load() {
     let first = agent("first", None, &["-profile=local"]);
     let mut second = agent("second", Some(&first), &["-profile=local"]);
     let bind = format!("-bind={}", second.address("Bind addr"));

@@ -53,7 +53,7 @@ fn a_second_signal_ends_a_leave_with_1() {
 }
 
 #[test]
-fn a_hangup_reloads_and_takes_back_tags_set_over_rpc() {
+fn sighup_reloads_and_discards_tags_set_over_rpc() {
     let agent = Agent::start(&["-node=alone", "-tag=a=1"]);
     let mut client = agent.client();
     let tags = Some([("b".to_owned(), "2".to_owned())].into());
@@ -96,7 +96,7 @@ fn a_second_leave_is_refused_and_the_first_one_completes() {
 }
 
 #[test]
-fn a_leave_goes_on_when_its_client_has_gone_and_joins_are_refused_meanwhile() {
+fn a_leave_continues_after_its_client_disconnects_and_joins_are_refused_meanwhile() {
     let first = Agent::start(&["-node=first", SLOW_LEAVE]);
     let address = first.address("Bind addr");
     let second = Agent::start(&["-node=second", SLOW_LEAVE, &format!("-join={address}")]);
@@ -134,7 +134,7 @@ fn an_agent_that_quits_ends_its_recording_first() {
 /// Name conflicts are common among containers that share a host name and machines cloned from one image. The exit code
 /// must be nonzero, so that a supervisor restarts the agent.
 #[test]
-fn whoever_has_the_name_of_another_member_ends_with_1_and_says_what_to_do() {
+fn an_agent_with_a_duplicate_name_exits_with_1_and_prints_a_fix() {
     let first = Agent::start(&["-node=box"]);
     let join = format!("-join={}", first.address("Bind addr"));
     // The witness votes for the agent that it already knows.

@@ -170,7 +170,7 @@ const AT_A_TIME: usize = 6;
 const FILE_PATIENCE: Duration = Duration::from_secs(10);
 
 #[test]
-fn agents_do_what_serfs_did() {
+fn agents_match_the_serf_recordings() {
     let goldens: Vec<Value> = serde_json::from_str(include_str!("vectors/agent.json")).unwrap();
     assert!(goldens.len() > 100);
     for Different { name, .. } in DIFFERENT {

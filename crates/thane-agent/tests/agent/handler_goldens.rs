@@ -102,7 +102,7 @@ fn differs(name: &str) -> Option<Differs> {
 }
 
 #[test]
-fn handlers_do_what_serfs_were_recorded_to_do() {
+fn handlers_match_the_serf_recordings() {
     let recorded = recorded().behaviour;
     let next = Mutex::new(recorded.iter());
     thread::scope(|scope| {
@@ -311,7 +311,7 @@ fn query(name: &str, payload: &[u8], timeout: Duration) -> Request {
 
 /// In Serf, a client's stream receives a query only after the handlers have finished. In Thane, the client gets it first.
 #[test]
-fn of_a_client_and_a_handler_the_first_to_answer_is_heard() {
+fn the_first_response_wins_between_a_client_and_a_handler() {
     let agent =
         Agent::start(&["-node=alpha", "-log-level=debug", "-event-handler=query=sleep 3; echo handler"]);
     let mut client = agent.client();
@@ -333,7 +333,7 @@ fn of_a_client_and_a_handler_the_first_to_answer_is_heard() {
 const DUMP: &str = "{ env | grep -E '^(SERF_|OUTER=)' | sort; echo ---; od -An -v -tx1 | tr -d ' \\n'; echo; echo ===; } >> dump";
 
 #[test]
-fn scripts_see_what_serfs_were_recorded_to_see() {
+fn script_input_matches_the_serf_recordings() {
     let folder = Folder::new("environments");
     let mut command = Agent::command(&[
         "-node=alpha",

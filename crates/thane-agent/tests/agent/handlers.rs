@@ -68,7 +68,7 @@ fn a_script_sees_its_event_in_environment_and_input() {
 }
 
 #[test]
-fn members_come_in_lines_and_a_script_that_fails_is_told() {
+fn members_are_passed_as_lines_and_a_failing_script_is_logged() {
     let file = Scratch::new("members");
     let script = format!("-event-handler=member-join=cat >> {}; exit 7", file.path());
     let agent = Agent::start(&["-node=alpha", "-tag=role=web", "-tag=dc=east", &script]);
@@ -291,7 +291,7 @@ fn filters_choose_and_an_event_that_passes_two_runs_twice() {
 }
 
 #[test]
-fn the_own_leave_still_reaches_the_handlers() {
+fn the_agents_own_leave_still_reaches_the_handlers() {
     let file = Scratch::new("leave");
     let agent =
         Agent::start(&["-node=alpha", &format!("-event-handler=member-leave=cat >> {}", file.path())]);

@@ -150,7 +150,7 @@ fn members_are_shown_and_changed() {
     let joined = alpha.ask("POST", "join", &json!({"addresses": [beta.address("Bind addr")]}).to_string());
     assert_eq!(joined.json(), json!({"asked": 1, "contacted": 1}));
     let members = alpha.get("members?status=alive");
-    let names: Vec<_> = members["members"].as_array().unwrap().iter().map(|it| &it["name"]).collect();
+    let names: Vec<_> = members["members"].as_array().unwrap().iter().map(|member| &member["name"]).collect();
     assert_eq!(names, ["alpha", "beta"]);
     assert_eq!(alpha.get("members?tag=role=web&name=al.*")["members"][0]["tags"], json!({"role": "web"}));
     assert_eq!(alpha.get("members?tag=role=db"), json!({"members": null}));
@@ -197,7 +197,7 @@ fn events_come_as_the_monitor_shows_them() {
 }
 
 #[test]
-fn a_query_is_answered_with_all_that_members_say() {
+fn a_query_returns_the_responses_of_all_members() {
     let alpha = Served::start(3, &["-node=alpha", "-event-handler=query:color=echo blue"]);
     let answers = alpha.ask("POST", "queries/color?first=1&timeout=30s", "").json();
     assert_eq!(answers["Responses"], json!({"alpha": "blue\n"}));
@@ -241,12 +241,15 @@ fn a_reader_that_connects_again_gets_each_message_once() {
     let next = format!("topics/deploys/messages?count=1&wait=5s&from={}", part["cursor"].as_str().unwrap());
     assert_eq!(text(&alpha.get(&next)["messages"][0]), "02");
     alpha.change("DELETE", "topics/deploys", "");
-    assert_eq!(rest.next().unwrap()["error"].as_str().map(|it| it.contains("no topic")), Some(true));
+    assert_eq!(
+        rest.next().unwrap()["error"].as_str().map(|message| message.contains("no topic")),
+        Some(true)
+    );
     assert_eq!(rest.next(), None);
 }
 
 #[test]
-fn who_reads_slowly_misses_no_message_and_is_told_of_missed_events() {
+fn a_slow_reader_misses_no_message_and_is_notified_of_missed_events() {
     let alpha = Served::start(5, &["-node=alpha"]);
     let batch = |first: usize| {
         let payload = |number: usize| json!({"text": format!("{number} {}", "x".repeat(1000))});
@@ -469,7 +472,7 @@ fn metrics_are_on_the_same_server() {
 }
 
 #[test]
-fn a_client_of_consul_learns_where_dns_is() {
+fn a_consul_client_learns_the_dns_address() {
     let ip = own_address(13).replace(":8500", "");
     let alpha = Served::start(13, &["-node=alpha", &format!("-dns-addr={ip}:0")]);
     let known = alpha.ask_with("GET", "/v1/agent/self", "", "").json();

@@ -98,7 +98,7 @@ fn an_agent_that_starts_handles_only_what_changes_after_that() {
 }
 
 #[test]
-fn what_is_exported_is_the_same_when_it_is_imported() {
+fn an_export_round_trips_through_import() {
     let file: Scratch = Scratch::new("kv-export");
     let from: Agent = agent("from", None, &[]);
     let mut put: Child = command(&from, &["put", "bytes", "-"]).stdin(Stdio::piped()).spawn().unwrap();
@@ -155,7 +155,7 @@ fn an_export_of_large_keys_is_imported() {
 
 /// As with `rm -f`, a script can delete a key whether or not it exists.
 #[test]
-fn deleting_what_is_not_there_ends_at_once() {
+fn deleting_a_missing_key_returns_immediately() {
     let folder = Scratch::new("kv-missing");
     let agent = agent("deletes", None, &[&format!("-data-dir={}", folder.path())]);
     assert_eq!(kv(&agent, &["put", "job", "x"]), done(""));
@@ -219,7 +219,7 @@ fn writes(address: &str, key: &str) -> bool {
 }
 
 #[test]
-fn a_write_can_ask_that_nobody_was_faster() {
+fn a_write_can_use_compare_and_set() {
     let agent: Agent = agent("alone", None, &[]);
     assert_eq!(kv(&agent, &["put", "-cas=0", "lock", "me"]), done(""));
     let (code, _, text): (i32, String, String) = kv(&agent, &["put", "-cas=0", "lock", "you"]);

@@ -54,7 +54,7 @@ fn hold(agent: &Agent, prelude: &str) -> (Child, u64) {
 }
 
 #[test]
-fn a_lock_has_one_holder_and_passes_on_with_a_higher_fence_when_that_is_killed() {
+fn a_lock_passes_on_with_a_higher_fencing_token_when_its_holder_is_killed() {
     let folders = Folders::new("lock");
     let a = voter(&folders);
     let code = |words: &[&str]| output_of(&a, words).status.code();

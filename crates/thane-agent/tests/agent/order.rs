@@ -105,7 +105,7 @@ fn a_server_that_is_back_while_its_leave_is_handled_stays_in_the_file() {
 }
 
 #[test]
-fn a_script_with_a_lane_of_its_own_holds_nobody_up() {
+fn a_script_in_its_own_lane_blocks_no_other_script() {
     let (hang, file) = (Hang::new("own-lane"), Scratch::new("own-lane"));
     let agent = Agent::start(&[
         "-node=alpha",
@@ -180,7 +180,7 @@ fn a_tag_that_is_set_after_the_join_does_not_hide_the_join() {
 }
 
 #[test]
-fn the_new_tags_of_an_agent_that_was_started_again_are_told() {
+fn the_new_tags_of_a_restarted_agent_reach_handlers() {
     let file = Scratch::new("restart-tags");
     let lb = Agent::start(&["-node=lb", "-bind=127.0.54.1:0", &log_to(&file)]);
     let _other = server("other", "127.0.54.3", &lb, &[]);
@@ -202,7 +202,7 @@ fn the_new_tags_of_an_agent_that_was_started_again_are_told() {
 /// In a container the agent is usually PID 1, so it adopts orphaned processes.
 #[cfg(target_os = "linux")]
 #[test]
-fn as_process_1_it_reaps_whom_handlers_leave_behind() {
+fn as_pid_1_the_agent_reaps_the_orphans_of_handlers() {
     let alone = ["--pid", "--fork", "--kill-child", "--mount-proc"];
     if !Command::new("unshare").args(alone).arg("true").output().is_ok_and(|output| output.status.success()) {
         eprintln!("skipped: this machine does not allow PID namespaces (unshare --pid)");

@@ -73,7 +73,7 @@ fn an_agent_starts_with_the_example_configuration_and_tells_systemd_when_it_list
 }
 
 #[test]
-fn every_setting_that_the_example_names_is_one() {
+fn every_setting_in_the_example_exists() {
     let directory = Directory::new("settings");
     let is_setting = |line: &&str| line.starts_with('#') && !line.starts_with("# ") && line.len() > 1;
     let text = configuration(&directory);
@@ -128,7 +128,7 @@ fn assets() -> Vec<(String, String)> {
 }
 
 #[test]
-fn all_that_is_there_to_be_packed_is_packed() {
+fn every_packaging_file_is_packaged() {
     let assets = assets();
     let mut folders = vec![PathBuf::from("packaging")];
     while let Some(folder) = folders.pop() {

@@ -18,7 +18,7 @@ fn pair(alpha: &[&str], beta: &[&str]) -> (Agent, Agent) {
 }
 
 #[test]
-fn recorded_queries_go_as_they_went_with_serf() {
+fn queries_match_the_serf_recordings() {
     let (alpha, _beta) = pair(
         &["-node=alpha", "-tag=role=web", "-tag=dc=east"],
         &["-node=beta", "-tag=role=db", "-tag=dc=west", "-event-handler=query:load=echo 0.42"],
@@ -162,7 +162,7 @@ fn handlers_answer_as_serfs_do() {
 }
 
 #[test]
-fn a_query_ends_with_the_connection_that_asked() {
+fn a_query_ends_when_its_connection_closes() {
     let agent = Agent::start(&["-node=alpha"]);
     for _round in 0..300 {
         // Send enough queries to exceed the limit per client, and also the limit per node if none of them ended.

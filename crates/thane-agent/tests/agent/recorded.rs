@@ -6,7 +6,7 @@ use thane_wire::rpc::Request;
 use crate::harness::{Agent, unhex};
 
 #[test]
-fn recorded_conversations_go_as_they_went_with_serf() {
+fn conversations_match_the_serf_recordings() {
     let alpha = Agent::start(&["-node=alpha", "-tag=role=web", "-tag=dc=east"]);
     let beta = Agent::start(&["-node=beta", "-tag=role=db", "-tag=dc=west"]);
     let existing = Some(vec![beta.address("Bind addr")]);

@@ -75,7 +75,7 @@ fn wait_for_round(client: &mut Client, seq: &mut u64, round: u64) {
 
 /// Each event goes only to the handlers that were configured when it occurred, and the last configuration stays in effect.
 #[test]
-fn hangups_under_load_lose_no_event_and_the_last_configuration_holds() {
+fn reloads_under_load_lose_no_event_and_the_last_configuration_wins() {
     const ROUNDS: u64 = 20;
     const EVENTS_A_ROUND: u64 = 5;
     let config = Config::new("busy", "{}");
@@ -130,7 +130,7 @@ fn hangups_under_load_lose_no_event_and_the_last_configuration_holds() {
 }
 
 #[test]
-fn a_hangup_changes_what_an_interrupt_does() {
+fn a_reload_changes_how_an_interrupt_is_handled() {
     let config = Config::new("interrupt", "{}");
     let agent = Agent::start(&[&config.flag()]);
     config.replace(r#"{"skip_leave_on_interrupt": true}"#);
@@ -143,7 +143,7 @@ fn a_hangup_changes_what_an_interrupt_does() {
 }
 
 #[test]
-fn what_a_hangup_cannot_change_stays_and_is_named() {
+fn settings_that_need_a_restart_are_kept_and_named() {
     let config = Config::new("later", r#"{"rpc_auth": "old", "start_join": [], "retry_join": []}"#);
     let agent = Agent::start(&[&config.flag()]);
     config.replace(
@@ -168,7 +168,7 @@ fn what_a_hangup_cannot_change_stays_and_is_named() {
 
 /// These signals would kill Serf's agent. The seed here accepts the connection and never responds.
 #[test]
-fn signals_during_the_first_join_do_what_they_do_later() {
+fn signals_are_handled_normally_during_the_first_join() {
     let silent = TcpListener::bind("127.0.0.1:0").unwrap();
     let join = format!("-join={}", silent.local_addr().unwrap());
     let config = Config::new("joining", "{}");

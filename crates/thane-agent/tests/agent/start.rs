@@ -50,7 +50,7 @@ fn the_banner_follows_serfs_layout_and_the_log_follows_the_banner() {
 }
 
 #[test]
-fn what_cannot_start_says_which_and_what_to_do_and_exits_with_1() {
+fn a_failed_start_prints_the_cause_and_a_fix_and_exits_with_1() {
     let first = Agent::start(&["-node=first"]);
     let taken_rpc = format!("-rpc-addr={}", first.address("RPC addr"));
     let taken_bind = format!("-bind={}", first.address("Bind addr"));

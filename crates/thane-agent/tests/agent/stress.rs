@@ -43,7 +43,7 @@ fn malformed(round: u64) -> Vec<u8> {
 }
 
 #[test]
-fn malformed_requests_do_not_disturb_those_who_listen() {
+fn malformed_requests_do_not_disturb_streaming_clients() {
     const EVENTS: u64 = 200;
     let agent = Agent::start(&["-node=alpha"]);
     let mut listener = agent.client();
@@ -86,7 +86,7 @@ fn malformed_requests_do_not_disturb_those_who_listen() {
 }
 
 #[test]
-fn an_agent_that_was_suspended_comes_back_and_accuses_nobody() {
+fn a_suspended_agent_resumes_without_accusing_other_members() {
     let seed = Agent::start(&["-node=ash"]);
     let join = format!("-join={}", seed.address("Bind addr"));
     let other = Agent::start(&["-node=birch", &join]);
@@ -118,7 +118,7 @@ fn an_agent_that_was_suspended_comes_back_and_accuses_nobody() {
 }
 
 #[test]
-fn an_agent_goes_on_when_nobody_reads_its_output_any_longer() {
+fn an_agent_keeps_running_when_its_output_is_closed() {
     let mut child = Killed(Agent::command(&["-node=alpha", "-log-level=debug"]).spawn().unwrap());
     let mut lines = BufReader::new(child.0.stdout.take().unwrap()).lines();
     let address = lines.find_map(|line| {
@@ -204,7 +204,7 @@ fn a_script_that_never_ends_holds_up_neither_the_agent_nor_its_end() {
 /// In this situation Serf retries in a tight loop, and logs a line each time.
 #[test]
 #[cfg(target_os = "linux")]
-fn an_agent_without_free_descriptors_says_so_once_and_waits_before_it_accepts_again() {
+fn an_agent_without_free_descriptors_logs_once_and_backs_off() {
     let mut command = Command::new("sh");
     command.args(["-c", "ulimit -n 40; exec \"$0\" \"$@\"", env!("CARGO_BIN_EXE_thane"), "agent"]);
     command.args(["-node=alpha", "-profile=local", "-bind=127.0.0.1:0", "-rpc-addr=127.0.0.1:0"]);

@@ -46,7 +46,7 @@ fn publish_lines(agent: &Agent, topic: &str, lines: &[u8]) -> bool {
 }
 
 #[test]
-fn messages_reach_all_members_their_handlers_and_those_who_come_later() {
+fn messages_reach_all_members_their_handlers_and_late_joiners() {
     let handled: Scratch = Scratch::new("topic");
     let script: String = format!(
         "-event-handler=topic:deploys=echo \"$SERF_EVENT $SERF_TOPIC $SERF_TOPIC_SENDER $SERF_TOPIC_NUMBER $(cat)\" >> {}",
@@ -87,7 +87,7 @@ fn messages_reach_all_members_their_handlers_and_those_who_come_later() {
 }
 
 #[test]
-fn a_subscriber_goes_on_where_it_was_and_gives_up_when_told() {
+fn a_subscriber_resumes_from_its_cursor_and_honors_its_timeout() {
     let cursor: Scratch = Scratch::new("topic-cursor");
     let alone: Agent = agent("alone", None, &[]);
     assert!(thane(&alone, &["topics", "create", "log"]).0);
@@ -161,7 +161,7 @@ fn a_subscriber_that_changes_agents_reads_each_message_once() {
 }
 
 #[test]
-fn a_cursor_of_another_topic_loses_nothing_and_says_so() {
+fn a_cursor_from_another_topic_loses_nothing_and_causes_a_warning() {
     let cursor: Scratch = Scratch::new("topic-cursor-other");
     let alone: Agent = agent("alone", None, &[]);
     let file = format!("-cursor-file={}", cursor.path());
@@ -177,7 +177,7 @@ fn a_cursor_of_another_topic_loses_nothing_and_says_so() {
 }
 
 #[test]
-fn an_agent_without_topics_says_so() {
+fn an_agent_without_topics_reports_that_they_are_disabled() {
     let without: Agent = agent("without", None, &["-disable-topics", "-event-handler=topic:deploys=true"]);
     without.wait_for("The handler of topic 'deploys' will never run");
     let (is_done, said): (bool, String) = thane(&without, &["topics"]);

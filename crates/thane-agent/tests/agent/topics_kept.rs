@@ -50,7 +50,7 @@ fn wait_for_keys(agent: &Agent, member: &str, count: usize) -> Vec<(String, Stri
 }
 
 #[test]
-fn all_agents_of_a_cluster_are_killed_and_its_topics_are_there_again() {
+fn topics_survive_when_all_agents_are_killed() {
     let (here, there): (Folder, Folder) = (Folder::new("here"), Folder::new("there"));
     let mut first: Agent = agent("first", None, &[&here.flag()]);
     let mut second: Agent = agent("second", Some(&first), &[&there.flag()]);
@@ -85,7 +85,7 @@ fn all_agents_of_a_cluster_are_killed_and_its_topics_are_there_again() {
 }
 
 #[test]
-fn a_member_that_has_lost_its_key_is_not_believed_until_an_operator_says_so() {
+fn a_member_that_lost_its_key_is_untrusted_until_an_operator_trusts_it() {
     let first: Agent = agent("first", None, &[]);
     let mut second: Agent = agent("second", Some(&first), &[]);
     assert!(thane(&first, &["topics", "create", "deploys", "-token=ed25519"]).0);

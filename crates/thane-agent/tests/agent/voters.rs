@@ -73,11 +73,11 @@ fn wait_for(agent: &Agent, wanted: impl Fn(&Value) -> bool) {
 }
 
 fn state<'a>(status: &'a Value, member: &str) -> Option<&'a str> {
-    status["voters"].as_array()?.iter().find(|it: &&Value| it["member"] == member)?["state"].as_str()
+    status["voters"].as_array()?.iter().find(|voter: &&Value| voter["member"] == member)?["state"].as_str()
 }
 
 #[test]
-fn voters_are_set_up_by_one_flag_and_looked_after_by_commands() {
+fn voters_are_set_up_with_one_flag_and_managed_with_commands() {
     let folders: Folders = Folders::new("commands");
     let a: Agent = folders.start("a", None);
     let [mut b, c] = ["b", "c"].map(|name: &str| folders.start(name, Some(&a)));
@@ -115,7 +115,7 @@ fn voters_are_set_up_by_one_flag_and_looked_after_by_commands() {
 }
 
 #[test]
-fn a_voter_without_a_folder_says_so_at_the_start() {
+fn a_voter_without_a_data_directory_reports_it_at_startup() {
     let without: Agent = Agent::spawn(&["-node=a", "-order-voters=a,b,c"]);
     without.wait_for("a is one of the voters, but has no data directory; set data_dir");
     let unordered: Agent = agent("e", None, &[]);
@@ -126,7 +126,7 @@ fn a_voter_without_a_folder_says_so_at_the_start() {
 }
 
 #[test]
-fn a_majority_that_is_missing_is_named_with_what_to_do() {
+fn a_lost_quorum_is_reported_with_a_fix() {
     let folders = Folders::new("majority");
     let a = folders.start("a", None);
     let [b, c] = ["b", "c"].map(|name| folders.start(name, Some(&a)));
@@ -145,7 +145,7 @@ fn a_majority_that_is_missing_is_named_with_what_to_do() {
         agent.kill();
     }
     wait_for(&a, |status| {
-        status["works"] == false && status["missing"].as_array().is_some_and(|it| it.len() == 2)
+        status["works"] == false && status["missing"].as_array().is_some_and(|missing| missing.len() == 2)
     });
     let (is_well, all) = wait_until_said(&a, &["order", "status"], "b has been unreachable for");
     assert!(!is_well, "{all}");
@@ -157,7 +157,7 @@ fn a_majority_that_is_missing_is_named_with_what_to_do() {
 }
 
 #[test]
-fn voters_that_nobody_is_called_like_are_named() {
+fn unknown_voter_names_are_reported() {
     let folders = Folders::new("names");
     let flags =
         |name: &str| ["-order-voters=A,b:7946,c".to_owned(), format!("-data-dir={}", folders.of(name))];
@@ -200,7 +200,7 @@ fn messages_get_their_place_while_another_voter_is_elected() {
 }
 
 #[test]
-fn when_the_only_voter_has_lost_its_disk_a_person_decides_and_numbers_go_on_rising() {
+fn losing_the_only_voters_disk_needs_an_operator_and_numbers_keep_increasing() {
     let folders = Folders::new("alone");
     let voter = |seed: Option<&Agent>| {
         agent("a", seed, &["-order-voters=a", &format!("-data-dir={}", folders.of("a"))])
@@ -246,7 +246,7 @@ fn when_the_only_voter_has_lost_its_disk_a_person_decides_and_numbers_go_on_risi
     let until = Instant::now() + 2 * DEADLINE;
     loop {
         let [at_a, at_b] =
-            [&a, &b].map(|it| thane(it, &["subscribe", "ledger", "-from=oldest", "-until-now"]).1);
+            [&a, &b].map(|agent| thane(agent, &["subscribe", "ledger", "-from=oldest", "-until-now"]).1);
         if at_a == at_b && at_a.starts_with("one\ntwo\nunheard\n") && at_a.ends_with("\nthree\n") {
             break;
         }

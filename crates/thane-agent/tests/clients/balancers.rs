@@ -40,7 +40,7 @@ fn traefik_routes_to_healthy_instances() {
 }
 
 #[test]
-fn haproxy_goes_on_when_an_instance_dies() {
+fn haproxy_keeps_serving_when_an_instance_dies() {
     let Some(programs) = installed("haproxy") else { return };
     let agent = Agent::start(21, &["-node=a"]);
     let (one, two) = (Site::start(22, "one"), Site::start(23, "two"));

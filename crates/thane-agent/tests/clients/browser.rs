@@ -64,7 +64,12 @@ impl Browser {
             _folder: folder,
         };
         let targets = browser.call("Target.getTargets", json!({}));
-        let page = targets["targetInfos"].as_array().unwrap().iter().find(|it| it["type"] == "page").unwrap();
+        let page = targets["targetInfos"]
+            .as_array()
+            .unwrap()
+            .iter()
+            .find(|target| target["type"] == "page")
+            .unwrap();
         let attach = json!({ "targetId": page["targetId"], "flatten": true });
         let session = browser.call("Target.attachToTarget", attach);
         browser.session = session["sessionId"].as_str().map(str::to_owned);
@@ -158,7 +163,7 @@ impl Browser {
     /// The events of this kind since the last call.
     pub(crate) fn take_events(&mut self, method: &str) -> Vec<Value> {
         let (taken, left) =
-            std::mem::take(&mut self.events).into_iter().partition(|it| it["method"] == method);
+            std::mem::take(&mut self.events).into_iter().partition(|event| event["method"] == method);
         self.events = left;
         taken
     }

@@ -58,7 +58,7 @@ impl Consul {
 }
 
 #[test]
-fn the_commands_of_consul_work_that_the_manual_lists() {
+fn the_consul_commands_listed_in_the_manual_work() {
     let folder = Folder::new("consul");
     let definition =
         |name: &str| format!(r#"{{"service": {{"name": "{name}", "port": 6379, "tags": ["x"]}}}}"#);

@@ -67,7 +67,7 @@ fn check_service_panel(browser: &mut Browser) {
 }
 
 #[test]
-fn the_live_page_tells_what_happens_and_why() {
+fn the_web_ui_shows_what_happens_and_why() {
     let (Some(axe), Some(mut browser)) = (installed("axe"), start_browser()) else { return };
     let axe = std::fs::read_to_string(axe.join("axe_playwright_python/axe.min.js")).unwrap();
     let a = Agent::start(101, &["-node=web-1", "-tag=role=web"]);

@@ -66,7 +66,9 @@ fn prometheus_finds_targets_by_consuls_api_by_http_and_by_dns() {
     prometheus.args([format!("--config.file={settings}"), format!("--web.listen-address={address}")]);
     prometheus.arg(format!("--storage.tsdb.path={}", folder.path().join("data").display()));
     let _prometheus = Reaped(prometheus.args(["--log.level=error"]).stdout(Stdio::null()).spawn().unwrap());
-    wait_for("Prometheus", || get(&address, "", "/-/ready").filter(|it| it.0 == 200).ok_or(String::new()));
+    wait_for("Prometheus", || {
+        get(&address, "", "/-/ready").filter(|response| response.0 == 200).ok_or(String::new())
+    });
     // Prometheus batches discovery results for 5 s, so it must notice the second instance within that time.
     agent.register_web("web-2", &two);
     let wanted: BTreeSet<(String, String)> = jobs

@@ -167,7 +167,7 @@ impl Site {
     /// Returns the server's endpoint with its `addr` DNS name in place of the IP address.
     pub(crate) fn name_in_dns(&self) -> String {
         let hex: Vec<_> =
-            self.host.split('.').map(|it| format!("{:02x}", it.parse::<u8>().unwrap())).collect();
+            self.host.split('.').map(|octet| format!("{:02x}", octet.parse::<u8>().unwrap())).collect();
         format!("{}.addr.dc1.consul:{}", hex.concat(), self.port)
     }
 }
@@ -197,10 +197,11 @@ fn answer(stream: &TcpStream, name: &str) {
 pub(crate) fn wait_for_answers(balancer: &str, wanted: &[(u16, &str)]) {
     wait_for("responses from the load balancer", || {
         let answers: Vec<_> = (0..6).map(|_| get(balancer, "web", "/").unwrap_or_default()).collect();
-        let is_one =
-            |it: &(u16, String), wanted: &(u16, &str)| it.0 == wanted.0 && it.1.starts_with(wanted.1);
-        let is_known = |it: &(u16, String)| wanted.iter().any(|wanted| is_one(it, wanted));
-        let is_there = |wanted: &(u16, &str)| answers.iter().any(|it| is_one(it, wanted));
+        let is_one = |answer: &(u16, String), wanted: &(u16, &str)| {
+            answer.0 == wanted.0 && answer.1.starts_with(wanted.1)
+        };
+        let is_known = |answer: &(u16, String)| wanted.iter().any(|wanted| is_one(answer, wanted));
+        let is_there = |wanted: &(u16, &str)| answers.iter().any(|answer| is_one(answer, wanted));
         if answers.iter().all(is_known) && wanted.iter().all(is_there) {
             Ok(())
         } else {

@@ -117,13 +117,13 @@ fn check_takeover(last: u8, signal: &str) {
 }
 
 #[test]
-fn a_vault_that_stops_leaves_its_secrets_to_the_other_one() {
+fn the_standby_takes_over_when_vault_stops() {
     check_takeover(95, "-TERM");
 }
 
 /// The killed server's session expires after twice its TTL, and its lock becomes available 15 s later.
 #[test]
 #[ignore = "`cargo xtask clients --all` runs it"]
-fn a_vault_that_is_killed_leaves_its_secrets_to_the_other_one() {
+fn the_standby_takes_over_when_vault_is_killed() {
     check_takeover(98, "-KILL");
 }

@@ -158,7 +158,7 @@ fn a_token_that_the_agent_does_not_ask_for_is_refused_by_both_kinds() {
 }
 
 #[test]
-fn a_monitor_says_so_when_the_agent_ends() {
+fn a_monitor_reports_when_the_agent_exits() {
     with_cluster(Profile::Local, |cluster| {
         for kind in BOTH {
             let agent = cluster.agent(kind).start();
@@ -305,7 +305,7 @@ fn a_dead_rpc_address_is_named_by_every_command() {
 }
 
 #[test]
-fn the_version_tells_the_agent_protocol_as_upgrade_scripts_read_it() {
+fn the_version_shows_the_agent_protocol_as_upgrade_scripts_expect() {
     with_programs(|| {
         for program in BOTH {
             let answer = program.run(["version"]).succeeded();

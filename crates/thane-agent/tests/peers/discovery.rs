@@ -11,7 +11,7 @@ const ROUNDS: Duration = Duration::from_secs(150);
 /// The first agent is already up when the second sends its query, so the second finds and joins the first. (The first does not query
 /// again for a minute.) Both advertise loopback addresses, which they accept because they are on the same machine.
 #[test]
-fn whoever_comes_second_finds_the_first() {
+fn the_second_agent_discovers_the_first() {
     for second in BOTH {
         with_cluster(Profile::Local, |cluster| {
             // Serf logs this if it finds only itself, or an agent that is not up yet.

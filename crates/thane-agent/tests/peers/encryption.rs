@@ -116,7 +116,7 @@ fn an_encrypted_and_an_unencrypted_agent_refuse_each_other() {
 }
 
 #[test]
-fn a_serf_agent_with_a_ring_of_keys_and_thane_agents_with_its_first_key_are_one_cluster() {
+fn a_serf_agent_with_a_keyring_and_thane_agents_with_its_primary_key_form_a_cluster() {
     with_cluster(Profile::Local, |cluster| {
         let path = cluster.path("ring.json");
         fs::write(&path, format!("[{:?}, {OTHER_KEY:?}]\n", KEYS[2])).expect("the keyring can be written");

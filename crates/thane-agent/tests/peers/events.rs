@@ -289,7 +289,7 @@ fn handlers_are_chosen_by_their_filters() {
 }
 
 #[test]
-fn events_too_large_for_a_packet_are_refused_and_sent_to_nobody() {
+fn events_too_large_for_a_packet_are_rejected_and_not_sent() {
     with_cluster(Profile::Local, |cluster| {
         cluster.tolerate("[WARN] agent: failed to send user event: user event exceeds configured limit");
         let agents = recording_pair(cluster);
@@ -315,7 +315,7 @@ fn events_too_large_for_a_packet_are_refused_and_sent_to_nobody() {
 }
 
 #[test]
-fn earlier_events_are_replayed_only_to_those_who_ask() {
+fn earlier_events_are_replayed_only_on_request() {
     with_cluster(Profile::Local, |cluster| {
         for seed_kind in BOTH {
             let seed = cluster.agent(seed_kind).recording("user").start();

@@ -99,7 +99,7 @@ fn a_terminated_member_does_not_leave_but_fails() {
 }
 
 #[test]
-fn a_paused_member_fails_and_refutes_that_when_it_goes_on() {
+fn a_paused_member_fails_and_refutes_that_when_it_resumes() {
     for kind in BOTH {
         with_cluster(Profile::Local, |cluster| {
             cluster.tolerate_lost_members();

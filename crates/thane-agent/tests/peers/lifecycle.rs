@@ -8,7 +8,7 @@ use std::time::{Duration, Instant};
 const LEAVES_MAX: usize = 5;
 
 #[test]
-fn the_exit_code_tells_a_leave_from_an_end_without_one() {
+fn the_exit_code_shows_whether_the_agent_left() {
     with_cluster(Profile::Local, |cluster| {
         for kind in BOTH {
             // Serf prints its banner just before it installs signal handlers. Running a command takes long enough to close that gap.
@@ -33,7 +33,7 @@ fn the_exit_code_tells_a_leave_from_an_end_without_one() {
 }
 
 #[test]
-fn a_second_signal_during_a_leave_ends_the_agent_at_once() {
+fn a_second_signal_during_a_leave_stops_the_agent_immediately() {
     with_cluster(Profile::Local, |cluster| {
         cluster.tolerate_lost_members();
         for kind in BOTH {
@@ -59,7 +59,7 @@ fn a_second_signal_during_a_leave_ends_the_agent_at_once() {
 }
 
 #[test]
-fn an_agent_says_at_its_start_what_it_runs_with() {
+fn an_agent_prints_its_settings_at_startup() {
     with_cluster(Profile::Local, |cluster| {
         let banners = BOTH.map(|kind| {
             let agent = cluster.named_agent(kind, "alpha").start();

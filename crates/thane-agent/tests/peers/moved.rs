@@ -45,11 +45,11 @@ fn made_anew(is_noticed: bool) {
 }
 
 #[test]
-fn who_is_made_anew_before_its_death_is_noticed_is_found_by_serfs_members() {
+fn a_member_recreated_before_its_failure_is_detected_is_found_by_serf() {
     made_anew(false);
 }
 
 #[test]
-fn who_is_made_anew_after_it_has_failed_is_found_by_serfs_members() {
+fn a_member_recreated_after_its_failure_is_found_by_serf() {
     made_anew(true);
 }

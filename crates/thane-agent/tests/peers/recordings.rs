@@ -14,7 +14,7 @@ fn replay(cluster: &Cluster, name: &str) -> String {
 }
 
 #[test]
-fn a_life_among_serf_agents_is_played_again_as_it_was() {
+fn a_run_among_serf_agents_replays_exactly() {
     with_cluster(Profile::Local, |cluster| {
         cluster.tolerate_lost_members();
         let serf = cluster.agent(Kind::Serf).start();

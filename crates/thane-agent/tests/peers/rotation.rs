@@ -91,7 +91,7 @@ fn check_nobody_failed(machines: &[&Agent]) {
 }
 
 #[test]
-fn keys_are_rotated_from_every_side_under_load_and_nobody_notices() {
+fn keys_are_rotated_from_every_side_under_load_without_disruption() {
     with_cluster(Profile::Lan, |cluster| {
         let machines = mixed_cluster(cluster, KEYS[0]);
         let all: Vec<&Agent> = machines.iter().collect();

@@ -78,7 +78,7 @@ const NOT_COMPARED: [&str; 5] = [
 /// The two agents join each other, see a third member join, change and fail, and receive events and queries. They must
 /// report the same metric names, and the same values where those are deterministic.
 #[test]
-fn both_tell_statsd_the_same_names() {
+fn thane_and_serf_send_statsd_the_same_names() {
     with_cluster(Profile::Local, |cluster| {
         cluster.tolerate_lost_members();
         // Serf logs this for a script that does not read its input.

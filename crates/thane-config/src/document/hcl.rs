@@ -349,7 +349,7 @@ mod tests {
     }
 
     #[test]
-    fn errors_say_where_and_what_to_do() {
+    fn errors_have_a_position_and_a_fix() {
         for (text, expected) in [
             ("a = w", "strings must be in double quotes: \"w\" at Some(4)"),
             ("a = 10s", "10s is not a number; if it is a string, put it in double quotes at Some(4)"),

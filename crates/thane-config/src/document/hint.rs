@@ -104,7 +104,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn what_people_write_into_json_is_answered_with_what_to_do() {
+    fn common_json_mistakes_get_a_hint() {
         for (text, expected) in [
             ("{\n  // the name\n  \"node_name\": \"a\"}", "no comments"),
             ("# settings\n{}", "no comments"),

@@ -275,7 +275,7 @@ mod tests {
     }
 
     #[test]
-    fn values_are_read_and_stand_where_they_stand() {
+    fn values_are_parsed_with_their_positions() {
         let tree =
             only_value(br#" {"a": [true, null, -1.5e2], "b" : "x\n\u00e9\ud83d\ude00\ud800y"} "#).unwrap();
         let Value::Map(entries) = &tree.value else { panic!("{tree:?}") };
@@ -288,7 +288,7 @@ mod tests {
     }
 
     #[test]
-    fn faults_are_told_in_gos_words() {
+    fn errors_are_worded_as_in_go() {
         for (text, message, at) in [
             (r#"{"node_name": }"#, "invalid character '}' looking for beginning of value", 14),
             ("nope", "invalid character 'o' in literal null (expecting 'u')", 1),
@@ -314,7 +314,7 @@ mod tests {
     }
 
     #[test]
-    fn an_early_end_is_no_syntax_error() {
+    fn truncated_input_is_not_a_syntax_error() {
         for (text, is_blank) in
             [("", true), (" \n", true), ("{", false), ("[1", false), ("\"a", false), ("tru", false)]
         {

@@ -72,8 +72,10 @@ mod tests {
         }
         counts.answered(Transport::Tcp, &[0, 1, 0x85, 0x02]);
         counts.dropped(Transport::Tcp);
-        let counted =
-            counts.iter().filter(|it| it.requests > 0).map(|it| (it.transport, it.outcome, it.requests));
+        let counted = counts
+            .iter()
+            .filter(|count| count.requests > 0)
+            .map(|count| (count.transport, count.outcome, count.requests));
         assert_eq!(
             counted.collect::<Vec<_>>(),
             [

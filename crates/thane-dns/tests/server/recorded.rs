@@ -27,7 +27,7 @@ fn registered(body: &Value) -> Service {
     let id = body["ID"].as_str().map_or_else(|| name.clone(), str::to_owned);
     let check = body["Check"].as_object().map(|check| Check {
         id: format!("service:{id}"),
-        health: check.get("Status").and_then(|it| Health::parse(it.as_str()?)).unwrap_or_default(),
+        health: check.get("Status").and_then(|status| Health::parse(status.as_str()?)).unwrap_or_default(),
         ..Check::default()
     });
     let weight = |state: &str| body["Weights"][state].as_i64().unwrap_or(1);

@@ -90,7 +90,7 @@ async fn with_recursors(manners: &[Manner]) -> (Settings, Vec<Recursor>) {
 }
 
 #[tokio::test]
-async fn other_domains_are_asked_at_the_first_recursor_that_answers() {
+async fn other_domains_are_resolved_by_the_first_recursor_that_responds() {
     let (settings, _recursors) =
         with_recursors(&[Manner::Fails(Rcode::SERVFAIL), Manner::Silent, Manner::Answers(1)]).await;
     let (_node, server) = start(settings, Vec::new()).await;
@@ -113,7 +113,7 @@ async fn the_failure_of_all_recursors_is_passed_on() {
 }
 
 #[tokio::test]
-async fn a_long_answer_of_a_recursor_comes_by_tcp() {
+async fn a_long_recursor_response_is_fetched_over_tcp() {
     let (settings, _recursors) = with_recursors(&[Manner::Answers(100)]).await;
     let (_node, server) = start(settings, Vec::new()).await;
     let question = Question::new("example.com", Rtype::A).bytes();

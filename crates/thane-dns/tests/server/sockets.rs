@@ -25,7 +25,7 @@ async fn questions_on_one_connection_are_answered_in_their_order() {
 }
 
 #[tokio::test]
-async fn whoever_sends_nonsense_is_left_and_others_are_answered() {
+async fn a_client_that_sends_garbage_is_dropped_and_others_are_served() {
     let (_node, server) = start(Settings::default(), vec![service("web", "10.0.0.1", 80)]).await;
     let mut connection = Connection::open(server.addr()).await;
     connection.send(&[0xff; 40]).await;
@@ -84,7 +84,7 @@ async fn a_stopped_server_frees_its_port_and_closes_connections() {
 }
 
 #[tokio::test]
-async fn a_server_does_not_ask_itself() {
+async fn a_server_cannot_be_its_own_recursor() {
     let free = TcpListener::bind("127.0.0.1:0").await.unwrap().local_addr().unwrap();
     let settings = Settings { recursors: vec![free], ..Settings::default() };
     let refused = Server::start(free, settings, thane::services::Catalog::default()).await.unwrap_err();

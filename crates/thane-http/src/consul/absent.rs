@@ -52,7 +52,7 @@ mod tests {
     use crate::testing::Agent;
 
     #[tokio::test]
-    async fn what_is_not_there_says_so() {
+    async fn unsupported_features_return_an_explanation() {
         let agent = Agent::start().await;
         let cases = [
             ("GET", "/v1/acl/tokens", 401, "ACL support disabled"),

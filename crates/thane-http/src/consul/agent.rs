@@ -39,8 +39,8 @@ pub(crate) fn routes() -> Router<Api> {
 
 /// Whether the client wants plain text instead of JSON.
 fn wants_text(params: &Params, headers: &HeaderMap) -> bool {
-    let accepts_text = || headers.get(header::ACCEPT).is_some_and(|it| it.as_bytes() == b"text/plain");
-    params.get("format").map_or_else(accepts_text, |it| it == "text")
+    let accepts_text = || headers.get(header::ACCEPT).is_some_and(|value| value.as_bytes() == b"text/plain");
+    params.get("format").map_or_else(accepts_text, |format| format == "text")
 }
 
 /// Converts a member to Consul's format, in which some tags carry settings that are cluster-wide in Thane.
@@ -82,12 +82,12 @@ async fn itself(State(api): State<Api>) -> Result<Response, ApiError> {
     let (node, settings) = (api.node(), api.settings());
     let (member, stats) = (node.local_member().await, node.stats().await);
     let checks = api.registry().checks();
-    let count = |kind: &str| checks.iter().filter(|it| it.check.kind == kind).count().to_string();
+    let count = |kind: &str| checks.iter().filter(|own| own.check.kind == kind).count().to_string();
     let coordinate = node.coordinate().await;
     let coordinate = coordinate.map(
-        |it| json!({ "Vec": it.vec, "Error": it.error, "Adjustment": it.adjustment, "Height": it.height }),
+        |own| json!({ "Vec": own.vec, "Error": own.error, "Adjustment": own.adjustment, "Height": own.height }),
     );
-    let dns = settings.dns_addr.map(|it| [format!("tcp://{it}"), format!("udp://{it}")]);
+    let dns = settings.dns_addr.map(|addr| [format!("tcp://{addr}"), format!("udp://{addr}")]);
     blocking::json(&json!({
         "Config": {
             "Datacenter": settings.datacenter,
@@ -102,7 +102,7 @@ async fn itself(State(api): State<Api>) -> Result<Response, ApiError> {
             "ConnectEnabled": false,
             "DNSAddrs": dns.as_ref().map_or(&[][..], |it| it),
             "DNSDomain": settings.domain,
-            "DNSPort": settings.dns_addr.map_or(-1, |it| i32::from(it.port())),
+            "DNSPort": settings.dns_addr.map_or(-1, |addr| i32::from(addr.port())),
             "GRPCPort": -1,
             "GRPCTLSPort": -1,
         },

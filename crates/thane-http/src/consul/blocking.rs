@@ -218,12 +218,12 @@ pub(crate) async fn respond_after<T: Serialize>(
     period: Duration,
     evaluate: impl Future<Output = T> + Send,
 ) -> Result<Response, ApiError> {
-    let wanted = Wanted::read(params)?.filter(|it| is_possible(it.index, now()));
+    let wanted = Wanted::read(params)?.filter(|wanted| is_possible(wanted.index, now()));
     if let Some(Wanted { wait, .. }) = wanted {
         tokio::time::sleep(wait.min(period)).await;
     }
     let answer = Answer::json(&evaluate.await, 0, now())?;
-    let index = wanted.map_or_else(|| answer.index(), |it| answer.index_after(it.index));
+    let index = wanted.map_or_else(|| answer.index(), |wanted| answer.index_after(wanted.index));
     Ok(answer.payload.with_index(index))
 }
 
@@ -282,7 +282,7 @@ mod tests {
     }
 
     #[test]
-    fn a_client_is_answered_at_once_unless_it_knows_the_answer() {
+    fn a_query_blocks_only_if_the_client_has_the_current_response() {
         let present = answer(7, TODAY);
         for (index, is_known) in [
             (present.index(), true),
@@ -324,7 +324,7 @@ mod tests {
     }
 
     #[test]
-    fn durations_are_those_of_go() {
+    fn durations_are_parsed_as_in_go() {
         for (text, millis) in [
             ("300000ms", Some(300_000)),
             ("1m30s", Some(90_000)),

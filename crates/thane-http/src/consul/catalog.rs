@@ -92,11 +92,13 @@ async fn service(State(api): State<Api>, Name(name): Name, mut read: Read) -> Re
     let filter = reads::filter(&read.params, &fields::CATALOG_SERVICE)?;
     let near = Near::read(&api, &mut read).await;
     let find = |index: &Index| {
-        let mut found: Vec<_> = index.service(&name).filter(|it| selection.has(it)).collect();
+        let mut found: Vec<_> = index.service(&name).filter(|instance| selection.has(instance)).collect();
         near.sort(&mut found, |it| &it.node);
         let datacenter = &api.settings().datacenter;
         Found::list(
-            found.into_iter().map(|it| (digest(it), CatalogEntry::new(index, it, datacenter))),
+            found
+                .into_iter()
+                .map(|instance| (digest(instance), CatalogEntry::new(index, instance, datacenter))),
             filter.as_ref(),
         )
     };
@@ -108,11 +110,11 @@ async fn nodes(State(api): State<Api>, mut read: Read) -> Result<Response, ApiEr
     let filter = reads::filter(&read.params, &fields::NODE)?;
     let near = Near::read(&api, &mut read).await;
     let find = |index: &Index| {
-        let mut found: Vec<_> = index.nodes().filter(|it| selection.has_node(it)).collect();
+        let mut found: Vec<_> = index.nodes().filter(|node| selection.has_node(node)).collect();
         near.sort(&mut found, |it| it);
         let datacenter = &api.settings().datacenter;
-        let entry = |it| (digest_of_node(it).finish(), NodeEntry::new(index, it, datacenter));
-        Found::list(found.into_iter().map(|it| entry(it)), filter.as_ref())
+        let entry = |node| (digest_of_node(node).finish(), NodeEntry::new(index, node, datacenter));
+        Found::list(found.into_iter().map(|node| entry(node)), filter.as_ref())
     };
     read.respond(&api, &[Subject::Nodes], find).await
 }

@@ -90,7 +90,7 @@ mod tests {
     use crate::testing::Agent;
 
     #[tokio::test]
-    async fn who_waits_for_coordinates_does_not_ask_without_end() {
+    async fn a_blocking_query_for_coordinates_does_not_spin() {
         let agent = Agent::start().await;
         for path in ["/v1/coordinate/nodes", "/v1/coordinate/node/a"] {
             let index = |answer: crate::testing::Answer| -> u64 {

@@ -64,7 +64,7 @@ impl Filter {
     /// # Errors
     /// A message that explains where and why the filter is invalid.
     pub(crate) fn read(params: &Params, fields: &'static Kind) -> Result<Self, ApiError> {
-        match params.get("filter").filter(|it| !it.trim().is_empty()) {
+        match params.get("filter").filter(|text| !text.trim().is_empty()) {
             Some(text) => Self::parse(text, fields),
             None => Ok(Self::default()),
         }
@@ -75,19 +75,19 @@ impl Filter {
     /// # Errors
     /// The same as for [`Filter::read`].
     pub(crate) fn parse(text: &str, fields: &'static Kind) -> Result<Self, ApiError> {
-        parser::parse(text, fields).map(|it| Self(Some(it)))
+        parser::parse(text, fields).map(|condition| Self(Some(condition)))
     }
 
     /// Whether an element matches.
     pub(crate) fn fits(&self, element: &Value) -> bool {
-        self.0.as_ref().is_none_or(|it| it.fits(element))
+        self.0.as_ref().is_none_or(|condition| condition.fits(element))
     }
 
     /// Removes the elements that do not match from a response, which is a list or an object keyed by ID.
     pub(crate) fn keep(&self, answer: &mut Value) {
         match answer {
-            Value::Array(elements) => elements.retain(|it| self.fits(it)),
-            Value::Object(elements) => elements.retain(|_, it| self.fits(it)),
+            Value::Array(elements) => elements.retain(|element| self.fits(element)),
+            Value::Object(elements) => elements.retain(|_, element| self.fits(element)),
             _ => {}
         }
     }
@@ -96,8 +96,8 @@ impl Filter {
 impl Expression {
     fn fits(&self, element: &Value) -> bool {
         match self {
-            Self::Any(all) => all.iter().any(|it| it.fits(element)),
-            Self::All(all) => all.iter().all(|it| it.fits(element)),
+            Self::Any(all) => all.iter().any(|condition| condition.fits(element)),
+            Self::All(all) => all.iter().all(|condition| condition.fits(element)),
             Self::Not(it) => !it.fits(element),
             Self::Match(it) => it.fits(&it.path, element),
         }
@@ -116,7 +116,9 @@ impl Match {
                 Some(value) => self.fits(rest, value),
                 None => matches!(self.test, Test::IsEmpty) != self.is_negated,
             },
-            Step::Element => value.as_array().is_some_and(|all| all.iter().any(|it| self.fits(rest, it))),
+            Step::Element => {
+                value.as_array().is_some_and(|all| all.iter().any(|element| self.fits(rest, element)))
+            }
         }
     }
 }
@@ -130,7 +132,7 @@ impl Test {
             Self::Matches(pattern) => pattern.is_match(value.as_str().unwrap_or_default().as_bytes()),
             Self::Contains(part) => match value {
                 Value::String(text) => text.contains(part),
-                Value::Array(elements) => elements.iter().any(|it| it.as_str() == Some(part)),
+                Value::Array(elements) => elements.iter().any(|element| element.as_str() == Some(part)),
                 Value::Object(entries) => entries.contains_key(part),
                 // An omitted string contains only the empty string.
                 _ => part.is_empty(),

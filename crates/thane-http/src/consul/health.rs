@@ -46,13 +46,16 @@ async fn service(State(api): State<Api>, Name(name): Name, mut read: Read) -> Re
     let filter = reads::filter(&read.params, &fields::INSTANCE)?;
     let near = Near::read(&api, &mut read).await;
     let find = |index: &Index| {
-        let is_wanted =
-            |it: &&Instance| selection.has(it) && (!only_passing || it.health() == Health::Passing);
+        let is_wanted = |instance: &&Instance| {
+            selection.has(instance) && (!only_passing || instance.health() == Health::Passing)
+        };
         let mut found: Vec<_> = index.service(&name).filter(is_wanted).collect();
         near.sort(&mut found, |it| &it.node);
         let datacenter = &api.settings().datacenter;
         Found::list(
-            found.into_iter().map(|it| (digest(it), HealthEntry::new(index, it, datacenter))),
+            found
+                .into_iter()
+                .map(|instance| (digest(instance), HealthEntry::new(index, instance, datacenter))),
             filter.as_ref(),
         )
     };
@@ -66,7 +69,8 @@ fn with_digests<'a>(
     (index, node): (&'a Index, &'a catalog::Node),
     service: Option<&'a Service>,
 ) -> impl Iterator<Item = (u64, CheckEntry<'a>)> {
-    let of_service = service.into_iter().flat_map(|it| [&it.id, &it.name].into_iter().chain(&it.tags));
+    let of_service =
+        service.into_iter().flat_map(|service| [&service.id, &service.name].into_iter().chain(&service.tags));
     let about = of_service.fold(Fingerprint::new().text(&node.name), |hash, text| hash.text(text));
     let digest = move |check: &thane::services::Check| {
         let texts = [&*check.id, &check.name, &check.notes, &check.kind, check.health.as_str()];
@@ -134,7 +138,7 @@ async fn state(State(api): State<Api>, Name(state): Name, mut read: Read) -> Res
     let near = Near::read(&api, &mut read).await;
     let find = |index: &Index| {
         let is_wanted = |health_of: Health| state == "any" || health == Some(health_of);
-        let mut nodes: Vec<_> = index.nodes().filter(|it| selection.has_node(it)).collect();
+        let mut nodes: Vec<_> = index.nodes().filter(|node| selection.has_node(node)).collect();
         near.sort(&mut nodes, |it| it);
         let checks = nodes.into_iter().flat_map(|node| {
             let own = node.checks.iter().map(|it| it.health).zip(of_node(index, node));

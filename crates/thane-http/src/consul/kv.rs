@@ -264,7 +264,7 @@ fn pair<'a>(entry: &'a Entry, value: &[u8], flags: u64) -> Pair<'a> {
 }
 
 fn one(store: &Kv, key: &str, wanted: Wanted<'_>) -> Result<Found, ApiError> {
-    let Some(entry) = store.get(key).filter(|it| !flags::is_companion(&it.key)) else {
+    let Some(entry) = store.get(key).filter(|entry| !flags::is_companion(&entry.key)) else {
         return Ok(Found::default());
     };
     let value = shown(&entry.value)?;
@@ -356,7 +356,7 @@ fn listed(store: &Kv, principal: &Principal, prefix: &str, separator: &str) -> R
 
 /// Rejects requests that need consensus.
 fn refuse_locks(params: &Params) -> Result<(), ApiError> {
-    if ["cas", "acquire", "release"].iter().any(|it| params.has(it)) { Err(no_locks()) } else { Ok(()) }
+    if ["cas", "acquire", "release"].iter().any(|name| params.has(name)) { Err(no_locks()) } else { Ok(()) }
 }
 
 fn edit(key: impl Into<String>, action: Action) -> Edit {
@@ -428,8 +428,8 @@ async fn delete(
     let store = api.keys().store(&api).await?;
     if !is_tree {
         let companion = flags::companion(&key);
-        let keys = [key, companion].into_iter().filter(|it| store.get(it).is_some());
-        let edits: Vec<Edit> = keys.map(|it| edit(it, Action::Delete)).collect();
+        let keys = [key, companion].into_iter().filter(|key| store.get(key).is_some());
+        let edits: Vec<Edit> = keys.map(|key| edit(key, Action::Delete)).collect();
         if !edits.is_empty() {
             store.write(edits).await.map_err(not_written)?;
         }
@@ -441,7 +441,7 @@ async fn delete(
             let found = store.list_after(&prefix, after.as_deref(), limits::EDITS_MAX);
             let Some(last) = found.last() else { break };
             after = Some(Arc::clone(&last.key));
-            let edits = found.iter().map(|it| edit(&*it.key, Action::Delete)).collect();
+            let edits = found.iter().map(|entry| edit(&*entry.key, Action::Delete)).collect();
             store.write(edits).await.map_err(not_written)?;
         }
     }

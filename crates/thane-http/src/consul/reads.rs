@@ -128,7 +128,7 @@ impl Read {
         let evaluate = || {
             // A member that started alone returns to the loading state when it meets other members.
             let index = catalog.read_loaded().map_err(ApiError::internal)?;
-            let changed = subjects.iter().map(|it| index.changed(it)).max().unwrap_or_default();
+            let changed = subjects.iter().map(|subject| index.changed(subject)).max().unwrap_or_default();
             let version = Version { changed, outputs_changed: index.outputs_changed() };
             if let Some(answer) = self.key.as_ref().and_then(|key| api.answers().get(key, version)) {
                 return Ok(answer);

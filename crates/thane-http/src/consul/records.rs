@@ -60,7 +60,7 @@ impl<'a> NodeEntry<'a> {
             datacenter,
             tagged_addresses: node_addresses(node, external),
             locality: external.map(|external| &external.locality).filter(|locality| !locality.is_empty()),
-            meta: Some(&node.meta).filter(|it| node.is_member() || !it.is_empty()),
+            meta: Some(&node.meta).filter(|meta| node.is_member() || !meta.is_empty()),
             create_index: index(node.created, 0),
             modify_index: index(node.changed, 0),
         }
@@ -211,7 +211,7 @@ impl<'a> ServiceEntry<'a> {
         // Only agents derive tagged addresses. Terraform would report them as a change to its external services.
         own.tagged_addresses.retain(|name, _| instance.node.is_member() || is_given(name));
         Self {
-            meta: own.meta.filter(|it| instance.node.is_member() || !it.is_empty()),
+            meta: own.meta.filter(|meta| instance.node.is_member() || !meta.is_empty()),
             listed: Some(Listed { proxy: NO_PROXY, connect: Nothing {}, create_index, modify_index }),
             ..own
         }
@@ -387,7 +387,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn all_members_make_the_same_id_of_a_name() {
+    fn all_members_derive_the_same_id_from_a_name() {
         assert_eq!(
             node_id("db-1"),
             "68150cfc-45bd-82a7-a166-bb670b0a71ae",

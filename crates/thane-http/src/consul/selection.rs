@@ -65,7 +65,9 @@ impl Near {
     /// Sorts the nearest nodes first. Nodes at an unknown distance come last, in their original order.
     pub(crate) fn sort<T>(&self, found: &mut [T], node: impl Fn(&T) -> &catalog::Node) {
         if let Some(round_trips) = &self.0 {
-            found.sort_by_key(|it| round_trips.get(&node(it).name).copied().unwrap_or(Duration::MAX));
+            found.sort_by_key(|element| {
+                round_trips.get(&node(element).name).copied().unwrap_or(Duration::MAX)
+            });
         }
     }
 }

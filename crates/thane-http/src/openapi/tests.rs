@@ -21,7 +21,7 @@ fn operations(document: &Value) -> impl Iterator<Item = (&str, String, &Value)> 
 }
 
 #[test]
-fn the_document_is_the_one_that_was_checked() {
+fn the_document_matches_the_golden_file() {
     let document = serde_json::to_string_pretty(&document()).unwrap() + "\n";
     if std::env::var_os("REWRITE").is_some() {
         std::fs::write(GOLDEN, &document).unwrap();
@@ -31,7 +31,7 @@ fn the_document_is_the_one_that_was_checked() {
 }
 
 #[test]
-fn all_references_lead_somewhere() {
+fn all_references_resolve() {
     fn check(document: &Value, value: &Value) {
         if let Some(reference) = value.get("$ref").and_then(Value::as_str) {
             assert!(document.pointer(&reference[1..]).is_some(), "{reference}");

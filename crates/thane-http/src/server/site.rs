@@ -173,8 +173,9 @@ impl Site {
 
 /// Consul's response to a method that a path does not support.
 fn wrong_method(method: &Method, response: &Response) -> Response {
-    let allowed = response.headers().get(header::ALLOW).and_then(|it| it.to_str().ok()).unwrap_or_default();
-    let methods = METHODS.into_iter().filter(|it| allowed.split(',').any(|allowed| allowed == *it));
+    let allowed =
+        response.headers().get(header::ALLOW).and_then(|value| value.to_str().ok()).unwrap_or_default();
+    let methods = METHODS.into_iter().filter(|method| allowed.split(',').any(|allowed| allowed == *method));
     let allow = ["OPTIONS"].into_iter().chain(methods).collect::<Vec<_>>().join(",");
     let allow = [(header::ALLOW, allow)];
     if method == Method::OPTIONS {

@@ -87,12 +87,16 @@ impl Answer {
 
     /// Parses a response that was terminated by the end of its connection.
     pub fn read(bytes: &[u8]) -> Self {
-        let end = bytes.windows(4).position(|it| it == b"\r\n\r\n").expect("a response has headers");
+        let end = bytes.windows(4).position(|window| window == b"\r\n\r\n").expect("a response has headers");
         let head = String::from_utf8_lossy(&bytes[..end]).into_owned();
         let (first, headers) = head.split_once("\r\n").unwrap_or((&head, ""));
-        let headers = headers.split("\r\n").filter_map(|it| it.split_once(": "));
+        let headers = headers.split("\r\n").filter_map(|line| line.split_once(": "));
         Self {
-            status: first.split(' ').nth(1).and_then(|it| it.parse().ok()).expect("a response has a status"),
+            status: first
+                .split(' ')
+                .nth(1)
+                .and_then(|code| code.parse().ok())
+                .expect("a response has a status"),
             headers: headers.map(|(name, value)| (name.to_lowercase(), value.to_owned())).collect(),
             body: bytes[end + 4..].to_vec(),
         }

@@ -159,9 +159,9 @@ async fn ask_and_compare(step: &Value, agent: &Agent, names: &mut Names) -> Resu
     let thane = &step["thane"];
     let want = if thane["status"].is_number() { thane } else { &step["answer"] };
     let request = Request::read(&step["request"], names);
-    let meanwhile = step["meanwhile"].as_object().map(|it| {
+    let meanwhile = step["meanwhile"].as_object().map(|meanwhile| {
         let (http, request) = (agent.http, Request::read(&step["meanwhile"], names));
-        let pause = Duration::from_millis(it["after_ms"].as_u64().unwrap());
+        let pause = Duration::from_millis(meanwhile["after_ms"].as_u64().unwrap());
         tokio::spawn(async move {
             tokio::time::sleep(pause).await;
             ask(http, &request).await
@@ -245,7 +245,7 @@ fn pick(json: &Value, path: &str) -> Value {
         ("count", Value::Object(object)) => object.len().into(),
         ("keys", Value::Object(object)) => object.keys().cloned().collect(),
         (_, Value::Array(list)) => {
-            let parts = list.iter().flat_map(|it| match get(it, path) {
+            let parts = list.iter().flat_map(|element| match get(element, path) {
                 Value::Array(parts) => parts,
                 part => vec![part],
             });
@@ -257,7 +257,7 @@ fn pick(json: &Value, path: &str) -> Value {
 
 fn get(value: &Value, path: &str) -> Value {
     path.split('.').fold(value.clone(), |value, key| match value {
-        Value::Array(list) => list.iter().map(|it| it[key].clone()).collect(),
+        Value::Array(list) => list.iter().map(|element| element[key].clone()).collect(),
         value => value[key].clone(),
     })
 }

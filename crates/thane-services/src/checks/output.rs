@@ -60,7 +60,7 @@ mod tests {
     }
 
     #[test]
-    fn a_text_is_cut_between_characters() {
+    fn output_is_truncated_at_a_character_boundary() {
         let text = shortened(format!("x{}", "ä".repeat(OUTPUT_BYTES_MAX)));
         assert_eq!((text.len(), text.chars().last()), (OUTPUT_BYTES_MAX - 1, Some('ä')));
     }

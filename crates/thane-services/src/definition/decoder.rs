@@ -168,7 +168,7 @@ impl Decoder {
         let mut fields = tables.iter().copied().flatten();
         let field = fields.find(|field| field.is_called(&entry.name, self.source));
         if let Some(field) = field.filter(|_| entry.tree.value != Value::Null) {
-            self.within(&entry.name, |it| (field.read)(into, &entry.tree, it));
+            self.within(&entry.name, |decoder| (field.read)(into, &entry.tree, decoder));
         }
         field.is_some()
     }
@@ -192,7 +192,7 @@ impl Decoder {
             }
             None => "unknown key".to_owned(),
         };
-        self.within(name, |it| it.fault(*at, problem));
+        self.within(name, |decoder| decoder.fault(*at, problem));
     }
 
     /// Reports a value of the wrong type.
@@ -338,9 +338,9 @@ impl Decoder {
 
     fn elements(&mut self, elements: &[Tree], mut read: impl FnMut(&mut Self, &Tree)) {
         for (number, element) in elements.iter().enumerate() {
-            self.within(&format!("[{number}]"), |it| match element.value {
-                Value::Map(_) => read(it, element),
-                _ => it.wrong(element, "a map of keys and values"),
+            self.within(&format!("[{number}]"), |decoder| match element.value {
+                Value::Map(_) => read(decoder, element),
+                _ => decoder.wrong(element, "a map of keys and values"),
             });
         }
     }

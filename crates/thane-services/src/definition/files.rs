@@ -78,10 +78,12 @@ impl Found {
 
 /// The keys at the top of a definition file.
 const TOP: &[Field<Found>] = &[
-    field("service", "Service", |it, tree, from| from.one(tree, |from, tree| it.service(from, tree))),
-    field("services", "Services", |it, tree, from| from.several(tree, |from, tree| it.service(from, tree))),
-    field("check", "Check", |it, tree, from| from.one(tree, |from, tree| it.check(from, tree))),
-    field("checks", "Checks", |it, tree, from| from.several(tree, |from, tree| it.check(from, tree))),
+    field("service", "Service", |found, tree, from| from.one(tree, |from, tree| found.service(from, tree))),
+    field("services", "Services", |found, tree, from| {
+        from.several(tree, |from, tree| found.service(from, tree))
+    }),
+    field("check", "Check", |found, tree, from| from.one(tree, |from, tree| found.check(from, tree))),
+    field("checks", "Checks", |found, tree, from| from.several(tree, |from, tree| found.check(from, tree))),
 ];
 
 /// Whether a document defines services or checks. If not, a JSON or TOML file contains agent settings. An HCL file never
@@ -116,7 +118,7 @@ pub fn read_specs(shown_file: &str, text: &str, tree: &Tree, format: Format) -> 
         } else {
             let problem = "a definition file can contain only service, services, check and checks; \
                            put Thane settings in a separate file";
-            from.within(&entry.name, |it| it.fault(entry.at, problem));
+            from.within(&entry.name, |decoder| decoder.fault(entry.at, problem));
         }
     }
     if let [(first, _), ..] = skipped[..] {

@@ -103,13 +103,13 @@ pub fn report(body: &[u8]) -> Result<Report, RequestError> {
 }
 
 const REPORT: &[Field<(Option<Health>, String)>] = &[
-    field("status", "Status", |it, tree, from| {
+    field("status", "Status", |report, tree, from| {
         // An empty string counts as a missing status.
         if tree.value != Value::Text(String::new()) {
-            health(tree, from, it.0.get_or_insert_default());
+            health(tree, from, report.0.get_or_insert_default());
         }
     }),
-    field("output", "Output", |it, tree, from| from.text(tree, &mut it.1)),
+    field("output", "Output", |report, tree, from| from.text(tree, &mut report.1)),
 ];
 
 /// Reads a body that is one JSON object.

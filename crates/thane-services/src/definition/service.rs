@@ -32,19 +32,19 @@ struct Draft {
 
 /// The keys of a service.
 const FIELDS: &[Field<Draft>] = &[
-    field("id", "ID", |it, tree, from| from.id(tree, &mut it.service.id)),
-    field("name", "Name", |it, tree, from| from.id(tree, &mut it.service.name)),
-    field("port", "Port", |it, tree, from| from.whole(tree, &mut it.service.port)),
-    field("address", "Address", |it, tree, from| from.address(tree, &mut it.service.address)),
-    field("tags", "Tags", |it, tree, from| from.texts(tree, &mut it.service.tags)),
-    field("meta", "Meta", |it, tree, from| from.map(tree, &mut it.service.meta, Decoder::text)),
-    underscored(field("tagged_addresses", "TaggedAddresses", |it, tree, from| {
+    field("id", "ID", |draft, tree, from| from.id(tree, &mut draft.service.id)),
+    field("name", "Name", |draft, tree, from| from.id(tree, &mut draft.service.name)),
+    field("port", "Port", |draft, tree, from| from.whole(tree, &mut draft.service.port)),
+    field("address", "Address", |draft, tree, from| from.address(tree, &mut draft.service.address)),
+    field("tags", "Tags", |draft, tree, from| from.texts(tree, &mut draft.service.tags)),
+    field("meta", "Meta", |draft, tree, from| from.map(tree, &mut draft.service.meta, Decoder::text)),
+    underscored(field("tagged_addresses", "TaggedAddresses", |draft, tree, from| {
         let mut addresses = BTreeMap::new();
         from.map(tree, &mut addresses, |from, tree, address| from.fields(&[ADDRESS], tree, address));
         if addresses.keys().any(|name| name.contains(char::is_control)) {
             from.fault(tree.at, "a name cannot contain control characters");
         }
-        it.service.tagged_addresses.extend(addresses);
+        draft.service.tagged_addresses.extend(addresses);
     })),
     field("socket_path", "SocketPath", |draft, tree, from| {
         let mut path = String::new();
@@ -56,21 +56,23 @@ const FIELDS: &[Field<Draft>] = &[
         from.fields(&[LOCALITY], tree, &mut locality);
         draft.service.set_locality(Locality { region: &locality.0, zone: &locality.1 });
     }),
-    field("weights", "Weights", |it, tree, from| from.fields(&[WEIGHTS], tree, &mut it.service.weights)),
-    underscored(field("enable_tag_override", "EnableTagOverride", |it, tree, from| {
-        from.bool(tree, &mut it.service.enable_tag_override);
+    field("weights", "Weights", |draft, tree, from| {
+        from.fields(&[WEIGHTS], tree, &mut draft.service.weights)
+    }),
+    underscored(field("enable_tag_override", "EnableTagOverride", |draft, tree, from| {
+        from.bool(tree, &mut draft.service.enable_tag_override);
     })),
-    field("kind", "Kind", |it, tree, from| from.text(tree, &mut it.service.kind)),
-    field("check", "Check", |it, tree, from| {
+    field("kind", "Kind", |draft, tree, from| from.text(tree, &mut draft.service.kind)),
+    field("check", "Check", |draft, tree, from| {
         from.one(tree, |from, tree| {
             // Clients send an empty value to mean none.
             if !is_empty(tree) {
-                it.check.extend(check::read(from, tree, Owner::Service));
+                draft.check.extend(check::read(from, tree, Owner::Service));
             }
         });
     }),
-    field("checks", "Checks", |it, tree, from| {
-        from.several(tree, |from, tree| it.checks.extend(check::read(from, tree, Owner::Service)));
+    field("checks", "Checks", |draft, tree, from| {
+        from.several(tree, |from, tree| draft.checks.extend(check::read(from, tree, Owner::Service)));
     }),
     field("connect", "Connect", |_, tree, from| no_mesh(tree, from)),
     field("proxy", "Proxy", |_, tree, from| no_mesh(tree, from)),
@@ -81,7 +83,7 @@ const FIELDS: &[Field<Draft>] = &[
 
 /// Additional keys that the catalog returns for a service. A client may send them back.
 const IN_CATALOG: &[Field<Draft>] = &[
-    field("service", "Service", |it, tree, from| from.id(tree, &mut it.service.name)),
+    field("service", "Service", |draft, tree, from| from.id(tree, &mut draft.service.name)),
     ignored("locally_registered_as_sidecar", "LocallyRegisteredAsSidecar"),
     ignored("content_hash", "ContentHash"),
     ignored("datacenter", "Datacenter"),
@@ -91,13 +93,13 @@ const IN_CATALOG: &[Field<Draft>] = &[
 ];
 
 const ADDRESS: &[Field<ServiceAddress>] = &[
-    field("address", "Address", |it, tree, from| from.address(tree, &mut it.address)),
-    field("port", "Port", |it, tree, from| from.whole(tree, &mut it.port)),
+    field("address", "Address", |tagged, tree, from| from.address(tree, &mut tagged.address)),
+    field("port", "Port", |tagged, tree, from| from.whole(tree, &mut tagged.port)),
 ];
 
 const WEIGHTS: &[Field<Weights>] = &[
-    field("passing", "Passing", |it, tree, from| from.whole(tree, &mut it.passing)),
-    field("warning", "Warning", |it, tree, from| from.whole(tree, &mut it.warning)),
+    field("passing", "Passing", |weights, tree, from| from.whole(tree, &mut weights.passing)),
+    field("warning", "Warning", |weights, tree, from| from.whole(tree, &mut weights.warning)),
 ];
 
 const LOCALITY: &[Field<(String, String)>] = &[

@@ -146,7 +146,7 @@ impl<'a> Draft<'a> {
         let record = RecordId::service(id);
         let service = self.entry(&record).filter(|entry| entry.service().is_some());
         let service = service.ok_or_else(|| RegistryError::UnknownService(id.to_owned()))?;
-        let checks = service.checks().iter().map(|it| (it.id.clone(), None));
+        let checks = service.checks().iter().map(|check| (check.id.clone(), None));
         self.checks.extend(checks.collect::<Vec<_>>());
         self.entries.insert(record, None);
         Ok(())
@@ -253,10 +253,10 @@ impl<'a> Draft<'a> {
     pub(crate) fn set_result(&mut self, check: &str, health: Health, output: String) {
         let Some(home) = self.home(check) else { return };
         let before = self.entry(&home).and_then(|entry| entry.check(check));
-        if before.is_none_or(|it| it.health == health && it.output == output) {
+        if before.is_none_or(|before| before.health == health && before.output == output) {
             return;
         }
-        if before.is_some_and(|it| it.health != health) {
+        if before.is_some_and(|before| before.health != health) {
             let of = if home.service.is_empty() {
                 "this node".to_owned()
             } else {

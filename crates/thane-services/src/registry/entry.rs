@@ -74,7 +74,7 @@ impl Entry {
     }
 
     pub(super) fn check(&self, id: &str) -> Option<&Check> {
-        let at = self.checks().binary_search_by(|it| it.id.as_str().cmp(id)).ok()?;
+        let at = self.checks().binary_search_by(|existing| existing.id.as_str().cmp(id)).ok()?;
         self.checks().get(at)
     }
 
@@ -91,7 +91,7 @@ impl Entry {
     /// Inserts a check, or replaces the one with the same ID.
     pub(super) fn set_check(&mut self, check: Check) {
         let checks = self.checks_mut();
-        match checks.binary_search_by(|it| it.id.cmp(&check.id)) {
+        match checks.binary_search_by(|existing| existing.id.cmp(&check.id)) {
             Ok(at) => checks[at] = check,
             Err(at) => checks.insert(at, check),
         }
@@ -99,7 +99,7 @@ impl Entry {
 
     pub(super) fn remove_check(&mut self, id: &str) {
         self.defined.remove(id);
-        self.checks_mut().retain(|it| it.id != id);
+        self.checks_mut().retain(|existing| existing.id != id);
     }
 
     /// Sets the result of a check. The output is announced only with the first result and with each status change. In
@@ -116,7 +116,7 @@ impl Entry {
             defined.announced = None;
         } else if let Some(former) = former {
             let announced = defined.announced.take().unwrap_or(former);
-            defined.announced = Some(announced).filter(|it| *it != output);
+            defined.announced = Some(announced).filter(|announced| *announced != output);
         } else {
             return;
         }
@@ -174,8 +174,8 @@ impl Entry {
     pub(super) fn is_by_program(&self) -> bool {
         let is_service = self.service().is_some();
         is_service && self.source == Source::Program
-            || self.defined.values().any(|it| it.source == Source::Program)
-            || self.checks().iter().any(|it| !self.defined.contains_key(&it.id))
+            || self.defined.values().any(|defined| defined.source == Source::Program)
+            || self.checks().iter().any(|check| !self.defined.contains_key(&check.id))
     }
 }
 

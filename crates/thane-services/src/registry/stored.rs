@@ -111,7 +111,7 @@ impl Entry {
         let mut defined = BTreeMap::new();
         for StoredCheck { definition, options, is_from_file, has_result, output, expiry } in stored.checks {
             let Some(id) = definition.id.clone() else { continue };
-            let check = entry.checks_mut().iter_mut().find(|it| it.id == id);
+            let check = entry.checks_mut().iter_mut().find(|check| check.id == id);
             let announced =
                 check.zip(output).map(|(check, output)| std::mem::replace(&mut check.output, output));
             let source = source(is_from_file);

@@ -65,7 +65,7 @@ fn ids(registry: &Registry) -> Vec<String> {
 }
 
 fn health(registry: &Registry, id: &str) -> Health {
-    states(registry).into_iter().find(|it| it.0 == id).unwrap().1
+    states(registry).into_iter().find(|state| state.0 == id).unwrap().1
 }
 
 /// The records that a change would write.
@@ -184,7 +184,7 @@ async fn scripts_come_only_from_files() {
     assert_eq!(refused, Err(RegistryError::ScriptFromProgram("service:web".to_owned())));
     assert!(registry.services().is_empty(), "the change is atomic");
     registry.reload(vec![definition], Vec::new()).await.unwrap();
-    until(&registry, |it| health(it, "service:web") == Health::Passing).await;
+    until(&registry, |registry| health(registry, "service:web") == Health::Passing).await;
 }
 
 #[tokio::test]
@@ -239,15 +239,16 @@ async fn maintenance_is_a_critical_check_with_a_reason() {
 }
 
 #[tokio::test]
-async fn an_alias_follows_its_service_at_once() {
+async fn an_alias_follows_its_service_immediately() {
     let (_node, registry) = registry().await;
     register(&registry, web("db", 1, vec![ttl(None)])).await;
     register(&registry, web("alias", 2, vec![alias("db")])).await;
     register(&registry, web("second", 3, vec![alias("alias")])).await;
     register(&registry, web("lost", 3, vec![alias("none")])).await;
     registry.report("service:db", Health::Passing, "fine".to_owned()).await.unwrap();
-    let state =
-        |id: &str| states(&registry).into_iter().find(|it| it.0 == id).map(|it| (it.1, it.2)).unwrap();
+    let state = |id: &str| {
+        states(&registry).into_iter().find(|state| state.0 == id).map(|state| (state.1, state.2)).unwrap()
+    };
     assert_eq!(state("service:alias"), (Health::Passing, "All checks passing.".to_owned()));
     assert_eq!(state("service:lost").0, Health::Critical);
     registry.report("service:db", Health::Warning, "slow".to_owned()).await.unwrap();
@@ -285,7 +286,11 @@ async fn files_that_are_read_again_change_only_what_differs() {
     let again = || vec![web("a", 2, vec![ttl(None)]), web("c", 1, vec![])];
     registry.reload(again(), host()).await.unwrap();
     let ports = |registry: &Registry| {
-        registry.services().iter().map(|it| (it.id.clone(), it.port)).collect::<BTreeMap<_, _>>()
+        registry
+            .services()
+            .iter()
+            .map(|service| (service.id.clone(), service.port))
+            .collect::<BTreeMap<_, _>>()
     };
     let expected = [("a", 2), ("by-api", 0), ("c", 1)].map(|(id, port)| (id.to_owned(), port)).into();
     assert_eq!(ports(&registry), expected);
@@ -343,7 +348,9 @@ async fn machines_without_an_agent_have_services_too() {
     let found = || {
         let read = catalog.read();
         read.service("mail")
-            .map(|it| (it.node.name.to_string(), it.address().to_owned(), it.service.checks.len()))
+            .map(|instance| {
+                (instance.node.name.to_string(), instance.address().to_owned(), instance.service.checks.len())
+            })
             .next()
     };
     assert_eq!(found(), Some(("ext".to_owned(), "10.9.9.9".to_owned(), 1)));
@@ -403,7 +410,7 @@ async fn everything_is_there_after_a_restart() {
     registry.maintain_service("other", Some("new disk".to_owned())).await.unwrap();
     registry.maintain_node(Some("dust".to_owned())).await.unwrap();
     // A client's latest output is saved shortly afterward, without another request.
-    until(&registry, |it| it.0.shared.state().behind.is_empty()).await;
+    until(&registry, |registry| registry.0.shared.state().behind.is_empty()).await;
     let (services, checks) = (registry.services(), registry.checks());
     drop(registry);
     let registry = Registry::start(&node).await.unwrap();
@@ -418,7 +425,7 @@ async fn everything_is_there_after_a_restart() {
 }
 
 #[tokio::test]
-async fn a_healthy_service_stays_so_while_its_agent_restarts() {
+async fn a_service_stays_healthy_while_its_agent_restarts() {
     let listener = tokio::net::TcpListener::bind("127.0.0.1:0").await.unwrap();
     let address = listener.local_addr().unwrap().to_string();
     let (node, registry) = registry().await;
@@ -433,11 +440,11 @@ async fn a_healthy_service_stays_so_while_its_agent_restarts() {
     assert_eq!(health(&registry, "service:web"), Health::Passing);
     let (connected, _) = timeout(PATIENCE, listener.accept()).await.unwrap().unwrap();
     drop((connected, listener));
-    until(&registry, |it| states(it)[0].2 == format!("TCP connect {address}: Success")).await;
+    until(&registry, |registry| states(registry)[0].2 == format!("TCP connect {address}: Success")).await;
 }
 
 #[tokio::test]
-async fn a_failed_check_is_told_at_once() {
+async fn a_failed_check_is_announced_immediately() {
     let listener = tokio::net::TcpListener::bind("127.0.0.1:0").await.unwrap();
     let address = listener.local_addr().unwrap().to_string();
     let (node, registry) = registry().await;
@@ -445,20 +452,20 @@ async fn a_failed_check_is_told_at_once() {
     register(&registry, web("web", 80, vec![quick])).await;
     let catalog = node.services().catalog().clone();
     let announced = |_: &Registry| catalog.read().service("web").next().unwrap().health();
-    until(&registry, |it| announced(it) == Health::Passing).await;
+    until(&registry, |registry| announced(registry) == Health::Passing).await;
     drop(listener);
-    until(&registry, |it| announced(it) == Health::Critical).await;
+    until(&registry, |registry| announced(registry) == Health::Critical).await;
 }
 
 #[tokio::test]
-async fn a_ttl_that_ends_says_what_its_program_said_last() {
+async fn an_expired_ttl_includes_the_last_output() {
     let (_node, registry) = registry().await;
     let short = |ms: u64| check(None, Probe::Ttl(Duration::from_millis(ms)));
     register(&registry, web("web", 80, vec![short(50)])).await;
-    until(&registry, |it| states(it)[0].2 == "TTL expired").await;
+    until(&registry, |registry| states(registry)[0].2 == "TTL expired").await;
     registry.report("service:web", Health::Passing, "fine".to_owned()).await.unwrap();
     let expected = "TTL expired (last output before timeout follows): fine";
-    until(&registry, |it| states(it)[0].1 == Health::Critical).await;
+    until(&registry, |registry| states(registry)[0].1 == Health::Critical).await;
     assert_eq!(states(&registry)[0].2, expected);
     register(&registry, web("web", 80, vec![short(60)])).await;
     tokio::time::sleep(Duration::from_millis(100)).await;
@@ -466,7 +473,7 @@ async fn a_ttl_that_ends_says_what_its_program_said_last() {
 }
 
 #[tokio::test]
-async fn a_service_may_go_while_its_check_runs() {
+async fn a_service_can_be_removed_while_its_check_runs() {
     let listener = tokio::net::TcpListener::bind("127.0.0.1:0").await.unwrap();
     let (_node, registry) = registry().await;
     let url = format!("http://{}/", listener.local_addr().unwrap());
@@ -483,7 +490,7 @@ async fn a_service_may_go_while_its_check_runs() {
 }
 
 #[tokio::test]
-async fn what_is_refused_leaves_everything_as_it_was() {
+async fn a_rejected_change_has_no_effect() {
     let (_node, registry) = registry().await;
     let mut nameless = web("", 1, vec![]);
     nameless.service.name = String::new();
@@ -537,12 +544,13 @@ async fn a_client_that_hangs_up_leaves_nothing_half_done() {
     }
     register(&registry, web("last", 99, vec![])).await;
     let catalog = node.services().catalog().clone();
-    let announced: Vec<_> = catalog.read().service("web").map(|it| Arc::clone(&it.service)).collect();
+    let announced: Vec<_> =
+        catalog.read().service("web").map(|instance| Arc::clone(&instance.service)).collect();
     assert_eq!(registry.services(), announced);
 }
 
 #[tokio::test]
-async fn what_the_disk_does_not_have_is_written_again() {
+async fn unsaved_entries_are_written_again() {
     let (node, registry) = registry().await;
     register(&registry, web("web", 1, vec![])).await;
     // Simulate the state after a disk failure: one service still exists, and the other was removed in the meantime.
@@ -558,7 +566,7 @@ async fn what_the_disk_does_not_have_is_written_again() {
         "a client that registers again learns whether the registration is durable"
     );
     registry.0.shared.rescheduled.notify_one();
-    until(&registry, |it| it.0.shared.state().behind.is_empty()).await;
+    until(&registry, |registry| registry.0.shared.state().behind.is_empty()).await;
     assert_eq!(node.services().own().len(), 1);
 }
 
@@ -566,7 +574,7 @@ async fn what_the_disk_does_not_have_is_written_again() {
 const PERSISTED: &str = include_str!("tests/persisted_1.json");
 
 #[test]
-fn what_the_first_version_has_persisted_is_read() {
+fn records_from_the_first_release_are_readable() {
     let checks = [
         script_check(),
         check(Some("b"), http()),

@@ -48,7 +48,7 @@ fn unusable_addresses_to_join_are_explained() {
 }
 
 #[test]
-fn hosts_and_services_are_told_apart() {
+fn hosts_and_services_are_distinguished() {
     let host = |host: &str, port| Ok(Place::Host { host: host.to_owned(), port });
     let service = |name: &str, port| Ok(Place::Service { name: name.to_owned(), port });
     for (text, expected) in [
@@ -96,7 +96,7 @@ async fn addresses_to_listen_on_take_serfs_forms() {
 }
 
 #[tokio::test]
-async fn what_cannot_be_resolved_keeps_its_own_text_and_the_rest_goes_on() {
+async fn an_unresolved_name_is_reported_without_blocking_the_others() {
     let given = ["10.0.0.1".to_owned(), "/x".to_owned(), "b/[::1]:9".to_owned()];
     let (targets, failed) = resolve_join(&Resolver::default(), &given, 7).await;
     let found: Vec<_> =
@@ -108,7 +108,7 @@ async fn what_cannot_be_resolved_keeps_its_own_text_and_the_rest_goes_on() {
 }
 
 #[test]
-fn failures_are_told_under_the_text_that_was_given() {
+fn failures_name_the_address_as_it_was_given() {
     let addr: SocketAddr = "10.0.0.1:7".parse().unwrap();
     let target = |given: &str| JoinTarget { addr, given: given.to_owned() };
     let failure = JoinFailure {

@@ -373,7 +373,7 @@ impl Follower {
         self.stuck_since = (revision < self.wanted_revision).then(|| self.stuck_since.unwrap_or(now));
         // Only a confirmation ends loading, because an assurance may be older than the data that this member served before it restarted.
         if let Some(assurance) =
-            assurance.filter(|it| it.revision <= revision && self.current_as_of.is_some())
+            assurance.filter(|assurance| assurance.revision <= revision && self.current_as_of.is_some())
         {
             // The response may have waited in a socket while this process was paused.
             let as_of = now.min(due).checked_sub(Duration::from_millis(assurance.age_ms));
@@ -466,7 +466,8 @@ impl Follower {
     }
 
     fn confirm_deadline(&self) -> Option<Instant> {
-        self.confirming.map(|it| it.sent + CONFIRM_TIMEOUTS[usize::from(self.failures.rounds > 0)])
+        self.confirming
+            .map(|confirmation| confirmation.sent + CONFIRM_TIMEOUTS[usize::from(self.failures.rounds > 0)])
     }
 
     fn read_deadline(&self, now: Instant) -> Option<Instant> {

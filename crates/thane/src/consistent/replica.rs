@@ -172,11 +172,11 @@ impl Replica {
         if position.revision < contents.before.revision || !contents.store.includes(position) {
             return None;
         }
-        let begin = contents.recent.partition_point(|it| it.decided.revision <= position.revision);
+        let begin = contents.recent.partition_point(|recent| recent.decided.revision <= position.revision);
         let mut room = bytes_max;
-        let next = contents.recent.range(begin..).map(|it| &it.decided).take_while(|it| {
+        let next = contents.recent.range(begin..).map(|it| &it.decided).take_while(|decided| {
             let has_room = room > 0;
-            room = room.saturating_sub(it.command.len() + 32);
+            room = room.saturating_sub(decided.command.len() + 32);
             has_room
         });
         Some(next.cloned().collect())
@@ -185,7 +185,7 @@ impl Replica {
     /// Waits until the replica has applied all commands up to this revision.
     pub async fn reaches(&self, revision: u64) {
         // The sender lives as long as this replica.
-        _ = self.0.revision.subscribe().wait_for(|it| *it >= revision).await;
+        _ = self.0.revision.subscribe().wait_for(|applied| *applied >= revision).await;
     }
 
     /// The outcome of a recent command, or `None` if the command was discarded or arrived as part of a snapshot.

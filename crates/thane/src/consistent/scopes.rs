@@ -122,7 +122,7 @@ mod tests {
 
     #[test]
     fn a_change_wakes_exactly_the_scopes_that_contain_it() {
-        let (key, prefix) = (|it: &str| Scope::Key(it.into()), |it: &str| Scope::Prefix(it.into()));
+        let (key, prefix) = (|key: &str| Scope::Key(key.into()), |prefix: &str| Scope::Prefix(prefix.into()));
         let scopes = Scopes::default();
         let cases = [
             (key("app/é"), true),

@@ -108,7 +108,7 @@ mod tests {
         assert_eq!(applied.changed, ["c".into()]);
         let Outcome::Done(pairs) = applied.outcome else { panic!("{applied:?}") };
         let results: Vec<_> =
-            reduced.results(pairs).iter().map(|it| (it.key.to_string(), it.modified)).collect();
+            reduced.results(pairs).iter().map(|pair| (pair.key.to_string(), pair.modified)).collect();
         assert_eq!(results, [("c".into(), 2), ("a".into(), 1), ("b".into(), 1)]);
     }
 

@@ -144,8 +144,11 @@ impl View {
         let ticket = self.follower().start_read(Instant::now());
         self.0.wake.notify_one();
         let mut tickets = self.0.tickets.subscribe();
-        let ended = tickets.wait_for(|it| it.confirmed.max(it.failed) >= ticket).await.map(|it| *it);
-        if ended.is_ok_and(|it| it.confirmed >= ticket) { Ok(()) } else { Err(self.problem()) }
+        let ended = tickets
+            .wait_for(|progress| progress.confirmed.max(progress.failed) >= ticket)
+            .await
+            .map(|it| *it);
+        if ended.is_ok_and(|progress| progress.confirmed >= ticket) { Ok(()) } else { Err(self.problem()) }
     }
 
     /// Waits until the replica reaches a revision that the voters have acknowledged. The view switches away from a
@@ -215,8 +218,10 @@ impl View {
             log_change(before, phase, follower);
         }
         let (tickets, abandoned) = (follower.tickets(), follower.abandoned_revision());
-        self.0.abandoned_revision.send_if_modified(|it| std::mem::replace(it, abandoned) != abandoned);
-        self.0.tickets.send_if_modified(|it| std::mem::replace(it, tickets) != tickets);
+        self.0
+            .abandoned_revision
+            .send_if_modified(|current| std::mem::replace(current, abandoned) != abandoned);
+        self.0.tickets.send_if_modified(|current| std::mem::replace(current, tickets) != tickets);
     }
 }
 
@@ -244,6 +249,6 @@ impl Drop for Stopped<'_> {
         let Shared { phase, tickets, abandoned_revision, .. } = &*self.0.0;
         phase.send_replace(Phase::Stopped);
         abandoned_revision.send_replace(u64::MAX);
-        tickets.send_modify(|it| it.failed = u64::MAX);
+        tickets.send_modify(|progress| progress.failed = u64::MAX);
     }
 }

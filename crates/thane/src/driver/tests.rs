@@ -65,7 +65,7 @@ async fn pauses_grow_up_to_a_second_and_are_forgotten_after_a_success() {
 }
 
 #[test]
-fn that_packets_are_held_is_told_before_all_else() {
+fn a_full_socket_is_reported_before_other_failures() {
     let mut failures = Failures::default();
     let stream = |_| Failure::Keyring { token: 1, result: Ok(()) };
     failures.others.extend((0..2 * FAILURES_AT_ONCE_MAX).map(stream));

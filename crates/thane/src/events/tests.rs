@@ -41,7 +41,7 @@ async fn a_full_queue_counts_and_ends_with_one_marker_in_its_place() {
 }
 
 #[tokio::test]
-async fn nobody_gets_a_marker_without_having_missed_something() {
+async fn a_marker_is_sent_only_after_missed_events() {
     let hub = Arc::new(Hub::default());
     let mut events = hub.subscribe();
     hub.mark(&mut || unreachable!("no subscriber requested a marker"));
@@ -91,7 +91,7 @@ fn a_dropped_subscription_is_forgotten() {
 
 /// A stuck subscriber costs only a bounded queue and one log line per minute.
 #[test]
-fn what_hanging_subscribers_miss_is_counted_and_told_once_a_minute() {
+fn missed_events_are_counted_and_logged_once_a_minute() {
     let hub = Arc::new(Hub::default());
     let (_hangs, _hangs_too) = (hub.subscribe(), hub.subscribe());
     for n in 0..EVENT_QUEUE_MAX as u64 + 5 {

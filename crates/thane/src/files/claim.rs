@@ -169,7 +169,7 @@ mod tests {
     }
 
     #[test]
-    fn those_who_take_turns_never_have_it_at_once() {
+    fn competing_claims_never_overlap() {
         let directory = scratch("turns");
         let (file, busy) = (directory.join("file"), directory.join("busy"));
         std::thread::scope(|scope| {
@@ -188,7 +188,7 @@ mod tests {
     }
 
     #[test]
-    fn where_nothing_can_be_locked_everybody_has_it() {
+    fn every_claim_succeeds_if_locking_is_impossible() {
         let directory = scratch("unlocked");
         fs::create_dir(directory.join("file.lock")).unwrap();
         let _first = Claim::take_at_once(&directory.join("file")).unwrap();

@@ -18,7 +18,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn kinds_are_told_by_their_beginning() {
+    fn kinds_are_recognized_by_their_first_bytes() {
         for (file, kind) in [
             (&b" [\"MDEy"[..], "a JSON list, such as a keyring"),
             (b"\xef\xbb\xbf{\"a\": 1}", "a JSON file, such as a configuration"),

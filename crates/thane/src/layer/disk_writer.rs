@@ -193,7 +193,7 @@ mod tests {
     }
 
     #[tokio::test]
-    async fn without_a_store_a_record_is_refused_with_what_to_do() {
+    async fn without_a_store_a_record_is_rejected_with_a_fix() {
         let mut writer: DiskWriter = DiskWriter::start(None).unwrap();
         let Kept { layer, record, result } = writer.keep(40, 7, "a".into()).unwrap_err();
         assert_eq!((layer, record, writer.lost), (40, 7, 1));

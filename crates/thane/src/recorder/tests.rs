@@ -84,7 +84,7 @@ async fn a_disk_that_is_full_ends_the_recording_and_nothing_else() {
 }
 
 #[tokio::test]
-async fn what_waits_is_written_when_the_core_is_gone() {
+async fn buffered_entries_are_written_when_the_core_is_dropped() {
     let directory = Directory::new("dropped");
     let path = directory.0.join("trace");
     let mut recorder = open(path.clone(), u64::MAX).unwrap().start(&config(), Seed::from(1)).unwrap();

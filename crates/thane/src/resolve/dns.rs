@@ -438,7 +438,7 @@ mod tests {
     }
 
     #[test]
-    fn a_name_is_believed_at_once_and_its_absence_in_turn() {
+    fn a_positive_response_is_accepted_immediately_and_a_negative_one_in_server_order() {
         let server = SocketAddr::from(([192, 0, 2, 1], 53));
         let has = || Some(Ok(Answer { ips: vec![server.ip()], ..Answer::default() }));
         let lacks = || Some(Ok(Answer::default()));
@@ -537,7 +537,7 @@ mod tests {
     }
 
     #[test]
-    fn an_answer_is_read_through_its_alias_with_what_comes_along() {
+    fn a_response_is_parsed_through_its_alias_with_additional_records() {
         let answer = read(recorded()).unwrap();
         let hosts: Vec<_> = answer.targets.iter().map(|target| (&*target.host, target.port)).collect();
         assert_eq!(hosts, [("one.test", 1), ("two.test", 2)]);

@@ -49,7 +49,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn numbers_are_addresses_only_as_everybody_reads_them() {
+    fn only_unambiguous_numeric_addresses_are_accepted() {
         for (text, expected) in
             [("127.0.0.1", "127.0.0.1"), ("::1", "::1"), ("::ffff:10.0.0.1", "::ffff:10.0.0.1")]
         {

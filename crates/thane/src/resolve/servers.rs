@@ -112,7 +112,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn who_kept_us_waiting_is_asked_last() {
+    fn an_unresponsive_server_is_queried_last() {
         let addrs: Vec<SocketAddr> = [1, 2, 3].map(|last| SocketAddr::from(([192, 0, 2, last], 53))).to_vec();
         let servers = Servers::named(addrs.clone());
         assert_eq!(servers.in_order(), addrs);

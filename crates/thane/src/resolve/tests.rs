@@ -11,7 +11,7 @@ async fn addresses_need_no_server_and_names_of_the_machine_none_of_ours() {
 }
 
 #[test]
-fn the_systems_reasons_become_go_s_and_say_what_to_do() {
+fn system_errors_get_gos_wording_and_a_fix() {
     for (said, expected) in [
         (
             "failed to lookup address information: Name or service not known",

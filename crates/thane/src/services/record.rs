@@ -274,7 +274,9 @@ impl Record {
                 }
                 (Part::Check(check), Some(Self::Node(node))) => node.checks.push(check),
                 _ => {
-                    return Err(DecodeError::Malformed("the record contains an invalid combination of parts"));
+                    return Err(DecodeError::Malformed(
+                        "the record contains an invalid combination of parts",
+                    ));
                 }
             }
         }

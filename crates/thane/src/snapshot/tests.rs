@@ -46,7 +46,7 @@ fn wait_for(path: &Path, what: &str) {
 }
 
 #[tokio::test]
-async fn what_is_recorded_is_written_by_itself_and_read_back() {
+async fn records_are_flushed_automatically_and_read_back() {
     let directory = Directory::new("written");
     let path = directory.file();
     let mut writer = open(path.clone(), false).unwrap().start().unwrap();
@@ -151,7 +151,7 @@ async fn a_link_to_a_snapshot_stays_a_link() {
 }
 
 #[tokio::test]
-async fn a_file_that_has_grown_long_is_replaced_by_a_short_one_that_says_the_same() {
+async fn a_long_file_is_compacted_to_the_same_state() {
     let directory = Directory::new("compaction");
     let path = directory.file();
     fs::write(&path, "alive: a 127.0.0.1:7946\n".repeat(20_000)).unwrap();
@@ -184,7 +184,7 @@ async fn a_file_that_cannot_be_compacted_is_written_on() {
 }
 
 #[tokio::test]
-async fn a_file_that_somebody_removes_comes_back_whole() {
+async fn a_deleted_file_is_rewritten_in_full() {
     let directory = Directory::new("removed");
     let path = directory.file();
     let mut writer = open(path.clone(), false).unwrap().start().unwrap();
@@ -199,7 +199,7 @@ async fn a_file_that_somebody_removes_comes_back_whole() {
 /// Simulates a full disk with a device that rejects all writes.
 #[cfg(target_os = "linux")]
 #[tokio::test]
-async fn a_full_disk_keeps_what_waits_until_there_is_room() {
+async fn unwritten_data_is_kept_until_the_disk_has_space() {
     let directory = Directory::new("full");
     let path = directory.file();
     fs::write(&path, "").unwrap();
@@ -358,7 +358,7 @@ fn start_node(restored: Restored) {
 }
 
 #[test]
-fn sf_333_a_snapshot_cut_off_at_any_byte_says_what_was_whole_and_is_written_on() {
+fn sf_333_a_snapshot_truncated_at_any_byte_keeps_its_complete_lines_and_stays_writable() {
     let directory = Directory::new("cut-anywhere");
     let path = directory.file();
     let whole = LIFE.map(|line| format!("{line}\n")).concat();

@@ -33,7 +33,7 @@ async fn all_tasks_end(streams: &mut Streams) {
 }
 
 #[tokio::test]
-async fn what_was_written_arrives_before_the_close() {
+async fn written_data_arrives_before_the_close() {
     let mut streams = Streams::new(DEADLINE);
     let mut peer = connected(&mut streams).await;
     let large = vec![7; 3 << 20];
@@ -50,7 +50,7 @@ async fn what_was_written_arrives_before_the_close() {
 }
 
 #[tokio::test]
-async fn both_directions_work_and_the_peers_end_is_told() {
+async fn both_directions_work_and_the_peers_close_is_reported() {
     let mut streams = Streams::new(DEADLINE);
     let (listener, addr) = listener().await;
     let mut peer = TcpStream::connect(addr).await.unwrap();
@@ -75,7 +75,7 @@ async fn both_directions_work_and_the_peers_end_is_told() {
 }
 
 #[tokio::test]
-async fn a_refused_connection_is_told_as_such_in_gos_words() {
+async fn a_refused_connection_is_reported_with_gos_wording() {
     let mut streams = Streams::new(DEADLINE);
     // Reserve the port without listening on it.
     let held = tokio::net::TcpSocket::new_v4().unwrap();
@@ -88,7 +88,7 @@ async fn a_refused_connection_is_told_as_such_in_gos_words() {
 }
 
 #[tokio::test]
-async fn a_broken_stream_is_told() {
+async fn a_broken_stream_is_reported() {
     let mut streams = Streams::new(DEADLINE);
     let peer = connected(&mut streams).await;
     let peer = peer.into_std().unwrap();
@@ -103,7 +103,7 @@ async fn a_broken_stream_is_told() {
 }
 
 #[tokio::test]
-async fn a_stream_closed_while_it_connects_ends_at_once() {
+async fn a_stream_closed_while_connecting_ends_immediately() {
     let mut streams = Streams::new(DEADLINE);
     let (_listener, addr) = listener().await;
     streams.dial(ID, addr, DEADLINE).unwrap();
@@ -113,7 +113,7 @@ async fn a_stream_closed_while_it_connects_ends_at_once() {
 }
 
 #[tokio::test]
-async fn a_peer_that_does_not_read_is_let_go() {
+async fn a_peer_that_does_not_read_is_disconnected() {
     let mut streams = Streams::new(Duration::from_millis(50));
     // The peer stays open but never reads, and the write exceeds the kernel's buffers.
     let _peer = connected(&mut streams).await;

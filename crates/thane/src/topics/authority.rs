@@ -262,7 +262,7 @@ impl Question {
     pub fn author(question: &[u8]) -> Option<&str> {
         const WITH_SENDER: [u8; 2] = [1, 7];
         let r = &mut Reader::new(question);
-        r.u8("question").is_ok_and(|it| WITH_SENDER.contains(&it)).then(|| r.str("sender").ok()).flatten()
+        r.u8("question").is_ok_and(|tag| WITH_SENDER.contains(&tag)).then(|| r.str("sender").ok()).flatten()
     }
 
     /// Encodes the question.

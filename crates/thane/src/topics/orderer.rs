@@ -215,7 +215,7 @@ impl Topic {
                 news.borrow_and_update();
                 let progress: Request = Request::Progress(vec![(group, topic)]);
                 let Reply::Progress(progress) = self.node.tell_from_authority(progress).await? else { break };
-                if progress.first().is_none_or(|it| it.told >= end) {
+                if progress.first().is_none_or(|first| first.told >= end) {
                     break;
                 }
                 if Instant::now() > until {
@@ -365,7 +365,7 @@ impl Node {
             return None;
         }
         let members = self.members().await;
-        let members: Vec<_> = members.iter().map(|it| (&*it.name, it.reached_at())).collect();
+        let members: Vec<_> = members.iter().map(|member| (&*member.name, member.reached_at())).collect();
         Some(voters::what_is_missing(&expected, &members))
     }
 
@@ -419,8 +419,9 @@ impl Node {
         let (queue, waiting) = mpsc::channel(WAITING_MAX);
         let own = &self.inner.runtime;
         // A foreign current-thread runtime stalls whenever the application is not blocked on it.
-        let is_driven =
-            |it: &Handle| it.id() == own.id() || it.runtime_flavor() != RuntimeFlavor::CurrentThread;
+        let is_driven = |handle: &Handle| {
+            handle.id() == own.id() || handle.runtime_flavor() != RuntimeFlavor::CurrentThread
+        };
         let runtime = Handle::try_current().ok().filter(is_driven).unwrap_or_else(|| own.clone());
         runtime.spawn(route_all(Arc::downgrade(&self.inner), waiting));
         kept.insert(queue).clone()
@@ -460,7 +461,7 @@ async fn route_all(node: Weak<Inner>, mut waiting: mpsc::Receiver<Waiting>) {
         let (sender, card, routes) = match found {
             Ok(found) => found,
             Err(error) => {
-                all.drain(..).for_each(|it: Waiting| it.end(Err(error.clone())));
+                all.drain(..).for_each(|waiting: Waiting| waiting.end(Err(error.clone())));
                 continue;
             }
         };
@@ -609,8 +610,8 @@ async fn order_all(node: Weak<Inner>, group: u32, mut waiting: mpsc::Receiver<(S
         }) else {
             return;
         };
-        let size = |it: &Routed| it.item.payloads.iter().map(Bytes::len).sum::<usize>();
-        let is_command = |it: &Routed| it.item.topic == KEYS_TOPIC;
+        let size = |routed: &Routed| routed.item.payloads.iter().map(Bytes::len).sum::<usize>();
+        let is_command = |routed: &Routed| routed.item.topic == KEYS_TOPIC;
         let (mut bytes, mut messages) = (size(&first), first.item.payloads.len());
         let mut all = vec![first];
         while let Ok((sender, card, routed)) = waiting.try_recv() {
@@ -650,7 +651,7 @@ async fn order(
         let is_known = standing.known_as.as_ref() == Some(&sender);
         let items = if is_known { all.iter().map(|it| it.item.clone()).collect() } else { Vec::new() };
         let (sender_now, number, is_again) = (sender.clone(), standing.number, may_be_there);
-        let question = if items.iter().any(|it| it.topic == KEYS_TOPIC) {
+        let question = if items.iter().any(|item| item.topic == KEYS_TOPIC) {
             Question::Decide { sender: sender_now, number, is_again, items }
         } else {
             Question::Publish { sender: sender_now, number, is_again, items }
@@ -712,17 +713,19 @@ async fn order(
         if !may_be_there && (is_outage || since.elapsed() > PATIENCE) {
             // The authority has not accepted these messages and never will, so they can be sent unordered.
             let (preferred, required) =
-                all.into_iter().partition::<Vec<_>, _>(|it| it.authority == Authority::Preferred);
+                all.into_iter().partition::<Vec<_>, _>(|routed| routed.authority == Authority::Preferred);
             all = required;
             for routed in preferred {
                 publish_unordered(node, routed.from).await;
             }
         }
         // These messages wait until it is certain that this is an outage rather than an election.
-        let waits = |it: &Routed| is_certain && it.authority == Authority::Preferred;
-        let patience =
-            |it: &Routed| if is_out_of_reach && !waits(it) { PATIENCE_WITHOUT_QUORUM } else { PATIENCE };
-        let (late, rest) = all.into_iter().partition::<Vec<_>, _>(|it| since.elapsed() > patience(it));
+        let waits = |routed: &Routed| is_certain && routed.authority == Authority::Preferred;
+        let patience = |routed: &Routed| {
+            if is_out_of_reach && !waits(routed) { PATIENCE_WITHOUT_QUORUM } else { PATIENCE }
+        };
+        let (late, rest) =
+            all.into_iter().partition::<Vec<_>, _>(|routed| since.elapsed() > patience(routed));
         let doubt = || Error::in_doubt(format!("{why}; the messages may be published all the same"));
         end_all(node, late, if may_be_there { doubt() } else { why });
         all = rest;
@@ -819,7 +822,7 @@ impl Node {
     async fn has_told(&self, (group, topic): (u32, u64), end: u64, until: Instant) -> bool {
         loop {
             match self.tell_from_authority(Request::Progress(vec![(group, topic)])).await {
-                Ok(Reply::Progress(progress)) if progress.first().is_some_and(|it| it.told < end) => {}
+                Ok(Reply::Progress(progress)) if progress.first().is_some_and(|first| first.told < end) => {}
                 _ => return true,
             }
             if Instant::now() > until {

@@ -9,7 +9,7 @@ const NAMED_MAX: usize = 8;
 pub(super) fn what_is_missing(voters: &[String], members: &[(&str, SocketAddr)]) -> String {
     let is_member = |voter: &&String| members.iter().any(|(name, _)| name == voter);
     let strangers: Vec<String> =
-        voters.iter().filter(|it| !is_member(it)).map(|it| described(it, members)).collect();
+        voters.iter().filter(|voter| !is_member(voter)).map(|voter| described(voter, members)).collect();
     if strangers.is_empty() {
         return format!(
             "the voters {} are waiting for each other; for the first start, all must be running with the same \
@@ -21,7 +21,7 @@ pub(super) fn what_is_missing(voters: &[String], members: &[(&str, SocketAddr)])
     if members.len() > NAMED_MAX {
         known.push("...");
     }
-    if voters.iter().filter(|it| !is_member(it)).all(|it| meant(it, members).is_none()) {
+    if voters.iter().filter(|voter| !is_member(voter)).all(|voter| meant(voter, members).is_none()) {
         return format!(
             "the voters {} have not joined yet, and all are required for the first start. -order-voters takes \
              member names; the current members are {}",
@@ -52,8 +52,8 @@ fn meant<'a>(voter: &str, members: &[(&'a str, SocketAddr)]) -> Option<&'a str> 
     let host = voter.rsplit_once(':').map_or(voter, |(host, _port)| host);
     let label = host.split('.').next().unwrap_or(host);
     let fits = |(name, at): &&(&str, SocketAddr)| match ip {
-        Some(ip) => at.ip() == ip && addr.is_none_or(|it| it == *at),
-        None => [host, label].iter().any(|it| it.eq_ignore_ascii_case(name)),
+        Some(ip) => at.ip() == ip && addr.is_none_or(|addr| addr == *at),
+        None => [host, label].iter().any(|candidate| candidate.eq_ignore_ascii_case(name)),
     };
     let mut fitting = members.iter().filter(fits);
     let first = fitting.next()?;
@@ -65,7 +65,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_voter_that_nobody_is_called_like_is_named_with_who_may_be_meant() {
+    fn an_unknown_voter_is_reported_with_a_suggestion() {
         let members: Vec<(&str, SocketAddr)> =
             [("a", "10.0.0.1:7946"), ("b", "10.0.0.2:7946"), ("B2", "10.0.0.2:7947")]
                 .map(|(name, at)| (name, at.parse().unwrap()))
@@ -85,7 +85,7 @@ mod tests {
             assert_eq!(meant(voter, &members), member, "{voter}");
         }
         let said = |voters: &[&str]| {
-            let voters: Vec<String> = voters.iter().map(|it| (*it).to_owned()).collect();
+            let voters: Vec<String> = voters.iter().map(|voter| (*voter).to_owned()).collect();
             what_is_missing(&voters, &members)
         };
         assert_eq!(

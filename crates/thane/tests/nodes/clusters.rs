@@ -7,7 +7,7 @@ use thane::{
 use super::{builder, cluster, event, eventually, start, status, wait_for_status};
 
 #[tokio::test]
-async fn two_nodes_meet_and_each_hears_of_it() {
+async fn two_nodes_join_and_both_get_the_event() {
     let (a, mut a_events) = builder("a").start_with_events().await.unwrap();
     let (b, mut b_events) = builder("b").start_with_events().await.unwrap();
     let report = b.join([a.local_addr().to_string()]).await.unwrap();
@@ -76,7 +76,7 @@ async fn sf_684_members_meet_over_ipv6() {
 }
 
 #[tokio::test]
-async fn an_unreachable_seed_is_told_in_serfs_words() {
+async fn an_unreachable_seed_is_reported_with_serfs_message() {
     let node = start("a").await;
     let (_held, port) = refusing_port();
     let error = node.join([format!("127.0.0.1:{port}")]).await.unwrap_err();
@@ -165,7 +165,7 @@ async fn a_leave_is_seen_as_such_and_is_final() {
 }
 
 #[tokio::test]
-async fn a_leave_whose_caller_gives_up_goes_on() {
+async fn a_leave_continues_if_its_caller_gives_up() {
     let [a, b] = cluster(["a", "b"]).await;
     // Poll once, which sends the command without waiting for its result.
     let mut leave = Box::pin(a.leave());

@@ -52,7 +52,7 @@ async fn a_veto_ends_a_join_in_either_direction_with_its_reason() {
 }
 
 #[tokio::test]
-async fn the_application_hears_of_a_name_that_two_claim() {
+async fn the_application_is_notified_of_a_name_conflict() {
     let (conflicts, mut told) = unbounded_channel();
     let node = builder("watcher").tag("role", "web").delegate(OneRole { role: "web", conflicts });
     let node = node.configure(|config| config.name_conflict_resolution = false).start().await.unwrap();
@@ -78,7 +78,7 @@ impl Delegate for Forgetful {
 }
 
 #[tokio::test]
-async fn the_application_says_how_long_a_failed_member_is_remembered() {
+async fn the_application_decides_how_long_a_failed_member_is_remembered() {
     let [long, dying] = cluster(["long", "dying"]).await;
     let short = builder("short").delegate(Forgetful);
     let short =

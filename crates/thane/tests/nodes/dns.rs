@@ -25,7 +25,7 @@ async fn problem(node: &Node, name: &str) -> String {
 }
 
 #[tokio::test]
-async fn sf_305_service_names_lead_to_members_and_are_looked_up_anew() {
+async fn sf_305_service_names_resolve_to_members_and_are_not_cached() {
     let dns = DnsServer::start("127.0.0.1");
     let (a, b, c) = (start("a").await, start("b").await, asking("c", &dns).await);
     let service = "_serf._tcp.cluster.test";
@@ -47,7 +47,7 @@ async fn sf_305_service_names_lead_to_members_and_are_looked_up_anew() {
 }
 
 #[tokio::test]
-async fn sf_305_host_names_stand_for_all_their_addresses() {
+async fn sf_305_host_names_expand_to_all_their_addresses() {
     let dns = DnsServer::start("127.0.0.1");
     let (a, c) = (start("a").await, asking("c", &dns).await);
     // Nothing listens at the first two addresses, so all must be tried. Aliases are followed.
@@ -114,7 +114,7 @@ async fn sf_305_hosts_of_a_service_are_looked_up_side_by_side() {
 }
 
 #[tokio::test]
-async fn sf_305_what_is_wrong_with_a_name_is_said_with_the_remedy() {
+async fn sf_305_resolution_errors_include_a_fix() {
     let dns = DnsServer::start("127.0.0.1");
     let c = asking("c", &dns).await;
     let server = dns.addr();

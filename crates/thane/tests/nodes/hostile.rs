@@ -97,7 +97,7 @@ fn call_by(name: &str) -> Vec<u8> {
 }
 
 #[tokio::test]
-async fn nobody_is_called_in_the_name_of_another_member() {
+async fn a_call_cannot_impersonate_another_member() {
     let start = async |name: &str| builder(name).topics(true).start().await.unwrap();
     let (a, b) = (start("a").await, start("b").await);
     b.join([a.local_addr().to_string()]).await.unwrap();
@@ -132,7 +132,7 @@ async fn nobody_is_called_in_the_name_of_another_member() {
 }
 
 #[tokio::test]
-async fn a_flood_of_packets_holds_up_nobody() {
+async fn a_packet_flood_does_not_block_the_node() {
     let [a, b] = cluster(["a", "b"]).await;
     let target = a.local_addr();
     let over = Arc::new(AtomicBool::new(false));

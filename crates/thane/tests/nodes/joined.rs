@@ -11,7 +11,7 @@ async fn with_topics(name: &str, bind: &str, seed: &str) -> Node {
 }
 
 #[tokio::test]
-async fn whoever_has_joined_knows_the_members_and_the_topics() {
+async fn a_joined_node_knows_the_members_and_the_topics() {
     let first = builder("first").topics(true).start().await.unwrap();
     first.create_topic("deploys", [("order", "causal")]).await.unwrap();
     let seed = first.local_addr().to_string();
@@ -60,7 +60,7 @@ async fn an_error_names_each_seed_and_the_reason() {
 }
 
 #[tokio::test]
-async fn who_has_nobody_to_find_does_not_wait() {
+async fn a_node_without_seeds_to_join_does_not_wait() {
     let alone = start("alone").await;
     alone.joined(Duration::ZERO).await.unwrap();
     let own = alone.local_addr().to_string();

@@ -94,7 +94,7 @@ async fn three_nodes_change_their_key_and_their_files() {
 }
 
 #[tokio::test]
-async fn a_key_that_somebody_lacks_is_not_used_and_the_somebody_named() {
+async fn a_key_that_a_member_is_missing_is_not_used_and_the_member_is_named() {
     let (old, new) = (key(1), key(2));
     let both = thane::Keyring::new([old.clone(), new.clone()]);
     let a = builder("a").keyring(both.clone()).start().await.unwrap();
@@ -114,7 +114,7 @@ async fn a_key_that_somebody_lacks_is_not_used_and_the_somebody_named() {
 }
 
 #[tokio::test]
-async fn a_key_that_somebody_still_seals_with_is_not_removed_and_the_somebody_named() {
+async fn a_key_that_a_member_still_uses_is_not_removed_and_the_member_is_named() {
     let (old, new) = (key(1), key(2));
     let changed = thane::Keyring::new([new.clone(), old.clone()]);
     let a = builder("a").keyring(changed.clone()).start().await.unwrap();
@@ -147,7 +147,7 @@ async fn without_encryption_there_are_no_keys_to_change() {
 }
 
 #[tokio::test]
-async fn a_key_ring_file_that_cannot_be_used_is_explained_in_serfs_words() {
+async fn an_unusable_keyring_file_is_reported_with_serfs_message() {
     let directory = Directory::new("ring");
     let failed = async |builder: Builder| match builder.start().await.unwrap_err() {
         error @ StartError::KeyringFile { .. } => error.to_string(),
@@ -169,7 +169,7 @@ async fn a_key_ring_file_that_cannot_be_used_is_explained_in_serfs_words() {
 
 /// If the file cannot be replaced, the member responds with the reason, and the saved keys are kept.
 #[tokio::test]
-async fn a_key_ring_that_cannot_be_written_is_an_answer() {
+async fn a_keyring_write_failure_is_reported_in_the_response() {
     let directory = Directory::new("unwritable");
     let path = ring_file(&directory, "ring", &[key(1)]);
     let a = builder("a").keyring_file(&path).start().await.unwrap();

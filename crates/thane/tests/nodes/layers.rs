@@ -89,7 +89,7 @@ async fn join(node: &Node, other: &Node) {
 }
 
 #[tokio::test]
-async fn a_layer_keeps_then_spreads_and_whoever_comes_later_catches_up() {
+async fn a_layer_persists_before_it_gossips_and_late_joiners_catch_up() {
     let stored: Arc<Mutex<Vec<Record>>> = Arc::default();
     let store = Arc::clone(&stored);
     let keep = move |records: &[Record]| {
@@ -117,7 +117,7 @@ async fn a_layer_keeps_then_spreads_and_whoever_comes_later_catches_up() {
 }
 
 #[tokio::test]
-async fn without_a_store_a_layer_is_told_what_to_do() {
+async fn without_a_store_a_layer_gets_an_error_with_a_fix() {
     let (node, mut events) = with_notes("forgetful").start_with_events().await.unwrap();
     node.command_layer(NOTES, "one").await.unwrap();
     let refused: String = told(&mut events).await;

@@ -54,7 +54,7 @@ async fn unusable_settings_are_reported_together_and_by_name() {
 }
 
 #[tokio::test]
-async fn addresses_are_what_was_asked_for() {
+async fn addresses_match_the_configuration() {
     let node = builder("a").advertise("10.9.8.7").start().await.unwrap();
     assert_eq!(node.name(), "a");
     assert_ne!(node.local_addr().port(), 0);
@@ -134,7 +134,7 @@ async fn nodes_of_one_process_share_nothing() {
 }
 
 #[tokio::test]
-async fn a_subscriber_that_does_not_read_gets_one_marker_and_slows_nobody() {
+async fn a_subscriber_that_does_not_read_gets_one_marker_and_blocks_nothing() {
     let (node, mut slow) = builder("a").start_with_events().await.unwrap();
     let mut sent = 0;
     while sent < EVENT_QUEUE_MAX + 100 {

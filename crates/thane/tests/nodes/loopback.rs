@@ -64,7 +64,8 @@ pub(crate) fn fresh_host() -> String {
 /// Like [`fresh_host`], but with the same length as `127.0.0.1`, for comparing with recorded output.
 pub(crate) fn short_host() -> String {
     reserve("short address", 8 * 9 * 9, |number| {
-        let [second, third, host] = [2 + number % 8, 1 + number / 8 % 9, 1 + number / 72].map(|it| it as u8);
+        let [second, third, host] =
+            [2 + number % 8, 1 + number / 8 % 9, 1 + number / 72].map(|octet| octet as u8);
         let address = Ipv4Addr::new(127, second, third, host);
         keep(UdpSocket::bind((address, LOCK_PORT)).ok()?);
         Some(address.to_string())

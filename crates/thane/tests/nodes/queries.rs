@@ -59,7 +59,7 @@ async fn next_query(events: &mut thane::Events) -> IncomingQuery {
 
 /// SF-398, SF-509: a query ends as soon as all eligible members have responded, long before its deadline.
 #[tokio::test]
-async fn sf_398_509_all_are_asked_and_the_end_comes_with_the_last_answer() {
+async fn sf_398_509_a_query_reaches_all_members_and_ends_with_the_last_response() {
     let nodes = cluster(["a", "b", "c"]).await;
     nodes.iter().for_each(answering);
     let replies = nodes[0].query(long("q").acks()).await.unwrap();
@@ -69,7 +69,7 @@ async fn sf_398_509_all_are_asked_and_the_end_comes_with_the_last_answer() {
 }
 
 #[tokio::test]
-async fn filters_choose_who_is_asked() {
+async fn filters_select_the_queried_members() {
     let a = builder("a").tag("role", "web").start().await.unwrap();
     let b = builder("b").tag("role", "db").start().await.unwrap();
     for node in [&a, &b] {
@@ -89,7 +89,7 @@ async fn filters_choose_who_is_asked() {
 }
 
 #[tokio::test]
-async fn without_all_answers_or_when_asked_to_it_ends_at_the_deadline() {
+async fn a_query_runs_until_its_deadline_on_request_or_if_responses_are_missing() {
     let a = start("a").await;
     let timeout = Duration::from_secs(2);
     for query in [Query::new("silence").acks(), Query::new("silence").acks().until_deadline()] {
@@ -106,7 +106,7 @@ async fn without_all_answers_or_when_asked_to_it_ends_at_the_deadline() {
 }
 
 #[tokio::test]
-async fn a_query_says_who_asks_and_takes_one_answer() {
+async fn a_query_names_its_sender_and_accepts_one_response() {
     let (a, mut events) = builder("a").start_with_events().await.unwrap();
     let mut second = a.events();
     let replies = a.query(long("what").payload("this")).await.unwrap();
@@ -154,7 +154,7 @@ async fn too_large_a_question_is_refused() {
 
 /// Sends the maximum number of concurrent queries twice. Dropping the first batch frees its capacity.
 #[tokio::test]
-async fn who_no_longer_listens_makes_room_for_others() {
+async fn an_abandoned_query_frees_its_capacity() {
     let a = start("a").await;
     let mut replies = Vec::new();
     for _ in 0..1024 {

@@ -20,7 +20,7 @@ fn play(file: &[u8]) -> (Vec<Step>, Replay<'_>) {
 }
 
 #[tokio::test]
-async fn a_life_that_is_played_again_decides_the_same_for_the_same_reasons() {
+async fn a_replay_makes_the_same_decisions_for_the_same_reasons() {
     let directory = Directory::new("recorded");
     let path = directory.path("trace");
     let key = Key::new(&[7; 32]).unwrap();
@@ -60,7 +60,7 @@ async fn a_life_that_is_played_again_decides_the_same_for_the_same_reasons() {
 }
 
 #[tokio::test]
-async fn a_recording_ends_at_its_limit_and_the_node_goes_on() {
+async fn a_recording_ends_at_its_limit_and_the_node_keeps_running() {
     let directory = Directory::new("limited");
     let path = directory.path("trace");
     let limit = 20_000;
@@ -77,7 +77,7 @@ async fn a_recording_ends_at_its_limit_and_the_node_goes_on() {
 }
 
 #[tokio::test]
-async fn the_recording_before_is_kept_and_nobody_else_may_read_one() {
+async fn the_previous_recording_is_kept_and_recordings_are_private() {
     let directory = Directory::new("kept");
     let path = directory.path("trace");
     for name in ["first", "second"] {
@@ -109,7 +109,7 @@ impl Delegate for Nobody {
 }
 
 #[tokio::test]
-async fn what_a_delegate_decides_cannot_be_recorded() {
+async fn a_node_with_a_delegate_cannot_be_recorded() {
     let directory = Directory::new("delegate");
     let path = directory.path("trace");
     // An earlier recording stays where it is.

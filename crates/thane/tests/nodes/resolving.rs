@@ -54,8 +54,9 @@ async fn a_service_is_found_past_a_dead_server_and_failing_domains() {
 
 /// Blocking tasks write files such as the keyring, so lookups that get no response must not delay them.
 #[test]
-fn a_silent_server_holds_up_no_blocking_task_and_one_who_is_found_no_join() {
-    if !entered(module_path!(), "a_silent_server_holds_up_no_blocking_task_and_one_who_is_found_no_join") {
+fn a_silent_server_delays_neither_blocking_tasks_nor_a_join_to_a_resolved_seed() {
+    if !entered(module_path!(), "a_silent_server_delays_neither_blocking_tasks_nor_a_join_to_a_resolved_seed")
+    {
         return;
     }
     let dead = DnsServer::start_at("127.0.0.53:53");

@@ -16,7 +16,10 @@ fn web(id: &str, port: i64) -> Service {
 /// The instances of `web`: their nodes, ports and health.
 fn found(services: &Services) -> Vec<(String, i64, Health)> {
     let catalog = services.catalog().read();
-    catalog.service("web").map(|it| (it.node.name.to_string(), it.service.port, it.health())).collect()
+    catalog
+        .service("web")
+        .map(|instance| (instance.node.name.to_string(), instance.service.port, instance.health()))
+        .collect()
 }
 
 #[tokio::test]

@@ -24,7 +24,7 @@ fn user_event(event: &Event) -> Option<String> {
 
 /// SF-448, SF-465, SF-692, ML-311.
 #[tokio::test]
-async fn a_node_that_was_killed_finds_its_cluster_and_hears_nothing_twice() {
+async fn a_killed_node_rejoins_its_cluster_without_duplicate_events() {
     let directory = Directory::new("killed");
     let a = start("a").await;
     let (b, again) = first_life("b", &directory).await;
@@ -57,7 +57,7 @@ async fn a_node_that_was_killed_finds_its_cluster_and_hears_nothing_twice() {
 }
 
 #[tokio::test]
-async fn a_node_that_left_comes_back_alone_unless_told_otherwise() {
+async fn a_node_that_left_restarts_alone_unless_configured_to_rejoin() {
     let directory = Directory::new("left");
     let a = start("a").await;
     let (b, again) = first_life("b", &directory).await;
@@ -87,7 +87,7 @@ async fn a_node_that_left_comes_back_alone_unless_told_otherwise() {
 
 /// A file written by Serf, with lines from both current and old releases.
 #[tokio::test]
-async fn a_snapshot_of_serf_starts_a_node() {
+async fn a_node_starts_from_a_serf_snapshot() {
     let directory = Directory::new("serf");
     let a = start("a").await;
     let path = directory.path("b");
@@ -114,7 +114,7 @@ async fn a_snapshot_of_serf_starts_a_node() {
 }
 
 #[tokio::test]
-async fn a_snapshot_that_cannot_be_opened_is_no_start() {
+async fn an_unreadable_snapshot_prevents_startup() {
     let directory = Directory::new("unopened");
     let path = directory.path("no").join("snapshot");
     let text = builder("a").snapshot_path(&path).start().await.unwrap_err().to_string();

@@ -394,7 +394,7 @@ mod tests {
     }
 
     #[test]
-    fn all_faults_are_told_sorted() {
+    fn all_errors_are_reported_in_sorted_order() {
         assert_eq!(
             messages(r#"{"zz": 1, "node_name": 5, "aa": 2, "bind": [], "mdns": {"x": 1}}"#),
             [
@@ -427,7 +427,7 @@ mod tests {
     }
 
     #[test]
-    fn null_says_nothing_and_the_exact_name_wins() {
+    fn null_is_ignored_and_the_exact_name_wins() {
         let empty = read("null").unwrap();
         assert_eq!(read(r#"{"node_name": null, "tags": null, "mdns": null}"#).unwrap(), empty);
         assert_eq!(read(r#"{"node_name": "a", "node_name": "b"}"#).unwrap().text("node_name"), Some("b"));

@@ -226,7 +226,7 @@ mod tests {
     }
 
     #[test]
-    fn defaults_hold_until_somebody_says_otherwise() {
+    fn defaults_apply_unless_overridden() {
         let mut config = Layer::defaults();
         assert_eq!((config.text("bind"), config.text("log_level")), (Some("0.0.0.0"), Some("INFO")));
         assert_eq!(

@@ -35,7 +35,7 @@ fn everything<T: AsRef<[u8]>>(
 }
 
 #[test]
-fn flags_override_files_and_files_override_what_came_before() {
+fn flags_override_files_and_later_files_override_earlier_files() {
     let config = layered(
         &[
             ("a.json", r#"{"node_name": "a", "tags": {"k": "a", "only": "a"}, "start_join": ["1"], "profile": "wan"}"#),
@@ -84,7 +84,7 @@ fn toml_has_the_same_keys_and_types() {
 }
 
 #[test]
-fn problems_are_told_with_their_place_and_remedy() {
+fn problems_are_reported_with_their_position_and_a_fix() {
     for (file, text, message) in [
         ("c.json", "", "Error decoding 'c.json': EOF; the file is empty, but must contain at least {}"),
         (
@@ -124,7 +124,7 @@ fn problems_are_told_with_their_place_and_remedy() {
 }
 
 #[test]
-fn flags_that_are_wrong_are_told_before_files_are_read() {
+fn invalid_flags_are_reported_before_files_are_read() {
     for (flag, message) in [
         ("-tag=x", "Error: Invalid tag: 'x'; write KEY=VALUE"),
         (
@@ -141,7 +141,7 @@ fn flags_that_are_wrong_are_told_before_files_are_read() {
 }
 
 #[test]
-fn compression_is_what_the_last_one_says() {
+fn the_last_source_decides_compression() {
     let file = [("c.json", r#"{"enable_compression": false}"#)];
     for (flags, expected) in
         [(&[][..], false), (&["-disable-compression=false"], true), (&["-disable-compression"], false)]
@@ -200,7 +200,7 @@ fn of_a_directory_capitals_are_read_and_leftovers_are_not() {
 
 /// Each of these mistakes could otherwise leave the agent running without encryption.
 #[test]
-fn whoever_asks_for_encryption_gets_it_or_is_refused() {
+fn requested_encryption_is_either_enabled_or_an_error() {
     const KEY: &str = "MDEyMzQ1Njc4OWFiY2RlZg==";
     for (name, text, message) in [
         ("c.toml", "[tags]\nrole = \"a\"\nencrypt_key = \"KEY\"\n", "write encrypt_key above [tags]"),
@@ -243,7 +243,7 @@ fn whoever_asks_for_encryption_gets_it_or_is_refused() {
 }
 
 #[test]
-fn what_may_not_be_meant_is_told_by_name() {
+fn suspicious_settings_are_reported_by_name() {
     let toml = "[tags]\nrole = \"a\"\nlog_level = \"debug\"\n";
     let found = layered(&[("c.toml", toml)], &["c.toml"], &[]).unwrap();
     assert_eq!(found.warnings().len(), 1);
@@ -265,7 +265,7 @@ fn what_may_not_be_meant_is_told_by_name() {
 }
 
 #[test]
-fn definitions_stand_beside_settings_and_change_none() {
+fn definition_files_do_not_affect_settings() {
     let files = [
         ("d/agent.toml", "node_name = \"a\"\n"),
         ("d/db.hcl", "service { name = \"db\" }\nretry_join = [\"elsewhere\"]\nnode_name = \"consul\""),
@@ -287,7 +287,7 @@ fn definitions_stand_beside_settings_and_change_none() {
 }
 
 #[test]
-fn a_wrong_definition_is_told_with_file_line_and_key() {
+fn an_invalid_definition_is_reported_with_file_line_and_key() {
     let good = ("d/a.json", r#"{"node_name": "a"}"#);
     for (file, expected) in [
         (

@@ -33,7 +33,7 @@ async fn defaults_are_serfs() {
 }
 
 #[tokio::test]
-async fn what_cannot_be_is_refused_in_serfs_words_with_a_remedy() {
+async fn invalid_settings_are_rejected_with_serfs_message_and_a_fix() {
     for (argument, message, remedy) in [
         ("-tag=x", "Error: Invalid tag: 'x'", "KEY=VALUE"),
         ("-tag==x", "Error: Invalid tag: '=x'", "KEY=VALUE"),
@@ -71,7 +71,7 @@ async fn what_cannot_be_is_refused_in_serfs_words_with_a_remedy() {
 }
 
 #[tokio::test]
-async fn a_key_is_read_from_any_file_and_a_missing_one_is_told() {
+async fn a_key_is_read_from_any_file_and_a_missing_key_is_reported() {
     for given in
         ["MDEyMzQ1Njc4OWFiY2RlZg==", " MDEyMzQ1Njc4OWFiY2RlZg==\r\n", "\u{feff}MDEyMzQ1Njc4OWFiY2RlZg=="]
     {
@@ -83,7 +83,7 @@ async fn a_key_is_read_from_any_file_and_a_missing_one_is_told() {
 }
 
 #[test]
-fn arguments_that_are_no_flags_are_ignored_with_a_warning() {
+fn positional_arguments_are_ignored_with_a_warning() {
     let found = settings(&["-node=a", "join=10.0.0.1", "-tag=x=y"]);
     assert_eq!(
         found.warnings,
@@ -167,7 +167,7 @@ fn from_file(text: &str) -> Result<Settings, String> {
 }
 
 #[test]
-fn what_only_files_can_say_arrives() {
+fn file_only_settings_are_applied() {
     let found = from_file(
         r#"{"rpc_auth": "token", "reconnect_interval": "2s", "reconnect_timeout": "3h", "tombstone_timeout": "4m",
             "dead_node_reclaim_time": "7s",

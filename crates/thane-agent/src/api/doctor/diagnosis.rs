@@ -221,9 +221,11 @@ async fn add_cells(node: &Node, sections: &mut Stats) {
     }
     let cells = node.cells().list();
     let has_fleet = cells.len() > 1 || node.joined(Duration::ZERO).await.is_ok();
-    let live = cells.iter().map(|it| (it.name.clone(), it.summary.live.to_string()));
-    let silent =
-        cells.iter().filter(|it| it.is_silent()).map(|it| (it.name.clone(), it.age.as_secs().to_string()));
+    let live = cells.iter().map(|cell| (cell.name.clone(), cell.summary.live.to_string()));
+    let silent = cells
+        .iter()
+        .filter(|it| it.is_silent())
+        .map(|cell| (cell.name.clone(), cell.age.as_secs().to_string()));
     sections.extend([
         ("cell".to_owned(), section([("has_fleet", has_fleet.to_string())])),
         ("cells_live".to_owned(), live.collect()),
@@ -252,9 +254,9 @@ async fn unreachable_cells(node: &Node, ask: AskForKeys) -> Option<(String, BTre
 fn add_services(agent: &Agent, sections: &mut Stats) {
     let Ok(registry) = agent.registry() else { return };
     let failing = registry.checks().into_iter().filter(|it| it.service.is_none());
-    let failing = failing.filter(|it| it.check.health != Health::Passing).map(|it| {
-        let first_line = it.check.output.lines().next().unwrap_or_default();
-        (it.check.id, format!("is {}: {first_line}", it.check.health))
+    let failing = failing.filter(|own| own.check.health != Health::Passing).map(|own| {
+        let first_line = own.check.output.lines().next().unwrap_or_default();
+        (own.check.id, format!("is {}: {first_line}", own.check.health))
     });
     sections.insert("checks_failing".to_owned(), failing.collect());
     let is_lost = agent.loses_services.load(Ordering::Relaxed);
@@ -268,12 +270,12 @@ fn add_services(agent: &Agent, sections: &mut Stats) {
 
 /// Describes a service that has instances with failing checks. Instances on failed members are left out.
 fn unhealthy(instances: &[&Instance]) -> Option<BTreeMap<String, String>> {
-    let health = |it: &Instance| Health::worst(&it.service.checks);
-    let is_there = |it: &&&Instance| Health::worst(&it.node.checks) != Health::Critical;
+    let health = |instance: &Instance| Health::worst(&instance.service.checks);
+    let is_there = |instance: &&&Instance| Health::worst(&instance.node.checks) != Health::Critical;
     let failing: Vec<_> =
-        instances.iter().filter(is_there).filter(|it| health(it) != Health::Passing).collect();
-    let worst = failing.iter().max_by_key(|it| health(it))?;
-    let check = worst.service.checks.iter().find(|it| it.health == health(worst))?;
+        instances.iter().filter(is_there).filter(|instance| health(instance) != Health::Passing).collect();
+    let worst = failing.iter().max_by_key(|instance| health(instance))?;
+    let check = worst.service.checks.iter().find(|check| check.health == health(worst))?;
     Some(section([
         ("service", worst.service.name.clone()),
         ("failing", failing.len().to_string()),
@@ -330,7 +332,8 @@ fn scripts() -> impl Iterator<Item = (String, BTreeMap<String, String>)> {
 async fn add_topics(node: &Node, sections: &mut Stats) {
     // Listing fails if topics are disabled.
     let topics: Vec<Summary> = node.topics().await.unwrap_or_default();
-    let aside = topics.iter().filter_map(|it| Some((it.name.clone(), it.settings.get("was")?.clone())));
+    let aside =
+        topics.iter().filter_map(|topic| Some((topic.name.clone(), topic.settings.get("was")?.clone())));
     sections.insert("topics_set_aside".to_owned(), aside.collect());
     let doubters = node.key_doubters().await.unwrap_or_default();
     let doubters = doubters.into_iter().map(|member| (member, String::new()));

@@ -45,7 +45,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn what_is_older_than_the_window_is_left_out() {
+    fn readings_older_than_the_window_are_excluded() {
         let (history, start) = (History::default(), Instant::now());
         let reading = |count| Readings::from([("drops", count)]);
         for minute in 0..9 {

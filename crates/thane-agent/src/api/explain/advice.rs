@@ -135,7 +135,7 @@ fn alive(member: &Member, evidence: &[Evidence], own: &str) -> Vec<String> {
         _ => None,
     };
     let was_restarted =
-        *own == **name && evidence.windows(2).find_map(since_start).is_some_and(|it| it <= START);
+        *own == **name && evidence.windows(2).find_map(since_start).is_some_and(|elapsed| elapsed <= START);
     match (refuted.count(), came_back) {
         (0, 0) => Vec::new(),
         (1, 0) if was_restarted => {

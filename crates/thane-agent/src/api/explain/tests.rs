@@ -24,7 +24,7 @@ fn packet(from: &str) -> Path {
 
 /// After a refused connection, the relays are not asked to send nacks.
 #[test]
-fn relays_that_were_not_asked_to_say_so_are_not_called_silent() {
+fn relays_are_not_reported_as_silent_if_no_nack_was_requested() {
     let relay = |name: &str| Relay { name: name.into(), asked_to_nack: false, nacked: false };
     let failure = ProbeFailure {
         sent: Time::ZERO,
@@ -155,7 +155,7 @@ fn a_verdict_by_refusals_names_them_and_the_accusers() {
 }
 
 #[test]
-fn a_member_that_answers_too_seldom_is_told_apart_from_one_that_is_gone() {
+fn a_lossy_member_is_distinguished_from_a_dead_member() {
     let unsteady = evidence(State::Alive, Cause::Unsteady { by: vec!["c".into(), "d".into()] });
     assert_eq!(kind(&unsteady.cause, Some(State::Alive)), "unsteady");
     assert_eq!(
@@ -182,14 +182,14 @@ fn a_member_that_answers_too_seldom_is_told_apart_from_one_that_is_gone() {
 }
 
 #[test]
-fn moments_are_told_on_the_wall_clock() {
+fn times_are_reported_on_the_wall_clock() {
     let clock = Clock { node_now: Time::from_start(Duration::from_secs(10)), unix_now_ns: 1_000_000_000_000 };
     let at = |seconds| clock.unix_ns(Time::from_start(Duration::from_secs(seconds)));
     assert_eq!((at(10), at(4), at(13)), (1_000_000_000_000, 994_000_000_000, 1_003_000_000_000));
 }
 
 #[tokio::test]
-async fn a_name_that_nobody_has_is_refused_with_the_one_that_may_be_meant() {
+async fn an_unknown_name_is_rejected_with_a_suggestion() {
     let node = thane::Node::builder().name("web-1").bind("127.0.0.1:0").start().await.unwrap();
     assert_eq!(
         explain(&node, "wbe-1").await.unwrap_err().message(),

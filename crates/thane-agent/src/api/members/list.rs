@@ -103,7 +103,7 @@ mod tests {
     use super::*;
 
     #[tokio::test]
-    async fn what_is_new_is_listed_at_once_and_what_is_not_is_encoded_once() {
+    async fn changes_are_listed_immediately_and_an_unchanged_list_is_encoded_once() {
         let node = Node::builder().name("a").bind("127.0.0.1:0").start().await.unwrap();
         let list = MemberList::default();
         let first: Bytes = list.now(&node).await.body();

@@ -89,8 +89,10 @@ pub(crate) struct MissingVoter {
 impl MissingVoter {
     /// `why` is the agent's explanation of the member's state, or `None` if the agent has forgotten the member.
     pub(crate) fn of(voter: &OrderVoter, why: Option<&Explanation>) -> Self {
-        let why = why.filter(|it| voter.state == "unreachable" && it.state != "alive");
-        let nanos = why.map(|it| u64::try_from(it.now_ns.saturating_sub(it.since_ns)).unwrap_or(0));
+        let why = why.filter(|explanation| voter.state == "unreachable" && explanation.state != "alive");
+        let nanos = why.map(|explanation| {
+            u64::try_from(explanation.now_ns.saturating_sub(explanation.since_ns)).unwrap_or(0)
+        });
         let seconds = nanos.map(|nanos| Duration::from_nanos(nanos).as_secs());
         Self { member: voter.member.clone(), seconds, problem: voter.problem.clone() }
     }
@@ -126,15 +128,15 @@ impl Outlook {
     /// Assesses the group that is in the worst state.
     pub(crate) fn of(voters: &[OrderVoter]) -> Self {
         let groups = (0..=voters.iter().map(|it| it.group).max().unwrap_or_default()).map(|group: u64| {
-            let votes = || voters.iter().filter(|it| it.group == group && it.state != "learns");
-            let there = votes().filter(|it| matches!(it.state.as_str(), "leads" | "follows")).count();
-            let (all, has_leader) = (votes().count(), votes().any(|it| it.state == "leads"));
+            let votes = || voters.iter().filter(|voter| voter.group == group && voter.state != "learns");
+            let there = votes().filter(|voter| matches!(voter.state.as_str(), "leads" | "follows")).count();
+            let (all, has_leader) = (votes().count(), votes().any(|voter| voter.state == "leads"));
             let needed = all / 2 + 1;
             // A partitioned leader may not have noticed the partition yet.
             let works = has_leader && there >= needed;
             Self { works, may_fail: there.saturating_sub(needed), needed, there, voters: all, group }
         });
-        groups.min_by_key(|it| (it.works, it.may_fail)).unwrap_or_default()
+        groups.min_by_key(|outlook| (outlook.works, outlook.may_fail)).unwrap_or_default()
     }
 
     pub(crate) fn sentence(&self) -> String {
@@ -157,8 +159,8 @@ impl Outlook {
     /// The voters that are missing, if nothing can be ordered.
     pub(crate) fn missing<'a>(&self, voters: &'a [OrderVoter]) -> impl Iterator<Item = &'a OrderVoter> {
         let Self { works, group, .. } = *self;
-        let is_missing = move |it: &&OrderVoter| {
-            !works && it.group == group && matches!(it.state.as_str(), "unreachable" | "rests")
+        let is_missing = move |voter: &&OrderVoter| {
+            !works && voter.group == group && matches!(voter.state.as_str(), "unreachable" | "rests")
         };
         voters.iter().filter(is_missing)
     }
@@ -188,7 +190,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn the_outlook_is_that_of_the_group_that_is_worst_off() {
+    fn the_outlook_reflects_the_worst_group() {
         let voter =
             |group: u64, state: &str| OrderVoter { group, state: state.into(), ..OrderVoter::default() };
         let outlook = |states: &[(u64, &str)]| {
@@ -206,7 +208,7 @@ mod tests {
     }
 
     #[test]
-    fn without_a_majority_it_says_whom_it_takes() {
+    fn the_missing_voters_are_named_without_a_quorum() {
         let voter = |member: &str, state: &str| OrderVoter {
             member: member.into(),
             state: state.into(),

@@ -297,7 +297,15 @@ mod tests {
         let edits: Vec<KeyEdit> = document.edits().map_err(|error| error.to_string())?;
         Ok(edits
             .into_iter()
-            .map(|it| format!("{} {} {} {:?}", it.action, it.name, it.by, String::from_utf8_lossy(&it.value)))
+            .map(|edit| {
+                format!(
+                    "{} {} {} {:?}",
+                    edit.action,
+                    edit.name,
+                    edit.by,
+                    String::from_utf8_lossy(&edit.value)
+                )
+            })
             .collect())
     }
 
@@ -326,7 +334,7 @@ mod tests {
     }
 
     #[test]
-    fn what_is_no_key_is_named() {
+    fn invalid_keys_are_rejected_with_a_reason() {
         for (line, reason) in [
             (r#"{"key":"k"}"#, "one of"),
             (r#"{"key":"k","value":"a","counter":1}"#, "one of"),

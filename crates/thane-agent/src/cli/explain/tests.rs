@@ -66,7 +66,7 @@ fn failed() -> Explanation {
 }
 
 #[test]
-fn a_failed_member_is_told_as_a_timeline() {
+fn a_failed_member_is_shown_as_a_timeline() {
     let text = as_text(&failed(), &TimeZone::UTC, 80);
     let expected = "\
 db-1 (10.0.0.3:7946): failed since 03:12:08 (12s ago), according to web-1.
@@ -85,7 +85,7 @@ What to check:
 }
 
 #[test]
-fn a_suspect_is_told_how_long_it_has() {
+fn a_suspect_is_shown_with_its_remaining_time() {
     let mut why = failed();
     why.status = "alive".to_owned();
     why.state = "suspect".to_owned();

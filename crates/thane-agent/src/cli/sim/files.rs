@@ -91,7 +91,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn what_is_no_text_is_told_by_its_beginning() {
+    fn binary_files_are_recognized_by_their_first_bytes() {
         for (head, says) in
             [(&b"\x1f\x8b\x08"[..], "compressed"), (b"PK\x03\x04", "spreadsheet"), (&[0; 64], "binary")]
         {

@@ -100,9 +100,11 @@ fn file_name(pattern: &str) -> String {
 
 /// Deletes the records of all other patterns. A handler that is added again later starts from the keys at that time.
 pub(super) fn remove_others(directory: &Path, patterns: &BTreeSet<String>) {
-    let wanted: BTreeSet<PathBuf> = patterns.iter().map(|it| directory.join(file_name(it))).collect();
+    let wanted: BTreeSet<PathBuf> =
+        patterns.iter().map(|pattern| directory.join(file_name(pattern))).collect();
     for path in fs::read_dir(directory).into_iter().flatten().flatten().map(|it| it.path()) {
-        let is_obsolete = path.extension().is_some_and(|it| it == "json") && !wanted.contains(&path);
+        let is_obsolete =
+            path.extension().is_some_and(|extension| extension == "json") && !wanted.contains(&path);
         if is_obsolete && let Err(error) = fs::remove_file(&path) {
             warn!(target: "agent", "Cannot delete {}: {error}", path.display());
         }
@@ -255,7 +257,7 @@ mod tests {
         let file = include_bytes!("../../../tests/vectors/handled-keys-v1.json");
         let keys = parse(file, "kv:config/*").unwrap();
         assert_eq!(keys.get("config/pending"), Some(&Fingerprint::PENDING));
-        assert!(keys.get("config/color").is_some_and(|it| *it != Fingerprint::PENDING));
+        assert!(keys.get("config/color").is_some_and(|fingerprint| *fingerprint != Fingerprint::PENDING));
         assert!(parse(file, "kv:other").unwrap_err().contains("belongs to kv:config/*"));
         assert!(
             parse(br#"{"version":2,"pattern":"kv:a","keys":{}}"#, "kv:a").unwrap_err().contains("version 2")

@@ -61,13 +61,14 @@ pub(crate) struct Watched {
 
 impl Watched {
     pub(crate) fn new(data_dir: Option<&Path>) -> Self {
-        let directory = data_dir.map(|it| it.join(handled::DIRECTORY));
+        let directory = data_dir.map(|data_dir| data_dir.join(handled::DIRECTORY));
         Self { directory, tasks: JoinSet::new(), by_pattern: BTreeMap::new() }
     }
 
     /// Watches these patterns from now on, and no others. Existing watches continue.
     pub(crate) fn watch(&mut self, patterns: &BTreeSet<String>, node: &Node, hub: &Arc<Hub>) {
-        let removed: Vec<_> = self.by_pattern.keys().filter(|it| !patterns.contains(*it)).cloned().collect();
+        let removed: Vec<_> =
+            self.by_pattern.keys().filter(|pattern| !patterns.contains(*pattern)).cloned().collect();
         for (task, record) in removed.iter().filter_map(|pattern| self.by_pattern.remove(pattern)) {
             task.abort();
             if let Some(record) = record {
@@ -86,7 +87,7 @@ impl Watched {
     }
 
     fn start(&mut self, pattern: &str, node: &Node, hub: &Arc<Hub>) {
-        let record = self.directory.as_deref().map(|it| HandledKeys::new(it, pattern));
+        let record = self.directory.as_deref().map(|directory| HandledKeys::new(directory, pattern));
         let follower = Follower {
             pattern: pattern.into(),
             node: node.clone(),
@@ -253,7 +254,7 @@ impl Follower {
 
     fn deliver(&self, key: Arc<str>, entry: Option<&Entry>, place: OwnedSemaphorePermit) {
         let held = Arc::new((place, self.record.as_ref().map(|record| record.begin(&key))));
-        let (pattern, value) = (Arc::clone(&self.pattern), entry.map(|it| value(&it.value)));
+        let (pattern, value) = (Arc::clone(&self.pattern), entry.map(|entry| value(&entry.value)));
         self.hub
             .tell(&News::new(AgentEvent::Key(KeyChange { key, pattern, value, held })), Timing::Coalesced);
     }

@@ -101,7 +101,9 @@ fn families(scrape: &str) -> BTreeMap<String, Family> {
         match line.strip_prefix("# TYPE ") {
             Some(rest) => rest.split_once(' ').unwrap().1.clone_into(&mut family.kind),
             None => {
-                family.labels.extend(read_sample(line).1.into_iter().map(|it| it.0).filter(|it| it != "le"));
+                family
+                    .labels
+                    .extend(read_sample(line).1.into_iter().map(|it| it.0).filter(|label| label != "le"));
             }
         }
     }

@@ -23,8 +23,9 @@ impl Served {
     }
 
     fn wait_for_finding(&self, kind: &str) -> String {
-        let find =
-            |report: &Value| report["findings"].as_array()?.iter().find(|it| it["kind"] == kind).cloned();
+        let find = |report: &Value| {
+            report["findings"].as_array()?.iter().find(|finding| finding["kind"] == kind).cloned()
+        };
         let report = eventually(|| self.get("doctor"), |report| find(report).is_some());
         find(&report).unwrap()["what"].as_str().unwrap().to_owned()
     }

@@ -286,7 +286,7 @@ impl Cluster {
                 pruned = Instant::now();
             }
             let members = members_through(program, other)?;
-            let is_there = members.iter().any(|it| it.name == member.name());
+            let is_there = members.iter().any(|listed| listed.name == member.name());
             if is_there { Err(format!("{members:#?}")) } else { Ok(()) }
         });
     }

@@ -173,7 +173,7 @@ impl<'a> HealthOfService<'a> {
     fn new(service: &'a Service, checks: &ChecksByService<'a>, node: &'a str) -> (Health, Self) {
         let checks = checks.affecting(&service.id);
         let health = Health::worst(checks.iter().map(|it| &it.check));
-        let entry = |it: &&'a OwnCheck| CheckEntry::new(&it.check, node, it.service.as_deref(), 0, 0);
+        let entry = |own: &&'a OwnCheck| CheckEntry::new(&own.check, node, own.service.as_deref(), 0, 0);
         let checks = checks.iter().map(entry).collect();
         let service = ServiceEntry::own(service);
         (health, Self { aggregated_status: health.as_str(), service: Some(service), checks: Some(checks) })
@@ -194,7 +194,7 @@ fn health_response(
         None => StatusCode::NOT_FOUND,
     };
     if is_text {
-        let text = health.map_or(not_found, |it| it.as_str().to_owned());
+        let text = health.map_or(not_found, |health| health.as_str().to_owned());
         return Ok((status, [(header::CONTENT_TYPE, "text/plain")], text).into_response());
     }
     let mut response = blocking::json(json)?;

@@ -191,7 +191,7 @@ async fn requested(api: &Api, principal: &Principal, fields: &Fields) -> Result<
         text => {
             let ttl = parse_duration(text);
             let [shortest, longest] = TTLS;
-            ttl.filter(|it| it.is_zero() || (shortest..=longest).contains(it)).ok_or_else(|| {
+            ttl.filter(|ttl| ttl.is_zero() || (shortest..=longest).contains(ttl)).ok_or_else(|| {
                 ApiError::internal(format!("Invalid Session TTL '{text}', must be between [10s=24h0m0s]"))
             })?
         }
@@ -241,7 +241,9 @@ async fn renew(State(api): State<Api>, principal: Principal, Name(name): Name) -
     match kv.renew_session(id).await {
         Ok(()) => {
             let session = kv.read(|store| store.session(id).cloned());
-            blocking::json(&session.iter().map(|it| SessionDocument::of((id, it))).collect::<Vec<_>>())
+            blocking::json(
+                &session.iter().map(|session| SessionDocument::of((id, session))).collect::<Vec<_>>(),
+            )
         }
         Err(error) if matches!(error.refusal(), Some(Why::NoSession(_))) => Err(not_found()),
         Err(error) => Err(undecided(error)),

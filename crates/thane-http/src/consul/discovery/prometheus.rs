@@ -111,10 +111,10 @@ fn target(index: &Index, instance: &Instance, datacenter: &str) -> Target {
 fn health(instance: &Instance) -> &'static str {
     let mut checks = instance.node.checks.iter().chain(&instance.service.checks);
     let is_maintenance = |id: &str| id == "_node_maintenance" || id.starts_with("_service_maintenance:");
-    if checks.any(|it| is_maintenance(&it.id)) { "maintenance" } else { instance.health().as_str() }
+    if checks.any(|check| is_maintenance(&check.id)) { "maintenance" } else { instance.health().as_str() }
 }
 
 /// Converts a name to a valid label name.
 fn label(name: &str) -> String {
-    name.chars().map(|it| if it.is_ascii_alphanumeric() { it } else { '_' }).collect()
+    name.chars().map(|character| if character.is_ascii_alphanumeric() { character } else { '_' }).collect()
 }

@@ -48,7 +48,7 @@ async fn prometheus_gets_the_labels_that_it_makes_from_consul() {
     );
     let found = async |query: &str| -> Vec<Value> {
         let targets = agent.get(&format!("/v1/sd/prometheus?{query}")).await.json();
-        targets.as_array().unwrap().iter().map(|it| it["targets"][0].clone()).collect()
+        targets.as_array().unwrap().iter().map(|target| target["targets"][0].clone()).collect()
     };
     assert_eq!(found("").await, ["127.0.0.1:80", "[fd00::2]:80", "web.example:80", "10.0.0.4:0"]);
     assert_eq!(found("passing").await, ["127.0.0.1:80", "10.0.0.4:0"]);

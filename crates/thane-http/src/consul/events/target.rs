@@ -69,7 +69,7 @@ impl Target {
         if name != ENVELOPE_EVENT {
             return Some((Self::default(), name.to_owned(), payload.clone()));
         }
-        let end = payload.iter().position(|it| *it == b'\n')?;
+        let end = payload.iter().position(|byte| *byte == b'\n')?;
         let Envelope { name, target } = serde_json::from_slice(&payload[..end]).ok()?;
         Some((target, name.into_owned(), payload.slice(end + 1..)))
     }
@@ -85,7 +85,7 @@ impl Target {
             return true;
         }
         let index = catalog.read();
-        let own = index.node(member).into_iter().flat_map(|it| index.on_node(it));
+        let own = index.node(member).into_iter().flat_map(|node| index.on_node(node));
         let mut own =
             own.map(|instance| &instance.service).filter(|own| service.is_match(own.name.as_bytes()));
         own.any(|own| self.tag.is_empty() || own.tags.iter().any(|text| tag.is_match(text.as_bytes())))

@@ -20,7 +20,7 @@ async fn listed(agent: &Agent, count: usize) -> serde_json::Value {
 }
 
 #[tokio::test]
-async fn events_of_others_are_in_the_list_and_own_ones_reach_others() {
+async fn remote_events_are_listed_and_local_events_reach_other_members() {
     let agent = Agent::start().await;
     let mut events = agent.api.node().events();
     agent.api.node().user_event("deploy", "v41", Coalesce::Yes).await.unwrap();
@@ -96,7 +96,7 @@ async fn only_members_that_are_meant_see_an_event() {
             "a member without this API must not treat the event as meant for it"
         );
         let told = event_for("a", node.services().catalog(), event);
-        let told = told.map(|it| (it.name.to_string(), it.payload));
+        let told = told.map(|event| (event.name.to_string(), event.payload));
         assert_eq!(told, is_meant.then(|| ("deploy".to_owned(), "v1".into())), "{target}");
     }
     assert_eq!(listed(&agent, 2).await.as_array().unwrap().len(), 2);

@@ -69,7 +69,7 @@ fn tokens(text: &str) -> Result<Vec<(usize, Token<'_>)>, ApiError> {
         let rest = text[at..].trim_start();
         at = text.len() - rest.len();
         let Some(first) = rest.chars().next() else { return Ok(tokens) };
-        let (token, length) = if let Some(sign) = SIGNS.into_iter().find(|it| rest.starts_with(it)) {
+        let (token, length) = if let Some(sign) = SIGNS.into_iter().find(|sign| rest.starts_with(sign)) {
             (Token::Sign(sign), sign.len())
         } else if matches!(first, '"' | '`') {
             let Some(end) = end_of_quoted(rest) else {
@@ -77,7 +77,7 @@ fn tokens(text: &str) -> Result<Vec<(usize, Token<'_>)>, ApiError> {
             };
             (Token::Quoted(unquote(&rest[..end]).ok_or_else(|| wrong(text, at, ESCAPES))?), end)
         } else {
-            let is_end = |it: char| it.is_whitespace() || "()[]\"`=!".contains(it);
+            let is_end = |character: char| character.is_whitespace() || "()[]\"`=!".contains(character);
             match rest.find(is_end).unwrap_or(rest.len()) {
                 0 => return Err(wrong(text, at, "compare with == or !=, and put other symbols in quotes")),
                 length => (Token::Word(&rest[..length]), length),
@@ -246,7 +246,7 @@ impl Parser<'_> {
             }
             match kind {
                 Kind::Object(fields) => {
-                    let Some((name, next)) = fields.iter().find(|(it, _)| it == name) else {
+                    let Some((name, next)) = fields.iter().find(|(known, _)| known == name) else {
                         let known: Vec<&str> = fields.iter().map(|(it, _)| *it).collect();
                         let what = format!("unknown field {name:?}; valid fields are {}", known.join(", "));
                         return Err(self.wrong_at(field.at, &what));
@@ -296,11 +296,11 @@ impl Parser<'_> {
     }
 
     fn takes(&mut self, word: &str) -> bool {
-        self.tokens.pop_if(|(_, it)| matches!(it, Token::Word(it) if *it == word)).is_some()
+        self.tokens.pop_if(|(_, token)| matches!(token, Token::Word(text) if *text == word)).is_some()
     }
 
     fn takes_sign(&mut self, sign: &str) -> bool {
-        self.tokens.pop_if(|(_, it)| matches!(it, Token::Sign(it) if *it == sign)).is_some()
+        self.tokens.pop_if(|(_, token)| matches!(token, Token::Sign(text) if *text == sign)).is_some()
     }
 
     fn expect_sign(&mut self, sign: &str) -> Result<(), ApiError> {

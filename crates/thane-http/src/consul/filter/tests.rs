@@ -63,7 +63,7 @@ fn conditions_are_read_as_consul_reads_them() {
 }
 
 #[test]
-fn a_wrong_filter_says_where_and_what() {
+fn an_invalid_filter_reports_the_position_and_the_problem() {
     let long = format!("ID == {}", "x".repeat(8 * 1024));
     let deep = "(".repeat(100) + "ID == x";
     let patterns = ["ID matches x"; 17].join(" or ");
@@ -103,7 +103,7 @@ fn a_wrong_filter_says_where_and_what() {
 }
 
 #[test]
-fn lists_and_objects_keep_what_fits() {
+fn lists_and_objects_keep_only_matching_elements() {
     let params = Params::parse("filter=Status+%21%3D+%22passing%22");
     let filter = Filter::read(&params, &CHECK).unwrap();
     let mut list = json!([{"Status": "passing"}, {"Status": "critical"}]);
@@ -167,7 +167,7 @@ fn plain() -> impl Strategy<Value = Plain> {
     leaf.prop_recursive(5, 32, 2, |inner| {
         let two = || (inner.clone().prop_map(Box::new), inner.clone().prop_map(Box::new));
         prop_oneof![
-            inner.clone().prop_map(|it| Plain::Not(Box::new(it))),
+            inner.clone().prop_map(|condition| Plain::Not(Box::new(condition))),
             two().prop_map(|(a, b)| Plain::And(a, b)),
             two().prop_map(|(a, b)| Plain::Or(a, b)),
         ]
@@ -184,7 +184,7 @@ proptest! {
             proptest::collection::vec("[ab]", 0..3),
         ),
     ) {
-        let meta = given.0.as_ref().map_or(json!({}), |it| json!({"a b": it}));
+        let meta = given.0.as_ref().map_or(json!({}), |value| json!({"a b": value}));
         let element = json!({"ServiceMeta": meta, "ServicePort": given.1, "ServiceTags": given.2});
         let filter = Filter::parse(&plain.text(), &CATALOG_SERVICE).unwrap();
         prop_assert_eq!(filter.fits(&element), plain.fits(&given), "{}", plain.text());

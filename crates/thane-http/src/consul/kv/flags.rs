@@ -65,9 +65,9 @@ impl Flags {
 
 impl FromIterator<Entry> for Flags {
     fn from_iter<I: IntoIterator<Item = Entry>>(companions: I) -> Self {
-        let read = |it: Entry| {
-            let (flags, of) = str::from_utf8(it.value.bytes()?).ok()?.split_once(' ')?;
-            Some((owner(&it.key).into(), (flags.parse().ok()?, u64::from_str_radix(of, 16).ok()?)))
+        let read = |entry: Entry| {
+            let (flags, of) = str::from_utf8(entry.value.bytes()?).ok()?.split_once(' ')?;
+            Some((owner(&entry.key).into(), (flags.parse().ok()?, u64::from_str_radix(of, 16).ok()?)))
         };
         Self(companions.into_iter().filter_map(read).collect())
     }

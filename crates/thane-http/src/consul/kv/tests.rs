@@ -20,7 +20,7 @@ async fn flags_belong_to_the_value_with_which_they_came() {
             .as_array()
             .unwrap()
             .iter()
-            .map(|it| it["Flags"].clone())
+            .map(|pair| pair["Flags"].clone())
             .collect::<Vec<_>>()
     };
     set(&agent, "/v1/kv/d/a?flags=18446744073709551615", "one").await;
@@ -131,7 +131,7 @@ async fn more_clients_can_wait_than_the_store_has_watches() {
 }
 
 #[tokio::test]
-async fn what_is_too_large_is_refused() {
+async fn oversized_requests_are_rejected() {
     let agent = Agent::start().await;
     let largest = agent.ask("PUT", "/v1/kv/a", vec![b'x'; VALUE_BYTES_MAX]).await;
     let larger = agent.ask("PUT", "/v1/kv/b", vec![b'x'; VALUE_BYTES_MAX + 1]).await;

@@ -103,7 +103,7 @@ impl Drop for Place {
     fn drop(&mut self) {
         let mut places = self.waiting.lock();
         // This subscription's own receiver is still counted.
-        if places.prefixes.get(&self.prefix).is_some_and(|it| it.receiver_count() <= 1) {
+        if places.prefixes.get(&self.prefix).is_some_and(|sender| sender.receiver_count() <= 1) {
             places.prefixes.remove(&self.prefix);
         }
     }

@@ -134,7 +134,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn messages_are_those_of_protocol_buffers() {
+    fn messages_are_valid_protocol_buffers() {
         assert_eq!(&message("")[..], [0, 0, 0, 0, 0]);
         assert_eq!(&message("web")[..], b"\0\0\0\0\x05\x0a\x03web");
         assert_eq!(&message(&"x".repeat(200))[..9], b"\0\0\0\0\xcb\x0a\xc8\x01x");

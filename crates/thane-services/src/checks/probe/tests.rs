@@ -71,7 +71,7 @@ async fn read_request(stream: &mut TcpStream) -> String {
         let text = String::from_utf8_lossy(request).to_lowercase();
         let head = text.find("\r\n\r\n")? + 4;
         let length =
-            text.split_once("content-length: ").and_then(|(_, it)| it.split("\r\n").next()?.parse().ok());
+            text.split_once("content-length: ").and_then(|(_, rest)| rest.split("\r\n").next()?.parse().ok());
         Some(head + length.unwrap_or(0))
     };
     while end(&request).is_none_or(|end| request.len() < end) {
@@ -116,7 +116,7 @@ async fn the_status_of_http_is_the_state() {
 }
 
 #[tokio::test]
-async fn a_request_is_as_its_check_says() {
+async fn a_request_follows_its_check_definition() {
     let (address, requests) = serve(&["HTTP/1.1 200 OK\r\nContent-Length: 0\r\n\r\n"]).await;
     let port = address.rsplit_once(':').unwrap().1;
     let probe = Probe::Http {
@@ -158,7 +158,7 @@ async fn redirects_are_followed() {
     let (health, output) = run(get(format!("http://{address}/a/b"))).await;
     assert_eq!(health, Health::Passing, "{output}");
     let paths: Vec<_> =
-        requests.await.unwrap().iter().map(|it| it.split(' ').nth(1).unwrap().to_owned()).collect();
+        requests.await.unwrap().iter().map(|request| request.split(' ').nth(1).unwrap().to_owned()).collect();
     assert_eq!(paths, ["/a/b", "/a/deeper?x", "/top"]);
 
     let nowhere = "HTTP/1.1 301 Moved Permanently\r\nContent-Length: 0\r\n\r\n";
@@ -265,7 +265,7 @@ async fn the_exit_code_of_a_script_is_the_state() {
 }
 
 #[tokio::test]
-async fn a_script_out_of_time_is_killed_with_all_that_it_started() {
+async fn a_script_that_times_out_is_killed_with_its_descendants() {
     let (listener, address) = listen().await;
     let port = address.rsplit_once(':').unwrap().1;
     // The connection closes when the last process has exited.
@@ -323,7 +323,7 @@ async fn serve_grpc() -> String {
 }
 
 #[tokio::test]
-async fn the_health_service_of_grpc_is_asked() {
+async fn the_grpc_health_service_is_queried() {
     let address = serve_grpc().await;
     for (service, health, end) in [
         ("", Health::Passing, "success"),
@@ -366,7 +366,7 @@ async fn serve_tls(protocol: &str, answer: &'static [u8]) -> String {
 }
 
 #[tokio::test]
-async fn a_certificate_that_nobody_trusts_is_accepted_only_if_the_check_says_so() {
+async fn an_untrusted_certificate_is_accepted_only_with_skip_verify() {
     let address = serve_tls("http/1.1", b"HTTP/1.1 200 OK\r\nContent-Length: 6\r\n\r\nsecret").await;
     for skip in [true, false] {
         let (method, header, body) = Default::default();

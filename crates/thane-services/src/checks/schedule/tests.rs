@@ -43,7 +43,7 @@ async fn begun(schedule: &mut Schedule, until: Time) -> Vec<(u64, String)> {
 }
 
 #[tokio::test]
-async fn checks_are_spread_over_the_interval_and_stay_so() {
+async fn checks_stay_spread_over_the_interval() {
     let mut schedule = Schedule::default();
     for id in 0..200 {
         schedule.set(&tcp(&id.to_string()), Health::Critical, at(0));
@@ -139,7 +139,7 @@ async fn a_probe_that_could_not_run_is_retried_before_its_interval() {
 }
 
 #[test]
-fn a_probe_that_got_no_slot_fails_at_once() {
+fn a_probe_that_got_no_slot_fails_immediately() {
     let mut schedule = Schedule::default();
     schedule.set(&tcp("a"), Health::Passing, at(0));
     let output = "The agent could not run this check: too many other checks are running".to_owned();

@@ -149,7 +149,7 @@ fn a_service_is_deregistered_after_at_least_a_minute() {
 }
 
 #[test]
-fn programs_get_a_whole_ttl_after_the_process_was_stopped() {
+fn clients_get_a_full_ttl_after_the_process_was_paused() {
     let mut rules = check(Probe::Ttl(Duration::from_secs(10)));
     rules.deregister_after = Some(Duration::from_secs(60));
     let mut state = CheckState::new(&rules, Passing, true, at(0));
@@ -178,7 +178,7 @@ proptest! {
         let mut expected = results[0];
         for (index, result) in results.iter().enumerate() {
             state.probed(&rules.clone().into(), *result, at(index as u64));
-            let same_side = |it: &&Health| (**it == Critical) == (*result == Critical);
+            let same_side = |health: &&Health| (**health == Critical) == (*result == Critical);
             let in_a_row = results[..=index].iter().rev().take_while(same_side).count() as u32;
             let wanted = if *result == Critical { critical } else { passing };
             if (expected == Critical) == (*result == Critical) || in_a_row >= wanted {

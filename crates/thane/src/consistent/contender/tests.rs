@@ -197,7 +197,7 @@ fn a_waiter_learns_that_its_session_has_ended_and_its_entry_is_cleaned_up() {
 }
 
 #[test]
-fn a_waiter_without_room_for_an_entry_still_gets_the_lock() {
+fn a_waiter_without_space_for_an_entry_still_gets_the_lock() {
     let mut world = World::new();
     world.arrive(1);
     let filler = Bytes::from(vec![0; VALUE_BYTES_MAX]);

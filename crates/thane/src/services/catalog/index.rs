@@ -412,7 +412,7 @@ impl Index {
     /// A new output alone does not count as a change, because outputs may contain timestamps.
     fn set_output(&mut self, key: NodeKey, service: &str, check: &str, output: String) {
         let set = |checks: &mut [Check]| {
-            if let Some(check) = checks.iter_mut().find(|it| it.id == check) {
+            if let Some(check) = checks.iter_mut().find(|existing| existing.id == check) {
                 check.output.clone_from(&output);
             }
         };
@@ -444,7 +444,9 @@ impl Index {
         let name: Arc<str> = service.name.to_lowercase().into();
         if is_other || is_healthy_otherwise {
             changed = self.now;
-            if let Some(before) = before.map(|it| it.service.name.to_lowercase()).filter(|it| **it != *name) {
+            if let Some(before) =
+                before.map(|it| it.service.name.to_lowercase()).filter(|former| **former != *name)
+            {
                 self.unlist(&before, &instance_key);
                 touched.subjects.insert(Subject::service(&before));
             }
@@ -525,7 +527,7 @@ impl Index {
         self.failed.remove(owner);
         self.external.forget_copies(owner);
         touched.needs_upkeep = true;
-        let keys: Vec<_> = self.nodes.keys().filter(|(_, it)| it == owner).cloned().collect();
+        let keys: Vec<_> = self.nodes.keys().filter(|(_, announcer)| announcer == owner).cloned().collect();
         for key in &keys {
             self.remove_node(key, touched);
         }
@@ -566,8 +568,8 @@ impl Instance {
 
 /// Returns the events between two versions of an instance. A change of name counts as a replacement.
 fn events_between(before: Option<&Instance>, after: Instance, is_other: bool) -> Vec<InstanceEvent> {
-    let health = |it: &Instance| Health::worst(&it.service.checks);
-    let replaced = before.filter(|it| it.service.name != after.service.name).cloned();
+    let health = |instance: &Instance| Health::worst(&instance.service.checks);
+    let replaced = before.filter(|instance| instance.service.name != after.service.name).cloned();
     let is_healthy_otherwise = before.is_some_and(|before| health(before) != health(&after));
     let mut events: Vec<_> = replaced.map(InstanceEvent::Deregistered).into_iter().collect();
     if is_other {
@@ -644,7 +646,7 @@ mod tests {
     }
 
     #[test]
-    fn events_tell_what_happens_to_instances() {
+    fn events_report_changes_to_instances() {
         let index = &mut Index::new(0);
         let mut told = |change: Change| -> Vec<String> {
             let word = |event: &InstanceEvent| match event {

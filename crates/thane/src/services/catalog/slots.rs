@@ -88,7 +88,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_slow_reader_keeps_its_snapshot_and_blocks_nobody() {
+    fn a_slow_reader_keeps_its_snapshot_without_blocking_others() {
         let slots = Slots::new(vec![1]);
         for next in 2..6 {
             let slow = slots.read();

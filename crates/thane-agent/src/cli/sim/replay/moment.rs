@@ -76,7 +76,9 @@ pub(super) fn read(
         next_such(time, clocks, length)?
     } else if let Some(printed) = with_zone(text, clocks) {
         printed?
-    } else if let Some(seconds) = text.parse().ok().and_then(|it| Duration::try_from_secs_f64(it).ok()) {
+    } else if let Some(seconds) =
+        text.parse().ok().and_then(|seconds| Duration::try_from_secs_f64(seconds).ok())
+    {
         return Ok(Some(Time::from_start(seconds)));
     } else {
         return Err("it is neither a time nor a duration".to_owned());
@@ -170,7 +172,7 @@ mod tests {
     }
 
     #[test]
-    fn what_is_printed_is_read_again() {
+    fn printed_times_can_be_parsed() {
         let zone = TimeZone::get("Europe/Berlin").unwrap_or(TimeZone::UTC);
         // 2026-10-25 02:30:00 in daylight saving time. An hour later it is 02:30 again.
         let clocks = Clocks::of(1_792_888_200_000_000_000, zone);
