@@ -39,6 +39,8 @@ fn streams_get_each_event_once_until_they_are_stopped() {
 #[test]
 fn streams_report_member_events_and_suspicions_are_opt_in() {
     let alpha = Agent::start(&["-node=alpha"]);
+    // A stream that is opened earlier could receive the agent's own join.
+    alpha.wait_for("agent: Received event: member-join");
     let mut client = alpha.client();
     for (seq, filter) in [(2, "*"), (3, "member-suspect")] {
         let stream = Request::Stream { filter: filter.to_owned(), immediate: true };
