@@ -24,8 +24,11 @@ impl Capabilities {
     pub const DIGESTS: Self = Self(1 << 1);
     /// Authenticates itself when it [calls](crate::calls) another member.
     pub const SIGNED_CALLS: Self = Self(1 << 2);
+    /// Checks that other members can reach its advertised address before it suspects any of them. A member behind NAT
+    /// would otherwise declare healthy members failed.
+    pub const REACH_CHECK: Self = Self(1 << 3);
     /// The capabilities of the core itself.
-    pub const CORE: Self = Self(Self::SHORT_PINGS.0 | Self::DIGESTS.0);
+    pub const CORE: Self = Self(Self::SHORT_PINGS.0 | Self::DIGESTS.0 | Self::REACH_CHECK.0);
 
     /// Returns the capability of running a layer. The layer's number is its bit; layers use bits 16 and up.
     pub const fn layer(number: u8) -> Self {

@@ -29,7 +29,10 @@ pub struct Detector {
     pub buddy: bool,
     /// Treats waking up much later than scheduled as a pause. After a pause, the node abandons the current probe,
     /// extends suspicions by the lost time, and exchanges state before accusing any member. Likewise, while it cannot
-    /// send packets, it does not accuse or fail members over missed responses. Thane only.
+    /// send packets, it does not accuse or fail members over missed responses.
+    ///
+    /// With [`Capabilities::REACH_CHECK`](crate::Capabilities::REACH_CHECK), the node also withholds suspicions until another
+    /// member has reached it at its advertised address. Thane only.
     pub pause_doubt: bool,
     /// Makes a relay send its nack after 80% of the probe timeout, as in the Lifeguard paper (section 4.1). When off,
     /// the relay waits for the full timeout as memberlist does, which is too late with typical settings.
@@ -62,9 +65,6 @@ pub struct Detector {
     /// Sends death notices and their refutations in an immediate extra gossip round instead of waiting for the next
     /// round. Thane only.
     pub spread_at_once: bool,
-    /// Keeps a node from suspecting other members until one of them has reached it at its advertised address, unless a connection is
-    /// refused. A node behind NAT would otherwise declare healthy members failed. Thane only.
-    pub reached_first: bool,
 }
 
 impl Detector {
@@ -81,7 +81,6 @@ impl Detector {
             silent_witnesses: false,
             unsteady: false,
             spread_at_once: false,
-            reached_first: false,
         }
     }
 
@@ -113,7 +112,6 @@ impl Detector {
             refusals: true,
             look_for_yourself: true,
             spread_at_once: true,
-            reached_first: true,
             ..Self::lifeguard()
         }
     }

@@ -123,5 +123,4 @@ settings! {
     silent_witnesses,
     unsteady,
     spread_at_once,
-    reached_first,
 }

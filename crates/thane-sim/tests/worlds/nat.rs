@@ -19,9 +19,19 @@ impl Observer for Accusations {
 
 type Cluster = World<Accusations>;
 
-fn add(world: &mut Cluster, name: &str, detector: Detector) -> HostId {
+/// Whether a member checks that it is reachable before it suspects others.
+#[derive(Clone, Copy, PartialEq)]
+enum ReachCheck {
+    On,
+    Off,
+}
+
+fn add(world: &mut Cluster, name: &str, detector: Detector, check: ReachCheck) -> HostId {
     let mut config = Config::lan(name, world.next_addr());
     config.detector = detector;
+    if check == ReachCheck::Off {
+        config.abilities = Capabilities::SHORT_PINGS | Capabilities::DIGESTS;
+    }
     if detector == Detector::lifeguard() {
         config.abilities = Capabilities::NONE;
     }
@@ -39,11 +49,11 @@ fn is_unreached(world: &Cluster, host: HostId) -> bool {
 }
 
 /// Joins a laptop behind NAT to three hubs, and interrupts its inbound traffic for a while. Returns whether any hub was accused.
-fn hubs_are_accused(seed: u64, of_hubs: Detector, of_laptop: Detector) -> bool {
+fn hubs_are_accused(seed: u64, of_hubs: Detector, of_laptop: Detector, check: ReachCheck) -> bool {
     let mut world = World::observed(seed, Quality::good(), Accusations::default());
-    let hubs = ["hub1", "hub2", "hub3"].map(|name| add(&mut world, name, of_hubs));
+    let hubs = ["hub1", "hub2", "hub3"].map(|name| add(&mut world, name, of_hubs, ReachCheck::On));
     world.start_as_cluster(&hubs);
-    let laptop = add(&mut world, "laptop", of_laptop);
+    let laptop = add(&mut world, "laptop", of_laptop, check);
     world.start_behind_nat(laptop, ([192, 168, 1, 2], 7946).into());
     join(&mut world, laptop, hubs[0]);
     world.run_for(Duration::from_secs(40));
@@ -53,7 +63,7 @@ fn hubs_are_accused(seed: u64, of_hubs: Detector, of_laptop: Detector) -> bool {
     world.run_for(Duration::from_secs(30));
     world.network_mut().heal();
     world.run_for(Duration::from_secs(60));
-    assert!(!of_laptop.reached_first || is_unreached(&world, laptop), "seed {seed}");
+    assert!(check == ReachCheck::Off || is_unreached(&world, laptop), "seed {seed}");
     assert!(hubs.iter().all(|hub| !is_unreached(&world, *hub)), "seed {seed}");
     world.observer().0.iter().any(|name| name != "laptop")
 }
@@ -63,19 +73,22 @@ fn a_member_behind_nat_accuses_no_one() {
     for seed in 0..3 {
         for hubs in [Detector::thane(), Detector::lifeguard()] {
             for laptop in [Detector::thane(), Detector::eager(), Detector::steady()] {
-                assert!(!hubs_are_accused(seed, hubs, laptop), "seed {seed}, {hubs:?}, {laptop:?}");
+                assert!(
+                    !hubs_are_accused(seed, hubs, laptop, ReachCheck::On),
+                    "seed {seed}, {hubs:?}, {laptop:?}"
+                );
             }
-            assert!(
-                hubs_are_accused(seed, hubs, Detector { reached_first: false, ..Detector::thane() }),
-                "seed {seed}"
-            );
+            assert!(hubs_are_accused(seed, hubs, Detector::thane(), ReachCheck::Off), "seed {seed}");
         }
     }
 }
 
-fn pair(seed: u64, of_seed: Detector, of_newcomer: Detector) -> (Cluster, [HostId; 2]) {
+fn pair(seed: u64, of_seed: Detector, check: ReachCheck) -> (Cluster, [HostId; 2]) {
     let mut world = World::observed(seed, Quality::good(), Accusations::default());
-    let hosts = [add(&mut world, "seed", of_seed), add(&mut world, "newcomer", of_newcomer)];
+    let hosts = [
+        add(&mut world, "seed", of_seed, ReachCheck::On),
+        add(&mut world, "newcomer", Detector::thane(), check),
+    ];
     for host in hosts {
         world.start(host);
     }
@@ -97,8 +110,8 @@ fn detection_time(world: &mut Cluster, [seed, newcomer]: [HostId; 2], crash: Cra
 fn an_ordinary_member_is_reached_promptly_and_detects_failures_as_fast_as_without_the_rule() {
     for seed in 0..20 {
         for of_seed in [Detector::thane(), Detector::lifeguard()] {
-            let [with, without] = [true, false].map(|reached_first| {
-                let (mut world, hosts) = pair(seed, of_seed, Detector { reached_first, ..Detector::thane() });
+            let [with, without] = [ReachCheck::On, ReachCheck::Off].map(|check| {
+                let (mut world, hosts) = pair(seed, of_seed, check);
                 world.run_for(Duration::from_millis(300));
                 assert!(hosts.iter().all(|host| !is_unreached(&world, *host)), "seed {seed}");
                 detection_time(&mut world, hosts, Crash::Machine)
@@ -111,7 +124,7 @@ fn an_ordinary_member_is_reached_promptly_and_detects_failures_as_fast_as_withou
 #[test]
 fn a_seed_that_dies_before_it_sends_a_packet_is_still_detected() {
     for (crash, limit) in [(Crash::Process, 5), (Crash::Machine, 90)] {
-        let (mut world, hosts) = pair(1, Detector::thane(), Detector::thane());
+        let (mut world, hosts) = pair(1, Detector::thane(), ReachCheck::On);
         world.cut_one_way(hosts[0], hosts[1]);
         world.run_for(Duration::from_millis(50));
         world.network_mut().heal();

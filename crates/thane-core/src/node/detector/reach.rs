@@ -11,6 +11,7 @@ use thane_wire::gossip::Message;
 use crate::api::event::{Cause, TcpProbe};
 use crate::api::notice::{Level, Subsystem};
 use crate::context::Context;
+use crate::membership::capabilities::Capabilities;
 use crate::node::detector::FailureDetector;
 
 /// Number of consecutive probes without any response after which a node accuses members even if it was never reached. Its peers may all
@@ -53,7 +54,9 @@ impl Reach {
 impl FailureDetector {
     /// Whether this node still waits to be reached. Its pings then ask for the ack at the advertised address.
     pub(in crate::node) fn awaits_reach(&self, cx: &Context) -> bool {
-        cx.config.detector.reached_first && !self.reach.is_reached
+        cx.config.detector.pause_doubt
+            && cx.config.abilities.has(Capabilities::REACH_CHECK)
+            && !self.reach.is_reached
     }
 
     /// Whether to ignore a suspicion of another member. A refused connection counts, because it arrives over this node's own connection.
