@@ -97,20 +97,20 @@ pub trait Layer: Any + fmt::Debug + Send + Sync {
     /// gossiped message must name its own author. Duplicates are passed in too, since their number shows how far a
     /// message has spread.
     fn on_message(&mut self, cx: &mut LayerContext<'_>, from: SocketAddr, message: &[u8]) -> Heard {
-        #[allow(deprecated)]
+        #[allow(deprecated, reason = "applications may still implement the old name")]
         self.hear(cx, from, message)
     }
 
     /// Whether the node should call [`Layer::piggyback`]. While this is true, the node gossips in every interval.
     fn wants_piggyback(&self) -> bool {
-        #[allow(deprecated)]
+        #[allow(deprecated, reason = "applications may still implement the old name")]
         self.has_something_to_say()
     }
 
     /// Lets the layer add a message to an outgoing packet that has `room` bytes left. The recipient runs the same
     /// layer.
     fn piggyback(&mut self, cx: &mut LayerContext<'_>, to: &Member, room: usize) -> Option<Vec<u8>> {
-        #[allow(deprecated)]
+        #[allow(deprecated, reason = "applications may still implement the old name")]
         self.say(cx, to, room)
     }
 
@@ -134,7 +134,7 @@ pub trait Layer: Any + fmt::Debug + Send + Sync {
     /// Handles the result of [`LayerContext::keep`]. If the record was persisted, messages that depend on it can now be
     /// sent.
     fn on_persisted(&mut self, cx: &mut LayerContext<'_>, record: u64, result: Result<(), String>) {
-        #[allow(deprecated)]
+        #[allow(deprecated, reason = "applications may still implement the old name")]
         self.kept(cx, record, result);
     }
 
@@ -143,7 +143,7 @@ pub trait Layer: Any + fmt::Debug + Send + Sync {
 
     /// Handles an event on a stream to or from another member. See [`LayerContext::open`].
     fn on_stream(&mut self, cx: &mut LayerContext<'_>, stream: StreamId, what: Talk<'_>) {
-        #[allow(deprecated)]
+        #[allow(deprecated, reason = "applications may still implement the old name")]
         self.talk(cx, stream, what);
     }
 

@@ -9,6 +9,8 @@ mod files;
 mod keys;
 mod layer;
 mod meant;
+#[cfg(test)]
+mod reference;
 
 pub(super) use files::{file_errors, understand};
 use keys::{ENCRYPTION, Form, KEYS, Kind};

@@ -129,6 +129,7 @@ pub struct Coalescer<E = Event> {
 }
 
 impl<E> Coalescer<E> {
+    /// Creates an empty coalescer.
     pub fn new(config: CoalesceConfig) -> Self {
         Self {
             members: Window::new(config.members).map(|window| (window, MemberStage::default())),

@@ -80,7 +80,7 @@ impl Found {
 const TOP: &[Field<Found>] = &[
     field("service", "Service", |found, tree, from| from.one(tree, |from, tree| found.service(from, tree))),
     field("services", "Services", |found, tree, from| {
-        from.several(tree, |from, tree| found.service(from, tree))
+        from.several(tree, |from, tree| found.service(from, tree));
     }),
     field("check", "Check", |found, tree, from| from.one(tree, |from, tree| found.check(from, tree))),
     field("checks", "Checks", |found, tree, from| from.several(tree, |from, tree| found.check(from, tree))),

@@ -57,7 +57,7 @@ const FIELDS: &[Field<Draft>] = &[
         draft.service.set_locality(Locality { region: &locality.0, zone: &locality.1 });
     }),
     field("weights", "Weights", |draft, tree, from| {
-        from.fields(&[WEIGHTS], tree, &mut draft.service.weights)
+        from.fields(&[WEIGHTS], tree, &mut draft.service.weights);
     }),
     underscored(field("enable_tag_override", "EnableTagOverride", |draft, tree, from| {
         from.bool(tree, &mut draft.service.enable_tag_override);

@@ -178,7 +178,9 @@ fn write_msgpack(writer: &mut Writer<'_>, value: &Value) {
         }
         Value::Array(elements) => {
             writer.array(elements.len());
-            elements.iter().for_each(|element| write_msgpack(writer, element));
+            for element in elements {
+                write_msgpack(writer, element);
+            }
         }
         text => _ = writer.str(text.as_str().unwrap()),
     }
