@@ -111,7 +111,12 @@ pub(super) fn write_access(text: &mut Text, authorizer: &Authorizer) {
     let refusals = authorizer.refusals();
     let counts = [("unauthenticated", refusals.unauthenticated), ("denied", refusals.denied)];
     let help = "Requests that were refused, by reason: the token was missing or invalid, or its rules denied the request.";
-    text.labelled("thane_access_refusals_total", help, "reason", &counts);
+    text.family(
+        "thane_access_refusals_total",
+        "counter",
+        help,
+        counts.map(|(reason, count)| ([("reason", reason)], count)),
+    );
     let help = "Lines that are missing from the audit log, because its disk was too slow or failed.";
     text.counter("thane_audit_lines_dropped_total", help, AUDIT_LINES.total());
 }

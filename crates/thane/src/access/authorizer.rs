@@ -237,3 +237,19 @@ fn ensure_loaded(access: &Access) -> Result<(), Error> {
     }
     Ok(())
 }
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn only_the_exact_root_token_matches() {
+        let settings = AuthorizerSettings::with_root_token(Some("sesame"));
+        assert!(settings.is_root_token("sesame"));
+        for wrong in ["", "sesam", "sesame ", "tesame", "sesamf"] {
+            assert!(!settings.is_root_token(wrong), "{wrong:?}");
+        }
+        assert!(!AuthorizerSettings::with_root_token(Some("")).is_root_token(""));
+        assert!(!format!("{settings:?}").contains("sesame"));
+    }
+}
