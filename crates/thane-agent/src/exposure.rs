@@ -63,7 +63,7 @@ impl Surface {
             (
                 Exposure::RPC_PLAINTEXT,
                 format!(
-                    "the RPC listens on {addr}, beyond loopback, and has no TLS, so its credentials and data cross the network in plain text"
+                    "the RPC listens on the non-loopback address {addr} without TLS, so its credentials and data cross the network in plain text"
                 ),
                 "Listen on loopback or on a Unix socket, and give remote clients HTTPS or a tunnel.",
             )

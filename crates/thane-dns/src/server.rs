@@ -175,7 +175,7 @@ async fn serve_packets(socket: Arc<PacketSocket>, responder: Arc<Responder>) {
         let (length, route) = match received {
             Ok(received) => received,
             Err(error) => {
-                tracing::debug!(target: "agent.dns", "cannot read a question: {error}");
+                tracing::debug!(target: "agent.dns", "cannot read a query: {error}");
                 sleep(FAILURE_PAUSE).await;
                 continue;
             }

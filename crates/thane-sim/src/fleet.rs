@@ -249,7 +249,7 @@ impl Fleet {
                 let (name, live) = (&node.config().name, node.stats().live);
                 let is_right = live == nodes.len() && nodes.iter().all(is_listed);
                 (!is_right)
-                    .then(|| format!("{name} lists {live} live members, and its cell has {}", nodes.len()))
+                    .then(|| format!("{name} lists {live} live members, but its cell has {}", nodes.len()))
             })
         })
     }
@@ -267,7 +267,7 @@ impl Fleet {
                 hosts.any(|host| runs(&host) && self.world.observer.cell_of(host) == cell)
             };
             let lost = cells.iter().find(|cell| !is_known(**cell))?;
-            Some(format!("{} has no live contact of {}", node.config().name, cell_name(*lost)))
+            Some(format!("{} has no live contact in {}", node.config().name, cell_name(*lost)))
         })
     }
 

@@ -321,8 +321,8 @@ async fn start_node(settings: &Settings, place: &Place, tags: Tags) -> Result<(N
         let key = Key::new(bytes).map_err(|reason| {
             let found = bytes.len();
             format!(
-                "Error creating Serf: Failed to create memberlist: {reason}; -encrypt has {found}: generate a key with \
-                 'thane keygen'"
+                "Error creating Serf: Failed to create memberlist: {reason}; the -encrypt key is {found} bytes long: \
+                 generate a key with 'thane keygen'"
             )
         })?;
         builder = builder.key(key);

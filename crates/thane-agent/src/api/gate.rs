@@ -233,7 +233,7 @@ impl Backend {
         let has_cell = node.cells().own().is_some();
         let reason = match view {
             View::Topics if !self.layers().await?.has_topics => {
-                "this agent takes no part in topics: it runs with disable_topics"
+                "topics are disabled on this agent: it runs with disable_topics"
             }
             View::ConsistentKeys if !self.layers().await?.has_topics => {
                 "this agent has no consistent keys: it runs with disable_topics"
@@ -242,7 +242,7 @@ impl Backend {
                 "this agent has no store: it runs with disable_kv"
             }
             View::Store(Store::Shared) | View::StoreStatus(Store::Shared) if !has_cell => {
-                "this member has no cell, and so no shared keys"
+                "this member has no cell, so it has no shared keys"
             }
             View::Store(store) => return store.of(node).loaded().await,
             View::Cells if !has_cell => "this agent has no cell: start it with -cell",

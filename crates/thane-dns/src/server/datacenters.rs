@@ -20,7 +20,7 @@ pub(super) async fn ask(cells: &Cells, cell: &str, question: &[u8], transport: T
     let request = [&[u8::from(transport == Transport::Tcp)], question].concat();
     let answer = cells.call_repeatable(cell, service::DNS, request, PATIENCE).await;
     let answer =
-        answer.inspect_err(|error| tracing::debug!(target: "agent.dns", "cannot ask cell {cell}: {error}"));
+        answer.inspect_err(|error| tracing::debug!(target: "agent.dns", "cannot query cell {cell}: {error}"));
     answer.ok().map(Vec::from)
 }
 

@@ -103,7 +103,7 @@ impl Fleet {
     fn wait_for_calls(&mut self, calls: &[(u64, String)]) -> Result<(), Violation> {
         let pending = |fleet: &Self| {
             let (_, cell) = calls.iter().find(|(id, _)| !fleet.calls.contains_key(id))?;
-            Some(format!("the call to {cell} never ends"))
+            Some(format!("the call to {cell} never completed"))
         };
         self.demand(Promise::DeliversOnce, EVENT_RETRY * 3, pending).map(drop)
     }
@@ -128,7 +128,10 @@ impl Fleet {
             let is_named = |host| missed.contains(&cell_name(auditor.cell_of(host)));
             let (_, node) =
                 fleet.living().find(|(host, _)| auditor.is_owed(*host, &name, begun) && !is_named(*host))?;
-            Some(format!("{} is missing {name}, and its cell is not named", node.config().name))
+            Some(format!(
+                "{} did not receive {name}, and its cell was not reported as missed",
+                node.config().name
+            ))
         })?;
         let mut delays: Vec<_> = self.world.observer.deliveries(&name).map(|at| at.since(begun)).collect();
         delays.sort_unstable();

@@ -49,7 +49,7 @@ pub struct Violation {
 
 impl fmt::Display for Violation {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        write!(f, "{:?} is broken at {}: {}", self.promise, self.at, self.what)
+        write!(f, "{:?} was violated at {}: {}", self.promise, self.at, self.what)
     }
 }
 
@@ -165,7 +165,7 @@ impl Auditor {
                     self.deliveries.entry(event.name.clone()).or_insert_with(|| vec![None; self.hosts.len()]);
                 let earlier = times[process.host.index()].replace(self.now);
                 if earlier.is_some_and(|at| at > self.hosts[process.host.index()].started) {
-                    self.broken(Promise::DeliversOnce, format!("{process} receives {} twice", event.name));
+                    self.broken(Promise::DeliversOnce, format!("{process} received {} twice", event.name));
                 }
             }
             _ => {}
@@ -216,7 +216,7 @@ impl Observer for Auditor {
             || receiver.former_cell == Some(sender.cell);
         if matches!(what, Carried::Packet(_)) && !may_talk {
             let [from, to] = [sender.cell, receiver.cell].map(cell_name);
-            self.broken(Promise::ContainsTrouble, format!("a packet goes from {from} to {to}"));
+            self.broken(Promise::ContainsTrouble, format!("a packet was sent from {from} to {to}"));
         }
     }
 

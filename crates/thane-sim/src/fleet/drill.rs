@@ -235,8 +235,9 @@ impl Fleet {
 
     fn reach_all(&mut self) -> Result<(), Violation> {
         let missed = self.reach()?;
-        let flaw =
-            |_: &Self| missed.first().map(|cell| format!("{cell} is missed, although it can be reached"));
+        let flaw = |_: &Self| {
+            missed.first().map(|cell| format!("the event missed {cell}, although that cell is reachable"))
+        };
         self.demand(Promise::DeliversOnce, Duration::ZERO, flaw).map(drop)
     }
 
@@ -266,7 +267,7 @@ impl Fleet {
             let has_met = |host: &HostId| {
                 fleet.world.hosts[host.index()].shared.iter().any(|it| it.get("there").is_some())
             };
-            (!part.iter().any(has_met)).then(|| "the parts of the fleet have not met".to_owned())
+            (!part.iter().any(has_met)).then(|| "the partitions of the fleet have not reconnected".to_owned())
         })?;
         self.agree_on("there", Some("written"))?;
         self.agree_on("here", Some("written")).map(drop)
@@ -302,7 +303,7 @@ impl Fleet {
         self.run_for(2 * MINUTE);
         self.demand(Promise::StaysApart, Duration::ZERO, |fleet| {
             (fleet.world.node(host)?.stats().members > 1)
-                .then(|| "a cell has joined its former contact".to_owned())
+                .then(|| "a cell reconnected to a former contact that had left it".to_owned())
         })?;
         self.world.crash(host, Crash::Process);
         Ok(())
@@ -319,7 +320,9 @@ impl Fleet {
         self.demand(Promise::StaysApart, Duration::ZERO, |fleet| {
             let cells = fleet.directory(host).all(fleet.world.now()).count();
             let members = fleet.world.node(host)?.stats().members;
-            (cells + members > 2).then(|| format!("another fleet knows {cells} cells and {members} members"))
+            (cells + members > 2).then(|| {
+                format!("a member of another fleet has discovered {cells} cells and {members} members")
+            })
         })?;
         self.world.crash(host, Crash::Process);
         self.agree_on("intruder", None).map(drop)

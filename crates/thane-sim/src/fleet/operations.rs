@@ -84,7 +84,11 @@ impl Fleet {
                 let directory = fleet.directory(*host);
                 let is_missing = |cell: &usize| directory.get(&cell_name(*cell), fleet.world.now()).is_none();
                 let cell = (1..fleet.shape.cells).filter(|_| directory.is_loaded()).find(is_missing)?;
-                Some(format!("{} lists the fleet without {}", fleet.world.name(*host), cell_name(cell)))
+                Some(format!(
+                    "{}'s directory of cells is missing {}",
+                    fleet.world.name(*host),
+                    cell_name(cell)
+                ))
             })
         })
     }
@@ -146,7 +150,7 @@ impl Fleet {
                 let (now, directory) = (fleet.world.now(), fleet.directory(*host));
                 let listing = directory.all(now).find(|listing| listing.age > now.since_start() + SECOND)?;
                 Some(format!(
-                    "{} has not heard of {} for {:?}",
+                    "{} has had no update from {} for {:?}",
                     fleet.world.name(*host),
                     listing.name,
                     listing.age

@@ -214,7 +214,7 @@ fn measures(page: &mut String, study: &Study) {
 
 fn compared(page: &mut String, both: &Comparison) {
     push(page, "<section>\n<h2>Measures</h2>\n<p>Medians over the seeds.</p>\n<div class=\"wide\"><table>");
-    let columns = "<th class=\"n\">A</th><th class=\"n\">B</th><th>B beside A</th>";
+    let columns = "<th class=\"n\">A</th><th class=\"n\">B</th><th>B compared with A</th>";
     grouped(page, columns, |measure| {
         let (a, b) = (both.a.summary(measure), both.b.summary(measure));
         if a.is_none() && b.is_none() {
@@ -265,8 +265,8 @@ fn tables(page: &mut String, studies: &[(&str, &Study)]) {
             push(
                 page,
                 "<tr><th>member</th><th class=\"n\">at</th><th class=\"n\">suspected after</th><th class=\"n\">first \
-                 knows</th><th class=\"n\">half know</th><th class=\"n\">last knows</th><th class=\"n\">never \
-                 told</th></tr>",
+                 detection</th><th class=\"n\">detected by half</th><th class=\"n\">detected by all</th><th class=\"n\">never detected \
+                 by</th></tr>",
             );
             for crash in report.crashes.iter().take(ROWS_MAX) {
                 let cells = [crash.suspected, crash.first, crash.half, crash.last]
@@ -293,7 +293,7 @@ fn tables(page: &mut String, studies: &[(&str, &Study)]) {
             );
             push(
                 page,
-                "<tr><th>what changed</th><th class=\"n\">at</th><th class=\"n\">all lists right after</th></tr>",
+                "<tr><th>what changed</th><th class=\"n\">at</th><th class=\"n\">converged after</th></tr>",
             );
             for agreement in report.agreements.iter().take(ROWS_MAX) {
                 let (what, at, after) =

@@ -165,17 +165,23 @@ const TRAFFIC: &str = "Traffic per member";
 pub const MEASURES: &[Measure] = &[
     Measure {
         better: Better::Neither,
-        ..lower(START, "start_last", "the last member starts after", Unit::Seconds, |report| {
+        ..lower(START, "start_last", "time until the last member starts", Unit::Seconds, |report| {
             report.start?.last
         })
     },
-    lower(START, "start_complete", "all know each other after", Unit::Seconds, |report| {
+    lower(START, "start_complete", "time until all lists are complete", Unit::Seconds, |report| {
         report.start?.complete
     }),
-    lower(START, "start_complete_since_last", "that is, after the last start", Unit::Seconds, |report| {
-        let start = report.start?;
-        Some(start.complete? - start.last?)
-    }),
+    lower(
+        START,
+        "start_complete_since_last",
+        "time from the last start to completion",
+        Unit::Seconds,
+        |report| {
+            let start = report.start?;
+            Some(start.complete? - start.last?)
+        },
+    ),
     lower(CRASHES, "crash_suspected", "first suspicion after", Unit::Seconds, |report| {
         of_crashes(report, |crash| crash.suspected)
     }),
@@ -194,65 +200,69 @@ pub const MEASURES: &[Measure] = &[
     lower(CRASHES, "crash_known_p99", "99 % of all members know within", Unit::Seconds, |report| {
         of_all_who_should_know(report, 0.99)
     }),
-    lower(CRASHES, "crash_slowest", "slowest of all reports", Unit::Seconds, |report| {
+    lower(CRASHES, "crash_slowest", "slowest detection", Unit::Seconds, |report| {
         let last = |crash: &Crash| crash.delays.last().map(|delay| f64::from(*delay));
         at_quantile(report.crashes.iter().map(last), 1.0)
     }),
-    lower(CRASHES, "crash_unaware", "members never told of a crash", Unit::Count, |report| {
+    lower(CRASHES, "crash_unaware", "members that never detected a crash", Unit::Count, |report| {
         if_any(!report.crashes.is_empty(), report.crashes.iter().map(|crash| crash.unaware as u64).sum())
     }),
-    lower(ALARMS, "wrong_alarms", "failures declared of healthy members", Unit::Count, |report| {
+    lower(ALARMS, "wrong_alarms", "false failure declarations", Unit::Count, |report| {
         Some(report.alarms.wrong as f64)
     }),
-    lower(ALARMS, "wrong_alarms_at_healthy", "of these declared by healthy members", Unit::Count, |report| {
-        if_any(report.alarms.wrong > 0, report.alarms.wrong_at_healthy)
-    }),
+    lower(
+        ALARMS,
+        "wrong_alarms_at_healthy",
+        "false declarations by healthy members",
+        Unit::Count,
+        |report| if_any(report.alarms.wrong > 0, report.alarms.wrong_at_healthy),
+    ),
     lower(ALARMS, "wronged_members", "members wrongly declared failed", Unit::Count, |report| {
         if_any(report.alarms.wrong > 0, report.alarms.wronged_members)
     }),
-    lower(ALARMS, "back_after", "taken back after", Unit::Seconds, |report| {
+    lower(ALARMS, "back_after", "time to correct a false alarm", Unit::Seconds, |report| {
         report.alarms.back_after_ms_median.map(|millis| millis as f64 / 1e3)
     }),
-    lower(ALARMS, "back_after_slowest", "taken back after, slowest", Unit::Seconds, |report| {
+    lower(ALARMS, "back_after_slowest", "slowest correction", Unit::Seconds, |report| {
         report.alarms.back_after_ms_max.map(|millis| millis as f64 / 1e3)
     }),
-    lower(ALARMS, "not_back", "not taken back by the end", Unit::Count, |report| {
+    lower(ALARMS, "not_back", "false alarms uncorrected at the end", Unit::Count, |report| {
         if_any(report.alarms.wrong > 0, report.alarms.not_back)
     }),
-    lower(ALARMS, "failed_while_paused", "failures declared of paused members", Unit::Count, |report| {
+    lower(ALARMS, "failed_while_paused", "failure declarations: paused members", Unit::Count, |report| {
         if_any(report.alarms.paused > 0, report.alarms.paused)
     }),
-    lower(ALARMS, "failed_while_impaired", "failures declared of impaired members", Unit::Count, |report| {
+    lower(ALARMS, "failed_while_impaired", "failure declarations: impaired members", Unit::Count, |report| {
         if_any(report.alarms.impaired > 0, report.alarms.impaired)
     }),
-    lower(ALARMS, "failed_while_cut_off", "failures declared across a cut", Unit::Count, |report| {
+    lower(ALARMS, "failed_while_cut_off", "failure declarations across a partition", Unit::Count, |report| {
         if_any(report.alarms.cut_off > 0, report.alarms.cut_off)
     }),
-    lower(ALARMS, "failed_late", "failures told of who was back already", Unit::Count, |report| {
+    lower(ALARMS, "failed_late", "failure declarations after recovery", Unit::Count, |report| {
         if_any(report.alarms.outdated > 0, report.alarms.outdated)
     }),
-    lower(ALARMS, "suspicions_of_the_living", "suspicions of members that were up", Unit::Count, |report| {
+    lower(ALARMS, "suspicions_of_the_living", "suspicions of running members", Unit::Count, |report| {
         Some(report.alarms.suspicions_of_the_living as f64)
     }),
-    lower(SPREAD, "event_half", "half of the members have it after", Unit::Seconds, |report| {
+    lower(SPREAD, "event_half", "time to reach half of the members", Unit::Seconds, |report| {
         of_events(report, |event| event.half)
     }),
-    lower(SPREAD, "event_nearly_all", "99 % of the members have it after", Unit::Seconds, |report| {
+    lower(SPREAD, "event_nearly_all", "time to reach 99 % of the members", Unit::Seconds, |report| {
         of_events(report, |event| event.nearly_all)
     }),
-    lower(SPREAD, "event_all", "the last member has it after", Unit::Seconds, |report| {
+    lower(SPREAD, "event_all", "time to reach every member", Unit::Seconds, |report| {
         of_events(report, |event| event.all)
     }),
-    lower(SPREAD, "event_slowest", "slowest of all deliveries", Unit::Seconds, |report| {
+    lower(SPREAD, "event_slowest", "slowest delivery", Unit::Seconds, |report| {
         let last = |event: &Spread| event.delays.last().map(|delay| f64::from(*delay));
         at_quantile(report.events.iter().map(last), 1.0)
     }),
-    lower(SPREAD, "event_missed", "deliveries missing", Unit::Count, |report| {
+    lower(SPREAD, "event_missed", "missed deliveries", Unit::Count, |report| {
         missing(&report.events, report.seconds)
     }),
     Measure {
         better: Better::Higher,
-        ..lower(SPREAD, "query_acks", "queries: acknowledged by", Unit::Share, |report| {
+        ..lower(SPREAD, "query_acks", "queries: acknowledgement rate", Unit::Share, |report| {
             (report.queries.acks_expected > 0)
                 .then(|| report.queries.acks as f64 / report.queries.acks_expected as f64)
         })
@@ -260,60 +270,60 @@ pub const MEASURES: &[Measure] = &[
     lower(SPREAD, "query_last_ack", "queries: last acknowledgement after", Unit::Seconds, |report| {
         report.queries.last_ack_median
     }),
-    lower(TOPICS, "message_half", "half of the members have it after", Unit::Seconds, |report| {
+    lower(TOPICS, "message_half", "time to reach half of the members", Unit::Seconds, |report| {
         of_messages(report, |message| message.half)
     }),
-    lower(TOPICS, "message_nearly_all", "99 % of the members have it after", Unit::Seconds, |report| {
+    lower(TOPICS, "message_nearly_all", "time to reach 99 % of the members", Unit::Seconds, |report| {
         of_messages(report, |message| message.nearly_all)
     }),
-    lower(TOPICS, "message_all", "the last member has it after", Unit::Seconds, |report| {
+    lower(TOPICS, "message_all", "time to reach every member", Unit::Seconds, |report| {
         of_messages(report, |message| message.all)
     }),
-    lower(TOPICS, "message_missed", "deliveries missing", Unit::Count, |report| {
+    lower(TOPICS, "message_missed", "missed deliveries", Unit::Count, |report| {
         missing(&report.messages, report.seconds)
     }),
     lower(TOPICS, "message_caught_up", "deliveries that gossip missed", Unit::Count, |report| {
         Some(report.gossip?.caught_up as f64)
     }),
-    lower(TOPICS, "message_copies", "a member sends each of them", Unit::Times, |report| {
+    lower(TOPICS, "message_copies", "each member sends each message", Unit::Times, |report| {
         Some(report.gossip?.copies)
     }),
-    lower(VIEWS, "agreement", "after a change all lists are right in", Unit::Seconds, |report| {
+    lower(VIEWS, "agreement", "time to converge after a change", Unit::Seconds, |report| {
         median(report.agreements.iter().map(|agreement| agreement.after))
     }),
-    lower(VIEWS, "agreement_slowest", "the slowest time", Unit::Seconds, |report| {
+    lower(VIEWS, "agreement_slowest", "slowest convergence", Unit::Seconds, |report| {
         at_quantile(report.agreements.iter().map(|agreement| agreement.after), 1.0)
             .filter(|_| report.agreements.len() > 1)
     }),
-    lower(VIEWS, "agreement_missing", "changes never agreed on", Unit::Count, |report| {
+    lower(VIEWS, "agreement_missing", "changes that never converged", Unit::Count, |report| {
         let open = report.agreements.iter().filter(|agreement| agreement.after.is_none()).count();
         if_any(!report.agreements.is_empty(), open as u64)
     }),
-    lower(VIEWS, "views_differing_most", "most members with a wrong list at a time", Unit::Count, |report| {
+    lower(VIEWS, "views_differing_most", "peak number of incorrect member lists", Unit::Count, |report| {
         report.samples.iter().map(|sample| sample.differing).max().map(|most| most as f64)
     }),
-    lower(VIEWS, "views_wrong_at_end", "members with a wrong list at the end", Unit::Count, |report| {
+    lower(VIEWS, "views_wrong_at_end", "incorrect member lists at the end", Unit::Count, |report| {
         Some(report.views_wrong_at_end as f64)
     }),
-    lower(VIEWS, "view_sizes", "different cluster sizes seen", Unit::Count, |report| {
+    lower(VIEWS, "view_sizes", "distinct cluster sizes observed", Unit::Count, |report| {
         Some(report.view_sizes as f64)
     }),
     Measure {
         better: Better::Neither,
-        ..lower(LIES, "lies", "messages of byzantine peers", Unit::Count, |report| {
+        ..lower(LIES, "lies", "messages sent by byzantine peers", Unit::Count, |report| {
             Some(report.lies?.sent as f64)
         })
     },
     Measure {
         better: Better::Higher,
-        ..lower(LIES, "lies_refused", "packets and messages refused", Unit::Count, |report| {
+        ..lower(LIES, "lies_refused", "packets and messages rejected", Unit::Count, |report| {
             Some(report.lies?.refused as f64)
         })
     },
-    lower(LIES, "false_names", "names listed that never were", Unit::Count, |report| {
+    lower(LIES, "false_names", "nonexistent members listed", Unit::Count, |report| {
         Some(report.lies?.false_names as f64)
     }),
-    lower(LIES, "false_events", "false user events, deliveries", Unit::Count, |report| {
+    lower(LIES, "false_events", "deliveries of forged user events", Unit::Count, |report| {
         Some(report.lies?.false_events as f64)
     }),
     lower(LIES, "stopped", "members that lost their name and stopped", Unit::Count, |report| {
@@ -337,10 +347,10 @@ pub const MEASURES: &[Measure] = &[
         let (all, between) = (report.traffic, report.traffic.between_regions?);
         Some(all.packet_bytes + all.stream_bytes - between.packet_bytes - between.stream_bytes)
     }),
-    lower(TRAFFIC, "busiest_bytes", "the busiest member sends", Unit::BytesPerSecond, |report| {
+    lower(TRAFFIC, "busiest_bytes", "bytes sent by the busiest member", Unit::BytesPerSecond, |report| {
         Some(report.traffic.busiest_bytes)
     }),
-    lower(TRAFFIC, "peak_bytes", "in the busiest second", Unit::BytesPerSecond, |report| {
+    lower(TRAFFIC, "peak_bytes", "bytes sent in the busiest second", Unit::BytesPerSecond, |report| {
         Some(report.traffic.peak_bytes)
     }),
 ];

@@ -190,7 +190,9 @@ pub fn comparison(both: &Comparison) -> String {
             continue;
         }
         let is_first = lines.is_empty();
-        heading(&mut lines, measure, is_first, &|| format!("{:>13}{:>13}  {}", "A", "B", "B beside A"));
+        heading(&mut lines, measure, is_first, &|| {
+            format!("{:>13}{:>13}  {}", "A", "B", "B compared with A")
+        });
         let show = |summary: Option<Summary>| {
             summary.map_or_else(|| "-".to_owned(), |summary| measure.unit.show(summary.median))
         };

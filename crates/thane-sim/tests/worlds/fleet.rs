@@ -220,14 +220,14 @@ fn planted_bugs_in_ordinary_operations_are_caught() {
     };
     let cases: [(Fault, Plant, &str); 6] = [
         (Fault::MembersMove, Box::new(forget_cell), "has the store of"),
-        (Fault::SeedRebuilt, Box::new(sabotage_from(1, Bug::WritesNothing)), "lists the fleet without"),
-        (Fault::CellReplaced, Box::new(sabotage_from(0, Bug::SwallowsEvents)), "its cell is not named"),
+        (Fault::SeedRebuilt, Box::new(sabotage_from(1, Bug::WritesNothing)), "of cells is missing"),
+        (Fault::CellReplaced, Box::new(sabotage_from(0, Bug::SwallowsEvents)), "not reported as missed"),
         (
             Fault::GatewayRestarts,
             Box::new(sabotage_from(0, Bug::MisreadsCalls)),
             "reports that it has no member",
         ),
-        (Fault::ClocksWrong, Box::new(trust_wall_clock), "has not heard of"),
+        (Fault::ClocksWrong, Box::new(trust_wall_clock), "has had no update from"),
         (Fault::CellCloses, Box::new(sabotage_from(0, Bug::WritesNothing)), "whose members have left"),
     ];
     for (fault, plant, evidence) in cases {

@@ -252,8 +252,8 @@ impl Runs {
             } else {
                 let speed = speed(now, since.elapsed());
                 let (now, of) = (now.as_secs_f64(), of.as_secs_f64());
-                format!("{what}{run}{now:.0} of {of:.0} s of virtual time{speed}, {up} nodes up, {differing} with a \
-                     wrong member list")
+                format!("{what}{run}{now:.0} of {of:.0} s of virtual time{speed}, {up} nodes up, {differing} with an \
+                     incorrect member list")
             });
             !stop.load(Ordering::Relaxed)
         });

@@ -111,8 +111,8 @@ fn detection(studies: &[(&str, &Study)]) -> Chart {
         first.sort_by(f32::total_cmp);
         let (first_colour, all_colour) = if studies.len() > 1 { (number + 2, number) } else { (2, 0) };
         for (what, colour, points) in [
-            ("the first member knows", first_colour, curve(&first, crashes.len())),
-            ("members that know", all_colour, curve(&all, pairs)),
+            ("crashes detected by any member", first_colour, curve(&first, crashes.len())),
+            ("members aware of the crash", all_colour, curve(&all, pairs)),
         ] {
             series.push(Series { name: named(name, what), colour, kind: "step", points, band: Vec::new() });
         }
@@ -214,7 +214,7 @@ fn views(studies: &[(&str, &Study)]) -> Chart {
         |report| {
             let curve: Vec<[f64; 2]> =
                 binned(&report.samples).iter().map(|sample| [sample.at, sample.differing as f64]).collect();
-            vec![("members with a wrong list", "step", curve)]
+            vec![("members with an incorrect list", "step", curve)]
         },
     )
 }
