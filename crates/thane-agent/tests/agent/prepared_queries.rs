@@ -177,3 +177,15 @@ fn an_agent_without_a_cell_ignores_dc_only_where_consul_does() {
     );
     assert_eq!(site.get("/v1/catalog/nodes?dc=dc1")[0]["Node"], "a");
 }
+
+#[test]
+fn watching_the_sessions_of_queries_does_not_prevent_shutdown() {
+    let folders = Folders::new("query-shutdown");
+    let data_dir = format!("-data-dir={}", folders.of("a"));
+    let agent =
+        Agent::start(&["-node=a", "-order-voters=a", "-http-addr=127.0.0.1:0", "-http-kv=order", &data_dir]);
+    agent.wait_for("agent: Received event: member-join");
+    agent.signal("TERM");
+    let (status, output) = agent.wait();
+    assert_eq!(status.code(), Some(1), "{output}");
+}

@@ -63,6 +63,8 @@ pub const QUERY_BYTES_MAX: usize = 8 << 10;
 pub const NAME_BYTES_MAX: usize = 255;
 /// The delay before another attempt to delete the queries of sessions that have ended.
 const UPKEEP_RETRY: Duration = Duration::from_secs(1);
+/// Minimum time between two checks of the sessions.
+const UPKEEP_PAUSE: Duration = Duration::from_millis(50);
 /// Maximum time between two searches for such queries.
 const UPKEEP_INTERVAL: Duration = Duration::from_secs(60);
 
@@ -244,6 +246,8 @@ impl PreparedQueries {
                         tokio::time::sleep(UPKEEP_RETRY).await;
                     }
                 }
+                // Batches bursts of changes. It also yields while the node is stopping, when the watches are always ready.
+                tokio::time::sleep(UPKEEP_PAUSE).await;
             }
         };
         tokio::select! {
