@@ -162,7 +162,8 @@ fn unescaped_password(text: &str) -> Option<Range<usize>> {
     let end_of_authority = start + text[start..].find(['/', '?', '#'])?;
     let (colon, at) = (start + text[start..end_of_authority].find(':')?, text.rfind('@')?);
     let authority = Reference::split(text).authority?;
-    let has_valid_port = !authority.ends_with(':') && host_and_port(authority, Some(0)).is_some();
+    let after_brackets = authority.rsplit(']').next().unwrap_or(authority);
+    let has_valid_port = after_brackets.split_once(':').is_none_or(|(_, port)| port.parse::<u16>().is_ok());
     (at > end_of_authority && !has_valid_port).then_some(colon + 1..at)
 }
 
