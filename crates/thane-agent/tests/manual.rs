@@ -263,7 +263,11 @@ fn services_are_found_as_printed() {
 fn cells_are_set_up_as_printed() {
     let mut session = Session::new(24);
     let examples = examples(&session, &page_with_transcripts("docs/how-to/cells.md"));
-    session.run(&as_script(&examples));
+    // Only a cell that no longer responds can be removed.
+    let script = as_script(&examples)
+        .replace("> b.log &", "> b.log & b=$!")
+        .replace("thane cells remove us", "kill -9 $b; wait $b || true; thane cells remove us");
+    session.run(&script);
     assert!(session.log().contains(&format!("\nus  b  {}:7947  alive", session.host)), "{}", session.log());
 }
 

@@ -142,6 +142,7 @@ fn the_address_of_the_agent_can_come_from_the_environment_and_a_flag_wins() {
 #[test]
 fn a_token_that_the_agent_does_not_ask_for_is_refused_by_both_kinds() {
     with_cluster(Profile::Local, |cluster| {
+        cluster.tolerate("access: refused a request from 127.0.0.1");
         for agent in pair(cluster) {
             for program in BOTH {
                 for command in ["members", "info", "leave"] {

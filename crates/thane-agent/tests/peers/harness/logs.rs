@@ -1,7 +1,10 @@
 //! The warnings and errors that an agent's log may contain after a test.
 
 /// Warnings that are unrelated to anything that a peer sent.
-const ALWAYS_FINE: [&str; 5] = [
+const ALWAYS_FINE: [&str; 7] = [
+    // Clusters in network namespaces run without a token or a gossip key.
+    " without a token, so any host that reaches it ",
+    "this agent has event handlers but no gossip key",
     "[WARN] serf: Shutdown without a Leave",
     "[WARN] agent: Serf shutdown detected, quitting",
     // The machine was busy or suspended.

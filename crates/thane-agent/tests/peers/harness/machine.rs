@@ -86,7 +86,7 @@ impl<'a> Machine<'a> {
     /// Stores the keys in a keyring file, starting with these.
     pub(crate) fn keyring(self, keys: &[&str]) -> Self {
         let path = self.directory.join("keyring.json");
-        fs::write(&path, json!(keys).to_string()).expect("the keyring can be written");
+        write_private_keyring(&path, keys);
         self.with("keyring_file", path.to_string_lossy())
     }
 
@@ -172,8 +172,7 @@ impl Agent {
 
     /// Writes these keys to the keyring file with the primary key first, as an operator would.
     pub(crate) fn write_keyring(&self, keys: &[&str]) {
-        fs::write(self.machine_file("keyring.json"), json!(keys).to_string())
-            .expect("the keyring can be written");
+        write_private_keyring(&self.machine_file("keyring.json"), keys);
     }
 
     fn machine_file(&self, name: &str) -> PathBuf {
@@ -183,4 +182,10 @@ impl Agent {
     fn directory(&self) -> &Path {
         self.files().parent().expect("files are in a directory")
     }
+}
+
+fn write_private_keyring(path: &std::path::Path, keys: &[&str]) {
+    fs::write(path, json!(keys).to_string()).expect("the keyring can be written");
+    let private = std::os::unix::fs::PermissionsExt::from_mode(0o600);
+    fs::set_permissions(path, private).expect("the keyring's mode can be set");
 }
