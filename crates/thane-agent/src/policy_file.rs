@@ -108,6 +108,10 @@ impl Reader {
                     self.named_rule(kind, scope, named, &expected);
                 }
             }
+            Some(kind) if scope == Scope::Exact && self.denies(kind) => {
+                self.warnings
+                    .push((entry.at, format!("ignoring this rule, because an earlier one denies {kind}")));
+            }
             Some(kind) if scope == Scope::Exact => {
                 // As in Consul, the last assignment counts, and an empty one grants nothing.
                 self.rules.retain(|rule| rule.kind != kind);
@@ -124,6 +128,10 @@ impl Reader {
                 self.unknown("rule", entry, words.iter().map(String::as_str));
             }
         }
+    }
+
+    fn denies(&self, kind: Kind) -> bool {
+        self.rules.iter().any(|rule| rule.kind == kind && rule.grant == Grant::Deny)
     }
 
     fn named_rule(&mut self, kind: Kind, scope: Scope, named: &Entry, expected: &str) {

@@ -435,6 +435,15 @@ impl Supervisor<'_> {
                 if let Err(reason) = access.trust(keys).await {
                     self.console.output(&format!("Failed to update operator_public_keys: {reason}"));
                 }
+                let (count, snapshot) = (access.status().untrusted, access.snapshot());
+                if count > 0 {
+                    let examples = snapshot.untrusted().take(10).collect::<Vec<_>>().join(", ");
+                    warn!(
+                        target: "agent",
+                        "{count} operator records are signed by a key that is no longer trusted, including {examples}; \
+                         run 'thane doctor' for advice"
+                    );
+                }
             }
         }
         None

@@ -99,7 +99,13 @@ impl Operation for WriteConsistentKeys {
                 "the transaction has {count} edits, and the maximum is {STEPS_MAX}"
             )));
         }
-        let steps = self.edits.into_iter().map(step).collect::<Result<_, _>>()?;
+        let steps: Vec<_> = self.edits.into_iter().map(step).collect::<Result<_, _>>()?;
+        for step in &steps {
+            if let Step::Acquire { session, .. } = step {
+                let kv = cx.node().consistent_kv().await?;
+                cx.principal.require_session(&kv, *session, cx.node().name()).await??;
+            }
+        }
         Ok(transact(cx.node(), steps).await?.iter().map(key).collect())
     }
 }

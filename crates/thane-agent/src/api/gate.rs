@@ -116,7 +116,9 @@ impl Caller {
 
     /// Checks an operation, and runs it.
     pub(crate) async fn call<O: Operation>(&mut self, operation: O) -> Result<O::Output, Error> {
-        let (principal, mut lasting_needs) = (self.principal()?, None);
+        let principal = self.principal()?;
+        // Even root can lose its access, when a reload replaces its token.
+        let mut lasting_needs = (O::WAITS && self.backend.authorizer().has_tokens()).then(Vec::new);
         if principal.is_checked() {
             let needs = operation.needs(&self.backend.agent);
             principal.require_all(&needs)?;

@@ -204,6 +204,7 @@ impl Operation for TakeLock {
         let (session, key) = (session_id(&session)?, lock_key(&name));
         check_size(&key, &value)?;
         let kv = cx.node().consistent_kv().await?;
+        cx.principal.require_session(&kv, session, cx.node().name()).await??;
         let wait = Duration::from_nanos(wait_ns).min(WAIT_MAX);
         // Boxed, so that the futures of all other operations stay small.
         match Box::pin(kv.acquire(Arc::clone(&key), session, value.into(), Some(wait))).await {

@@ -55,7 +55,7 @@ fn for_kind(kind: ErrorKind) -> (Exit, Option<&'static str>) {
 fn for_code(code: ErrorCode) -> Option<&'static str> {
     Some(match code {
         ErrorCode::AuthRequired => {
-            "The agent requires a token. Pass its 'rpc_auth' value with -rpc-auth or SERF_RPC_AUTH."
+            "The agent requires a token. Pass an ACL token or the agent's 'rpc_auth' value with -rpc-auth or SERF_RPC_AUTH."
         }
         ErrorCode::UnsupportedCommand => {
             "This command requires a current Thane agent, but the agent runs Serf or an older Thane release."

@@ -5,7 +5,7 @@ use std::io::{self, ErrorKind, Read as _};
 use std::path::Path;
 
 use thane::Error;
-use thane::access::{OperatorKey, Record, Snapshot};
+use thane::access::{OperatorKey, OperatorPublicKey, Record, Snapshot};
 use thane_config::document::folder::{FILE_BYTES_MAX, contents};
 use thane_wire::rpc::{ListOperatorRecords, OperatorSubmission, SubmitOperatorRecords};
 
@@ -43,6 +43,21 @@ impl SignedChange {
         let mut client = connect(parsed)?;
         let known = fetch(&mut client, what)?;
         Ok(Self { key, known, client, what })
+    }
+
+    /// Like [`Self::begin`], for a change to one policy or token. It warns if the operator key may be about to be replaced.
+    pub(super) fn begin_edit(parsed: &Parsed, what: &'static str) -> Result<Self, Failure> {
+        let change = Self::begin(parsed, what)?;
+        let (known, own) = (&change.known, change.key.public_key());
+        let is_of_other_key =
+            |record: &Record| known.trusts(record) && OperatorPublicKey(*record.signer()) != own;
+        if known.keys().contains(&own) && known.records().iter().any(is_of_other_key) {
+            warn(
+                "another operator key is also in use; if it replaces this one, run 'thane operator resign' with it \
+                 after this change, and before you remove this key",
+            );
+        }
+        Ok(change)
     }
 
     /// Submits the result of signing, and warns about the members and cells that it has not reached.

@@ -55,12 +55,15 @@ pub(super) fn checks(view: &View) -> Vec<Finding> {
     }
     let untrusted = view.number("replica_operator", "untrusted");
     if untrusted > 0 {
+        let records: Vec<_> = view.section("records_untrusted").keys().map(String::as_str).collect();
         let what = format!(
-            "{untrusted} on {name} are signed by a key that is no longer trusted; only revocations among them still count"
+            "{untrusted} on {name} are signed by a key that is no longer trusted: {}. Such policies and tokens grant nothing, \
+             and agents that missed these changes or revocations will not receive them",
+            some_of(&records)
         );
-        let remedy = "If that key was removed by mistake, add it to operator_public_keys again. Then run 'thane operator resign' \
-                      before you remove it.";
-        add(Severity::Note, "operator-records-untrusted", what, remedy);
+        let remedy = "Add that key to operator_public_keys again, run 'thane operator resign' with the new key, and remove the old \
+                      one. If it was stolen, leave it out: run 'thane operator resign', and replace or revoke the rest.";
+        add(Severity::Warning, "operator-records-untrusted", what, remedy);
     }
     let missing: Vec<_> = view.section("policies_missing").keys().map(String::as_str).collect();
     if !missing.is_empty() {

@@ -72,6 +72,9 @@ fn the_document_has_exactly_the_routes_and_methods_that_are_served() {
         if options.status == 501 && methods["get"]["tags"][0] == "unsupported" {
             continue;
         }
+        if options.status == 401 && path == "/v1/acl/token/self" {
+            continue;
+        }
         assert_eq!(options.status, 200, "{path} is described, but not served");
         let served: BTreeSet<_> = options.headers["allow"].split(',').map(str::to_lowercase).collect();
         let described = methods.as_object().unwrap().keys().cloned().chain(["options".to_owned()]);
@@ -130,7 +133,12 @@ fn requests_and_responses_match_their_schemas() {
     backups(&mut client, &agent);
     client.call(&agent, "200 POST /v1/thane/leave");
     without_optional_features(&mut client, &Served::start(204, &["-node=c"]));
-    assert_eq!(client.not_covered(), [""; 0], "no script calls these operations");
+    // This response requires ACLs, whose tests check it.
+    assert_eq!(
+        client.not_covered(),
+        ["GET /v1/acl/token/self application/json"],
+        "no script calls these operations"
+    );
 }
 
 fn members_and_events(client: &mut Client, agent: &Served, peer: &str) {
@@ -398,6 +406,7 @@ fn without_optional_features(client: &mut Client, agent: &Served) {
            200 DELETE /v1/kv/a
            501 PUT /v1/session/create
            501 PUT /v1/txn [{"KV": {"Verb": "get", "Key": "a"}}]
+           401 GET /v1/acl/token/self
            501 GET /v1/thane/acl
            501 GET /v1/thane/cells
            501 GET /v1/thane/shared

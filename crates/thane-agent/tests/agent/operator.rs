@@ -160,6 +160,8 @@ fn the_operator_key_is_replaced_without_a_restart() {
         listed.contains("kept") && listed.contains(&old) && listed.contains("Signed 2 records"),
         "{listed}"
     );
+    let (_, warnings) = desk.run(&a, "acl policy set -operator-key=@old app @app.hcl");
+    assert!(warnings.contains("run 'thane operator resign'"), "{warnings}");
     reload(&[&new]);
     assert_eq!(desk.tokens(&a), ["gone:revoked", "kept:valid"]);
     desk.fails(&a, "acl token revoke -operator-key=@old kept", "does not trust this operator key");

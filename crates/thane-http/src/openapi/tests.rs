@@ -73,6 +73,8 @@ async fn the_document_has_the_routes_and_no_others() {
                 assert_eq!(allowed.map(str::to_owned).collect::<BTreeSet<_>>(), described, "{path}");
             } else if keys == KeysFrom::Store && path.starts_with("/v1/session/") {
                 assert_eq!(options.status, 501, "{path}");
+            } else if path == "/v1/acl/token/self" {
+                assert_eq!(options.status, 401, "ACLs are off");
             } else {
                 // An unsupported feature: only its empty list is served.
                 assert_eq!(described, BTreeSet::from(["GET".to_owned()]), "{path}");

@@ -67,7 +67,7 @@ impl Site {
             Ok(principal) => principal,
             Err(refused) => return refused.into_response(),
         };
-        let response = if principal.is_restricted()
+        let response = if api.authorizer().has_tokens()
             && let Some(plain_read) = without_blocking(&parts).map(Box::new)
         {
             Box::pin(self.block(&principal, declaration, parts, plain_read)).await

@@ -101,8 +101,8 @@ impl<'a> Need<'a> {
     /// The `action` in the audit log, such as `key write`.
     pub(super) fn action(&self) -> String {
         match self.demand {
-            Demand::Name(kind, level) => format!("{kind} {level}"),
-            Demand::Prefix(kind, level) => format!("{kind}_prefix {level}"),
+            Demand::Prefix(kind, level) if kind.is_named() => format!("{kind}_prefix {level}"),
+            Demand::Name(kind, level) | Demand::Prefix(kind, level) => format!("{kind} {level}"),
             Demand::List(kind) => format!("{kind} list"),
             Demand::Root => "root access".to_owned(),
         }
@@ -127,7 +127,7 @@ impl<'a> Need<'a> {
 
 /// The needs of requests that name a session by its ID.
 impl Need<'static> {
-    /// Permission to renew a session: `session` write on its member. An unknown session counts as one of `own_member`.
+    /// Permission to renew a session, or to acquire a lock with it: `session` write on its member. An unknown session counts as one of `own_member`.
     ///
     /// # Errors
     /// If the local replica does not have the session, and cannot catch up with the voters.

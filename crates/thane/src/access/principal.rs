@@ -13,6 +13,7 @@ use super::{
     Access, AuditEntry, Authorizer, AuthorizerSettings, Kind, Level, Need, Origin, Rules, Token, TokenId,
 };
 use crate::Error;
+use crate::consistent::{ConsistentError, ConsistentKv, SessionId};
 use crate::services::Instance;
 
 /// Maximum time between two looks at the clock while a token may expire. Timers do not follow a clock that is set forward.
@@ -197,6 +198,23 @@ impl Principal {
             needs.iter().filter(is_notable).for_each(|need| self.audit(need, true));
         }
         Ok(())
+    }
+
+    /// Checks that this principal may acquire a lock with a session. The lock restricts who can end the session, so this needs the same
+    /// permission as a renewal.
+    ///
+    /// # Errors
+    /// The outer error if the session cannot be looked up, and the inner one if the permission is missing.
+    pub async fn require_session(
+        &self,
+        kv: &ConsistentKv,
+        id: SessionId,
+        own_member: &str,
+    ) -> Result<Result<(), Error>, ConsistentError> {
+        if !self.is_restricted() {
+            return Ok(Ok(()));
+        }
+        Ok(self.require(Box::pin(Need::renew_session(kv, id, own_member)).await?))
     }
 
     fn audit(&self, need: &Need<'_>, allowed: bool) {

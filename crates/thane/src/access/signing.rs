@@ -202,8 +202,8 @@ impl OperatorKey {
         now: SystemTime,
     ) -> Result<Record, Error> {
         self.ensure_trusted(known)?;
-        // The serial of an untrusted record does not count, and may be absurdly high.
-        let present = find(known, kind, id).filter(|record| known.trusts(record));
+        let present =
+            find(known, kind, id).filter(|record| known.trusts(record) || record.has_plausible_serial());
         let serial = unix_ms(now).max(present.map_or(0, |record| record.serial().saturating_add(1)));
         self.signing.sign(kind, id, serial, &wire::encode(body))
     }

@@ -85,10 +85,10 @@ impl Snapshot {
             tokens: HashMap::new(),
             revoked: HashMap::new(),
         };
-        let (policies, unreadable) = snapshot.read_policies();
+        let (policies, unusable) = snapshot.read_policies();
         snapshot.policies = policies;
         snapshot.revoked = snapshot.in_effect(kind::REVOKED_TOKEN).filter_map(read_revocation).collect();
-        snapshot.tokens = snapshot.read_tokens(&unreadable);
+        snapshot.tokens = snapshot.read_tokens(&unusable);
         snapshot
     }
 
@@ -142,6 +142,12 @@ impl Snapshot {
         self.keys.contains(&OperatorPublicKey(*record.signer()))
     }
 
+    /// Describes the records whose key is no longer trusted, each as `policy "web"`.
+    pub fn untrusted(&self) -> impl Iterator<Item = String> {
+        let untrusted = self.records.iter().filter(|record| !self.trusts(record));
+        untrusted.map(|record| format!("{} {:?}", record.kind(), Self::name_in(record)))
+    }
+
     /// Returns whether a stored record counts. A revocation does even if its key is no longer trusted.
     pub fn is_in_effect(&self, record: &Record) -> bool {
         record.is_revocation() || self.trusts(record)
@@ -163,24 +169,25 @@ impl Snapshot {
         of_kind.filter(|record| self.is_in_effect(record))
     }
 
-    /// Returns the policies, and the names of those that this release cannot decode.
+    /// Returns the policies, and the names of those that cannot be used: their key is no longer trusted, or this release
+    /// cannot decode them.
     fn read_policies(&self) -> (BTreeMap<String, Arc<Rules>>, Vec<String>) {
-        let (mut policies, mut unreadable) = (BTreeMap::new(), Vec::new());
-        for record in self.in_effect(kind::POLICY) {
+        let (mut policies, mut unusable) = (BTreeMap::new(), Vec::new());
+        for record in self.records.iter().filter(|record| record.kind() == kind::POLICY) {
             let name = Self::name_in(record);
             let body = wire::decode::<PolicyBody>(record.body());
             match body.map(|body| body.rules.map(|rules| Rules::decode(&rules))) {
-                Ok(Some(Ok(rules))) => _ = policies.insert(name, Arc::new(rules)),
+                Ok(Some(Ok(rules))) if self.trusts(record) => _ = policies.insert(name, Arc::new(rules)),
                 Ok(None) => {}
-                Ok(Some(Err(_))) | Err(_) => unreadable.push(name),
+                Ok(Some(_)) | Err(_) => unusable.push(name),
             }
         }
         let built_in = |name: &str| Some((name.to_owned(), Arc::new(Rules::built_in(name)?)));
         policies.extend(BUILT_IN_POLICIES.into_iter().filter_map(built_in));
-        (policies, unreadable)
+        (policies, unusable)
     }
 
-    fn read_tokens(&self, unreadable: &[String]) -> HashMap<TokenId, Arc<Token>> {
+    fn read_tokens(&self, unusable: &[String]) -> HashMap<TokenId, Arc<Token>> {
         // Many tokens have the same policies, and share their merged rules.
         let mut merged: HashMap<Vec<String>, Arc<Rules>> = HashMap::new();
         let read = |record: &Record| {
@@ -188,15 +195,15 @@ impl Snapshot {
             let TokenBody { name, policies, expires } = wire::decode(record.body()).ok()?;
             let expires =
                 expires.and_then(|ms| SystemTime::UNIX_EPOCH.checked_add(Duration::from_millis(ms)));
-            let rules = merged.entry(policies.clone()).or_insert_with(|| self.merge(&policies, unreadable));
+            let rules = merged.entry(policies.clone()).or_insert_with(|| self.merge(&policies, unusable));
             Some((id, Arc::new(Token { id, name, policies, expires, rules: Arc::clone(rules) })))
         };
         self.in_effect(kind::TOKEN).filter_map(read).collect()
     }
 
-    fn merge(&self, policies: &[String], unreadable: &[String]) -> Arc<Rules> {
-        // An unreadable policy may deny what the others grant.
-        if policies.iter().any(|name| unreadable.contains(name)) {
+    fn merge(&self, policies: &[String], unusable: &[String]) -> Arc<Rules> {
+        // An unusable policy may deny what the others grant.
+        if policies.iter().any(|name| unusable.contains(name)) {
             return Arc::default();
         }
         Arc::new(

@@ -99,7 +99,16 @@ impl Definition {
     /// # Errors
     /// If that token is no longer valid.
     pub fn principal_for(&self, client: &Principal) -> Result<Principal, Error> {
-        self.token_hash.map_or_else(|| Ok(client.clone()), |hash| client.with_stored_token(TokenId(hash)))
+        let Some(hash) = self.token_hash else { return Ok(client.clone()) };
+        client.with_stored_token(TokenId(hash)).map_err(|error| {
+            if error.kind() != crate::ErrorKind::Denied {
+                return error;
+            }
+            Error::denied(format!(
+                "{error}: the token of the prepared query {:?} is no longer valid; update the query's Token",
+                self.name
+            ))
+        })
     }
 }
 

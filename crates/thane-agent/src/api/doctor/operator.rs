@@ -6,8 +6,8 @@ use std::time::SystemTime;
 use thane::Node;
 use thane_wire::rpc::Stats;
 
-/// Maximum number of missing policies reported.
-const MISSING_MAX: usize = 20;
+/// Maximum number of missing policies reported, and of untrusted records.
+const NAMES_MAX: usize = 20;
 
 /// Returns the counters of rejected records, if the node replicates any.
 pub(super) fn counters(node: &Node) -> impl Iterator<Item = (&'static str, u64)> + use<> {
@@ -34,8 +34,11 @@ pub(super) fn add_sections(node: &Node, sections: &mut Stats) {
     let section = sections.entry("replica_operator".to_owned()).or_default();
     section.extend(replica.map(|(key, value)| (key.to_owned(), value)));
 
+    let untrusted = snapshot.untrusted().take(NAMES_MAX).map(|record| (record, String::new()));
+    sections.insert("records_untrusted".to_owned(), untrusted.collect());
+
     let named = snapshot.tokens().filter(|token| !token.is_expired(now)).flat_map(|token| &token.policies);
     let missing: BTreeSet<_> = named.filter(|policy| snapshot.policy(policy).is_none()).collect();
-    let missing = missing.into_iter().take(MISSING_MAX).map(|policy| (policy.clone(), String::new()));
+    let missing = missing.into_iter().take(NAMES_MAX).map(|policy| (policy.clone(), String::new()));
     sections.insert("policies_missing".to_owned(), missing.collect());
 }

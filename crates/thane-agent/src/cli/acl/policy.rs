@@ -40,7 +40,7 @@ fn set(parsed: &Parsed, name: &str, file: &str, output: &mut Output) -> Result<(
     if rules.iter().len() == 0 {
         warn(&format!("'{file}' has no rules, so the policy grants nothing"));
     }
-    let change = SignedChange::begin(parsed, "setting the policy")?;
+    let change = SignedChange::begin_edit(parsed, "setting the policy")?;
     let done = if change.known.policy(name).is_some() { "Updated" } else { "Created" };
     let signed = change.key.set_policy(&change.known, name, &rules, SystemTime::now());
     change.submit(signed.map(|record| vec![record]))?;
@@ -56,7 +56,7 @@ fn show(parsed: &Parsed, name: &str, output: &mut Output) -> Result<(), Failure>
 }
 
 fn delete(parsed: &Parsed, name: &str, output: &mut Output) -> Result<(), Failure> {
-    let (change, now) = (SignedChange::begin(parsed, "deleting the policy")?, SystemTime::now());
+    let (change, now) = (SignedChange::begin_edit(parsed, "deleting the policy")?, SystemTime::now());
     let valid = change.known.tokens().filter(|token| !token.is_expired(now));
     let users = valid.filter(|token| token.policies.iter().any(|policy| policy == name)).count();
     let signed = change.key.delete_policy(&change.known, name, now);

@@ -2,10 +2,11 @@
 
 use std::time::SystemTime;
 
-use thane::access::NewToken;
+use thane::access::{NewToken, UNKNOWN_TOKEN};
 
 use crate::cli::signed_change::{SignedChange, read_text, warn, with_operator_key};
 use crate::cli::{Failure, Output};
+use crate::client::{Client, ConnectError};
 use crate::goflags::{FlagSet, Parsed};
 
 pub(super) fn flags() -> FlagSet {
@@ -46,11 +47,17 @@ fn create(parsed: &Parsed, name: &str, output: &mut Output) -> Result<(), Failur
     // A negative TTL becomes zero, which is rejected.
     token.ttl = parsed.is_set("ttl").then(|| parsed.duration("ttl").to_std().unwrap_or_default());
 
-    let change = SignedChange::begin(parsed, "creating the token")?;
+    let change = SignedChange::begin_edit(parsed, "creating the token")?;
     let missing: Vec<_> =
         token.policies.iter().filter(|policy| change.known.policy(policy).is_none()).collect();
     let signed = change.key.create_token(&change.known, &token, SystemTime::now());
     change.submit(signed.map(|record| vec![record]))?;
+    if token.ttl.is_some() && is_refused(parsed, &token.secret) {
+        return Err(Failure::mendable(
+            format!("The token '{name}' has already expired, according to the agent's clock."),
+            "Check -ttl and the clocks of both hosts. Then revoke the token, and create it again.",
+        ));
+    }
     for policy in missing {
         warn(&format!("there is no policy named '{policy}', so it grants nothing until it is set"));
     }
@@ -60,8 +67,14 @@ fn create(parsed: &Parsed, name: &str, output: &mut Output) -> Result<(), Failur
     Ok(output.line(&token.secret)?)
 }
 
+/// Whether the agent enforces ACLs and refuses this token. Its clock decides the expiry, and may differ from the local one.
+fn is_refused(parsed: &Parsed, secret: &str) -> bool {
+    let connected = Client::connect(parsed.string("rpc-addr"), secret);
+    matches!(connected, Err(ConnectError::Refused(error)) if error.message() == UNKNOWN_TOKEN)
+}
+
 fn revoke(parsed: &Parsed, name: &str, output: &mut Output) -> Result<(), Failure> {
-    let change = SignedChange::begin(parsed, "revoking the token")?;
+    let change = SignedChange::begin_edit(parsed, "revoking the token")?;
     let signed = change.key.revoke_token(&change.known, name, SystemTime::now());
     change.submit(signed)?;
     Ok(output.line(&format!("Revoked token '{name}'."))?)

@@ -152,6 +152,19 @@ fn transactions_and_sessions_need_every_key_that_they_touch() {
     let created: Value = serde_json::from_str(&agent.http(ROOT, "PUT session/create").body).unwrap();
     let id = created["ID"].as_str().unwrap();
     agent.check(ROOT, &format!("PUT kv/other/lock?acquire={id} -> 200 =true"));
+    // Differs from Consul, where an acquisition needs no session rule.
+    let borrower = agent
+        .token("borrower", r#"key_prefix "" { policy = "write" } session_prefix "" { policy = "read" }"#);
+    agent.check(
+        &borrower,
+        &format!(
+            r#"
+            PUT kv/web/x?acquire={id} -> 403 lacks session write
+            PUT txn [{{"KV": {{"Verb": "lock", "Key": "web/x", "Session": "{id}"}}}}] -> 409 lacks session write
+            GET kv/web/x -> 404
+            "#
+        ),
+    );
     // Differs from Consul, where any session rule is enough to break a lock.
     agent.check(
         &scoped,

@@ -254,6 +254,7 @@ fn every_route_is_declared_and_reveals_nothing_to_an_empty_token() {
             let is_right = match token {
                 _ if is_open => response.status == 200,
                 "unknown" => is_refused,
+                _ if stem == "/v1/acl/token/self" => is_refused == token.is_empty(),
                 _ if CONSTANT_ROUTES.contains(&stem) => is_refused || response.body == "[]",
                 _ if method == "GET" && *path == "/v1/thane/topics/{name}" => {
                     is_refused || response.status == 404
@@ -269,12 +270,9 @@ fn every_route_is_declared_and_reveals_nothing_to_an_empty_token() {
             );
         }
     }
-    // Routes outside the API may only serve the web UI's files and the caller's own token, or say that a feature is missing.
+    // Routes outside the API may only serve the web UI's files, or say that a feature is missing.
     for path in document["x-undescribed-paths"].as_array().unwrap().iter().filter_map(Value::as_str) {
-        for method in ["GET", "PUT", "POST", "DELETE"]
-            .into_iter()
-            .filter(|_| !path.starts_with("/ui") && path != "/v1/acl/token/self")
-        {
+        for method in ["GET", "PUT", "POST", "DELETE"].into_iter().filter(|_| !path.starts_with("/ui")) {
             let response = agent.http(&fixture.empty, &fixture.request(method, path));
             let is_right = matches!(response.status, 403 | 501) || response.body == "[]";
             problems.extend((!is_right).then(|| format!("{method} {path}: {response:?}")));

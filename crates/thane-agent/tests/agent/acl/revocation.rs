@@ -82,6 +82,9 @@ fn expiry_and_a_narrower_policy_apply_to_waiting_requests() {
     assert_eq!(Response::read(&mut all).body, r#"["public"]"#);
     stream.read_to_end(&mut Vec::new()).unwrap();
 
+    let expired = agent.run(ROOT, "acl token create -operator-key=operator.key -policy=app -ttl=1ns late");
+    assert!(expired.unwrap_err().contains("has already expired"));
+
     let index = agent.http(ROOT, "GET kv/public").header("x-consul-index").unwrap().to_owned();
     let brief = agent.token_with("brief", "-policy=app -ttl=2s");
     agent.check(&brief, &format!("GET kv/public?index={index}&wait=10m -> 403 =ACL not found"));
@@ -94,7 +97,14 @@ fn a_reload_replaces_the_root_token_but_never_removes_it() {
     let (mut idle, mut stream) = (agent.rpc(ROOT), agent.rpc(ROOT));
     stream.ask(3, &Request::Stream { filter: "*".to_owned(), immediate: true }, 1);
 
+    agent.as_root("topics create deploys");
+    let long_poll = agent.send(ROOT, "GET thane/topics/deploys/messages?from=now&wait=60s");
+    let query = block(&agent, ROOT, "kv/color?raw");
+
     agent.reload(ROOT, &json!({ "acl": false, "rpc_auth": "the-next-token" }));
+    for mut waiting in [long_poll, query] {
+        assert_eq!(Response::read(&mut waiting).status, 403);
+    }
     agent.check(ROOT, "GET agent/self -> 403");
     agent.check("the-next-token", "GET agent/self -> 200\n GET acl/token/self -> 401");
     stream.until_closed();
@@ -103,4 +113,44 @@ fn a_reload_replaces_the_root_token_but_never_removes_it() {
     agent.reload("the-next-token", &json!({ "acl": false, "rpc_auth": null }));
     agent.check("", "GET agent/self -> 403");
     agent.agent.wait_for("the old token stays in use");
+}
+
+#[test]
+fn a_removed_operator_key_never_widens_a_token() {
+    let operator = Operator::new("rekey");
+    let agent = operator.start("a", 208, &json!({}));
+    let keygen = |file: &str| agent.as_root(&format!("operator keygen {file}")).trim().to_owned();
+    let (old, new) = (keygen("old.key"), keygen("new.key"));
+    let trust = |keys: &[&str]| agent.reload(ROOT, &json!({ "operator_public_keys": keys }));
+    let set_limits = |key: &str, rules: &str| {
+        std::fs::write(operator.directory.join("limits.hcl"), rules).unwrap();
+        agent.as_root(&format!("acl policy set -operator-key={key} limits limits.hcl"));
+    };
+    trust(&[&old, &new]);
+    set_limits("new.key", "");
+    let token = agent.as_root("acl token create -operator-key=new.key -policy=admin,limits app");
+    agent.as_root("backup save before");
+    set_limits("old.key", r#"key "secret" { policy = "deny" }"#);
+
+    trust(&[&new]);
+    agent.agent.wait_for(r#"no longer trusted, including policy "limits""#);
+    let diagnosis = agent.run(ROOT, "doctor").unwrap_or_else(|output| output);
+    assert!(diagnosis.contains(r#""limits""#), "{diagnosis}");
+    // The backup delivers the older version, as an agent that was down would.
+    agent.as_root("backup restore -only=operator before");
+    agent.check(token.trim(), "GET kv/secret -> 403\n GET kv/public -> 403");
+
+    trust(&[&old, &new]);
+    agent.as_root("operator resign -operator-key=new.key");
+    trust(&[&new]);
+    agent.check(token.trim(), "GET kv/secret -> 403\n GET kv/public -> 404");
+}
+
+#[test]
+fn refusals_name_only_rules_that_exist() {
+    let operator = Operator::new("unnamed");
+    let agent = operator.start("a", 207, &json!({}));
+    let token = agent.token("app", "operator = \"deny\"\noperator = \"write\"");
+    assert_eq!(agent.as_root("acl policy show app").trim(), r#"operator = "deny""#);
+    agent.check(&token, "GET snapshot -> 403 lacks operator read");
 }

@@ -216,10 +216,14 @@ impl Contents {
         self.keys.contains(record.signer())
     }
 
-    /// Trust ranks above the serial, so that a stolen key cannot block a slot with a huge serial beyond its removal.
+    /// A policy or token keeps its rank when its key is removed, so that an older version cannot return. The exception is
+    /// an implausible serial, with which a stolen key could block the slot forever. A revocation yields to a trusted
+    /// one, which other members accept.
     fn rank<'a>(&self, record: &'a Record) -> (bool, bool, u64, &'a Bytes) {
         let is_final = record.is_revocation() && !self.lets_tokens_return;
-        (is_final, self.is_trusted(record), record.serial(), record.as_bytes())
+        let serial_counts =
+            self.is_trusted(record) || !record.is_revocation() && record.has_plausible_serial();
+        (is_final, serial_counts, record.serial(), record.as_bytes())
     }
 
     fn has_room(&self, record: &Record, replaced: Option<&Record>) -> bool {

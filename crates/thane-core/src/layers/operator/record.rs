@@ -69,6 +69,11 @@ impl Statement {
 }
 
 impl Record {
+    /// Whether the serial leaves ample room for later versions. No clock produces one that does not, but a stolen key can.
+    pub fn has_plausible_serial(&self) -> bool {
+        self.serial() < 1 << 62
+    }
+
     /// Decodes a record. It copies the bytes, so that a record never keeps a larger message in memory.
     ///
     /// # Errors

@@ -72,6 +72,15 @@ fn a_removed_key_does_not_block_a_slot() {
 }
 
 #[test]
+fn an_older_version_does_not_return_when_a_key_is_removed() {
+    let mut contents = trusting(&[1, 2]);
+    contents.merge(&record(1, kind::POLICY, "p", 9));
+    trust(&mut contents, &[2]);
+    assert_eq!(contents.merge(&record(2, kind::POLICY, "p", 5)), Merged::Outdated);
+    assert_eq!(contents.merge(&record(2, kind::POLICY, "p", 10)), Merged::New);
+}
+
+#[test]
 fn later_kinds_are_kept_side_by_side() {
     let mut contents = trusting(&[1]);
     for kind in ["join-token", "closed-token", "revoked-member", "unheard-of"] {

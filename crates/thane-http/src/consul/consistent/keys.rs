@@ -158,6 +158,10 @@ async fn write(
         return Err(kv::too_long(value.len()));
     }
     let flags = kv::flags_of(&params)?;
+    if let Condition::Acquire(session) = condition {
+        let kv = keys_of(&api).await?;
+        principal.require_session(&kv, session, api.node().name()).await.map_err(undecided)??;
+    }
     // Copy the value, since the body may be a slice of a larger buffer.
     let (key, value) = (key.into(), Bytes::copy_from_slice(&value));
     decide(

@@ -61,6 +61,14 @@ async fn transact(
         return respond(&Err(failures), is_read.then(ReadMeta::default));
     }
     let kv = keys_of(&api).await?;
+    for (op_index, operation) in operations.iter().enumerate() {
+        if let Operation::Step(Step::Acquire { session, .. }) = operation
+            && let Err(error) =
+                principal.require_session(&kv, *session, api.node().name()).await.map_err(undecided)?
+        {
+            return respond(&Err(vec![Failure { op_index, what: error.to_string() }]), None);
+        }
+    }
     if !is_read {
         return respond(&visible(&principal, write(&kv, &operations).await?), None);
     }

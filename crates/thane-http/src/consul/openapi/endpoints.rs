@@ -16,6 +16,7 @@ pub(super) fn describe(api: &mut Document) {
     health(api);
     catalog(api);
     cluster(api);
+    acl(api);
     keys(api);
     sessions(api);
     snapshots(api);
@@ -187,6 +188,21 @@ fn catalog(api: &mut Document) {
         .takes(named("Deregistration"))
         .with(required_body)
         .returns(boolean());
+}
+
+fn acl(api: &mut Document) {
+    api.group("acl", "Tokens. Use `thane acl` to manage them.", local);
+    let policy = object().field("ID", string(), "").field("Name", string(), "");
+    api.get("/v1/acl/token/self", "Describe the caller's token")
+        .fails(401, "ACLs are not enforced.")
+        .returns(
+            object()
+                .field("AccessorID", string(), "")
+                .field("SecretID", string(), "")
+                .field("Description", string(), "The token's name.")
+                .field("Policies", list(policy), "")
+                .field("Local", boolean(), "Always false."),
+        );
 }
 
 fn cluster(api: &mut Document) {
