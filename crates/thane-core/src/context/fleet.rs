@@ -26,6 +26,8 @@ pub(crate) struct Fleet {
     pub(crate) has_met_other_cell: bool,
     /// Whether that cell has responded to the request for the local cell's contacts.
     pub(crate) has_looked_up_cell: bool,
+    /// Whether the local cell's summary counts members that its contacts do not lead to, and that may still turn up.
+    pub(crate) expects_members: bool,
     /// Whether this member has found or created its cell, and has the directory.
     pub(crate) is_placed: bool,
     /// Whether this member knows of another cell, or has given other cells enough time to contact it.

@@ -70,7 +70,7 @@ pub(crate) struct Progress {
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) enum Placing {
-    /// Looking up or joining the other members of the local cell.
+    /// Looking up, joining or waiting for the other members of the local cell.
     FindingCell,
     /// Waiting for the shared keys.
     FindingFleet,
@@ -94,11 +94,12 @@ impl Context {
             Placing::FindingCell
         };
         let listening = (self.config.cell.is_some() && !fleet.has_listened).then_some(Placing::FindingFleet);
+        let placing = (fleet.has_met_other_cell && !fleet.is_placed).then_some(placing).or(listening);
         Progress {
             deadline: seeds.deadline().max(rejoin.deadline()),
             // A seed in another cell rejects the join, but it was reached.
             has_failed: [seeds, rejoin].contains(&&Attempt::Failed) && !fleet.has_met_other_cell,
-            placing: (fleet.has_met_other_cell && !fleet.is_placed).then_some(placing).or(listening),
+            placing: if fleet.expects_members { Some(Placing::FindingCell) } else { placing },
         }
     }
 }

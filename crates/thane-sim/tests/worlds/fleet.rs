@@ -5,7 +5,7 @@ use std::time::Duration;
 
 use thane_core::cells::{self, CELL_TAG, Directory};
 use thane_core::kv::command::Action;
-use thane_core::{Event, Output, Replay, Time};
+use thane_core::{Event, Freshness, Output, Replay, Time};
 use thane_sim::fleet::{Fault, Fleet, Promise, Shape, Violation, drill, drill_with_bug};
 use thane_sim::{Crash, HostId, ProcessId, Saboteur};
 
@@ -263,4 +263,40 @@ fn cells_that_forget_each_other_in_a_partition_are_caught() {
     fleet.run_for(MINUTE);
     fleet.world.network_mut().heal();
     assert_eq!(fleet.become_whole(15 * MINUTE).map_err(|it| it.promise), Err(Promise::FindsOthers));
+}
+
+#[test]
+fn a_restarted_gateway_is_loading_until_it_finds_its_cell_or_gives_up() {
+    for has_survivor in [true, false] {
+        let mut fleet = Fleet::new(7, Shape { cells: 2, members: 2 }, |config, place| {
+            config.services = true;
+            config.cell.as_mut().unwrap().is_gateway = place == 0;
+        });
+        fleet.start_warm(|_| ());
+        fleet.run_for(Duration::from_secs(10));
+        let [gateway, member] = [2, 3].map(HostId::numbered);
+        fleet.world.crash(gateway, Crash::Process);
+        if !has_survivor {
+            fleet.world.crash(member, Crash::Process);
+        }
+        fleet.run_for(Duration::from_secs(12));
+        fleet.world.start(gateway);
+        fleet.world.command(gateway, |node, now| node.seeds_changed(now, 1));
+
+        let started = fleet.world.now();
+        let is_loading = |fleet: &Fleet| {
+            let now = fleet.world.node(gateway).unwrap().now();
+            fleet.world.services(gateway).view().freshness(now) == Freshness::Loading
+        };
+        while is_loading(&fleet) {
+            assert_eq!(fleet.verdict(), Ok(()));
+            assert!(fleet.world.now().since(started) < MINUTE, "the catalog never loads");
+            fleet.run_for(Duration::from_millis(20));
+        }
+        if has_survivor {
+            assert_eq!(fleet.world.node(gateway).unwrap().members().count(), 2);
+        } else {
+            assert!(fleet.world.now().since(started) >= Duration::from_secs(45));
+        }
+    }
 }

@@ -142,7 +142,9 @@ impl Cells {
         let is_look_up = matches!(intent, Some(Intent::LookUp)) && reply.is_some();
         match (intent, reply) {
             (Some(Intent::LookUp), Some(Message::Summary(text))) => {
-                heal(cx, &Summary::parse(text.as_bytes()).unwrap_or_default());
+                let summary = Summary::parse(text.as_bytes()).unwrap_or_default();
+                self.expect_members(cx, &summary);
+                heal(cx, &summary);
             }
             (Some(Intent::Compare(ours)), Some(Message::Compared { cell, digests })) => {
                 cx.counters().cell_comparisons += 1;

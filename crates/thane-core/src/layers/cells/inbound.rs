@@ -192,7 +192,9 @@ impl Cells {
         let reason = match intent {
             _ if fleet != self.own.fleet => "is in another fleet",
             _ if !cx.is_alive() => "is leaving",
-            Intent::Call { cell, .. } if *cell != self.own.name => "is in another cell",
+            Intent::Call { cell, .. } if *cell != self.own.name => {
+                "is in another cell; check that each contact of the called cell has its own address in -advertise"
+            }
             // A contact that has just restarted would deliver an event only to itself.
             Intent::Call { members, .. } if 2 * cx.listed() as u64 <= *members => {
                 "has not found its cell yet"

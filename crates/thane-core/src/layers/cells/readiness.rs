@@ -6,7 +6,7 @@
 
 use std::time::Duration;
 
-use super::directory::Listing;
+use super::directory::{Listing, Summary};
 use super::{Cells, directory};
 use crate::layer::LayerContext;
 use crate::util::time::Time;
@@ -132,6 +132,13 @@ impl Cells {
         }
     }
 
+    /// Keeps the local replicas loading if the summary from a seed counts more members than contacts. A gateway that has
+    /// restarted may find only itself listed, and has to wait until the others reach it.
+    pub(super) fn expect_members(&self, cx: &mut LayerContext<'_>, summary: &Summary) {
+        cx.fleet().expects_members |=
+            !self.readiness.is_cell_whole() && summary.live > summary.contacts.len() as u64;
+    }
+
     pub(super) fn review_readiness(&mut self, cx: &mut LayerContext<'_>, listing: Option<&Listing>) {
         let (now, is_placed) = (cx.now(), self.placement.is_placed());
         self.readiness.has_seen_fleet = self.readiness.has_seen_fleet || self.knows_other_cell(cx);
@@ -146,6 +153,9 @@ impl Cells {
         } else {
             readiness.cell.next(Evidence::of(cx, listing, is_placed), now)
         };
+        let fleet = cx.fleet();
+        fleet.expects_members |= fleet.has_met_other_cell && readiness.is_awaiting_members();
+        fleet.expects_members &= !readiness.is_cell_whole();
 
         // A summary of that age shows that an earlier run, or another member, has already listened.
         let has_listened = uptime.max(listing.map(|listing| listing.age).unwrap_or_default()) >= LISTEN_TIME
