@@ -2,6 +2,7 @@
 //!
 //! A backup spans several views, so these operations are methods of [`Caller`], which pass through the gate once per view.
 
+mod deletions;
 mod json;
 mod operator;
 mod restore;
@@ -20,6 +21,7 @@ use tokio::sync::{OwnedSemaphorePermit, Semaphore};
 use tokio::task::spawn_blocking;
 use tokio::time::{Instant, sleep};
 
+pub(crate) use self::deletions::Deletions;
 pub(crate) use self::json::RestoreDocument;
 pub(crate) use self::restore::{Restore, Upload};
 pub(crate) use self::save::Download;

@@ -12,7 +12,7 @@ use super::connection::{connect, failed, with_connection};
 use super::encoding::{Format, as_json, with_format};
 use super::progress::Progress;
 use super::{Command, Failure, Output, Run, remedy};
-use crate::api::backup::RestoreDocument;
+use crate::api::backup::{Deletions, RestoreDocument};
 use crate::backup::Summary;
 use crate::client::{Client, RestoreBackup, RpcError, SaveBackup, UploadBackup};
 use crate::goflags::{FlagSet, Parsed};
@@ -169,17 +169,23 @@ fn restore(parsed: &Parsed, output: &mut Output) -> Result<(), Failure> {
     let progress = Progress::start("Uploading the backup");
     upload(name, file, &mut client, &progress)?;
     progress.note("Verifying the backup");
-    let report = loop {
+    let (report, activity) = loop {
         let status = client.call(&request).map_err(|error| restore_failed(name, &error))?;
         match status.report {
-            Some(report) => break report,
+            Some(report) => break (report, status.activity),
             None => progress.note(&status.activity),
         }
     };
     drop(progress);
     match format {
         Format::Json => Ok(output.line(&as_json(&RestoreDocument::of(report))?)?),
-        Format::Text => report::restored(&report, output),
+        Format::Text => {
+            report::restored(&report, output)?;
+            if Deletions::is_summary(&activity) {
+                output.line(&activity)?;
+            }
+            Ok(())
+        }
     }
 }
 

@@ -13,8 +13,11 @@ use tokio::task::JoinHandle;
 use tokio::time::timeout;
 use tracing::{error, info};
 
+use super::deletions::Deletions;
 use super::operator::{self, OpenOperatorRecords};
-use super::{OpenCatalog, OpenConsistentKeys, OpenTopics, Reserve, has_voters, in_background, store, topics};
+use super::{
+    OpenCatalog, OpenConsistentKeys, OpenNode, OpenTopics, Reserve, has_voters, in_background, store, topics,
+};
 use crate::api::store::InspectStore;
 use crate::api::{Caller, Consistency};
 use crate::backup::{self, Backup, StoreKey, TopicHistory};
@@ -102,6 +105,9 @@ impl Caller {
         let slot = self.call(Reserve::Restore).await?;
         let mut backup = in_background(move || Backup::read(&upload.file[..])).await??;
         select(&mut backup, &options.only)?;
+        if options.only.is_empty() {
+            ensure_same_cell(&self.call(OpenNode).await?, &backup)?;
+        }
         let origin =
             format!("the backup that {:?} took at {:?}", backup.manifest.member, backup.manifest.created);
         let plan = Plan { above: options.above, ..self.plan(backup).await? };
@@ -179,6 +185,17 @@ impl Caller {
     }
 }
 
+/// Rejects the backup of another cell, which is more often a mix-up of files or addresses than a migration.
+fn ensure_same_cell(node: &Node, backup: &Backup) -> Result<(), Error> {
+    match (&backup.manifest.cell, node.cells().own()) {
+        (Some(saved), Some(own)) if *saved != own.name => Err(Error::conflict(format!(
+            "the backup is of cell {saved}, and would replace the data of cell {}; to confirm, name the sections to replace with -only",
+            own.name
+        ))),
+        _ => Ok(()),
+    }
+}
+
 /// Rejects a stale store, because the restore could not delete the keys that only other members have.
 fn connected(kv: Kv) -> Result<Kv, Error> {
     if matches!(kv.freshness(), thane::Freshness::Stale { .. }) {
@@ -249,18 +266,22 @@ impl Plan {
         report: &mut RestoreReport,
         show: &(dyn Fn(String) + Sync),
     ) -> Result<(), Error> {
+        let mut deletions = Deletions::default();
         if let Some((kv, keys)) = &self.store {
             store::mark_incomplete(kv).await?;
             let progress = |percent| show(format!("Restoring the store: {percent}%"));
-            report.store_keys = Some(store::restore(kv, "", keys, progress).await?);
+            let tally = store::restore(kv, "", keys, progress).await?;
+            (report.store_keys, deletions.keys) = (Some(tally.restored), tally.deleted);
         }
         if let Some((system, keys)) = &self.catalog {
             let progress = |percent| show(format!("Restoring external services: {percent}%"));
-            report.catalog_entries = Some(store::restore(system, external::PREFIX, keys, progress).await?);
+            let tally = store::restore(system, external::PREFIX, keys, progress).await?;
+            (report.catalog_entries, deletions.external_records) = (Some(tally.restored), tally.deleted);
         }
         if let Some((system, keys)) = &self.queries {
             let progress = |percent| show(format!("Restoring prepared queries: {percent}%"));
-            report.prepared_queries = Some(store::restore(system, prepared::PREFIX, keys, progress).await?);
+            let tally = store::restore(system, prepared::PREFIX, keys, progress).await?;
+            (report.prepared_queries, deletions.prepared_queries) = (Some(tally.restored), tally.deleted);
         }
         if let Some((access, records)) = &self.operator {
             show("Restoring policies and tokens".to_owned());
@@ -271,6 +292,10 @@ impl Plan {
         }
         if let Some((kv, _)) = &self.store {
             store::mark_complete(kv).await?;
+        }
+        if let Some(summary) = deletions.summary() {
+            info!(target: "agent", "{summary}");
+            show(summary);
         }
         Ok(())
     }

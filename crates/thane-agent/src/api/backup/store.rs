@@ -51,24 +51,33 @@ pub(super) async fn mark_complete(kv: &Kv) -> Result<(), Error> {
     Ok(kv.delete(RESTORE_MARKER).await?)
 }
 
-/// Makes the keys under `prefix` equal to `keys`, and returns the number of unexpired keys. Keys that already match are
-/// not written, so they trigger no watchers or handlers.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub(super) struct Tally {
+    /// The number of unexpired keys in the backup.
+    pub(super) restored: u64,
+    pub(super) deleted: u64,
+}
+
+/// Makes the keys under `prefix` equal to `keys`. Keys that already match are not written, so they trigger no watchers
+/// or handlers.
 pub(super) async fn restore(
     kv: &Kv,
     prefix: &str,
     keys: &[StoreKey],
     progress: impl Fn(usize),
-) -> Result<u64, Error> {
+) -> Result<Tally, Error> {
     let started = now();
     let keys: Vec<&StoreKey> = keys.iter().filter(|key| key.expires.is_none_or(|at| at > started)).collect();
     let wanted: BTreeSet<&str> = keys.iter().map(|key| &*key.key).chain([RESTORE_MARKER]).collect();
     let mut batch = Batch { kv, edits: Vec::new(), bytes: 0 };
+    let mut deleted = 0;
     // Delete first, to free up space in a store that is nearly full.
     for (index, entry) in kv.list(prefix).enumerate() {
         if !wanted.contains(&*entry.key) {
             let delete =
                 Edit { key: entry.key.to_string(), action: Action::Delete, expects: None, lasts: None };
             batch.add(vec![delete]).await?;
+            deleted += 1;
         }
         if index % KEYS_PER_TURN == 0 {
             yield_now().await;
@@ -86,7 +95,7 @@ pub(super) async fn restore(
         }
     }
     batch.write().await?;
-    Ok(keys.len() as u64)
+    Ok(Tally { restored: keys.len() as u64, deleted })
 }
 
 /// Returns the edits that restore a key's saved value, regardless of its current type.
@@ -169,7 +178,7 @@ mod tests {
         let lease = |name, at| StoreKey { expires: Some(at), ..key(name, Value::Register("web-1".into())) };
         let all =
             [lasting.clone(), vec![lease("ttl/over", 1), lease("ttl/running", now() + 3_600_000)]].concat();
-        assert_eq!(restore(&kv, "", &all, drop).await, Ok(5));
+        assert_eq!(restore(&kv, "", &all, drop).await, Ok(Tally { restored: 5, deleted: 1 }));
 
         let mut found = saved(entries(&kv)).unwrap();
         let running = found.pop().unwrap();
