@@ -23,6 +23,7 @@ mod distance;
 mod events;
 mod keys;
 mod members;
+mod outage;
 mod switchboard;
 
 use std::sync::Arc;
@@ -39,6 +40,7 @@ use thane_wire::wire::{self, Wire};
 use thiserror::Error;
 use tokio::task::JoinSet;
 
+pub(crate) use self::outage::is_cut_off;
 use self::switchboard::Execution;
 pub use self::switchboard::Serving;
 pub(crate) use self::switchboard::Switchboard;

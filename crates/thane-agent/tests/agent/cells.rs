@@ -280,3 +280,55 @@ fn a_hung_cell_does_not_hold_back_the_results_of_other_cells() {
     let (status, printed) = event.wait();
     assert!(status.success() && printed.contains("us  Event 'deploy' dispatched"), "{printed}");
 }
+
+#[test]
+fn the_backup_of_another_cell_needs_confirmation_and_deletions_are_reported() {
+    let folders = Folders::new("foreign-backup");
+    std::fs::create_dir_all(folders.of("")).unwrap();
+    let file = folders.of("backup");
+    let (eu, us) = (agent("a", None, &["-cell=eu"]), agent("b", None, &["-cell=us"]));
+    succeeds(&eu, &format!("backup save {file}"));
+    succeeds(&us, "kv put color blue");
+    fails(&us, &format!("backup restore {file}"), "is of cell eu, and would replace the data of cell us");
+    assert_eq!(succeeds(&us, "kv get color"), "blue\n");
+    let report = succeeds(&us, &format!("backup restore -only=store {file}"));
+    assert!(report.ends_with("does not contain: 1 key of the store.\n"), "{report}");
+    assert!(!succeeds(&eu, &format!("backup restore {file}")).contains("Deleted"));
+}
+
+#[test]
+fn a_gateway_that_has_lost_most_of_its_cell_does_not_report_services_as_gone() {
+    let web = TcpListener::bind("127.0.24.4:0").unwrap().local_addr().unwrap().to_string();
+    let gateway = agent("gateway", None, &["-cell=us", "-cell-gateway", "-services", "-profile=local"]);
+    let mut members =
+        ["b", "c"].map(|name| agent(name, Some(&gateway), &["-cell=us", "-services", "-profile=local"]));
+    let a = agent("a", Some(&gateway), &["-cell=eu", &format!("-http-addr={web}")]);
+    succeeds(&gateway, "services register -name=proxy -port=80");
+    succeeds(&members[0], "services register -name=web -port=80");
+    wait_for(&gateway, "services", "web");
+    wait_for(&a, "members -cell=us", "gateway");
+    let query = r#"{"Name":"web","Service":{"Service":"web","Failover":{"Datacenters":["us"]}}}"#;
+    assert!(http(&web, "POST /v1/query", query).contains("200 OK"));
+    let lookups = ["GET /v1/health/service/web?dc=us&passing", "GET /v1/query/web/execute"];
+
+    for member in &mut members {
+        member.kill();
+    }
+    for name in ["b", "c"] {
+        wait_for(&gateway, &format!("members -name={name}"), "failed");
+    }
+    for lookup in lookups {
+        let answer = http(&web, lookup, "");
+        assert!(answer.contains(" 500 ") && answer.contains("lost most of its cell"), "{answer}");
+    }
+    assert!(http(&web, "GET /v1/health/service/proxy?dc=us", "").contains(r#""Service":"proxy""#));
+
+    for name in ["b", "c"] {
+        succeeds(&gateway, &format!("force-leave {name}"));
+        wait_for(&gateway, &format!("members -name={name}"), "left");
+    }
+    for lookup in lookups {
+        let answer = http(&web, lookup, "");
+        assert!(answer.contains("200 OK"), "{answer}");
+    }
+}

@@ -43,17 +43,27 @@ pub fn answer_cells_with(
 ) -> Result<Serving, SettingsError> {
     let responder = Responder::new(node.services().catalog().clone(), Zone::new(settings)?, None, authorizer);
     let responder = Arc::new(responder.with_prepared_queries(Some(node)));
+    let cells = node.cells();
     Ok(node.cells().serve(service::DNS, move |request| {
-        let responder = Arc::clone(&responder);
+        let (responder, cells) = (Arc::clone(&responder), cells.clone());
         async move {
             let (transport, question) = request.split_first().ok_or("the question is empty")?;
             let transport = if *transport == 0 { Transport::Udp } else { Transport::Tcp };
             let client = access::Origin { interface: Interface::Cell, client: Client::Unknown };
-            match responder.begin(question, transport, &client) {
-                Next::Nothing => Err("the request is not a valid DNS query".to_owned()),
-                Next::Answer(answer) => Ok(answer.into()),
-                Next::Ask(unfinished) => Ok(responder.finish(*unfinished, Origin::OtherCell).await.into()),
+            let answer = match responder.begin(question, transport, &client) {
+                Next::Nothing => return Err("the request is not a valid DNS query".to_owned()),
+                Next::Answer(answer) => answer,
+                Next::Ask(unfinished) => responder.finish(*unfinished, Origin::OtherCell).await,
+            };
+            if is_name_error(&answer) {
+                cells.confirm_absence().await?;
             }
+            Ok(answer.into())
         }
     }))
+}
+
+/// Whether the response code in a message's header is NXDOMAIN.
+fn is_name_error(message: &[u8]) -> bool {
+    message.get(3).is_some_and(|flags| flags & 0x0f == 3)
 }

@@ -9,7 +9,7 @@ use axum::http::StatusCode;
 use axum::http::request::Parts;
 use axum::response::{IntoResponse as _, Response};
 use bytes::Bytes;
-use serde::de::DeserializeOwned;
+use serde::de::{DeserializeOwned, IgnoredAny};
 use serde::{Deserialize, Serialize};
 use thane::access::{Attempt, ClientService, Principal};
 use thane::cells::{BODY_BYTES_MAX, CallError, Cells, RESPONSE_BYTES_MAX, Serving, service};
@@ -38,6 +38,10 @@ const FORWARDED: [&str; 10] = [
     "/v1/status/",
     "/v1/txn",
 ];
+/// The paths that list the instances of a service.
+const INSTANCE_LISTS: [&str; 3] = ["/v1/catalog/service/", "/v1/health/service/", "/v1/sd/"];
+/// The error with which earlier releases reject a path that they do not serve to other cells.
+const UNKNOWN_TO_OLDER_RELEASE: &str = "this is no request for a datacenter";
 
 #[derive(Serialize, Deserialize)]
 struct RequestHead {
@@ -68,6 +72,19 @@ fn decode<H: DeserializeOwned>(message: &Bytes) -> Result<(H, Body), String> {
 
 fn is_forwarded(path: &str) -> bool {
     FORWARDED.iter().any(|prefix| path.starts_with(prefix))
+}
+
+/// Whether a response says that a service has no instances.
+fn reports_no_instances(path: &str, body: &[u8]) -> bool {
+    #[derive(Deserialize)]
+    struct Executed {
+        #[serde(rename = "Nodes")]
+        nodes: Vec<IgnoredAny>,
+    }
+    if path.starts_with("/v1/query/") && path.ends_with("/execute") {
+        return serde_json::from_slice(body).is_ok_and(|Executed { nodes }| nodes.is_empty());
+    }
+    INSTANCE_LISTS.iter().any(|prefix| path.starts_with(prefix)) && body.trim_ascii() == b"[]"
 }
 
 /// Sends a GET request to a cell, and returns the status and the body of the response.
@@ -160,6 +177,9 @@ impl Api {
                     CallError::Unreached(reason) => {
                         ApiError::internal(format!("No path to datacenter: {reason}"))
                     }
+                    CallError::Failed(reason) if reason == UNKNOWN_TO_OLDER_RELEASE => ApiError::internal(
+                        format!("Datacenter {cell} runs an older release that cannot serve this request; upgrade its agents"),
+                    ),
                     other => ApiError::internal(format!("Datacenter {cell}: {other}")),
                 },
             )?;
@@ -190,10 +210,14 @@ impl Api {
                     let request = request
                         .filter(|it| is_forwarded(it.uri().path()))
                         .ok_or("this request cannot be forwarded between datacenters")?;
+                    let read = request.method().is_safe().then(|| request.uri().clone());
                     let response = api.respond_to_cell(routes, principal, request).await.into_response();
                     let (parts, body) = response.into_parts();
                     let body = to_bytes(body, RESPONSE_BYTES_MAX).await;
                     let body = body.map_err(|_too_long| CallError::too_large().to_string())?;
+                    if read.is_some_and(|uri| reports_no_instances(uri.path(), &body)) {
+                        api.node().cells().confirm_absence().await?;
+                    }
                     let headers = parts
                         .headers
                         .iter()

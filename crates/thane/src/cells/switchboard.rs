@@ -12,7 +12,7 @@ use tokio::runtime::Handle;
 use tokio::sync::{Notify, oneshot};
 use tokio::task::{AbortHandle, JoinSet};
 
-use super::{Cells, FleetError, events, keys, members, service};
+use super::{Cells, FleetError, events, keys, members, outage, service};
 use crate::driver::LayerHandle;
 use crate::node::{Inner, Node};
 
@@ -183,7 +183,7 @@ async fn execute(node: &Node, service: u8, body: Bytes) -> Result<Parts, CallErr
             let mut task = JoinSet::new();
             task.spawn_on(async move { execute(body).await }, &runtime);
             let executed = task.join_next().await.and_then(Result::ok).ok_or(CallError::Uncertain)?;
-            return executed.map_err(CallError::Failed);
+            return executed.map_err(outage::call_error);
         }
     };
     executed.map(|body| vec![body]).map_err(CallError::Failed)

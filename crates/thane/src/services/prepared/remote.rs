@@ -15,7 +15,7 @@ use super::execute::select;
 use super::{Failover, Match, PreparedQueries, ServiceQuery};
 use crate::Error;
 use crate::access::{Authorizer, Client, Interface, Origin};
-use crate::cells::{CallError, Cells, FleetError, service};
+use crate::cells::{CallError, Cells, FleetError, is_cut_off, service};
 use crate::node::Node;
 use crate::services::{Instance, NodeRecord, Record, catalog};
 
@@ -126,12 +126,15 @@ pub(crate) async fn serve(node: &Node, request: &Bytes) -> Result<Bytes, CallErr
     let principal = authorizer
         .dns(&Origin { interface: Interface::Cell, client: Client::Unknown })
         .map_err(|_loading| declined("is still loading its DNS policy"))?;
-    let index = services
+    let mut matches = services
         .catalog()
         .read_loaded()
+        .map(|index| select(&index, &query))
         .map_err(|_loading| declined("is still loading the service catalog"))?;
-    let mut matches = select(&index, &query);
     matches.retain(|found| principal.sees_instance(&found.instance));
+    if matches.is_empty() {
+        node.cells().confirm_absence().await.map_err(CallError::Unreached)?;
+    }
     Ok(encode(&matches))
 }
 
@@ -155,7 +158,10 @@ impl PreparedQueries {
     ) -> Result<Vec<Match>, Error> {
         let cells = self.node.cells();
         let result = cells.call_repeatable(cell, service::INSTANCES, wire::encode(query), patience).await;
-        if let (Err(CallError::Unreached(_)), Some(fallback)) = (&result, self.shared().fallback.get()) {
+        // A contact that is cut off would give the fallback the same instances, marked as failed.
+        if let (Err(CallError::Unreached(reason)), Some(fallback)) = (&result, self.shared().fallback.get())
+            && !is_cut_off(reason)
+        {
             let mut matches = fallback(cells, cell.to_owned(), query.name.clone(), patience).await?;
             matches.retain(|found| query.matches(&found.instance));
             return Ok(matches);
