@@ -284,12 +284,18 @@ impl Fleet {
     /// If that takes more than ten seconds, or another guarantee is violated first.
     pub fn agree_on(&mut self, key: &str, value: Option<&str>) -> Result<Duration, Violation> {
         self.demand(Promise::SharesKeys, SHARED_WITHIN, |fleet| {
-            fleet.living().find_map(|(host, node)| {
+            let mut behind = fleet.living().filter_map(|(host, node)| {
                 let entry = fleet.world.hosts[host.index()].shared.as_ref()?.get(key);
                 let has = entry.as_ref().and_then(|it| it.value.bytes());
                 let is_right = has.map(|it| &it[..]) == value.map(str::as_bytes);
-                (!is_right).then(|| format!("{} has {has:?} for the key {key}", node.config().name))
-            })
+                (!is_right).then(|| (node, has.cloned()))
+            });
+            let (node, has) = behind.next()?;
+            Some(format!(
+                "{} has {has:?} for the key {key}, and {} other members are behind",
+                node.config().name,
+                behind.count()
+            ))
         })
     }
 

@@ -15,6 +15,8 @@ use crate::util::time::Time;
 const LISTEN_TIME: Duration = Duration::from_secs(5);
 /// Maximum time for the directory to arrive from a cell that has made contact.
 const IMPORT_TIME_MAX: Duration = Duration::from_secs(12);
+/// How long a directory that arrives after the cell has formed must stay unchanged. It spreads within the cell one summary at a time.
+const IMPORT_QUIET_TIME: Duration = Duration::from_millis(2500);
 /// How long the summary of a replaced cell must have existed, so that all new members have found its contacts.
 const GATHER_TIME: Duration = Duration::from_secs(5);
 /// Maximum time to wait for the rest of the cell. Its members try to reach a lost contact every 10 to 30 seconds.
@@ -28,7 +30,18 @@ pub(super) struct Readiness {
     has_seen_fleet: bool,
     /// Until when the directory of another cell is expected.
     expects_fleet_until: Time,
+    /// Set if this member has been in a cell that knew no other cell.
+    import: Option<Import>,
     is_loaded: bool,
+}
+
+/// The growth of a directory that arrives after the cell has formed.
+#[derive(Debug)]
+struct Import {
+    size: usize,
+    changed: Time,
+    /// The directory of a fleet that is just being founded keeps growing.
+    deadline: Time,
 }
 
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
@@ -115,6 +128,18 @@ impl Readiness {
         self.cell == CellState::AwaitingMembers
     }
 
+    /// Notes the size of the directory, and returns whether more summaries may be on their way.
+    fn is_importing(&mut self, size: usize, is_alone: bool, now: Time) -> bool {
+        if is_alone {
+            self.import = Some(Import { size, changed: now, deadline: now + IMPORT_TIME_MAX });
+        }
+        let Some(import) = &mut self.import else { return false };
+        if std::mem::replace(&mut import.size, size) != size {
+            import.changed = now;
+        }
+        now < import.deadline && now.since(import.changed) < IMPORT_QUIET_TIME
+    }
+
     /// Whether no further review is needed.
     pub(super) fn is_settled(&self) -> bool {
         self.is_loaded
@@ -146,6 +171,9 @@ impl Cells {
         if readiness.is_settled() {
             return;
         }
+        let size = directory(cx).len();
+        let is_alone = is_placed && !readiness.has_seen_fleet;
+        let is_importing = readiness.is_importing(size, is_alone, now);
         let uptime = now.since(*readiness.started.get_or_insert(now));
         // The directory may bring an earlier summary of this cell, so a whole cell is judged again until it has loaded.
         readiness.cell = if uptime >= WHOLE_TIME_MAX {
@@ -162,8 +190,8 @@ impl Cells {
             && now >= readiness.expects_fleet_until;
         cx.fleet().has_listened |= has_listened || readiness.has_seen_fleet;
         let is_only_cell = has_listened && !cx.fleet().has_met_other_cell && !cx.misses_seeds();
-        readiness.is_loaded |=
-            is_placed && readiness.is_cell_whole() && (readiness.has_seen_fleet || is_only_cell);
+        let knows_fleet = if readiness.has_seen_fleet { !is_importing } else { is_only_cell };
+        readiness.is_loaded |= is_placed && readiness.is_cell_whole() && knows_fleet;
         directory(cx).set_loaded(readiness.is_loaded);
     }
 
@@ -176,6 +204,21 @@ impl Cells {
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn a_late_directory_is_trusted_once_it_stops_growing() {
+        let at = |seconds| Time::from_start(Duration::from_secs(seconds));
+        let mut late = Readiness::default();
+        late.is_importing(1, true, at(0));
+        let importing = [(2, 1), (19, 3), (20, 5), (20, 7), (20, 8)]
+            .map(|(size, second)| late.is_importing(size, false, at(second)));
+        assert_eq!(importing, [true, true, true, true, false]);
+        assert!(!late.is_importing(21, false, at(12)), "the wait is bounded");
+        assert!(
+            !Readiness::default().is_importing(20, false, at(0)),
+            "a member of a known fleet does not wait"
+        );
+    }
 
     #[test]
     fn a_cell_is_whole_once_no_other_part_can_be_expected() {
