@@ -184,7 +184,7 @@ impl Agent {
     }
 }
 
-fn write_private_keyring(path: &std::path::Path, keys: &[&str]) {
+fn write_private_keyring(path: &Path, keys: &[&str]) {
     fs::write(path, json!(keys).to_string()).expect("the keyring can be written");
     let private = std::os::unix::fs::PermissionsExt::from_mode(0o600);
     fs::set_permissions(path, private).expect("the keyring's mode can be set");
