@@ -18,7 +18,9 @@ use tokio::task::spawn_blocking;
 use tracing::{error, info, warn};
 
 pub(crate) use self::json::{Joined, Left, TagsChange};
-pub(crate) use self::operations::{ChangeTags, Join, Leave, ReadMetrics, ReadStats, ReadTags, Reload};
+pub(crate) use self::operations::{
+    ChangeTags, Join, Leave, ReadMetrics, ReadStats, ReadStatsAfterJoin, ReadTags, Reload,
+};
 use crate::events::hub::Hub;
 use crate::exposure::{Exposure, Surface};
 use crate::logging::Log;
@@ -363,9 +365,6 @@ impl Agent {
         let mut agent = section([("name", self.node.name().to_owned())]);
         if let Some(cell) = self.node.cells().own() {
             agent.extend(section([("cell", cell.name.clone()), ("fleet", cell.fleet.clone())]));
-        }
-        if self.node.is_unreached().await {
-            agent.insert(crate::doctor::reach::KEY.to_owned(), self.node.advertise_addr().to_string());
         }
         BTreeMap::from([
             ("agent".to_owned(), agent),

@@ -20,7 +20,7 @@ use super::monitor::MonitorSink;
 use super::outbox::{Outbox, Source};
 use super::queries::{self, QUERIES_MAX};
 use super::streams::EventStream;
-use crate::api::agent::{ChangeTags, Join, Leave, ReadStats};
+use crate::api::agent::{ChangeTags, Join, Leave, ReadStats, ReadStatsAfterJoin};
 use crate::api::events::{OpenEvents, OpenLog, SendEvent};
 use crate::api::keyring::KeyRequest;
 use crate::api::members::{FindMembers, ForceLeave, ListAllMembers, ListMembers, ReadCoordinate};
@@ -34,6 +34,7 @@ use crate::logging::{LogLevel, LogSink};
 const STREAMS_MAX: usize = 64;
 
 /// The state of a connection.
+#[allow(clippy::struct_excessive_bools, reason = "each flag records an independent request of the client")]
 pub(super) struct Session {
     shared: Arc<Shared>,
     dispatcher: Dispatcher,
@@ -54,6 +55,8 @@ pub(super) struct Session {
     watchdogs: BTreeMap<u64, JoinSet<()>>,
     /// Whether the previous request was a diagnosis, which `thane doctor` follows with a request for the members.
     is_diagnosing: bool,
+    /// Whether this client has requested a join, which `thane join` follows with requests for the statistics.
+    has_joined: bool,
     sources: u64,
 }
 
@@ -79,6 +82,7 @@ impl Session {
             queries: JoinSet::new(),
             watchdogs: BTreeMap::new(),
             is_diagnosing: false,
+            has_joined: false,
             sources: 0,
         }
     }
@@ -188,6 +192,7 @@ impl Session {
             Request::ListKeys => return self.keys(seq, KeyRequest::List).await,
             Request::Join { existing, replay } => {
                 let contacted = self.call(Join { addresses: &existing.unwrap_or_default(), replay }).await?;
+                self.has_joined = true;
                 Some(ResponseBody::Join { contacted: i32::try_from(contacted).unwrap_or(i32::MAX) })
             }
             // Differs from Serf, which closes the connection without a response if an expression is invalid.
@@ -201,6 +206,9 @@ impl Session {
             }
             Request::GetCoordinate { node } => {
                 Some(ResponseBody::Coordinate(self.call(ReadCoordinate(&node)).await?))
+            }
+            Request::Stats if self.has_joined && self.has_typed_errors => {
+                Some(ResponseBody::Stats(self.call(ReadStatsAfterJoin).await?))
             }
             Request::Stats => Some(ResponseBody::Stats(self.call(ReadStats).await?)),
             request => self.command_without_body(request).await.map(|()| None)?,

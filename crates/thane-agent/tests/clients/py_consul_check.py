@@ -117,7 +117,11 @@ refused("501", kv.put, "py/a", "2", cas=1)
 refused("501", kv.put, "py/a", "2", acquire="12345678-1234-1234-1234-123456789012")
 refused("501", client.session.create, "n", ttl=10)
 refused("501", client.txn.put, [{"KV": {"Verb": "set", "Key": "t/a", "Value": "MQ=="}}])
-refused("501", client.query.create, "web")
+
+# Prepared queries.
+query = client.query.create("web")["ID"]
+same([found["ID"] for found in client.query.list()], [query])
+client.query.delete(query)
 same(client.query.list(), [])
 
 # Events and coordinates.

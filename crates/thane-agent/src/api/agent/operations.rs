@@ -133,6 +133,30 @@ impl Operation for ReadStats {
     }
 }
 
+/// Like [`ReadStats`], but also reports the advertised address until a member has reached it. Other clients must not see that key, because
+/// every agent is unreached for a moment after it joins.
+#[derive(Debug)]
+pub(crate) struct ReadStatsAfterJoin;
+
+impl Operation for ReadStatsAfterJoin {
+    type Output = Stats;
+    const VIEW: View = View::Cluster;
+
+    fn needs(&self, agent: &Agent) -> Vec<Need<'_>> {
+        vec![Need::read(Kind::Agent, agent.node.name().to_owned())]
+    }
+
+    async fn run(self, cx: Context<'_>) -> Result<Stats, Error> {
+        let node = cx.node();
+        let mut stats = ReadStats.run(cx).await?;
+        if node.is_unreached().await {
+            let agent = stats.entry("agent".to_owned()).or_default();
+            agent.insert(crate::doctor::reach::KEY.to_owned(), node.advertise_addr().to_string());
+        }
+        Ok(stats)
+    }
+}
+
 /// Reads the metrics in the form of Consul's `agent/metrics`.
 #[derive(Debug)]
 pub(crate) struct ReadMetrics;
