@@ -7,8 +7,9 @@
 use std::time::Duration;
 
 use super::directory::{Listing, Summary};
-use super::{Cells, directory};
+use super::{Cells, directory, store};
 use crate::layer::LayerContext;
+use crate::layers::kv::Kv;
 use crate::util::time::Time;
 
 /// How long a cell that knows no other cell waits to be contacted. It is longer than the period in `root_watch`.
@@ -175,6 +176,10 @@ impl Cells {
         let is_alone = is_placed && !readiness.has_seen_fleet;
         let is_importing = readiness.is_importing(size, is_alone, now);
         let uptime = now.since(*readiness.started.get_or_insert(now));
+        // Old summaries are not gossiped, so a member that only waited could miss the directory that its cell has received.
+        if is_importing && uptime < WHOLE_TIME_MAX && cx.listed() > 1 {
+            store(cx, Kv::pull);
+        }
         // The directory may bring an earlier summary of this cell, so a whole cell is judged again until it has loaded.
         readiness.cell = if uptime >= WHOLE_TIME_MAX {
             CellState::Whole

@@ -185,6 +185,12 @@ impl Replica {
         }
     }
 
+    /// Schedules a comparison with a random member, even if nothing has changed.
+    pub(super) fn compare_soon(&mut self, cx: &mut LayerContext<'_>) {
+        self.anti_entropy.schedule.extend(cx);
+        _ = cx.set_timer(timer::COMPARE, SOON);
+    }
+
     /// Sends this replica's digests to a random member, if a comparison is due.
     pub(super) fn compare(&mut self, cx: &mut LayerContext<'_>, contents: &Contents) {
         if self.anti_entropy.schedule.is_due(cx.now()) {

@@ -161,6 +161,11 @@ impl Kv {
         self.with(cx, |replica, _, _| replica.judge.compared(cell, PeerState::Current));
     }
 
+    /// Asks another member of the cell for the keys that this replica is missing.
+    pub(crate) fn pull(&mut self, cx: &mut LayerContext<'_>) {
+        self.replica.compare_soon(cx);
+    }
+
     /// Whether a session with another cell is running.
     pub(crate) fn is_importing(&self, cx: &LayerContext<'_>) -> bool {
         self.replica.imports.streams.iter().any(|stream| cx.is_open(*stream))
