@@ -65,6 +65,12 @@ pub const TARGETS: &[Target] = &[
         bytes_max: 512,
         run: wire::filter,
     },
+    Target {
+        name: "forwarding",
+        about: "the principal of a request from another cell",
+        bytes_max: 512,
+        run: thane::access::fuzz_header,
+    },
     Target { name: "keyring_file", about: "keyring files", bytes_max: 2048, run: files::keyring },
     Target {
         name: "kv",
@@ -92,6 +98,12 @@ pub const TARGETS: &[Target] = &[
         run: wire::packet,
     },
     Target { name: "policy", about: "policy files in HCL and JSON", bytes_max: 1024, run: agent::policy },
+    Target {
+        name: "prepared_query",
+        about: "stored prepared queries, and their lookups between cells",
+        bytes_max: 1024,
+        run: thane::services::prepared::fuzz,
+    },
     Target { name: "recording", about: "recordings, played", bytes_max: 4096, run: files::recording },
     Target {
         name: "rpc_request",

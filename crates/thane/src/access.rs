@@ -49,6 +49,8 @@ pub use thane_core::operator::{Record, Status, Usage, kind, limits};
 
 pub use self::audit::{Audit, AuditEntry, Client, Interface, Origin, RefusalCounts};
 pub use self::authorizer::{Authorizer, AuthorizerSettings, UNKNOWN_TOKEN};
+#[doc(hidden)]
+pub use self::forwarding::fuzz_header;
 pub use self::forwarding::{Attempt, ClientService};
 pub(crate) use self::handle::Replica;
 pub use self::handle::{Access, Submitted};

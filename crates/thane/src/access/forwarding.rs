@@ -199,6 +199,14 @@ fn decode_header(request: &[u8]) -> Option<(Credential, &str, &[u8])> {
     Some((credential, str::from_utf8(member).ok()?, rest))
 }
 
+/// A fuzz target: a header that decodes must encode to the same bytes.
+#[doc(hidden)]
+pub fn fuzz_header(request: &[u8]) {
+    if let Some((credential, member, rest)) = decode_header(request) {
+        assert_eq!([&encode_header(credential, member)[..], rest].concat(), request);
+    }
+}
+
 #[cfg(test)]
 mod tests {
     use super::*;

@@ -28,6 +28,7 @@
 mod definition;
 mod execute;
 mod failover;
+mod fuzz;
 mod record;
 mod remote;
 mod table;
@@ -41,6 +42,8 @@ use std::time::Duration;
 pub use self::definition::{Definition, Failover, ServiceQuery, Template};
 use self::execute::Tally;
 pub use self::execute::{Counters, Match, Options, Origin, Outcome};
+#[doc(hidden)]
+pub use self::fuzz::fuzz;
 use self::record::Stored;
 pub use self::remote::Fallback;
 use self::remote::Ranking;
