@@ -2,7 +2,7 @@
 
 use thane::access::{Kind, Need};
 
-use super::Registry;
+use super::{Registry, maintenance};
 use crate::definition::{CheckSpec, Probe, ServiceSpec};
 
 impl Registry {
@@ -29,14 +29,14 @@ impl Registry {
             if self.service(spec.id()).is_some() {
                 needs.push(self.need_to_change_service(spec.id()));
             }
-            needs.extend(spec.check_ids().iter().filter_map(|id| self.need_to_change_check(id)));
+            needs.extend(spec.check_ids().iter().filter_map(|id| self.need_to_claim_check(id)));
         }
         for spec in checks {
             let service_id = spec.definition.service_id.as_deref().unwrap_or_default();
             if services.iter().all(|service| service.id() != service_id) {
                 needs.push(self.need_to_change_service(service_id));
             }
-            needs.extend(self.need_to_change_check(spec.id()));
+            needs.extend(self.need_to_claim_check(spec.id()));
         }
         for spec in services.iter().flat_map(|service| &service.checks).chain(checks) {
             // An alias reveals the health of another service.
@@ -48,6 +48,12 @@ impl Registry {
         }
         needs.dedup();
         needs
+    }
+
+    /// The ID of a maintenance check belongs to its subject even while that is not in maintenance, because clients act on the ID alone.
+    fn need_to_claim_check(&self, id: &str) -> Option<Need<'static>> {
+        let subject = maintenance::subject_of(id).map(|service_id| self.need_to_change_service(service_id));
+        subject.or_else(|| self.need_to_change_check(id))
     }
 
     fn name_of_service(&self, id: &str) -> String {

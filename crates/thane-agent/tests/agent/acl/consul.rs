@@ -82,6 +82,8 @@ fn a_scoped_token_sees_and_changes_only_its_own_keys_and_services() {
         PUT agent/check/pass/service:web -> 200
         PUT agent/check/pass/gone -> 404
         PUT agent/check/register {"Name": "n", "TTL": "1m"} -> 403 node write on "a"
+        PUT agent/check/register {"Name": "_node_maintenance", "ServiceID": "web", "TTL": "1m"} -> 403 node write on "a"
+        PUT agent/check/register {"Name": "_service_maintenance:db", "ServiceID": "web", "TTL": "1m"} -> 403 service write on "db"
         PUT agent/maintenance?enable=true -> 403
         PUT catalog/register {"Node": "ext", "Address": "10.0.0.1", "Service": {"Service": "web"}} -> 403
         PUT event/fire/deploy?node=a -> 200
