@@ -3,7 +3,9 @@
 use std::net::SocketAddr;
 use std::time::Duration;
 
+use bytes::Bytes;
 use thane_core::cells::{self, CELL_TAG, Directory};
+use thane_core::kv::SHARED_NUMBER;
 use thane_core::kv::command::Action;
 use thane_core::{Event, Freshness, Output, Replay, Time};
 use thane_sim::fleet::{Fault, Fleet, Promise, Shape, Violation, drill, drill_with_bug};
@@ -115,6 +117,30 @@ fn churn_in_a_cell_costs_others_a_few_summaries_a_minute() {
     }
     assert_eq!(fleet.verdict(), Ok(()));
     assert!((1..=30).contains(&changes(&fleet)), "{} in five minutes", changes(&fleet));
+}
+
+/// Loses every gossiped change of the shared store, and every comparison that another member starts. Offers still arrive.
+#[derive(Debug)]
+struct OnlyOffersArrive;
+
+impl Saboteur for OnlyOffersArrive {
+    fn hears(&mut self, _at: Time, _process: ProcessId, _from: SocketAddr, packet: &mut Bytes) -> bool {
+        // After the checksum come the layer, the sender's name, and an array that starts with the kind of part.
+        let [_, _, _, _, _, 0x80, SHARED_NUMBER, name_header, rest @ ..] = &packet[..] else { return true };
+        !matches!(rest.get(usize::from(name_header & 0x1f) + 1), Some(1 | 4))
+    }
+}
+
+#[test]
+fn a_member_whose_request_for_an_offered_key_is_lost_fetches_the_key_itself() {
+    let mut fleet = running(Shape { cells: 2, members: 8 });
+    let hosts = fleet.hosts_of(0);
+    fleet.world.sabotage(hosts[7], OnlyOffersArrive);
+    for value in ["blue", "red", "green"] {
+        fleet.run_for(Duration::from_secs(10));
+        fleet.edit_shared(hosts[0], "color", Action::Put(value.into()));
+        assert!(fleet.agree_on("color", Some(value)).unwrap() < Duration::from_secs(3));
+    }
 }
 
 // ---- planted bugs ----

@@ -124,6 +124,11 @@ impl AntiEntropy {
         self.schedule.extend(cx);
     }
 
+    /// Records that a change was requested. If the request or its response is lost, no later offer may follow.
+    pub(super) fn has_requested(&mut self, cx: &mut LayerContext<'_>) {
+        self.schedule.extend(cx);
+    }
+
     pub(super) fn complete(&mut self) {
         self.is_complete = true;
     }

@@ -451,6 +451,7 @@ impl Replica {
         if !self.rumors.request(id, hops, cx.now(), PATIENCE) {
             return;
         }
+        self.anti_entropy.has_requested(cx);
         match hash {
             None => send_part(cx, by, &Part::Ask(id)),
             Some(hash) => self.fetch(cx, contents, by, hash, id),

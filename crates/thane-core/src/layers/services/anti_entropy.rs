@@ -82,6 +82,11 @@ impl AntiEntropy {
         self.schedule.restart(cx);
     }
 
+    /// Records that a change was requested. If the request or its response is lost, no later offer may follow.
+    pub(super) fn has_requested(&mut self, cx: &mut LayerContext<'_>) {
+        self.schedule.extend(cx);
+    }
+
     /// Returns whether a session that compares all owners is open.
     pub(super) fn is_comparing(&self) -> bool {
         self.sessions.values().any(|session| session.about.is_none())

@@ -310,6 +310,7 @@ impl Replica {
             self.rumors.heard_again(id, Some(by));
             return false;
         }
+        self.anti_entropy.has_requested(cx);
         self.rumors.request(id.clone(), hops.saturating_add(1), cx.now(), PATIENCE)
     }
 
