@@ -31,6 +31,7 @@ mod leave;
 mod lock;
 mod man;
 mod members;
+mod migrate;
 mod monitor;
 mod operator;
 mod order;
@@ -237,6 +238,12 @@ const COMMANDS: &[Command] = &[
         synopsis: "List the members of the cluster",
         flags: members::flags,
         run: Run::Parsed(members::run),
+    },
+    Command {
+        name: "migrate",
+        synopsis: "Move configuration and data from Consul",
+        flags: migrate::flags,
+        run: Run::Group(migrate::run, migrate::COMMANDS),
     },
     Command {
         name: "monitor",
