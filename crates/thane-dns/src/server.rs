@@ -71,7 +71,8 @@ pub enum StartError {
 #[derive(Debug)]
 pub struct Server {
     addr: SocketAddr,
-    counts: RequestCounts,
+    responder: Arc<Responder>,
+    recursors: Vec<SocketAddr>,
     tasks: JoinSet<()>,
 }
 
@@ -114,29 +115,38 @@ impl Server {
         authorizer: Authorizer,
     ) -> Result<Self, StartError> {
         let zone = Zone::new(settings)?;
-        let (packets, streams, addr) =
-            listen(addr).await.map_err(|error| StartError::Listen { addr, error })?;
-        if let Some(own) = zone.settings.recursors.iter().find(|recursor| **recursor == addr) {
-            return Err(StartError::OwnRecursor(*own));
-        }
+        let recursors = zone.settings.recursors.clone();
         let responder = Arc::new(
             Responder::new(catalog, zone, node.map(Node::cells), authorizer).with_prepared_queries(node),
         );
-        let counts = responder.counts.clone();
-        let mut tasks = JoinSet::new();
-        tasks.spawn(serve_packets(Arc::new(packets), Arc::clone(&responder)));
-        tasks.spawn(serve_streams(streams, responder));
-        Ok(Self { addr, counts, tasks })
+        let mut server = Self { addr, responder, recursors, tasks: JoinSet::new() };
+        server.addr = server.listen_on(addr).await?;
+        Ok(server)
     }
 
-    /// Returns the address that the server listens on.
+    /// Also serves on this address, and returns it with the port that was bound. All addresses share one set of counters.
+    ///
+    /// # Errors
+    /// If the address cannot be bound, or is one of the recursors.
+    pub async fn listen_on(&mut self, addr: SocketAddr) -> Result<SocketAddr, StartError> {
+        let (packets, streams, addr) =
+            listen(addr).await.map_err(|error| StartError::Listen { addr, error })?;
+        if self.recursors.contains(&addr) {
+            return Err(StartError::OwnRecursor(addr));
+        }
+        self.tasks.spawn(serve_packets(Arc::new(packets), Arc::clone(&self.responder)));
+        self.tasks.spawn(serve_streams(streams, Arc::clone(&self.responder)));
+        Ok(addr)
+    }
+
+    /// Returns the first address that the server listens on.
     pub fn addr(&self) -> SocketAddr {
         self.addr
     }
 
     /// Returns a handle to this server's request counters.
     pub fn request_counts(&self) -> RequestCounts {
-        self.counts.clone()
+        self.responder.counts.clone()
     }
 
     /// Stops the server, and waits until its port is released.

@@ -35,6 +35,7 @@ pub use self::error::ApiError;
 pub use self::params::Params;
 pub use self::server::{
     Declaration, DeclaredRoute, Limits, Listener, Observer, Refusal, Responded, Site, Socket, Tls, serve,
+    serve_all,
 };
 
 /// The media type of most responses.

@@ -22,9 +22,12 @@ mod upload;
 
 use std::collections::BTreeMap;
 use std::convert::Infallible;
-use std::net::IpAddr;
+use std::future::poll_fn;
+use std::io;
+use std::net::{IpAddr, SocketAddr};
 use std::path::Path;
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError, RwLock};
+use std::task::Poll;
 use std::time::Duration;
 
 use axum::http::StatusCode;
@@ -123,16 +126,22 @@ impl Tls {
 
 /// Serves requests until the future is dropped, which closes all connections.
 pub async fn serve(listener: impl Into<Listener>, site: Site, limits: Limits, tls: Option<Tls>) {
-    let listener = listener.into();
-    let server = Arc::new(Server { site, limits, tls, refusals: RefusalLog::default() });
+    serve_all(vec![(listener.into(), tls)], site, limits).await;
+}
+
+/// Like [`serve`], but on several sockets, each with or without TLS. The limits apply to all of them together.
+pub async fn serve_all(listeners: Vec<(Listener, Option<Tls>)>, site: Site, limits: Limits) {
+    let server = |tls| Arc::new(Server { site: site.clone(), limits, tls, refusals: RefusalLog::default() });
+    let mut listeners: Vec<_> =
+        listeners.into_iter().map(|(listener, tls)| (listener, server(tls))).collect();
     let slots = Slots::default();
     let mut connections = JoinSet::new();
     loop {
-        let accepted = tokio::select! {
+        let (accepted, server) = tokio::select! {
             // Finished connections must not count toward the limit.
             biased;
             Some(_ended) = connections.join_next() => continue,
-            accepted = listener.accept() => accepted,
+            accepted = accept_any(&mut listeners) => accepted,
         };
         let (stream, client) = match accepted {
             Ok((stream, peer)) => (stream, peer.ip().to_canonical()),
@@ -145,7 +154,7 @@ pub async fn serve(listener: impl Into<Listener>, site: Site, limits: Limits, tl
         if connections.len() >= limits.connections {
             server.turn_away(&stream, client, Refusal::Connections, "This agent has too many connections.");
         } else if let Some(slot) = slots.take(client, limits.connections_per_address) {
-            connections.spawn(Arc::clone(&server).connect(stream, slot));
+            connections.spawn(server.connect(stream, slot));
         } else {
             let text = "This address has too many connections to this agent.";
             server.turn_away(&stream, client, Refusal::ConnectionsPerAddress, text);
@@ -153,7 +162,24 @@ pub async fn serve(listener: impl Into<Listener>, site: Site, limits: Limits, tl
     }
 }
 
-/// The state that all connections share.
+/// Waits for a connection on any of the listeners. They take turns, so that a busy one cannot starve the others.
+async fn accept_any(
+    listeners: &mut [(Listener, Arc<Server>)],
+) -> (io::Result<(Socket, SocketAddr)>, Arc<Server>) {
+    poll_fn(|cx| {
+        for _turn in 0..listeners.len() {
+            listeners.rotate_left(1);
+            let (listener, server) = &listeners[0];
+            if let Poll::Ready(accepted) = listener.poll_accept(cx) {
+                return Poll::Ready((accepted, Arc::clone(server)));
+            }
+        }
+        Poll::Pending
+    })
+    .await
+}
+
+/// The state that all connections of one listener share.
 struct Server {
     site: Site,
     limits: Limits,

@@ -1,5 +1,6 @@
 //! Listeners and connections that are either TCP or Unix sockets.
 
+use std::future::poll_fn;
 use std::io::{self, IoSlice};
 use std::net::{Ipv4Addr, SocketAddr};
 use std::pin::Pin;
@@ -43,17 +44,20 @@ impl Listener {
     /// # Errors
     /// Any error from the operating system.
     pub async fn accept(&self) -> io::Result<(Socket, SocketAddr)> {
+        poll_fn(|cx| self.poll_accept(cx)).await
+    }
+
+    pub(super) fn poll_accept(&self, cx: &mut Context<'_>) -> Poll<io::Result<(Socket, SocketAddr)>> {
         match self {
-            Self::Tcp(listener) => {
-                let (stream, peer) = listener.accept().await?;
+            Self::Tcp(listener) => listener.poll_accept(cx).map_ok(|(stream, peer)| {
                 // Responses are written whole, and the client waits for their last packet.
                 _ = stream.set_nodelay(true);
-                Ok((Socket::Tcp(stream), peer))
-            }
+                (Socket::Tcp(stream), peer)
+            }),
             #[cfg(unix)]
-            Self::Unix(listener) => {
-                Ok((Socket::Unix(listener.accept().await?.0), (Ipv4Addr::LOCALHOST, 0).into()))
-            }
+            Self::Unix(listener) => listener
+                .poll_accept(cx)
+                .map_ok(|(stream, _unnamed)| (Socket::Unix(stream), (Ipv4Addr::LOCALHOST, 0).into())),
         }
     }
 
