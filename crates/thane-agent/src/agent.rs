@@ -12,12 +12,16 @@ mod access;
 mod address;
 mod banner;
 mod config;
+mod dev;
 mod dns_thread;
 mod file_limit;
 pub(crate) mod home;
 pub(crate) mod host;
+mod joining;
 mod keyring_file;
+mod listeners;
 mod own_files;
+pub(crate) mod seeds;
 mod serving;
 mod settings;
 mod signals;
@@ -25,7 +29,7 @@ mod start;
 mod supervise;
 mod tags_file;
 #[cfg(test)]
-mod test_directory;
+pub(crate) mod test_directory;
 pub(crate) mod validation;
 
 /// The agent's parsers, for the fuzzer.
@@ -52,6 +56,7 @@ pub(crate) mod readers {
     }
 }
 
+pub(crate) use config::consul::is_off;
 pub(crate) use settings::flags;
 
 use std::time::Duration;

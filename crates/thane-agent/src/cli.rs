@@ -41,6 +41,7 @@ mod query;
 #[cfg(test)]
 mod quoted_commands;
 mod reachability;
+mod reload;
 mod remedy;
 mod rtt;
 mod services;
@@ -52,6 +53,7 @@ mod tags;
 mod template;
 mod topics;
 mod ui;
+mod validate;
 mod version;
 
 use std::ffi::OsString;
@@ -282,6 +284,12 @@ const COMMANDS: &[Command] = &[
         run: Run::Parsed(reachability::run),
     },
     Command {
+        name: "reload",
+        synopsis: "Make an agent reload its configuration",
+        flags: reload::flags,
+        run: Run::Parsed(reload::run),
+    },
+    Command {
         name: "rtt",
         synopsis: "Estimate the round-trip time between two members",
         flags: rtt::flags,
@@ -324,6 +332,12 @@ const COMMANDS: &[Command] = &[
         run: Run::Group(topics::run, topics::COMMANDS),
     },
     Command { name: "ui", synopsis: "Open the web UI", flags: ui::flags, run: Run::Parsed(ui::run) },
+    Command {
+        name: "validate",
+        synopsis: "Check an agent's configuration files",
+        flags: validate::flags,
+        run: Run::Parsed(validate::run),
+    },
     Command {
         name: "version",
         synopsis: "Show the Thane version",

@@ -11,12 +11,16 @@ use crate::secret_files::is_readable_by_others;
 pub(crate) struct Surface {
     /// The RPC's address, unless it is a Unix socket.
     pub(crate) rpc_addr: Option<SocketAddr>,
+    /// The TCP addresses of the HTTP server.
+    pub(crate) http_addrs: Vec<SocketAddr>,
     pub(crate) has_token: bool,
     /// The gossip address, if there is no gossip key.
     pub(crate) unencrypted_addr: Option<SocketAddr>,
     pub(crate) has_handlers: bool,
     /// Files that contain keys or tokens.
     pub(crate) secret_files: Vec<PathBuf>,
+    /// Descriptions of the protective Consul settings that the agent ignores.
+    pub(crate) lost_protections: Vec<String>,
 }
 
 /// One way in which an agent is exposed.
@@ -32,8 +36,20 @@ impl Exposure {
     pub(crate) const RPC_PLAINTEXT: &str = "rpc-plaintext";
     pub(crate) const HANDLERS_OPEN: &str = "handlers-open";
     pub(crate) const SECRET_READABLE: &str = "secret-readable";
-    pub(crate) const KINDS: [&str; 4] =
-        [Self::RPC_OPEN, Self::RPC_PLAINTEXT, Self::HANDLERS_OPEN, Self::SECRET_READABLE];
+    pub(crate) const HTTP_OPEN: &str = "http-open";
+    pub(crate) const CONSUL_IGNORED: &str = "consul-config-ignored";
+    pub(crate) const KINDS: [&str; 6] = [
+        Self::RPC_OPEN,
+        Self::RPC_PLAINTEXT,
+        Self::HTTP_OPEN,
+        Self::HANDLERS_OPEN,
+        Self::SECRET_READABLE,
+        Self::CONSUL_IGNORED,
+    ];
+
+    /// Advice for a Consul agent's configuration in the agent's own configuration directory.
+    pub(crate) const CONSUL_REMEDY: &str = "Move the file to another directory, and translate it with \
+        'thane migrate consul-config -out=DIR PATH'.";
 }
 
 impl Surface {
@@ -55,7 +71,20 @@ impl Surface {
                 ),
                 remedy: format!("Run 'chmod o-r {}', and consider replacing the secret.", file.display()),
             });
-        rpc.into_iter().chain(handlers).chain(files).collect()
+        let http = self.http_addrs.iter().filter(|addr| !self.has_token && !is_loopback(addr.ip()));
+        let http = http.map(|addr| Exposure {
+            kind: Exposure::HTTP_OPEN,
+            what: format!(
+                "HTTP listens on {addr} without a token, so any host that reaches it controls this agent, and can read the gossip keys"
+            ),
+            remedy: "Set rpc_auth or turn on ACLs, or listen on loopback. Then remove http_trusted_network.".to_owned(),
+        });
+        let consul = self.lost_protections.iter().map(|what| Exposure {
+            kind: Exposure::CONSUL_IGNORED,
+            what: what.clone(),
+            remedy: Exposure::CONSUL_REMEDY.to_owned(),
+        });
+        rpc.into_iter().chain(http).chain(handlers).chain(files).chain(consul).collect()
     }
 
     fn rpc_exposure(&self, addr: SocketAddr) -> Exposure {
@@ -80,7 +109,7 @@ impl Surface {
     }
 }
 
-fn is_loopback(ip: IpAddr) -> bool {
+pub(crate) fn is_loopback(ip: IpAddr) -> bool {
     ip.to_canonical().is_loopback()
 }
 

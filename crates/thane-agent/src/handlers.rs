@@ -30,6 +30,7 @@ use crate::events::filter::EventFilter;
 use crate::events::hub::{News, Subscriber};
 use crate::faults;
 pub(crate) use children::reap_orphans;
+pub(crate) use group::Group;
 use invoke::Payload;
 use lane::{Lane, Mark};
 

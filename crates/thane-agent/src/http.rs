@@ -97,6 +97,7 @@ pub(crate) fn routes(backend: &Arc<Backend>) -> Router {
         .route("/tags", get(members::tags).put(members::change_tags))
         .route("/join", post(members::join))
         .route("/leave", post(members::leave))
+        .route("/reload", post(members::reload))
         .route("/events", get(events::stream))
         .route("/events/{*name}", post(events::send))
         .route("/queries/{*name}", post(queries::ask))

@@ -11,6 +11,7 @@ mod base64_key;
 mod browser;
 mod cli;
 mod client;
+mod cloud_join;
 mod connection_limiter;
 pub mod decoders;
 mod demo;

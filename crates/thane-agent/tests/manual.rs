@@ -49,7 +49,9 @@ set -e
 agents=0
 thane() {
     case $1 in
-        agent) shift; exec thane agent -profile=local -rpc-addr="$SERF_RPC_ADDR" "$@" ;;
+        # The addresses of -dev are not in the example, so they have not been rewritten.
+        agent) shift; [ "$1" != -dev ] || set -- "$@" -bind="$HOST" -http-addr="$HOST:8500" -dns-addr="$HOST:8600"
+            exec thane agent -profile=local -rpc-addr="$SERF_RPC_ADDR" "$@" ;;
         # Findings do not mean that the example failed.
         doctor) command thane "$@" || [ $? = 1 ] ;;
         *) command thane "$@" ;;
@@ -222,9 +224,10 @@ fn examples(session: &Session, page: &str) -> Vec<String> {
 fn the_readme_starts_a_cluster() {
     let mut session = Session::new(1);
     let examples = examples(&session, &page_with_transcripts("README.md"));
-    assert_eq!(examples.len(), 1, "{examples:?}");
+    assert_eq!(examples.len(), 2, "{examples:?}");
     session.run(&as_script(&examples));
     let log = session.log();
+    assert!(log.contains("I hold the lock"), "{log}");
     let is_listed = |name| log.lines().any(|line| line.starts_with(&format!("{name}  {}", session.host)));
     assert!(is_listed("a") && is_listed("b"), "{log}");
 }

@@ -19,6 +19,7 @@ use thane::services::{Health, Service};
 pub use thane_config::duration;
 
 pub use self::address::{InvalidAddress, validate_address};
+pub use self::consul::SETTINGS as CONSUL_SETTINGS;
 pub use self::files::{Definitions, Located, Problem, Specs, validate};
 pub use self::spec::{CheckOptions, CheckSpec, Protocol, ServiceSpec};
 

@@ -57,6 +57,7 @@ mod operator;
 mod order;
 mod page;
 mod record;
+mod reload;
 mod request;
 mod response;
 mod services;
@@ -86,6 +87,7 @@ pub use operator::{ListOperatorRecords, OperatorRecordPage, OperatorSubmission, 
 pub use order::{ChangeOrder, OrderStatus, OrderVoter};
 pub use page::PageAddress;
 pub use record::{EventName, MemberEvent, QueryEvent, QueryRecord, QueryRecordKind, Record, UserEvent};
+pub use reload::{Reload, Reloaded};
 pub use request::{Query, Request, RequestHeader};
 pub use response::{KeyReply, Member, Response, ResponseBody, ResponseHeader, Stats};
 pub use services::{

@@ -12,7 +12,7 @@ const DEFAULT_PORT: u16 = 7946;
 ///
 /// # Errors
 /// If the address is invalid or does not resolve. Uses Go's message where there is one.
-pub(super) async fn resolve(text: &str) -> Result<SocketAddr, String> {
+async fn resolve(text: &str) -> Result<SocketAddr, String> {
     let (host, port) = hostport::split(text)?;
     let port = port.map_or(Ok(DEFAULT_PORT), hostport::port)?;
     if host.is_empty() {
@@ -23,7 +23,7 @@ pub(super) async fn resolve(text: &str) -> Result<SocketAddr, String> {
     ipv4.or(found.first()).copied().ok_or_else(|| format!("lookup {host}: no such host"))
 }
 
-/// Parses an advertise address, which may also name a network or an interface on which this machine has an address.
+/// Like [`resolve`], but the host may also name a network or an interface on which this machine has an address.
 ///
 /// # Errors
 /// Like [`resolve`], and also if the machine has no such address.

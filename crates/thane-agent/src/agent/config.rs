@@ -4,6 +4,7 @@
 //! a file, the flags) becomes a [`Layer`]. [`read`] merges the layers: defaults, then files in the given order, then
 //! flags. [`super::settings`] interprets the result.
 
+pub(super) mod consul;
 mod decode;
 mod files;
 mod keys;
@@ -25,6 +26,7 @@ use thane_config::document::{Value, hint, json, position};
 use thane_services::definition::Specs;
 use thane_wire::text;
 
+use super::{dev, host};
 use crate::goflags::{FlagSet, Parsed, parse_duration};
 
 /// The flag that collects both files and directories, in order.
@@ -39,6 +41,12 @@ pub(super) fn add_flags(set: FlagSet) -> FlagSet {
             "config-dir",
             FILES_FLAG,
             "Directory of configuration files. Its *.json, *.toml and *.hcl files are read in order of name.",
+        )
+        .bool(
+            dev::FLAG,
+            false,
+            "Start from settings for development: loopback only, HTTP and the web UI on port 8500, DNS on port 8600, this \
+             agent as the only voter, and a temporary data directory. Thane only.",
         );
     let mut flags: Vec<_> = KEYS.iter().filter_map(|key| Some((key, key.flag?))).collect();
     flags.sort_by_key(|(_, flag)| flag.topic);
@@ -60,12 +68,43 @@ pub(super) fn add_flags(set: FlagSet) -> FlagSet {
 pub(super) fn read(given: &Parsed) -> Result<(Layer, Specs), String> {
     let flags = from_flags(given)?;
     let mut config = Layer::defaults();
+    let is_dev = given.bool(dev::FLAG);
+    if is_dev {
+        config.merge(dev_defaults());
+    }
     let (files, definitions) = files::read(given.list(FILES_FLAG))?;
     for file in files {
         config.merge(file);
     }
     config.merge(flags);
+    if is_dev && config.list("order_voters").is_empty() {
+        let name = config.text("node_name").map_or_else(host::name, str::to_owned);
+        config.set("order_voters", Setting::List(vec![name]));
+    }
     Ok((config, definitions))
+}
+
+/// Like [`read`], but without flags, and for files that are already in memory, given by name and contents.
+///
+/// # Errors
+/// The first problem, formatted for display.
+pub(super) fn read_contents(files: &[(String, Vec<u8>)]) -> Result<(Layer, Specs), String> {
+    let (files, definitions) = files::read_contents(files)?;
+    let mut config = Layer::defaults();
+    for file in files {
+        config.merge(file);
+    }
+    Ok((config, definitions))
+}
+
+fn dev_defaults() -> Layer {
+    let mut layer = Layer::default();
+    for (name, value) in dev::DEFAULTS {
+        layer.set(name, Setting::Text(value.to_owned()));
+    }
+    layer.set("data_dir", Setting::Text(dev::DATA_DIR.display().to_string()));
+    layer.set("leave_on_terminate", Setting::Bool(true));
+    layer
 }
 
 /// Builds a layer from the flags that were given.
@@ -93,7 +132,9 @@ fn from_flags(given: &Parsed) -> Result<Layer, String> {
                     format!("Error: {reason}; write -{} with a unit, such as 30s or 1m30s", flag.name)
                 })?),
             },
-            (Kind::Text | Kind::Secret, _) => Setting::Text(given.string(flag.name).to_owned()),
+            (Kind::Text | Kind::Addresses | Kind::Secret, _) => {
+                Setting::Text(given.string(flag.name).to_owned())
+            }
         };
         layer.set(key.name, setting);
     }

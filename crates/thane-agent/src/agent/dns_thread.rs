@@ -7,7 +7,7 @@ use std::thread;
 
 use thane::Node;
 use thane::access::Authorizer;
-use thane_dns::{RequestCounts, Server, Settings};
+use thane_dns::{RequestCounts, Server, Settings, StartError};
 use tokio::runtime;
 use tokio::sync::oneshot;
 
@@ -20,9 +20,10 @@ pub(super) struct DnsThread {
 }
 
 impl DnsThread {
-    /// Starts the server, and returns once it is listening.
+    /// Starts the server, and returns once it is listening on `addr` and on all of `others`.
     pub(super) async fn start(
         addr: SocketAddr,
+        others: Vec<SocketAddr>,
         settings: Settings,
         node: Node,
         authorizer: Authorizer,
@@ -31,7 +32,14 @@ impl DnsThread {
         // If the caller has given up, the handle is dropped with the report, which stops the server.
         let run = move || match runtime::Builder::new_current_thread().enable_all().build() {
             Ok(runtime) => runtime.block_on(async {
-                match Server::start_authorized(addr, settings, &node, authorizer).await {
+                let start = async {
+                    let mut server = Server::start_authorized(addr, settings, &node, authorizer).await?;
+                    for other in others {
+                        server.listen_on(other).await?;
+                    }
+                    Ok::<_, StartError>(server)
+                };
+                match start.await {
                     Ok(server) => {
                         let (stop, stopped) = oneshot::channel();
                         let (addr, counts) = (server.addr(), server.request_counts());

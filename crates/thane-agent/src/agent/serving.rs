@@ -7,7 +7,7 @@ use std::sync::atomic::Ordering;
 use std::time::Duration;
 
 use thane::kv::WriteError;
-use thane_http::{Api, KeysFrom, Listener, Tls};
+use thane_http::{Api, KeysFrom, Site, Tls};
 use thane_services::Registry;
 use thane_services::definition::Specs;
 use tokio::task::JoinSet;
@@ -16,14 +16,14 @@ use tracing::warn;
 use super::config::Layer;
 use super::dns_thread::DnsThread;
 use super::file_limit::FileLimit;
+use super::listeners::{self, HttpAddress, HttpListener, Reach};
 use super::settings::Settings;
 use crate::api::{Agent, Backend, doctor};
-use crate::hostport;
+use crate::exposure::is_loopback;
 use crate::http::{self, ConsulControl};
-use crate::listen::listen;
 use crate::page::Page;
 use crate::page::agent::AgentSource;
-use crate::unix_socket::{self, SocketFile};
+use crate::unix_socket::SocketFile;
 
 /// Maximum time that a DNS query waits while the catalog is loading. Most resolvers give up after 5 s.
 const DNS_LOADING_WAIT_MAX: Duration = Duration::from_secs(2);
@@ -32,12 +32,13 @@ const DNS_LOADING_WAIT_MAX: Duration = Duration::from_secs(2);
 #[derive(Debug, Clone, PartialEq)]
 pub(super) struct ServingSettings {
     is_enabled: bool,
-    http_addr: Option<String>,
+    pub(super) http_addrs: Vec<HttpAddress>,
+    is_network_trusted: bool,
     http_hosts: Vec<String>,
     keys: KeysFrom,
     /// Certificate and private key for HTTPS.
     tls: Option<(PathBuf, PathBuf)>,
-    dns_addr: Option<String>,
+    pub(super) dns_addrs: Vec<String>,
     domain: String,
     datacenter: String,
     dns_ttl: Duration,
@@ -69,11 +70,12 @@ impl ServingSettings {
             config.list("recursors").iter().map(|text| recursor(text)).collect::<Result<_, _>>()?;
         Ok(Self {
             is_enabled: config.bool("enable_services"),
-            http_addr: text("http_addr"),
+            http_addrs: HttpAddress::parse_all(config.text("http_addr").unwrap_or_default(), tls.is_some())?,
+            is_network_trusted: config.bool("http_trusted_network"),
             http_hosts: config.list("http_hosts").to_vec(),
             keys,
             tls,
-            dns_addr: text("dns_addr"),
+            dns_addrs: listeners::split("dns_addr", config.text("dns_addr").unwrap_or_default())?,
             domain: text("domain").unwrap_or_default(),
             datacenter: text("datacenter").unwrap_or_default(),
             dns_ttl,
@@ -84,8 +86,8 @@ impl ServingSettings {
 
     /// The name and address of each server, for the banner.
     pub(super) fn addresses(&self) -> impl Iterator<Item = (&'static str, &str)> {
-        let addresses = [("HTTP addr", &self.http_addr), ("DNS addr", &self.dns_addr)];
-        addresses.into_iter().filter_map(|(name, address)| Some((name, address.as_deref()?)))
+        let http = self.http_addrs.iter().map(|http| ("HTTP addr", http.address.as_str()));
+        http.chain(self.dns_addrs.iter().map(|address| ("DNS addr", address.as_str())))
     }
 
     /// Consul clients see a cell as a datacenter.
@@ -94,10 +96,15 @@ impl ServingSettings {
     }
 
     fn dns(&self, agent: &Agent) -> thane_dns::Settings {
+        thane_dns::Settings { datacenter: self.datacenter(agent), ..self.dns_of(agent.node.name()) }
+    }
+
+    /// The settings of the DNS server for a node that is not in a cell.
+    pub(super) fn dns_of(&self, node: &str) -> thane_dns::Settings {
         thane_dns::Settings {
-            node: agent.node.name().to_owned(),
+            node: node.to_owned(),
             domain: self.domain.clone(),
-            datacenter: self.datacenter(agent),
+            datacenter: self.datacenter.clone(),
             ttl: self.dns_ttl,
             only_passing: self.dns_only_passing,
             recursors: self.recursors.clone(),
@@ -105,11 +112,21 @@ impl ServingSettings {
         }
     }
 
-    /// Returns the HTTP address if it is a non-loopback IP address, and therefore needs a token. Host names are not resolved.
-    pub(super) fn exposed_http_addr(&self) -> Option<&str> {
-        let address = self.http_addr.as_deref().filter(|address| unix_socket::path(address).is_none())?;
-        let (host, _port) = host_and_port("http-addr", address).ok()?;
-        (host.is_empty() || host.parse().is_ok_and(|ip| !is_loopback(ip))).then_some(address)
+    /// Returns where HTTP may be served, given the agent's token.
+    pub(super) fn reach(&self, token: Option<&str>) -> Reach {
+        if token.is_some() || self.is_network_trusted { Reach::Anywhere } else { Reach::Loopback }
+    }
+
+    /// Opens the sockets of the HTTP server. Clients can connect, and wait until the server starts.
+    ///
+    /// # Errors
+    /// A message for the user.
+    pub(super) async fn bind_http(&self, token: Option<&str>) -> Result<Vec<HttpListener>, String> {
+        let mut listeners = Vec::new();
+        for address in &self.http_addrs {
+            listeners.push(address.bind(self.reach(token)).await?);
+        }
+        Ok(listeners)
     }
 
     /// Reads the certificate and the key for HTTPS, if the agent serves it.
@@ -117,19 +134,23 @@ impl ServingSettings {
     /// # Errors
     /// A message for the user.
     pub(super) fn read_tls(&self) -> Result<Option<Tls>, String> {
-        let files = self.tls.as_ref().filter(|_| self.http_addr.is_some());
+        let files = self.tls.as_ref().filter(|_| self.serves_http());
         let tls = files.map(|(certificate, key)| Tls::read(certificate, key));
         tls.transpose().map_err(|reason| format!("Error loading the HTTPS certificate: {reason}"))
     }
 
     /// The file with the private key for HTTPS, if the agent serves it.
     pub(super) fn tls_key_file(&self) -> Option<&Path> {
-        self.tls.as_ref().filter(|_| self.http_addr.is_some()).map(|(_certificate, key)| key.as_path())
+        self.tls.as_ref().filter(|_| self.serves_http()).map(|(_certificate, key)| key.as_path())
     }
 
     /// Whether the settings enable services.
     pub(super) fn is_on(&self) -> bool {
-        self.is_enabled || self.http_addr.is_some() || self.dns_addr.is_some()
+        self.is_enabled || self.serves_http() || !self.dns_addrs.is_empty()
+    }
+
+    fn serves_http(&self) -> bool {
+        !self.http_addrs.is_empty()
     }
 }
 
@@ -140,13 +161,15 @@ pub(super) struct Serving {
     _dns: Option<DnsThread>,
     /// Serves the HTTP requests and DNS queries that other cells forward.
     _for_cells: Vec<thane::cells::Serving>,
-    _socket_file: Option<SocketFile>,
+    _socket_files: Vec<SocketFile>,
+    /// The TCP addresses of the HTTP server.
+    pub(super) http_addrs: Vec<SocketAddr>,
     /// The certificate in use, which a reload replaces.
     pub(super) tls: Option<Tls>,
 }
 
 impl Serving {
-    /// Starts the registry and whichever servers are configured.
+    /// Starts the registry and whichever servers are configured. `bound` has the HTTP sockets if they are already open.
     ///
     /// # Errors
     /// A message for the user.
@@ -155,11 +178,12 @@ impl Serving {
         agent: &Arc<Agent>,
         backend: &Arc<Backend>,
         files: FileLimit,
+        bound: Option<Vec<HttpListener>>,
     ) -> Result<Self, String> {
         let (serving, token) = (&settings.serving, settings.rpc_auth.as_deref());
         let mut servers = JoinSet::new();
         let has_cell = agent.node.cells().own().is_some();
-        let serves_http = settings.has_services() && (has_cell || serving.http_addr.is_some());
+        let serves_http = settings.has_services() && (has_cell || serving.serves_http());
         if serves_http {
             // This is the only place that sets the value, so it cannot fail.
             _ = agent.http_kv.set(serving.keys);
@@ -185,10 +209,7 @@ impl Serving {
                     persist them");
             });
         }
-        let dns = match &serving.dns_addr {
-            Some(address) => Some(start_dns(address, serving, agent).await?),
-            None => None,
-        };
+        let dns = start_dns(serving, agent).await?;
         let http = thane_http::Settings {
             datacenter: serving.datacenter(agent),
             domain: serving.domain.clone(),
@@ -210,53 +231,82 @@ impl Serving {
             for_cells =
                 vec![api.answer_cells(), dns.map_err(|reason| format!("Error starting DNS: {reason}"))?];
         }
-        let (mut api_addr, mut socket_file, tls) = (None, None, serving.read_tls()?);
-        if let (Some(address), Some(api)) = (&serving.http_addr, api) {
-            let listener;
-            (listener, socket_file) = bind("http-addr", address, token).await?;
-            if let Some(mut local) = listener.tcp_addr() {
-                if local.ip().is_unspecified() {
-                    local.set_ip(agent.node.advertise_addr().ip());
-                }
-                let scheme = if tls.is_some() { "https" } else { "http" };
-                // This is the only place that sets the value, so it cannot fail.
-                _ = agent.http.set(format!("{scheme}://{local}"));
-                api_addr = Some((scheme, local));
-            }
-            let (source, follows) = AgentSource::new(backend, &agent.node);
-            servers.spawn(follows);
-            let page = Page::new(Arc::new(source), Arc::clone(&backend.places));
-            let routes = http::routes(backend).merge(page.routes());
-            let mut site = api
-                .guard(api.router_with(http::openapi::describe).merge(routes))
-                .declaring(http::DECLARATIONS);
-            if let Some(metrics) = &agent.metrics {
-                site = site.observed_by(metrics.http_observer());
-            }
-            servers.spawn(thane_http::serve(listener, site, files.http_limits(), tls.clone()));
+        let tls = serving.read_tls()?;
+        let listeners = match bound {
+            Some(listeners) => listeners,
+            None => serving.bind_http(token).await?,
+        };
+        let http_addrs = listeners.iter().filter_map(|http| http.listener.tcp_addr()).collect();
+        let urls = urls(&listeners, agent);
+        if let Some((scheme, addr)) = urls.first() {
+            // This is the only place that sets the value, so it cannot fail.
+            _ = agent.http.set(format!("{scheme}://{addr}"));
         }
-        servers.spawn(announce_api(agent.node.clone(), api_addr));
-        Ok(Self { _servers: servers, _dns: dns, _for_cells: for_cells, _socket_file: socket_file, tls })
+        servers.spawn(announce_api(agent.node.clone(), urls));
+        let (mut sockets, mut socket_files) = (Vec::new(), Vec::new());
+        for HttpListener { listener, uses_tls, socket_file } in listeners {
+            sockets.push((listener, tls.clone().filter(|_| uses_tls)));
+            socket_files.extend(socket_file);
+        }
+        if let Some(api) = api.filter(|_| !sockets.is_empty()) {
+            let site = site(&api, agent, backend, &mut servers);
+            servers.spawn(thane_http::serve_all(sockets, site, files.http_limits()));
+        }
+        Ok(Self {
+            _servers: servers,
+            _dns: dns,
+            _for_cells: for_cells,
+            _socket_files: socket_files,
+            http_addrs,
+            tls,
+        })
     }
 }
 
-async fn start_dns(address: &str, serving: &ServingSettings, agent: &Agent) -> Result<DnsThread, String> {
-    let failed = |reason: String| format!("Error starting DNS on {address}: {reason}");
-    let (host, port) = host_and_port("dns-addr", address).map_err(failed)?;
-    let host = if host.is_empty() { "0.0.0.0" } else { host };
-    let found = thane::look_up(host, port).await.map_err(failed)?;
-    let ipv4 = found.iter().find(|addr| addr.is_ipv4());
-    let addr = ipv4.or(found.first()).ok_or_else(|| failed(format!("'{host}' has no address")))?;
-    DnsThread::start(*addr, serving.dns(agent), agent.node.clone(), agent.authorizer.clone())
-        .await
-        .map_err(failed)
+/// Combines Consul's API, Thane's API and the web UI, and starts the task that feeds the web UI.
+fn site(api: &Api, agent: &Agent, backend: &Arc<Backend>, tasks: &mut JoinSet<()>) -> Site {
+    let (source, follows) = AgentSource::new(backend, &agent.node);
+    tasks.spawn(follows);
+    let page = Page::new(Arc::new(source), Arc::clone(&backend.places));
+    let routes = http::routes(backend).merge(page.routes());
+    let site =
+        api.guard(api.router_with(http::openapi::describe).merge(routes)).declaring(http::DECLARATIONS);
+    match &agent.metrics {
+        Some(metrics) => site.observed_by(metrics.http_observer()),
+        None => site,
+    }
+}
+
+/// Returns the scheme and the address at which clients reach each TCP listener.
+fn urls(listeners: &[HttpListener], agent: &Agent) -> Vec<(&'static str, SocketAddr)> {
+    let url = |http: &HttpListener| {
+        let mut addr = http.listener.tcp_addr()?;
+        if addr.ip().is_unspecified() {
+            addr.set_ip(agent.node.advertise_addr().ip());
+        }
+        Some((if http.uses_tls { "https" } else { "http" }, addr))
+    };
+    listeners.iter().filter_map(url).collect()
+}
+
+async fn start_dns(serving: &ServingSettings, agent: &Agent) -> Result<Option<DnsThread>, String> {
+    let Some((first, rest)) = serving.dns_addrs.split_first() else { return Ok(None) };
+    let (addr, mut others) = (listeners::resolve_dns(first).await?, Vec::new());
+    for address in rest {
+        others.push(listeners::resolve_dns(address).await?);
+    }
+    let (node, authorizer) = (agent.node.clone(), agent.authorizer.clone());
+    let started = DnsThread::start(addr, others, serving.dns(agent), node, authorizer).await;
+    started
+        .map(Some)
+        .map_err(|reason| format!("Error starting DNS on {}: {reason}", serving.dns_addrs.join(",")))
 }
 
 /// Announces the HTTP API as the service `consul`, or withdraws the announcement of a previous run.
-async fn announce_api(node: thane::Node, api: Option<(&'static str, SocketAddr)>) {
+async fn announce_api(node: thane::Node, urls: Vec<(&'static str, SocketAddr)>) {
     // A loopback address would send clients on other machines to themselves.
     let is_local_cluster = is_loopback(node.advertise_addr().ip());
-    let reachable = api.filter(|(_, addr)| is_local_cluster || !is_loopback(addr.ip()));
+    let reachable = urls.into_iter().find(|(_, addr)| is_local_cluster || !is_loopback(addr.ip()));
     // The API is announced again on every start, so the announcement need not reach the disk.
     if let Err(WriteError::Refused(error)) = node.services().announce_api(reachable).await {
         warn!(target: "agent", "cannot announce the HTTP API as the service 'consul': {error}");
@@ -279,36 +329,4 @@ fn recursor(text: &str) -> Result<SocketAddr, String> {
 pub(super) async fn register(registry: &Registry, definitions: Specs) -> Result<(), String> {
     let registered = registry.load(definitions).await;
     registered.map_err(|reason| format!("Error registering services from definition files: {reason}"))
-}
-
-/// Listens on the address given by a flag. A non-loopback address requires a token.
-async fn bind(
-    flag: &str,
-    address: &str,
-    token: Option<&str>,
-) -> Result<(Listener, Option<SocketFile>), String> {
-    let failed = |reason: String| format!("Error starting the -{flag} listener on {address}: {reason}");
-    if let Some(path) = unix_socket::path(address) {
-        return unix_socket::listen(path).map(|(listener, file)| (listener, Some(file))).map_err(failed);
-    }
-    let (host, port) = host_and_port(flag, address).map_err(failed)?;
-    let listener = listen(host, port).await.map_err(|error| failed(error.to_string()))?;
-    let ip = listener.local_addr().map_err(|error| failed(error.to_string()))?.ip();
-    if token.is_none_or(str::is_empty) && !is_loopback(ip) {
-        return Err(failed(
-            "this address is reachable from other hosts, so it requires a token; set rpc_auth, or listen on 127.0.0.1"
-                .to_owned(),
-        ));
-    }
-    Ok((listener.into(), None))
-}
-
-fn host_and_port<'a>(flag: &str, address: &'a str) -> Result<(&'a str, u16), String> {
-    let parts = hostport::split_with_port(address)
-        .and_then(|(host, port)| hostport::port(port).map(|port| (host, port)));
-    parts.map_err(|problem| format!("{problem}; write -{flag}=HOST:PORT"))
-}
-
-fn is_loopback(ip: IpAddr) -> bool {
-    ip.to_canonical().is_loopback()
 }

@@ -15,9 +15,10 @@ use thane_services::definition::Specs;
 use super::access::AccessSettings;
 use super::config::{self, Layer};
 use super::own_files::OwnFiles;
+use super::seeds::Seeds;
 use super::serving::ServingSettings;
 use super::tags_file::TagsFile;
-use super::{address, host};
+use super::{address, dev, host};
 use crate::base64_key;
 use crate::goflags::{FlagSet, GoDuration, Parsed};
 use crate::handlers::HandlerSpec;
@@ -34,6 +35,8 @@ const VALID_NAME_BYTES_MAX: usize = 128;
 #[expect(clippy::struct_excessive_bools, reason = "each bool is a separate configuration key")]
 #[derive(Debug, Clone, PartialEq)]
 pub(super) struct Settings {
+    /// Whether `-dev` was given.
+    pub(super) is_dev: bool,
     /// `None` to use the host name.
     pub(super) node_name: Option<String>,
     bind: String,
@@ -56,8 +59,8 @@ pub(super) struct Settings {
     pub(super) handlers: Vec<HandlerSpec>,
     /// Maximum run time of a handler script, or `None` for no limit.
     pub(super) handler_timeout: Option<Duration>,
-    pub(super) start_join: Vec<String>,
-    pub(super) retry_join: Vec<String>,
+    pub(super) start_join: Seeds,
+    pub(super) retry_join: Seeds,
     pub(super) dns_servers: Vec<String>,
     pub(super) replay_on_join: bool,
     pub(super) retry_interval: Duration,
@@ -142,9 +145,10 @@ pub(crate) fn flags() -> FlagSet {
         "agent",
         "agent [flags]",
         "Runs an agent: the process that is a member of the cluster and serves the other commands. It runs until it is \
-         interrupted, and then leaves the cluster. SIGHUP reloads its configuration files.",
+         interrupted, and then leaves the cluster. SIGHUP or 'thane reload' reloads its configuration files.",
     );
     config::add_flags(set)
+        .example("thane agent -dev")
         .example("thane agent -node=web-1 -bind=10.0.0.1 -join=10.0.0.2 -tag role=web")
         .example("thane agent -event-handler='member-failed=./page-oncall.sh'")
         .example("thane agent -config-dir=/etc/serf.d")
@@ -157,6 +161,14 @@ impl Settings {
     /// The first error, formatted for display.
     pub(super) fn read(given: &Parsed) -> Result<Self, String> {
         let (config, definitions) = config::read(given)?;
+        Self::interpret(given, config, definitions)
+    }
+
+    /// Validates a configuration that has already been read.
+    ///
+    /// # Errors
+    /// The first error, formatted for display.
+    pub(super) fn interpret(given: &Parsed, config: Layer, definitions: Specs) -> Result<Self, String> {
         if let Some(place) = config.missing_key() {
             return Err(format!(
                 "Error: {place} is empty, so traffic would not be encrypted; check for an empty file or variable, and \
@@ -200,6 +212,7 @@ impl Settings {
         }
         let facility = config.text("syslog_facility").unwrap_or_default();
         Ok(Self {
+            is_dev: given.bool(dev::FLAG),
             node_name,
             bind: config.text("bind").unwrap_or_default().to_owned(),
             interface: owned(config.text("interface")),
@@ -215,8 +228,8 @@ impl Settings {
             record: own_files.record.map(|path| (path, record_limit(&config))),
             handlers,
             handler_timeout: span(&config, "event_handler_timeout")?.filter(|limit| !limit.is_zero()),
-            start_join: config.list("start_join").to_vec(),
-            retry_join: config.list("retry_join").to_vec(),
+            start_join: Seeds::parse("join", config.list("start_join"))?,
+            retry_join: Seeds::parse("retry-join", config.list("retry_join"))?,
             dns_servers: config.list("dns_servers").to_vec(),
             replay_on_join: config.bool("replay_on_join"),
             retry_interval,
@@ -251,7 +264,7 @@ impl Settings {
     /// # Errors
     /// The first problem, formatted for display.
     pub(super) async fn place(&self) -> Result<Place, String> {
-        let bind = address::resolve(&self.bind).await.map_err(|reason| {
+        let bind = address::resolve_own(&self.bind).await.map_err(|reason| {
             format!("Invalid bind address: {reason}; write -bind=HOST:PORT with an address of this machine")
         })?;
         let (bind, interface) = match &self.interface {
@@ -347,6 +360,18 @@ impl Settings {
     /// Returns the keys that differ in `new` but only take effect after a restart.
     pub(super) fn changed_for_later(&self, new: &Self) -> Vec<&'static str> {
         self.config.changed_for_later(&new.config)
+    }
+
+    /// Describes the settings of a Consul agent among the files whose protection is lost, because Thane ignores them.
+    pub(super) fn lost_protections(&self) -> Vec<String> {
+        self.config.lost_protections()
+    }
+
+    /// The gossip addresses, each with the name of its flag.
+    pub(super) fn gossip_addresses(&self) -> impl Iterator<Item = (&'static str, &str)> {
+        [("bind", self.bind.as_str())]
+            .into_iter()
+            .chain(self.advertise.as_deref().map(|it| ("advertise", it)))
     }
 
     pub(super) fn has_cell(&self) -> bool {

@@ -17,7 +17,7 @@ use super::banner::{self, Row};
 use super::file_limit::FileLimit;
 use super::serving::Serving;
 use super::settings::{Place, Settings};
-use super::{host, keyring_file};
+use super::{dev, host, keyring_file};
 use crate::api::Backend;
 use crate::api::agent::{Agent, KeepTags, PROTOCOL_MAX, check_tags};
 use crate::events::deliver_events;
@@ -84,6 +84,12 @@ pub(super) async fn start(
     let protocol = checked_protocol(settings.protocol);
     let (tags, tags_claim) =
         set_up(settings).map_err(|reason| format!("Failed to setup the Serf agent: {reason}"))?;
+    // A script may start a client together with `-dev`. Its first request then waits instead of being refused.
+    let bound = if settings.is_dev {
+        Some(settings.serving.bind_http(settings.rpc_auth.as_deref()).await?)
+    } else {
+        None
+    };
     info!(target: "agent", "Serf agent starting");
     let (node, events) = start_node(settings, place, tags)
         .await
@@ -116,9 +122,12 @@ pub(super) async fn start(
         }
         Err(reason) => Err(format!("Error starting mDNS listener: {reason}")),
     };
+    if listening.is_ok() && settings.is_dev && settings.order.0 == [agent.node.name()] {
+        dev::wait_for_leader(&agent.node).await;
+    }
     let backend = Arc::new(Backend::new(Arc::clone(&agent)));
     let listening = match listening {
-        Ok((discovery, server)) => Serving::start(settings, &agent, &backend, files)
+        Ok((discovery, server)) => Serving::start(settings, &agent, &backend, files, bound)
             .await
             .map(|serving| (discovery, server, serving)),
         Err(reason) => Err(reason),
@@ -241,14 +250,10 @@ fn discover(settings: &Settings, agent: &Arc<Agent>) -> Result<Option<MdnsHandle
 
 /// Reads the tags file and validates the keyring file. Returns the initial tags and the claim on the tags file.
 fn set_up(settings: &Settings) -> Result<(Tags, Option<Claim>), String> {
+    check_conflicts(settings)?;
     let mut tags = settings.tags.clone();
     let mut claim = None;
     if let Some(file) = &settings.tags_file {
-        if !tags.is_empty() {
-            return Err("Tags config not allowed while using tag files; remove either -tags-file, or -tag, -role and the tags \
-                 in configuration files"
-                .to_owned());
-        }
         let claimed = Claim::take(file.path());
         claim = Some(claimed.map_err(|taken| format!("Failed to read tags file: {taken}"))?);
         if let Some(kept) = file.load()? {
@@ -257,16 +262,26 @@ fn set_up(settings: &Settings) -> Result<(Tags, Option<Claim>), String> {
         }
     }
     if let Some(file) = &settings.keyring_file {
-        if settings.is_keyed() {
-            return Err(
-                "Encryption key not allowed while using a keyring; remove either -encrypt or -keyring-file"
-                    .to_owned(),
-            );
-        }
         let keys = keyring_file::count(file)?;
         info!(target: "agent", "Restored keyring with {keys} keys from {}", file.display());
     }
     Ok((tags, claim))
+}
+
+/// Rejects tags and keys that are given both directly and in a file.
+pub(super) fn check_conflicts(settings: &Settings) -> Result<(), String> {
+    if settings.tags_file.is_some() && !settings.tags.is_empty() {
+        return Err("Tags config not allowed while using tag files; remove either -tags-file, or -tag, -role and the tags in \
+             configuration files"
+            .to_owned());
+    }
+    if settings.keyring_file.is_some() && settings.is_keyed() {
+        return Err(
+            "Encryption key not allowed while using a keyring; remove either -encrypt or -keyring-file"
+                .to_owned(),
+        );
+    }
+    Ok(())
 }
 
 async fn start_node(settings: &Settings, place: &Place, tags: Tags) -> Result<(Node, Events), String> {
@@ -329,7 +344,7 @@ async fn start_node(settings: &Settings, place: &Place, tags: Tags) -> Result<(N
     }
     if settings.has_cell() && !settings.replay_on_join {
         // Set the seeds from the start, so that an early command to all cells waits for the fleet.
-        builder = builder.seeds(settings.start_join.iter().chain(&settings.retry_join));
+        builder = builder.seeds(settings.start_join.fixed.iter().chain(&settings.retry_join.fixed));
     }
     if !(settings.start_join.is_empty() && settings.retry_join.is_empty()) {
         builder = builder.expect_join(JOIN_PATIENCE);
@@ -428,6 +443,10 @@ fn rows(settings: &Settings, agent: &Agent, rpc_addr: String) -> Vec<Row> {
         Row::new("Profile", settings.profile_name()),
     ]);
     rows.extend(settings.serving.addresses().map(|(name, address)| Row::quoted(name, address)));
+    if settings.is_dev {
+        rows.extend(agent.http.get().map(|url| Row::new("Web UI", format!("{url}/ui/"))));
+        rows.extend(settings.data_dir.as_ref().map(|path| Row::quoted("Data dir", path.display())));
+    }
     if let Some(detector) = settings.other_detector() {
         rows.push(Row::new("Detector", detector));
     }

@@ -4,20 +4,24 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use thane::Stopped;
+use thane_wire::rpc::Reloaded;
 use tokio::sync::{Semaphore, oneshot};
 use tokio::task::{JoinSet, spawn_blocking};
 use tokio::time::{sleep, timeout};
 use tracing::{error, info, warn};
 
+use super::dev::TemporaryDirectory;
+use super::joining::{join, stay_joined};
 use super::serving;
 use super::settings::Settings;
 use super::signals::{self, Caught, Signals};
 use super::start::{Running, start};
-use crate::api::agent::{Agent, Leaving};
+use super::validation::{self, invalid_level};
+use crate::api::agent::Leaving;
 use crate::exit::Exit;
 use crate::exposure::{Exposure, Surface};
 use crate::format::for_terminal;
-use crate::goflags::{GoDuration, Parsed};
+use crate::goflags::Parsed;
 use crate::handlers::HandlerSpec;
 use crate::logging::{Console, Log, LogLevel, SyslogSink};
 use crate::metrics::Metrics;
@@ -52,6 +56,10 @@ pub(super) async fn run(console: &Console, flags: &Parsed) -> Exit {
     };
     for warning in &settings.warnings {
         console.output(warning);
+    }
+    // Earlier releases start with such a file, so refusing it could stop a whole cluster during an upgrade.
+    for lost in settings.lost_protections() {
+        console.output(&format!("WARNING: {lost}. {}", Exposure::CONSUL_REMEDY));
     }
     if let Err(reason) = signals::ignore_usr2() {
         return refuse(console, &format!("Error catching signals: {reason}"));
@@ -89,6 +97,11 @@ pub(super) async fn run(console: &Console, flags: &Parsed) -> Exit {
     if let Err(reason) = log.install() {
         return refuse(console, &format!("Error setting up the log: {reason}"));
     }
+    let dev_data_dir = settings.data_dir.as_deref().filter(|_| settings.is_dev);
+    let _temporary = match dev_data_dir.map(TemporaryDirectory::create_if_used).transpose() {
+        Ok(directory) => directory,
+        Err(reason) => return refuse(console, &reason),
+    };
     // Boxed, so that the memory for starting every optional feature is freed once the agent runs.
     let started = Box::pin(start(console, &log, &metrics, &settings, &place)).await;
     let running = match started {
@@ -103,11 +116,9 @@ pub(super) async fn run(console: &Console, flags: &Parsed) -> Exit {
         }
     };
     let latest = settings.clone();
-    Supervisor { console, log: &log, flags, settings: &settings, latest, running }.run().await
-}
-
-pub(super) fn invalid_level(unknown: &str) -> String {
-    format!("Invalid log level: {unknown}. Valid log levels are: [TRACE DEBUG INFO WARN ERR]")
+    Supervisor { console, log: &log, flags, settings: &settings, latest, start_seeds: Vec::new(), running }
+        .run()
+        .await
 }
 
 /// Rereads flags and files on a separate thread, so that a hung disk cannot block the agent.
@@ -146,6 +157,8 @@ struct Supervisor<'a> {
     settings: &'a Settings,
     /// The settings from the latest reload. Only some of them are in effect.
     latest: Settings,
+    /// The addresses that the join at startup used.
+    start_seeds: Vec<String>,
     running: Running,
 }
 
@@ -195,7 +208,7 @@ impl Supervisor<'_> {
         }
         console.output(&format!("Joining cluster...(replay: {})", settings.replay_on_join));
         let agent = Arc::clone(&self.running.agent);
-        let join = agent.join_seeds(&settings.start_join, settings.replay_on_join);
+        let join = join(&agent, &settings.start_join, settings.replay_on_join);
         tokio::pin!(join);
         loop {
             let joined = tokio::select! {
@@ -206,8 +219,9 @@ impl Supervisor<'_> {
                 },
             };
             return match joined {
-                Ok(contacted) => {
+                Ok((contacted, addresses)) => {
                     console.info(&format!("Join completed. Synced with {contacted} initial agents"));
+                    self.start_seeds = addresses;
                     None
                 }
                 Err(reason) => {
@@ -227,9 +241,8 @@ impl Supervisor<'_> {
         self.console.blank();
         self.log.open_gate();
         let agent = Arc::clone(&self.running.agent);
-        let retry_join = retry_join(&agent, self.settings);
-        tokio::pin!(retry_join);
-        let mut retries = true;
+        let stay_joined = stay_joined(&agent, self.settings, std::mem::take(&mut self.start_seeds));
+        tokio::pin!(stay_joined);
         loop {
             tokio::select! {
                 caught = signals.next() => if let Some(end) = self.react(caught, signals).await {
@@ -239,14 +252,10 @@ impl Supervisor<'_> {
                 // The requester may have stopped waiting.
                 reply = agent.next_reload() => drop(reply.send(self.reload().await)),
                 reason = agent.node.stopped() => return self.node_stopped(&reason),
-                joined = &mut retry_join, if retries => {
-                    retries = false;
-                    if joined.is_err() {
-                        error!(target: "agent", "maximum retry join attempts made, exiting; could not join any -retry-join \
-                            address");
-                        return End::Abrupt;
-                    }
-                    self.keep_seeds().await;
+                () = &mut stay_joined => {
+                    error!(target: "agent", "maximum retry join attempts made, exiting; could not join any -retry-join \
+                        address");
+                    return End::Abrupt;
                 }
             }
         }
@@ -264,12 +273,6 @@ impl Supervisor<'_> {
         }
         warn!(target: "agent", "Serf shutdown detected, quitting");
         End::Abrupt
-    }
-
-    /// Keeps the join addresses as seeds, in case the agent is ever isolated. Serf forgets them.
-    async fn keep_seeds(&self) {
-        let Settings { start_join, retry_join, .. } = self.settings;
-        self.running.agent.node.set_seeds(start_join.iter().chain(retry_join)).await;
     }
 
     /// Handles a signal. Returns `None` if the agent should keep running.
@@ -335,7 +338,7 @@ impl Supervisor<'_> {
     }
 
     /// Rereads flags and files, and applies the settings that can change at runtime. If reading fails, nothing changes.
-    async fn reload(&mut self) -> Result<(), String> {
+    async fn reload(&mut self) -> Result<Reloaded, String> {
         self.console.output("Reloading configuration...");
         let new = match read_again(self.flags).await {
             Ok(new) => new,
@@ -350,20 +353,23 @@ impl Supervisor<'_> {
             self.console.output("Failed to reload configs");
             return Err(reason);
         }
-        for warning in &new.warnings {
-            self.console.output(warning);
-        }
+        let (mut warnings, mut errors) = (new.warnings.clone(), Vec::new());
         match LogLevel::parse(&new.log_level) {
             Ok(level) => self.log.set_level(level),
-            Err(unknown) => self.console.output(&invalid_level(&unknown)),
+            Err(unknown) => errors.push(invalid_level(&unknown)),
         }
-        for warning in self.running.access.reload(&new.access, new.rpc_auth.as_deref()).await {
-            self.console.output(&warning);
-        }
+        warnings.extend(self.running.access.reload(&new.access, new.rpc_auth.as_deref()).await);
         self.replace_handlers(&new);
-        self.replace_tags(&new).await;
+        errors.extend(
+            self.replace_tags(&new).await.err().map(|reason| format!("Failed to update tags: {reason}")),
+        );
         let mut later = self.settings.changed_for_later(&new);
-        later.extend(self.replace_operator_keys(&new).await);
+        later.extend(self.replace_operator_keys(&new, &mut errors).await);
+        let fatal = validation::restart_errors(&new).into_iter();
+        errors.extend(fatal.map(|reason| format!("A restart would fail: {reason}")));
+        for message in warnings.iter().chain(&errors) {
+            self.console.output(message);
+        }
         let certificate = self.replace_certificate(&new).await;
         later.extend(certificate.iter().flatten());
         if later.is_empty() {
@@ -373,7 +379,10 @@ impl Supervisor<'_> {
         }
         self.latest = new;
         self.warn_of_exposure().await;
-        certificate.map(drop).inspect_err(|reason| error!(target: "agent", "{reason}"))
+        certificate.inspect_err(|reason| error!(target: "agent", "{reason}"))?;
+        let lost = self.latest.lost_protections().into_iter();
+        warnings.extend(lost.map(|lost| format!("Warning: {lost}. {}", Exposure::CONSUL_REMEDY)));
+        Ok(Reloaded { errors, warnings, restart_required: later.into_iter().map(str::to_owned).collect() })
     }
 
     /// Reads the certificate and its key again. Returns the setting's name if the change takes a restart, as turning
@@ -398,13 +407,16 @@ impl Supervisor<'_> {
 
     /// Logs how the current settings expose the agent, and makes them known to `doctor`.
     async fn warn_of_exposure(&self) {
-        let Running { agent, rpc_addr, .. } = &self.running;
+        let Running { agent, rpc_addr, serving, .. } = &self.running;
         agent.surface.send_replace(Surface {
             rpc_addr: *rpc_addr,
-            has_token: self.latest.rpc_auth.is_some(),
+            http_addrs: serving.http_addrs.clone(),
+            // A reload never removes the token.
+            has_token: agent.authorizer.has_tokens(),
             unencrypted_addr: (!self.settings.is_encrypted()).then(|| agent.node.local_addr()),
             has_handlers: !self.latest.handlers.is_empty(),
             secret_files: self.latest.secret_files(),
+            lost_protections: self.latest.lost_protections(),
         });
         for Exposure { kind, what, remedy } in agent.exposures().await {
             // That is how Serf's RPC is meant to be used remotely, so only `doctor` mentions it.
@@ -427,13 +439,13 @@ impl Supervisor<'_> {
 
     /// Replaces the trusted operator keys. Returns the setting's name if the change takes a restart, as adding the first
     /// key or removing the last one does.
-    async fn replace_operator_keys(&self, new: &Settings) -> Option<&'static str> {
+    async fn replace_operator_keys(&self, new: &Settings, errors: &mut Vec<String>) -> Option<&'static str> {
         match (self.running.agent.node.access(), &new.operator_keys[..]) {
             (None, []) => {}
             (None, _) | (Some(_), []) => return Some("operator_public_keys"),
             (Some(access), keys) => {
                 if let Err(reason) = access.trust(keys).await {
-                    self.console.output(&format!("Failed to update operator_public_keys: {reason}"));
+                    errors.push(format!("Failed to update operator_public_keys: {reason}"));
                 }
                 let (count, snapshot) = (access.status().untrusted, access.snapshot());
                 if count > 0 {
@@ -466,20 +478,20 @@ impl Supervisor<'_> {
 
     /// Resets the tags to the configured values, discarding changes made by clients, as in Serf. With a tags file there
     /// are no configured tags, so the current tags are kept. (Serf clears both the tags and the file.)
-    async fn replace_tags(&self, new: &Settings) {
-        let failed = |reason: &str| self.console.output(&format!("Failed to update tags: {reason}"));
+    async fn replace_tags(&self, new: &Settings) -> Result<(), String> {
         if self.settings.tags_file.is_some() {
             if !new.tags.is_empty() {
-                failed("Tags config not allowed while using tag files; the tags are unchanged");
+                return Err(
+                    "Tags config not allowed while using tag files; the tags are unchanged".to_owned()
+                );
             }
-            return;
+            return Ok(());
         }
         let agent = &self.running.agent;
-        if agent.node.tags().await != new.tags
-            && let Err(reason) = agent.set_tags(new.tags.clone()).await
-        {
-            failed(reason.message());
+        if agent.node.tags().await == new.tags {
+            return Ok(());
         }
+        agent.set_tags(new.tags.clone()).await.map_err(|reason| reason.message().to_owned())
     }
 
     async fn stop(self) {
@@ -521,35 +533,5 @@ impl Supervisor<'_> {
         // This kills scripts that have a timeout. Other scripts outlive the agent, as in Serf.
         lanes.shutdown().await;
         info!(target: "agent", "shutdown complete");
-    }
-}
-
-/// Tries to join the members given by `-retry-join` until it succeeds.
-///
-/// # Errors
-/// If the maximum number of attempts is reached.
-async fn retry_join(agent: &Agent, settings: &Settings) -> Result<(), ()> {
-    if settings.retry_join.is_empty() {
-        return Ok(());
-    }
-    let interval =
-        GoDuration::from_nanos(i64::try_from(settings.retry_interval.as_nanos()).unwrap_or(i64::MAX));
-    let mut failures = 0;
-    loop {
-        info!(target: "agent", "Joining cluster...(replay: {})", settings.replay_on_join);
-        match agent.join_seeds(&settings.retry_join, settings.replay_on_join).await {
-            Ok(contacted) => {
-                info!(target: "agent", "Join completed. Synced with {contacted} initial agents");
-                return Ok(());
-            }
-            Err(reason) => {
-                failures += 1;
-                if settings.retry_max > 0 && failures > settings.retry_max {
-                    return Err(());
-                }
-                warn!(target: "agent", "Join failed: {reason}, retrying in {interval}");
-            }
-        }
-        sleep(settings.retry_interval).await;
     }
 }

@@ -1,64 +1,151 @@
-//! A dry run of the agent's startup, for `thane services validate`. It uses the same validation code as a real startup.
+//! A dry run of the agent's startup, for `thane validate`. It uses the same validation code as a real startup.
 
+use thane::Key;
+use thane_dns::Zone;
 use thane_order::{Order, StartError};
 use thane_services::Registry;
 
+use super::listeners::{Reach, host_and_port};
 use super::settings::{Settings, flags};
-use super::start::checked_protocol;
-use super::supervise::invalid_level;
-use super::{config, host};
+use super::start::{check_conflicts, checked_protocol};
+use super::{config, host, keyring_file};
+use crate::api::agent::{PROTOCOL_MAX, check_tags};
+use crate::exposure::Exposure;
 use crate::logging::LogLevel;
+use crate::{hostport, unix_socket};
 
 /// The messages that an agent would print about its configuration files.
 #[derive(Debug, Default)]
 pub(crate) struct Findings {
-    /// The warnings that the agent would print at startup, plus required settings that are missing unless a flag supplies them.
+    /// The warnings that the agent would print at startup.
     pub(crate) warnings: Vec<String>,
-    /// The errors that would prevent the agent from starting.
+    /// The errors that would prevent the agent from starting, or leave it unprotected.
     pub(crate) errors: Vec<String>,
+}
+
+/// How much of an agent's configuration the files are.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub(crate) enum Scope {
+    /// All of it, so a missing setting is an error.
+    Whole,
+    /// Its services and checks. A flag may supply a missing setting, so that is only a warning.
+    Definitions,
 }
 
 /// Checks files and directories as one configuration, as if each were given with `-config-dir`. No address is resolved or bound,
 /// and the data directory is not opened.
-pub(crate) fn validate(paths: &[String]) -> Findings {
+pub(crate) fn validate(paths: &[String], scope: Scope) -> Findings {
     // The agent stops at the first invalid file, but someone who is fixing them wants to see all of them.
-    let mut errors = config::file_errors(paths);
+    let errors = config::file_errors(paths);
     if !errors.is_empty() {
         return Findings { errors, ..Findings::default() };
     }
     let arguments: Vec<_> = paths.iter().map(|path| format!("-{}={path}", config::FILES_FLAG)).collect();
-    let flags = flags();
-    let parsed = flags.parse(&arguments).map_err(|mistake| mistake.to_string());
-    let settings = match parsed.and_then(|parsed| Settings::read(&parsed)) {
+    let parsed = flags().parse(&arguments).map_err(|mistake| mistake.to_string());
+    examine(parsed.and_then(|parsed| Settings::read(&parsed)), scope)
+}
+
+/// Like [`validate`], but for a whole configuration that has not been written yet. Each file is given by name and contents.
+pub(crate) fn validate_contents(files: &[(String, Vec<u8>)]) -> Findings {
+    let settings = config::read_contents(files).and_then(|(config, definitions)| {
+        let no_flags = flags().parse(&[]).map_err(|mistake| mistake.to_string())?;
+        Settings::interpret(&no_flags, config, definitions)
+    });
+    examine(settings, Scope::Whole)
+}
+
+fn examine(settings: Result<Settings, String>, scope: Scope) -> Findings {
+    let settings = match settings {
         Ok(settings) => settings,
         Err(error) => return Findings { errors: vec![error], ..Findings::default() },
     };
+    let (mut warnings, mut errors) = (settings.warnings.clone(), restart_errors(&settings));
     errors.extend(LogLevel::parse(&settings.log_level).err().map(|unknown| invalid_level(&unknown)));
-    errors.extend(checked_protocol(settings.protocol).err());
-    errors.extend(settings.key_and_profile().err());
-    errors.extend(settings.tuning.check().err());
     errors.extend(settings.serving.read_tls().err());
-    let mut warnings = settings.warnings.clone();
-    if let (Some(address), None) = (settings.serving.exposed_http_addr(), &settings.rpc_auth) {
-        warnings.push(format!(
-            "Warning: http_addr {address} is not a loopback address, so the agent will not start unless it is given a token; \
-             these files do not set rpc_auth"
-        ));
+    let protocol = checked_protocol(settings.protocol).ok().flatten().unwrap_or(PROTOCOL_MAX);
+    if let Err(reason) = check_tags(protocol, &settings.tags, &[]) {
+        errors.push(format!("Invalid tags: {reason}; shorten or remove some of them"));
     }
-    match check_voters(&settings) {
-        Ok(()) => {}
-        Err(StartError::NoFolder { name }) => warnings.push(format!(
-            "Warning: {name} is one of the voters, so the agent will not start unless it is given -data-dir; these files do \
-             not set data_dir"
-        )),
+    let incomplete = omissions(&settings).into_iter();
+    if scope == Scope::Whole {
+        errors.extend(incomplete.map(|omission| format!("Error: {omission}")));
+        errors.extend(check_conflicts(&settings).err());
+        errors.extend(settings.keyring_file.as_deref().and_then(|file| keyring_file::count(file).err()));
+    } else {
+        warnings.extend(incomplete.map(|omission| format!("Warning: {omission}")));
+        if settings.definitions.services.is_empty() && settings.definitions.checks.is_empty() {
+            warnings.push("Warning: these files define no service and no check".to_owned());
+        }
+    }
+    errors.extend(Registry::validate(settings.definitions).iter().map(ToString::to_string));
+    Findings { warnings, errors }
+}
+
+pub(super) fn invalid_level(unknown: &str) -> String {
+    format!("Invalid log level: {unknown}. Valid log levels are: [TRACE DEBUG INFO WARN ERR]")
+}
+
+/// Checks the values that an agent uses only when it starts.
+pub(super) fn restart_errors(settings: &Settings) -> Vec<String> {
+    let mut errors = Vec::from_iter(checked_protocol(settings.protocol).err());
+    match settings.key_and_profile() {
+        Ok((key, _profile)) => {
+            errors.extend(key.and_then(|key| Key::new(&key).err()).map(|reason| {
+                format!("Invalid encryption key: {reason}; generate a key with 'thane keygen'")
+            }))
+        }
+        Err(error) => errors.push(error),
+    }
+    errors.extend(settings.tuning.check().err());
+    for (flag, address) in settings.gossip_addresses() {
+        let port = hostport::split(address).and_then(|(_host, port)| port.map(hostport::port).transpose());
+        errors.extend(port.err().map(|reason| format!("Invalid {flag} address: {reason}")));
+    }
+    let http = settings.serving.http_addrs.iter().map(|http| ("http-addr", &http.address));
+    let sockets =
+        http.chain([("rpc-addr", &settings.rpc_addr)]).filter(|(_, it)| unix_socket::path(it).is_none());
+    let dns = settings.serving.dns_addrs.iter().map(|address| ("dns-addr", address));
+    for (flag, address) in
+        sockets.chain(dns).chain(settings.metrics_addr.iter().map(|it| ("metrics-addr", it)))
+    {
+        errors.extend(host_and_port(flag, address).err().map(|reason| format!("Invalid {flag}: {reason}")));
+    }
+    if !settings.serving.dns_addrs.is_empty() && !settings.has_cell() {
+        let zone = Zone::new(settings.serving.dns_of(&node_name(settings)));
+        errors.extend(zone.err().map(|reason| format!("Invalid DNS settings: {reason}")));
+    }
+    match check_voters(settings) {
+        Ok(()) | Err(StartError::NoFolder { .. }) => {}
         Err(error) => errors.push(error.to_string()),
     }
-    let definitions = settings.definitions;
-    if definitions.services.is_empty() && definitions.checks.is_empty() {
-        warnings.push("Warning: these files define no service and no check".to_owned());
+    errors
+}
+
+/// Lists the settings that the files lack, and that a flag could supply.
+fn omissions(settings: &Settings) -> Vec<String> {
+    let mut omissions = Vec::new();
+    if settings.serving.reach(settings.rpc_auth.as_deref()) == Reach::Loopback
+        && let Some(http) = settings.serving.http_addrs.iter().find(|http| http.is_exposed())
+    {
+        omissions.push(format!(
+            "http_addr {} is not a loopback address, so the agent will not start unless it has a token or trusts the network; \
+             these files set neither rpc_auth nor http_trusted_network",
+            http.address
+        ));
     }
-    errors.extend(Registry::validate(definitions).iter().map(ToString::to_string));
-    Findings { warnings, errors }
+    if let Err(StartError::NoFolder { name }) = check_voters(settings) {
+        omissions.push(format!(
+            "{name} is one of the voters, so the agent will not start unless it is given -data-dir; these files do not set \
+             data_dir"
+        ));
+    }
+    let lost = settings.lost_protections().into_iter();
+    omissions.extend(lost.map(|lost| format!("{lost}. {}", Exposure::CONSUL_REMEDY)));
+    omissions
+}
+
+fn node_name(settings: &Settings) -> String {
+    settings.node_name.clone().unwrap_or_else(host::name)
 }
 
 fn check_voters(settings: &Settings) -> Result<(), StartError> {
@@ -70,7 +157,7 @@ fn check_voters(settings: &Settings) -> Result<(), StartError> {
     if let Some(folder) = &settings.data_dir {
         order = order.folder(folder);
     }
-    order.check(&settings.node_name.clone().unwrap_or_else(host::name))
+    order.check(&node_name(settings))
 }
 
 #[cfg(test)]
@@ -84,7 +171,11 @@ mod tests {
             std::fs::write(directory.path(name), text).unwrap();
         }
         let path = directory.path("").display().to_string();
-        validate(std::slice::from_ref(&path)).errors.iter().map(|error| error.replace(&path, "")).collect()
+        validate(std::slice::from_ref(&path), Scope::Definitions)
+            .errors
+            .iter()
+            .map(|error| error.replace(&path, ""))
+            .collect()
     }
 
     #[test]
@@ -99,6 +190,12 @@ mod tests {
             (r#"{"servcie": {"name": "db"}}"#, "servcie"),
             (r#"{"log_level": "loud"}"#, "Invalid log level"),
             (r#"{"encrypt_key": "?"}"#, "Invalid encryption key"),
+            (r#"{"encrypt_key": "YWJj"}"#, "Invalid encryption key"),
+            (r#"{"bind": "::1"}"#, "Invalid bind address"),
+            (r#"{"dns_addr": "127.0.0.1:53,127.0.0.2"}"#, "127.0.0.2: missing port"),
+            (r#"{"dns_addr": ":53", "datacenter": "a.b"}"#, "Invalid DNS settings"),
+            (r#"{"retry_join": ["provider=aws"]}"#, "exec=COMMAND"),
+            (r#"{"server": true, "bind_addr": "::"}"#, "thane migrate consul-config"),
             (r#"{"http_kv": "disk"}"#, "Invalid http_kv"),
             (r#"{"http_addr": "127.0.0.1:1", "http_cert_file": "/none", "http_key_file": "/none"}"#, "HTTPS"),
             (r#"{"order_voters": ["a", "a"]}"#, "appears twice"),
@@ -110,20 +207,24 @@ mod tests {
     }
 
     #[test]
-    fn a_missing_setting_that_a_flag_could_add_is_a_warning() {
+    fn a_missing_setting_is_an_error_only_in_a_whole_configuration() {
         let directory = TestDirectory::new("validation-flags");
         let file = directory.path("a.json");
         for (text, expected) in [
             (r#"{"http_addr": "0.0.0.0:8500"}"#, true),
             (r#"{"http_addr": "0.0.0.0:8500", "rpc_auth": "secret"}"#, false),
             (r#"{"http_addr": "127.0.0.1:8500"}"#, false),
+            (r#"{"http_addr": ["127.0.0.1:8500", "10.0.0.1:8500"]}"#, true),
+            (r#"{"http_addr": "0.0.0.0:8500", "http_trusted_network": true}"#, false),
             (r#"{"node_name": "a", "order_voters": ["a"]}"#, true),
             (r#"{"node_name": "b", "order_voters": ["a"]}"#, false),
         ] {
             std::fs::write(&file, text).unwrap();
-            let Findings { warnings, errors } = validate(&[file.display().to_string()]);
+            let Findings { warnings, errors } = validate(&[file.display().to_string()], Scope::Definitions);
             let warns = warnings.iter().any(|warning| warning.contains("will not start unless"));
             assert_eq!((warns, errors), (expected, vec![]), "{text}");
+            let whole = validate(&[file.display().to_string()], Scope::Whole);
+            assert_eq!(whole.errors.len(), usize::from(expected), "{text}: {whole:?}");
         }
     }
 

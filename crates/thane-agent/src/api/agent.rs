@@ -17,9 +17,9 @@ use tokio::sync::{mpsc, oneshot, watch};
 use tokio::task::spawn_blocking;
 use tracing::{error, info, warn};
 
-pub(crate) use self::json::{Joined, Left, TagsChange};
+pub(crate) use self::json::{Joined, Left, ReloadDocument, TagsChange};
 pub(crate) use self::operations::{
-    ChangeTags, Join, Leave, ReadMetrics, ReadStats, ReadStatsAfterJoin, ReadTags, Reload,
+    ChangeTags, Join, Leave, ReadMetrics, ReadStats, ReadStatsAfterJoin, ReadTags,
 };
 use crate::events::hub::Hub;
 use crate::exposure::{Exposure, Surface};
@@ -37,6 +37,9 @@ pub(crate) const PROTOCOL_MAX: u8 = 5;
 pub(crate) struct KeepTags(Arc<SaveTags>);
 
 type SaveTags = dyn Fn(&Tags) -> Result<(), String> + Send + Sync;
+
+/// Receives the result of a reload.
+type ReloadReply = oneshot::Sender<Result<rpc::Reloaded, String>>;
 
 impl KeepTags {
     pub(crate) fn new(save: impl Fn(&Tags) -> Result<(), String> + Send + Sync + 'static) -> Self {
@@ -70,8 +73,8 @@ pub(crate) struct Agent {
     leaving: watch::Sender<Leaving>,
     shutdown: watch::Sender<bool>,
     /// Reload requests, sent to the task that performs reloads.
-    reloads: mpsc::Sender<oneshot::Sender<Result<(), String>>>,
-    reload_requests: tokio::sync::Mutex<mpsc::Receiver<oneshot::Sender<Result<(), String>>>>,
+    reloads: mpsc::Sender<ReloadReply>,
+    reload_requests: tokio::sync::Mutex<mpsc::Receiver<ReloadReply>>,
     /// This member's services, if services are enabled.
     registry: OnceLock<Registry>,
     /// Whether clients have registered services that would be lost on a restart.
@@ -257,14 +260,14 @@ impl Agent {
     ///
     /// # Errors
     /// If the configuration is invalid, in which case nothing changes.
-    async fn reload(&self) -> Result<(), Error> {
+    async fn reload(&self) -> Result<rpc::Reloaded, Error> {
         let (reply, reloaded) = oneshot::channel();
         self.reloads.send(reply).await.map_err(|_closed| stopping())?;
         reloaded.await.map_err(|_dropped| stopping())?.map_err(Error::invalid)
     }
 
     /// Waits for the next reload request. Only one task may call this.
-    pub(crate) async fn next_reload(&self) -> oneshot::Sender<Result<(), String>> {
+    pub(crate) async fn next_reload(&self) -> ReloadReply {
         match self.reload_requests.lock().await.recv().await {
             Some(reply) => reply,
             // `self` owns the sender, so the channel cannot close.

@@ -10,7 +10,7 @@ use thane_services::definition::files::read_spec_contents;
 use super::connection::{call, with_connection};
 use super::encoding::{Format, as_json, with_format};
 use super::{Command, Failure, Output, Run};
-use crate::agent::validation::{self, Findings};
+use crate::agent::validation::Scope;
 use crate::client::{DeregisterService, ListServices, MaintainService, RegisterServices, ServiceEntry};
 use crate::goflags::{FlagSet, Parsed};
 use crate::terminal::Style;
@@ -352,20 +352,7 @@ fn validate_flags() -> FlagSet {
 }
 
 fn validate(parsed: &Parsed, output: &mut Output) -> Result<(), Failure> {
-    if parsed.args().is_empty() {
-        return Err(Failure::Usage("Specify at least one file or directory."));
-    }
-    let Findings { warnings, errors } = validation::validate(parsed.args());
-    for message in warnings.iter().chain(&errors) {
-        output.line(message)?;
-    }
-    let problems = errors.len();
-    match problems {
-        0 if warnings.is_empty() => Ok(output.line("All definitions are valid.")?),
-        0 => Ok(output.line("All definitions are valid, but see the warnings above.")?),
-        1 => Err(Failure::Aside("1 problem: an agent would reject these files.".to_owned())),
-        _ => Err(Failure::Aside(format!("{problems} problems: an agent would reject these files."))),
-    }
+    super::validate::check(parsed, output, Scope::Definitions, "All definitions are valid")
 }
 
 fn the_only<'a>(parsed: &'a Parsed, usage: &'static str) -> Result<&'a str, Failure> {

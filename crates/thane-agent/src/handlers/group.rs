@@ -11,19 +11,19 @@ use super::children;
 /// The processes of one run. Dropping this before [`Group::is_over`] sends them SIGTERM, so that an agent with a
 /// handler timeout leaves no scripts behind.
 #[derive(Debug)]
-pub(super) struct Group {
+pub(crate) struct Group {
     /// The process group ID, which is the PID of the first process. `None` once there is nothing to signal.
     id: Option<u32>,
 }
 
 impl Group {
     /// Tracks the group whose first process is `id`.
-    pub(super) fn new(id: Option<u32>) -> Self {
+    pub(crate) fn new(id: Option<u32>) -> Self {
         Self { id }
     }
 
     /// Stops tracking the group, so that dropping it sends no signal.
-    pub(super) fn is_over(&mut self) {
+    pub(crate) fn is_over(&mut self) {
         self.id = None;
     }
 
@@ -38,7 +38,7 @@ impl Group {
     }
 
     /// Sends SIGKILL to the group.
-    pub(super) async fn kill(&self) {
+    pub(crate) async fn kill(&self) {
         self.signal("KILL").await;
     }
 

@@ -6,10 +6,10 @@ use axum::body::Body;
 use serde_json::Value;
 use thane::access::Principal;
 use thane_http::{ApiError, BoxFuture, Control, Snapshot};
-use thane_wire::rpc::RestoreBackup;
+use thane_wire::rpc::{Reload, RestoreBackup};
 
 use super::backup;
-use crate::api::agent::{Join, Leave, ReadMetrics, Reload};
+use crate::api::agent::{Join, Leave, ReadMetrics};
 use crate::api::events::SendEvent;
 use crate::api::members::ForceLeave;
 use crate::api::{Backend, Caller, Consistency, Operation};
@@ -36,7 +36,7 @@ impl ConsulControl {
 
 impl Control for ConsulControl {
     fn reload(&self) -> BoxFuture<'_, Result<(), String>> {
-        Box::pin(self.call(Reload))
+        Box::pin(async { self.call(Reload).await.map(drop) })
     }
 
     fn join(&self, address: String) -> BoxFuture<'_, Result<(), String>> {

@@ -7,13 +7,15 @@ use axum::extract::Path;
 use axum::response::IntoResponse;
 use serde::Deserialize;
 use thane::{Coordinate, Error};
-use thane_wire::rpc::Explain;
+use thane_wire::rpc::{Explain, Reload};
 use tracing::error;
 
 use super::request::Request;
 use super::response::{Reply, document};
 use crate::api::Caller;
-use crate::api::agent::{ChangeTags, Join, Joined, Leave, Left, ReadStats, ReadTags, TagsChange};
+use crate::api::agent::{
+    ChangeTags, Join, Joined, Leave, Left, ReadStats, ReadTags, ReloadDocument, TagsChange,
+};
 use crate::api::doctor::{AskForKeys, Examine};
 use crate::api::explain::ExplanationDocument;
 use crate::api::members::{
@@ -109,6 +111,11 @@ pub(super) async fn join(mut caller: Caller, request: Request) -> Reply {
     }
     let contacted = caller.call(Join { addresses: &addresses, replay }).await?;
     document(&Joined { asked: addresses.len(), contacted: i64::try_from(contacted).unwrap_or(i64::MAX) })
+}
+
+pub(super) async fn reload(mut caller: Caller, request: Request) -> Reply {
+    request.allow(&[])?;
+    document(&ReloadDocument::of(&caller.call(Reload).await?))
 }
 
 pub(super) async fn leave(mut caller: Caller, request: Request) -> Reply {

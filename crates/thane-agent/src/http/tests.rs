@@ -33,6 +33,7 @@ const COUNTERPARTS: &[(&str, Counterpart)] = &[
     ("stream", Routes(&["GET events"])),
     ("monitor", Routes(&["GET events"])),
     ("leave", Routes(&["POST leave"])),
+    ("reload", Routes(&["POST reload", "PUT /v1/agent/reload"])),
     ("install-key", Routes(&["POST keyring"])),
     ("use-key", Routes(&["PUT keyring"])),
     ("remove-key", Routes(&["DELETE keyring"])),

@@ -18,6 +18,8 @@ mod cells;
 mod clients;
 mod config;
 mod conversations;
+#[cfg(target_os = "linux")]
+mod dev;
 mod disk;
 mod dns;
 #[path = "../../../thane/tests/nodes/dns_server.rs"]
@@ -33,6 +35,7 @@ mod handlers;
 mod http;
 mod ipv6;
 mod kv;
+mod listeners;
 mod locks;
 #[cfg(target_os = "linux")]
 mod log_goldens;
@@ -42,11 +45,16 @@ mod order;
 #[cfg(target_os = "linux")]
 mod own_host;
 #[cfg(target_os = "linux")]
+#[path = "../../../thane/tests/nodes/own_network.rs"]
+#[allow(dead_code, reason = "shared with the library's tests, which use more of the module")]
+mod own_network;
+#[cfg(target_os = "linux")]
 mod package;
 mod prepared_queries;
 mod queries;
 mod recorded;
 mod reload;
+mod seeds;
 mod start;
 mod stress;
 mod topics;

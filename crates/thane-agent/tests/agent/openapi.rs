@@ -412,6 +412,7 @@ fn without_optional_features(client: &mut Client, agent: &Served) {
            501 GET /v1/thane/shared
            501 PUT /v1/thane/order/voters/c
            501 DELETE /v1/thane/order/voters/c
+           200 POST /v1/thane/reload
            200 PUT /v1/agent/reload
            200 PUT /v1/agent/leave"#,
     );

@@ -1,7 +1,7 @@
 //! Consul agent settings, which may appear alongside services in a definition file.
 
-/// The names of the settings, sorted.
-pub(super) const SETTINGS: &[&str] = &[
+/// The names of the Consul agent settings that a definition file may contain, sorted. They are ignored.
+pub const SETTINGS: &[&str] = &[
     "acl",
     "acl_agent_master_token",
     "acl_agent_token",

@@ -20,6 +20,7 @@ use super::member_keys::{DistrustMemberKey, MemberKey, MemberKeys, RenewMemberKe
 use super::operator::{ListOperatorRecords, OperatorRecordPage, OperatorSubmission, SubmitOperatorRecords};
 use super::order::{ChangeOrder, OrderStatus, OrderVoter};
 use super::page::PageAddress;
+use super::reload::{Reload, Reloaded};
 use super::services::{
     CheckEntry, DeregisterService, ListChecks, ListServices, MaintainService, RegisterServices, ServiceEntry,
     ServicesChanged, WaitForServices,
@@ -198,6 +199,7 @@ commands! {
     "take-lock"           TakeLock          -> LockTaken, Long;
     "list-sessions"       ListSessions      -> Vec<SessionEntry> as "Sessions", Long;
     "page-address"        PageAddress       -> String as "URL";
+    "reload"              Reload            -> Reloaded, Endless;
     "list-cells"          ListCells         -> Vec<CellEntry> as "Cells", Long;
     "ask-cells"           AskCells          -> CellAnswers, Long;
     "remove-cell"         RemoveCell        -> (), Long;
@@ -240,7 +242,7 @@ macro_rules! nothing {
     )+ };
 }
 
-nothing! { (), Diagnose, ListTopics, MemberKeys, RenewMemberKey, OrderStatus, KeysStatus, ListSessions, PageAddress }
+nothing! { (), Diagnose, ListTopics, MemberKeys, RenewMemberKey, OrderStatus, KeysStatus, ListSessions, PageAddress, Reload }
 
 /// Maps the [`Request`] variants that predate the table to their request types. External code constructs and matches
 /// these variants.

@@ -158,7 +158,10 @@ impl Decoder {
         }
         let setting = match key.kind {
             _ if tree.value == Value::Null => None,
-            Kind::Text | Kind::Secret => self.text(key, key.name, tree).map(Setting::Text),
+            Kind::Addresses if matches!(tree.value, Value::List(_)) => {
+                self.list(key, tree).map(|addresses| Setting::Text(addresses.join(",")))
+            }
+            Kind::Text | Kind::Addresses | Kind::Secret => self.text(key, key.name, tree).map(Setting::Text),
             Kind::Bool | Kind::Switch | Kind::Ignored => match tree.value {
                 Value::Bool(on) => Some(Setting::Bool(on)),
                 _ => self.wrong_type(key, key.name, tree, "bool"),
@@ -170,7 +173,7 @@ impl Decoder {
                 _ => self.wrong_type(key, key.name, tree, "int"),
             },
             Kind::Duration => self.text(key, key.name, tree).and_then(|text| self.duration(tree, &text)),
-            Kind::List => self.list(key, tree),
+            Kind::List => self.list(key, tree).map(Setting::List),
             Kind::Map => self.map(key, tree),
         };
         if let Some(setting) = setting {
@@ -201,7 +204,7 @@ impl Decoder {
         }
     }
 
-    fn list(&mut self, key: &Key, tree: &Tree) -> Option<Setting> {
+    fn list(&mut self, key: &Key, tree: &Tree) -> Option<Vec<String>> {
         let Value::List(elements) = &tree.value else {
             let message = format!(
                 "'{}': source data must be an array or slice, got {}",
@@ -214,7 +217,7 @@ impl Decoder {
         let texts = elements.iter().enumerate();
         let texts =
             texts.filter_map(|(index, element)| self.text(key, &format!("{}[{index}]", key.name), element));
-        Some(Setting::List(texts.collect()))
+        Some(texts.collect())
     }
 
     fn map(&mut self, key: &Key, tree: &Tree) -> Option<Setting> {
@@ -343,7 +346,7 @@ mod tests {
     fn every_key_is_read_in_any_case() {
         for key in KEYS {
             let value = match key.kind {
-                Kind::Text | Kind::Secret => "\"x\"",
+                Kind::Text | Kind::Addresses | Kind::Secret => "\"x\"",
                 Kind::Bool | Kind::Switch | Kind::Ignored => "true",
                 Kind::Int | Kind::PositiveInt => "7.9",
                 Kind::Duration => "\"1h30m\"",
@@ -359,7 +362,7 @@ mod tests {
                 layer.set(
                     key.name,
                     match key.kind {
-                        Kind::Text | Kind::Secret => Setting::Text("x".to_owned()),
+                        Kind::Text | Kind::Addresses | Kind::Secret => Setting::Text("x".to_owned()),
                         Kind::Bool | Kind::Switch | Kind::Ignored => Setting::Bool(true),
                         Kind::Int | Kind::PositiveInt => Setting::Int(7),
                         Kind::Duration => Setting::Duration(parse_duration("90m").unwrap()),
@@ -379,6 +382,7 @@ mod tests {
                 Kind::Text | Kind::Secret | Kind::Duration => ["5", "true", "[]"],
                 Kind::Bool | Kind::Switch | Kind::Ignored => ["\"true\"", "1", "{}"],
                 Kind::Int | Kind::PositiveInt => ["\"5\"", "true", "[5]"],
+                Kind::Addresses => ["5", "[1]", "{}"],
                 Kind::List => ["\"x\"", "[1]", "{}"],
                 Kind::Map => ["\"a=b\"", "[]", "{\"a\": true}"],
             };

@@ -9,9 +9,11 @@ use thane_services::definition::files as definitions;
 use thane_services::definition::files::{Problem, Specs, has_definitions};
 use thane_wire::text;
 
+use super::consul;
 use super::decode::{Fault, Refusal, decode};
 use super::layer::Layer;
 use crate::agent::home;
+use crate::exposure::Exposure;
 use crate::hostport::error_text;
 
 /// The reason why a file cannot be used.
@@ -56,7 +58,19 @@ type Contents = (Layer, Specs);
 /// # Errors
 /// The message for the first file that cannot be used.
 pub(super) fn read(paths: &[String]) -> Result<(Vec<Layer>, Specs), String> {
-    let files: Result<(Vec<_>, Vec<_>), _> = paths.iter().flat_map(|path| read_path(path)).collect();
+    combine(paths.iter().flat_map(|path| read_path(path)))
+}
+
+/// Like [`read`], but for files that are already in memory, given by name and contents.
+///
+/// # Errors
+/// The message for the first file that cannot be used.
+pub(super) fn read_contents(files: &[(String, Vec<u8>)]) -> Result<(Vec<Layer>, Specs), String> {
+    combine(files.iter().map(|(name, contents)| understand(name, contents)))
+}
+
+fn combine(files: impl Iterator<Item = Result<Contents, Rejected>>) -> Result<(Vec<Layer>, Specs), String> {
+    let files: Result<(Vec<_>, Vec<_>), _> = files.collect();
     let (mut layers, defined) = files.map_err(|rejected| rejected.to_string())?;
     let mut defined = Specs::merged(defined);
     let mut notes = Layer::default();
@@ -119,9 +133,21 @@ pub(in crate::agent) fn understand(shown: &str, file: &[u8]) -> Result<Contents,
     if has_definitions(&tree, format) {
         let defined = definitions::read_specs(shown, text, &tree, format)
             .map_err(|problems| Rejected::Definitions { file: shown.to_owned(), problems })?;
-        return Ok((Layer::default(), defined));
+        let mut layer = Layer::default();
+        layer.ignore(consul::ignored_protections(shown, text, &tree));
+        return Ok((layer, defined));
     }
-    let found = decode(&tree, format == Format::Toml).map_err(|refusal| explain(shown, text, refusal))?;
+    let found = decode(&tree, format == Format::Toml).map_err(|refusal| {
+        let explanation = explain(shown, text, refusal);
+        if consul::is_agent_configuration(&tree) {
+            format!(
+                "{explanation}\nThis looks like the configuration of a Consul agent. {}",
+                Exposure::CONSUL_REMEDY
+            )
+        } else {
+            explanation
+        }
+    })?;
     let mut layer = found.layer;
     // An empty file is valid TOML, but it can also be the result of a full disk.
     if text.trim().is_empty() {

@@ -7,6 +7,8 @@
 pub(super) enum Kind {
     /// A string.
     Text,
+    /// Addresses, as one string with commas or as a list of strings. A later source replaces all of them.
+    Addresses,
     /// A secret string, which is omitted from messages.
     Secret,
     /// A boolean that a later source can turn on but not off.
@@ -148,10 +150,15 @@ pub(super) fn key(name: &str) -> &'static Key {
 pub(super) const KEYS: &[Key] = &[
     Key::new("node_name", Kind::Text, "Name of this node, which must be unique in the cluster. Defaults to the hostname.")
         .flag(Topic::Node, "node"),
-    Key::new("bind", Kind::Text, "Address to listen on for gossip, as HOST or HOST:PORT. The port defaults to 7946.")
-        .flag(Topic::Network, "bind")
-        .also(&["bind_addr", "bind_address"])
-        .default("0.0.0.0"),
+    Key::new(
+        "bind",
+        Kind::Text,
+        "Address to listen on for gossip, as HOST or HOST:PORT. The port defaults to 7946. HOST can also be a network or an \
+         interface.",
+    )
+    .flag(Topic::Network, "bind")
+    .also(&["bind_addr", "bind_address"])
+    .default("0.0.0.0"),
     Key::new("interface", Kind::Text, "Network interface to listen on.").flag(Topic::Network, "iface"),
     Key::new(
         "advertise",
@@ -207,7 +214,8 @@ pub(super) const KEYS: &[Key] = &[
     Key::new(
         "retry_join",
         Kind::List,
-        "Like -join, but retries until it succeeds. Names are resolved again on each attempt.",
+        "Like -join, but retries until it succeeds. Names are resolved again on each attempt. 'exec=COMMAND' joins the \
+         addresses that the command prints.",
     )
     .flag(Topic::Joining, "retry-join"),
     Key::new("retry_interval", Kind::Duration, "Time between join attempts. The minimum is 1s.")
@@ -355,10 +363,17 @@ pub(super) const KEYS: &[Key] = &[
         .flag(Topic::Diagnostics, "metrics-addr"),
     Key::new(
         "http_addr",
-        Kind::Text,
-        "Address to serve the Consul and Thane HTTP APIs on, as HOST:PORT or unix:///PATH. Consul uses 127.0.0.1:8500. Thane only.",
+        Kind::Addresses,
+        "Addresses to serve the Consul and Thane HTTP APIs on, as HOST:PORT or unix:///PATH, separated by commas. Consul uses \
+         127.0.0.1:8500. Thane only.",
     )
     .flag(Topic::Apis, "http-addr"),
+    Key::new(
+        "http_trusted_network",
+        Kind::Bool,
+        "Allow HTTP beyond loopback without a token. Every host that can reach it then controls this agent. Thane only.",
+    )
+    .flag(Topic::Apis, "http-trusted-network"),
     Key::new(
         "http_kv",
         Kind::Text,
@@ -372,8 +387,8 @@ pub(super) const KEYS: &[Key] = &[
     Key::new("http_key_file", Kind::Text, "PEM file with the HTTPS certificate's private key. Thane only.").reloads(),
     Key::new(
         "dns_addr",
-        Kind::Text,
-        "Address to serve DNS for service discovery on, as HOST:PORT. Consul uses 127.0.0.1:8600. Thane only.",
+        Kind::Addresses,
+        "Addresses to serve DNS for service discovery on, as HOST:PORT, separated by commas. Consul uses 127.0.0.1:8600. Thane only.",
     )
     .flag(Topic::Services, "dns-addr"),
     Key::new("domain", Kind::Text, "DNS domain for services. Thane only.").flag(Topic::Services, "domain").default("consul"),

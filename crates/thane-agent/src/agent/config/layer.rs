@@ -3,6 +3,7 @@
 use std::collections::BTreeMap;
 use std::path::{Path, PathBuf};
 
+use super::consul::{Ignored, Protection};
 use super::keys::{ENCRYPTION, KEYS, Key, Kind, key};
 use crate::goflags::{GoDuration, parse_duration};
 
@@ -42,6 +43,8 @@ pub(in crate::agent) struct Layer {
     asked_in_vain: Vec<String>,
     /// The files that have set a secret.
     secret_files: Vec<PathBuf>,
+    /// The protective Consul settings in definition files.
+    ignored: Vec<Ignored>,
 }
 
 impl Layer {
@@ -77,6 +80,20 @@ impl Layer {
         self.asked_in_vain.push(place);
     }
 
+    /// Records protective Consul settings that have no effect.
+    pub(super) fn ignore(&mut self, settings: Vec<Ignored>) {
+        self.ignored.extend(settings);
+    }
+
+    /// Describes the ignored Consul settings whose protection no Thane setting replaces.
+    pub(in crate::agent) fn lost_protections(&self) -> Vec<String> {
+        let is_lost = |ignored: &&Ignored| match ignored.protection {
+            Protection::Encryption => ENCRYPTION.iter().all(|name| self.text(name).is_none()),
+            Protection::AccessControl => self.text("rpc_auth").is_none(),
+        };
+        self.ignored.iter().filter(is_lost).map(|ignored| ignored.what.clone()).collect()
+    }
+
     /// Records that this source is a file, in case it has a secret.
     pub(super) fn set_file(&mut self, file: &Path) {
         if KEYS.iter().any(|key| key.kind == Kind::Secret && self.text(key.name).is_some()) {
@@ -94,6 +111,7 @@ impl Layer {
         self.warnings.extend(later.warnings);
         self.asked_in_vain.extend(later.asked_in_vain);
         self.secret_files.extend(later.secret_files);
+        self.ignored.extend(later.ignored);
         for (name, setting) in later.settings {
             let Key { kind, zero_counts, .. } = *key(name);
             if (setting.is_empty(kind) && !zero_counts) || kind == Kind::Ignored {
@@ -130,7 +148,7 @@ impl Layer {
 
     /// Returns a string, or `None` if it is empty.
     pub(in crate::agent) fn text(&self, name: &str) -> Option<&str> {
-        match self.get(name, &[Kind::Text, Kind::Secret]) {
+        match self.get(name, &[Kind::Text, Kind::Addresses, Kind::Secret]) {
             Some(Setting::Text(text)) if !text.is_empty() => Some(text),
             _ => None,
         }

@@ -42,7 +42,12 @@ const NOTES: &[(&str, &str)] = &[
     ("data_dir", "It also holds registered services and a voter's Raft log."),
     ("disable_topics", "The agent neither stores nor forwards their messages."),
     ("order_voters", "See [Voters](../operations/voters.md)."),
-    ("http_addr", "HTTP and the web UI are off without it. A non-loopback address requires `rpc_auth`."),
+    (
+        "http_addr",
+        "HTTP and the web UI are off without it. A non-loopback address requires `rpc_auth` or `http_trusted_network`.",
+    ),
+    ("http_trusted_network", "See [Trusted networks](../operations/security.md#trusted-networks)."),
+    ("retry_join", "See [Seeds from a command](#seeds-from-a-command)."),
     ("http_hosts", "See [The Host header](../operations/security.md#the-host-header)."),
     ("dns_addr", "DNS is off without it."),
     ("recursors", "Without any, queries for other domains are refused."),
@@ -95,6 +100,7 @@ fn row(key: &Key) -> String {
     let flag = key.flag.map_or("—".to_owned(), |flag| format!("`-{}`", flag.name));
     let kind = match key.kind {
         Kind::Text | Kind::Secret => "string",
+        Kind::Addresses => "string or list",
         Kind::Bool | Kind::Switch | Kind::Ignored => "boolean",
         Kind::Int | Kind::PositiveInt => "integer",
         Kind::Duration => "duration",

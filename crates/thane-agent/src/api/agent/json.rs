@@ -3,6 +3,7 @@
 use std::collections::BTreeMap;
 
 use serde::{Deserialize, Serialize};
+use thane_wire::rpc::Reloaded;
 
 /// The result of a join.
 #[derive(Debug, Serialize)]
@@ -18,6 +19,20 @@ pub(crate) struct Joined {
 pub(crate) struct Left {
     /// Whether the agent left the cluster before it stopped. A failed leave is reported as an error instead.
     pub(crate) left: bool,
+}
+
+/// The result of a reload.
+#[derive(Debug, Serialize)]
+pub(crate) struct ReloadDocument<'a> {
+    restart_required: &'a [String],
+    errors: &'a [String],
+    warnings: &'a [String],
+}
+
+impl<'a> ReloadDocument<'a> {
+    pub(crate) fn of(Reloaded { errors, warnings, restart_required }: &'a Reloaded) -> Self {
+        Self { restart_required, errors, warnings }
+    }
 }
 
 /// The result of a tag change.

@@ -5,7 +5,7 @@ use std::sync::Arc;
 use serde_json::Value;
 use thane::access::{Kind, Need};
 use thane::{Error, Tags};
-use thane_wire::rpc::{PageAddress, Stats};
+use thane_wire::rpc::{PageAddress, Reload, Reloaded, Stats};
 
 use super::{Agent, stopping};
 use crate::api::{Context, Operation, View};
@@ -62,19 +62,15 @@ impl Operation for Leave {
     }
 }
 
-/// Reloads the configuration. If it is invalid, nothing changes.
-#[derive(Debug)]
-pub(crate) struct Reload;
-
 impl Operation for Reload {
-    type Output = ();
+    type Output = Reloaded;
     const VIEW: View = View::Cluster;
 
     fn needs(&self, agent: &Agent) -> Vec<Need<'_>> {
         vec![Need::write(Kind::Agent, agent.node.name().to_owned())]
     }
 
-    async fn run(self, cx: Context<'_>) -> Result<(), Error> {
+    async fn run(self, cx: Context<'_>) -> Result<Reloaded, Error> {
         cx.agent().reload().await
     }
 }

@@ -51,6 +51,16 @@ pub(super) fn describe(api: &mut Document) {
     api.post("/v1/thane/leave", "Leave the cluster and shut down the agent")
         .returns(object().field("left", boolean(), ""))
         .errors("conflict in-doubt");
+    api.post("/v1/thane/reload", "Reload the configuration files").returns(
+        object()
+            .field(
+                "restart_required",
+                list(string()),
+                "The changed keys that take effect only after a restart.",
+            )
+            .field("errors", list(string()), "Why individual settings were rejected. The rest were applied.")
+            .field("warnings", list(string()), ""),
+    );
 
     membership(api);
     explanation(api);

@@ -1,0 +1,70 @@
+//! Joins the agent's seeds, and finds the cluster again if the agent is ever isolated.
+
+use std::future::pending;
+
+use thane::Error;
+use tokio::time::sleep;
+use tracing::{info, warn};
+
+use super::seeds::Seeds;
+use super::settings::Settings;
+use crate::api::agent::Agent;
+use crate::goflags::GoDuration;
+
+/// Makes one attempt to join. Returns the number of members that responded, and all addresses that were tried.
+///
+/// # Errors
+/// If no member responded.
+pub(super) async fn join(agent: &Agent, seeds: &Seeds, replay: bool) -> Result<(usize, Vec<String>), Error> {
+    let addresses = seeds.addresses().await?;
+    Ok((agent.join_seeds(&addresses, replay).await?, addresses))
+}
+
+/// Joins the members given by `-retry-join`, and then keeps them and `start_seeds` as seeds, which Serf forgets. Returns
+/// only if the maximum number of attempts is reached.
+pub(super) async fn stay_joined(agent: &Agent, settings: &Settings, start_seeds: Vec<String>) {
+    let Some(mut addresses) = retry_join(agent, settings).await else { return };
+    agent.node.set_seeds(start_seeds.iter().chain(&addresses)).await;
+    if !settings.retry_join.has_commands() {
+        return pending().await;
+    }
+    // The machines that a command found may all be replaced, and the first one to start finds only itself.
+    loop {
+        sleep(settings.retry_interval).await;
+        let stats = agent.node.stats().await;
+        if stats.members <= 1 + stats.failed + stats.left
+            && let Ok(current) = settings.retry_join.addresses().await
+            && current != addresses
+        {
+            addresses = current;
+            agent.node.set_seeds(start_seeds.iter().chain(&addresses)).await;
+        }
+    }
+}
+
+/// Tries to join until it succeeds, and returns the addresses of that attempt. Returns `None` after too many attempts.
+async fn retry_join(agent: &Agent, settings: &Settings) -> Option<Vec<String>> {
+    if settings.retry_join.is_empty() {
+        return Some(Vec::new());
+    }
+    let interval =
+        GoDuration::from_nanos(i64::try_from(settings.retry_interval.as_nanos()).unwrap_or(i64::MAX));
+    let mut failures = 0;
+    loop {
+        info!(target: "agent", "Joining cluster...(replay: {})", settings.replay_on_join);
+        match join(agent, &settings.retry_join, settings.replay_on_join).await {
+            Ok((contacted, addresses)) => {
+                info!(target: "agent", "Join completed. Synced with {contacted} initial agents");
+                return Some(addresses);
+            }
+            Err(reason) => {
+                failures += 1;
+                if settings.retry_max > 0 && failures > settings.retry_max {
+                    return None;
+                }
+                warn!(target: "agent", "Join failed: {reason}, retrying in {interval}");
+            }
+        }
+        sleep(settings.retry_interval).await;
+    }
+}

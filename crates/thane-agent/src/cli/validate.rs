@@ -1,0 +1,46 @@
+//! `thane validate`.
+
+use super::{Failure, Output};
+use crate::agent::validation::{self, Findings, Scope};
+use crate::goflags::{FlagSet, Parsed};
+
+pub(super) fn flags() -> FlagSet {
+    FlagSet::new(
+        "validate",
+        "validate [flags] PATH...",
+        "Checks files and directories as an agent's whole configuration: its settings, services and health checks, and the \
+         keyring and certificate that they name. Pass every path that the agent reads. This needs no running agent, and \
+         changes nothing.",
+    )
+    .example("thane validate /etc/thane.d")
+}
+
+pub(super) fn run(parsed: &Parsed, output: &mut Output) -> Result<(), Failure> {
+    check(parsed, output, Scope::Whole, "The configuration is valid")
+}
+
+/// Validates the paths in the arguments, and prints the findings. `verdict` is the message for a success.
+pub(super) fn check(
+    parsed: &Parsed,
+    output: &mut Output,
+    scope: Scope,
+    verdict: &str,
+) -> Result<(), Failure> {
+    if parsed.args().is_empty() {
+        return Err(Failure::Usage("Specify at least one file or directory."));
+    }
+    let Findings { warnings, errors } = validation::validate(parsed.args(), scope);
+    for message in warnings.iter().chain(&errors) {
+        output.line(message)?;
+    }
+    let consequence = match scope {
+        Scope::Whole => "the configuration is not valid",
+        Scope::Definitions => "an agent would reject these files",
+    };
+    match errors.len() {
+        0 if warnings.is_empty() => Ok(output.line(&format!("{verdict}."))?),
+        0 => Ok(output.line(&format!("{verdict}, but see the warnings above."))?),
+        1 => Err(Failure::Aside(format!("1 problem: {consequence}."))),
+        problems => Err(Failure::Aside(format!("{problems} problems: {consequence}."))),
+    }
+}

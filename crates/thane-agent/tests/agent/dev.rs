@@ -1,0 +1,39 @@
+//! `thane agent -dev`, in a private network so that its fixed ports are free.
+
+use std::net::TcpStream;
+use std::path::Path;
+use std::process::Command;
+use std::time::{Duration, Instant};
+
+use crate::harness::{Agent, DEADLINE};
+use crate::listeners::{http, resolves};
+use crate::own_network::entered;
+use crate::voters::said;
+
+#[test]
+fn everything_works_from_the_first_connection_and_nothing_is_left_behind() {
+    if !entered(module_path!(), "everything_works_from_the_first_connection_and_nothing_is_left_behind") {
+        return;
+    }
+    let mut command = Command::new(env!("CARGO_BIN_EXE_thane"));
+    command.args(["agent", "-dev", "-node=a"]);
+    let agent = Agent::run(command);
+    let deadline = Instant::now() + DEADLINE;
+    while TcpStream::connect("127.0.0.1:8500").is_err() {
+        assert!(Instant::now() < deadline, "{}", agent.said());
+        std::thread::sleep(Duration::from_millis(1));
+    }
+    let session = http("127.0.0.1:8500", "PUT /v1/session/create");
+    let id = session.split('"').nth(3).unwrap_or_else(|| panic!("{session}"));
+    assert!(http("127.0.0.1:8500", &format!("PUT /v1/kv/job?acquire={id}")).trim_end().ends_with("true"));
+    assert!(http("127.0.0.1:8500", "GET /ui/").contains(" 200 OK"));
+    assert!(resolves("127.0.0.1:8600", "a.node.consul"));
+    assert_eq!(agent.address("Bind addr"), "127.0.0.1:7946");
+    assert_eq!(said(&agent, &["reload"]), (true, "Reloaded the configuration.\n".to_owned()));
+
+    let data_dir = agent.address("Data dir");
+    assert!(Path::new(&data_dir).is_dir());
+    agent.signal("TERM");
+    let (status, output) = agent.wait();
+    assert!(status.success() && !Path::new(&data_dir).exists(), "{output}");
+}
