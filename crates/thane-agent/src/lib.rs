@@ -13,6 +13,7 @@ mod cli;
 mod client;
 mod cloud_join;
 mod connection_limiter;
+mod consul_config;
 pub mod decoders;
 mod demo;
 #[cfg(all(test, target_os = "linux"))]

@@ -41,6 +41,16 @@ pub fn machine_ip(text: &str) -> Result<Option<IpAddr>, String> {
     choose_of_machine(&interfaces, text)
 }
 
+/// Returns the private address that a node advertises by default, if this machine has one.
+pub fn machine_private_ip() -> Option<IpAddr> {
+    ip_for(Ipv4Addr::UNSPECIFIED.into()).ok()
+}
+
+/// Returns the first address of this machine that is reachable from the internet, if it has one.
+pub fn machine_public_ip() -> Option<IpAddr> {
+    if_addrs::get_if_addrs().ok()?.iter().map(Interface::ip).find(|ip| is_public(*ip))
+}
+
 fn choose_of_machine(interfaces: &[Interface], text: &str) -> Result<Option<IpAddr>, String> {
     if let Some((network, prefix)) = text.split_once('/') {
         let wrong =

@@ -131,7 +131,7 @@ mod streams;
 pub mod topics;
 
 pub use addr::DEFAULT_PORT;
-pub use advertise::machine_ip;
+pub use advertise::{machine_ip, machine_private_ip, machine_public_ip};
 pub use builder::{Builder, Profile};
 pub use driver::IoCounters;
 pub use error::{

@@ -17,6 +17,7 @@ mod bursts;
 mod cells;
 mod clients;
 mod config;
+mod consul_config;
 mod conversations;
 #[cfg(target_os = "linux")]
 mod dev;

@@ -1,0 +1,70 @@
+//! The settings of the DNS server, apart from its addresses.
+
+use std::net::{IpAddr, SocketAddr};
+
+use thane_config::duration;
+
+use super::{InvalidInput, Outcome, Translation};
+
+const SERVICE_TTL: &str = "dns_config.service_ttl";
+const NODE_TTL: &str = "dns_config.node_ttl";
+
+impl Translation<'_> {
+    pub(super) fn dns(&mut self) -> Result<(), InvalidInput> {
+        if let Some(domain) = self.source.text("domain")? {
+            self.set("domain", domain.trim_end_matches('.'), &["domain"]);
+        }
+        if let Some(only_passing) = self.source.bool("dns_config.only_passing")? {
+            self.set("dns_only_passing", only_passing, &["dns_config.only_passing"]);
+        }
+        self.recursors()?;
+        self.ttl()
+    }
+
+    fn recursors(&mut self) -> Result<(), InvalidInput> {
+        let mut recursors = self.source.texts("recursors")?;
+        recursors.extend(self.source.text("recursor")?);
+        let is_address = |text: &&str| text.parse::<IpAddr>().is_ok() || text.parse::<SocketAddr>().is_ok();
+        let (addresses, names): (Vec<_>, Vec<_>) = recursors.into_iter().partition(is_address);
+        if !names.is_empty() {
+            let consequence = format!(
+                "A recursor must be an IP address, so DNS would not forward to {}.",
+                names.join(", ")
+            );
+            self.lose("recursors", &consequence, "Replace it with its address.");
+        }
+        if !addresses.is_empty() {
+            self.set("recursors", addresses, &["recursors", "recursor"]);
+        }
+        Ok(())
+    }
+
+    /// Thane has one TTL for all records. The shortest of Consul's never lets a client cache a service for longer than before.
+    fn ttl(&mut self) -> Result<(), InvalidInput> {
+        let services = self.source.map(SERVICE_TTL)?;
+        let nodes = self.source.duration(NODE_TTL)?;
+        if services.is_empty() && nodes.is_none() {
+            return Ok(());
+        }
+        let others = if services.contains_key("*") { None } else { Some("0s") };
+        let mut ttls = Vec::new();
+        for text in services.into_values().chain(nodes).chain(others) {
+            let ttl = duration::parse(text)
+                .map_err(|error| self.source.invalid(SERVICE_TTL, &error.to_string()))?;
+            ttls.push((ttl, text));
+        }
+        ttls.sort_unstable();
+        if let [(shortest, text), .., (longest, _)] = ttls[..]
+            && shortest != longest
+        {
+            let note = format!(
+                "Thane has one TTL for all records. dns_ttl is the shortest that applied in Consul, {text}."
+            );
+            self.explain(&[SERVICE_TTL, NODE_TTL], Outcome::Unsupported, &note);
+        }
+        if let Some((_, shortest)) = ttls.first() {
+            self.set("dns_ttl", *shortest, &[SERVICE_TTL, NODE_TTL]);
+        }
+        Ok(())
+    }
+}

@@ -1,0 +1,317 @@
+//! Encryption, TLS and ACLs. The result is never less protected than the original, unless the operator accepts that.
+
+use std::io::ErrorKind;
+use std::path::Path;
+
+use base64::Engine as _;
+use base64::engine::general_purpose::URL_SAFE_NO_PAD;
+use thane::Key;
+use thane_config::document::folder::{self, FILE_BYTES_MAX};
+
+use super::network::Http;
+use super::{InvalidInput, Outcome, Translation};
+use crate::base64_key;
+use crate::hostport::error_text;
+
+// Each list has the names of one setting, in the order of Consul's precedence.
+const ACL_ENABLED: &[&str] = &["acl.enabled", "acl_datacenter"];
+const DEFAULT_POLICY: &[&str] = &["acl.default_policy", "acl_default_policy"];
+const DEFAULT_TOKEN: &[&str] = &["acl.tokens.default", "acl_token"];
+const AGENT_TOKEN: &[&str] = &["acl.tokens.agent", "acl_agent_token"];
+const ROOT_TOKEN: &[&str] = &[
+    "acl.tokens.initial_management",
+    "acl.tokens.master",
+    "acl_master_token",
+    "acl.tokens.agent_recovery",
+    "acl.tokens.agent_master",
+    "acl_agent_master_token",
+];
+const CERTIFICATE: &[&str] = &["tls.https.cert_file", "tls.defaults.cert_file", "cert_file"];
+const PRIVATE_KEY: &[&str] = &["tls.https.key_file", "tls.defaults.key_file", "key_file"];
+const TLS_VERSION: &[&str] =
+    &["tls.https.tls_min_version", "tls.defaults.tls_min_version", "tls_min_version"];
+const VERIFY_OUTGOING: &[&str] = &[
+    "tls.internal_rpc.verify_outgoing",
+    "tls.defaults.verify_outgoing",
+    "verify_outgoing",
+    "tls.internal_rpc.verify_server_hostname",
+    "tls.defaults.verify_server_hostname",
+    "verify_server_hostname",
+    "auto_encrypt.tls",
+    "auto_encrypt.allow_tls",
+];
+
+impl<'a> Translation<'a> {
+    pub(super) fn security(&mut self, http: &Http) -> Result<(), InvalidInput> {
+        let has_acls = self.has_acls()?;
+        self.gossip_key(has_acls)?;
+        self.certificate(http)?;
+        let client_certificates = self
+            .verifies_incoming("tls.https.verify_incoming", "verify_incoming_https")?
+            .filter(|_| http.uses_tls);
+        if let Some(token) = &self.options.root_token {
+            self.set_secret("rpc_auth", token.clone(), &[]);
+        }
+        if has_acls {
+            self.acls(client_certificates.is_some())?;
+        } else if !http.is_served {
+            // The RPC would otherwise open an agent that had no API at all.
+            self.generate_root_token();
+        }
+        let has_token = self.secrets.contains_key("rpc_auth");
+        if let Some(name) = client_certificates {
+            let note = "HTTPS cannot require client certificates, so every client needs a token instead.";
+            self.explain(&[name], Outcome::Unsupported, note);
+            if has_token {
+                self.report.warn(note);
+            } else {
+                self.report.require(format!(
+                    "{note} Create one with 'thane keygen > FILE', and pass -token-file=FILE."
+                ));
+            }
+        } else if http.is_exposed && !has_token {
+            self.set("http_trusted_network", true, &[]);
+            self.report.warn(
+                "Like Consul, the agent serves HTTP beyond loopback without a token (http_trusted_network), so any host that \
+                 reaches it has full control. To require a token, pass -token-file=FILE.",
+            );
+        }
+        let admits_anonymous = !has_token || self.settings.contains_key("acl_anonymous_policy");
+        if http.is_exposed && admits_anonymous {
+            self.report.warn("If clients without a token reach the agent by a public DNS name, add that name to http_hosts.");
+        }
+        self.socket_mode()
+    }
+
+    /// A client may have tokens without the `enabled` setting, because Consul's servers enforce the ACLs.
+    fn has_acls(&mut self) -> Result<bool, InvalidInput> {
+        let source = self.source;
+        let is_enabled = source.bool("acl.enabled")?.unwrap_or_else(|| source.is_on("acl_datacenter"));
+        let is_client = !source.is_on("server");
+        let has_tokens = DEFAULT_TOKEN.iter().chain(AGENT_TOKEN).any(|name| source.is_on(name));
+        let has_acls = self.options.acl || is_enabled || is_client && has_tokens;
+        if !has_acls && is_client {
+            self.report.warn("If Consul's servers enforce ACLs, pass -acl. In Thane, every agent enforces them for its own clients.");
+        }
+        Ok(has_acls)
+    }
+
+    /// Returns the setting that makes an interface require client certificates, if there is one. `own` and `legacy` are
+    /// the interface's settings in the `tls` block and in the flat form of Consul 1.11 and earlier.
+    fn verifies_incoming(
+        &self,
+        own: &'static str,
+        legacy: &'static str,
+    ) -> Result<Option<&'static str>, InvalidInput> {
+        // In the flat form, either setting is enough.
+        let names = match self.source.first_of(&[own, "tls.defaults.verify_incoming"]) {
+            Some(name) => vec![name],
+            None => vec![legacy, "verify_incoming"],
+        };
+        for name in names {
+            if self.source.bool(name)? == Some(true) {
+                return Ok(Some(name));
+            }
+        }
+        Ok(None)
+    }
+
+    fn gossip_key(&mut self, has_acls: bool) -> Result<(), InvalidInput> {
+        let source = self.source;
+        let configured = source.text("encrypt")?;
+        if configured.is_some_and(|key| !base64_key::decode(key).is_ok_and(|key| Key::new(&key).is_ok())) {
+            return Err(source.invalid("encrypt", "expected 16, 24 or 32 bytes in base64"));
+        }
+        let key = match &self.options.gossip_key {
+            Some(key) => Some(key.clone()),
+            None => self.key_in_use(configured)?,
+        };
+        let certificates =
+            self.verifies_incoming("tls.internal_rpc.verify_incoming", "verify_incoming_rpc")?;
+        let uses_tls = certificates.is_some() || VERIFY_OUTGOING.iter().any(|name| source.is_on(name));
+        let remedy =
+            "Create a key with 'thane keygen > FILE', and pass the same -encrypt-file=FILE on every host.";
+        if let Some(key) = key {
+            self.set_secret("encrypt_key", key, &["encrypt"]);
+            if has_acls {
+                self.report.warn("ACLs restrict clients, not members. Any host with the gossip key can read and change all data.");
+            }
+        } else if uses_tls {
+            self.lose(
+                "encrypt",
+                "Consul uses TLS between agents, but Thane needs a gossip key to encrypt that traffic.",
+                remedy,
+            );
+        } else if has_acls {
+            self.lose(
+                "encrypt",
+                "Without a gossip key, any host that reaches the gossip port can bypass the ACLs.",
+                remedy,
+            );
+        } else if source.is_on("auto_config") {
+            self.lose("encrypt", "With auto_config, the gossip key is not in the files.", remedy);
+        }
+        if let Some(name) = certificates {
+            let consequence = "Consul requires a certificate from every agent, but in Thane the gossip key is enough to join.";
+            self.lose(name, consequence, "");
+        }
+        Ok(())
+    }
+
+    /// Returns the primary key of Consul's keyring, which replaces `encrypt` after the first start.
+    fn key_in_use(&mut self, configured: Option<&str>) -> Result<Option<String>, InvalidInput> {
+        let directory = self.source.text("data_dir")?.filter(|_| !self.source.is_on("disable_keyring_file"));
+        let Some(keyring) = directory.map(|directory| Path::new(directory).join("serf/local.keyring")) else {
+            return Ok(configured.map(str::to_owned));
+        };
+        let shown = keyring.display();
+        let primary = match folder::contents(&keyring, FILE_BYTES_MAX) {
+            Ok(bytes) => serde_json::from_slice::<Vec<String>>(&bytes)
+                .ok()
+                .and_then(|keys| keys.into_iter().next())
+                .ok_or_else(|| "it is not a list of keys".to_owned()),
+            Err(error) if error.kind() == ErrorKind::NotFound => return Ok(configured.map(str::to_owned)),
+            Err(error) => Err(error_text(&error)),
+        };
+        match primary {
+            Ok(primary) => {
+                if configured != Some(&primary) {
+                    self.report.warn(format!(
+                        "The gossip key comes from {shown}, which Consul uses in place of 'encrypt'."
+                    ));
+                }
+                Ok(Some(primary))
+            }
+            Err(reason) => {
+                let problem =
+                    format!("Consul's current gossip key may be in {shown}, which cannot be read: {reason}.");
+                let remedy = "Run this command as root, or pass -encrypt-file=FILE.";
+                if configured.is_some() {
+                    self.report.warn(format!("{problem} Check that 'encrypt' is the same on every host."));
+                } else {
+                    self.lose("encrypt", &problem, remedy);
+                }
+                Ok(configured.map(str::to_owned))
+            }
+        }
+    }
+
+    fn certificate(&mut self, http: &Http) -> Result<(), InvalidInput> {
+        let options = self.options;
+        if !http.uses_tls {
+            return Ok(());
+        }
+        for (key, given, names) in [
+            ("http_cert_file", &options.cert_file, CERTIFICATE),
+            ("http_key_file", &options.key_file, PRIVATE_KEY),
+        ] {
+            let (name, configured) = self.first_text(names)?.unzip();
+            let Some(path) = given.as_deref().or(configured) else {
+                self.report.require("Consul serves HTTPS, but the files name no certificate. Pass -cert-file=FILE and -key-file=FILE.");
+                continue;
+            };
+            self.set(key, path, name.as_slice());
+        }
+        self.report.warn("The certificate and its key were not copied. Keep them in place, and let the agent's user read them.");
+        if let Some((name, "tls13" | "TLSv1_3")) = self.first_text(TLS_VERSION)? {
+            self.lose(name, "HTTPS also accepts TLS 1.2.", "");
+        }
+        Ok(())
+    }
+
+    fn acls(&mut self, needs_credentials: bool) -> Result<(), InvalidInput> {
+        let options = self.options;
+        self.set("acl", true, ACL_ENABLED);
+        self.require_data_dir("An agent with ACLs");
+        if options.operator_public_keys.is_empty() {
+            self.report.require(
+                "ACLs need the key that signs policies and tokens. Run 'thane operator keygen operator.key' once, and pass the \
+                 public key that it prints as -operator-public-key=KEY on every host.",
+            );
+        }
+        self.set("operator_public_keys", options.operator_public_keys.clone(), &[]);
+        if let (None, Some((name, token))) = (&options.root_token, self.first_text(ROOT_TOKEN)?) {
+            self.set_secret("rpc_auth", token.to_owned(), &[name]);
+        }
+        self.generate_root_token();
+        let allows = match self.first_text(DEFAULT_POLICY)? {
+            Some((_, "allow")) => true,
+            Some((_, "deny")) => false,
+            Some((name, _)) => return Err(self.source.invalid(name, "expected allow or deny")),
+            // The servers decide, so the files of a client do not tell.
+            None if !self.source.is_on("server") || options.acl => {
+                self.report.warn(
+                    "The files have no default policy, so requests without a token are refused. If the servers allow them, pass \
+                     -acl-anonymous-policy=admin.",
+                );
+                false
+            }
+            None => true,
+        };
+        let default_token = self.first_text(DEFAULT_TOKEN)?.map(|(name, _secret)| name);
+        if let Some(policy) = &options.acl_anonymous_policy {
+            self.set("acl_anonymous_policy", policy.as_str(), default_token.as_slice());
+        } else {
+            if let Some(name) = default_token {
+                let remedy = "Pass the policy of that token as -acl-anonymous-policy=NAME.";
+                self.lose(name, "Thane has no default token for requests that carry none.", remedy);
+            }
+            if allows && !needs_credentials {
+                self.set("acl_anonymous_policy", "admin", DEFAULT_POLICY);
+            }
+        }
+        if allows {
+            self.report.warn("A token grants only what its policies allow, although Consul's default policy allowed everything else.");
+        }
+        self.explain(DEFAULT_POLICY, Outcome::Translated, "Whatever no policy allows is denied.");
+        if let Some(policy) = &options.acl_dns_policy {
+            self.set("acl_dns_policy", policy.as_str(), &["acl.tokens.dns"]);
+        } else if self.settings.contains_key("dns_addr") && (!allows || self.source.is_on("acl.tokens.dns")) {
+            self.report.require(
+                "Consul's DNS serves only what its token may read, and the files do not say what that is. Pass the token's policy \
+                 as -acl-dns-policy=NAME, or -acl-dns-policy=discovery to serve all services and nodes.",
+            );
+        }
+        Ok(())
+    }
+
+    /// Gives the agent a random root token, unless it has one.
+    fn generate_root_token(&mut self) {
+        if self.secrets.contains_key("rpc_auth") {
+            return;
+        }
+        let mut token = [0; 32];
+        match getrandom::fill(&mut token) {
+            Ok(()) => {
+                self.set_secret("rpc_auth", URL_SAFE_NO_PAD.encode(token), &[]);
+                self.report.warn("The agent has a new root token: rpc_auth in secrets.json. To choose it yourself, pass -token-file=FILE.");
+            }
+            Err(error) => {
+                self.report.require(format!("A token cannot be generated: {error}. Pass -token-file=FILE."))
+            }
+        }
+    }
+
+    fn socket_mode(&mut self) -> Result<(), InvalidInput> {
+        const NAME: &str = "unix_sockets.mode";
+        const GROUP_WRITE: u32 = 0o020;
+        let addresses = self.settings.get("http_addr").and_then(serde_json::Value::as_str);
+        let has_socket = addresses.is_some_and(|addresses| addresses.contains("unix://"));
+        let mode = self.source.text(NAME)?.and_then(|mode| u32::from_str_radix(mode, 8).ok());
+        if has_socket && mode.is_some_and(|mode| mode & GROUP_WRITE == 0) {
+            let remedy = "Restrict the permissions of its directory.";
+            self.lose(NAME, "The agent's group can connect to a Unix socket.", remedy);
+        }
+        Ok(())
+    }
+
+    /// Returns the first of these settings that is not empty, with its value.
+    fn first_text(&self, names: &[&'static str]) -> Result<Option<(&'static str, &'a str)>, InvalidInput> {
+        for name in names {
+            if let Some(text) = self.source.text(name)? {
+                return Ok(Some((name, text)));
+            }
+        }
+        Ok(None)
+    }
+}
