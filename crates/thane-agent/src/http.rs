@@ -109,6 +109,7 @@ pub(crate) fn routes(backend: &Arc<Backend>) -> Router {
         .route("/member-keys/{*member}", put(keyring::trust).delete(keyring::distrust))
         .merge(store_routes(&context, Store::Own))
         .merge(store_routes(&context, Store::Shared))
+        .route("/replace-keys", post(store::replace))
         .route("/backup", get(backup::save).put(backup::restore))
         .route("/cells", get(cells::list).delete(cells::remove))
         .route("/cells/members", get(cells::members))

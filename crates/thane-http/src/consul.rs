@@ -45,6 +45,7 @@ pub(crate) use self::common_params::CommonParams;
 pub use self::events::event_for;
 pub use self::external::answer_members;
 pub use self::kv::flags::{FLAGS_PREFIX, flags_entry, stored_flags};
+pub use self::prepared::parse_prepared_query;
 pub use self::snapshot::Snapshot;
 use crate::{Api, KeysFrom};
 

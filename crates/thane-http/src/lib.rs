@@ -30,7 +30,9 @@ use axum::http::StatusCode;
 use thane::access::{Authorizer, AuthorizerSettings};
 use thane_services::Registry;
 
-pub use self::consul::{FLAGS_PREFIX, Snapshot, answer_members, event_for, flags_entry, stored_flags};
+pub use self::consul::{
+    FLAGS_PREFIX, Snapshot, answer_members, event_for, flags_entry, parse_prepared_query, stored_flags,
+};
 pub use self::error::ApiError;
 pub use self::params::Params;
 pub use self::server::{

@@ -11,4 +11,5 @@ mod slots;
 mod state;
 
 pub(crate) use self::output::{prefix, shortened};
+pub use self::probe::tls::server_verifier;
 pub(crate) use self::schedule::Schedule;

@@ -10,7 +10,7 @@ mod registry;
 
 pub use thane_config::document;
 
-pub use self::checks::children;
+pub use self::checks::{children, server_verifier};
 pub use self::registry::{
     Counters, ExistingChecks, External, ExternalCheck, ExternalPart, FailureMark, OwnCheck, Registry,
     RegistryError, Source,

@@ -53,6 +53,7 @@ mod explain;
 mod fields;
 mod kv;
 mod member_keys;
+mod migration;
 mod operator;
 mod order;
 mod page;
@@ -83,6 +84,7 @@ pub use kv::{
     WriteKeys, Written,
 };
 pub use member_keys::{DistrustMemberKey, MemberKey, MemberKeys, RenewMemberKey, TrustMemberKey};
+pub use migration::{MigratedEntry, ReadMigrated, ReplaceKeys, ReplacedKey, WriteMigrated};
 pub use operator::{ListOperatorRecords, OperatorRecordPage, OperatorSubmission, SubmitOperatorRecords};
 pub use order::{ChangeOrder, OrderStatus, OrderVoter};
 pub use page::PageAddress;

@@ -230,7 +230,7 @@ pub(super) struct Layers {
 
 impl Backend {
     /// Fails unless the view can be served. A view that is turned off would otherwise look empty.
-    async fn require(&self, view: View, consistency: Consistency) -> Result<(), Error> {
+    pub(super) async fn require(&self, view: View, consistency: Consistency) -> Result<(), Error> {
         let node = &self.agent.node;
         let has_cell = node.cells().own().is_some();
         let reason = match view {

@@ -21,6 +21,7 @@ use super::request::Request;
 use super::response::{Reply, document, done, raw};
 use super::stream::{Source, event_with_id};
 use crate::api::Caller;
+use crate::api::replace::ReplaceDocument;
 use crate::api::store::{EditDocument, KeyDocument, StoreStatus};
 use crate::events::kv::{Store, shown};
 use crate::format::json_line;
@@ -208,6 +209,15 @@ pub(super) async fn edit_all(State(context): State<Context>, mut caller: Caller,
         request.json(r#"a list of edits, [{"key": "a", "action": "put", "value": "1"}]"#)?;
     let edits = documents.into_iter().map(EditDocument::edit).collect::<Result<_, _>>()?;
     caller.call_on(context.store, WriteKeys { edits }).await?;
+    done()
+}
+
+/// Changes keys of the store or consistent keys, together with their flags.
+pub(super) async fn replace(mut caller: Caller, request: Request) -> Reply {
+    request.allow(&[])?;
+    let document: ReplaceDocument =
+        request.json(r#"{"space": "store", "keys": [{"key": "a", "value": "1", "cas": "0"}]}"#)?;
+    caller.call(document.request()?).await?;
     done()
 }
 

@@ -14,7 +14,7 @@ use serde::Serialize;
 use serde_json::json;
 use thane::ErrorKind;
 use thane::access::{Kind, Level, Need, Principal};
-use thane::services::prepared::{Options, Origin, PreparedQueries, PreparedQuery};
+use thane::services::prepared::{Definition, Options, Origin, PreparedQueries, PreparedQuery};
 
 use self::document::{DnsDocument, QueryDocument};
 pub(super) use self::fallback::instances_in;
@@ -23,7 +23,7 @@ use super::fingerprint::Fingerprint;
 use super::reads::with_age;
 use super::records::HealthEntry;
 use crate::params::{Content, Name};
-use crate::{Api, ApiError, Params};
+use crate::{Api, ApiError, KeysFrom, Params};
 
 /// The path below which requests get the [`ClientIp`] extension.
 pub(crate) const PATH: &str = "/v1/query";
@@ -38,6 +38,14 @@ pub(super) fn routes() -> Router<Api> {
         .route("/v1/query/{name}", get(read).put(update).delete(delete))
         .route("/v1/query/{name}/execute", get(execute))
         .route("/v1/query/{name}/explain", get(explain))
+}
+
+/// Parses a prepared query in Consul's JSON format. Its ID is ignored.
+///
+/// # Errors
+/// If the document is malformed, or uses a feature that Thane does not have.
+pub fn parse_prepared_query(document: &[u8]) -> Result<Definition, ApiError> {
+    QueryDocument::parse(document)?.into_definition(KeysFrom::Order)
 }
 
 fn queries(api: &Api) -> PreparedQueries {
@@ -61,7 +69,7 @@ async fn create(
     if !document.id.is_empty() {
         return Err(ApiError::internal("ID must be empty when creating a new prepared query"));
     }
-    let definition = document.into_definition(&api)?;
+    let definition = document.into_definition(api.settings().keys)?;
     principal.require(definition.need(Level::Write))?;
     let id = queries(&api).create(definition).await.map_err(ApiError::internal)?;
     blocking::json(&json!({ "ID": id }))
@@ -73,7 +81,7 @@ async fn update(
     Name(id): Name,
     Content(body): Content,
 ) -> Result<(), ApiError> {
-    let definition = QueryDocument::parse(&body)?.into_definition(&api)?;
+    let definition = QueryDocument::parse(&body)?.into_definition(api.settings().keys)?;
     require_write(&api, &principal, &id, Some(definition.need(Level::Write))).await?;
     queries(&api).update(&id, definition).await.map_err(ApiError::internal)
 }

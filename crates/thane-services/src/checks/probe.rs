@@ -6,7 +6,7 @@ mod http;
 mod http2;
 mod script;
 mod socket;
-mod tls;
+pub(super) mod tls;
 
 use std::sync::Arc;
 use std::time::Duration;

@@ -17,6 +17,7 @@ use super::consistent::{
 use super::explain::{Diagnose, Explain, Explanation};
 use super::kv::{KeyEntry, KeyUpdates, KeysStatus, ReadKeys, WatchKeys, WriteKeys, Written};
 use super::member_keys::{DistrustMemberKey, MemberKey, MemberKeys, RenewMemberKey, TrustMemberKey};
+use super::migration::{MigratedEntry, ReadMigrated, ReplaceKeys, WriteMigrated};
 use super::operator::{ListOperatorRecords, OperatorRecordPage, OperatorSubmission, SubmitOperatorRecords};
 use super::order::{ChangeOrder, OrderStatus, OrderVoter};
 use super::page::PageAddress;
@@ -211,6 +212,9 @@ commands! {
     "operator-submit"     SubmitOperatorRecords -> OperatorSubmission, Long;
     "export-keys"         ExportKeys        -> ExportPage, Long;
     "consistent-import"   ImportConsistentKeys -> (), Long;
+    "replace-keys"        ReplaceKeys       -> (), Long;
+    "migration-read"      ReadMigrated      -> Vec<MigratedEntry> as "Entries", Long;
+    "migration-write"     WriteMigrated     -> (), Endless;
     "backup-save"         SaveBackup        -> BackupPart, Endless;
     "backup-upload"       UploadBackup      -> (), Long;
     "backup-restore"      RestoreBackup     -> RestoreStatus, Endless;

@@ -150,8 +150,25 @@ impl PreparedQueries {
     /// If the definition is invalid, its name is taken, its session does not exist, or there are [`QUERIES_MAX`] queries.
     pub async fn create(&self, definition: Definition) -> Result<String, Error> {
         let id = random_id()?;
+        self.create_with_id(&id, definition).await?;
+        Ok(id)
+    }
+
+    /// Like [`PreparedQueries::create`], for a query that keeps its ID from another cluster.
+    ///
+    /// # Errors
+    /// If the ID is not a UUID, or is taken. See also [`PreparedQueries::create`].
+    pub async fn create_with_id(&self, id: &str, definition: Definition) -> Result<(), Error> {
+        let id = id.to_ascii_lowercase();
+        let is_hexadecimal = id.bytes().all(|byte| byte == b'-' || byte.is_ascii_hexdigit());
+        if !is_hexadecimal || !id.split('-').map(str::len).eq([8, 4, 4, 4, 12]) {
+            return Err(Error::invalid(format!("the ID {id:?} of a prepared query is not a UUID")));
+        }
         self.admit(&definition).await?;
         self.write(&id, |table| {
+            if table.get(&id).is_some() {
+                return Err(Error::conflict(format!("a prepared query with the ID {id} already exists")));
+            }
             if table.len() >= QUERIES_MAX {
                 return Err(Error::overloaded(format!(
                     "there are {QUERIES_MAX} prepared queries, which is the maximum; delete some, or replace them with a template"
@@ -161,8 +178,7 @@ impl PreparedQueries {
             let now = now();
             Ok(Action::Put(Stored { created: now, modified: now, definition }.encode()?))
         })
-        .await?;
-        Ok(id)
+        .await
     }
 
     /// Replaces the definition of a query. If the query was shadowed, it takes over its name.

@@ -29,6 +29,23 @@ fn keys(api: &mut Document) {
         .with(required_body)
         .returns(list(named("WrittenKey")))
         .errors("not-found conflict in-doubt");
+    let replaced = object()
+        .field("key", string(), "")
+        .field("cas", string(), CAS)
+        .optional("value", string(), "The new value, as text.")
+        .optional("base64", base64(), "The new value, if it is not text.")
+        .optional("delete", boolean(), "Delete the key instead.")
+        .optional("flags", string(), "The number that Consul clients store alongside the value.");
+    api.post("/v1/thane/replace-keys", "Write or delete keys together with their Consul flags")
+        .details("Either all keys change, or none does. The request also works on the store.")
+        .takes(object().field("space", string(), "`consistent` or `store`.").field(
+            "keys",
+            list(replaced),
+            "",
+        ))
+        .with(required_body)
+        .with(no_content)
+        .errors("conflict in-doubt");
     api.get(key, "Read a key")
         .query("raw", boolean(), "Return the value itself instead of JSON.")
         .with(reads)

@@ -109,6 +109,7 @@ impl<'a> Fixture<'a> {
         let body = match command.name() {
             "kv-write" | "shared-write" | "consistent-write" => edits,
             "consistent-import" => json!({ "Keys": [{ "Key": SECRET }] }),
+            "replace-keys" => json!({ "Space": "store", "Keys": [{ "Key": SECRET }] }),
             "change-session" => json!({ "Change": "renew", "ID": self.session }),
             "register-services" => json!({ "File": "a.json", "Text": r#"{"service": {"name": "a"}}"# }),
             "monitor" => json!({ "LogLevel": "err" }),
@@ -146,6 +147,9 @@ impl<'a> Fixture<'a> {
             (_, "/v1/txn") => r#" [{"KV": {"Verb": "delete", "Key": "a"}}]"#.to_owned(),
             (_, "/v1/thane/kv" | "/v1/thane/shared" | "/v1/thane/consistent") => {
                 r#" [{"key": "a", "action": "delete"}]"#.to_owned()
+            }
+            (_, "/v1/thane/replace-keys") => {
+                r#" {"space": "store", "keys": [{"key": "a", "delete": true, "cas": "0"}]}"#.to_owned()
             }
             (_, "/v1/thane/operator/records") => r#" {"records": []}"#.to_owned(),
             _ if is_about("/v1/query") => r#" {"Name": "a", "Service": {"Service": "a"}}"#.to_owned(),

@@ -9,7 +9,7 @@ use thane::services::prepared::{Definition, PreparedQuery, Template};
 use thane_config::duration;
 
 use crate::consul::blocking::index;
-use crate::{Api, ApiError, KeysFrom};
+use crate::{ApiError, KeysFrom};
 
 /// The only type of template.
 const NAME_PREFIX_MATCH: &str = "name_prefix_match";
@@ -155,11 +155,11 @@ impl QueryDocument {
         }
     }
 
-    pub(super) fn into_definition(self, api: &Api) -> Result<Definition, ApiError> {
+    pub(super) fn into_definition(self, keys: KeysFrom) -> Result<Definition, ApiError> {
         let Self { name, session, token, template, service, dns, .. } = self;
         let mut definition = Definition::new(&name, &service.service);
         if !session.is_empty() {
-            let id = session.parse().ok().filter(|_| api.settings().keys == KeysFrom::Order);
+            let id = session.parse().ok().filter(|_| keys == KeysFrom::Order);
             definition.session =
                 Some(id.ok_or_else(|| ApiError::internal(format!("invalid session {session:?}")))?);
         }

@@ -85,15 +85,18 @@ async fn system_certificates() -> Result<Vec<CertificateDer<'static>>, Problem> 
     }
 }
 
+/// Returns the verifier that health checks use, for another client that must accept the same servers as a Go program. With `trusted`
+/// set to `None`, it accepts any certificate. Returns `None` if none of the trusted certificates is usable.
+pub fn server_verifier(trusted: Option<Vec<CertificateDer<'static>>>) -> Option<Arc<dyn ServerCertVerifier>> {
+    Some(Arc::new(trusted.map_or(Some(Verifier::Skip), Verifier::trusting)?))
+}
+
 fn trusting(trusted: Vec<CertificateDer<'static>>) -> Result<ClientConfig, Problem> {
-    let mut roots = RootCertStore::empty();
-    roots.add_parsable_certificates(trusted.iter().cloned());
-    let chains = WebPkiServerVerifier::builder_with_provider(Arc::new(roots), provider()).build();
-    let chains = chains.map_err(|_no_roots| {
+    let verifier = Verifier::trusting(trusted).ok_or_else(|| {
         let advice = "install the package \"ca-certificates\", or set \"tls_skip_verify\"";
         Problem::Service(format!("tls: this machine has no trusted certificate authorities: {advice}"))
     })?;
-    config(Verifier::Trust { chains, trusted })
+    config(verifier)
 }
 
 fn config(verifier: Verifier) -> Result<ClientConfig, Problem> {
@@ -119,6 +122,15 @@ enum Verifier {
     /// Accepts any certificate without parsing it, so X.509 version 1 and short keys work too. The handshake signature is not checked
     /// either: it only proves that the server has the key of a certificate that anyone could have created.
     Skip,
+}
+
+impl Verifier {
+    fn trusting(trusted: Vec<CertificateDer<'static>>) -> Option<Self> {
+        let mut roots = RootCertStore::empty();
+        roots.add_parsable_certificates(trusted.iter().cloned());
+        let chains = WebPkiServerVerifier::builder_with_provider(Arc::new(roots), provider()).build().ok()?;
+        Some(Self::Trust { chains, trusted })
+    }
 }
 
 impl ServerCertVerifier for Verifier {

@@ -57,6 +57,22 @@ impl Versioned {
     }
 }
 
+impl Definition {
+    /// Encodes the definition. Equal definitions have equal encodings.
+    ///
+    /// # Errors
+    /// If the definition is invalid or too large.
+    pub fn encode(self) -> Result<Bytes, Error> {
+        self.validate()?;
+        Stored { created: 0, modified: 0, definition: self }.encode()
+    }
+
+    /// Decodes the result of [`Definition::encode`]. Returns `None` if the bytes are malformed.
+    pub fn decode(encoded: &Bytes) -> Option<Self> {
+        Stored::decode(encoded).map(|stored| stored.definition)
+    }
+}
+
 impl Stored {
     pub(super) fn encode(self) -> Result<Bytes, Error> {
         let Self { created, modified, definition } = self;

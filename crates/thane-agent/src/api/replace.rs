@@ -1,0 +1,158 @@
+//! Compare-and-set on keys together with their Consul flags, in either key space.
+
+use serde::Deserialize;
+use thane::access::{Kind, Need};
+use thane::consistent::Step;
+use thane::consistent::limits::STEPS_MAX;
+use thane::kv::{Action, Edit, Kv, limits};
+use thane::{Error, Node};
+use thane_http::{FLAGS_PREFIX, flags_entry};
+use thane_wire::rpc::{ReplaceKeys, ReplacedKey};
+
+use super::store::{decoded, version};
+use super::{Agent, Consistency, Context, Operation, View, consistent, doubtful_if_stopped};
+use crate::events::kv::Store;
+
+/// A key space that can be served at `/v1/kv`.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub(crate) enum KeySpace {
+    Store,
+    Consistent,
+}
+
+impl KeySpace {
+    /// The name in requests.
+    pub(crate) const fn name(self) -> &'static str {
+        match self {
+            Self::Store => "store",
+            Self::Consistent => "consistent",
+        }
+    }
+
+    pub(crate) fn named(name: &str) -> Option<Self> {
+        [Self::Store, Self::Consistent].into_iter().find(|space| space.name() == name)
+    }
+
+    /// Checks that this space can hold a key.
+    pub(crate) fn admit(self, key: &str, value: &[u8], flags: u64) -> Result<(), Error> {
+        if self == Self::Consistent {
+            return consistent::check_size(key, value);
+        }
+        let key_max = limits::KEY_BYTES_MAX - if flags > 0 { FLAGS_PREFIX.len() } else { 0 };
+        let problem = if !(1..=key_max).contains(&key.len()) {
+            format!("invalid key length of {} bytes: it must be between 1 and {key_max}", key.len())
+        } else if key.contains(char::is_control) {
+            "a key in the store cannot contain control characters".to_owned()
+        } else if key.starts_with(FLAGS_PREFIX) {
+            format!("the prefix {FLAGS_PREFIX} is reserved for storing the flags of other keys")
+        } else if value.len() > limits::VALUE_BYTES_MAX {
+            format!(
+                "the value of {key:?} has {} bytes, and the maximum is {}",
+                value.len(),
+                limits::VALUE_BYTES_MAX
+            )
+        } else {
+            return Ok(());
+        };
+        Err(Error::invalid(problem))
+    }
+}
+
+impl Operation for ReplaceKeys {
+    type Output = ();
+    /// The view depends on the request, so `run` asks the gate for it.
+    const VIEW: View = View::Cluster;
+
+    fn needs(&self, _agent: &Agent) -> Vec<Need<'_>> {
+        self.keys.iter().map(|replaced| Need::write(Kind::Key, &replaced.key)).collect()
+    }
+
+    async fn run(self, cx: Context<'_>) -> Result<(), Error> {
+        let space = KeySpace::named(&self.space).ok_or_else(|| {
+            Error::invalid(format!("unknown key space {:?}; use store or consistent", self.space))
+        })?;
+        for ReplacedKey { key, value, flags, .. } in &self.keys {
+            value.as_ref().map_or(Ok(()), |value| space.admit(key, value, *flags))?;
+        }
+        match space {
+            KeySpace::Store => {
+                cx.backend.require(View::Store(Store::Own), Consistency::Local).await?;
+                replace_in_store(&cx.node().kv(), self.keys).await
+            }
+            KeySpace::Consistent => {
+                cx.backend.require(View::ConsistentKeys, Consistency::Local).await?;
+                replace_consistent(cx.node(), self.keys).await
+            }
+        }
+    }
+}
+
+async fn replace_in_store(kv: &Kv, keys: Vec<ReplacedKey>) -> Result<(), Error> {
+    let mut edits = Vec::new();
+    for ReplacedKey { key, value, flags, expects } in keys {
+        let (companion, entry) = flags_entry(&key, value.as_deref().unwrap_or_default(), flags);
+        let for_flags = if value.is_some() && flags > 0 {
+            Some(Action::Put(entry.into()))
+        } else {
+            kv.get(&companion).map(|_| Action::Delete)
+        };
+        let action = value.map_or(Action::Delete, |value| Action::Put(value.into()));
+        edits.push(Edit { key, action, expects: Some(expects), lasts: None });
+        edits.extend(for_flags.map(|action| Edit { key: companion, action, expects: None, lasts: None }));
+    }
+    kv.write(edits).await.map(drop).map_err(doubtful_if_stopped)
+}
+
+async fn replace_consistent(node: &Node, keys: Vec<ReplacedKey>) -> Result<(), Error> {
+    if keys.len() > STEPS_MAX {
+        let count = keys.len();
+        return Err(Error::invalid(format!("the request has {count} keys, and the maximum is {STEPS_MAX}")));
+    }
+    let step = |ReplacedKey { key, value, flags, expects }| match value {
+        Some(value) => Step::Put { key: key.into(), value: value.into(), flags, expects: Some(expects) },
+        None => Step::Delete { key: key.into(), expects: Some(expects) },
+    };
+    consistent::transact(node, keys.into_iter().map(step).collect()).await.map(drop)
+}
+
+/// The JSON form of [`ReplaceKeys`].
+#[derive(Debug, Deserialize)]
+#[serde(deny_unknown_fields)]
+pub(crate) struct ReplaceDocument {
+    space: String,
+    keys: Vec<ReplacedDocument>,
+}
+
+/// Versions and flags are strings, because they exceed JavaScript's integer range.
+#[derive(Debug, Deserialize)]
+#[serde(deny_unknown_fields)]
+struct ReplacedDocument {
+    key: String,
+    cas: String,
+    value: Option<String>,
+    base64: Option<String>,
+    #[serde(default)]
+    delete: bool,
+    flags: Option<String>,
+}
+
+impl ReplaceDocument {
+    pub(crate) fn request(self) -> Result<ReplaceKeys, Error> {
+        let keys = self.keys.into_iter().map(ReplacedDocument::key).collect::<Result<_, _>>()?;
+        Ok(ReplaceKeys { space: self.space, keys })
+    }
+}
+
+impl ReplacedDocument {
+    fn key(self) -> Result<ReplacedKey, Error> {
+        let value = match (self.value, self.base64, self.delete) {
+            (Some(text), None, false) => Some(text.into_bytes()),
+            (None, Some(base64), false) => Some(decoded(&base64)?),
+            (None, None, true) => None,
+            _ => return Err(Error::invalid(r#"each key must have one of "value", "base64" and "delete""#)),
+        };
+        let flags = self.flags.as_deref().map_or(Ok(0), str::parse);
+        let flags = flags.map_err(|error| Error::invalid(format!(r#""flags" must be a number: {error}"#)))?;
+        Ok(ReplacedKey { key: self.key, value, flags, expects: version(&self.cas)? })
+    }
+}
