@@ -1,21 +1,25 @@
 //! `thane kv`: the replicated key-value store.
 
-mod consistent;
+pub(super) mod consistent;
 mod export;
 mod import;
 
 use std::io::{self, Read as _};
 use std::time::Duration;
 
+use thane::ErrorKind;
+
+pub(super) use self::import::consul_value;
 use super::connection::{self, failed, with_connection};
 use super::encoding::{Format, as_json, as_json_line, with_format};
 use super::fan_out::{self, with_cells};
 use super::interrupt::when_interrupted;
 use super::{Command, Failure, Output, Run};
+use crate::api::replace::KeySpace;
 use crate::api::store::{KeyDocument, StoreStatus};
 use crate::client::{
-    Client, EditAction, KeyEdit, KeyEntry, KeyUpdate, KeyUpdates, KeyValue, KeysStatus, ReadKeys, RpcCommand,
-    RpcError, Shared, WatchKeys, WriteKeys,
+    Client, EditAction, ExportKeys, KeyEdit, KeyEntry, KeyUpdate, KeyUpdates, KeyValue, KeysStatus, ReadKeys,
+    RpcCommand, RpcError, Shared, WatchKeys, WriteKeys,
 };
 use crate::events::kv::shown;
 use crate::exit::Exit;
@@ -95,6 +99,23 @@ where
     Shared<C>: RpcCommand<Answer = C::Answer>,
 {
     if parsed.bool("shared") { client.call(&Shared(command)) } else { client.call(&command) }
+}
+
+/// Returns the key space that the agent serves at `/v1/kv`, or `None` if it serves no HTTP. The caller must be allowed to read the keys
+/// that start with `prefix`.
+pub(super) fn consul_space(client: &mut Client, prefix: &str) -> Result<Option<KeySpace>, RpcError> {
+    // Every page of an export names the key space, even a page without keys.
+    let mut probe = |space: KeySpace| {
+        let prefix = format!("{prefix}{}", char::MAX);
+        client.call(&ExportKeys { space: space.name().to_owned(), prefix, ..ExportKeys::default() })
+    };
+    let page = match probe(KeySpace::Store) {
+        Err(RpcError::Agent(error)) if error.kind() == ErrorKind::Disabled && error.code().is_none() => {
+            probe(KeySpace::Consistent)
+        }
+        page => page,
+    };
+    Ok(KeySpace::named(&page?.consul_space))
 }
 
 /// Adds `-consistent`.

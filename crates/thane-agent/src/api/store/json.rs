@@ -109,9 +109,9 @@ impl KeyDocument {
         Self { key: entry.key.clone(), ends: timestamp(entry.ends), ..Self::of_value(&entry.value) }
     }
 
-    /// Creates the document for a key whose value is in base64.
-    pub(crate) fn encoded(key: String, base64: String) -> Self {
-        Self { key, base64: Some(base64), ..Self::default() }
+    /// Creates the document for a key with an untyped value.
+    pub(crate) fn bytes(key: String, value: &[u8]) -> Self {
+        Self { key, ..Self::of_value(&KeyValue::Value(value.to_vec())) }
     }
 
     pub(crate) fn with_flags(self, flags: u64) -> Self {

@@ -11,7 +11,7 @@ use crate::client::{
 use crate::goflags::Parsed;
 
 /// Maximum number and total size of the edits in one request. These are the limits of a transaction.
-pub(super) const AT_ONCE: (usize, usize) = (64, 512 << 10);
+pub(in crate::cli) const AT_ONCE: (usize, usize) = (64, 512 << 10);
 
 fn entry(ConsistentKey { key, value, version, .. }: ConsistentKey) -> KeyEntry {
     KeyEntry { key, value: KeyValue::Value(value), version, ..KeyEntry::default() }

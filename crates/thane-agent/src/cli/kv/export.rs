@@ -65,7 +65,7 @@ pub(super) fn run(parsed: &Parsed, output: &mut Output) -> Result<(), Failure> {
 }
 
 /// When another cell receives an unknown command, it rejects it without a specific error code.
-fn is_unsupported(parsed: &Parsed, error: &RpcError) -> bool {
+pub(super) fn is_unsupported(parsed: &Parsed, error: &RpcError) -> bool {
     let is_invalid = matches!(error, RpcError::Agent(error) if error.kind() == ErrorKind::Invalid);
     error.code() == Some(ErrorCode::UnsupportedCommand) || is_invalid && cell(parsed).is_some()
 }

@@ -1,22 +1,31 @@
 //! `thane kv import`: loads the output of `thane kv export` or `consul kv export`.
 
-use std::fs::File;
-use std::io::{self, BufRead, BufReader};
+mod consul_export;
 
-use serde::Deserialize;
+use std::fmt::Display;
+use std::fs::File;
+use std::io::{self, BufRead, BufReader, Cursor, Read as _};
+
 use thane::Error;
 use thane_http::flags_entry;
 
-use super::{ask, connect, consistent, with_consistent, with_shared};
+use self::consul_export::ConsulKey;
+pub(in crate::cli) use self::consul_export::consul_value;
+use super::export::is_unsupported;
+use super::{ask, connect, consistent, consul_space, with_consistent, with_shared};
+use crate::api::replace::KeySpace;
 use crate::api::store::KeyDocument;
 use crate::cli::connection::with_connection;
 use crate::cli::fan_out::with_cell;
 use crate::cli::{Failure, Output, remedy};
 use crate::client::{Client, EditAction, ImportConsistentKeys, ImportedKey, KeyEdit, RpcError, WriteKeys};
 use crate::goflags::{FlagSet, Parsed};
+use crate::output::complain;
 
 /// Maximum number of edits in one request, and their size.
 const AT_ONCE: (usize, usize) = (1000, 1 << 20);
+const STDIN: &str = "standard input";
+const NOTHING_IMPORTED: &str = "Nothing was imported.";
 const BYTE_ORDER_MARK: char = '\u{feff}';
 
 pub(super) fn flags() -> FlagSet {
@@ -25,20 +34,26 @@ pub(super) fn flags() -> FlagSet {
         "kv import [flags] [FILE|-]",
         "Reads the output of 'thane kv export' or 'consul kv export', and overwrites each of its keys. Other keys are not\n\
          changed. It stops at the first invalid line and reports it; the lines before it remain imported.\n\n\
-         With -consistent, it writes consistent keys. These have no types, so counters, sets and maps become JSON.",
+         With -consistent, it writes consistent keys. These have no types, so counters, sets and maps become JSON.\n\n\
+         The output of 'consul kv export' is checked as a whole first. It goes into the key space that the agent serves at\n\
+         /v1/kv, unless you choose one with -consistent, -consistent=false or -shared.",
     )))))
     .mixed()
     .example("thane kv import store.jsonl")
+    .example("consul kv export | thane kv import")
     .example("thane kv export | thane kv -consistent import")
 }
 
 pub(super) fn run(parsed: &Parsed, output: &mut Output) -> Result<(), Failure> {
-    let input: Box<dyn BufRead> = match parsed.args() {
-        [] => Box::new(io::stdin().lock()),
-        [file] if file == "-" => Box::new(io::stdin().lock()),
-        [file] => Box::new(BufReader::new(
-            File::open(file).map_err(|error| Failure::told(format!("Cannot read '{file}': {error}")))?,
-        )),
+    let (name, input): (_, Box<dyn BufRead>) = match parsed.args() {
+        [] => (STDIN, Box::new(io::stdin().lock())),
+        [file] if file == "-" => (STDIN, Box::new(io::stdin().lock())),
+        [file] => (
+            file.as_str(),
+            Box::new(BufReader::new(
+                File::open(file).map_err(|error| Failure::told(format!("Cannot read '{file}': {error}")))?,
+            )),
+        ),
         _ => return Err(Failure::Usage("Specify at most one file.")),
     };
     let mut import = Import {
@@ -50,15 +65,13 @@ pub(super) fn run(parsed: &Parsed, output: &mut Output) -> Result<(), Failure> {
         bytes: 0,
         count: 0,
     };
-    let mut lines = (1..).zip(input.lines());
+    let mut lines = (1..).zip(as_utf8(name, input)?.lines());
     while let Some((number, line)) = lines.next() {
         let line = line.map_err(|error| import.stop(number, &unreadable(number, &error)))?;
         let line = line.trim_start_matches(BYTE_ORDER_MARK).trim();
         if import.count == 0 && line.starts_with('[') {
-            import.unit = ENTRY;
-            for (number, key) in (1..).zip(consul_export(line, lines.by_ref())?) {
-                import.add(number, Ok(key))?;
-            }
+            let keys = consul_export::parse(name, (number, line), lines.by_ref())?;
+            import.add_consul_keys(name, keys)?;
         } else if !line.is_empty() {
             import
                 .add(number, serde_json::from_str(line).map_err(|error| Error::invalid(error.to_string())))?;
@@ -66,7 +79,27 @@ pub(super) fn run(parsed: &Parsed, output: &mut Output) -> Result<(), Failure> {
     }
     import.write()?;
     let noun = if import.count == 1 { "key" } else { "keys" };
-    Ok(output.line(&format!("Imported {} {noun}.", import.count))?)
+    output.line(&format!("Imported {} {noun}.", import.count))?;
+    if import.is_consistent && !parsed.bool("consistent") {
+        complain(
+            "They are consistent keys, which this agent serves at /v1/kv. List them with 'thane kv -consistent list'.\n",
+        );
+    }
+    Ok(())
+}
+
+/// Converts UTF-16, which is what `>` writes in Windows PowerShell. UTF-8 is passed through, so that it is read line by line.
+fn as_utf8(name: &str, mut input: Box<dyn BufRead>) -> Result<Box<dyn BufRead>, Failure> {
+    let failed =
+        |reason: &dyn Display| Failure::told(format!("Cannot read '{name}': {reason}. {NOTHING_IMPORTED}"));
+    let mut bytes = Vec::new();
+    input.by_ref().take(2).read_to_end(&mut bytes).map_err(|error| failed(&error))?;
+    if !matches!(bytes[..], [0xff, 0xfe] | [0xfe, 0xff] | [0, _] | [_, 0]) {
+        return Ok(Box::new(Cursor::new(bytes).chain(input)));
+    }
+    input.read_to_end(&mut bytes).map_err(|error| failed(&error))?;
+    let text = thane_wire::text::decode(&bytes).map_err(|error| failed(&error))?;
+    Ok(Box::new(Cursor::new(text.into_owned())))
 }
 
 fn unreadable(line: u64, error: &io::Error) -> String {
@@ -74,35 +107,6 @@ fn unreadable(line: u64, error: &io::Error) -> String {
         io::ErrorKind::InvalidData => format!("Line {line} is not valid UTF-8; save the file as UTF-8"),
         _ => format!("Cannot read line {line}: {error}"),
     }
-}
-
-/// Parses the output of `consul kv export`: one JSON array, with values in base64.
-fn consul_export(
-    first_line: &str,
-    rest: impl Iterator<Item = (u64, io::Result<String>)>,
-) -> Result<Vec<KeyDocument>, Failure> {
-    #[derive(Deserialize)]
-    struct ConsulKey {
-        key: String,
-        // Required, so that an array of Thane's own documents is not mistaken for base64.
-        flags: u64,
-        value: Option<String>,
-    }
-
-    let invalid = |reason: String| Failure::told(format!("{reason}. {}", LINE.before(1)));
-    let mut text = first_line.to_owned();
-    for (number, line) in rest {
-        text.push('\n');
-        text.push_str(&line.map_err(|error| invalid(unreadable(number, &error)))?);
-    }
-    let keys: Vec<ConsulKey> = serde_json::from_str(&text).map_err(|error| {
-        invalid(format!(
-            "Line 1 starts a JSON array, but it is not the output of 'consul kv export': {error}"
-        ))
-    })?;
-    let document =
-        |key: ConsulKey| KeyDocument::encoded(key.key, key.value.unwrap_or_default()).with_flags(key.flags);
-    Ok(keys.into_iter().map(document).collect())
 }
 
 /// The unit of the positions in error messages.
@@ -119,7 +123,7 @@ impl Unit {
     /// Describes the entries that were written before the failed line.
     fn before(self, number: u64) -> String {
         match number {
-            1 => "Nothing was imported.".to_owned(),
+            1 => NOTHING_IMPORTED.to_owned(),
             2 => format!("{} 1 was imported.", self.one),
             _ => format!("{} 1 to {} were imported.", self.many, number - 1),
         }
@@ -164,6 +168,39 @@ struct Waiting {
 }
 
 impl Import {
+    fn add_consul_keys(&mut self, name: &str, keys: Vec<ConsulKey>) -> Result<(), Failure> {
+        let Some(first) = keys.first() else { return Ok(()) };
+        if !self.parsed.is_set("consistent") && !self.parsed.bool("shared") {
+            self.is_consistent = self.is_consistent_served(&first.key)?;
+        }
+        let space = if self.is_consistent { KeySpace::Consistent } else { KeySpace::Store };
+        for (number, ConsulKey { key, flags, value }) in (1..).zip(&keys) {
+            space.admit(key, value, *flags).map_err(|error| {
+                Failure::told(format!(
+                    "{name}: entry {number}, {key:?}, cannot be stored: {error}. {NOTHING_IMPORTED}"
+                ))
+            })?;
+        }
+        self.unit = ENTRY;
+        for (number, ConsulKey { key, flags, value }) in (1..).zip(keys) {
+            self.add(number, Ok(KeyDocument::bytes(key, &value).with_flags(flags)))?;
+        }
+        Ok(())
+    }
+
+    /// Whether Consul clients of this agent use the consistent keys. `key` is a key that the caller may write.
+    fn is_consistent_served(&self, key: &str) -> Result<bool, Failure> {
+        // An earlier release closes the connection after a command that it does not know.
+        match consul_space(&mut connect(&self.parsed)?, key) {
+            Ok(space) => Ok(space == Some(KeySpace::Consistent)),
+            Err(error) if is_unsupported(&self.parsed, &error) => Ok(false),
+            Err(error) => Err(Failure::mendable(
+                format!("Cannot find out which keys the agent serves at /v1/kv: {error}. {NOTHING_IMPORTED}"),
+                "Choose the key space yourself, with -consistent or -consistent=false.",
+            )),
+        }
+    }
+
     fn add(&mut self, line: u64, document: Result<KeyDocument, Error>) -> Result<(), Failure> {
         let (edits, flags) = document.and_then(|document| self.edits(document)).map_err(|reason| {
             self.stop(line, &format!("{} {line} is not a valid key: {reason}", self.unit.one))
