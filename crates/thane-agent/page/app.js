@@ -1,13 +1,17 @@
 // The navigation state. Everything except the selected time is in the URL, so that a view can be shared.
 
+import { h } from './dom.js';
 import { Model } from './model.js';
-import { ask } from './stream.js';
+import { ask, send } from './stream.js';
 
 /** The URL's parameters, with their defaults. */
 const USUAL = { view: 'map', show: '', find: '', prefix: '', cell: '' };
 
 /** The API route that provides the details for each kind of `show`. */
-const DETAILS = { member: 'explain', key: 'key', consistent: 'consistent' };
+const DETAILS = { member: 'explain', key: 'key', consistent: 'consistent', service: 'service' };
+
+/** Maximum time to wait for the result of a change. */
+const CHANGE_MS = 30_000;
 
 /** Like `URLSearchParams`, but leaves `/` and `=` unescaped for readability. */
 const query = (pairs) => new URLSearchParams(pairs).toString().replaceAll('%2F', '/').replaceAll('%3D', '=');
@@ -22,7 +26,7 @@ export class App {
     /** When we last received data from the agent. */
     this.heard = 0;
     this.view = USUAL.view;
-    /** `member/web-3`, `service/checkout`, `key/config/color`, `consistent/locks/backup` or empty. */
+    /** `member/web-3`, `service/checkout`, `key/config/color`, `consistent/locks/backup`, `new/key/config/` or empty. */
     this.show = USUAL.show;
     /** The words that filter the members. */
     this.find = USUAL.find;
@@ -36,6 +40,10 @@ export class App {
     this.detail = undefined;
     /** The value of `show` that the detail belongs to. */
     this.inquired = '';
+    /** @type {Map<string, HTMLFormElement>} the open forms by `show`, so that typed text survives a look at something else */
+    this.forms = new Map();
+    /** The number of changes that this page has requested. */
+    this.changes = 0;
     addEventListener('hashchange', () => this.read());
   }
 
@@ -52,6 +60,8 @@ export class App {
   /** @param {Partial<typeof USUAL>} changes */
   go(changes) {
     location.hash = this.href(changes);
+    // The event follows only later.
+    this.read();
   }
 
   /** Applies the URL fragment. A complete one starts with a slash: `#/members?show=member/web-3`. */
@@ -60,7 +70,7 @@ export class App {
     Object.assign(
       this,
       view == null ? {} : { ...USUAL, view: view || USUAL.view },
-      Object.fromEntries(new URLSearchParams(changes)),
+      Object.fromEntries([...new URLSearchParams(changes)].filter(([name]) => Object.hasOwn(USUAL, name))),
     );
     const { show, find, prefix, cell } = this;
     const rest = Object.entries({ show, find, prefix, cell }).filter(([, value]) => value);
@@ -89,6 +99,60 @@ export class App {
     } catch {
       return false;
     }
+  }
+
+  /**
+   * Makes a change through the public API, with the user's token. Returns nothing if it succeeded.
+   * @returns {Promise<{status: number, text: string}|undefined>}
+   */
+  async change(method, path, body) {
+    try {
+      const response = await send(path, { method, body: body && JSON.stringify(body), signal: AbortSignal.timeout(CHANGE_MS) });
+      if (response.ok) return;
+      // A proxy that refuses the request may respond with a whole page.
+      const text = response.headers.get('content-type')?.startsWith('text/plain') && (await response.text()).trim();
+      return { status: response.status, text: text || `The request was refused with status ${response.status}.` };
+    } catch {
+      return { status: 0, text: 'The agent did not respond. The change may or may not have been made.' };
+    } finally {
+      this.changes++;
+    }
+  }
+
+  /** Returns the open form of the selected item. */
+  form() {
+    return this.forms.get(this.show);
+  }
+
+  /** Shows a form instead of the details of the selected item. @param {HTMLFormElement} form */
+  begin(form) {
+    this.forms.set(this.show, form);
+    this.changed();
+  }
+
+  /**
+   * Creates a form for the selected item. It closes when `act` returns nothing, and otherwise shows the problem that `act` returns.
+   * @param {any} fields @param {string} verb the label of its button @param {() => Promise<any>} act
+   */
+  makeForm(fields, verb, act) {
+    const { show } = this;
+    const [alert, submit] = [h('div.problem', { role: 'alert' }), h('button.primary', { type: 'submit' }, verb)];
+    const close = () => {
+      this.forms.delete(show);
+      // Without its form, the panel for a new key has nothing to show.
+      if (this.show === show && this.chosen('new')) this.go({ show: '' });
+      else this.changed();
+    };
+    const onsubmit = async (event) => {
+      event.preventDefault();
+      submit.disabled = true;
+      alert.replaceChildren();
+      const problem = await act();
+      if (!problem) return this.inquire().then(close);
+      alert.replaceChildren(...[problem].flat());
+      submit.disabled = false;
+    };
+    return h('form.edit', { onsubmit }, fields, alert, h('p.actions', {}, submit, h('button.quiet', { type: 'button', onclick: close }, 'Cancel')));
   }
 
   /** Fetches the details of the selected item. */

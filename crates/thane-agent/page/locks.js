@@ -1,10 +1,9 @@
-// The voters, the locks with their holders and waiters, and the consistent keys.
+// The voters, and the locks with their holders and waiters.
 
-import { directory } from './directory.js';
 import { each, h, row, say } from './dom.js';
 import { mark } from './marks.js';
 import { voters } from './voters.js';
-import { ago, count, many, size, span } from './words.js';
+import { ago, count, many, span } from './words.js';
 
 /** The event stream does not carry locks, because an agent would need a replica for that. This view polls while it is visible. */
 const POLL_MS = 1000;
@@ -22,38 +21,37 @@ export function locks(app) {
   );
   const note = h('p.quiet');
   const usage = h('p');
-  const keys = directory(app, 'consistent', 'thane kv -consistent list');
-  const lists = h('div', { hidden: true }, table, note, h('h2', {}, 'Consistent keys'), usage, keys.element);
+  const lists = h('div', { hidden: true }, table, note, usage);
   const replica = h('div', {}, h('h2', {}, 'Locks'), status, lists);
   const element = h('section.list', { 'aria-label': 'Locks' }, h('h2', {}, 'Voters'), group.element, replica);
-  /** @type {{prefix: string, timer: number}|null} the request in progress, or the delay after it */
+  /** @type {{timer: number}|null} the request in progress, or the delay after it */
   let polling = null;
 
   function draw() {
     group.draw();
     replica.hidden = !app.model.order;
-    if (polling?.prefix !== app.prefix) poll();
+    if (!polling) poll();
   }
 
   async function poll() {
     clearTimeout(polling?.timer);
     // If polling was suspended, the old lists may be arbitrarily stale.
-    if (!polling) show('', undefined);
+    if (!polling) show(undefined);
     polling = null;
     if (!element.isConnected || !app.model.order || document.hidden) return;
-    const own = (polling = { prefix: app.prefix, timer: 0 });
-    const found = await app.ask(`consistent?prefix=${encodeURIComponent(own.prefix)}`);
+    const own = (polling = { timer: 0 });
+    const found = await app.ask('consistent');
     if (polling !== own) return;
-    show(own.prefix, found);
+    show(found);
     own.timer = setTimeout(poll, POLL_MS);
     if (app.chosen('consistent')) app.inquire();
   }
 
-  function show(prefix, found) {
+  function show(found) {
     each(status, [freshness(found)], String, String, ([level, words]) => h(`p.state.${level}`, {}, mark(level), words));
     lists.hidden = !found?.contents;
     if (lists.hidden) return;
-    const { locks: all, more_locks: more, usage: used, bytes_max: max, list } = found.contents;
+    const { locks: all, more_locks: more, usage: used } = found.contents;
     const acquired = (it) => (it.holder ? ago(app.model.now() - it.holder.since) : '–');
     table.hidden = !all.length;
     each(
@@ -65,9 +63,7 @@ export function locks(app) {
     );
     const none = found.freshness === 'stale' ? 'No lock was held at that time.' : 'No lock is held.';
     say(note, more ? `${many(more, 'more lock')} not shown.` : all.length ? '' : none);
-    const percent = Math.floor((100 * used.bytes) / max);
-    say(usage, `${many(used.keys, 'key')}, ${size(used.bytes)} (${percent}% of capacity). ${many(used.sessions, 'session')}.`);
-    keys.draw(prefix, list);
+    say(usage, `${many(used.sessions, 'session')}.`);
   }
 
   const name = ({ key }) => h('a', { href: app.href({ show: `consistent/${key}` }) }, key);
@@ -97,10 +93,10 @@ export function locks(app) {
 }
 
 /** @returns {[import('./marks.js').Level, string]} */
-function freshness(found) {
+export function freshness(found) {
   if (found === undefined) return ['gone', 'Loading …'];
   if (!found) return ['bad', 'The agent did not return its locks and consistent keys. Retrying.'];
   if (found.freshness === 'loading') return ['warn', 'Loading. This agent has not caught up with the voters yet.'];
   if (found.freshness === 'current') return ['ok', 'Current. This agent is in contact with the leader.'];
-  return ['bad', `Stale for ${span(found.age_ms)}. This agent has lost contact with the leader, so the locks and keys below may have changed.`];
+  return ['bad', `Stale for ${span(found.age_ms)}. This agent has lost contact with the leader, so the list below may have changed.`];
 }

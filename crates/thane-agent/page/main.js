@@ -74,6 +74,9 @@ function isDark() {
 /** The timers for the next redraw, and when the pointer last moved over the side panel. */
 let [soon, later, moved] = [0, 0, -Infinity];
 
+/** On a narrow screen, the page scrolls up to the side panel once for each selection. */
+let scrolledTo = '';
+
 /** @param {boolean} [asked] true if the user caused the redraw, false for an update from the agent */
 function draw(asked = true) {
   Object.assign(root.dataset, { link: app.link, view: app.view, shows: app.show ? 'something' : 'nothing' });
@@ -85,6 +88,8 @@ function draw(asked = true) {
   const right = app.show ? sides.why : sides.now;
   if (main.firstElementChild !== left.element) main.replaceChildren(left.element);
   if (side.firstElementChild !== right.element) side.replaceChildren(right.element);
+  if (NARROW.matches && app.show && app.show !== scrolledTo) scrollTo(0, 0);
+  scrolledTo = app.show;
   if (!app.model.ready) return;
   left.draw();
   if (asked || performance.now() - moved > STILL_MS) right.draw();
@@ -103,8 +108,9 @@ function drawSoon() {
 }
 
 function navigation() {
-  const { members, services, topics, store, catalog } = app.model;
-  const keys = store?.freshness === 'loading' ? null : store?.keys;
+  const { members, services, topics, store, catalog, order } = app.model;
+  // The stream does not carry the number of consistent keys.
+  const keys = order || store?.freshness === 'loading' ? null : store?.keys;
   const named = catalog?.freshness === 'loading' ? null : services.size;
   const numbers = { members: members.size, services: named, topics: topics.size, store: keys };
   each(
@@ -125,7 +131,7 @@ function navigation() {
           },
           'aria-current': app.view === view ? 'page' : null,
         },
-        view[0].toUpperCase() + view.slice(1),
+        view === 'store' ? 'Keys' : view[0].toUpperCase() + view.slice(1),
         numbers[view] != null && h('small', {}, count(numbers[view])),
       ),
   );
@@ -139,7 +145,7 @@ side.addEventListener('pointerleave', () => {
   drawSoon();
 });
 addEventListener('keydown', (event) => {
-  if (event.key === '/' && !document.activeElement?.matches('input')) {
+  if (event.key === '/' && !document.activeElement?.matches('input,textarea')) {
     event.preventDefault();
     find.focus();
   }
@@ -155,8 +161,8 @@ follow(
     const { version } = app.model.agent;
     if (kind === 'all' && version && version !== body.agent.version) location.reload();
     app.model.take(kind, body);
-    if (kind === 'all' || body.members?.includes(app.chosen('member')) || (body.key && body.key === app.chosen('key')))
-      app.inquire();
+    const isChosen = (name) => body[name] && body[name] === app.chosen(name);
+    if (kind === 'all' || body.members?.includes(app.chosen('member')) || isChosen('key') || isChosen('service')) app.inquire();
     drawSoon();
   },
   (link, heard) => {

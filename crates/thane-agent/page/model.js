@@ -7,7 +7,7 @@ const HISTORY_MAX = 5000;
 
 /**
  * @typedef {{name: string, addr: string, state: string, since: number, place: number|null, ms: number|null, tags: Object<string, string>}} Member
- * @typedef {{member: string, id: string, port: number, tags?: string[], state: string, check?: string, output?: string, since?: number}} Instance
+ * @typedef {{member: string, id: string, port: number, external?: boolean, tags?: string[], state: string, check?: string, output?: string, since?: number}} Instance
  * @typedef {{name: string, x: number, y: number, trips: (number|null)[], inside_ms: number|null}} Place
  * @typedef {{number: number, at: number, kind: string, members?: string[], why?: string, by?: string[], [more: string]: any}} Change
  * @typedef {{group: number, member: string, state: string, behind?: number, write_100us: number, problem?: string}} Voter
@@ -45,7 +45,7 @@ const UNKNOWN = { addr: '', state: 'alive', since: 0, place: null, ms: null, tag
 
 export class Model {
   constructor() {
-    this.agent = { name: '', version: '', since: 0, played: '' };
+    this.agent = { name: '', version: '', since: 0, played: '', consul_space: '' };
     /** @type {Map<string, Member>} */
     this.members = new Map();
     /** @type {Map<string, Map<string, Instance>>} */
@@ -157,11 +157,11 @@ export class Model {
   }
 
   /** Applies the registration, removal or health change of a service instance. @param {Change} change */
-  served({ kind, at, service, member, id, port, tags, state = 'passing', check, output }) {
+  served({ kind, at, service, member, id, port, external, tags, state = 'passing', check, output }) {
     const instances = this.services.get(service) ?? new Map();
     const key = keyOf({ member, id });
     if (kind === 'deregistered') instances.delete(key);
-    else instances.set(key, { member, id, port, tags, state, check, output, since: at });
+    else instances.set(key, { member, id, port, external, tags, state, check, output, since: at });
     if (instances.size) this.services.set(service, instances);
     else this.services.delete(service);
   }
@@ -182,10 +182,13 @@ export class Model {
    */
   health(name) {
     const instances = [...(this.services.get(name)?.values() ?? [])];
-    const well = instances.filter(
-      (it) => it.state === 'passing' && this.members.get(it.member)?.state === 'alive',
-    ).length;
+    const well = instances.filter((it) => it.state === 'passing' && this.isUp(it)).length;
     return { name, well, all: instances.length, level: well === instances.length ? 'ok' : well ? 'warn' : 'bad' };
+  }
+
+  /** Whether an instance's machine is alive. For an external node, only its checks can tell. @param {Instance} instance */
+  isUp(instance) {
+    return instance.external || this.members.get(instance.member)?.state === 'alive';
   }
 
   /** Returns a member's services. @returns {{service: string, instance: Instance}[]} */

@@ -24,7 +24,7 @@ export function services(app) {
       .map((name) => ({ ...model.health(name), reason: reason(name) }))
       .filter(
         ({ name }) =>
-          !meant || [...(model.services.get(name)?.values() ?? [])].some((it) => meant(model.members.get(it.member))),
+          !meant || [...(model.services.get(name)?.values() ?? [])].some((it) => !it.external && meant(model.members.get(it.member))),
       );
     found.sort((a, b) => a.well / a.all - b.well / b.all || byName(a.name, b.name));
     each(
@@ -52,9 +52,9 @@ export function services(app) {
   function reason(name) {
     const instances = [...(model.services.get(name)?.values() ?? [])];
     const failing = instances
-      .filter((it) => it.state !== 'passing' && model.members.get(it.member)?.state === 'alive')
+      .filter((it) => it.state !== 'passing' && model.isUp(it))
       .sort((a) => (a.state === 'critical' ? -1 : 1));
-    const gone = instances.filter((it) => model.members.get(it.member)?.state !== 'alive').map((it) => it.member);
+    const gone = instances.filter((it) => !model.isUp(it)).map((it) => it.member);
     return failing.length
       ? `${failing[0].member}: ${failing[0].output || `${failing[0].check} is ${failing[0].state}`}`
       : gone.length

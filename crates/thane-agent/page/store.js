@@ -1,31 +1,75 @@
-// The keys of the store, one directory at a time. Values are shown only on request.
+// The Keys view: the consistent keys and the store, each as a tree. Values are shown only on request.
 
-import { directory } from './directory.js';
 import { h, say } from './dom.js';
+import { freshness } from './locks.js';
+import { tree } from './tree.js';
 import { many, size, span } from './words.js';
+
+/** The event stream does not carry consistent keys, and only some changes of the store. This view polls while it is visible. */
+const POLL_MS = 2000;
 
 /** @param {import('./app.js').App} app */
 export function store(app) {
   const { model } = app;
-  const summary = h('p');
-  const keys = directory(app, 'key', 'thane kv list');
-  const element = h('section.list', { 'aria-label': 'Store' }, summary, keys.element);
-  let loaded = '';
+  const filter = h('input', {
+    type: 'text',
+    placeholder: 'Key prefix, such as config/',
+    'aria-label': 'Key prefix',
+    autocapitalize: 'off',
+    spellcheck: 'false',
+    oninput: () => location.replace(app.href({ prefix: filter.value })),
+  });
+  const own = space('Store', 'store', tree(app, 'key', 'thane kv list', storeList));
+  const consistent = space('Consistent keys', 'consistent', tree(app, 'consistent', 'thane kv -consistent list', consistentList));
+  const spaces = h('div');
+  const element = h('section.list', { 'aria-label': 'Keys' }, filter, spaces);
+  let [loaded, timer] = ['', 0];
 
-  async function draw() {
-    say(summary, model.store ? sentences(model.store) : 'This agent has no store.');
-    keys.element.hidden = !model.store || model.store.freshness === 'loading';
-    if (keys.element.hidden) return;
-    const { prefix } = app;
-    const changed = model.history.findLast((change) => change.kind === 'key')?.number;
-    const sign = `${prefix} ${changed} ${model.store?.keys}`;
-    if (sign === loaded) return;
-    loaded = sign;
-    const found = await app.ask(`keys?prefix=${encodeURIComponent(prefix)}`);
-    if (!found) loaded = '';
-    else if (sign === loaded) keys.draw(prefix, found);
+  function space(title, name, keys) {
+    const [summary, note] = [h('p'), h('small')];
+    const section = h('div.space', {}, h('div.heading', {}, h('h2', {}, title, ' ', note), keys.create), summary, keys.element);
+    return { name, keys, summary, note, section };
   }
 
+  async function storeList(prefix) {
+    return model.store && model.store.freshness !== 'loading' && app.ask(`keys?prefix=${encodeURIComponent(prefix)}`);
+  }
+
+  async function consistentList(prefix) {
+    const found = await app.ask(`consistent?prefix=${encodeURIComponent(prefix)}`);
+    const { usage, bytes_max: max, list } = found?.contents ?? {};
+    const amount = usage ? `${many(usage.keys, 'key')}, ${size(usage.bytes)} (${Math.floor((100 * usage.bytes) / max)}% of capacity). ` : '';
+    say(consistent.summary, amount + freshness(found)[1]);
+    return list;
+  }
+
+  /** The key space of Consul clients comes first. */
+  const shown = () => (!model.order ? [own] : model.agent.consul_space === 'consistent' ? [consistent, own] : [own, consistent]);
+
+  function draw() {
+    if (document.activeElement !== filter) filter.value = app.prefix;
+    if (spaces.children.length !== shown().length) spaces.replaceChildren(...shown().map((it) => it.section));
+    say(own.summary, model.store ? sentences(model.store) : 'This agent has no store.');
+    for (const it of shown()) {
+      say(it.note, model.agent.consul_space === it.name ? 'served at /v1/kv' : '');
+      it.keys.draw();
+    }
+    const sign = `${app.prefix} ${app.changes} ${shown().length} ${model.store?.keys}`;
+    if (sign !== loaded) poll(sign);
+  }
+
+  async function poll(sign) {
+    clearTimeout(timer);
+    loaded = element.isConnected && !document.hidden ? sign : '';
+    if (!loaded) return;
+    await Promise.all(shown().map((it) => it.keys.refresh()));
+    if (loaded !== sign) return;
+    if (app.chosen('consistent') || app.chosen('key')) app.inquire();
+    clearTimeout(timer);
+    timer = setTimeout(() => poll(sign), POLL_MS);
+  }
+
+  document.addEventListener('visibilitychange', () => element.isConnected && draw());
   return { element, draw };
 }
 

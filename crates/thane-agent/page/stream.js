@@ -24,10 +24,16 @@ export function useToken(token) {
 /** Whether this tab has a token. */
 export const hasToken = () => Boolean(sessionStorage.getItem(TOKEN));
 
-/** Sends a request to the agent. @param {string} path @param {RequestInit} [init] */
-export function ask(path, init = {}) {
+/** Requests data for the page. @param {string} path @param {RequestInit} [init] */
+export const ask = (path, init) => send(`thane/ui/${path}`, init);
+
+/**
+ * Sends a request to the agent. The token goes into a header, which no other site can make the browser add.
+ * @param {string} path below `/v1/` @param {RequestInit} [init]
+ */
+export function send(path, init = {}) {
   const token = sessionStorage.getItem(TOKEN);
-  return fetch(`/v1/thane/ui/${path}`, { ...init, headers: token ? { 'X-Consul-Token': token } : {} });
+  return fetch(`/v1/${path}`, { ...init, headers: token ? { 'X-Consul-Token': token } : {} });
 }
 
 /** @typedef {'loading'|'live'|'gone'|'refused'} Link the state of the connection to the agent */

@@ -33,7 +33,7 @@ use tokio::sync::Semaphore;
 
 pub(crate) use self::changes::ChangeLog;
 pub(crate) use self::consistent::{ConsistentValue, ConsistentView};
-pub(crate) use self::services::ServiceEntry;
+pub(crate) use self::services::{OwnInstances, ServiceEntry};
 pub(crate) use self::snapshot::{About, Snapshot};
 pub(crate) use self::store::{KeyList, StoredKey};
 pub(crate) use self::summary::Summary;
@@ -95,6 +95,11 @@ pub(crate) trait Source: fmt::Debug + Send + Sync {
     ) -> BoxFuture<'_, Result<Option<ConsistentValue>, Error>> {
         Box::pin(async { Ok(None) })
     }
+
+    /// Describes the member's own instances of a service.
+    fn own_instances(&self, _viewer: &Principal, _service: &str) -> OwnInstances {
+        OwnInstances::default()
+    }
 }
 
 /// The web UI's server state, shared by all viewers. Cheap to clone.
@@ -126,6 +131,8 @@ impl Page {
     }
 
     /// Returns the routes for the static files and for the API that they call. Each request must carry its viewer's [`Principal`].
+    ///
+    /// These routes only read. The page makes its changes through the public API, so a proxy that exposes only these routes stays read-only.
     pub(crate) fn routes(&self) -> Router {
         Router::new()
             .merge(files::routes())
@@ -135,6 +142,7 @@ impl Page {
             .route("/v1/thane/ui/key/{*key}", get(key))
             .route("/v1/thane/ui/consistent", get(consistent))
             .route("/v1/thane/ui/consistent/{*key}", get(consistent_key))
+            .route("/v1/thane/ui/service/{*name}", get(own_instances))
             .with_state(self.clone())
     }
 }
@@ -177,6 +185,14 @@ async fn consistent_key(
 ) -> Reply {
     let found = page.source().consistent_key(viewer, key).await?;
     document(&found.ok_or_else(|| Error::not_found("Key not found."))?)
+}
+
+async fn own_instances(
+    State(page): State<Page>,
+    Extension(viewer): Extension<Principal>,
+    Path(name): Path<String>,
+) -> Reply {
+    document(&page.source().own_instances(&viewer, &name))
 }
 
 /// Returns the Unix time in milliseconds.

@@ -214,7 +214,7 @@ impl Caller {
 }
 
 /// Returns the key space that this agent serves at `/v1/kv`, or an empty string.
-struct ConsulSpace;
+pub(crate) struct ConsulSpace;
 
 impl Operation for ConsulSpace {
     type Output = &'static str;

@@ -9,19 +9,20 @@ use thane::kv::{Kv, Update};
 use thane::services::InstanceEvent;
 use thane::{Error, Event, Events, Node};
 use thane_http::BoxFuture;
-use thane_wire::rpc::{Explain, Explanation, ListTopics, ReadConsistentKeys};
+use thane_wire::rpc::{Explain, Explanation, ListTopics};
 use tokio::sync::broadcast::{Receiver, error::RecvError};
 use tokio::time::sleep;
 
 use super::changes::{ChangeLog, Kind, What};
 use super::consistent::Contents;
 use super::members::{Follower, member_change, millis};
-use super::services::{self, ServiceEntry};
+use super::services::{self, OwnInstances, ServiceEntry};
 use super::summary::{Compared, Summary};
 use super::{About, ConsistentValue, ConsistentView, KeyList, Snapshot, Source, StoredKey};
 use crate::api::consistent::InspectConsistentKeys;
 use crate::api::doctor::AskForKeys;
 use crate::api::explain::Clock;
+use crate::api::export::ConsulSpace;
 use crate::api::store::InspectStore;
 use crate::api::{Backend, Caller, Operation};
 use crate::places::Measured;
@@ -86,6 +87,7 @@ impl Source for AgentSource {
                 name: node.name().to_owned(),
                 cell: node.cells().own().map(|own| own.name.clone()),
                 version: env!("CARGO_PKG_VERSION"),
+                consul_space: self.call(Principal::internal(), ConsulSpace).await.unwrap_or_default(),
                 since: millis(clock.unix_ns(thane::Time::ZERO)),
                 played: None,
                 until: None,
@@ -134,7 +136,7 @@ impl Source for AgentSource {
     fn key(&self, viewer: Principal, key: String) -> BoxFuture<'_, Result<Option<StoredKey>, Error>> {
         Box::pin(async move {
             viewer.require(Need::read(access::Kind::Key, &key))?;
-            self.call(viewer, InspectStore(|store: &Kv| store.get(&key).as_ref().map(StoredKey::of))).await
+            self.call(viewer.clone(), InspectStore(|store: &Kv| StoredKey::find(store, &viewer, &key))).await
         })
     }
 
@@ -150,13 +152,18 @@ impl Source for AgentSource {
         viewer: Principal,
         key: String,
     ) -> BoxFuture<'_, Result<Option<ConsistentValue>, Error>> {
-        let read = ReadConsistentKeys {
-            prefix: key,
-            is_whole: true,
-            is_stale: true,
-            ..ReadConsistentKeys::default()
-        };
-        Box::pin(async move { Ok(self.call(viewer, read).await?.pop().map(ConsistentValue::from)) })
+        Box::pin(async move {
+            viewer.require(Need::read(access::Kind::Key, &key))?;
+            let inspect = InspectConsistentKeys(|store: &ConsistentStore, viewer: &Principal| {
+                store.get(&key).map(|pair| ConsistentValue::of(pair, viewer))
+            });
+            let found = self.call(viewer, inspect).await?.contents;
+            found.ok_or_else(|| Error::unavailable("This agent has not caught up with the voters yet."))
+        })
+    }
+
+    fn own_instances(&self, viewer: &Principal, service: &str) -> OwnInstances {
+        OwnInstances::of(&self.node.services().catalog().read(), self.node.name(), viewer, service)
     }
 }
 

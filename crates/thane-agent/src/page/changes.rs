@@ -136,6 +136,9 @@ pub(crate) struct Located {
 pub(crate) struct Instance {
     pub(super) id: String,
     pub(super) port: i64,
+    /// Whether it runs on a machine without an agent.
+    #[serde(skip_serializing_if = "std::ops::Not::not")]
+    pub(super) external: bool,
     #[serde(skip_serializing_if = "Vec::is_empty")]
     pub(super) tags: Vec<String>,
     #[serde(skip_serializing_if = "Option::is_none")]

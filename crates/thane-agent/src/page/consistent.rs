@@ -3,10 +3,9 @@
 use serde::Serialize;
 use thane::access::{Kind, Principal};
 use thane::consistent::limits::BYTES_MAX;
-use thane::consistent::{ConsistentStore, SessionId};
-use thane_wire::rpc::ConsistentKey;
+use thane::consistent::{ConsistentStore, Pair, SessionId};
 
-use super::store::{KeyList, text};
+use super::store::{Editing, KeyList, text};
 use crate::api::consistent::Inspected;
 use crate::replicas::ConsistentUsage;
 
@@ -67,8 +66,8 @@ struct SessionEntry {
 pub(crate) struct ConsistentValue {
     key: String,
     value: String,
-    /// The revision of the last change, as a string.
-    version: String,
+    #[serde(flatten)]
+    editing: Editing,
     /// The session that holds the key as a lock.
     #[serde(skip_serializing_if = "String::is_empty")]
     session: String,
@@ -119,9 +118,15 @@ impl SessionEntry {
     }
 }
 
-impl From<ConsistentKey> for ConsistentValue {
-    fn from(ConsistentKey { key, value, version, session, .. }: ConsistentKey) -> Self {
-        Self { key, value: text(&value), version: version.to_string(), session }
+impl ConsistentValue {
+    pub(super) fn of(pair: &Pair, viewer: &Principal) -> Self {
+        let obstacle = pair.holder.map(|_| "it is held as a lock");
+        Self {
+            key: pair.key.to_string(),
+            value: text(&pair.value),
+            editing: Editing::new(viewer, &pair.key, (pair.modified, pair.flags), &pair.value, obstacle),
+            session: pair.holder.map(|holder| holder.session.to_string()).unwrap_or_default(),
+        }
     }
 }
 
@@ -158,7 +163,7 @@ mod tests {
         );
         assert_eq!(
             contents["list"],
-            json!({"folders": [{"name": "db/members/", "keys": 1}], "keys": [{"key": "db/leader", "bytes": 6}], "more": false})
+            json!({"folders": [{"name": "db/members/", "keys": 1}], "keys": [{"key": "db/leader", "bytes": 6}], "more": false, "may_write": true})
         );
         assert!(!contents.to_string().contains("secret"));
     }

@@ -41,15 +41,15 @@ macro_rules! file {
     };
 }
 
-static FILES: [File; 34] = [
+static FILES: [File; 36] = [
     file!("index.html"),
     file!("about_key.js"),
     file!("about_member.js"),
     file!("about_service.js"),
     file!("app.js"),
     file!("cells.js"),
-    file!("directory.js"),
     file!("dom.js"),
+    file!("edit_key.js"),
     file!("find.js"),
     file!("ground.js"),
     file!("happened.js"),
@@ -57,6 +57,7 @@ static FILES: [File; 34] = [
     file!("layout.js"),
     file!("locks.js"),
     file!("main.js"),
+    file!("maintenance.js"),
     file!("map.js"),
     file!("marks.js"),
     file!("members.js"),
@@ -71,6 +72,7 @@ static FILES: [File; 34] = [
     file!("stream.js"),
     file!("style.css"),
     file!("topics.js"),
+    file!("tree.js"),
     file!("verdict.js"),
     file!("voters.js"),
     file!("why.js"),
@@ -178,7 +180,7 @@ mod tests {
         served.sort_unstable();
         assert_eq!(served, found);
         let bytes: usize = FILES.iter().map(|file| file.compressed().len()).sum();
-        assert!(bytes < 40_000, "the page has {bytes} bytes");
+        assert!(bytes < 45_000, "the page has {bytes} bytes");
         let text = "/* a\n b */\n  /** @type {X} */ (x)\n // c\n /** d */\n'// e'";
         assert_eq!(slim(text), "/** @type {X} */ (x)\n'// e'");
     }

@@ -4,6 +4,7 @@ use std::collections::BTreeMap;
 use std::sync::Arc;
 
 use serde::Serialize;
+use thane::access::{self, Level, Principal};
 use thane::services::{self, Health, Index, InstanceEvent};
 
 use super::changes::{ChangeLog, Instance, Kind, What};
@@ -13,6 +14,9 @@ const OUTPUT_MAX: usize = 400;
 
 /// The time in milliseconds within which a new check is expected to have its first result.
 const FIRST_RESULT: u64 = 5_000;
+
+/// The type of the check that puts a service into maintenance.
+const MAINTENANCE: &str = "maintenance";
 
 /// A service with its instances.
 #[derive(Debug, Serialize)]
@@ -31,16 +35,48 @@ struct InstanceEntry {
     instance: Instance,
 }
 
+/// The instances of a service that this member can put into maintenance.
+#[derive(Debug, Default, Serialize)]
+pub(crate) struct OwnInstances {
+    may_write: bool,
+    instances: Vec<OwnInstance>,
+}
+
+#[derive(Debug, Serialize)]
+struct OwnInstance {
+    id: String,
+    /// The reason, if the instance is in maintenance.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    maintenance: Option<String>,
+}
+
+impl OwnInstances {
+    pub(super) fn of(index: &Index, member: &str, viewer: &Principal, service: &str) -> Self {
+        let own =
+            index.service(service).filter(|found| found.node.is_member() && *found.node.name == *member);
+        let instance = |found: &services::Instance| {
+            let check = found.service.checks.iter().find(|check| check.kind == MAINTENANCE);
+            OwnInstance { id: found.service.id.clone(), maintenance: check.map(|check| check.notes.clone()) }
+        };
+        Self {
+            may_write: viewer.may(access::Kind::Service, service, Level::Write),
+            instances: own.map(instance).collect(),
+        }
+    }
+}
+
 /// Converts an instance, with its worst check. Checks of its member are ignored, since the page shows the member
-/// separately.
+/// separately. It does not show external nodes, so their checks count.
 fn instance(found: &services::Instance) -> Instance {
-    let checks = &found.service.checks;
-    let health = Health::worst(checks);
-    let worst = checks.iter().find(|check| check.health == health).filter(|_| health != Health::Passing);
+    let checks =
+        || found.service.checks.iter().chain(found.node.checks.iter().filter(|_| !found.node.is_member()));
+    let health = Health::worst(checks());
+    let worst = checks().find(|check| check.health == health).filter(|_| health != Health::Passing);
     let name = |check: &services::Check| if check.name.is_empty() { &check.id } else { &check.name }.clone();
     Instance {
         id: found.service.id.clone(),
         port: found.service.port,
+        external: !found.node.is_member(),
         tags: found.service.tags.clone(),
         state: (health != Health::Passing).then(|| health.as_str()),
         check: worst.map(name).unwrap_or_default(),

@@ -30,6 +30,8 @@ pub(crate) struct About {
     #[serde(skip_serializing_if = "Option::is_none")]
     pub(crate) cell: Option<String>,
     pub(crate) version: &'static str,
+    /// The key space behind `/v1/kv`: `store`, `consistent` or empty.
+    pub(crate) consul_space: &'static str,
     /// When the member started, as Unix time in milliseconds.
     pub(crate) since: u64,
     /// A description of the simulation or recording, or `None` for a running agent.

@@ -4,9 +4,10 @@
 use std::sync::Arc;
 
 use serde::Serialize;
-use thane::access::{Kind, Principal};
+use thane::access::{Kind, Level, Principal};
 use thane::consistent::{ConsistentStore, Pair};
 use thane::kv::{Entry, Kv};
+use thane_http::{FLAGS_PREFIX, stored_flags};
 use thane_wire::rpc::KeyValue;
 
 use crate::events::kv;
@@ -25,6 +26,8 @@ pub(crate) struct KeyList {
     keys: Vec<ListedKey>,
     /// Whether the listing is truncated.
     more: bool,
+    /// Whether the viewer may write at least one key.
+    may_write: bool,
 }
 
 #[derive(Debug, PartialEq, Serialize)]
@@ -55,6 +58,52 @@ pub(crate) struct StoredKey {
     /// When the lease expires, or 0 if there is none.
     #[serde(skip_serializing_if = "is_zero")]
     ends: u64,
+    #[serde(flatten)]
+    editing: Editing,
+}
+
+/// The facts that the page needs to change a key. Numbers are strings, because JavaScript rounds large integers.
+#[derive(Debug, Serialize)]
+pub(super) struct Editing {
+    version: String,
+    flags: String,
+    may_write: bool,
+    /// Why an edit in the page would damage the key.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    fixed: Option<&'static str>,
+}
+
+impl Editing {
+    /// `obstacle` is a reason against editing that does not depend on the value.
+    pub(super) fn new(
+        viewer: &Principal,
+        key: &str,
+        (version, flags): (u64, u64),
+        value: &[u8],
+        obstacle: Option<&'static str>,
+    ) -> Self {
+        Self {
+            version: version.to_string(),
+            flags: flags.to_string(),
+            may_write: viewer.may(Kind::Key, key, Level::Write),
+            fixed: obstacle.or_else(|| obstacle_in(value)),
+        }
+    }
+}
+
+/// Returns the reason why a value would not survive a text field. The page restores CRLF if every line ends with it.
+fn obstacle_in(value: &[u8]) -> Option<&'static str> {
+    let Some(text) = str::from_utf8(value).ok().filter(|text| !text.contains('\0')) else {
+        return Some("it is not text");
+    };
+    let count = |pattern| text.matches(pattern).count();
+    if value.len() > VALUE_BYTES_MAX {
+        Some("it is larger than 64 KiB")
+    } else if count("\r") > 0 && [count("\r"), count("\n")] != [count("\r\n"); 2] {
+        Some("it has mixed line endings")
+    } else {
+        None
+    }
 }
 
 #[expect(clippy::trivially_copy_pass_by_ref, reason = "serde requires this signature")]
@@ -89,7 +138,7 @@ impl KeyList {
         prefix: &str,
         page: impl Fn(Option<&str>, usize) -> Vec<ListedKey>,
     ) -> Self {
-        let mut list = Self::default();
+        let mut list = Self { may_write: viewer.may_some(Kind::Key, Level::Write), ..Self::default() };
         let mut counted = 0;
         let mut after: Option<String> = None;
         while list.folders.len() + list.keys.len() < ROWS_MAX {
@@ -130,16 +179,23 @@ impl KeyList {
 }
 
 impl StoredKey {
-    pub(super) fn of(entry: &Entry) -> Self {
-        let entry = kv::entry(entry);
+    pub(super) fn find(store: &Kv, viewer: &Principal, key: &str) -> Option<Self> {
+        let entry = kv::entry(&store.get(key)?);
+        let (value, obstacle) = match &entry.value {
+            KeyValue::Value(value) => (&value[..], (entry.ends > 0).then_some("it expires")),
+            _ => (&[][..], Some("it is a counter, a set or a map")),
+        };
+        let flags =
+            store.get(&format!("{FLAGS_PREFIX}{key}")).map_or(0, |companion| stored_flags(&companion, value));
         let shown = |value: &KeyValue| text(&kv::shown(value));
-        Self {
+        Some(Self {
+            editing: Editing::new(viewer, key, (entry.version, flags), value, obstacle),
             value: shown(&entry.value),
             others: entry.others.iter().map(shown).collect(),
             at: entry.time,
             ends: entry.ends,
             key: entry.key.into(),
-        }
+        })
     }
 }
 
@@ -147,4 +203,19 @@ impl StoredKey {
 pub(super) fn text(value: &[u8]) -> String {
     let text = String::from_utf8_lossy(&value[..value.len().min(VALUE_BYTES_MAX)]).into_owned();
     if value.len() > VALUE_BYTES_MAX { text + "…" } else { text }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn only_a_value_that_survives_a_text_field_can_be_edited() {
+        for value in ["", "grün\n", "a\r\nb\r\n", "\u{feff}a\tb"] {
+            assert_eq!(obstacle_in(value.as_bytes()), None, "{value:?}");
+        }
+        for value in [&b"\xff"[..], b"a\0", b"a\rb", b"a\r\nb\n", &vec![b'x'; VALUE_BYTES_MAX + 1]] {
+            assert!(obstacle_in(value).is_some(), "{value:?}");
+        }
+    }
 }

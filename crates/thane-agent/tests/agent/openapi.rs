@@ -365,6 +365,9 @@ fn cluster(client: &mut Client, agent: &Served) {
                     200 DELETE /v1/thane/keyring NEW_KEY
                     200 GET /v1/thane/ui/explain/b
                     200 PUT /v1/thane/consistent/shown 1
+                    204 POST /v1/thane/replace-keys {"space": "consistent", "keys": [{"key": "new", "value": "1", "flags": "7", "cas": "0"}]}
+                    409 POST /v1/thane/replace-keys {"space": "consistent", "keys": [{"key": "new", "value": "2", "cas": "0"}]}
+                    200 GET /v1/thane/ui/service/web
                     200 GET /v1/thane/ui/consistent
                     200 GET /v1/thane/ui/consistent/shown
                     404 GET /v1/thane/ui/consistent/none

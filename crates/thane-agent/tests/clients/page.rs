@@ -1,5 +1,7 @@
 //! The web UI in a real browser, with real agents.
 
+mod editing;
+
 use std::io::{BufRead as _, BufReader, Write as _};
 use std::net::TcpStream;
 use std::process::{Command, Stdio};
@@ -214,7 +216,7 @@ fn the_locks_view_shows_holders_waiters_and_stale_data_as_text() {
     }
     let _waiter = lock(&viewer);
     says(&mut browser, "(document.querySelector('.locks ol')?.textContent ?? '')", "viewer");
-    browser.js("location.hash = '#/locks?prefix=config/&show=consistent/config/motd'");
+    browser.js("location.hash = '#/store?prefix=config/&show=consistent/config/motd'");
     says(&mut browser, MAIN, "motd");
     says(&mut browser, SIDE, ODD_NAME);
     assert_eq!(browser.js("document.images.length"), 0);
@@ -224,6 +226,7 @@ fn the_locks_view_shows_holders_waiters_and_stale_data_as_text() {
         )),
         ""
     );
+    browser.js("location.hash = '#/locks'");
     drop(voter);
     says(&mut browser, MAIN, "Stale for");
     says(&mut browser, "document.getElementById('main').innerText", "Fencing token");

@@ -29,6 +29,7 @@ pub(super) fn begin(
         name: name.to_owned(),
         cell: None,
         version: env!("CARGO_PKG_VERSION"),
+        consul_space: "",
         since,
         played: Some(played),
         until: None,

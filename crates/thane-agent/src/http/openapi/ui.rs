@@ -1,7 +1,7 @@
 //! The data behind the web UI.
 
 use thane_http::openapi::Document;
-use thane_http::openapi::schema::{any, boolean, integer, list, map, named, object, string};
+use thane_http::openapi::schema::{Schema, any, boolean, integer, list, map, named, object, string};
 
 pub(super) fn describe(api: &mut Document) {
     api.group(
@@ -40,6 +40,18 @@ pub(super) fn describe(api: &mut Document) {
     api.get("/v1/thane/ui/consistent/{key}", "Get a consistent key with its value as text")
         .returns(named("UiConsistentKey"))
         .errors("not-found unavailable");
+    let own = object().field("id", string(), "").optional(
+        "maintenance",
+        string(),
+        "The reason, if it is in maintenance.",
+    );
+    api.get("/v1/thane/ui/service/{name}", "List this agent's instances of a service").returns(
+        object().field("may_write", boolean(), "Whether the caller may change them.").field(
+            "instances",
+            list(own),
+            "",
+        ),
+    );
 
     stream(api);
     keys(api);
@@ -89,6 +101,16 @@ fn stream(api: &mut Document) {
     );
 }
 
+fn key_with_value() -> Schema {
+    object()
+        .field("key", string(), "")
+        .field("value", string(), "Truncated to 64 KiB.")
+        .field("version", string(), "The version for a compare-and-set.")
+        .field("flags", string(), "The number that Consul clients store alongside the value.")
+        .field("may_write", boolean(), "Whether the caller may change the key.")
+        .optional("fixed", string(), "Why the value cannot be edited as text.")
+}
+
 fn keys(api: &mut Document) {
     let directory = object()
         .field("name", string(), "The prefix, up to and including the next slash.")
@@ -100,17 +122,15 @@ fn keys(api: &mut Document) {
     );
     api.schema(
         "UiKeyList",
-        object().field("folders", list(directory), "").field("keys", list(key), "").field(
-            "more",
-            boolean(),
-            "Whether the list was truncated.",
-        ),
+        object()
+            .field("folders", list(directory), "")
+            .field("keys", list(key), "")
+            .field("more", boolean(), "Whether the list was truncated.")
+            .field("may_write", boolean(), "Whether the caller may write at least one key."),
     );
     api.schema(
         "UiKey",
-        object()
-            .field("key", string(), "")
-            .field("value", string(), "Truncated to 64 KiB.")
+        key_with_value()
             .field("others", list(string()), "Values that were written concurrently.")
             .field("at", integer(), "When the key was last written.")
             .optional("ends", integer(), "When the key expires."),
@@ -133,10 +153,6 @@ fn consistent(api: &mut Document) {
     );
     api.schema(
         "UiConsistentKey",
-        object()
-            .field("key", string(), "")
-            .field("value", string(), "Truncated to 64 KiB.")
-            .field("version", string(), "The revision of the last change.")
-            .optional("session", string(), "The session that holds the key as a lock."),
+        key_with_value().optional("session", string(), "The session that holds the key as a lock."),
     );
 }
