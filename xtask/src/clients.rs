@@ -72,6 +72,11 @@ const CLIENTS: [Client; 13] = [
         tests: &[
             "consul::the_consul_commands_listed_in_the_manual_work",
             "consul::consul_lock_never_runs_more_holders_than_it_may",
+            "migration::copy::a_second_run_catches_up_and_keeps_what_was_written_in_thane",
+            "migration::copy::a_token_that_sees_only_a_part_copies_nothing",
+            "migration::copy::consul_is_read_over_tls_with_a_client_certificate",
+            "migration::copy::an_export_is_imported_into_the_keys_that_consul_clients_use",
+            GUIDE,
         ],
     },
     Client {
@@ -82,7 +87,7 @@ const CLIENTS: [Client; 13] = [
     Client {
         name: "traefik",
         source: Source::Conda("traefik=3.7.1"),
-        tests: &["balancers::traefik_routes_to_healthy_instances"],
+        tests: &["balancers::traefik_routes_to_healthy_instances", GUIDE],
     },
     Client {
         name: "prometheus",
@@ -114,13 +119,17 @@ const CLIENTS: [Client; 13] = [
     Client {
         name: "axe",
         source: Source::Python(&["axe-playwright-python==0.1.8"]),
-        tests: &[PAGE[0], PAGE[1]],
+        tests: &[PAGE[0], PAGE[1], PAGE[2]],
     },
 ];
+
+const GUIDE: &str = "migration::guide::no_request_fails_while_a_cluster_follows_the_guide";
 
 const PAGE: &[&str] = &[
     "page::the_web_ui_shows_what_happens_and_why",
     "page::the_locks_view_shows_holders_waiters_and_stale_data_as_text",
+    "page::editing::keys_are_edited_with_compare_and_set_on_a_narrow_screen",
+    "page::editing::the_page_offers_only_what_the_token_allows",
     "page::the_live_page_takes_its_token_from_the_address_and_hides_it",
     "page::the_picture_of_the_readme_is_made_of_real_agents",
 ];

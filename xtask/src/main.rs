@@ -104,6 +104,11 @@ Usage: cargo xtask TASK [OPTIONS]
              --rounds N          number of rounds for failover and spread (20)
              --program PATH      use this binary instead of the release build
 
+  bench migrate
+           Copies keys from real Consul to a Thane voter with `thane migrate consul-data`, and with `consul kv export` and `import`.
+             --keys N            number of keys (100000)
+             --program PATH      use this binary instead of the release build
+
   bench acl
            Measures the CPU time of a cached read without a token, with rpc_auth, and with a token that has a policy.
              --rounds N          number of measurements per agent (7)

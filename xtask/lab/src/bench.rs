@@ -6,6 +6,7 @@
 mod compare;
 mod detection;
 mod figures;
+mod migrate;
 mod page;
 mod parts;
 mod rpc;
@@ -56,6 +57,10 @@ pub(crate) fn run(mut arguments: Arguments) -> Result<Outcome> {
     if arguments.is_next("acl") {
         arguments.chore();
         return services::acl::run(arguments);
+    }
+    if arguments.is_next("migrate") {
+        arguments.chore();
+        return migrate::run(arguments);
     }
     if arguments.is_next("services") {
         arguments.chore();

@@ -3,7 +3,7 @@
 pub(crate) mod bench;
 pub(crate) mod chaos;
 mod etcd;
-mod http;
+pub(crate) mod http;
 mod load;
 mod locks;
 

@@ -13,6 +13,7 @@ mod balancers;
 mod browser;
 mod consul;
 mod firewall;
+mod migration;
 mod nginx;
 mod nomad;
 mod page;

@@ -13,26 +13,26 @@ use std::net::{Ipv4Addr, SocketAddr};
 use tokio::net::TcpStream;
 
 /// The port of Consul's API.
-pub(super) const PORT: u16 = 8500;
+pub(crate) const PORT: u16 = 8500;
 
 /// A persistent connection to one server.
 #[derive(Debug)]
-pub(super) struct Http {
+pub(crate) struct Http {
     requests: SendRequest<Full<Bytes>>,
     host: String,
 }
 
 #[derive(Debug)]
-pub(super) struct Response {
-    pub(super) status: StatusCode,
+pub(crate) struct Response {
+    pub(crate) status: StatusCode,
     /// The value of `X-Consul-Index`, or 0.
-    pub(super) index: u64,
-    pub(super) body: Bytes,
+    pub(crate) index: u64,
+    pub(crate) body: Bytes,
 }
 
 impl Response {
     /// The body, or an error unless the status is 200.
-    pub(super) fn text(&self) -> Result<&str> {
+    pub(crate) fn text(&self) -> Result<&str> {
         let text = str::from_utf8(&self.body)?.trim();
         ensure!(self.status == StatusCode::OK, "{}: {text}", self.status);
         Ok(text)
@@ -41,11 +41,11 @@ impl Response {
 
 impl Http {
     /// Connects to an agent's Consul API.
-    pub(super) async fn to(ip: Ipv4Addr) -> Result<Self> {
+    pub(crate) async fn to(ip: Ipv4Addr) -> Result<Self> {
         Self::connect((ip, PORT).into()).await
     }
 
-    pub(super) async fn connect(address: SocketAddr) -> Result<Self> {
+    pub(crate) async fn connect(address: SocketAddr) -> Result<Self> {
         let stream = TcpStream::connect(address).await?;
         stream.set_nodelay(true)?;
         let (requests, connection) = http1::handshake(TokioIo::new(stream)).await?;
@@ -54,7 +54,7 @@ impl Http {
         Ok(Self { requests, host: address.to_string() })
     }
 
-    pub(super) async fn send(&mut self, method: Method, path: &str, body: String) -> Result<Response> {
+    pub(crate) async fn send(&mut self, method: Method, path: &str, body: String) -> Result<Response> {
         let request = Request::builder().method(method).uri(path);
         let request = request.header("host", &self.host).header("x-consul-token", TOKEN);
         self.requests.ready().await?;
@@ -64,12 +64,12 @@ impl Http {
         Ok(Response { status, index, body: response.into_body().collect().await?.to_bytes() })
     }
 
-    pub(super) async fn get(&mut self, path: &str) -> Result<Response> {
+    pub(crate) async fn get(&mut self, path: &str) -> Result<Response> {
         self.send(Method::GET, path, String::new()).await
     }
 
     /// Writes keys in one transaction.
-    pub(super) async fn put_all(&mut self, pairs: impl IntoIterator<Item = (String, &[u8])>) -> Result<()> {
+    pub(crate) async fn put_all(&mut self, pairs: impl IntoIterator<Item = (String, &[u8])>) -> Result<()> {
         let set = |(key, value)| json!({"KV": {"Verb": "set", "Key": key, "Value": STANDARD.encode(value)}});
         let operations: Value = pairs.into_iter().map(set).collect();
         self.send(Method::PUT, "/v1/txn", operations.to_string()).await?.text().map(drop)

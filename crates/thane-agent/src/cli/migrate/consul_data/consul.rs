@@ -1,0 +1,268 @@
+//! The Consul to copy from, and the proof that its token sees all of the data.
+//!
+//! Consul filters lists by the token's rules, and most releases do not say so. Missing items would then count as deleted.
+
+use std::collections::BTreeMap;
+
+use hyper::StatusCode;
+use serde::de::DeserializeOwned;
+use serde::{Deserialize, Deserializer};
+use serde_json::Value;
+use thane::access::{Kind, Level, Rules};
+
+use super::Part;
+use super::acl::{ConsulAcl, ConsulToken};
+use super::endpoint::Endpoint;
+use super::http::{Http, Response};
+use super::ledger::SourceId;
+use crate::cli::Failure;
+use crate::format::one_line;
+use crate::goflags::Parsed;
+
+/// Maximum number of characters that an error quotes from a response.
+const QUOTED_MAX: usize = 200;
+const TOKEN_HINT: &str = "Pass a management token, which has the policy global-management, with -token-file or $CONSUL_HTTP_TOKEN.";
+
+/// Consul's system of access control.
+enum Acls {
+    Off,
+    /// The system before Consul 1.4. Only a management token gets this far.
+    Legacy,
+    /// The description of the caller's own token.
+    On(Box<ConsulToken>),
+}
+
+pub(super) struct Consul {
+    http: Http,
+    acls: Acls,
+    version: String,
+    pub(super) datacenter: String,
+    /// Whether requests that no rule matches are allowed, or `None` if Consul does not reveal that.
+    pub(super) allows_by_default: Option<bool>,
+}
+
+/// Go encodes an empty list or map as `null`.
+pub(super) fn or_default<'de, D: Deserializer<'de>, T: Deserialize<'de> + Default>(
+    from: D,
+) -> Result<T, D::Error> {
+    Ok(Option::deserialize(from)?.unwrap_or_default())
+}
+
+impl Consul {
+    pub(super) fn connect(parsed: &Parsed) -> Result<Self, Failure> {
+        let mut http = Http::new(Endpoint::from_flags(parsed)?)?;
+        if http.get("thane/info")?.status == StatusCode::OK {
+            let message = format!("The agent at {} runs Thane, not Consul.", http.endpoint.shown);
+            return Err(Failure::mendable(message, "Set -from to the HTTP address of a Consul agent."));
+        }
+        let mut consul = Self {
+            http,
+            acls: Acls::Off,
+            version: String::new(),
+            datacenter: String::new(),
+            allows_by_default: None,
+        };
+        let agent: Value = consul.get("agent/self")?;
+        let text = |pointer: &str| agent.pointer(pointer).and_then(Value::as_str);
+        let (Some(version), Some(datacenter)) = (text("/Config/Version"), text("/Config/Datacenter")) else {
+            return Err(Failure::told(format!(
+                "The server at {} is not a Consul agent.",
+                consul.http.endpoint.shown
+            )));
+        };
+        (consul.version, consul.datacenter) = (version.to_owned(), datacenter.to_owned());
+        let default_policy = text("/DebugConfig/ACLDefaultPolicy")
+            .or_else(|| text("/DebugConfig/ACLResolverSettings/ACLDefaultPolicy"));
+        consul.allows_by_default = default_policy.map(|policy| policy == "allow");
+        consul.acls = consul.find_acls()?;
+        Ok(consul)
+    }
+
+    fn find_acls(&mut self) -> Result<Acls, Failure> {
+        let own = self.http.get("acl/token/self?consistent")?;
+        let is_legacy = own.status == StatusCode::NOT_FOUND
+            || String::from_utf8_lossy(&own.body).contains("in legacy mode");
+        let (path, response) =
+            if is_legacy { ("acl/list", self.http.get("acl/list")?) } else { ("acl/token/self", own) };
+        if response.status == StatusCode::UNAUTHORIZED {
+            return self.require_servers_without_acls().map(|()| Acls::Off);
+        }
+        if is_legacy {
+            return self.decode::<Value>(path, &response).map(|_| Acls::Legacy);
+        }
+        Ok(Acls::On(self.decode(path, &response)?))
+    }
+
+    /// A client agent that has ACLs turned off reports them as disabled, although its servers filter every response.
+    fn require_servers_without_acls(&mut self) -> Result<(), Failure> {
+        #[derive(Deserialize)]
+        #[serde(rename_all = "PascalCase")]
+        struct Member {
+            name: String,
+            tags: BTreeMap<String, String>,
+        }
+
+        let members: Vec<Member> = self.get("agent/members")?;
+        let has = |member: &Member, tag: &str, values: &[&str]| {
+            member.tags.get(tag).is_some_and(|value| values.contains(&&**value))
+        };
+        match members
+            .iter()
+            .find(|member| has(member, "role", &["consul"]) && has(member, "acls", &["1", "2"]))
+        {
+            None => Ok(()),
+            Some(server) => Err(Failure::mendable(
+                format!(
+                    "Nothing was copied, because the server {:?} enforces ACLs, and this Consul agent does not.",
+                    server.name
+                ),
+                "Set -from to the HTTP address of a Consul server, and pass a management token.",
+            )),
+        }
+    }
+
+    /// Fails unless the token sees all data of these kinds.
+    pub(super) fn require(&mut self, parts: &[Part]) -> Result<(), Failure> {
+        let Acls::On(token) = &self.acls else { return Ok(()) };
+        let rules = ConsulAcl::rules_of(&token.clone(), self)?;
+        let missing = missing_access(&rules, parts);
+        if missing.is_empty() {
+            return Ok(());
+        }
+        Err(Failure::mendable(
+            format!(
+                "Nothing was copied, because Consul would hide some of its data from this token. It needs {}.",
+                missing.join(", ")
+            ),
+            TOKEN_HINT,
+        ))
+    }
+
+    pub(super) const fn has_acls(&self) -> bool {
+        !matches!(self.acls, Acls::Off)
+    }
+
+    pub(super) const fn has_legacy_acls(&self) -> bool {
+        matches!(self.acls, Acls::Legacy)
+    }
+
+    pub(super) fn identity(&mut self) -> Result<SourceId, Failure> {
+        Ok(SourceId { index: self.key_index()?, datacenter: self.datacenter.clone() })
+    }
+
+    /// Returns the index of the latest change to any key.
+    pub(super) fn key_index(&mut self) -> Result<u64, Failure> {
+        Ok(self.list::<Value>("kv/?keys&separator=/&consistent", Filtered::IsAllowed)?.1)
+    }
+
+    pub(super) fn description(&self) -> String {
+        format!("Consul {} at {}, datacenter {}", self.version, self.http.endpoint.shown, self.datacenter)
+    }
+
+    pub(super) fn notes(&self, copies_acl: bool, copies_all: bool) -> Vec<String> {
+        let notes = [
+            (
+                copies_all && !copies_acl && self.has_acls(),
+                "Consul's policies and tokens were not copied. To copy them, add -operator-key.",
+            ),
+            (
+                copies_acl && !self.has_acls(),
+                "Consul has ACLs turned off, so there are no policies or tokens to copy.",
+            ),
+            (
+                self.version.contains("+ent"),
+                "Only the default namespace and partition of Consul Enterprise were copied.",
+            ),
+        ];
+        notes.into_iter().filter(|(applies, _)| *applies).map(|(_, note)| note.to_owned()).collect()
+    }
+
+    pub(super) fn get<T: DeserializeOwned>(&mut self, path: &str) -> Result<T, Failure> {
+        let response = self.http.get(path)?;
+        self.decode(path, &response)
+    }
+
+    /// Reads a list of keys, with its index.
+    pub(super) fn list<T: DeserializeOwned>(
+        &mut self,
+        path: &str,
+        filtered: Filtered,
+    ) -> Result<(Vec<T>, u64), Failure> {
+        let mut response = self.http.get(path)?;
+        response.is_filtered &= filtered == Filtered::IsAnError;
+        // A proxy's own 404 has no index, and must not pass for an empty list.
+        if response.status == StatusCode::NOT_FOUND && response.index > 0 {
+            (response.status, response.body) = (StatusCode::OK, b"[]".to_vec());
+        }
+        Ok((self.decode(path, &response)?, response.index))
+    }
+
+    fn decode<T: DeserializeOwned>(&self, path: &str, response: &Response) -> Result<T, Failure> {
+        let (route, url) = (path.split('?').next().unwrap_or(path), &self.http.endpoint.shown);
+        let failure = |reason: &str| {
+            format!("Nothing was copied, because reading /v1/{route} from {url} failed: {reason}")
+        };
+        if response.is_filtered {
+            return Err(Failure::mendable(
+                failure("Consul hides some of the results from this token"),
+                TOKEN_HINT,
+            ));
+        }
+        if response.status == StatusCode::OK {
+            let invalid = |error| Failure::told(failure(&format!("the response is not Consul's: {error}")));
+            return serde_json::from_slice(&response.body).map_err(invalid);
+        }
+        let text: String = String::from_utf8_lossy(&response.body).trim().chars().take(QUOTED_MAX).collect();
+        let message = failure(format!("{} {}", response.status.as_u16(), one_line(&text)).trim_end());
+        Err(match response.status {
+            StatusCode::FORBIDDEN => Failure::mendable(message, TOKEN_HINT),
+            StatusCode::BAD_REQUEST if text.contains("HTTPS") => {
+                Failure::mendable(message, "Start the address in -from with https://.")
+            }
+            _ => Failure::told(message),
+        })
+    }
+}
+
+/// How to treat a list from which the token has hidden some elements.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub(super) enum Filtered {
+    IsAnError,
+    IsAllowed,
+}
+
+/// Describes the access that `rules` lack.
+fn missing_access(rules: &Rules, parts: &[Part]) -> Vec<String> {
+    let describe = |(kind, level): &(Kind, Level)| {
+        if kind.is_named() {
+            format!("{level} access to every {kind}")
+        } else {
+            format!("{kind} = \"{level}\"")
+        }
+    };
+    let needs = parts.iter().flat_map(|part| part.needs());
+    let mut missing: Vec<_> =
+        needs.filter(|(kind, level)| !rules.allows_prefix(*kind, "", *level)).map(describe).collect();
+    missing.dedup();
+    missing
+}
+
+#[cfg(test)]
+mod tests {
+    use thane::access::{Grant, Scope};
+
+    use super::*;
+
+    #[test]
+    fn a_single_deny_rule_makes_a_management_token_unfit() {
+        let admin = Rules::built_in("admin").unwrap();
+        assert_eq!(missing_access(&admin, &Part::ALL), [""; 0]);
+        let denied = admin.with(Kind::Key, Scope::Exact, "secret", Grant::Deny);
+        assert_eq!(missing_access(&denied, &Part::ALL), ["read access to every key"]);
+        assert_eq!(missing_access(&denied, &[Part::Services, Part::Acl]), [""; 0]);
+        assert_eq!(
+            missing_access(&Rules::default(), &[Part::Queries, Part::Acl]),
+            ["read access to every query", "acl = \"write\""]
+        );
+    }
+}
