@@ -124,6 +124,7 @@ pub(super) fn run(parsed: &Parsed, output: &mut Output) -> Result<(), Failure> {
     progress.note("Reading policies and tokens from Consul");
     let acl = (has(Part::Acl) && consul.has_acls()).then(|| ConsulAcl::fetch(&mut consul)).transpose()?;
 
+    progress.note("Reading the record of earlier runs");
     copier.open_ledger(&consul.identity()?, parsed.bool("forget"))?;
     let key_index = keys.as_ref().map(|(_, keys)| keys.index);
     if let Some((target, keys)) = keys {
