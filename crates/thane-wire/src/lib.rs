@@ -13,6 +13,7 @@
 //! | [`gossip`] | memberlist's messages |
 //! | [`packet`] | UDP packet framing, and [`Codec`], which holds the label and keys |
 //! | [`stream`] | TCP streams: push/pull, user messages, pings, error replies |
+//! | [`secure`] | hellos and datagram headers between members with identities |
 //! | [`keyring`] | keys and keyrings for encrypting and decrypting envelopes |
 //! | [`serf`] | Serf's messages, carried as memberlist user messages and push/pull user state |
 //! | [`tags`], [`filter`], [`coordinate`] | the data carried inside those messages |
@@ -40,6 +41,7 @@ pub mod msgpack;
 pub mod packet;
 mod request_error;
 pub mod rpc;
+pub mod secure;
 pub mod serf;
 pub mod snapshot;
 pub mod stream;
