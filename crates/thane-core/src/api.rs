@@ -5,6 +5,7 @@ pub(crate) mod delegate;
 pub mod describe;
 pub(crate) mod event;
 pub(crate) mod freshness;
+pub(crate) mod identity;
 pub(crate) mod measure;
 pub(crate) mod member;
 pub(crate) mod notice;

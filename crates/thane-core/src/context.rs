@@ -7,9 +7,10 @@ pub(crate) mod coordinates;
 mod evidence;
 pub(crate) mod fleet;
 pub(crate) mod held;
+pub(crate) mod identities;
 mod members;
 pub(crate) mod near;
-mod packets;
+pub(crate) mod packets;
 pub(crate) mod queues;
 pub(crate) mod recent_intents;
 pub(crate) mod search;
@@ -35,6 +36,7 @@ use crate::api::output::{Output, StreamId};
 use crate::api::stats::Counters;
 use crate::config::Config;
 use crate::context::held::Held;
+use crate::context::identities::Identities;
 use crate::context::recent_intents::RecentIntents;
 use crate::context::send_rate::SendRate;
 use crate::context::spread::Spread;
@@ -106,6 +108,8 @@ pub(crate) struct Context {
     pub(crate) last_dropped_packet: Option<DroppedPacket>,
     pub(crate) streams: BTreeMap<StreamId, Stream>,
     pub(crate) next_stream: u64,
+    /// `None` while identities are off.
+    pub(crate) identities: Option<Box<Identities>>,
 
     // Gossip.
     /// Statements about members, at most one per member.
@@ -186,6 +190,7 @@ impl Context {
             told: None,
             streams: BTreeMap::new(),
             next_stream: 0,
+            identities: None,
             statements: BroadcastQueue::new(seed),
             intents: BroadcastQueue::new(seed),
             queries: BroadcastQueue::new(seed),

@@ -13,6 +13,7 @@ use thane_wire::tags::Tags;
 
 #[cfg(doc)]
 use crate::Node;
+use crate::api::identity::{Mode, PacketFault};
 use crate::api::output::{CommandError, OpId, StreamId};
 use crate::api::query::{KeyCommand, QueryId, QueryParams, QueryToken, RespondError};
 use crate::gossip::nonces::Entropy;
@@ -22,6 +23,8 @@ use crate::layers::topics::command::{TopicAnswer, TopicCommand};
 use crate::layers::{calls, kv, services, topics};
 use crate::node::{Prune, Replay, StreamFailure};
 use crate::snapshot::Restored;
+use crate::trust::credential::Identity;
+use crate::trust::signature::PublicKey;
 
 /// An external event or an application command. Each variant corresponds to the method it links to.
 #[derive(Debug, Clone, PartialEq, Eq)]
@@ -172,6 +175,72 @@ pub enum Input {
     Services(ServicesCommand),
     /// [`Node::command_calls`].
     Call(calls::Command),
+    /// [`Node::handle_identity`].
+    Identity(IdentityInput),
+}
+
+/// A command or an event that concerns [member identities](crate::identity).
+#[derive(Debug, Clone, PartialEq, Eq)]
+#[non_exhaustive]
+pub enum IdentityInput {
+    /// Turns identities on, and returns [`Answer::Identity`]. It must follow the restoration of the
+    /// [operator records](crate::operator), and precede [`Input::Restore`] and all traffic.
+    Start {
+        /// This member's identity. A recording includes its private key.
+        identity: Identity,
+        /// [`Mode::Optional`] or [`Mode::Required`].
+        mode: Mode,
+    },
+    /// Switches between [`Mode::Optional`] and [`Mode::Required`], and returns [`Answer::Identity`].
+    SetMode(Mode),
+    /// A peer has completed a TLS handshake and sent its hello. Returns [`Answer::Stream`], like
+    /// [`Input::StreamAccepted`]. The node responds by writing its own hello or a refusal to that stream.
+    Accepted {
+        /// The peer's address.
+        from: SocketAddr,
+        /// The key that TLS has proven.
+        key: PublicKey,
+        /// The hello, without its length.
+        hello: Bytes,
+    },
+    /// The peer of an [`Output::DialSecure`](crate::Output::DialSecure) has sent its hello.
+    Connected {
+        /// The stream.
+        stream: StreamId,
+        /// The key that TLS has proven.
+        key: PublicKey,
+        /// The hello, without its length.
+        hello: Bytes,
+    },
+    /// The peer of an [`Output::DialSecure`](crate::Output::DialSecure) accepted the connection, but sent something
+    /// other than TLS or nothing at all. As with a failed stream, no [`Output::Close`](crate::Output::Close) follows.
+    NotTls {
+        /// The stream.
+        stream: StreamId,
+    },
+    /// An inbound handshake broke off before the hello.
+    HandshakeFailed {
+        /// The peer's address.
+        from: SocketAddr,
+        /// A description of the problem.
+        error: String,
+    },
+    /// A datagram has passed authentication, and is not a replay.
+    Packet {
+        /// The source address.
+        from: SocketAddr,
+        /// The keys that decrypted it.
+        keys: StreamId,
+        /// The plaintext.
+        packet: Bytes,
+    },
+    /// A datagram could not be used.
+    BadPacket {
+        /// The source address.
+        from: SocketAddr,
+        /// The reason.
+        fault: PacketFault,
+    },
 }
 
 /// The return value of the method behind an [`Input`].
@@ -199,6 +268,8 @@ pub enum Answer {
     Services(Result<ServicesAnswer, CommandError>),
     /// The result of [`Input::Call`].
     Call(Result<(), CommandError>),
+    /// The result of [`IdentityInput::Start`] and [`IdentityInput::SetMode`].
+    Identity(Result<(), thane_wire::Error>),
 }
 
 impl Input {

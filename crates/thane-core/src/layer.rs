@@ -37,6 +37,7 @@
 
 mod context;
 mod fleet;
+mod identities;
 pub mod limits;
 mod own;
 pub(crate) mod registry;
@@ -53,6 +54,7 @@ pub use self::context::{LayerContext, Refused};
 use crate::api::event::Event;
 use crate::api::member::Member;
 use crate::api::output::StreamId;
+use crate::trust::record::Record;
 
 /// The former name of [`LayerContext`].
 #[deprecated(note = "renamed to `LayerContext`")]
@@ -154,6 +156,10 @@ pub trait Layer: Any + fmt::Debug + Send + Sync {
     /// Called when the initial search for the cluster starts, makes progress or finishes.
     #[doc(hidden)]
     fn search_changed(&mut self, _cx: &mut LayerContext<'_>) {}
+
+    /// Called on the layer of operator records with records from a credential or a state exchange.
+    #[doc(hidden)]
+    fn merge_operator_records(&mut self, _cx: &mut LayerContext<'_>, _records: &[Record]) {}
 
     /// The former name of [`Layer::on_message`].
     #[deprecated(note = "implement `on_message` instead")]

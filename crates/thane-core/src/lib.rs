@@ -56,6 +56,7 @@
 //! | `gossip` | the broadcast queue, Lamport clocks, query filters, encryption nonces |
 //! | `membership` | the member table, suspicions, local health, capabilities, networks |
 //! | `config` | settings, with their presets and limits |
+//! | `trust` | operator records, join tokens, credentials and signed announcements, with their checks |
 //! | [`snapshot`] | the state that survives a restart, in Serf's format |
 //! | `context` | the state and services that all components of the node share |
 //! | [`layer`] | the interface between a layer and the node |
@@ -64,6 +65,7 @@
 //! | `start` | creates a node with the layers that its settings enable |
 //! | [`relocation`] | the rules for a member's persisted data when it starts in a different cell |
 //! | `input` | inputs as values, and the single entry point that handles them |
+//! | [`identity`] | the public types of member identities, and their contract with the driver |
 //! | [`recording`] | recordings of a node's inputs, for a replay |
 //!
 //! # Built-in layers
@@ -85,6 +87,7 @@ mod api;
 mod config;
 mod context;
 mod gossip;
+pub mod identity;
 mod input;
 pub mod layer;
 mod layers;
@@ -95,6 +98,7 @@ pub mod relocation;
 pub mod snapshot;
 mod start;
 mod timers;
+mod trust;
 mod util;
 pub mod vivaldi;
 

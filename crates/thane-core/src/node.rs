@@ -11,6 +11,7 @@
 //! | [`serf`] | Serf's view of members, its events and queries, and asynchronous commands |
 //! | [`packets`] | decoding and dispatching incoming packets |
 //! | [`cell_guard`] | keeping out members of other cells |
+//! | [`identities`] | admitting only members with a valid identity |
 //! | [`streams`] | TCP exchanges from dial to close |
 //! | [`held`] | periods in which packets cannot be sent |
 //! | [`layers`] | commands to the layers on top of the node |
@@ -23,6 +24,7 @@ mod detector;
 mod dissemination;
 mod evidence;
 mod held;
+pub(crate) mod identities;
 mod layers;
 mod occupancy;
 mod packets;
@@ -41,6 +43,7 @@ use thane_wire::tags::Tags;
 use self::anti_entropy::AntiEntropy;
 use self::detector::FailureDetector;
 use self::dissemination::Dissemination;
+use self::identities::Gatekeeper;
 pub use self::occupancy::Occupancy;
 use self::serf::Serf;
 use self::serf::commands::Op;
@@ -108,6 +111,7 @@ pub struct Node {
     next_op: u64,
     rejoin: Rejoin,
     seeds: Seeds,
+    gatekeeper: Gatekeeper,
 }
 
 /// Minimum wake-up delay that counts as a pause (the process was stopped, swapped out or starved). The delay must also
@@ -157,6 +161,7 @@ impl Node {
             next_op: 0,
             rejoin: Rejoin::default(),
             seeds: Seeds::default(),
+            gatekeeper: Gatekeeper::default(),
         };
         node.detector.announce_ourselves(&mut node.cx, Cause::Started, None);
         node.start_ticking();
@@ -259,28 +264,37 @@ impl Node {
     /// Reports that a stream requested by [`Output::Dial`] has connected.
     pub fn handle_stream_connected(&mut self, now: Time, stream: StreamId) {
         self.advance(now);
-        self.stream_connected(stream);
+        // A stream with TLS is connected only by its peer's hello.
+        if let Some(stream) = self.cx.stream_for(stream).filter(|stream| !self.cx.is_secure(*stream)) {
+            self.stream_connected(stream);
+        }
         self.settle();
     }
 
     /// Handles bytes received on a stream. They may be split into chunks of any size.
     pub fn handle_stream_data(&mut self, now: Time, stream: StreamId, bytes: &[u8]) {
         self.advance(now);
-        self.stream_data(stream, bytes);
+        if let Some(stream) = self.cx.stream_for(stream) {
+            self.stream_data(stream, bytes);
+        }
         self.settle();
     }
 
     /// Reports that the peer has finished sending on a stream.
     pub fn handle_stream_ended(&mut self, now: Time, stream: StreamId) {
         self.advance(now);
-        self.stream_ended(stream);
+        if let Some(stream) = self.cx.stream_for(stream) {
+            self.stream_ended(stream);
+        }
         self.settle();
     }
 
     /// Reports that a stream failed to connect or broke. The core forgets the stream, so no [`Output::Close`] follows.
     pub fn handle_stream_failed(&mut self, now: Time, stream: StreamId, failure: StreamFailure) {
         self.advance(now);
-        self.stream_failed(stream, failure);
+        if let Some(stream) = self.cx.stream_for(stream) {
+            self.stream_failed(stream, failure);
+        }
         self.settle();
     }
 
@@ -532,7 +546,7 @@ impl Node {
     // ---- used by every part ----
 
     /// Advances the clock, and treats a late wake-up as a pause of this node rather than a failure of other members.
-    fn advance(&mut self, now: Time) {
+    pub(crate) fn advance(&mut self, now: Time) {
         // The node was running when it handled the last input, even if timers are overdue.
         let expected = self.cx.timers.next_at().max(self.cx.now);
         self.cx.inputs += 1;
@@ -599,12 +613,15 @@ impl Node {
             Timer::LostTick => self.serf.lost.tick(&mut self.cx),
             Timer::Layer { number, timer } => self.layers.timer_fired(&mut self.cx, number, timer),
             Timer::ClaimStep => self.detector.claim_step(&mut self.cx),
+            Timer::Greet => self.greet_next(),
+            Timer::IdentityUpkeep => self.identity_upkeep(),
         }
     }
 
     /// Runs at the end of every input. Resumes commands whose broadcasts have finished and, in debug builds, checks the
     /// invariants.
-    fn settle(&mut self) {
+    pub(crate) fn settle(&mut self) {
+        self.settle_identities();
         self.release_without_audience();
         loop {
             for name in std::mem::take(&mut self.cx.gone) {

@@ -36,6 +36,7 @@
 mod config;
 mod frames;
 mod happenings;
+mod identity;
 mod input;
 mod overheard;
 mod replay;

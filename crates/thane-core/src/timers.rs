@@ -61,6 +61,10 @@ pub(crate) enum Timer {
     Layer { number: u8, timer: u64 },
     /// The next step in finding the holder of this node's name.
     ClaimStep,
+    /// Start the next background handshake.
+    Greet,
+    /// Renew old datagram keys, and drop those of members that are gone.
+    IdentityUpkeep,
     /// A leaving member that is being pruned has had time to finish.
     PruneWait { name: std::sync::Arc<str> },
 }

@@ -125,6 +125,7 @@ impl Cause {
                     told.heard(*via)
                 )
             }
+            Self::Revoked => "the operator revoked its identity".to_owned(),
             Self::Pruned => "force-left with -prune: forgotten immediately".to_owned(),
             Self::TimedOut { after } => format!("forgotten after {}", span(*after)),
         }

@@ -176,6 +176,8 @@ pub enum Cause {
     },
     /// The cause is unknown because events were missed ([`crate::Coalescer::catch_up`]).
     Missed,
+    /// The operator has revoked the member's [identity](crate::identity), or closed its join token without it.
+    Revoked,
 }
 
 /// The attempts made during a failed probe.

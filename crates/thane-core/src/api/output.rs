@@ -7,6 +7,7 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use thane_wire::Keyring;
+use thane_wire::secure::Refusal;
 use thane_wire::{ErrorCode, ErrorKind};
 use thiserror::Error;
 
@@ -103,6 +104,39 @@ pub enum Output {
     Notice(Notice),
     /// Shut the node down, because it has lost the vote on its name.
     Stop(StopReason),
+    /// Open a TCP stream, run TLS as the client, write `hello`, and read the peer's hello. Then report
+    /// [`IdentityInput::Connected`](crate::identity::IdentityInput::Connected),
+    /// [`IdentityInput::NotTls`](crate::identity::IdentityInput::NotTls) or a failed stream.
+    DialSecure {
+        /// The ID that the core assigned to the stream.
+        stream: StreamId,
+        /// The destination.
+        to: SocketAddr,
+        /// The timeout for all of these steps. The core also enforces it, by emitting [`Output::Close`].
+        timeout: Duration,
+        /// This node's hello, including its length.
+        hello: Bytes,
+    },
+    /// Keep the datagram keys of the handshake that was just reported, even after its stream closes. The keys of all
+    /// other handshakes are not needed.
+    KeepKeys {
+        /// The stream, whose ID now also identifies the keys.
+        stream: StreamId,
+    },
+    /// Forget datagram keys.
+    DropKeys {
+        /// The keys.
+        keys: StreamId,
+    },
+    /// Encrypt one UDP packet with datagram keys, and send it.
+    SendSecure {
+        /// The destination.
+        to: SocketAddr,
+        /// The keys.
+        keys: StreamId,
+        /// The plaintext.
+        packet: Vec<u8>,
+    },
 }
 
 /// The reason a node must stop.
@@ -202,6 +236,12 @@ pub enum ExchangeError {
     /// The node is leaving or stopping.
     #[error("this node is leaving")]
     Leaving,
+    /// The peer refused this node's identity.
+    #[error("it refused this node's identity: {0}")]
+    Refused(Refusal),
+    /// This node refused the peer's identity.
+    #[error("its identity is not valid: {0}")]
+    Untrusted(Refusal),
 }
 
 /// Matches `Display`, because a `main` that returns this error prints it with `Debug`.

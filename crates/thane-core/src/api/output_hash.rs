@@ -40,6 +40,12 @@ impl OutputHash {
                 self.word(stream.0);
                 self.bytes(bytes);
             }
+            Output::SendSecure { to, keys, packet } => {
+                self.word(8);
+                self.addr(*to);
+                self.word(keys.0);
+                self.bytes(packet);
+            }
             Output::Close { stream } => {
                 self.word(4);
                 self.word(stream.0);

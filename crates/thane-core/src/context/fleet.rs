@@ -51,6 +51,7 @@ pub(crate) enum StreamFault {
     Broken,
     PortClosed,
     WrongKey,
+    IdentityRefused,
 }
 
 #[derive(Debug)]

@@ -17,6 +17,18 @@ use crate::util::rng::Drawn;
 /// Minimum memberlist protocol version that supports the checksum header.
 const CHECKSUM_PROTOCOL_MIN: u8 = 5;
 
+/// The member that a packet or stream is for. With identities, no other member can read it.
+#[derive(Debug, Clone, Copy)]
+pub(crate) enum Receiver<'a> {
+    Member(MemberId),
+    /// The member with this name, which need not be in the table.
+    Named(&'a str),
+    /// The member that sent the packet or stream data being handled.
+    Sender,
+    /// Whichever member is at the address, such as a seed or a contact of another cell.
+    Anyone,
+}
+
 /// An IP address as encoded in pings. Empty if there is no address.
 #[derive(Debug)]
 pub(crate) struct ReplyIp {
@@ -83,9 +95,17 @@ impl Context {
     }
 
     /// Sends messages as one packet.
-    pub(crate) fn send(&mut self, to: SocketAddr, checksum: Checksum, messages: &[impl AsRef<[u8]>]) {
-        let packet = self.seal(checksum, messages);
-        self.send_sealed(to, packet);
+    pub(crate) fn send(
+        &mut self,
+        to: SocketAddr,
+        receiver: Receiver<'_>,
+        checksum: Checksum,
+        messages: &[impl AsRef<[u8]>],
+    ) {
+        if !self.send_secure(to, receiver, messages) {
+            let packet = self.seal(checksum, messages);
+            self.send_sealed(to, packet);
+        }
     }
 
     /// Sends one of Serf's messages to one member.
@@ -93,7 +113,7 @@ impl Context {
         let mut framed = Vec::with_capacity(message.len() + 1);
         encode_user(message, &mut framed);
         let checksum = self.checksum_by_name(name);
-        self.send(to, checksum, &[framed]);
+        self.send(to, Receiver::Named(name), checksum, &[framed]);
     }
 
     /// Encodes these messages as one packet, encrypting it if required.

@@ -7,12 +7,14 @@ use thane_wire::gossip;
 use thane_wire::gossip::kind;
 use thane_wire::limits::COMPOUND_PARTS_MAX;
 use thane_wire::packet::Checksum;
+use thane_wire::secure::DATAGRAM_OVERHEAD;
 
 use super::Context;
 use crate::api::measure::Measure;
 use crate::api::notice::Level;
 use crate::api::notice::Subsystem;
 use crate::api::output::OpId;
+use crate::context::packets::Receiver;
 use crate::gossip::broadcast_queue::BroadcastQueue;
 use crate::gossip::broadcast_queue::{Message, PART_BYTES};
 use crate::util::formulas::retransmit_limit;
@@ -29,14 +31,20 @@ pub(crate) const CALM_MAX: usize = 16;
 
 impl Context {
     /// Sends a message, and fills the rest of the packet with queued gossip.
-    pub(crate) fn send_with_gossip(&mut self, to: SocketAddr, checksum: Checksum, message: Vec<u8>) {
+    pub(crate) fn send_with_gossip(
+        &mut self,
+        to: SocketAddr,
+        receiver: Receiver<'_>,
+        checksum: Checksum,
+        message: Vec<u8>,
+    ) {
         if self.nothing_to_gossip() || self.fleet.withholds_gossip {
-            return self.send(to, checksum, &[message]);
+            return self.send(to, receiver, checksum, &[message]);
         }
         let room = self.packet_room().saturating_sub(message.len() + PART_BYTES);
         let mut messages = vec![Message::new(None, &message)];
         self.take_gossip(room, &mut messages);
-        self.send(to, checksum, &parts(&messages));
+        self.send(to, receiver, checksum, &parts(&messages));
     }
 
     /// Creates a message for the queues, which is a statement if it is `about` a member. Simulated nodes share one
@@ -50,7 +58,8 @@ impl Context {
 
     /// The bytes available for the parts of one packet, including [`PART_BYTES`] for each part.
     pub(crate) fn packet_room(&self) -> usize {
-        self.config.udp_buffer_size.saturating_sub(COMPOUND_BYTES + self.codec.packet_overhead())
+        let secure = if self.identities.is_some() { DATAGRAM_OVERHEAD } else { 0 };
+        self.config.udp_buffer_size.saturating_sub(COMPOUND_BYTES + self.codec.packet_overhead().max(secure))
     }
 
     /// Whether the queues are empty. Layers may still have messages.

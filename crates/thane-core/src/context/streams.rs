@@ -6,10 +6,12 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use bytes::Bytes;
+use thane_wire::packet::Codec;
 use thane_wire::stream::{self, Role, StreamDecoder};
 
 use super::Context;
 use crate::api::output::{OpId, Output, StreamId};
+use crate::context::packets::Receiver;
 use crate::gossip::nonces::Sealed;
 use crate::membership::capabilities::Capabilities;
 use crate::membership::shared_state::SharedMessage;
@@ -41,6 +43,8 @@ pub(crate) enum Purpose {
     Compare { target: Arc<str>, events: Range<u64> },
     /// A conversation that this node opens for a layer, with its first message.
     Talk { layer: u8, first: Bytes },
+    /// A handshake that is made only for its datagram keys.
+    Handshake,
 }
 
 /// An open stream, or one that is being opened.
@@ -104,10 +108,17 @@ impl Stream {
 }
 
 impl Context {
-    pub(crate) fn dial(&mut self, to: SocketAddr, purpose: Purpose, allowed: Duration) -> StreamId {
+    pub(crate) fn dial(
+        &mut self,
+        to: SocketAddr,
+        receiver: Receiver<'_>,
+        purpose: Purpose,
+        allowed: Duration,
+    ) -> StreamId {
         self.counters.streams_dialed += 1;
         let id = self.add_stream(to, purpose, Role::Dialer, allowed);
-        self.outputs.push_back(Output::Dial { stream: id, to, timeout: allowed });
+        self.choose_transport(id, to, receiver);
+        self.connect(id);
         id
     }
 
@@ -167,7 +178,8 @@ impl Context {
     }
 
     pub(crate) fn close(&mut self, id: StreamId) {
-        self.outputs.push_back(Output::Close { stream: id });
+        let stream = self.release_stream(id);
+        self.outputs.push_back(Output::Close { stream });
     }
 
     /// The number of connections opened by checks, including checks that have ended.
@@ -184,7 +196,17 @@ impl Context {
         }
     }
 
+    /// Returns a stream's decoder and the codec for its messages. Inside TLS, that uses neither the label nor the gossip key.
+    pub(crate) fn decoder_of(&mut self, id: StreamId) -> Option<(&mut StreamDecoder, &Codec)> {
+        let secure = self.identities.as_ref().filter(|_| self.is_secure(id));
+        let codec = secure.map_or(&self.codec, |identities| &identities.codec);
+        Some((&mut self.streams.get_mut(&id)?.decoder, codec))
+    }
+
     pub(crate) fn write(&mut self, id: StreamId, role: Role, message: &[u8]) {
+        if let Some(identities) = self.identities.as_ref().filter(|_| self.is_secure(id)) {
+            return self.write_sealed(id, identities.codec.seal_stream(role, message, [0; 12]).into());
+        }
         let drawn = self.rng.nonce();
         let nonce = self.nonce(drawn, Sealed::Stream, &[message]);
         let bytes = self.codec.seal_stream(role, message, nonce);
@@ -193,7 +215,11 @@ impl Context {
 
     pub(crate) fn write_sealed(&mut self, id: StreamId, bytes: Bytes) {
         self.counters.stream_bytes_sent += bytes.len() as u64;
-        self.outputs.push_back(Output::Write { stream: id, bytes });
+        let stream = self.stream_state_mut(id).map_or(id, |state| {
+            state.writes = state.writes.saturating_add(1);
+            state.driver_id
+        });
+        self.outputs.push_back(Output::Write { stream, bytes });
     }
 
     /// Sends a layer's message on a stream.

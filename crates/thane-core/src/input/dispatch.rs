@@ -3,7 +3,7 @@
 //! Nothing imports this module, so it can depend on every layer.
 
 use crate::api::output::CommandError;
-use crate::input::{Answer, Input};
+use crate::input::{Answer, IdentityInput, Input};
 use crate::layers::calls;
 use crate::layers::command::{execute, execute_bytes};
 use crate::layers::kv;
@@ -78,8 +78,33 @@ impl Node {
             Input::Kv(command) => return Answer::Kv(self.command_kv(now, command)),
             Input::Services(command) => return Answer::Services(self.command_services(now, command)),
             Input::Call(command) => return Answer::Call(self.command_calls(now, command)),
+            Input::Identity(input) => return self.handle_identity(now, input),
         }
         Answer::Nothing
+    }
+
+    /// Handles a command or an event that concerns [member identities](crate::identity).
+    pub fn handle_identity(&mut self, now: Time, input: IdentityInput) -> Answer {
+        self.advance(now);
+        let mut answer = Answer::Nothing;
+        match input {
+            IdentityInput::Start { identity, mode } => {
+                answer = Answer::Identity(self.start_identities(identity, mode))
+            }
+            IdentityInput::SetMode(mode) => answer = Answer::Identity(self.set_identity_mode(mode)),
+            IdentityInput::Accepted { from, key, hello } => {
+                answer = Answer::Stream(self.secure_stream_accepted(from, key, &hello));
+            }
+            IdentityInput::Connected { stream, key, hello } => {
+                self.secure_stream_connected(stream, key, &hello)
+            }
+            IdentityInput::NotTls { stream } => self.peer_has_no_tls(stream),
+            IdentityInput::HandshakeFailed { from, error } => self.handshake_failed(from, &error),
+            IdentityInput::Packet { from, keys, packet } => self.secure_packet_arrived(from, keys, packet),
+            IdentityInput::BadPacket { from, fault } => self.bad_packet_arrived(from, fault),
+        }
+        self.settle();
+        answer
     }
 
     /// Returns whether this input must be preceded by fresh [`Entropy`](crate::Entropy). That applies to every input if

@@ -11,6 +11,7 @@ use super::registry::{HEADER_BYTES, Layers, frame, has_layer};
 use crate::api::member::{Member, State};
 use crate::api::output::{Output, StreamId};
 use crate::context::Context;
+use crate::context::packets::Receiver;
 use crate::context::streams::Purpose;
 use crate::gossip::broadcast_queue::PART_BYTES;
 use crate::membership::entry::Entry;
@@ -156,7 +157,7 @@ impl LayerContext<'_> {
         }
         slot.sends.1 += 1;
         let (to, checksum) = (self.cx.table[id].reached_at(), self.cx.checksum_for(id));
-        self.cx.send(to, checksum, &[frame(self.number, message)]);
+        self.cx.send(to, Receiver::Member(id), checksum, &[frame(self.number, message)]);
         Ok(())
     }
 
@@ -213,13 +214,14 @@ impl LayerContext<'_> {
     /// Fails if there is no such member, the message is too long, or too many streams are open.
     pub fn open(&mut self, with: &str, first: &[u8]) -> Result<StreamId, Refused> {
         is_short(first)?;
-        let to = self.cx.table[self.listener(with)?].reached_at();
+        let id = self.listener(with)?;
+        let to = self.cx.table[id].reached_at();
         let talks = self.cx.streams.values().filter(|stream| stream.talks_of(self.number)).count();
         if talks >= TALKS_MAX {
             return Err(Refused::TooMany { what: "conversations", limit: TALKS_MAX });
         }
         let purpose = Purpose::Talk { layer: self.number, first: Bytes::copy_from_slice(first) };
-        Ok(self.cx.dial(to, purpose, self.cx.config.tcp_timeout))
+        Ok(self.cx.dial(to, Receiver::Member(id), purpose, self.cx.config.tcp_timeout))
     }
 
     /// Sends a message on a stream.

@@ -10,6 +10,7 @@ use crate::api::member::Status;
 use crate::api::output::StreamId;
 use crate::context::LifeState;
 use crate::context::fleet::{Errand, Fleet, History, StreamFault};
+use crate::context::packets::Receiver;
 use crate::context::streams::Purpose;
 use crate::membership::cell::is_gateway;
 use crate::membership::entry::Entry;
@@ -29,13 +30,13 @@ impl LayerContext<'_> {
     /// itself.
     pub(crate) fn open_to(&mut self, addr: SocketAddr, first: &[u8]) -> StreamId {
         let purpose = Purpose::Talk { layer: self.number, first: Bytes::copy_from_slice(first) };
-        self.cx.dial(addr, purpose, self.cx.config.tcp_timeout)
+        self.cx.dial(addr, Receiver::Anyone, purpose, self.cx.config.tcp_timeout)
     }
 
     /// Like [`LayerContext::open_to`], but the stream times out only after this long without progress.
     pub(crate) fn open_lasting(&mut self, addr: SocketAddr, first: &[u8], patience: Duration) -> StreamId {
         let purpose = Purpose::Talk { layer: self.number, first: Bytes::copy_from_slice(first) };
-        let stream = self.cx.dial(addr, purpose, patience);
+        let stream = self.cx.dial(addr, Receiver::Anyone, purpose, patience);
         self.set_patience(stream, patience);
         stream
     }

@@ -22,6 +22,7 @@ use crate::api::output::StreamId;
 use crate::config;
 use crate::layer::{Layer, LayerContext, Refused, Talk};
 use crate::layers::command::{self, execute_encoded};
+use crate::trust::grant::Role;
 
 /// The layer's number.
 pub const NUMBER: u8 = thane_wire::stream::CALLS_LAYER;
@@ -96,7 +97,7 @@ pub enum Notification {
         id: u64,
         /// The requested service.
         service: u8,
-        /// The name that the caller claims.
+        /// The name that the caller claims. If identities are required, it is authenticated.
         by: String,
         /// The request body.
         body: Bytes,
@@ -179,6 +180,15 @@ impl Notification {
     pub fn decode(told: &Bytes) -> Result<Self, DecodeError> {
         wire::decode(told)
     }
+
+    /// Like [`Notification::decode`], but also returns the role of the caller in [`Notification::Called`]. There is a
+    /// role only if [identities](crate::identity) are required.
+    ///
+    /// # Errors
+    /// Fails if the bytes did not come from the calls layer.
+    pub fn decode_with_role(told: &Bytes) -> Result<(Self, Option<Role>), DecodeError> {
+        Role::after(told)
+    }
 }
 
 impl Calls {
@@ -227,6 +237,9 @@ impl Calls {
         service: u8,
         (by, proof): (&str, &[u8]),
     ) -> Result<(), String> {
+        if cx.is_impersonation(by) {
+            return Err(format!("{} received a call that falsely claims to be from {by}", cx.own_name()));
+        }
         let caller = self.heard.entry(stream).or_default();
         if !OWN_SERVICES.contains(&service) || caller.as_deref() == Some(by) {
             return Ok(());
@@ -341,7 +354,8 @@ impl Layer for Calls {
                     self.heard.remove(&stream);
                     return cx.drop_message("call_not_proven", || format!("refused a call: {why}"));
                 }
-                cx.tell(&wire::encode(&Notification::Called { stream: stream.0, id, service, by, body }));
+                let called = Notification::Called { stream: stream.0, id, service, by, body };
+                cx.tell_with_role(&called, cx.role_on(stream));
             }
             Some(Message::Answer { id, status, body }) => {
                 self.silent.remove(&stream);

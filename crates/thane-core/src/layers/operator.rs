@@ -2,8 +2,8 @@
 //!
 //! [`Operator`] is a layer of the core. Every member that has it keeps all records, and accepts a record only if a trusted
 //! operator key has signed it. A member can therefore withhold a record, but cannot forge one or roll one back. The core
-//! does not read the body of a record: the library `thane` gives it its meaning, and records of unknown kinds are
-//! replicated like any other.
+//! reads only the records about [identities](crate::identity). The library `thane` gives the others their meaning, and
+//! records of unknown kinds are replicated like any other.
 //!
 //! * For each kind and ID, the highest serial wins. A revocation replaces its token permanently (`contents`).
 //! * Small records travel by gossip. After a large or bulk change, a member sends its digest to a few others, which fetch
@@ -16,10 +16,8 @@
 
 pub mod command;
 mod contents;
-pub mod limits;
 mod messages;
 mod persistence;
-mod record;
 mod replica;
 mod session;
 #[cfg(test)]
@@ -32,7 +30,6 @@ use bytes::Bytes;
 
 use self::command::OperatorCommand;
 pub use self::contents::{Status, Usage};
-pub use self::record::{PublicKey, Record, SigningKey, kind};
 use self::replica::Replica;
 pub use self::session::{Session, Step};
 pub use self::view::View;
@@ -41,9 +38,13 @@ use crate::api::output::StreamId;
 use crate::layer::{Heard, Layer, LayerContext, Talk};
 use crate::layers::command::execute_encoded;
 use crate::layers::replication::handle_expect_join;
+pub use crate::trust::limits;
+use crate::trust::record::LAYER;
+pub use crate::trust::record::{Record, SigningKey, kind};
+pub use crate::trust::signature::PublicKey;
 
 /// The layer's number on the wire.
-pub const NUMBER: u8 = 23;
+pub const NUMBER: u8 = LAYER;
 
 /// One member's replica of the operator records.
 #[derive(Debug, Default)]
@@ -105,6 +106,10 @@ impl Layer for Operator {
 
     fn member_changed(&mut self, cx: &mut LayerContext<'_>, event: &Event) {
         self.with(cx, |replica, cx| replica.member_changed(cx, event));
+    }
+
+    fn merge_operator_records(&mut self, cx: &mut LayerContext<'_>, records: &[Record]) {
+        self.with(cx, |replica, cx| replica.submit(cx, records));
     }
 
     fn search_changed(&mut self, cx: &mut LayerContext<'_>) {

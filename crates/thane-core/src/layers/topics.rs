@@ -20,6 +20,7 @@ pub mod authority;
 mod batch;
 pub mod command;
 mod doubts;
+mod endorsements;
 mod execute;
 mod generations;
 #[cfg(test)]
@@ -410,7 +411,7 @@ impl Topics {
             return claimed;
         }
         self.persistence.member_changed(&claim.member);
-        if claimed == Claimed::Doubted {
+        if claimed == Claimed::Doubted && !cx.requires_identities() {
             self.send_key_verdict(cx, &claim.member);
             cx.notice(Level::Warn, notice::Subsystem::Serf, "topic_key_doubted", || {
                 let member = &claim.member;
@@ -428,8 +429,13 @@ impl Topics {
     /// Verifies a batch against its topic's token. The result is unknown if the topic or the publisher's key has not
     /// arrived.
     fn proof(&self, cx: &LayerContext<'_>, batch: &MessageBatch) -> Signed {
-        let token = self.token_of(&batch.id);
-        token.map_or(Signed::Unknown, |token| batch.is_proven(token, cx.keyring(), &self.members))
+        match self.token_of(&batch.id) {
+            Some(Token::Ed25519) if cx.requires_identities() => {
+                self.is_signed_by_endorsed(cx, &batch.id.sender.member, |key| batch.is_signed_by(key))
+            }
+            Some(token) => batch.is_proven(token, cx.keyring(), &self.members),
+            None => Signed::Unknown,
+        }
     }
 
     /// Accepts batches, each with its hop count.
@@ -477,9 +483,13 @@ impl Topics {
             return self.accept_early(cx, batch, by, announced.unwrap_or(hops));
         }
         let topic = self.by_id.get_mut(&id.topic).filter(|it| !it.is_archived);
+        let is_known = topic.is_some();
         let Some(topic) = topic.filter(|_| proof != Signed::Unknown) else {
             if let Some(by) = by {
                 self.hold_unresolved(now, batch, by, hops);
+            }
+            if is_known && cx.requires_identities() {
+                self.report_unendorsed(cx, &id.sender.member, by.is_some());
             }
             return;
         };
@@ -788,11 +798,15 @@ impl Layer for Topics {
                     Heard::Again
                 }
             }
-            Ok(Packet::Claim(claim)) => match self.take_claim(cx, &claim, false) {
-                Claimed::Believed | Claimed::Doubted => Heard::News,
-                Claimed::Again => Heard::Again,
-                Claimed::False => Heard::Malformed,
-            },
+            Ok(Packet::Claim(claim, endorsement)) => {
+                let is_endorsed_now = endorsement.is_some_and(|it| self.take_endorsement(cx, &it));
+                match self.take_claim(cx, &claim, false) {
+                    Claimed::Again if !is_endorsed_now => Heard::Again,
+                    Claimed::Believed | Claimed::Doubted | Claimed::Again => Heard::News,
+                    Claimed::False => Heard::Malformed,
+                }
+            }
+            Ok(Packet::Parcel { by, .. }) if cx.is_impersonation(&by) => Heard::ForUsAlone,
             Ok(Packet::Parcel { by, parts }) => match self.parcel(cx, &by, parts) {
                 Ok(()) => Heard::ForUsAlone,
                 Err(_malformed) => Heard::Malformed,

@@ -27,6 +27,8 @@ impl Capabilities {
     /// Checks that other members can reach its advertised address before it suspects any of them. A member behind NAT
     /// would otherwise declare healthy members failed.
     pub const REACH_CHECK: Self = Self(1 << 3);
+    /// Has an [identity](crate::identity): accepts TLS, and signs its announcements. The node sets it by itself.
+    pub const IDENTITY: Self = Self(1 << 4);
     /// The capabilities of the core itself.
     pub const CORE: Self = Self(Self::SHORT_PINGS.0 | Self::DIGESTS.0 | Self::REACH_CHECK.0);
 

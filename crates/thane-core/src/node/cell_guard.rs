@@ -24,6 +24,7 @@ use crate::api::member::{State, Status};
 use crate::api::notice::{Level, Subsystem};
 use crate::api::output::{OpId, StreamId};
 use crate::context::fleet::Errand;
+use crate::context::packets::Receiver;
 use crate::context::streams::Purpose;
 use crate::membership::capabilities::Capabilities;
 use crate::membership::cell::{self, CellId};
@@ -119,7 +120,8 @@ impl Node {
     /// Encodes a state exchange that contains only this member.
     fn own_record(&self, incarnation: u32, state: State) -> Vec<u8> {
         let (mut record, mut message) = (Vec::new(), Vec::new());
-        encode_record(self.cx.table[self.cx.own].identity(), incarnation, state, &mut record);
+        let own = &self.cx.table[self.cx.own];
+        encode_record(own.identity(), self.cx.proof_of(&own.name), incarnation, state, &mut record);
         PushPull::encode(false, 1, &record, &[], &mut message);
         message
     }
@@ -148,6 +150,7 @@ impl Node {
             for member in listed.iter().take(REFERRALS_MAX) {
                 self.cx.dial(
                     member.addr,
+                    Receiver::Anyone,
                     Purpose::Survey { joins: false, op: None },
                     self.cx.config.tcp_timeout,
                 );
@@ -253,7 +256,7 @@ impl Node {
                 versions: &entry.versions,
             };
             alive.encode(&mut message);
-            self.cx.send(from, Checksum::Omit, &[message]);
+            self.cx.send(from, Receiver::Sender, Checksum::Omit, &[message]);
         }
         true
     }

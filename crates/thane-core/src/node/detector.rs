@@ -61,6 +61,8 @@ pub(in crate::node) struct FailureDetector {
     reminded: BTreeMap<MemberId, Time>,
     /// The last incarnation that this node announced. It never decreases.
     pub(in crate::node) own_incarnation: u32,
+    /// The highest incarnation that a valid identity has announced for this node's name, in this run or another.
+    pub(in crate::node) signed_incarnation: u32,
     /// The encoded tags of this node.
     pub(in crate::node) own_meta: Bytes,
     /// When an unknown member last pinged this address under a different name.

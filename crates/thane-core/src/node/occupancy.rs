@@ -1,6 +1,7 @@
 //! The current size and limit of every data structure that peers can cause to grow.
 
 use super::Node;
+use crate::context::identities::transport::{HANDSHAKES_MAX, HINTS_MAX};
 use crate::context::queues::QUEUE_SURGE;
 use crate::context::recent_intents::RECENT_INTENTS_MAX;
 use crate::layer::limits::{KEEPING_MAX, SPREADING_MAX, TIMERS_MAX};
@@ -9,6 +10,7 @@ use crate::node::detector::membership::REMINDED_MAX;
 use crate::node::detector::pings::RELAYED_PINGS_MAX;
 use crate::node::detector::steady::{TRIALS_MAX, WATCHED_MAX};
 use crate::node::detector::ways::{ASKED_ELSEWHERE_MAX, DOUBTED_MAX};
+use crate::node::identities::{HELD_MAX, KEYS_MAX};
 use crate::node::serf::keys::PERSISTING_MAX;
 use crate::node::serf::lost::LOST_ASKED_AT_ONCE;
 use crate::node::serf::queries::{ASKED_MAX, QUERIES_REMEMBERED_MAX, UNANSWERED_MAX};
@@ -38,6 +40,14 @@ impl Node {
         let [spreading, timers, keeping] = self.layers.held();
         let [relayed, looks, watched, trials, elsewhere, doubted, reminded] = self.detector.held();
         let (lost, lost_asked) = self.serf.lost.held();
+        let of_identities = self.cx.identities.as_ref().map(|identities| {
+            [
+                ("datagram keys", identities.keys.len(), KEYS_MAX),
+                ("handshakes for keys", identities.waiting.len(), HANDSHAKES_MAX),
+                ("addresses with a known transport", identities.hints.len(), HINTS_MAX),
+                ("announcements without their token", self.gatekeeper.held(), HELD_MAX),
+            ]
+        });
         [
             ("members", self.cx.table.len(), MEMBERS_MAX),
             ("queued statements", self.cx.statements.len(), MEMBERS_MAX),
@@ -68,6 +78,7 @@ impl Node {
             ("lost members asked", lost_asked, LOST_ASKED_AT_ONCE),
         ]
         .into_iter()
+        .chain(of_identities.into_iter().flatten())
         .map(|(what, held, limit)| Occupancy { what, held, limit })
     }
 }

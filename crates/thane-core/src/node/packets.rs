@@ -4,7 +4,8 @@ use std::net::SocketAddr;
 
 use bytes::Bytes;
 use thane_wire::DecodeError;
-use thane_wire::gossip::{Ack, Alive, Message, short_name};
+use thane_wire::gossip::{Ack, Alive, IndirectPing, Message, Ping, short_name};
+use thane_wire::packet::{OpenedPacket, PacketError};
 use thane_wire::serf::{self, SerfMessage};
 
 use super::Node;
@@ -17,7 +18,13 @@ impl Node {
     pub(super) fn packet_arrived(&mut self, from: SocketAddr, packet: Bytes) {
         self.cx.counters.packets_received += 1;
         self.cx.counters.packet_bytes_received += packet.len() as u64;
-        match self.cx.codec.open_packet(packet) {
+        if !self.refuses_plain_packet(from) {
+            self.packet_opened(from, self.cx.codec.open_packet(packet));
+        }
+    }
+
+    pub(super) fn packet_opened(&mut self, from: SocketAddr, opened: Result<OpenedPacket, PacketError>) {
+        match opened {
             Ok(opened) => {
                 for error in &opened.dropped {
                     self.cx.packet_dropped(from, error);
@@ -78,6 +85,9 @@ impl Node {
             }
         };
         match decoded {
+            Message::Ping(Ping { source_node, .. })
+            | Message::IndirectPing(IndirectPing { source_node, .. })
+                if self.cx.is_impersonation(source_node, "a ping") => {}
             Message::Ping(ping) => self.detector.ping_arrived(&mut self.cx, from, &ping),
             // The relayed ack would carry gossip.
             Message::IndirectPing(_) if self.cx.fleet.withholds_gossip => {}
@@ -123,12 +133,17 @@ impl Node {
         if self.refuses_for_cell(alive, via) {
             return;
         }
-        let announcement = self.detector.alive(&mut self.cx, alive, via);
+        let Some(vouched) = self.vouch_for(alive, via) else { return };
+        let announcement = self.detector.alive(&mut self.cx, alive, vouched, via);
         if announcement.is_first {
             self.joins_meet(alive.node, via);
         }
         if announcement.is_new {
             self.newcomer(matches!(via, Path::PushPull(_)));
+            // A member that arrives by gossip has just joined, and starts the handshake itself.
+            if self.cx.identities.is_some() && matches!(via, Path::PushPull(_)) {
+                self.greet_soon(self.cx.table.intern(alive.node));
+            }
         }
         self.contest_name();
     }

@@ -6,6 +6,7 @@ use bytes::Bytes;
 use thane_wire::exchange::{Body, Turn};
 use thane_wire::gossip::{Ack, Ping};
 use thane_wire::packet::PacketError;
+use thane_wire::secure::{RECORDS_LAYER, says_identities_required};
 use thane_wire::stream::{self, PushPull, Role, StreamError, StreamMessage};
 
 use super::anti_entropy::digests::Move;
@@ -15,6 +16,7 @@ use crate::api::measure::Measure;
 use crate::api::notice::{Level, Subsystem};
 use crate::api::output::{ExchangeError, OpId, StreamId};
 use crate::context::fleet::StreamFault;
+use crate::context::packets::Receiver;
 use crate::context::streams::Conversation;
 use crate::context::streams::Purpose;
 use crate::context::streams::Stream;
@@ -51,9 +53,14 @@ impl Node {
             Purpose::Ping { seq, target } | Purpose::Look { seq, target } => {
                 self.cx.encode_ping(*seq, target)
             }
-            Purpose::HandOver => self.detector.name_passed_on(&self.cx),
+            Purpose::HandOver => {
+                self.send_records_first(id);
+                self.detector.name_passed_on(&self.cx)
+            }
+            Purpose::Handshake => return self.finish_handshake(id),
             Purpose::Compare { target, events } => {
                 self.cx.rearm(id, self.cx.config.tcp_timeout);
+                self.send_records_first(id);
                 let body = self.ask_what_differs(events.clone());
                 let mut sections = self.layers.open_sections(&mut self.cx);
                 if !sections.is_empty() {
@@ -74,6 +81,12 @@ impl Node {
 
     /// Sends the whole state.
     fn write_state(&mut self, id: StreamId, role: Role, join: bool) {
+        if self.cx.is_secure(id) {
+            self.send_records_first(id);
+            let message = self.whole_state(join);
+            self.anti_entropy.local_state_bytes = message.len();
+            return self.cx.write(id, role, &message);
+        }
         let drawn = self.cx.rng.nonce();
         let bytes = self.sealed_state(role, join, drawn);
         self.anti_entropy.local_state_bytes = bytes.len();
@@ -100,13 +113,23 @@ impl Node {
 
     pub(super) fn stream_data(&mut self, id: StreamId, bytes: &[u8]) {
         self.cx.counters.stream_bytes_received += bytes.len() as u64;
+        if !self.admits_data(id, bytes) {
+            return;
+        }
         let mut pushed = self.take_in(id, bytes);
+        if self.retries_with_tls(id, &pushed, bytes) {
+            return;
+        }
         while let Ok(Some(StreamMessage::Talk { layer, message })) = pushed {
-            self.said(id, layer, &message);
+            if layer == RECORDS_LAYER && self.cx.is_secure(id) {
+                self.records_arrived(id, &message);
+            } else {
+                self.said(id, layer, &message);
+            }
             // The buffer may already contain the next message, if the stream is still open.
-            let Some(stream) = self.cx.streams.get_mut(&id) else { return };
-            stream.decoder.go_on();
-            pushed = stream.decoder.push(&self.cx.codec, &[]);
+            let Some((decoder, codec)) = self.cx.decoder_of(id) else { return };
+            decoder.go_on();
+            pushed = decoder.push(codec, &[]);
         }
         match pushed {
             Ok(None) => {}
@@ -167,6 +190,7 @@ impl Node {
         }
         let is_over = sections.is_empty() && is_complete;
         if body.is_some() || !sections.is_empty() {
+            self.send_records_first(id);
             let turn = Turn { body: body.unwrap_or(Body::Nothing), sections };
             self.cx.write(id, Role::Acceptor, &framed_turn(&turn));
         }
@@ -199,6 +223,12 @@ impl Node {
                 self.cx.counters.streams_failed += u64::from(result.is_err() && stream.connected);
                 match &result {
                     Err(error) if is_about_keys(error) => self.note_fault(id, StreamFault::WrongKey),
+                    Err(ExchangeError::Refused(_) | ExchangeError::Untrusted(_)) => {
+                        self.note_fault(id, StreamFault::IdentityRefused);
+                    }
+                    Err(ExchangeError::Remote(text)) if says_identities_required(text.as_bytes()) => {
+                        self.note_fault(id, StreamFault::IdentityRefused);
+                    }
                     Err(ExchangeError::TimedOut(_)) => self.note_fault(id, StreamFault::Silent),
                     _ => {}
                 }
@@ -241,13 +271,13 @@ impl Node {
             }
             before = &message.bytes[..*at];
         }
-        let Some(stream) = self.cx.streams.get_mut(&id) else { return Ok(None) };
+        let Some((decoder, codec)) = self.cx.decoder_of(id) else { return Ok(None) };
         if !before.is_empty()
-            && let Some(message) = stream.decoder.push(&self.cx.codec, before)?
+            && let Some(message) = decoder.push(codec, before)?
         {
             return Ok(Some(message));
         }
-        stream.decoder.push(&self.cx.codec, bytes)
+        decoder.push(codec, bytes)
     }
 
     pub(super) fn stream_ended(&mut self, id: StreamId) {
@@ -332,7 +362,12 @@ impl Node {
                     Some(target.clone()),
                     || format!("{target} responds at {}", stream.peer),
                 );
-                self.cx.dial(stream.peer, self.cx.join_purpose(*op), self.cx.config.tcp_timeout);
+                self.cx.dial(
+                    stream.peer,
+                    Receiver::Sender,
+                    self.cx.join_purpose(*op),
+                    self.cx.config.tcp_timeout,
+                );
             }
             (Purpose::Ask { op, .. } | Purpose::Survey { op, .. }, answer) => {
                 self.cx.close(id);
@@ -343,7 +378,7 @@ impl Node {
                 self.exchange_over(stream, *op, Err(error));
             }
             // Ignore the reply, since the peer's state predates the move.
-            (Purpose::HandOver, _) => self.cx.close(id),
+            (Purpose::HandOver | Purpose::Handshake, _) => self.cx.close(id),
             (Purpose::Ping { seq, .. } | Purpose::Look { seq, .. }, answer) => {
                 self.cx.close(id);
                 self.tcp_ping_over(stream, *seq, &answer);
@@ -371,7 +406,12 @@ impl Node {
         let verdict = self.surveyed(stream.peer, remote, joins).and_then(|()| self.check_contact(remote, op));
         match (verdict, op) {
             (Ok(()), _) if joins => {
-                self.cx.dial(stream.peer, Purpose::PushPull { join: true, op }, self.cx.config.tcp_timeout);
+                self.cx.dial(
+                    stream.peer,
+                    Receiver::Sender,
+                    Purpose::PushPull { join: true, op },
+                    self.cx.config.tcp_timeout,
+                );
             }
             // A seed in another cell is not a network failure, so do not count it as one.
             (Err(veto), Some(op)) => self.join_exchange_over(op, stream.peer, Err(veto.into())),
@@ -404,6 +444,7 @@ impl Node {
 
     fn stream_ping(&mut self, id: StreamId, peer: SocketAddr, body: &Bytes) {
         match Ping::decode(body) {
+            Ok(ping) if self.cx.is_impersonation(ping.source_node, "a ping") => {}
             Ok(ping) if self.detector.is_own_inquiry(&mut self.cx, &ping) => {}
             Ok(ping) if ping.node.is_empty() || *ping.node == *self.cx.own_name() => {
                 self.detector.reach.is_reached = true;
@@ -430,7 +471,7 @@ impl Node {
         self.admit_exchange(remote, *join)?;
         self.merge(stream.peer, remote, *op)?;
         if self.detector.missed_the_move(&self.cx, remote) {
-            self.cx.dial(stream.peer, Purpose::HandOver, self.cx.config.tcp_timeout);
+            self.cx.dial(stream.peer, Receiver::Sender, Purpose::HandOver, self.cx.config.tcp_timeout);
         }
         Ok(())
     }
@@ -461,6 +502,7 @@ impl Node {
 
     pub(super) fn stream_failed(&mut self, id: StreamId, failure: StreamFailure) {
         let Some(stream) = self.cx.take_stream(id) else { return };
+        self.cx.release_stream(id);
         let refused = matches!(failure, StreamFailure::Refused(_));
         let (StreamFailure::Refused(text) | StreamFailure::TimedOut(text) | StreamFailure::Other(text)) =
             failure;
@@ -494,9 +536,15 @@ impl Node {
     }
 
     pub(super) fn stream_deadline(&mut self, id: StreamId) {
+        if let Some(allowed) = self.cx.streams.get(&id).map(|stream| stream.allowed) {
+            self.abort_stream(id, ExchangeError::TimedOut(allowed));
+        }
+    }
+
+    /// Closes a stream, and fails whatever it was for.
+    pub(super) fn abort_stream(&mut self, id: StreamId, error: ExchangeError) {
         let Some(stream) = self.cx.take_stream(id) else { return };
         self.cx.close(id);
-        let error = ExchangeError::TimedOut(stream.allowed);
         if stream.purpose == Purpose::Inbound {
             self.talk_over(id, &stream, Err(error));
         } else {
@@ -518,7 +566,8 @@ impl Node {
             // Gossip will deliver the move instead.
             Purpose::HandOver => self.cx.counters.streams_failed += 1,
             Purpose::Compare { .. } | Purpose::Talk { .. } => self.talk_over(id, stream, Err(error)),
-            Purpose::Inbound => {}
+            // The packets that waited are counted as dropped, and a probe acts on the silence.
+            Purpose::Handshake | Purpose::Inbound => {}
         }
     }
 

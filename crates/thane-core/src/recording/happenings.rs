@@ -364,4 +364,5 @@ causes! {
     15 => Pruned {}
     16 => TimedOut { after }
     17 => Missed {}
+    18 => Revoked {}
 }

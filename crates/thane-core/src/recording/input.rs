@@ -75,6 +75,10 @@ impl Value for Input {
                 record.put(out);
                 result.put(out);
             }
+            Self::Identity(input) => {
+                out.push(17);
+                input.put(out);
+            }
             command => put_command(command, out),
         }
     }
@@ -99,6 +103,7 @@ impl Value for Input {
             16 => {
                 Self::Kept { layer: Value::get(from)?, record: Value::get(from)?, result: Value::get(from)? }
             }
+            17 => Self::Identity(Value::get(from)?),
             kind => get_command(kind, from)?,
         })
     }
@@ -168,6 +173,7 @@ fn put_command(command: &Input, out: &mut Vec<u8>) {
         | Input::SeedsLookedUp { .. }
         | Input::SeedsChanged { .. }
         | Input::Kept { .. }
+        | Input::Identity(_)
         | Input::Restore(_) => unreachable!("the caller encodes external events"),
         Input::Layer { .. } | Input::Topics(_) | Input::Kv(_) | Input::Services(_) | Input::Call(_) => {
             unreachable!("layer commands are encoded as bytes")

@@ -273,5 +273,6 @@ fn describe(input: &Input) -> String {
         Input::Kv(_) => "a store command".to_owned(),
         Input::Services(_) => "a service command".to_owned(),
         Input::Call(_) => "a call".to_owned(),
+        Input::Identity(input) => input.describe(),
     }
 }

@@ -172,6 +172,54 @@ fn recorded_inputs_round_trip() {
 }
 
 #[test]
+fn a_node_with_an_identity_replays() {
+    use crate::identity::{IdentityInput, Mode, PacketFault};
+    use crate::operator::{self, command::OperatorCommand};
+    use crate::trust::tests::{operator, token};
+
+    let mut header = header();
+    header.config.abilities = header.config.abilities | crate::Capabilities::layer(operator::NUMBER);
+    let [own, peer] = [("a", 3), ("b", 4)].map(|(name, seed)| token("*").admit(name, [seed; 32]).unwrap());
+    let (from, key, stream) = (addr("10.0.0.2:7946"), peer.credential().key(), StreamId(0));
+    let codec = thane_wire::Codec::new(thane_wire::CodecConfig::default()).unwrap();
+    let hello =
+        crate::context::identities::Identities::new(peer, true, codec).hello(from, "", true).slice(2..);
+    let command = OperatorCommand::Trust { keys: vec![operator().public_key()] }.encode();
+    let inputs = [
+        Input::Layer { layer: operator::NUMBER, command },
+        Input::Identity(IdentityInput::Start { identity: own, mode: Mode::Optional }),
+        Input::Identity(IdentityInput::SetMode(Mode::Required)),
+        Input::Join { addrs: vec![from], replay: History::Old },
+        Input::Identity(IdentityInput::Connected { stream, key, hello: hello.clone() }),
+        Input::Identity(IdentityInput::Accepted { from, key, hello }),
+        Input::Identity(IdentityInput::Packet { from, keys: stream, packet: Bytes::from_static(b"x") }),
+        Input::Identity(IdentityInput::BadPacket { from, fault: PacketFault::Replayed }),
+        Input::Identity(IdentityInput::HandshakeFailed { from, error: "reset".into() }),
+        Input::Identity(IdentityInput::NotTls { stream }),
+    ];
+    let mut file = Vec::new();
+    let mut recorder = Recorder::new(&header, &mut file);
+    let mut node = Node::new(header.config, header.seed, Time::ZERO).unwrap();
+    for input in inputs.clone() {
+        recorder.input(Time::ZERO, &input, &mut file);
+        node.handle(Time::ZERO, input);
+        while let Some(output) = node.poll_output() {
+            recorder.output(&output);
+        }
+    }
+    recorder.settle(&mut file);
+    assert_eq!(node.identity_counters().handshakes, 2);
+    let found = read(&file).unwrap().0.into_iter().filter_map(|entry| match entry {
+        Entry::Input { input, .. } => Some(input),
+        _ => None,
+    });
+    assert!(found.eq(inputs));
+    let mut replay = Replay::new(&file).unwrap();
+    while replay.step().unwrap().is_some() {}
+    assert!(replay.checked() >= 6);
+}
+
+#[test]
 fn a_replay_decides_the_same() {
     let file = recorded();
     let mut replay = Replay::new(&file).unwrap();
@@ -383,6 +431,7 @@ fn every_cause_is_read_as_it_was_written() {
         Cause::LeaveIntent { ltime: 7, via },
         Cause::JoinIntent { ltime: 7, via },
         Cause::Pruned,
+        Cause::Revoked,
         Cause::TimedOut { after },
         Cause::Missed,
     ];

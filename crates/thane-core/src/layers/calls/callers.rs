@@ -1,4 +1,5 @@
-//! Caller authentication: a member proves its identity with a signature. The topics layer holds the keys.
+//! Caller authentication. A member with an [identity](crate::identity) has authenticated its stream. Any other member
+//! proves its name with a signature, for which the topics layer holds the keys.
 
 use bytes::Bytes;
 
@@ -37,10 +38,11 @@ pub(super) fn check_caller(
     if id == cx.cx.own {
         return Err(format!("{by:?} is the name of the member that was called"));
     }
+    let is_authenticated = cx.authenticated_sender() == Some(by);
     if proof.is_empty() {
         // Trust members whose release does not support proofs.
         let can_prove = cx.cx.table[id].abilities.has(Capabilities::SIGNED_CALLS);
-        return if can_prove {
+        return if can_prove && !is_authenticated {
             Err(format!("{own} received no proof that the caller is {by}"))
         } else {
             Ok(())
@@ -48,6 +50,8 @@ pub(super) fn check_caller(
     }
     let check = Request::Check { by: by.to_owned(), proof: Bytes::copy_from_slice(proof) };
     match ask_topics(cx, check) {
+        // The request is still needed, because the topics layer keeps track of its callers and their keys.
+        _ if is_authenticated => Ok(()),
         Some(Reply::Caller(Caller::Proven)) => Ok(()),
         // A member that was reinstalled has a new key. Accept it unless the call comes from another member's address.
         Some(Reply::Caller(Caller::Doubted)) if !is_elsewhere(cx, stream, id) => Ok(()),

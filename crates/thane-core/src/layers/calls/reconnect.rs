@@ -9,6 +9,7 @@ use bytes::Bytes;
 use thane_wire::wire::{self, wire};
 
 use crate::context::LifeState;
+use crate::context::packets::Receiver;
 use crate::context::streams::Purpose;
 use crate::layer::LayerContext;
 use crate::util::time::Time;
@@ -56,11 +57,12 @@ impl Attempts {
         if known.is_empty() || is_too_soon || cx.life != LifeState::Alive {
             return;
         }
-        let entry = &cx.table[known[self.count % known.len()]];
+        let id = known[self.count % known.len()];
+        let entry = &cx.table[id];
         let (to, target) = (entry.reached_at(), entry.name.clone());
         (self.last, self.count) = (Some(cx.now), self.count.wrapping_add(1));
         // The name is checked first, because the address may belong to a different cluster by now.
         let purpose = Purpose::Ask { seq: cx.next_seq(), target, op: None };
-        cx.dial(to, purpose, cx.config.tcp_timeout);
+        cx.dial(to, Receiver::Member(id), purpose, cx.config.tcp_timeout);
     }
 }

@@ -16,6 +16,7 @@ use super::{BODY_BYTES_MAX, Cells, RESPONSE_BYTES_MAX, STREAMS_MAX, directory, s
 use crate::api::notice::{Level, Subsystem};
 use crate::api::output::StreamId;
 use crate::layer::LayerContext;
+use crate::trust::grant::Role;
 use crate::util::time::Time;
 
 /// Maximum number of streams on which calls are served. The rest of the node's inbound streams are left for the local
@@ -174,7 +175,7 @@ impl Cells {
                 close_with(cx, stream, &Message::Refused(reason));
             }
             (Some(Client { link: None, calls, .. }), Some(Message::Request(request))) if calls.is_empty() => {
-                let opening = Opening { request, members: 0, is_repeatable: false, credit: 0 };
+                let opening = Opening { request, members: 0, is_repeatable: false, credit: 0, role: None };
                 self.accept_call(cx, stream, 0, opening);
             }
             (Some(Client { link: Some(_), .. }), Some(Message::Frames { sequence, frames })) => {
@@ -354,7 +355,8 @@ impl Cells {
     }
 
     fn accept_call(&mut self, cx: &mut LayerContext<'_>, stream: StreamId, number: u64, opening: Opening) {
-        let Opening { request, is_repeatable, credit, .. } = opening;
+        let Opening { request, is_repeatable, credit, role: forwarded, .. } = opening;
+        let role = cx.role_on(stream).map(|role| role.min(forwarded.unwrap_or(role)));
         let Inbound { clients, calls, last_id, quota, .. } = &mut self.inbound;
         let Some(client) = clients.get_mut(&stream) else { return };
         let stage = if request.cell == self.own.name { Stage::Executing } else { Stage::Relayed };
@@ -370,19 +372,25 @@ impl Cells {
         client.link.iter_mut().for_each(|link| link.begin(number, credit));
         calls.insert(id, Served { stream, number, service, stage, size: 0, collected: Vec::new() });
         if stage == Stage::Relayed {
-            self.call(cx, Caller::Member(id), request, Delivery::in_parts(is_repeatable));
+            self.call(cx, Caller::Member(id), request, Delivery::relayed(is_repeatable, role));
         } else {
-            self.execute(cx, id, request);
+            self.execute(cx, id, request, role);
         }
     }
 
-    fn execute(&mut self, cx: &mut LayerContext<'_>, id: u64, Request { service, body, .. }: Request) {
+    fn execute(
+        &mut self,
+        cx: &mut LayerContext<'_>,
+        id: u64,
+        Request { service, body, .. }: Request,
+        role: Option<Role>,
+    ) {
         cx.counters().cell_calls_served += 1;
         if service == PING {
             let pong = Pong { live: cx.live() as u64, failed: cx.failed() as u64 };
             return self.answer(cx, id, Ok(wire::encode(&pong).into()));
         }
-        cx.tell(&wire::encode(&Notification::Called { stream: id, service, body }));
+        cx.tell_with_role(&Notification::Called { stream: id, service, body }, role);
     }
 
     fn abandon(&mut self, cx: &mut LayerContext<'_>, id: u64) {

@@ -9,6 +9,7 @@ use thiserror::Error;
 
 use super::link::{FRAMES_MAX, Frame};
 use crate::layers::kv::Digests;
+use crate::trust::grant::Role;
 
 /// The service that the layer itself provides. It responds with a [`Pong`].
 pub const PING: u8 = 0;
@@ -286,6 +287,15 @@ impl Notification {
     /// Fails if the bytes came from another layer.
     pub fn decode(told: &Bytes) -> Result<Self, DecodeError> {
         wire::decode(told)
+    }
+
+    /// Like [`Notification::decode`], but also returns the lowest role among the caller and its gateway in
+    /// [`Notification::Called`]. There is a role only if [identities](crate::identity) are required.
+    ///
+    /// # Errors
+    /// Fails if the bytes came from another layer.
+    pub fn decode_with_role(told: &Bytes) -> Result<(Self, Option<Role>), DecodeError> {
+        Role::after(told)
     }
 }
 

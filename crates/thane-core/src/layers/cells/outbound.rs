@@ -25,6 +25,7 @@ use crate::context::fleet::StreamFault;
 use crate::layer::LayerContext;
 use crate::membership::cell::is_gateway;
 use crate::membership::entry::Entry;
+use crate::trust::grant::Role;
 use crate::util::time::Time;
 
 /// Number of contacts tried concurrently.
@@ -55,11 +56,17 @@ pub(super) enum Caller {
 pub(super) struct Delivery {
     is_repeatable: bool,
     is_in_parts: bool,
+    /// The role of the member for which this gateway makes the call.
+    role: Option<Role>,
 }
 
 impl Delivery {
     pub(super) fn in_parts(is_repeatable: bool) -> Self {
-        Self { is_repeatable, is_in_parts: true }
+        Self { is_repeatable, is_in_parts: true, role: None }
+    }
+
+    pub(super) fn relayed(is_repeatable: bool, role: Option<Role>) -> Self {
+        Self { role, ..Self::in_parts(is_repeatable) }
     }
 }
 
@@ -173,13 +180,19 @@ impl Obstacle {
             StreamFault::WrongKey => {
                 "uses a different gossip key; install each cell's primary key in the keyring of the other cell"
             }
+            StreamFault::IdentityRefused => {
+                "and this agent do not accept each other's identity; see the reason in either agent's log"
+            }
         };
         format!("none of its contacts responds: {addr} {detail}")
     }
 
     /// Explains why a cell was not reached. Unless a contact has shown that it is running, the cell may be gone.
     fn explain(obstacle: Option<Self>, cell: &str) -> String {
-        let is_running = matches!(obstacle, Some(Self::Refusal(_) | Self::Fault(StreamFault::WrongKey, _)));
+        let is_running = matches!(
+            obstacle,
+            Some(Self::Refusal(_) | Self::Fault(StreamFault::WrongKey | StreamFault::IdentityRefused, _))
+        );
         let reason = obstacle.map_or_else(|| "none of its contacts responds".to_owned(), Self::describe);
         if is_running {
             return reason;

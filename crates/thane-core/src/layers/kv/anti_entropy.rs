@@ -273,7 +273,7 @@ impl Replica {
         contents: &mut Contents,
         heard: Option<&[u8]>,
     ) -> Option<Vec<u8>> {
-        let heard = heard.map(messages::read);
+        let heard = heard.map(|heard| cx.check_sender(messages::read(heard)));
         let mut state = PeerState::Current;
         if let Some(Ok((by, parts))) = &heard {
             self.check_identity(cx, contents, parts);
@@ -450,7 +450,7 @@ impl Replica {
         mut session: Session,
         said: &[u8],
     ) -> Option<()> {
-        let Ok((_, parts)) = messages::read(said) else {
+        let Ok((_, parts)) = cx.check_sender(messages::read(said)) else {
             drop_malformed(cx);
             return None;
         };
@@ -581,7 +581,7 @@ impl Replica {
         contents: &mut Contents,
         said: &[u8],
     ) -> Option<Vec<u8>> {
-        let Ok((by, parts)) = messages::read(said) else {
+        let Ok((by, parts)) = cx.check_sender(messages::read(said)) else {
             drop_malformed(cx);
             return None;
         };

@@ -394,7 +394,7 @@ impl Replica {
         contents: &mut Contents,
         message: &[u8],
     ) -> Heard {
-        let Ok((by, parts)) = messages::read(message) else { return Heard::Malformed };
+        let Ok((by, parts)) = cx.check_sender(messages::read(message)) else { return Heard::Malformed };
         self.check_identity(cx, contents, &parts);
         let state = self.peer_state(by, &parts);
         for part in parts {

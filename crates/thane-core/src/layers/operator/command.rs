@@ -8,10 +8,11 @@ use thane_wire::{DecodeError, Error};
 
 use super::Operator;
 use super::limits::{KEYS_MAX, PAGE_RECORDS_MAX};
-use super::record::{PublicKey, Record};
 use crate::layer::LayerContext;
 use crate::layers::command::Command;
 pub use crate::layers::replication::OnDisk;
+use crate::trust::record::Record;
+use crate::trust::signature::PublicKey;
 
 /// A command from the application to the layer.
 #[derive(Debug, Clone, PartialEq, Eq)]

@@ -5,7 +5,8 @@ use std::collections::{BTreeMap, BTreeSet};
 use bytes::Bytes;
 
 use super::limits::{BYTES_MAX, GRANT_BYTES_MAX, GRANTS_MAX, RECORDS_MAX};
-use super::record::{Fingerprint, PublicKey, Record};
+use crate::trust::record::{Fingerprint, Record};
+use crate::trust::signature::PublicKey;
 
 /// Replicas compare their records in this many groups, by the first byte of the fingerprint.
 pub(super) const BUCKETS: usize = 256;
@@ -125,6 +126,12 @@ impl Contents {
 
     pub(super) fn records(&self) -> impl Iterator<Item = &Record> {
         self.slots.values()
+    }
+
+    pub(super) fn of_kind(&self, kind: &str) -> impl Iterator<Item = &Record> {
+        // '0' follows the '/' that ends the kind in a slot.
+        let [first, end] = [format!("{kind}/"), format!("{kind}0")].map(Bytes::from);
+        self.slots.range(first..end).map(|(_, record)| record)
     }
 
     pub(super) fn in_slot(&self, slot: &[u8]) -> Option<&Record> {

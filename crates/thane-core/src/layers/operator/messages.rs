@@ -6,7 +6,7 @@ use thane_wire::wire::{Byte, Most, wire};
 
 use super::contents::BUCKETS;
 use super::limits::{PAGE_RECORDS_MAX, RECORDS_MAX};
-use super::record::{Fingerprint, Record};
+use crate::trust::record::{Fingerprint, Record};
 
 const OFFERED_MAX: usize = RECORDS_MAX as usize;
 

@@ -4,10 +4,10 @@ use bytes::Bytes;
 
 use super::command::Notification;
 use super::contents::Contents;
-use super::record::Record;
 use crate::api::notice::{Level, Subsystem};
 use crate::layer::LayerContext;
 use crate::layers::replication::{Commits, Journal, Notices, VERSION_ROW};
+use crate::trust::record::Record;
 
 const NOTICES: Notices =
     Notices { what: "operator records", failed: "operator_disk", recovered: "operator_disk_again" };

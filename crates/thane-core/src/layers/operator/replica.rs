@@ -11,7 +11,6 @@ use super::command::{Notification, Tally};
 use super::contents::{Merged, Rejection};
 use super::messages::{Message, Request, Response, Summary};
 use super::persistence::Persistence;
-use super::record::{PublicKey, Record};
 use super::session::{self, Session, Step};
 use super::view::View;
 use crate::api::event::Event;
@@ -19,6 +18,9 @@ use crate::api::notice::{Level, Subsystem};
 use crate::api::output::StreamId;
 use crate::layer::{Heard, LayerContext, Talk};
 use crate::layers::replication::{AntiEntropySchedule, Behind, Judge, Judged, PeerState, Verdict};
+use crate::trust::directory;
+use crate::trust::record::Record;
+use crate::trust::signature::PublicKey;
 
 /// Maximum number of records of one command that are gossiped individually.
 const GOSSIPED_MAX: usize = 4;
@@ -98,6 +100,9 @@ impl Replica {
         let contents = self.view.read();
         let (generation, is_empty) = (contents.generation, contents.is_empty());
         self.persistence.flush(cx, &contents);
+        if let Some(outdated) = cx.directory_before(generation) {
+            outdated.update(contents.keys(), directory::KINDS.iter().flat_map(|kind| contents.of_kind(kind)));
+        }
         drop(contents);
         self.judge.has_own_data = !is_empty;
         self.judge.review_comparisons(cx, JUDGED);
@@ -242,6 +247,8 @@ impl Replica {
                 Merged::New => return Heard::News,
                 _ => return Heard::Again,
             },
+            Ok(Message::Compare(summary) | Message::Summary(summary))
+                if cx.is_impersonation(&summary.member) => {}
             Ok(Message::Compare(summary)) => {
                 self.send_summary(cx, std::slice::from_ref(&summary.member), Message::Summary);
                 self.on_compare(cx, &summary);
@@ -256,6 +263,8 @@ impl Replica {
     pub(super) fn exchange(&mut self, cx: &mut LayerContext<'_>, heard: Option<&[u8]>) -> Option<Vec<u8>> {
         let Some(heard) = heard else { return Some(wire::encode(&Message::Compare(self.summary(cx)))) };
         match wire::decode(&Bytes::copy_from_slice(heard)) {
+            Ok(Message::Compare(summary) | Message::Summary(summary))
+                if cx.is_impersonation(&summary.member) => {}
             Ok(Message::Compare(summary)) => {
                 self.on_compare(cx, &summary);
                 return Some(wire::encode(&Message::Summary(self.summary(cx))));

@@ -12,8 +12,8 @@ use thane_wire::wire;
 use super::contents::Contents;
 use super::limits::PAGE_RECORDS_MAX;
 use super::messages::{Request, Response};
-use super::record::{Fingerprint, Record, page_len};
 use super::view::View;
+use crate::trust::record::{Fingerprint, Record, page_len};
 
 /// An offer ends with the bucket that brings it to this many fingerprints, which take about 150 KB.
 const OFFER_FINGERPRINTS: usize = 8192;

@@ -4,9 +4,10 @@ use std::sync::atomic::{AtomicU64, Ordering};
 use std::sync::{Arc, PoisonError, RwLock, RwLockReadGuard, RwLockWriteGuard};
 
 use super::contents::{Contents, Status};
-use super::record::{PublicKey, Record};
 use crate::api::freshness::Freshness;
 use crate::layers::replication::{Published, Verdict};
+use crate::trust::record::Record;
+use crate::trust::signature::PublicKey;
 use crate::util::time::Time;
 
 /// A view of one member's operator records. Clones are cheap.

@@ -231,7 +231,7 @@ impl Replica {
             let is_needed = ours != 0 || !contents.is_compared();
             return is_needed.then(|| self.comparison(cx, contents, "", &Part::Compare(ours)));
         };
-        let Ok((by, parts)) = messages::read(heard) else {
+        let Ok((by, parts)) = cx.check_sender(messages::read(heard)) else {
             drop_malformed(cx);
             return None;
         };
@@ -351,7 +351,7 @@ impl Replica {
         session: &mut Session,
         said: &[u8],
     ) -> Option<Vec<u8>> {
-        let Ok((_, parts)) = messages::read(said) else {
+        let Ok((_, parts)) = cx.check_sender(messages::read(said)) else {
             drop_malformed(cx);
             return None;
         };
@@ -489,7 +489,7 @@ impl Replica {
 
     /// Returns the reply to a request, or `None` to close the session.
     fn answer(&mut self, cx: &mut LayerContext<'_>, contents: &Contents, said: &[u8]) -> Option<Vec<u8>> {
-        let Ok((by, parts)) = messages::read(said) else {
+        let Ok((by, parts)) = cx.check_sender(messages::read(said)) else {
             drop_malformed(cx);
             return None;
         };

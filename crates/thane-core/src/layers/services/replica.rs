@@ -249,7 +249,7 @@ impl Replica {
         contents: &mut Contents,
         message: &[u8],
     ) -> Heard {
-        let Ok((by, parts)) = messages::read(message) else { return Heard::Malformed };
+        let Ok((by, parts)) = cx.check_sender(messages::read(message)) else { return Heard::Malformed };
         let state = self.peer_state(by, &parts);
         for part in parts {
             match part {

@@ -159,6 +159,9 @@ impl Topics {
         if said.topics.is_some() {
             self.release_drafts(cx);
         }
+        for endorsement in &said.endorsements {
+            self.take_endorsement(cx, endorsement);
+        }
         self.compare_keys(cx, &said, &mut answer);
         let taken = cx.counters().topic_posts_taken;
         // Copy the bytes, since a slice would keep the whole message in memory.
@@ -184,7 +187,7 @@ impl Topics {
         for wanted in &said.wanted {
             batches.extend(self.wanted(wanted));
         }
-        let mut room = TURN_BYTES_MAX;
+        let (mut room, mut publishers) = (TURN_BYTES_MAX, Vec::new());
         for batch in batches {
             let token = self.by_id.get(&batch.id.topic).map_or(Token::None, |topic| topic.settings.token);
             let batch = batch.vouched(token, cx.keyring());
@@ -194,7 +197,10 @@ impl Topics {
             }
             room = room.saturating_sub(batch.whole.len());
             answer.batches.push(batch.whole.clone());
+            publishers.push(batch.id.sender.member.clone());
         }
+        publishers.extend(answer.claims.iter().map(|(_, claim)| claim.member.clone()));
+        answer.endorsements = self.endorsements_for(cx, &publishers);
         // Start another comparison as long as they keep bringing new messages.
         if said.has_more && cx.counters().topic_posts_taken > taken {
             answer.digests = Some(self.digests());

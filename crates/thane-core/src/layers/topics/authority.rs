@@ -20,7 +20,7 @@ use super::limits::BATCH_MESSAGES_MAX;
 use super::messages::{DO_NOT_FORWARD, Part};
 use super::registry::Definition;
 use super::settings::{Authority, Order, Settings, Shard, Start, Token, Words};
-use super::{Packet, Topic, Topics, say};
+use super::{Topic, Topics, say};
 use crate::api::member::Member;
 use crate::layer::LayerContext;
 use crate::membership::capabilities::Capabilities;
@@ -46,6 +46,11 @@ pub fn name(group: u32) -> String {
     if group == 0 { NAME.to_owned() } else { format!("{OTHERS}{group})") }
 }
 
+/// Returns whether a publisher's name belongs to one of the authority's groups.
+pub(super) fn is_authority(publisher: &str) -> bool {
+    publisher == NAME || publisher.starts_with(OTHERS)
+}
+
 impl Sender {
     /// Returns the publisher that represents one of the authority's groups.
     pub(crate) fn authority(group: u32) -> Self {
@@ -54,7 +59,7 @@ impl Sender {
 
     /// Returns the group number, or `None` if the publisher is a member.
     pub(crate) fn group(&self) -> Option<u32> {
-        (*self.member == *NAME || self.member.starts_with(OTHERS)).then_some(self.life)
+        is_authority(&self.member).then_some(self.life)
     }
 }
 
@@ -366,7 +371,9 @@ impl Topics {
             Some(ours) => (self.has_asked_callers(cx), self.members.has_unrelated_key(&sender.member, &ours)),
             None => (self.has_asked(cx), self.members.knows(&sender.member)),
         };
-        Past { is_certain, has_begun, highest, is_doubted: self.members.is_doubted(&sender.member) }
+        // With identities, any member can still announce a key, but no member would use it.
+        let is_doubted = !cx.requires_identities() && self.members.is_doubted(&sender.member);
+        Past { is_certain, has_begun, highest, is_doubted }
     }
 
     /// Returns whether this member has compared with every member that has called it, and queries those that remain.
@@ -520,21 +527,20 @@ impl Topics {
         keys: &[(KeySeed, u64)],
     ) -> Result<Reply, Error> {
         let name = Sender::authority(group).member;
-        let mut last = None;
-        for (seed, made) in keys {
-            let key = OwnKey::new(*seed, &name, *made, last.as_ref())
+        for (index, (seed, made)) in keys.iter().enumerate() {
+            let is_first = index == 0;
+            let key = OwnKey::new(*seed, &name, *made, self.authority.get(&group).filter(|_| !is_first))
                 .ok_or_else(|| Error::invalid("invalid signing key seed"))?;
-            self.take_claim(cx, &key.claim, last.is_none());
-            if last.is_none() {
-                self.inquiry.first_keys.insert(group, key.claim.key);
+            let claim = key.claim.clone();
+            self.authority.insert(group, key);
+            self.endorse_own_keys(cx);
+            self.take_claim(cx, &claim, is_first);
+            if is_first {
+                self.inquiry.first_keys.insert(group, claim.key);
             }
             // Gossip delivers the claim to most members before the first message. If it does not fit in a packet,
             // anti-entropy delivers it.
-            _ = cx.spread(&Packet::claim(&key.claim));
-            last = Some(key);
-        }
-        if let Some(last) = last {
-            self.authority.insert(group, last);
+            _ = cx.spread(&self.claim_packet(cx, &claim));
         }
         Ok(Reply::Done)
     }

@@ -13,7 +13,7 @@ use thane_wire::wire::{Form, Reader, Wire, Writer, wire};
 use thane_wire::{DecodeError, Key, Keyring};
 
 use super::authority::{Origin, Origins};
-use super::keys::{KeyDirectory, OwnKey, Signed};
+use super::keys::{self, KeyDirectory, OwnKey, PublicKey, Signed};
 use super::limits::{BATCH_MESSAGES_MAX, CAUSAL_DEPS_MAX, MESSAGE_BYTES_MAX, NAME_BYTES_MAX, NUMBER_MAX};
 use super::settings::Token;
 use crate::config;
@@ -296,6 +296,12 @@ impl MessageBatch {
             }
         };
         if is_proven { Signed::Yes } else { Signed::No }
+    }
+
+    /// Returns whether this key has signed the batch.
+    pub(crate) fn is_signed_by(&self, key: &PublicKey) -> bool {
+        parts(&self.whole)
+            .is_ok_and(|(body, proof)| keys::is_signed(key, &signed(&self.id.sender, body), proof))
     }
 
     /// Returns whether the batch's HMAC was made with this key.

@@ -7,7 +7,7 @@ use std::time::Duration;
 
 use super::command::TopicAnswer;
 use super::keys::{PublicKey, Trust};
-use super::messages::{KeyVerdict, Packet, Part};
+use super::messages::{KeyVerdict, Part};
 use super::settings::Token;
 use super::{Topics, say};
 use crate::api::notice::{self, Level};
@@ -119,9 +119,9 @@ impl Topics {
 
     /// Queries a few members for their verdict on this member's key. Returns whether responses are still outstanding.
     fn awaits_verdicts(&mut self, cx: &mut LayerContext<'_>) -> bool {
-        let Some(own_key) = &self.own_key else { return false };
-        let (now, claim) = (cx.now(), Packet::claim(&own_key.claim));
-        let question = Part::Key { verdict: KeyVerdict::Requested, key: own_key.claim.key };
+        let Some(own) = self.own_key.as_ref().map(|own_key| own_key.claim.clone()) else { return false };
+        let (now, claim) = (cx.now(), self.claim_packet(cx, &own));
+        let question = Part::Key { verdict: KeyVerdict::Requested, key: own.key };
         if self.doubts.first_verdicts.is_none() {
             let awaited = cx.choose(JUDGES).into_iter().collect::<BTreeSet<_>>();
             if awaited.is_empty() {

@@ -36,7 +36,7 @@ impl Topics {
             TopicCommand::Create { name, settings } => self.create(cx, name, &settings)?,
             TopicCommand::Delete { name } => self.delete(cx, &name)?,
             TopicCommand::List => TopicAnswer::Topics(self.list(cx.now())),
-            TopicCommand::Keys => TopicAnswer::Keys(self.members.all()),
+            TopicCommand::Keys => TopicAnswer::Keys(self.list_keys(cx)),
             TopicCommand::Trust { member, key } => self.trust(cx, &member, key)?,
             TopicCommand::Distrust { member, key } => {
                 self.members.refuse(&member, key)?;
@@ -176,6 +176,12 @@ impl Topics {
         member: &str,
         key: Option<PublicKey>,
     ) -> Result<TopicAnswer, Error> {
+        if cx.requires_identities() && !key.is_some_and(|key| self.is_endorsed(cx, member, &key)) {
+            return Err(Error::conflict(format!(
+                "identities are required, so a key of {member:?} is trusted as soon as its identity has signed it, and \
+                 no other key can be; check 'thane identity list'"
+            )));
+        }
         let key = self.members.believe(member, key)?;
         let name = member.into();
         self.persistence.member_changed(&name);
@@ -322,10 +328,12 @@ impl Topics {
         it.next = batch.numbers().end;
         if token == Token::Ed25519 {
             it.last = batch.digest();
-            if let Some(own_key) = self.own_key.as_ref().filter(|_| !self.own_key_is_announced) {
+            if let Some(claim) =
+                self.own_key.as_ref().filter(|_| !self.own_key_is_announced).map(|own| own.claim.clone())
+            {
                 // Gossip delivers the claim to most members before the message. If it does not fit in a packet,
                 // anti-entropy delivers it.
-                _ = cx.spread(&Packet::claim(&own_key.claim));
+                _ = cx.spread(&self.claim_packet(cx, &claim));
                 self.own_key_is_announced = true;
             }
         }

@@ -96,6 +96,7 @@ impl Drawn {
                 .into_iter()
                 .map(|(claim, is_trusted)| (is_trusted, claim))
                 .collect(),
+            endorsements: Vec::new(),
         }
     }
 
@@ -170,12 +171,12 @@ impl Drawn {
 #[test]
 fn packets_keep_their_bytes() {
     let draw = |drawn: &mut Drawn| match drawn.below(20) {
-        0 => Packet::Claim(drawn.claim()),
+        0 => Packet::Claim(drawn.claim(), None),
         1..4 => Packet::Definition(drawn.definition()),
         _ => Packet::Parcel { by: drawn.text(), parts: vec![drawn.part(), drawn.part()] },
     };
     let write = |packet: &Packet| match packet {
-        Packet::Claim(claim) => Packet::claim(claim).into(),
+        Packet::Claim(claim, _) => Packet::claim(claim).into(),
         Packet::Definition(definition) => Packet::definition(definition).into(),
         Packet::Parcel { by, parts } => {
             let mut out = Packet::parcel(by);

@@ -2,7 +2,8 @@
 //!
 //! Each member has an Ed25519 key pair, and announces its public key in a claim. Other members trust the first key that
 //! they see (trust on first use). They trust a later key only if the previous key signed it or an operator approves it.
-//! A node therefore cannot publish in another member's name by joining later or by holding the gossip keys.
+//! A node therefore cannot publish in another member's name by joining later or by holding the gossip keys. If identities
+//! are required, only [endorsed](super::endorsements) keys count.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::fmt;
@@ -11,8 +12,9 @@ use std::sync::Arc;
 use aws_lc_rs::signature::{ED25519, Ed25519KeyPair, KeyPair as _, UnparsedPublicKey};
 use thane_wire::DecodeError;
 use thane_wire::Error;
-use thane_wire::wire::{self, Maybe, Nested, Reader, Wire, Writer, wire};
+use thane_wire::wire::{self, Form, Last, Maybe, Most, Nested, Reader, Wire, Writer, wire};
 
+use super::endorsements::Endorsement;
 use super::limits::{BELIEVED_MAX, CLAIMS_MAX, MEMBERS_MAX};
 use crate::config;
 
@@ -69,7 +71,7 @@ wire! {
     struct MemberKey { member, key, made, trust }
 }
 
-fn is_signed(key: &PublicKey, what: &[u8], signature: &[u8]) -> bool {
+pub(super) fn is_signed(key: &PublicKey, what: &[u8], signature: &[u8]) -> bool {
     UnparsedPublicKey::new(&ED25519, key).verify(what, signature).is_ok()
 }
 
@@ -198,7 +200,12 @@ struct Keys {
     refused: Vec<PublicKey>,
     /// The latest claims, newest first. They are the same on all members.
     claims: Vec<Claim>,
+    /// At most one for each key, newest first.
+    endorsements: Vec<Endorsement>,
 }
+
+/// Endorsements end a member's row, where earlier releases do not read them.
+type StoredEndorsements = Last<Most<BELIEVED_MAX>>;
 
 impl Keys {
     /// Extends trust along the chain of signatures. A key and its successor both sign the claim that links them, so
@@ -264,6 +271,33 @@ impl KeyDirectory {
         }
         keys.follow();
         if keys.believed.contains(&claim.key) { Claimed::Believed } else { Claimed::Doubted }
+    }
+
+    /// Stores a verified endorsement, and trusts its key unless an operator has revoked it. Returns whether it was kept.
+    pub(super) fn endorse(
+        &mut self,
+        endorsement: Endorsement,
+        is_valid: impl Fn(&Endorsement) -> bool,
+        present: impl FnOnce() -> BTreeSet<Arc<str>>,
+    ) -> bool {
+        if !self.knows(&endorsement.publisher) && self.0.len() >= MEMBERS_MAX && !self.forget_one(&present())
+        {
+            return false;
+        }
+        let (keys, key) = (self.0.entry(endorsement.publisher.clone()).or_default(), endorsement.key);
+        keys.endorsements.retain(is_valid);
+        keys.endorsements.push(endorsement);
+        keys.endorsements.sort_by_key(|it| std::cmp::Reverse((it.made, it.key)));
+        keys.endorsements.truncate(BELIEVED_MAX);
+        let is_kept = keys.endorsements.iter().any(|it| it.key == key);
+        if is_kept && !keys.refused.contains(&key) {
+            keys.believe(key);
+        }
+        is_kept
+    }
+
+    pub(super) fn endorsements(&self, member: &str) -> &[Endorsement] {
+        self.0.get(member).map_or(&[], |keys| &keys.endorsements)
     }
 
     /// Forgets the absent member with the oldest key.
@@ -407,11 +441,12 @@ impl KeyDirectory {
     }
 
     pub(crate) fn write(&self, member: &str, w: &mut Writer<'_>) {
-        let Some(Keys { believed, refused, claims }) = self.0.get(member) else { return };
+        let Some(Keys { believed, refused, claims, endorsements }) = self.0.get(member) else { return };
         w.array(3).bytes(&believed.concat()).bytes(&refused.concat()).array(claims.len());
         for claim in claims {
             claim.write(w);
         }
+        StoredEndorsements::write(endorsements, w);
     }
 
     pub(crate) fn restore(&mut self, member: &str, r: &mut Reader<'_>) -> Result<(), DecodeError> {
@@ -422,7 +457,8 @@ impl KeyDirectory {
             .map(|keys| keys.unwrap_or_default().as_chunks::<32>().0.to_vec());
         let count = r.array("claims")?.unwrap_or_default().min(CLAIMS_MAX);
         let claims = (0..count).map(|_| Claim::read(r, "claim")).collect::<Result<_, DecodeError>>()?;
-        self.0.insert(member.into(), Keys { believed, refused, claims });
+        let endorsements = StoredEndorsements::read(r, "endorsements")?;
+        self.0.insert(member.into(), Keys { believed, refused, claims, endorsements });
         Ok(())
     }
 }

@@ -56,6 +56,8 @@ pub const CLAIMS_MAX: usize = 16;
 pub const BELIEVED_MAX: usize = 16;
 /// Maximum number of keys in one anti-entropy message. Verifying a key takes about 50 microseconds.
 pub const TURN_CLAIMS_MAX: usize = 128;
+/// Maximum number of endorsements of keys in one anti-entropy message. They must fit next to the largest batch.
+pub const TURN_ENDORSEMENTS_MAX: usize = 64;
 
 #[deprecated(note = "renamed to BATCH_MESSAGES_MAX")]
 pub use self::BATCH_MESSAGES_MAX as POST_MESSAGES_MAX;

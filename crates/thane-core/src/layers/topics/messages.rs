@@ -6,12 +6,15 @@ use std::ops::Range;
 
 use bytes::Bytes;
 use thane_wire::DecodeError;
-use thane_wire::wire::{self, Maybe, Most, Nested, Reader, Wire, Writer, wire};
+use thane_wire::wire::{self, Last, Maybe, Most, Nested, Reader, Wire, Writer, wire};
 
 use super::batch::{BatchHeader, BatchId};
+use super::endorsements::Endorsement;
 use super::keys::Claim;
 use super::keys::PublicKey;
-use super::limits::{CLAIMS_MAX, MEMBERS_MAX, SENDERS_MAX, TOPICS_MAX, TURN_CLAIMS_MAX};
+use super::limits::{
+    CLAIMS_MAX, MEMBERS_MAX, SENDERS_MAX, TOPICS_MAX, TURN_CLAIMS_MAX, TURN_ENDORSEMENTS_MAX,
+};
 use super::log::KnownMessages;
 use super::registry::Definition;
 
@@ -27,7 +30,7 @@ pub(crate) enum Packet {
     /// A topic was created or deleted. The node spreads it to all members.
     Definition(Definition),
     /// A member's public key. The node spreads it to all members.
-    Claim(Claim),
+    Claim(Claim, Option<Box<Endorsement>>),
     /// Several parts for one member.
     Parcel {
         /// The sending member, to which requests can be sent.
@@ -102,7 +105,8 @@ wire! {
         batches: Most<LIST_MAX>,
         has_more,
         known_claims: Maybe<Most<{ MEMBERS_MAX * CLAIMS_MAX }>>,
-        claims: Most<TURN_CLAIMS_MAX, Nested<2>>
+        claims: Most<TURN_CLAIMS_MAX, Nested<2>>,
+        endorsements: Last<Most<TURN_ENDORSEMENTS_MAX>>
     } => is_bounded
 }
 
@@ -132,7 +136,9 @@ impl Packet {
         r.skip()?;
         match message[0] {
             kind::DEFINITION => Definition::read(r, "definition").map(Self::Definition),
-            kind::CLAIM => Claim::read(r, "claim").map(Self::Claim),
+            kind::CLAIM => {
+                Ok(Self::Claim(Claim::read(r, "claim")?, <Last as wire::Form<_>>::read(r, "endorsement")?))
+            }
             kind::PARCEL => {
                 let by = r.str("by")?.to_owned();
                 Ok(Self::Parcel { by, parts: wire::read_parts(r)? })
@@ -161,6 +167,8 @@ pub(crate) struct SyncMessage {
     pub(crate) known_claims: Option<Vec<u64>>,
     /// Claims that the receiver is missing, each preceded by whether the sender trusts it.
     pub(crate) claims: Vec<(bool, Claim)>,
+    /// Endorsements for the batches and claims. They follow the array, because its header is fixed.
+    pub(crate) endorsements: Vec<Endorsement>,
 }
 
 /// Maximum length of lists that have one element per message.
@@ -231,7 +239,7 @@ mod tests {
             Packet::read(&Packet::definition(&definition()).into()),
             Ok(Packet::Definition(definition()))
         );
-        assert_eq!(Packet::read(&Packet::claim(&claim()).into()), Ok(Packet::Claim(claim())));
+        assert_eq!(Packet::read(&Packet::claim(&claim()).into()), Ok(Packet::Claim(claim(), None)));
     }
 
     #[test]
@@ -270,6 +278,7 @@ mod tests {
             has_more: true,
             known_claims: Some(vec![1, u64::MAX]),
             claims: vec![(true, claim())],
+            endorsements: Vec::new(),
         };
         for turn in [turn, SyncMessage::default()] {
             let bytes = turn.encode().into();

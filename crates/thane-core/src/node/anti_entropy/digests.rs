@@ -23,6 +23,7 @@ use crate::api::member::{State, Status};
 use crate::api::notice::Subsystem;
 use crate::api::output::ExchangeError;
 use crate::context::LifeState;
+use crate::context::packets::Receiver;
 use crate::context::streams::Purpose;
 use crate::membership::capabilities::Capabilities;
 use crate::membership::entry::Entry;
@@ -185,7 +186,12 @@ impl Node {
                 Ok(Move::Over)
             }
             Body::Whole => {
-                self.cx.dial(peer, Purpose::PushPull { join: false, op: None }, self.cx.config.tcp_timeout);
+                self.cx.dial(
+                    peer,
+                    Receiver::Sender,
+                    Purpose::PushPull { join: false, op: None },
+                    self.cx.config.tcp_timeout,
+                );
                 Ok(Move::Over)
             }
             Body::Nothing => Ok(Move::Over),
@@ -211,7 +217,13 @@ impl Node {
         let entries = || members.iter().map(|id| &self.cx.table[*id]);
         let mut records = Vec::new();
         for entry in entries() {
-            encode_record(entry.identity(), entry.incarnation, entry.state, &mut records);
+            encode_record(
+                entry.identity(),
+                self.cx.proof_of(&entry.name),
+                entry.incarnation,
+                entry.state,
+                &mut records,
+            );
         }
         let known = entries().filter(|entry| entry.status.is_some());
         let left = entries().filter(|entry| entry.status == Some(Status::Left));

@@ -17,6 +17,7 @@ use crate::api::member::{State, Status};
 use crate::api::notice::{Level, Subsystem};
 use crate::api::output::{ExchangeError, OpId};
 use crate::context::LifeState;
+use crate::context::packets::Receiver;
 use crate::context::streams::{Purpose, Stream};
 use crate::gossip::nonces::Sealed;
 use crate::membership::entry::Entry;
@@ -26,6 +27,7 @@ use crate::node::Node;
 use crate::node::anti_entropy::own_roll::SHARED_MEMBERS_MIN;
 use crate::node::detector::FailureDetector;
 use crate::timers::Timer;
+use crate::trust::announcement::Proof;
 use crate::util::formulas::push_pull_scale;
 use crate::util::member_id::MemberId;
 use crate::util::rng::Drawn;
@@ -52,7 +54,7 @@ impl Node {
     pub(in crate::node) fn exchange_state_with(&mut self, id: MemberId) {
         let (to, may_compare) = (self.cx.table[id].reached_at(), self.may_compare());
         let purpose = self.cx.exchange_with(id, may_compare);
-        self.cx.dial(to, purpose, self.cx.config.tcp_timeout);
+        self.cx.dial(to, Receiver::Member(id), purpose, self.cx.config.tcp_timeout);
     }
 
     // ---- encoding ----
@@ -62,20 +64,28 @@ impl Node {
         if let Some(bytes) = self.shared_state(role, join) {
             return bytes;
         }
+        let message = self.whole_state(join);
+        let nonce = self.cx.nonce(drawn, Sealed::Stream, &[&message]);
+        self.cx.codec.seal_stream(role, &message, nonce).into()
+    }
+
+    /// Returns a push/pull message with the full state.
+    pub(in crate::node) fn whole_state(&self, join: bool) -> Vec<u8> {
         let members = self.cx.table.ring().iter().map(|id| &self.cx.table[*id]);
         let records = members.map(|entry| (&**entry.identity(), entry.incarnation, entry.state));
         let known = self.cx.table.iter().filter(|(_, entry)| entry.status.is_some());
         let status_ltimes = known.map(|(_, entry)| (&*entry.name, entry.status_ltime)).collect();
-        let message = self.encode_state(join, records, status_ltimes);
-        let nonce = self.cx.nonce(drawn, Sealed::Stream, &[&message]);
-        self.cx.codec.seal_stream(role, &message, nonce).into()
+        self.encode_state(join, records, status_ltimes)
     }
 
     /// Returns the same message from the cache shared by the nodes in this process, if the cache applies.
     fn shared_state(&mut self, role: Role, join: bool) -> Option<Bytes> {
         let interner = self.cx.config.interner.clone()?;
         let config = self.cx.codec.config();
-        if self.cx.table.len() < SHARED_MEMBERS_MIN || !config.keyring.is_empty() {
+        if self.cx.table.len() < SHARED_MEMBERS_MIN
+            || !config.keyring.is_empty()
+            || self.cx.identities.is_some()
+        {
             return None;
         }
         let form = Form {
@@ -107,7 +117,8 @@ impl Node {
         let is_readable = form.role != role
             && form.label == config.label
             && !config.skip_inbound_label_check
-            && config.keyring.is_empty();
+            && config.keyring.is_empty()
+            && self.cx.identities.is_none();
         is_readable.then_some(message)
     }
 
@@ -147,7 +158,7 @@ impl Node {
         let count = self.cx.table.known();
         let mut records = Vec::with_capacity(128 * count);
         for (identity, incarnation, state) in members {
-            encode_record(identity, incarnation, state, &mut records);
+            encode_record(identity, self.cx.proof_of(&identity.name), incarnation, state, &mut records);
         }
         let user_state = self.encode_user_state(status_ltimes, true);
         let mut message = Vec::with_capacity(records.len() + user_state.len() + 64);
@@ -299,18 +310,10 @@ impl Node {
     /// becomes suspect here, so that it can refute.
     fn merge_record(&mut self, record: &NodeState<'_>, own_name: &Arc<str>, via: Path) {
         let (incarnation, node) = (record.incarnation, record.name);
+        let NodeState { addr, port, meta, versions, .. } = *record;
+        let alive = Alive { incarnation, node, addr, port, meta, versions };
         match record.state {
-            NodeStateKind::Alive => {
-                let alive = Alive {
-                    incarnation,
-                    node,
-                    addr: record.addr,
-                    port: record.port,
-                    meta: record.meta,
-                    versions: record.versions,
-                };
-                self.announced(&alive, via);
-            }
+            NodeStateKind::Alive => self.announced(&alive, via),
             // Names are unique only within a cell.
             _ if self
                 .cx
@@ -318,6 +321,7 @@ impl Node {
                 .cell
                 .as_ref()
                 .is_some_and(|own| own.other_in(record.meta.unwrap_or_default()).is_some()) => {}
+            _ if !self.vouch_for_departed(&alive, via) => {}
             NodeStateKind::Left => {
                 let dead = Dead { incarnation, node, from: node };
                 self.detector.dead(&mut self.cx, &dead, Cause::SaidGoodbye { via }, via);
@@ -420,7 +424,13 @@ impl Node {
 }
 
 /// Appends the record of one member, unless the detector does not remember it.
-pub(in crate::node) fn encode_record(identity: &Identity, incarnation: u32, state: State, out: &mut Vec<u8>) {
+pub(in crate::node) fn encode_record(
+    identity: &Identity,
+    proof: Option<&Proof>,
+    incarnation: u32,
+    state: State,
+    out: &mut Vec<u8>,
+) {
     let kind = match state {
         State::Alive => NodeStateKind::Alive,
         State::Suspect => NodeStateKind::Suspect,
@@ -430,6 +440,8 @@ pub(in crate::node) fn encode_record(identity: &Identity, incarnation: u32, stat
     };
     let encode = |out: &mut Vec<u8>| {
         let (addr, addr_len) = ip_bytes(identity.ip);
+        let versions = identity.version_bytes();
+        let signed = proof.map(|proof| proof.behind(&versions));
         NodeState {
             name: &identity.name,
             addr: &addr[..addr_len],
@@ -437,11 +449,15 @@ pub(in crate::node) fn encode_record(identity: &Identity, incarnation: u32, stat
             meta: (!identity.meta.is_empty()).then_some(&identity.meta[..]),
             incarnation,
             state: kind,
-            versions: &identity.version_bytes(),
+            versions: signed.as_deref().unwrap_or(&versions),
         }
         .encode(out);
     };
-    let ready = if state == State::Alive { identity.alive_record(incarnation, encode) } else { None };
+    let ready = if state == State::Alive && proof.is_none() {
+        identity.alive_record(incarnation, encode)
+    } else {
+        None
+    };
     match ready {
         Some(record) => out.extend_from_slice(record),
         None => encode(out),
@@ -453,7 +469,7 @@ fn exchange_of<'a>(join: bool, members: &[&'a Listed], mut of_serf: PushPullStat
     let (mut records, mut left) = (Vec::new(), Vec::new());
     for held in members {
         let name = &*held.identity.name;
-        encode_record(&held.identity, held.incarnation, held.state, &mut records);
+        encode_record(&held.identity, None, held.incarnation, held.state, &mut records);
         of_serf.status_ltimes.extend(held.status.map(|_| (name, held.status_ltime)));
         left.extend((held.status == Some(Status::Left)).then_some(name));
     }

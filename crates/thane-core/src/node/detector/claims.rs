@@ -24,6 +24,7 @@ use crate::api::member::State;
 use crate::api::notice::{Level, Subsystem};
 use crate::api::output::StreamId;
 use crate::context::Context;
+use crate::context::packets::Receiver;
 use crate::context::streams::Purpose;
 use crate::gossip::broadcast_queue::Message;
 use crate::node::detector::FailureDetector;
@@ -152,6 +153,11 @@ impl FailureDetector {
         }
     }
 
+    /// Returns whether this node has taken over its name from another address.
+    pub(in crate::node) fn has_taken_name(&self) -> bool {
+        self.claims.taken.is_some()
+    }
+
     pub(in crate::node) fn note_vote(&mut self, is_voting: bool) {
         self.claims.is_voting = is_voting;
     }
@@ -189,7 +195,12 @@ impl FailureDetector {
         }
         let seq = cx.next_seq();
         let timer = cx.timers.set(cx.now + cx.config.probe_timeout / 2, Timer::ClaimStep);
-        let stream = cx.dial(addr, Purpose::Look { seq, target: name }, cx.config.tcp_timeout);
+        let stream = cx.dial(
+            addr,
+            Receiver::Member(cx.own),
+            Purpose::Look { seq, target: name },
+            cx.config.tcp_timeout,
+        );
         let begun = cx.now;
         self.claims.inquiry = Some(Inquiry {
             holder,
@@ -207,7 +218,7 @@ impl FailureDetector {
     fn ping_holder(&mut self, cx: &mut Context) {
         let Some(Inquiry { holder, seq, .. }) = &self.claims.inquiry else { return };
         let (to, ping) = (holder.addr, cx.encode_ping(*seq, &cx.table[cx.own].name));
-        cx.send(to, Checksum::Omit, &[ping]);
+        cx.send(to, Receiver::Member(cx.own), Checksum::Omit, &[ping]);
     }
 
     /// Sends indirect pings, in case other members can reach the holder.
@@ -234,7 +245,7 @@ impl FailureDetector {
         });
         for relay in relays {
             let (to, checksum) = (cx.table[relay].reached_at(), cx.checksum_for(relay));
-            cx.send(to, checksum, &[&message]);
+            cx.send(to, Receiver::Member(relay), checksum, &[&message]);
         }
     }
 
@@ -286,6 +297,10 @@ impl FailureDetector {
         if self.claims.inquiry.as_ref().is_none_or(|inquiry| inquiry.seq != seq) {
             return false;
         }
+        if cx.is_from_another(&cx.own_name()) {
+            // A relay could invent the ack, and this node would then lose the vote to its own previous address.
+            return true;
+        }
         if let Some(Inquiry { holder, .. }) = self.end_inquiry(cx) {
             let (name, ours, theirs) = (cx.own_name(), cx.table[cx.own].addr(), holder.addr);
             cx.notice(Level::Error, Subsystem::Serf, "name_conflict", Some(name.clone()), || {
@@ -336,6 +351,7 @@ impl FailureDetector {
         holder.incarnation = holder.incarnation.saturating_add(1);
         self.own_incarnation = self.own_incarnation.max(holder.incarnation).saturating_add(1);
         cx.table[cx.own].incarnation = self.own_incarnation;
+        cx.sign_announcement();
         let times =
             self.claims.taken.as_ref().filter(|taken| taken.from.addr == from).map_or(0, |it| it.times);
         self.claims.taken = Some(Taken { from: holder, told: cx.now, times: times + 1 });
@@ -344,7 +360,7 @@ impl FailureDetector {
             cx.table.choose(&mut cx.rng, TOLD_MAX, |id, entry| id != own && entry.state == State::Alive);
         for id in told {
             let to = cx.table[id].reached_at();
-            cx.dial(to, Purpose::HandOver, cx.config.tcp_timeout);
+            cx.dial(to, Receiver::Member(id), Purpose::HandOver, cx.config.tcp_timeout);
         }
         cx.timers.set(cx.now + cx.config.probe_timeout / 4, Timer::ClaimStep);
     }
@@ -354,7 +370,7 @@ impl FailureDetector {
         taken.told = cx.now;
         self.claims.is_unannounced = false;
         let incarnation = taken.from.incarnation.saturating_sub(1);
-        let (own, versions) = (cx.own, cx.table[cx.own].identity().version_bytes());
+        let (own, versions) = (cx.own, cx.announced_versions(cx.own));
         Self::broadcast_alive(cx, own, &versions, None);
         Self::escort_with_farewell(cx, own, incarnation);
         cx.spread_at_once();
@@ -364,10 +380,10 @@ impl FailureDetector {
     /// the old address (a dead member cannot leave), left, and alive at the new address.
     pub(in crate::node) fn name_passed_on(&self, cx: &Context) -> Vec<u8> {
         let own = &cx.table[cx.own];
-        let versions = &own.identity().version_bytes();
+        let unsigned = own.identity().version_bytes();
         let mut records = Vec::new();
         let mut count = 0;
-        let mut list = |addr: SocketAddr, incarnation, state, meta: Option<&[u8]>| {
+        let mut list = |addr: SocketAddr, incarnation, state, meta: Option<&[u8]>, versions: &[u8]| {
             let (ip, len) = ip_bytes(addr.ip());
             let name: &str = &own.name;
             NodeState { name, addr: &ip[..len], port: addr.port(), meta, incarnation, state, versions }
@@ -376,11 +392,11 @@ impl FailureDetector {
         };
         if let Some(Taken { from, .. }) = &self.claims.taken {
             let meta = from.meta.as_deref();
-            list(from.addr, from.incarnation, NodeStateKind::Alive, meta);
-            list(from.addr, from.incarnation, NodeStateKind::Left, meta);
+            list(from.addr, from.incarnation, NodeStateKind::Alive, meta, &unsigned);
+            list(from.addr, from.incarnation, NodeStateKind::Left, meta, &unsigned);
         }
         let meta = (!own.meta.is_empty()).then_some(&own.meta[..]);
-        list(own.addr(), own.incarnation, NodeStateKind::Alive, meta);
+        list(own.addr(), own.incarnation, NodeStateKind::Alive, meta, &cx.announced_versions(cx.own));
         let mut message = Vec::new();
         PushPull::encode(false, count, &records, &[], &mut message);
         message

@@ -10,6 +10,7 @@ use thane_wire::packet::Checksum;
 use crate::api::notice::Subsystem;
 use crate::context::Context;
 use crate::context::coordinates::payload_of;
+use crate::context::packets::Receiver;
 use crate::node::Node;
 use crate::node::detector::FailureDetector;
 
@@ -59,6 +60,6 @@ impl FailureDetector {
         let payload = cx.told_coordinate().filter(|payload| fingerprint(payload) != ping.coordinate);
         let mut message = Vec::new();
         ShortAck { seq: ping.seq, payload: payload.as_deref() }.encode(&mut message);
-        cx.send_with_gossip(from, Checksum::Omit, message);
+        cx.send_with_gossip(from, Receiver::Sender, Checksum::Omit, message);
     }
 }

@@ -25,6 +25,7 @@ use crate::api::member::State;
 use crate::api::notice::{Level, Subsystem};
 use crate::api::output::StreamId;
 use crate::context::Context;
+use crate::context::packets::Receiver;
 use crate::context::streams::Purpose;
 use crate::membership::entry::Answered;
 use crate::node::detector::FailureDetector;
@@ -179,7 +180,7 @@ impl FailureDetector {
             let mut message = Vec::new();
             Dead { incarnation, node: &name, from: &own }.encode(&mut message);
             let checksum = cx.checksum_by_name(accuser);
-            cx.send(from, checksum, &[message]);
+            cx.send(from, Receiver::Sender, checksum, &[message]);
         }
     }
 
@@ -210,7 +211,7 @@ impl FailureDetector {
             let entry = &cx.table[id];
             let (to, ping) = (entry.reached_at(), cx.encode_ping(seq, &entry.name));
             let checksum = cx.checksum_for(id);
-            cx.send_with_gossip(to, checksum, ping);
+            cx.send_with_gossip(to, Receiver::Member(id), checksum, ping);
         }
     }
 
@@ -310,16 +311,16 @@ impl FailureDetector {
             let mut accusation = Vec::new();
             Suspect { incarnation, node: &target, from }.encode(&mut accusation);
             // Put the accusation first, so that the ack to the ping can carry the refutation.
-            cx.send(addr, checksum, &[accusation.into(), ping]);
+            cx.send(addr, Receiver::Member(id), checksum, &[accusation.into(), ping]);
         } else {
-            cx.send(addr, checksum, &[ping]);
+            cx.send(addr, Receiver::Member(id), checksum, &[ping]);
         }
         if cx.config.detector.silent_witnesses {
             self.ask_relays(cx, seq, id);
         }
         self.ask_elsewhere(cx, id);
         let stream = if cx.look_streams() < LOOK_STREAMS_MAX {
-            Some(cx.dial(addr, Purpose::Look { seq, target }, cx.config.tcp_timeout))
+            Some(cx.dial(addr, Receiver::Member(id), Purpose::Look { seq, target }, cx.config.tcp_timeout))
         } else {
             cx.counters.looks_over_limit += 1;
             None
@@ -355,7 +356,7 @@ impl FailureDetector {
             let nack = cx.config.detector.silent_witnesses && Self::sends_nacks(cx, *relay);
             let message = Self::encode_indirect_ping(cx, seq, id, nack);
             let (to, checksum) = (cx.table[*relay].reached_at(), cx.checksum_for(*relay));
-            cx.send(to, checksum, &[message]);
+            cx.send(to, Receiver::Member(*relay), checksum, &[message]);
             named.push(Relay { name: cx.table[*relay].name.clone(), asked_to_nack: nack, nacked: false });
         }
         if let Some(look) = self.looks.get_mut(&seq) {
@@ -494,7 +495,7 @@ impl FailureDetector {
         let message = Bytes::from(message);
         for witness in told {
             let (to, checksum) = (cx.table[witness].reached_at(), cx.checksum_for(witness));
-            cx.send(to, checksum, std::slice::from_ref(&message));
+            cx.send(to, Receiver::Member(witness), checksum, std::slice::from_ref(&message));
         }
     }
 

@@ -16,6 +16,7 @@ use crate::api::member::{State, Status};
 use crate::api::notice::{Level, Subsystem};
 use crate::api::output::OpId;
 use crate::context::Context;
+use crate::context::packets::Receiver;
 use crate::gossip::broadcast_queue::Message;
 use crate::membership::capabilities::Capabilities;
 use crate::membership::entry::Entry;
@@ -25,6 +26,7 @@ use crate::membership::suspicion::{Suspicion, SuspicionTerms};
 use crate::node::detector::FailureDetector;
 use crate::node::detector::claims::Holder;
 use crate::timers::Timer;
+use crate::trust::announcement::Proof;
 use crate::util::member_id::{MEMBERS_MAX, MemberId};
 
 /// Maximum number of members notified of an accusation per probe interval (see `remind`).
@@ -33,6 +35,19 @@ pub(in crate::node) const REMINDED_MAX: usize = 1024;
 /// Fraction of a dead member's retention time after which its name is free. It is less than 1 because members learn of
 /// a death at different times.
 const NEARLY_FORGOTTEN: f64 = 0.9;
+
+/// Maximum incarnation above which this node goes on the word of another member, if identities are required. Its name
+/// may have been used without an identity before. The limit leaves it billions of incarnations to refute with.
+const UNSIGNED_INCARNATION_MAX: u32 = 1 << 24;
+
+/// What is known about the author of an announcement.
+#[derive(Debug, Clone, Copy, Default)]
+pub(in crate::node) struct Vouched {
+    /// Its signatures, if they were verified.
+    pub(in crate::node) proof: Option<Proof>,
+    /// Whether it replaces the member's entry whatever its incarnation, because no valid identity has signed that.
+    pub(in crate::node) overrides: bool,
+}
 
 /// The result of handling an announcement.
 #[derive(Debug, Clone, Copy, Default)]
@@ -47,7 +62,13 @@ impl FailureDetector {
     // ---- alive ----
 
     /// Handles an announcement that a member is alive.
-    pub(in crate::node) fn alive(&mut self, cx: &mut Context, alive: &Alive<'_>, via: Path) -> Announcement {
+    pub(in crate::node) fn alive(
+        &mut self,
+        cx: &mut Context,
+        alive: &Alive<'_>,
+        vouched: Vouched,
+        via: Path,
+    ) -> Announcement {
         let known = cx.table.find(alive.node);
         let mut announcement = Announcement::default();
         let Some(ip) = self.admissible(cx, alive, known) else { return announcement };
@@ -70,6 +91,12 @@ impl FailureDetector {
             };
             cx.table.add(&heard, cx.now, &mut cx.rng)
         };
+        if vouched.overrides && known.is_some() && alive.incarnation > 0 && !Self::holds(cx, id, alive, ip) {
+            if Self::has_moved(cx, id, ip, alive.port) && !self.is_vacant(cx, id) {
+                self.expel(cx, id, Cause::SaidGoodbye { via });
+            }
+            cx.table[id].incarnation = 0;
+        }
         if Self::has_moved(cx, id, ip, alive.port) && !self.is_vacant(cx, id) {
             self.conflict(cx, id, ip, alive);
             return announcement;
@@ -78,6 +105,9 @@ impl FailureDetector {
         // stale gossip revives a member that the detector has forgotten.
         if alive.incarnation <= cx.table[id].incarnation {
             Self::learn_abilities(cx, id, alive);
+            if vouched.proof.is_some() && Self::holds(cx, id, alive, ip) {
+                cx.set_proof(id, vouched.proof);
+            }
             self.remind(cx, id, ip, alive.port);
             return announcement;
         }
@@ -86,8 +116,18 @@ impl FailureDetector {
             // Serf's layer still lists the member as failed or left, but it is new to the detector.
             cx.table.enter_ring(id, &mut cx.rng);
         }
-        self.accept_alive(cx, id, alive, ip, via);
+        self.accept_alive(cx, id, (alive, vouched.proof), ip, via);
         announcement
+    }
+
+    /// Returns whether a member's entry holds this announcement, apart from capabilities that were lost on the way.
+    fn holds(cx: &Context, id: MemberId, alive: &Alive<'_>, ip: IpAddr) -> bool {
+        let entry = &cx.table[id];
+        alive.incarnation == entry.incarnation
+            && !Self::has_moved(cx, id, ip, alive.port)
+            && entry.meta == alive.meta.unwrap_or_default()
+            && alive.versions.get(..6) == Some(&entry.versions[..])
+            && [Capabilities::NONE, Capabilities::announced(alive.versions)].contains(&entry.abilities)
     }
 
     /// Learns a member's capabilities from an otherwise known announcement, because Serf members do not always forward
@@ -158,7 +198,7 @@ impl FailureDetector {
         delegate.admit_member(&candidate).err()
     }
 
-    fn has_moved(cx: &Context, id: MemberId, ip: IpAddr, port: u16) -> bool {
+    pub(in crate::node) fn has_moved(cx: &Context, id: MemberId, ip: IpAddr, port: u16) -> bool {
         let entry = &cx.table[id];
         // Differs from Serf: the two forms of one IPv4 address are the same address.
         entry.ip.to_canonical() != ip.to_canonical() || entry.port != cx.port_of(port)
@@ -177,7 +217,14 @@ impl FailureDetector {
         matches!(entry.state, State::Left | State::Forgotten) || entry.state == State::Dead && is_free
     }
 
-    fn accept_alive(&mut self, cx: &mut Context, id: MemberId, alive: &Alive<'_>, ip: IpAddr, via: Path) {
+    fn accept_alive(
+        &mut self,
+        cx: &mut Context,
+        id: MemberId,
+        (alive, proof): (&Alive<'_>, Option<Proof>),
+        ip: IpAddr,
+        via: Path,
+    ) {
         cx.counters.alive_accepted += 1;
         Self::clear_suspicion(cx, id);
         self.look_over(cx, alive.node);
@@ -195,8 +242,11 @@ impl FailureDetector {
         cx.table.identify(id, &Announced { name: alive.node, ip, port, meta, versions, abilities });
         cx.table[id].incarnation = alive.incarnation;
         Self::find_route(cx, id);
+        cx.set_proof(id, proof);
         if !self.catching_up {
-            Self::broadcast_alive(cx, id, alive.versions, None);
+            // Bytes behind a signature are not signed, and could make the announcement too long to gossip.
+            let signed = proof.map(|proof| proof.behind(alive.versions));
+            Self::broadcast_alive(cx, id, signed.as_deref().unwrap_or(alive.versions), None);
             if let Some(incarnation) = farewell {
                 Self::escort_with_farewell(cx, id, incarnation);
             }
@@ -281,7 +331,9 @@ impl FailureDetector {
         let abilities = Capabilities::announced(alive.versions);
         let same_abilities = abilities == Capabilities::NONE || abilities == own.abilities;
         let same_versions = alive.versions.get(..6) == Some(&own.versions[..]) && same_abilities;
-        let same = own.meta == alive.meta.unwrap_or_default() && same_versions;
+        let proofs = Proof::attached_to(alive).zip(cx.proof_of(&own.name));
+        let same_key = proofs.is_none_or(|(theirs, ours)| theirs.admission == ours.admission);
+        let same = own.meta == alive.meta.unwrap_or_default() && same_versions && same_key;
         if alive.incarnation == own.incarnation && same {
             return;
         }
@@ -349,7 +401,7 @@ impl FailureDetector {
             Dead { incarnation, node, from }.encode(&mut message);
         }
         let checksum = cx.checksum_for(id);
-        cx.send(to, checksum, &[message]);
+        cx.send(to, Receiver::Member(id), checksum, &[message]);
     }
 
     /// Rate-limits work that peers can trigger at will: once per member per interval, for a bounded number of members.
@@ -383,6 +435,9 @@ impl FailureDetector {
         let entry = &cx.table[id];
         if entry.state == State::Forgotten || suspect.incarnation < entry.incarnation {
             return;
+        }
+        if self.is_unannounced_incarnation(cx, id, suspect.incarnation) {
+            return Self::ignore_accusation(cx, suspect.node, suspect.incarnation);
         }
         if id != cx.own && self.withholds(cx, Some(&cause)) {
             return;
@@ -439,6 +494,26 @@ impl FailureDetector {
         self.consider_looking(cx, id, suspect.from, via);
         self.watch_accused(cx, id);
         self.glance_around(cx);
+    }
+
+    /// Returns whether this node would refute a statement about itself with this incarnation.
+    pub(in crate::node) fn may_outbid(&self, incarnation: u32) -> bool {
+        incarnation <= self.own_incarnation.max(self.signed_incarnation).max(UNSIGNED_INCARNATION_MAX)
+    }
+
+    /// Returns whether identities are required, and the member is not known to have reached this incarnation.
+    fn is_unannounced_incarnation(&self, cx: &Context, id: MemberId, incarnation: u32) -> bool {
+        let is_known =
+            if id == cx.own { self.may_outbid(incarnation) } else { incarnation <= cx.table[id].incarnation };
+        !is_known && cx.requires_identities()
+    }
+
+    fn ignore_accusation(cx: &mut Context, name: &str, incarnation: u32) {
+        cx.count_identity(|counters| &mut counters.accusations_ignored);
+        // Gossip often delivers an accusation ahead of the announcement that it refers to.
+        cx.notice(Level::Debug, Subsystem::Memberlist, "accusation_ignored", None, || {
+            format!("ignored an accusation of {name}: it has not announced incarnation {incarnation}")
+        });
     }
 
     /// Handles a further accusation of a suspect. A new accuser shortens the timeout and is gossiped.
@@ -539,6 +614,14 @@ impl FailureDetector {
         if entry.state == State::Forgotten || dead.incarnation < entry.incarnation {
             return;
         }
+        let dead = &if !self.is_unannounced_incarnation(cx, id, dead.incarnation) {
+            *dead
+        } else if dead.node == dead.from && id != cx.own {
+            // A member that moves frees its name with an incarnation that it never announced.
+            Dead { incarnation: entry.incarnation, ..*dead }
+        } else {
+            return Self::ignore_accusation(cx, dead.node, dead.incarnation);
+        };
         if dead.node == dead.from && id != cx.own {
             self.heard_farewell(cx, id, dead.incarnation);
         }
@@ -601,6 +684,22 @@ impl FailureDetector {
         self.probe_is_settled(cx, dead.node);
     }
 
+    /// Lists a member as left without telling other members, which reach the same verdict by themselves.
+    pub(in crate::node) fn expel(&mut self, cx: &mut Context, id: MemberId, cause: Cause) {
+        let name = cx.table[id].name.clone();
+        Self::clear_suspicion(cx, id);
+        cx.statements.withdraw(&name);
+        if cx.table[id].state != State::Forgotten {
+            cx.table.set_state(id, State::Left, cx.now);
+        }
+        if cx.table[id].status.is_some_and(|status| status != Status::Left) {
+            cx.member_left(id, cause);
+        }
+        self.look_over(cx, &name);
+        self.probe_is_settled(cx, &name);
+        cx.gone.push(name);
+    }
+
     // ---- this node ----
 
     /// Announces this node with the next incarnation, at startup and whenever its tags change.
@@ -614,7 +713,8 @@ impl FailureDetector {
         let meta = &self.own_meta;
         cx.table.identify(own, &Announced { name: &name, ip, port, meta, versions, abilities });
         cx.table[own].incarnation = self.own_incarnation;
-        let versions = cx.table[own].identity().version_bytes();
+        cx.sign_announcement();
+        let versions = cx.announced_versions(own);
         Self::broadcast_alive(cx, own, &versions, op);
         cx.spread_at_once();
         if before == State::Alive {
@@ -652,7 +752,8 @@ impl FailureDetector {
         });
         let by = by.map(|by| cx.table.intern(by));
         cx.record(cx.own, &Cause::Refuted { by: by.clone(), incarnation: accused, via });
-        let versions = cx.table[cx.own].identity().version_bytes();
+        cx.sign_announcement();
+        let versions = cx.announced_versions(cx.own);
         Self::broadcast_alive(cx, cx.own, &versions, None);
         cx.spread_at_once();
         if let Path::Packet(from) = via
@@ -660,7 +761,7 @@ impl FailureDetector {
         {
             // The accuser is considered dead here, so it does not receive this node's gossip.
             let message = encode_alive(&cx.table[cx.own], &versions);
-            cx.send(from, Checksum::Omit, &[message]);
+            cx.send(from, Receiver::Sender, Checksum::Omit, &[message]);
         }
     }
 

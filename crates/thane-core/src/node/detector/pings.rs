@@ -1,6 +1,7 @@
 //! Acknowledging pings, and relaying them for members that get no ack.
 
 use std::net::{IpAddr, SocketAddr};
+use std::sync::Arc;
 use std::time::Duration;
 
 use thane_wire::gossip::{Ack, IndirectPing, Nack, Ping, ip_from_bytes};
@@ -8,6 +9,7 @@ use thane_wire::packet::Checksum;
 
 use crate::api::notice::Subsystem;
 use crate::context::Context;
+use crate::context::packets::Receiver;
 use crate::node::detector::FailureDetector;
 use crate::timers::Timer;
 
@@ -25,11 +27,20 @@ const NACK_AFTER: f64 = 0.8;
 #[derive(Debug)]
 pub(crate) struct RelayedPing {
     requester: SocketAddr,
+    /// The requester's name, if it has authenticated.
+    name: Option<Arc<str>>,
     /// The requester's sequence number.
     seq: u32,
     wants_nack: bool,
     /// Whether the nack is due or has been sent. The ack may still arrive.
     overdue: bool,
+}
+
+impl RelayedPing {
+    fn reply(&self, cx: &mut Context, message: Vec<u8>) {
+        let receiver = self.name.as_deref().map_or(Receiver::Anyone, Receiver::Named);
+        cx.send_with_gossip(self.requester, receiver, Checksum::Omit, message);
+    }
 }
 
 impl FailureDetector {
@@ -51,7 +62,7 @@ impl FailureDetector {
         let payload = cx.ack_payload();
         Ack { seq: ping.seq, payload: payload.as_deref() }.encode(&mut message);
         let checksum = cx.checksum_by_name(ping.source_node);
-        cx.send_with_gossip(to, checksum, message);
+        cx.send_with_gossip(to, Receiver::Sender, checksum, message);
     }
 
     pub(in crate::node) fn indirect_ping_arrived(
@@ -80,14 +91,15 @@ impl FailureDetector {
         let seq = cx.next_seq();
         let requester =
             Self::way_back(cx, request.source_node, request.source_addr, request.source_port, from);
+        let name = cx.sender().map(|peer| peer.name.clone());
         self.relayed_pings.insert(
             seq,
-            RelayedPing { requester, seq: request.seq, wants_nack: request.nack, overdue: false },
+            RelayedPing { requester, name, seq: request.seq, wants_nack: request.nack, overdue: false },
         );
         cx.timers.set(cx.now + Self::nack_after(cx), Timer::RelayExpired { seq });
         let checksum = cx.checksum_by_name(request.node);
         let message = cx.encode_ping(seq, request.node);
-        cx.send_with_gossip(to, checksum, message);
+        cx.send_with_gossip(to, Receiver::Named(request.node), checksum, message);
     }
 
     /// The time after which a relay sends a nack.
@@ -106,13 +118,12 @@ impl FailureDetector {
             self.relayed_pings.remove(&seq);
             return;
         }
-        let (requester, seq_asked, wants_nack) = (relayed.requester, relayed.seq, relayed.wants_nack);
         let rest = cx.config.probe_timeout.saturating_sub(Self::nack_after(cx));
         cx.timers.set(cx.now + rest, Timer::RelayExpired { seq });
-        if wants_nack {
+        if relayed.wants_nack {
             let mut message = Vec::new();
-            Nack { seq: seq_asked }.encode(&mut message);
-            cx.send_with_gossip(requester, Checksum::Omit, message);
+            Nack { seq: relayed.seq }.encode(&mut message);
+            relayed.reply(cx, message);
         }
     }
 
@@ -136,7 +147,7 @@ impl FailureDetector {
         let Some(relayed) = self.relayed_pings.remove(&seq) else { return false };
         let mut message = Vec::new();
         Ack { seq: relayed.seq, payload: None }.encode(&mut message);
-        cx.send_with_gossip(relayed.requester, Checksum::Omit, message);
+        relayed.reply(cx, message);
         true
     }
 }

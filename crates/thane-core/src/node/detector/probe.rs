@@ -15,6 +15,7 @@ use crate::api::measure::Measure;
 use crate::api::member::State;
 use crate::api::notice::{Level, Subsystem};
 use crate::context::Context;
+use crate::context::packets::Receiver;
 use crate::context::streams::Purpose;
 use crate::membership::capabilities::Capabilities;
 use crate::node::detector::FailureDetector;
@@ -44,6 +45,7 @@ impl Prober {
 
 /// A probe in progress.
 #[derive(Debug)]
+#[allow(clippy::struct_excessive_bools, reason = "these facts about a probe are independent")]
 pub(in crate::node) struct Probe {
     seq: u32,
     target: Arc<str>,
@@ -59,6 +61,8 @@ pub(in crate::node) struct Probe {
     indirect: bool,
     /// The ping itself could not be sent, so success proves nothing about this node's own health.
     unsendable: bool,
+    /// The ping had to wait for a handshake, so its ack does not measure the round trip.
+    waited: bool,
     relays: Vec<(SocketAddr, Relay)>,
     nacks_expected: u32,
     tcp: TcpProbe,
@@ -141,6 +145,7 @@ impl FailureDetector {
             deadline,
             indirect: false,
             unsendable: false,
+            waited: cx.lacks_keys(id),
             relays: Vec::new(),
             nacks_expected: 0,
             tcp: TcpProbe::NotTried,
@@ -157,9 +162,9 @@ impl FailureDetector {
             let own = cx.own_name();
             let mut accusation = Vec::new();
             Suspect { incarnation, node: &name, from: &own }.encode(&mut accusation);
-            cx.send(addr, checksum, &[ping, accusation]);
+            cx.send(addr, Receiver::Member(id), checksum, &[ping, accusation]);
         } else {
-            cx.send_with_gossip(addr, checksum, ping);
+            cx.send_with_gossip(addr, Receiver::Member(id), checksum, ping);
         }
     }
 
@@ -228,7 +233,7 @@ impl FailureDetector {
             if cx.now < probe.deadline {
                 let (addr, seq, target) = (probe.addr, probe.seq, probe.target.clone());
                 let allowed = probe.deadline.since(cx.now);
-                cx.dial(addr, Purpose::Ping { seq, target }, allowed);
+                cx.dial(addr, Receiver::Member(id), Purpose::Ping { seq, target }, allowed);
             }
         }
     }
@@ -246,7 +251,7 @@ impl FailureDetector {
             nacks_expected += u32::from(nack);
             let message = Self::encode_indirect_ping(cx, seq, target_id, nack);
             let (to, checksum) = (cx.table[*relay].reached_at(), cx.checksum_for(*relay));
-            cx.send_with_gossip(to, checksum, message);
+            cx.send_with_gossip(to, Receiver::Member(*relay), checksum, message);
             asked.push((
                 to,
                 Relay { name: cx.table[*relay].name.clone(), asked_to_nack: nack, nacked: false },
@@ -257,6 +262,10 @@ impl FailureDetector {
             probe.nacks_expected = nacks_expected;
         }
         self.probe_over_tcp(cx, target_id);
+        if !Self::answers_over_tcp(cx, target_id) {
+            // Otherwise the ping over TCP replaces any keys that the target has lost.
+            cx.renew_keys(target_id);
+        }
         self.ask_elsewhere(cx, target_id);
     }
 
@@ -305,12 +314,14 @@ impl FailureDetector {
         cx.counters.probes_answered += 1;
         self.look_over(cx, &probe.target);
         let rtt = cx.now.since(probe.sent);
-        if !probe.indirect && rtt <= cx.config.probe_timeout {
+        if !probe.indirect && !probe.waited && rtt <= cx.config.probe_timeout {
             // No relay was involved, so this is a true round trip.
             cx.round_trip_measured(&probe.target, rtt, ack.payload.unwrap_or_default());
         }
         let way = if probe.indirect { AnswerWay::Relayed } else { AnswerWay::Direct };
-        cx.note_answer(&probe.target, probe.sent, way);
+        if probe.indirect || !probe.waited {
+            cx.note_answer(&probe.target, probe.sent, way);
+        }
         self.ping_had_answer(cx, way == AnswerWay::Direct, &probe.target);
         if way == AnswerWay::Direct {
             self.way_works(cx, &probe.target);

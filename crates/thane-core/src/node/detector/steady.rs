@@ -39,6 +39,7 @@ use crate::api::event::{Cause, Event, Path};
 use crate::api::member::{State, Status};
 use crate::api::notice::{Level, Subsystem};
 use crate::context::Context;
+use crate::context::packets::Receiver;
 use crate::node::detector::FailureDetector;
 use crate::timers::Timer;
 use crate::util::member_id::MemberId;
@@ -503,7 +504,7 @@ impl FailureDetector {
         let seq = cx.next_seq();
         let ping = cx.encode_ping(seq, &target);
         let checksum = cx.checksum_for(id);
-        cx.send(addr, checksum, &[ping]);
+        cx.send(addr, Receiver::Member(id), checksum, &[ping]);
         if let Some(trial) = self.steadiness.trials.get_mut(&number) {
             trial.pings.push(seq);
         }

@@ -16,6 +16,7 @@ use crate::api::event::Cause;
 use crate::api::member::State;
 use crate::api::notice::{Level, Subsystem};
 use crate::context::Context;
+use crate::context::packets::Receiver;
 use crate::membership::networks;
 use crate::node::detector::FailureDetector;
 use crate::util::member_id::MemberId;
@@ -71,7 +72,7 @@ impl FailureDetector {
             self.ways.asked.pop_first();
         }
         self.ways.asked.insert(seq, (name, to));
-        cx.send(to, checksum, &[ping]);
+        cx.send(to, Receiver::Member(id), checksum, &[ping]);
     }
 
     /// Returns whether an ack belongs to a ping to a member's other address. If so, the member is alive regardless of

@@ -8,6 +8,7 @@ use thane_wire::packet::Checksum;
 use crate::api::member::State;
 use crate::api::notice::{Level, Subsystem};
 use crate::context::Context;
+use crate::context::packets::Receiver;
 use crate::context::queues::parts;
 use crate::gossip::broadcast_queue::{Message, PART_BYTES};
 use crate::layer::registry::Layers;
@@ -144,6 +145,9 @@ impl Dissemination {
                 continue;
             }
             let (to, checksum) = (cx.table[id].reached_at(), cx.checksum_for(id));
+            if cx.identities.is_some() && cx.send_secure(to, Receiver::Member(id), &parts(&messages)) {
+                continue;
+            }
             let packet: Vec<u8> = match last.take() {
                 Some((others, same, packet)) if same == checksum && are_same(&others, &messages) => packet,
                 _ => cx.seal(checksum, &parts(&messages)),

@@ -20,6 +20,7 @@ use thane_wire::limits::COMPOUND_PARTS_MAX;
 
 use crate::api::member::State;
 use crate::context::Context;
+use crate::context::packets::Receiver;
 use crate::context::queues::CALM_MAX;
 use crate::context::queues::Queue;
 use crate::context::send_rate::RUSH_GAP;
@@ -98,7 +99,12 @@ impl Dissemination {
             sends += to.len();
             for id in to {
                 let (to, checksum) = (cx.table[id].reached_at(), cx.checksum_for(id));
-                cx.send(to, checksum, &messages.iter().map(|message| &***message).collect::<Vec<_>>());
+                cx.send(
+                    to,
+                    Receiver::Member(id),
+                    checksum,
+                    &messages.iter().map(|message| &***message).collect::<Vec<_>>(),
+                );
                 cx.measure_sent(&messages);
             }
         }

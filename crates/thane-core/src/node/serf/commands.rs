@@ -18,6 +18,7 @@ use crate::api::notice::{Level, Subsystem};
 use crate::api::output::{BroadcastTimeout, CommandError, ExchangeError, JoinFailure, OpId, Outcome, Output};
 use crate::context::LifeState;
 use crate::context::fleet::History;
+use crate::context::packets::Receiver;
 use crate::context::queues::Queue;
 use crate::context::streams::Purpose;
 use crate::membership::entry::Entry;
@@ -248,11 +249,12 @@ impl Node {
                 && let Some(Target { addr, name }) = joining.waiting.pop_front()
             {
                 joining.open += 1;
-                let purpose = match name {
+                let purpose = match name.clone() {
                     Some(target) => Purpose::Ask { seq: self.cx.next_seq(), target, op: Some(id) },
                     None => self.cx.join_purpose(Some(id)),
                 };
-                self.cx.dial(addr, purpose, self.cx.config.tcp_timeout);
+                let receiver = name.as_deref().map_or(Receiver::Anyone, Receiver::Named);
+                self.cx.dial(addr, receiver, purpose, self.cx.config.tcp_timeout);
                 continue;
             }
             if joining.open > 0 {

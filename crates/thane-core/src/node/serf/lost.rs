@@ -9,6 +9,7 @@ use thane_wire::packet::Checksum;
 
 use crate::api::member::Status;
 use crate::api::notice::{Level, Subsystem};
+use crate::context::packets::Receiver;
 use crate::context::{Context, LifeState};
 use crate::snapshot::{LOST_MAX, Peer};
 use crate::timers::Timer;
@@ -133,8 +134,8 @@ impl LostMembers {
         }
         let seq = cx.next_seq();
         let ping = cx.encode_ping(seq, &name);
+        cx.send(to, Receiver::Named(&name), Checksum::Omit, &[ping]);
         self.asked.insert(seq, name);
-        cx.send(to, Checksum::Omit, &[ping]);
     }
 
     /// Handles an ack from a lost member by starting a state exchange, which reunites the two sides of the cluster.
@@ -146,7 +147,7 @@ impl LostMembers {
             cx.notice(Level::Info, Subsystem::Serf, "reconnect", Some(name.clone()), || {
                 format!("{name}, which was reaped after it failed, responds at {to}; rejoining it")
             });
-            cx.dial(to, cx.join_purpose(None), cx.config.tcp_timeout);
+            cx.dial(to, Receiver::Named(&name), cx.join_purpose(None), cx.config.tcp_timeout);
         }
         true
     }

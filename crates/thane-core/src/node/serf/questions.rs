@@ -163,6 +163,17 @@ impl Serf {
     /// Differs from Serf: it relays any message to any address. Here, the message must be a response addressed to a
     /// member.
     pub(in crate::node) fn relay_arrived(cx: &mut Context, relay: &Relay<'_>) {
+        // The receiver would take a response in this node's name for this node's own, and count it as a ballot.
+        if cx.requires_identities() {
+            let Ok(SerfMessage::QueryResponse(response)) = SerfMessage::decode(relay.inner) else {
+                return cx.drop_message(Subsystem::Serf, "relay_refused", || {
+                    "refused to relay a malformed response".to_owned()
+                });
+            };
+            if cx.is_impersonation(response.from, "a reply to relay") {
+                return;
+            }
+        }
         let is_answer = relay.inner.first() == Some(&serf::kind::QUERY_RESPONSE);
         let known = relay.dest.filter(|dest| {
             cx.table

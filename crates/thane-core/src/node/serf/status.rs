@@ -13,6 +13,7 @@ use crate::api::member::Status;
 use crate::api::notice::{Level, Subsystem};
 use crate::context::Context;
 use crate::context::LifeState;
+use crate::context::packets::Receiver;
 use crate::context::queues::Queue;
 use crate::context::recent_intents::{IntentKind, Upsert};
 use crate::context::streams::Purpose;
@@ -366,7 +367,7 @@ impl Serf {
         } else {
             cx.join_purpose(None)
         };
-        cx.dial(to, purpose, cx.config.tcp_timeout);
+        cx.dial(to, Receiver::Member(failed), purpose, cx.config.tcp_timeout);
     }
 }
 

@@ -22,6 +22,7 @@ use crate::api::notice::{Level, Subsystem};
 use crate::api::output::{CommandError, Output};
 use crate::config::USER_EVENT_BYTES_MAX;
 use crate::context::Context;
+use crate::context::packets::Receiver;
 use crate::context::queues::Queue;
 use crate::context::streams::Purpose;
 use crate::gossip::broadcast_queue::PART_BYTES;
@@ -358,6 +359,6 @@ fn compare(
         _ => return false,
     };
     cx.counters.missing_events_asked_for += 1;
-    cx.dial(cx.table[*id].reached_at(), purpose, cx.config.tcp_timeout);
+    cx.dial(cx.table[*id].reached_at(), Receiver::Member(*id), purpose, cx.config.tcp_timeout);
     true
 }

@@ -330,6 +330,7 @@ fn input(input: &Input) -> Option<Description<'_>> {
             };
             ordinary("command", format!("{} bytes for {purpose}", encoded.len()))
         }
+        Input::Identity(input) => ordinary("identity", input.describe()),
         Input::SendsHeld => Some(("unsent", None, "sending packets is paused".to_owned(), false)),
         Input::SendsResumed => Some(("unsent", None, "sending packets has resumed".to_owned(), false)),
     }
@@ -383,8 +384,12 @@ fn of_others(happening: &Happening) -> Option<(&'static str, Option<&str>, Strin
 /// Describes an output.
 fn traffic(output: &Output) -> Option<(&'static str, String)> {
     Some(match output {
-        Output::Send { to, packet } => ("sent", format!("{} bytes to {to}", packet.len())),
-        Output::Dial { stream, to, .. } => ("dial", format!("stream {} to {to}", stream.0)),
+        Output::Send { to, packet } | Output::SendSecure { to, packet, .. } => {
+            ("sent", format!("{} bytes to {to}", packet.len()))
+        }
+        Output::Dial { stream, to, .. } | Output::DialSecure { stream, to, .. } => {
+            ("dial", format!("stream {} to {to}", stream.0))
+        }
         Output::Write { stream, bytes } => ("sent", format!("{} bytes on stream {}", bytes.len(), stream.0)),
         Output::Close { stream } => ("close", format!("stream {}", stream.0)),
         Output::PersistKeyring { .. } => ("keyring", "writing the keyring".to_owned()),

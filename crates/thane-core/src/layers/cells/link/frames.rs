@@ -3,9 +3,10 @@
 use std::time::Duration;
 
 use bytes::Bytes;
-use thane_wire::wire::wire;
+use thane_wire::wire::{Last, wire};
 
 use crate::layers::cells::messages::{CallError, Microseconds, Outcome, Request};
+use crate::trust::grant::Role;
 
 /// Maximum number of frames in one message.
 pub(in crate::layers::cells) const FRAMES_MAX: usize = 256;
@@ -59,6 +60,8 @@ pub(in crate::layers::cells) struct Opening {
     pub(in crate::layers::cells) is_repeatable: bool,
     /// The initial credit for the response.
     pub(in crate::layers::cells) credit: u64,
+    /// The role of the member for which a gateway with an identity makes the call.
+    pub(in crate::layers::cells) role: Option<Role>,
 }
 
 impl Frame {
@@ -88,5 +91,5 @@ wire! {
         8 Goodbye,
         9 Distance { cell, round_trip: Microseconds }
     }
-    struct Opening { request, members, is_repeatable, credit }
+    struct Opening { request, members, is_repeatable, credit, role: Last }
 }

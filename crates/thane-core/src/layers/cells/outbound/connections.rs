@@ -141,8 +141,10 @@ impl Cells {
         let hello = self.hello(Intent::Call { cell: contact.cell.clone(), members, link: offer });
         let stream = cx.open_lasting(contact.addr, &hello, SILENCE_MAX);
         let outbound = &mut self.outbound;
+        // A handshake takes two more round trips, and so does an attempt without TLS before it.
+        let trips = if cx.own_identity().is_some() { 7 } else { 3 };
         let timeout =
-            outbound.round_trip(&contact.cell).map_or(GREETING_UNKNOWN, |round_trip| round_trip * 3);
+            outbound.round_trip(&contact.cell).map_or(GREETING_UNKNOWN, |round_trip| round_trip * trips);
         let timeout = timeout.max(cx.config().probe_timeout * GREETING_TIMEOUTS).min(GREETING_MAX);
         outbound.agenda.set(Due::Connection(stream), cx.now() + timeout);
         if !outbound.without_links.contains(&contact.addr) {
@@ -301,7 +303,10 @@ impl Cells {
         let request = Request { retry_for: call.retry_until.since(now), ..call.request.clone() };
         let number = if let State::Linked(session) = &mut connection.state {
             let (members, is_repeatable) = (call.round.members, call.delivery.is_repeatable);
-            session.open(caller, Opening { request, members, is_repeatable, credit: 0 })
+            session.open(
+                caller,
+                Opening { request, members, is_repeatable, credit: 0, role: call.delivery.role },
+            )
         } else {
             connection.state = State::Single(Some(caller));
             // This cannot fail: the stream has just delivered a message, and the size was already checked.

@@ -39,6 +39,8 @@ pub(super) struct Asking {
 struct OpenQuery {
     asker: Asker,
     wants_acks: bool,
+    /// Whether replies may come through relays, which must then be trusted not to invent them.
+    is_relayed: bool,
     acks: BTreeSet<Arc<str>>,
     responses: BTreeSet<Arc<str>>,
     /// Members that have yet to respond, if the query ends with the last response. A member that fails or leaves is
@@ -130,6 +132,7 @@ impl Queries {
         let asked = OpenQuery {
             asker,
             wants_acks: params.request_ack,
+            is_relayed: params.relay_factor > 0,
             acks: BTreeSet::new(),
             responses: BTreeSet::new(),
             awaited,
@@ -174,6 +177,9 @@ impl Queries {
             cx.counters.query_responses_late += 1;
             return;
         };
+        if !asked.is_relayed && cx.is_impersonation(response.from, "a reply to a query") {
+            return;
+        }
         let is_ack = response.flags & RESPONSE_FLAG_ACK != 0;
         // Replies from members are always accepted, so that made-up names cannot crowd them out.
         let heard = if is_ack { &asked.acks } else { &asked.responses };

@@ -1,21 +1,21 @@
 //! The format of a record, and its signature.
 //!
 //! A record is the msgpack values `version, kind, id, serial, body, signer`, followed by 64 raw bytes: the Ed25519
-//! signature of [`LABEL`] and everything before it. Every byte is signed, so a record has exactly one encoding.
+//! signature of a label and everything before it. Every byte is signed, so a record has exactly one encoding.
 
 use std::fmt;
 use std::sync::Arc;
 
 use aws_lc_rs::digest::{SHA256, digest};
-use aws_lc_rs::signature::{ED25519, Ed25519KeyPair, KeyPair as _, UnparsedPublicKey};
 use bytes::Bytes;
 use thane_wire::wire::{self, Reader, Wire, Writer, wire};
 use thane_wire::{DecodeError, Error};
 
 use super::limits::{ID_BYTES_MAX, KIND_BYTES_MAX, PAGE_BYTES_MAX, PAGE_RECORDS_MAX, RECORD_BYTES_MAX};
+use super::signature::{Label, PrivateKey, PublicKey, is_signed};
 
-/// The domain separation label of the signature.
-const LABEL: &[u8] = b"thane operator record 1";
+/// The number of the layer that replicates the records.
+pub(crate) const LAYER: u8 = 23;
 const VERSION: u32 = 1;
 const SIGNATURE_BYTES: usize = 64;
 
@@ -30,13 +30,16 @@ pub mod kind {
     pub const TOKEN: &str = "token";
     /// The revocation of the token with the same ID.
     pub const REVOKED_TOKEN: &str = "revoked-token";
+    /// A [join token](crate::identity::JoinToken). Its ID is the token's public key.
+    pub const JOIN_TOKEN: &str = "join-token";
+    /// The revocation of a member. Its ID is the member's public key.
+    pub const REVOKED_MEMBER: &str = "revoked-member";
+    /// Closes the join token with the same ID to all members that the record does not list.
+    pub const CLOSED_TOKEN: &str = "closed-token";
 }
 
-/// An Ed25519 public key.
-pub type PublicKey = [u8; 32];
-
 /// The first half of a record's SHA-256.
-pub(super) type Fingerprint = [u8; 16];
+pub(crate) type Fingerprint = [u8; 16];
 
 /// A well-formed record, whose signature has not necessarily been verified. Clones are cheap.
 #[derive(Clone)]
@@ -132,7 +135,7 @@ impl Record {
     /// Returns whether [`Record::signer`] has signed the record.
     pub fn has_valid_signature(&self) -> bool {
         let (signed, signature) = self.0.encoded.split_at(self.0.encoded.len() - SIGNATURE_BYTES);
-        UnparsedPublicKey::new(&ED25519, self.signer()).verify(&[LABEL, signed].concat(), signature).is_ok()
+        is_signed(self.signer(), Label::Record, signed, signature)
     }
 
     /// Splits records into groups that each fit in one command or message.
@@ -144,20 +147,20 @@ impl Record {
         })
     }
 
-    pub(super) fn fingerprint(&self) -> Fingerprint {
+    pub(crate) fn fingerprint(&self) -> Fingerprint {
         self.0.fingerprint
     }
 
     /// Records with the same slot replace each other. A revocation has the slot of its token, so that a member that has
     /// the revocation can neither accept the token nor pass it on.
-    pub(super) fn slot(&self) -> Bytes {
+    pub(crate) fn slot(&self) -> Bytes {
         let kind = if self.kind() == kind::REVOKED_TOKEN { kind::TOKEN } else { self.kind() };
         [kind.as_bytes(), b"/", self.id()].concat().into()
     }
 }
 
 /// Returns how many of the first records fit in one page.
-pub(super) fn page_len<'a>(records: impl Iterator<Item = &'a Record>) -> usize {
+pub(crate) fn page_len<'a>(records: impl Iterator<Item = &'a Record>) -> usize {
     let mut bytes = 0;
     let fits = |record: &&Record| {
         bytes += record.as_bytes().len();
@@ -192,10 +195,8 @@ impl fmt::Debug for Record {
 }
 
 /// An operator's private key.
-pub struct SigningKey {
-    pair: Ed25519KeyPair,
-    public: PublicKey,
-}
+#[derive(Debug)]
+pub struct SigningKey(PrivateKey);
 
 impl SigningKey {
     /// Derives the key from 32 random bytes.
@@ -203,28 +204,24 @@ impl SigningKey {
     /// # Errors
     /// If the cryptographic library fails.
     pub fn from_seed(seed: &[u8; 32]) -> Result<Self, Error> {
-        let pair = Ed25519KeyPair::from_seed_unchecked(seed)
-            .map_err(|rejected| Error::invalid(format!("cannot derive the operator key: {rejected}")))?;
-        let mut public = PublicKey::default();
-        public.copy_from_slice(pair.public_key().as_ref());
-        Ok(Self { pair, public })
+        PrivateKey::from_seed(seed).map(Self)
     }
 
     /// The key that verifies this key's signatures.
     pub fn public_key(&self) -> PublicKey {
-        self.public
+        self.0.public()
     }
 
     /// Creates a record.
     ///
     /// # Errors
-    /// If the record would exceed a [limit](super::limits), or `kind` has other characters than `a-z`, `0-9` and `-`.
+    /// If the record would exceed a [limit](crate::operator::limits), or `kind` has other characters than `a-z`, `0-9` and `-`.
     pub fn sign(&self, kind: &str, id: &[u8], serial: u64, body: &[u8]) -> Result<Record, Error> {
         let (id, body) = (Bytes::copy_from_slice(id), Bytes::copy_from_slice(body));
-        let statement = Statement { kind: kind.to_owned(), id, serial, body, signer: self.public };
+        let statement = Statement { kind: kind.to_owned(), id, serial, body, signer: self.public_key() };
         let mut encoded = wire::encode(&(VERSION, statement));
-        let signature = self.pair.sign(&[LABEL, &encoded].concat());
-        encoded.extend_from_slice(signature.as_ref());
+        let signature = self.0.sign(Label::Record, &encoded);
+        encoded.extend_from_slice(&signature);
         if encoded.len() > RECORD_BYTES_MAX {
             let size = encoded.len();
             return Err(Error::invalid(format!(
@@ -232,12 +229,5 @@ impl SigningKey {
             )));
         }
         Record::decode(&encoded).map_err(|error| Error::invalid(format!("cannot sign the {kind}: {error}")))
-    }
-}
-
-/// Hides the private key from logs.
-impl fmt::Debug for SigningKey {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        f.debug_struct("SigningKey").field("public", &self.public).finish_non_exhaustive()
     }
 }

@@ -1,0 +1,151 @@
+//! The state of member identities that all parts of the node share. It exists only while identities are on.
+//!
+//! | Part | Purpose |
+//! | --- | --- |
+//! | `transport` | choosing TLS or Serf's protocol for each stream and packet |
+//! | `keys` | the datagram keys that the driver holds, by member |
+//! | `proofs` | the signatures of the announcements in the member table |
+
+pub(crate) mod keys;
+mod proofs;
+pub(crate) mod transport;
+
+use std::collections::BTreeMap;
+use std::net::SocketAddr;
+use std::sync::Arc;
+
+use thane_wire::packet::Codec;
+use thane_wire::secure::Refusal;
+
+use self::keys::DatagramKeys;
+use self::transport::{StreamState, Transport, Waiting};
+use super::Context;
+use crate::api::identity::{IdentityCounters, Mode};
+use crate::api::notice::{Level, Subsystem};
+use crate::api::output::StreamId;
+use crate::trust::announcement::Proof;
+use crate::trust::credential::{Admission, Identity};
+use crate::trust::directory::Directory;
+use crate::trust::grant::Role;
+use crate::util::time::Time;
+
+/// A member that has authenticated in a handshake. It need not be in the member table.
+#[derive(Debug, PartialEq, Eq)]
+pub(crate) struct Peer {
+    pub(crate) name: Arc<str>,
+    pub(crate) admission: Admission,
+    pub(crate) role: Role,
+    /// The address that it advertises, which tells apart two machines with the same name.
+    pub(crate) addr: SocketAddr,
+}
+
+/// The origin of the packet or stream data that is being handled.
+#[derive(Debug, Clone)]
+pub(crate) struct Sender {
+    pub(crate) peer: Arc<Peer>,
+    /// The keys that opened the packet, which the peer certainly has.
+    pub(crate) keys: Option<StreamId>,
+}
+
+/// A peer's refusal of this node's credential.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+#[non_exhaustive]
+pub struct LastRefusal {
+    /// The peer's address.
+    pub by: SocketAddr,
+    /// When it refused.
+    pub at: Time,
+    /// The reason that it gave. The peer has not authenticated, so the reason is only for display.
+    pub reason: Refusal,
+}
+
+#[derive(Debug)]
+pub(crate) struct Identities {
+    pub(crate) is_required: bool,
+    pub(crate) own: Identity,
+    pub(crate) directory: Directory,
+    /// The generation of the operator records with which the directory was last updated.
+    pub(crate) records_generation: Option<u64>,
+    /// Frames the messages inside TLS and datagrams, without the label and the gossip key.
+    pub(crate) codec: Codec,
+    pub(crate) counters: IdentityCounters,
+    pub(crate) last_refusal: Option<LastRefusal>,
+    /// Increases whenever the mode or a member's role may have changed.
+    pub(crate) revision: u64,
+    pub(crate) sender: Option<Sender>,
+    /// The verified signature of each member's announcement, including this node's. Whether its credential is still
+    /// valid depends on the directory.
+    pub(crate) proofs: BTreeMap<Arc<str>, Proof>,
+    pub(crate) keys: DatagramKeys,
+    /// Packets that wait for a handshake, by receiver.
+    pub(crate) waiting: BTreeMap<(Arc<str>, SocketAddr), Waiting>,
+    /// An entry outlives [`Context::take_stream`], because a reply may still be written.
+    pub(crate) streams: BTreeMap<StreamId, StreamState>,
+    /// The node's ID for each stream that the driver knows by another ID, because it was dialed again.
+    pub(crate) redialed: BTreeMap<StreamId, StreamId>,
+    /// The transport that an address has proven to need, whatever its member announces.
+    pub(crate) hints: BTreeMap<SocketAddr, Transport>,
+}
+
+impl Identities {
+    pub(crate) fn new(own: Identity, is_required: bool, codec: Codec) -> Self {
+        Self {
+            is_required,
+            own,
+            directory: Directory::default(),
+            records_generation: None,
+            codec,
+            counters: IdentityCounters::default(),
+            last_refusal: None,
+            revision: 1,
+            sender: None,
+            proofs: BTreeMap::new(),
+            keys: DatagramKeys::default(),
+            waiting: BTreeMap::new(),
+            streams: BTreeMap::new(),
+            redialed: BTreeMap::new(),
+            hints: BTreeMap::new(),
+        }
+    }
+}
+
+impl Context {
+    pub(crate) fn identity_mode(&self) -> Mode {
+        match &self.identities {
+            None => Mode::Off,
+            Some(identities) if identities.is_required => Mode::Required,
+            Some(_) => Mode::Optional,
+        }
+    }
+
+    pub(crate) fn requires_identities(&self) -> bool {
+        self.identity_mode() == Mode::Required
+    }
+
+    /// The member that sent the packet or stream data being handled, if it has authenticated.
+    pub(crate) fn sender(&self) -> Option<&Peer> {
+        Some(&self.identities.as_ref()?.sender.as_ref()?.peer)
+    }
+
+    /// Returns whether identities are required, and the input being handled does not come from this member.
+    pub(crate) fn is_from_another(&self, name: &str) -> bool {
+        self.requires_identities() && self.sender().is_some_and(|sender| *sender.name != *name)
+    }
+
+    /// Returns whether a message that names its sender must be dropped, and reports it if so.
+    pub(crate) fn is_impersonation(&mut self, claimed: &str, what: &str) -> bool {
+        let Some(sender) = self.sender().filter(|_| self.is_from_another(claimed)) else { return false };
+        let sender = sender.name.clone();
+        self.count_identity(|counters| &mut counters.impersonations);
+        self.notice(Level::Warn, Subsystem::Memberlist, "impersonation", Some(sender.clone()), || {
+            format!("dropped {what} from {sender} that claims to be from {claimed:?}")
+        });
+        true
+    }
+
+    pub(crate) fn count_identity(&mut self, counter: impl FnOnce(&mut IdentityCounters) -> &mut u64) {
+        if let Some(identities) = &mut self.identities {
+            *counter(&mut identities.counters) += 1;
+        }
+    }
+}

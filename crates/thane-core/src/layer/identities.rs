@@ -1,0 +1,75 @@
+//! The part of the [`LayerContext`] that concerns [member identities](crate::identity).
+
+use thane_wire::DecodeError;
+use thane_wire::wire::{self, Wire};
+
+use super::LayerContext;
+use crate::api::output::StreamId;
+use crate::trust::credential::{Admission, Identity};
+use crate::trust::directory::Directory;
+use crate::trust::grant::Role;
+
+impl LayerContext<'_> {
+    /// Returns the member that sent the message being handled, if it has authenticated with its
+    /// [identity](crate::identity). It always has if identities are required. For gossip, that is the member that
+    /// forwarded the message, and not necessarily its author.
+    pub fn authenticated_sender(&self) -> Option<&str> {
+        self.cx.sender().map(|peer| &*peer.name)
+    }
+
+    pub(crate) fn requires_identities(&self) -> bool {
+        self.cx.requires_identities()
+    }
+
+    /// Returns whether a message that names its sender must be dropped, and reports it if so.
+    pub(crate) fn is_impersonation(&mut self, claimed: &str) -> bool {
+        self.cx.is_impersonation(claimed, "a layer's message")
+    }
+
+    /// Passes on a decoded message, unless it names another member as its sender.
+    pub(crate) fn check_sender<'a, T>(
+        &mut self,
+        read: Result<(&'a str, T), DecodeError>,
+    ) -> Result<(&'a str, T), DecodeError> {
+        match read {
+            Ok((by, _)) if self.is_impersonation(by) => Err(DecodeError::Malformed("another member sent it")),
+            other => other,
+        }
+    }
+
+    /// Returns the role of a stream's peer, or `None` if identities are off. A peer without one has the lowest role.
+    pub(crate) fn role_on(&self, stream: StreamId) -> Option<Role> {
+        self.cx.identities.as_ref()?;
+        Some(
+            self.cx
+                .stream_state(stream)
+                .and_then(|state| state.peer.as_ref())
+                .map_or(Role::Member, |peer| peer.role),
+        )
+    }
+
+    /// Sends a request to the application, followed by the caller's role if roles are enforced.
+    pub(crate) fn tell_with_role(&mut self, request: &impl Wire, role: Option<Role>) {
+        let mut told = wire::encode(request);
+        if self.requires_identities() {
+            told.extend(wire::encode(&role.unwrap_or(Role::Member)));
+        }
+        self.tell(&told);
+    }
+
+    /// Returns the current role of a member whose admission has a valid signature.
+    pub(crate) fn role_by(&self, name: &str, admission: &Admission) -> Option<Role> {
+        self.cx.identities.as_ref()?.directory.role(name, admission).ok()
+    }
+
+    pub(crate) fn own_identity(&self) -> Option<&Identity> {
+        self.cx.identities.as_ref().map(|identities| &identities.own)
+    }
+
+    /// Returns the directory if it has not seen this generation of the operator records. The caller must update it.
+    pub(crate) fn directory_before(&mut self, generation: u64) -> Option<&mut Directory> {
+        let identities = self.cx.identities.as_mut()?;
+        (identities.records_generation.replace(generation) != Some(generation))
+            .then_some(&mut identities.directory)
+    }
+}

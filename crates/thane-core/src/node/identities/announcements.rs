@@ -1,0 +1,150 @@
+//! Decides which announcements reach the failure detector.
+//!
+//! If identities are required, only a member itself can set its address, tags and incarnation. Any member can still
+//! accuse it, or replay one of its earlier announcements, and the member then refutes as it always has.
+
+use std::time::Duration;
+
+use thane_wire::gossip::{Alive, Message, ip_from_bytes};
+use thane_wire::secure::Refusal;
+
+use crate::api::event::Path;
+use crate::api::member::State;
+use crate::api::notice::{Level, Subsystem};
+use crate::node::Node;
+use crate::node::detector::FailureDetector;
+use crate::node::detector::membership::Vouched;
+use crate::trust::announcement::Proof;
+use crate::trust::signature::PublicKey;
+use crate::util::time::Time;
+
+/// Maximum number of announcements that wait for the record of their join token.
+pub(in crate::node) const HELD_MAX: usize = 1024;
+/// How long an announcement waits. After that, a state exchange delivers it together with the record.
+const HELD_TIME: Duration = Duration::from_secs(30);
+/// Maximum size of an announcement that waits. A genuine one is smaller.
+const HELD_BYTES_MAX: usize = 1400;
+
+/// An announcement that gossip delivered ahead of its join token's record.
+#[derive(Debug)]
+pub(super) struct HeldAnnouncement {
+    message: Vec<u8>,
+    token: PublicKey,
+    via: Path,
+    since: Time,
+}
+
+impl Node {
+    /// Checks an announcement's signatures. Returns `None` if it must be dropped.
+    pub(in crate::node) fn vouch_for(&mut self, alive: &Alive<'_>, via: Path) -> Option<Vouched> {
+        let Some(identities) = &self.cx.identities else { return Some(Vouched::default()) };
+        let known = self.cx.table.find(alive.node);
+        if known == Some(self.cx.own) {
+            return self.heeds_own_name(alive).then(Vouched::default);
+        }
+        let is_required = identities.is_required;
+        let standing = known.and_then(|_| identities.standing(alive.node));
+        // Gossip delivers most announcements several times, and a repeat changes nothing.
+        let is_repeat = known.is_some_and(|id| alive.incarnation <= self.cx.table[id].incarnation);
+        if is_repeat && matches!(standing, Some(Ok(_))) && !self.is_elsewhere(alive) {
+            return Some(Vouched::default());
+        }
+        let Some(proof) = identities.verify(alive) else {
+            if is_required {
+                self.refuse_announcement(alive.node, "it is not signed by that member");
+            }
+            return (!is_required).then(Vouched::default);
+        };
+        match identities.directory.role(alive.node, &proof.admission) {
+            Ok(_) => {
+                let overrides = match standing {
+                    Some(Ok(_)) => false,
+                    Some(Err(Refusal::Revoked | Refusal::TokenClosed)) => true,
+                    _ => is_required,
+                };
+                return Some(Vouched { proof: Some(proof), overrides });
+            }
+            Err(reason @ (Refusal::Revoked | Refusal::TokenClosed)) => {
+                self.refuse_announcement(alive.node, &reason.to_string());
+            }
+            Err(_) if !is_required => return Some(Vouched { proof: Some(proof), overrides: false }),
+            Err(Refusal::UnknownToken) => self.hold_announcement(alive, proof.admission.token, via),
+            Err(reason) => self.refuse_announcement(alive.node, &reason.to_string()),
+        }
+        None
+    }
+
+    /// Checks the record of a member that a peer considers suspect, dead or left. Returns false if it must be dropped.
+    pub(in crate::node) fn vouch_for_departed(&mut self, record: &Alive<'_>, via: Path) -> bool {
+        let Some(identities) = &self.cx.identities else { return true };
+        let Some(id) = self.cx.table.find(record.node) else { return true };
+        if id == self.cx.own {
+            return self.heeds_own_name(record);
+        }
+        let proof = Proof::attached_to(record);
+        if proof.is_some_and(|proof| identities.directory.ban(record.node, &proof.admission).is_some()) {
+            // The name may have a new holder by now.
+            return false;
+        }
+        let entry = &self.cx.table[id];
+        let is_ahead = entry.state == State::Alive && record.incarnation > entry.incarnation;
+        if identities.is_required && is_ahead && proof.is_some() && !self.is_elsewhere(record) {
+            // The accusation counts only after the announcement that it refers to.
+            self.announced(record, via);
+        }
+        true
+    }
+
+    /// Returns whether this node acts on a statement about its own name, by refuting it or by looking for its holder.
+    fn heeds_own_name(&mut self, alive: &Alive<'_>) -> bool {
+        let Some(identities) = self.cx.identities.as_ref().filter(|it| it.is_required) else { return true };
+        let is_elsewhere = self.is_elsewhere(alive);
+        if self.detector.may_outbid(alive.incarnation) && !(is_elsewhere && self.detector.has_taken_name()) {
+            return true;
+        }
+        let is_valid = |proof: Proof| identities.directory.role(alive.node, &proof.admission).is_ok();
+        if identities.verify(alive).is_some_and(is_valid) {
+            self.detector.signed_incarnation = self.detector.signed_incarnation.max(alive.incarnation);
+            return true;
+        }
+        self.refuse_announcement(alive.node, "it is not signed with a valid identity for this node's name");
+        false
+    }
+
+    /// Returns whether an announcement gives a known member another address.
+    fn is_elsewhere(&self, alive: &Alive<'_>) -> bool {
+        let known = self.cx.table.find(alive.node).zip(ip_from_bytes(alive.addr));
+        known.is_some_and(|(id, ip)| FailureDetector::has_moved(&self.cx, id, ip, alive.port))
+    }
+
+    fn refuse_announcement(&mut self, name: &str, reason: &str) {
+        self.cx.count_identity(|counters| &mut counters.announcements_refused);
+        self.cx.notice(Level::Warn, Subsystem::Memberlist, "announcement_refused", None, || {
+            format!("dropped an announcement of {name:?}: {reason}")
+        });
+    }
+
+    fn hold_announcement(&mut self, alive: &Alive<'_>, token: PublicKey, via: Path) {
+        let (mut message, held) = (Vec::new(), &mut self.gatekeeper.held);
+        alive.encode(&mut message);
+        if message.len() > HELD_BYTES_MAX || held.len() >= HELD_MAX && !held.contains_key(alive.node) {
+            return self.refuse_announcement(alive.node, &Refusal::UnknownToken.to_string());
+        }
+        held.insert(alive.node.into(), HeldAnnouncement { message, token, via, since: self.cx.now });
+    }
+
+    /// Handles the announcements whose token has arrived, and drops those that have waited too long.
+    pub(super) fn release_held_announcements(&mut self) {
+        for (name, held) in std::mem::take(&mut self.gatekeeper.held) {
+            let is_known =
+                self.cx.identities.as_ref().is_some_and(|it| it.directory.token(&held.token).is_some());
+            if self.cx.now.since(held.since) > HELD_TIME {
+                self.refuse_announcement(&name, &Refusal::UnknownToken.to_string());
+            } else if !is_known {
+                self.gatekeeper.held.insert(name, held);
+            } else if let Ok(Message::Alive(alive)) = Message::decode(&held.message) {
+                self.announced(&alive, held.via);
+            }
+        }
+    }
+}

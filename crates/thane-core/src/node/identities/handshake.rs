@@ -1,0 +1,315 @@
+//! Checks the hello that follows a TLS handshake, and handles streams that use the wrong transport.
+
+use std::net::SocketAddr;
+use std::sync::Arc;
+
+use bytes::Bytes;
+use thane_wire::secure::{self, Greeting, Hello, RECORDS_LAYER, Refusal};
+use thane_wire::stream::{self, Role, StreamError, StreamMessage};
+use thane_wire::wire::{self, Most, wire};
+
+use crate::api::notice::{Level, Subsystem};
+use crate::api::output::{ExchangeError, Output, StreamId};
+use crate::context::identities::keys::KeyPair;
+use crate::context::identities::transport::{StreamState, Transport};
+use crate::context::identities::{LastRefusal, Peer, Sender};
+use crate::context::streams::Purpose;
+use crate::node::{Node, StreamFailure};
+use crate::trust::credential::{Admission, TokenRecord};
+use crate::trust::limits::PAGE_RECORDS_MAX;
+use crate::trust::record::Record;
+use crate::trust::signature::PublicKey;
+
+/// Maximum number of datagram key pairs. Only the holder of a token for many names can reach it.
+pub(in crate::node) const KEYS_MAX: usize = 1 << 18;
+
+/// Operator records that precede a state exchange.
+struct Page {
+    records: Vec<Record>,
+}
+
+wire! {
+    struct Page { records: Most<PAGE_RECORDS_MAX> }
+}
+
+impl Node {
+    /// Checks a credential against the key that TLS has proven.
+    fn authenticate(&mut self, key: PublicKey, greeting: &Greeting) -> Result<Arc<Peer>, Refusal> {
+        let Some(identities) = &mut self.cx.identities else { return Err(Refusal::Unknown) };
+        let record = Record::decode(&greeting.record).ok();
+        let token = record.as_ref().and_then(TokenRecord::of).ok_or(Refusal::Malformed)?;
+        let admission = Admission { key, token: token.id, signature: greeting.signature };
+        if greeting.label != self.cx.config.label && !self.cx.config.skip_inbound_label_check {
+            return Err(Refusal::OtherLabel);
+        }
+        if !identities.is_admitted(&greeting.name, &admission) {
+            return Err(Refusal::Forged);
+        }
+        let is_new = identities.directory.token(&token.id).is_none();
+        identities.directory.offer(&token)?;
+        let role = identities.directory.role(&greeting.name, &admission);
+        if is_new {
+            self.share_token(&token.id);
+        }
+        let addr = SocketAddr::new(greeting.addr.ip().to_canonical(), greeting.addr.port());
+        Ok(Arc::new(Peer { name: self.cx.table.intern(&greeting.name), admission, role: role?, addr }))
+    }
+
+    fn report_refusal(&mut self, peer: SocketAddr, hello: Option<&Greeting>, reason: Refusal) {
+        self.cx.count_identity(|counters| &mut counters.peers_refused);
+        self.cx.notice(Level::Warn, Subsystem::Memberlist, "peer_refused", None, || match hello {
+            Some(Greeting { name, .. }) => format!("refused {peer}, which claims to be {name:?}: {reason}"),
+            None => format!("refused {peer}: {reason}"),
+        });
+    }
+
+    /// Records a successful handshake.
+    fn admit(&mut self, id: StreamId, peer: Arc<Peer>, theirs: &Greeting, keeps_keys: bool) {
+        let Some(identities) = &mut self.cx.identities else { return };
+        let Some(state) = identities.streams.get_mut(&id) else { return };
+        identities.counters.handshakes += 1;
+        if identities.hints.get(&peer.addr) == Some(&Transport::Plain) {
+            identities.hints.remove(&peer.addr);
+        }
+        (state.peer, state.owes_records) =
+            (Some(peer.clone()), theirs.records != identities.directory.digest());
+        if keeps_keys && identities.keys.len() < KEYS_MAX {
+            let seen_at =
+                self.cx.streams.get(&id).filter(|it| it.purpose != Purpose::Inbound).map(|it| it.peer);
+            let stream = state.driver_id;
+            identities.keys.add(KeyPair {
+                id: stream,
+                peer,
+                seen_at,
+                since: self.cx.now,
+                is_confirmed: false,
+            });
+            self.cx.outputs.push_back(Output::KeepKeys { stream });
+        }
+    }
+
+    // ---- the acceptor ----
+
+    /// Handles the hello of an inbound stream.
+    pub(crate) fn secure_stream_accepted(
+        &mut self,
+        from: SocketAddr,
+        key: PublicKey,
+        hello: &Bytes,
+    ) -> Option<StreamId> {
+        self.cx.identities.as_ref()?;
+        let id = self.stream_accepted(from)?;
+        self.cx.identities.as_mut()?.streams.insert(id, StreamState::new(id, Transport::Secure, None));
+        let Ok(Hello::Greeting(greeting)) = Hello::decode(hello) else {
+            self.refuse_dialer(id, None, Refusal::Malformed);
+            return Some(id);
+        };
+        match self.authenticate(key, &greeting) {
+            Ok(peer) => {
+                let entry = self.cx.table.find(&peer.name).map(|id| &self.cx.table[id]);
+                let is_member = entry.is_some_and(|entry| entry.is_live() && entry.addr() == peer.addr);
+                let keeps_keys =
+                    greeting.keeps_keys || is_member && self.cx.keys_for(&peer.name, peer.addr).is_none();
+                self.admit(id, peer, &greeting, keeps_keys);
+                let hello =
+                    self.cx.identities.as_ref()?.hello(self.cx.own_addr(), &self.cx.config.label, keeps_keys);
+                self.cx.write_sealed(id, hello);
+            }
+            Err(reason) => self.refuse_dialer(id, Some(&greeting), reason),
+        }
+        Some(id)
+    }
+
+    fn refuse_dialer(&mut self, id: StreamId, hello: Option<&Greeting>, reason: Refusal) {
+        let Some(stream) = self.cx.take_stream(id) else { return };
+        self.report_refusal(stream.peer, hello, reason);
+        self.cx.write_sealed(id, Hello::Refused(reason).frame());
+        self.cx.close(id);
+    }
+
+    /// Reports an inbound handshake that broke off before the hello.
+    pub(crate) fn handshake_failed(&mut self, from: SocketAddr, error: &str) {
+        self.cx.count_identity(|counters| &mut counters.handshakes_failed);
+        // A peer abandons its handshake whenever an ack makes the stream unnecessary.
+        self.cx.notice(Level::Debug, Subsystem::Memberlist, "handshake_failed", None, || {
+            format!("a handshake with {from} failed: {error}")
+        });
+    }
+
+    // ---- the dialer ----
+
+    /// Handles the hello of an outbound stream.
+    pub(crate) fn secure_stream_connected(&mut self, driver_id: StreamId, key: PublicKey, hello: &Bytes) {
+        let Some(id) = self.awaiting_hello(driver_id) else { return };
+        let Some(to) = self.cx.streams.get(&id).map(|stream| stream.peer) else { return };
+        match self.check_acceptor(id, to, key, hello) {
+            Ok((peer, greeting)) => {
+                self.admit(id, peer, &greeting, greeting.keeps_keys);
+                self.cx.confirm_keys(driver_id);
+                self.stream_connected(id);
+            }
+            Err(error) => self.abort_stream(id, error),
+        }
+    }
+
+    /// Returns the node's ID for a stream whose outbound handshake is in progress.
+    fn awaiting_hello(&self, driver_id: StreamId) -> Option<StreamId> {
+        let id = self.cx.stream_for(driver_id)?;
+        (self.cx.is_secure(id) && !self.cx.streams.get(&id)?.connected).then_some(id)
+    }
+
+    fn check_acceptor(
+        &mut self,
+        id: StreamId,
+        to: SocketAddr,
+        key: PublicKey,
+        hello: &Bytes,
+    ) -> Result<(Arc<Peer>, Greeting), ExchangeError> {
+        let greeting = match Hello::decode(hello) {
+            Ok(Hello::Greeting(greeting)) => greeting,
+            Ok(Hello::Refused(reason)) => {
+                self.refused_by(to, reason);
+                return Err(ExchangeError::Refused(reason));
+            }
+            Err(_malformed) => {
+                self.report_refusal(to, None, Refusal::Malformed);
+                return Err(ExchangeError::Untrusted(Refusal::Malformed));
+            }
+        };
+        let peer = self.authenticate(key, &greeting).map_err(|reason| {
+            self.report_refusal(to, Some(&greeting), reason);
+            ExchangeError::Untrusted(reason)
+        })?;
+        if let Some(identities) = &mut self.cx.identities {
+            identities.last_refusal = None;
+        }
+        if let Some(name) = self.cx.stream_state(id).and_then(|state| state.expected.clone()) {
+            // A layer chooses a member by its announced role, and a token with a lower role may cover the same name.
+            let is_layer =
+                self.cx.streams.get(&id).is_some_and(|it| matches!(it.purpose, Purpose::Talk { .. }));
+            if peer.name != name || is_layer && Some(peer.role) < self.cx.role_of(&name) {
+                return Err(ExchangeError::Stranger { name });
+            }
+        }
+        Ok((peer, greeting))
+    }
+
+    fn refused_by(&mut self, by: SocketAddr, reason: Refusal) {
+        let Some(identities) = &mut self.cx.identities else { return };
+        identities.counters.refused_by_peers += 1;
+        identities.last_refusal = Some(LastRefusal { by, at: self.cx.now, reason });
+        self.cx.notice(Level::Error, Subsystem::Memberlist, "identity_refused", None, || {
+            format!("{by} refused this node's identity: {reason}")
+        });
+    }
+
+    /// Handles a peer that does not speak TLS.
+    pub(crate) fn peer_has_no_tls(&mut self, driver_id: StreamId) {
+        let Some(id) = self.awaiting_hello(driver_id) else { return };
+        if !self.cx.fall_back(id, Transport::Plain) {
+            self.cx.count_identity(|counters| &mut counters.handshakes_failed);
+            let problem = "the peer did not start TLS; check that it has an identity";
+            self.stream_failed(id, StreamFailure::Other(problem.to_owned()));
+        }
+    }
+
+    /// Dials a stream again with TLS, if this reply says that its peer requires it. Returns whether it did.
+    pub(in crate::node) fn retries_with_tls(
+        &mut self,
+        id: StreamId,
+        reply: &Result<Option<StreamMessage>, StreamError>,
+        bytes: &[u8],
+    ) -> bool {
+        let is_plain = self.cx.stream_state(id).is_some_and(|state| state.transport == Transport::Plain);
+        let text = match reply {
+            Ok(Some(StreamMessage::Error(text))) => text.as_bytes(),
+            // The peer may no longer have a gossip key, in which case the decoder rejects its reply.
+            Err(StreamError::Encryption(_)) => bytes,
+            _ => return false,
+        };
+        is_plain && secure::says_identities_required(text) && self.cx.fall_back(id, Transport::Secure)
+    }
+
+    // ---- data ----
+
+    /// Returns whether data on this stream may be read, and if so records its sender.
+    pub(in crate::node) fn admits_data(&mut self, id: StreamId, bytes: &[u8]) -> bool {
+        let Some(identities) = &mut self.cx.identities else { return true };
+        match identities.streams.get(&id) {
+            Some(StreamState { peer: Some(peer), driver_id, .. }) => {
+                let keys = *driver_id;
+                identities.sender = Some(Sender { peer: peer.clone(), keys: None });
+                // A dialer writes only after it has read the acceptor's hello, so it has the keys.
+                self.cx.confirm_keys(keys);
+                true
+            }
+            Some(StreamState { transport: Transport::Secure, .. }) => false,
+            _ if identities.is_required => {
+                self.refuse_plain_stream(id, bytes);
+                false
+            }
+            _ => true,
+        }
+    }
+
+    fn refuse_plain_stream(&mut self, id: StreamId, start: &[u8]) {
+        let Some(from) = self.cx.take_stream(id).map(|stream| stream.peer) else { return };
+        let mut reply = Vec::new();
+        secure::encode_identities_required(&mut reply);
+        // The peer can read the reason only in the form that it uses itself.
+        if self.cx.codec.seals() && secure::uses_gossip_key(start) {
+            self.cx.write(id, Role::Acceptor, &reply);
+        } else {
+            self.cx.write_sealed(id, reply.into());
+        }
+        self.cx.close(id);
+        self.cx.count_identity(|counters| &mut counters.plain_streams_refused);
+        self.cx.notice(Level::Warn, Subsystem::Memberlist, "plain_stream_refused", None, || {
+            format!("refused a stream from {from}: identities are required, and it does not use TLS")
+        });
+    }
+
+    // ---- operator records ----
+
+    /// Sends this node's records ahead of its state, if the peer's differ. The peer then knows every revocation and
+    /// every join token before it reads the first announcement.
+    pub(in crate::node) fn send_records_first(&mut self, id: StreamId) {
+        if !self.cx.stream_state_mut(id).is_some_and(|state| std::mem::take(&mut state.owes_records)) {
+            return;
+        }
+        let records = self.cx.identities.iter().flat_map(|identities| identities.directory.records());
+        for page in Record::pages(&records.cloned().collect::<Vec<_>>()) {
+            self.send_page(id, page);
+        }
+    }
+
+    /// Ends a stream that was dialed only for its keys. The empty page shows the acceptor that this node has them.
+    pub(in crate::node) fn finish_handshake(&mut self, id: StreamId) {
+        if self.cx.is_secure(id) {
+            self.send_page(id, &[]);
+        }
+        self.cx.take_stream(id);
+        self.cx.close(id);
+    }
+
+    fn send_page(&mut self, id: StreamId, records: &[Record]) {
+        let mut message = Vec::new();
+        stream::encode_talk(RECORDS_LAYER, &wire::encode(&Page { records: records.to_vec() }), &mut message);
+        self.cx.write(id, Role::Acceptor, &message);
+    }
+
+    /// Handles operator records that precede a message. They may revoke their own sender, which closes the stream.
+    pub(in crate::node) fn records_arrived(&mut self, id: StreamId, page: &Bytes) {
+        match wire::decode(page) {
+            Ok(Page { records }) => {
+                if let Some(stream) = self.cx.streams.get_mut(&id) {
+                    // The peer may now close the stream without an error, since its message has not begun.
+                    stream.bytes_received = 0;
+                }
+                self.merge_records(&records);
+                self.review_identities();
+            }
+            Err(error) => self.abort_stream(id, StreamError::from(error).into()),
+        }
+    }
+}

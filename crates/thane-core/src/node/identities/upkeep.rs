@@ -1,0 +1,124 @@
+//! Handshakes in the background, so that packets rarely wait for keys, and the removal of what is no longer needed.
+
+use std::net::SocketAddr;
+use std::sync::Arc;
+use std::time::Duration;
+
+use crate::api::member::Status;
+use crate::context::LifeState;
+use crate::context::identities::keys::KeyPair;
+use crate::context::identities::transport::{HANDSHAKES_MAX, Transport};
+use crate::context::packets::Receiver;
+use crate::context::streams::Purpose;
+use crate::node::Node;
+use crate::timers::Timer;
+use crate::util::member_id::MEMBERS_MAX;
+
+/// Time between two background handshakes.
+const GREETING_GAP: Duration = Duration::from_millis(20);
+/// Time between two passes over all members.
+const UPKEEP_INTERVAL: Duration = Duration::from_secs(60);
+/// The age at which datagram keys are replaced, and the age at which they are dropped even without a replacement.
+const KEYS_RENEWED: Duration = Duration::from_secs(24 * 3600);
+const KEYS_EXPIRED: Duration = Duration::from_secs(25 * 3600);
+/// Minimum time between two state exchanges for missing signatures. One usually brings all of them.
+const REPAIR_GAP: Duration = Duration::from_secs(1);
+/// Minimum age of keys that a packet with an unknown key replaces. That packet is unauthenticated, or may be late.
+const SUSPECT_KEYS_AGE: Duration = Duration::from_secs(2);
+
+impl Node {
+    pub(super) fn schedule_upkeep(&mut self) {
+        self.cx.timers.set(self.cx.now + UPKEEP_INTERVAL, Timer::IdentityUpkeep);
+    }
+
+    pub(in crate::node) fn identity_upkeep(&mut self) {
+        self.schedule_upkeep();
+        self.release_held_announcements();
+        let (Some(identities), table, now) = (&mut self.cx.identities, &self.cx.table, self.cx.now) else {
+            return;
+        };
+        let proofs = identities.proofs.len();
+        identities.proofs.retain(|name, _| table.find(name).is_some());
+        identities.revision += u64::from(identities.proofs.len() < proofs);
+        // A busy member may have closed a stream before its handshake, which looks as if it had no TLS.
+        identities.hints.retain(|_, transport| *transport == Transport::Secure);
+        let is_useless = |pair: &&KeyPair| {
+            let status = table.find(&pair.peer.name).and_then(|id| table[id].status);
+            let is_gone = matches!(status, None | Some(Status::Left));
+            now.since(pair.since) > if is_gone { UPKEEP_INTERVAL } else { KEYS_EXPIRED }
+        };
+        for keys in identities.keys.iter().filter(is_useless).map(|pair| pair.id).collect::<Vec<_>>() {
+            self.cx.drop_keys(keys);
+        }
+        if self.gatekeeper.to_greet.is_empty() {
+            for name in self.cx.live_names() {
+                self.greet_soon(name);
+            }
+        }
+    }
+
+    /// Queues a member for a handshake, which is skipped if it has fresh keys by then.
+    pub(in crate::node) fn greet_soon(&mut self, name: Arc<str>) {
+        if self.gatekeeper.to_greet.len() < MEMBERS_MAX {
+            self.gatekeeper.to_greet.push_back(name);
+        }
+        if !std::mem::replace(&mut self.gatekeeper.is_greeting, true) {
+            self.cx.timers.set(self.cx.now + GREETING_GAP, Timer::Greet);
+        }
+    }
+
+    /// Starts the next background handshake. Half of the limit stays free for packets that wait.
+    pub(in crate::node) fn greet_next(&mut self) {
+        if self.cx.identities.as_ref().is_some_and(|identities| identities.handshakes() < HANDSHAKES_MAX / 2)
+        {
+            while self.gatekeeper.to_greet.pop_front().is_some_and(|name| !self.greet(&name)) {}
+        }
+        self.gatekeeper.is_greeting = !self.gatekeeper.to_greet.is_empty();
+        if self.gatekeeper.is_greeting {
+            self.cx.timers.set(self.cx.now + GREETING_GAP, Timer::Greet);
+        }
+    }
+
+    /// Returns whether the member needed a handshake.
+    fn greet(&mut self, name: &Arc<str>) -> bool {
+        let cx = &mut self.cx;
+        let is_peer = |id: &_| *id != cx.own && cx.table[*id].is_live() && cx.uses_datagram_keys(*id);
+        let Some(id) = cx.table.find(name).filter(is_peer).filter(|_| cx.life == LifeState::Alive) else {
+            return false;
+        };
+        let to = cx.table[id].reached_at();
+        let may_repair = self.gatekeeper.last_repair.is_none_or(|last| cx.now.since(last) >= REPAIR_GAP);
+        if cx.proof_of(name).is_none() && may_repair {
+            // Digests do not cover signatures, because earlier releases drop them. Only a full exchange restores one.
+            self.gatekeeper.last_repair = Some(cx.now);
+            cx.dial(
+                to,
+                Receiver::Member(id),
+                Purpose::PushPull { join: false, op: None },
+                cx.config.tcp_timeout,
+            );
+        } else if cx.keys_for(name, to).is_none_or(|(_, age)| age >= KEYS_RENEWED) {
+            cx.shake_hands(name, to);
+        } else {
+            return false;
+        }
+        true
+    }
+
+    /// Shakes hands with the member at this address, which uses keys that this node does not have.
+    pub(super) fn replace_unknown_keys(&mut self, from: SocketAddr) {
+        let cx = &mut self.cx;
+        if self.gatekeeper.last_trace.is_some_and(|last| cx.now.since(last) < GREETING_GAP) {
+            return;
+        }
+        self.gatekeeper.last_trace = Some(cx.now);
+        let Some((id, entry)) =
+            cx.table.iter().find(|(id, entry)| *id != cx.own && entry.reached_at() == from)
+        else {
+            return;
+        };
+        if cx.keys_for(&entry.name, from).is_none_or(|(_, age)| age >= SUSPECT_KEYS_AGE) {
+            cx.renew_keys(id);
+        }
+    }
+}

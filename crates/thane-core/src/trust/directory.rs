@@ -1,0 +1,141 @@
+//! The operator's records about members, indexed for checking credentials.
+
+use std::collections::{BTreeMap, BTreeSet};
+
+use thane_wire::secure::Refusal;
+
+use super::credential::{Admission, TokenRecord};
+use super::grant::{Role, is_listed};
+use super::record::{Record, kind};
+use super::signature::PublicKey;
+
+/// The kinds of records that a [`Directory`] holds.
+pub(crate) const KINDS: [&str; 3] = [kind::REVOKED_MEMBER, kind::CLOSED_TOKEN, kind::JOIN_TOKEN];
+
+/// The join tokens and revocations that are in effect. Their signatures have been verified.
+#[derive(Debug, Default)]
+pub(crate) struct Directory {
+    operators: BTreeSet<PublicKey>,
+    /// Only the tokens that a trusted key has signed.
+    tokens: BTreeMap<PublicKey, TokenRecord>,
+    /// Revocations stay in effect even if their operator key is removed.
+    revoked: BTreeMap<PublicKey, Record>,
+    closed: BTreeMap<PublicKey, Record>,
+    digest: u64,
+    revision: u64,
+}
+
+impl Directory {
+    /// Returns the role of a member whose admission has a valid signature.
+    pub(crate) fn role(&self, name: &str, admission: &Admission) -> Result<Role, Refusal> {
+        if let Some(reason) = self.ban(name, admission) {
+            return Err(reason);
+        }
+        let grant = &self.tokens.get(&admission.token).ok_or(Refusal::UnknownToken)?.grant;
+        if grant.covers(name) { Ok(grant.role()) } else { Err(Refusal::NameNotCovered) }
+    }
+
+    /// Returns the reason if the operator has shut this member out.
+    pub(crate) fn ban(&self, name: &str, Admission { key, token, .. }: &Admission) -> Option<Refusal> {
+        if self.revoked.contains_key(key) {
+            return Some(Refusal::Revoked);
+        }
+        let is_closed = self.closed.get(token).is_some_and(|closed| !is_listed(closed, name, key));
+        is_closed.then_some(Refusal::TokenClosed)
+    }
+
+    /// Adds the record that a member has presented, unless its token is known. A known record wins, because the
+    /// operator may have signed it again with a new key.
+    pub(crate) fn offer(&mut self, token: &TokenRecord) -> Result<(), Refusal> {
+        if self.tokens.contains_key(&token.id) {
+            Ok(())
+        } else if !self.operators.contains(token.record.signer()) {
+            Err(Refusal::UntrustedOperator)
+        } else if token.record.has_valid_signature() {
+            self.tokens.insert(token.id, token.clone());
+            self.changed();
+            Ok(())
+        } else {
+            Err(Refusal::Forged)
+        }
+    }
+
+    /// Catches up with the replicated records, whose signatures have been verified.
+    pub(crate) fn update<'a>(
+        &mut self,
+        operators: &BTreeSet<PublicKey>,
+        records: impl Iterator<Item = &'a Record>,
+    ) {
+        let mut is_changed = self.operators != *operators;
+        if is_changed {
+            self.operators.clone_from(operators);
+            self.tokens.retain(|_, token| operators.contains(token.record.signer()));
+        }
+        for record in records {
+            is_changed |= self.store(record);
+        }
+        if is_changed {
+            self.changed();
+        }
+    }
+
+    /// Returns whether the record is new.
+    fn store(&mut self, record: &Record) -> bool {
+        let Ok(id) = PublicKey::try_from(&record.id()[..]) else { return false };
+        let bans = match record.kind() {
+            kind::REVOKED_MEMBER => &mut self.revoked,
+            kind::CLOSED_TOKEN => &mut self.closed,
+            _ if !self.operators.contains(record.signer()) => return false,
+            _ if self.tokens.get(&id).is_some_and(|known| known.record == *record) => return false,
+            _ => {
+                return match TokenRecord::of(record) {
+                    Some(token) => {
+                        self.tokens.insert(id, token);
+                        true
+                    }
+                    None => self.tokens.remove(&id).is_some(),
+                };
+            }
+        };
+        bans.insert(id, record.clone()).as_ref() != Some(record)
+    }
+
+    fn changed(&mut self) {
+        self.revision += 1;
+        let short = |record: &Record| u128::from_be_bytes(record.fingerprint()) as u64;
+        self.digest = self.records().map(short).fold(0, u64::wrapping_add);
+    }
+
+    /// The records that other members would accept, with the revocations first.
+    pub(crate) fn records(&self) -> impl Iterator<Item = &Record> {
+        let bans = self.revoked.values().chain(self.closed.values());
+        bans.filter(|record| self.operators.contains(record.signer()))
+            .chain(self.tokens().map(|token| &token.record))
+    }
+
+    /// A hash of [`Directory::records`].
+    pub(crate) fn digest(&self) -> u64 {
+        self.digest
+    }
+
+    /// A number that increases with every change.
+    pub(crate) fn revision(&self) -> u64 {
+        self.revision
+    }
+
+    pub(crate) fn token(&self, id: &PublicKey) -> Option<&TokenRecord> {
+        self.tokens.get(id)
+    }
+
+    pub(crate) fn tokens(&self) -> impl Iterator<Item = &TokenRecord> {
+        self.tokens.values()
+    }
+
+    pub(crate) fn revoked(&self) -> &BTreeMap<PublicKey, Record> {
+        &self.revoked
+    }
+
+    pub(crate) fn closed(&self) -> &BTreeMap<PublicKey, Record> {
+        &self.closed
+    }
+}

@@ -1,0 +1,157 @@
+//! The operator's records about members: which names a join token admits in which role, and who is shut out.
+
+use std::collections::BTreeSet;
+use std::fmt;
+use std::str::FromStr;
+
+use aws_lc_rs::digest::{SHA256, digest};
+use bytes::Bytes;
+use thane_wire::wire::{self, Form as _, Last, Plain, Reader, Wire, Writer, wire};
+use thane_wire::{DecodeError, Error};
+
+use super::record::{Record, SigningKey, kind};
+use super::signature::PublicKey;
+use crate::config::NAME_BYTES_MAX;
+
+/// What a member may do. Each role includes the ones before it.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash)]
+pub enum Role {
+    /// Takes part in gossip, events, queries, topics, the store and services.
+    Member,
+    /// May also read and write consistent keys, sessions and locks.
+    Locks,
+    /// May also be a voter, and change the voters.
+    Voter,
+}
+
+impl Role {
+    /// The role's name on the command line.
+    pub fn as_str(self) -> &'static str {
+        match self {
+            Self::Member => "member",
+            Self::Locks => "locks",
+            Self::Voter => "voter",
+        }
+    }
+
+    /// Decodes a layer's message to the application, and the role that may follow it.
+    pub(crate) fn after<T: Wire>(told: &Bytes) -> Result<(T, Option<Self>), DecodeError> {
+        let reader = &mut Reader::of(told);
+        Ok((T::read(reader, "notification")?, Last::<Plain>::read(reader, "role")?))
+    }
+}
+
+impl fmt::Display for Role {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.pad(self.as_str())
+    }
+}
+
+impl FromStr for Role {
+    type Err = Error;
+
+    fn from_str(text: &str) -> Result<Self, Error> {
+        let role = [Self::Member, Self::Locks, Self::Voter].into_iter().find(|role| role.as_str() == text);
+        role.ok_or_else(|| Error::invalid(format!("invalid role {text:?}; use member, locks or voter")))
+    }
+}
+
+/// The names that a join token admits, and their role.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub struct Grant {
+    names: String,
+    role: Role,
+}
+
+wire! {
+    enum Role { 1 Member, 2 Locks, 3 Voter }
+    struct Grant { names, role }
+}
+
+impl Grant {
+    /// Creates a grant for one name, or for a prefix followed by `*`.
+    ///
+    /// # Errors
+    /// If `names` is neither, or the role is [`Role::Voter`] and `names` is a prefix.
+    pub fn new(names: &str, role: Role) -> Result<Self, Error> {
+        let prefix = names.strip_suffix('*');
+        let problem = if names.is_empty() || names.len() > NAME_BYTES_MAX {
+            format!("must have 1 to {NAME_BYTES_MAX} bytes")
+        } else if prefix.unwrap_or(names).contains('*') {
+            "may contain '*' only at the end".to_owned()
+        } else if prefix.is_some() && role == Role::Voter {
+            "must be exactly one name, because the role is voter; make one token for each voter".to_owned()
+        } else {
+            return Ok(Self { names: names.to_owned(), role });
+        };
+        Err(Error::invalid(format!("the join token's name {names:?} {problem}")))
+    }
+
+    /// Decodes the body of a `join-token` record. Returns `None` for another kind, or a role from a later release.
+    pub fn of(record: &Record) -> Option<Self> {
+        let Self { names, role } =
+            wire::decode(record.body()).ok().filter(|_| record.kind() == kind::JOIN_TOKEN)?;
+        Self::new(&names, role).ok()
+    }
+
+    /// One name, or a prefix followed by `*`.
+    pub fn names(&self) -> &str {
+        &self.names
+    }
+
+    /// The role of every member that the token admits.
+    pub fn role(&self) -> Role {
+        self.role
+    }
+
+    /// Returns whether the token admits a member with this name.
+    pub fn covers(&self, name: &str) -> bool {
+        let is_name = (1..=NAME_BYTES_MAX).contains(&name.len());
+        is_name && self.names.strip_suffix('*').map_or(self.names == name, |prefix| name.starts_with(prefix))
+    }
+}
+
+/// Signs the record that bans a member key permanently. The name is only for listings.
+///
+/// # Errors
+/// If the name is too long for a record.
+pub fn revoke_member(
+    operator: &SigningKey,
+    key: &PublicKey,
+    name: &str,
+    serial: u64,
+) -> Result<Record, Error> {
+    operator.sign(kind::REVOKED_MEMBER, key, serial, name.as_bytes())
+}
+
+/// Signs the record that stops a join token from admitting any member but these, each with its name and key.
+///
+/// # Errors
+/// If there are too many members for one record, which holds about 8,000.
+pub fn close_token<'a>(
+    operator: &SigningKey,
+    token: &PublicKey,
+    members: impl IntoIterator<Item = (&'a str, &'a PublicKey)>,
+    serial: u64,
+) -> Result<Record, Error> {
+    let sorted: BTreeSet<_> = members.into_iter().map(|(name, key)| member_hash(name, key)).collect();
+    operator.sign(kind::CLOSED_TOKEN, token, serial, &sorted.into_iter().flatten().collect::<Vec<_>>())
+}
+
+/// Returns whether a `closed-token` record lets this member stay.
+pub(super) fn is_listed(closed: &Record, name: &str, key: &PublicKey) -> bool {
+    closed.body().as_chunks().0.binary_search(&member_hash(name, key)).is_ok()
+}
+
+/// Encodes a member's name and key, which a join token signs and a closed token lists.
+pub(super) fn name_and_key(name: &str, key: &PublicKey) -> Vec<u8> {
+    let mut out = Vec::new();
+    Writer::rpc(&mut out).str(name).bytes(key);
+    out
+}
+
+fn member_hash(name: &str, key: &PublicKey) -> [u8; 32] {
+    let mut hash = [0; 32];
+    hash.copy_from_slice(digest(&SHA256, &name_and_key(name, key)).as_ref());
+    hash
+}
