@@ -5,7 +5,7 @@ use std::net::SocketAddr;
 use std::time::Duration;
 
 use bytes::Bytes;
-use thane_core::{Node, Output, StreamFailure, StreamId, Time, kv, services, topics};
+use thane_core::{Node, Output, StreamFailure, StreamId, Time, kv, operator, services, topics};
 
 use crate::network::Fate;
 use crate::streams::{ConnId, open_stream};
@@ -190,6 +190,13 @@ impl<O: Observer> World<O> {
 
     /// Delivers an input to the process on a host immediately.
     pub(crate) fn take(&mut self, host: HostId, input: Input) {
+        if let Some(input) = self.secure_input(host, input) {
+            self.feed(host, input);
+        }
+    }
+
+    /// Passes an input that is not part of a handshake to the node.
+    pub(crate) fn feed(&mut self, host: HostId, input: Input) {
         let it = &mut self.hosts[host.index()];
         let now = it.clock.shows(self.now);
         let Some(node) = it.node.as_mut() else { return };
@@ -201,8 +208,10 @@ impl<O: Observer> World<O> {
                     .saboteur
                     .as_mut()
                     .is_none_or(|saboteur| saboteur.hears(self.now, process, from, &mut bytes));
-                if heard {
-                    node.handle_packet(now, from, bytes);
+                match it.secure.as_mut() {
+                    _ if !heard => {}
+                    Some(driver) => driver.receive(node, now, from, bytes),
+                    None => node.handle_packet(now, from, bytes),
                 }
             }
             Input::Accept { conn, from } => {
@@ -285,6 +294,7 @@ impl<O: Observer> World<O> {
         self.trace.output(self.now, host.0, &output);
         self.observer.output(self.now, process, &output);
         self.note_on_disk(process, &output);
+        let Some(output) = self.secure_output(host, output) else { return };
         match output {
             Output::Send { .. } | Output::Dial { .. } | Output::Write { .. } | Output::Close { .. } => {
                 if let Some(output) = self.hosts[host.index()].hold(self.now, output) {
@@ -301,6 +311,11 @@ impl<O: Observer> World<O> {
                 bytes,
             } => {
                 self.keep_rows(process, layer, record, bytes);
+            }
+            Output::Keep { layer: operator::NUMBER, record, bytes }
+                if self.hosts[host.index()].secure.is_some() =>
+            {
+                self.keep_rows(process, operator::NUMBER, record, bytes);
             }
             Output::Told { layer: topics::NUMBER, .. } if self.hosts[host.index()].reader.is_some() => {
                 self.schedule(self.now, Happening::TopicNews { process });
@@ -328,7 +343,7 @@ impl<O: Observer> World<O> {
         self.hosts[host.index()].node = Some(node);
     }
 
-    fn send(&mut self, host: HostId, to: SocketAddr, packet: Vec<u8>) {
+    pub(crate) fn send(&mut self, host: HostId, to: SocketAddr, packet: Vec<u8>) {
         let Some(target) = self.addrs.find(to) else {
             self.tally.packets_unheard += 1;
             return;

@@ -39,6 +39,7 @@
 //! | `streams` | connections that are refused, time out, deliver data in chunks, or break midway |
 //! | `slow`, `clock`, `disk`, `gate` | slow machines, drifting clocks, full disks and torn writes, and processes whose network I/O is blocked |
 //! | `layers`, `rows`, `topics`, `kv`, `services` | layers on the nodes, the records that they persist, and application access to the built-in layers |
+//! | `identities` | handshakes and datagram keys for members with identities, without cryptography |
 //! | `byzantine` | peers that corrupt, replay and forge messages and impersonate members, with or without the key |
 //! | `scenario` | the standard fault mix, generated from a seed, and its run: faults, recovery, then normal operation |
 //! | `check`, `bounds`, `shrink`, `sweep` | invariants, time limits, minimization of failing plans, and runs over many seeds |
@@ -57,6 +58,7 @@ mod estimate;
 pub mod fleet;
 mod gate;
 pub mod healing;
+mod identities;
 mod kv;
 pub mod lab;
 mod layers;
@@ -86,6 +88,7 @@ pub use byzantine::{Byzantine, Lie};
 pub use clock::Clock;
 pub use disk::DiskFault;
 pub use estimate::Estimate;
+pub use identities::{HostIdentity, TransportBug};
 pub use layers::Kept;
 pub use network::{
     Bandwidth, Bursts, Effect, FaultId, Flapping, Hosts, LATENCY_MAX, Latency, LinkFault, Loss, Matrix,

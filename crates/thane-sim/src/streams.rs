@@ -24,7 +24,7 @@ const ORPHAN_TRIES: u32 = 8;
 
 /// The ID of a connection.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
-pub(crate) struct ConnId(u64);
+pub(crate) struct ConnId(pub(crate) u64);
 
 /// One end of a connection.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -34,7 +34,7 @@ pub(crate) enum Side {
 }
 
 impl Side {
-    fn other(self) -> Self {
+    pub(crate) fn other(self) -> Self {
         match self {
             Self::Dialer => Self::Acceptor,
             Self::Acceptor => Self::Dialer,
@@ -89,6 +89,12 @@ pub(crate) struct Connection {
     dial_deadline: Time,
 }
 
+impl Connection {
+    pub(crate) fn host(&self, side: Side) -> HostId {
+        self.hosts[side.index()]
+    }
+}
+
 /// The node's id for its end of a connection, if it still uses it.
 pub(crate) fn open_stream(
     streams: &BTreeMap<StreamId, (ConnId, Side)>,
@@ -130,16 +136,24 @@ impl<O: Observer> World<O> {
 
     pub(crate) fn write(&mut self, host: HostId, stream: StreamId, bytes: Bytes) {
         if let Some(&(conn, side)) = self.hosts[host.index()].streams.get(&stream) {
-            if let Some(it) = self.conns.get(&conn) {
-                let to = it.hosts[side.other().index()];
-                self.observer.carries(host, to, Carried::Piece(bytes.len()));
-            }
-            self.push(conn, side, Segment::Bytes(bytes));
+            self.write_to(conn, side, bytes);
         }
     }
 
+    pub(crate) fn write_to(&mut self, conn: ConnId, side: Side, bytes: Bytes) {
+        if let Some(it) = self.conns.get(&conn) {
+            self.observer.carries(it.host(side), it.host(side.other()), Carried::Piece(bytes.len()));
+        }
+        self.push(conn, side, Segment::Bytes(bytes));
+    }
+
     pub(crate) fn close(&mut self, host: HostId, stream: StreamId) {
-        let Some((conn, side)) = self.hosts[host.index()].streams.remove(&stream) else { return };
+        if let Some((conn, side)) = self.hosts[host.index()].streams.remove(&stream) {
+            self.hang_up(conn, side);
+        }
+    }
+
+    pub(crate) fn hang_up(&mut self, conn: ConnId, side: Side) {
         if let Some(end) =
             self.conns.get_mut(&conn).and_then(|connection| connection.ends[side.index()].as_mut())
         {

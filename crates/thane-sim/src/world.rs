@@ -10,7 +10,9 @@ use serde::{Deserialize, Serialize};
 use thane_core::kv::{Kv, Memory, View};
 use thane_core::services::Services;
 use thane_core::topics::Delivery;
-use thane_core::{CommandError, Config, Interner, Keyring, Node, OpId, Output, StreamId, Time};
+use thane_core::{
+    Capabilities, CommandError, Config, Interner, Keyring, Node, OpId, Output, StreamId, Time, operator,
+};
 
 use crate::addresses::Addresses;
 use crate::byzantine::Peer;
@@ -18,6 +20,7 @@ use crate::clock::Clock;
 use crate::disk::Disk;
 use crate::drive::Input;
 use crate::gate::Gate;
+use crate::identities::{HostIdentity, SecureDriver};
 use crate::layers::{HostLayers, Kept};
 use crate::network::{Effect, FaultId, LinkFault, Network, Quality};
 use crate::rng::{SimRng, node_seed};
@@ -297,6 +300,10 @@ pub(crate) struct Host {
     /// The offset of its wall clock, which the store uses, in milliseconds.
     pub(crate) wall_ahead: i64,
     pub(crate) store_writer: Option<u64>,
+    /// The identity of its later processes.
+    pub(crate) identity: Option<Box<HostIdentity>>,
+    /// Present if its latest process has an identity.
+    pub(crate) secure: Option<Box<SecureDriver>>,
 }
 
 /// Virtual hosts on a virtual network, running in virtual time. See the crate documentation.
@@ -399,6 +406,8 @@ impl<O: Observer> World<O> {
             services: None,
             wall_ahead: 0,
             store_writer: None,
+            identity: None,
+            secure: None,
         });
         host
     }
@@ -446,6 +455,9 @@ impl<O: Observer> World<O> {
         let seed = node_seed(self.seed, host.0, it.life);
         let mut config = Config::clone(&it.config);
         config.interner = config.interner.or(interner);
+        if it.identity.is_some() {
+            config.abilities = config.abilities | Capabilities::layer(operator::NUMBER);
+        }
         if let Some(keys) = keys {
             config.keyring = keys;
         }
@@ -465,6 +477,7 @@ impl<O: Observer> World<O> {
         self.tally.starts += 1;
         self.tally.skewed_starts += u64::from(it.clock != Clock::RIGHT);
         self.observer.started(now, process, &node);
+        self.begin_identity(host, &mut node, shown);
         self.read_disk(host, &mut node, shown);
         self.begin_topics(process, &mut node, shown);
         self.begin_store(process, &mut node, shown);

@@ -290,7 +290,7 @@ fn trouble(seed: u64, steps: usize, plant: Option<Plant>) -> Cluster {
     cluster
 }
 
-fn seeds(most: u64) -> std::ops::Range<u64> {
+pub(crate) fn seeds(most: u64) -> std::ops::Range<u64> {
     let asked: String = std::env::var("THANE_SEEDS").unwrap_or_default();
     let (count, first): (&str, &str) = asked.split_once('@').unwrap_or((&asked, "0"));
     let first: u64 = first.parse().unwrap_or_default();

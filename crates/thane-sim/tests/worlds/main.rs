@@ -12,6 +12,7 @@ mod disks;
 mod fleet;
 mod gate;
 mod healing;
+mod identities;
 mod joins;
 mod kv;
 mod lab;

@@ -1,0 +1,7 @@
+//! Member identities: what they prevent, and that they never lock out a member that the operator has admitted.
+
+mod cells;
+mod cluster;
+mod lifecycle;
+mod promises;
+mod sweep;
