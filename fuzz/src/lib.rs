@@ -14,6 +14,7 @@ mod cursor;
 mod definitions;
 mod dns;
 mod files;
+mod identities;
 mod kv;
 mod layer;
 mod mishearing;
@@ -70,6 +71,18 @@ pub const TARGETS: &[Target] = &[
         about: "the principal of a request from another cell",
         bytes_max: 512,
         run: thane::access::fuzz_header,
+    },
+    Target {
+        name: "handshake",
+        about: "a node that requires identities, with damaged hellos and announcements",
+        bytes_max: 512,
+        run: identities::handshake,
+    },
+    Target {
+        name: "identity",
+        about: "hellos, datagram headers, join tokens and identities",
+        bytes_max: 1024,
+        run: identities::formats,
     },
     Target { name: "keyring_file", about: "keyring files", bytes_max: 2048, run: files::keyring },
     Target {
