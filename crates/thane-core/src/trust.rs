@@ -1,6 +1,6 @@
 //! Signed statements about members, and the pure functions that check them.
 //!
-//! Trust flows one way. An operator key signs the [record](record) of a join token, the token's key signs a member's name
+//! Trust flows one way. An operator key signs the record of a join token, the token's key signs a member's name
 //! and key, and the member's key signs its announcements and its topic keys. Every kind of signature has its own label,
 //! so that none can pass for another.
 

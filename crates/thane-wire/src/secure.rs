@@ -268,7 +268,10 @@ mod tests {
 
     #[test]
     fn refusals_keep_their_numbers() {
-        use Refusal::*;
+        use Refusal::{
+            Forged, Malformed, NameNotCovered, OtherLabel, Revoked, TokenClosed, Unknown, UnknownToken,
+            UntrustedOperator,
+        };
         let reasons = [
             Malformed,
             UntrustedOperator,

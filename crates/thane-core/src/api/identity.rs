@@ -79,7 +79,7 @@ macro_rules! counters {
 counters! {
     /// Handshakes in which this node admitted the peer.
     handshakes,
-    /// Handshakes that broke off before the hello.
+    /// Handshakes that broke off before the hello, or reached the wrong member.
     handshakes_failed,
     /// Peers whose credential this node refused.
     peers_refused,

@@ -116,6 +116,7 @@ impl Node {
             }
             // Earlier releases may have dropped the signature on its way to some members.
             self.announce_again();
+            self.greet_all();
         }
         self.cx.notice(Level::Info, Subsystem::Memberlist, "identity_mode", None, || {
             format!("identities are now {mode}")

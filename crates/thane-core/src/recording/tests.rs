@@ -431,9 +431,9 @@ fn every_cause_is_read_as_it_was_written() {
         Cause::LeaveIntent { ltime: 7, via },
         Cause::JoinIntent { ltime: 7, via },
         Cause::Pruned,
-        Cause::Revoked,
         Cause::TimedOut { after },
         Cause::Missed,
+        Cause::Revoked,
     ];
     for (cause, number) in causes.into_iter().zip(1..) {
         let mut bytes = Vec::new();

@@ -88,13 +88,9 @@ impl Directory {
             _ if !self.operators.contains(record.signer()) => return false,
             _ if self.tokens.get(&id).is_some_and(|known| known.record == *record) => return false,
             _ => {
-                return match TokenRecord::of(record) {
-                    Some(token) => {
-                        self.tokens.insert(id, token);
-                        true
-                    }
-                    None => self.tokens.remove(&id).is_some(),
-                };
+                let Some(token) = TokenRecord::of(record) else { return self.tokens.remove(&id).is_some() };
+                self.tokens.insert(id, token);
+                return true;
             }
         };
         bans.insert(id, record.clone()).as_ref() != Some(record)

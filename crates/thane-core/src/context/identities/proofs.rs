@@ -41,6 +41,15 @@ impl Context {
         self.identities.as_ref()?.standing(name)?.ok()
     }
 
+    /// Returns whether a member's entry lacks the signature of the key with which that member authenticates. Digests
+    /// do not show that, because they must match those of earlier releases, which drop signatures.
+    pub(crate) fn is_proof_outdated(&self, id: MemberId) -> bool {
+        let (Some(identities), entry) = (&self.identities, &self.table[id]) else { return false };
+        let mut pairs = identities.keys.of(&entry.name).iter();
+        let newest = pairs.rfind(|pair| pair.peer.addr == entry.addr()).map(|pair| pair.peer.admission);
+        self.proof_of(&entry.name).is_none_or(|proof| newest.is_some_and(|newest| newest != proof.admission))
+    }
+
     /// Returns the version bytes with which to forward a member's announcement.
     pub(crate) fn announced_versions(&self, id: MemberId) -> Vec<u8> {
         let versions = self.table[id].identity().version_bytes();

@@ -3,7 +3,7 @@
 //! Each member has an Ed25519 key pair, and announces its public key in a claim. Other members trust the first key that
 //! they see (trust on first use). They trust a later key only if the previous key signed it or an operator approves it.
 //! A node therefore cannot publish in another member's name by joining later or by holding the gossip keys. If identities
-//! are required, only [endorsed](super::endorsements) keys count.
+//! are required, only the keys that an identity has endorsed count.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::fmt;

@@ -73,6 +73,10 @@ impl Node {
         }
         (state.peer, state.owes_records) =
             (Some(peer.clone()), theirs.records != identities.directory.digest());
+        // A member with a new key may repeat the announcement of its previous run, which then seems to be known.
+        let has_new_key =
+            identities.proofs.get(&peer.name).is_some_and(|proof| proof.admission != peer.admission);
+        let name = peer.name.clone();
         if keeps_keys && identities.keys.len() < KEYS_MAX {
             let seen_at =
                 self.cx.streams.get(&id).filter(|it| it.purpose != Purpose::Inbound).map(|it| it.peer);
@@ -85,6 +89,9 @@ impl Node {
                 is_confirmed: false,
             });
             self.cx.outputs.push_back(Output::KeepKeys { stream });
+            if has_new_key {
+                self.greet_soon(name);
+            }
         }
     }
 
@@ -188,6 +195,10 @@ impl Node {
             let is_layer =
                 self.cx.streams.get(&id).is_some_and(|it| matches!(it.purpose, Purpose::Talk { .. }));
             if peer.name != name || is_layer && Some(peer.role) < self.cx.role_of(&name) {
+                self.cx.count_identity(|counters| &mut counters.handshakes_failed);
+                self.cx.notice(Level::Info, Subsystem::Memberlist, "wrong_peer", Some(name.clone()), || {
+                    format!("expected {name} at {to}, but found {} with the role {}", peer.name, peer.role)
+                });
                 return Err(ExchangeError::Stranger { name });
             }
         }

@@ -51,9 +51,13 @@ impl Node {
             self.cx.drop_keys(keys);
         }
         if self.gatekeeper.to_greet.is_empty() {
-            for name in self.cx.live_names() {
-                self.greet_soon(name);
-            }
+            self.greet_all();
+        }
+    }
+
+    pub(super) fn greet_all(&mut self) {
+        for name in self.cx.live_names() {
+            self.greet_soon(name);
         }
     }
 
@@ -88,8 +92,8 @@ impl Node {
         };
         let to = cx.table[id].reached_at();
         let may_repair = self.gatekeeper.last_repair.is_none_or(|last| cx.now.since(last) >= REPAIR_GAP);
-        if cx.proof_of(name).is_none() && may_repair {
-            // Digests do not cover signatures, because earlier releases drop them. Only a full exchange restores one.
+        if may_repair && cx.is_proof_outdated(id) {
+            // The member sends its signature, or refutes an announcement that it made with a previous key.
             self.gatekeeper.last_repair = Some(cx.now);
             cx.dial(
                 to,

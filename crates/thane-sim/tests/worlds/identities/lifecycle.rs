@@ -1,6 +1,6 @@
 //! Joining, migrating, revoking, and the failures that a member with an identity survives.
 
-use thane_core::identity::{Mode, Refusal, Role, Standing, close_token};
+use thane_core::identity::{JoinToken, Mode, Refusal, Role, Standing, close_token};
 use thane_core::operator::command::OperatorCommand;
 use thane_core::operator::{self, SigningKey};
 use thane_core::topics::command::TopicCommand;
@@ -164,6 +164,21 @@ fn a_member_comes_back_after_a_restart_a_move_or_the_loss_of_its_disk() {
     }
 }
 
+/// A revocation names the key that other members list, so that key must not be an earlier one.
+#[test]
+fn a_member_that_missed_a_new_key_with_the_same_incarnation_learns_it() {
+    let mut cluster = Cluster::new(&[Mode::Required; 2], |_| ());
+    let incarnation = cluster.node(1).local().incarnation;
+    cluster.reinstall(1, Mode::Required);
+    // The member has no seeds, so that all of its exchanges begin with a digest.
+    assert_eq!(cluster.node(1).local().incarnation, incarnation);
+    cluster.world.run_for(3 * SECOND);
+    let standing = cluster.node(0).identity_report().unwrap().members[1].standing;
+    assert!(
+        matches!(standing, Standing::Valid { key, .. } if key == cluster.identities[1].credential().key())
+    );
+}
+
 #[test]
 fn a_member_that_was_pushed_to_a_high_incarnation_learns_it_from_its_own_signature() {
     let mut cluster = Cluster::new(&[Mode::Required; 3], |_| ());
@@ -294,7 +309,7 @@ fn members_keep_their_credentials_when_the_operator_key_is_replaced() {
         }
     };
     trust(&mut cluster, &[old.public_key(), new]);
-    let records = cluster.tokens.iter().map(|token| token.record());
+    let records = cluster.tokens.iter().map(JoinToken::record);
     let signed_again =
         records.map(|it| cluster.operator.sign(it.kind(), it.id(), 2, it.body()).unwrap()).collect();
     cluster.submit(0, signed_again);
@@ -313,7 +328,7 @@ fn members_keep_their_credentials_when_the_operator_key_is_replaced() {
 
 #[test]
 fn members_with_another_label_are_refused() {
-    let mut cluster = Cluster::new(&[Mode::Required], |config| config.label = config.name.clone());
+    let mut cluster = Cluster::new(&[Mode::Required], |config| config.label.clone_from(&config.name));
     let other = cluster.add("other", Role::Member);
     cluster.start(other, Mode::Required);
     cluster.join(other, 0);
