@@ -157,6 +157,10 @@ pub trait Layer: Any + fmt::Debug + Send + Sync {
     #[doc(hidden)]
     fn search_changed(&mut self, _cx: &mut LayerContext<'_>) {}
 
+    /// Called when the node has switched from optional to required identities.
+    #[doc(hidden)]
+    fn identities_required(&mut self, _cx: &mut LayerContext<'_>) {}
+
     /// Called on the layer of operator records with records from a credential or a state exchange.
     #[doc(hidden)]
     fn merge_operator_records(&mut self, _cx: &mut LayerContext<'_>, _records: &[Record]) {}

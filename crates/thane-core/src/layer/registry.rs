@@ -176,6 +176,12 @@ impl Layers {
         }
     }
 
+    pub(crate) fn tell_identities_required(&mut self, cx: &mut Context) {
+        for number in self.numbers() {
+            self.call(cx, number, Layer::identities_required);
+        }
+    }
+
     // ---- gossip ----
 
     /// Adds receivers for a layer's messages if too few of the chosen members run that layer. If no live member does,

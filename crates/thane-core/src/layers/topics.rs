@@ -123,6 +123,8 @@ pub struct Topics {
     own_key: Option<OwnKey>,
     /// Whether this member's key has been announced to other members.
     own_key_is_announced: bool,
+    /// The keys whose endorsements this process has spread, since identities were last switched to required.
+    spread_keys: BTreeSet<keys::PublicKey>,
     /// The key pairs of the authority's groups, if this member is a voter.
     authority: BTreeMap<u32, OwnKey>,
     inquiry: Inquiry,
@@ -723,6 +725,7 @@ impl Topics {
 
     /// Runs at the end of every call: persists changes, and notifies the application of topics with new messages.
     fn persist_and_notify(&mut self, cx: &mut LayerContext<'_>) {
+        self.spread_endorsements(cx);
         self.persist(cx);
         for id in std::mem::take(&mut self.to_notify) {
             if let Some(topic) = self.by_id.get(&id) {
@@ -840,6 +843,12 @@ impl Layer for Topics {
 
     fn command(&mut self, cx: &mut LayerContext<'_>, command: &[u8]) -> Result<Bytes, String> {
         execute_encoded::<TopicCommand>(self, cx, command)
+    }
+
+    fn identities_required(&mut self, cx: &mut LayerContext<'_>) {
+        // Members that had no identity yet have ignored the endorsements.
+        self.spread_keys.clear();
+        self.persist_and_notify(cx);
     }
 
     fn on_persisted(&mut self, cx: &mut LayerContext<'_>, _record: u64, result: Result<(), String>) {

@@ -111,12 +111,16 @@ impl Node {
                 }
             }
             let plain = self.cx.streams.keys().copied().filter(|id| !self.cx.is_secure(*id));
+            let failed = self.cx.counters.streams_failed;
             for id in plain.collect::<Vec<_>>() {
                 self.abort_stream(id, ExchangeError::Broken("this node now requires identities".to_owned()));
             }
+            // Closing them says nothing about the network.
+            self.cx.counters.streams_failed = failed;
             // Earlier releases may have dropped the signature on its way to some members.
             self.announce_again();
             self.greet_all();
+            self.layers.tell_identities_required(&mut self.cx);
         }
         self.cx.notice(Level::Info, Subsystem::Memberlist, "identity_mode", None, || {
             format!("identities are now {mode}")

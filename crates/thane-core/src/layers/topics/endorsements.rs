@@ -96,8 +96,8 @@ impl Topics {
         if is_gossip {
             return self.has_news(cx);
         }
-        cx.notice(Level::Warn, Subsystem::Serf, "topic_key_unendorsed", || {
-            format!("dropped a message from {publisher}: no valid identity has signed its key")
+        cx.notice(Level::Info, Subsystem::Serf, "topic_key_unendorsed", || {
+            format!("skipped a message from {publisher}: no valid identity is known to have signed its key")
         });
     }
 
@@ -155,6 +155,22 @@ impl Topics {
         }
         for endorsement in missing {
             self.store_endorsement(cx, endorsement);
+        }
+    }
+
+    /// Gossips the endorsements of this member's keys once. Peers that already know a key would otherwise get its
+    /// endorsement only after they have missed a message.
+    pub(super) fn spread_endorsements(&mut self, cx: &mut LayerContext<'_>) {
+        if cx.own_identity().is_none() || cx.live() < 2 {
+            return;
+        }
+        let claims = self.own_key.iter().chain(self.authority.values()).map(|own| &own.claim);
+        let is_due =
+            |claim: &&Claim| !self.spread_keys.contains(&claim.key) && self.members.knows(&claim.member);
+        for claim in claims.filter(is_due).cloned().collect::<Vec<_>>() {
+            self.spread_keys.insert(claim.key);
+            // If it does not fit in a packet, it travels with the first message that is fetched.
+            _ = cx.spread(&self.claim_packet(cx, &claim));
         }
     }
 

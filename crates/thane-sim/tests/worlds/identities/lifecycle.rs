@@ -3,7 +3,8 @@
 use thane_core::identity::{JoinToken, Mode, Refusal, Role, Standing, close_token};
 use thane_core::operator::command::OperatorCommand;
 use thane_core::operator::{self, SigningKey};
-use thane_core::topics::command::TopicCommand;
+use thane_core::topics::command::{TopicAnswer, TopicCommand};
+use thane_core::topics::keys::Trust;
 use thane_core::{Cause, Config, Event, Output, Status};
 use thane_sim::{Crash, Latency, Quality};
 
@@ -402,4 +403,22 @@ fn topic_keys_need_no_trust_command_and_reach_late_members() {
     let refused =
         cluster.world.command(host(0), |node, now| node.command_topics(now, trust)).unwrap().unwrap_err();
     assert!(refused.to_string().starts_with("identities are required"), "{refused}");
+}
+
+#[test]
+fn keys_from_before_a_migration_are_trusted_after_it_without_a_message() {
+    let mut cluster = Cluster::new(&[Mode::Off; 3], with_topics);
+    cluster.create_topic("token", "ed25519");
+    for at in 0..3 {
+        cluster.start(at, Mode::Optional);
+        cluster.world.run_for(5 * SECOND);
+    }
+    (0..3).for_each(|at| cluster.world.set_identity_mode(host(at), Mode::Required));
+    cluster.world.run_for(2 * SECOND);
+    for at in 0..3 {
+        let TopicAnswer::Keys(keys) = cluster.topics(at, TopicCommand::Keys) else {
+            panic!("there are no keys")
+        };
+        assert!(keys.len() == 3 && keys.iter().all(|key| key.trust == Trust::Trusted), "{keys:?}");
+    }
 }
