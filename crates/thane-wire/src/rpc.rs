@@ -51,6 +51,7 @@ mod consistent;
 mod decoder;
 mod explain;
 mod fields;
+mod identity;
 mod kv;
 mod member_keys;
 mod migration;
@@ -79,6 +80,9 @@ pub use consistent::{
 pub use decoder::{Incoming, RequestDecoder, ResponseDecoder, ValueDecoder};
 pub use explain::{Answered, Diagnose, EvidenceRecord, Explain, Explanation};
 pub use fields::LIST_ENTRIES_MAX;
+pub use identity::{
+    IdentityList, JoinTokenEntry, ListIdentities, ListIdentityRecords, MemberIdentity, RevokedMember,
+};
 pub use kv::{
     EditAction, KeyEdit, KeyEntry, KeyUpdate, KeyUpdates, KeyValue, KeysStatus, ReadKeys, WatchKeys,
     WriteKeys, Written,

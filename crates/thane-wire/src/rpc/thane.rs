@@ -15,6 +15,7 @@ use super::consistent::{
     WriteConsistentKeys,
 };
 use super::explain::{Diagnose, Explain, Explanation};
+use super::identity::{IdentityList, ListIdentities, ListIdentityRecords};
 use super::kv::{KeyEntry, KeyUpdates, KeysStatus, ReadKeys, WatchKeys, WriteKeys, Written};
 use super::member_keys::{DistrustMemberKey, MemberKey, MemberKeys, RenewMemberKey, TrustMemberKey};
 use super::migration::{MigratedEntry, ReadMigrated, ReplaceKeys, WriteMigrated};
@@ -210,6 +211,8 @@ commands! {
     "shared-status"       SharedKeysStatus  -> BTreeMap<String, String>;
     "operator-records"    ListOperatorRecords -> OperatorRecordPage, Long;
     "operator-submit"     SubmitOperatorRecords -> OperatorSubmission, Long;
+    "list-identities"     ListIdentities    -> IdentityList, Long;
+    "identity-records"    ListIdentityRecords -> OperatorRecordPage, Long;
     "export-keys"         ExportKeys        -> ExportPage, Long;
     "consistent-import"   ImportConsistentKeys -> (), Long;
     "replace-keys"        ReplaceKeys       -> (), Long;
