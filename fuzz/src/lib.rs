@@ -59,6 +59,7 @@ pub const TARGETS: &[Target] = &[
     },
     Target { name: "coordinate", about: "coordinates in acks", bytes_max: 512, run: wire::coordinate },
     Target { name: "core", about: "a whole node, any inputs in any order", bytes_max: 4096, run: core::node },
+    Target { name: "datagram", about: "authenticated packets", bytes_max: 512, run: thane::fuzz_datagram },
     Target { name: "exchange", about: "digest-based state exchanges", bytes_max: 2048, run: wire::exchange },
     Target {
         name: "filter",

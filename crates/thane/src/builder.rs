@@ -19,6 +19,7 @@ use crate::advertise;
 use crate::driver::{self, Files, Names};
 use crate::error::StartError;
 use crate::events::Events;
+use crate::identity::{JoinToken, Mode};
 use crate::keyring_file;
 use crate::layer::{Layer, Layers, Record};
 use crate::node::Node;
@@ -309,6 +310,21 @@ impl Builder {
         self
     }
 
+    /// Gives the node an [identity](crate::identity), which it keeps in the file at `path`. The file contains a private key,
+    /// and only its owner can read it. Requires [`Builder::operator_keys`] and the `identity` Cargo feature. Without
+    /// [`Builder::storage`], a restarted node learns of revocations only from other members. Default: [`Mode::Off`].
+    pub fn identity(mut self, mode: Mode, path: impl Into<PathBuf>) -> Self {
+        (self.layers.identity.mode, self.layers.identity.path) = (mode, path.into());
+        self
+    }
+
+    /// Sets the token with which the node makes its [identity](Builder::identity), unless its file already has one for
+    /// this name and token. A replaced identity of the same name is kept with the suffix `.previous`.
+    pub fn join_token(mut self, token: JoinToken) -> Self {
+        self.layers.identity.token = Some(token);
+        self
+    }
+
     /// Enables the [key-value store](crate::kv) that all members share. Default: disabled, with no overhead.
     pub fn kv(mut self, on: bool) -> Self {
         self.kv = on;
@@ -519,7 +535,7 @@ impl Builder {
         let seed: Seed = seed()?;
         // Restoring persisted state may take a while. A node without files needs no thread for it: the thread's stack and
         // allocator arena would stay resident after it has exited.
-        let uses_disk = layers.storage.is_some() || recording.is_some();
+        let uses_disk = layers.storage.is_some() || recording.is_some() || layers.identity.mode != Mode::Off;
         let begin = move || storage::begin(config, seed, layers, recording);
         let begun: Begun = if uses_disk { blocking(begin).await } else { begin() }?;
         driver::start(begun, sockets, files, Names { resolver, seeds })
@@ -699,6 +715,7 @@ impl fmt::Debug for Builder {
             .field("compression", &self.compression)
             .field("delegate", &self.delegate)
             .field("layers", &self.layers.all)
+            .field("identity", &self.layers.identity)
             .field("topics", &self.topics)
             .field("kv", &self.kv)
             .field("services", &self.services)

@@ -39,7 +39,9 @@ use tokio::sync::{mpsc, oneshot};
 
 use crate::driver;
 use crate::driver::LayerHandle;
+use crate::identity::Role;
 use crate::node::{Inner, Node};
+use crate::topics::authority::is_voter_service;
 
 /// Maximum number of calls queued for one service. Further callers receive a busy error.
 pub const QUEUE_MAX: usize = 256;
@@ -93,10 +95,11 @@ impl From<CallError> for crate::Error {
 #[derive(Debug)]
 pub struct Call {
     /// The name that the caller claims. For Thane's own services (numbers up to 31), the caller has proven it, unless
-    /// its version does not support that.
+    /// its version does not support that. If this node requires [identities](crate::identity), it is always proven.
     pub by: String,
     /// The request body.
     pub body: Bytes,
+    role: Option<Role>,
     back: Option<Back>,
 }
 
@@ -118,6 +121,11 @@ impl fmt::Debug for Back {
 }
 
 impl Call {
+    /// The caller's role, if this node requires [identities](crate::identity). Otherwise roles are not enforced.
+    pub fn role(&self) -> Option<Role> {
+        self.role
+    }
+
     /// Sends the response. Dropping a call without responding sends the caller a busy error.
     pub fn answer(mut self, body: impl Into<Bytes>) {
         self.end(Status::Answered, body.into());
@@ -192,15 +200,15 @@ impl PendingCalls {
 
 impl LayerHandle for PendingCalls {
     fn notify(&self, what: &Bytes, node: &Weak<Inner>) {
-        match Notification::decode(what) {
-            Ok(Notification::Ended { id, status, body }) => {
+        match Notification::decode_with_role(what) {
+            Ok((Notification::Ended { id, status, body }, _)) => {
                 let waiting: Option<oneshot::Sender<(Status, Bytes)>> = self.state().waiting.remove(&id);
                 // The send fails if the caller has given up.
                 waiting.map(|reply| reply.send((status, body)));
             }
-            Ok(Notification::Called { stream, id, service, by, body }) => {
+            Ok((Notification::Called { stream, id, service, by, body }, role)) => {
                 let back: Back = Back::Member { node: Weak::clone(node), stream, id };
-                self.ask_service(service, Call { by, body, back: Some(back) });
+                self.ask_service(service, Call { by, body, role, back: Some(back) });
             }
             Err(error) => {
                 tracing::error!(target: "thane::driver", kind = "call_unread", %error, "cannot decode a call; this is a bug in thane, please report it");
@@ -271,10 +279,19 @@ impl Node {
                 body.len()
             )));
         }
+        // Any member can claim to be a voter or a leader, so this is checked here for every request.
+        if self.enforced_role().is_some() && is_voter_service(addressee(service, &body)) {
+            Box::pin(self.ensure_may_vote(member))
+                .await
+                .map_err(|error| CallError::NotSent(error.to_string()))?;
+        }
         let (reply, answer) = oneshot::channel();
         let waits: Waits<'_> = if member == self.name() {
             let by: String = member.to_owned();
-            self.inner.calls.ask_service(service, Call { by, body, back: Some(Back::Own(reply)) });
+            self.inner.calls.ask_service(
+                service,
+                Call { by, body, role: self.enforced_role(), back: Some(Back::Own(reply)) },
+            );
             Waits { calls: &self.inner.calls, id: 0 }
         } else {
             let waits: Waits<'_> = self.inner.calls.wait(reply);

@@ -44,6 +44,7 @@ pub(crate) use self::outage::is_cut_off;
 use self::switchboard::Execution;
 pub use self::switchboard::Serving;
 pub(crate) use self::switchboard::Switchboard;
+use crate::identity::Role;
 use crate::node::Node;
 use crate::{ErrorCode, Freshness, loading};
 
@@ -294,7 +295,26 @@ impl Cells {
     where
         F: Future<Output = Result<Vec<Bytes>, String>> + Send + 'static,
     {
-        self.node.inner.switchboard.register(service, Arc::new(move |body| Box::pin(execute(body))))
+        self.serve_with_role(service, move |body, _role| execute(body))
+    }
+
+    /// Like [`Cells::serve_in_parts`]. If this node requires [identities](crate::identity), `execute` also receives the lowest
+    /// role among the caller and the gateways that have relayed the request.
+    ///
+    /// # Panics
+    /// Outside a tokio runtime.
+    pub fn serve_with_role<F>(
+        &self,
+        service: u8,
+        execute: impl Fn(Bytes, Option<Role>) -> F + Send + Sync + 'static,
+    ) -> Serving
+    where
+        F: Future<Output = Result<Vec<Bytes>, String>> + Send + 'static,
+    {
+        self.node
+            .inner
+            .switchboard
+            .register(service, Arc::new(move |body, role| Box::pin(execute(body, role))))
     }
 
     /// Measures the round-trip time to each of these remote cells, and fetches its current size.

@@ -10,6 +10,7 @@
 
 mod command;
 mod layer_handles;
+mod secure;
 
 use std::collections::{BTreeMap, VecDeque};
 use std::io;
@@ -18,12 +19,11 @@ use std::path::PathBuf;
 use std::sync::{Arc, OnceLock, Weak};
 use std::time::Duration;
 
-use bytes::Bytes;
 use thane_core::cells;
+use thane_core::identity::{IdentityInput, Mode};
 use thane_core::kv::View;
 use thane_core::{
-    Config, Input, Keyring, Measure, Measurements, OpId, Output, QueryId, QueryReply, StreamFailure,
-    StreamId, Time,
+    Input, Keyring, Measure, Measurements, OpId, Output, QueryId, QueryReply, StreamFailure, StreamId, Time,
 };
 use thane_core::{calls, kv, services, topics};
 use tokio::net::TcpStream;
@@ -45,6 +45,7 @@ use crate::cells::Switchboard;
 use crate::consistent::Replicas;
 use crate::error::StartError;
 use crate::events::{Event, Events, Hub};
+use crate::identity::Own;
 use crate::keyring_file::KeyringWriter;
 use crate::kv::Store;
 use crate::layer::{self, APPLICATIONS, DiskWriter, Keep, Kept, Record};
@@ -53,6 +54,7 @@ use crate::node::{Inner, Last, Node, Stopped, Turns};
 use crate::query::Asker;
 use crate::recorded_node::RecordedNode;
 use crate::resolve::Resolver;
+use crate::secure::Secure;
 use crate::services::{Catalog, Directory};
 use crate::snapshot::{self, SnapshotWriter};
 use crate::sockets::{self, Sockets};
@@ -146,12 +148,12 @@ pub(crate) fn start(
     names: Names,
 ) -> Result<(Node, Events), StartError> {
     let start = Instant::now();
-    let Begun { mut core, view, shared, system, services, operator, keep, storage } = begun;
+    let Begun { mut core, view, shared, system, services, operator, keep, storage, identity } = begun;
     let flush_max = core.config().tcp_timeout;
     let writer = DiskWriter::start(keep)?;
     let snapshot = restore_snapshot(&mut core, files.snapshot)?;
     let storage = DiskWriter::start(storage.map(write_behind))?;
-    warn_of_openness(core.config());
+    warn_of_openness(&core);
     let (commands_in, commands) = mpsc::channel(COMMANDS_MAX);
     let (stop_in, stop) = watch::channel(false);
     let (stopped_in, stopped) = watch::channel(None);
@@ -193,6 +195,7 @@ pub(crate) fn start(
         },
         operator: operator
             .map(|view| layers.register(thane_core::operator::NUMBER, access::Replica::new(view))),
+        identity: identity.as_ref().map(|(own, _)| Arc::clone(own)),
         prepared_queries: crate::services::prepared::Shared::default(),
         topic_news: layers.signal(topics::NUMBER),
         calls: layers.register(calls::NUMBER, PendingCalls::default()),
@@ -208,6 +211,8 @@ pub(crate) fn start(
         sockets,
         packet: Vec::with_capacity(PACKET_BYTES_MAX),
         streams: Streams::new(flush_max),
+        identity: node.inner.identity.clone(),
+        secure: identity.map(|(_, tls)| Box::new(Secure::new(tls, flush_max))),
         commands,
         commands_in,
         stop,
@@ -234,7 +239,14 @@ pub(crate) fn start(
         accept_pause: Pause::default(),
         must_stop: None,
     });
-    if driver.core.config().services {
+    start_upkeep(&node, driver.core.config().services.then_some(catalog));
+    tokio::spawn(supervise(driver, Ending { hub, last, stopped: stopped_in }));
+    Ok((node, events))
+}
+
+/// Starts the background work of the node's handles.
+fn start_upkeep(node: &Node, catalog: Option<Catalog>) {
+    if let Some(catalog) = catalog {
         // A node without seeds counts as loaded from the start, so the catalog must have the restored records by then.
         catalog.refresh();
         tokio::spawn(catalog.follow());
@@ -242,8 +254,6 @@ pub(crate) fn start(
     if let Some(access) = node.access() {
         access.serve_fleet();
     }
-    tokio::spawn(supervise(driver, Ending { hub, last, stopped: stopped_in }));
-    Ok((node, events))
 }
 
 /// Passes the previous run's snapshot to the core, and starts the snapshot writer.
@@ -274,8 +284,10 @@ fn write_behind(mut storage: Box<dyn Storage>) -> Keep {
 }
 
 /// Warns about a public address without encryption, as Serf does. (memberlist: `memberlist.go`, `setAlive`.)
-fn warn_of_openness(config: &Config) {
-    if config.keyring.is_empty() && advertise::is_public(config.advertise.ip()) {
+fn warn_of_openness(core: &RecordedNode) {
+    let config = core.config();
+    let is_open = config.keyring.is_empty() && core.identity_mode() != Mode::Required;
+    if is_open && advertise::is_public(config.advertise.ip()) {
         tracing::warn!(target: "thane::memberlist", kind = "public_unencrypted", "{} is a public address and \
              encryption is off: anyone who can reach it can join this cluster; give all nodes a gossip key", config.advertise);
     }
@@ -338,6 +350,9 @@ struct Driver {
     /// The receive buffer. It is never zeroed, so only the pages that packets have filled occupy memory.
     packet: Vec<u8>,
     streams: Streams,
+    /// Both are `None` while identities are off.
+    secure: Option<Box<Secure>>,
+    identity: Option<Arc<Own>>,
     commands: mpsc::Receiver<Command>,
     /// Attached to each delivered query, so that the application can respond.
     commands_in: mpsc::Sender<Command>,
@@ -441,6 +456,9 @@ impl Driver {
         self.layers.close();
         self.io.events_missed = self.hub.missed();
         self.streams.shutdown().await;
+        if let Some(secure) = &mut self.secure {
+            secure.inbound.shutdown().await;
+        }
         if let Some(keyring) = self.keyring.take() {
             keyring.finish().await;
         }
@@ -493,6 +511,7 @@ impl Driver {
                     self.drain();
                 }
                 accepted = self.sockets.tcp.accept(), if self.accept_pause.is_over() => self.accepted(accepted),
+                Some((from, arrival)) = secure::arrival(&mut self.secure) => self.arrived(from, arrival),
                 Some(event) = self.streams.events.recv() => self.stream_event(event),
                 Some(ended) = self.streams.tasks.join_next() => {
                     if let Err(error) = ended && error.is_panic() {
@@ -597,8 +616,8 @@ impl Driver {
             match self.sockets.udp.try_recv_buf_from(&mut self.packet) {
                 Ok((_bytes, from)) => {
                     self.receive_pause.clear();
-                    let packet = Bytes::copy_from_slice(&self.packet);
-                    self.core.handle(self.now(), Input::Packet { from: sockets::canonical(from), packet });
+                    let input = self.packet_input(sockets::canonical(from));
+                    self.core.handle(self.now(), input);
                     self.drain();
                 }
                 Err(error) if error.kind() == io::ErrorKind::WouldBlock => return false,
@@ -639,6 +658,11 @@ impl Driver {
                 self.streams.connected(stream);
                 self.core.handle(now, Input::StreamConnected { stream });
             }
+            What::Greeted(greeting) => return self.greeted(stream, *greeting),
+            What::NotTls => {
+                self.streams.abort(stream);
+                self.core.handle(now, Input::Identity(IdentityInput::NotTls { stream }));
+            }
             What::Data(bytes) => _ = self.core.handle(now, Input::StreamData { stream, bytes }),
             What::Ended => _ = self.core.handle(now, Input::StreamEnded { stream }),
             What::Failed(failure) => {
@@ -660,12 +684,23 @@ impl Driver {
             }
         };
         self.accept_pause.clear();
+        let from = sockets::canonical(from);
+        match self.secure.as_mut() {
+            None => self.accept_plain(socket, from),
+            Some(secure) => {
+                if let Some((from, displaced)) = secure.inbound.begin(socket, from) {
+                    self.arrived(from, displaced);
+                }
+            }
+        }
+    }
+
+    fn accept_plain(&mut self, socket: TcpStream, from: SocketAddr) {
         if !self.streams.has_room() {
             self.overflowed(from);
             return;
         }
         // If the core rejects the stream, it logs the reason, and the socket is closed without a reply.
-        let from = sockets::canonical(from);
         if let Some(stream) = self.core.accept(self.now(), Input::StreamAccepted { from }) {
             // Capacity was checked above.
             _ = self.streams.accept(stream, socket);
@@ -676,6 +711,12 @@ impl Driver {
     fn overflowed(&mut self, peer: SocketAddr) {
         self.io.streams_overflowed += 1;
         tracing::debug!(target: "thane::driver", kind = "stream_overflow", %peer, "too many streams are open; closing one");
+    }
+
+    fn dial_overflowed(&mut self, stream: StreamId, to: SocketAddr) {
+        self.overflowed(to);
+        let failure = StreamFailure::Other("too many streams are open".to_owned());
+        self.failures.others.push_back(Failure::Stream { stream, failure });
     }
 
     fn forget_abandoned_queries(&mut self) {
@@ -737,11 +778,13 @@ impl Driver {
             Output::Send { to, packet } => self.send(to, &packet),
             Output::Dial { stream, to, timeout } => {
                 if self.streams.dial(stream, to, timeout).is_err() {
-                    self.overflowed(to);
-                    let failure = StreamFailure::Other("too many streams are open".to_owned());
-                    self.failures.others.push_back(Failure::Stream { stream, failure });
+                    self.dial_overflowed(stream, to);
                 }
             }
+            Output::SendSecure { to, keys, packet } => self.send_secure(to, keys, &packet),
+            Output::DialSecure { stream, to, timeout, hello } => self.dial_secure(stream, to, timeout, hello),
+            Output::KeepKeys { stream } => _ = self.with_secure(|secure| secure.keys.keep(stream)),
+            Output::DropKeys { keys } => _ = self.with_secure(|secure| secure.keys.forget(keys)),
             Output::Write { stream, bytes } => {
                 if self.streams.write(stream, bytes).is_err() {
                     self.io.streams_overflowed += 1;

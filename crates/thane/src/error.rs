@@ -92,6 +92,18 @@ pub enum StartError {
         /// The problem.
         problem: String,
     },
+    /// The node's identity cannot be read or created.
+    #[error("this member has no usable identity: {problem}")]
+    Identity {
+        /// The problem.
+        problem: String,
+    },
+    /// The node has no identity for its name, and no join token to create one with.
+    #[error("a join token is required, because {problem}")]
+    NoJoinToken {
+        /// Why the identity file is not enough.
+        problem: String,
+    },
     /// The configuration is invalid. Contains every problem found.
     #[error("the node cannot start with these settings: {}", join_lines(.0))]
     Config(Vec<ConfigError>),

@@ -87,6 +87,8 @@ pub(crate) struct Layers {
     pub(crate) has_typed_errors: bool,
     /// See [`Builder::operator_keys`](crate::Builder::operator_keys).
     pub(crate) operator_keys: Vec<crate::access::OperatorPublicKey>,
+    /// See [`Builder::identity`](crate::Builder::identity).
+    pub(crate) identity: crate::identity::Settings,
     /// See [`Builder::expect_join`](crate::Builder::expect_join).
     pub(crate) join_patience: Option<std::time::Duration>,
     /// See [`Builder::cell_voters`](crate::Builder::cell_voters).

@@ -36,6 +36,7 @@
 //! * [`consistent`] provides locks, leader election and strongly consistent keys, replicated by voters.
 //! * [`Builder::services`] lets the node register its services and discover those of other members: see [`services`].
 //! * [`Builder::operator_keys`] replicates the policies and tokens that an operator has signed: see [`access`].
+//! * [`Builder::identity`] gives each member its own key, so that one can be revoked: see [`identity`].
 //! * [`Node::call`] sends a request to the application on one other member: see [`calls`].
 //! * [`Builder::snapshot_path`] lets a restarted node rejoin its cluster automatically. [`Builder::seeds`] lets any
 //!   node find it through DNS names, which are re-resolved whenever the node is alone.
@@ -94,6 +95,9 @@
 //! `dns` (default) compiles in a DNS client, which resolves SRV records and serves [`Builder::dns_servers`]. Disable it
 //! with `default-features = false` to drop the `domain` crate and its dependencies. The API stays the same, and the
 //! operating system still resolves host names. Joining a service name or configuring DNS servers then returns an error.
+//!
+//! `identity` (default) compiles in TLS, which [`Builder::identity`] requires. Disable it to drop `rustls`. The API stays the
+//! same, and starting a node with an identity then returns an error.
 
 pub mod access;
 mod addr;
@@ -107,6 +111,7 @@ mod driver;
 mod error;
 mod events;
 pub mod files;
+pub mod identity;
 mod keyring_file;
 mod keys;
 #[cfg(test)]
@@ -123,6 +128,7 @@ mod query;
 mod recorded_node;
 mod recorder;
 mod resolve;
+mod secure;
 pub mod services;
 mod snapshot;
 mod sockets;
@@ -142,6 +148,8 @@ pub use member_filter::MemberFilter;
 pub use node::{Coalesce, JoinReport, Node, Stopped};
 pub use query::{IncomingQuery, Query, QueryReplies, REPLY_QUEUE_MAX, Reply};
 pub use resolve::{look_up, parse_ip};
+#[doc(hidden)]
+pub use secure::fuzz_datagram;
 #[allow(deprecated, reason = "code that uses the former names must still compile")]
 pub use thane_core::Layer;
 pub use thane_core::{

@@ -96,6 +96,8 @@ pub(crate) struct Inner {
     pub(crate) prepared_queries: crate::services::prepared::Shared,
     /// Pending calls between members, and the services that handle them.
     pub(crate) calls: Arc<PendingCalls>,
+    /// See [`Builder::identity`].
+    pub(crate) identity: Option<Arc<crate::identity::Own>>,
     /// The client of the authority.
     pub(crate) orderer: Orderer,
     /// The consistent keys.

@@ -3,7 +3,10 @@
 //! The `thane-storage` crate provides a directory-backed implementation. An application that already has a database can
 //! use that instead. A node needs only ordered rows of bytes, and atomic batches of changes.
 
+use std::sync::Arc;
+
 use bytes::Bytes;
+use thane_core::identity::{IdentityInput, Mode};
 use thane_core::kv::command::KvCommand;
 use thane_core::kv::{self, Kv, View};
 pub use thane_core::layer::rows::Change;
@@ -18,9 +21,11 @@ use thane_core::{Answer, Capabilities, Config, ConfigError, Input, Seed, Time, t
 
 use crate::access::{Access, OperatorPublicKey};
 use crate::error::StartError;
+use crate::identity::{self, Own};
 use crate::layer::{Keep, Layers, Record};
 use crate::recorded_node::RecordedNode;
 use crate::recorder::Opened;
+use crate::secure::Tls;
 
 /// A key and a value.
 pub type Row = (Bytes, Bytes);
@@ -104,6 +109,7 @@ pub(crate) struct Begun {
     /// The application's store for the records of its layers.
     pub(crate) keep: Option<Keep>,
     pub(crate) storage: Option<Box<dyn Storage>>,
+    pub(crate) identity: Option<(Arc<Own>, Tls)>,
 }
 
 /// Creates the core, and restores its layers' persisted state before any other input.
@@ -176,8 +182,6 @@ pub(crate) fn begin(
             restore(&mut **storage, services::NUMBER, |rows| tell(ServicesCommand::Restore { rows }))?;
             tell(ServicesCommand::Keep)?;
         }
-    }
-    if has_services {
         begin_store(&mut core, kv::SYSTEM_NUMBER, now, &mut storage)?;
     }
     if has_cell {
@@ -186,6 +190,7 @@ pub(crate) fn begin(
     if operator.is_some() {
         begin_operator_records(&mut core, &layers.operator_keys, &mut storage)?;
     }
+    let identity = begin_identity(&mut core, &layers.identity, operator.is_some())?;
     let replicas = [
         (has_kv, kv::NUMBER),
         (has_cell, kv::SHARED_NUMBER),
@@ -196,7 +201,17 @@ pub(crate) fn begin(
     if let (Some(layer), Some(patience)) = (replica, layers.join_patience) {
         tell(&mut core, Input::Layer { layer, command: kv::expect_join(patience) })?;
     }
-    Ok(Begun { core, view, shared, system, services: directory, operator, keep: layers.keep, storage })
+    Ok(Begun {
+        core,
+        view,
+        shared,
+        system,
+        services: directory,
+        operator,
+        keep: layers.keep,
+        storage,
+        identity,
+    })
 }
 
 /// Starts the shared store or the system store, and restores its persisted rows.
@@ -236,6 +251,28 @@ fn begin_operator_records(
         tell(OperatorCommand::Keep)?;
     }
     Ok(())
+}
+
+/// Gives the core the member's identity, unless identities are off.
+fn begin_identity(
+    core: &mut RecordedNode,
+    settings: &identity::Settings,
+    has_operator_keys: bool,
+) -> Result<Option<(Arc<Own>, Tls)>, StartError> {
+    let (mode, failed) = (settings.mode, |problem| StartError::Identity { problem });
+    if mode == Mode::Off {
+        return Ok(None);
+    }
+    if !has_operator_keys {
+        return Err(failed("identities require at least one operator key".to_owned()));
+    }
+    let identity = settings.load(&core.config().name)?;
+    let tls = Tls::new(identity.seed()).map_err(|error| failed(error.to_string()))?;
+    let own = Own::new(identity.credential().clone(), mode);
+    match core.handle(Time::ZERO, Input::Identity(IdentityInput::Start { identity, mode })) {
+        Answer::Identity(Err(error)) => Err(failed(error.to_string())),
+        _ => Ok(Some((Arc::new(own), tls))),
+    }
 }
 
 /// Records the storage's fleet and cell, and sets aside the data that must not enter that cell.

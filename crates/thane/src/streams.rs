@@ -13,11 +13,12 @@ use std::time::Duration;
 
 use bytes::{Bytes, BytesMut};
 use thane_core::{StreamFailure, StreamId};
-use tokio::io::{AsyncReadExt as _, AsyncWriteExt as _};
+use tokio::io::{AsyncRead, AsyncReadExt as _, AsyncWrite, AsyncWriteExt as _};
 use tokio::net::TcpStream;
-use tokio::net::tcp::{OwnedReadHalf, OwnedWriteHalf};
 use tokio::sync::{OwnedSemaphorePermit, Semaphore, mpsc, oneshot};
 use tokio::task::{AbortHandle, JoinSet};
+
+use crate::secure::{self, DialError, Greeting, Tls, TlsSocket};
 
 /// Maximum number of bytes per read.
 const CHUNK_BYTES: usize = 16 * 1024;
@@ -47,6 +48,10 @@ pub(crate) struct StreamEvent {
 #[derive(Debug)]
 pub(crate) enum What {
     Connected,
+    /// Replaces `Connected` on a secure stream.
+    Greeted(Box<Greeting>),
+    /// A secure stream has reached a peer that does not speak TLS.
+    NotTls,
     Data(Bytes),
     Ended,
     Failed(StreamFailure),
@@ -105,9 +110,38 @@ impl Streams {
                     }
                 }
                 Ok(Err(error)) => _ = ends.tell(What::Failed(connect_failure(&error))).await,
-                Err(_elapsed) => {
-                    _ = ends.tell(What::Failed(StreamFailure::TimedOut("i/o timeout".to_owned()))).await;
+                Err(_elapsed) => _ = ends.tell(timed_out()).await,
+            }
+        })
+    }
+
+    /// Connects to a peer with TLS, and exchanges hellos. [`What::Greeted`], [`What::NotTls`] or [`What::Failed`] follows.
+    pub(crate) fn dial_secure(
+        &mut self,
+        stream: StreamId,
+        to: SocketAddr,
+        timeout: Duration,
+        tls: Tls,
+        hello: Bytes,
+    ) -> Result<(), Overflow> {
+        let greet = Box::pin(async move {
+            let socket =
+                TcpStream::connect(to).await.map_err(|error| What::Failed(connect_failure(&error)))?;
+            disable_nagle(&socket);
+            secure::dial(&tls, socket, to, &hello).await.map_err(|error| match error {
+                DialError::NotTls => What::NotTls,
+                DialError::Broken(error) => What::Failed(StreamFailure::Other(describe(&error))),
+            })
+        });
+        self.spawn(stream, false, move |ends| async move {
+            match tokio::time::timeout(timeout, greet).await.unwrap_or_else(|_elapsed| Err(timed_out())) {
+                Ok((socket, greeting)) => {
+                    let (reader, writer) = tokio::io::split(socket);
+                    if ends.tell(What::Greeted(Box::new(greeting))).await {
+                        ends.run_halves(reader, writer).await;
+                    }
                 }
+                Err(failed) => _ = ends.tell(failed).await,
             }
         })
     }
@@ -120,6 +154,12 @@ impl Streams {
     /// Serves a stream that a peer has opened.
     pub(crate) fn accept(&mut self, stream: StreamId, socket: TcpStream) -> Result<(), Overflow> {
         self.spawn(stream, true, move |ends| ends.run(socket))
+    }
+
+    /// Serves a secure stream that a peer has opened, from after its hello.
+    pub(crate) fn accept_secure(&mut self, stream: StreamId, socket: TlsSocket) -> Result<(), Overflow> {
+        let (reader, writer) = tokio::io::split(socket);
+        self.spawn(stream, true, move |ends| ends.run_halves(reader, writer))
     }
 
     fn spawn<F>(
@@ -204,13 +244,15 @@ impl Ends {
         tell(&self.events, self.stream, what).await
     }
 
-    /// Reads and writes until the core closes the stream or it breaks.
     async fn run(self, socket: TcpStream) {
+        disable_nagle(&socket);
+        let (reader, writer) = socket.into_split();
+        self.run_halves(reader, writer).await;
+    }
+
+    /// Reads and writes until the core closes the stream or it breaks.
+    async fn run_halves(self, mut reader: impl AsyncRead + Unpin, mut writer: impl AsyncWrite + Unpin) {
         let Self { stream, events, to_write, closed, flush_max } = self;
-        if let Err(error) = socket.set_nodelay(true) {
-            tracing::debug!(target: "thane::driver", kind = "nodelay", %error, "cannot disable Nagle's algorithm on a stream");
-        }
-        let (mut reader, mut writer) = socket.into_split();
         let too_late = async {
             // The sender never sends: it is dropped when the core closes the stream.
             _ = closed.await;
@@ -240,13 +282,15 @@ async fn tell(events: &mpsc::Sender<StreamEvent>, stream: StreamId, what: What) 
 async fn pump(
     stream: StreamId,
     events: &mpsc::Sender<StreamEvent>,
-    reader: &mut OwnedReadHalf,
-    writer: &mut OwnedWriteHalf,
+    reader: &mut (impl AsyncRead + Unpin),
+    writer: &mut (impl AsyncWrite + Unpin),
     mut to_write: mpsc::UnboundedReceiver<Write>,
 ) -> io::Result<()> {
     let writing = async {
         while let Some((bytes, _permit)) = to_write.recv().await {
             writer.write_all(&bytes).await?;
+            // TLS holds back what the socket did not take.
+            writer.flush().await?;
         }
         Ok(())
     };
@@ -254,9 +298,12 @@ async fn pump(
         let mut buffer = BytesMut::new();
         loop {
             buffer.reserve(CHUNK_BYTES);
-            let what = match (&mut *reader).take(CHUNK_BYTES as u64).read_buf(&mut buffer).await? {
-                0 => What::Ended,
-                _ => What::Data(buffer.split().freeze()),
+            let what = match (&mut *reader).take(CHUNK_BYTES as u64).read_buf(&mut buffer).await {
+                Ok(0) => What::Ended,
+                Ok(_) => What::Data(buffer.split().freeze()),
+                // TLS has ended without `close_notify`. Messages are framed, so the core notices a truncated one.
+                Err(error) if error.kind() == io::ErrorKind::UnexpectedEof => What::Ended,
+                Err(error) => return Err(error),
             };
             let ended = matches!(what, What::Ended);
             if !tell(events, stream, what).await || ended {
@@ -279,12 +326,12 @@ async fn pump(
 
 /// Closes this side, and waits briefly for the peer to close. Closing immediately with unread bytes would reset the
 /// connection, and the peer might miss the last bytes.
-async fn linger(mut reader: OwnedReadHalf, mut writer: OwnedWriteHalf) {
-    if writer.shutdown().await.is_err() {
-        // The peer has closed first.
-        return;
-    }
+async fn linger(mut reader: impl AsyncRead + Unpin, mut writer: impl AsyncWrite + Unpin) {
     let drain = async {
+        if writer.shutdown().await.is_err() {
+            // The peer has closed first.
+            return;
+        }
         let mut scratch = [0; 1024];
         let mut left = LINGER_BYTES_MAX;
         while let Ok(bytes @ 1..) = reader.read(&mut scratch).await {
@@ -296,6 +343,16 @@ async fn linger(mut reader: OwnedReadHalf, mut writer: OwnedWriteHalf) {
     };
     // Either way the socket is closed now.
     _ = tokio::time::timeout(LINGER, drain).await;
+}
+
+pub(crate) fn disable_nagle(socket: &TcpStream) {
+    if let Err(error) = socket.set_nodelay(true) {
+        tracing::debug!(target: "thane::driver", kind = "nodelay", %error, "cannot disable Nagle's algorithm on a stream");
+    }
+}
+
+fn timed_out() -> What {
+    What::Failed(StreamFailure::TimedOut("i/o timeout".to_owned()))
 }
 
 fn connect_failure(error: &io::Error) -> StreamFailure {

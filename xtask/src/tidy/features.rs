@@ -58,8 +58,11 @@ pub(super) fn check(sources: &[Source]) -> Result<Vec<String>> {
         sources.iter().filter(|source| source.path == Path::new("Dockerfile")).filter_map(dockerfile),
     );
     let minimal = units(&["--package=thane", "--no-default-features", BUILD])?;
-    if minimal.iter().any(|unit| unit.name == "domain") {
-        complaints.insert("thane: must not depend on `domain` without the `dns` feature".to_owned());
+    for (dependency, feature) in [("domain", "dns"), ("rustls", "identity")] {
+        if minimal.iter().any(|unit| unit.name == dependency) {
+            complaints
+                .insert(format!("thane: must not depend on `{dependency}` without the `{feature}` feature"));
+        }
     }
     Ok(complaints.into_iter().collect())
 }

@@ -131,11 +131,13 @@ impl Cells {
         let (execute, authorizer) = (Arc::new(execute), authorizer.clone());
         let with_principal = authorizer.is_enforcing().then(|| {
             let (execute, authorizer) = (Arc::clone(&execute), authorizer.clone());
-            self.serve_in_parts(service.with_principal, move |request| {
+            self.serve_with_role(service.with_principal, move |request, role| {
                 let executed = decode_header(&request).map(|(credential, member, rest)| {
                     let origin = Origin { interface: Interface::Cell, client: Client::Member(member.into()) };
                     execute(
-                        authorizer.admit(credential, authorizer.settings(), &origin),
+                        authorizer
+                            .admit(credential, authorizer.settings(), &origin)
+                            .map(|principal| principal.forwarded_by(role)),
                         request.slice_ref(rest),
                     )
                 });
@@ -144,10 +146,10 @@ impl Cells {
                 }
             })
         });
-        self.serve_in_parts(service.plain, move |request| {
+        self.serve_with_role(service.plain, move |request, role| {
             // One handle ends both services.
             let _ = &with_principal;
-            execute(unidentified(&authorizer), request)
+            execute(unidentified(&authorizer).map(|principal| principal.forwarded_by(role)), request)
         })
     }
 }

@@ -47,7 +47,7 @@ impl fmt::Debug for OperatorPublicKey {
 /// The private key with which an operator signs policies, tokens and revocations. No member needs it.
 pub struct OperatorKey {
     seed: [u8; 32],
-    pub(super) signing: SigningKey,
+    pub(crate) signing: SigningKey,
 }
 
 impl OperatorKey {
@@ -96,7 +96,7 @@ fn decode(text: &str) -> Option<[u8; 32]> {
     STANDARD.decode(text.trim()).ok()?.try_into().ok()
 }
 
-pub(super) fn random() -> Result<[u8; 32], Error> {
+pub(crate) fn random() -> Result<[u8; 32], Error> {
     let mut bytes = [0; 32];
     getrandom::fill(&mut bytes)
         .map_err(|error| Error::internal(format!("cannot get random bytes: {error}")))?;

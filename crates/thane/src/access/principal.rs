@@ -14,6 +14,7 @@ use super::{
 };
 use crate::Error;
 use crate::consistent::{ConsistentError, ConsistentKv, SessionId};
+use crate::identity::Role;
 use crate::services::Instance;
 
 /// Maximum time between two looks at the clock while a token may expire. Timers do not follow a clock that is set forward.
@@ -24,7 +25,12 @@ const EXPIRY_CHECK_MAX: Duration = Duration::from_secs(10);
 /// A principal has the rules that applied when it was created. Work that lasts longer than a moment must call [`Principal::refresh`], or
 /// end when [`Principal::changed`] completes.
 #[derive(Debug, Clone)]
-pub struct Principal(Option<Arc<Authenticated>>);
+pub struct Principal {
+    /// `None` for the application itself.
+    client: Option<Arc<Authenticated>>,
+    /// The lowest role among the members that have forwarded the request from another cell, if roles are enforced.
+    role: Option<Role>,
+}
 
 #[derive(Debug)]
 struct Authenticated {
@@ -48,7 +54,34 @@ pub(super) enum Identity {
 impl Principal {
     /// The application itself. It may do everything, never changes, and is not audited.
     pub const fn internal() -> Self {
-        Self(None)
+        Self { client: None, role: None }
+    }
+
+    /// A principal for the steps of a request whose needs have been checked. It is [internal](Self::internal), but keeps the limits of a
+    /// forwarding member's role.
+    #[must_use]
+    pub const fn for_steps(&self) -> Self {
+        Self { client: None, role: self.role }
+    }
+
+    pub(super) fn forwarded_by(self, role: Option<Role>) -> Self {
+        Self { role, ..self }
+    }
+
+    /// Checks that the members which have forwarded this request from another cell may use consistent keys, sessions and locks.
+    ///
+    /// # Errors
+    /// `Denied` if one of them has the role `member`.
+    pub fn require_locks_role(&self) -> Result<(), Error> {
+        let Some(role) = self.role.filter(|role| *role < Role::Locks) else { return Ok(()) };
+        let error = Error::denied(format!(
+            "Permission denied: the request came through a member with the role {role}, but consistent keys, sessions and locks in \
+             another cell require the role locks on the agent and on the gateways"
+        ));
+        if let Some(this) = &self.client {
+            this.authorizer.0.refusals.add(Reason::Denied, &this.origin, &format_args!("{error}"));
+        }
+        Err(error)
     }
 
     pub(super) fn new(
@@ -59,15 +92,16 @@ impl Principal {
         origin: Origin,
     ) -> Self {
         let has_hidden = AtomicBool::new(false);
-        Self(Some(Arc::new(Authenticated { authorizer, settings, identity, rules, origin, has_hidden })))
+        let client = Authenticated { authorizer, settings, identity, rules, origin, has_hidden };
+        Self { client: Some(Arc::new(client)), role: None }
     }
 
     fn identity(&self) -> &Identity {
-        self.0.as_ref().map_or(&Identity::Root, |this| &this.identity)
+        self.client.as_ref().map_or(&Identity::Root, |this| &this.identity)
     }
 
     fn rules(&self) -> Option<&Rules> {
-        self.0.as_ref()?.rules.as_deref()
+        self.client.as_ref()?.rules.as_deref()
     }
 
     pub(super) fn credential(&self) -> Credential {
@@ -109,12 +143,12 @@ impl Principal {
 
     /// Whether [`Principal::require`] has any effect. If not, a caller can skip working out what a request needs.
     pub fn is_checked(&self) -> bool {
-        self.0.as_ref().is_some_and(|this| this.rules.is_some() || this.settings.audit.is_some())
+        self.client.as_ref().is_some_and(|this| this.rules.is_some() || this.settings.audit.is_some())
     }
 
     /// Whether the member that authenticated this principal enforces ACLs.
     pub(super) fn is_under_acl(&self) -> bool {
-        self.0.as_ref().is_some_and(|this| this.authorizer.is_enforcing())
+        self.client.as_ref().is_some_and(|this| this.authorizer.is_enforcing())
     }
 
     /// Whether the rules meet a need. Unlike [`Principal::require`], this records nothing.
@@ -135,7 +169,7 @@ impl Principal {
     /// Whether an element belongs in a list for this principal. If not, [`Principal::take_hidden`] reports that.
     pub fn sees(&self, kind: Kind, name: &str) -> bool {
         let is_visible = self.may(kind, name, Level::Read);
-        if let Some(this) = self.0.as_ref().filter(|_| !is_visible) {
+        if let Some(this) = self.client.as_ref().filter(|_| !is_visible) {
             this.has_hidden.store(true, Ordering::Relaxed);
         }
         is_visible
@@ -149,7 +183,7 @@ impl Principal {
 
     /// Returns whether [`Principal::sees`] has hidden anything since the last call.
     pub fn take_hidden(&self) -> bool {
-        self.0.as_ref().is_some_and(|this| this.has_hidden.swap(false, Ordering::Relaxed))
+        self.client.as_ref().is_some_and(|this| this.has_hidden.swap(false, Ordering::Relaxed))
     }
 
     /// Extends the key of a cached response, so that only principals with identical rules share that response.
@@ -177,7 +211,7 @@ impl Principal {
     /// # Errors
     /// `Denied`, with a message that names the first missing permission.
     pub fn require_all(&self, needs: &[Need<'_>]) -> Result<(), Error> {
-        let Some(this) = &self.0 else { return Ok(()) };
+        let Some(this) = &self.client else { return Ok(()) };
         if let Some(missing) = needs.iter().find(|need| !self.meets(need)) {
             let error = Error::denied(format!("Permission denied: token {:?} lacks {missing}", self.name()));
             // The client chooses the name, so its length must not decide the length of a log line.
@@ -218,7 +252,7 @@ impl Principal {
     }
 
     fn audit(&self, need: &Need<'_>, allowed: bool) {
-        if let Some(this) = &self.0
+        if let Some(this) = &self.client
             && let Some(audit) = &this.settings.audit
         {
             let (token, origin, resource) = (self.name(), &this.origin, need.name());
@@ -231,7 +265,7 @@ impl Principal {
     /// # Errors
     /// An error with the code `AuthRequired`.
     pub fn require_policy(&self) -> Result<(), Error> {
-        match &self.0 {
+        match &self.client {
             Some(this)
                 if self.is_anonymous()
                     && self.is_restricted()
@@ -250,19 +284,19 @@ impl Principal {
     /// # Errors
     /// If the client would no longer be authenticated. The refusal is logged and audited.
     pub fn refresh(&mut self) -> Result<(), Error> {
-        let Some(this) = &self.0 else { return Ok(()) };
+        let Some(this) = &self.client else { return Ok(()) };
         let newer = self.newer();
         let newer = newer
             .inspect_err(|error| this.authorizer.report_unauthenticated(self.name(), &this.origin, error));
         if let Some(newer) = newer? {
-            *self = newer;
+            self.client = newer.client;
         }
         Ok(())
     }
 
     /// Returns the client's current principal, or `None` if this one is certain to be current.
     fn newer(&self) -> Result<Option<Self>, Error> {
-        let Some(this) = &self.0 else { return Ok(None) };
+        let Some(this) = &self.client else { return Ok(None) };
         let (settings, credential) = (this.authorizer.settings(), self.credential());
         if this.rules.is_none() && Arc::ptr_eq(&settings, &this.settings) {
             return Ok(None);
@@ -283,14 +317,13 @@ impl Principal {
     /// # Errors
     /// Like [`Authorizer::authenticate`].
     pub fn with_stored_token(&self, id: TokenId) -> Result<Self, Error> {
-        let Some(this) = self.0.as_ref().filter(|_| self.is_under_acl()) else { return Ok(self.clone()) };
+        let Some(this) = self.client.as_ref().filter(|_| self.is_under_acl()) else {
+            return Ok(self.clone());
+        };
         let settings = this.authorizer.settings();
         let is_root = settings.root_token.as_deref().map(TokenId::of) == Some(id);
-        this.authorizer.admit(
-            if is_root { Credential::Root } else { Credential::Token(id) },
-            settings,
-            &this.origin,
-        )
+        let credential = if is_root { Credential::Root } else { Credential::Token(id) };
+        Ok(this.authorizer.admit(credential, settings, &this.origin)?.forwarded_by(self.role))
     }
 
     /// Whether two principals have the same rules.
@@ -300,7 +333,7 @@ impl Principal {
 
     /// Completes when this principal is out of date: its token has expired, was revoked or replaced, or its rules have changed.
     pub async fn changed(&self) {
-        let Some(this) = &self.0 else { return pending().await };
+        let Some(this) = &self.client else { return pending().await };
         let mut settings = this.authorizer.0.settings.subscribe();
         let mut records =
             this.authorizer.0.access.as_ref().filter(|_| self.is_restricted()).map(Access::changes);

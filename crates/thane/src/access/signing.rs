@@ -201,11 +201,21 @@ impl OperatorKey {
         body: &impl Wire,
         now: SystemTime,
     ) -> Result<Record, Error> {
+        self.signing.sign(kind, id, self.next_serial(known, kind, id, now)?, &wire::encode(body))
+    }
+
+    /// Returns the serial with which a new version of a record replaces the known one.
+    pub(crate) fn next_serial(
+        &self,
+        known: &Snapshot,
+        kind: &str,
+        id: &[u8],
+        now: SystemTime,
+    ) -> Result<u64, Error> {
         self.ensure_trusted(known)?;
         let present =
             find(known, kind, id).filter(|record| known.trusts(record) || record.has_plausible_serial());
-        let serial = unix_ms(now).max(present.map_or(0, |record| record.serial().saturating_add(1)));
-        self.signing.sign(kind, id, serial, &wire::encode(body))
+        Ok(unix_ms(now).max(present.map_or(0, |record| record.serial().saturating_add(1))))
     }
 
     fn ensure_trusted(&self, known: &Snapshot) -> Result<(), Error> {
@@ -240,7 +250,7 @@ fn validate_name(what: &str, name: &str) -> Result<(), Error> {
     )))
 }
 
-fn unix_ms(time: SystemTime) -> u64 {
+pub(crate) fn unix_ms(time: SystemTime) -> u64 {
     milliseconds(time.duration_since(SystemTime::UNIX_EPOCH).unwrap_or_default())
 }
 

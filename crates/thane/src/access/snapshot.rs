@@ -6,6 +6,7 @@ use std::sync::Arc;
 use std::time::{Duration, SystemTime};
 
 use aws_lc_rs::digest::{SHA256, digest};
+use thane_core::identity::Grant;
 use thane_core::operator::{Record, kind};
 use thane_wire::wire;
 
@@ -153,12 +154,13 @@ impl Snapshot {
         record.is_revocation() || self.trusts(record)
     }
 
-    /// Returns the name of the policy or token that a record is about, or else its ID in hexadecimal.
+    /// Returns the name of the policy or token that a record is about, the names of a join token, or else its ID in hexadecimal.
     pub fn name_in(record: &Record) -> String {
         let name = match record.kind() {
             kind::POLICY => String::from_utf8(record.id().to_vec()).ok(),
             kind::TOKEN => wire::decode(record.body()).ok().map(|TokenBody { name, .. }| name),
             kind::REVOKED_TOKEN => read_revocation(record).map(|(_, name)| name),
+            kind::JOIN_TOKEN => Grant::of(record).map(|grant| grant.names().to_owned()),
             _ => None,
         };
         name.unwrap_or_else(|| hex(record.id()))
@@ -228,7 +230,7 @@ fn sha256(bytes: &[u8]) -> [u8; 32] {
     hash
 }
 
-pub(super) fn hex(bytes: &[u8]) -> String {
+pub(crate) fn hex(bytes: &[u8]) -> String {
     bytes.iter().fold(String::new(), |mut text, byte| {
         _ = write!(text, "{byte:02x}");
         text

@@ -14,6 +14,7 @@ use tokio::task::{AbortHandle, JoinSet};
 
 use super::{Cells, FleetError, events, keys, members, outage, service};
 use crate::driver::LayerHandle;
+use crate::identity::Role;
 use crate::node::{Inner, Node};
 
 /// Maximum number of response bytes passed to the core at a time. The core copies them between two probes.
@@ -21,8 +22,10 @@ const PART_BYTES: usize = 32 << 10;
 
 /// A response in consecutive pieces.
 type Parts = Vec<Bytes>;
-type Execute =
-    Arc<dyn Fn(Bytes) -> Pin<Box<dyn Future<Output = Result<Parts, String>> + Send>> + Send + Sync>;
+/// Takes a request, and the lowest role along its way if roles are enforced.
+type Execute = Arc<
+    dyn Fn(Bytes, Option<Role>) -> Pin<Box<dyn Future<Output = Result<Parts, String>> + Send>> + Send + Sync,
+>;
 /// A response and its round-trip time.
 type Timed<T = Bytes> = Result<(T, Duration), CallError>;
 
@@ -108,8 +111,8 @@ impl LayerHandle for Switchboard {
         if let Ok(transfer) = Transfer::decode(what) {
             return state.transfer(transfer);
         }
-        match (Notification::decode(what), node.upgrade()) {
-            (Ok(Notification::Ended { id, answer, took }), _) => {
+        match (Notification::decode_with_role(what), node.upgrade()) {
+            (Ok((Notification::Ended { id, answer, took }, _)), _) => {
                 if let Some(Outgoing { mut parts, reply }) = state.waiting.remove(&id) {
                     _ = reply.send(answer.map(|last| {
                         parts.push(last);
@@ -117,14 +120,14 @@ impl LayerHandle for Switchboard {
                     }));
                 }
             }
-            (Ok(Notification::Abandoned { stream }), _) => {
+            (Ok((Notification::Abandoned { stream }, _)), _) => {
                 state.executing.remove(&stream).iter().for_each(|call| call.task.abort());
             }
-            (Ok(Notification::Called { stream, service, body }), Some(inner)) => {
+            (Ok((Notification::Called { stream, service, body }, role)), Some(inner)) => {
                 let (node, drained) = (Node { inner }, Arc::new(Notify::new()));
                 let signal = Arc::clone(&drained);
                 let task = tokio::spawn(async move {
-                    let answer = match execute(&node, service, body).await {
+                    let answer = match execute(&node, service, body, role).await {
                         Ok(parts) => send_parts(&node, stream, parts, &signal).await,
                         Err(error) => Err(error),
                     };
@@ -134,7 +137,7 @@ impl LayerHandle for Switchboard {
                 });
                 state.executing.insert(stream, Incoming { task: task.abort_handle(), drained });
             }
-            (Ok(Notification::Called { .. }), None) => {}
+            (Ok((Notification::Called { .. }, _)), None) => {}
             (Err(error), _) => {
                 tracing::error!(target: "thane::driver", kind = "call_unread", %error, "cannot decode a call; this is a bug in thane, please report it");
             }
@@ -169,7 +172,7 @@ fn join(parts: Parts) -> Bytes {
     <[Bytes; 1]>::try_from(parts).map_or_else(|parts| parts.concat().into(), |[whole]| whole)
 }
 
-async fn execute(node: &Node, service: u8, body: Bytes) -> Result<Parts, CallError> {
+async fn execute(node: &Node, service: u8, body: Bytes, role: Option<Role>) -> Result<Parts, CallError> {
     let executed = match service {
         service::EVENTS => events::execute(node, &body).await,
         service::MEMBERS => members::execute(node, &body).await,
@@ -181,7 +184,7 @@ async fn execute(node: &Node, service: u8, body: Bytes) -> Result<Parts, CallErr
                 CallError::Unreached(format!("{} does not handle this kind of request", node.name()))
             })?;
             let mut task = JoinSet::new();
-            task.spawn_on(async move { execute(body).await }, &runtime);
+            task.spawn_on(async move { execute(body, role).await }, &runtime);
             let executed = task.join_next().await.and_then(Result::ok).ok_or(CallError::Uncertain)?;
             return executed.map_err(outage::call_error);
         }
@@ -214,7 +217,10 @@ impl Cells {
         self.own().ok_or_else(|| CallError::Unreached(FleetError::NoCell.to_string()))?;
         let call = async {
             if self.is_own(&request.cell) {
-                return Ok((execute(node, request.service, request.body).await?, Duration::ZERO));
+                return Ok((
+                    execute(node, request.service, request.body, node.enforced_role()).await?,
+                    Duration::ZERO,
+                ));
             }
             let (reply, answer) = oneshot::channel();
             let waiting = {

@@ -119,6 +119,10 @@ impl Driver {
                 self.askers.insert(query, asker);
                 answer(reply, Response::Replies(replies));
             }
+            said @ Answer::Identity(_) => {
+                self.identity.iter().for_each(|own| own.set_mode(self.core.identity_mode()));
+                answer(reply, Response::Answer(said));
+            }
             said => answer(reply, Response::Answer(said)),
         }
     }

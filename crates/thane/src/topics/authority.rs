@@ -31,6 +31,14 @@ pub const fn service(group: u32) -> u8 {
     SERVICE + group as u8
 }
 
+/// The service number with which the voters of the first group call each other.
+pub const RAFT_SERVICE: u8 = 16;
+
+/// Whether only voters provide this service.
+pub(crate) fn is_voter_service(service: u8) -> bool {
+    [SERVICE, RAFT_SERVICE].iter().any(|first| (*first..first + GROUPS_MAX as u8).contains(&service))
+}
+
 /// A batch of messages published to one topic.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Item {

@@ -1,0 +1,191 @@
+//! The file with a member's private key and credential.
+
+use std::fs::File;
+use std::io::{self, Read as _};
+use std::path::{Path, PathBuf};
+
+use thane_core::identity::{Identity, Mode};
+
+use super::token::{JoinToken, format_key, read_secret, write_secret};
+use crate::access::random;
+use crate::error::StartError;
+use crate::files;
+
+/// Starts the line with the identity. The bytes after it have a version.
+const PREFIX: &str = "thane-member-identity:";
+/// Far more than any identity, in case the path names something else.
+const FILE_BYTES_MAX: u64 = 64 << 10;
+/// The suffix of an identity that a new token has replaced. Its own token may be closed, so it could not be made again.
+const PREVIOUS: &str = ".previous";
+
+/// A builder's settings for identities.
+#[derive(Debug, Default)]
+pub(crate) struct Settings {
+    pub(crate) mode: Mode,
+    pub(crate) path: PathBuf,
+    pub(crate) token: Option<JoinToken>,
+}
+
+impl Settings {
+    /// Reads the member's identity, or makes one with the token and stores it.
+    pub(crate) fn load(&self, name: &str) -> Result<Identity, StartError> {
+        let path = self.path.display();
+        let stored = read(&self.path).map_err(|problem| StartError::Identity {
+            problem: format!(
+                "cannot use {path}: {problem}. Restore the file, or remove it to join again with an open join token"
+            ),
+        })?;
+        match (stored, &self.token) {
+            (Some(stored), token)
+                if stored.credential().name() == name
+                    && token.as_ref().is_none_or(|token| token.id() == stored.credential().token()) =>
+            {
+                Ok(stored)
+            }
+            (stored, Some(token)) => self.enroll(name, token, stored.as_ref()),
+            (Some(stored), None) => {
+                let (owner, names) = (stored.credential().name(), stored.credential().grant().names());
+                let problem = format!(
+                    "{path} is the identity of {owner:?}, whose token covers {names:?}, but this member is named {name:?}"
+                );
+                Err(StartError::NoJoinToken { problem })
+            }
+            (None, None) => {
+                Err(StartError::NoJoinToken { problem: format!("{name:?} has no identity in {path} yet") })
+            }
+        }
+    }
+
+    fn enroll(
+        &self,
+        name: &str,
+        token: &JoinToken,
+        previous: Option<&Identity>,
+    ) -> Result<Identity, StartError> {
+        let seed = random().map_err(|_unavailable| StartError::NoRandomness)?;
+        let identity =
+            token.0.admit(name, seed).map_err(|error| StartError::Identity { problem: error.to_string() })?;
+        // A copy of another member's data directory must not leave that member's key behind.
+        if let Some(previous) = previous.filter(|previous| previous.credential().name() == name) {
+            write(&files::with_suffix(&self.path, PREVIOUS), previous)?;
+        }
+        write(&self.path, &identity)?;
+        let (key, role) = (format_key(&identity.credential().key()), token.grant().role());
+        tracing::info!(target: "thane::serf", kind = "identity_created", "created the member key {key} with the role {role} in {}", self.path.display());
+        Ok(identity)
+    }
+}
+
+fn read(path: &Path) -> Result<Option<Identity>, String> {
+    let mut bytes = Vec::new();
+    match File::open(path).and_then(|file| file.take(FILE_BYTES_MAX).read_to_end(&mut bytes)) {
+        Ok(_) => {}
+        Err(error) if error.kind() == io::ErrorKind::NotFound => return Ok(None),
+        Err(error) => return Err(error.to_string()),
+    }
+    let bytes = read_secret(&String::from_utf8_lossy(&bytes), PREFIX)
+        .ok_or("it is damaged, or is not an identity")?;
+    Identity::decode(&bytes).map(Some).map_err(|error| error.to_string())
+}
+
+fn write(path: &Path, identity: &Identity) -> Result<(), StartError> {
+    let credential = identity.credential();
+    let comment =
+        format!("the private key of {:?}; public key: {}", credential.name(), format_key(&credential.key()));
+    files::replace(path, write_secret(&comment, PREFIX, &identity.encode()).as_bytes()).map_err(|error| {
+        StartError::Identity { problem: format!("cannot write {}: {error}", path.display()) }
+    })
+}
+
+#[cfg(test)]
+mod tests {
+    use std::fs;
+    use std::time::SystemTime;
+
+    use super::*;
+    use crate::access::OperatorKey;
+    use crate::identity::{Grant, Role};
+
+    const FIRST_VERSION: &str = include_str!("../../tests/vectors/identity-1");
+
+    struct Directory(PathBuf);
+
+    impl Directory {
+        fn new(test: &str) -> Self {
+            let path = std::env::temp_dir().join(format!("thane-identity-{test}-{}", std::process::id()));
+            fs::create_dir_all(&path).unwrap();
+            Self(path)
+        }
+
+        fn file(&self) -> PathBuf {
+            self.0.join("identity")
+        }
+
+        fn load(&self, name: &str, token: Option<&JoinToken>) -> Result<Identity, String> {
+            let settings = Settings { mode: Mode::Required, path: self.file(), token: token.cloned() };
+            settings.load(name).map_err(|error| error.to_string())
+        }
+    }
+
+    impl Drop for Directory {
+        fn drop(&mut self) {
+            drop(fs::remove_dir_all(&self.0));
+        }
+    }
+
+    fn token(names: &str) -> JoinToken {
+        let grant = Grant::new(names, Role::Member).unwrap();
+        OperatorKey::generate().unwrap().join_token(&grant, SystemTime::UNIX_EPOCH).unwrap()
+    }
+
+    #[test]
+    fn a_token_is_needed_only_once_and_another_one_replaces_the_identity() {
+        let (directory, first) = (Directory::new("once"), token("web-*"));
+        assert!(directory.load("web-1", None).unwrap_err().contains("no identity"));
+        let identity = directory.load("web-1", Some(&first)).unwrap();
+        #[cfg(unix)]
+        assert_eq!(
+            std::os::unix::fs::MetadataExt::mode(&fs::metadata(directory.file()).unwrap()) & 0o777,
+            0o600
+        );
+        assert_eq!(directory.load("web-1", Some(&first)).unwrap(), identity);
+        assert_eq!(directory.load("web-1", None).unwrap(), identity);
+
+        let renewed = directory.load("web-1", Some(&token("web-1"))).unwrap();
+        assert_ne!(renewed.credential().key(), identity.credential().key());
+        assert_eq!(read(&directory.0.join("identity.previous")).unwrap(), Some(identity));
+    }
+
+    #[test]
+    fn a_copied_directory_gets_its_own_key_or_an_error_that_names_what_is_covered() {
+        let (directory, token) = (Directory::new("copied"), token("web-*"));
+        let original = directory.load("web-1", Some(&token)).unwrap();
+        for (name, token) in [("web-2", None), ("db-1", Some(&token))] {
+            assert!(directory.load(name, token).unwrap_err().contains("web-*"));
+            assert_eq!(read(&directory.file()).unwrap().as_ref(), Some(&original));
+        }
+        assert_ne!(directory.load("web-2", Some(&token)).unwrap().seed(), original.seed());
+        assert_eq!(fs::read_dir(&directory.0).unwrap().count(), 1);
+    }
+
+    #[test]
+    fn a_file_of_the_first_version_is_still_read() {
+        let directory = Directory::new("first");
+        fs::write(directory.file(), FIRST_VERSION).unwrap();
+        let identity = directory.load("web-1", None).unwrap();
+        assert!(FIRST_VERSION.contains(&format_key(&identity.credential().key())));
+        assert_eq!(identity.credential().grant(), &Grant::new("web-*", Role::Member).unwrap());
+    }
+
+    #[test]
+    fn a_damaged_file_is_never_overwritten() {
+        let directory = Directory::new("damaged");
+        let mut flipped = read_secret(FIRST_VERSION, PREFIX).unwrap();
+        *flipped.last_mut().unwrap() ^= 1;
+        for text in ["", &FIRST_VERSION[..FIRST_VERSION.len() - 9], &write_secret("", PREFIX, &flipped)] {
+            fs::write(directory.file(), text).unwrap();
+            assert!(directory.load("web-1", Some(&token("web-*"))).unwrap_err().contains("Restore the file"));
+            assert_eq!(fs::read_to_string(directory.file()).unwrap(), text);
+        }
+    }
+}

@@ -1,0 +1,33 @@
+//! Replaces `tls.rs` in a build without the `identity` feature. No [`Tls`] can exist, so nothing is ever secured.
+
+#![allow(clippy::unused_async, reason = "the signatures are those of `tls.rs`")]
+
+use std::io;
+use std::net::SocketAddr;
+
+use tokio::net::TcpStream;
+
+use super::greeting::Handshake;
+
+pub(crate) type TlsSocket = TcpStream;
+
+#[derive(Debug, Clone)]
+pub(crate) enum Tls {}
+
+impl Tls {
+    pub(crate) fn new(_seed: &[u8; 32]) -> io::Result<Self> {
+        Err(io::Error::other("the thane crate was built without its `identity` feature"))
+    }
+
+    pub(super) async fn connect(&self, _: TcpStream, _: SocketAddr) -> io::Result<(TlsSocket, Handshake)> {
+        match *self {}
+    }
+
+    pub(super) async fn accept(&self, _: TcpStream) -> io::Result<(TlsSocket, Handshake)> {
+        match *self {}
+    }
+}
+
+pub(super) fn is_other_protocol(_: &io::Error) -> bool {
+    false
+}
