@@ -55,6 +55,7 @@ mod raft_group;
 mod recovery;
 mod restore;
 mod revisions;
+mod roles;
 mod sequencer;
 mod service;
 #[cfg(test)]

@@ -7,14 +7,20 @@ use std::time::Duration;
 use bytes::Bytes;
 use thane::Status;
 use thane::calls::{Call, CallError};
+use thane::identity::Role;
 use thane::topics::authority::{Answer, Question, Reply, Request, VoterStatus};
-use thane::{CommandError, Node};
+use thane::{CommandError, Error, Node};
 use tokio::sync::mpsc;
+
+use crate::roles;
+use crate::types::VoterResponse;
 
 /// An incoming call that is waiting for a response.
 pub(crate) struct IncomingCall {
     /// The caller. Its signature has been verified, unless its version cannot sign.
     pub(crate) by: String,
+    /// The caller's role, or `None` if roles are not enforced.
+    pub(crate) role: Option<Role>,
     pub(crate) body: Bytes,
     pub(crate) answer: Box<dyn FnOnce(Bytes) + Send>,
 }
@@ -62,6 +68,11 @@ pub(crate) trait Member: Clone + Send + Sync + std::fmt::Debug + 'static {
     /// Trusts the messages signed by the earlier log's key, as all other members do.
     fn trust_predecessor(&self, _group: u32) -> impl Future<Output = ()> + Send {
         std::future::ready(())
+    }
+
+    /// Checks that a member's role allows it to be a voter.
+    fn ensure_may_vote(&self, _member: &str) -> impl Future<Output = Result<(), Error>> + Send {
+        std::future::ready(Ok(()))
     }
 
     /// Whether a simulation has planted this bug. Real members have none.
@@ -154,9 +165,13 @@ impl Member for Node {
                     call.answer(refused.encode());
                     continue;
                 }
-                let (by, body) = (call.by.clone(), call.body.clone());
+                if !is_for_members && let Err(denied) = roles::require(&call.by, call.role(), Role::Voter) {
+                    call.answer(VoterResponse::Failed(denied.to_string()).encode());
+                    continue;
+                }
+                let (by, role, body) = (call.by.clone(), call.role(), call.body.clone());
                 let answer = Box::new(move |answer| Call::answer(call, answer));
-                if asked.send(IncomingCall { by, body, answer }).await.is_err() {
+                if asked.send(IncomingCall { by, role, body, answer }).await.is_err() {
                     return;
                 }
             }
@@ -192,6 +207,10 @@ impl Member for Node {
             lost.insert(name, absence);
         }
         lost
+    }
+
+    async fn ensure_may_vote(&self, member: &str) -> Result<(), Error> {
+        Self::ensure_may_vote(self, member).await
     }
 
     fn suspend_publishing(&self, why: Option<String>) {

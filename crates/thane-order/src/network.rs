@@ -12,14 +12,13 @@ use openraft::raft::{
 };
 use openraft::storage::Snapshot;
 use openraft::{AnyError, BasicNode, RaftNetwork, RaftNetworkFactory, Vote};
+use thane::topics::authority::RAFT_SERVICE;
 use tokio::task::JoinHandle;
 use tokio::time::Instant;
 
 use crate::member::{Member, PlantedBug};
 use crate::types::{DiskId, LogId, SnapshotMeta, TypeConfig, VoterRequest, VoterResponse};
 
-/// The call service number of the first group's voters. The other groups are numbered consecutively.
-const SERVICE: u8 = 16;
 /// The timeout for sending and installing a snapshot.
 const SNAPSHOT_TIMEOUT: Duration = Duration::from_secs(10);
 /// Maximum number of snapshot bytes in one call.
@@ -31,7 +30,7 @@ const BACKOFF: [Duration; 2] = [Duration::from_millis(50), Duration::from_secs(1
 
 /// The call service of a group's voters.
 pub(crate) const fn service(group: u32) -> u8 {
-    SERVICE + group as u8
+    RAFT_SERVICE + group as u8
 }
 
 /// When the leader last called, and when each voter last responded.

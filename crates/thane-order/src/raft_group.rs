@@ -229,7 +229,7 @@ impl<M: Member> RaftGroup<M> {
     async fn serve_voters(self: Arc<Self>) {
         let mut questions = self.member.serve(crate::network::service(self.group));
         let mut answers = JoinSet::new();
-        while let Some(IncomingCall { by, body, answer }) = questions.recv().await {
+        while let Some(IncomingCall { by, body, answer, .. }) = questions.recv().await {
             while answers.try_join_next().is_some() {}
             if answers.len() >= REQUESTS_MAX {
                 answer(VoterResponse::Failed("this voter is handling too many requests".to_owned()).encode());

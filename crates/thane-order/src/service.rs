@@ -156,7 +156,7 @@ async fn wait_and_open<M: Member>(
         return open(folder, setup, opened).map(Some);
     }
     let mut questions = member.serve(service(0));
-    while let Some(IncomingCall { by, body, answer }) = questions.recv().await {
+    while let Some(IncomingCall { by, body, answer, .. }) = questions.recv().await {
         if let Ok((ANY_DISK, VoterRequest::Hello { joins: true, groups })) = VoterRequest::decode(&body)
             && (setup.voters.contains(&by)
                 || is_voter_elsewhere(member, 0, setup.voters.iter().cloned().collect(), &by).await)

@@ -6,9 +6,9 @@ use std::sync::atomic::Ordering;
 use std::time::Duration;
 
 use openraft::{BasicNode, ChangeMembers};
-use thane::Error;
 use thane::consistent::ConsistentStore;
 use thane::topics::authority::{Answer, Card, Change, Question, Reply, Request, service};
+use thane::{Error, ErrorKind};
 use tokio::task::JoinSet;
 use tokio::time::{Instant, timeout};
 
@@ -108,6 +108,11 @@ impl<M: Member> RaftGroup<M> {
         let hello = VoterRequest::Hello { joins: true, groups: self.setup.groups };
         let tries_until = until.min(Instant::now() + DISK_TIMEOUT);
         loop {
+            if let Err(error) = self.member.ensure_may_vote(name).await
+                && error.kind() == ErrorKind::Denied
+            {
+                return Err(error);
+            }
             match self.network.call(name, ANY_DISK, &hello, until - Instant::now()).await {
                 Ok(VoterResponse::Hello { setup, .. }) if setup.groups != self.setup.groups => {
                     return Err(Error::conflict(format!(

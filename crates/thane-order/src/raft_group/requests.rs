@@ -5,6 +5,7 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use thane::consistent::Command;
+use thane::identity::Role;
 use thane::topics::authority::{Answer, Hints, KEYS_TOPIC, Question, relay, relayed, service};
 use thane_wire::wire;
 use tokio::task::JoinSet;
@@ -13,6 +14,7 @@ use tokio::time::timeout;
 use super::proposals::{IsFor, NO_ANSWER};
 use super::{RaftGroup, Respond};
 use crate::member::{IncomingCall, Member};
+use crate::roles;
 use crate::types::Proposal;
 
 /// The timeout of a linearizable read, which needs a round of heartbeats.
@@ -22,14 +24,21 @@ impl<M: Member> RaftGroup<M> {
     pub(super) async fn serve_members(self: Arc<Self>) {
         let mut calls = self.member.serve(service(self.group));
         let mut tasks = JoinSet::new();
-        while let Some(IncomingCall { by, body, answer }) = calls.recv().await {
+        while let Some(IncomingCall { by, role, body, answer }) = calls.recv().await {
             while tasks.try_join_next().is_some() {}
             let original = relayed(&body);
             if original.is_some() && !self.is_in_group(&by) {
                 answer(Answer::Refused(format!("{by} is not a voter, and cannot relay requests")).encode());
                 continue;
             }
-            let (question, hints) = match Hints::split(original.as_ref().unwrap_or(&body)) {
+            let request = Hints::split(original.as_ref().unwrap_or(&body));
+            let needed =
+                roles::needed(request.as_ref().ok().map(|(question, _)| question), original.is_some());
+            if let Err(denied) = roles::require(&by, role, needed) {
+                answer(Answer::encode_refusal(&denied));
+                continue;
+            }
+            let (question, mut hints) = match request {
                 Ok(request) => request,
                 Err(error) => {
                     match wire::decode(&body) {
@@ -38,6 +47,13 @@ impl<M: Member> RaftGroup<M> {
                     }
                     continue;
                 }
+            };
+            // A reported revision moves the fencing tokens, so it must not be noted or relayed for every member.
+            let body = if hints.highest_revision > 0 && roles::require(&by, role, Role::Locks).is_err() {
+                hints.highest_revision = 0;
+                hints.after(&question)
+            } else {
+                body
             };
             self.note_reported(hints.highest_revision);
             if let Some(response) = self.check_first_use(&question).await {

@@ -294,12 +294,16 @@ impl World {
             if is_doubled {
                 // The response to a duplicate is dropped.
                 let (by, body, answer) = (from.clone(), question.clone(), Box::new(drop::<Bytes>));
-                world.service(&to, service)?.send(IncomingCall { by, body, answer }).await.ok()?;
+                world
+                    .service(&to, service)?
+                    .send(IncomingCall { by, role: None, body, answer })
+                    .await
+                    .ok()?;
             }
             let said = question.clone();
             let (reply, replied) = oneshot::channel::<Bytes>();
             let answer = Box::new(move |answer| drop(reply.send(answer)));
-            let asked = IncomingCall { by: from.clone(), body: question, answer };
+            let asked = IncomingCall { by: from.clone(), role: None, body: question, answer };
             world.service(&to, service)?.send(asked).await.ok()?;
             let Ok(answer) = replied.await else {
                 // Real members also respond "busy" when a service drops a call.
