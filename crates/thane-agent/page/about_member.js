@@ -54,14 +54,8 @@ export function aboutMember(app, name) {
         ),
       ],
       h('h3', {}, 'Details'),
-      h(
-        'dl',
-        {},
-        Object.entries({ address: it.addr, 'round trip': trip(it.ms), ...it.tags }).flatMap(([key, value]) => [
-          h('dt', {}, key),
-          h('dd', {}, value),
-        ]),
-      ),
+      fields({ address: it.addr, 'round trip': trip(it.ms), ...it.tags }),
+      found?.identity && [h('h3', {}, 'Identity'), identity(found.identity)],
       h('p.command', {}, 'Command line: ', h('code', {}, `thane explain ${shell(name)}`)),
     );
   }
@@ -78,6 +72,21 @@ export function aboutMember(app, name) {
       h('p', {}, `Unreachable from ${names([...places], 6)}.`)
     );
   }
+}
+
+/** Renders the fields that have a value. */
+function fields(all) {
+  const known = Object.entries(all).filter(([, value]) => value != null);
+  return h(
+    'dl',
+    {},
+    known.flatMap(([key, value]) => [h('dt', {}, key), h('dd', {}, value)]),
+  );
+}
+
+/** Renders its role, and its key and join token as `thane identity list` abbreviates them. */
+function identity({ identity: status, role, key, token }) {
+  return fields({ status, role, key: key?.slice(0, 12), 'join token': token?.slice(0, 12) });
 }
 
 /** Describes when and how it last responded to a probe from the agent. */

@@ -17,6 +17,7 @@ mod dns_thread;
 mod file_limit;
 pub(crate) mod home;
 pub(crate) mod host;
+mod identity;
 mod joining;
 mod keyring_file;
 mod listeners;

@@ -17,6 +17,7 @@ pub(crate) mod events;
 pub(crate) mod explain;
 pub(crate) mod export;
 mod gate;
+pub(crate) mod identity;
 pub(crate) mod keyring;
 pub(crate) mod locks;
 pub(crate) mod members;

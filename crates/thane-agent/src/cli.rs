@@ -22,6 +22,7 @@ mod fan_out;
 mod force_leave;
 mod gossip_keys;
 mod help;
+mod identity;
 mod info;
 mod interrupt;
 mod join;
@@ -191,6 +192,12 @@ const COMMANDS: &[Command] = &[
         synopsis: "Show help for a command",
         flags: help::flags,
         run: Run::Parsed(help::run),
+    },
+    Command {
+        name: "identity",
+        synopsis: "Create join tokens, and list or revoke the members' identities",
+        flags: identity::flags,
+        run: Run::Group(identity::run, identity::COMMANDS),
     },
     Command {
         name: "info",

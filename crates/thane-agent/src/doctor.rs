@@ -6,6 +6,7 @@ mod cells;
 mod checks;
 mod exposure;
 mod finding;
+mod identity;
 mod operator;
 mod order;
 mod own;

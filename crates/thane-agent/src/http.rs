@@ -9,6 +9,7 @@ mod cells;
 mod consistent;
 mod control;
 mod events;
+mod identity;
 mod keyring;
 mod locks;
 mod members;
@@ -116,6 +117,8 @@ pub(crate) fn routes(backend: &Arc<Backend>) -> Router {
         .route("/cells/events/{*name}", post(cells::send_event))
         .route("/acl", get(operator::acl))
         .route("/operator/records", get(operator::records).post(operator::submit))
+        .route("/identities", get(identity::list))
+        .route("/identities/records", get(identity::records))
         .route("/order", get(order::status))
         .route("/order/voters/{*member}", put(order::add).delete(order::remove))
         .route("/order/leader/{*member}", put(order::lead))

@@ -15,6 +15,7 @@
 //! counted. The number of distinct names that others choose, such as for user events and queries, is capped.
 
 mod http;
+mod identity;
 mod interval;
 mod library;
 mod names;

@@ -28,7 +28,7 @@ use axum::{Extension, Router};
 use thane::Error;
 use thane::access::Principal;
 use thane_http::{BoxFuture, Params};
-use thane_wire::rpc::Explanation;
+use thane_wire::rpc::{Explanation, MemberIdentity};
 use tokio::sync::Semaphore;
 
 pub(crate) use self::changes::ChangeLog;
@@ -38,6 +38,7 @@ pub(crate) use self::snapshot::{About, Snapshot};
 pub(crate) use self::store::{KeyList, StoredKey};
 pub(crate) use self::summary::Summary;
 use crate::api::explain::ExplanationDocument;
+use crate::api::identity::MemberEntry;
 use crate::format::json_line;
 use crate::http::Reply;
 use crate::places::Places;
@@ -67,6 +68,11 @@ pub(crate) trait Source: fmt::Debug + Send + Sync {
     /// # Errors
     /// If there is no such member.
     fn explain(&self, name: String) -> BoxFuture<'_, Result<Explanation, Error>>;
+
+    /// Returns a member's identity, if the source has identities.
+    fn identity(&self, _name: String) -> BoxFuture<'_, Option<MemberIdentity>> {
+        Box::pin(async { None })
+    }
 
     /// Lists the store's keys with this prefix.
     fn keys(&self, _viewer: Principal, _prefix: String) -> BoxFuture<'_, Result<KeyList, Error>> {
@@ -155,7 +161,19 @@ fn document(value: &impl serde::Serialize) -> Reply {
 }
 
 async fn explain(State(page): State<Page>, Path(name): Path<String>) -> Reply {
-    document(&ExplanationDocument::of(&page.source().explain(name).await?))
+    #[derive(serde::Serialize)]
+    struct Details<'a> {
+        #[serde(flatten)]
+        explanation: ExplanationDocument<'a>,
+        #[serde(skip_serializing_if = "Option::is_none")]
+        identity: Option<MemberEntry<'a>>,
+    }
+    let source = page.source();
+    let (explanation, identity) = (source.explain(name.clone()).await?, source.identity(name).await);
+    document(&Details {
+        explanation: ExplanationDocument::of(&explanation),
+        identity: identity.as_ref().map(MemberEntry::of),
+    })
 }
 
 async fn keys(State(page): State<Page>, Extension(viewer): Extension<Principal>, params: Params) -> Reply {

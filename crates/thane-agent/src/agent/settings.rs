@@ -14,6 +14,7 @@ use thane_services::definition::Specs;
 
 use super::access::AccessSettings;
 use super::config::{self, Layer};
+use super::identity::IdentitySettings;
 use super::own_files::OwnFiles;
 use super::seeds::Seeds;
 use super::serving::ServingSettings;
@@ -78,6 +79,7 @@ pub(super) struct Settings {
     /// The keys whose policies and tokens this agent accepts. Without any, it does not replicate them.
     pub(super) operator_keys: Vec<OperatorPublicKey>,
     pub(super) access: AccessSettings,
+    pub(super) identity: IdentitySettings,
     pub(super) compression: bool,
     pub(super) broadcast_timeout: Duration,
     pub(super) leave_on_terminate: bool,
@@ -222,6 +224,7 @@ impl Settings {
             profile: config.text("profile").unwrap_or_default().to_owned(),
             keyring_file: own_files.keyring,
             snapshot_path,
+            identity: IdentitySettings::read(&config, own_files.data_dir.as_deref(), &mut warnings)?,
             data_dir: own_files.data_dir,
             order: order(&config),
             rejoin_after_leave,
@@ -398,6 +401,7 @@ impl Settings {
     /// The files that contain keys or tokens.
     pub(super) fn secret_files(&self) -> Vec<PathBuf> {
         let keys = self.keyring_file.as_deref().into_iter().chain(self.serving.tls_key_file());
+        let keys = keys.chain(self.identity.secret_files());
         keys.map(PathBuf::from).chain(self.config.secret_files().iter().cloned()).collect()
     }
 

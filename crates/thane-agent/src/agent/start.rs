@@ -17,7 +17,7 @@ use super::banner::{self, Row};
 use super::file_limit::FileLimit;
 use super::serving::Serving;
 use super::settings::{Place, Settings};
-use super::{dev, host, keyring_file};
+use super::{dev, host, identity, keyring_file};
 use crate::api::Backend;
 use crate::api::agent::{Agent, KeepTags, PROTOCOL_MAX, check_tags};
 use crate::events::deliver_events;
@@ -326,6 +326,7 @@ async fn start_node(settings: &Settings, place: &Place, tags: Tags) -> Result<(N
             spawn_blocking(move || DataDir::open(folder)).await.map_err(|error| error.to_string())?;
         builder = builder.storage(opened.map_err(|error: OpenError| error.to_string())?);
     }
+    builder = settings.identity.apply(builder)?;
     if let Some((path, limit)) = &settings.record {
         builder = builder.record(path);
         if let Some(limit) = limit {
@@ -396,6 +397,9 @@ fn describe(failure: &StartError) -> String {
         StartError::NoName { problem } => {
             format!("cannot determine this machine's hostname ({problem}); name the node with -node")
         }
+        StartError::NoJoinToken { .. } => {
+            format!("{failure}; create one with 'thane identity token', and pass it with -join-token-file")
+        }
         StartError::Recording { problem, .. } => format!("{problem} (-record)"),
         other => other.to_string(),
     }
@@ -438,10 +442,14 @@ fn rows(settings: &Settings, agent: &Agent, rpc_addr: String) -> Vec<Row> {
     }
     rows.extend([
         Row::quoted("RPC addr", rpc_addr),
-        Row::new("Encrypted", settings.is_encrypted().to_string()),
+        Row::new("Encrypted", (settings.is_encrypted() || identity::is_required(node)).to_string()),
         Row::new("Snapshot", settings.snapshot_path.is_some().to_string()),
         Row::new("Profile", settings.profile_name()),
     ]);
+    if let Some(identities) = node.identities() {
+        let role = identities.credential().grant().role();
+        rows.push(Row::new("Identity", format!("{}, with the role {role}", identities.mode())));
+    }
     rows.extend(settings.serving.addresses().map(|(name, address)| Row::quoted(name, address)));
     if settings.is_dev {
         rows.extend(agent.http.get().map(|url| Row::new("Web UI", format!("{url}/ui/"))));

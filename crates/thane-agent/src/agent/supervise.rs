@@ -365,6 +365,7 @@ impl Supervisor<'_> {
         );
         let mut later = self.settings.changed_for_later(&new);
         later.extend(self.replace_operator_keys(&new, &mut errors).await);
+        later.extend(new.identity.reload(&self.running.agent.node).await);
         let fatal = validation::restart_errors(&new).into_iter();
         errors.extend(fatal.map(|reason| format!("A restart would fail: {reason}")));
         for message in warnings.iter().chain(&errors) {
@@ -413,7 +414,8 @@ impl Supervisor<'_> {
             http_addrs: serving.http_addrs.clone(),
             // A reload never removes the token.
             has_token: agent.authorizer.has_tokens(),
-            unencrypted_addr: (!self.settings.is_encrypted()).then(|| agent.node.local_addr()),
+            unencrypted_addr: (!self.settings.is_encrypted() && !super::identity::is_required(&agent.node))
+                .then(|| agent.node.local_addr()),
             has_handlers: !self.latest.handlers.is_empty(),
             secret_files: self.latest.secret_files(),
             lost_protections: self.latest.lost_protections(),

@@ -3,6 +3,7 @@
 mod access;
 mod diagnosis;
 mod history;
+mod identity;
 mod operator;
 mod replicas;
 mod survey;

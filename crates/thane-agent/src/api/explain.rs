@@ -192,6 +192,7 @@ fn kind(cause: &Cause, before: Option<State>) -> &'static str {
         Cause::JoinIntent { .. } => "join-intent",
         Cause::Pruned => "pruned",
         Cause::TimedOut { .. } => "timed-out",
+        Cause::Revoked => "revoked",
         _ => "other",
     }
 }

@@ -60,6 +60,8 @@ pub(crate) enum View {
     Registry,
     /// Policies and tokens.
     OperatorRecords,
+    /// The identities of the members.
+    Identities,
     /// The directory of cells.
     Cells,
 }
@@ -126,6 +128,9 @@ impl Caller {
                 lasting_needs = Some(needs.into_iter().map(Need::into_owned).collect::<Vec<_>>());
             }
         }
+        if O::VIEW == View::ConsistentKeys {
+            principal.require_locks_role()?;
+        }
         self.backend.require(O::VIEW, operation.consistency()).await?;
         let cx = Context { backend: &self.backend, principal: &principal, watches: &mut self.watches };
         match lasting_needs {
@@ -137,8 +142,9 @@ impl Caller {
 
     /// Checks the needs of a request that consists of several operations, and returns a caller that runs them without further checks.
     pub(super) fn authorize_steps(&mut self, needs: &[Need<'_>]) -> Result<Self, Error> {
-        self.principal()?.require_all(needs)?;
-        Ok(Self::new(&self.backend, Principal::internal()))
+        let principal = self.principal()?;
+        principal.require_all(needs)?;
+        Ok(Self::new(&self.backend, principal.for_steps()))
     }
 
     /// Returns the caller's current principal.
@@ -253,6 +259,10 @@ impl Backend {
                 return node.services().loaded().await;
             }
             View::OperatorRecords => return super::operator::access(node)?.loaded().await,
+            View::Identities => {
+                super::identity::identities(node)?;
+                return super::operator::access(node)?.loaded().await;
+            }
             View::Registry => return self.agent.registry().map(drop),
             View::ConsistentKeys if consistency == Consistency::Linearizable => {
                 // Boxed, so that the futures of all other operations stay small.

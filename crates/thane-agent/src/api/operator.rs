@@ -4,7 +4,9 @@ mod json;
 
 use std::sync::Arc;
 
+use thane::access::limits::PAGE_RECORDS_MAX;
 use thane::access::{Access, Kind, Need, Record, Snapshot};
+use thane::identity::is_identity_record;
 use thane::{Error, Freshness, Node};
 use thane_wire::rpc::{ListOperatorRecords, OperatorRecordPage, OperatorSubmission, SubmitOperatorRecords};
 use tracing::info;
@@ -45,17 +47,22 @@ impl Operation for ListOperatorRecords {
     }
 
     async fn run(self, cx: Context<'_>) -> Result<OperatorRecordPage, Error> {
-        let access = access(cx.node())?;
-        let snapshot = access.snapshot();
-        let from = usize::try_from(self.from).unwrap_or(usize::MAX);
-        let rest = snapshot.records().get(from..).unwrap_or_default();
-        let page = Record::pages(rest).next().unwrap_or_default();
-        Ok(OperatorRecordPage {
-            keys: snapshot.keys().iter().map(ToString::to_string).collect(),
-            records: page.iter().map(|record| record.as_bytes().to_vec()).collect(),
-            next: (page.len() < rest.len()).then(|| self.from + page.len() as u64),
-            is_stale: matches!(access.freshness(), Freshness::Stale { .. }),
-        })
+        Ok(page(&access(cx.node())?, self.from, |_| true))
+    }
+}
+
+/// Returns the page of the wanted records that starts at this index.
+pub(super) fn page(access: &Access, from: u64, is_wanted: fn(&Record) -> bool) -> OperatorRecordPage {
+    let snapshot = access.snapshot();
+    let wanted = snapshot.records().iter().filter(|record| is_wanted(record));
+    let rest = wanted.skip(usize::try_from(from).unwrap_or(usize::MAX));
+    let rest: Vec<_> = rest.take(PAGE_RECORDS_MAX + 1).cloned().collect();
+    let page = Record::pages(&rest).next().unwrap_or_default();
+    OperatorRecordPage {
+        keys: snapshot.keys().iter().map(ToString::to_string).collect(),
+        records: page.iter().map(|record| record.as_bytes().to_vec()).collect(),
+        next: (page.len() < rest.len()).then(|| from + page.len() as u64),
+        is_stale: matches!(access.freshness(), Freshness::Stale { .. }),
     }
 }
 
@@ -64,7 +71,14 @@ impl Operation for SubmitOperatorRecords {
     const VIEW: View = View::OperatorRecords;
 
     fn needs(&self, _agent: &Agent) -> Vec<Need<'_>> {
-        vec![Need::write(Kind::Acl, "")]
+        let is_identity =
+            |encoded: &&Vec<u8>| Record::decode(encoded).is_ok_and(|record| is_identity_record(&record));
+        let (acl, operator) = (Need::write(Kind::Acl, ""), Need::write(Kind::Operator, ""));
+        match self.records.iter().filter(is_identity).count() {
+            0 => vec![acl],
+            count if count == self.records.len() => vec![operator],
+            _ => vec![acl, operator],
+        }
     }
 
     async fn run(self, cx: Context<'_>) -> Result<OperatorSubmission, Error> {

@@ -31,8 +31,8 @@ pub(super) fn flags() -> FlagSet {
     with_connection(FlagSet::new(
         "operator",
         "operator [flags] COMMAND",
-        "An operator key signs the changes that 'thane acl' makes. Agents have only its public key, so no member can\n\
-         forge a token or undo a revocation.",
+        "An operator key signs the changes that 'thane acl' and 'thane identity' make. Agents have only its public key, so\n\
+         no member can forge a token or undo a revocation.",
     ))
     .example("thane operator keygen operator.key")
 }
@@ -78,9 +78,9 @@ fn resign_flags() -> FlagSet {
     with_operator_key(FlagSet::new(
         "operator resign",
         "operator resign [flags]",
-        "Signs every policy, token and revocation that is in effect with this key, and lists them with their previous\n\
-         signer. To replace an operator key, add the new public key to all agents, run this command, and then remove the\n\
-         old public key. If the old key was stolen, review the list with -dry-run first.",
+        "Signs every policy, token, join token and revocation that is in effect with this key, and lists them with their\n\
+         previous signer. To replace an operator key, add the new public key to all agents, run this command, and then\n\
+         remove the old public key. If the old key was stolen, review the list with -dry-run first.",
     ))
     .bool("dry-run", false, "List the records without changing anything.")
     .example("thane operator resign -operator-key=new.key")

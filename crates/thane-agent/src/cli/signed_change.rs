@@ -1,4 +1,4 @@
-//! The steps that `thane acl` and `thane operator` share: fetch the agent's records, sign a change, and submit it.
+//! The steps that `thane acl`, `thane identity` and `thane operator` share: fetch the agent's records, sign a change, and submit it.
 
 use std::collections::BTreeMap;
 use std::io::{self, ErrorKind, Read as _};
@@ -7,7 +7,10 @@ use std::path::Path;
 use thane::Error;
 use thane::access::{OperatorKey, OperatorPublicKey, Record, Snapshot};
 use thane_config::document::folder::{FILE_BYTES_MAX, contents};
-use thane_wire::rpc::{ListOperatorRecords, OperatorSubmission, SubmitOperatorRecords};
+use thane_wire::rpc::{
+    ListIdentityRecords, ListOperatorRecords, OperatorRecordPage, OperatorSubmission, RpcCommand,
+    SubmitOperatorRecords,
+};
 
 use super::Failure;
 use super::connection::{connect, failed, with_connection};
@@ -20,11 +23,11 @@ use crate::secret_files::is_readable_by_others;
 
 /// Adds the flags that select the agent and the operator key.
 pub(super) fn with_operator_key(flags: FlagSet) -> FlagSet {
-    with_connection(flags).string(
-        "operator-key",
-        "",
-        "File with the private key from 'thane operator keygen'.",
-    )
+    with_key_file(with_connection(flags))
+}
+
+pub(super) fn with_key_file(flags: FlagSet) -> FlagSet {
+    flags.string("operator-key", "", "File with the private key from 'thane operator keygen'.")
 }
 
 /// A change that is being prepared.
@@ -32,16 +35,24 @@ pub(super) struct SignedChange {
     pub(super) key: OperatorKey,
     /// The agent's records before the change.
     pub(super) known: Snapshot,
-    client: Client,
+    pub(super) client: Client,
     /// Describes the change in error messages.
     what: &'static str,
 }
 
 impl SignedChange {
     pub(super) fn begin(parsed: &Parsed, what: &'static str) -> Result<Self, Failure> {
-        let key = read_key(parsed.string("operator-key"))?;
+        let key = read_key(parsed)?;
         let mut client = connect(parsed)?;
         let known = fetch(&mut client, what)?;
+        Ok(Self { key, known, client, what })
+    }
+
+    /// Like [`Self::begin`], but fetches only the records about identities, which need no `acl` permission.
+    pub(super) fn begin_identities(parsed: &Parsed, what: &'static str) -> Result<Self, Failure> {
+        let key = read_key(parsed)?;
+        let mut client = connect(parsed)?;
+        let known = fetch_pages(&mut client, what, |from| ListIdentityRecords { from })?;
         Ok(Self { key, known, client, what })
     }
 
@@ -62,6 +73,11 @@ impl SignedChange {
 
     /// Submits the result of signing, and warns about the members and cells that it has not reached.
     pub(super) fn submit(mut self, signed: Result<Vec<Record>, Error>) -> Result<(), Failure> {
+        self.submit_part(signed)
+    }
+
+    /// Like [`Self::submit`], for a change with several steps.
+    pub(super) fn submit_part(&mut self, signed: Result<Vec<Record>, Error>) -> Result<(), Failure> {
         let what = self.what;
         let records = signed.map_err(|error| Failure::told(format!("Error {what}: {error}")))?;
         let mut total = OperatorSubmission { is_durable: true, ..OperatorSubmission::default() };
@@ -76,7 +92,7 @@ impl SignedChange {
         if total.outdated > 0 {
             return Err(Failure::mendable(
                 format!("Error {what}: a concurrent change has replaced {} of the records", total.outdated),
-                "Check the result with 'thane acl list', and repeat the command if necessary.",
+                "Check the result with 'thane acl list' or 'thane identity list', and repeat the command if necessary.",
             ));
         }
         warn_of_gaps(&total);
@@ -86,12 +102,20 @@ impl SignedChange {
 
 /// Fetches all of an agent's operator records.
 pub(super) fn fetch(client: &mut Client, what: &str) -> Result<Snapshot, Failure> {
+    fetch_pages(client, what, |from| ListOperatorRecords { from })
+}
+
+fn fetch_pages<C: RpcCommand<Answer = OperatorRecordPage>>(
+    client: &mut Client,
+    what: &str,
+    request: fn(u64) -> C,
+) -> Result<Snapshot, Failure> {
     let invalid = |reason: &dyn std::fmt::Display| {
         Failure::told(format!("Error {what}: the agent sent an invalid operator record or key: {reason}"))
     };
     let (mut records, mut from) = (BTreeMap::new(), 0);
     loop {
-        let page = client.call(&ListOperatorRecords { from }).map_err(|error| failed(what, &error))?;
+        let page = client.call(&request(from)).map_err(|error| failed(what, &error))?;
         for encoded in &page.records {
             let record = Record::decode(encoded).map_err(|error| invalid(&error))?;
             records.insert((record.kind().to_owned(), record.id().clone()), record);
@@ -108,7 +132,8 @@ pub(super) fn fetch(client: &mut Client, what: &str) -> Result<Snapshot, Failure
     }
 }
 
-fn read_key(file: &str) -> Result<OperatorKey, Failure> {
+pub(super) fn read_key(parsed: &Parsed) -> Result<OperatorKey, Failure> {
+    let file = parsed.string("operator-key");
     if file.is_empty() {
         return Err(Failure::Usage("This command requires -operator-key."));
     }

@@ -8,6 +8,7 @@ use thane_wire::rpc::{Explanation, Member};
 use super::SilentPeer;
 use super::exposure;
 use super::finding::{Finding, Severity, some_of};
+use super::identity;
 use super::operator;
 use super::own;
 use super::places;
@@ -34,6 +35,10 @@ const CLOCKS_APART_MS: i64 = 2000;
 
 /// All findings about the agent, its cluster, and its peers' views.
 pub(super) fn all(own: &View, troubled: &[Explanation], peers: &[View]) -> Vec<Finding> {
+    // To an agent that is shut out, the network and all other members look broken.
+    if peers.is_empty() && identity::is_refused(own) {
+        return identity::of_agent(own);
+    }
     let mut findings = members(own, troubled);
     findings.extend(places::checks(own));
     findings.extend(services::of_cluster(own));
@@ -49,6 +54,8 @@ pub(super) fn all(own: &View, troubled: &[Explanation], peers: &[View]) -> Vec<F
     findings.extend(replicas::http_kv(own, peers));
     findings.extend(replicas::freshness(own));
     findings.extend(super::acl::checks(own));
+    findings.extend(identity::of_cluster(own));
+    findings.extend([own].into_iter().chain(peers).flat_map(identity::of_agent));
     findings.extend(own::checks(own));
     findings.extend([own].into_iter().chain(peers).flat_map(operator::checks));
     findings.extend([own].into_iter().chain(peers).flat_map(exposure::checks));
@@ -71,7 +78,7 @@ pub(super) fn unchecked(own: &View, peers: &[View]) -> Vec<String> {
         );
     }
     unchecked.extend(replicas::unchecked(own));
-    if !own.is_encrypted() {
+    if !own.is_encrypted() && !identity::is_required(own) {
         unchecked.push(format!("keys: encryption is off at {}", own.name()));
     }
     let size = own.number("settings", "udp_buffer_size");

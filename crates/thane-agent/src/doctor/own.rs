@@ -333,10 +333,14 @@ fn topics(view: &View) -> Vec<Finding> {
             member,
             "has a signing key that this agent does not trust, so the agent drops its messages on topics with \
              token=ed25519",
-            format!(
-                "If {member} was reinstalled, run \"thane topics trust '{member}'\", and give it a -data-dir so that \
-                 it keeps its key. Otherwise, another host may be impersonating it."
-            ),
+            if super::identity::is_required(view) {
+                format!("The key is trusted once the identity of {member} has signed it. If that does not happen, restart {member}.")
+            } else {
+                format!(
+                    "If {member} was reinstalled, run \"thane topics trust '{member}'\", and give it a -data-dir so that \
+                     it keeps its key. Otherwise, another host may be impersonating it."
+                )
+            },
         )
     });
     let aside = view.section("topics_set_aside").iter().map(|(topic, was)| {

@@ -7,6 +7,7 @@ mod backup;
 mod cells;
 mod consistent;
 mod events;
+mod identity;
 mod keyring;
 mod members;
 mod operator;
@@ -41,6 +42,7 @@ pub(crate) fn describe(api: &mut Document) {
     consistent::describe(api);
     backup::describe(api);
     operator::describe(api);
+    identity::describe(api);
     cells::describe(api);
     keyring::describe(api);
     ui::describe(api);

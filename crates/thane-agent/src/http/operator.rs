@@ -30,8 +30,12 @@ struct Page {
 pub(super) async fn records(mut caller: Caller, request: Request) -> Reply {
     request.allow(&["from"])?;
     let from = request.number("from")?.unwrap_or_default();
-    let OperatorRecordPage { keys, records, next, is_stale } =
-        caller.call(ListOperatorRecords { from }).await?;
+    page_document(caller.call(ListOperatorRecords { from }).await?)
+}
+
+pub(super) fn page_document(
+    OperatorRecordPage { keys, records, next, is_stale }: OperatorRecordPage,
+) -> Reply {
     let records = records.iter().map(|record| STANDARD.encode(record)).collect();
     document(&Page { keys, records, next, stale: is_stale })
 }

@@ -76,6 +76,8 @@ const COUNTERPARTS: &[(&str, Counterpart)] = &[
     ("list-sessions", Routes(&["GET sessions"])),
     ("take-lock", Routes(&["PUT locks/x"])),
     ("operator-records", Routes(&["GET operator/records", "GET acl"])),
+    ("list-identities", Routes(&["GET identities"])),
+    ("identity-records", Routes(&["GET identities/records"])),
     ("operator-submit", Routes(&["POST operator/records"])),
     ("export-keys", Routes(&["GET consistent", "GET kv", "GET shared"])),
     ("consistent-import", Routes(&["PUT /v1/kv/x"])),

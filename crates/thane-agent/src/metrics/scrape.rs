@@ -16,7 +16,7 @@ use thane_services::{Counters, Registry};
 use super::raft::Raft;
 use super::requests::{self, HttpRequests};
 use super::text::Text;
-use super::{Metrics, operator, prepared_queries, replicas};
+use super::{Metrics, identity, operator, prepared_queries, replicas};
 use crate::drop_counters::AUDIT_LINES;
 use crate::replicas::Replicas;
 
@@ -65,6 +65,11 @@ impl Metrics {
             replicas::write(&mut text, &replicas);
             if let Some(access) = node.access() {
                 operator::write(&mut text, &access.status());
+            }
+            if let Some(identities) = node.identities()
+                && let Ok(report) = identities.report().await
+            {
+                identity::write(&mut text, &identity::State::of(&report), &identities.counters().await);
             }
             if node.cells().own().is_some() {
                 write_links(&mut text, &node.cells().links().await);

@@ -9,7 +9,7 @@ use thane::kv::{Kv, Update};
 use thane::services::InstanceEvent;
 use thane::{Error, Event, Events, Node};
 use thane_http::BoxFuture;
-use thane_wire::rpc::{Explain, Explanation, ListTopics};
+use thane_wire::rpc::{Explain, Explanation, ListIdentities, ListTopics, MemberIdentity};
 use tokio::sync::broadcast::{Receiver, error::RecvError};
 use tokio::time::sleep;
 
@@ -125,6 +125,12 @@ impl Source for AgentSource {
 
     fn explain(&self, name: String) -> BoxFuture<'_, Result<Explanation, Error>> {
         Box::pin(self.call(Principal::internal(), Explain { node: name }))
+    }
+
+    fn identity(&self, name: String) -> BoxFuture<'_, Option<MemberIdentity>> {
+        let list =
+            self.call(Principal::internal(), ListIdentities { member: name, ..ListIdentities::default() });
+        Box::pin(async { list.await.ok()?.members.pop() })
     }
 
     fn keys(&self, viewer: Principal, prefix: String) -> BoxFuture<'_, Result<KeyList, Error>> {

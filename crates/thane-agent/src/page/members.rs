@@ -151,6 +151,7 @@ fn reason(kind: Kind, cause: &Cause) -> &'static str {
         Cause::SaidGoodbye { .. } => "left gracefully",
         Cause::LeaveIntent { .. } => "removed with force-leave",
         Cause::Pruned => "removed with force-leave -prune",
+        Cause::Revoked => "revoked by the operator",
         Cause::TimedOut { .. } => "expired after a long absence",
         _ => "",
     }

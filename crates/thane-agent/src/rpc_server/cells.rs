@@ -24,7 +24,7 @@ use crate::events::event::rpc_member;
 
 /// The commands that a contact executes for other cells, besides events and member lists. None of them stops a member,
 /// changes its membership, or keeps state in the connection.
-const REMOTE: [&str; 23] = [
+const REMOTE: [&str; 24] = [
     "change-session",
     "consistent-import",
     "consistent-read",
@@ -38,6 +38,7 @@ const REMOTE: [&str; 23] = [
     "kv-status",
     "kv-write",
     "list-checks",
+    "list-identities",
     "list-services",
     "list-sessions",
     "list-topics",

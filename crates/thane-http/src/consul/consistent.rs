@@ -40,7 +40,6 @@ async fn keys_of(api: &Api) -> Result<ConsistentKv, ApiError> {
 }
 
 /// The error for a request that the voters did not decide. Consul clients recognize its prefix and retry.
-#[expect(clippy::needless_pass_by_value, reason = "it is passed to `map_err`")]
 fn undecided(error: ConsistentError) -> ApiError {
     match error.refusal() {
         Some(Why::NoSession(id)) => ApiError::internal(format!("invalid session \"{id}\"")),
@@ -49,6 +48,9 @@ fn undecided(error: ConsistentError) -> ApiError {
             "The consistent store is full: its limit is 64 MiB",
         ),
         Some(why) => ApiError::bad_request(why.to_string()),
+        None if thane::Error::from(error.clone()).kind() == thane::ErrorKind::Denied => {
+            thane::Error::from(error).into()
+        }
         None => ApiError::internal(format!("No cluster leader: {error}")),
     }
 }

@@ -18,7 +18,7 @@ use tower_service::Service as _;
 use super::access;
 use super::consistent::ensure_session_names_node;
 use crate::server::{Declaration, declarations};
-use crate::{Api, ApiError, Params};
+use crate::{Api, ApiError, KeysFrom, Params};
 
 /// Longer than any blocking query. A cell that goes silent is noticed within seconds.
 const PATIENCE: Duration = Duration::from_secs(660);
@@ -38,6 +38,8 @@ const FORWARDED: [&str; 10] = [
     "/v1/status/",
     "/v1/txn",
 ];
+/// The paths that serve consistent keys, sessions and locks, if the keys come from the voters.
+const CONSISTENT: [&str; 3] = ["/v1/kv", "/v1/session/", "/v1/txn"];
 /// The paths that list the instances of a service.
 const INSTANCE_LISTS: [&str; 3] = ["/v1/catalog/service/", "/v1/health/service/", "/v1/sd/"];
 /// The error with which earlier releases reject a path that they do not serve to other cells.
@@ -241,6 +243,10 @@ impl Api {
         let principal =
             if declaration == Some(Declaration::Open) { Principal::internal() } else { principal? };
         self.authorize(&principal, declaration, method, path)?;
+        if self.settings().keys == KeysFrom::Order && CONSISTENT.iter().any(|prefix| path.starts_with(prefix))
+        {
+            principal.require_locks_role()?;
+        }
         request.extensions_mut().insert(principal.clone());
         let Ok(mut response) = routes.call(request).await;
         access::report_filtering(&principal, &mut response);

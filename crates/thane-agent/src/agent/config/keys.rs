@@ -276,6 +276,21 @@ pub(super) const KEYS: &[Key] = &[
     )
     .flag(Topic::Encryption, "keyring-file")
     .also(&["keyring", "keyring_path"]),
+    Key::new(
+        "identity",
+        Kind::Text,
+        "Whether members authenticate each other with their own keys: off, optional (for a migration) or required. Needs \
+         operator public keys and -data-dir. Thane only.",
+    )
+    .flag(Topic::Encryption, "identity")
+    .default("off")
+    .reloads(),
+    Key::new(
+        "join_token_file",
+        Kind::Text,
+        "File with a token from 'thane identity token'. It is needed only until the agent has an identity. Thane only.",
+    )
+    .flag(Topic::Encryption, "join-token-file"),
     Key::new("snapshot_path", Kind::Text, "File that persists the known members and the delivered events across restarts.")
         .flag(Topic::Storage, "snapshot")
         .also(&["snapshot_file"]),
@@ -457,6 +472,7 @@ mod tests {
                 "role",
                 "event_handlers",
                 "event_handler_timeout",
+                "identity",
                 "log_level",
                 "leave_on_terminate",
                 "skip_leave_on_interrupt",

@@ -29,6 +29,10 @@ const NOTES: &[(&str, &str)] = &[
         "operator_public_keys",
         "At most 16. Adding the first key or removing the last requires a restart. See [Policies](policies.md).",
     ),
+    (
+        "identity",
+        "A reload switches between `optional` and `required`. See [Member identities](../operations/identities.md).",
+    ),
     ("mdns.interface", r#"Defaults to `interface`. In JSON, write `"mdns": {"interface": "eth1"}`."#),
     ("snapshot_path", "It lets the agent rejoin its cluster without a seed."),
     ("keyring_file", "Cannot be combined with `encrypt_key`."),

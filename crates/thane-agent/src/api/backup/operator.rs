@@ -3,7 +3,7 @@
 use std::collections::BTreeSet;
 
 use thane::Error;
-use thane::access::{Access, OperatorPublicKey, Record};
+use thane::access::{Access, OperatorPublicKey, Record, kind};
 
 use super::restore::unsupported;
 use crate::api::operator::access;
@@ -32,13 +32,18 @@ pub(super) fn saved(access: &Access) -> Vec<Record> {
 pub(super) fn restorable(access: &Access, saved: Vec<Record>) -> Result<Vec<Record>, Error> {
     let known = access.snapshot();
     let present: BTreeSet<_> =
-        known.records().iter().filter(|record| known.is_in_effect(record)).map(Record::id).collect();
+        known.records().iter().filter(|record| known.is_in_effect(record)).map(subject).collect();
     let (trusted, others): (Vec<_>, Vec<_>) = saved.into_iter().partition(|record| known.trusts(record));
-    match others.iter().find(|record| !present.contains(record.id())) {
+    match others.iter().find(|record| !present.contains(&subject(record))) {
         Some(lost) => {
             let key = OperatorPublicKey(*lost.signer());
             Err(unsupported("policies or tokens", &format!("their key {key} is not in operator_public_keys")))
         }
         None => Ok(trusted),
     }
+}
+
+/// A record's successors have the same subject. A join token has the ID of the record that closes it, but does not succeed it.
+fn subject(record: &Record) -> (&[u8], bool) {
+    (record.id(), record.kind() == kind::CLOSED_TOKEN)
 }

@@ -23,6 +23,7 @@
 //! | `survey` | `skipped`: the number of live members whose setting is unknown |
 //! | `acl`, `acl_missing_policies` | if ACLs are enforced: the policies that the settings name, and those of them that do not exist |
 //! | `members_without_acl` | the surveyed members that do not enforce ACLs |
+//! | `identity`, `identity_...` | the mode, and why this agent is refused; the members that `required` refuses or restricts |
 //! | `checks_failing` | failing health checks of the agent's machine, and why they fail |
 //! | `service_failing.N` | a service that has unhealthy instances anywhere in the cluster |
 //! | `silent_place.N`, `silent_members` | a location whose members failed together, and the names of all such members |
@@ -54,7 +55,7 @@ use thane_wire::rpc::Stats;
 use super::history::{History, Readings};
 use super::operator;
 use super::survey::Surveys;
-use super::{access, replicas};
+use super::{access, identity, replicas};
 use crate::api::cells::PING_MAX;
 use crate::api::explain::Clock;
 use crate::api::{Agent, Backend, store};
@@ -89,6 +90,7 @@ impl Backend {
         );
         sections.extend(unreachable);
         sections.extend(access::sections(&self.agent, &survey.without_acl));
+        sections.extend(identity::sections(&self.agent, &survey).await);
         sections.extend(replicas::sections(&self.agent, survey).await);
         operator::add_sections(node, &mut sections);
         add_exposures(&self.agent, &mut sections).await;
@@ -360,6 +362,9 @@ async fn add_order(node: &Node, sections: &mut Stats) {
 async fn readings(node: &Node) -> Readings {
     let mut readings: Readings = node.counters().await.iter().collect();
     readings.extend(operator::counters(node));
+    if let Some(identities) = node.identities() {
+        readings.extend(identities.counters().await.named());
+    }
     let io = node.io_counters().await;
     readings.extend([
         ("io_packets_unsent", io.packets_unsent),

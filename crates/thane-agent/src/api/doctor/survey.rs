@@ -1,4 +1,4 @@
-//! Queries other agents for facts that only they know: their `-http-kv` and `-acl` settings, and the usage of the consistent keys.
+//! Queries other agents for facts that only they know: their `-http-kv`, `-acl` and `-identity` settings, and the usage of the consistent keys.
 //!
 //! A tag would spread the setting to every member, but tags belong to the user. A survey is sent only for a diagnosis, so it costs an idle
 //! agent nothing. Earlier releases reject the request without logging it, and Serf members never receive it.
@@ -36,6 +36,7 @@ struct Response {
     /// `None` unless the agent has a current replica.
     consistent: Option<ConsistentUsage>,
     enforces_acl: bool,
+    is_identity_optional: bool,
 }
 
 /// The combined responses of other agents.
@@ -49,6 +50,8 @@ pub(super) struct Survey {
     pub(super) skipped: usize,
     /// The members that are known not to enforce ACLs.
     pub(super) without_acl: Vec<String>,
+    /// The members that are known to have `identity = "optional"`.
+    pub(super) identity_optional: Vec<String>,
 }
 
 /// The latest survey, and when it was started.
@@ -61,7 +64,8 @@ impl Surveys {
         let node = &agent.node;
         // Without voters, every working agent serves the store.
         let has_voters = matches!(node.authority().await, Ok(Some(_)));
-        if !has_voters && agent.http_kv.get() != Some(&KeysFrom::Order) && !agent.authorizer.is_enforcing() {
+        let is_guarded = agent.authorizer.is_enforcing() || node.identities().is_some();
+        if !has_voters && agent.http_kv.get() != Some(&KeysFrom::Order) && !is_guarded {
             return Survey::default();
         }
         if ask == AskForKeys::Now {
@@ -106,7 +110,9 @@ impl Survey {
         survey
     }
 
-    fn add(&mut self, name: &str, Response { http_kv, consistent, enforces_acl }: Response) {
+    fn add(&mut self, name: &str, response: Response) {
+        let Response { http_kv, consistent, enforces_acl, is_identity_optional } = response;
+        self.identity_optional.extend(is_identity_optional.then(|| name.to_owned()));
         self.without_acl.extend((!enforces_acl).then(|| name.to_owned()));
         self.skipped -= 1;
         self.http_kv.extend(http_kv.map(|setting| (name.to_owned(), setting)));
@@ -139,8 +145,9 @@ pub(crate) async fn respond_to_surveys(agent: Arc<Agent>) {
         let is_current = node.consistent_freshness() == Some(Freshness::Current);
         let consistent = ConsistentUsage::read(node).filter(|_| is_current);
         let enforces_acl = agent.authorizer.is_enforcing();
-        if let Ok(body) = serde_json::to_vec(&Response { http_kv: http_kv(&agent), consistent, enforces_acl })
-        {
+        let is_identity_optional = super::identity::is_optional(&agent);
+        let response = Response { http_kv: http_kv(&agent), consistent, enforces_acl, is_identity_optional };
+        if let Ok(body) = serde_json::to_vec(&response) {
             call.answer(body);
         }
     }

@@ -111,7 +111,9 @@ fn left(member: &Member, evidence: &[Evidence]) -> Vec<String> {
             && matches!(pair[0].state, State::Dead | State::Forgotten)
     });
     let name = &member.name;
-    vec![if forced {
+    vec![if evidence.last().is_some_and(|last| matches!(last.cause, Cause::Revoked)) {
+        format!("{name} can return only with a new identity, which requires an open join token.")
+    } else if forced {
         format!(
             "{name} was removed with force-leave. It will rejoin automatically if its agent is restarted."
         )

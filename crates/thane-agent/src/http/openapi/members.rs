@@ -154,7 +154,12 @@ fn explanation(api: &mut Document) {
             .field("member", member, "")
             .field("last_answer", last_answer.nullable(), "The member's last ack to a probe from this agent.")
             .field("evidence", list(named("Evidence")), "The most recent changes, oldest first.")
-            .field("advice", list(string()), ""),
+            .field("advice", list(string()), "")
+            .optional(
+                "identity",
+                named("MemberIdentity"),
+                "Only for the web UI, if this agent has an identity.",
+            ),
     );
     let probe = object()
         .field("relays", list(string()), "The members that were asked to probe indirectly.")

@@ -1,7 +1,9 @@
 //! Policies, tokens and operator records.
 
 use thane_http::openapi::Document;
-use thane_http::openapi::schema::{base64, boolean, integer, list, map, object, one_of, string, timestamp};
+use thane_http::openapi::schema::{
+    Schema, base64, boolean, integer, list, map, object, one_of, string, timestamp,
+};
 
 use super::common;
 
@@ -27,13 +29,7 @@ pub(super) fn describe(api: &mut Document) {
         .returns(object().field("policies", list(policy), "").field("tokens", list(token), ""));
     api.get("/v1/thane/operator/records", "Read a page of operator records")
         .query("from", integer(), "The `next` of the previous page.")
-        .returns(
-            object()
-                .field("keys", list(base64()), "The operator keys that this agent trusts.")
-                .field("records", list(base64()), "")
-                .field("next", integer().nullable(), "Null on the last page.")
-                .field("stale", boolean(), "Whether this agent is cut off from the other members."),
-        );
+        .returns(page());
     api.post("/v1/thane/operator/records", "Submit signed operator records")
         .takes(object().field("records", list(base64()), ""))
         .requires_body()
@@ -50,4 +46,13 @@ pub(super) fn describe(api: &mut Document) {
                 ),
         )
         .errors("conflict too-large");
+}
+
+/// A page of signed records.
+pub(super) fn page() -> Schema {
+    object()
+        .field("keys", list(base64()), "The operator keys that this agent trusts.")
+        .field("records", list(base64()), "")
+        .field("next", integer().nullable(), "Null on the last page.")
+        .field("stale", boolean(), "Whether this agent is cut off from the other members.")
 }

@@ -10,7 +10,7 @@ use thane::topics::authority::{Voter, VoterStatus};
 use super::super::raft::{Group, Raft};
 use super::super::requests::{self, HttpRequests};
 use super::super::text::Text;
-use super::super::{MetricsConfig, operator, replicas, scrape};
+use super::super::{MetricsConfig, identity, operator, replicas, scrape};
 use super::{check_format, read_sample, start, tell_all};
 use crate::events::kv::Store;
 use crate::replicas::{ConsistentUsage, Replicas, StoreReplica};
@@ -22,7 +22,7 @@ const RULES: &str = include_str!("../../../packaging/prometheus/thane.rules.yml"
 const RULE_TESTS: &str = include_str!("../../../packaging/prometheus/thane.rules.test.yml");
 
 /// The sections of the reference, with the prefixes of their metrics. A metric goes into the first section that matches.
-const SECTIONS: [(&str, &[&str]); 12] = [
+const SECTIONS: [(&str, &[&str]); 13] = [
     ("Raft", &["raft_"]),
     ("Freshness", &["view_"]),
     ("Consistent keys, sessions and locks", &["consistent_", "lock"]),
@@ -30,6 +30,7 @@ const SECTIONS: [(&str, &[&str]); 12] = [
     ("Services and health checks", &["services_", "health_checks", "prepared_"]),
     ("HTTP, DNS and RPC", &["http_", "dns_", "rpc_", "access_", "audit_"]),
     ("Policies and tokens", &["operator_"]),
+    ("Member identities", &["identity_"]),
     ("Topics", &["topic_"]),
     ("Cells", &["cell_"]),
     ("Events, queries and handlers", &["user_event", "quer", "handler_", "missing_events"]),
@@ -68,6 +69,7 @@ async fn every_metric() -> String {
         },
     );
     operator::write(&mut text, &thane::access::Status::default());
+    identity::write(&mut text, &identity::State::default(), &thane::identity::IdentityCounters::default());
     scrape::write_checks(&mut text, &[], thane_services::Counters::default());
     crate::metrics::prepared_queries::write(
         &mut text,

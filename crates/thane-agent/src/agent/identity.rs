@@ -1,0 +1,95 @@
+//! The settings of member identities, and how a start and a reload apply them.
+
+use std::io::ErrorKind;
+use std::path::{Path, PathBuf};
+
+use thane::identity::{JoinToken, Mode};
+use thane::{Builder, Node};
+use thane_config::document::folder::{FILE_BYTES_MAX, contents};
+use tracing::info;
+
+use super::config::Layer;
+use super::home;
+use crate::hostport::error_text;
+
+/// The name of the identity file in the data directory.
+const FILE: &str = "identity";
+
+#[derive(Debug, Clone, PartialEq, Default)]
+pub(super) struct IdentitySettings {
+    mode: Mode,
+    file: PathBuf,
+    token_file: Option<PathBuf>,
+}
+
+impl IdentitySettings {
+    /// Reads them from the configuration.
+    ///
+    /// # Errors
+    /// If `identity` is invalid, or is on without the settings that it requires.
+    pub(super) fn read(
+        config: &Layer,
+        data_dir: Option<&Path>,
+        warnings: &mut Vec<String>,
+    ) -> Result<Self, String> {
+        let mode = config.text("identity").map_or(Ok(Mode::Off), str::parse);
+        let mode = mode.map_err(|reason| format!("Invalid identity: {reason}"))?;
+        let token_file = config.text("join_token_file").map(home::expand).transpose()?;
+        if mode == Mode::Off {
+            warnings.extend(
+                token_file.map(|_| "Warning: join_token_file has no effect while identity is off".to_owned()),
+            );
+            return Ok(Self::default());
+        }
+        let missing = match data_dir {
+            _ if config.list("operator_public_keys").is_empty() => "set operator_public_keys",
+            Some(directory) => return Ok(Self { mode, file: directory.join(FILE), token_file }),
+            None if config.text("data_dir").is_some() => "remove disable_topics, which turns data_dir off",
+            None => "set data_dir",
+        };
+        Err(format!("Error: identity requires operator_public_keys and data_dir; {missing}"))
+    }
+
+    /// The files that contain private keys.
+    pub(super) fn secret_files(&self) -> impl Iterator<Item = &Path> {
+        (self.mode != Mode::Off).then_some(self.file.as_path()).into_iter().chain(self.token_file.as_deref())
+    }
+
+    /// Applies the settings to `builder`.
+    ///
+    /// # Errors
+    /// If the token file is unusable. It may be missing once the agent has an identity.
+    pub(super) fn apply(&self, builder: Builder) -> Result<Builder, String> {
+        let builder = builder.identity(self.mode, &self.file);
+        let Some(path) = &self.token_file else { return Ok(builder) };
+        let unusable =
+            |reason: String| format!("cannot use the join token file {}: {reason}", path.display());
+        let bytes = match contents(path, FILE_BYTES_MAX) {
+            Err(error) if error.kind() == ErrorKind::NotFound && self.file.exists() => return Ok(builder),
+            read => read.map_err(|error| unusable(error_text(&error)))?,
+        };
+        let text = thane_wire::text::decode(&bytes).map_err(|error| unusable(error.to_string()))?;
+        Ok(builder.join_token(text.parse::<JoinToken>().map_err(|error| unusable(error.to_string()))?))
+    }
+
+    /// Switches a running node to this mode. Returns the setting's name if that takes a restart, as turning identities on or
+    /// off does.
+    pub(super) async fn reload(&self, node: &Node) -> Option<&'static str> {
+        let identities = node.identities();
+        if identities.as_ref().map_or(Mode::Off, thane::identity::Identities::mode) == self.mode {
+            return None;
+        }
+        match identities {
+            Some(identities) if identities.set_mode(self.mode).await.is_ok() => {
+                info!(target: "agent", "identities are now {}", self.mode);
+                None
+            }
+            _ => Some("identity"),
+        }
+    }
+}
+
+/// Whether the node accepts only authenticated, encrypted traffic.
+pub(super) fn is_required(node: &Node) -> bool {
+    node.identities().is_some_and(|identities| identities.mode() == Mode::Required)
+}
