@@ -38,11 +38,24 @@ fn start(name: &str, address: &str, flags: &[&str]) -> Reaped {
     Reaped(command.args(flags.iter().map(|flag| here(flag))).stdout(Stdio::null()).spawn().unwrap())
 }
 
+fn start_with_identity(data: &std::path::Path) -> Reaped {
+    let operator = thane::access::OperatorKey::generate().unwrap();
+    let grant = thane::identity::Grant::new("c", thane::identity::Role::Member).unwrap();
+    let (token, file) =
+        (operator.join_token(&grant, std::time::SystemTime::now()).unwrap(), data.join("token"));
+    std::fs::create_dir_all(data).unwrap();
+    std::fs::write(&file, token.to_secret_text()).unwrap();
+    let trusted = format!("-operator-public-keys={}", operator.public_key());
+    let (data, token) =
+        (format!("-data-dir={}", data.display()), format!("-join-token-file={}", file.display()));
+    start("c", "127.0.0.3", &["-cell=eu", "-identity=required", &trusted, &data, &token])
+}
+
 fn ask(arguments: &[String]) -> Answer {
     // Make a different agent leave, because all other commands need the main agent.
     let agent = match &*arguments[0] {
         "leave" => "127.0.0.2:7373",
-        "cells" | "acl" => "127.0.0.3:7373",
+        "cells" | "acl" | "identity" => "127.0.0.3:7373",
         _ => "127.0.0.1:7373",
     };
     let env = BTreeMap::from([("SERF_RPC_ADDR".to_owned(), here(agent))]);
@@ -128,7 +141,7 @@ fn examples_are_what_the_commands_print() {
     let data = std::env::temp_dir().join(format!("thane-json-{}", std::process::id()));
     let _a =
         start("a", "127.0.0.1", &["-services", "-order-voters=a", &format!("-data-dir={}", data.display())]);
-    let _c = start("c", "127.0.0.3", &["-cell=eu", &format!("-operator-public-keys={KEY}")]);
+    let _c = start_with_identity(&data.with_extension("c"));
     let _b = start(
         "b",
         "127.0.0.2",
@@ -170,6 +183,7 @@ fn examples_are_what_the_commands_print() {
         outputs.push(there(&outcome.unwrap_or_else(|difference| panic!("{difference}"))));
     }
     drop(std::fs::remove_dir_all(&data));
+    drop(std::fs::remove_dir_all(data.with_extension("c")));
     if std::env::var_os("THANE_BLESS").is_some() {
         let mut blessed = text.clone();
         for ((_, place), output) in examples.iter().zip(&outputs).rev() {

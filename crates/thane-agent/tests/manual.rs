@@ -312,6 +312,41 @@ fn acls_are_turned_on_as_printed_and_refuse_anonymous_clients_only_at_the_end() 
     }
 }
 
+/// Two agents as systemd services. The page's commands act on the first, and the second follows with the same settings.
+const TWO_SERVICES: &str = r#"
+start() {
+    thane agent -node=web-1 -bind="$HOST" -data-dir=data-1 -config-dir=etc/thane.d &
+    first=$!
+    thane agent -node=web-2 -bind="$HOST:7947" -rpc-addr="$HOST:7374" -data-dir=data-2 -config-dir=etc/thane.d \
+        -retry-join="$HOST:7946" -retry-interval=1s &
+    second=$!
+    members "$SERF_RPC_ADDR" 2
+}
+systemctl() {
+    case $1 in
+        restart) kill $first $second; wait $first $second || true; start ;;
+        reload)
+            kill -HUP $first $second
+            until command thane identity list -format=json | grep '"required"'; do command sleep 0.1; done ;;
+    esac
+}
+mkdir -p var/lib/thane
+start
+"#;
+
+#[test]
+fn identities_are_required_and_revoked_as_printed() {
+    let mut session = Session::new(41);
+    let steps = blocks(&page_with_transcripts("docs/operations/identities.md"), "sh");
+    session.run(&format!("{SHELL}{TWO_SERVICES}{}", session.here(&steps.concat())));
+    let log = session.log();
+    for shown in
+        ["\nweb-2   alive   valid     member  ", "These members stay: web-1\n", "None of its members stay."]
+    {
+        assert!(log.contains(shown), "{shown} is missing from {log}");
+    }
+}
+
 #[test]
 fn the_live_page_is_found_as_printed() {
     let mut session = Session::new(14);

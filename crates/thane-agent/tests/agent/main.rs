@@ -34,6 +34,7 @@ mod goldens;
 mod handler_goldens;
 mod handlers;
 mod http;
+mod identity;
 mod ipv6;
 mod kv;
 mod listeners;

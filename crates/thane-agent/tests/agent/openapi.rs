@@ -11,6 +11,7 @@ use base64::Engine as _;
 use base64::engine::general_purpose::STANDARD;
 use serde_json::Value;
 use thane::access::{NewToken, OperatorKey, Snapshot};
+use thane::identity::{Grant, Role};
 
 use self::client::{Client, Response, STREAM, operations, query_parameters};
 use self::validator::resolve;
@@ -110,10 +111,12 @@ fn requests_and_responses_match_their_schemas() {
     let (data, encrypt) = (format!("-data-dir={}", folders.of("a")), format!("-encrypt={KEY}"));
     let operator = OperatorKey::generate().unwrap();
     let trusted = format!("-operator-public-keys={}", operator.public_key());
-    let agent = Served::start(
-        203,
-        &["-node=a", "-cell=eu", "-order-voters=a", "-http-kv=order", &data, &encrypt, &trusted],
-    );
+    let token = operator.join_token(&Grant::new("a", Role::Voter).unwrap(), SystemTime::now()).unwrap();
+    std::fs::create_dir_all(folders.of("")).unwrap();
+    std::fs::write(folders.of("token"), token.to_secret_text()).unwrap();
+    let token = format!("-join-token-file={}", folders.of("token"));
+    let flags = ["-node=a", "-cell=eu", "-order-voters=a", "-http-kv=order", "-identity=optional"];
+    let agent = Served::start(203, &[&flags[..], &[&data, &encrypt, &trusted, &token]].concat());
     let peer = Agent::start(&["-node=b", "-cell=eu", "-tag=role=db", &encrypt]);
     let mut client = Client::new(&agent);
     let deadline = Instant::now() + DEADLINE;
@@ -385,6 +388,9 @@ fn operator_records(client: &mut Client, agent: &Served, operator: &OperatorKey)
     let script = r#"200 POST /v1/thane/operator/records {"records": ["RECORD"]}
                     400 POST /v1/thane/operator/records {"records": ["AAAA"]}
                     200 GET /v1/thane/operator/records?from=0
+                    200 GET /v1/thane/identities
+                    200 GET /v1/thane/identities?member=a&token_id=00
+                    200 GET /v1/thane/identities/records?from=0
                     200 GET /v1/thane/acl"#;
     client.run(agent, &script.replace("RECORD", &STANDARD.encode(record.as_bytes())));
 }
@@ -411,6 +417,7 @@ fn without_optional_features(client: &mut Client, agent: &Served) {
            501 PUT /v1/txn [{"KV": {"Verb": "get", "Key": "a"}}]
            401 GET /v1/acl/token/self
            501 GET /v1/thane/acl
+           501 GET /v1/thane/identities
            501 GET /v1/thane/cells
            501 GET /v1/thane/shared
            501 PUT /v1/thane/order/voters/c

@@ -20,6 +20,7 @@ mod encryption;
 mod events;
 mod harness;
 mod healing;
+mod identities;
 mod joining;
 mod leaving_and_failing;
 mod lifecycle;

@@ -1,0 +1,324 @@
+//! Member identities with real agents: joining, revoking, and the ways in which a start or a join can fail.
+
+mod cells;
+mod operator_key;
+
+use std::fs;
+use std::io::{Read as _, Write as _};
+use std::net::TcpStream;
+use std::os::unix::fs::PermissionsExt as _;
+use std::process::{Command, Output};
+
+use serde_json::Value;
+
+use crate::harness::Agent;
+use crate::topics::agent;
+use crate::voters::{Folders, output_of, said, wait_until_said};
+
+const GOSSIP_KEY: &str = "-encrypt=5K9OtfP7efFrNKe5WCQvXvnaXJ5cWP0SvXiwe0kkjM4=";
+
+/// An operator's key and tokens, and the data directories of the agents.
+struct Site {
+    folders: Folders,
+    public_key: String,
+}
+
+impl Site {
+    fn new(test: &str) -> Self {
+        let mut site = Self { folders: Folders::new(&format!("identity-{test}")), public_key: String::new() };
+        fs::create_dir_all(site.path("")).unwrap();
+        site.public_key = site.keygen("key");
+        site
+    }
+
+    fn path(&self, name: &str) -> String {
+        self.folders.of(name)
+    }
+
+    /// Splits a command, in which `@` stands for the directory of the files.
+    fn words(&self, line: &str) -> Vec<String> {
+        line.split(' ').map(|word| word.replace('@', &self.path(""))).collect()
+    }
+
+    fn offline(&self, line: &str) -> Output {
+        Command::new(env!("CARGO_BIN_EXE_thane")).args(self.words(line)).output().unwrap()
+    }
+
+    fn keygen(&self, file: &str) -> String {
+        String::from_utf8(self.offline(&format!("operator keygen @{file}")).stdout)
+            .unwrap()
+            .trim_end()
+            .to_owned()
+    }
+
+    /// Writes a token to `FILE.token`, and returns its ID.
+    fn token(&self, file: &str, role: &str, names: &str) -> String {
+        let output = self.offline(&format!("identity token -operator-key=@key -role={role} {names}"));
+        assert!(output.status.success(), "{output:?}");
+        let path = self.path(&format!("{file}.token"));
+        fs::write(&path, output.stdout).unwrap();
+        fs::set_permissions(&path, fs::Permissions::from_mode(0o600)).unwrap();
+        String::from_utf8(output.stderr).unwrap().split(' ').nth(2).unwrap().to_owned()
+    }
+
+    /// The flags of an agent that requires identities. `more` may override them.
+    fn flags(&self, name: &str, token: &str, more: &str) -> Vec<String> {
+        let key = &self.public_key;
+        let own = format!(
+            "-identity=required -operator-public-keys={key} -data-dir=@{name} -join-token-file=@{token}.token"
+        );
+        self.words(format!("{own} {more}").trim_end())
+    }
+
+    fn start(&self, name: &str, token: &str, seed: Option<&Agent>, more: &str) -> Agent {
+        agent(name, seed, &borrowed(&self.flags(name, token, more)))
+    }
+
+    /// Starts an agent that keeps trying to join.
+    fn start_knocking(&self, name: &str, token: &str, seed: &Agent) -> Agent {
+        self.start(
+            name,
+            token,
+            None,
+            &format!("-retry-interval=1s -retry-join={}", seed.address("Bind addr")),
+        )
+    }
+
+    /// Runs a command that must succeed, and returns its standard output and standard error.
+    fn run(&self, agent: &Agent, line: &str) -> String {
+        let (succeeded, text) = said(agent, &borrowed(&self.words(line)));
+        assert!(succeeded, "{line}: {text}");
+        text
+    }
+
+    fn fails(&self, agent: &Agent, line: &str, reason: &str) -> String {
+        let (succeeded, text) = said(agent, &borrowed(&self.words(line)));
+        assert!(!succeeded && text.contains(reason), "{line}: {text}");
+        text
+    }
+}
+
+fn borrowed(words: &[String]) -> Vec<&str> {
+    words.iter().map(String::as_str).collect()
+}
+
+fn wait_for(agent: &Agent, line: &str, wanted: &str) -> String {
+    wait_until_said(agent, &line.split(' ').collect::<Vec<_>>(), wanted).1
+}
+
+/// Waits until the agent lists a member with this status.
+fn wait_for_member(agent: &Agent, name: &str, status: &str) {
+    wait_for(agent, &format!("members -name={name} -status={status}"), status);
+}
+
+/// Returns a member's entry in the agent's list of identities.
+fn entry(agent: &Agent, name: &str) -> Value {
+    let list: Value =
+        serde_json::from_slice(&output_of(agent, &["identity", "list", "-format=json"]).stdout).unwrap();
+    list["members"]
+        .as_array()
+        .unwrap()
+        .iter()
+        .find(|member| member["name"] == name)
+        .cloned()
+        .unwrap_or_default()
+}
+
+/// The flag that serves HTTP on the loopback address that ends in `host`.
+fn http_flag(host: u8) -> String {
+    format!("-http-addr={}:8500", crate::loopback::own_host(host))
+}
+
+/// Returns the whole response to a request without a body.
+fn http(host: &str, request: &str) -> String {
+    let (mut stream, mut response) = (TcpStream::connect(host).unwrap(), String::new());
+    write!(stream, "{request} HTTP/1.1\r\nHost: localhost\r\nContent-Length: 0\r\nConnection: close\r\n\r\n")
+        .unwrap();
+    stream.read_to_string(&mut response).unwrap();
+    response
+}
+
+#[test]
+fn members_with_tokens_form_a_cluster_and_the_gossip_key_alone_admits_nobody() {
+    let site = Site::new("join");
+    let token = site.token("web", "member", "web-*");
+    let flags = format!("{GOSSIP_KEY} -record=@recording {}", http_flag(181));
+    let first = site.start("web-1", "web", None, &flags);
+    let mut second = site.start("web-2", "web", Some(&first), "");
+    site.run(&second, "kv put color blue");
+    wait_for(&first, "kv get color", "blue");
+    // A round-trip time proves that datagrams pass in both directions.
+    wait_for(&first, "rtt web-2", "Estimated");
+    let before = entry(&first, "web-2");
+    assert_eq!([&before["identity"], &before["role"], &before["token"]], ["valid", "member", &token]);
+    assert_eq!(fs::metadata(site.path("web-2/identity")).unwrap().permissions().mode() & 0o777, 0o600);
+    let address = first.address("HTTP addr");
+    assert!(http(&address, "GET /v1/thane/ui/explain/web-2").contains(r#""role":"member""#));
+    assert!(http(&address, "GET /metrics").contains("\nthane_identity_required 1\n"));
+
+    let thief = agent("thief", None, &[GOSSIP_KEY]);
+    site.fails(&thief, &format!("join {}", first.address("Bind addr")), "identit");
+    assert_eq!(entry(&first, "thief"), Value::Null);
+    site.fails(&thief, "identity list", "-identity");
+    wait_for(&first, "doctor -format=json", "identity-traffic-refused");
+
+    // A restart on a new address needs nothing but the disk.
+    second.signal("INT");
+    wait_for_member(&first, "web-2", "left");
+    second.kill();
+    fs::remove_file(site.path("web.token")).unwrap();
+    let second = site.start("web-2", "web", Some(&first), "");
+    wait_for_member(&first, "web-2", "alive");
+    assert_eq!(entry(&first, "web-2"), before);
+
+    first.signal("TERM");
+    first.wait();
+    site.run(&second, "sim replay @recording");
+}
+
+#[test]
+fn a_revoked_member_is_shut_out_with_its_token_and_the_others_stay() {
+    let site = Site::new("revoke");
+    let token = site.token("web", "member", "web-*");
+    let first = site.start("web-1", "web", None, "");
+    let [mut second, mut third] =
+        ["web-2", "web-3"].map(|name| site.start(name, "web", Some(&first), "-services"));
+    // Without a live peer, the first member would count as cut off, and could not close the token.
+    let _fourth = site.start("web-4", "web", Some(&first), "");
+    site.run(&third, "services register -name=shop");
+    wait_for(&second, "services", "shop");
+    second.kill();
+    wait_for_member(&first, "web-2", "failed");
+
+    site.fails(&first, "identity revoke -operator-key=@key web-1", "cannot revoke itself");
+    site.fails(&first, "identity revoke -operator-key=@key web-9", "not a known member");
+    let text = site.run(&first, "identity revoke -operator-key=@key web-3");
+    assert!(
+        text.contains(&format!("Closed token {token}. These members stay: web-1, web-2, web-4\n")),
+        "{text}"
+    );
+    assert!(text.contains("apply the change only when they return: web-2"), "{text}");
+    assert!(site.run(&first, "identity revoke -operator-key=@key web-3").contains("already closed"));
+    wait_for_member(&first, "web-3", "left");
+    site.fails(&third, &format!("join {}", first.address("Bind addr")), "revoked");
+    assert!(wait_for(&third, "doctor -format=json", "identity-refused").contains("revoked"));
+    third.wait_for("revoked");
+
+    // The member that was down learns of it in its first exchange.
+    let second = site.start("web-2", "web", Some(&first), "-services");
+    wait_for(&second, "identity list", "revoked member");
+    assert!(!site.run(&second, "services").contains("shop"));
+
+    third.kill();
+    fs::remove_dir_all(site.path("web-3")).unwrap();
+    let mut third = site.start_knocking("web-3", "web", &first);
+    third.wait_for("closed");
+    assert_eq!(entry(&first, "web-3")["status"], "left");
+
+    third.kill();
+    site.token("new", "member", "web-3");
+    let _third = site.start("web-3", "new", Some(&first), "");
+    wait_for_member(&second, "web-3", "alive");
+}
+
+#[test]
+fn a_wiped_member_returns_by_itself_only_while_its_token_is_open() {
+    let site = Site::new("wipe");
+    let token = site.token("web", "member", "web-*");
+    let first = site.start("web-1", "web", None, "");
+    let mut second = site.start("web-2", "web", Some(&first), "");
+    wait_for_member(&first, "web-2", "alive");
+    let (before, bind) = (entry(&first, "web-2"), format!("-bind={}", second.address("Bind addr")));
+    second.kill();
+    fs::remove_dir_all(site.path("web-2")).unwrap();
+    let mut second = site.start("web-2", "web", Some(&first), &bind);
+    let key = entry(&second, "web-2")["key"].clone();
+    assert_ne!(key, before["key"]);
+    wait_for(&first, "identity list -format=json", key.as_str().unwrap());
+
+    let retired = site.start("web-3", "web", Some(&first), "");
+    wait_for_member(&first, "web-3", "alive");
+    assert!(!site.run(&first, "identity revoke -operator-key=@key -keep-token web-3").contains("Closed"));
+    drop(retired);
+    site.fails(&first, "identity close-token -operator-key=@key web", "64 hexadecimal digits");
+    let text = site.run(&first, &format!("identity close-token -operator-key=@key {token}"));
+    assert_eq!(text, format!("Closed token {token}. These members stay: web-1, web-2\n"));
+    second.kill();
+    let mut second = site.start("web-2", "web", Some(&first), &bind);
+    second.kill();
+    fs::remove_dir_all(site.path("web-2")).unwrap();
+    let second = site.start_knocking("web-2", "web", &first);
+    second.wait_for("needs a new one");
+    assert_eq!(site.run(&second, "members").lines().count(), 1);
+}
+
+#[test]
+fn an_agent_without_a_fitting_token_does_not_start() {
+    let site = Site::new("start");
+    site.token("web", "member", "web-*");
+    drop(site.start("web-1", "web", None, ""));
+    fs::write(site.path("cut.token"), &fs::read(site.path("web.token")).unwrap()[..200]).unwrap();
+    let key = format!("-operator-public-keys={}", site.public_key);
+    for (flags, reason) in [
+        (format!("-node=web-2 {key} -data-dir=@new"), "-join-token-file"),
+        (format!("-node=web-2 {key} -data-dir=@new -join-token-file=@none"), "no such file"),
+        (format!("-node=web-2 {key} -data-dir=@new -join-token-file=@cut.token"), "join token"),
+        (format!("-node=web-2 {key} -data-dir=@new -join-token-file=@key"), "not a complete join token"),
+        (format!("-node=db-1 {key} -data-dir=@new -join-token-file=@web.token"), "web-*"),
+        (
+            format!("-node=web-2 {key} -data-dir=@web-1"),
+            r#"the identity of "web-1", whose token covers "web-*""#,
+        ),
+        (format!("-node=web-2 {key}"), "set data_dir"),
+        ("-node=web-2 -data-dir=@new".to_owned(), "set operator_public_keys"),
+        ("-identity=yes".to_owned(), "Invalid identity"),
+    ] {
+        let (status, log) =
+            Agent::spawn(&borrowed(&site.words(&format!("-identity=required {flags}")))).wait();
+        assert!(status.code() == Some(1) && log.contains(reason), "{flags}: {log}");
+    }
+    assert!(!fs::exists(site.path("new/identity")).unwrap());
+    for arguments in
+        ["web-1", "-role=admin web-1", "-role=voter db-*", "-role=member a b", "-role=member *b*"]
+    {
+        let output = site.offline(&format!("identity token -operator-key=@key {arguments}"));
+        assert!(!output.status.success() && output.stdout.is_empty(), "{arguments}: {output:?}");
+    }
+}
+
+#[test]
+fn doctor_reports_what_a_reload_to_required_then_refuses() {
+    let site = Site::new("reload");
+    site.token("db", "voter", "db");
+    site.token("web", "member", "web");
+    let set_mode =
+        |mode: &str| fs::write(site.path("mode.json"), format!(r#"{{"identity": "{mode}"}}"#)).unwrap();
+    set_mode("optional");
+    let start = |name: &str, host, seed| {
+        let more = format!("-config-file=@mode.json -order-voters=db -http-kv=order {}", http_flag(host));
+        agent(name, seed, &borrowed(&site.flags(name, name, &more)[1..]))
+    };
+    let db = start("db", 182, None);
+    let (web, plain) = (start("web", 183, Some(&db)), agent("plain", Some(&db), &[]));
+    wait_for(&web, "lock job echo held", "held");
+    let report = wait_for(&db, "doctor -format=json", "identity-role-locks");
+    assert!(report.contains("shuts them out: plain") && report.contains("identity-optional"), "{report}");
+    site.run(&plain, "leave");
+
+    let reload = |mode: &str, logged: &str| {
+        set_mode(mode);
+        for agent in [&db, &web] {
+            agent.signal("HUP");
+            agent.wait_for(logged);
+        }
+    };
+    reload("required", "identities are now required");
+    site.fails(&web, "lock job echo held", "role locks");
+    assert!(http(&web.address("HTTP addr"), "GET /v1/kv/a").starts_with("HTTP/1.1 403"));
+    site.fails(&web, "order add web", "requires the role voter");
+    assert!(site.run(&web, "order status").contains("db"));
+    wait_for(&db, "lock job echo held", "held");
+    reload("off", "restart the agent to apply changes to identity");
+    reload("optional", "identities are now optional");
+    wait_for(&web, "lock job echo held", "held");
+}
