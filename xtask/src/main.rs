@@ -109,6 +109,14 @@ Usage: cargo xtask TASK [OPTIONS]
              --keys N            number of keys (100000)
              --program PATH      use this binary instead of the release build
 
+  bench identity
+           Compares a cluster that requires identities with one that has a gossip key: joining, idle traffic, events, failure
+           detection, and the time for a revocation. Fails if a target is missed. Has the same requirements as bench.
+             --agents N          size of the clusters (50)
+             --joiners N         size of the clusters for the join (200)
+             --rounds N          number of joins and of kills (3)
+             --program PATH      use this binary instead of the release build
+
   bench acl
            Measures the CPU time of a cached read without a token, with rpc_auth, and with a token that has a policy.
              --rounds N          number of measurements per agent (7)
@@ -146,6 +154,7 @@ Usage: cargo xtask TASK [OPTIONS]
            API, the RPC and `thane lock` while agents are killed, paused, cut off, wiped and replaced. Each check must first catch
            a planted bug. Has the same requirements as chaos, and exits with status 77 if they are not met.
              --short             seven faults instead of 29, as in `test --all`
+             --identity          run the agents with -identity=required
              --faults LIST       only these: kill, restart, pause, isolate, cut-outbound, cut-inbound, cut-from-voters,
                                  fill-disk, wipe, replace-voter, kill-all
              --seconds N         repeat the faults until this much time has passed

@@ -6,6 +6,7 @@
 mod compare;
 mod detection;
 mod figures;
+mod identity;
 mod migrate;
 mod page;
 mod parts;
@@ -53,6 +54,10 @@ pub(crate) fn run(mut arguments: Arguments) -> Result<Outcome> {
     if arguments.is_next("order") {
         arguments.chore();
         return crate::order::bench::run(arguments);
+    }
+    if arguments.is_next("identity") {
+        arguments.chore();
+        return identity::run(arguments);
     }
     if arguments.is_next("acl") {
         arguments.chore();

@@ -34,6 +34,8 @@ pub(crate) enum What {
     Joined(String),
     /// A member was declared failed.
     Failed(String),
+    /// A member left.
+    Left(String),
     /// A user event was delivered.
     Event(String),
 }
@@ -416,6 +418,7 @@ fn what_in(line: &str) -> Option<What> {
     word_after("EventMemberJoin: ")
         .map(What::Joined)
         .or_else(|| word_after("EventMemberFailed: ").map(What::Failed))
+        .or_else(|| word_after("EventMemberLeave: ").map(What::Left))
         .or_else(|| word_after("Received event: user-event: ").map(What::Event))
 }
 

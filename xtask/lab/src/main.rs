@@ -8,6 +8,7 @@ mod chaos;
 mod costs;
 mod fleet;
 mod herd;
+mod identities;
 mod memory;
 mod namespaces;
 mod order;

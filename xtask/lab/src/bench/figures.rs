@@ -13,6 +13,10 @@ pub(super) enum Kind {
     Thane,
     /// Half of each.
     Mixed,
+    /// Thane with a gossip key, for `bench identity`.
+    Keyed,
+    /// Thane with required identities, for the same.
+    Identified,
 }
 
 impl Kind {
@@ -23,6 +27,8 @@ impl Kind {
             Self::Serf => "Serf",
             Self::Thane => "Thane",
             Self::Mixed => "mixed",
+            Self::Keyed => "keyed",
+            Self::Identified => "identified",
         }
     }
 
@@ -42,7 +48,7 @@ impl Kind {
     pub(super) fn programs<'a>(self, serf: &'a Path, thane: &'a Path, agents: usize) -> Vec<&'a Path> {
         let program = |agent: usize| match self {
             Self::Serf => serf,
-            Self::Thane => thane,
+            Self::Thane | Self::Keyed | Self::Identified => thane,
             Self::Mixed => [thane, serf][agent % 2],
         };
         (0..agents).map(program).collect()

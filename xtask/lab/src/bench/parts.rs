@@ -1,7 +1,7 @@
 //! The parts of the benchmark, one per file.
 
 pub(super) mod crowd;
-mod event;
+pub(super) mod event;
 pub(super) mod idle;
 pub(super) mod join;
 pub(super) mod kills;

@@ -50,6 +50,7 @@ struct Options {
     /// The pause between two requests of a client. It is longer with `--short`, whose debug agents share the CPU with other tests.
     pause: Duration,
     logs: PathBuf,
+    has_identities: bool,
 }
 
 pub(crate) fn run(mut arguments: Arguments) -> Result<Outcome> {
@@ -68,6 +69,7 @@ pub(crate) fn run(mut arguments: Arguments) -> Result<Outcome> {
         hold_max: Duration::from_secs(if is_short { 2 } else { 8 }),
         patience: Duration::from_secs(arguments.value("--patience", if is_short { 40 } else { 20 })?),
         pause: Duration::from_millis(if is_short { 400 } else { 100 }),
+        has_identities: arguments.flag("--identity"),
         logs: arguments.value("--logs", target_folder().join("chaos-order"))?,
     };
     let program = arguments.value("--program", String::new())?;
@@ -88,7 +90,7 @@ async fn test(program: &Path, options: &Options) -> Result<Outcome> {
         AGENTS - VOTERS,
         logs.display()
     );
-    let mut cluster = Cluster::start(program, logs).await?;
+    let mut cluster = Cluster::start(program, logs, options.has_identities).await?;
     let setup = Setup {
         program: program.to_owned(),
         directory: cluster.scratch_directory(),

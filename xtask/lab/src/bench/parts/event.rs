@@ -14,7 +14,8 @@ use std::{
 use thane_wire::rpc::{Record, Request};
 
 const HALF: What = What { part: Part::Event, name: "half have it after", unit: "ms", more_is_better: false };
-const LAST: What = What { part: Part::Event, name: "all have it after", unit: "ms", more_is_better: false };
+pub(in crate::bench) const LAST: What =
+    What { part: Part::Event, name: "all have it after", unit: "ms", more_is_better: false };
 /// The number of events per cluster, each sent by a different member.
 const EVENTS: usize = 8;
 /// An event that has not reached every member after this long counts as lost.
@@ -25,7 +26,7 @@ const SETTLE: Duration = Duration::from_secs(3);
 /// rounds.
 const REST: Duration = Duration::from_millis(400);
 
-pub(super) fn measure(cluster: &Cluster, figures: &mut Figures) -> Result<()> {
+pub(in crate::bench) fn measure(cluster: &Cluster, figures: &mut Figures) -> Result<()> {
     let (herd, agents) = (&cluster.herd, cluster.herd.len());
     let ears = Ears::of(herd, "user")?;
     cluster.settle(SETTLE);

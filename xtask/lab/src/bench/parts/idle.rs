@@ -25,7 +25,7 @@ const fn what(name: &'static str, unit: &'static str) -> What {
     What { part: Part::Idle, name, unit, more_is_better: false }
 }
 
-const BYTES: What = what("sent by a node", "bytes/s");
+pub(in crate::bench) const BYTES: What = what("sent by a node", "bytes/s");
 const UDP_BYTES: What = what("  of these in packets (UDP)", "bytes/s");
 const TCP_BYTES: What = what("  of these in streams (TCP)", "bytes/s");
 const PACKETS: What = what("packets of a node (UDP)", "1/s");

@@ -3,19 +3,29 @@
 use super::{Cluster, Part};
 use crate::{
     bench::figures::{Figures, Kind, What},
-    herd::Herd,
+    herd::{Extra, Herd},
 };
 use anyhow::{Context as _, Result};
 use std::{path::Path, time::Duration};
 
-const ALL_KNOW: What =
+pub(in crate::bench) const ALL_KNOW: What =
     What { part: Part::Join, name: "all know all after", unit: "s", more_is_better: false };
 /// Maximum time to converge.
 const PATIENCE: Duration = Duration::from_secs(180);
 
 /// Starts a cluster, and measures its convergence from the agents' default logs.
 pub(in crate::bench) fn cluster(kind: Kind, programs: &[&Path], figures: &mut Figures) -> Result<Cluster> {
-    let mut herd = Herd::start(programs, kind.place(), None)?;
+    cluster_with(kind, programs, None, figures)
+}
+
+/// Like [`cluster`], with additional flags for each agent.
+pub(in crate::bench) fn cluster_with(
+    kind: Kind,
+    programs: &[&Path],
+    extra: Option<Extra>,
+    figures: &mut Figures,
+) -> Result<Cluster> {
+    let mut herd = Herd::start_with(programs, kind.place(), None, extra)?;
     let joined = herd.wait_for_all(PATIENCE)?;
     let took = joined.duration_since(herd.started(1));
     figures.add(ALL_KNOW, programs.len(), kind, took.as_secs_f64());

@@ -20,7 +20,7 @@ use thane_wire::rpc::{EventName, Record};
 
 const FIRST: What =
     What { part: Part::Kills, name: "the first member tells after", unit: "s", more_is_better: false };
-const ALL: What =
+pub(in crate::bench) const ALL: What =
     What { part: Part::Kills, name: "all members tell after", unit: "s", more_is_better: false };
 const PATIENCE: Duration = Duration::from_secs(120);
 /// Agents coalesce member events for a few seconds. Wait this long before a kill, so that no events are pending.

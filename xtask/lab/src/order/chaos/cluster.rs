@@ -3,7 +3,8 @@
 use super::client::TIMEOUT;
 use crate::{
     chaos::network::{self, PLACE},
-    herd::{Herd, name},
+    herd::{Extra, Herd, name},
+    identities::Operator,
     order::{Folders, Link, VOTERS, leader_among, retry},
     process::succeeds_quietly,
 };
@@ -12,6 +13,7 @@ use std::{
     fs,
     path::{Path, PathBuf},
     process::Command,
+    sync::Arc,
     time::Duration,
 };
 use thane_sim::SimRng;
@@ -42,10 +44,11 @@ pub(super) struct Cluster {
     leader: usize,
     /// The agents that have restarted since then, and whose links are slow.
     restarted: Vec<usize>,
+    has_identities: bool,
 }
 
 impl Cluster {
-    pub(super) async fn start(program: &Path, logs: &Path) -> Result<Self> {
+    pub(super) async fn start(program: &Path, logs: &Path, has_identities: bool) -> Result<Self> {
         network::build(AGENTS)?;
         network::come_in()?;
         // This mount is private, so nothing is left behind.
@@ -60,14 +63,33 @@ impl Cluster {
             // The previous run's log, if there is one.
             fs::remove_file(logs.join(log)).ok();
         }
-        let flags = folders.flags_with_http(PLACE, DISKS);
+        let flags = if has_identities {
+            Self::flags_with_identities(program, &folders)?
+        } else {
+            folders.flags_with_http(PLACE, DISKS)
+        };
         let mut herd = Herd::start_with(&[program; AGENTS], PLACE, Some(logs), Some(flags))?;
         herd.wait_for_all(PATIENCE)?;
-        let mut cluster =
-            Self { herd, folders, voters: (0..VOTERS).collect(), leader: 0, restarted: Vec::new() };
+        let mut cluster = Self {
+            herd,
+            folders,
+            voters: (0..VOTERS).collect(),
+            leader: 0,
+            restarted: Vec::new(),
+            has_identities,
+        };
         cluster.settle().await?;
         retry(|| Self::write_ballast(0, "ballast")).await?;
         Ok(cluster)
+    }
+
+    /// An identity needs a data directory, so the last agent gets one too. It never becomes a voter, so it has the role `locks`.
+    fn flags_with_identities(program: &Path, folders: &Folders) -> Result<Extra> {
+        let (operator, common) =
+            (Operator::new(program, &folders.0)?, folders.flags_with_http(PLACE, AGENTS));
+        let identity = |agent| operator.flags(&name(agent), if agent < DISKS { "voter" } else { "locks" });
+        let identities: Vec<_> = (0..AGENTS).map(identity).collect::<Result<_>>()?;
+        Ok(Arc::new(move |agent| [common(agent), identities[agent].clone()].concat()))
     }
 
     pub(super) fn voters(&self) -> &[usize] {
@@ -134,12 +156,13 @@ impl Cluster {
         self.change_voters("remove", agent).await
     }
 
-    /// Requests a change through a non-voter until the voters' status reflects it.
+    /// Requests a change until the voters' status reflects it. It goes through a non-voter, unless roles forbid that.
     async fn change_voters(&mut self, change: &str, agent: usize) -> Result<()> {
         let (request, voters) =
             (ChangeOrder { change: change.to_owned(), member: name(agent) }, &self.voters);
+        let through = if self.has_identities { voters[0] } else { AGENTS - 1 };
         self.leader = retry(|| async {
-            let response = timeout(PATIENCE, Link::to(PLACE.ip(AGENTS - 1)).await?.call(&request)).await;
+            let response = timeout(PATIENCE, Link::to(PLACE.ip(through)).await?.call(&request)).await;
             let status = Self::status(voters[0]).await?;
             leader_among(&status, voters)
                 .with_context(|| format!("{request:?} returned {response:?}: {status:?}"))
