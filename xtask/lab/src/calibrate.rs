@@ -108,31 +108,34 @@ fn next_victims(rng: &mut SimRng, agents: usize) -> (Vec<usize>, Duration) {
     (victims, rng.span(REST, REST + Duration::from_secs(1)))
 }
 
+/// Smaller differences are tolerated: real agents share a few cores, whereas simulated members need no CPU time.
+const PROCESSING_SECONDS: f64 = 0.01;
+
 fn report(real: &Measured, simulated: &Measured, within: f64) -> Outcome {
     println!("==> mean times in seconds, with a margin of two standard errors");
-    println!("    {:40}{:>18}{:>18}{:>10}", "", "real", "foretold", "apart");
+    println!("    {:40}{:>18}{:>18}{:>12}", "", "real", "simulated", "difference");
     let rows = [
-        ("a death is known to the first", &real.first_knows, &simulated.first_knows),
-        ("a death is known to all", &real.all_know, &simulated.all_know),
-        ("an event is at half of the members", &real.event_at_half, &simulated.event_at_half),
-        ("an event is at all, by gossip", &real.event_at_all, &simulated.event_at_all),
+        ("the first member detects a crash", &real.first_knows, &simulated.first_knows),
+        ("all members detect it", &real.all_know, &simulated.all_know),
+        ("an event reaches half of the members", &real.event_at_half, &simulated.event_at_half),
+        ("gossip brings it to all members", &real.event_at_all, &simulated.event_at_all),
     ];
     let mut held = true;
     for (what, real, simulated) in rows {
         let apart = (mean(simulated) / mean(real) - 1.0) * 100.0;
-        held &= apart.abs() <= within;
-        println!("    {what:40}{:>18}{:>18}{apart:>+8.1} %", summary(real), summary(simulated));
+        held &= apart.abs() <= within || (mean(simulated) - mean(real)).abs() <= PROCESSING_SECONDS;
+        println!("    {what:40}{:>18}{:>18}{apart:>+10.1} %", summary(real), summary(simulated));
     }
     let missed =
         |measured: &Measured| format!("{} of {}", measured.missed_by_gossip, measured.event_at_half.len());
     println!(
         "    {:40}{:>18}{:>18}",
-        "events that gossip did not bring to all",
+        "events for which gossip missed a member",
         missed(real),
         missed(simulated)
     );
     println!(
-        "==> {} (the tolerance is {within} %), based on {} failures and {} events",
+        "==> {} (the tolerance is {within} % or {PROCESSING_SECONDS} s), based on {} failures and {} events",
         if held { "held" } else { "DID NOT HOLD" },
         real.all_know.len(),
         real.event_at_half.len()
