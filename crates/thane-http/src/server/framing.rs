@@ -91,7 +91,7 @@ impl Framing {
 
     /// Consumes input up to the next change of state or the next byte to escape, and returns its length.
     fn advance(&mut self, input: &[u8]) -> usize {
-        let find = |wanted: u8| input.iter().position(|byte| *byte == wanted);
+        let find = |wanted: u8| memchr::memchr(wanted, input);
         let unfinished = (input.len(), self.state);
         let (consumed, next) = match self.state {
             State::BetweenRequests if matches!(input[0], b'\r' | b'\n') => (1, self.state),

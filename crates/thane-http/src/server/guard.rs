@@ -144,5 +144,7 @@ fn secrets(request: &Parts) -> impl Iterator<Item = Cow<'_, str>> {
         scheme.eq_ignore_ascii_case(b"Bearer ").then_some(token)
     });
     let in_headers = headers.get(TOKEN).map(HeaderValue::as_bytes).into_iter().chain(bearer);
-    param.into_iter().chain(in_headers.map(String::from_utf8_lossy)).filter(|secret| !secret.is_empty())
+    // The lossy conversion is several times slower, even for valid input.
+    let decode = |bytes| str::from_utf8(bytes).map_or_else(|_| String::from_utf8_lossy(bytes), Cow::Borrowed);
+    param.into_iter().chain(in_headers.map(decode)).filter(|secret| !secret.is_empty())
 }

@@ -187,15 +187,9 @@ impl Principal {
     }
 
     /// Extends the key of a cached response, so that only principals with identical rules share that response.
-    pub fn cache_key(&self, mut request: String) -> String {
+    pub fn cache_key(&self, request: String) -> String {
         // An unrestricted principal gets a suffix too, so that no request can imitate the key of a restricted one.
-        let Some(rules) = self.rules() else { return request + "*" };
-        let digest = rules.digest();
-        request.reserve(2 * digest.len());
-        request.extend(
-            digest.iter().flat_map(|byte| [byte >> 4, byte & 15]).map(|half| char::from(b'a' + half)),
-        );
-        request
+        request + self.rules().map_or("*", Rules::digest_text)
     }
 
     /// Checks a need, and records the decision.

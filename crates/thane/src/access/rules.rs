@@ -183,6 +183,7 @@ pub struct Rules {
     /// Sorted, with one rule for each target.
     sorted: Vec<Rule>,
     digest: OnceLock<[u8; 32]>,
+    digest_text: OnceLock<String>,
 }
 
 impl Rules {
@@ -248,6 +249,11 @@ impl Rules {
             hash.copy_from_slice(digest(&SHA256, &self.encode()).as_ref());
             hash
         })
+    }
+
+    /// The digest in hexadecimal, which every cached read appends to its key.
+    pub(super) fn digest_text(&self) -> &str {
+        self.digest_text.get_or_init(|| super::snapshot::hex(&self.digest()))
     }
 
     /// Returns the canonical encoding: a version, and then the kind, scope, grant and name of each rule.
@@ -326,7 +332,7 @@ impl Extend<Rule> for Rules {
             }
             is_same
         });
-        self.digest = OnceLock::new();
+        (self.digest, self.digest_text) = Default::default();
     }
 }
 
