@@ -2,6 +2,7 @@
 
 use std::future::pending;
 
+use futures_util::future::join_all;
 use thane::Error;
 use tokio::time::sleep;
 use tracing::{info, warn};
@@ -16,8 +17,22 @@ use crate::goflags::GoDuration;
 /// # Errors
 /// If no member responded.
 pub(super) async fn join(agent: &Agent, seeds: &Seeds, replay: bool) -> Result<(usize, Vec<String>), Error> {
-    let addresses = seeds.addresses().await?;
-    Ok((agent.join_seeds(&addresses, replay).await?, addresses))
+    // Each source is joined as soon as it has addresses, so a command that hangs does not keep the agent out of its cluster.
+    let attempts = seeds.sources().map(|source| async move {
+        let addresses = source.await;
+        if addresses.is_empty() {
+            return None;
+        }
+        Some((agent.join_seeds(&addresses, replay).await, addresses))
+    });
+    let (results, addresses): (Vec<_>, Vec<_>) = join_all(attempts).await.into_iter().flatten().unzip();
+    let joined = results.into_iter().reduce(|first, second| match (first, second) {
+        (Ok(first), Ok(second)) => Ok(first + second),
+        (Ok(contacted), Err(_)) | (Err(_), Ok(contacted)) => Ok(contacted),
+        (Err(reason), Err(_)) => Err(reason),
+    });
+    let contacted = joined.unwrap_or_else(|| Err(Error::invalid("no join command printed an address")))?;
+    Ok((contacted, addresses.concat()))
 }
 
 /// Joins the members given by `-retry-join`, and then keeps them and `start_seeds` as seeds, which Serf forgets. Returns
@@ -32,10 +47,11 @@ pub(super) async fn stay_joined(agent: &Agent, settings: &Settings, start_seeds:
     loop {
         sleep(settings.retry_interval).await;
         let stats = agent.node.stats().await;
-        if stats.members <= 1 + stats.failed + stats.left
-            && let Ok(current) = settings.retry_join.addresses().await
-            && current != addresses
-        {
+        if stats.members > 1 + stats.failed + stats.left {
+            continue;
+        }
+        let current = settings.retry_join.addresses().await;
+        if !current.is_empty() && current != addresses {
             addresses = current;
             agent.node.set_seeds(start_seeds.iter().chain(&addresses)).await;
         }

@@ -1,11 +1,14 @@
 //! The addresses in `-join` and `-retry-join`, and the commands that print more of them.
 
-use std::io;
+use std::future::ready;
 use std::net::Ipv6Addr;
+use std::pin::pin;
 use std::process::{ExitStatus, Stdio};
 use std::time::Duration;
+use std::{io, iter};
 
-use futures_util::future::join_all;
+use futures_util::FutureExt as _;
+use futures_util::future::{join_all, try_join};
 use thane_services::children;
 use thane_wire::text;
 use tokio::io::{AsyncRead, AsyncReadExt as _};
@@ -22,6 +25,8 @@ pub(crate) const EXEC: &str = "exec=";
 
 /// Maximum run time of a command.
 const COMMAND_TIMEOUT: Duration = Duration::from_secs(30);
+/// Maximum time to wait for more output after a command has exited. A process that it left behind may keep the pipes open.
+const LINGER_TIMEOUT: Duration = Duration::from_secs(1);
 /// Maximum size of a command's standard output.
 const OUTPUT_BYTES_MAX: u64 = 1 << 20;
 /// Maximum number of bytes of a command's standard error to log.
@@ -48,7 +53,7 @@ enum CommandError {
     TimedOut(Duration),
     #[error("printed more than {OUTPUT_BYTES_MAX} bytes")]
     TooLong,
-    #[error("printed invalid text: {0}")]
+    #[error("printed something other than text")]
     NotText(#[from] text::TextError),
     #[error("printed no addresses")]
     Empty,
@@ -84,28 +89,25 @@ impl Seeds {
         !self.commands.is_empty()
     }
 
-    /// Runs the commands, and returns the fixed addresses followed by the printed ones. A command that fails is logged.
-    ///
-    /// # Errors
-    /// If there is no address at all.
-    pub(super) async fn addresses(&self) -> Result<Vec<String>, thane::Error> {
-        let mut addresses = self.fixed.clone();
-        let results = join_all(self.commands.iter().map(|command| run(command, COMMAND_TIMEOUT))).await;
-        for (command, result) in self.commands.iter().zip(results) {
-            match result {
-                Ok(printed) => addresses.extend(printed),
-                Err(reason) => {
-                    // The arguments may contain credentials.
-                    let program = command.split_whitespace().find(|word| !word.contains('='));
-                    warn!(target: "agent", "the join command '{}' {reason}", program.unwrap_or_default());
-                }
-            }
-        }
-        if addresses.is_empty() {
-            return Err(thane::Error::invalid("no join command printed an address"));
-        }
-        Ok(addresses)
+    /// Returns one future for the fixed addresses, and one for each command. A command that fails is logged, and yields nothing.
+    pub(super) fn sources(&self) -> impl Iterator<Item = impl Future<Output = Vec<String>>> {
+        let commands = self.commands.iter().map(|command| printed_by(command).right_future());
+        iter::once(ready(self.fixed.clone()).left_future()).chain(commands)
     }
+
+    /// Runs the commands, and returns the fixed addresses followed by the printed ones.
+    pub(super) async fn addresses(&self) -> Vec<String> {
+        join_all(self.sources()).await.concat()
+    }
+}
+
+async fn printed_by(command: &str) -> Vec<String> {
+    run(command, COMMAND_TIMEOUT).await.unwrap_or_else(|reason| {
+        // The arguments may contain credentials.
+        let program = command.split_whitespace().find(|word| !word.contains('='));
+        warn!(target: "agent", "the join command '{}' {reason}", program.unwrap_or_default());
+        Vec::new()
+    })
 }
 
 fn provider_error(flag: &str, entry: &str) -> String {
@@ -137,38 +139,46 @@ async fn run(script: &str, limit: Duration) -> Result<Vec<String>, CommandError>
     let (mut child, _listed) = children::spawn(&mut command)?;
     let mut group = Group::new(child.id());
     let (stdout, stderr) = (child.stdout.take(), child.stderr.take());
+    let (mut output, mut errors) = (Vec::new(), Vec::new());
     let finish = async {
-        let (stdout, stderr) = tokio::try_join!(read_output(stdout), read_errors(stderr))?;
-        match child.wait().await? {
-            status if status.success() => Ok(stdout),
-            status => Err(CommandError::Failed { status, stderr }),
+        let mut reading = pin!(try_join(read_output(stdout, &mut output), read_errors(stderr, &mut errors)));
+        let read = tokio::select! {
+            read = &mut reading => Ok(read),
+            _ = child.wait() => timeout(LINGER_TIMEOUT, reading).await,
+        };
+        if read.ok().transpose()?.is_none() {
+            group.kill().await;
         }
+        Ok(child.wait().await?)
     };
     let finished = timeout(limit, finish).await.unwrap_or(Err(CommandError::TimedOut(limit)));
     if matches!(finished, Err(CommandError::TimedOut(_) | CommandError::TooLong)) {
         group.kill().await;
     }
     group.is_over();
-    let addresses = addresses_in(&text::decode(&finished?)?);
+    let status = finished?;
+    if !status.success() {
+        let stderr = one_line(String::from_utf8_lossy(&errors).trim()).into_owned();
+        return Err(CommandError::Failed { status, stderr });
+    }
+    let addresses = addresses_in(&text::decode(&output)?);
     if addresses.is_empty() { Err(CommandError::Empty) } else { Ok(addresses) }
 }
 
-async fn read_output(pipe: Option<impl AsyncRead + Unpin>) -> Result<Vec<u8>, CommandError> {
-    let mut output = Vec::new();
+async fn read_output(pipe: Option<impl AsyncRead + Unpin>, output: &mut Vec<u8>) -> Result<(), CommandError> {
     if let Some(pipe) = pipe {
-        pipe.take(OUTPUT_BYTES_MAX + 1).read_to_end(&mut output).await?;
+        pipe.take(OUTPUT_BYTES_MAX + 1).read_to_end(output).await?;
     }
-    if output.len() as u64 > OUTPUT_BYTES_MAX { Err(CommandError::TooLong) } else { Ok(output) }
+    if output.len() as u64 > OUTPUT_BYTES_MAX { Err(CommandError::TooLong) } else { Ok(()) }
 }
 
 /// Keeps the beginning of standard error, and discards the rest so that the command does not block.
-async fn read_errors(pipe: Option<impl AsyncRead + Unpin>) -> Result<String, CommandError> {
-    let mut kept = Vec::new();
+async fn read_errors(pipe: Option<impl AsyncRead + Unpin>, kept: &mut Vec<u8>) -> Result<(), CommandError> {
     if let Some(mut pipe) = pipe {
-        (&mut pipe).take(ERROR_BYTES_MAX).read_to_end(&mut kept).await?;
+        (&mut pipe).take(ERROR_BYTES_MAX).read_to_end(kept).await?;
         tokio::io::copy(&mut pipe, &mut tokio::io::sink()).await?;
     }
-    Ok(one_line(String::from_utf8_lossy(&kept).trim()).into_owned())
+    Ok(())
 }
 
 /// Splits a command's output at whitespace and commas.
@@ -194,8 +204,13 @@ mod tests {
     async fn printed_addresses_follow_the_fixed_ones() {
         let entries = [r"exec=printf '10.0.0.1\t10.0.0.2:8301\r\nfd00::1, b\n'", "a", "exec=echo c; exit 1"];
         let seeds = Seeds::parse("join", &entries.map(String::from)).unwrap();
-        assert_eq!(seeds.addresses().await.unwrap(), ["a", "10.0.0.1", "10.0.0.2:8301", "[fd00::1]", "b"]);
+        assert_eq!(seeds.addresses().await, ["a", "10.0.0.1", "10.0.0.2:8301", "[fd00::1]", "b"]);
         assert_eq!(run("seq 1000", COMMAND_TIMEOUT).await.unwrap().len(), ADDRESSES_MAX);
+    }
+
+    #[tokio::test]
+    async fn a_process_that_is_left_behind_does_not_hold_back_the_addresses() {
+        assert_eq!(run("echo a; sleep 600 &", COMMAND_TIMEOUT).await.unwrap(), ["a"]);
     }
 
     #[tokio::test]
@@ -203,6 +218,8 @@ mod tests {
         for (script, limit, expected) in [
             ("echo a; echo denied >&2; exit 3", COMMAND_TIMEOUT, "failed with exit status: 3: denied"),
             ("true", COMMAND_TIMEOUT, "printed no addresses"),
+            ("echo denied >&2; sleep 600 & exit 3", COMMAND_TIMEOUT, "failed with exit status: 3: denied"),
+            (r"printf 'a\377'", COMMAND_TIMEOUT, "printed something other than text"),
             ("yes", COMMAND_TIMEOUT, "printed more than 1048576 bytes"),
             ("echo a; sleep 600", Duration::from_millis(50), "was killed after 50ms"),
         ] {

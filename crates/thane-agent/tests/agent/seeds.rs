@@ -32,3 +32,21 @@ fn cloud_auto_join_stops_the_agent_and_shows_the_command() {
         "{output}"
     );
 }
+
+#[test]
+fn a_command_that_hangs_does_not_hold_back_the_other_seeds() {
+    let a = Agent::start(&["-node=a"]);
+    let seed = a.address("Bind addr");
+    for (name, entry) in [("b", seed.clone()), ("c", format!("exec=echo {seed}"))] {
+        let agent = Agent::start(&[
+            &format!("-node={name}"),
+            "-retry-join=exec=sleep 60",
+            &format!("-retry-join={entry}"),
+        ]);
+        agent.wait_for("EventMemberJoin: a ");
+        assert!(!agent.said().contains("was killed after"), "{}", agent.said());
+        // Unlike SIGKILL, this also ends the command.
+        agent.signal("TERM");
+        agent.wait();
+    }
+}
