@@ -40,7 +40,39 @@ pub(super) fn ignore_usr2() -> io::Result<()> {
     signal(SignalKind::user_defined2()).map(drop)
 }
 
-/// Receives the agent's signals. Until this is created, they terminate the process.
+/// The signals that are held while the agent starts, and handled once it runs. The others terminate the process.
+#[derive(Debug)]
+pub(super) enum Held {
+    /// Only SIGHUP, so that a start that hangs can still be interrupted.
+    Reload(Signal),
+    /// All of them, for an agent that must clean up before it exits.
+    All(Signals),
+}
+
+impl Held {
+    pub(super) fn reload() -> io::Result<Self> {
+        signal(SignalKind::hangup()).map(Self::Reload)
+    }
+
+    pub(super) fn all() -> io::Result<Self> {
+        Self::reload()?.release().map(Self::All)
+    }
+
+    /// Catches the remaining signals. Those that were held are received first.
+    pub(super) fn release(self) -> io::Result<Signals> {
+        match self {
+            Self::Reload(hangup) => Ok(Signals {
+                interrupt: signal(SignalKind::interrupt())?,
+                terminate: signal(SignalKind::terminate())?,
+                hangup,
+                quit: signal(SignalKind::quit())?,
+            }),
+            Self::All(signals) => Ok(signals),
+        }
+    }
+}
+
+/// Receives the agent's signals.
 #[derive(Debug)]
 pub(super) struct Signals {
     interrupt: Signal,
@@ -50,15 +82,6 @@ pub(super) struct Signals {
 }
 
 impl Signals {
-    pub(super) fn catch() -> io::Result<Self> {
-        Ok(Self {
-            interrupt: signal(SignalKind::interrupt())?,
-            terminate: signal(SignalKind::terminate())?,
-            hangup: signal(SignalKind::hangup())?,
-            quit: signal(SignalKind::quit())?,
-        })
-    }
-
     /// Waits for the next signal. Cancel-safe.
     pub(super) async fn next(&mut self) -> Caught {
         tokio::select! {

@@ -14,7 +14,7 @@ use super::dev::TemporaryDirectory;
 use super::joining::{join, stay_joined};
 use super::serving;
 use super::settings::Settings;
-use super::signals::{self, Caught, Signals};
+use super::signals::{self, Caught, Held, Signals};
 use super::start::{Running, start};
 use super::validation::{self, invalid_level};
 use crate::api::agent::Leaving;
@@ -61,9 +61,11 @@ pub(super) async fn run(console: &Console, flags: &Parsed) -> Exit {
     for lost in settings.lost_protections() {
         console.output(&format!("WARNING: {lost}. {}", Exposure::CONSUL_REMEDY));
     }
-    if let Err(reason) = signals::ignore_usr2() {
-        return refuse(console, &format!("Error catching signals: {reason}"));
-    }
+    let hold = if settings.is_dev { Held::all } else { Held::reload };
+    let held = match signals::ignore_usr2().and_then(|()| hold()) {
+        Ok(held) => held,
+        Err(reason) => return refuse(console, &format!("Error catching signals: {reason}")),
+    };
     let level = match LogLevel::parse(&settings.log_level) {
         Ok(level) => level,
         Err(unknown) => {
@@ -117,7 +119,7 @@ pub(super) async fn run(console: &Console, flags: &Parsed) -> Exit {
     };
     let latest = settings.clone();
     Supervisor { console, log: &log, flags, settings: &settings, latest, start_seeds: Vec::new(), running }
-        .run()
+        .run(held)
         .await
 }
 
@@ -173,9 +175,9 @@ enum End {
 }
 
 impl Supervisor<'_> {
-    async fn run(mut self) -> Exit {
+    async fn run(mut self, held: Held) -> Exit {
         self.warn_of_exposure().await;
-        let end = match Signals::catch() {
+        let end = match held.release() {
             Ok(mut signals) => match self.start_join(&mut signals).await {
                 None => self.wait(&mut signals).await,
                 Some(end) => end,

@@ -1,5 +1,6 @@
 //! `thane agent -dev`, in a private network so that its fixed ports are free.
 
+use std::fs;
 use std::net::TcpStream;
 use std::path::Path;
 use std::process::Command;
@@ -8,7 +9,7 @@ use std::time::{Duration, Instant};
 use crate::harness::{Agent, DEADLINE};
 use crate::listeners::{http, resolves};
 use crate::own_network::entered;
-use crate::voters::said;
+use crate::voters::{Folders, said};
 
 #[test]
 fn everything_works_from_the_first_connection_and_nothing_is_left_behind() {
@@ -36,4 +37,32 @@ fn everything_works_from_the_first_connection_and_nothing_is_left_behind() {
     agent.signal("TERM");
     let (status, output) = agent.wait();
     assert!(status.success() && !Path::new(&data_dir).exists(), "{output}");
+}
+
+#[test]
+fn signals_during_the_start_leave_nothing_behind() {
+    if !entered(module_path!(), "signals_during_the_start_leave_nothing_behind") {
+        return;
+    }
+    let folders = Folders::new("dev-signals");
+    let temporary = folders.of("tmp");
+    fs::create_dir_all(&temporary).unwrap();
+    let is_empty = || fs::read_dir(&temporary).unwrap().next().is_none();
+    for signal in ["HUP", "INT"] {
+        let mut command = Command::new(env!("CARGO_BIN_EXE_thane"));
+        command.args(["agent", "-dev", "-node=a"]).env("TMPDIR", &temporary);
+        let agent = Agent::run(command);
+        let deadline = Instant::now() + DEADLINE;
+        while is_empty() {
+            assert!(Instant::now() < deadline, "{}", agent.said());
+            std::thread::sleep(Duration::from_millis(1));
+        }
+        agent.signal(signal);
+        if signal == "HUP" {
+            agent.wait_for("configuration reloaded");
+            agent.signal("TERM");
+        }
+        let (status, output) = agent.wait();
+        assert!(status.success() && is_empty(), "{signal}: {output}");
+    }
 }
