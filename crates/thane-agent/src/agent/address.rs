@@ -6,7 +6,7 @@ use std::net::{IpAddr, Ipv4Addr, SocketAddr};
 use crate::{hostport, interface as interfaces};
 
 /// Serf's default port, for both `-bind` and `-advertise`.
-const DEFAULT_PORT: u16 = 7946;
+pub(super) const DEFAULT_PORT: u16 = 7946;
 
 /// Parses and resolves a bind or advertise address. The port defaults to Serf's, and the host to all addresses.
 ///

@@ -40,8 +40,8 @@ pub(super) struct Settings {
     pub(super) is_dev: bool,
     /// `None` to use the host name.
     pub(super) node_name: Option<String>,
-    bind: String,
-    interface: Option<String>,
+    pub(super) bind: String,
+    pub(super) interface: Option<String>,
     advertise: Option<String>,
     /// The name of each network, and its address if that differs from the advertised address. The node resolves the
     /// addresses, because their port is the one that it listens on.

@@ -1,5 +1,7 @@
 //! A dry run of the agent's startup, for `thane validate`. It uses the same validation code as a real startup.
 
+use std::net::{IpAddr, Ipv4Addr, SocketAddr};
+
 use thane::Key;
 use thane_dns::Zone;
 use thane_order::{Order, StartError};
@@ -8,10 +10,10 @@ use thane_services::Registry;
 use super::listeners::{Reach, host_and_port};
 use super::settings::{Settings, flags};
 use super::start::{check_conflicts, checked_protocol};
-use super::{config, host, keyring_file};
+use super::{address, config, host, keyring_file};
 use crate::api::agent::{PROTOCOL_MAX, check_tags};
 use crate::exposure::Exposure;
-use crate::logging::LogLevel;
+use crate::logging::{LogLevel, SyslogSink};
 use crate::{hostport, unix_socket};
 
 /// The messages that an agent would print about its configuration files.
@@ -70,6 +72,10 @@ fn examine(settings: Result<Settings, String>, scope: Scope) -> Findings {
     if scope == Scope::Whole {
         errors.extend(incomplete.map(|omission| format!("Error: {omission}")));
         errors.extend(check_conflicts(&settings).err());
+        errors.extend(settings.tags_file.as_ref().and_then(|file| file.load().err()));
+        let data_dir = settings.data_dir.as_deref().filter(|path| path.exists() && !path.is_dir());
+        errors
+            .extend(data_dir.map(|path| format!("Invalid data_dir: {} is not a directory", path.display())));
         errors.extend(settings.keyring_file.as_deref().and_then(|file| keyring_file::count(file).err()));
     } else {
         warnings.extend(incomplete.map(|omission| format!("Warning: {omission}")));
@@ -97,6 +103,7 @@ pub(super) fn restart_errors(settings: &Settings) -> Vec<String> {
         Err(error) => errors.push(error),
     }
     errors.extend(settings.tuning.check().err());
+    errors.extend(settings.syslog.as_deref().and_then(|name| SyslogSink::facility(name).err()));
     for (flag, address) in settings.gossip_addresses() {
         let port = hostport::split(address).and_then(|(_host, port)| port.map(hostport::port).transpose());
         errors.extend(port.err().map(|reason| format!("Invalid {flag} address: {reason}")));
@@ -105,11 +112,16 @@ pub(super) fn restart_errors(settings: &Settings) -> Vec<String> {
     let sockets =
         http.chain([("rpc-addr", &settings.rpc_addr)]).filter(|(_, it)| unix_socket::path(it).is_none());
     let dns = settings.serving.dns_addrs.iter().map(|address| ("dns-addr", address));
+    let mut listeners = Vec::from_iter(gossip_listener(settings).map(|address| ("bind", address)));
     for (flag, address) in
         sockets.chain(dns).chain(settings.metrics_addr.iter().map(|it| ("metrics-addr", it)))
     {
-        errors.extend(host_and_port(flag, address).err().map(|reason| format!("Invalid {flag}: {reason}")));
+        match host_and_port(flag, address) {
+            Ok((host, port)) => listeners.extend(literal(host, port).map(|address| (flag, address))),
+            Err(reason) => errors.push(format!("Invalid {flag}: {reason}")),
+        }
     }
+    errors.extend(overlaps(&listeners));
     if !settings.serving.dns_addrs.is_empty() && !settings.has_cell() {
         let zone = Zone::new(settings.serving.dns_of(&node_name(settings)));
         errors.extend(zone.err().map(|reason| format!("Invalid DNS settings: {reason}")));
@@ -119,6 +131,33 @@ pub(super) fn restart_errors(settings: &Settings) -> Vec<String> {
         Err(error) => errors.push(error.to_string()),
     }
     errors
+}
+
+/// Returns the gossip address, unless it depends on the machine.
+fn gossip_listener(settings: &Settings) -> Option<SocketAddr> {
+    let (host, port) = hostport::split(&settings.bind).ok().filter(|_| settings.interface.is_none())?;
+    literal(host, port.map_or(Ok(address::DEFAULT_PORT), hostport::port).ok()?)
+}
+
+/// Returns a listen address, unless it needs a lookup or the system chooses its port.
+fn literal(host: &str, port: u16) -> Option<SocketAddr> {
+    let ip: IpAddr = if host.is_empty() { Ipv4Addr::UNSPECIFIED.into() } else { host.parse().ok()? };
+    (port != 0).then_some(SocketAddr::new(ip, port))
+}
+
+/// Describes each listener that needs the port of an earlier one. All of them use TCP.
+fn overlaps(listeners: &[(&str, SocketAddr)]) -> impl Iterator<Item = String> {
+    listeners.iter().enumerate().filter_map(move |(index, (flag, address))| {
+        let (other_flag, other) = listeners[..index].iter().find(|(_flag, other)| {
+            let has_wildcard = address.ip().is_unspecified() || other.ip().is_unspecified();
+            let shares_ip =
+                address.ip() == other.ip() || has_wildcard && address.is_ipv4() == other.is_ipv4();
+            shares_ip && address.port() == other.port()
+        })?;
+        Some(format!(
+            "Invalid {flag}: {address} overlaps with {other_flag} {other}; remove one, or change its port"
+        ))
+    })
 }
 
 /// Lists the settings that the files lack, and that a flag could supply.
@@ -196,6 +235,10 @@ mod tests {
             (r#"{"dns_addr": ":53", "datacenter": "a.b"}"#, "Invalid DNS settings"),
             (r#"{"retry_join": ["provider=aws"]}"#, "exec=COMMAND"),
             (r#"{"server": true, "bind_addr": "::"}"#, "thane migrate consul-config"),
+            (r#"{"enable_syslog": true, "syslog_facility": "x"}"#, "invalid syslog facility: x"),
+            (r#"{"dns_addr": "127.0.0.1:53,:53"}"#, "0.0.0.0:53 overlaps with dns-addr 127.0.0.1:53"),
+            (r#"{"http_addr": "127.0.0.1:7373"}"#, "overlaps with http-addr"),
+            (r#"{"metrics_addr": "127.0.0.1:7946"}"#, "overlaps with bind"),
             (r#"{"http_kv": "disk"}"#, "Invalid http_kv"),
             (r#"{"http_addr": "127.0.0.1:1", "http_cert_file": "/none", "http_key_file": "/none"}"#, "HTTPS"),
             (r#"{"order_voters": ["a", "a"]}"#, "appears twice"),
@@ -218,6 +261,7 @@ mod tests {
             (r#"{"http_addr": "0.0.0.0:8500", "http_trusted_network": true}"#, false),
             (r#"{"node_name": "a", "order_voters": ["a"]}"#, true),
             (r#"{"node_name": "b", "order_voters": ["a"]}"#, false),
+            (r#"{"dns_addr": "127.0.0.1:53,127.0.0.2:53,[::]:53,:0,:0"}"#, false),
         ] {
             std::fs::write(&file, text).unwrap();
             let Findings { warnings, errors } = validate(&[file.display().to_string()], Scope::Definitions);
@@ -225,6 +269,20 @@ mod tests {
             assert_eq!((warns, errors), (expected, vec![]), "{text}");
             let whole = validate(&[file.display().to_string()], Scope::Whole);
             assert_eq!(whole.errors.len(), usize::from(expected), "{text}: {whole:?}");
+        }
+    }
+
+    #[test]
+    fn an_unusable_tags_file_or_data_directory_is_an_error() {
+        let directory = TestDirectory::new("validation-paths");
+        let (file, other) = (directory.path("a.toml"), directory.path("other"));
+        std::fs::write(&other, "text").unwrap();
+        for (key, expected) in
+            [("tags_file", "Failed to decode tags file"), ("data_dir", "is not a directory")]
+        {
+            std::fs::write(&file, format!("{key} = \"{}\"", other.display())).unwrap();
+            let Findings { errors, .. } = validate(&[file.display().to_string()], Scope::Whole);
+            assert!(matches!(&errors[..], [error] if error.contains(expected)), "{key}: {errors:?}");
         }
     }
 

@@ -114,19 +114,27 @@ impl SyslogSink {
         Self::open_at(facility, PATHS.iter().map(PathBuf::from).collect())
     }
 
+    /// Returns the number of a facility.
+    ///
+    /// # Errors
+    /// A message for the user, if there is no such facility.
+    pub(crate) fn facility(name: &str) -> Result<u8, String> {
+        let found = FACILITIES.iter().find(|(known, _number)| known.eq_ignore_ascii_case(name));
+        found.map(|(_name, number)| *number).ok_or_else(|| {
+            let names: Vec<&str> = FACILITIES.iter().map(|(name, _number)| *name).collect();
+            format!(
+                "Syslog setup failed: invalid syslog facility: {name}; syslog_facility must be one of {}",
+                names.join(", ")
+            )
+        })
+    }
+
     /// Like [`open`](Self::open), but with custom socket paths.
     fn open_at(facility: &str, paths: Vec<PathBuf>) -> Result<Self, String> {
-        let upper = facility.to_uppercase();
-        let Some((_name, facility)) = FACILITIES.iter().find(|(name, _)| *name == upper) else {
-            let names: Vec<&str> = FACILITIES.iter().map(|(name, _number)| *name).collect();
-            return Err(format!(
-                "Syslog setup failed: invalid syslog facility: {facility}; syslog_facility must be one of {}",
-                names.join(", ")
-            ));
-        };
+        let facility = Self::facility(facility)?;
         let state = State { link: connect(&paths), queue: VecDeque::new(), dropped: 0, flushing: false };
         let shared = Shared {
-            facility: *facility,
+            facility,
             paths,
             time_zone: local_time::zone(),
             runtime: Handle::try_current().ok(),
