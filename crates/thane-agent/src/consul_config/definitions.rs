@@ -17,6 +17,9 @@ pub(super) const NO_MESH: &str =
 /// The keys of services and checks whose values are maps.
 const MAPS: [&str; 5] = ["header", "locality", "meta", "tagged_addresses", "weights"];
 
+/// Consul refuses a script check in a file unless one of these is on.
+const ENABLE_SCRIPTS: [&str; 2] = ["enable_script_checks", "enable_local_script_checks"];
+
 impl Translation<'_> {
     /// Returns the file with the services and checks of all of Consul's files, unless there are none.
     pub(super) fn definitions(&mut self) -> Result<Option<OutputFile>, InvalidInput> {
@@ -129,6 +132,14 @@ impl Translation<'_> {
             }
             entries.push(list_entry("args", args));
             self.report.add(&format!("{name}: command"), place, Outcome::Translated, "args in services.json");
+        }
+        let runs_command =
+            entries.iter().any(|entry| entry.name.eq_ignore_ascii_case("args") && !is_off(&entry.tree));
+        if runs_command && !ENABLE_SCRIPTS.iter().any(|setting| self.source.is_on(setting)) {
+            self.report.warn(format!(
+                "{}: Thane will run this check's command, although these files do not enable script checks.",
+                file.place(at)
+            ));
         }
         unwrap_maps(entries);
         Some(tree)

@@ -12,6 +12,17 @@ use thane_wire::text;
 use crate::agent::validation::{Findings, validate_contents};
 use crate::hostport::error_text;
 
+/// The settings with which another file in the directory can open the agent to more clients than Consul admitted.
+const OPENING: [&str; 7] = [
+    "acl_anonymous_policy",
+    "acl_dns_policy",
+    "dns_addr",
+    "http_addr",
+    "http_trusted_network",
+    "metrics_addr",
+    "rpc_addr",
+];
+
 /// A file to write.
 #[derive(Debug)]
 pub(crate) struct OutputFile {
@@ -78,7 +89,7 @@ impl Destination {
             .collect()
     }
 
-    /// Validates the directory as it would be with these files, and warns about settings that two files share.
+    /// Validates the directory as it would be with these files, and warns about the settings that its other files add or replace.
     pub(super) fn validate_with(&self, files: &[OutputFile]) -> Findings {
         let new = files.iter().map(|file| (self.path_of(file).display().to_string(), file.contents()));
         let mut all: Vec<_> = self.existing.iter().cloned().chain(new).collect();
@@ -86,6 +97,14 @@ impl Destination {
         let mut findings = validate_contents(&all);
         for (name, contents) in &self.existing {
             let mut shared = keys(name, contents);
+            let opening =
+                Vec::from_iter(OPENING.into_iter().filter(|key| shared.iter().any(|own| own == key)));
+            if !opening.is_empty() {
+                let opening = opening.join(", ");
+                findings.warnings.push(format!(
+                    "{name} sets {opening}, so the agent may be less protected than Consul. Review that file."
+                ));
+            }
             shared.retain(|key| !matches!(&**key, "services" | "checks"));
             shared.retain(|key| files.iter().any(|file| file.document.get(key).is_some()));
             if !shared.is_empty() {
@@ -114,8 +133,7 @@ impl Destination {
             // The secrets come first, so that an interruption never leaves a configuration that runs without them.
             for file in files.iter().rev() {
                 let path = self.path_of(file);
-                let mode = if file.access == Access::Private { 0o600 } else { 0o644 };
-                let opened = OpenOptions::new().write(true).create_new(true).mode(mode).open(&path);
+                let opened = OpenOptions::new().write(true).create_new(true).mode(0o600).open(&path);
                 let opened = opened.map_err(|error| failed(&path, error))?;
                 created.push(path.clone());
                 self.fill(opened, file).map_err(|error| failed(&path, error))?;
@@ -132,8 +150,11 @@ impl Destination {
     }
 
     fn fill(&self, mut opened: File, file: &OutputFile) -> io::Result<()> {
-        if file.access == Access::Private && rustix::process::geteuid().is_root() {
-            self.grant_to_agent(&opened)?;
+        match file.access {
+            // A strict umask would hide the file from an agent that runs as another user.
+            Access::Shared => opened.set_permissions(Permissions::from_mode(0o644))?,
+            Access::Private if rustix::process::geteuid().is_root() => self.grant_to_agent(&opened)?,
+            Access::Private => {}
         }
         opened.write_all(&file.contents())?;
         opened.sync_all()

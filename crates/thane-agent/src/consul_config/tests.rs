@@ -301,3 +301,14 @@ fn a_malformed_file_is_named_with_its_line() {
         assert!(error.contains(expected), "{text}: {error}");
     }
 }
+
+#[test]
+fn a_script_check_that_consul_would_refuse_is_pointed_out() {
+    let check = "check {\n name = \"c\"\n args = [\"true\"]\n interval = \"1s\"\n}\n";
+    for (setting, warns) in
+        [("", true), ("enable_script_checks = false", true), ("enable_local_script_checks = true", false)]
+    {
+        let warnings = hcl(&format!("{check}{setting}"), &Options::default()).report.warnings;
+        assert_eq!(warnings.iter().any(|it| it.contains("do not enable script checks")), warns, "{setting}");
+    }
+}

@@ -170,3 +170,29 @@ fn a_reload_reports_its_result_to_the_caller() {
     }
     assert!(said(&agent, &["members"]).1.contains("role=db"));
 }
+
+#[test]
+fn the_modes_do_not_depend_on_the_umask() {
+    let folders = Folders::new("consul-config-umask");
+    let [from, to] = ["consul.hcl", "thane.d"].map(|name| folders.of(name));
+    write(&from, &format!("encrypt = \"{KEY}\""));
+    let script = r#"umask 077; exec "$0" migrate consul-config -out="$1" "$2""#;
+    let output =
+        Command::new("sh").args(["-c", script, env!("CARGO_BIN_EXE_thane"), &to, &from]).output().unwrap();
+    assert!(output.status.success(), "{output:?}");
+    let mode = |name| fs::metadata(format!("{to}/{name}")).unwrap().permissions().mode() & 0o777;
+    assert_eq!(["agent.json", "secrets.json"].map(mode), [0o644, 0o600]);
+}
+
+#[test]
+fn an_existing_file_that_opens_the_agent_is_pointed_out() {
+    let folders = Folders::new("consul-config-opening");
+    let [from, to] = ["consul.hcl", "thane.d"].map(|name| folders.of(name));
+    write(&from, "node_name = \"a\"");
+    write(&format!("{to}/trial.toml"), "rpc_addr = \"0.0.0.0:7373\"");
+    let (succeeded, report) = migrate(&from, &to, &[]);
+    assert!(
+        succeeded && report.contains("trial.toml sets rpc_addr, so the agent may be less protected"),
+        "{report}"
+    );
+}
