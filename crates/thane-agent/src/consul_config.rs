@@ -44,6 +44,7 @@ pub(crate) struct Options {
     pub(crate) root_token: Option<String>,
     pub(crate) cert_file: Option<String>,
     pub(crate) key_file: Option<String>,
+    pub(crate) join_token_file: Option<String>,
     pub(crate) acl: bool,
     pub(crate) operator_public_keys: Vec<String>,
     pub(crate) acl_anonymous_policy: Option<String>,

@@ -61,15 +61,36 @@ impl IdentitySettings {
     /// If the token file is unusable. It may be missing once the agent has an identity.
     pub(super) fn apply(&self, builder: Builder) -> Result<Builder, String> {
         let builder = builder.identity(self.mode, &self.file);
-        let Some(path) = &self.token_file else { return Ok(builder) };
+        Ok(match self.token()? {
+            Some(token) => builder.join_token(token),
+            None => builder,
+        })
+    }
+
+    /// Checks that an agent with this name has an identity, or can create one.
+    pub(super) fn check(&self, name: &str) -> Result<(), String> {
+        match self.token()? {
+            Some(token) if !token.grant().covers(name) => Err(format!(
+                "the join token covers {:?}, but this agent is named {name:?}",
+                token.grant().names()
+            )),
+            None if self.mode != Mode::Off && !self.file.exists() => {
+                Err(format!("there is no identity in {} yet; set join_token_file", self.file.display()))
+            }
+            _ => Ok(()),
+        }
+    }
+
+    fn token(&self) -> Result<Option<JoinToken>, String> {
+        let Some(path) = &self.token_file else { return Ok(None) };
         let unusable =
             |reason: String| format!("cannot use the join token file {}: {reason}", path.display());
         let bytes = match contents(path, FILE_BYTES_MAX) {
-            Err(error) if error.kind() == ErrorKind::NotFound && self.file.exists() => return Ok(builder),
+            Err(error) if error.kind() == ErrorKind::NotFound && self.file.exists() => return Ok(None),
             read => read.map_err(|error| unusable(error_text(&error)))?,
         };
         let text = thane_wire::text::decode(&bytes).map_err(|error| unusable(error.to_string()))?;
-        Ok(builder.join_token(text.parse::<JoinToken>().map_err(|error| unusable(error.to_string()))?))
+        text.parse::<JoinToken>().map(Some).map_err(|error| unusable(error.to_string()))
     }
 
     /// Switches a running node to this mode. Returns the setting's name if that takes a restart, as turning identities on or

@@ -91,7 +91,7 @@ const ADVICE: &[(Verdict, &str, &str)] = &[
          verify_outgoing verify_server_hostname tls.*.ca_file tls.*.ca_path tls.*.cert_file tls.*.key_file \
          tls.*.verify_incoming tls.*.verify_outgoing tls.*.verify_server_hostname auto_encrypt.tls auto_encrypt.allow_tls \
          auto_encrypt.dns_san auto_encrypt.ip_san",
-        "The gossip key encrypts all traffic between agents, including Raft.",
+        "The gossip key or member identities encrypt all traffic between agents, including Raft.",
     ),
     (
         NotNeeded,

@@ -129,6 +129,14 @@ impl<'a> Translation<'a> {
         let certificates =
             self.verifies_incoming("tls.internal_rpc.verify_incoming", "verify_incoming_rpc")?;
         let uses_tls = certificates.is_some() || VERIFY_OUTGOING.iter().any(|name| source.is_on(name));
+        if let Some(token_file) = &self.options.join_token_file {
+            // Identities authenticate and encrypt all traffic between members, so the gossip key protects nothing more.
+            self.explain(&["encrypt"], Outcome::NotNeeded, "Member identities replace the gossip key.");
+            self.set("identity", "required", certificates.as_slice());
+            self.set("join_token_file", token_file.clone(), &[]);
+            self.require_operator_key("An agent with an identity", "join tokens");
+            return Ok(());
+        }
         let remedy =
             "Create a key with 'thane keygen > FILE', and pass the same -encrypt-file=FILE on every host.";
         if let Some(key) = key {
@@ -153,7 +161,9 @@ impl<'a> Translation<'a> {
         }
         if let Some(name) = certificates {
             let consequence = "Consul requires a certificate from every agent, but in Thane the gossip key is enough to join.";
-            self.lose(name, consequence, "");
+            let remedy =
+                "Create a token for each host with 'thane identity token', and pass -join-token-file=FILE.";
+            self.lose(name, consequence, remedy);
         }
         Ok(())
     }
@@ -219,17 +229,26 @@ impl<'a> Translation<'a> {
         Ok(())
     }
 
+    /// Trusts the operator's key, and makes sure that the agent can store the records that it signs.
+    fn require_operator_key(&mut self, agent: &str, records: &str) {
+        if self.settings.contains_key("operator_public_keys") {
+            return;
+        }
+        self.require_data_dir(agent);
+        let keys = self.options.operator_public_keys.clone();
+        if keys.is_empty() {
+            self.report.require(format!(
+                "{agent} needs the key that signs {records}. Run 'thane operator keygen operator.key' once, and pass the \
+                 public key that it prints as -operator-public-key=KEY on every host."
+            ));
+        }
+        self.set("operator_public_keys", keys, &[]);
+    }
+
     fn acls(&mut self, needs_credentials: bool) -> Result<(), InvalidInput> {
         let options = self.options;
         self.set("acl", true, ACL_ENABLED);
-        self.require_data_dir("An agent with ACLs");
-        if options.operator_public_keys.is_empty() {
-            self.report.require(
-                "ACLs need the key that signs policies and tokens. Run 'thane operator keygen operator.key' once, and pass the \
-                 public key that it prints as -operator-public-key=KEY on every host.",
-            );
-        }
-        self.set("operator_public_keys", options.operator_public_keys.clone(), &[]);
+        self.require_operator_key("An agent with ACLs", "policies and tokens");
         if let (None, Some((name, token))) = (&options.root_token, self.first_text(ROOT_TOKEN)?) {
             self.set_secret("rpc_auth", token.to_owned(), &[name]);
         }

@@ -1,5 +1,8 @@
 use std::fs;
+use std::time::SystemTime;
 
+use thane::access::OperatorKey;
+use thane::identity::{Grant, Role};
 use thane_services::definition::CONSUL_SETTINGS;
 
 use super::*;
@@ -174,6 +177,39 @@ fn nothing_is_lost_silently() {
         supply(&mut options);
         assert_eq!(hcl(&text, &options).report.problems, [""; 0], "{settings}");
     }
+}
+
+#[test]
+fn a_join_token_replaces_agent_certificates_and_the_gossip_key() {
+    let text = format!("{SERVER}encrypt = \"{KEY}\"\nverify_incoming_rpc = true\nverify_outgoing = true");
+    let (directory, operator) = (TestDirectory::new("join-token"), OperatorKey::generate().unwrap());
+    let (token_file, public_key) = (directory.path("token"), operator.public_key().to_string());
+    let write_token = |names| {
+        let token = operator.join_token(&Grant::new(names, Role::Voter).unwrap(), SystemTime::now());
+        fs::write(&token_file, token.unwrap().to_secret_text()).unwrap();
+    };
+    let assert_problem = |options: &Options, expected| {
+        let problems = hcl(&text, options).report.problems;
+        assert!(matches!(&problems[..], [only] if only.contains(expected)), "{problems:?}");
+    };
+    let mut options = Options::default();
+    assert_problem(&options, "-join-token-file=FILE");
+    options.join_token_file = Some(token_file.display().to_string());
+    assert_problem(&options, "-operator-public-key=KEY");
+    options.operator_public_keys = vec![public_key.clone()];
+    assert_problem(&options, "cannot use the join token file");
+    write_token("t");
+    assert_problem(&options, r#"covers "t", but this agent is named "s""#);
+
+    write_token("s");
+    let migration = hcl(&text, &options);
+    let settings = migration.file("agent.json");
+    assert_eq!(
+        (&settings["identity"], &settings["join_token_file"]),
+        (&json!("required"), &json!(token_file))
+    );
+    assert_eq!(settings["operator_public_keys"], json!([public_key]));
+    assert_eq!(migration.file("secrets.json"), Value::Null);
 }
 
 #[test]
