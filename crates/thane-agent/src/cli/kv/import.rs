@@ -66,13 +66,16 @@ pub(super) fn run(parsed: &Parsed, output: &mut Output) -> Result<(), Failure> {
         count: 0,
     };
     let mut lines = (1..).zip(as_utf8(name, input)?.lines());
+    let (mut is_empty, mut has_consul_lines) = (true, false);
     while let Some((number, line)) = lines.next() {
         let line = line.map_err(|error| import.stop(number, &unreadable(number, &error)))?;
         let line = line.trim_start_matches(BYTE_ORDER_MARK).trim();
+        is_empty &= line.is_empty();
         if import.count == 0 && line.starts_with('[') {
             let keys = consul_export::parse(name, (number, line), lines.by_ref())?;
             import.add_consul_keys(name, keys)?;
         } else if !line.is_empty() {
+            has_consul_lines = has_consul_lines || consul_export::resembles_entry(line);
             import
                 .add(number, serde_json::from_str(line).map_err(|error| Error::invalid(error.to_string())))?;
         }
@@ -80,6 +83,15 @@ pub(super) fn run(parsed: &Parsed, output: &mut Output) -> Result<(), Failure> {
     import.write()?;
     let noun = if import.count == 1 { "key" } else { "keys" };
     output.line(&format!("Imported {} {noun}.", import.count))?;
+    if is_empty {
+        complain("Warning: the input is empty. Check that the export has succeeded.\n");
+    }
+    if has_consul_lines {
+        complain(
+            "Warning: some lines look like entries of 'consul kv export', but their values were stored without decoding base64. \
+             Import Consul's entries as one JSON array, such as from 'jq -s'.\n",
+        );
+    }
     if import.is_consistent && !parsed.bool("consistent") {
         complain(
             "They are consistent keys, which this agent serves at /v1/kv. List them with 'thane kv -consistent list'.\n",

@@ -1,5 +1,6 @@
 //! The output of `consul kv export`: one JSON array, with values in base64.
 
+use std::collections::BTreeMap;
 use std::io;
 
 use base64::Engine as _;
@@ -18,7 +19,7 @@ pub(super) struct ConsulKey {
     /// Required, so that an array of Thane's own documents is not mistaken for base64.
     #[serde(alias = "Flags")]
     pub(super) flags: u64,
-    #[serde(alias = "Value", default, deserialize_with = "consul_value")]
+    #[serde(alias = "Value", deserialize_with = "consul_value")]
     pub(super) value: Vec<u8>,
 }
 
@@ -26,6 +27,11 @@ pub(super) struct ConsulKey {
 pub(in crate::cli) fn consul_value<'de, D: Deserializer<'de>>(from: D) -> Result<Vec<u8>, D::Error> {
     let text = Option::<String>::deserialize(from)?.unwrap_or_default();
     STANDARD.decode(text).map_err(|_invalid| D::Error::custom("the value is not valid base64"))
+}
+
+/// Whether a line looks like an entry that was taken out of the array, as by `jq -c '.[]'`. Thane's exports omit flags of 0.
+pub(super) fn resembles_entry(line: &str) -> bool {
+    serde_json::from_str::<ConsulKey>(line).is_ok_and(|entry| entry.flags == 0 && !entry.value.is_empty())
 }
 
 /// Parses the file `name`, given its first line that is not blank, and the numbered lines after it.
@@ -41,6 +47,31 @@ pub(super) fn parse(
         text.push('\n');
         text.push_str(&line.map_err(|error| invalid(unreadable(number, &error)))?);
     }
-    serde_json::from_str(&text)
-        .map_err(|error| invalid(format!("This JSON array is not the output of 'consul kv export': {error}")))
+    let keys: Vec<ConsulKey> = serde_json::from_str(&text).map_err(|error| {
+        invalid(format!("This JSON array is not the output of 'consul kv export': {error}"))
+    })?;
+    check_names(&keys).map_err(invalid)?;
+    Ok(keys)
+}
+
+/// Checks that no key would arrive under another name, or replace a different one from the same file.
+fn check_names(keys: &[ConsulKey]) -> Result<(), String> {
+    let mut seen = BTreeMap::new();
+    for (number, entry) in (1_u64..).zip(keys) {
+        let key = &entry.key;
+        // Consul's JSON replaces the bytes that are not UTF-8, so the real name is unknown.
+        if key.contains(char::REPLACEMENT_CHARACTER) {
+            return Err(format!(
+                "entry {number}, {key:?}, has a name that is not valid UTF-8 in Consul; rename or remove it"
+            ));
+        }
+        if let Some((earlier, other)) = seen.insert(key, (number, entry))
+            && other != entry
+        {
+            return Err(format!(
+                "entries {earlier} and {number} give the key {key:?} different contents; rename or remove one"
+            ));
+        }
+    }
+    Ok(())
 }
