@@ -145,7 +145,14 @@ fn a_second_run_catches_up_and_keeps_what_was_written_in_thane() {
     drop(server);
     let server = Server::start(220, &folder, &json!({})).unwrap();
     expect(&server.migrate(&voter, &[]), 1, &["this is not the Consul that the previous run copied"]);
+    // Nor must one that has had more writes than the first.
+    for _ in 0..200 {
+        server.api.ok("PUT", "kv/busy", "");
+        server.api.ok("DELETE", "kv/busy", "");
+    }
+    expect(&server.migrate(&voter, &[]), 1, &["Nothing was copied", "it has none of the same servers"]);
     expect(&server.migrate(&voter, &["-forget"]), 0, &["keys 0 0 0 0 0 0"]);
+    expect(&server.migrate(&voter, &[]), 0, &["keys 0 0 0 0 0 0"]);
     expect(&server.migrate(&voter, &[&format!("-from={}", voter.http())]), 1, &["runs Thane, not Consul"]);
     assert_eq!(targets[0].1.value("changed").unwrap(), "consul");
 }
@@ -294,7 +301,19 @@ fn an_export_is_imported_into_the_keys_that_consul_clients_use() {
     );
     let too_long = export.replace("large/2", &"k".repeat(2000));
     expect(&import(too_long.as_bytes()), 1, &["keys.json: entry 5", "Nothing was imported"]);
+    for (contents, reason) in [
+        (export.replace("large/2", "binary"), "entries 1 and 5 give the key \"binary\" different contents"),
+        (export.replace("large/2", r"large/\ufffd"), "not valid UTF-8 in Consul"),
+        (export.replace("\"value\"", "\"valve\""), "missing field `value`"),
+    ] {
+        expect(&import(contents.as_bytes()), 1, &[reason, "Nothing was imported"]);
+    }
     assert_eq!(api.status("GET", "kv/?recurse"), 404);
+    expect(&import(b""), 0, &["Imported 0 keys.", "the input is empty"]);
+    expect(&import(br#"{"key":"a","flags":0,"value":"eA=="}"#), 0, &["without decoding base64"]);
+    for contents in ["[]", r#"{"key":"a","value":"eA=="}"#] {
+        assert_eq!(import(contents.as_bytes()).stderr, "");
+    }
 
     let on_windows = format!("\u{feff}{}", export.replace('\n', "\r\n"));
     let from_powershell = on_windows.encode_utf16().flat_map(u16::to_le_bytes).collect();

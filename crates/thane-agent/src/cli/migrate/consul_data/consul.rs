@@ -15,6 +15,7 @@ use super::acl::{ConsulAcl, ConsulToken};
 use super::endpoint::Endpoint;
 use super::http::{Http, Response};
 use super::ledger::SourceId;
+use super::merge::Digest;
 use crate::cli::Failure;
 use crate::format::one_line;
 use crate::goflags::Parsed;
@@ -30,6 +31,21 @@ enum Acls {
     Legacy,
     /// The description of the caller's own token.
     On(Box<ConsulToken>),
+}
+
+/// A member of Consul's gossip pool.
+#[derive(Deserialize)]
+#[serde(rename_all = "PascalCase")]
+struct Member {
+    name: String,
+    #[serde(deserialize_with = "or_default")]
+    tags: BTreeMap<String, String>,
+}
+
+impl Member {
+    fn tag(&self, name: &str) -> Option<&str> {
+        self.tags.get(name).map(String::as_str)
+    }
 }
 
 pub(super) struct Consul {
@@ -95,20 +111,10 @@ impl Consul {
 
     /// A client agent that has ACLs turned off reports them as disabled, although its servers filter every response.
     fn require_servers_without_acls(&mut self) -> Result<(), Failure> {
-        #[derive(Deserialize)]
-        #[serde(rename_all = "PascalCase")]
-        struct Member {
-            name: String,
-            tags: BTreeMap<String, String>,
-        }
-
-        let members: Vec<Member> = self.get("agent/members")?;
-        let has = |member: &Member, tag: &str, values: &[&str]| {
-            member.tags.get(tag).is_some_and(|value| values.contains(&&**value))
-        };
-        match members
+        match self
+            .servers(Filtered::IsAnError)?
             .iter()
-            .find(|member| has(member, "role", &["consul"]) && has(member, "acls", &["1", "2"]))
+            .find(|server| matches!(server.tag("acls"), Some("1" | "2")))
         {
             None => Ok(()),
             Some(server) => Err(Failure::mendable(
@@ -119,6 +125,14 @@ impl Consul {
                 "Set -from to the HTTP address of a Consul server, and pass a management token.",
             )),
         }
+    }
+
+    /// Lists the servers that the token may see.
+    fn servers(&mut self, filtered: Filtered) -> Result<Vec<Member>, Failure> {
+        let mut response = self.http.get("agent/members")?;
+        response.is_filtered &= filtered == Filtered::IsAnError;
+        let members: Option<Vec<Member>> = self.decode("agent/members", &response)?;
+        Ok(members.into_iter().flatten().filter(|member| member.tag("role") == Some("consul")).collect())
     }
 
     /// Fails unless the token sees all data of these kinds.
@@ -147,7 +161,9 @@ impl Consul {
     }
 
     pub(super) fn identity(&mut self) -> Result<SourceId, Failure> {
-        Ok(SourceId { index: self.key_index()?, datacenter: self.datacenter.clone() })
+        let id = |server: &Member| server.tag("id").map(|id| Digest::of([id.as_bytes()]));
+        let servers = self.servers(Filtered::IsAllowed)?.iter().filter_map(id).collect();
+        Ok(SourceId { index: self.key_index()?, datacenter: self.datacenter.clone(), servers })
     }
 
     /// Returns the index of the latest change to any key.

@@ -5,9 +5,10 @@
 //! | entry | contents |
 //! | --- | --- |
 //! | `source` | the index of Consul's keys in 8 bytes, and the name of the datacenter |
+//! | `servers` | the digest of the node ID of each Consul server, in 8 bytes |
 //! | `KIND/XX` | for each item whose name has a digest that starts with the byte `XX`: that digest and a [`Record`], in 24 bytes |
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 
 use thane_wire::rpc::{MigratedEntry, ReadMigrated, WriteMigrated};
 
@@ -19,6 +20,7 @@ use crate::client::{Client, RpcError};
 
 const VERSION: u8 = 1;
 const SOURCE: &str = "source";
+const SERVERS: &str = "servers";
 /// The number of entries in one request. With a million keys, an entry has about 100 kB.
 const ENTRIES_PER_WRITE: usize = 32;
 
@@ -28,6 +30,8 @@ pub(super) struct SourceId {
     pub(super) datacenter: String,
     /// Consul has no cluster ID, but the index of its keys never decreases.
     pub(super) index: u64,
+    /// The digests of the servers' node IDs. Empty if the token may not see the servers.
+    pub(super) servers: BTreeSet<Digest>,
 }
 
 /// The state of one item. A write is recorded before it is made, so that the next run recognizes it even after an interruption.
@@ -78,6 +82,11 @@ impl Ledger {
         if !is_dry_run {
             let value = [&[VERSION][..], &source.index.to_be_bytes(), source.datacenter.as_bytes()].concat();
             ledger.replace(client, SOURCE, [(SOURCE.to_owned(), value)].into())?;
+            if !source.servers.is_empty() {
+                let ids = source.servers.iter().flat_map(|id| id.0.to_be_bytes());
+                let value = [VERSION].into_iter().chain(ids).collect();
+                ledger.replace(client, SERVERS, [(SERVERS.to_owned(), value)].into())?;
+            }
         }
         Ok(ledger)
     }
@@ -104,9 +113,22 @@ impl Ledger {
                 "this is not the Consul that the previous run copied: the index of its keys is {}, and was {index}",
                 source.index
             ))
+        } else if self.has_only_other_servers(source) {
+            refuse(
+                "this is not the Consul that the previous run copied: it has none of the same servers"
+                    .to_owned(),
+            )
         } else {
             Ok(())
         }
+    }
+
+    /// Servers are replaced one at a time, so one in common is enough.
+    fn has_only_other_servers(&self, source: &SourceId) -> bool {
+        let Some(earlier) = self.stored.get(SERVERS) else { return false };
+        let (ids, _) = earlier.get(1..).unwrap_or_default().as_chunks::<8>();
+        let is_shared = ids.iter().any(|id| source.servers.contains(&Digest(u64::from_be_bytes(*id))));
+        !is_shared && !source.servers.is_empty()
     }
 
     pub(super) fn records(&self, kind: &str) -> Records {
@@ -189,7 +211,8 @@ mod tests {
         let source = (SOURCE.to_owned(), b"\x01\0\0\0\0\0\0\0\x64dc1".to_vec());
         let keys =
             ("keys/ab".to_owned(), b"\x01\xab\0\0\0\0\0\0\x01\0\0\0\0\0\0\0\x02\0\0\0\0\0\0\0\x03".to_vec());
-        Ledger { stored: [source, keys].into() }
+        let servers = (SERVERS.to_owned(), b"\x01\0\0\0\0\0\0\0\x01\0\0\0\0\0\0\0\x02".to_vec());
+        Ledger { stored: [source, servers, keys].into() }
     }
 
     #[test]
@@ -207,10 +230,16 @@ mod tests {
 
     #[test]
     fn another_consul_does_not_pass_for_the_one_that_was_copied() {
-        for (datacenter, index, is_same) in
-            [("dc1", 100, true), ("dc1", 101, true), ("dc1", 99, false), ("dc2", 100, false)]
-        {
-            let source = SourceId { datacenter: datacenter.to_owned(), index };
+        for (datacenter, index, servers, is_same) in [
+            ("dc1", 100, vec![1, 2], true),
+            ("dc1", 101, vec![2, 3], true),
+            ("dc1", 101, vec![], true),
+            ("dc1", 101, vec![3, 4], false),
+            ("dc1", 99, vec![1, 2], false),
+            ("dc2", 100, vec![1, 2], false),
+        ] {
+            let servers = servers.into_iter().map(Digest).collect();
+            let source = SourceId { datacenter: datacenter.to_owned(), index, servers };
             assert_eq!(ledger_of_version_1().require_source(&source).is_ok(), is_same, "{source:?}");
         }
     }
