@@ -83,6 +83,17 @@ pub(super) fn is_refused(view: &View) -> bool {
     ["invalid", "refused_by"].iter().any(|key| !view.text("identity", key).is_empty())
 }
 
+/// To a refused agent, healthy voters look lost. The usual remedy, `thane order recover`, would then split the order.
+pub(super) fn withhold_remedies_if_refused(view: &View, about_voters: &mut [Finding]) {
+    if is_refused(view) {
+        for finding in about_voters {
+            "This agent's identity is refused, which may be the only cause. Before you change any voter, run 'thane doctor' on \
+             another member."
+                .clone_into(&mut finding.remedy);
+        }
+    }
+}
+
 /// The findings about the cluster, as one agent sees it.
 pub(super) fn of_cluster(view: &View) -> Vec<Finding> {
     let names = |section| view.section(section).keys().map(String::as_str).collect::<Vec<_>>();

@@ -326,7 +326,12 @@ fn topics(view: &View) -> Vec<Finding> {
             )
         })
     });
-    let doubted = view.section("keys_doubted").keys().map(|member: &String| {
+    // With identities, nobody can vouch for the key of a member that is gone, so there is nothing to repair.
+    let can_be_repaired = |name: &&String| {
+        !super::identity::is_required(view)
+            || view.members.iter().any(|member| member.name == **name && member.status != "left")
+    };
+    let doubted = view.section("keys_doubted").keys().filter(can_be_repaired).map(|member: &String| {
         Finding::new(
             Severity::Warning,
             "member-key",

@@ -61,6 +61,22 @@ fn a_healthy_agent_has_no_findings() {
 }
 
 #[test]
+fn with_identities_the_topic_key_of_a_departed_member_is_no_finding() {
+    let members = [("a", 1, "alive"), ("b", 2, "alive"), ("revoked", 3, "left")];
+    let doubted = |mode| {
+        let [b, forgotten, revoked] = ["b", "forgotten", "revoked"].map(|name| ("keys_doubted", name, "0"));
+        let view = view("a", &members, &[("identity", "mode", mode), b, forgotten, revoked]);
+        let findings = checks::all(&view, &[], &[]).into_iter();
+        findings
+            .filter(|finding| finding.kind == "member-key")
+            .map(|finding| finding.subject)
+            .collect::<Vec<_>>()
+    };
+    assert_eq!(doubted("required"), ["b"]);
+    assert_eq!(doubted("optional"), ["b", "forgotten", "revoked"]);
+}
+
+#[test]
 fn recent_counts_keep_their_severity_and_old_counts_are_notes() {
     for (counter, kind, severity) in [
         ("packets_undecryptable", "undecryptable", Severity::Error),

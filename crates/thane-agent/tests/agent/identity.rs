@@ -253,6 +253,47 @@ fn a_wiped_member_returns_by_itself_only_while_its_token_is_open() {
 }
 
 #[test]
+fn a_member_of_a_closed_token_returns_after_starts_with_wrong_tokens() {
+    let site = Site::new("mistake");
+    let token = site.token("web", "member", "web-*");
+    let first = site.start("web-1", "web", None, "");
+    let mut second = site.start("web-2", "web", Some(&first), "");
+    wait_for_member(&first, "web-2", "alive");
+    let (before, bind) = (entry(&first, "web-2"), format!("-bind={}", second.address("Bind addr")));
+    site.run(&first, &format!("identity close-token -operator-key=@key {token}"));
+    second.kill();
+    for wrong in ["wrong", "worse"] {
+        site.token(wrong, "member", "web-2");
+        site.start("web-2", wrong, None, "").kill();
+    }
+    let mut second = site.start("web-2", "web", Some(&first), &bind);
+    assert_eq!(entry(&second, "web-2"), before);
+
+    // Removing the identity still yields a new key.
+    second.kill();
+    fs::remove_file(site.path("web-2/identity")).unwrap();
+    assert_ne!(entry(&site.start("web-2", "web", None, ""), "web-2")["key"], before["key"]);
+}
+
+#[test]
+fn revoking_names_the_other_open_tokens_and_leaves_no_harmful_advice() {
+    let site = Site::new("advice");
+    let [db, web, _] = [("db", "voter", "db"), ("web", "member", "web-*"), ("own", "member", "web-2")]
+        .map(|(file, role, names)| site.token(file, role, names));
+    let voter = site.start("db", "db", None, "-order-voters=db");
+    let _first = site.start("web-1", "web", Some(&voter), "-order-voters=db");
+    let second = site.start("web-2", "own", Some(&voter), "-order-voters=db");
+    wait_for(&second, "order status", "leads");
+    let text = site.run(&voter, "identity revoke -operator-key=@key web-2");
+    assert!(text.contains(&format!("token {web} also covers 'web-2'")) && !text.contains(&db), "{text}");
+    assert_eq!(text.matches("also covers").count(), 1, "{text}");
+
+    site.fails(&second, &format!("join {}", voter.address("Bind addr")), "revoked");
+    let report = wait_for(&second, "doctor -format=json", "may be the only cause");
+    assert!(!report.contains("order recover"), "{report}");
+}
+
+#[test]
 fn an_agent_without_a_fitting_token_does_not_start() {
     let site = Site::new("start");
     site.token("web", "member", "web-*");

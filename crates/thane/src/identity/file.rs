@@ -1,10 +1,10 @@
 //! The file with a member's private key and credential.
 
-use std::fs::File;
+use std::fs::{self, File};
 use std::io::{self, Read as _};
 use std::path::{Path, PathBuf};
 
-use thane_core::identity::{Identity, Mode};
+use thane_core::identity::{Identity, Mode, PublicKey};
 
 use super::token::{JoinToken, format_key, read_secret, write_secret};
 use crate::access::random;
@@ -15,8 +15,6 @@ use crate::files;
 const PREFIX: &str = "thane-member-identity:";
 /// Far more than any identity, in case the path names something else.
 const FILE_BYTES_MAX: u64 = 64 << 10;
-/// The suffix of an identity that a new token has replaced. Its own token may be closed, so it could not be made again.
-const PREVIOUS: &str = ".previous";
 
 /// A builder's settings for identities.
 #[derive(Debug, Default)]
@@ -30,12 +28,7 @@ impl Settings {
     /// Reads the member's identity, or makes one with the token and stores it.
     pub(crate) fn load(&self, name: &str) -> Result<Identity, StartError> {
         let path = self.path.display();
-        let stored = read(&self.path).map_err(|problem| StartError::Identity {
-            problem: format!(
-                "cannot use {path}: {problem}. Restore the file, or remove it to join again with an open join token"
-            ),
-        })?;
-        match (stored, &self.token) {
+        match (open(&self.path)?, &self.token) {
             (Some(stored), token)
                 if stored.credential().name() == name
                     && token.as_ref().is_none_or(|token| token.id() == stored.credential().token()) =>
@@ -56,24 +49,57 @@ impl Settings {
         }
     }
 
+    /// Where the identity made with `token` is kept while another token is in use. Its token may be closed, so it could not be
+    /// made again if the change turns out to be a mistake.
+    fn set_aside_path(&self, token: &PublicKey) -> PathBuf {
+        files::with_suffix(&self.path, &format!(".previous-{:.12}", format_key(token)))
+    }
+
+    /// Switches to the identity for `token`: the one that was set aside, or else a new one.
     fn enroll(
         &self,
         name: &str,
         token: &JoinToken,
         previous: Option<&Identity>,
     ) -> Result<Identity, StartError> {
-        let seed = random().map_err(|_unavailable| StartError::NoRandomness)?;
-        let identity =
-            token.0.admit(name, seed).map_err(|error| StartError::Identity { problem: error.to_string() })?;
+        let kept_path = self.set_aside_path(&token.id());
+        let kept = open(&kept_path)?
+            .filter(|kept| kept.credential().name() == name && kept.credential().token() == token.id());
+        let is_restored = kept.is_some();
+        let identity = kept.map_or_else(|| create(name, token), Ok)?;
         // A copy of another member's data directory must not leave that member's key behind.
         if let Some(previous) = previous.filter(|previous| previous.credential().name() == name) {
-            write(&files::with_suffix(&self.path, PREVIOUS), previous)?;
+            let path = self.set_aside_path(&previous.credential().token());
+            write(&path, previous)?;
+            let key = format_key(&previous.credential().key());
+            tracing::warn!(target: "thane::serf", kind = "identity_replaced", "the join token has changed; the previous member key {key} is kept in {}, and stays valid until it is revoked", path.display());
         }
         write(&self.path, &identity)?;
         let (key, role) = (format_key(&identity.credential().key()), token.grant().role());
-        tracing::info!(target: "thane::serf", kind = "identity_created", "created the member key {key} with the role {role} in {}", self.path.display());
+        if is_restored {
+            // Otherwise, removing the identity would bring this key back instead of making a new one.
+            fs::remove_file(&kept_path).map_err(|error| StartError::Identity {
+                problem: format!("cannot remove {}: {error}", kept_path.display()),
+            })?;
+        }
+        let verb = if is_restored { "restored" } else { "created" };
+        tracing::info!(target: "thane::serf", kind = "identity_created", "{verb} the member key {key} with the role {role} in {}", self.path.display());
         Ok(identity)
     }
+}
+
+fn create(name: &str, token: &JoinToken) -> Result<Identity, StartError> {
+    let seed = random().map_err(|_unavailable| StartError::NoRandomness)?;
+    token.0.admit(name, seed).map_err(|error| StartError::Identity { problem: error.to_string() })
+}
+
+fn open(path: &Path) -> Result<Option<Identity>, StartError> {
+    read(path).map_err(|problem| StartError::Identity {
+        problem: format!(
+            "cannot use {}: {problem}. Restore the file, or remove it to join again with an open join token",
+            path.display()
+        ),
+    })
 }
 
 fn read(path: &Path) -> Result<Option<Identity>, String> {
@@ -99,7 +125,6 @@ fn write(path: &Path, identity: &Identity) -> Result<(), StartError> {
 
 #[cfg(test)]
 mod tests {
-    use std::fs;
     use std::time::SystemTime;
 
     use super::*;
@@ -153,7 +178,8 @@ mod tests {
 
         let renewed = directory.load("web-1", Some(&token("web-1"))).unwrap();
         assert_ne!(renewed.credential().key(), identity.credential().key());
-        assert_eq!(read(&directory.0.join("identity.previous")).unwrap(), Some(identity));
+        let previous = format!("identity.previous-{}", &format_key(&first.id())[..12]);
+        assert_eq!(read(&directory.0.join(previous)).unwrap(), Some(identity));
     }
 
     #[test]

@@ -3,7 +3,7 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::SystemTime;
 
-use thane::identity::{PublicKey, Role, format_key, parse_key};
+use thane::identity::{Grant, PublicKey, Role, format_key, parse_key};
 use thane_wire::rpc::{IdentityList, ListIdentities, MemberIdentity};
 
 use super::census::{Census, has_left};
@@ -56,6 +56,7 @@ pub(super) fn revoke(parsed: &Parsed, output: &mut Output) -> Result<(), Failure
     if parsed.bool("keep-token") {
         return Ok(());
     }
+    warn_of_other_tokens(&mut change, &member)?;
     let Some(token) = parse_key(&member.token) else {
         return Err(Failure::mendable(
             "No listed member has this key, so its join token is unknown and stays open.",
@@ -78,6 +79,25 @@ pub(super) fn close(parsed: &Parsed, output: &mut Output) -> Result<(), Failure>
 
 fn list(change: &mut SignedChange, request: &ListIdentities) -> Result<IdentityList, Failure> {
     change.client.call(request).map_err(|error| failed("listing identities", &error))
+}
+
+/// A machine that has changed its token may still have the earlier one, and the identity that it made with it.
+fn warn_of_other_tokens(change: &mut SignedChange, member: &MemberIdentity) -> Result<(), Failure> {
+    if member.name.is_empty() {
+        return Ok(());
+    }
+    let request = ListIdentities { member: member.key.clone(), ..ListIdentities::default() };
+    for token in list(change, &request)?.tokens {
+        let covers = Grant::new(&token.names, Role::Member).is_ok_and(|grant| grant.covers(&member.name));
+        if covers && !token.is_closed && token.id != member.token {
+            warn(&format!(
+                "token {} also covers '{}' and stays open; if the machine has ever had it, close it with \
+                 'thane identity close-token'",
+                token.id, member.name
+            ));
+        }
+    }
+    Ok(())
 }
 
 /// Finds the member with this name or key, in other cells only if the agent's own has none. A key need not belong to a
