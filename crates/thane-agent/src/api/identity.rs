@@ -3,14 +3,17 @@
 mod json;
 
 use thane::access::{Kind, Need};
-use thane::identity::{self, Identities, Standing, format_key, is_identity_record};
-use thane::{Error, Freshness, Node};
+use thane::identity::{
+    self, Identities, IdentityReport, Standing, format_key, is_identity_record, parse_key,
+};
+use thane::{Error, Freshness, Node, Status};
 use thane_wire::rpc::{
     IdentityList, JoinTokenEntry, ListIdentities, ListIdentityRecords, MemberIdentity, OperatorRecordPage,
     RevokedMember,
 };
 
 pub(crate) use self::json::{IdentityDocument, MemberEntry};
+use super::doctor::failed_members_elsewhere;
 use super::operator::{access, page};
 use super::{Agent, Context, Operation, View};
 
@@ -44,6 +47,10 @@ impl Operation for ListIdentities {
                     || self.token.eq_ignore_ascii_case(&entry.token)
                     || entry.identity == UNSIGNED)
         };
+        let mut members: Vec<_> = report.members.iter().map(entry).collect();
+        members.extend(unlisted_members(node, &report, &self.token).await);
+        members.retain(is_wanted);
+        members.sort_by(|one, other| one.name.cmp(&other.name));
         let token = |token: &identity::TokenInfo| JoinTokenEntry {
             id: format_key(&token.id),
             names: token.grant.as_ref().map(|grant| grant.names().to_owned()).unwrap_or_default(),
@@ -58,12 +65,34 @@ impl Operation for ListIdentities {
             agent: node.name().to_owned(),
             mode: report.mode.to_string(),
             cell: node.cells().own().map(|cell| cell.name.clone()).unwrap_or_default(),
-            members: report.members.iter().map(entry).filter(is_wanted).collect(),
+            members,
             tokens: report.tokens.iter().map(token).collect(),
             revoked: report.revoked.iter().map(revoked).collect(),
             is_stale,
         })
     }
+}
+
+/// Returns the token's failed members that only other agents know. Closing the token without them would shut them out.
+async fn unlisted_members(node: &Node, report: &IdentityReport, token: &str) -> Vec<MemberIdentity> {
+    let known = parse_key(token).and_then(|id| report.tokens.iter().find(|known| known.id == id));
+    let Some(identity::TokenInfo { id, grant: Some(grant), is_closed: false, .. }) = known else {
+        return Vec::new();
+    };
+    let failed = failed_members_elsewhere(node, *id).await.into_iter().filter(|(name, key)| {
+        grant.covers(name)
+            && report.members.iter().all(|member| *member.name != **name)
+            && report.revoked.iter().all(|revoked| revoked.key != *key)
+    });
+    let entries = failed.map(|(name, key)| MemberIdentity {
+        name,
+        status: Status::Failed.to_string(),
+        identity: VALID.to_owned(),
+        role: grant.role().to_string(),
+        key: format_key(&key),
+        token: format_key(id),
+    });
+    entries.collect()
 }
 
 fn entry(member: &identity::MemberIdentity) -> MemberIdentity {

@@ -276,6 +276,23 @@ fn a_member_of_a_closed_token_returns_after_starts_with_wrong_tokens() {
 }
 
 #[test]
+fn a_failed_member_stays_even_if_the_agent_that_closes_its_token_started_later() {
+    let site = Site::new("latecomer");
+    let token = site.token("web", "member", "web-*");
+    let first = site.start("web-1", "web", None, "");
+    let mut second = site.start("web-2", "web", Some(&first), "");
+    wait_for_member(&first, "web-2", "alive");
+    second.kill();
+    wait_for_member(&first, "web-2", "failed");
+    let late = site.start("web-3", "web", Some(&first), "");
+    wait_for_member(&first, "web-3", "alive");
+    let text = site.run(&late, &format!("identity close-token -operator-key=@key {token}"));
+    assert!(text.contains("These members stay: web-1, web-2, web-3\n"), "{text}");
+    let _second = site.start("web-2", "web", Some(&late), "");
+    wait_for_member(&late, "web-2", "alive");
+}
+
+#[test]
 fn revoking_names_the_other_open_tokens_and_leaves_no_harmful_advice() {
     let site = Site::new("advice");
     let [db, web, _] = [("db", "voter", "db"), ("web", "member", "web-*"), ("own", "member", "web-2")]

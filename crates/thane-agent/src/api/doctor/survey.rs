@@ -1,9 +1,9 @@
 //! Queries other agents for facts that only they know: their `-http-kv`, `-acl` and `-identity` settings, and the usage of the consistent keys.
 //!
-//! A tag would spread the setting to every member, but tags belong to the user. A survey is sent only for a diagnosis, so it costs an idle
-//! agent nothing. Earlier releases reject the request without logging it, and Serf members never receive it.
+//! A tag would spread the setting to every member, but tags belong to the user. A survey is sent only for a diagnosis or to close a join
+//! token, so it costs an idle agent nothing. Earlier releases reject the request without logging it, and Serf members never receive it.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::hash::{BuildHasher as _, RandomState};
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::time::{Duration, Instant};
@@ -11,14 +11,15 @@ use std::time::{Duration, Instant};
 use futures_util::future::join_all;
 use serde::{Deserialize, Serialize};
 use thane::calls::CallError;
-use thane::{Freshness, Node, State};
+use thane::identity::{PublicKey, Standing};
+use thane::{Freshness, Node, State, Status};
 use thane_http::KeysFrom;
 
 use super::AskForKeys;
 use crate::api::Agent;
 use crate::replicas::ConsistentUsage;
 
-/// The call service for surveys. The request has no body, and the response is a [`Response`] in JSON.
+/// The call service for surveys. The request is empty or a join token's ID, and the response is a [`Response`] in JSON.
 const SERVICE: u8 = 31;
 /// Maximum number of members in one survey. Each takes one of the node's connections for a few seconds, and Raft needs some too.
 const MEMBERS_MAX: usize = 32;
@@ -37,6 +38,9 @@ struct Response {
     consistent: Option<ConsistentUsage>,
     enforces_acl: bool,
     is_identity_optional: bool,
+    /// The names and keys of the failed members that joined with the token in the request.
+    #[serde(skip_serializing_if = "Vec::is_empty")]
+    failed_members: Vec<(String, PublicKey)>,
 }
 
 /// The combined responses of other agents.
@@ -91,10 +95,8 @@ impl Surveys {
 impl Survey {
     async fn take(node: &Node) -> Self {
         let voters = node.authority().await.ok().flatten().map(|card| card.voters).unwrap_or_default();
-        let members = node.members().await;
-        let others =
-            members.iter().filter(|member| member.state == State::Alive && *member.name != *node.name());
-        let others: Vec<&str> = others.map(|member| &*member.name).collect();
+        let others = live_peers(node).await;
+        let others: Vec<&str> = others.iter().map(String::as_str).collect();
         let mut survey = Self { skipped: others.len(), ..Self::default() };
         let asked = sample(others, &voters);
         let responses =
@@ -111,13 +113,43 @@ impl Survey {
     }
 
     fn add(&mut self, name: &str, response: Response) {
-        let Response { http_kv, consistent, enforces_acl, is_identity_optional } = response;
+        let Response { http_kv, consistent, enforces_acl, is_identity_optional, .. } = response;
         self.identity_optional.extend(is_identity_optional.then(|| name.to_owned()));
         self.without_acl.extend((!enforces_acl).then(|| name.to_owned()));
         self.skipped -= 1;
         self.http_kv.extend(http_kv.map(|setting| (name.to_owned(), setting)));
         self.consistent = self.consistent.into_iter().chain(consistent).max_by_key(|usage| usage.revision);
     }
+}
+
+async fn live_peers(node: &Node) -> Vec<String> {
+    let members = node.members().await;
+    let others = members.iter().filter(|member| member.state == State::Alive && *member.name != *node.name());
+    others.map(|member| member.name.to_string()).collect()
+}
+
+/// Asks other agents for the names and keys of a token's failed members. An agent that starts after a member has failed never
+/// learns of that member.
+pub(crate) async fn failed_members_elsewhere(node: &Node, token: PublicKey) -> BTreeSet<(String, PublicKey)> {
+    let others = live_peers(node).await;
+    let asked = sample(others.iter().map(String::as_str).collect(), &[]);
+    let bodies = join_all(asked.iter().map(|name| node.call(name, SERVICE, token.to_vec(), TIMEOUT))).await;
+    let responses =
+        bodies.into_iter().filter_map(|body| serde_json::from_slice::<Response>(&body.ok()?).ok());
+    responses.flat_map(|response| response.failed_members).collect()
+}
+
+async fn failed_members_here(node: &Node, wanted: &[u8]) -> Vec<(String, PublicKey)> {
+    let Some(identities) = node.identities().filter(|_| !wanted.is_empty()) else { return Vec::new() };
+    let Ok(report) = identities.report().await else { return Vec::new() };
+    let failed = report.members.iter().filter(|member| member.status == Status::Failed);
+    let of_token = failed.filter_map(|member| match member.standing {
+        Standing::Valid { key, token, .. } if token.as_slice() == wanted => {
+            Some((member.name.to_string(), key))
+        }
+        _ => None,
+    });
+    of_token.collect()
 }
 
 /// Picks the voters plus a random sample of other members, so that a disagreement with the voters is always detected.
@@ -146,7 +178,14 @@ pub(crate) async fn respond_to_surveys(agent: Arc<Agent>) {
         let consistent = ConsistentUsage::read(node).filter(|_| is_current);
         let enforces_acl = agent.authorizer.is_enforcing();
         let is_identity_optional = super::identity::is_optional(&agent);
-        let response = Response { http_kv: http_kv(&agent), consistent, enforces_acl, is_identity_optional };
+        let failed_members = failed_members_here(node, &call.body).await;
+        let response = Response {
+            http_kv: http_kv(&agent),
+            consistent,
+            enforces_acl,
+            is_identity_optional,
+            failed_members,
+        };
         if let Ok(body) = serde_json::to_vec(&response) {
             call.answer(body);
         }
