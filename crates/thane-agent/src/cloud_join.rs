@@ -135,6 +135,7 @@ fn gce(arguments: &mut Arguments) -> Result<CommandLine, NoEquivalent> {
         .option("--format", "value(networkInterfaces[0].networkIP)"))
 }
 
+#[allow(clippy::unnecessary_wraps, reason = "all providers have the same signature")]
 fn kubernetes(arguments: &mut Arguments) -> Result<CommandLine, NoEquivalent> {
     let is_on_host = arguments.optional("host_network").is_some_and(|value| value == "true");
     let field = if is_on_host { "hostIP" } else { "podIP" };

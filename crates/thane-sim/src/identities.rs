@@ -277,7 +277,7 @@ impl<O: Observer> World<O> {
                 };
                 match stage {
                     Stage::Dialing { stream, .. } if received.is_empty() => {
-                        self.peer_has_no_tls(host, stream)
+                        self.peer_has_no_tls(host, stream);
                     }
                     Stage::Dialing { .. } | Stage::Greeting { .. } => {
                         self.hang_up(conn, Side::Dialer);

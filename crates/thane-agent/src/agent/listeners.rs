@@ -173,7 +173,11 @@ mod tests {
             ("unix:///a,https://b:1", true, [false, true]),
         ] {
             let addresses = HttpAddress::parse_all(value, has_certificate).unwrap();
-            assert_eq!(Vec::from_iter(addresses.iter().map(|address| address.uses_tls)), expected, "{value}");
+            assert_eq!(
+                addresses.iter().map(|address| address.uses_tls).collect::<Vec<_>>(),
+                expected,
+                "{value}"
+            );
         }
         assert!(HttpAddress::parse_all("https://a:1", false).unwrap_err().contains("needs http_cert_file"));
     }

@@ -85,16 +85,13 @@ pub(super) async fn start(
     let (tags, tags_claim) =
         set_up(settings).map_err(|reason| format!("Failed to setup the Serf agent: {reason}"))?;
     // A script may start a client together with `-dev`. Its first request then waits instead of being refused.
-    let bound = if settings.is_dev {
-        Some(settings.serving.bind_http(settings.rpc_auth.as_deref()).await?)
-    } else {
-        None
-    };
+    let token = settings.rpc_auth.as_deref();
+    let bound = if settings.is_dev { Some(settings.serving.bind_http(token).await?) } else { None };
     info!(target: "agent", "Serf agent starting");
     let (node, events) = start_node(settings, place, tags)
         .await
         .map_err(|reason| format!("Failed to start the Serf agent: {reason}"))?;
-    let access = match AccessControl::start(&settings.access, settings.rpc_auth.as_deref(), &node).await {
+    let access = match AccessControl::start(&settings.access, token, &node).await {
         Ok(access) => access,
         Err(reason) => {
             node.shutdown().await;
@@ -145,7 +142,7 @@ pub(super) async fn start(
         Arc::new(Handlers::start(&settings.handlers, settings.handler_timeout, &agent, &mut lanes));
     agent.hub.subscribe(Timing::AtOnce, Arc::new(metrics.clone()));
     agent.hub.subscribe(Timing::Coalesced, Arc::clone(&handlers) as _);
-    let mut followed: Followed = Followed::default();
+    let mut followed = Followed::default();
     followed.follow(&HandlerSpec::topics(&settings.handlers), &agent.node, &agent.hub);
     let mut watched = Watched::new(settings.data_dir.as_deref());
     watched.watch(&HandlerSpec::keys(&settings.handlers), &agent.node, &agent.hub);

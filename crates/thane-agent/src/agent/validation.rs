@@ -99,7 +99,7 @@ pub(super) fn restart_errors(settings: &Settings) -> Vec<String> {
         Ok((key, _profile)) => {
             errors.extend(key.and_then(|key| Key::new(&key).err()).map(|reason| {
                 format!("Invalid encryption key: {reason}; generate a key with 'thane keygen'")
-            }))
+            }));
         }
         Err(error) => errors.push(error),
     }

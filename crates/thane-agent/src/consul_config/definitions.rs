@@ -154,7 +154,7 @@ impl Translation<'_> {
 }
 
 fn invalid(problems: &[Problem]) -> InvalidInput {
-    InvalidInput(Vec::from_iter(problems.iter().map(Problem::to_string)).join("\n"))
+    InvalidInput(problems.iter().map(Problem::to_string).collect::<Vec<_>>().join("\n"))
 }
 
 /// Returns the elements of a list, or a single value as the only element.
@@ -219,7 +219,7 @@ fn to_json(tree: &Tree) -> serde_json::Value {
                 // A block may be repeated in HCL, but a key cannot be repeated in JSON.
                 match (map.get_mut(&entry.name), to_json(&entry.tree)) {
                     (Some(serde_json::Value::Object(earlier)), serde_json::Value::Object(more)) => {
-                        earlier.extend(more)
+                        earlier.extend(more);
                     }
                     (_, value) => drop(map.insert(entry.name.clone(), value)),
                 }

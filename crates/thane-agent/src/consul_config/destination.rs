@@ -98,7 +98,7 @@ impl Destination {
         for (name, contents) in &self.existing {
             let mut shared = keys(name, contents);
             let opening =
-                Vec::from_iter(OPENING.into_iter().filter(|key| shared.iter().any(|own| own == key)));
+                OPENING.into_iter().filter(|key| shared.iter().any(|own| own == key)).collect::<Vec<_>>();
             if !opening.is_empty() {
                 let opening = opening.join(", ");
                 findings.warnings.push(format!(
@@ -124,7 +124,7 @@ impl Destination {
     pub(crate) fn write(&self, files: &[OutputFile]) -> Result<(), String> {
         let missing =
             self.directory.ancestors().take_while(|path| !path.as_os_str().is_empty() && !path.exists());
-        let (directories, mut created) = (Vec::from_iter(missing), Vec::new());
+        let (directories, mut created) = (missing.collect::<Vec<_>>(), Vec::new());
         let failed = |path: &Path, error: io::Error| {
             format!("Cannot write {}: {}", path.display(), error_text(&error))
         };
@@ -143,8 +143,12 @@ impl Destination {
         let written = write_all();
         if written.is_err() {
             // The first error is the one to report.
-            created.iter().for_each(|path| drop(fs::remove_file(path)));
-            directories.iter().for_each(|path| drop(fs::remove_dir(path)));
+            for path in &created {
+                drop(fs::remove_file(path));
+            }
+            for path in &directories {
+                drop(fs::remove_dir(path));
+            }
         }
         written
     }

@@ -132,7 +132,7 @@ impl Translation<'_> {
         }
         if http.is_served {
             let secure = secure.iter().map(|address| format!("https://{address}"));
-            let addresses = Vec::from_iter(plain.iter().cloned().chain(secure)).join(",");
+            let addresses = plain.iter().cloned().chain(secure).collect::<Vec<_>>().join(",");
             let from = ["client_addr", "addresses.http", "ports.http", "addresses.https", "ports.https"];
             self.set("http_addr", addresses, &from);
         }

@@ -306,7 +306,7 @@ impl<'a> Translation<'a> {
                 self.report.warn("The agent has a new root token: rpc_auth in secrets.json. To choose it yourself, pass -token-file=FILE.");
             }
             Err(error) => {
-                self.report.require(format!("A token cannot be generated: {error}. Pass -token-file=FILE."))
+                self.report.require(format!("A token cannot be generated: {error}. Pass -token-file=FILE."));
             }
         }
     }

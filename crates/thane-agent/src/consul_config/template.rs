@@ -67,7 +67,7 @@ fn selection(pipeline: &str) -> Option<Selection<'_>> {
                 selected = Some(Selection::Named(network));
             }
             ["include", "name", name] if !is_named => {
-                selected = Some(Selection::Named(interface_name(name)?))
+                selected = Some(Selection::Named(interface_name(name)?));
             }
             // These stages choose among several addresses, or describe the address that Thane prefers anyway.
             ["attr", "address"]

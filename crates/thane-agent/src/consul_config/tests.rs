@@ -134,7 +134,7 @@ fn nothing_is_lost_silently() {
         ("bootstrap_expect = 3".into(), "-voters=a,b,c", |it| it.voters = names(&["s", "t", "u"])),
         ("data_dir = \"\"".into(), "-data-dir=DIR", |it| it.data_dir = Some("/nowhere/else".into())),
         ("bind_addr = \"{{ GetInterfaceIP \\\"e.*\\\" }}\"".into(), "-bind=ADDRESS", |it| {
-            it.bind = Some("lo".into())
+            it.bind = Some("lo".into());
         }),
         ("bind_addr = \"[::]\"".into(), "-advertise=ADDRESS", |it| it.advertise = Some("fd00::1".into())),
         ("retry_join = [\"provider=vsphere\"]".into(), "-retry-join=", |it| it.retry_join = names(&["a"])),
@@ -147,7 +147,7 @@ fn nothing_is_lost_silently() {
             },
         ),
         (format!("{https}verify_incoming_https = true"), "-token-file=FILE", |it| {
-            it.root_token = Some("t".into())
+            it.root_token = Some("t".into());
         }),
         (format!("{encrypt}acl {{ enabled = true }}"), "-operator-public-key=KEY", |it| {
             it.operator_public_keys = names(&[OPERATOR_KEY]);
@@ -167,7 +167,7 @@ fn nothing_is_lost_silently() {
             },
         ),
         ("check { name = \"c\", alias_node = \"n\" }".into(), "-accept=alias_node", |it| {
-            it.accept = names(&["alias_node"])
+            it.accept = names(&["alias_node"]);
         }),
     ];
     for (settings, problem, supply) in rows {

@@ -89,14 +89,14 @@ impl Node {
         let mut answer = Answer::Nothing;
         match input {
             IdentityInput::Start { identity, mode } => {
-                answer = Answer::Identity(self.start_identities(identity, mode))
+                answer = Answer::Identity(self.start_identities(identity, mode));
             }
             IdentityInput::SetMode(mode) => answer = Answer::Identity(self.set_identity_mode(mode)),
             IdentityInput::Accepted { from, key, hello } => {
                 answer = Answer::Stream(self.secure_stream_accepted(from, key, &hello));
             }
             IdentityInput::Connected { stream, key, hello } => {
-                self.secure_stream_connected(stream, key, &hello)
+                self.secure_stream_connected(stream, key, &hello);
             }
             IdentityInput::NotTls { stream } => self.peer_has_no_tls(stream),
             IdentityInput::HandshakeFailed { from, error } => self.handshake_failed(from, &error),

@@ -202,6 +202,9 @@ fn decode_header(request: &[u8]) -> Option<(Credential, &str, &[u8])> {
 }
 
 /// A fuzz target: a header that decodes must encode to the same bytes.
+///
+/// # Panics
+/// If it does not.
 #[doc(hidden)]
 pub fn fuzz_header(request: &[u8]) {
     if let Some((credential, member, rest)) = decode_header(request) {

@@ -336,7 +336,6 @@ impl Chaos {
         for news in self.herd.take_news() {
             match news.what {
                 What::Event(event) => _ = self.told.entry(event).or_default().insert(news.agent),
-                What::Left(_) => {}
                 What::Failed(whom) => {
                     self.told_failed += 1;
                     if !self.may_fail.allows(news.agent, &whom, self.agents) {
@@ -346,7 +345,7 @@ impl Chaos {
                         ));
                     }
                 }
-                What::Joined(_) => {}
+                What::Joined(_) | What::Left(_) => {}
             }
         }
         self.wrong.extend(self.witness.take_wrong());

@@ -22,7 +22,7 @@ use crate::support::{Reaped, wait_for};
 const GUIDE: &str = include_str!("../../../../../docs/operations/migrate-from-consul.md");
 
 /// Like the real one, it stops an agent with SIGTERM, and waits until the agent has exited.
-const SYSTEMCTL: &str = r#"
+const SYSTEMCTL: &str = r"
 chown() { :; }
 systemctl() {
   unit=${@: -1}
@@ -36,7 +36,7 @@ systemctl() {
     echo $! > $unit.pid
   fi
 }
-"#;
+";
 
 struct Host {
     ip: String,

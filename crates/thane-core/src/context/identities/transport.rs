@@ -19,6 +19,7 @@ use crate::context::Context;
 use crate::context::packets::Receiver;
 use crate::context::streams::Purpose;
 use crate::membership::capabilities::Capabilities;
+use crate::membership::entry::Entry;
 use crate::util::member_id::MemberId;
 use crate::util::time::Time;
 
@@ -113,8 +114,7 @@ impl Context {
     /// Returns the keys for the member at this address, and their age.
     pub(crate) fn keys_for(&self, name: &str, to: SocketAddr) -> Option<(StreamId, Duration)> {
         let entry = self.table.find(name).map(|id| &self.table[id]).filter(|entry| entry.reached_at() == to);
-        let pair =
-            self.identities.as_ref()?.keys.newest(name, [to, entry.map_or(to, |entry| entry.addr())])?;
+        let pair = self.identities.as_ref()?.keys.newest(name, [to, entry.map_or(to, Entry::addr)])?;
         Some((pair.id, self.now.since(pair.since)))
     }
 
@@ -297,8 +297,10 @@ impl Context {
             Some((identities, state)) if state.transport == Transport::Secure => {
                 let wants_keys = match stream.purpose {
                     // A probe uses TCP only if its packet got no ack, perhaps because the peer has lost the keys.
-                    Purpose::Handshake | Purpose::Ping { .. } | Purpose::Look { .. } => true,
-                    Purpose::PushPull { join: true, .. } => true,
+                    Purpose::Handshake
+                    | Purpose::Ping { .. }
+                    | Purpose::Look { .. }
+                    | Purpose::PushPull { join: true, .. } => true,
                     _ => state.expected.as_ref().is_some_and(|name| self.keys_for(name, to).is_none()),
                 };
                 let hello = identities.hello(self.own_addr(), &self.config.label, wants_keys);

@@ -150,9 +150,9 @@ fn a_member_comes_back_after_a_restart_a_move_or_the_loss_of_its_disk() {
             cluster.world.move_host(host(2));
         }
         if loses_disk {
-            cluster.reinstall(2, Mode::Required)
+            cluster.reinstall(2, Mode::Required);
         } else {
-            cluster.start(2, Mode::Required)
+            cluster.start(2, Mode::Required);
         }
         cluster.join(2, 0);
         cluster.world.run_for(10 * SECOND);

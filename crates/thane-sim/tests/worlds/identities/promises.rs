@@ -319,7 +319,7 @@ fn a_member_cannot_publish_to_a_signed_topic_as_another() {
         for message in tap.messages() {
             match message[..] {
                 [gossip::kind::LAYER, topics::NUMBER, 2, ..] => {
-                    forge(cluster, &renamed(&message, "m7", "m3"))
+                    forge(cluster, &renamed(&message, "m7", "m3"));
                 }
                 [gossip::kind::LAYER, topics::NUMBER, ..] => forge(cluster, &message),
                 _ => {}

@@ -6,7 +6,10 @@ use thane_wire::wire;
 use super::template::Expander;
 use super::{ServiceQuery, Stored, remote};
 
-/// Reads the input as a stored query, as a request from another cell, and as a response. Panics if a value does not round-trip.
+/// Reads the input as a stored query, as a request from another cell, and as a response.
+///
+/// # Panics
+/// If a value does not round-trip.
 pub fn fuzz(input: &[u8]) {
     let input = Bytes::copy_from_slice(input);
     if let Ok(query) = wire::decode::<ServiceQuery>(&input) {

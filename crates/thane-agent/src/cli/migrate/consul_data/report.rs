@@ -83,7 +83,8 @@ impl Section {
 }
 
 fn row(first: &str, cells: [String; 6]) -> [String; 7] {
-    std::array::from_fn(|index| index.checked_sub(1).map_or(first, |cell| &cells[cell]).to_owned())
+    let mut cells = std::iter::once(first.to_owned()).chain(cells);
+    std::array::from_fn(|_| cells.next().unwrap_or_default())
 }
 
 #[derive(Debug)]

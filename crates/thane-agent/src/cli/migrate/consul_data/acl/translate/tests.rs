@@ -33,7 +33,7 @@ fn translate(acl: &ConsulAcl) -> (Source<Rules>, Source<Token>) {
 fn check(acl: &ConsulAcl, policies: &str, access: &[(Kind, &str, Level, bool)]) {
     let (_, tokens) = translate(acl);
     let token = tokens.items.values().next().unwrap_or_else(|| panic!("{:?}", tokens.unusable));
-    assert_eq!(Vec::from_iter(token.policies.iter().map(String::as_str)).join(" "), policies);
+    assert_eq!(token.policies.iter().map(String::as_str).collect::<Vec<_>>().join(" "), policies);
     let rules = Translation::new(acl).merged_rules(&acl.tokens[0]).unwrap();
     for (kind, name, level, is_allowed) in access {
         assert_eq!(rules.allows(*kind, name, *level), *is_allowed, "{kind} {name} {level}");
