@@ -2,7 +2,7 @@
 //!
 //! | name | records |
 //! | --- | --- |
-//! | `web.service.consul`, `v1.web.service.consul` | A, AAAA, SRV of the healthy instances, of those with a tag |
+//! | `web.service.consul`, `v1.web.service.consul` | A, AAAA, SRV of the healthy instances; `v1` filters by tag |
 //! | `_web._tcp.service.consul`, `_web._v1.service.consul` | the same (RFC 2782); `_tcp` is any tag |
 //! | `web.query.consul`, `_web._tcp.query.consul` | A, AAAA, SRV of the instances that a prepared query returns; needs [`Server::start_on`] |
 //! | `a.node.consul` | A, AAAA, TXT of a node |

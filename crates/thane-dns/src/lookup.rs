@@ -33,7 +33,8 @@ const RECORD_BYTES_MIN: usize = 16;
 /// name another large service would take quadratic time. Clients look up the remaining names themselves.
 const VISITS_MAX: usize = 20_000;
 
-/// Returns the reply to a query. `turn` rotates the addresses. Whatever `principal` may not read does not exist.
+/// Returns the reply to a query. `turn` rotates the addresses. Services and nodes that `principal` may not read are
+/// treated as nonexistent.
 pub(crate) fn reply(query: &Query, index: &Index, zone: &Zone, principal: &Principal, turn: usize) -> Reply {
     let records_max = query.answer_bytes_max / RECORD_BYTES_MIN + 1;
     Lookup { index, zone, principal, turn, records_max, visits: Cell::new(0) }.reply(query)

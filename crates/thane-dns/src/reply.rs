@@ -181,8 +181,8 @@ impl Room {
             let owner = record.owner.as_ref().map_or(POINTER_BYTES, Name::len);
             let data = record.data.rdlen(false).unwrap_or(u16::MAX);
             let record_bytes = owner + RECORD_BYTES + usize::from(data);
-            // The host name can be a compression target only if it would still be within pointer range with all
-            // addresses placed before it.
+            // A compression pointer can refer to the host name only if the name stays within pointer range even when
+            // all addresses precede it.
             let is_near = self.bytes + record_bytes < POINTER_END;
             let host = record.target().filter(|_| !is_near).map_or(POINTER_BYTES, Name::len);
             let addresses = record.addresses.iter().map(|ip| if ip.is_ipv4() { 4 } else { 16 });

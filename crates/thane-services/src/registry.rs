@@ -208,7 +208,8 @@ impl Registry {
                 if entry.start_ttls(SystemTime::now()) {
                     shared.state().renewed.insert(id.clone());
                 }
-                // An earlier release may have accepted it. Refusing to start would take down every other service too.
+                // An earlier release may have accepted an invalid address. Refusing to start would take down every
+                // other service too.
                 if let Some(Err(invalid)) = entry.service().map(|service| validate_addresses(service)) {
                     tracing::warn!(target: "thane::services", "restored a registration that is no longer valid: {invalid}");
                 }

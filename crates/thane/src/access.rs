@@ -28,7 +28,8 @@
 //! * [`Rules`] are the contents of a policy, in Consul's rule language.
 //! * An [`OperatorKey`] signs changes as [`Record`]s. It stays with the operator: members have only the public key, so
 //!   none of them can forge a record or undo a revocation.
-//! * [`Access`] submits records, and gives a [`Snapshot`] of this member's copy. Decisions need no other member.
+//! * [`Access`] submits records, and returns a [`Snapshot`] of this member's copy. An access decision never contacts
+//!   another member.
 //! * An [`Authorizer`] turns the secret of a request into a [`Principal`], which checks each [`Need`] and filters lists.
 
 mod audit;

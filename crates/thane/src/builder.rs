@@ -227,9 +227,10 @@ impl Builder {
         self
     }
 
-    /// Announces that the application is about to call [`Node::join`] instead of using [`Builder::seeds`]. The store and the
-    /// catalog then report [`Freshness::Loading`](crate::Freshness::Loading) from the start, rather than claiming to be current
-    /// and empty. If the join fails or has not ended within `patience`, they are stale until the node reaches another member.
+    /// Announces that the application is about to call [`Node::join`] instead of using [`Builder::seeds`]. The store
+    /// and the catalog then report [`Freshness::Loading`](crate::Freshness::Loading) from the start, rather than
+    /// claiming to be current and empty. If the join fails or has not ended within `patience`, the store and the
+    /// catalog are stale until the node reaches another member.
     pub fn expect_join(mut self, patience: Duration) -> Self {
         self.layers.join_patience = Some(patience);
         self
@@ -318,8 +319,9 @@ impl Builder {
         self
     }
 
-    /// Sets the token with which the node makes its [identity](Builder::identity), unless its file already has one for
-    /// this name and token. A replaced identity of the same name is kept with the suffix `.previous`.
+    /// Sets the token with which the node creates its [identity](Builder::identity), unless the identity file already
+    /// has an identity for this name and token. A replaced identity of the same name is kept with the suffix
+    /// `.previous`.
     pub fn join_token(mut self, token: JoinToken) -> Self {
         self.layers.identity.token = Some(token);
         self
@@ -344,9 +346,10 @@ impl Builder {
         self
     }
 
-    /// Names the voters that are in the node's cell, which may be none. This matters once, when a storage from an
-    /// undivided cluster first starts in a cell: unless this node or one of these members is a voter of that cluster, the
-    /// node forgets its voters and their ordered messages, so that the new cell can have its own. Default: it keeps them.
+    /// Names the voters in the node's cell. The list may be empty. It matters only the first time that the node starts
+    /// in a cell with data from a cluster without cells. If neither this node nor a listed member was a voter of that
+    /// cluster, the node forgets the old voters and the messages that they ordered, so that the new cell can have its
+    /// own voters. Default: the node keeps both.
     pub fn cell_voters(mut self, names: impl IntoIterator<Item = impl Into<String>>) -> Self {
         self.layers.voters = Some(names.into_iter().map(Into::into).collect());
         self
@@ -533,8 +536,8 @@ impl Builder {
         let recording = open_recording(record, record_limit).await?;
         let files = Files { keyring, keyring_age, snapshot };
         let seed: Seed = seed()?;
-        // Restoring persisted state may take a while. A node without files needs no thread for it: the thread's stack and
-        // allocator arena would stay resident after it has exited.
+        // Restoring persisted state may take a while. A node without files skips the blocking thread, because that
+        // thread's stack and allocator arena would stay resident after it has exited.
         let uses_disk = layers.storage.is_some() || recording.is_some() || layers.identity.mode != Mode::Off;
         let begin = move || storage::begin(config, seed, layers, recording);
         let begun: Begun = if uses_disk { blocking(begin).await } else { begin() }?;

@@ -48,7 +48,7 @@ pub const QUEUE_MAX: usize = 256;
 
 /// The call service for catalog changes that one agent forwards to another.
 pub const CATALOG_SERVICE: u8 = 9;
-/// The number that earlier releases use instead of [`CATALOG_SERVICE`]. It belongs to the last Raft group.
+/// The number that earlier releases use instead of [`CATALOG_SERVICE`]. The last Raft group uses the same number.
 pub const FORMER_CATALOG_SERVICE: u8 = 8;
 
 /// Maximum length of another member's error message that is passed to the caller.
@@ -94,8 +94,9 @@ impl From<CallError> for crate::Error {
 /// A request from another member.
 #[derive(Debug)]
 pub struct Call {
-    /// The name that the caller claims. For Thane's own services (numbers up to 31), the caller has proven it, unless
-    /// its version does not support that. If this node requires [identities](crate::identity), it is always proven.
+    /// The name that the caller claims. For Thane's own services (numbers up to 31), the name is authenticated, unless
+    /// the caller's release does not support authentication. If this node requires [identities](crate::identity), the
+    /// name is always authenticated.
     pub by: String,
     /// The request body.
     pub body: Bytes,

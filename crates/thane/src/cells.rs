@@ -70,7 +70,7 @@ pub mod service {
 const PATIENCE: Duration = Duration::from_secs(120);
 /// Maximum time that a request waits for the cell directory.
 const LOADING_MAX: Duration = Duration::from_secs(8);
-/// Time that a cell has to respond before it is removed.
+/// How long a removal waits for the cell to respond to a ping before it proceeds.
 const REMOVAL_PING_MAX: Duration = Duration::from_secs(10);
 
 /// The reason that a node cannot list the cells of its fleet.

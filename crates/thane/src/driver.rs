@@ -247,7 +247,7 @@ pub(crate) fn start(
 /// Starts the background work of the node's handles.
 fn start_upkeep(node: &Node, catalog: Option<Catalog>) {
     if let Some(catalog) = catalog {
-        // A node without seeds counts as loaded from the start, so the catalog must have the restored records by then.
+        // A node without seeds counts as loaded from the start, so put the restored records in the catalog now.
         catalog.refresh();
         tokio::spawn(catalog.follow());
     }
@@ -432,9 +432,9 @@ struct Failures {
 impl Failures {
     /// Returns the next failure to report, given that `told` failures were already reported after this input.
     ///
-    /// A full socket is always reported, which guarantees that the core learns of it before the socket is reported
-    /// writable again. Otherwise the core would wait forever. Other failures beyond the limit wait for the next input,
-    /// because handling the core's outputs could keep failing indefinitely.
+    /// A full socket is always reported, so that the core learns that it was full before it learns that it is writable
+    /// again. Otherwise the core would wait forever. Other failures beyond the limit wait for the next input, because
+    /// handling the core's outputs could keep failing indefinitely.
     fn next(&mut self, told: usize) -> Option<Failure> {
         if std::mem::take(&mut self.sends_held) {
             return Some(Failure::SendsHeld);

@@ -26,8 +26,8 @@
 //! ```
 //!
 //! * An [`OperatorKey`](crate::access::OperatorKey) creates a [`JoinToken`] for a name or a prefix, with a [`Role`].
-//! * [`Builder::identity`](crate::Builder::identity) names the file in which a node keeps the key that it makes with the
-//!   token.
+//! * [`Builder::identity`](crate::Builder::identity) names the file in which a node keeps the key that it creates with
+//!   the token.
 //! * [`Identities`] reports who the members are, and switches between the [`Mode`]s.
 //! * [`OperatorKey::revoke_member`](crate::access::OperatorKey::revoke_member) and
 //!   [`close_token`](crate::access::OperatorKey::close_token) sign records for

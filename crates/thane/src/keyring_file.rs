@@ -55,8 +55,8 @@ pub(crate) struct KeyringWriter {
 
 impl KeyringWriter {
     pub(crate) fn start(path: PathBuf) -> Self {
-        // All members of a cluster have the same keys, so several on one machine can share a file, but only until keys
-        // are rotated.
+        // All members of a cluster have the same keys, so several members on one machine can share a file, but only
+        // until keys are rotated.
         let claim = Claim::take_at_once(&path)
             .inspect_err(|taken| {
                 tracing::warn!(target: "thane::serf", kind = "keyring_file_shared", "the keyring file {taken}: key changes may fail or be lost while the file is shared");

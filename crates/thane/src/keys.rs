@@ -7,14 +7,14 @@ use thane_core::{CommandError, Input, Key, KeyCommand, KeyReport, KeyUse, Outcom
 use crate::error::KeysError;
 use crate::node::Node;
 
-/// Each operation queries all live members, including this node. It completes when all have responded, or after a
+/// Each key operation queries all live members, including this node. It completes when all have responded, or after a
 /// timeout that scales with the cluster size. A report is returned even if members refuse or do not respond:
 /// [`KeyReport::result`] shows whether all succeeded, and [`KeyReport::messages`] holds the errors of those that
 /// failed.
 ///
 /// To rotate the cluster's key, install the new key, use it, and then remove the old key, checking that each step
-/// succeeded before the next. A member that was down during the rotation misses it: put the new key first in its
-/// keyring file before restarting it.
+/// succeeded before the next. A member that was down during the rotation does not get the new key: put the new key
+/// first in its keyring file before restarting it.
 ///
 /// ```
 /// # #[tokio::main(flavor = "current_thread")]

@@ -137,8 +137,9 @@ impl Kv {
     ///
     /// * `Loading` lasts from startup until the first copy from another member is complete. A node without
     ///   [seeds](crate::Builder::seeds) is `Current` until it meets another replica.
-    /// * `Stale` means that the seeds were unreachable, or that this member has lost at least half of the replicas
-    ///   in one outage. It ends with the next completed comparison after the partition has healed.
+    /// * `Stale` means that the seeds were unreachable, or that this member has lost at least half of the replicas in
+    ///   one outage. It ends once the partition has healed and this member has compared its replica with another
+    ///   member's.
     ///
     /// Reads and writes work in every state. Call [`Kv::loaded`] first if a missing key would be misleading.
     pub fn freshness(&self) -> Freshness {
@@ -198,8 +199,8 @@ impl Kv {
         begun(&self.node, self.store().view.watch(prefix))
     }
 
-    /// Watches a prefix for changes only, for actions that must not run otherwise. Skips the current entries, and the
-    /// entries that this member copies when it joins.
+    /// Watches a prefix for changes only, for actions that must run only when a key changes. Skips the current entries,
+    /// and the entries that this member copies when it joins.
     ///
     /// # Errors
     /// See [`Kv::watch`].

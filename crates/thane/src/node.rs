@@ -98,7 +98,7 @@ pub(crate) struct Inner {
     pub(crate) calls: Arc<PendingCalls>,
     /// See [`Builder::identity`].
     pub(crate) identity: Option<Arc<crate::identity::Own>>,
-    /// The client of the authority.
+    /// The client of the authority, which sequences totally ordered topics.
     pub(crate) orderer: Orderer,
     /// The consistent keys.
     pub(crate) replicas: Replicas,
@@ -230,7 +230,7 @@ impl Node {
     ///
     /// # Errors
     /// [`JoinError::NoneContacted`] with the error for each address, [`JoinError::AfterLeave`] or
-    /// [`JoinError::Stopped`]. A service that may start before its peers should not exit on the first of these; use
+    /// [`JoinError::Stopped`]. A service that may start before its peers should not exit on `NoneContacted`; use
     /// [`Builder::seeds`], which keeps retrying.
     pub async fn join<I, Kind>(&self, addrs: I) -> Result<JoinReport, JoinError>
     where
@@ -414,9 +414,9 @@ impl Node {
         self.read(|core| core.members().collect()).await.unwrap_or_default()
     }
 
-    /// A counter that increases whenever this node receives or does anything. While it is unchanged, so are
-    /// [`Node::members`] and their statuses, so a frequent reader can cache them. Reading it does not involve the
-    /// driver task.
+    /// A counter that increases whenever this node receives or does anything. As long as the counter is unchanged,
+    /// [`Node::members`] and their statuses are unchanged too, so a frequent reader can cache them. Reading it does not
+    /// involve the driver task.
     pub fn revision(&self) -> u64 {
         self.inner.revision.load(Ordering::Acquire)
     }

@@ -39,8 +39,8 @@ impl RecordedNode {
 
     /// Passes an input to the core. The caller must drain the outputs next.
     pub(crate) fn handle(&mut self, now: Time, input: Input) -> Answer {
-        // Draw entropy only once the input is fixed. If a virtual machine is cloned after this point, every clone does
-        // the same thing with it.
+        // Draw entropy only once the input is fixed. If a virtual machine is cloned after this point, every clone
+        // handles the same input with the same entropy.
         if self.core.wants_entropy(&input) {
             self.tell(now, Input::Entropy(entropy()));
         }

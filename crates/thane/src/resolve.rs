@@ -34,7 +34,8 @@ const ADDRESSES_MAX: usize = 64;
 /// Maximum time to resolve one name, across all servers and all of a service's hosts. The system waits 5 s for a dead
 /// server, once per search domain.
 const LOOKUP_TIME_MAX: Duration = Duration::from_secs(30);
-/// Shortly before that, a service's unresolved hosts are skipped, provided that others have resolved.
+/// Shortly before the lookup times out, a service's unresolved hosts are skipped, provided that some of its hosts have
+/// resolved.
 #[cfg(feature = "dns")]
 const TARGETS_TIME_MAX: Duration = Duration::from_millis(29_500);
 /// Maximum number of configured DNS servers.

@@ -19,8 +19,9 @@
 //! ```
 //!
 //! Every member with [`Builder::services`](crate::Builder::services) has the whole [`Catalog`], and only the owner of a
-//! service can change it. When a member fails, its services become critical immediately. When it leaves, they are removed.
-//! Services on machines without an agent are [`external`], and belong to the whole cluster. So do [`prepared`] queries.
+//! service can change it. When a member fails, its services become critical immediately. When the member leaves, its
+//! services are removed. Services on machines without an agent are [`external`], and belong to the whole cluster.
+//! [`prepared`] queries also belong to the whole cluster.
 
 pub mod catalog;
 pub mod external;

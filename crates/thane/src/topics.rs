@@ -149,7 +149,8 @@ impl Node {
         self.ask_topics(TopicCommand::Distrust { member: member.to_owned(), key }).await.map(drop)
     }
 
-    /// Generates and returns a new signing key for this member. The current key signs it, so other members trust it.
+    /// Generates and returns a new signing key for this member. The current key signs the new key, so other members
+    /// trust the new key too.
     ///
     /// # Errors
     /// See [`Node::create_topic`].
@@ -346,8 +347,8 @@ impl Topic {
         }
     }
 
-    /// Resumes a subscription from any member, delivering exactly the messages that were not read there. If some
-    /// messages may be redelivered, also returns the reason.
+    /// Resumes a subscription that was started on any member, and delivers exactly the messages that were not read on
+    /// that member. If some messages may be redelivered, also returns the reason.
     ///
     /// # Errors
     /// See [`Messages::next`].

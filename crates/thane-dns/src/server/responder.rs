@@ -100,7 +100,7 @@ impl Responder {
         if let Some(cells) = self.cells.as_ref().filter(|cells| cells.own().is_some())
             && let Some(cell) = other_datacenter(&query.name, &self.zone)
         {
-            // Check this first, because the cell may arrive in between.
+            // Check this before looking up the cell, because the directory may finish loading between the two calls.
             let is_loaded = cells.ensure_loaded().is_ok();
             if cells.get(&cell).is_some() {
                 let (question, cells) = (question.to_vec(), cells.clone());
@@ -125,7 +125,8 @@ impl Responder {
                 return Next::Ask(Box::new(Unfinished::Loading { query, question, client }));
             }
         };
-        // The catalog has no such name, so other lookups never pay for this check.
+        // Prepared queries are not in the catalog, so look for one only after NXDOMAIN. Successful lookups then skip
+        // this check.
         if reply.rcode == Rcode::NXDOMAIN
             && let Some(queries) = &self.queries
             && let QueryName::Prepared(name) = QueryName::read(&query.name, query.rtype, &self.zone)

@@ -54,8 +54,9 @@ impl Outcome {
     }
 }
 
-/// Returns the maximum numbers of concurrent network probes and scripts, which together use at most a quarter of `files`
-/// descriptors. The agent's HTTP server leaves twice that many free. A script needs two descriptors.
+/// Returns the maximum numbers of concurrent network probes and scripts, which together use at most a quarter of
+/// `files` descriptors. The agent's HTTP server leaves twice that many descriptors free. A script needs two
+/// descriptors.
 fn concurrency(files: usize) -> (usize, usize) {
     ((files / 16 * 3).min(CONNECTIONS_MAX), (files / 32).min(SCRIPTS_MAX))
 }

@@ -1,7 +1,7 @@
 //! Limits the number of concurrent probes, without letting hung probes starve the others.
 //!
-//! Slow probes get three quarters of the slots. A probe that turns out to be slow may keep a slot outside that share as
-//! long as some slot is free. Otherwise it is canceled, and queued with the slow probes.
+//! Slow probes get three quarters of the slots. A probe that turns out to be slow may borrow a slot outside that share,
+//! as long as at least one other slot is free. Otherwise it is canceled, and queued with the slow probes.
 
 use std::pin::pin;
 use std::time::Duration;

@@ -24,7 +24,7 @@ pub(super) enum Source {
     Request,
 }
 
-/// The sources that also accept the other source's spelling of a key.
+/// Whether requests also accept a key's file spelling, and whether files also accept its request spelling.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 enum Spelling {
     /// Neither.

@@ -64,7 +64,7 @@ pub fn service_spec(body: &[u8]) -> Result<ServiceSpec, RequestError> {
 /// Like [`service_spec`], but returns a plain definition.
 ///
 /// # Errors
-/// Also if a check has [options](super::CheckOptions).
+/// Additionally fails if a check has [options](super::CheckOptions).
 pub fn service(body: &[u8]) -> Result<ServiceDefinition, RequestError> {
     let spec = Some(service_spec(body)?).filter(|spec| !spec.has_options());
     spec.map(ServiceSpec::without_options).ok_or_else(|| RequestError::Invalid(HAS_OPTIONS.to_owned()))
@@ -81,7 +81,7 @@ pub fn check_spec(body: &[u8]) -> Result<CheckSpec, RequestError> {
 /// Like [`check_spec`], but returns a plain definition.
 ///
 /// # Errors
-/// Also if the check has [options](super::CheckOptions).
+/// Additionally fails if the check has [options](super::CheckOptions).
 pub fn check(body: &[u8]) -> Result<CheckDefinition, RequestError> {
     let spec = Some(check_spec(body)?).filter(|spec| !spec.has_options());
     spec.map(|spec| spec.definition).ok_or_else(|| RequestError::Invalid(HAS_OPTIONS.to_owned()))

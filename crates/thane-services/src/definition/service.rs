@@ -142,7 +142,7 @@ pub(super) fn read(from: &mut Decoder, tree: &Tree) -> Option<ServiceSpec> {
     }
     let Draft { mut service, mut check, checks } = draft;
     complete(from, tree.at, &mut service);
-    // Consul accepts both in a request.
+    // In a request, Consul accepts a socket path together with an address or port.
     let has_address = service.port != 0 || !service.address.is_empty();
     if from.source != Source::Request && has_address && !service.socket_path().is_empty() {
         from.fault(tree.at, "the service has both a socket_path and an address or port: remove one of them");
@@ -181,7 +181,7 @@ fn complete(from: &mut Decoder, at: usize, service: &mut Service) {
     if !PORTS.contains(&service.port) {
         from.fault(at, format!("invalid port {}: use a number up to 65535", service.port));
     }
-    // Consul accepts it, so it must not keep an agent from starting.
+    // Consul accepts port -1, so that port must not keep an agent from starting.
     if let (-1, Source::File(_)) = (service.port, from.source) {
         from.note(at, "clients cannot connect to port -1: omit the port if the service has none");
     }

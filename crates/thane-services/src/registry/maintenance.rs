@@ -18,7 +18,7 @@ pub(super) fn is_maintenance(check: &Check) -> bool {
     check.kind == KIND
 }
 
-/// Returns the ID of the service whose maintenance check has this ID. It is empty for the node's check.
+/// Returns the ID of the service whose maintenance check has this ID. The result is empty for the node's check.
 pub(super) fn subject_of(check_id: &str) -> Option<&str> {
     if check_id == NODE_CHECK { Some("") } else { check_id.strip_prefix(SERVICE_CHECK) }
 }

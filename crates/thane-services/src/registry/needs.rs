@@ -50,7 +50,8 @@ impl Registry {
         needs
     }
 
-    /// The ID of a maintenance check belongs to its subject even while that is not in maintenance, because clients act on the ID alone.
+    /// The ID of a maintenance check belongs to its service or node even outside maintenance mode, because clients act
+    /// on the ID alone.
     fn need_to_claim_check(&self, id: &str) -> Option<Need<'static>> {
         let subject = maintenance::subject_of(id).map(|service_id| self.need_to_change_service(service_id));
         subject.or_else(|| self.need_to_change_check(id))

@@ -43,7 +43,7 @@ impl Interface {
 pub enum Client {
     /// A client at this address.
     Address(IpAddr),
-    /// A client of this member, in another cell.
+    /// A client in another cell. Contains the name of the member that forwarded its request.
     Member(Arc<str>),
     /// The transport does not identify the sender.
     Unknown,
@@ -135,7 +135,8 @@ impl Refusals {
 }
 
 impl RefusalLog {
-    /// Counts a refusal. If it is to be logged, returns the number of refusals that were not logged since the last line.
+    /// Counts a refusal. If the refusal should be logged, returns the number of refusals that were not logged since the
+    /// last line.
     fn add(&mut self, reason: Reason, origin: &Origin, now: Instant) -> Option<u64> {
         match reason {
             Reason::Unauthenticated => self.counts.unauthenticated += 1,

@@ -21,7 +21,8 @@ const DNS_POLICY: &str = "discovery";
 #[derive(Clone, Default)]
 #[non_exhaustive]
 pub struct AuthorizerSettings {
-    /// The token that may do everything. Without it and without ACLs, every client may do everything.
+    /// The root token, which may do everything. If it is not set and ACLs are not enforced, every client may do
+    /// everything.
     pub root_token: Option<String>,
     /// The policy for requests without a token, if ACLs are enforced. By default they may do nothing.
     pub anonymous_policy: Option<String>,
@@ -87,7 +88,8 @@ pub(super) enum Credential {
 }
 
 impl Authorizer {
-    /// Creates an authorizer. With `access`, it enforces those policies and tokens. Without, it knows only the root token.
+    /// Creates an authorizer. With `access`, it enforces those policies and tokens. Without `access`, it accepts only
+    /// the root token.
     pub fn new(access: Option<Access>, settings: AuthorizerSettings) -> Self {
         let settings = watch::Sender::new(Arc::new(settings));
         Self(Arc::new(Shared { access, settings, refusals: Refusals::default() }))
@@ -108,12 +110,12 @@ impl Authorizer {
         self.0.access.is_some()
     }
 
-    /// Whether the permissions that a request needs matter, because ACLs are enforced or requests are audited.
+    /// Whether requests must be checked for permissions. They must if ACLs are enforced or requests are audited.
     pub fn checks_requests(&self) -> bool {
         self.is_enforcing() || self.0.settings.borrow().audit.is_some()
     }
 
-    /// Whether tokens mean anything here. If not, every client may do everything.
+    /// Whether this authorizer checks tokens at all. If not, every client may do everything.
     pub fn has_tokens(&self) -> bool {
         self.is_enforcing() || self.0.settings.borrow().root_token.is_some()
     }
@@ -216,7 +218,7 @@ fn token(access: &Access, id: &TokenId) -> Result<Arc<Token>, Error> {
         None if snapshot.knows(id) => return Err(Error::denied(UNKNOWN_TOKEN)),
         _ => ensure_loaded(access)?,
     }
-    // The records may have arrived between the first look and that check.
+    // The records may have arrived between the first lookup and the call to `ensure_loaded`.
     access.snapshot().token_by_id(id, now).cloned().ok_or_else(|| Error::denied(UNKNOWN_TOKEN))
 }
 

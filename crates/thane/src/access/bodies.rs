@@ -1,5 +1,5 @@
-//! The bodies of the records for access control. Later releases may append fields, which this release ignores, so a
-//! field that restricts a token needs a new kind of record instead.
+//! The bodies of the records for access control. Later releases may append fields, which this release ignores. A new
+//! restriction on tokens must not be ignored, so it needs a new kind of record rather than a new field.
 
 use bytes::Bytes;
 use thane_wire::wire::{Most, wire};

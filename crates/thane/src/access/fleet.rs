@@ -14,9 +14,10 @@ use crate::cells::{Listing, service};
 
 /// Maximum time for one request to another cell.
 const CALL_MAX: Duration = Duration::from_secs(4);
-/// Maximum time for a session with another cell. The next one continues a copy that took longer.
+/// Maximum time for a session with another cell. If copying the records takes longer, the next session continues it.
 const SESSION_MAX: Duration = Duration::from_secs(60);
-/// Maximum number of cells to try in one turn, until one that is current responds.
+/// Maximum number of cells to try in one round of reconciliation. The round ends once a cell with current records
+/// responds.
 const ATTEMPTS_MAX: usize = 3;
 
 impl Access {
@@ -66,7 +67,7 @@ impl Access {
         missed
     }
 
-    /// Reconciles with one other cell, which `lot` selects.
+    /// Reconciles the records with one other cell, which the number `lot` selects.
     pub(super) async fn reconcile_with_fleet(&self, lot: u32) {
         let cells = self.node.cells();
         let is_other = |listing: &Listing| cells.own().is_some_and(|own| own.name != listing.name);
@@ -78,7 +79,7 @@ impl Access {
                 Some(Err(error)) => {
                     tracing::debug!(target: "thane::serf", kind = "operator_cell", "cannot compare operator records with the cell {}: {error}", cell.name);
                 }
-                // A cell that is loading itself may be missing what a third one has.
+                // A cell that is still loading may be missing records that a third cell has, so try another cell.
                 Some(Ok(session)) if !(session.is_complete() && session.is_peer_current()) => {}
                 Some(Ok(_)) | None => break,
             }

@@ -1,6 +1,8 @@
-//! Requests that a member forwards to another cell on behalf of a client. The contact there enforces the rules.
+//! Requests that a member forwards to another cell on behalf of a client. The member that receives the request in that
+//! cell (its contact) enforces the rules.
 //!
-//! Each such service has two numbers. Under the newer one, the request starts with its principal, which is never the secret:
+//! Each such service has two service numbers: a plain number and a newer one. A request sent to the newer number starts
+//! with a header that identifies the client's principal, and never contains the client's secret:
 //!
 //! | bytes | contents |
 //! | --- | --- |
@@ -9,7 +11,8 @@
 //! | 32 | the token's ID, only for a token |
 //! | 1 + n | the length and the name of the forwarding member |
 //!
-//! Only members that enforce ACLs use or serve that number. They treat requests under the plain number as anonymous.
+//! Only members that enforce ACLs call or serve the newer number. They treat requests sent to the plain number as
+//! anonymous.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -47,7 +50,7 @@ impl ClientService {
     }
 }
 
-/// Which attempt to reach a cell a request is encoded for.
+/// Whether a request is encoded for the first attempt to reach a cell, or for the fallback.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Attempt {
     /// The usual request.
@@ -67,7 +70,8 @@ impl Cells {
     /// Like [`Cells::call`], on behalf of a client.
     ///
     /// # Errors
-    /// Like [`Cells::call`]. A cell that does not enforce ACLs is unreachable for a client that may not do everything.
+    /// Like [`Cells::call`]. If the client's permissions are restricted, a cell that does not enforce ACLs counts as
+    /// unreachable.
     pub async fn call_as(
         &self,
         principal: &Principal,
@@ -147,14 +151,15 @@ impl Cells {
             })
         });
         self.serve_with_role(service.plain, move |request, role| {
-            // One handle ends both services.
+            // Capture the other service's guard, so that dropping the returned guard stops both services.
             let _ = &with_principal;
             execute(unidentified(&authorizer).map(|principal| principal.forwarded_by(role)), request)
         })
     }
 }
 
-/// The principal of a request under a plain number. Without ACLs, the gossip key is all that another cell needs.
+/// Returns the anonymous principal for a request sent to the plain service number, which has no header to identify the
+/// client. If ACLs are not enforced, every cell that has the gossip key gets full access.
 fn unidentified(authorizer: &Authorizer) -> Result<Principal, Error> {
     let (settings, origin) =
         (authorizer.settings(), Origin { interface: Interface::Cell, client: Client::Unknown });
@@ -165,7 +170,7 @@ fn unidentified(authorizer: &Authorizer) -> Result<Principal, Error> {
     }
 }
 
-/// Whether a cell that checks nothing would let the client do no more than its rules allow.
+/// Whether the client may do everything, so that it is safe to forward its requests to a cell that checks no rules.
 fn may_do_everything(principal: &Principal) -> bool {
     Kind::ALL.iter().all(|kind| principal.meets(&Need::prefix(*kind, "", Level::Write)))
 }

@@ -23,7 +23,7 @@ use crate::{Error, Freshness};
 #[derive(Debug)]
 pub(crate) struct Replica {
     pub(super) view: View,
-    /// The latest snapshot, and the generation of the view that it is at least as new as.
+    /// The latest snapshot, with a generation number of the view. The snapshot is at least as new as that generation.
     cached: RwLock<Option<(u64, Arc<Snapshot>)>>,
     /// Held while a snapshot is built, so that concurrent readers share the work.
     building: Mutex<()>,
@@ -151,8 +151,8 @@ impl Access {
         self.replica.snapshot()
     }
 
-    /// Returns how current the records are. While they are loading, an unknown token may yet turn out to be valid. Call
-    /// this before [`Access::snapshot`] to draw that conclusion.
+    /// Returns how current the records are. While they are loading, an unknown token may yet turn out to be valid. To
+    /// be sure that a token is invalid, call this first and [`Access::snapshot`] second.
     pub fn freshness(&self) -> Freshness {
         self.replica.view.freshness(self.node.now())
     }
@@ -181,8 +181,8 @@ impl Access {
         self.replica.view.status()
     }
 
-    /// Replaces the trusted keys. The records of a removed key stop counting, except for its revocations. They stay on
-    /// the disk, and count again if the key returns.
+    /// Replaces the trusted keys. The records that a removed key has signed no longer apply, except for revocations.
+    /// They stay on disk, and apply again if the key is trusted again.
     ///
     /// # Errors
     /// If there are more than [`KEYS_MAX`] keys, or the node has stopped.

@@ -9,7 +9,7 @@ use thane_core::operator::{PublicKey, SigningKey};
 
 use crate::Error;
 
-/// Starts the text of a private key, so that it cannot be mistaken for a public key or a gossip key.
+/// The prefix of a private key's text form, so that the key cannot be mistaken for a public key or a gossip key.
 const PRIVATE_PREFIX: &str = "thane-operator-private-key-1:";
 
 /// The public half of an [`OperatorKey`]. Its text form is 32 bytes in base64.

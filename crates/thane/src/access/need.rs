@@ -8,7 +8,8 @@ use crate::consistent::{ConsistentError, ConsistentKv, SessionId, protected_key}
 
 /// The prefix of the keys that hold Consul's flags. `.consul-flags/KEY` follows the rule for `KEY`.
 pub const FLAGS_PREFIX: &str = ".consul-flags/";
-/// The name of the event that wraps an event for selected members. Its payload names the real event, so only root may send it directly.
+/// The name of the event that wraps an event for selected members. Its payload names the real event, so only root may
+/// send the wrapper directly.
 pub const ENVELOPE_EVENT: &str = "consul-event-for-some";
 
 /// One permission that a request needs. [`Principal::require`](super::Principal::require) checks it.
@@ -57,7 +58,7 @@ impl<'a> Need<'a> {
         Self::of(Demand::List(kind), prefix)
     }
 
-    /// Something that no rule grants.
+    /// A permission that only root has, because no rule grants it.
     pub fn root(resource: impl Into<Cow<'a, str>>) -> Self {
         Self::of(Demand::Root, resource)
     }
@@ -127,7 +128,8 @@ impl<'a> Need<'a> {
 
 /// The needs of requests that name a session by its ID.
 impl Need<'static> {
-    /// Permission to renew a session, or to acquire a lock with it: `session` write on its member. An unknown session counts as one of `own_member`.
+    /// Permission to renew a session, or to acquire a lock with it: `session` write on its member. An unknown session
+    /// is treated as belonging to `own_member`.
     ///
     /// # Errors
     /// If the local replica does not have the session, and cannot catch up with the voters.

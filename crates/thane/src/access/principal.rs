@@ -17,7 +17,8 @@ use crate::consistent::{ConsistentError, ConsistentKv, SessionId};
 use crate::identity::Role;
 use crate::services::Instance;
 
-/// Maximum time between two looks at the clock while a token may expire. Timers do not follow a clock that is set forward.
+/// Maximum time between two checks of the wall clock while waiting for a token to expire. Timers do not follow a clock
+/// that is set forward.
 const EXPIRY_CHECK_MAX: Duration = Duration::from_secs(10);
 
 /// The authenticated sender of a request: root, a token, or an anonymous client. Clones are cheap.
@@ -57,8 +58,8 @@ impl Principal {
         Self { client: None, role: None }
     }
 
-    /// A principal for the steps of a request whose needs have been checked. It is [internal](Self::internal), but keeps the limits of a
-    /// forwarding member's role.
+    /// Returns a principal for executing a request whose permissions have already been checked. It is
+    /// [internal](Self::internal), but keeps the limits of a forwarding member's role.
     #[must_use]
     pub const fn for_steps(&self) -> Self {
         Self { client: None, role: self.role }
@@ -151,7 +152,7 @@ impl Principal {
         self.client.as_ref().is_some_and(|this| this.authorizer.is_enforcing())
     }
 
-    /// Whether the rules meet a need. Unlike [`Principal::require`], this records nothing.
+    /// Whether the rules grant the required permission. Unlike [`Principal::require`], this records nothing.
     pub fn meets(&self, need: &Need<'_>) -> bool {
         self.rules().is_none_or(|rules| need.is_met_by(rules))
     }
@@ -166,7 +167,8 @@ impl Principal {
         self.rules().is_none_or(|rules| rules.allows_any(kind, level))
     }
 
-    /// Whether an element belongs in a list for this principal. If not, [`Principal::take_hidden`] reports that.
+    /// Whether this principal may see an element of a list. If not, the next call to [`Principal::take_hidden`] returns
+    /// true.
     pub fn sees(&self, kind: Kind, name: &str) -> bool {
         let is_visible = self.may(kind, name, Level::Read);
         if let Some(this) = self.client.as_ref().filter(|_| !is_visible) {
@@ -192,7 +194,7 @@ impl Principal {
         request + self.rules().map_or("*", Rules::digest_text)
     }
 
-    /// Checks a need, and records the decision.
+    /// Checks a required permission, and records the decision.
     ///
     /// # Errors
     /// `Denied`, with a message that names the missing permission.
@@ -254,7 +256,8 @@ impl Principal {
         }
     }
 
-    /// Refuses an anonymous client for which no policy is configured, where an empty list would be misleading.
+    /// Refuses an anonymous client if no anonymous policy is configured. Use this where returning an empty list would
+    /// mislead the client.
     ///
     /// # Errors
     /// An error with the code `AuthRequired`.
@@ -288,7 +291,7 @@ impl Principal {
         Ok(())
     }
 
-    /// Returns the client's current principal, or `None` if this one is certain to be current.
+    /// Returns the client's current principal, or `None` if `self` is certain to be up to date.
     fn newer(&self) -> Result<Option<Self>, Error> {
         let Some(this) = &self.client else { return Ok(None) };
         let (settings, credential) = (this.authorizer.settings(), self.credential());

@@ -100,7 +100,7 @@ pub enum Level {
     Write,
 }
 
-/// The access that a rule grants. Among rules for the same name, the greatest wins.
+/// The access that a rule grants. Among rules for the same name, `Deny` wins over `Write`, and `Write` over `Read`.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub enum Grant {
     /// [`Level::Read`] only.
@@ -242,7 +242,7 @@ impl Rules {
         self.iter().any(|rule| rule.kind == kind && rule.grant.allows(level))
     }
 
-    /// Returns a hash that is the same exactly for equal rules. It is computed only once.
+    /// Returns a hash that two sets of rules share if and only if they are equal. It is computed only once.
     pub fn digest(&self) -> [u8; 32] {
         *self.digest.get_or_init(|| {
             let mut hash = [0; 32];
@@ -307,7 +307,7 @@ impl Rules {
             if shared == nearest.name.len() {
                 return Some(nearest);
             }
-            // A longer prefix of `name` would have sorted between the two.
+            // A longer prefix of `name` would have sorted between `nearest` and `name`.
             name = &name[..shared];
         }
     }

@@ -171,9 +171,10 @@ impl OperatorKey {
             .collect()
     }
 
-    /// Signs every record that is in effect and has another signer, so that the other keys can be removed.
+    /// Signs every record that is in effect and has another signer, so that the other signers' keys can be removed.
     ///
-    /// Each serial increases by just one. A later change that `known` is still missing therefore wins over the copy.
+    /// Each record's serial number increases by just one. A later change that `known` is still missing therefore wins
+    /// over the re-signed record.
     ///
     /// # Errors
     /// If a record's present signature is invalid.
@@ -204,7 +205,7 @@ impl OperatorKey {
         self.signing.sign(kind, id, self.next_serial(known, kind, id, now)?, &wire::encode(body))
     }
 
-    /// Returns the serial with which a new version of a record replaces the known one.
+    /// Returns the serial number that a new version of a record needs in order to replace the known version.
     pub(crate) fn next_serial(
         &self,
         known: &Snapshot,

@@ -149,12 +149,13 @@ impl Snapshot {
         untrusted.map(|record| format!("{} {:?}", record.kind(), Self::name_in(record)))
     }
 
-    /// Returns whether a stored record counts. A revocation does even if its key is no longer trusted.
+    /// Returns whether a stored record is in effect. A revocation stays in effect even if its key is no longer trusted.
     pub fn is_in_effect(&self, record: &Record) -> bool {
         record.is_revocation() || self.trusts(record)
     }
 
-    /// Returns the name of the policy or token that a record is about, the names of a join token, or else its ID in hexadecimal.
+    /// Returns a display name for a record: the name of its policy or token, the member names that its join token
+    /// covers, or else its ID in hexadecimal.
     pub fn name_in(record: &Record) -> String {
         let name = match record.kind() {
             kind::POLICY => String::from_utf8(record.id().to_vec()).ok(),

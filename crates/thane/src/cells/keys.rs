@@ -64,7 +64,8 @@ impl Report {
 }
 
 impl Cells {
-    /// Like [`Node::keys`], but for all cells. No cell switches to or removes a key unless every cell can.
+    /// Like [`Node::keys`], but for all cells. A cell switches to a key, or removes a key, only if every cell can
+    /// safely do so.
     ///
     /// The report's messages are keyed by `CELL/MEMBER` or `CELL`. Like failed members,
     /// [silent](super::Listing::is_silent) cells that do not respond are omitted.
@@ -82,7 +83,7 @@ impl Cells {
         Ok(self.key_round(&cells, command, &KeyCommand::List).await)
     }
 
-    /// Runs a command in each cell. Objections to the `planned` command count as errors.
+    /// Runs a command in each cell. If the `planned` command would be unsafe in a cell, that counts as an error.
     async fn key_round(&self, cells: &[String], command: &KeyCommand, planned: &KeyCommand) -> KeyReport {
         let mut answers = self.for_each(cells, |cells, cell| {
             let request = match command {

@@ -1,7 +1,7 @@
-//! What a contact may tell other cells after it has lost most of its own.
+//! Limits on what a contact may report to other cells after it has lost most members of its own cell.
 //!
-//! It cannot tell whether those members have failed, or are serving clients on the other side of a partition. The
-//! instances that it still sees are real, but finding none proves nothing.
+//! The contact cannot tell whether those members have failed, or are serving clients on the other side of a partition.
+//! The instances that it still sees are real, but finding no instance does not prove that there is none.
 
 use std::time::Duration;
 

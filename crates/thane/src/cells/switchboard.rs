@@ -22,7 +22,8 @@ const PART_BYTES: usize = 32 << 10;
 
 /// A response in consecutive pieces.
 type Parts = Vec<Bytes>;
-/// Takes a request, and the lowest role along its way if roles are enforced.
+/// A request handler. If roles are enforced, it also receives the lowest role among the caller and the relaying
+/// gateways.
 type Execute = Arc<
     dyn Fn(Bytes, Option<Role>) -> Pin<Box<dyn Future<Output = Result<Parts, String>> + Send>> + Send + Sync,
 >;

@@ -13,7 +13,8 @@ use super::{Changes, ConsistentError, ConsistentKv, Scope};
 
 /// The delay before retrying a request that the voters did not decide.
 pub(super) const RETRY: Duration = Duration::from_millis(250);
-/// How long a session keeps its place after its wait has timed out, so that a client can wait in several requests.
+/// How long a session keeps its place in the queue after its wait has timed out, so that a client can wait in several
+/// requests.
 const LINGER: Duration = Duration::from_secs(2);
 
 impl ConsistentKv {
@@ -69,7 +70,7 @@ impl ConsistentKv {
                 Ok(()) => failure = None,
                 Err(error) if !is_transient(&error) => return Err(error),
                 Err(error) => {
-                    // A later failure does not settle an earlier attempt that may have succeeded.
+                    // If an earlier attempt may have succeeded, a later failure does not remove that doubt.
                     let error = failure.take().filter(is_in_doubt).unwrap_or(error);
                     if deadline.is_some_and(|deadline| Instant::now() >= deadline) {
                         attempt.linger();
@@ -84,7 +85,8 @@ impl ConsistentKv {
     }
 }
 
-/// The end of a wait that begins now. A wait of many years is treated as unlimited, which keeps later additions from overflowing.
+/// Returns the deadline of a wait that begins now. A wait of many years is treated as unlimited, which keeps later
+/// additions from overflowing.
 pub(super) fn deadline_after(wait: Duration) -> Option<Instant> {
     (wait.as_secs() < u64::from(u32::MAX)).then(|| Instant::now() + wait)
 }

@@ -59,7 +59,7 @@ pub(super) struct Contender {
     ticket: Option<u64>,
     /// The lock's pair after a successful acquisition.
     taken: Option<Pair>,
-    /// Whether the session already held the lock before that.
+    /// Whether the session already held the lock before that acquisition.
     was_holder: bool,
     /// Whether the replica has every write that was acknowledged before this contender began.
     is_current: bool,
@@ -185,7 +185,8 @@ impl Contender {
         Action::Submit(Purpose::Acquire, steps)
     }
 
-    /// A transaction cannot require an empty queue. A newcomer therefore trusts its replica, which saves a round trip, and checks afterward.
+    /// A transaction cannot be made conditional on an empty queue. A new contender therefore takes the lock if its
+    /// replica shows no waiters, which saves a round trip, and checks afterward that it has not overtaken any.
     fn keep_or_yield(&mut self, holder: Holder, queue: &[Entry<'_>]) -> Action {
         let is_new = self.taken.take().is_some_and(|pair| pair.modified == holder.fence) && !self.was_holder;
         let is_earlier =

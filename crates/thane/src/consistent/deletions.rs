@@ -27,7 +27,7 @@ fn directory(key: &str) -> Option<&str> {
 }
 
 impl Deletions {
-    /// Starts a record in which any key may have been deleted up to this revision.
+    /// Creates an empty history, which assumes that any key may have been deleted at or before this revision.
     pub(super) fn unknown_until(revision: u64) -> Self {
         Self { elsewhere: revision, ..Self::default() }
     }

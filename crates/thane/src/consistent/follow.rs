@@ -13,8 +13,8 @@ use crate::topics::authority::service;
 
 /// Longer than any of the view's timeouts, because the view cancels its own calls.
 const CALL_TIMEOUT: Duration = Duration::from_secs(60);
-/// How long a request waits for a replica before it reports that the voters are too old. This is enough to notice an
-/// upgrade that has just finished.
+/// How long a request waits for a replica before it reports that the voters are too old. This is long enough to notice
+/// that the voters have just been upgraded.
 const UPGRADE_NOTICED: Duration = Duration::from_secs(2);
 
 /// The consistent keys of one node.

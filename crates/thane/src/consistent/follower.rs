@@ -1,14 +1,15 @@
 //! The state machine that keeps a member's replica current: it chooses a voter, follows it, and judges freshness.
 //!
 //! It owns no socket or clock. [`View`](super::View) drives it, both in an agent and in the Raft simulation.
-//! Applications on a voter use it too: they prefer the local voter, and follow another while the local one is catching
-//! up or after it has been removed.
+//! Applications on a voter use it too: they prefer the local voter, and follow another voter while the local voter is
+//! catching up or after it has been removed.
 //!
 //! Two requests can be in flight, both to the same voter:
 //!
 //! * A **poll** returns the next commands, or a snapshot. The voter holds it until there is something new.
-//! * A **confirmation** makes the voter ask the leader, and the leader a quorum, for the last committed revision (Raft's read index). It ends
-//!   [`Freshness::Loading`], serves all linearizable reads that were waiting when it was sent, and tells a slow voter from a dead one.
+//! * A **confirmation** makes the voter ask the leader for the last committed revision, which the leader checks with a
+//!   quorum (Raft's read index). A confirmation ends [`Freshness::Loading`], serves all linearizable reads that were
+//!   waiting when it was sent, and tells a slow voter from a dead one.
 
 mod download;
 #[cfg(test)]
@@ -31,8 +32,8 @@ use crate::topics::authority::{Answer, Assurance, Hints, KEYS_TOPIC, Question};
 const POLL_WAIT: Duration = Duration::from_millis(1500);
 /// How late a poll may be before a confirmation checks the voter.
 const POLL_GRACE: Duration = Duration::from_millis(300);
-/// How late a poll may be even if the voter is healthy. It doubles with each timeout, so that a slow link still makes
-/// progress.
+/// How late a poll may be before it times out, even if the voter is healthy. It doubles with each timeout, so that a
+/// slow link still makes progress.
 const POLL_TIMEOUT: Duration = Duration::from_secs(2);
 const POLL_DOUBLINGS_MAX: u32 = 3;
 /// The timeout for one part of a snapshot.
@@ -47,8 +48,8 @@ pub(super) const STALE_AFTER: Duration = Duration::from_secs(5);
 /// would take too long: `consul lock` retries three times before it stops its job, and all of that must fit within the
 /// lock delay.
 const OUTAGE_READ_TIMEOUT: Duration = Duration::from_secs(1);
-/// The backoff after every voter has failed. It doubles with each round, up to two times while reads are waiting and
-/// four times otherwise.
+/// The backoff after every voter has failed. It doubles with each round, with at most two doublings while reads are
+/// waiting and at most four otherwise.
 const PAUSE: Duration = Duration::from_millis(30);
 const PAUSE_DOUBLINGS_MAX: [u32; 2] = [2, 4];
 /// How often the list of voters is refreshed when there are no failures.
@@ -101,7 +102,8 @@ struct Confirmation {
 struct Failures {
     rounds: u32,
     in_round: usize,
-    /// The first confirmation of this round. Reads up to this ticket have been tried at every voter when the round ends.
+    /// The ticket of this round's first confirmation. When the round ends, reads up to this ticket have been tried at
+    /// every voter.
     first_ticket: Option<u64>,
     has_unreachable: bool,
     /// Whether a voter has responded in this round. Its error is more informative than another voter's timeout.
@@ -116,7 +118,8 @@ pub(super) struct Follower {
     /// When to read the list of voters again.
     review_at: Instant,
     source: Option<String>,
-    /// The position in `voters` of the last source. Members start at different positions to spread the load.
+    /// The position in `voters` of the voter that was last followed (the source). Members start at different positions
+    /// to spread the load.
     rotation: usize,
     failures: Failures,
     paused_since: Option<Instant>,
@@ -126,8 +129,8 @@ pub(super) struct Follower {
     poll: Option<Poll>,
     poll_timeouts: u32,
     download: Option<Download>,
-    /// Whether the source has reported that the replica belongs to a lost history. Confirmations are meaningless until
-    /// a snapshot replaces it.
+    /// Whether the source has reported that the replica contains commands that the voters no longer have. Confirmations
+    /// are meaningless until a snapshot replaces it.
     is_diverged: bool,
     /// The highest revision that is known to be committed. A poll is due immediately while the replica is behind it.
     wanted_revision: u64,
@@ -371,7 +374,8 @@ impl Follower {
         let revision = self.replica.revision();
         self.highest_revision = self.highest_revision.max(revision);
         self.stuck_since = (revision < self.wanted_revision).then(|| self.stuck_since.unwrap_or(now));
-        // Only a confirmation ends loading, because an assurance may be older than the data that this member served before it restarted.
+        // Only a confirmation ends loading, because the assurance in a poll response may be older than the data that
+        // this member served before it restarted.
         if let Some(assurance) =
             assurance.filter(|assurance| assurance.revision <= revision && self.current_as_of.is_some())
         {

@@ -53,7 +53,8 @@ impl Lease {
         self.renewed.wait_for(|renewed| renewed.elapsed() < interval).await.is_ok()
     }
 
-    /// Completes when the session has ended, or only a third of the lease is left for the application to stop. Renewals stop then.
+    /// Completes when the session has ended, or when only a third of the lease is left, which gives the application
+    /// time to stop. Renewals stop at that point.
     ///
     /// The voters measure a lease from when they receive a renewal, while this side measures it from before sending, so
     /// the lease always expires here first.

@@ -100,7 +100,8 @@ impl<'a> Entry<'a> {
         Some(Self { pair, holder, lock })
     }
 
-    /// The revision at which the waiter first joined. A waiter that has to join again stores it in the flags, and so gets its place back.
+    /// The revision at which the waiter first joined. A waiter that has to join again stores this revision in its
+    /// entry's flags, and so gets its place back.
     pub(super) const fn ticket(&self) -> u64 {
         if self.pair.flags == 0 { self.holder.fence } else { self.pair.flags }
     }

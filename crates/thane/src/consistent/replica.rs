@@ -12,12 +12,12 @@ use crate::topics::authority::Decided;
 
 /// Maximum number of recent commands retained for followers, along with their outcomes for waiting writers.
 const RECENT_MAX: usize = 1 << 14;
-/// Maximum total size of those commands, followed by the maximum number of pairs in their outcomes.
+/// Maximum total size of those commands. The next constant limits the number of pairs in their outcomes.
 const RECENT_BYTES_MAX: usize = 8 << 20;
 const RECENT_PAIRS_MAX: usize = 1 << 17;
 
-/// The consistent keys on this member. A voter applies its log to one replica. Each member has a separate replica, to
-/// which it applies the commands that it receives from a voter.
+/// The consistent keys on this member. A voter applies its Raft log to one replica. Every member also has a separate
+/// replica, to which it applies the commands that it receives from a voter.
 ///
 /// This type is for code that runs voters. Applications use [`ConsistentKv`](super::ConsistentKv).
 #[derive(Debug, Clone, Default)]

@@ -22,8 +22,9 @@ const CALL_TIMEOUT: Duration = Duration::from_secs(10);
 /// How long one step is retried.
 const STEP_TIMEOUT: Duration = Duration::from_secs(30);
 const RETRY: Duration = Duration::from_millis(100);
-/// The margin by which a different cluster skips past the backup's revision. The original cluster kept issuing fencing tokens after
-/// the backup. If its revisions were ahead of the clock, only this margin keeps those tokens from being reissued.
+/// When a backup is restored into a different cluster, revisions continue this far above the backup's revision. The
+/// original cluster kept issuing fencing tokens after the backup. If its revisions were ahead of the clock, only this
+/// margin keeps those tokens from being reissued.
 const REVISION_MARGIN: u64 = 1_000_000_000;
 
 /// A request to the leader during a restore. Repeating one is harmless.

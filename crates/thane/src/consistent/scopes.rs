@@ -28,7 +28,7 @@ struct Index {
     /// Prefixes by their length, so that a key needs one lookup per length.
     prefixes: BTreeMap<usize, Watchers>,
     sessions: watch::Sender<()>,
-    /// The number of subscriptions until abandoned scopes are removed again.
+    /// The number of new subscriptions until the next sweep, which removes the scopes that are no longer watched.
     until_sweep: usize,
 }
 

@@ -19,7 +19,7 @@ pub enum IdenticalCas {
 #[derive(Debug, PartialEq, Eq)]
 pub(super) struct Reduced {
     pub(super) steps: Vec<Step>,
-    /// For each result of the original transaction, the pair if its step was replaced.
+    /// For each result of the original transaction, the current pair if that step was replaced by a check.
     results: Vec<Option<Pair>>,
 }
 

@@ -34,7 +34,7 @@ pub trait Link: Send + Sync {
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 enum Phase {
     Loading,
-    /// Loading, but the last voter runs a release without consistent keys.
+    /// Loading, and the voter that was tried last runs a release without consistent keys.
     Refused,
     Current,
     Stale,

@@ -96,7 +96,8 @@ impl Driver {
         self.drain();
     }
 
-    /// Handles requests that were queued before shutdown. Even a leave that is cut short reaches some members.
+    /// Handles requests that were queued before shutdown. Even a leave that the shutdown interrupts reaches some
+    /// members.
     pub(super) fn take_waiting_commands(&mut self) {
         for _ in 0..COMMANDS_MAX {
             let Ok(command) = self.commands.try_recv() else { return };

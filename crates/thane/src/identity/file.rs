@@ -11,9 +11,10 @@ use crate::access::random;
 use crate::error::StartError;
 use crate::files;
 
-/// Starts the line with the identity. The bytes after it have a version.
+/// The prefix of the line that holds the identity. The encoding after the prefix is versioned.
 const PREFIX: &str = "thane-member-identity:";
-/// Far more than any identity, in case the path names something else.
+/// Maximum size of the file. This is far more than any identity needs, and guards against a path that names the wrong
+/// file.
 const FILE_BYTES_MAX: u64 = 64 << 10;
 
 /// A builder's settings for identities.
@@ -49,8 +50,8 @@ impl Settings {
         }
     }
 
-    /// Where the identity made with `token` is kept while another token is in use. Its token may be closed, so it could not be
-    /// made again if the change turns out to be a mistake.
+    /// The path at which the identity created with `token` is kept while another token is in use. If the switch turns
+    /// out to be a mistake, `token` may be closed by then, and the identity could not be created again.
     fn set_aside_path(&self, token: &PublicKey) -> PathBuf {
         files::with_suffix(&self.path, &format!(".previous-{:.12}", format_key(token)))
     }
@@ -77,7 +78,8 @@ impl Settings {
         write(&self.path, &identity)?;
         let (key, role) = (format_key(&identity.credential().key()), token.grant().role());
         if is_restored {
-            // Otherwise, removing the identity would bring this key back instead of making a new one.
+            // Delete the set-aside copy. Otherwise, removing the identity file would restore this key instead of
+            // creating a new one.
             fs::remove_file(&kept_path).map_err(|error| StartError::Identity {
                 problem: format!("cannot remove {}: {error}", kept_path.display()),
             })?;

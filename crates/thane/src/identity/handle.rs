@@ -49,7 +49,7 @@ impl Identities {
     /// Switches between [`Mode::Optional`] and [`Mode::Required`].
     ///
     /// # Errors
-    /// For [`Mode::Off`], which takes a restart, or if the node has stopped.
+    /// For [`Mode::Off`], which requires a restart, or if the node has stopped.
     pub async fn set_mode(&self, mode: Mode) -> Result<(), Error> {
         match self.node.tell(Input::Identity(IdentityInput::SetMode(mode))).await {
             Some(Response::Answer(Answer::Identity(result))) => result,
@@ -90,7 +90,8 @@ impl Node {
         Some(own.credential.grant().role())
     }
 
-    /// Checks that this member may use consistent keys. The voters decide, but this error is immediate and clearer.
+    /// Checks that this member may use consistent keys. The voters enforce this too, but the local error is immediate
+    /// and clearer.
     pub(crate) fn ensure_may_lock(&self) -> Result<(), Error> {
         match self.enforced_role() {
             Some(role) if role < Role::Locks => Err(Error::denied(format!(
@@ -101,10 +102,10 @@ impl Node {
         }
     }
 
-    /// Checks that a member may act as a voter. Every member may, unless this one requires identities.
+    /// Checks that a member may act as a voter. Every member may, unless this node requires identities.
     ///
     /// # Errors
-    /// `Denied` if it has another role, and `Unreachable` if it is unknown or has no valid identity.
+    /// `Denied` if the member has another role, and `Unreachable` if it is unknown or has no valid identity.
     pub async fn ensure_may_vote(&self, member: &str) -> Result<(), Error> {
         let Some(identities) = self.enforced_role().and_then(|_| self.identities()) else { return Ok(()) };
         match identities.role_of(member).await {

@@ -23,8 +23,8 @@ impl OperatorKey {
         identity::JoinToken::new(&self.signing, random()?, grant, unix_ms(now)).map(JoinToken)
     }
 
-    /// Permanently bans a member's key. `name` is only for display. Whoever has the member's token can return with a new
-    /// key, unless the token is [closed](Self::close_token) too.
+    /// Permanently bans a member's key. `name` is only for display. A machine that has the member's join token can
+    /// rejoin with a new key, unless the token is [closed](Self::close_token) too.
     ///
     /// # Errors
     /// If `known` does not trust this key.

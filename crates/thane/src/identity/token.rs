@@ -9,10 +9,11 @@ use thane_core::identity::{self, Grant, PublicKey};
 use crate::Error;
 use crate::access::hex;
 
-/// Starts the text of a token, so that it cannot be mistaken for another secret. The bytes after it have a version.
+/// The prefix of a token's text form, so that a token cannot be mistaken for another secret. The encoding after the
+/// prefix is versioned.
 const PREFIX: &str = "thane-join-token:";
 
-/// A secret with which a machine makes its identity. It can be used any number of times, until it is closed.
+/// A secret with which a machine creates its identity. It can be used any number of times, until it is closed.
 #[derive(Debug, Clone)]
 pub struct JoinToken(pub(super) identity::JoinToken);
 

@@ -24,8 +24,8 @@ use super::servers::Servers;
 const TARGETS_MAX: usize = 32;
 /// How long to wait for a host's IPv6 addresses after its IPv4 addresses have arrived.
 const GRACE_FOR_V6: Duration = Duration::from_millis(500);
-/// How long to wait for IPv4 addresses after the IPv6 ones have arrived. Every server responds for IPv4 and most
-/// members use it, so a missing response was probably lost and will arrive with one of the next two retries.
+/// How long to wait for IPv4 addresses after the IPv6 ones have arrived. Every server responds to IPv4 queries and most
+/// members use IPv4, so a missing response was probably lost and will arrive with one of the next two retries.
 const GRACE_FOR_V4: Duration = Duration::from_millis(2500);
 /// How long to wait for a server before also querying the next one.
 const HEAD_START: Duration = Duration::from_secs(1);

@@ -26,7 +26,7 @@ pub(super) type KeyId = [u8; 4];
 /// The output of the TLS exporter: the dialer's key and its ID, then the acceptor's.
 pub(super) type KeyMaterial = [[u8; KEY_BYTES + size_of::<KeyId>()]; 2];
 
-/// The end of a stream that a node is on.
+/// Whether this node dialed or accepted a stream.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(super) enum Side {
     Dialer,
@@ -51,7 +51,8 @@ impl<'a> Datagram<'a> {
     }
 }
 
-/// The key of one direction. The cipher's state is ten times as large, and cheap enough to derive for each packet.
+/// The key for one direction. The cipher's state is not stored, because it is ten times as large and cheap to derive
+/// for each packet.
 struct Key {
     secret: [u8; KEY_BYTES],
     id: KeyId,
@@ -96,7 +97,7 @@ impl Session {
         }
     }
 
-    /// The ID in the datagrams that this session opens.
+    /// The key ID in the datagrams that this session decrypts.
     pub(super) fn receiving_id(&self) -> KeyId {
         self.receiving.id
     }
@@ -139,7 +140,8 @@ impl fmt::Debug for Session {
     }
 }
 
-/// The fuzz target of the decoder: arbitrary bytes are rejected, and survive a round trip exactly once.
+/// The fuzz target of the decoder: arbitrary bytes must be rejected as a datagram. Once encrypted, they must decrypt
+/// correctly, and a replay must be rejected.
 ///
 /// # Panics
 /// If they do not.

@@ -15,7 +15,7 @@ use super::tls::{self, Tls, TlsSocket};
 /// The result of a TLS handshake.
 #[derive(Debug)]
 pub(crate) struct Handshake {
-    /// The key that the peer has proven.
+    /// The public key that the peer authenticated with.
     pub(crate) peer_key: PublicKey,
     pub(crate) session: Session,
 }

@@ -13,16 +13,17 @@ use super::greeting::{self, Greeting};
 use super::tls::{Tls, TlsSocket};
 use crate::streams::{describe, disable_nagle};
 
-/// Maximum number of unfinished handshakes. The oldest makes room, so idle connections cannot keep members out.
+/// Maximum number of unfinished handshakes. At this limit the oldest is closed, so that idle connections cannot keep
+/// members out.
 const UNFINISHED_MAX: usize = 64;
 
 /// The outcome for one connection.
 #[derive(Debug)]
 pub(crate) enum Arrival {
-    /// It does not start with TLS. Nothing has been read from it.
+    /// The connection does not start with TLS. Nothing has been read from it.
     Plain(TcpStream),
     Secure(Box<(TlsSocket, Greeting)>),
-    /// It has been closed, for this reason.
+    /// The connection was closed, for this reason.
     Failed(String),
 }
 
@@ -40,7 +41,8 @@ impl Inbound {
         Self { tls, timeout, tasks: JoinSet::new(), unfinished: VecDeque::new() }
     }
 
-    /// Takes over a connection. Returns the outcome for an older one, if that had to make room.
+    /// Takes over a connection. If an older connection had to be closed to make room, returns the outcome for that
+    /// connection.
     pub(crate) fn begin(&mut self, socket: TcpStream, from: SocketAddr) -> Option<(SocketAddr, Arrival)> {
         self.unfinished.retain(|(_, task)| !task.is_finished());
         let displaced =

@@ -1,5 +1,5 @@
-//! The datagram keys that the core wants kept, each under the ID of the stream that exported them. The core bounds their
-//! number.
+//! The datagram keys that the core has chosen to keep, indexed by the stream whose handshake exported them. The core
+//! limits their number.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -11,7 +11,7 @@ use super::datagram::{Datagram, KeyId, Session};
 #[derive(Debug, Default)]
 pub(crate) struct Keys {
     sessions: BTreeMap<StreamId, Box<Session>>,
-    /// A member can choose the ID of its key by trial, so several sessions may share one.
+    /// A peer can repeat handshakes until it gets a particular key ID, so several sessions may share an ID.
     by_receiving_id: BTreeSet<(KeyId, StreamId)>,
     /// The keys of the handshake that the core is deciding on.
     offered: Option<(StreamId, Session)>,
@@ -46,7 +46,7 @@ impl Keys {
         self.sessions.get_mut(&keys)?.seal(packet)
     }
 
-    /// Returns the keys that have opened a datagram, and its plaintext.
+    /// Decrypts a datagram. Returns the stream whose keys decrypted it, and the plaintext.
     pub(crate) fn open(&mut self, bytes: &[u8]) -> Result<(StreamId, Vec<u8>), PacketFault> {
         let datagram = Datagram::decode(bytes)?;
         let (id, mut fault) = (datagram.key_id(), PacketFault::UnknownKey);

@@ -50,8 +50,8 @@ use crate::topics::now;
 
 /// The prefix of external nodes, services and checks in the system store.
 pub const PREFIX: &str = "catalog/";
-/// How long a failed member's deregistrations are kept after the member is forgotten, since members do not all forget
-/// it at the same time.
+/// How long the deregistrations of a failed member's records are kept after that member is forgotten. The other members
+/// do not all forget it at the same time.
 const REMOVAL_MARGIN: Duration = Duration::from_secs(3600);
 
 /// A machine without an agent.
@@ -187,7 +187,7 @@ impl ExternalServices {
     /// Removes a part of an external node or of a failed member. The part need not exist, and live members are not affected. If nothing
     /// has exactly this name, case is ignored.
     ///
-    /// A failed member's records reappear if the member does.
+    /// A failed member's records reappear if the member comes back.
     ///
     /// # Errors
     /// If the catalog is still loading, or the disk fails.

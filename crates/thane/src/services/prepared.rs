@@ -21,9 +21,10 @@
 //! # }
 //! ```
 //!
-//! Each query is one key of the [system store](crate::Node::system), so changes need no quorum. Of two concurrent updates of a query,
-//! the later one wins, and an update wins over a concurrent deletion. Two partitions can create queries with the same name. Both are
-//! kept, and the one that was written last gets the name; the other is [shadowed](PreparedQuery::is_shadowed).
+//! Each query is one key of the [system store](crate::Node::system), so changes need no quorum. Of two concurrent
+//! updates of a query, the later one wins, and an update wins over a concurrent deletion. Two partitions can create
+//! queries with the same name. Both queries are kept. The query that was written last gets the name, and the other is
+//! [shadowed](PreparedQuery::is_shadowed).
 
 mod definition;
 mod execute;
@@ -88,7 +89,8 @@ pub struct PreparedQuery {
 }
 
 impl Definition {
-    /// The permission to read or change this query. A template stands for every name that starts with its own.
+    /// The permission to read or change this query. A template stands for every name that starts with the template's
+    /// name.
     pub fn need(&self, level: Level) -> Need<'_> {
         if self.template.is_some() && level == Level::Write {
             Need::prefix(Kind::Query, &self.name, level)
@@ -97,7 +99,8 @@ impl Definition {
         }
     }
 
-    /// Returns the principal whose rules filter the result when `client` executes this query: that of the query's token, if it has one.
+    /// Returns the principal whose rules filter the result when `client` executes this query. If the query has a token,
+    /// this is the token's principal.
     ///
     /// # Errors
     /// If that token is no longer valid.

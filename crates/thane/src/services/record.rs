@@ -148,7 +148,7 @@ pub enum Record {
     Node(NodeRecord),
     /// A service.
     Service(Service),
-    /// The output of a check that is too long for the record of its service or node.
+    /// A check output that is too long for the record of its service or node.
     Output(String),
 }
 

@@ -44,7 +44,7 @@ pub(crate) fn is_voter_service(service: u8) -> bool {
 pub struct Item {
     /// The topic, as in [`Route::Ordered`].
     pub topic: u64,
-    /// The sequence number of the first message, if they were sent early; otherwise 0.
+    /// The sequence number of the first message, if the messages were gossiped before they were ordered; otherwise 0.
     pub ahead: u64,
     /// The messages.
     pub payloads: Vec<Bytes>,
@@ -80,8 +80,8 @@ pub enum Question {
         /// The commands, as messages to [`KEYS_TOPIC`].
         items: Vec<Item>,
     },
-    /// Get the commands for the consistent keys after this position. Any voter can respond, and does so once there are
-    /// commands.
+    /// Get the commands for the consistent keys after this position. Any voter can respond. It holds the request until
+    /// there are commands.
     Follow {
         /// The position of the requesting replica.
         position: Position,

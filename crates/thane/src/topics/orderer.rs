@@ -418,7 +418,7 @@ impl Node {
         }
         let (queue, waiting) = mpsc::channel(WAITING_MAX);
         let own = &self.inner.runtime;
-        // A foreign current-thread runtime stalls whenever the application is not blocked on it.
+        // An application's current-thread runtime only runs tasks while the application is inside `block_on`.
         let is_driven = |handle: &Handle| {
             handle.id() == own.id() || handle.runtime_flavor() != RuntimeFlavor::CurrentThread
         };
@@ -544,7 +544,7 @@ struct Standing {
     outage: Option<[Instant; 2]>,
     /// When this member last checked whether it distrusts the group's key, and the result.
     doubt: Option<(Instant, bool)>,
-    /// The topics whose numbers were checked for reuse in the last [`DOUBT`], and when.
+    /// The topics whose sequence numbers were checked for reuse in the last [`DOUBT`], and when.
     checked: BTreeMap<u64, Instant>,
 }
 
@@ -647,7 +647,7 @@ async fn order(
     };
     standing.next_number();
     while !all.is_empty() {
-        // The first request has no messages, so nothing is lost if its number was used before.
+        // A publisher's first request has no messages, so nothing is lost if its request number was used before.
         let is_known = standing.known_as.as_ref() == Some(&sender);
         let items = if is_known { all.iter().map(|it| it.item.clone()).collect() } else { Vec::new() };
         let (sender_now, number, is_again) = (sender.clone(), standing.number, may_be_there);
@@ -806,7 +806,8 @@ impl Node {
         Ok(self.routes(Vec::new()).await?.0)
     }
 
-    /// Returns the number after the last message that this member has, for each topic of these messages.
+    /// For each topic of these messages, returns the sequence number that follows the last message that this member
+    /// has.
     async fn ends(&self, group: u32, all: &[Routed]) -> BTreeMap<u64, u64> {
         let topics: Vec<u64> = all.iter().map(|it| it.item.topic).collect();
         let request = Request::Progress(topics.iter().map(|topic| (group, *topic)).collect());

@@ -19,7 +19,7 @@ pub struct Definitions {
 /// Like [`read_specs`], but returns plain definitions.
 ///
 /// # Errors
-/// Also if a check has [options](crate::definition::CheckOptions).
+/// Additionally fails if a check has [options](crate::definition::CheckOptions).
 pub fn read(shown_file: &str, text: &str, tree: &Tree, format: Format) -> Result<Definitions, Vec<Problem>> {
     Definitions::lossless(read_specs(shown_file, text, tree, format)?)
 }
@@ -27,7 +27,7 @@ pub fn read(shown_file: &str, text: &str, tree: &Tree, format: Format) -> Result
 /// Like [`read_spec_contents`], but returns plain definitions.
 ///
 /// # Errors
-/// Also if a check has [options](crate::definition::CheckOptions).
+/// Additionally fails if a check has [options](crate::definition::CheckOptions).
 pub fn read_contents(shown_file: &str, bytes: &[u8]) -> Result<Option<Definitions>, Vec<Problem>> {
     read_spec_contents(shown_file, bytes)?.map(Definitions::lossless).transpose()
 }

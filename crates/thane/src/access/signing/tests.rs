@@ -4,7 +4,7 @@ use crate::access::{Grant, Kind, Level, OperatorPublicKey, Scope};
 
 const SECRET: &str = "6f1c2a0e-8a54-4a0b-9d0e-3f6d1b7c9e21";
 
-/// An operator, and the records of a member that keeps the last one for each ID.
+/// An operator, and a simulated member that keeps the latest record for each ID.
 struct Bench {
     key: OperatorKey,
     trusted: Vec<OperatorPublicKey>,

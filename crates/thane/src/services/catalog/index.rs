@@ -110,7 +110,7 @@ pub struct Index {
     outputs: BTreeMap<(NodeKey, Arc<str>, Arc<str>), String>,
     /// The last change of each subject.
     changed: BTreeMap<Subject, u64>,
-    /// The last change of all subjects that are no longer remembered.
+    /// The time of the latest change to any subject that is no longer remembered.
     forgotten: u64,
     /// The time of the latest change to any subject.
     now: u64,
@@ -257,7 +257,7 @@ impl Index {
                     (Some(id), Ok(_)) if Record::is_copy(&bytes) && !id.node.is_empty() => {
                         self.external.set_copy(&owner, &id, Some(digest(&bytes)));
                         touched.needs_upkeep = true;
-                        // After an upgrade, the copy replaces the original.
+                        // An upgraded member replaces its original record with a copy, so remove the original.
                         self.record_removed(owner, &id, touched);
                     }
                     (Some(id), Ok(record)) => {

@@ -5,7 +5,7 @@
 //! the holder, as they would to any owner.
 //!
 //! Every member sees all copies, so no election is needed. A holder keeps its nodes. If a node has two holders, the
-//! lowest name wins. If it has none, members take turns to adopt it.
+//! holder with the lowest name wins. If a node has no holder, members take turns to adopt it.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
@@ -121,7 +121,8 @@ fn encode(mut record: Record) -> Bytes {
     record.encode_as_copy()
 }
 
-/// Omits the copies that a failed holder has already announced. Earlier releases keep that holder's copies, and would list both.
+/// Omits the copies that a failed holder has already announced. Earlier releases keep that holder's copies, and would
+/// list both sets of copies.
 fn without(mut copies: BTreeMap<String, Bytes>, abandoned: &[&Copies]) -> BTreeMap<String, Bytes> {
     let is_known = |id: &str, copy: &[u8]| abandoned.iter().any(|known| known.get(id) == Some(&digest(copy)));
     copies.retain(|id, copy| id.is_empty() || !is_known(id, copy));

@@ -120,7 +120,7 @@ impl Item {
 }
 
 impl Stamped {
-    /// The stamp of a node that was created only because a service or check needed one. Any other value wins.
+    /// The stamp of a node that was created only because a service or check needed a node. Any other value wins.
     pub(crate) const PROVISIONAL: u64 = 0;
     /// The stamp of an item adopted from a failed member of an earlier release, and of the removal that hides the
     /// original. That member may have a newer value.

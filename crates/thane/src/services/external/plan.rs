@@ -13,7 +13,8 @@ use crate::kv::{Action, Edit};
 use crate::services::catalog::Node;
 use crate::services::{Check, Index, MEMBER_CHECK, Service};
 
-/// Maximum number of removals. At this limit, no more are written for names that this member does not know.
+/// Maximum number of removals, the items that hide a failed member's records. At this limit, no more removals are
+/// written for node names that this member does not know.
 const REMOVALS_MAX: usize = 4096;
 
 /// The edits of one request.

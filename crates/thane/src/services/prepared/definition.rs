@@ -23,7 +23,7 @@ pub struct Definition {
     pub session: Option<SessionId>,
     /// The SHA-256 hash of the token that the query was created with. The token itself is never stored.
     pub token_hash: Option<[u8; 32]>,
-    /// Makes the query match every name that starts with its own.
+    /// Makes the query a template, which matches every name that starts with the query's name.
     pub template: Option<Template>,
     /// The instances to return.
     pub service: ServiceQuery,

@@ -23,7 +23,7 @@ use crate::services::{Instance, NodeRecord, Record, catalog};
 const RANKING_AGE: Duration = Duration::from_secs(30);
 /// The age at which a ranking is no longer used.
 const RANKING_AGE_MAX: Duration = Duration::from_secs(600);
-/// Maximum time for a measurement while a query waits, and in the background.
+/// Maximum time for a measurement while a query waits. The next constant applies to background measurements.
 const MEASUREMENT_BLOCKING: Duration = Duration::from_secs(1);
 const MEASUREMENT_BACKGROUND: Duration = Duration::from_secs(10);
 
@@ -145,7 +145,8 @@ impl PreparedQueries {
         self.shared().fallback.get_or_init(|| fallback);
     }
 
-    /// Limits what the queries of other cells find here to what the DNS policy may read. Only the first call has an effect.
+    /// Applies the DNS policy to queries from other cells, so that they find only the instances that it may read. Only
+    /// the first call has an effect.
     pub fn set_authorizer(&self, authorizer: &Authorizer) {
         self.shared().authorizer.get_or_init(|| authorizer.clone());
     }
@@ -158,7 +159,8 @@ impl PreparedQueries {
     ) -> Result<Vec<Match>, Error> {
         let cells = self.node.cells();
         let result = cells.call_repeatable(cell, service::INSTANCES, wire::encode(query), patience).await;
-        // A contact that is cut off would give the fallback the same instances, marked as failed.
+        // Skip the fallback if the contact is cut off from its cell. It would only return the same instances, marked as
+        // failed.
         if let (Err(CallError::Unreached(reason)), Some(fallback)) = (&result, self.shared().fallback.get())
             && !is_cut_off(reason)
         {
@@ -190,7 +192,7 @@ impl PreparedQueries {
         let mut ranking = self.shared().ranking.0.lock().await;
         let mut measured = match ranking.take().filter(|measured| measured.at.elapsed() < RANKING_AGE_MAX) {
             Some(measured) => measured,
-            // Distant cells miss this short measurement, so a longer one follows immediately.
+            // Distant cells cannot respond within this short measurement, so a longer measurement follows immediately.
             None => Measured { refresh_at: Instant::now(), ..self.measure(MEASUREMENT_BLOCKING).await },
         };
         if measured.refresh_at <= Instant::now() {

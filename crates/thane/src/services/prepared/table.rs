@@ -17,7 +17,8 @@ use crate::consistent::SessionId;
 pub(super) struct Table {
     watch: Option<Watch>,
     by_id: BTreeMap<String, Arc<Row>>,
-    /// The modification time and the ID of each query with this lowercase name. The greatest pair has the name.
+    /// The modification time and the ID of each query with this lowercase name. The name resolves to the query with the
+    /// greatest pair.
     by_name: BTreeMap<String, BTreeSet<(u64, String)>>,
     changed: u64,
 }
@@ -113,7 +114,7 @@ impl Table {
         definition.claimed_name().and_then(|name| self.holder(&name)).map_or(0, |(modified, _)| *modified)
     }
 
-    /// A query may keep its `present` name even if that is contested.
+    /// A query may keep its `present` name even if another query has the same name.
     pub(super) fn ensure_name_is_free(
         &self,
         definition: &Definition,

@@ -24,7 +24,7 @@ impl Expander {
         Ok(Self { pattern, remove_empty_tags: template.remove_empty_tags })
     }
 
-    /// Returns the template's selection for a name that starts with the template's own, in any case.
+    /// Returns the template's selection for a name that starts with the template's name, ignoring case.
     pub(super) fn expand(&self, definition: &Definition, name: &str) -> Result<ServiceQuery, Error> {
         let groups = self.pattern.as_ref().map(|pattern| pattern.groups(name)).unwrap_or_default();
         let variables = Variables { full: name, prefix: &definition.name, groups };
@@ -74,7 +74,7 @@ impl Variables<'_> {
         match expression {
             "name.full" => Some(self.full),
             "name.prefix" => Some(self.prefix),
-            // Differs from Consul: it keeps a prefix whose case differs, although it has matched.
+            // Differs from Consul, which leaves the matched prefix in the suffix if its case differs.
             "name.suffix" => Some(self.full.get(self.prefix.len()..).unwrap_or_default()),
             // Thane has no network segments.
             "agent.segment" => Some(""),

@@ -114,7 +114,7 @@ impl Index {
                 continue;
             }
             if !self.nodes.contains_key(&key) {
-                // They may have arrived before their node.
+                // The node's services may have arrived before the node itself.
                 outdated
                     .extend(self.external.services(&node).map(|service| (node.clone(), service.id.clone())));
             }
@@ -190,7 +190,8 @@ impl Index {
 
     fn removal_changed(&mut self, Removal { owner, node, part }: Removal, touched: &mut Touched) {
         match &part {
-            // Rereading would be quadratic for a job that deregisters the services one by one.
+            // Remove the instance directly. Rereading all of the member's records would take quadratic time for a job
+            // that deregisters the services one by one.
             Part::Service(id) if self.is_deregistered(&owner, &node, &part) => {
                 self.remove_instance(&((node.into(), owner.into()), id.as_str().into()), touched);
             }
@@ -204,7 +205,7 @@ impl Index {
         self.has_failed(owner) && self.external.has_removal(owner, node, part)
     }
 
-    /// Returns the record without the checks that were deregistered, or `None` if its service or node was.
+    /// Returns the record without the checks that were deregistered, or `None` if its service or node was deregistered.
     pub(super) fn without_deregistered(
         &self,
         owner: &str,
