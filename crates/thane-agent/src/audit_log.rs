@@ -116,7 +116,7 @@ mod tests {
 
     use super::*;
 
-    /// A disk that hangs until its sender is dropped.
+    /// A mock disk whose writes block until the channel's sender is dropped.
     struct HungDisk(std::sync::mpsc::Receiver<()>);
 
     impl Write for HungDisk {

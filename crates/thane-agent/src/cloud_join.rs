@@ -58,7 +58,7 @@ pub(crate) fn equivalent(seed: &str) -> Result<Equivalent, NoEquivalent> {
         "k8s" => kubernetes(&mut arguments)?,
         other => return Err(NoEquivalent::Provider(other.to_owned())),
     };
-    // An argument that is ignored could select the machines of another cluster.
+    // Reject unknown arguments. If one were ignored, the command could select the machines of another cluster.
     if let Some((name, _value)) = arguments.0.pop_first() {
         return Err(NoEquivalent::Argument(name));
     }

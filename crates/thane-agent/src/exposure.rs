@@ -1,5 +1,5 @@
-//! Settings and file permissions that leave an agent open to others. The log reports them at the start, and `doctor`
-//! for as long as they last.
+//! Settings and file permissions that leave an agent open to others. The agent logs them at startup, and `doctor`
+//! reports them until they are fixed.
 
 use std::net::{IpAddr, SocketAddr};
 use std::path::PathBuf;

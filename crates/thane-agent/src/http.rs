@@ -48,8 +48,8 @@ use crate::metrics;
 /// Maximum number of streams across all clients.
 const STREAMS_MAX: usize = 1024;
 
-/// What the agent's own routes need. The web UI's data is computed once for all viewers, so it has one rule. Every other route calls
-/// operations, which have their own declarations.
+/// The permissions that the agent's own routes require. The web UI's data is computed once for all viewers, so a single
+/// rule covers all of it. Every other route calls operations, which declare their own permissions.
 pub(crate) const DECLARATIONS: &[DeclaredRoute] = &[
     ("GET", "/v1/thane/ui/*", Declaration::Needs(Kind::Operator, Level::Read)),
     ("*", "/v1/thane/*", Declaration::Checked),

@@ -31,7 +31,7 @@ fn connect(path: &Path, timeout: Duration) -> io::Result<Socket> {
     Ok(socket)
 }
 
-/// The file of a listening socket. Dropping this removes it.
+/// The file of a listening socket. The file is removed when this value is dropped.
 #[derive(Debug)]
 pub(crate) struct SocketFile(PathBuf);
 

@@ -25,7 +25,7 @@ pub(super) struct AccessSettings {
 }
 
 impl AccessSettings {
-    /// Reads them from the configuration.
+    /// Reads the settings from the configuration.
     ///
     /// # Errors
     /// If `acl` is set without the settings that it requires.
@@ -110,7 +110,8 @@ impl AccessControl {
             Ok(audit_log) => self.audit_log = audit_log,
             Err(reason) => warnings.push(format!("{reason}. The audit log is unchanged")),
         }
-        // The listeners were allowed to start because of the token, and a file that went missing must not open them to everyone.
+        // The listeners were allowed to start only because a token protects them. Keep the old token, so that a missing
+        // configuration file cannot open them to everyone.
         let current = self.authorizer.settings();
         if root_token.is_none() && current.root_token.is_some() {
             warnings.push(

@@ -26,7 +26,7 @@ pub(super) static DATA_DIR: LazyLock<PathBuf> = LazyLock::new(|| {
     env::temp_dir().join(format!("thane-dev-{}-{random:08x}", process::id()))
 });
 
-/// The temporary data directory. Dropping this removes it.
+/// The temporary data directory. The directory is removed when this value is dropped.
 #[derive(Debug)]
 pub(super) struct TemporaryDirectory(&'static Path);
 

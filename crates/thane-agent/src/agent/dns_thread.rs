@@ -29,7 +29,8 @@ impl DnsThread {
         authorizer: Authorizer,
     ) -> Result<Self, String> {
         let (report, started) = oneshot::channel();
-        // If the caller has given up, the handle is dropped with the report, which stops the server.
+        // If the caller has stopped waiting, the undelivered result is dropped. It contains the server's handle, so the
+        // server stops.
         let run = move || match runtime::Builder::new_current_thread().enable_all().build() {
             Ok(runtime) => runtime.block_on(async {
                 let start = async {

@@ -18,8 +18,8 @@ impl FileLimit {
 
     /// Raises the soft limit as far as the agent needs and the hard limit allows. It never lowers the limit.
     ///
-    /// Handlers and checks inherit the result. The hard limit can be a billion, and a program that closes every possible descriptor would
-    /// then take minutes to start.
+    /// It does not simply use the hard limit, which can be a billion. Handlers and checks inherit the limit, and a
+    /// program that closes every possible descriptor would then take minutes to start.
     #[cfg(unix)]
     pub(super) fn raise() -> Self {
         use rustix::process::{Resource, Rlimit, getrlimit, setrlimit};

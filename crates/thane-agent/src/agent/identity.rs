@@ -23,7 +23,7 @@ pub(super) struct IdentitySettings {
 }
 
 impl IdentitySettings {
-    /// Reads them from the configuration.
+    /// Reads the settings from the configuration.
     ///
     /// # Errors
     /// If `identity` is invalid, or is on without the settings that it requires.
@@ -58,7 +58,7 @@ impl IdentitySettings {
     /// Applies the settings to `builder`.
     ///
     /// # Errors
-    /// If the token file is unusable. It may be missing once the agent has an identity.
+    /// If the token file is unusable. The file may be missing once the agent has an identity.
     pub(super) fn apply(&self, builder: Builder) -> Result<Builder, String> {
         let builder = builder.identity(self.mode, &self.file);
         Ok(match self.token()? {
@@ -93,8 +93,8 @@ impl IdentitySettings {
         text.parse::<JoinToken>().map(Some).map_err(|error| unusable(error.to_string()))
     }
 
-    /// Switches a running node to this mode. Returns the setting's name if that takes a restart, as turning identities on or
-    /// off does.
+    /// Switches a running node to this mode. Returns the setting's name if the change requires a restart. Turning
+    /// identities on or off requires one.
     pub(super) async fn reload(&self, node: &Node) -> Option<&'static str> {
         let identities = node.identities();
         if identities.as_ref().map_or(Mode::Off, thane::identity::Identities::mode) == self.mode {

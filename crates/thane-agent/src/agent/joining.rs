@@ -17,7 +17,8 @@ use crate::goflags::GoDuration;
 /// # Errors
 /// If no member responded.
 pub(super) async fn join(agent: &Agent, seeds: &Seeds, replay: bool) -> Result<(usize, Vec<String>), Error> {
-    // Each source is joined as soon as it has addresses, so a command that hangs does not keep the agent out of its cluster.
+    // Join the addresses from each source as soon as they are available, so a command that hangs does not keep the
+    // agent out of its cluster.
     let attempts = seeds.sources().map(|source| async move {
         let addresses = source.await;
         if addresses.is_empty() {
@@ -35,15 +36,16 @@ pub(super) async fn join(agent: &Agent, seeds: &Seeds, replay: bool) -> Result<(
     Ok((contacted, addresses.concat()))
 }
 
-/// Joins the members given by `-retry-join`, and then keeps them and `start_seeds` as seeds, which Serf forgets. Returns
-/// only if the maximum number of attempts is reached.
+/// Joins the members given by `-retry-join`, and then keeps their addresses and `start_seeds` for rejoining later.
+/// (Serf forgets its seeds after the join.) Returns only if the maximum number of attempts is reached.
 pub(super) async fn stay_joined(agent: &Agent, settings: &Settings, start_seeds: Vec<String>) {
     let Some(mut addresses) = retry_join(agent, settings).await else { return };
     agent.node.set_seeds(start_seeds.iter().chain(&addresses)).await;
     if !settings.retry_join.has_commands() {
         return pending().await;
     }
-    // The machines that a command found may all be replaced, and the first one to start finds only itself.
+    // Keep running the commands: the machines that they found may all be replaced, and the first machine to start finds
+    // only itself.
     loop {
         sleep(settings.retry_interval).await;
         let stats = agent.node.stats().await;

@@ -61,8 +61,8 @@ pub(super) fn split(key: &str, value: &str) -> Result<Vec<String>, String> {
 }
 
 impl HttpAddress {
-    /// Parses `http_addr`. A certificate applies to the addresses that start with `https://`. If there are none, it
-    /// applies to every address that does not start with `http://`.
+    /// Parses `http_addr`. A certificate applies to the addresses that start with `https://`. If no address starts that
+    /// way, the certificate applies to every address that does not start with `http://`.
     ///
     /// # Errors
     /// If there are too many addresses, or one needs a certificate that is missing.

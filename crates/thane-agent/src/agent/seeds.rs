@@ -42,7 +42,7 @@ pub(super) struct Seeds {
     commands: Vec<String>,
 }
 
-/// Why a command produced no addresses. Each message follows the name of the command.
+/// Why a command produced no addresses. Each message is printed after the name of the command.
 #[derive(Debug, thiserror::Error)]
 enum CommandError {
     #[error("could not be run: {0}")]
@@ -103,7 +103,7 @@ impl Seeds {
 
 async fn printed_by(command: &str) -> Vec<String> {
     run(command, COMMAND_TIMEOUT).await.unwrap_or_else(|reason| {
-        // The arguments may contain credentials.
+        // Log only the program's name, because the arguments may contain credentials.
         let program = command.split_whitespace().find(|word| !word.contains('='));
         warn!(target: "agent", "the join command '{}' {reason}", program.unwrap_or_default());
         Vec::new()

@@ -188,7 +188,8 @@ impl Serving {
             // This is the only place that sets the value, so it cannot fail.
             _ = agent.http_kv.set(serving.keys);
         }
-        // A voter has a data directory. Other agents without HTTP have nothing to report.
+        // Only agents that serve HTTP or have a data directory (as every voter does) have anything to report in a
+        // survey.
         if serves_http || settings.data_dir.is_some() {
             servers.spawn(doctor::respond_to_surveys(Arc::clone(agent)));
         }
@@ -304,7 +305,7 @@ async fn start_dns(serving: &ServingSettings, agent: &Agent) -> Result<Option<Dn
 
 /// Announces the HTTP API as the service `consul`, or withdraws the announcement of a previous run.
 async fn announce_api(node: thane::Node, urls: Vec<(&'static str, SocketAddr)>) {
-    // A loopback address would send clients on other machines to themselves.
+    // Given a loopback address, a client on another machine would connect to its own machine.
     let is_local_cluster = is_loopback(node.advertise_addr().ip());
     let reachable = urls.into_iter().find(|(_, addr)| is_local_cluster || !is_loopback(addr.ip()));
     // The API is announced again on every start, so the announcement need not reach the disk.

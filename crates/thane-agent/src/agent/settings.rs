@@ -43,8 +43,8 @@ pub(super) struct Settings {
     pub(super) bind: String,
     pub(super) interface: Option<String>,
     advertise: Option<String>,
-    /// The name of each network, and its address if that differs from the advertised address. The node resolves the
-    /// addresses, because their port is the one that it listens on.
+    /// The name of each network, and its address if that differs from the advertised address. The node resolves these
+    /// addresses itself, because they use the port that the node listens on.
     pub(super) networks: Vec<(String, Option<String>)>,
     encrypt_key: Option<String>,
     profile: String,
@@ -76,7 +76,8 @@ pub(super) struct Settings {
     pub(super) tags_file: Option<TagsFile>,
     pub(super) rpc_addr: String,
     pub(super) rpc_auth: Option<String>,
-    /// The keys whose policies and tokens this agent accepts. Without any, it does not replicate them.
+    /// The keys whose policies and tokens this agent accepts. If there are no keys, the agent does not replicate
+    /// policies and tokens.
     pub(super) operator_keys: Vec<OperatorPublicKey>,
     pub(super) access: AccessSettings,
     pub(super) identity: IdentitySettings,
@@ -365,7 +366,8 @@ impl Settings {
         self.config.changed_for_later(&new.config)
     }
 
-    /// Describes the settings of a Consul agent among the files whose protection is lost, because Thane ignores them.
+    /// Describes the Consul security settings in the configuration files that no longer protect the agent, because
+    /// Thane ignores them.
     pub(super) fn lost_protections(&self) -> Vec<String> {
         self.config.lost_protections()
     }

@@ -40,12 +40,13 @@ pub(super) fn ignore_usr2() -> io::Result<()> {
     signal(SignalKind::user_defined2()).map(drop)
 }
 
-/// The signals that are held while the agent starts, and handled once it runs. The others terminate the process.
+/// The signals that are deferred while the agent starts, and handled once it runs. Signals that are not deferred
+/// terminate the process.
 #[derive(Debug)]
 pub(super) enum Held {
     /// Only SIGHUP, so that a start that hangs can still be interrupted.
     Reload(Signal),
-    /// All of them, for an agent that must clean up before it exits.
+    /// All signals that the agent handles, for an agent that must clean up before it exits.
     All(Signals),
 }
 
@@ -58,7 +59,7 @@ impl Held {
         Self::reload()?.release().map(Self::All)
     }
 
-    /// Catches the remaining signals. Those that were held are received first.
+    /// Starts catching the remaining signals. Signals that were deferred during startup are received first.
     pub(super) fn release(self) -> io::Result<Signals> {
         match self {
             Self::Reload(hangup) => Ok(Signals {

@@ -52,7 +52,8 @@ pub(super) struct Running {
     pub(super) events: JoinSet<()>,
     /// The running handlers; replaced on a reload.
     pub(super) handlers: Arc<Handlers>,
-    /// The handlers' lanes. They finish once event delivery has stopped and the handlers are dropped.
+    /// The tasks that run the handlers' event queues (lanes). They finish once event delivery has stopped and the
+    /// handlers are dropped.
     pub(super) lanes: JoinSet<()>,
     /// The local voter, if any. Stops when dropped.
     pub(super) order: Option<Order>,
@@ -84,7 +85,8 @@ pub(super) async fn start(
     let protocol = checked_protocol(settings.protocol);
     let (tags, tags_claim) =
         set_up(settings).map_err(|reason| format!("Failed to setup the Serf agent: {reason}"))?;
-    // A script may start a client together with `-dev`. Its first request then waits instead of being refused.
+    // A script may start a client at the same time as a `-dev` agent. Listen early, so that the client's first request
+    // waits instead of being refused.
     let token = settings.rpc_auth.as_deref();
     let bound = if settings.is_dev { Some(settings.serving.bind_http(token).await?) } else { None };
     info!(target: "agent", "Serf agent starting");
@@ -199,7 +201,7 @@ fn start_order(settings: &Settings, node: &Node) -> Result<Option<Order>, String
     order.start(node).map(Some).map_err(|error: thane_order::StartError| error.to_string())
 }
 
-/// Logs why messages cannot be ordered yet, until they can.
+/// Until the voters can order messages, logs the reason why they cannot.
 async fn watch_beginning(node: Node) {
     /// Voters that have just started need a moment to find each other.
     const LOOK: Duration = Duration::from_secs(5);
@@ -318,7 +320,7 @@ async fn start_node(settings: &Settings, place: &Place, tags: Tags) -> Result<(N
         builder = builder.snapshot_path(path).rejoin_after_leave(settings.rejoin_after_leave);
     }
     if let Some(folder) = settings.data_dir.clone() {
-        // After a power failure, opening may include a repair.
+        // Open the directory on a blocking thread, because it may need a repair after a power failure.
         let opened: Result<DataDir, OpenError> =
             spawn_blocking(move || DataDir::open(folder)).await.map_err(|error| error.to_string())?;
         builder = builder.storage(opened.map_err(|error: OpenError| error.to_string())?);

@@ -57,7 +57,8 @@ pub(super) async fn run(console: &Console, flags: &Parsed) -> Exit {
     for warning in &settings.warnings {
         console.output(warning);
     }
-    // Earlier releases start with such a file, so refusing it could stop a whole cluster during an upgrade.
+    // Only warn about ignored Consul security settings. Earlier releases accept files that contain them, so rejecting
+    // such a file could stop a whole cluster during an upgrade.
     for lost in settings.lost_protections() {
         console.output(&format!("WARNING: {lost}. {}", Exposure::CONSUL_REMEDY));
     }
@@ -388,8 +389,8 @@ impl Supervisor<'_> {
         Ok(Reloaded { errors, warnings, restart_required: later.into_iter().map(str::to_owned).collect() })
     }
 
-    /// Reads the certificate and its key again. Returns the setting's name if the change takes a restart, as turning
-    /// HTTPS on or off does.
+    /// Reads the certificate and its key again. Returns the setting's name if the change requires a restart. Turning
+    /// HTTPS on or off requires one.
     async fn replace_certificate(&self, new: &Settings) -> Result<Option<&'static str>, String> {
         let (in_use, serving) = match (&self.running.serving.tls, new.serving.tls_key_file()) {
             (Some(in_use), Some(_)) => (in_use, new.serving.clone()),
@@ -408,7 +409,7 @@ impl Supervisor<'_> {
         Ok(None)
     }
 
-    /// Logs how the current settings expose the agent, and makes them known to `doctor`.
+    /// Logs how the current settings expose the agent, and records those settings for `doctor`.
     async fn warn_of_exposure(&self) {
         let Running { agent, rpc_addr, serving, .. } = &self.running;
         agent.surface.send_replace(Surface {
@@ -423,7 +424,7 @@ impl Supervisor<'_> {
             lost_protections: self.latest.lost_protections(),
         });
         for Exposure { kind, what, remedy } in agent.exposures().await {
-            // That is how Serf's RPC is meant to be used remotely, so only `doctor` mentions it.
+            // Plaintext is the normal way to use Serf's RPC remotely, so only `doctor` mentions that exposure.
             if kind != Exposure::RPC_PLAINTEXT {
                 warn!(target: "agent", "{what}. {remedy}");
             }
@@ -441,8 +442,8 @@ impl Supervisor<'_> {
         }
     }
 
-    /// Replaces the trusted operator keys. Returns the setting's name if the change takes a restart, as adding the first
-    /// key or removing the last one does.
+    /// Replaces the trusted operator keys. Returns the setting's name if the change requires a restart. Adding the
+    /// first key or removing the last key requires one.
     async fn replace_operator_keys(&self, new: &Settings, errors: &mut Vec<String>) -> Option<&'static str> {
         match (self.running.agent.node.access(), &new.operator_keys[..]) {
             (None, []) => {}

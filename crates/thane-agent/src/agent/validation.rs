@@ -25,12 +25,12 @@ pub(crate) struct Findings {
     pub(crate) errors: Vec<String>,
 }
 
-/// How much of an agent's configuration the files are.
+/// The part of an agent's configuration that the files are expected to contain.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) enum Scope {
-    /// All of it, so a missing setting is an error.
+    /// The whole configuration, so a missing setting is an error.
     Whole,
-    /// Its services and checks. A flag may supply a missing setting, so that is only a warning.
+    /// Only the services and checks. A flag may supply a missing setting, so that is only a warning.
     Definitions,
 }
 
@@ -146,7 +146,7 @@ fn literal(host: &str, port: u16) -> Option<SocketAddr> {
     (port != 0).then_some(SocketAddr::new(ip, port))
 }
 
-/// Describes each listener that needs the port of an earlier one. All of them use TCP.
+/// Describes each listener whose port conflicts with an earlier listener in the list. All listeners use TCP.
 fn overlaps(listeners: &[(&str, SocketAddr)]) -> impl Iterator<Item = String> {
     listeners.iter().enumerate().filter_map(move |(index, (flag, address))| {
         let (other_flag, other) = listeners[..index].iter().find(|(_flag, other)| {

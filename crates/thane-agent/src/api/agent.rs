@@ -123,12 +123,13 @@ impl Agent {
         }
     }
 
-    /// Lists the ways in which this agent is currently exposed. A disk that does not respond yields none.
+    /// Lists the ways in which this agent is currently exposed. Returns an empty list if the disk does not respond in
+    /// time.
     pub(crate) async fn exposures(&self) -> Vec<Exposure> {
         const DISK_PATIENCE: Duration = Duration::from_secs(2);
         let surface = self.surface.borrow().clone();
         if surface.secret_files.is_empty() {
-            // This spares most agents a thread.
+            // There are no files to inspect, so most agents avoid starting a blocking thread.
             return surface.exposures();
         }
         let listing = spawn_blocking(move || surface.exposures());

@@ -1,6 +1,7 @@
 //! Saving and restoring backups.
 //!
-//! A backup spans several views, so these operations are methods of [`Caller`], which pass through the gate once per view.
+//! A backup spans several kinds of data (views), so these operations are methods of [`Caller`]. Each method runs the
+//! access and availability checks once per view.
 
 mod deletions;
 mod json;

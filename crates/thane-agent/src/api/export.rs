@@ -140,7 +140,7 @@ impl Caller {
         current: &mut Option<Export>,
         request: ExportKeys,
     ) -> Result<ExportPage, Error> {
-        // A filtered export would look complete.
+        // Require access to the whole prefix, because an export with keys filtered out would look complete.
         let mut steps = self.authorize_steps(&[Need::prefix(Kind::Key, &request.prefix, Level::Read)])?;
         let consul_space = steps.call(ConsulSpace).await?.to_owned();
         let mut export = match current.take().filter(|export| export.next == request) {
@@ -188,8 +188,8 @@ impl Caller {
         Ok(Export { next: request, revision, is_stale, keys: keys.into_iter(), _slot: slot })
     }
 
-    /// The store keeps flags in companion keys. An export attaches the flags to their own keys, so that they are
-    /// preserved when only a prefix is exported, or when the keys are imported as consistent keys.
+    /// The store keeps flags in companion keys. An export attaches the flags to the keys that they describe, so that
+    /// they are preserved when only a prefix is exported, or when the keys are imported as consistent keys.
     async fn store_keys(&mut self, store: Store, request: &ExportKeys) -> Result<Vec<Key>, Error> {
         let ExportKeys { prefix, after, .. } = request;
         let companion = |key: &str| format!("{FLAGS_PREFIX}{key}");

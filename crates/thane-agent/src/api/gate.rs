@@ -15,28 +15,29 @@ pub(crate) trait Operation: Send + Sized {
     /// The result of a success.
     type Output: Send;
 
-    /// The data that it reads or changes.
+    /// The data that the operation reads or changes.
     const VIEW: View;
 
-    /// Whether it may wait for a long time. It is then canceled as soon as the caller is no longer allowed to make it.
+    /// Whether the operation may wait for a long time. Such an operation is canceled as soon as the caller loses the
+    /// permissions for it.
     const WAITS: bool = false;
 
-    /// The permissions that it needs. An operation that declares none is for root only. Permissions that depend on the data are checked in
-    /// [`Operation::run`], which also filters lists.
+    /// The permissions that the operation needs. An operation that declares none is for root only. Permissions that
+    /// depend on the data are checked in [`Operation::run`], which also filters lists.
     fn needs(&self, _agent: &Agent) -> Vec<Need<'_>> {
         root_only::<Self>()
     }
 
-    /// How current that data has to be.
+    /// How current the operation's data has to be.
     fn consistency(&self) -> Consistency {
         Consistency::Local
     }
 
-    /// Carries it out.
+    /// Runs the operation.
     fn run(self, cx: Context<'_>) -> impl Future<Output = Result<Self::Output, Error>> + Send;
 }
 
-/// The needs of an operation without a declaration.
+/// The permissions required for an operation that declares none.
 pub(super) fn root_only<O>() -> Vec<Need<'static>> {
     vec![Need::root(std::any::type_name::<O>())]
 }
@@ -140,7 +141,8 @@ impl Caller {
         }
     }
 
-    /// Checks the needs of a request that consists of several operations, and returns a caller that runs them without further checks.
+    /// Checks the permissions for a request that consists of several operations, and returns a caller that runs them
+    /// without further checks.
     pub(super) fn authorize_steps(&mut self, needs: &[Need<'_>]) -> Result<Self, Error> {
         let principal = self.principal()?;
         principal.require_all(needs)?;
@@ -164,7 +166,7 @@ impl Caller {
         Ok(principal)
     }
 
-    /// Presents a token. A wrong token after the right one takes nothing away.
+    /// Presents a token. A caller that has already authenticated keeps its access if it then presents a wrong token.
     pub(crate) fn authenticate(&mut self, token: &str, origin: &Origin) -> Result<(), Error> {
         let principal = self.backend.authorizer().authenticate(token, origin).map_err(|error| {
             // Serf treats an empty token like any other wrong one.

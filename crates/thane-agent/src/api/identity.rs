@@ -17,7 +17,7 @@ use super::doctor::failed_members_elsewhere;
 use super::operator::{access, page};
 use super::{Agent, Context, Operation, View};
 
-/// The `identity` of a member whose credential is valid, and of one whose signature has not arrived yet.
+/// Two values of a member's `identity`: its credential is valid, or its signature has not arrived yet.
 pub(crate) const VALID: &str = "valid";
 const UNSIGNED: &str = "unsigned";
 
@@ -73,7 +73,8 @@ impl Operation for ListIdentities {
     }
 }
 
-/// Returns the token's failed members that only other agents know. Closing the token without them would shut them out.
+/// Returns the failed members that joined with this token and that only other agents know. If the token were closed
+/// without listing them, they could not rejoin.
 async fn unlisted_members(node: &Node, report: &IdentityReport, token: &str) -> Vec<MemberIdentity> {
     let known = parse_key(token).and_then(|id| report.tokens.iter().find(|known| known.id == id));
     let Some(identity::TokenInfo { id, grant: Some(grant), is_closed: false, .. }) = known else {

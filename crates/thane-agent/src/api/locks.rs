@@ -62,7 +62,7 @@ impl Operation for RenewSession {
     const VIEW: View = View::ConsistentKeys;
 
     fn needs(&self, _agent: &Agent) -> Vec<Need<'_>> {
-        // They depend on the session, so `run` checks them.
+        // The permissions depend on the session, so `run` checks them.
         Vec::new()
     }
 
@@ -84,7 +84,7 @@ impl Operation for EndSession {
     const VIEW: View = View::ConsistentKeys;
 
     fn needs(&self, _agent: &Agent) -> Vec<Need<'_>> {
-        // They depend on the session, so `run` checks them.
+        // The permissions depend on the session, so `run` checks them.
         Vec::new()
     }
 
@@ -148,7 +148,8 @@ impl Operation for ReadSessions {
 /// cannot load.
 const STATUS_WAIT: Duration = Duration::from_secs(3);
 
-/// Reads the local replica, so that `thane order status` can show the holders during an outage. `operator` read shows all of them.
+/// Reads the local replica, so that `thane order status` can show the holders during an outage. A caller with read
+/// access to `operator` sees all sessions.
 impl Operation for ListSessions {
     type Output = Vec<SessionEntry>;
     const VIEW: View = View::ConsistentKeys;

@@ -18,7 +18,7 @@ pub(super) use self::list::MemberList;
 use super::{Agent, Context, Operation, View};
 use crate::events::event::rpc_member;
 
-/// Lists the members. The result is shared between callers that may read all of them, until the node learns something new.
+/// Lists the members. Callers that may read all members share one cached result until the node's state changes.
 #[derive(Debug)]
 pub(crate) struct ListMembers;
 

@@ -69,8 +69,8 @@ impl NodeContents {
         Some(Self::new(index.external_node(node).cloned().unwrap_or_default(), services, checks))
     }
 
-    /// Returns the registrations that turn `present` into this. The node's own checks come first, and each service comes with its
-    /// checks, so that no instance ever looks healthier than it is.
+    /// Returns the registrations that turn `present` into `self`. The node's own checks come first, and each service
+    /// comes with its checks, so that no instance ever looks healthier than it is.
     fn registrations(&self, present: &Self) -> Vec<Registration> {
         let (wanted, found) = (self.checks_by_service(), present.checks_by_service());
         let parents = [None].into_iter().chain(self.services.iter().map(Some));
@@ -88,7 +88,7 @@ impl NodeContents {
         parents.filter_map(registration).collect()
     }
 
-    /// Returns the parts of `present` that this does not have.
+    /// Returns the parts of `present` that `self` does not have.
     fn surplus(&self, present: &Self) -> Vec<Part> {
         let has_check = |id: &String| self.checks.binary_search_by(|own| own.check.id.cmp(id)).is_ok();
         let services =
@@ -110,7 +110,8 @@ impl NodeContents {
     }
 }
 
-/// A filtered section would look complete, and the ledger decides what a later run overwrites. Both need access to everything.
+/// A filtered section would look complete, and the ledger decides what a later run overwrites. Every section therefore
+/// requires full access.
 fn needs(level: Level) -> Vec<Need<'static>> {
     [Kind::Key, Kind::Node, Kind::Service, Kind::Query, Kind::Operator]
         .map(|kind| Need::prefix(kind, "", level))

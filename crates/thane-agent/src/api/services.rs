@@ -131,7 +131,7 @@ impl Operation for RegisterServices {
     const VIEW: View = View::Registry;
 
     fn needs(&self, _agent: &Agent) -> Vec<Need<'_>> {
-        // They depend on the definitions, so `run` checks them.
+        // The permissions depend on the definitions, so `run` checks them.
         Vec::new()
     }
 

@@ -32,7 +32,8 @@ const WAIT_MAX: Duration = Duration::from_secs(60);
 /// Maximum number of watches per client.
 const WATCHES_MAX: usize = 64;
 
-/// An operation that works on either store. By itself it uses the cluster's store, and in [`Shared`] the fleet's.
+/// An operation that works on either store. It uses the cluster's store by default, and the store that all cells share
+/// when it is wrapped in [`Shared`].
 pub(crate) trait StoreOperation: Send + Sized {
     type Output: Send;
 
@@ -119,7 +120,7 @@ impl StoreOperation for ReadKeys {
             _ => ENTRIES_MAX,
         };
         let (mut after, mut visible) = (self.after, Vec::new());
-        // An empty page ends a listing, so hidden keys must not take up its space.
+        // An empty page ends a listing, so keys that the caller may not read must not count toward the page size.
         loop {
             let page = kv.list_after(&self.prefix, Some(&*after).filter(|after| !after.is_empty()), count);
             visible.extend(page.iter().filter(|stored| cx.principal.sees(Kind::Key, &stored.key)).map(entry));
@@ -272,7 +273,7 @@ impl Watches {
         })?;
         let mut updates = Vec::new();
         if !watch.principal.has_same_rules(principal) {
-            // Other keys are visible now, so the client has to start over.
+            // The caller's rules have changed which keys it can see, so the client has to start over.
             (watch.updates, watch.principal) = (kv.watch(&watch.prefix)?, principal.clone());
             return Ok(KeyUpdates { watch: number, updates: vec![KeyUpdate::Again] });
         }

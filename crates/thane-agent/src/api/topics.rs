@@ -94,7 +94,7 @@ impl Operation for Publish {
             topic.doubters()
         );
         let published = published.map_err(doubtful_if_stopped)?;
-        // The authority signs ordered messages with its own key, so trust in the sender's key is irrelevant.
+        // Ordered messages are signed by the authority that orders them, so trust in the sender's key is irrelevant.
         let (doubted_by, is_doubted_by_all) =
             doubters.ok().filter(|_| published.group.is_none()).unwrap_or_default();
         Ok(Published {

@@ -11,7 +11,8 @@ use crate::client::Client;
 use crate::doctor::reach;
 use crate::goflags::{FlagSet, Parsed};
 
-/// Maximum time to wait for a member to reach the agent, which normally takes one round of gossip, and the polling interval.
+/// Maximum time to wait for a member to reach the agent, and the polling interval. Reaching the agent normally takes
+/// one round of gossip.
 const REACH_TIMEOUT: Duration = Duration::from_secs(3);
 const REACH_POLL: Duration = Duration::from_millis(20);
 
@@ -57,7 +58,8 @@ pub(super) fn run(parsed: &Parsed, output: &mut Output) -> Result<(), Failure> {
     Ok(())
 }
 
-/// Returns the agent's advertised address if no member reaches it in time. Serf and earlier releases never report one.
+/// Returns the agent's advertised address if no member reaches it in time. Serf and earlier releases never report such
+/// an address.
 fn unreached_addr(client: &mut Client) -> Option<String> {
     let _progress = Progress::start("waiting for a member to reach this agent");
     let started = Instant::now();

@@ -134,7 +134,7 @@ fn row(voter: &OrderVoter, has_groups: bool) -> [String; 5] {
     let OrderVoter { group, member, state, behind, sync, slowest, free, problem, .. } = voter;
     let member = if has_groups { format!("{member} (group {group})") } else { member.clone() };
     let behind = match behind {
-        // An unreachable voter's lag dates from before it was lost.
+        // The lag of an unreachable voter is stale: it was measured before contact was lost.
         lag if *lag < 0 || state == "unreachable" => String::new(),
         0 => "has all".to_owned(),
         behind => format!("{behind} behind"),

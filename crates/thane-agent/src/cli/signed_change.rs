@@ -71,7 +71,7 @@ impl SignedChange {
         Ok(change)
     }
 
-    /// Submits the result of signing, and warns about the members and cells that it has not reached.
+    /// Submits the result of signing, and warns about the members and cells that the change has not reached.
     pub(super) fn submit(mut self, signed: Result<Vec<Record>, Error>) -> Result<(), Failure> {
         self.submit_part(signed)
     }

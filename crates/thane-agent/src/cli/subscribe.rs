@@ -165,7 +165,8 @@ fn kept(file: &Path) -> Result<Option<String>, Failure> {
             return Err(Failure::told(format!("Cannot read the cursor in '{}': {error}", file.display())));
         }
     };
-    // The vector is optional. If its position does not match, an earlier release has moved the cursor since.
+    // The file with the version vector is optional. If its position differs from the cursor's, an earlier release has
+    // advanced the cursor without updating that file.
     let portable = fs::read_to_string(vector_file(file)).map(|text| text.trim().to_owned());
     let portable =
         portable.ok().filter(|candidate| has_vector(candidate) && without_vector(candidate) == cursor);

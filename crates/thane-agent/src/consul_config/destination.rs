@@ -12,7 +12,8 @@ use thane_wire::text;
 use crate::agent::validation::{Findings, validate_contents};
 use crate::hostport::error_text;
 
-/// The settings with which another file in the directory can open the agent to more clients than Consul admitted.
+/// The settings that could open the agent to more clients than Consul admitted, if another file in the directory sets
+/// them.
 const OPENING: [&str; 7] = [
     "acl_anonymous_policy",
     "acl_dns_policy",
@@ -164,8 +165,8 @@ impl Destination {
         opened.sync_all()
     }
 
-    /// Root usually runs this command for an agent that runs as another user. That user owns the directory, or is in the group
-    /// of a directory that is closed to others, as the package sets it up.
+    /// Root usually runs this command for an agent that runs as another user. Either that user owns the directory or,
+    /// as in the packaged setup, the user is in the directory's group and other users have no access.
     fn grant_to_agent(&self, file: &File) -> io::Result<()> {
         const OTHERS: u32 = 0o007;
         let directory = fs::metadata(&self.directory)?;

@@ -39,7 +39,8 @@ impl Translation<'_> {
         Ok(())
     }
 
-    /// Thane has one TTL for all records. The shortest of Consul's never lets a client cache a service for longer than before.
+    /// Thane has one TTL for all records. Use the shortest of Consul's TTLs, so that no client can cache a service for
+    /// longer than before.
     fn ttl(&mut self) -> Result<(), InvalidInput> {
         let services = self.source.map(SERVICE_TTL)?;
         let nodes = self.source.duration(NODE_TTL)?;

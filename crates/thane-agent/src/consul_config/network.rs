@@ -90,7 +90,7 @@ impl Translation<'_> {
         Ok(())
     }
 
-    /// Translates one seed. Like Consul, Thane gives a seed without a port the agent's own.
+    /// Translates one seed. As in Consul, a seed without a port uses the agent's own port.
     fn seed(&mut self, seed: &str) -> Result<String, String> {
         if cloud_join::is_provider(seed) {
             let Equivalent { command, omitted } =
@@ -230,7 +230,7 @@ fn rpc_address(http: &[String]) -> Option<String> {
     if let Some([first, ..]) = sockets.as_deref() {
         return Some(format!("unix://{}", first.with_file_name("thane-rpc.sock").display()));
     }
-    // Agents that share a machine each have their own loopback address.
+    // Agents that share a machine each have their own loopback address, so the RPC uses the same one as HTTP.
     let [only] = http else { return None };
     let ip: IpAddr = hostport::split(only).ok()?.0.parse().ok()?;
     (ip.is_ipv4() && ip.is_loopback() && ip != IpAddr::from([127, 0, 0, 1]))

@@ -55,7 +55,8 @@ impl<'a> Translation<'a> {
         if has_acls {
             self.acls(client_certificates.is_some())?;
         } else if !http.is_served {
-            // The RPC would otherwise open an agent that had no API at all.
+            // The Consul agent served no HTTP API, so an RPC without a token would give clients access that they did
+            // not have before.
             self.generate_root_token();
         }
         let has_token = self.secrets.contains_key("rpc_auth");
@@ -229,7 +230,7 @@ impl<'a> Translation<'a> {
         Ok(())
     }
 
-    /// Trusts the operator's key, and makes sure that the agent can store the records that it signs.
+    /// Trusts the operator's key, and makes sure that the agent can store the records signed with that key.
     fn require_operator_key(&mut self, agent: &str, records: &str) {
         if self.settings.contains_key("operator_public_keys") {
             return;
@@ -257,7 +258,7 @@ impl<'a> Translation<'a> {
             Some((_, "allow")) => true,
             Some((_, "deny")) => false,
             Some((name, _)) => return Err(self.source.invalid(name, "expected allow or deny")),
-            // The servers decide, so the files of a client do not tell.
+            // Consul's servers set the default policy, so a client's files do not reveal it.
             None if !self.source.is_on("server") || options.acl => {
                 self.report.warn(
                     "The files have no default policy, so requests without a token are refused. If the servers allow them, pass \

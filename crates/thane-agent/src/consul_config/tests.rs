@@ -90,7 +90,7 @@ fn a_typical_server_is_translated_and_every_setting_is_reported() {
 #[test]
 fn every_setting_of_consul_is_known() {
     for name in CONSUL_SETTINGS {
-        // Each setting accepts one of these values.
+        // Every setting accepts at least one of these values, so try them in turn.
         let migration = ["\"\"", "false", "0", "[]"]
             .iter()
             .find_map(|value| {

@@ -204,7 +204,8 @@ impl World {
         self.agents[agent].has_answered
     }
 
-    /// Applies an agent's report, received `at` this time since the start. Returns the line added to the feed, if any.
+    /// Applies an agent's report, where `at` is the time from the start of the demo to its arrival. Returns the line
+    /// added to the feed, if any.
     pub(super) fn hear(&mut self, agent: usize, life: u32, word: Word, at: Duration) -> Option<Seen> {
         let view = &mut self.agents[agent];
         if view.life != life {

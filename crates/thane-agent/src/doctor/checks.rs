@@ -189,7 +189,7 @@ fn alone(own: &View) -> Option<Finding> {
             "No action is needed if this was intended.",
         ));
     }
-    // Check for outgoing streams too, or this could be other agents trying to join with the wrong key.
+    // Check outgoing streams too. Otherwise the cause could be other agents that try to join with the wrong key.
     if others.is_empty()
         && own.number("recent", "streams_undecryptable") > 0
         && own.number("recent", "streams_dialed") > 0

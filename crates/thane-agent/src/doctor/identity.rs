@@ -10,7 +10,7 @@ const NEW_TOKEN: &str = "If it was revoked or its token was closed, create a tok
 struct Listing {
     section: &'static str,
     kind: &'static str,
-    /// With `optional`, and with `required`.
+    /// The finding's severity if `identity` is `optional`, and if it is `required`.
     severity: [Severity; 2],
     what: &'static str,
     remedy: &'static str,
@@ -83,7 +83,8 @@ pub(super) fn is_refused(view: &View) -> bool {
     ["invalid", "refused_by"].iter().any(|key| !view.text("identity", key).is_empty())
 }
 
-/// To a refused agent, healthy voters look lost. The usual remedy, `thane order recover`, would then split the order.
+/// If other members refuse this agent's identity, healthy voters look lost to it. The usual remedy,
+/// `thane order recover`, would then cause a split brain.
 pub(super) fn withhold_remedies_if_refused(view: &View, about_voters: &mut [Finding]) {
     if is_refused(view) {
         for finding in about_voters {

@@ -87,7 +87,8 @@ impl Majority {
     }
 }
 
-/// Reports the agent's own complaints about the voters' startup, and about members that publish through the voters.
+/// Reports the problems that the agent itself has noticed with the voters' startup, and with members that publish
+/// through the voters.
 pub(super) fn beginnings(own: &View, has_voters: bool) -> Vec<Finding> {
     let mut findings = Vec::new();
     let missing = own.text("order", "missing");

@@ -426,7 +426,7 @@ fn counted(view: &View, watched: &Watched) -> Option<Finding> {
 
 fn health(view: &View) -> Option<Finding> {
     let score = view.number("health", "health_score");
-    // Each refutation raises the score for a while, and a restarted node usually has accusations to refute.
+    // Each refutation raises the health score for a while, and a restarted node usually has accusations to refute.
     let is_explained = restart(view).is_some() && score <= view.refuted_at_start;
     if score == 0 || is_explained {
         return None;

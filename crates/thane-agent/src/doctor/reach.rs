@@ -20,7 +20,8 @@ pub(crate) fn remedy(addr: &str) -> String {
     )
 }
 
-/// A member is reached within moments of its join, so this requires a probe that has gone without an ack.
+/// Reports an agent that no member has reached. That state is normal for a moment after a join, so it is reported only
+/// after a probe has received no ack.
 pub(super) fn check(view: &View) -> Option<Finding> {
     let addr = view.section("agent").get(KEY).filter(|_| view.number("total", "probes") > 1)?;
     Some(Finding::new(Severity::Error, "not-reached", view.name(), problem(addr), remedy(addr)))

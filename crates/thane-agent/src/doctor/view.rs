@@ -5,7 +5,7 @@ use std::time::{Duration, SystemTime, UNIX_EPOCH};
 
 use thane_wire::rpc::{Explanation, Member, Stats};
 
-/// Maximum number of troubled members explained individually. With more than this, they share a cause.
+/// Maximum number of troubled members explained individually. If there are more, they probably share a cause.
 const EXPLAINED_MAX: usize = 8;
 
 /// For this long after startup, an agent may still receive updates about its previous run.

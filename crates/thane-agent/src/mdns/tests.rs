@@ -114,7 +114,8 @@ fn each_recorded_question_is_answered_as_serf_answers_it() {
     let mut same = 0;
     for json in RECORDED {
         for (at, (serfs, ours)) in questions_and_answers(json, "cl").into_iter().enumerate() {
-            // Queries such as an ANY query for the instance name only alpha. Serf's recorded response is the reference.
+            // Some queries, such as an ANY query for the instance, concern only alpha. Serf's recorded response is the
+            // reference.
             assert_eq!(ours, serfs, "to question {at}");
             same += 1;
         }

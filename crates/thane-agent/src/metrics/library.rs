@@ -27,8 +27,8 @@ pub(super) struct Numbers {
 impl Numbers {
     /// Reads the node's numbers, and takes its measurements since the last reading.
     pub(super) async fn read(node: &Node) -> (Self, Measurements) {
-        // Sent together, the requests can share a wakeup of each thread. Wakeups account for much of an idle agent's CPU
-        // time.
+        // Send the requests together, so that each thread has to wake up only once. Wakeups account for much of an idle
+        // agent's CPU time.
         let store = node.kv();
         let (counters, io, stats, kv, measurements) = tokio::join!(
             node.counters(),

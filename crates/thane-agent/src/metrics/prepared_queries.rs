@@ -1,4 +1,4 @@
-//! Metrics of prepared queries. Clients choose their names, so those are not labels.
+//! Metrics of prepared queries. Clients choose the names of queries, so the names are not used as labels.
 
 use thane::services::prepared::{Counters, PreparedQuery};
 

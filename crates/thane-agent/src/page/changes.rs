@@ -352,7 +352,7 @@ mod tests {
             (30, Failed, "b"),
             (40, Suspect, "d"),
             (50, Failed, "c"),
-            // It was cleared and then accused again, so this is not merged into the first change.
+            // The member was cleared and then accused again, so this change is not merged into the first change.
             (60, Suspect, "b"),
             (5000, Failed, "d"),
         ] {

@@ -66,7 +66,7 @@ impl OwnInstances {
 }
 
 /// Converts an instance, with its worst check. Checks of its member are ignored, since the page shows the member
-/// separately. It does not show external nodes, so their checks count.
+/// separately. The page does not show external nodes, so the checks of an external node do count.
 fn instance(found: &services::Instance) -> Instance {
     let checks =
         || found.service.checks.iter().chain(found.node.checks.iter().filter(|_| !found.node.is_member()));

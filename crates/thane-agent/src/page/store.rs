@@ -74,7 +74,7 @@ pub(super) struct Editing {
 }
 
 impl Editing {
-    /// `obstacle` is a reason against editing that does not depend on the value.
+    /// `obstacle` is a reason why the key cannot be edited, whatever its value.
     pub(super) fn new(
         viewer: &Principal,
         key: &str,

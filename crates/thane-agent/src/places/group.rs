@@ -11,7 +11,7 @@ use super::round_trip_ms;
 const TAGS: [&str; 7] = ["dc", "datacenter", "region", "site", "zone", "az", "rack"];
 /// The location of the few members that do not have the tag.
 const ELSEWHERE: &str = "elsewhere";
-/// A tag is not used if more than one in this many members do not have it.
+/// A tag is not used if it is missing from more than 1 in N members, where N is this value.
 const ELSEWHERE_SHARE: usize = 5;
 /// Maximum number of locations. More would make the map unreadable.
 const PLACES_MAX: usize = 12;
@@ -21,7 +21,8 @@ const ALONE_MAX: usize = 8;
 const TOGETHER_MS: f64 = 2.0;
 /// In a widely spread cluster, members within this fraction of the longest round trip share a location too.
 const TOGETHER_SHARE: f64 = 0.1;
-/// Existing centers are kept as long as their distance is at least this fraction of what new centers would need.
+/// Existing centers are kept as long as the distance between them exceeds this fraction of the minimum distance between
+/// new centers.
 const KEPT_SHARE: f64 = 0.5;
 /// The number of members sampled to find the middle of a location.
 const SAMPLE: usize = 16;

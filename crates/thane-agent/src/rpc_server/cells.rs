@@ -177,7 +177,7 @@ async fn execute(mut caller: Caller, request: &[u8]) -> Result<Vec<u8>, Error> {
     let response = match ThaneRequest::try_from(request) {
         Ok(request) => request.serve(0, &mut Dispatcher::new(caller)).await,
         Err(Request::Query(query)) => whole_query(&mut caller, query).await,
-        // Clients expect a body after an error of `stats`, so its error cannot be a bare header.
+        // Clients expect a body even when `stats` fails, so its error response cannot be only a header.
         Err(_stats) => Ok(response(Some(ResponseBody::Stats(caller.call(ReadStats).await?)))),
     };
     Ok(response.unwrap_or_else(|error| refusal(&error)))

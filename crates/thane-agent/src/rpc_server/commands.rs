@@ -51,7 +51,8 @@ pub(super) struct Session {
     pending: Arc<PendingQueries>,
     /// The queries that this client started. They are canceled when the connection closes.
     queries: JoinSet<()>,
-    /// Tasks that close the connection when the principal of a stream or the monitor changes, by the same sequence numbers.
+    /// Tasks that close the connection when the principal of a stream or the monitor changes. Each is keyed by the
+    /// sequence number of its stream or monitor.
     watchdogs: BTreeMap<u64, JoinSet<()>>,
     /// Whether the previous request was a diagnosis, which `thane doctor` follows with a request for the members.
     is_diagnosing: bool,

@@ -61,7 +61,8 @@ pub(crate) fn is_off(tree: &Tree) -> bool {
     }
 }
 
-/// Whether a file that Thane rejects was written for Consul. A single one of Consul's names is more likely a slip.
+/// Whether a file that Thane rejects was written for Consul. A file with only one Consul key is more likely a Thane
+/// file with a mistake.
 pub(super) fn is_agent_configuration(tree: &Tree) -> bool {
     let is_only_consuls = |entry: &&Entry| {
         CONSUL_SETTINGS.contains(&&*entry.name) && KEYS.iter().all(|key| key.name != entry.name)

@@ -236,7 +236,7 @@ impl Decoder {
         Some(Setting::Map(pairs.collect::<BTreeMap<_, _>>()))
     }
 
-    /// Detects settings that ended up among the tags by mistake, where every member could see them.
+    /// Detects settings that were put among the tags by mistake. Every member could see them there.
     fn setting_among_tags(&mut self, tags: &Key, entry: &Entry) {
         let place = if self.is_toml { "above [tags]" } else { "outside of \"tags\"" };
         if let Some(secret) = secret_tag(&entry.name, &entry.tree.value) {
@@ -293,8 +293,8 @@ fn is_about_secrets(key: &Key) -> bool {
     key.kind == Kind::Secret || ENCRYPTION.contains(&key.name)
 }
 
-/// Returns the secret setting that this tag was probably meant to be. The setting's exact name always matches. An alias
-/// such as `encrypt` matches only if the value is an encryption key.
+/// If this tag was probably meant to be a secret setting, returns that setting. The setting's exact name always
+/// matches. An alias such as `encrypt` matches only if the value is an encryption key.
 pub(super) fn secret_tag(name: &str, value: &Value) -> Option<&'static str> {
     let key = meant::key_called(name).filter(|key| key.kind == Kind::Secret)?;
     let is_key = || match value {

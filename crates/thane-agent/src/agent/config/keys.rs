@@ -7,7 +7,7 @@
 pub(super) enum Kind {
     /// A string.
     Text,
-    /// Addresses, as one string with commas or as a list of strings. A later source replaces all of them.
+    /// Addresses, as one comma-separated string or as a list of strings. A later source replaces all of them.
     Addresses,
     /// A secret string, which is omitted from messages.
     Secret,

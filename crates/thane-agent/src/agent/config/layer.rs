@@ -85,7 +85,8 @@ impl Layer {
         self.ignored.extend(settings);
     }
 
-    /// Describes the ignored Consul settings whose protection no Thane setting replaces.
+    /// Describes the Consul security settings that Thane ignores, except those for which an equivalent Thane setting is
+    /// set.
     pub(in crate::agent) fn lost_protections(&self) -> Vec<String> {
         let is_lost = |ignored: &&Ignored| match ignored.protection {
             Protection::Encryption => ENCRYPTION.iter().all(|name| self.text(name).is_none()),
@@ -94,7 +95,7 @@ impl Layer {
         self.ignored.iter().filter(is_lost).map(|ignored| ignored.what.clone()).collect()
     }
 
-    /// Records that this source is a file, in case it has a secret.
+    /// Records the path of this source's file, if the file contains a secret.
     pub(super) fn set_file(&mut self, file: &Path) {
         if KEYS.iter().any(|key| key.kind == Kind::Secret && self.text(key.name).is_some()) {
             self.secret_files.push(file.to_owned());

@@ -131,7 +131,7 @@ fn tables() -> String {
 
 #[test]
 fn the_configuration_reference_is_current() {
-    // Panics if a note has outlived its key.
+    // Panics if a note refers to a key that no longer exists.
     for (name, _) in NOTES {
         key(name);
     }

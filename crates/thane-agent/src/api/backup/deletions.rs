@@ -1,4 +1,4 @@
-//! What a restore has deleted. The summary is the last activity that the restore reports.
+//! A summary of the data that a restore has deleted. The restore reports it as its last progress message (activity).
 
 const SUMMARY_START: &str = "Deleted what the backup does not contain: ";
 

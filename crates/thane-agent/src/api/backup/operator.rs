@@ -21,14 +21,14 @@ impl Operation for OpenOperatorRecords {
     }
 }
 
-/// Returns the records of trusted keys. No agent would accept the others.
+/// Returns the records that were signed with trusted keys. No agent would accept any other record.
 pub(super) fn saved(access: &Access) -> Vec<Record> {
     let known = access.snapshot();
     known.records().iter().filter(|record| known.trusts(record)).cloned().collect()
 }
 
-/// Returns the records to submit. Those of a key that has since been replaced are left out if the agent has their
-/// successors, and are an error otherwise.
+/// Returns the records to submit. A record whose signing key has since been replaced is skipped if the agent has a
+/// record that supersedes it, and is an error otherwise.
 pub(super) fn restorable(access: &Access, saved: Vec<Record>) -> Result<Vec<Record>, Error> {
     let known = access.snapshot();
     let present: BTreeSet<_> =
@@ -43,7 +43,8 @@ pub(super) fn restorable(access: &Access, saved: Vec<Record>) -> Result<Vec<Reco
     }
 }
 
-/// A record's successors have the same subject. A join token has the ID of the record that closes it, but does not succeed it.
+/// Returns a record's subject. Only a record with the same subject can supersede it. A join token and the record that
+/// closes it share an ID, but have different subjects.
 fn subject(record: &Record) -> (&[u8], bool) {
     (record.id(), record.kind() == kind::CLOSED_TOKEN)
 }

@@ -86,7 +86,7 @@ struct Plan {
 
 impl Caller {
     pub(crate) async fn begin_upload(&mut self) -> Result<Upload, Error> {
-        // The restore itself is audited.
+        // Mark these checks as routine, because the audit log records the restore that follows the upload.
         let needs: Vec<_> = Need::backup(Level::Write).into_iter().map(Need::routine).collect();
         let slot = self.authorize_steps(&needs)?.call(Reserve::Transfer).await?;
         Ok(Upload { file: Vec::new(), _slot: slot })

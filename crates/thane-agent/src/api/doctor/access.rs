@@ -31,7 +31,8 @@ pub(super) fn sections(agent: &Agent, members_without_acl: &[String]) -> Stats {
     ])
 }
 
-/// Shortens the gossip keys in a diagnosis to the characters that `doctor` shows. A number keeps them distinct.
+/// Shortens the gossip keys in a diagnosis to the characters that `doctor` shows. A numeric suffix keeps the shortened
+/// keys distinct.
 pub(super) fn redact_gossip_keys(diagnosis: &mut Stats) {
     const SECTIONS: [&str; 2] = ["keys", "primary_keys"];
     let keys = SECTIONS.iter().filter_map(|name| diagnosis.get(*name)).flat_map(BTreeMap::keys);

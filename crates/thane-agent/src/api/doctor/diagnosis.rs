@@ -17,7 +17,7 @@
 //! | `kv` | the status of the key-value store |
 //! | `replica_consistent`, `replica_store`, `replica_shared` | a replica's `freshness`, `age_ms`, usage and limits |
 //! | `records_untrusted` | operator records whose key is no longer trusted |
-//! | `replica_operator`, `policies_missing` | the same for the operator records; policies that valid tokens name in vain |
+//! | `replica_operator`, `policies_missing` | the same for operator records; missing policies that valid tokens name |
 //! | `exposure.N` | a setting or file permission that exposes the agent |
 //! | `http_kv` | the `-http-kv` setting of this agent and of the members that were surveyed |
 //! | `survey` | `skipped`: the number of live members whose setting is unknown |

@@ -1,7 +1,8 @@
 //! Queries other agents for facts that only they know: their `-http-kv`, `-acl` and `-identity` settings, and the usage of the consistent keys.
 //!
-//! A tag would spread the setting to every member, but tags belong to the user. A survey is sent only for a diagnosis or to close a join
-//! token, so it costs an idle agent nothing. Earlier releases reject the request without logging it, and Serf members never receive it.
+//! A tag could spread these settings to every member, but tags belong to the user. A survey is sent only for a
+//! diagnosis or to close a join token, so it costs an idle agent nothing. Earlier releases reject the request without
+//! logging it, and Serf members never receive it.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::hash::{BuildHasher as _, RandomState};
@@ -104,7 +105,8 @@ impl Survey {
         for (name, response) in asked.into_iter().zip(responses) {
             match response.map(|body| serde_json::from_slice(&body)) {
                 Ok(Ok(response)) => survey.add(name, response),
-                // An agent with ACLs has a data directory, and so responds to surveys.
+                // This member does not respond to surveys, so it has no ACLs: ACLs require a data directory, and every
+                // agent with one responds.
                 Err(CallError::NoService(_)) => survey.without_acl.push(name.to_owned()),
                 _ => {}
             }
@@ -128,8 +130,8 @@ async fn live_peers(node: &Node) -> Vec<String> {
     others.map(|member| member.name.to_string()).collect()
 }
 
-/// Asks other agents for the names and keys of a token's failed members. An agent that starts after a member has failed never
-/// learns of that member.
+/// Asks other agents for the names and keys of the failed members that joined with a token. An agent that starts after
+/// a member has failed never learns of that member.
 pub(crate) async fn failed_members_elsewhere(node: &Node, token: PublicKey) -> BTreeSet<(String, PublicKey)> {
     let others = live_peers(node).await;
     let asked = sample(others.iter().map(String::as_str).collect(), &[]);

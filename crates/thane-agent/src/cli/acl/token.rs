@@ -67,7 +67,8 @@ fn create(parsed: &Parsed, name: &str, output: &mut Output) -> Result<(), Failur
     Ok(output.line(&token.secret)?)
 }
 
-/// Whether the agent enforces ACLs and refuses this token. Its clock decides the expiry, and may differ from the local one.
+/// Whether the agent enforces ACLs and refuses this token. The agent's clock decides whether the token has expired, and
+/// may differ from the local clock.
 fn is_refused(parsed: &Parsed, secret: &str) -> bool {
     let connected = Client::connect(parsed.string("rpc-addr"), secret);
     matches!(connected, Err(ConnectError::Refused(error)) if error.message() == UNKNOWN_TOKEN)

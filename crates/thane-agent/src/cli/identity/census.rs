@@ -40,7 +40,7 @@ impl Census {
         self.lists.iter().flat_map(|list| &list.members)
     }
 
-    /// Returns the reasons why a valid member could be missing from [`Self::members`], or not be recognized as valid.
+    /// Returns the reasons why [`Self::members`] could omit a valid member, or fail to show it as valid.
     pub(super) fn gaps(&self) -> Vec<String> {
         let stale = self.lists.iter().filter(|list| list.is_stale);
         let stale = stale.map(|list| format!("the agent '{}' is cut off from the other members", list.agent));

@@ -42,7 +42,7 @@ pub(super) fn revoke(parsed: &Parsed, output: &mut Output) -> Result<(), Failure
     }
     let mut change = SignedChange::begin_identities(parsed, "revoking the member")?;
     let (key, member) = find(&mut change, wanted)?;
-    // The ban comes first, so that it does not wait for a silent cell.
+    // Revoke the member first, so that an unresponsive cell cannot delay the revocation.
     let signed = change.key.revoke_member(&change.known, &key, &member.name, SystemTime::now());
     change.submit_part(signed.map(|record| vec![record]))?;
     let name = if member.name.is_empty() { String::new() } else { format!(" of member '{}'", member.name) };
@@ -81,7 +81,7 @@ fn list(change: &mut SignedChange, request: &ListIdentities) -> Result<IdentityL
     change.client.call(request).map_err(|error| failed("listing identities", &error))
 }
 
-/// A machine that has changed its token may still have the earlier one, and the identity that it made with it.
+/// A machine that has changed its token may still have the earlier token, and the identity created with that token.
 fn warn_of_other_tokens(change: &mut SignedChange, member: &MemberIdentity) -> Result<(), Failure> {
     if member.name.is_empty() {
         return Ok(());
@@ -100,8 +100,8 @@ fn warn_of_other_tokens(change: &mut SignedChange, member: &MemberIdentity) -> R
     Ok(())
 }
 
-/// Finds the member with this name or key, in other cells only if the agent's own has none. A key need not belong to a
-/// listed member.
+/// Finds the member with this name or key. Other cells are searched only if the agent's own cell has no match. A key
+/// need not belong to a listed member.
 fn find(change: &mut SignedChange, wanted: &str) -> Result<(PublicKey, MemberIdentity), Failure> {
     let request = ListIdentities { member: wanted.to_owned(), ..ListIdentities::default() };
     let own = list(change, &request)?;
@@ -151,7 +151,8 @@ fn find(change: &mut SignedChange, wanted: &str) -> Result<(PublicKey, MemberIde
     })
 }
 
-/// Closes a token. The member named `revoked` does not stay, even if it has just returned with a new key.
+/// Closes a token. The member named `revoked` is excluded from the members that remain valid, even if it has just
+/// returned with a new key.
 fn close_token(
     change: &mut SignedChange,
     token: &PublicKey,
@@ -162,7 +163,8 @@ fn close_token(
     let request = ListIdentities { token: id.clone(), ..ListIdentities::default() };
     let own = list(change, &request)?;
     match own.tokens.iter().find(|known| known.id == id) {
-        // A second list could only drop members, such as those that are restarting.
+        // Closing the token again could only remove members from its list of valid members, such as those that are
+        // restarting.
         Some(known) if known.is_closed => return Ok(output.line(&format!("Token {id} is already closed."))?),
         Some(_) => {}
         None => warn("no member has joined with this token; check the ID if that is unexpected"),

@@ -1,4 +1,4 @@
-//! `thane kv export`: writes one JSON document per key and line.
+//! `thane kv export`: writes one line of JSON for each key.
 
 use thane::cells::DIRECTORY_PREFIX;
 use thane::{ErrorCode, ErrorKind};
@@ -101,7 +101,7 @@ fn write<'a>(
     keys: impl Iterator<Item = (&'a KeyEntry, u64)>,
     output: &mut Output,
 ) -> Result<(), Failure> {
-    // Cells write their own summaries, and an import would reject them.
+    // Skip the directory entries that each cell writes about itself, because an import would reject them.
     let keys = keys.filter(|(entry, _)| !(parsed.bool("shared") && entry.key.starts_with(DIRECTORY_PREFIX)));
     let lines = keys.map(|(entry, flags)| as_json_line(&KeyDocument::exported(entry).with_flags(flags)));
     let lines: Vec<String> = lines.collect::<Result<_, Failure>>()?;

@@ -35,13 +35,13 @@ pub(super) struct Job {
     /// The command's exit status, once it has been reaped.
     status: Option<ExitStatus>,
     background: Background,
-    /// Children that are not part of the job: the watchdog, and any inherited from a shell that ran this process with
-    /// `exec`.
+    /// Children that are not part of the job: the watchdog, and any children inherited from a shell that started this
+    /// process with `exec`.
     unrelated: BTreeSet<RawPid>,
     watchdog: Option<Watchdog>,
     /// Whether the job was asked to stop, so that nothing may outlive the command.
     is_interrupted: bool,
-    /// Processes that have received SIGTERM. Many programs treat a second one as a request to skip their cleanup.
+    /// Processes that have received SIGTERM. Many programs treat a second SIGTERM as a request to skip their cleanup.
     terminated: BTreeSet<RawPid>,
     kill_at: Option<Instant>,
     is_killed: bool,
@@ -117,7 +117,7 @@ impl Job {
         send(signal, processes);
     }
 
-    /// Makes the watchdog kill the job at this time, in case this process is suspended by then.
+    /// Makes the watchdog kill the job at this time, in case this process is suspended and cannot kill the job itself.
     pub(super) fn limit(&mut self, until: Instant) {
         if let Some(watchdog) = &mut self.watchdog {
             watchdog.allow(until, self.status.is_none().then_some(self.command));

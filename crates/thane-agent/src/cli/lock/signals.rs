@@ -23,7 +23,8 @@ pub(super) struct Received {
 }
 
 pub(super) fn listen(events: Sender<Event>) -> io::Result<()> {
-    // A signal that is ignored, as under `nohup`, must stay ignored for the job. A handler would reset it.
+    // A signal that is ignored, as under `nohup`, must stay ignored for the job. If we installed a handler, the job
+    // would start with the signal's default action.
     let ignored = ignored_signals();
     let forwarded =
         FORWARDED.map(Signal::as_raw).into_iter().filter(|number| ignored >> (number - 1) & 1 == 0);

@@ -1,7 +1,8 @@
 //! A helper process that stops the job if `thane lock` cannot, because it was killed or is suspended. It needs `/proc`.
 //!
-//! The helper is this binary, reading a pipe whose other end only `thane lock` has. The pipe closes however `thane lock` dies, and until then
-//! carries one line per renewal: the milliseconds for which the job may keep running, and the command's process ID while that runs.
+//! The helper is this binary, reading a pipe whose other end only `thane lock` has. The pipe closes no matter how
+//! `thane lock` dies. Until then, it carries one line per lease renewal, with the number of milliseconds that the job
+//! may keep running and, while the command runs, its process ID.
 
 use std::collections::BTreeSet;
 use std::io::Write as _;
@@ -18,8 +19,8 @@ use super::process_tree::{ProcessTree, send};
 /// The job's environment variables.
 pub(super) const LOCK_VARIABLE: &str = "THANE_LOCK";
 pub(super) const FENCE_VARIABLE: &str = "THANE_FENCE";
-/// Makes `thane lock` a watchdog. The value is its parent's process ID, the fencing token, the grace period in milliseconds, and the
-/// IDs of any processes that are not part of the job.
+/// The environment variable that makes `thane lock` run as a watchdog. The value is its parent's process ID, the
+/// fencing token, the grace period in milliseconds, and the IDs of any processes that are not part of the job.
 const WATCHDOG_VARIABLE: &str = "THANE_LOCK_WATCHDOG";
 /// How often the watchdog checks whether the job has ended.
 const SCAN: Duration = Duration::from_millis(50);
@@ -56,7 +57,7 @@ impl Watchdog {
         self.0.id() as RawPid
     }
 
-    /// Makes the helper kill the job at this time, unless this is called again.
+    /// Makes the helper kill the job at this time, unless a later call sets a new time.
     pub(super) fn allow(&mut self, until: Instant, command: Option<RawPid>) {
         let time = until.saturating_duration_since(Instant::now());
         let command = command.map(|pid| pid.to_string()).unwrap_or_default();
@@ -121,7 +122,8 @@ fn watch_parent(parent: u32, unrelated: &BTreeSet<RawPid>) -> (BTreeSet<RawPid>,
     let path = format!("/proc/{parent}/task/{parent}/children");
     let (mut children, mut deadline, mut command) = (BTreeSet::new(), None::<Instant>, None);
     loop {
-        // The parent may have died even before this process started. Children of any other process are not the job.
+        // The parent may have died even before this process started. In that case, the process ID may now belong to
+        // another process, whose children are not part of the job.
         if let Some(list) =
             fs::read_to_string(&path).ok().filter(|list| !list.is_empty() && parent_id() == parent)
         {

@@ -124,7 +124,7 @@ fn expand(path: &str) -> Result<PathBuf, Failure> {
     home::expand(path).map_err(Failure::told)
 }
 
-/// Returns the path in a flag in a form that does not depend on the agent's working directory.
+/// Returns a flag's value as an absolute path, so that it does not depend on the agent's working directory.
 fn absolute(parsed: &Parsed, flag: &str) -> Result<Option<String>, Failure> {
     if !parsed.is_set(flag) {
         return Ok(None);
@@ -151,7 +151,7 @@ fn secret(parsed: &Parsed, flag: &str) -> Result<Option<String>, Failure> {
 }
 
 fn as_text(report: &Report, written: &[String]) -> String {
-    /// Longer names push their note aside instead of widening the column.
+    /// Maximum width of the name column. A longer name shifts only its own note to the right.
     const NAME_COLUMNS_MAX: usize = 36;
     let width = terminal::stdout_columns().unwrap_or(usize::MAX);
     let mut text = String::new();

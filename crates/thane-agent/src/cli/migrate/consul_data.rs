@@ -68,7 +68,7 @@ impl Part {
         }
     }
 
-    /// The access without which Consul silently leaves out some of this data.
+    /// The access that the Consul token needs. Without it, Consul silently omits some of this data.
     const fn needs(self) -> &'static [(Kind, Level)] {
         match self {
             Self::Keys => &[(Kind::Key, Level::Read), (Kind::Session, Level::Read)],

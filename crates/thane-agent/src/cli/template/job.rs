@@ -42,8 +42,8 @@ impl Job {
         self.target.template()
     }
 
-    /// Renders and writes the file, unless the previous write is still running. If the write is still running when this
-    /// returns, it calls `wake` when it finishes.
+    /// Renders and writes the file, unless the previous write is still running. A write that is still running when this
+    /// returns calls `wake` once it finishes.
     pub(super) fn update(
         &mut self,
         data: &Data,

@@ -1,7 +1,7 @@
 //! A persistent record of the key states that a pattern's handlers have processed.
 //!
-//! The store's own file cannot serve this purpose: a change reaches it before the handler runs, and it does not say
-//! which keys were deleted.
+//! The store's own file cannot serve this purpose: a change is written to that file before the handler runs, and the
+//! file does not say which keys were deleted.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::path::{Path, PathBuf};

@@ -1,8 +1,8 @@
 //! The tasks that watch keys for handlers, one for each pattern.
 //!
-//! A handler runs for each key that changes. If a key changes often, the handler gets its latest state. It does not
-//! run for the keys that exist when it is first configured. With a data directory it also runs, after a restart, for
-//! the keys that differ from what it last handled.
+//! A handler runs for each key that changes. If a key changes often, the handler gets its latest state. It does not run
+//! for the keys that exist when it is first configured. If the agent has a data directory, the handler also runs after
+//! a restart, for each key that has changed since the handler last processed it.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::path::{Path, PathBuf};
@@ -152,8 +152,8 @@ impl Follower {
             {}
             return;
         };
-        // After a restart, the record determines which changes are new. On the first run the store does, since it knows
-        // which keys came from its initial copy.
+        // After a restart, the saved record determines which changes are new. On the first run, the store determines
+        // that, since it knows which keys came from its initial copy.
         let changes = if record.load().await { None } else { Some(changes) };
         tokio::select! {
             _stopped = self.track(record, changes) => {}

@@ -54,7 +54,7 @@ pub(super) fn parse(
     Ok(keys)
 }
 
-/// Checks that no key would arrive under another name, or replace a different one from the same file.
+/// Checks that no key would be imported under a different name, or overwrite another key from the same file.
 fn check_names(keys: &[ConsulKey]) -> Result<(), String> {
     let mut seen = BTreeMap::new();
     for (number, entry) in (1_u64..).zip(keys) {

@@ -114,7 +114,8 @@ impl ConsulAcl {
             return Ok(acl);
         }
         for listed in consul.get::<Vec<ConsulToken>>("acl/tokens?consistent")? {
-            // Only some releases list secrets, and none lists the rules of legacy tokens. Those have no accessor until they are upgraded.
+            // Only some Consul releases include secrets in the token list, and no release includes the rules of legacy
+            // tokens. A legacy token has no accessor ID until it is upgraded.
             let is_complete = !listed.secret.is_empty() && !listed.grants.policies.is_empty();
             let path = format!("acl/token/{}?consistent", escaped(&listed.accessor));
             acl.tokens.push(if is_complete || listed.accessor.is_empty() {
@@ -168,7 +169,7 @@ impl ConsulAcl {
 /// The operator records of the cluster.
 pub(super) struct AclTarget<'a> {
     parsed: &'a Parsed,
-    /// One time decides which tokens have expired, on both sides and in the verification.
+    /// The single timestamp that decides which tokens have expired: in Consul, in Thane and during verification.
     now: SystemTime,
 }
 
@@ -201,7 +202,7 @@ impl<'a> AclTarget<'a> {
         copier.copy(&Tokens(self), &tokens).map(drop)
     }
 
-    /// Signs and submits the records that `sign` makes of the changes.
+    /// Signs and submits the records that `sign` creates for the changes.
     fn submit<T>(
         &self,
         changes: &[Change<'_, T>],
@@ -271,7 +272,8 @@ impl Target for Policies<'_> {
     }
 }
 
-/// A token's name is not part of its contents, so that it stays the same if the description changes in Consul.
+/// A token's name is not part of its contents, so that the token counts as unchanged if the description changes in
+/// Consul.
 impl Item for Token {
     fn digest(&self) -> Digest {
         let expires = self.expires.map_or(0, unix_ms).to_be_bytes();
@@ -283,7 +285,7 @@ impl Item for Token {
     }
 }
 
-/// Tokens, by their accessor IDs in Thane. Those depend only on the secrets.
+/// Tokens, by their accessor IDs in Thane. A token's accessor ID depends only on its secret.
 struct Tokens<'a>(&'a AclTarget<'a>);
 
 impl Target for Tokens<'_> {

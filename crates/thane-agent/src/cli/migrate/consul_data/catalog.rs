@@ -28,7 +28,7 @@ pub(super) const QUERIES: Encoded =
 /// The service that Consul's servers register for themselves.
 const SERVER_SERVICE: &str = "consul";
 
-/// An item in the encoding that the agent uses for it.
+/// An external node or a prepared query, in the agent's encoding.
 #[derive(Debug)]
 pub(super) struct Entry {
     value: Vec<u8>,
@@ -170,7 +170,7 @@ fn external_node(
 }
 
 impl ConsulNodes {
-    /// Adds a note about the services that Consul's agents have, and Thane's agents do not.
+    /// Adds a note about the services that are registered with Consul agents but not with Thane agents.
     pub(super) fn note_missing_services(&mut self, client: &mut Client) -> Result<(), Failure> {
         let instances =
             client.call(&ListServices::default()).map_err(|error| failed("listing services", &error))?;

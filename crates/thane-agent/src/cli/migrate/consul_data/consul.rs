@@ -1,4 +1,4 @@
-//! The Consul to copy from, and the proof that its token sees all of the data.
+//! The Consul cluster to copy from, and the checks that the given token can read all of its data.
 //!
 //! Consul filters lists by the token's rules, and most releases do not say so. Missing items would then count as deleted.
 
@@ -29,7 +29,7 @@ enum Acls {
     Off,
     /// The system before Consul 1.4. Only a management token gets this far.
     Legacy,
-    /// The description of the caller's own token.
+    /// ACLs are enabled. The value describes the token that this command uses.
     On(Box<ConsulToken>),
 }
 
@@ -53,7 +53,7 @@ pub(super) struct Consul {
     acls: Acls,
     version: String,
     pub(super) datacenter: String,
-    /// Whether requests that no rule matches are allowed, or `None` if Consul does not reveal that.
+    /// Whether Consul allows requests that match no rule, or `None` if Consul does not reveal that.
     pub(super) allows_by_default: Option<bool>,
 }
 
@@ -206,7 +206,7 @@ impl Consul {
     ) -> Result<(Vec<T>, u64), Failure> {
         let mut response = self.http.get(path)?;
         response.is_filtered &= filtered == Filtered::IsAnError;
-        // A proxy's own 404 has no index, and must not pass for an empty list.
+        // A proxy's own 404 has no index, and must not be mistaken for an empty list.
         if response.status == StatusCode::NOT_FOUND && response.index > 0 {
             (response.status, response.body) = (StatusCode::OK, b"[]".to_vec());
         }
@@ -240,7 +240,7 @@ impl Consul {
     }
 }
 
-/// How to treat a list from which the token has hidden some elements.
+/// How to treat a list from which Consul has removed the elements that the token may not read.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(super) enum Filtered {
     IsAnError,

@@ -72,7 +72,7 @@ pub(super) trait Target {
     /// The name of these records in the ledger.
     fn kind(&self) -> &'static str;
 
-    /// The words for one item and for several.
+    /// The singular and plural nouns for these items.
     fn nouns(&self) -> (&'static str, &'static str);
 
     fn read(&self, client: &mut Client) -> Result<BTreeMap<String, Self::Item>, Failure>;
@@ -152,7 +152,7 @@ impl<'a, T: Item> Row<'a, T> {
         })
     }
 
-    /// The record before the writes.
+    /// The ledger record to store before the writes begin.
     fn intent(&self) -> Record {
         match self.decision {
             Decision::Write => Record { before: self.copied, after: self.consul },

@@ -32,7 +32,7 @@ pub(super) struct Response {
     pub(super) status: StatusCode,
     /// The value of `X-Consul-Index`, or 0.
     pub(super) index: u64,
-    /// Whether Consul reports that the token has hidden some results. Releases before 1.11 never do.
+    /// Whether Consul reports that it removed results that the token may not read. Releases before 1.11 never do.
     pub(super) is_filtered: bool,
     pub(super) body: Vec<u8>,
 }

@@ -77,7 +77,8 @@ impl KeyTarget {
         })
     }
 
-    /// Reads Consul's keys. Sessions cannot move, so each key gets the state that it would have if its session ended.
+    /// Reads Consul's keys. Sessions cannot be migrated, so each key gets the state that it would have if its session
+    /// ended.
     pub(super) fn fetch(self, consul: &mut Consul) -> Result<ConsulKeys, Failure> {
         // A session may start or end while the keys are read, so the sessions are listed before and after.
         let mut sessions: Vec<Session> = consul.get("session/list?consistent")?;

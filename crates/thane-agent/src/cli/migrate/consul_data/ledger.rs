@@ -1,4 +1,5 @@
-//! The ledger: what each item looked like in Consul when it was last copied. It tells a change in Consul from a change in Thane.
+//! The ledger: what each item looked like in Consul when it was last copied. With the ledger, a run can distinguish a
+//! change made in Consul from a change made in Thane.
 //!
 //! The cluster stores the ledger, so that the next run can happen on any machine. Each of its entries starts with a version byte.
 //!
@@ -62,7 +63,8 @@ pub(super) struct Ledger {
 }
 
 impl Ledger {
-    /// Reads the ledger, and checks that it is about this `source`. With `forgets`, it starts an empty one instead.
+    /// Reads the ledger, and checks that it was written for this `source`. With `forgets`, starts an empty ledger
+    /// instead.
     pub(super) fn open(
         client: &mut Client,
         source: &SourceId,
@@ -91,7 +93,8 @@ impl Ledger {
         Ok(ledger)
     }
 
-    /// Everything that was copied would be deleted if another Consul, such as an empty one, passed for the same.
+    /// Checks that the source is the same Consul cluster as before. If a different cluster, such as an empty one, were
+    /// mistaken for it, everything that was copied would be deleted.
     fn require_source(&self, source: &SourceId) -> Result<(), Failure> {
         let refuse = |reason: String| {
             let hint = "Check -from. To start over, add -forget: nothing is then deleted, and every difference is a conflict.";
@@ -123,7 +126,7 @@ impl Ledger {
         }
     }
 
-    /// Servers are replaced one at a time, so one in common is enough.
+    /// Servers are replaced one at a time, so one server in common is enough to identify the same cluster.
     fn has_only_other_servers(&self, source: &SourceId) -> bool {
         let Some(earlier) = self.stored.get(SERVERS) else { return false };
         let (ids, _) = earlier.get(1..).unwrap_or_default().as_chunks::<8>();

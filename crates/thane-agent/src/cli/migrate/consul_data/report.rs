@@ -64,7 +64,7 @@ impl Section {
         row(self.nouns.1, COLUMNS.map(count))
     }
 
-    /// Lists the items that were not copied, or with `is_verbose` all that are not unchanged.
+    /// Lists the items that were not copied. With `is_verbose`, lists every item except the unchanged ones.
     fn lines(&self, is_verbose: bool) -> Vec<String> {
         let is_listed =
             |outcome: &Outcome| outcome.problem().is_some() || is_verbose && *outcome != Outcome::Unchanged;

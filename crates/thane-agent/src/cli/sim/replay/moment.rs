@@ -88,7 +88,8 @@ pub(super) fn read(
     Ok(since.map(|since| Time::from_start(Duration::from_nanos(since))))
 }
 
-/// Extends a printed time to the end of its millisecond, since a replay prints milliseconds but is more precise.
+/// Extends a printed time to the end of its millisecond, since a replay prints only milliseconds but its clock is more
+/// precise.
 pub(super) fn until_next(text: &str, at: Time) -> Time {
     let fraction = text.rsplit_once('.').map_or("", |(_, fraction)| fraction);
     let rest = fraction.trim_start_matches(|it: char| it.is_ascii_digit());

@@ -1,6 +1,7 @@
 //! Translates Consul's tokens into tokens that have only policies, and that grant the same access.
 //!
-//! The names of generated policies contain a colon. Consul does not allow one in a name, so they cannot collide with copied policies.
+//! The names of generated policies contain a colon. Consul does not allow colons in names, so generated policies cannot
+//! collide with copied policies.
 
 use std::collections::BTreeSet;
 use std::time::{Duration, SystemTime};
@@ -15,9 +16,9 @@ use crate::policy_file;
 
 /// Thane's counterpart of `global-management`.
 const ADMIN: &str = "admin";
-/// The secret of the token that Consul uses for requests without one.
+/// The secret of Consul's anonymous token, which applies to requests that carry no token.
 const ANONYMOUS_SECRET: &str = "anonymous";
-/// The policy with the rules of that token.
+/// The policy with the rules of the anonymous token.
 const ANONYMOUS_POLICY: &str = "consul:anonymous";
 /// Maximum number of characters that a token's name takes from its description.
 const DESCRIPTION_MAX: usize = 60;
@@ -61,7 +62,8 @@ impl<'a> Translation<'a> {
         translation
     }
 
-    /// Returns the policies and the tokens. `root_token` needs no copy, and may be too short for one.
+    /// Returns the policies and the tokens. `root_token` is not copied: the agent already accepts it, and it may be too
+    /// short for a Thane token.
     pub(super) fn finish(mut self, now: SystemTime, root_token: &str) -> (Source<Rules>, Source<Token>) {
         let (mut tokens, mut from_logins) = (Source::new(), Vec::new());
         for token in &self.acl.tokens {
@@ -136,7 +138,7 @@ impl<'a> Translation<'a> {
         ));
     }
 
-    /// Returns the names of a token's policies, and generates those that Consul has only implicitly.
+    /// Returns the names of a token's policies, and generates the policies that are only implicit in Consul.
     fn policies_of(&mut self, token: &ConsulToken) -> Result<BTreeSet<String>, String> {
         let (acl, mut names) = (self.acl, BTreeSet::new());
         for grants in acl.grants_of(token) {
@@ -169,7 +171,8 @@ impl<'a> Translation<'a> {
         }
         let rules = self.merge(&names)?;
         if acl.allows_by_default {
-            // A default would override a weaker rule for the same prefix, so there is one policy for each kind.
+            // A default-allow rule would override the token's own weaker rule for the empty prefix. Each kind of
+            // resource therefore gets a separate policy, which is added only if the token has no such rule.
             let has_default = |kind| {
                 rules.iter().any(|rule| {
                     rule.kind == kind
@@ -204,7 +207,7 @@ impl<'a> Translation<'a> {
         Ok(merged)
     }
 
-    /// Whether something that Consul limits to these datacenters is in effect in the one that is copied.
+    /// Whether a policy or identity that Consul limits to these datacenters applies in the datacenter being copied.
     fn applies(&mut self, name: &str, datacenters: &[String]) -> bool {
         let is_limited_here = datacenters.contains(&self.acl.datacenter);
         self.limited.extend(is_limited_here.then(|| name.to_owned()));
@@ -212,8 +215,8 @@ impl<'a> Translation<'a> {
     }
 }
 
-/// Leaves out the tokens that have one of these policies. With Thane's version of the policy, or without it, they could do more than
-/// in Consul.
+/// Leaves out the tokens that have one of these policies. Such a token could have more access than in Consul, whether
+/// it got Thane's version of the policy or lost the policy.
 pub(super) fn hold_back(tokens: &mut Source<Token>, missed: &BTreeSet<String>) {
     tokens.items.retain(|id, token| {
         let Some(policy) = token.policies.intersection(missed).next() else { return true };
