@@ -137,8 +137,8 @@ pub struct Config {
     pub name_conflict_resolution: bool,
     /// Whether to compute a network coordinate from probes and send it in acks, at 130 bytes each. Default true.
     pub coordinates: bool,
-    /// Whether to prefer nearby members where that slows nothing down, which keeps most gossip within a region.
-    /// Requires `coordinates`. Default true.
+    /// Whether to prefer nearby members whenever doing so does not delay updates. This keeps most gossip within a
+    /// region. Requires `coordinates`. Default true.
     pub near_first: bool,
     /// Whether to take part in [topics](crate::topics). Default false.
     pub topics: bool,
@@ -149,7 +149,7 @@ pub struct Config {
     /// This node's cell, if its cluster is part of a fleet ([`crate::cells`]). Default none.
     pub cell: Option<Cell>,
     /// The capabilities that this node announces beyond Serf's protocols. Defaults to all of the core's capabilities.
-    /// Where one is missing, other members treat this node as a Serf member.
+    /// If a capability is missing, other members treat this node like a Serf member for that feature.
     pub abilities: Capabilities,
     /// The application's rules for admitting members and for how long to remember departed members. Default none.
     pub delegate: Option<Arc<dyn Delegate>>,

@@ -118,7 +118,8 @@ pub(crate) struct Context {
     pub(crate) intents: BroadcastQueue,
     pub(crate) queries: BroadcastQueue,
     pub(crate) events: BroadcastQueue,
-    /// The number of packets filled while Serf messages were queued. Every fourth gives them priority.
+    /// The number of packets filled while Serf messages were queued. Every fourth such packet gives priority to Serf
+    /// messages.
     pub(crate) mixed_packets: u32,
     pub(crate) spread: Spread,
     pub(crate) send_rate: SendRate,

@@ -1,8 +1,8 @@
 //! Member identities: each member has its own key, and all traffic between members is mutually authenticated.
 //!
 //! An operator creates a [`JoinToken`], which [admits](JoinToken::admit) a member by creating its [`Identity`]. The
-//! driver passes that to the node with [`IdentityInput::Start`]. Until then, no byte, timer or random draw differs from
-//! a node without identities.
+//! driver passes the identity to the node with [`IdentityInput::Start`]. Until then, the node sends the same bytes,
+//! sets the same timers and draws the same random numbers as a node without identities.
 //!
 //! # The contract with the driver
 //!
@@ -15,7 +15,8 @@
 //! * For an inbound stream that starts with TLS, it completes the handshake, reads the peer's hello, and reports
 //!   [`IdentityInput::Accepted`]. It reports every other stream and packet as usual, even if identities are required.
 //! * After the hello, a stream carries plaintext like any other.
-//! * Datagram keys are known by the ID of the stream whose handshake exported them, even after that stream has closed.
+//! * Datagram keys are identified by the ID of the stream whose handshake exported them, even after that stream has
+//!   closed.
 //!
 //! ```
 //! use thane_core::identity::{Grant, IdentityInput, JoinToken, Mode, Role};

@@ -183,8 +183,8 @@ pub enum Input {
 #[derive(Debug, Clone, PartialEq, Eq)]
 #[non_exhaustive]
 pub enum IdentityInput {
-    /// Turns identities on, and returns [`Answer::Identity`]. It must follow the restoration of the
-    /// [operator records](crate::operator), and precede [`Input::Restore`] and all traffic.
+    /// Turns identities on, and returns [`Answer::Identity`]. Send it after restoring the
+    /// [operator records](crate::operator), and before [`Input::Restore`] and all traffic.
     Start {
         /// This member's identity. A recording includes its private key.
         identity: Identity,

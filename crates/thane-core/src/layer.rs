@@ -161,7 +161,8 @@ pub trait Layer: Any + fmt::Debug + Send + Sync {
     #[doc(hidden)]
     fn identities_required(&mut self, _cx: &mut LayerContext<'_>) {}
 
-    /// Called on the layer of operator records with records from a credential or a state exchange.
+    /// Handles operator records from a credential or a state exchange. Called only on the layer that stores such
+    /// records.
     #[doc(hidden)]
     fn merge_operator_records(&mut self, _cx: &mut LayerContext<'_>, _records: &[Record]) {}
 

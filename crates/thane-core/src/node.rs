@@ -264,7 +264,7 @@ impl Node {
     /// Reports that a stream requested by [`Output::Dial`] has connected.
     pub fn handle_stream_connected(&mut self, now: Time, stream: StreamId) {
         self.advance(now);
-        // A stream with TLS is connected only by its peer's hello.
+        // A TLS stream counts as connected only once the peer's hello has arrived.
         if let Some(stream) = self.cx.stream_for(stream).filter(|stream| !self.cx.is_secure(*stream)) {
             self.stream_connected(stream);
         }

@@ -61,7 +61,8 @@ pub struct Plan {
 impl Plan {
     /// Plans the start of a member. `rows` returns all rows of a layer.
     ///
-    /// `voters` are the voters that the member is configured with. With `None`, a division carries all data along.
+    /// `voters` are the voters that the member is configured with. With `None`, the member keeps all data when its
+    /// cluster is divided into cells.
     ///
     /// # Errors
     /// If the rows cannot be read, or belong to another fleet.
@@ -114,7 +115,8 @@ impl Plan {
         Self { set_aside: Some(origin), changes: changes.map(decoded).into() }
     }
 
-    /// Members that remember a Raft log prevent a new one, so a cell without the voters must forget theirs.
+    /// A new Raft log cannot be created while members remember an old one, so a cell without the voters must forget the
+    /// voters' log.
     fn dividing(own: &str, configured: &[String], rows: &[(Bytes, Bytes)]) -> Self {
         let stays = |voter: &String| voter == own || configured.contains(voter);
         match topics::persisted_voters(rows) {
@@ -146,7 +148,8 @@ fn infer_origin(
     let is_own_name = |contact: &Peer| *contact.name == *config.name;
     let as_contact = cells_with(&|contact| is_own_name(contact) && contact.addr == config.advertise);
     let of_acquaintances = cells_with(&|contact| !is_own_name(contact) && known.contains(&*contact.name));
-    // Its own name at a different address may be this member, or a namesake in that cell.
+    // An entry with this member's name at a different address may be this member, or another member of that cell with
+    // the same name.
     let is_in_doubt = cells_with(&is_own_name).contains(&cell) || of_acquaintances.contains(&cell);
     match (as_contact.first(), of_acquaintances.first()) {
         _ if as_contact.contains(&cell) => return None,

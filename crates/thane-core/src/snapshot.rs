@@ -227,7 +227,7 @@ impl SnapshotLog {
     /// Reads Thane's comments and the lines that override them. Returns whether a leave was ignored.
     fn read_remarks(&mut self, file: &[u8]) -> bool {
         let mut ignored_leave = false;
-        // After a leave, everything that the run received is history.
+        // After a leave, all events that the run received count as history, and are not delivered again.
         let mut is_over = false;
         for line in snapshot::lines(file) {
             match Line::parse(line) {

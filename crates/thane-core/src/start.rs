@@ -77,7 +77,8 @@ fn complete(
         layers.push(Box::new(Services::default()));
         taken = taken | Capabilities::layer(services::NUMBER);
     }
-    // `config.services` does not imply it, because recordings of nodes without it must replay unchanged.
+    // `config.services` does not imply the system store, because recordings of nodes without that store must replay
+    // unchanged.
     if config.abilities.has(system_store) && !taken.has(system_store) {
         layers.push(Box::new(Kv::system()));
     }

@@ -131,7 +131,7 @@ mod tests {
 
     #[test]
     fn numbers_for_names_stay_as_they_are() {
-        // Members of different versions compare them.
+        // Members that run different releases compare these hashes.
         assert_eq!([short_name(""), short_name("node1")], [0x4fd0_bfc1, 0xcd6d_9566]);
         assert_eq!([fingerprint(b""), fingerprint(b"node1")], [0xf011, 0x580b]);
     }

@@ -45,7 +45,7 @@ pub enum Body {
         /// The digest of each member, in no particular order.
         members: Vec<MemberDigest>,
     },
-    /// Sends the records that the receiver needs, and requests the ones that the sender needs.
+    /// Sends the records that the receiver needs, and requests the records that the sender needs.
     Differ {
         /// The records that the receiver is missing or has in a different version.
         state: PushPull,

@@ -25,7 +25,7 @@ pub const DATAGRAM_HEADER_BYTES: usize = 13;
 pub const DATAGRAM_OVERHEAD: usize = DATAGRAM_HEADER_BYTES + 16;
 /// Maximum size of a [`Hello`], excluding its length.
 pub const HELLO_BYTES_MAX: usize = 2048;
-/// The number under which operator records precede a state exchange, framed like a layer's message.
+/// The layer number for the operator records that precede a state exchange. They are framed like a layer's message.
 pub const RECORDS_LAYER: u8 = 1;
 
 /// The start of the error for a stream without TLS. Peers match it to decide whether to retry with TLS.
@@ -91,7 +91,8 @@ pub struct Greeting {
     pub label: String,
     /// A digest of the member's operator records about identities.
     pub records: u64,
-    /// The dialer asks to keep this handshake's datagram keys, and the acceptor states whether both sides do.
+    /// From the dialer, a request to keep this handshake's datagram keys. From the acceptor, whether both sides keep
+    /// them.
     pub keeps_keys: bool,
 }
 
@@ -116,7 +117,7 @@ pub enum Refusal {
     /// The member's key is revoked.
     #[error("the member's key has been revoked; it needs a new join token")]
     Revoked,
-    /// The join token was closed without this member.
+    /// The join token was closed, and this member is not listed as allowed to stay.
     #[error("the join token has been closed; the member needs a new one")]
     TokenClosed,
     /// No trusted record of the join token has arrived.

@@ -179,9 +179,9 @@ pub struct Replay {
     /// The latest time on the member clock, from which the clock resumes. A damaged file can contain any 64-bit value,
     /// including the maximum, so validate it before incrementing.
     pub clock: u64,
-    /// The latest time of a user event. The same warning applies.
+    /// The latest time of a user event. Like `clock`, it must be validated before incrementing.
     pub event_clock: u64,
-    /// The latest time of a query. The same warning applies.
+    /// The latest time of a query. Like `clock`, it must be validated before incrementing.
     pub query_clock: u64,
     /// The length of the file up to its last newline, in bytes. Anything after that is a truncated line. Remove it
     /// before appending, or it will corrupt the next line.

@@ -129,7 +129,7 @@ pub fn encode_talk(layer: u8, message: &[u8], out: &mut Vec<u8>) {
 /// within a datacenter.
 const TALK_COMPRESSED_MAX: usize = 64 << 10;
 
-/// The layer whose messages are never compressed, because members are waiting for the responses.
+/// The number of the calls layer. Its messages are never compressed, because callers are waiting for the responses.
 pub const CALLS_LAYER: u8 = 17;
 
 fn is_better_sent_as_it_is(message: &[u8]) -> bool {

@@ -176,7 +176,8 @@ pub enum Cause {
     },
     /// The cause is unknown because events were missed ([`crate::Coalescer::catch_up`]).
     Missed,
-    /// The operator has revoked the member's [identity](crate::identity), or closed its join token without it.
+    /// The operator has revoked the member's [identity](crate::identity), or closed its join token without listing the
+    /// member.
     Revoked,
 }
 
@@ -245,7 +246,7 @@ pub struct Comparison {
 pub enum AnswerWay {
     /// As the ack to a direct ping.
     Direct,
-    /// After relays were contacted or a second ping was sent, so it was either relayed or a late direct ack.
+    /// After relays were contacted or a second ping was sent. The response was either relayed or a late direct ack.
     Relayed,
     /// Over TCP while a UDP ping was still in flight, which proves nothing about UDP.
     Tcp,

@@ -12,7 +12,7 @@ pub enum Mode {
     #[default]
     Off,
     /// The node authenticates to members that have an identity, and also accepts members without one. This mode is for
-    /// migration, and promises nothing.
+    /// migration, and gives no security guarantees.
     Optional,
     /// The node accepts only authenticated traffic and signed announcements, and enforces roles.
     Required,
@@ -53,7 +53,7 @@ pub enum PacketFault {
     UnknownKey,
     /// The packet is too short, or its authentication tag is wrong.
     Forged,
-    /// The packet has arrived before, or is too old to tell.
+    /// The packet has arrived before, or is too old to check for a replay.
     Replayed,
 }
 
@@ -99,11 +99,11 @@ counters! {
     packets_without_keys,
     /// Announcements that were dropped because they were not signed by a valid member.
     announcements_refused,
-    /// Accusations that were ignored because their member never announced that incarnation.
+    /// Accusations that were ignored because the accused member never announced that incarnation.
     accusations_ignored,
     /// Messages that were dropped because they named another member as their sender.
     impersonations,
-    /// Members that were removed because the operator shut them out.
+    /// Members that were removed because the operator banned them.
     members_expelled,
     /// Streams that were dialed again with the other transport, during a migration.
     fallbacks,

@@ -216,8 +216,8 @@ pub enum ExchangeError {
     /// The peer responded with an unexpected kind of message.
     #[error("the peer responded with an unexpected message")]
     Unexpected,
-    /// A member responds at the address, but not under the expected name. No state was exchanged, since it may belong
-    /// to a different cluster.
+    /// A member responds at the address, but not under the expected name. No state was exchanged, since that member may
+    /// belong to a different cluster.
     #[error("the node at this address is not {name}")]
     Stranger {
         /// The expected name.
@@ -303,7 +303,7 @@ pub enum CommandError {
     },
     /// User events or queries are being sent faster than the cluster can absorb them: either too many are queued on
     /// this node, or the cluster as a whole has sent too many in a short time. Members would forget the earliest
-    /// messages before they had arrived everywhere.
+    /// messages before those messages had reached every member.
     #[error(
         "{what} are being sent faster than the cluster can absorb them, so this one was not sent; try again, and send \
          them more slowly"

@@ -37,8 +37,8 @@ impl Context {
         message
     }
 
-    /// Returns the coordinate to send. It changes only when this node has moved by more than the noise, so most members
-    /// do not need it resent.
+    /// Returns the coordinate to send. It changes only when this node has moved by more than the noise, so it rarely
+    /// has to be resent to a member.
     pub(crate) fn told_coordinate(&mut self) -> Option<Vec<u8>> {
         let now = self.vivaldi.as_ref()?.coordinate();
         let moved = self.told.as_ref().and_then(|told| vivaldi::distance(told, now));

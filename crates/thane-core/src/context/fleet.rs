@@ -24,9 +24,10 @@ pub(crate) struct Fleet {
     pub(crate) last_stranger: Option<SocketAddr>,
     /// Whether a seed or a join has led to another cell in the fleet.
     pub(crate) has_met_other_cell: bool,
-    /// Whether that cell has responded to the request for the local cell's contacts.
+    /// Whether the other cell that this node has met has responded to the request for the local cell's contacts.
     pub(crate) has_looked_up_cell: bool,
-    /// Whether the local cell's summary counts members that its contacts do not lead to, and that may still turn up.
+    /// Whether the local cell's summary counts members that this node has not found through the cell's contacts, but
+    /// that may still appear.
     pub(crate) expects_members: bool,
     /// Whether this member has found or created its cell, and has the directory.
     pub(crate) is_placed: bool,
@@ -38,13 +39,13 @@ pub(crate) struct Fleet {
     pub(crate) errands: Vec<Errand>,
     /// The joins in progress for [`Errand::Join`], each with its targets.
     pub(crate) joins: BTreeMap<OpId, Vec<Peer>>,
-    /// When the latest of these joins was requested.
+    /// When the latest join in `joins` was requested.
     pub(crate) last_join: Time,
     /// The stream that failed last, and why.
     pub(crate) last_fault: Option<(StreamId, StreamFault)>,
 }
 
-/// Why a stream failed, ordered from the least to the most telling.
+/// Why a stream failed, ordered from the least to the most informative.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
 pub(crate) enum StreamFault {
     Silent,
@@ -80,7 +81,7 @@ impl Context {
         }
     }
 
-    /// Whether other members connect to other cells on behalf of this one.
+    /// Whether this member relies on gateways to connect to other cells.
     pub(crate) fn is_behind_gateways(&self) -> bool {
         self.config.cell.as_ref().is_some_and(|own| !own.is_gateway)
             && self.live_with_cell().any(|entry| cell::is_gateway(&entry.meta))

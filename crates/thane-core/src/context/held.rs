@@ -9,7 +9,7 @@ use crate::util::time::Time;
 #[derive(Debug)]
 pub(crate) struct Held {
     pub(crate) since: Time,
-    /// The part of the blocked time by which suspicions were already extended, because this node was also paused.
+    /// How much of the blocked time has already been added to suspicions, because this node was also paused during it.
     pub(crate) excused: Duration,
     /// Whether a gossip round came due.
     pub(crate) gossip: bool,

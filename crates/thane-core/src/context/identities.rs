@@ -35,7 +35,7 @@ pub(crate) struct Peer {
     pub(crate) name: Arc<str>,
     pub(crate) admission: Admission,
     pub(crate) role: Role,
-    /// The address that it advertises, which tells apart two machines with the same name.
+    /// The address that the peer advertises, which distinguishes two machines with the same name.
     pub(crate) addr: SocketAddr,
 }
 
@@ -43,7 +43,7 @@ pub(crate) struct Peer {
 #[derive(Debug, Clone)]
 pub(crate) struct Sender {
     pub(crate) peer: Arc<Peer>,
-    /// The keys that opened the packet, which the peer certainly has.
+    /// The keys that decrypted the packet. The peer is therefore known to have them.
     pub(crate) keys: Option<StreamId>,
 }
 
@@ -83,7 +83,7 @@ pub(crate) struct Identities {
     pub(crate) streams: BTreeMap<StreamId, StreamState>,
     /// The node's ID for each stream that the driver knows by another ID, because it was dialed again.
     pub(crate) redialed: BTreeMap<StreamId, StreamId>,
-    /// The transport that an address has proven to need, whatever its member announces.
+    /// The transport that each address turned out to need. It overrides what the member at that address announces.
     pub(crate) hints: BTreeMap<SocketAddr, Transport>,
 }
 
@@ -132,7 +132,8 @@ impl Context {
         self.requires_identities() && self.sender().is_some_and(|sender| *sender.name != *name)
     }
 
-    /// Returns whether a message that names its sender must be dropped, and reports it if so.
+    /// Returns whether a message must be dropped because it names another member as its sender. If so, reports the
+    /// drop.
     pub(crate) fn is_impersonation(&mut self, claimed: &str, what: &str) -> bool {
         let Some(sender) = self.sender().filter(|_| self.is_from_another(claimed)) else { return false };
         let sender = sender.name.clone();

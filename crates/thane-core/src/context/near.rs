@@ -127,7 +127,8 @@ impl Near {
         self.reach.is_some() && self.members.len() >= NEAR_MIN
     }
 
-    /// Returns the fraction of the messages drawn for this member that it receives, instead of a nearby member.
+    /// Returns the fraction of the messages drawn for this member that are actually sent to it. The rest go to a nearby
+    /// member.
     fn share_of(&self, entry: &Entry, ours: &Spot, members: usize) -> f32 {
         let rtt = entry.answered().and_then(Answered::usual_rtt);
         let (Some(reach), Some(rtt), Some(measured)) = (self.reach, rtt, entry.measured()) else {
@@ -137,7 +138,7 @@ impl Near {
             return 1.0;
         }
         let (rtt, there) = (rtt.as_secs_f32(), Spot::of(&measured.coordinate));
-        // If the coordinates are wrong about this pair, they prove nothing about others.
+        // If the coordinates mispredict the round trip to this member, they cannot be trusted for other distances.
         if !(rtt / 2.0..=rtt * 2.0).contains(&there.apart(ours)) {
             return 1.0;
         }

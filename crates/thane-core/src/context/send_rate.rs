@@ -10,13 +10,13 @@ use crate::util::time::Time;
 
 /// Time between rushes, as a fraction of the gossip interval.
 pub(crate) const RUSH_GAP: f64 = 0.1;
-/// This node's unsent messages may fill this fraction (1/n) of the remembered Lamport times.
+/// Maximum number of this node's unsent messages, as a fraction (1/n) of the number of remembered Lamport times.
 const WAITING_SHARE: usize = 8;
 /// The backlog of the event clock, as a fraction of the gossip interval, that counts as a burst in which events may be
 /// lost.
 const HURRY: f64 = 0.02;
-/// How long after a rush late copies of old messages are expected, and not worth reporting. Serf members send the
-/// oldest messages last.
+/// The period after a rush in which late copies of old messages are expected, and are therefore not reported. Serf
+/// members send the oldest messages last.
 const LATE_COPIES: Duration = Duration::from_secs(60);
 
 /// The load on the Lamport clocks for user events and queries.

@@ -18,7 +18,8 @@ pub(crate) struct Spread {
     pub(crate) news_input: u64,
     /// Members that already have every pending update, because they sent it to this node or received it from this node.
     pub(crate) knowing: Vec<SocketAddr>,
-    /// The members that had the earlier updates when the latest arrived, or `None` if nothing else was pending.
+    /// The members that already had the earlier pending updates when the latest update arrived, or `None` if no other
+    /// update was pending.
     pub(crate) knew_before: Option<Vec<SocketAddr>>,
 }
 

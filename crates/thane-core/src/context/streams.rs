@@ -61,8 +61,8 @@ pub(crate) struct Stream {
     pub(crate) patience: Duration,
     pub(crate) begun: Time,
     pub(crate) bytes_received: usize,
-    /// The shared message from a node in the same process that matches the data so far, and the number of bytes
-    /// received.
+    /// The cached message that matches the data received so far, if the sender is a node in the same process, together
+    /// with the number of bytes received.
     pub(crate) followed: Option<(Arc<SharedMessage>, usize)>,
     /// The state of the conversation, if more than one message may arrive.
     pub(crate) talk: Option<Conversation>,
@@ -196,7 +196,8 @@ impl Context {
         }
     }
 
-    /// Returns a stream's decoder and the codec for its messages. Inside TLS, that uses neither the label nor the gossip key.
+    /// Returns a stream's decoder and the codec for its messages. Inside TLS, the codec uses neither the label nor the
+    /// gossip key.
     pub(crate) fn decoder_of(&mut self, id: StreamId) -> Option<(&mut StreamDecoder, &Codec)> {
         let secure = self.identities.as_ref().filter(|_| self.is_secure(id));
         let codec = secure.map_or(&self.codec, |identities| &identities.codec);

@@ -52,7 +52,7 @@ impl AsRef<[u8]> for Message {
 }
 
 /// A queue that returns its messages least transmitted first, then longest first, then newest first. (memberlist:
-/// `queue.go`, `TransmitLimitedQueue`. Unlike there, the numbers that order messages by age are never reset.)
+/// `queue.go`, `TransmitLimitedQueue`. Unlike in memberlist, the numbers that order messages by age are never reset.)
 ///
 /// A member that joins a large cluster queues a message about each member, so entries are kept small: 24 bytes, plus
 /// four in the ordering.
@@ -135,8 +135,9 @@ impl BroadcastQueue {
 
     /// Queues a message. A statement replaces any older statement about the same member.
     ///
-    /// An `escort` is a message without which this one would be misinterpreted. It is sent both before and after the
-    /// message in every packet, because memberlist may process a packet's parts in reverse order.
+    /// An `escort` is a second message that receivers need in order to interpret this message correctly. The escort is
+    /// sent both before and after the message in every packet, because memberlist may process a packet's parts in
+    /// reverse order.
     pub(crate) fn queue(&mut self, message: Arc<Message>, escort: Option<Arc<Message>>, op: Option<OpId>) {
         let Some(name) = message.about.clone() else {
             self.insert(message, escort, op);

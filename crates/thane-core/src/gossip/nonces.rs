@@ -117,7 +117,8 @@ impl Sealing {
         number ^ self.fresh().unwrap_or_default()
     }
 
-    /// Returns a number that differs between clones, if there is entropy. It uses the bytes that nonces leave unused.
+    /// Returns a number that differs between clones, if there is entropy. The number comes from the entropy bytes that
+    /// nonces leave unused.
     pub(crate) fn fresh(&self) -> Option<u32> {
         self.entropy.map(|Entropy([.., a, b, c, d])| u32::from_le_bytes([a, b, c, d]))
     }

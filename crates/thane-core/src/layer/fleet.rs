@@ -16,7 +16,7 @@ use crate::membership::cell::is_gateway;
 use crate::membership::entry::Entry;
 use crate::snapshot::Peer;
 
-/// A join that has taken this long is probably waiting for machines that are gone, so another one may start.
+/// A join that has taken this long is probably waiting for machines that are gone, so another join may start.
 const JOIN_STALL: Duration = Duration::from_secs(2);
 /// Maximum number of concurrent joins.
 const JOINS_MAX: usize = 8;
@@ -69,7 +69,7 @@ impl LayerContext<'_> {
         }
     }
 
-    /// Asks the node to join those of these members that it is not trying already.
+    /// Asks the node to join these members, skipping any that it is already trying to join.
     pub(crate) fn join(&mut self, mut peers: Vec<Peer>, history: History) {
         peers.retain(|peer| !self.cx.fleet.joins.values().any(|targets| targets.contains(peer)));
         if !peers.is_empty() && self.cx.fleet.joins.len() < JOINS_MAX {
@@ -78,7 +78,8 @@ impl LayerContext<'_> {
         }
     }
 
-    /// Asks the node to join the last unknown peer that has sent it a packet, which may remember it from an earlier run.
+    /// Asks the node to join the last unknown peer that has sent it a packet. That peer may remember this node from an
+    /// earlier run.
     pub(crate) fn join_stranger(&mut self) {
         if !self.is_joining()
             && let Some(addr) = self.cx.fleet.last_stranger.take()

@@ -11,8 +11,8 @@ use crate::trust::grant::Role;
 
 impl LayerContext<'_> {
     /// Returns the member that sent the message being handled, if it has authenticated with its
-    /// [identity](crate::identity). It always has if identities are required. For gossip, that is the member that
-    /// forwarded the message, and not necessarily its author.
+    /// [identity](crate::identity). If identities are required, the sender has always authenticated. For gossip, the
+    /// sender is the member that forwarded the message, and not necessarily its author.
     pub fn authenticated_sender(&self) -> Option<&str> {
         self.cx.sender().map(|peer| &*peer.name)
     }
@@ -21,7 +21,8 @@ impl LayerContext<'_> {
         self.cx.requires_identities()
     }
 
-    /// Returns whether a message that names its sender must be dropped, and reports it if so.
+    /// Returns whether a message must be dropped because it names another member as its sender. If so, reports the
+    /// drop.
     pub(crate) fn is_impersonation(&mut self, claimed: &str) -> bool {
         self.cx.is_impersonation(claimed, "a layer's message")
     }
@@ -37,7 +38,8 @@ impl LayerContext<'_> {
         }
     }
 
-    /// Returns the role of a stream's peer, or `None` if identities are off. A peer without one has the lowest role.
+    /// Returns the role of a stream's peer, or `None` if identities are off. A peer without an identity has the lowest
+    /// role.
     pub(crate) fn role_on(&self, stream: StreamId) -> Option<Role> {
         self.cx.identities.as_ref()?;
         Some(
@@ -66,7 +68,8 @@ impl LayerContext<'_> {
         self.cx.identities.as_ref().map(|identities| &identities.own)
     }
 
-    /// Returns the directory if it has not seen this generation of the operator records. The caller must update it.
+    /// Returns the directory if it has not been updated with this generation of the operator records. The caller must
+    /// then update it.
     pub(crate) fn directory_before(&mut self, generation: u64) -> Option<&mut Directory> {
         let identities = self.cx.identities.as_mut()?;
         (identities.records_generation.replace(generation) != Some(generation))

@@ -1,6 +1,7 @@
 //! Per-layer limits, which protect membership and the other layers.
 
-/// One in this many gossip packets offers its space to layers first. In the other packets, layers get what is left.
+/// The fraction (1/n) of gossip packets in which layers get the first claim on the space. In the other packets, layers
+/// get what is left.
 pub const PACKET_SHARE: u32 = 4;
 /// Maximum number of a layer's messages queued for gossip. Beyond it, the most transmitted messages are dropped.
 pub const SPREADING_MAX: usize = 4096;

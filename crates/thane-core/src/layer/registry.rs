@@ -28,7 +28,7 @@ pub(super) const HEADER_BYTES: usize = 2;
 #[derive(Debug, Default)]
 pub(crate) struct Layers {
     slots: Vec<Slot>,
-    /// The number of packets so far for which layers had messages.
+    /// The number of packets that were filled while layers had messages to send.
     packets: u32,
     /// See [`Node::use_typed_errors`](crate::Node::use_typed_errors).
     pub(crate) has_typed_errors: bool,
@@ -202,7 +202,7 @@ impl Layers {
         }
     }
 
-    /// Returns `None` if no layer has messages for this member, or else whether layers go first in the packet.
+    /// Returns whether layer messages go first in the packet to this member, or `None` if no layer has messages for it.
     pub(crate) fn speak_to(&mut self, cx: &Context, to: MemberId) -> Option<bool> {
         let entry = &cx.table[to];
         let speaks = |slot: &Slot| !slot.is_silent() && has_layer(entry, slot.number);

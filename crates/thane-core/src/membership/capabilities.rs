@@ -1,9 +1,9 @@
 //! Capabilities: what a Thane member supports beyond Serf's protocols, and how it announces that.
 //!
 //! Each capability is one bit. A member appends the bits to its six version bytes, least significant byte first and
-//! without trailing zero bytes. Serf reads only the first six bytes. It forwards the rest when it gossips an
-//! announcement, but drops them in state exchanges, so a member known only through Serf members may appear to have no
-//! capabilities. A later announcement fills them in, even if it changes nothing else.
+//! without trailing zero bytes. Serf reads only the first six bytes. Serf forwards the remaining bytes when it gossips
+//! an announcement, but drops them in state exchanges, so a member known only through Serf members may appear to have
+//! no capabilities. A later announcement supplies the capabilities, even if it changes nothing else.
 
 use std::fmt;
 use std::ops::{BitOr, Deref};
@@ -27,7 +27,8 @@ impl Capabilities {
     /// Checks that other members can reach its advertised address before it suspects any of them. A member behind NAT
     /// would otherwise declare healthy members failed.
     pub const REACH_CHECK: Self = Self(1 << 3);
-    /// Has an [identity](crate::identity): accepts TLS, and signs its announcements. The node sets it by itself.
+    /// Has an [identity](crate::identity): accepts TLS, and signs its announcements. The node sets this capability
+    /// automatically.
     pub const IDENTITY: Self = Self(1 << 4);
     /// The capabilities of the core itself.
     pub const CORE: Self = Self(Self::SHORT_PINGS.0 | Self::DIGESTS.0 | Self::REACH_CHECK.0);

@@ -38,18 +38,18 @@ pub struct Detector {
     /// the relay waits for the full timeout as memberlist does, which is too late with typical settings.
     pub early_nacks: bool,
     /// Treats a refused connection as evidence that the process has died while its host is still up. If a ping gets no
-    /// ack within a few round trips, a TCP ping follows immediately, and a refusal triggers an accusation. Repeated
-    /// refusals that other members confirm fail the member without waiting for the suspicion timeout. Requires
-    /// [`crate::Config::tcp_pings`]. Thane only.
+    /// ack within a few round trips, a TCP ping follows immediately, and a refusal triggers an accusation. If refusals
+    /// repeat and other members confirm them, the member is declared failed without waiting for the suspicion timeout.
+    /// Requires [`crate::Config::tcp_pings`]. Thane only.
     pub refusals: bool,
     /// Makes a member that receives an accusation check the accused directly, over UDP and TCP, and notify it of the
     /// accusation. Requires [`crate::Config::tcp_pings`]. Thane only.
     pub look_for_yourself: bool,
-    /// Makes a member join an accusation if its own check gets no response over UDP, through relays or over TCP. Four
-    /// accusers fail the member immediately. An accuser counts only if it can trust its own observation: its health
-    /// score is 0, or a relay has just confirmed that it cannot reach the target either. After an accusation, a member
-    /// also sends an unscheduled ping to one other member, and checks any relays that stayed silent while others
-    /// responded.
+    /// Makes a member become an accuser too if its own check gets no response over UDP, through relays or over TCP.
+    /// With four accusers, the accused is declared failed immediately. An accuser counts only if it can trust its own
+    /// observation: its health score is 0, or a relay has just confirmed that it cannot reach the target either. After
+    /// an accusation, a member also sends an unscheduled ping to one other member, and checks any relays that stayed
+    /// silent while others responded.
     ///
     /// Unresponsive members fail in about two seconds. That includes members that are merely paused for that long; they
     /// return once they respond. Requires [`Self::look_for_yourself`]. Thane only, and off by default.
@@ -116,13 +116,12 @@ impl Detector {
         }
     }
 
-    /// Like [`Detector::thane`], for clusters that would rather fail a paused member than wait for a dead one.
+    /// Like [`Detector::thane`], but detects dead members sooner, at the cost of also declaring paused members failed.
     pub const fn eager() -> Self {
         Self { silent_witnesses: true, ..Self::thane() }
     }
 
-    /// Like [`Detector::thane`], for clusters that would rather drop a member than keep one that is only intermittently
-    /// reachable.
+    /// Like [`Detector::thane`], but also reports members as failed if they are only intermittently reachable.
     pub const fn steady() -> Self {
         Self { unsteady: true, ..Self::thane() }
     }

@@ -1,6 +1,6 @@
 //! A member's entry in the table. There is one per member however large the cluster is, so it is kept small. Data that
-//! nodes can share sits behind one pointer, and fields that few members need sit behind another. The first piece of
-//! evidence, which is all that most members ever have, takes twelve bytes.
+//! nodes can share sits behind one pointer, and fields that few members need sit behind a second pointer. The first
+//! piece of evidence, which is all that most members ever have, takes twelve bytes.
 
 use std::net::{Ipv4Addr, SocketAddr, SocketAddrV4};
 use std::ops::Deref;

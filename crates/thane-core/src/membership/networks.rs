@@ -71,7 +71,7 @@ pub(crate) fn route<'a>(own: &'a [Network], meta: &[u8]) -> Option<(&'a str, Soc
 }
 
 /// Returns the network and address that the member with the encoded tags `from` uses to reach the member with the tags
-/// `to`. This is the first of the sender's networks that both are on, if any.
+/// `to`. The network is the first one in the sender's list that both members are on, if any.
 pub fn shared_network(from: &[u8], to: &[u8]) -> Option<(String, SocketAddr)> {
     let own = str::from_utf8(tags::raw_value(from, NETWORKS_TAG)?).ok()?;
     let own = own.split(',').take(NETWORKS_MAX).filter_map(|entry| {

@@ -71,7 +71,7 @@ impl Suspicion {
     }
 
     /// Adds an accuser. Returns false if that does not shorten the timeout, because there are already enough accusers
-    /// or this one is a duplicate.
+    /// or the accuser is a duplicate.
     pub(crate) fn confirm(&mut self, accuser: &Arc<str>) -> bool {
         let kept = WITNESSES_KEPT.max(self.k as usize + 1);
         if self.accusers.len() >= kept || self.accusers.contains(accuser) {

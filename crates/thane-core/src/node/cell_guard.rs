@@ -4,7 +4,8 @@
 //! * A join begins with a *survey*: a state exchange that fetches the peer's list without revealing anything to the
 //!   peer. Serf merges whatever it receives, so rejecting its reply to a normal exchange would be too late.
 //! * A list with a live member of another cell is rejected as a whole, since its untagged members belong to that cell
-//!   too. If the list includes this member, it comes from a former cell, which is sent a leave message.
+//!   too. If the list includes this member, the list comes from this member's former cell, and this member sends that
+//!   cell a leave message.
 //! * After startup, gossip from unknown addresses is quarantined.
 
 use std::net::SocketAddr;
@@ -144,7 +145,7 @@ impl Node {
                 self.layers.call(&mut self.cx, cell::LAYER, |it, cx| it.other_cell_met(cx, peer));
             }
         } else if joins {
-            // Serf's lists do not show which of these run Thane.
+            // A list from a Serf member does not show which of the listed members run Thane.
             listed.retain(is_of_fleet);
             self.cx.rng.shuffle(&mut listed);
             for member in listed.iter().take(REFERRALS_MAX) {
@@ -183,7 +184,8 @@ impl Node {
         let Some(theirs) = own.other_in(alive.meta.unwrap_or_default()) else { return false };
         let Some(member) = Candidate::announced(alive, self.cx.config.bind_port) else { return false };
         if self.is_us(&member) {
-            // An echo from a previous run, which is refuted as usual.
+            // This node made the announcement in a previous run, when it was in another cell. It refutes the
+            // announcement as usual.
             return false;
         }
         if !self.moved_away(&member, via) {
@@ -213,8 +215,8 @@ impl Node {
             self.cx.member_left(id, Cause::SaidGoodbye { via });
         }
         if !is_first_hand && self.cx.table[id].status.is_some() {
-            // Members without a cell still list the member as alive, so each exchange with them would make it refute
-            // its leave.
+            // Members without a cell still list the moved member as alive, so each exchange with them would make the
+            // moved member refute its leave.
             Serf::erase_unless_live(&mut self.cx, id);
         }
         true
@@ -222,7 +224,8 @@ impl Node {
 
     // ---- packets ----
 
-    /// Returns whether a packet is quarantined. An unknown peer that probes this member is sent the member's cell tag.
+    /// Returns whether a packet is quarantined. If an unknown peer probes this member, this member sends it the cell
+    /// tag.
     pub(super) fn is_quarantined(
         &mut self,
         from: SocketAddr,

@@ -61,7 +61,7 @@ pub(in crate::node) struct FailureDetector {
     reminded: BTreeMap<MemberId, Time>,
     /// The last incarnation that this node announced. It never decreases.
     pub(in crate::node) own_incarnation: u32,
-    /// The highest incarnation that a valid identity has announced for this node's name, in this run or another.
+    /// The highest incarnation that a valid identity has announced for this node's name, in this run or any other run.
     pub(in crate::node) signed_incarnation: u32,
     /// The encoded tags of this node.
     pub(in crate::node) own_meta: Bytes,

@@ -1,9 +1,10 @@
 //! Backpressure: periods in which the socket accepts no more packets.
 //!
 //! The driver reports when its socket is full and when it accepts packets again. In between, probes and gossip rounds
-//! wait, because a round that is never received is useless and a probe whose ping was not sent proves nothing. At most
-//! one of each runs late afterward. Tasks that send no packets continue. memberlist's tasks behave the same way when
-//! the socket blocks them. A state exchange started by one of them still times out like any other stream.
+//! wait, because a round that is never received is useless and a probe whose ping was not sent proves nothing. When
+//! sending resumes, at most one overdue probe and one overdue gossip round run. Tasks that send no packets continue.
+//! memberlist's tasks behave the same way when the socket blocks them. A state exchange started by one of these tasks
+//! still times out like any other stream.
 //!
 //! With [`crate::Detector::pause_doubt`], the node is more cautious. A node that cannot send gets no acks, and usually
 //! receives nothing else either, since a full socket is the first symptom of a starved or blocked process. A probe that

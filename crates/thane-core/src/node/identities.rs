@@ -115,7 +115,7 @@ impl Node {
             for id in plain.collect::<Vec<_>>() {
                 self.abort_stream(id, ExchangeError::Broken("this node now requires identities".to_owned()));
             }
-            // Closing them says nothing about the network.
+            // Closing the streams without TLS is not a network failure, so do not count it as one.
             self.cx.counters.streams_failed = failed;
             // Earlier releases may have dropped the signature on its way to some members.
             self.announce_again();

@@ -54,8 +54,8 @@ impl Node {
     }
 
     /// Returns whether a packet is meant for the previous owner of this node's address, in which case its gossip may
-    /// belong to another cluster. Such a packet comes from an unknown sender, and either pings a different name or has
-    /// no ping while other recent packets did.
+    /// belong to another cluster. Such a packet comes from an unknown sender, and either pings a different name, or
+    /// contains no ping but follows other recent packets that pinged a different name.
     fn is_for_another(&mut self, from: SocketAddr, messages: &[Result<Message<'_>, DecodeError>]) -> bool {
         let own = short_name(&self.cx.table[self.cx.own].name);
         let targets: Vec<_> = messages.iter().flatten().filter_map(names_target).collect();

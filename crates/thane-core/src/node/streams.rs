@@ -327,7 +327,8 @@ impl Node {
                     self.exchange_failed(stream.peer, &veto.into());
                     return;
                 }
-                // A join may come through any address, but a member starts other exchanges at the advertised one.
+                // A join may arrive at any of this node's addresses, but members send other exchanges to the advertised
+                // address.
                 self.detector.reach.is_reached |= !remote.header.join;
                 // Reply first, so that the peer gets the table as it was before the merge, as in memberlist.
                 self.write_state(id, Role::Acceptor, remote.header.join);
@@ -561,7 +562,8 @@ impl Node {
             Purpose::PushPull { op, .. } | Purpose::Ask { op, .. } | Purpose::Survey { op, .. } => {
                 self.exchange_over(stream, *op, Err(error));
             }
-            // A probe acts on silence at its deadline, and a check does not act on it here.
+            // Only count the failure. A probe handles the missing response at its deadline, and a check needs no action
+            // here.
             Purpose::Ping { .. } | Purpose::Look { .. } => self.cx.counters.tcp_pings_failed += 1,
             // Gossip will deliver the move instead.
             Purpose::HandOver => self.cx.counters.streams_failed += 1,

@@ -13,7 +13,7 @@ use super::signature::{Label, PrivateKey, PublicKey, Signature, is_signed};
 /// The version of the encodings of [`JoinToken`] and [`Identity`].
 const VERSION: u32 = 1;
 
-/// A private key that admits members, with the operator record that says which.
+/// A private key that admits members, with the operator record that lists the names it may admit.
 #[derive(Debug, Clone)]
 pub struct JoinToken {
     key: PrivateKey,

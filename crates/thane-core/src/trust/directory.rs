@@ -35,7 +35,7 @@ impl Directory {
         if grant.covers(name) { Ok(grant.role()) } else { Err(Refusal::NameNotCovered) }
     }
 
-    /// Returns the reason if the operator has shut this member out.
+    /// Returns the reason if the operator has banned this member.
     pub(crate) fn ban(&self, name: &str, Admission { key, token, .. }: &Admission) -> Option<Refusal> {
         if self.revoked.contains_key(key) {
             return Some(Refusal::Revoked);

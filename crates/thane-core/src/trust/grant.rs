@@ -1,4 +1,4 @@
-//! The operator's records about members: which names a join token admits in which role, and who is shut out.
+//! The operator's records about members: which names a join token admits in which role, and which members are banned.
 
 use std::collections::BTreeSet;
 use std::fmt;
@@ -13,7 +13,7 @@ use super::record::{Record, SigningKey, kind};
 use super::signature::PublicKey;
 use crate::config::NAME_BYTES_MAX;
 
-/// What a member may do. Each role includes the ones before it.
+/// What a member may do. Each role includes the permissions of the roles listed before it.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub enum Role {
     /// Takes part in gossip, events, queries, topics, the store and services.
@@ -124,7 +124,7 @@ pub fn revoke_member(
     operator.sign(kind::REVOKED_MEMBER, key, serial, name.as_bytes())
 }
 
-/// Signs the record that stops a join token from admitting any member but these, each with its name and key.
+/// Signs the record that closes a join token to all members except the listed members, each given by its name and key.
 ///
 /// # Errors
 /// If there are too many members for one record, which holds about 8,000.

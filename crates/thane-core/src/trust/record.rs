@@ -72,7 +72,8 @@ impl Statement {
 }
 
 impl Record {
-    /// Whether the serial leaves ample room for later versions. No clock produces one that does not, but a stolen key can.
+    /// Whether the serial leaves ample room for later versions. A serial derived from a clock always does, but the
+    /// holder of a stolen key could sign a much larger serial.
     pub fn has_plausible_serial(&self) -> bool {
         self.serial() < 1 << 62
     }
@@ -127,7 +128,8 @@ impl Record {
         &self.0.statement.signer
     }
 
-    /// Returns whether the record withdraws something. It then stays in effect even if its key is no longer trusted.
+    /// Returns whether the record withdraws something. Such a record stays in effect even if its key is no longer
+    /// trusted.
     pub fn is_revocation(&self) -> bool {
         self.kind().starts_with("revoked-") || self.kind().starts_with("closed-")
     }
@@ -159,7 +161,7 @@ impl Record {
     }
 }
 
-/// Returns how many of the first records fit in one page.
+/// Returns how many records, counted from the start, fit in one page.
 pub(crate) fn page_len<'a>(records: impl Iterator<Item = &'a Record>) -> usize {
     let mut bytes = 0;
     let fits = |record: &&Record| {
@@ -215,7 +217,8 @@ impl SigningKey {
     /// Creates a record.
     ///
     /// # Errors
-    /// If the record would exceed a [limit](crate::operator::limits), or `kind` has other characters than `a-z`, `0-9` and `-`.
+    /// If the record would exceed a [limit](crate::operator::limits), or `kind` has characters other than `a-z`, `0-9`
+    /// and `-`.
     pub fn sign(&self, kind: &str, id: &[u8], serial: u64, body: &[u8]) -> Result<Record, Error> {
         let (id, body) = (Bytes::copy_from_slice(id), Bytes::copy_from_slice(body));
         let statement = Statement { kind: kind.to_owned(), id, serial, body, signer: self.public_key() };

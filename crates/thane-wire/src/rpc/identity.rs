@@ -54,7 +54,7 @@ pub struct JoinTokenEntry {
     pub id: String,
     /// The name that it is for, or a prefix followed by `*`. Empty if it was closed before any member used it.
     pub names: String,
-    /// The role of its members. Empty in the same case.
+    /// The role of the members that it admits. Empty if the token was closed before any member used it.
     pub role: String,
     /// Whether it admits no new members.
     pub is_closed: bool,
@@ -69,7 +69,7 @@ pub struct RevokedMember {
     pub key: String,
 }
 
-/// Like [`ListOperatorRecords`](super::ListOperatorRecords), for only the records about identities.
+/// Like [`ListOperatorRecords`](super::ListOperatorRecords), but lists only the records about identities.
 #[derive(Debug, Clone, PartialEq, Eq, Default)]
 pub struct ListIdentityRecords {
     /// 0, or the `next` of the previous page.

@@ -5,7 +5,7 @@ use std::collections::BTreeMap;
 use crate::wire::wire;
 
 /// Reads one page of the agent's operator records. Records are never deleted, so a change between two pages can repeat
-/// a record, but cannot skip one that existed before.
+/// a record, but cannot skip a record that already existed.
 #[derive(Debug, Clone, PartialEq, Eq, Default)]
 pub struct ListOperatorRecords {
     /// 0, or the `next` of the previous page.
@@ -39,7 +39,7 @@ pub struct OperatorSubmission {
     pub new: u64,
     /// The number of records that had no effect, because the agent has a later version or a revocation.
     pub outdated: u64,
-    /// Whether the records are on the agent's disk. They are not if it has no data directory.
+    /// Whether the records are on the agent's disk. False if the agent has no data directory.
     pub is_durable: bool,
     /// The failed members of the agent's cell, which receive the records when they return.
     pub failed_members: Vec<String>,

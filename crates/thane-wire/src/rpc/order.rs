@@ -1,4 +1,4 @@
-//! Thane-only RPC commands for the authority.
+//! Thane-only RPC commands for the authority: the voters that run Raft.
 
 use crate::wire::wire;
 

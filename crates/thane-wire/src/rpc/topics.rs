@@ -68,7 +68,8 @@ pub struct Topic {
     pub bytes: u64,
     /// The number of messages that have arrived but are waiting for earlier ones.
     pub waiting: u64,
-    /// How long other members' copies have differed from this one even though no new messages arrived, in seconds.
+    /// How long other members' copies of the topic have differed from the agent's copy even though no new messages
+    /// arrived, in seconds.
     pub differs: u64,
 }
 
@@ -85,7 +86,7 @@ pub struct Published {
     pub ordered_by: String,
     /// The members that drop the messages because they do not trust the publisher's key.
     pub doubted_by: Vec<String>,
-    /// Whether that list includes every other member.
+    /// Whether `doubted_by` includes every other member.
     pub is_doubted_by_all: bool,
 }
 
@@ -127,7 +128,7 @@ pub struct TopicPart {
 wire! {
     map CreateTopic { name: "Name", settings: "Settings" }
     map DeleteTopic { name: "Name" }
-    // Agents on earlier versions do not use the key.
+    // Agents on earlier versions do not use the shard key.
     map Publish { key: "Key" if set, messages: "Messages", topic: "Topic" }
     map ReadTopic {
         catches_up: "CatchUp" if set, count: "Count", from: "From", portable: "Portable" if set, topic: "Topic", wait_ns: "Wait",

@@ -35,7 +35,7 @@ pub(super) const TOLD_MAX: usize = 1 << 17;
 pub(super) struct MemberStage {
     /// The changes since the last flush.
     held: BTreeMap<Arc<str>, Held>,
-    /// Excludes reaped members, since all they can do is join again.
+    /// The last event delivered for each member. Reaped members are omitted, since their next event can only be a join.
     delivered: BTreeMap<Arc<str>, Delivered>,
 }
 

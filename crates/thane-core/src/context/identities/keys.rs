@@ -8,7 +8,8 @@ use super::Peer;
 use crate::api::output::StreamId;
 use crate::util::time::Time;
 
-/// Number of key pairs kept for one name. Both sides send with their newest, but may disagree on which that is.
+/// Number of key pairs kept for one name. Each side sends with its newest pair, but the two sides may disagree on which
+/// pair is newest.
 const KEPT: usize = 3;
 
 /// The keys from one handshake.
@@ -51,7 +52,7 @@ impl DatagramKeys {
         self.by_name.get(name)?.iter().rev().find(|pair| pair.is_confirmed && is_there(pair))
     }
 
-    /// Returns the keys of this name that newer ones have replaced.
+    /// Returns the key pairs for this name that newer pairs have replaced.
     pub(crate) fn surplus(&self, name: &str) -> Vec<StreamId> {
         let confirmed = self.of(name).iter().rev().filter(|pair| pair.is_confirmed);
         confirmed.skip(KEPT).map(|pair| pair.id).collect()
@@ -65,7 +66,7 @@ impl DatagramKeys {
         self.by_name.values().flatten()
     }
 
-    /// Returns whether the keys were there.
+    /// Removes a key pair. Returns whether it was in the index.
     pub(crate) fn remove(&mut self, id: StreamId) -> bool {
         let Some(name) = self.names.remove(&id) else { return false };
         if let Some(pairs) = self.by_name.get_mut(&name) {

@@ -19,13 +19,14 @@ impl Identities {
             || admission.is_signed_for(name)
     }
 
-    /// Returns an announcement's proof if both of its signatures are right. The token may still be unknown or closed.
+    /// Returns an announcement's proof if both of its signatures are valid. The token may still be unknown or closed.
     pub(crate) fn verify(&self, alive: &Alive<'_>) -> Option<Proof> {
         let proof = Proof::attached_to(alive)?;
         (self.is_admitted(alive.node, &proof.admission) && proof.signs(alive)).then_some(proof)
     }
 
-    /// Judges the credential with which a member signed its announcement. Returns `None` if it is unsigned.
+    /// Checks the credential with which a member signed its announcement. Returns `None` if the announcement is
+    /// unsigned.
     pub(crate) fn standing(&self, name: &str) -> Option<Result<Role, Refusal>> {
         Some(self.directory.role(name, &self.proofs.get(name)?.admission))
     }
@@ -41,8 +42,8 @@ impl Context {
         self.identities.as_ref()?.standing(name)?.ok()
     }
 
-    /// Returns whether a member's entry lacks the signature of the key with which that member authenticates. Digests
-    /// do not show that, because they must match those of earlier releases, which drop signatures.
+    /// Returns whether a member's entry lacks the signature of the key with which that member authenticates. Digests do
+    /// not reveal a missing signature, because they must match the digests of earlier releases, which drop signatures.
     pub(crate) fn is_proof_outdated(&self, id: MemberId) -> bool {
         let (Some(identities), entry) = (&self.identities, &self.table[id]) else { return false };
         let mut pairs = identities.keys.of(&entry.name).iter();
@@ -72,7 +73,8 @@ impl Context {
         identities.proofs.insert(entry.name.clone(), Proof::sign(&identities.own, &alive));
     }
 
-    /// Stores the proof of the announcement that a member's entry now holds, or removes the proof of an earlier one.
+    /// Stores the proof of the announcement that a member's entry now holds, or removes the proof of an earlier
+    /// announcement.
     pub(crate) fn set_proof(&mut self, id: MemberId, proof: Option<Proof>) {
         let Some(identities) = &mut self.identities else { return };
         let entry = &self.table[id];
@@ -82,7 +84,8 @@ impl Context {
         };
         identities.revision += u64::from(before.map(|it| it.admission) != proof.map(|it| it.admission));
         identities.hints.remove(&entry.reached_at());
-        // Serf members drop all capabilities, so only a member that announces others has turned its identity off.
+        // Serf members drop all capabilities when they forward a record, so an empty set proves nothing. A member has
+        // turned its identity off only if it still announces other capabilities.
         if entry.abilities != Capabilities::NONE && !entry.abilities.has(Capabilities::IDENTITY) {
             let name = entry.name.clone();
             self.drop_keys_of(&name);

@@ -1,7 +1,8 @@
 //! Chooses the transport for each stream and packet, and makes packets wait for their keys.
 //!
-//! A node that requires identities always uses TLS and datagram keys. During a migration, it uses them with members that
-//! announce an identity. It first tries any other address without them, so that a Serf member never sees TLS.
+//! A node that requires identities always uses TLS and datagram keys. During a migration, a node uses them only with
+//! members that announce an identity. For any other address, it tries Serf's protocol first, so that a Serf member
+//! never sees TLS.
 
 use std::collections::VecDeque;
 use std::net::SocketAddr;
@@ -23,7 +24,7 @@ use crate::membership::entry::Entry;
 use crate::util::member_id::MemberId;
 use crate::util::time::Time;
 
-/// Maximum number of packets that wait for one member's keys. The oldest makes room.
+/// Maximum number of packets that wait for one member's keys. The oldest packet is dropped first.
 const WAITING_PACKETS_MAX: usize = 8;
 /// Maximum number of members with which a handshake for keys is in progress or has just failed.
 pub(crate) const HANDSHAKES_MAX: usize = 128;
@@ -50,7 +51,7 @@ pub(crate) struct StreamState {
     pub(crate) expected: Option<Arc<str>>,
     /// Set once the peer is admitted.
     pub(crate) peer: Option<Arc<Peer>>,
-    /// Whether the peer's operator records differ, and this node has yet to send its own.
+    /// Whether the peer's operator records differ from this node's, and this node has not sent its records yet.
     pub(crate) owes_records: bool,
     pub(crate) writes: u32,
 }
@@ -269,7 +270,7 @@ impl Context {
         self.stream_state(id).is_some_and(|state| state.transport == Transport::Secure)
     }
 
-    /// Translates an ID from the driver. Returns `None` for a connection that another has replaced.
+    /// Translates an ID from the driver. Returns `None` for a connection that a newer connection has replaced.
     pub(crate) fn stream_for(&self, driver_id: StreamId) -> Option<StreamId> {
         let Some(identities) = &self.identities else { return Some(driver_id) };
         let id = identities.redialed.get(&driver_id).copied().unwrap_or(driver_id);
@@ -311,8 +312,9 @@ impl Context {
         self.outputs.push_back(output);
     }
 
-    /// Remembers that a stream's peer needs the other transport, and dials it again with that. Returns false if the
-    /// stream must fail instead, because it has already fallen back or has carried more than its first message.
+    /// Remembers that a stream's peer needs the other transport, and dials the peer again with that transport. Returns
+    /// false if the stream must fail instead, because it has already fallen back or has carried more than its first
+    /// message.
     pub(crate) fn fall_back(&mut self, id: StreamId, transport: Transport) -> bool {
         let Some(identities) = self.identities.as_mut().filter(|it| !it.is_required) else { return false };
         let Some(stream) = self.streams.get_mut(&id) else { return false };

@@ -3,7 +3,7 @@
 //! Two members usually have the same state, in which case they send only a sixty-byte digest. Otherwise each side sends
 //! only the records that the other is missing or has in a different version. The result is the same as for a full
 //! exchange, because merging a known record changes nothing. The exception is an accusation, which counts even if it is
-//! already known, so suspects are always sent.
+//! already known, so the records of suspects are always sent.
 //!
 //! The messages are defined in [`thane_wire::exchange`]. A node that needs every record (for a delegate, or for a join
 //! in progress) requests a full exchange, as it would with a Serf member.

@@ -11,8 +11,8 @@
 //! members.
 //!
 //! Peers that support digests (see `digests`) are preferred. Those exchanges are cheap, so they happen sooner, in small
-//! clusters too, and right after a join. With other peers, a node's first exchange does not trigger another: it already
-//! brings the current cluster, and a single new member should put no extra load on the others.
+//! clusters too, and right after a join. With other peers, a node's first exchange does not trigger an extra exchange:
+//! the first already brings the current member list, and a single new member should put no extra load on the cluster.
 
 use std::net::SocketAddr;
 use std::time::Duration;
@@ -25,11 +25,13 @@ use crate::util::member_id::MemberId;
 
 /// Maximum cluster size at which scheduled full exchanges are frequent enough.
 const SMALL: usize = 16;
-/// An extra exchange is triggered once gossip has announced one in this many members since the last exchange.
+/// An extra exchange is triggered once the new members that gossip has announced since the last exchange make up this
+/// fraction (1/n) of all known members.
 const CROWD_SHARE: usize = 16;
 /// Maximum number of extra exchanges per scheduled exchange.
 const EXTRA_MAX: u32 = 8;
-/// Divisor of the regular interval, giving one second on a LAN. Extra exchanges are one to two times that far apart.
+/// The regular interval divided by this number is the base gap between extra exchanges: one second on a LAN. The actual
+/// gap is one to two times the base gap.
 const PART: u32 = 30;
 /// Minimum time between extra exchanges, per member. An exchange lists every member, so this caps traffic at 200 KB/s.
 const EACH: Duration = Duration::from_micros(500);

@@ -246,9 +246,9 @@ impl Node {
         Ok(())
     }
 
-    /// Returns whether a peer's state is new only to this node, which holds if the node knows no other member and has
-    /// not sent, and is not about to send, its state to any other peer. Every member that could learn from the state is
-    /// then already in the peer's cluster, where each member announces itself.
+    /// Returns whether a peer's state is new only to this node. That is the case if this node knows no other member,
+    /// and no other peer has received or is about to receive this node's state. Every member that could learn from the
+    /// peer's state is then already in the peer's cluster, where each member announces itself.
     ///
     /// Differs from Serf: there, a member that joins a cluster of n members gossips all n again, to members that
     /// already know them.

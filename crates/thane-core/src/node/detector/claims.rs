@@ -47,8 +47,8 @@ pub(in crate::node) struct Claims {
     inquiry: Option<Inquiry>,
     taken: Option<Taken>,
     farewell: Option<Farewell>,
-    /// Whether this node is holding back its announcement, because the first member it met knew another holder of its
-    /// name.
+    /// Whether this node is holding back its announcement, because the first member it met listed a different node
+    /// under this node's name.
     is_unannounced: bool,
     /// Whether the cluster is voting on this node's name.
     is_voting: bool,
@@ -311,7 +311,8 @@ impl FailureDetector {
         true
     }
 
-    /// Handles a connection refused by the holder's host. Relays get a short time to contradict it.
+    /// Handles a connection refused by the holder's host. Relays get a short time to show that the holder is still
+    /// alive.
     pub(in crate::node) fn holder_refused(&mut self, cx: &mut Context, seq: u32) -> bool {
         let Some(inquiry) = self.claims.inquiry.as_mut().filter(|inquiry| inquiry.seq == seq) else {
             return false;

@@ -33,7 +33,7 @@ impl Node {
     }
 
     pub(in crate::node) fn short_ack_arrived(&mut self, ack: ShortAck<'_>) {
-        // An ack without a coordinate confirms the known one.
+        // An ack without a coordinate confirms the coordinate that this node already has.
         let held = match ack.payload {
             None => self
                 .detector

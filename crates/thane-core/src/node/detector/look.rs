@@ -8,8 +8,8 @@
 //! A check, called a *look* in the code, pings the member over UDP and TCP concurrently. Any sign of life ends it. The
 //! ping carries the accusation, so that the accused can refute within one round trip. If the connection is refused,
 //! relays are tried too, and the refusal counts unless one of them gets an ack shortly afterward. The first refusal
-//! that counts triggers an accusation, which is sent directly to several members so that they check too. The second,
-//! about a quarter of a probe interval later, fails the member if enough others accuse it.
+//! that counts triggers an accusation, which is sent directly to several members so that they check too. After a second
+//! refusal, about a quarter of a probe interval later, the member is declared failed if enough other members accuse it.
 //! `docs/concepts/failure-detection.md` explains why this is safe.
 
 use std::collections::BTreeMap;
@@ -37,7 +37,7 @@ use crate::util::time::Time;
 /// Maximum number of concurrent checks.
 pub(in crate::node) const LOOKS_MAX: usize = 32;
 /// Maximum number of concurrent connections for checks. An open connection outlives its check, like any stream, so that
-/// a paused member can still respond. Only a member that accuses others repeatedly can cause more than this.
+/// a paused member can still respond. This limit is reached only if a member accuses other members repeatedly.
 pub(in crate::node) const LOOK_STREAMS_MAX: usize = 4 * LOOKS_MAX;
 /// Maximum number of attempts per check.
 const TRIES_MAX: u32 = 6;
@@ -120,8 +120,8 @@ impl FailureDetector {
     // ---- starting a check ----
 
     /// Decides whether to check a member that a peer has accused. Members that received the accusation directly from
-    /// the accuser always check. Only a few of those that receive it later do, so that a large cluster does not
-    /// overwhelm one member.
+    /// the accuser always check. Of the members that receive the accusation later, only a few check, so that a large
+    /// cluster does not overwhelm one member.
     pub(in crate::node) fn consider_looking(
         &mut self,
         cx: &mut Context,
@@ -446,7 +446,7 @@ impl FailureDetector {
         let Some(look) = self.looks.get(&seq) else { return };
         let mut relays = look.relays.clone();
         if tcp == TcpProbe::Refused {
-            // A nack would come long after the refusal counts.
+            // The refusal counts long before a nack could arrive, so a missing nack means nothing.
             for relay in &mut relays {
                 relay.asked_to_nack = false;
             }

@@ -36,8 +36,9 @@ pub(in crate::node) const REMINDED_MAX: usize = 1024;
 /// a death at different times.
 const NEARLY_FORGOTTEN: f64 = 0.9;
 
-/// Maximum incarnation above which this node goes on the word of another member, if identities are required. Its name
-/// may have been used without an identity before. The limit leaves it billions of incarnations to refute with.
+/// Maximum unsigned incarnation that this node refutes if identities are required. Its name may have been used without
+/// an identity before, so some unsigned claims are genuine. The limit keeps a false claim from using up the billions of
+/// incarnations that this node needs for later refutations.
 const UNSIGNED_INCARNATION_MAX: u32 = 1 << 24;
 
 /// What is known about the author of an announcement.
@@ -45,7 +46,8 @@ const UNSIGNED_INCARNATION_MAX: u32 = 1 << 24;
 pub(in crate::node) struct Vouched {
     /// Its signatures, if they were verified.
     pub(in crate::node) proof: Option<Proof>,
-    /// Whether it replaces the member's entry whatever its incarnation, because no valid identity has signed that.
+    /// Whether the announcement replaces the member's entry regardless of incarnation, because no valid identity has
+    /// signed the entry.
     pub(in crate::node) overrides: bool,
 }
 
@@ -210,7 +212,7 @@ impl FailureDetector {
         let dead_for = cx.now.since(entry.state_since());
         let reclaim = cx.config.dead_node_reclaim_time;
         // Other members may already have forgotten the dead member, so the newcomer would not learn that this node
-        // still has it.
+        // still lists the dead member.
         let is_free = !reclaim.is_zero() && dead_for > reclaim
             || dead_for > cx.config.gossip_to_the_dead_time.mul_f64(NEARLY_FORGOTTEN)
             || self.farewell_of(cx, id).is_some();
@@ -244,7 +246,7 @@ impl FailureDetector {
         Self::find_route(cx, id);
         cx.set_proof(id, proof);
         if !self.catching_up {
-            // Bytes behind a signature are not signed, and could make the announcement too long to gossip.
+            // Bytes after a signature are not signed, and could make the announcement too long to gossip.
             let signed = proof.map(|proof| proof.behind(alive.versions));
             Self::broadcast_alive(cx, id, signed.as_deref().unwrap_or(alive.versions), None);
             if let Some(incarnation) = farewell {
@@ -326,8 +328,8 @@ impl FailureDetector {
         if alive.incarnation < own.incarnation {
             return;
         }
-        // Serf members may drop capabilities when they forward an announcement. Different capabilities
-        // predate an upgrade of this node.
+        // Serf members may drop capabilities when they forward an announcement. If the capabilities are present but
+        // differ, the announcement predates an upgrade of this node.
         let abilities = Capabilities::announced(alive.versions);
         let same_abilities = abilities == Capabilities::NONE || abilities == own.abilities;
         let same_versions = alive.versions.get(..6) == Some(&own.versions[..]) && same_abilities;
@@ -362,10 +364,10 @@ impl FailureDetector {
         }
     }
 
-    /// Responds to a stale announcement from a member that this node considers suspect, dead or left. Either it is an
-    /// echo from a previous run, or the member has restarted and is unaware of its state. The member is notified
-    /// directly at its announced address, so that it can refute. Otherwise a restarted member would stay failed here
-    /// until the next state exchange with it.
+    /// Responds to a stale announcement from a member that this node considers suspect, dead or left. Either the
+    /// announcement is a late copy from the member's previous run, or the member has restarted and is unaware of its
+    /// state. The member is notified directly at its announced address, so that it can refute. Otherwise this node
+    /// would list a restarted member as failed until the next state exchange with it.
     fn remind(&mut self, cx: &mut Context, id: MemberId, ip: IpAddr, port: u16) {
         let state = cx.table[id].state;
         if state == State::Alive {

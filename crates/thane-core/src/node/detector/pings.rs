@@ -18,9 +18,9 @@ pub(in crate::node) const RELAYED_PINGS_MAX: usize = 4096;
 
 /// Fraction of the probe timeout after which a relay sends a nack (Lifeguard, section 4.1: 80%).
 ///
-/// Differs from Serf: it waits for the full timeout. With typical settings, the requester has used half of its time
-/// before it contacts a relay. A nack sent after the other half is always too late, so every failed probe counts
-/// against the requester's own health.
+/// Differs from Serf: it waits for the full timeout. With typical settings, the requester has used half of the probe's
+/// time before it contacts a relay. A nack sent after the full timeout uses up the other half and is always too late,
+/// so every failed probe counts against the requester's own health.
 const NACK_AFTER: f64 = 0.8;
 
 /// A ping that is relayed for another member.

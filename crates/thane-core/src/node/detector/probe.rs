@@ -50,7 +50,7 @@ pub(in crate::node) struct Probe {
     seq: u32,
     target: Arc<str>,
     addr: SocketAddr,
-    /// The target's incarnation at the start of the probe. A failed probe accuses that one.
+    /// The target's incarnation at the start of the probe. A failed probe accuses that incarnation.
     incarnation: u32,
     sent: Time,
     /// The deadline if the probe waits for every relay.
@@ -202,8 +202,8 @@ impl FailureDetector {
         self.prober.current.as_ref().is_some_and(|probe| probe.deadline <= cx.now)
     }
 
-    /// Resumes the current probe once packets can be sent again, for the first time since `held`. The wait does not
-    /// extend its deadline.
+    /// Resumes the current probe once packets can be sent again. Sending has been blocked since `held`. The wait does
+    /// not extend the probe's deadline.
     pub(in crate::node) fn resume_probe(&mut self, cx: &mut Context, held: Time) {
         let now = cx.now;
         let Some(probe) = &mut self.prober.current else { return };
@@ -425,8 +425,8 @@ impl FailureDetector {
         let nacks = probe.nacks();
         let refused = probe.tcp == TcpProbe::Refused && cx.config.detector.refusals;
         let missing = if refused || probe.is_cut_short() {
-            // Either the target's host responded, or two relays did and the third had no time to. Both show that this
-            // node's own network works.
+            // Either the target's host responded, or two relays responded and the third had no time to respond. Both
+            // show that this node's own network works.
             0
         } else if probe.nacks_expected > 0 {
             (probe.nacks_expected - nacks) as i32

@@ -66,7 +66,8 @@ impl FailureDetector {
         self.awaits_reach(cx) && self.reach.silent_probes < SILENT_PROBES_MAX && !is_refusal
     }
 
-    /// Handles a probe that got no ack over UDP. Returns whether that says nothing about its target, because this node was never reached.
+    /// Handles a probe that got no ack over UDP. Returns true if no member has ever reached this node, in which case
+    /// the missing ack says nothing about the target.
     pub(in crate::node) fn blames_own_address(&mut self, cx: &mut Context, is_tcp_answered: bool) -> bool {
         if !self.awaits_reach(cx) {
             return false;

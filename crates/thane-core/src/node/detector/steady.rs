@@ -6,7 +6,7 @@
 //! et al., ATC 2018, section 6.)
 //!
 //! A **trial** is five pings in quick succession, without relays or TCP. A node runs a trial on any member that its
-//! probe did not reach directly, and a few nodes in the cluster run one on a member that is accused or complained
+//! probe did not reach directly, and a few nodes in the cluster run a trial on a member that is accused or complained
 //! about. If four pings are lost while the member is known to be alive (it acknowledged a ping, responded to other
 //! members, or has just sent a refutation or an accusation), the node **complains**. Silence without any sign of life
 //! is left to the normal suspicion mechanism, so that a paused member is treated no worse than usual.
@@ -16,7 +16,7 @@
 //! failed, but the detector keeps it alive, so it is still probed and can draw more complaints. The member recovers
 //! after 60 intervals with fewer than two complainers, so a fault that comes and goes every 20 s does not make it flap.
 //! A dead member is not judged, but if five members are complaining about it when it comes back, it stays failed. (A
-//! join intent does not help it, because members that were never away also send them.)
+//! join intent does not restore the member, because members that were never away also send join intents.)
 //!
 //! No node takes complaints on faith: after the second complaint, each node runs its own trial. Nodes with poor
 //! reception complain about every member, and several of them may coincidentally pick the same target. A node with good
@@ -53,8 +53,9 @@ const PATIENCE: u32 = 2;
 const LOST: usize = 4;
 /// Number of distinct members that must complain.
 const COMPLAINTS: usize = 5;
-/// Number of complaints, within a third of their lifetime, beyond which more add no information. Members then stop
-/// running trials on the target and stop forwarding complaints.
+/// Number of recent complaints beyond which further complaints add no information. A complaint is recent during the
+/// first third of its lifetime. At this number, members stop running trials on the target and stop forwarding
+/// complaints.
 const ENOUGH: usize = 8;
 /// An unsteady member recovers once it has fewer complaints than this.
 const QUIET: usize = 2;
@@ -64,12 +65,13 @@ const WINDOW: u32 = 30;
 const BACK_AFTER: u32 = 2;
 /// How long a sign of life stays valid, in probe intervals. It must be about as recent as the trial.
 const LIFE: u32 = 3;
-/// Number of pings that a local trial must lose for this node to believe other members' complaints. Complaining takes
-/// one more. A member that acknowledges one ping in five passes one trial in seventeen, and is then tried again.
+/// Number of pings that a local trial must lose for this node to believe other members' complaints. To send its own
+/// complaint, this node must lose one more ping. A member that acknowledges one ping in five passes one trial in
+/// seventeen, and is then tried again.
 const BELIEVED: usize = 3;
-/// The same threshold when there are [`ENOUGH`] complaints. That many members are unlikely to all be wrong about a
-/// healthy member. Among a thousand nodes, some would otherwise need five trials, or half a minute, to lose three
-/// pings.
+/// The number of pings that a local trial must lose when there are [`ENOUGH`] complaints. That many members are
+/// unlikely to all be wrong about a healthy member. Among a thousand nodes, some nodes would otherwise need five
+/// trials, or half a minute, to lose three pings.
 const BELIEVED_OF_MANY: usize = 2;
 /// Number of complaints at which each node runs its own trial.
 const DOUBTED: usize = 2;
@@ -333,8 +335,8 @@ impl FailureDetector {
         }
     }
 
-    /// Handles an accusation if it is a complaint, which other implementations ignore. Returns whether it was.
-    /// Complaints in a peer's list name no accuser, so they do not count.
+    /// Handles an accusation if it is a complaint, which other implementations ignore. Returns whether it was a
+    /// complaint. Complaints in a peer's list name no accuser, so they do not count.
     pub(in crate::node) fn is_complaint(
         &mut self,
         cx: &mut Context,
@@ -562,8 +564,8 @@ impl FailureDetector {
         dead.node != dead.from && !self.is_trusted(cx, dead.from)
     }
 
-    /// Returns whether a member is neither unsteady nor complained about. Complaints from any other member
-    /// are unreliable, since the packet loss may be its own.
+    /// Returns whether a member is neither unsteady nor complained about. Complaints from a member that fails this test
+    /// are unreliable, since that member may be losing the packets itself.
     fn is_trusted(&self, cx: &Context, name: &str) -> bool {
         self.steadiness.watched.is_empty() || self.is_trusted_hash(cx, cx.table.hash_of(name))
     }
@@ -616,7 +618,7 @@ impl FailureDetector {
         self.trusted_complainers(cx, name).count()
     }
 
-    /// Whether a trial of this node confirms the complaints.
+    /// Whether a trial run by this node confirms the complaints.
     fn believes_complaints(&self, cx: &Context, id: MemberId) -> bool {
         let name = &cx.table[id].name;
         let Some((at, lost)) = self.watched(cx, name).and_then(|watched| watched.found) else { return false };

@@ -60,14 +60,14 @@ impl Dissemination {
         self.clock.next.is_some() && !self.clock.awake
     }
 
-    /// Returns whether gossip rounds are needed. They always are while there is a suspect, because a late round reveals
-    /// that this node was paused and must extend its suspicions.
+    /// Returns whether gossip rounds are needed. Rounds are always needed while there is a suspect, because a late
+    /// round reveals that this node was paused and must extend its suspicions.
     pub(in crate::node) fn gossip_is_wanted(cx: &Context, layers: &Layers) -> bool {
         let is_silent = cx.nothing_to_gossip() && layers.are_silent();
         cx.table.known() > 1 && !is_silent || cx.table.suspect() > 0
     }
 
-    /// The number of skipped rounds since the last one that was counted.
+    /// The number of skipped rounds that have not been counted yet.
     pub(in crate::node) fn gossip_rounds_slept(&self, cx: &Context) -> u64 {
         self.clock.slept(cx.now, cx.config.gossip_interval).into()
     }

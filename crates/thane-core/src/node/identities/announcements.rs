@@ -1,7 +1,7 @@
 //! Decides which announcements reach the failure detector.
 //!
-//! If identities are required, only a member itself can set its address, tags and incarnation. Any member can still
-//! accuse it, or replay one of its earlier announcements, and the member then refutes as it always has.
+//! If identities are required, only a member itself can set its address, tags and incarnation. Any other member can
+//! still accuse that member or replay one of its earlier announcements, and the member then refutes as usual.
 
 use std::time::Duration;
 
@@ -22,7 +22,7 @@ use crate::util::time::Time;
 pub(in crate::node) const HELD_MAX: usize = 1024;
 /// How long an announcement waits. After that, a state exchange delivers it together with the record.
 const HELD_TIME: Duration = Duration::from_secs(30);
-/// Maximum size of an announcement that waits. A genuine one is smaller.
+/// Maximum size of an announcement that waits for its token's record. Genuine announcements are smaller.
 const HELD_BYTES_MAX: usize = 1400;
 
 /// An announcement that gossip delivered ahead of its join token's record.

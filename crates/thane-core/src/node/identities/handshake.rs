@@ -73,7 +73,8 @@ impl Node {
         }
         (state.peer, state.owes_records) =
             (Some(peer.clone()), theirs.records != identities.directory.digest());
-        // A member with a new key may repeat the announcement of its previous run, which then seems to be known.
+        // A member with a new key may repeat the announcement of its previous run, which this node would mistake for a
+        // duplicate.
         let has_new_key =
             identities.proofs.get(&peer.name).is_some_and(|proof| proof.admission != peer.admission);
         let name = peer.name.clone();
@@ -224,7 +225,8 @@ impl Node {
         }
     }
 
-    /// Dials a stream again with TLS, if this reply says that its peer requires it. Returns whether it did.
+    /// Dials a stream again with TLS, if this reply says that the peer requires TLS. Returns whether the stream was
+    /// redialed.
     pub(in crate::node) fn retries_with_tls(
         &mut self,
         id: StreamId,
@@ -267,7 +269,7 @@ impl Node {
         let Some(from) = self.cx.take_stream(id).map(|stream| stream.peer) else { return };
         let mut reply = Vec::new();
         secure::encode_identities_required(&mut reply);
-        // The peer can read the reason only in the form that it uses itself.
+        // The peer can read the reason only if the reply is encrypted, or unencrypted, like the peer's own request.
         if self.cx.codec.seals() && secure::uses_gossip_key(start) {
             self.cx.write(id, Role::Acceptor, &reply);
         } else {
@@ -282,8 +284,8 @@ impl Node {
 
     // ---- operator records ----
 
-    /// Sends this node's records ahead of its state, if the peer's differ. The peer then knows every revocation and
-    /// every join token before it reads the first announcement.
+    /// Sends this node's records ahead of its state, if the peer's records differ. The peer then knows every revocation
+    /// and every join token before it reads the first announcement.
     pub(in crate::node) fn send_records_first(&mut self, id: StreamId) {
         if !self.cx.stream_state_mut(id).is_some_and(|state| std::mem::take(&mut state.owes_records)) {
             return;
@@ -294,7 +296,8 @@ impl Node {
         }
     }
 
-    /// Ends a stream that was dialed only for its keys. The empty page shows the acceptor that this node has them.
+    /// Ends a stream that was dialed only for its keys. An empty page of records shows the acceptor that this node has
+    /// the keys.
     pub(in crate::node) fn finish_handshake(&mut self, id: StreamId) {
         if self.cx.is_secure(id) {
             self.send_page(id, &[]);
@@ -309,7 +312,8 @@ impl Node {
         self.cx.write(id, Role::Acceptor, &message);
     }
 
-    /// Handles operator records that precede a message. They may revoke their own sender, which closes the stream.
+    /// Handles operator records that precede a message. The records may revoke the member that sent them, which closes
+    /// the stream.
     pub(in crate::node) fn records_arrived(&mut self, id: StreamId, page: &Bytes) {
         match wire::decode(page) {
             Ok(Page { records }) => {

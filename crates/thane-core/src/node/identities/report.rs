@@ -25,7 +25,7 @@ pub struct IdentityReport {
     pub own: Credential,
     /// The reason that credential is invalid, according to the node's own records.
     pub own_refusal: Option<Refusal>,
-    /// The last time that a peer refused the node, unless another has admitted it since.
+    /// The most recent refusal of the node by a peer, unless a peer has admitted the node since then.
     pub last_refusal: Option<LastRefusal>,
     /// Every listed member in any status, including this node, ordered by name.
     pub members: Vec<MemberIdentity>,
@@ -149,7 +149,8 @@ impl Node {
             is_closed: directory.closed().contains_key(id),
         });
         let own_refusal = match directory.role(own.name(), &own.admission) {
-            // The node has offered its own record, so its token can only be unknown for this reason.
+            // The node has offered its own token's record, so the token can be unknown only if its operator key is not
+            // trusted.
             Err(Refusal::UnknownToken) => Some(Refusal::UntrustedOperator),
             verdict => verdict.err(),
         };

@@ -1,4 +1,5 @@
-//! Handshakes in the background, so that packets rarely wait for keys, and the removal of what is no longer needed.
+//! Handshakes in the background, so that packets rarely wait for keys, and the removal of state that is no longer
+//! needed.
 
 use std::net::SocketAddr;
 use std::sync::Arc;
@@ -21,9 +22,10 @@ const UPKEEP_INTERVAL: Duration = Duration::from_secs(60);
 /// The age at which datagram keys are replaced, and the age at which they are dropped even without a replacement.
 const KEYS_RENEWED: Duration = Duration::from_secs(24 * 3600);
 const KEYS_EXPIRED: Duration = Duration::from_secs(25 * 3600);
-/// Minimum time between two state exchanges for missing signatures. One usually brings all of them.
+/// Minimum time between two state exchanges for missing signatures. One exchange usually brings all of the signatures.
 const REPAIR_GAP: Duration = Duration::from_secs(1);
-/// Minimum age of keys that a packet with an unknown key replaces. That packet is unauthenticated, or may be late.
+/// Minimum age of a member's keys before a packet with an unknown key causes them to be replaced. Such a packet is
+/// unauthenticated, and may simply be late.
 const SUSPECT_KEYS_AGE: Duration = Duration::from_secs(2);
 
 impl Node {
@@ -40,7 +42,8 @@ impl Node {
         let proofs = identities.proofs.len();
         identities.proofs.retain(|name, _| table.find(name).is_some());
         identities.revision += u64::from(identities.proofs.len() < proofs);
-        // A busy member may have closed a stream before its handshake, which looks as if it had no TLS.
+        // A busy member may have closed a stream before its handshake, which looks as if the member did not support
+        // TLS.
         identities.hints.retain(|_, transport| *transport == Transport::Secure);
         let is_useless = |pair: &&KeyPair| {
             let status = table.find(&pair.peer.name).and_then(|id| table[id].status);
@@ -71,7 +74,8 @@ impl Node {
         }
     }
 
-    /// Starts the next background handshake. Half of the limit stays free for packets that wait.
+    /// Starts the next background handshake. Half of the handshake limit is reserved for packets that are waiting for
+    /// keys.
     pub(in crate::node) fn greet_next(&mut self) {
         if self.cx.identities.as_ref().is_some_and(|identities| identities.handshakes() < HANDSHAKES_MAX / 2)
         {
@@ -109,7 +113,7 @@ impl Node {
         true
     }
 
-    /// Shakes hands with the member at this address, which uses keys that this node does not have.
+    /// Starts a handshake with the member at this address, because it uses keys that this node does not have.
     pub(super) fn replace_unknown_keys(&mut self, from: SocketAddr) {
         let cx = &mut self.cx;
         if self.gatekeeper.last_trace.is_some_and(|last| cx.now.since(last) < GREETING_GAP) {

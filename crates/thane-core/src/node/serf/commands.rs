@@ -200,7 +200,7 @@ impl Node {
         self.begin_join(addrs.iter().map(|addr| Target { addr: *addr, name: None }).collect(), replay)
     }
 
-    /// Joins those peers that are still at their known addresses, and delivers the events missed in the meantime.
+    /// Joins the peers that are still at their known addresses, and delivers the events missed in the meantime.
     pub(in crate::node) fn start_rejoin(&mut self, peers: &[Peer]) -> Result<OpId, CommandError> {
         self.begin_join(peers.iter().map(Target::from).collect(), Replay::Old)
     }
@@ -216,7 +216,7 @@ impl Node {
         if history == History::Skip && self.cx.table.with_status() <= 1 {
             return self.begin_join(targets, Replay::Ignore);
         }
-        // A stalled join that skips history would do so for this join's exchanges too.
+        // A stalled join that skips earlier events would also skip them in this join's exchanges.
         for (id, op) in &mut self.ops {
             if let Stage::Joining(joining) = &mut op.stage
                 && self.cx.fleet.joins.contains_key(id)
@@ -369,7 +369,8 @@ impl Node {
         let joins_others = |op: &Op| {
             matches!(op.stage, Stage::Joining(Joining { past: Past::Declined { has_cluster: true, .. }, .. }))
         };
-        // A node that had no cluster does not need to distinguish its members from the joined cluster's.
+        // A node that had no cluster does not need to distinguish its own cluster's members from the joined cluster's
+        // members.
         if !self.ops.values().any(joins_others) {
             return;
         }

@@ -108,8 +108,8 @@ impl LostMembers {
         }
     }
 
-    /// Removes members that are back in the list, and members whose address now belongs to another member. The latter
-    /// were replaced, so there is no point in pinging the new machine under the old name.
+    /// Removes members that are back in the list, and members whose address now belongs to another member. A member in
+    /// the second group was replaced, so there is no point in pinging the new machine under the old name.
     fn drop_found(&mut self, cx: &mut Context) {
         let live = cx.table.iter().filter(|(_, entry)| entry.is_live());
         let taken: BTreeSet<SocketAddr> = live.map(|(_, entry)| entry.reached_at()).collect();

@@ -142,7 +142,7 @@ impl Queries {
 
 impl Queries {
     /// Returns whether a member matches all of a query's filters. As in Serf, this node is matched against its
-    /// configured tags, because it announces only one of them below protocol 3. The networks tag is not a configured
+    /// configured tags, because below protocol 3 it announces only the `role` tag. The networks tag is not a configured
     /// tag, so it is read from the announcement.
     fn is_meant(&mut self, cx: &Context, query: &Query<'_>, id: MemberId) -> bool {
         let entry = &cx.table[id];

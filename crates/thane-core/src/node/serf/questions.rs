@@ -163,7 +163,8 @@ impl Serf {
     /// Differs from Serf: it relays any message to any address. Here, the message must be a response addressed to a
     /// member.
     pub(in crate::node) fn relay_arrived(cx: &mut Context, relay: &Relay<'_>) {
-        // The receiver would take a response in this node's name for this node's own, and count it as a ballot.
+        // If this node relayed a response that bears its own name, the receiver would accept the response as authentic
+        // and count it as this node's ballot.
         if cx.requires_identities() {
             let Ok(SerfMessage::QueryResponse(response)) = SerfMessage::decode(relay.inner) else {
                 return cx.drop_message(Subsystem::Serf, "relay_refused", || {

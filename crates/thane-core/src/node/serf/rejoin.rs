@@ -94,8 +94,8 @@ impl Node {
                 .collect::<Vec<Peer>>()
         };
         let mut alive = peers(|status| matches!(status, Status::Alive | Status::Leaving));
-        // Members from the previous run that have not been found yet must stay in the next snapshot. (Those that had
-        // failed are among the lost members.)
+        // Members from the previous run that have not been found yet must stay in the next snapshot. (The members that
+        // had failed are among the lost members.)
         let sought = &self.rejoin.known[..self.rejoin.failed_from.min(self.rejoin.known.len())];
         alive.extend(sought.iter().filter(|peer| !self.cx.is_listed(&peer.name)).cloned());
         Restored {
@@ -191,7 +191,7 @@ impl Node {
                 format!("Attempting re-join to previously known node: {}: {}", peer.name, peer.addr)
             });
         }
-        // Missed events are delivered, and `restore` has marked those that were seen.
+        // Missed events are delivered, and `restore` has marked the events that were already seen.
         if let Ok(op) = self.start_rejoin(&some) {
             self.rejoin.trying = Some(op);
             self.rejoin.tried = some;

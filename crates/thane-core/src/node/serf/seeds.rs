@@ -233,7 +233,8 @@ impl Node {
         self.cx.outputs.push_back(Output::LookUpSeeds);
     }
 
-    /// The period over which the members that may have lost the seeds along with this node spread their attempts.
+    /// The period over which attempts to reach the seeds are spread, since other members may have lost the seeds at the
+    /// same time as this node.
     fn seeds_turn(&self) -> Duration {
         Duration::from_secs(1) * self.cx.table.live() as u32 / SEEKERS_A_SECOND
     }

@@ -354,7 +354,7 @@ impl Serf {
         let (to, name, says_its_name) =
             (entry.reached_at(), entry.name.clone(), entry.protocol_max() >= TCP_PING_PROTOCOL_MIN);
         if cx.table.iter().any(|(id, other)| id != failed && other.is_live() && other.reached_at() == to) {
-            // Another member has the address now, so the failed one is not there.
+            // Another member has the address now, so the failed member is not there.
             return;
         }
         // If the member has two addresses, pick one at random.

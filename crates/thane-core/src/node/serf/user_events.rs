@@ -304,9 +304,9 @@ impl UserEvents {
         look_soon(cx);
     }
 
-    /// Requests missing events from a member. A member that supports digests is always queried once. It may have missed
-    /// the same events, so the times before `from` are compared again too. Other members are queried only if some time
-    /// from `from` onward has no event at all. Returns whether such a gap calls for another search.
+    /// Requests missing events from a member. A member that supports digests is always queried once. That member may
+    /// have missed the same events, so the times before `from` are compared again too. Other members are queried only
+    /// if some time from `from` onward has no event at all. Returns whether such a gap calls for another search.
     fn ask(&mut self, cx: &mut Context, times: Range<u64>, from: u64, may_compare: bool) -> bool {
         // Not every Lamport time has an event, so a gap that persists is not a real loss.
         if self.missing.asked == ASKED_MAX {
