@@ -22,7 +22,7 @@ const TERM: u64 = RECOVERED_TERM_MIN;
 /// Starts a new log after all voters have lost their disks, with this directory's voter as the only voter. Its member
 /// must not be running.
 ///
-/// Numbering continues above `reserved`. It must be higher than any number that a member knows, because the last
+/// Numbering continues above `reserved`, which must be higher than any number that a member knows, because the last
 /// messages may not have reached any member. The voter gets a new signing key, so other members accept its messages
 /// only after an operator has trusted that key.
 ///

@@ -127,7 +127,8 @@ impl Settings {
         self
     }
 
-    /// Sets the voter's data directory, which must exist. Any member that has one can become a voter later.
+    /// Sets the voter's data directory, which must exist. Any member that has a data directory can become a voter
+    /// later.
     #[must_use]
     pub fn folder(mut self, folder: impl Into<PathBuf>) -> Self {
         self.folder = Some(folder.into());

@@ -60,7 +60,7 @@ pub(crate) trait Member: Clone + Send + Sync + std::fmt::Debug + 'static {
     /// Rejects all proposals with this reason, until an operator intervenes. Pass `None` to resume.
     fn suspend_publishing(&self, why: Option<String>);
 
-    /// Whether other members remember a log from before this group's current one.
+    /// Whether other members remember a log that preceded this group's current log.
     fn lineage(&self, _group: u32) -> impl Future<Output = Lineage> + Send {
         std::future::ready(Lineage::First)
     }

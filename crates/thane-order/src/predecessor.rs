@@ -1,9 +1,10 @@
 //! Protection against a second log after all voters have lost their disks.
 //!
-//! Voters with empty disks start a log only if no member remembers an earlier one. But they may find each other before
-//! they find such a member, and they cannot distinguish that from a new cluster. The check therefore continues until
-//! the log is first used: a member's first request waits until its signing keys have been compared, and voters that
-//! learn of an earlier log discard the unused one. They end up in the same state as if they had known from the start.
+//! Voters with empty disks start a log only if no member remembers an earlier log. But the voters may find each other
+//! before they find a member that remembers one, and that situation looks exactly like a new cluster. The check
+//! therefore continues until the log is first used: a member's first request waits until its signing keys have been
+//! compared, and voters that learn of an earlier log discard their unused log. They end up in the same state as if they
+//! had known from the start.
 
 use std::path::Path;
 use std::sync::Arc;
@@ -30,7 +31,7 @@ pub(crate) const SUPERSEDED: &str = "the voters have lost their disks, and other
 
 /// Returns once an unused log turns out to have a predecessor. Never returns after any group has been used.
 pub(crate) async fn discovered<M: Member>(groups: Vec<Arc<RaftGroup<M>>>) -> String {
-    // A new voter of a used log also looks unused, for the moment in which it replays the first entries.
+    // A new voter of a used log also looks unused, but only briefly, while it replays the first entries.
     let mut was_suspected = false;
     while groups.iter().all(|group| group.is_unused()) {
         let mut is_suspected = false;

@@ -16,7 +16,8 @@ use crate::service::{SETUP, identity, identity_row};
 use crate::state_machine::{SNAPSHOT, StoredSnapshot};
 use crate::types::{ANY_DISK, DiskId, Entry, SnapshotMeta};
 
-/// Minimum term of a recovered log. A recovery skips this many terms, to be above any that a lost voter may have started.
+/// Minimum term of a recovered log. A recovery skips this many terms, so that its term is above any term that a lost
+/// voter may have started.
 pub(crate) const RECOVERED_TERM_MIN: u64 = 1 << 20;
 
 /// The state of a recovered voter.
@@ -63,8 +64,8 @@ pub fn recover(folder: &Path, name: &str, only_look: bool) -> Result<Recovered, 
     Ok(Recovered { last })
 }
 
-/// Whether entries were purged without the snapshot that replaces them. This can happen if a version that did not write
-/// both in one transaction crashed.
+/// Whether entries were purged without the snapshot that replaces them. This can happen after a crash of an earlier
+/// release, which did not purge and save the snapshot in one transaction.
 fn lacks_snapshot(content: &Content, groups: u32) -> Result<bool, DecodeError> {
     for group in 0..groups {
         let log_id = |name: &str| {

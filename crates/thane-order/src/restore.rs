@@ -10,7 +10,7 @@ use thane_wire::wire::{Unbounded, wire};
 use crate::sequencer::Sequencer;
 use crate::types::LogCommand;
 
-/// Maximum size of an upload. A key's encoding is smaller than its share of the capacity.
+/// Maximum size of an upload. An encoded key is smaller than the size that it counts toward the store's capacity.
 const UPLOAD_BYTES_MAX: u64 = limits::BYTES_MAX as u64 + 1024;
 /// An upload that has made no progress for this long is discarded.
 const ABANDONED_AFTER_MS: u64 = 10 * 60 * 1000;

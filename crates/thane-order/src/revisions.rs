@@ -1,13 +1,13 @@
 //! Where an epoch's revisions start, so that fencing tokens rise even if the voters have lost part of their history.
 //!
-//! Revisions follow the leader's clock, which advances faster than commands use them up. A new cluster uses a scale on which they have at
-//! most 14 digits, the most that Lua clients can send back. Earlier releases counted microseconds, and a cluster that has ever issued such a
-//! revision stays on that scale.
+//! Revisions follow the leader's clock, which advances faster than commands use them up. A new cluster uses a scale on
+//! which revisions have at most 14 digits, the most that Lua clients can send back. Earlier releases counted
+//! microseconds, and a cluster that has ever issued such a revision stays on that scale.
 
 use thane::consistent::limits::LONG_REVISION_MIN;
 
-/// How far an epoch starts above the last known revision if the clock is not already ahead of it, in
-/// milliseconds. It covers commands that no member remembers.
+/// How far an epoch starts above the last known revision if the clock is not already ahead of that revision, in
+/// milliseconds. The gap covers commands that no member remembers.
 const GAP_MS: u64 = 135_000;
 /// The largest such gap, in revisions.
 pub(crate) const GAP_MAX: u64 = GAP_MS * Scale::LONG.per_ms;
@@ -54,7 +54,8 @@ pub(crate) const fn epoch_floor(clock_ms: u64, known: u64, history: History) -> 
 /// Returns the revision above which numbering continues after a restore. `current` is the cluster's revision,
 /// and `above` is the minimum that the backup requires.
 ///
-/// The backup's cluster may have elected leaders since, each of which skipped to its clock. A cluster on the same scale has done so too.
+/// Since the backup was taken, its cluster may have elected new leaders, and each of them moved the revision forward to
+/// its clock. A cluster on the same scale has made the same jumps.
 pub(crate) fn restore_floor(clock_ms: u64, current: u64, above: u64) -> u64 {
     let changes_scale = current < LONG_REVISION_MIN && above >= LONG_REVISION_MIN;
     if changes_scale { above.max(Scale::LONG.at(clock_ms)) } else { above }

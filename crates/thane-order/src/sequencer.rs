@@ -20,7 +20,7 @@ pub(crate) const SESSIONS_MAX: usize = 2048;
 /// Maximum number of topics whose next number is tracked. A cluster has at most 1,024 topics at a time, so most of the
 /// rest have been deleted.
 pub(crate) const TOPICS_MAX: usize = 8192;
-/// Maximum revision that a leader's clock can cause a jump to. JavaScript loses precision above twice this value.
+/// Maximum revision to which a leader may jump based on its clock. JavaScript loses precision above twice this value.
 pub(crate) const REVISION_JUMP_MAX: u64 = 1 << 52;
 /// Maximum number of topics in one proposal.
 pub(crate) const PROPOSAL_TOPICS_MAX: usize = 8;

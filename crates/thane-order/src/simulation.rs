@@ -385,7 +385,7 @@ fn total_order_holds_and_no_acknowledged_message_is_lost_under_any_fault() {
     );
 }
 
-/// The quick tier's sample of the sweep above.
+/// Runs the sweep above for only a few seeds, as part of the quick test tier.
 #[test]
 fn total_order_holds_for_a_few_fresh_seeds() {
     for seed in seeds(4).take(4) {
@@ -568,7 +568,7 @@ fn voters_reject_raft_requests_from_non_voters() {
 
 #[test]
 fn a_returning_voter_follows_voters_that_it_does_not_know() {
-    // The voters that it knows either vouch for the new voter, or have all been replaced.
+    // The voters in the receiver's configuration either vouch for the new voter, or have all been replaced.
     for are_replaced in [false, true] {
         in_virtual_time(async {
             let (world, mut publisher) = three_voters(Bug::None).await;

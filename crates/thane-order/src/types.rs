@@ -68,7 +68,7 @@ pub(crate) enum LogCommand {
 }
 
 impl LogCommand {
-    /// Returns the entry for these proposals that the earliest releases can read.
+    /// Builds the log entry for these proposals, in the oldest format that can represent them.
     pub(crate) fn of_proposals(time: u64, proposals: Vec<Proposal>) -> Self {
         if proposals.iter().flat_map(Proposal::commands).any(|command| Command::is_admitted(command)) {
             Self::DecideLarge { time, proposals }
@@ -79,7 +79,7 @@ impl LogCommand {
         }
     }
 
-    /// The first [`LOG_VERSION`] that can read it.
+    /// The first [`LOG_VERSION`] that can read this command.
     pub(crate) const fn version(&self) -> u32 {
         match self {
             Self::Order { .. } | Self::Key { .. } => 0,

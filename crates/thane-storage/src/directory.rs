@@ -137,7 +137,7 @@ impl Directory for Folder {
     }
 
     fn remove_beside(&self, which: Which) {
-        // It may not exist. If it cannot be removed, creating it fails.
+        // The file may not exist. If it exists and cannot be removed, the next attempt to create it reports the error.
         _ = fs::remove_file(self.beside(which));
     }
 
@@ -194,7 +194,8 @@ fn take_after(file: &File, old: &fs::Metadata) -> io::Result<()> {
 
     let new = file.metadata()?;
     if (new.uid(), new.gid()) != (old.uid(), old.gid()) {
-        // Only root may change the owner, but only root needs to: the node may run as a different user next time.
+        // Only root may change the owner, and only root needs to: after a run as root, the node may run as its usual
+        // user again.
         _ = fchown(file, Some(old.uid()), Some(old.gid()));
     }
     file.set_permissions(old.permissions())

@@ -19,7 +19,7 @@ use crate::directory::{Directory, FileId, Opened, Which};
 const BLOCK: usize = 4096;
 /// The number of bytes copied at a time.
 const COPY_BYTES: usize = 1 << 20;
-/// Free space that a copy must leave.
+/// Free disk space that must remain after a file is copied.
 const SPARE: u64 = 16 << 20;
 
 type LockRange = (Bound<u64>, Bound<u64>);
@@ -329,8 +329,8 @@ impl DurableFile {
     }
 }
 
-/// The files of a database. If they are dropped while some data may not be on disk, this process keeps them in memory,
-/// and the next open reuses them.
+/// The files of a database. If this value is dropped while some data may not be on disk, the process keeps the files
+/// and that data in memory, and the next open reuses them.
 #[derive(Debug)]
 pub(crate) struct Files {
     directory: Arc<dyn Directory>,

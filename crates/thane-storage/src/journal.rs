@@ -63,9 +63,9 @@ pub type TakeOver = Checkpoint;
 /// # When the disk fails
 ///
 /// After an error, all calls fail. Drop the journal and [open](Journal::open) it again in the same process, retrying as
-/// often as necessary. Any data that a failed fsync may have lost is still in this process's memory. Opening writes it
-/// to new files that replace the old ones, after which the database has everything that was committed. While there is
-/// not enough space for that, opening fails and leaves the old files unchanged.
+/// often as necessary. Any data that a failed fsync may have lost is still in this process's memory. Reopening writes
+/// that data to new files that replace the old ones, after which the database has everything that was committed. While
+/// there is not enough space for that, opening fails and leaves the old files unchanged.
 ///
 /// The change whose commit failed may or may not be present afterward. Callers that keep their state in memory, as a
 /// Raft voter does with its log, commit it again.

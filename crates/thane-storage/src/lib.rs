@@ -97,7 +97,8 @@ pub enum OpenError {
 }
 
 impl DataDir {
-    /// Opens or creates a data directory. It holds the member's private key, so only its owner can read it.
+    /// Opens or creates a data directory. The directory holds the member's private key, so it is readable only by the
+    /// user that owns it.
     ///
     /// # Errors
     /// If the directory cannot be used. The error explains how to fix it.
@@ -129,7 +130,8 @@ impl DataDir {
         if let Some(id) = journal.id()
             && *self.id.get_or_insert(id) != id
         {
-            // The node writes only changes, so with different files, older rows would be missing after its next start.
+            // The node writes only changes, so if the files were swapped for different ones, older rows would be
+            // missing after its next start.
             let problem = "this member's files were replaced while it was running; restart it";
             return Err(self.refused(JournalError::Io(io::Error::other(problem))));
         }

@@ -277,7 +277,7 @@ impl StorageBackend for File {
     }
 }
 
-/// The changes of the write with this number: it stores its number under a few keys, and removes older keys.
+/// Returns the changes of the numbered write, which stores its number under a few keys, and removes older keys.
 fn change(number: u64) -> Changes {
     let key = |number: u64| Bytes::copy_from_slice(&number.to_be_bytes());
     let value = vec![number as u8; 10 + (number as usize * 37) % 3000].into();
@@ -431,7 +431,7 @@ fn damage(file: &mut Content, rng: &mut SimRng) {
     file.synced.clone_from(&file.now);
 }
 
-/// Maximum number of records that damage at the end of the journal can hide. Each takes at least a block.
+/// Maximum number of records that damage at the end of the journal can hide. Each record takes at least a block.
 const LOST_MAX: u64 = 9;
 
 #[test]

@@ -36,7 +36,7 @@ const LOOK: Duration = Duration::from_secs(3);
 /// A keep-alive ping is a call to a service that does not exist, which every member rejects immediately.
 const PING_SERVICE: u8 = 0;
 const PING_ID: u64 = u64::MAX;
-/// Maximum number of streams that peers may keep open to this node. Beyond that, each is closed after its response.
+/// Maximum number of streams that peers may keep open to this node. Any further stream is closed after one response.
 const KEPT_OPEN_MAX: usize = 64;
 /// The built-in services, which require a caller that can sign to prove its identity. There is no service 0.
 const OWN_SERVICES: RangeInclusive<u8> = 1..=31;
@@ -348,8 +348,8 @@ impl Layer for Calls {
                 if let Err(why) = self.check(cx, stream, service, (&by, &proof)) {
                     let refused = Message::Answer { id, status: Status::NoService, body: why.clone().into() };
                     _ = cx.answer(stream, &wire::encode(&refused));
-                    // Only the first call on a stream carries a proof, so the caller must open a new stream. It may
-                    // have called before this member knew it.
+                    // Only the first call on a stream carries a proof, so the caller must open a new stream. Its first
+                    // call may have arrived before this member had learned of the caller.
                     cx.close(stream);
                     self.heard.remove(&stream);
                     return cx.drop_message("call_not_proven", || format!("refused a call: {why}"));

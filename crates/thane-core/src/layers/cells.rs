@@ -14,7 +14,8 @@
 //! | `link`, `quota` | the lasting streams that carry those calls, and their limits |
 //! | `mass_failure` | catching up on user events after much of a cell has failed |
 //!
-//! Cells communicate only over streams. The node itself keeps them apart, in `node/cell_guard.rs`.
+//! Cells communicate only over streams. The node itself keeps the memberships of different cells apart, in
+//! `node/cell_guard.rs`.
 
 mod closing;
 mod directory;
@@ -147,7 +148,7 @@ impl Cells {
         }
     }
 
-    /// Ends an input that may have affected calls.
+    /// Finishes handling an input that may have affected calls.
     fn finish_input(&mut self, cx: &mut LayerContext<'_>) {
         self.settle_calls(cx);
         self.flush_links(cx);

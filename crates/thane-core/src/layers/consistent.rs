@@ -162,8 +162,8 @@ impl ConsistentStore {
         Position { epoch: self.epochs.last(), revision: self.revision }
     }
 
-    /// Returns whether this replica has seen every command that a replica at `position` has seen. That can be false
-    /// after the voters were recovered from a backup or from the loss of a majority.
+    /// Returns whether this replica has seen every command that a replica at `position` has seen. Commands can be
+    /// missing after the voters were restored from a backup, or were recovered after losing their quorum.
     pub fn includes(&self, position: Position) -> bool {
         self.epochs.includes(position, self.revision)
     }

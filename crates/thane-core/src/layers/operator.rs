@@ -6,10 +6,10 @@
 //! records of unknown kinds are replicated like any other.
 //!
 //! * For each kind and ID, the highest serial wins. A revocation replaces its token permanently (`contents`).
-//! * Small records travel by gossip. After a large or bulk change, a member sends its digest to a few others, which fetch
-//!   the difference and do the same (`replica`).
-//! * Two replicas reconcile in a [`Session`]. The same requests serve members of one cell, on a stream, and different
-//!   cells, where the application carries them.
+//! * Small records travel by gossip. After a large or bulk change, a member sends its digest to a few others, which
+//!   fetch the difference and then announce it in turn (`replica`).
+//! * Two replicas reconcile in a [`Session`]. Within a cell, its requests travel on a stream. Between cells, the
+//!   application carries the same requests.
 //! * With storage, all records survive restarts (`persistence`).
 //!
 //! Applications write with [commands](command), and read through a [`View`].
@@ -64,7 +64,7 @@ impl Operator {
         self.replica.view.write().lets_tokens_return = true;
     }
 
-    /// Runs something on the replica, and then persists and publishes what it changed.
+    /// Runs a closure on the replica, and then persists and publishes what it changed.
     fn with<R>(
         &mut self,
         cx: &mut LayerContext<'_>,

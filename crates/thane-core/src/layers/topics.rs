@@ -123,7 +123,7 @@ pub struct Topics {
     own_key: Option<OwnKey>,
     /// Whether this member's key has been announced to other members.
     own_key_is_announced: bool,
-    /// The keys whose endorsements this process has spread, since identities were last switched to required.
+    /// The keys whose endorsements this process has gossiped since identities last became required.
     spread_keys: BTreeSet<keys::PublicKey>,
     /// The key pairs of the authority's groups, if this member is a voter.
     authority: BTreeMap<u32, OwnKey>,
@@ -148,7 +148,7 @@ struct Topic {
     next: u64,
     /// The digest of this member's last batch, in signed topics.
     last: Bytes,
-    /// When the digests began to differ from peers' in every comparison.
+    /// The time since which every comparison has found that the peer's digests differ.
     differs: Option<Time>,
     /// When the last message arrived.
     news: Time,
@@ -565,7 +565,8 @@ impl Topics {
         }
     }
 
-    /// Fetches a missing dependency from the member that sent the batch. If that is lost too, anti-entropy repairs it.
+    /// Fetches a missing dependency from the member that sent the batch. If this request or its response is lost too,
+    /// anti-entropy repairs it.
     fn ask_for_missing(&mut self, cx: &mut LayerContext<'_>, id: &BatchId, missing: ShortId, by: &str) {
         let last = missing.number;
         let known = match self.by_id.get(&id.topic) {

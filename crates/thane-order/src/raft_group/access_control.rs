@@ -2,7 +2,7 @@
 //!
 //! Raft itself accepts requests from servers that are not in its configuration, because a new voter may learn of its
 //! own election before the others do (section 4.1 of Ongaro's dissertation). If a caller is missing from the local
-//! configuration, this voter therefore checks with the voters that are in it.
+//! configuration, this voter therefore asks the other voters in that configuration about the caller.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::{Mutex, MutexGuard, PoisonError};
@@ -104,8 +104,8 @@ impl<M: Member> RaftGroup<M> {
 
 /// Whether a member is a voter according to the configurations of these other voters.
 ///
-/// If they have all left the group or are gone, the cluster's gossiped list of voters decides. If there is no such list
-/// either, this disk is new, and joins the first group that invites it.
+/// If those voters have all left the group or are gone, the cluster's gossiped list of voters decides. If there is no
+/// such list either, this disk is new, and joins the first group that invites it.
 pub(crate) async fn is_voter_elsewhere<M: Member>(
     member: &M,
     group: u32,

@@ -14,7 +14,8 @@ use super::RaftGroup;
 use super::consistent_keys::lock;
 use crate::member::{Member, PlantedBug};
 
-/// The timeout of a request to the leader. Members wait longer for this voter, so they learn the reason.
+/// The timeout of a request to the leader. Members wait longer for this voter, so that they receive its error instead
+/// of timing out.
 const LEADER_TIMEOUT: Duration = Duration::from_millis(800);
 /// Maximum time for a round of heartbeats, or for applying the confirmed commands.
 const ROUND_TIMEOUT: Duration = Duration::from_millis(1500);
@@ -67,7 +68,7 @@ impl<M: Member> RaftGroup<M> {
         result
     }
 
-    /// Returns the last confirmation if it is recent enough, and otherwise a new one.
+    /// Returns the last confirmation if it is recent enough, and otherwise obtains a new confirmation.
     pub(super) async fn confirmed_within(self: &Arc<Self>, age_max: Duration) -> Confirmed {
         let last = lock(&self.confirmations.last_success).clone();
         match last.filter(|confirmation| confirmation.age() <= age_max) {
@@ -108,8 +109,8 @@ impl<M: Member> RaftGroup<M> {
         if !matches!(timeout(ROUND_TIMEOUT, self.raft.ensure_linearizable()).await, Ok(Ok(_))) {
             return Err(Answer::Led(None));
         }
-        // After a restore, only a new epoch distinguishes this history from the lost one. No epoch is needed
-        // if the keys were never used.
+        // After a restore, only a new epoch distinguishes the restored history from the lost history. No epoch is
+        // needed if the keys were never used.
         if self.highest_revision() > 0
             && let Some(refusal) = self.cannot_decide()
         {

@@ -15,7 +15,8 @@ use crate::revisions::{GAP_MAX, History, epoch_floor};
 use crate::sequencer::REVISION_JUMP_MAX;
 use crate::types::{COMMANDS, LogCommand, VoterRequest, VoterResponse};
 
-/// How long a leader waits after its own start before it starts an epoch. If it was restored, members report higher revisions meanwhile.
+/// How long a leader waits after its own start before it starts an epoch. If the leader was restored from a backup, the
+/// delay lets members report the higher revisions that they have seen.
 const REPORTS_DUE: Duration = Duration::from_secs(2);
 /// Maximum time for applying the entries of earlier terms.
 const APPLY_TIMEOUT: Duration = Duration::from_secs(5);
@@ -42,7 +43,7 @@ pub(super) fn lock<T>(it: &Mutex<T>) -> MutexGuard<'_, T> {
 impl<M: Member> RaftGroup<M> {
     /// Records the highest revision that a member has seen.
     pub(super) fn note_reported(&self, revision: u64) {
-        // No epoch could start above a higher revision, so the leader would retry forever.
+        // Ignore excessive revisions: no epoch could start above them, so the leader would retry forever.
         if revision < REVISION_JUMP_MAX - GAP_MAX && !self.member.has_bug(PlantedBug::FencesFall) {
             self.keys.reported.fetch_max(revision, Ordering::Relaxed);
         }

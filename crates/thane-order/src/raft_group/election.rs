@@ -158,11 +158,11 @@ impl<M: Member> RaftGroup<M> {
 
     /// Whether a candidate whose log ends here may get this vote.
     ///
-    /// A departing voter may hold the only copy of the entry that removes it, as happens when a leader has just
-    /// removed itself. The others then cannot win an election without its vote. Raft lets it campaign (section 4.2.2 of
-    /// Ongaro's dissertation), but openraft does not, so it votes for any candidate whose log has the configuration
-    /// before that entry. This is safe, because such a candidate also needs a majority of the remaining voters, which
-    /// compare whole logs.
+    /// A departing voter may hold the only copy of the entry that removes it, as happens when a leader has just removed
+    /// itself. The other voters then cannot win an election without its vote. Raft lets the departing voter campaign
+    /// (section 4.2.2 of Ongaro's dissertation), but openraft does not. The departing voter therefore votes for any
+    /// candidate whose log has the configuration before that entry. This is safe, because such a candidate also needs a
+    /// majority of the remaining voters, which compare whole logs.
     async fn is_recent_enough(&self, last: Option<LogId>) -> Result<bool, Fatal<DiskId>> {
         if last >= self.log.last() {
             return Ok(true);

@@ -10,8 +10,8 @@ use super::RaftGroup;
 use crate::member::{Lineage, Member};
 use crate::predecessor::SUPERSEDED;
 
-/// Maximum time that a request waits for the comparison with its sender, which takes one round trip. After that, the
-/// sender has to retry.
+/// Maximum time that a request waits while this voter compares signing keys with the sender, which takes one round
+/// trip. After that, the sender has to retry.
 const COMPARISON_WAIT: Duration = Duration::from_millis(100);
 const COMPARISON_CHECK_INTERVAL: Duration = Duration::from_millis(2);
 

@@ -1,5 +1,5 @@
-//! Serves the members that follow this voter. A voter that cannot confirm its replica rejects them, so that they switch
-//! to a different voter.
+//! Serves the members that follow this voter. A voter that cannot confirm that its replica is current rejects those
+//! members, so that they switch to a different voter.
 
 use std::collections::VecDeque;
 use std::sync::{Arc, Mutex};
@@ -15,7 +15,7 @@ use super::consistent_keys::lock;
 use crate::member::Member;
 use crate::network::PART_BYTES;
 
-/// Maximum time that a poll is held. Earlier releases request more, and would be slow to notice a lost quorum.
+/// Maximum time that a poll is held. Earlier releases request a longer wait, and would be slow to notice a lost quorum.
 const WAIT_MAX: Duration = Duration::from_secs(2);
 /// The age at which a confirmation is renewed, and the age at which it becomes too old to serve commands.
 const RENEW_AFTER: Duration = Duration::from_millis(500);
@@ -24,7 +24,8 @@ const CONFIRMATION_AGE_MAX: Duration = Duration::from_secs(3);
 const POLL_BYTES: usize = 128 << 10;
 /// How long an encoded snapshot is kept after its last request.
 const SNAPSHOT_KEPT: Duration = Duration::from_secs(30);
-/// Maximum number of encoded snapshots. A second one lets downloads finish when a newcomer needs a more recent snapshot.
+/// Maximum number of encoded snapshots. A second snapshot lets downloads finish when a newcomer needs a more recent
+/// snapshot.
 const SNAPSHOTS_MAX: usize = 2;
 const MAINTENANCE_INTERVAL: Duration = Duration::from_millis(250);
 

@@ -27,7 +27,8 @@ const ROUND: Duration = Duration::from_secs(1);
 /// The log is compacted when it exceeds this many entries or bytes.
 const LOG_ENTRIES_MAX: usize = if cfg!(test) { 64 } else { 4096 };
 const LOG_BYTES_MAX: usize = 16 << 20;
-/// The log's limits grow by their base value for each multiple of this size in the consistent keys.
+/// The log's limits scale with the size of the consistent keys: each time the keys grow by this many bytes, the limits
+/// grow by their base value.
 const STATE_BYTES: usize = 16 << 20;
 /// The entries and bytes retained after compaction, so that slightly lagging followers do not need a snapshot.
 const LOG_ENTRIES_KEPT: usize = LOG_ENTRIES_MAX / 8;
@@ -143,7 +144,8 @@ impl<M: Member> RaftGroup<M> {
         }
     }
 
-    /// Adds a disk as a learner, and waits until it has caught up. If it had a vote, it would delay commits until then.
+    /// Adds a disk as a learner, and waits until it has caught up. As a voter, it would delay commits while it catches
+    /// up.
     async fn add_learner(&self, disk: DiskId, name: &str, until: Instant) -> Result<(), Error> {
         let is_known = |metrics: &Metrics| metrics.membership_config.membership().get_node(&disk).is_some();
         if !is_known(&self.metrics()) {

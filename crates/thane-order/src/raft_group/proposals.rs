@@ -30,7 +30,7 @@ const RECENT: Duration = Duration::from_millis(100);
 const ENTRY_BYTES: usize = MESSAGE_BYTES_MAX / 2;
 /// Maximum number of callers waiting for one proposal. Members retry when a response is late.
 const RETRIES_MAX: usize = 8;
-/// Longer than a member waits for a response.
+/// A delay that exceeds a member's timeout for a response.
 pub(super) const NO_ANSWER: Duration = Duration::from_secs(5);
 /// Above this size, the log accepts no proposals until this member's topics layer has persisted messages and the log
 /// can be compacted.
@@ -129,7 +129,8 @@ impl<M: Member> RaftGroup<M> {
                 None => waiting.recv().await,
             };
             let Some(first) = first else { return };
-            // Busy publishers send their next proposal immediately, and one shared entry is far cheaper than one each.
+            // Busy publishers send their next proposal immediately, and one shared entry is far cheaper than an entry
+            // per publisher.
             askers.retain(|_, at: &mut Instant| at.elapsed() < RECENT);
             for _ in 0..LINGERS_MAX {
                 if last < BUSY_BATCH || waiting.len() + 1 >= askers.len() {
@@ -176,7 +177,7 @@ impl<M: Member> RaftGroup<M> {
             }
             Err(NotCommitted::NotLeader(_) | NotCommitted::Unknown) => {
                 // Dropping the callback would send a busy response, which promises that the proposal was not accepted.
-                // It may still be committed, so the call has to time out.
+                // The proposal may still be committed, so the call has to time out.
                 tokio::spawn(async move {
                     tokio::time::sleep(NO_ANSWER).await;
                     drop(asked);

@@ -48,7 +48,8 @@ impl<M: Member> RaftGroup<M> {
                     continue;
                 }
             };
-            // A reported revision moves the fencing tokens, so it must not be noted or relayed for every member.
+            // A reported revision can raise the fencing tokens, so it is dropped unless the caller's role permits
+            // locks.
             let body = if hints.highest_revision > 0 && roles::require(&by, role, Role::Locks).is_err() {
                 hints.highest_revision = 0;
                 hints.after(&question)
@@ -90,7 +91,8 @@ impl<M: Member> RaftGroup<M> {
         self.raft.metrics().borrow().membership_config.membership().nodes().any(|(_, node)| node.addr == name)
     }
 
-    /// Returns the leader if the question needs it and the member has reported it as unreachable.
+    /// Returns the leader to relay to, if the request needs the leader and the member has reported that it cannot reach
+    /// the leader.
     fn relay_target(&self, question: &Question, hints: &Hints) -> Option<String> {
         let unreachable = hints.unreachable.as_ref()?;
         let needs_leader =
@@ -110,7 +112,8 @@ impl<M: Member> RaftGroup<M> {
             }
             Ok(response) => respond(response),
             Err(error) if error.is_certain() => respond(Answer::Led(None).encode()),
-            // Every response states whether the proposal was accepted, so the member has to time out instead.
+            // The outcome is unknown, but any response would state whether the proposal was accepted. Let the member
+            // time out instead.
             Err(_unknown) => tokio::time::sleep(NO_ANSWER).await,
         }
     }

@@ -105,7 +105,7 @@ impl Views {
         self.state().wrong.iter().cloned().collect()
     }
 
-    /// Returns the members that are not up to date. There must be none soon after the faults stop.
+    /// Returns the members that are not up to date. Soon after the faults stop, the list must be empty.
     pub(super) fn lagging(&self) -> Vec<String> {
         let state = self.state();
         let acknowledged = state.acknowledged.last().map_or(0, |(_, revision)| *revision);

@@ -50,10 +50,11 @@ pub(super) fn check_caller(
     }
     let check = Request::Check { by: by.to_owned(), proof: Bytes::copy_from_slice(proof) };
     match ask_topics(cx, check) {
-        // The request is still needed, because the topics layer keeps track of its callers and their keys.
+        // The topics layer is queried even for an authenticated caller, because it tracks callers and their keys.
         _ if is_authenticated => Ok(()),
         Some(Reply::Caller(Caller::Proven)) => Ok(()),
-        // A member that was reinstalled has a new key. Accept it unless the call comes from another member's address.
+        // A member that was reinstalled has a new key. Accept the key unless the call comes from another member's
+        // address.
         Some(Reply::Caller(Caller::Doubted)) if !is_elsewhere(cx, stream, id) => Ok(()),
         Some(Reply::Caller(Caller::Doubted)) => Err(format!(
             "{own} does not trust the key of {by}, and the call came from another member's address; if {by} was \

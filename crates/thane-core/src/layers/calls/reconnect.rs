@@ -19,7 +19,7 @@ const TAG: u8 = 2;
 /// Minimum time between two attempts.
 const INTERVAL: Duration = Duration::from_secs(1);
 
-/// A command that rejoins one of these members, a different one each time.
+/// A command that rejoins one of the listed members. Each attempt picks a different member.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Reconnect {
     /// The names of the members.

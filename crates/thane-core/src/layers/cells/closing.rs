@@ -1,4 +1,5 @@
-//! Closing a cell: its last member removes the summary, and delays its leave until another cell has that change.
+//! Closing a cell: its last member removes the summary, and delays its leave until another cell has received the
+//! removal.
 
 use std::time::Duration;
 
@@ -9,7 +10,7 @@ use crate::layer::LayerContext;
 use crate::util::time::Time;
 
 const CHECK_INTERVAL: Duration = Duration::from_millis(100);
-/// Maximum time that closing the cell may take. After that, the other cells keep listing it.
+/// Maximum time that closing the cell may take. After that, the other cells keep listing the closed cell.
 const TIME_MAX: Duration = Duration::from_secs(4);
 /// The number of cells that are contacted concurrently, and the maximum number of such rounds.
 const PEERS: usize = 3;

@@ -16,7 +16,8 @@ use crate::util::time::Time;
 /// Maximum number of contacts per cell. If 80% of a cell fails at the same time, at least one contact survives in five
 /// cases out of six.
 pub(super) const CONTACTS_MAX: usize = 8;
-/// How long a cell stays in the directory after its last summary: 30 days from when it is considered silent.
+/// How long a cell stays in the directory after its last summary. A cell expires 30 days after it is first considered
+/// silent.
 pub const LEASE: Duration = Duration::from_secs(30 * 86_400 + SILENT_AFTER.as_secs());
 /// Age at which a summary is rewritten.
 pub const RENEW_AFTER: Duration = Duration::from_secs(3600);
@@ -39,7 +40,7 @@ pub struct Summary {
     pub failed: u64,
     /// The members that accept calls from other cells.
     pub contacts: Vec<Peer>,
-    /// Whether the cell has no seed in any other cell, so that it depends on being contacted if it loses its data.
+    /// Whether the cell has no seed in any other cell, so that other cells must contact it if it loses its data.
     pub is_root: bool,
 }
 
@@ -83,7 +84,8 @@ impl Summary {
 pub struct Listing {
     /// The name of the cell.
     pub name: String,
-    /// The cell's summary. Concurrent summaries are merged, taking the counts of the largest and the contacts of all.
+    /// The cell's summary. Concurrent summaries are merged: the result has the counts of the largest summary and the
+    /// contacts of all of them.
     pub summary: Summary,
     /// The age of the summary. It is derived from the lease, so clocks do not need to agree.
     pub age: Duration,
@@ -95,7 +97,7 @@ pub struct Listing {
 
 impl Listing {
     /// Whether the cell has missed the hourly renewal of its summary while this member was running. Only a wall clock
-    /// can measure the time before that, and a wrong clock must not make a live cell look abandoned.
+    /// can measure the time before this member started, and a wrong clock must not make a live cell look abandoned.
     pub fn is_silent(&self) -> bool {
         self.is_silent
     }
@@ -131,8 +133,8 @@ impl Directory {
         self.0.has_directory.load(Ordering::Acquire)
     }
 
-    /// Returns the freshness of the directory, as seen from the cell `own`. It is stale while the shared store is, and
-    /// while all other cells are silent.
+    /// Returns the freshness of the directory, as seen from the cell `own`. The directory is stale if the shared store
+    /// is stale, or if all other cells are silent.
     pub fn freshness(&self, own: &str, now: Time) -> Freshness {
         if !self.is_loaded() {
             return Freshness::Loading;

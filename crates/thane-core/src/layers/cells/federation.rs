@@ -2,7 +2,7 @@
 //!
 //! A cell's contacts share the work. When idle, they compare with one other cell per minute. That includes silent
 //! cells, which is how a partitioned fleet heals. After a change, they compare three times a second until enough cells
-//! have had the same contents.
+//! have reported matching contents.
 
 use std::collections::BTreeMap;
 use std::net::SocketAddr;
@@ -62,7 +62,7 @@ impl Federation {
         self.reported == Some(store(cx, |kv, _| kv.digests()).contents)
     }
 
-    /// Sets the number of contacts that this member is one of, or 0 if it is not a contact.
+    /// Sets the number of the cell's contacts if this member is one of them, and 0 otherwise.
     pub(super) fn represent(&mut self, cx: &mut LayerContext<'_>, contacts: usize) {
         match (std::mem::replace(&mut self.contacts, contacts), contacts) {
             (_, 0) => cx.cancel_timer(timer::FEDERATE),
@@ -90,7 +90,8 @@ impl Cells {
         } else if cx.now() < it.rests_until {
             return;
         }
-        // Draw uniformly from zero, so that contacts that go idle together do not leave a long gap.
+        // Pick the delay uniformly from a range that starts at zero, so that contacts that go idle together do not
+        // leave a long gap.
         let rest = REST_PERIOD * contacts as u32;
         it.rests_until = cx.now() + jitter(cx, rest * 2).saturating_sub(rest);
         if let Some(addr) = self.next_peer(cx) {

@@ -26,7 +26,7 @@ const CLIENTS_MAX: usize = 384;
 const KEEP_ALIVE_MAX: Duration = Duration::from_secs(3);
 /// Time that a new link has to deliver its first request before it counts as idle.
 const FIRST_CALL_MAX: Duration = Duration::from_secs(5);
-/// Maximum total size of the requests that have arrived in part.
+/// Maximum total size of the partially received requests.
 const UPLOADS_BYTES_MAX: usize = 64 << 20;
 /// Maximum size of an encoded [`Opening`].
 const OPENING_BYTES_MAX: usize = BODY_BYTES_MAX + 1024;
@@ -53,7 +53,7 @@ struct Client {
     link: Option<Link>,
     /// The ID of each call, by its number on this stream.
     calls: BTreeMap<u64, u64>,
-    /// The requests that have arrived in part. `None` marks a request for which there was no room.
+    /// The partially received requests. `None` marks a request for which there was no room.
     uploads: BTreeMap<u64, Option<Vec<u8>>>,
     /// The time from which a link without calls may be closed to make room.
     idle_from: Time,
@@ -67,7 +67,7 @@ struct Served {
     stage: Stage,
     /// The size of the response so far.
     size: usize,
-    /// The response so far, on a stream that takes it in one message.
+    /// The response so far, if the stream needs the whole response in one message.
     collected: Vec<u8>,
 }
 
@@ -302,7 +302,7 @@ impl Cells {
         }
     }
 
-    /// Keeps the streams with a single call from timing out. On a link, the caller's pings do that.
+    /// Keeps single-call streams from timing out. On a link, the caller's pings do that.
     pub(super) fn keep_alive(&mut self, cx: &mut LayerContext<'_>) {
         self.inbound.is_keep_alive_set = false;
         let singles = self.inbound.clients.iter().filter(|(_, client)| client.link.is_none());
@@ -477,7 +477,7 @@ impl Cells {
         Some(message)
     }
 
-    /// Asks the source of a response for more, now that a part of it has been sent.
+    /// Asks the source of a response for more, now that a part of the response has been sent.
     fn part_sent(&mut self, cx: &mut LayerContext<'_>, id: u64, sent: Sent) {
         match (sent, self.inbound.calls.get(&id).map(|served| served.stage)) {
             (Sent::End { .. }, _) => drop(self.inbound.remove_call(id)),

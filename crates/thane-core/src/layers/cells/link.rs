@@ -32,8 +32,8 @@ pub(super) const IDLE_MAX: Duration = Duration::from_secs(60);
 pub(super) const SILENCE_MAX: Duration = Duration::from_secs(90);
 /// Maximum number of body bytes in one frame. A message takes no further frames once it has this size.
 const CHUNK_BYTES: usize = 16 << 10;
-/// Maximum number of bytes that all links together compress and encrypt during one input, and the pause that follows.
-/// Probes run in between.
+/// Maximum number of bytes that all links together compress and encrypt during one input, and the pause after such a
+/// burst. Failure detection probes run during the pause.
 const BURST_BYTES_MAX: usize = 128 << 10;
 const BURST_PAUSE: Duration = Duration::from_millis(1);
 
@@ -41,7 +41,7 @@ const BURST_PAUSE: Duration = Duration::from_millis(1);
 #[derive(Debug)]
 pub(super) struct Link {
     /// The sequence numbers of the next message in each direction. Messages are encrypted one by one, so these numbers
-    /// are what exposes a message that was dropped, reordered or replayed.
+    /// are the only way to detect a message that was dropped, reordered or replayed.
     next_sent: u64,
     next_received: u64,
     /// Frames that are sent ahead of all bodies.

@@ -23,7 +23,7 @@ pub(super) enum Message {
         cell: String,
         intent: Intent,
     },
-    /// Ends a stream without having done anything.
+    /// Rejects the stream. The receiver of the greeting has not acted on it.
     Refused(String),
     /// The reply to [`Intent::LookUp`]. Empty if the directory has no such cell.
     Summary(String),
@@ -58,7 +58,7 @@ pub(super) enum Intent {
     Call {
         cell: String,
         members: u64,
-        /// Unless 0, offers a link whose first message to the caller has this sequence number. Older releases ignore
+        /// If nonzero, offers a link whose first message to the caller has this sequence number. Older releases ignore
         /// it, because it is the last field of the message.
         link: u64,
     },
@@ -155,7 +155,8 @@ pub enum Command {
         id: u64,
         /// The request to send.
         request: Request,
-        /// Whether executing the request more than once is harmless. If so, it moves to another link if its link fails.
+        /// Whether executing the request more than once is harmless. If so, the request is resent on another link when
+        /// its link fails.
         is_repeatable: bool,
     },
     /// Sends a part of a response ahead of [`Command::Answer`]. Wait for [`Transfer::Drained`] before sending the next.

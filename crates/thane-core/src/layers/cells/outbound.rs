@@ -30,8 +30,8 @@ use crate::util::time::Time;
 
 /// Number of contacts tried concurrently.
 const HEDGE: usize = 3;
-/// Maximum number of calls that are hedged from the start. Beyond it, each call starts with one contact, so that there
-/// are enough streams for all cells.
+/// Maximum number of calls that try several contacts from the start (hedging). Beyond this limit, each call starts with
+/// one contact, so that there are enough streams for all cells.
 const HEDGED_CALLS_MAX: usize = 32;
 /// Maximum number of gateways tried in one round.
 const GATEWAYS_MAX: usize = 8;
@@ -119,12 +119,12 @@ struct Call {
     retry_until: Time,
     repeats: u8,
     round: Round,
-    /// Where the request is, once a connection has taken it.
+    /// The connection that carries the request, once the request has been sent.
     sent: Option<Placed>,
     /// The size of the response so far, and its contents unless they are passed on in parts.
     received: usize,
     collected: Vec<u8>,
-    /// The most telling reason why a contact did not take the call.
+    /// The most informative reason why a contact did not accept the call.
     obstacle: Option<Obstacle>,
 }
 
@@ -140,7 +140,8 @@ struct Placed {
 struct Round {
     /// False between two rounds.
     is_running: bool,
-    /// The cell whose members are contacted, which is the local cell behind gateways, and its approximate size.
+    /// The cell whose members are contacted, and its approximate size. For a call through gateways, this is the local
+    /// cell.
     cell: String,
     members: u64,
     /// The contacts not yet tried, with the next at the end.
@@ -153,7 +154,7 @@ struct Round {
     redials: u8,
 }
 
-/// Ordered from the least to the most telling.
+/// Ordered from the least to the most informative.
 #[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord)]
 enum Obstacle {
     Fault(StreamFault, SocketAddr),
@@ -284,8 +285,8 @@ impl Cells {
         self.report(cx, caller, Err(CallError::Unreached(refusal)), Duration::ZERO);
     }
 
-    /// Drops a call without reporting a result. A connection that is being opened for it stays, since on a slow path
-    /// the next call may otherwise time out in the same way.
+    /// Drops a call without reporting a result. A connection that is being opened for the call is kept, since on a slow
+    /// path the next call may otherwise time out in the same way.
     pub(super) fn cancel(&mut self, cx: &mut LayerContext<'_>, caller: Caller) {
         if let Some(mut call) = self.outbound.calls.remove(&caller) {
             self.withdraw(cx, &mut call);
@@ -434,7 +435,7 @@ impl Cells {
         self.consumed(caller, size);
     }
 
-    /// Handles a contact's final word on a call that its connection has already released.
+    /// Handles a contact's final response to a call. The call has already been removed from its connection.
     fn answer_arrived(
         &mut self,
         cx: &mut LayerContext<'_>,
@@ -458,7 +459,7 @@ impl Cells {
         };
         let (cell, now) = (&call.request.cell, cx.now());
         remember(&mut self.outbound.sticky, cell, addr);
-        // An older gateway does not report its distance, which leaves the duration of a ping.
+        // An older gateway does not report its distance, so the duration of a ping is used instead.
         if let Some(Placed { at, .. }) = call.sent.filter(|_| call.request.service == PING && answer.is_ok())
             && self.outbound.distances.get(cell).is_none_or(|distance| distance.measured_at < at)
         {

@@ -25,10 +25,10 @@ const FOUNDING_WAIT: Duration = Duration::from_secs(2);
 const PATIENCE: Duration = Duration::from_secs(12);
 /// Interval at which a newcomer that is still alone requests its cell's summary again.
 const LOOK_UP_PERIOD: Duration = Duration::from_secs(1);
-/// Backoff between summaries, since each one costs every member of the fleet.
+/// Backoff between summaries, since each summary is replicated to every member of the fleet.
 const GAP_MIN: Duration = Duration::from_secs(1);
 const GAP_MAX: Duration = Duration::from_secs(16);
-/// How long the smaller part of a partitioned cell leaves the summary to the larger part.
+/// How long the smaller part of a partitioned cell lets the larger part write the summary.
 const YIELD: Duration = Duration::from_secs(300);
 /// Time between attempts to join the same contacts.
 const HEAL_PERIOD: Duration = Duration::from_secs(30);
@@ -73,7 +73,7 @@ impl Placement {
         self.is_writer
     }
 
-    /// The member of another cell that a seed or a join has last led to.
+    /// The member of another cell that was most recently found through a seed or a join.
     pub(super) fn seed(&self) -> Option<SocketAddr> {
         self.seed
     }
@@ -99,8 +99,8 @@ impl Placement {
 
 /// Joins the contacts in a summary that are not live members.
 ///
-/// A newcomer skips the events that the cell had before it arrived. Any part of the cell that it finds later may have
-/// accepted events while the newcomer was running, so those are delivered.
+/// A newcomer skips the events that the cell had before it arrived. A part of the cell that is found later may have
+/// accepted events while the newcomer was running, so that part's events are delivered.
 pub(super) fn heal(cx: &mut LayerContext<'_>, summary: &Summary) {
     let missing = summary.contacts.iter().filter(|contact| !cx.is_present(contact));
     let missing = missing.cloned().collect();
@@ -109,7 +109,7 @@ pub(super) fn heal(cx: &mut LayerContext<'_>, summary: &Summary) {
 }
 
 impl Cells {
-    /// Handles a member of another cell that a seed or a join has led to.
+    /// Handles a member of another cell that was found through a seed or a join.
     pub(super) fn introduced(&mut self, cx: &mut LayerContext<'_>, seed: SocketAddr) {
         let is_first = self.placement.seed.replace(seed).is_none();
         self.expect_fleet(cx);
@@ -166,7 +166,7 @@ impl Cells {
         }
     }
 
-    /// Looks for the members of the local cell that its summary does not lead to.
+    /// Looks for the members of the local cell that cannot be found through the cell's summary.
     fn seek_other_parts(&mut self, cx: &mut LayerContext<'_>) {
         if self.readiness.is_awaiting_members() {
             cx.join_stranger();
@@ -222,7 +222,8 @@ impl Cells {
         let summary = Summary { is_root: !cx.fleet().has_met_other_cell, ..roster.summary() };
         let since_written = self.placement.written.map_or(Duration::MAX, |at| cx.now().since(at));
         if let Some(Listing { summary: listed, age, is_contested, version, .. }) = listing {
-            // A cell that becomes a root says so at its next renewal, since a writer may just not have reached its seeds yet.
+            // A cell is marked as a root only at its next renewal, since the writer may simply not have reached its
+            // seeds yet.
             let was_root = listed.is_root && !summary.is_root;
             if !is_contested && *age < RENEW_AFTER && !roster.outdates(listed) && !was_root {
                 return RENEW_AFTER.saturating_sub(*age);
@@ -233,7 +234,7 @@ impl Cells {
                 // This summary may be the only trace of another part of the cell.
                 return REVIEW_DELAY;
             }
-            // A writer that this member cannot reach has overwritten its last summary.
+            // This member's last summary was overwritten by a writer that it cannot reach.
             let is_rivals = *age < since_written
                 && since_written < 2 * YIELD
                 && listed.contacts.iter().all(|contact| !cx.is_present(contact));

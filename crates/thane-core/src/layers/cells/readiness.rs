@@ -1,8 +1,9 @@
 //! Whether a member that has just started knows enough to speak for its cell, and to list the fleet.
 //!
-//! Two mistakes look like success. A member that has not found the rest of its cell would accept an event for all of
-//! it, and report that its services do not exist. A seed that has lost its data would take its cell for the whole fleet.
-//! Both are prevented by waiting for the members or cells that may still turn up, for a bounded time.
+//! Two mistakes look like success. A member that has not found the rest of its cell would accept an event on behalf of
+//! the whole cell, and report that the cell's services do not exist. A seed that has lost its data would mistake its
+//! cell for the whole fleet. Both are prevented by waiting for the members or cells that may still turn up, for a
+//! bounded time.
 
 use std::time::Duration;
 
@@ -16,7 +17,8 @@ use crate::util::time::Time;
 const LISTEN_TIME: Duration = Duration::from_secs(5);
 /// Maximum time for the directory to arrive from a cell that has made contact.
 const IMPORT_TIME_MAX: Duration = Duration::from_secs(12);
-/// How long a directory that arrives after the cell has formed must stay unchanged. It spreads within the cell one summary at a time.
+/// If the directory arrives after the cell has formed, it counts as complete once it has been unchanged for this long.
+/// The directory spreads within the cell one summary at a time.
 const IMPORT_QUIET_TIME: Duration = Duration::from_millis(2500);
 /// How long the summary of a replaced cell must have existed, so that all new members have found its contacts.
 const GATHER_TIME: Duration = Duration::from_secs(5);
@@ -68,7 +70,8 @@ enum Evidence {
     Strangers,
     /// Another part of the cell has written a summary concurrently.
     Contested,
-    /// This member is a contact, but it lists at most half of the cell, and the others are not all contacts.
+    /// This member is a contact, but its member list has at most half of the cell, and the summary counts more members
+    /// than contacts.
     Minority,
 }
 
@@ -124,7 +127,8 @@ impl Readiness {
         self.cell == CellState::Whole
     }
 
-    /// Whether the summary must stay as it is. Other cells reject a contact that lists too few members for it.
+    /// Whether the summary must stay as it is. Other cells reject a contact that knows far fewer members than the
+    /// summary reports.
     pub(super) fn is_awaiting_members(&self) -> bool {
         self.cell == CellState::AwaitingMembers
     }
@@ -148,7 +152,7 @@ impl Readiness {
 }
 
 impl Cells {
-    /// Notes that another cell exists. If the directory does not show any, it is loading again.
+    /// Notes that another cell exists. If the directory lists no other cell, it goes back to loading.
     pub(super) fn expect_fleet(&mut self, cx: &mut LayerContext<'_>) {
         if !self.readiness.has_seen_fleet && !self.knows_other_cell(cx) {
             self.readiness.expects_fleet_until = cx.now() + IMPORT_TIME_MAX;
@@ -180,7 +184,8 @@ impl Cells {
         if is_importing && uptime < WHOLE_TIME_MAX && cx.listed() > 1 {
             store(cx, Kv::pull);
         }
-        // The directory may bring an earlier summary of this cell, so a whole cell is judged again until it has loaded.
+        // The directory may bring an earlier summary of this cell, so even a cell that seems complete is checked again
+        // until the directory has loaded.
         readiness.cell = if uptime >= WHOLE_TIME_MAX {
             CellState::Whole
         } else {
@@ -190,7 +195,8 @@ impl Cells {
         fleet.expects_members |= fleet.has_met_other_cell && readiness.is_awaiting_members();
         fleet.expects_members &= !readiness.is_cell_whole();
 
-        // A summary of that age shows that an earlier run, or another member, has already listened.
+        // A summary of that age shows that an earlier run, or another member, has already waited for other cells to
+        // make contact.
         let has_listened = uptime.max(listing.map(|listing| listing.age).unwrap_or_default()) >= LISTEN_TIME
             && now >= readiness.expects_fleet_until;
         cx.fleet().has_listened |= has_listened || readiness.has_seen_fleet;

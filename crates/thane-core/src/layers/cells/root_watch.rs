@@ -1,8 +1,8 @@
 //! Frequent contact with the cells that cannot find the fleet by themselves.
 //!
 //! A *root* is a cell without a seed in any other cell. If it loses its data, nothing distinguishes it from the first
-//! cell of a new fleet, so the other cells must reach it before it stops listening (see `readiness`). They share that
-//! work, which costs the whole fleet about one comparison per second for each root.
+//! cell of a new fleet, so the other cells must reach it before it stops waiting for them (see `readiness`). They share
+//! that work, which costs the whole fleet about one comparison per second for each root.
 
 use std::net::SocketAddr;
 use std::time::Duration;
@@ -12,7 +12,8 @@ use super::{Cells, directory, set_timer, timer};
 use crate::layer::LayerContext;
 use crate::util::time::Time;
 
-/// Each cell's period is this time for each cell that shares the work, but at least the minimum.
+/// A cell contacts the roots once per period: this duration times the number of cells that share the work, but at least
+/// `PERIOD_MIN`.
 const PERIOD_PER_CELL: Duration = Duration::from_secs(1);
 const PERIOD_MIN: Duration = Duration::from_millis(2500);
 /// Maximum number of roots that one cell contacts per period.

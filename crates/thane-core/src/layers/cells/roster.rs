@@ -1,4 +1,4 @@
-//! The members that represent a cell. Each member derives them from its own list, so there is no election.
+//! The members that represent a cell. Each member derives the roster from its own member list, so there is no election.
 
 use std::net::SocketAddr;
 use std::sync::Arc;

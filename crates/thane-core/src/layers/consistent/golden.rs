@@ -3,7 +3,7 @@
 
 use super::*;
 
-/// One of each kind, encoded by the first version.
+/// One command of each kind, encoded by the first version.
 const COMMANDS: [&str; 7] = [
     "01cf0000010000000000",
     "02c410abababababababababababababababab99a16ea16dcd2710cd3a980191aa736572664865616c7468000000",

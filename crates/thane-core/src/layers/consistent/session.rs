@@ -24,7 +24,7 @@ pub struct Session {
     pub member: String,
     /// The session expires if it is not renewed for this many milliseconds. With 0, it needs no renewal.
     pub lease_ms: u64,
-    /// How long the session's locks cannot be acquired after it ends while holding them, in milliseconds.
+    /// The lock delay in milliseconds: if the session ends while it holds locks, they cannot be acquired for this long.
     pub lock_delay_ms: u64,
     /// What happens to the session's locks when it ends.
     pub on_end: OnEnd,
@@ -48,8 +48,8 @@ pub enum OnEnd {
     Delete,
 }
 
-/// The delay on a lock whose holder was lost. The holder may not know that yet, so no other session can acquire the
-/// lock for a while.
+/// The delay on a lock whose holder was lost. The holder may not know yet that its session has ended, so no other
+/// session can acquire the lock for a while.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct LockDelay {
     /// The revision at which the holder's session ended.

@@ -71,7 +71,7 @@ pub(super) enum Purpose {
     All,
     /// Fetching one change that is too large for gossip.
     OneKey,
-    /// Querying which of this member's writes a peer knows.
+    /// Asking a peer which of this member's writes it has seen.
     Identity,
 }
 
@@ -119,7 +119,7 @@ impl AntiEntropy {
         }
     }
 
-    /// Records that leases have expired locally. Other members may have started them later.
+    /// Records that leases have expired locally. On other members, the same leases may have started later.
     pub(super) fn have_ended(&mut self, cx: &mut LayerContext<'_>) {
         self.schedule.extend(cx);
     }
@@ -320,8 +320,8 @@ impl Replica {
         Some(message.into_bytes())
     }
 
-    /// Whether this replica knows any of the sender's own writes with different contents. If so, `objection` lists
-    /// them.
+    /// Whether this replica has different contents for any of the sender's own writes. If so, `objection` lists those
+    /// writes.
     fn objects(&self, parts: &[Part], objection: &mut Option<Part>) -> bool {
         *objection = parts.iter().find_map(|part| match part {
             Part::Fingerprints { writer, prints } => self.identity.objection(*writer, prints),
@@ -496,9 +496,9 @@ impl Replica {
                         self.accept_deletion(contents, it);
                     }
                 }
-                // The peer has nothing in this range, and can request the remainder later. A replica that is
-                // catching up must send everything now, because only the peer's reply shows whether a write
-                // was deleted.
+                // The peer has nothing in this range, and can later request any writes that are not sent now. A replica
+                // that is catching up must send everything now, because only the peer's reply shows whether a write was
+                // deleted.
                 Part::Copy { from, until } if from <= until => {
                     let most = if self.judge.is_settled() { GIVEN_MAX } else { usize::MAX };
                     let writes = contents.within(from..=until).take(most);
@@ -509,7 +509,7 @@ impl Replica {
                 other => self.consider(contents, &other, &mut session.todo),
             }
         }
-        // Request the writes that did not fit in the reply again.
+        // Repeat the request for the writes that did not fit in the reply.
         let wanted = std::mem::take(&mut session.wanted);
         session.todo.extend(wanted.into_iter().map(Step::Want));
         if session.todo.is_empty() {
@@ -591,7 +591,8 @@ impl Replica {
         let mut steps = VecDeque::new();
         for part in parts {
             match part {
-                // Read before the contents, so that everything that follows is at least as new.
+                // The version vector is read before the contents, so that the contents sent later are at least as new
+                // as the vector.
                 Part::VersionVectorHashes(sums) => {
                     message.push(&Part::VersionVector(self.seen.others(&sums, WRITERS_AT_ONCE)));
                 }
@@ -679,7 +680,7 @@ impl Replica {
     }
 
     /// Decides how to handle a write that only the peer has: request it, or report that it was deleted. Returns `None`
-    /// if its dot was reused and is still ambiguous.
+    /// if the write's dot was reused and is still ambiguous.
     fn want(&self, it: WriteRef) -> Option<Step> {
         if self.identity.is_reused(it.dot) {
             return None;
@@ -688,7 +689,7 @@ impl Replica {
         Some(if is_gone { Step::Dead(it) } else { Step::Want(it) })
     }
 
-    /// Adds a write that only the peer had, or reports to the peer that it was deleted.
+    /// Adds a write that only the peer had, or reports to the peer that the write was deleted.
     fn take_compared(
         &mut self,
         cx: &mut LayerContext<'_>,

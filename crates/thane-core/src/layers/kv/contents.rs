@@ -126,7 +126,7 @@ impl Contents {
         self.watches.changed(key);
     }
 
-    /// Adds a persisted write. The [index](Self::place) by hash is built once after the last of them, which
+    /// Adds a persisted write. The [index](Self::place) by hash is built once, after the last write is restored, which
     /// is several times faster.
     pub(crate) fn restore(&mut self, key: &str, write: Write) {
         self.hold(hash_of(key), key, write);

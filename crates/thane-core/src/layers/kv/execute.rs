@@ -30,7 +30,7 @@ impl Command for KvCommand {
 
     fn execute(self, kv: &mut Kv, cx: &mut LayerContext<'_>) -> Result<KvAnswer, Error> {
         if matches!(self, Self::Restore { .. }) {
-            // More rows may follow. The index is built once, after the last of them.
+            // More rows may follow. The index is built once, after the last row.
             kv.replica.execute(cx, &mut kv.view.change(), self)
         } else {
             kv.with(cx, |replica, cx, contents| replica.execute(cx, contents, self))

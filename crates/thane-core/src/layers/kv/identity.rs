@@ -4,10 +4,10 @@
 //! alongside the original. Other replicas have already seen these dots, and would ignore the new writes.
 //!
 //! * Replicas remember a [fingerprint](print_of) of each recent write. In a comparison, each replica sends a sample of
-//!   its own fingerprints, and the peer reports any that it knows with different contents.
-//! * A writer that learns of a conflicting dot, or of a sequence number that it has not used yet, switches to
-//!   a new writer ID. It requests the fingerprints that other members know for the old ID, which show where
-//!   the two histories diverge.
+//!   its own fingerprints, and the peer reports any dot for which it has a different fingerprint.
+//! * A writer that learns of a conflicting dot, or of a sequence number that it has not used yet, switches to a new
+//!   writer ID. It requests the fingerprints that other members have for the old ID, which show where its history
+//!   diverges from the history of the other process that used the ID.
 //! * It then repeats the writes that it made after that point, and forgets the old dots. It can then receive
 //!   the writes that other replicas hold under those dots.
 
@@ -36,8 +36,8 @@ const PRINTS_MAX: usize = 1 << 15;
 const SAMPLE: usize = 6;
 /// The number of members that must report their fingerprints, if the cluster has enough. Each may have missed writes.
 const WITNESSES: usize = 3;
-/// Maximum number of request rounds. Earlier releases keep no fingerprints, so the writer then relies on the reports
-/// that it has received.
+/// Maximum number of rounds of fingerprint requests. Earlier releases keep no fingerprints, so after the last round the
+/// writer relies on the reports that it has received.
 const ASKED_MAX: u32 = 3;
 /// Time between two rounds.
 const PATIENCE: Duration = Duration::from_secs(1);
@@ -91,9 +91,9 @@ impl Fingerprints {
 struct OwnWrite {
     key: Arc<str>,
     print: u64,
-    /// `None` once it was replaced.
+    /// `None` once the write has been replaced.
     write: Option<Write>,
-    /// For a counter, the number of the write that it continues, and its sum.
+    /// For a counter, the sequence number and the subtotal of the previous write, which this write builds on.
     before: Option<(u64, i64)>,
 }
 
@@ -110,7 +110,8 @@ pub(super) struct Author {
     shared: u64,
     /// The number of the last write when digests were last sent.
     compared: u64,
-    /// Live writes that another replica has reported as deleted. It may have meant a different write with the same dot.
+    /// Live writes that another replica has reported as deleted. The report may refer to a different write with the
+    /// same dot.
     accused: BTreeSet<u64>,
 }
 
@@ -153,7 +154,7 @@ impl Author {
         dot.writer == self.writer && (dot.number > self.last || print.is_some_and(differs))
     }
 
-    /// The numbers in a part of a message that another process has used under this writer id.
+    /// Returns the sequence numbers in a message part that another process has used under this writer ID.
     fn foreign_in(&self, part: &Part) -> Vec<u64> {
         let refs = |refs: &[WriteRef]| {
             let foreign = refs.iter().filter(|write| self.is_foreign(write.dot, Some((write.hash, KEY))));
@@ -191,7 +192,7 @@ impl Author {
         }
     }
 
-    /// The write that a counter continued before the histories diverged, and its sum.
+    /// Returns the last write to a counter before the two processes diverged, and that write's subtotal.
     fn base(&self, number: u64, parted: u64) -> Option<(u64, i64)> {
         let mut before = self.recent.get(&number)?.before;
         while let Some((number, _)) = before.filter(|(number, _)| *number > parted) {
@@ -222,9 +223,10 @@ pub(super) struct Identity {
     /// remove the other process's writes.
     given_up: BTreeMap<Dot, u32>,
     prints: Fingerprints,
-    /// Counters that were rewritten in full, with the part of the sum that both histories share.
+    /// Counters that were rewritten in full, with the subtotal from before the two processes diverged, which is now
+    /// counted twice.
     twice: BTreeMap<Arc<str>, (u64, i64)>,
-    /// The number of replicas that have matched since then.
+    /// The number of replicas whose digests have matched since that rewrite.
     same: u32,
     /// Disables the detection, as a planted bug for tests.
     pub(super) is_blind: bool,
@@ -238,8 +240,8 @@ impl Identity {
         })
     }
 
-    /// Whether a peer should send its write with this dot although the dot was deleted here, since the write may
-    /// differ.
+    /// Whether to fetch a peer's write even though its dot was deleted here. If the dot was reused, the peer's write
+    /// may be a different write.
     pub(super) fn may_be_another(&self, dot: Dot) -> bool {
         let Author { writer, shared, recent, .. } = &self.author;
         let is_replaced = || recent.get(&dot.number).is_some_and(|own| own.write.is_none());
@@ -317,8 +319,8 @@ impl Identity {
         Some(Part::Fingerprints { writer: *writer, prints: prints.collect() })
     }
 
-    /// Returns the fingerprints that differ on this replica, and the highest sequence number if it exceeds the given
-    /// numbers.
+    /// Returns this replica's fingerprints where they differ from `prints`, plus the writer's highest known sequence
+    /// number if it is beyond those in `prints`.
     pub(super) fn objection(&self, writer: u64, prints: &[(u64, u64)]) -> Option<Part> {
         let known = |number| Some((number, *self.prints.all.get(&Dot { writer, number })?));
         let mut others: Vec<_> =
@@ -370,7 +372,7 @@ impl Replica {
         self.apply(cx, contents, &change, None);
     }
 
-    /// Looks for dots with this writer's ID that it did not write.
+    /// Looks for dots that have this writer's ID but were written by another process.
     pub(super) fn check_identity(
         &mut self,
         cx: &mut LayerContext<'_>,
@@ -485,7 +487,7 @@ impl Replica {
             let Some(write) = &own.write else { continue };
             let (dot, is_counter) = (Dot { writer, number }, write.what.kind() == Some(Kind::Counter));
             let is_taken = is_taken(number);
-            // It was removed because another write with this dot was replaced or deleted.
+            // This write was removed because another write with this dot was replaced or deleted.
             let is_displaced = foreign.contains(&number) && write.until == 0;
             let is_lost = if is_taken { was_there || is_displaced } else { is_counter && was_there };
             if !is_lost {
@@ -509,7 +511,8 @@ impl Replica {
         self.anti_entropy.has_news(cx);
     }
 
-    /// Subtracts from counters the amounts that both histories have counted.
+    /// Corrects counters after a writer ID was reused. The subtotal from before the two processes diverged is counted
+    /// under both the old and the new ID, so it is subtracted once.
     pub(super) fn correct_counters(&mut self, cx: &mut LayerContext<'_>, contents: &mut Contents) {
         if self.identity.twice.is_empty() {
             return;

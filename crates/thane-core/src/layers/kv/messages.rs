@@ -70,12 +70,12 @@ pub(crate) enum Part {
     Same,
     /// The digests differ, and these are the sender's.
     Differ(Digests),
-    /// Fingerprints of the sender's own writes, by number. The receiver objects to any that differ from its records. In
-    /// a session, it returns all fingerprints that it knows for this writer.
+    /// Fingerprints of the sender's own writes, by number. The receiver reports any that differ from its records. In a
+    /// session, the receiver returns all fingerprints that it knows for this writer.
     Fingerprints { writer: u64, prints: Vec<(u64, u64)> },
     /// Fingerprints of a writer's writes, as the sender knows them.
     Known { writer: u64, prints: Vec<(u64, u64)> },
-    /// The sender is loading or stale. If it has no original data, it has only copied from other members.
+    /// The sender is loading or stale. `has_own_data` is false if all of its data was copied from other members.
     Behind { has_own_data: bool },
     // ---- in sessions ----
     /// Hashes of the parts of the version vector. The reply has the parts that differ.

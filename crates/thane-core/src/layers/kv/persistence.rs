@@ -217,8 +217,8 @@ impl Replica {
                     return Ok(());
                 }
                 (found, write) => {
-                    // Forget its dot. Otherwise this replica would report the write as deleted, and its peers would
-                    // delete it too.
+                    // Forget the write's dot. Otherwise this replica would report the write as deleted, and its peers
+                    // would delete it too.
                     match found {
                         Some((_, Dot { writer, number })) => self.seen.forget(writer, number..number + 1),
                         None => self.seen.clear(),

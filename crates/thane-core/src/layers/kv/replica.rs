@@ -240,8 +240,8 @@ impl Replica {
         contents.restore(key, write);
     }
 
-    /// Handles a lease that, by this member's clock, expired while it was down. If the clock is wrong, other replicas
-    /// still have the lease, so it must not be reported to them as deleted.
+    /// Handles a lease that, by this member's clock, expired while the member was down. If the clock is wrong, other
+    /// replicas still have the lease, so it must not be reported to them as deleted.
     fn expired_while_down(&mut self, key: &str, dot: Dot) {
         self.persistence.is_over(key, dot);
         // With too many gaps in the version vector, its first entries would be forgotten.
@@ -279,7 +279,7 @@ impl Replica {
             // The dot was seen with another write, or the write was deleted before it arrived.
             let Dot { writer, number } = write.dot;
             if let (Some(print), Some((author, 1))) = (self.identity.print(write.dot), by) {
-                // The author has reused a dot. Once it learns that, it repeats the change.
+                // The author has reused a dot. Once the author learns of the reuse, it repeats the change.
                 send_part(cx, author, &Part::Known { writer, prints: vec![(number, print)] });
             }
             return;
@@ -339,7 +339,7 @@ impl Replica {
     }
 
     fn spread(&mut self, cx: &mut LayerContext<'_>, news: News, by: Option<&str>, hops: u32) {
-        // Every member of a fleet pays for each cell's hourly summary, even when the fleet is idle.
+        // Each cell's hourly summary causes traffic on every member of the fleet, even when the fleet is idle.
         let is_summary = self.scope == Scope::Fleet
             && news.change.as_ref().is_some_and(|change| change.key.starts_with(DIRECTORY_PREFIX));
         let rule = if is_summary { &PushOffer::BRIEF } else { &PushOffer::THOROUGH };

@@ -177,7 +177,7 @@ pub struct Watch {
     read: VecDeque<Update>,
     /// The current entries are still being sent.
     tells_state: bool,
-    /// The key of the last such entry that was sent.
+    /// The key of the last current entry that was sent.
     after: Option<Arc<str>>,
 }
 

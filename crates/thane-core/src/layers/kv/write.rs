@@ -126,7 +126,7 @@ impl Payload {
     }
 
     /// The slot within the key that the write targets. Writes to one slot replace each other, except in counters, where
-    /// each writer has its own.
+    /// each writer keeps a separate subtotal.
     pub(crate) fn place(&self) -> &[u8] {
         match self.0.first() {
             Some(&ELEMENT) => &self.0,

@@ -40,7 +40,7 @@ impl Usage {
 pub struct Status {
     /// The records that trusted keys have signed.
     pub all: Usage,
-    /// Those of them that are not revocations.
+    /// The subset of `all` that excludes revocations.
     pub grants: Usage,
     /// The number of stored records whose key is no longer trusted.
     pub untrusted: u64,
@@ -73,7 +73,7 @@ pub(super) enum Merged {
     New,
     /// The same record is stored already.
     Known,
-    /// A record that replaces it is stored already.
+    /// A record that supersedes the incoming record is already stored.
     Outdated,
     Rejected(Rejection),
 }
@@ -223,9 +223,10 @@ impl Contents {
         self.keys.contains(record.signer())
     }
 
-    /// A policy or token keeps its rank when its key is removed, so that an older version cannot return. The exception is
-    /// an implausible serial, with which a stolen key could block the slot forever. A revocation yields to a trusted
-    /// one, which other members accept.
+    /// A policy or token keeps its rank when its signing key is no longer trusted, so that an older version cannot
+    /// return. The exception is an implausible serial, with which a stolen key could block the slot forever. A
+    /// revocation by an untrusted key loses to a revocation by a trusted key, because other members accept only the
+    /// latter.
     fn rank<'a>(&self, record: &'a Record) -> (bool, bool, u64, &'a Bytes) {
         let is_final = record.is_revocation() && !self.lets_tokens_return;
         let serial_counts =

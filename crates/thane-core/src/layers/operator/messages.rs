@@ -58,8 +58,8 @@ pub(super) enum Response {
         buckets: Vec<u8>,
         fingerprints: Vec<Fingerprint>,
     },
-    /// `records` has those of the first `handled` wanted records that have not been replaced since the offer.
-    /// `rejected` counts the delivered records that the responder did not accept.
+    /// The responder has handled the first `handled` requested records. `records` contains them, except for any that
+    /// were replaced since the offer. `rejected` counts the delivered records that the responder did not accept.
     Traded {
         handled: u32,
         records: Vec<Record>,

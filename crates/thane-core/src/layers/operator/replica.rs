@@ -30,7 +30,7 @@ const ANNOUNCE_DELAY: Duration = Duration::from_millis(10);
 const SESSION_MAX: Duration = Duration::from_secs(30);
 /// The average number of members that compare with a member that has joined or returned.
 const GREETERS: usize = 3;
-/// The delay before they do, which gives that member time to learn their names.
+/// The delay before those comparisons, which gives the new member time to learn the other members' names.
 const GREET_DELAY: Duration = Duration::from_millis(200);
 /// In each such period, about [`RECONCILERS`] members of a cell reconcile with another cell.
 const RECONCILE_PERIOD: Duration = Duration::from_secs(4);
@@ -71,7 +71,7 @@ pub(super) struct Replica {
     newcomer: Option<Arc<str>>,
     is_announcing: bool,
     fleet: Fleet,
-    /// The generation and verdict of which the application was last notified.
+    /// The generation and the freshness verdict that were last reported to the application.
     published: (u64, Verdict),
 }
 
@@ -88,7 +88,8 @@ enum Fleet {
     /// This replica is still loading from its own cell, or has no cell.
     #[default]
     NotStarted,
-    /// Its own cell has no records. That proves nothing in a new cell, so it is loading until it has tried another.
+    /// The local cell has no records. That proves nothing in a new cell, so the replica stays loading until it has
+    /// tried another cell.
     FirstAttempt,
     Busy,
     Idle,
@@ -300,7 +301,8 @@ impl Replica {
         is_same
     }
 
-    /// Of two replicas that differ, the one that is behind starts the session, and otherwise the one that asked.
+    /// If two replicas differ, the replica that is behind starts the session. Otherwise the replica that requested the
+    /// comparison starts it.
     fn on_compare(&mut self, cx: &mut LayerContext<'_>, summary: &Summary) {
         if !self.matches(summary) && self.judge.report().is_some() && summary.behind.is_none() {
             self.begin_session(cx, &summary.member);
@@ -321,8 +323,8 @@ impl Replica {
         }
     }
 
-    /// Every member that gains records repeats the announcement. With this fan-out, the chance that any member is missed
-    /// is below 1 %, and the comparisons that follow a change reach those.
+    /// Every member that gains records repeats the announcement. With this fan-out, the chance that any member is
+    /// missed is below 1 %, and the comparisons that follow a change reach any missed member.
     fn announce(&mut self, cx: &mut LayerContext<'_>) {
         if self.running.is_some() {
             // Peers should not copy from a replica that is itself in the middle of a copy.
@@ -449,7 +451,7 @@ impl Replica {
     }
 }
 
-/// Returns true on about `winners` of `members` members.
+/// Draws lots, so that about `winners` out of `members` members get true.
 fn is_drawn(cx: &mut LayerContext<'_>, winners: usize, members: usize) -> bool {
     cx.random() as usize % members.max(1) < winners
 }

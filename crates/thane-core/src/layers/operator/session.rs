@@ -15,7 +15,7 @@ use super::messages::{Request, Response};
 use super::view::View;
 use crate::trust::record::{Fingerprint, Record, page_len};
 
-/// An offer ends with the bucket that brings it to this many fingerprints, which take about 150 KB.
+/// Buckets are added to an offer until it has at least this many fingerprints, which take about 150 KB.
 const OFFER_FINGERPRINTS: usize = 8192;
 
 /// The initiator's side of a reconciliation. It does no I/O: the caller carries each request to the other replica, and
@@ -108,8 +108,8 @@ impl Session {
         Ok(Step { records: received, request })
     }
 
-    /// Returns whether the session has fetched everything that the other replica had. It has not if a record was
-    /// replaced between the offer and the request for it.
+    /// Returns whether the session has fetched everything that the other replica had. The result is false if a record
+    /// was replaced after it was offered but before it was requested.
     pub fn is_complete(&self) -> bool {
         !self.has_gaps
     }

@@ -38,7 +38,7 @@ pub(crate) struct Commits {
     last: u64,
     /// Commands up to this number are durable.
     durable: u64,
-    /// Commands up to this number are durable once the record in flight is.
+    /// Commands up to this number become durable when the record in flight has been written.
     in_flight: u64,
 }
 

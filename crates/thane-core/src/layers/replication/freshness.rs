@@ -1,12 +1,11 @@
 //! The freshness of a replica: whether it is loading, current or stale.
 //!
-//! A replica has caught up once it has completed a comparison with a replica that is current. A comparison
-//! with one that is behind proves nothing, because two new members are equally empty. When a whole cluster
-//! starts, every replica is behind, so a replica also counts as caught up once it has compared with all of
-//! them.
+//! A replica has caught up once it has completed a comparison with a replica that is current. A comparison with a
+//! replica that is behind proves nothing, because two new members are equally empty. When a whole cluster starts, every
+//! replica is behind, so a replica also counts as caught up once it has compared with all of them.
 //!
-//! The store and the service catalog each have a [`Judge`], which decides their freshness. They report each
-//! comparison to it, and contact the peers that it selects.
+//! The store and the service catalog each have a [`Judge`], which decides their freshness. Each layer reports its
+//! comparisons to its judge, and contacts the peers that the judge selects.
 
 use std::collections::BTreeSet;
 use std::sync::Arc;
@@ -96,7 +95,7 @@ pub(crate) struct Published(Arc<AtomicU64>);
 impl Published {
     const CURRENT: u64 = 0;
     const LOADING: u64 = 1;
-    /// Higher values add the time in microseconds.
+    /// Values from this one up mean stale, and also encode a time in microseconds.
     const STALE: u64 = 2;
 
     pub(crate) fn set(&self, verdict: Verdict) {
@@ -158,7 +157,7 @@ pub(crate) struct Judge {
     has_matched: bool,
     /// The peers that were behind, and had nothing that this replica is missing.
     exhausted: BTreeSet<Arc<str>>,
-    /// When this replica began to have live peers that sent it nothing.
+    /// The time since which this replica has had live peers but has received no data from them.
     waiting_since: Option<Time>,
     is_copying: bool,
     /// This replica has writes that did not come from a peer during this run.
@@ -190,7 +189,7 @@ impl Judge {
         };
     }
 
-    /// Records that a peer is sending its data. From then on the contents are partial, however long it takes.
+    /// Records that a peer is sending its data. From then on the contents are partial, however long the copy takes.
     pub(crate) fn copy_began(&mut self) {
         self.is_copying = true;
     }

@@ -50,7 +50,7 @@ pub(crate) struct Rumors<R: Rumor> {
     next: u64,
     /// The count and total bytes of the rumors that originated at this member.
     ours: (usize, usize),
-    /// Members that have the newest rumor, because they sent it or were sent it.
+    /// Members that have the newest rumor, because they sent it to this member or received it from this member.
     aware: Vec<Arc<str>>,
     last_round: Option<Time>,
     round_is_set: bool,
@@ -283,8 +283,8 @@ impl Packets {
         Self { to, header, room }
     }
 
-    /// Adds a part for up to `most` targets. Returns the number that will have it, or `None` if a target's packets are
-    /// full.
+    /// Adds a part for up to `most` targets. Returns the number of targets that will have the part, or `None` if a
+    /// target's packets are full.
     fn add(&mut self, part: &Encoded<'_>, most: u32) -> Option<u32> {
         let count = self.to.len().min(most as usize);
         for (target, packets) in &mut self.to[..count] {

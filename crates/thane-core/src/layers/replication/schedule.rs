@@ -1,6 +1,6 @@
 //! The anti-entropy schedule: when a replica compares its digest with a random member's.
 //!
-//! After a change, a replica compares once a second until three members have had the same digest. Regular state
+//! After a change, a replica compares once a second until three members have reported a matching digest. Regular state
 //! exchanges do the rest.
 
 use std::time::Duration;
@@ -15,8 +15,8 @@ const PERIOD: Duration = Duration::from_secs(1);
 const CALM: Duration = Duration::from_millis(400);
 /// Maximum number of times a comparison is deferred, since some replicas change constantly.
 const PUT_OFF_MAX: u32 = 2;
-/// Number of matching digests that ends the comparisons. With only one, a member that missed the update would too often
-/// go uncontacted.
+/// Number of matching digests that ends the comparisons. If one match were enough, a member that missed the update
+/// would too often not be contacted.
 const SAME_MIN: u32 = 3;
 /// Maximum number of comparisons after the last change.
 const ASKED_MAX: u32 = 32;

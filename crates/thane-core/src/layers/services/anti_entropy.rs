@@ -147,7 +147,7 @@ impl Replica {
         contents.compared();
     }
 
-    /// Handles newly joined members. If most members are new to this member, then it is the newcomer.
+    /// Handles newly joined members. If most members are new to this member, then this member is itself the newcomer.
     pub(super) fn meet_newcomers(&mut self, cx: &mut LayerContext<'_>, contents: &Contents) {
         let (joined, others) = (std::mem::take(&mut self.anti_entropy.joined), cx.live().saturating_sub(1));
         let has_records = contents.published().is_some_and(|own| own.len() > 0);
@@ -169,8 +169,8 @@ impl Replica {
         }
     }
 
-    /// Announces this member's records when the timer fires, and repeats that for members that did not know this member
-    /// yet.
+    /// Announces this member's records when the timer fires, and repeats the announcement for peers that did not know
+    /// this member yet.
     pub(super) fn announce_again(&mut self, cx: &mut LayerContext<'_>, contents: &Contents) {
         self.anti_entropy.announcements = self.anti_entropy.announcements.saturating_sub(1);
         self.announce(cx, contents);
@@ -217,8 +217,8 @@ impl Replica {
         }
     }
 
-    /// This layer's part of a state exchange: a digest, and the reply to it. A member without records sends nothing, once
-    /// it knows that the others have none either or has received theirs.
+    /// This layer's part of a state exchange: a digest, and the reply to it. A member without records sends nothing
+    /// once it has caught up, that is, once it has received its peers' records or learned that they have none.
     pub(super) fn exchange(
         &mut self,
         cx: &mut LayerContext<'_>,
@@ -397,7 +397,7 @@ impl Replica {
         session.next_request(&cx.own_name(), contents)
     }
 
-    /// Starts copying the records of an owner that this replica is missing.
+    /// Starts copying those of an owner's records that this replica is missing.
     fn handle_summary(
         &mut self,
         cx: &mut LayerContext<'_>,

@@ -37,8 +37,8 @@ pub(crate) enum Part {
     Groups { after: Arc<str>, sums: Vec<u64> },
     /// Requests the summary of one owner.
     Show(Arc<str>),
-    /// The sender's state for an owner: the last change that it has seen without a gap, the digest, and the dots of all
-    /// records.
+    /// The sender's state for an owner: the change up to which it has seen every change, the digest, and the dots of
+    /// all records.
     Summary { owner: Arc<str>, seen: Dot, digest: u64, dots: Vec<Dot> },
     /// The summaries of owners that sort after this name did not fit.
     Later(Arc<str>),
@@ -47,7 +47,8 @@ pub(crate) enum Part {
     /// A record.
     Record { owner: Arc<str>, change: Change },
     // ---- in comparisons of any kind ----
-    /// The sender is loading or stale, so matching it proves nothing. Earlier releases neither send nor read this.
+    /// The sender is loading or stale, so a matching digest proves nothing. Earlier releases neither send nor read
+    /// this.
     Behind { has_own_data: bool },
 }
 

@@ -252,7 +252,7 @@ impl Owner {
     pub(crate) fn begin_life(&mut self, now: u64) {
         let latest = self.records.values().map(|record| record.dot).fold(self.seen, Dot::max);
         let life = now.max(latest.life + 1);
-        // A peer may have claimed the highest possible life. In that case, continue its sequence numbers.
+        // A peer may have claimed the highest possible life. In that case, continue that life's sequence numbers.
         self.seen = if life < NUMBER_MAX {
             Dot { life, number: u64::from(!self.records.is_empty()) }
         } else {

@@ -39,8 +39,8 @@ wire! {
     struct Row { dot, record, private }
 }
 
-/// Removes the records that this member holds for machines without an agent. The names of the records about the member
-/// itself start with a zero byte.
+/// Removes the records that this member holds for machines without an agent. Records about the member itself stay;
+/// their names start with a zero byte.
 pub(crate) fn remove_external_records() -> Changes {
     let mut changes = Changes::default();
     changes.remove(&[RECORD, 1], &[RECORD + 1]);

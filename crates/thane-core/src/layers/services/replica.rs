@@ -85,7 +85,7 @@ impl Replica {
         self.epoch.saturating_add(u64::try_from(now.since_start().as_millis()).unwrap_or(u64::MAX)).max(1)
     }
 
-    /// Starts a life for this process and publishes its records, once those of the previous run are restored.
+    /// Starts a life for this process and publishes its records, once the previous run's records are restored.
     pub(super) fn begin_life(&mut self, cx: &mut LayerContext<'_>, contents: &mut Contents) {
         if std::mem::replace(&mut self.is_alive, true) {
             return;
@@ -343,7 +343,8 @@ impl Replica {
         if let Some(known) = known.filter(|known| known.has_seen(change.dot)) {
             self.rumors.heard_again(&id, Some(by));
             if hops == 1 && **owner == *by && known.contradicts(change) {
-                // The owner was rolled back and has reused a dot. Once it learns that, it rewrites its records.
+                // The owner was rolled back and has reused a dot. Once the owner learns of the reuse, it rewrites its
+                // records.
                 send_part(cx, by, &Part::Known { seen: known.seen(), digest: known.digest() });
             }
             return;

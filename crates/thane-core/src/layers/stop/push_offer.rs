@@ -1,4 +1,5 @@
-//! `push-offer`: a member sends the message while few members can have it, and then only offers it.
+//! `push-offer`: a member sends the message in the first rounds, when few members can have it yet, and later only
+//! offers it.
 
 use super::{Progress, Rule, TARGETS, Turn};
 

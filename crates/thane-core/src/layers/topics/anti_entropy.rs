@@ -1,9 +1,9 @@
 //! Anti-entropy: members compare digests, and repair what gossip missed.
 //!
-//! After a change, each member compares with random peers until three have had the same digests, at the cost of one
-//! small packet each way. If the digests differ, the two members open a stream. They work out which topics differ, then
-//! which messages, and then each sends what the other is missing. The core's push/pull exchanges start the same
-//! comparison.
+//! After a change, each member compares with random peers until three of them have reported matching digests, at the
+//! cost of one small packet each way. If the digests differ, the two members open a stream. They work out which topics
+//! differ, then which messages, and then each sends what the other is missing. The core's push/pull exchanges start the
+//! same comparison.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::ops::Range;
@@ -201,7 +201,7 @@ impl Topics {
         }
         publishers.extend(answer.claims.iter().map(|(_, claim)| claim.member.clone()));
         answer.endorsements = self.endorsements_for(cx, &publishers);
-        // Start another comparison as long as they keep bringing new messages.
+        // Start another comparison as long as each comparison brings new messages.
         if said.has_more && cx.counters().topic_posts_taken > taken {
             answer.digests = Some(self.digests());
         }

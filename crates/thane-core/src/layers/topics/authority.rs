@@ -189,8 +189,8 @@ pub enum Request {
     /// Reports what peers know about a group's history from before this voter lost its disk. Also queries any
     /// members that have not been consulted yet.
     Past(u32),
-    /// Switches to a new publisher identity, if the current identity is still `before`. The member's memory was rolled
-    /// back, so its next sequence numbers are already taken.
+    /// Switches to a new publisher identity, if the current identity is still `before`. This is needed when the
+    /// member's memory was rolled back, so its next sequence numbers are already taken.
     Renew {
         /// The old [`Sender::life`].
         before: u32,
@@ -258,7 +258,7 @@ const CALLER: &str = "thane caller 1";
 const ASKED_MAX: usize = 32;
 /// Time limit for that agreement. In a busy cluster, two members may never have the same digests.
 const ASKED_TIME: Duration = Duration::from_secs(5);
-/// How long a member that is alone looks for peers first, without and with seed addresses.
+/// How long a member that is alone looks for peers first. The two values apply without and with seed addresses.
 const ALONE_TIME: Duration = Duration::from_secs(1);
 const SEEKING_TIME: Duration = Duration::from_secs(5);
 
@@ -371,12 +371,14 @@ impl Topics {
             Some(ours) => (self.has_asked_callers(cx), self.members.has_unrelated_key(&sender.member, &ours)),
             None => (self.has_asked(cx), self.members.knows(&sender.member)),
         };
-        // With identities, any member can still announce a key, but no member would use it.
+        // If identities are required, any member can still announce a key, but no member uses a key without an
+        // endorsement.
         let is_doubted = !cx.requires_identities() && self.members.is_doubted(&sender.member);
         Past { is_certain, has_begun, highest, is_doubted }
     }
 
-    /// Returns whether this member has compared with every member that has called it, and queries those that remain.
+    /// Returns whether this member has compared with every member that has called it, and queries the remaining
+    /// callers.
     fn has_asked_callers(&mut self, cx: &mut LayerContext<'_>) -> bool {
         let unconfirmed = self.inquiry.unconfirmed_callers(cx.now());
         for member in unconfirmed.iter().take(ASKED_MAX) {

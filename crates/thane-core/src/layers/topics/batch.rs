@@ -102,7 +102,7 @@ pub(crate) struct Proof<'a> {
     pub(crate) own_key: Option<&'a OwnKey>,
 }
 
-/// A batch without its messages, all of which were sent early. See [`super::optimistic`].
+/// The header of a batch whose messages were all sent early. See [`super::optimistic`].
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub(crate) struct BatchHeader {
     pub(crate) id: BatchId,
@@ -316,8 +316,8 @@ impl MessageBatch {
     }
 }
 
-/// Verifies the tokens of several batches. A batch that a later verified batch from the same publisher refers to is
-/// verified by the hash chain, which saves a signature check.
+/// Verifies the tokens of several batches. Once a batch is verified, the hash chain also verifies the earlier batch
+/// that it refers to, which saves a signature check.
 pub(crate) fn proofs(
     batches: &[Arc<MessageBatch>],
     mut proof: impl FnMut(&MessageBatch) -> Signed,

@@ -92,7 +92,7 @@ pub enum TopicCommand {
         from: StartAt,
         /// Maximum number of items.
         count: u32,
-        /// Maximum number of bytes, which the first message may exceed.
+        /// Maximum number of bytes. The first message may exceed this limit.
         bytes: u32,
     },
     /// Publishes to a totally ordered topic without ordering, while the authority is unavailable.
@@ -126,7 +126,7 @@ pub enum TopicCommand {
         from: PortableCursor,
         /// Maximum number of items. With 0, the command only translates the cursor.
         count: u32,
-        /// Maximum number of bytes, which the first message may exceed.
+        /// Maximum number of bytes. The first message may exceed this limit.
         bytes: u32,
     },
 }

@@ -14,7 +14,7 @@ use crate::api::notice::{self, Level};
 use crate::layer::LayerContext;
 use crate::util::time::Time;
 
-/// Minimum time between two of these messages to one member.
+/// Minimum time between two verdicts that are sent to the same member.
 const GAP: Duration = Duration::from_secs(1);
 /// Maximum number of members remembered. An evicted member is notified again with its next message.
 const MEMBERS_MAX: usize = 256;

@@ -2,7 +2,8 @@
 //!
 //! A member signs its topic key with its identity, and a voter does the same for the keys of the authority. If
 //! identities are required, a message counts only if its key has such an endorsement from a member that is still valid.
-//! Endorsements follow the claims and messages that need them, where earlier releases do not read them.
+//! On the wire, endorsements are appended after the claims and messages that need them, so earlier releases ignore
+//! them.
 
 use std::collections::BTreeSet;
 use std::sync::Arc;
@@ -90,7 +91,8 @@ impl Topics {
         }
     }
 
-    /// Reports a batch that no endorsed key has signed. A comparison brings a genuine one again, with its endorsement.
+    /// Reports a batch that no endorsed key has signed. If the batch is genuine, anti-entropy fetches it again along
+    /// with its endorsement.
     pub(super) fn report_unendorsed(&mut self, cx: &mut LayerContext<'_>, publisher: &str, is_gossip: bool) {
         cx.counters().topic_posts_doubted += 1;
         if is_gossip {
@@ -106,7 +108,8 @@ impl Topics {
         if cx.own_identity().is_none() || self.is_endorsed(cx, &endorsement.publisher, &endorsement.key) {
             return false;
         }
-        // Other members may not have learned yet that the signer is revoked, so an invalid one is no attack.
+        // Other members may not have learned yet that the signer is revoked, so an invalid endorsement does not
+        // indicate an attack.
         if !endorsement.is_valid(cx) {
             return false;
         }
@@ -133,8 +136,8 @@ impl Topics {
         is_stored
     }
 
-    /// Endorses the keys that this member holds, unless they have a valid endorsement. Another voter's may have been
-    /// revoked.
+    /// Endorses the keys that this member holds, unless they have a valid endorsement. An endorsement by another voter
+    /// becomes invalid if that voter is revoked.
     pub(super) fn endorse_own_keys(&mut self, cx: &LayerContext<'_>) {
         let Some(identity) = cx.own_identity() else { return };
         let own = self.own_key.iter().filter(|own| self.members.knows(&own.claim.member));
@@ -158,7 +161,7 @@ impl Topics {
         }
     }
 
-    /// Gossips the endorsements of this member's keys once. Peers that already know a key would otherwise get its
+    /// Gossips the endorsements of this member's keys once. Peers that already know a key would otherwise get the
     /// endorsement only after they have missed a message.
     pub(super) fn spread_endorsements(&mut self, cx: &mut LayerContext<'_>) {
         if cx.own_identity().is_none() || cx.live() < 2 {
@@ -169,7 +172,7 @@ impl Topics {
             |claim: &&Claim| !self.spread_keys.contains(&claim.key) && self.members.knows(&claim.member);
         for claim in claims.filter(is_due).cloned().collect::<Vec<_>>() {
             self.spread_keys.insert(claim.key);
-            // If it does not fit in a packet, it travels with the first message that is fetched.
+            // If the endorsement does not fit in a packet, it travels with the first message that is fetched.
             _ = cx.spread(&self.claim_packet(cx, &claim));
         }
     }

@@ -466,8 +466,8 @@ pub(super) fn detached(payloads: &[Bytes]) -> Vec<Bytes> {
     payloads.iter().map(copy).collect()
 }
 
-/// Resolves a cursor to a position. If the cursor is not valid here, returns a position before which its owner has read
-/// everything.
+/// Resolves a cursor to a position. If the cursor is not valid here, returns a position before which the subscriber has
+/// read everything.
 fn find_position(
     generations: &Generations,
     topic: u64,

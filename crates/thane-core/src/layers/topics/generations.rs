@@ -14,7 +14,8 @@ use super::command::Cursor;
 use super::log::WITHOUT_HISTORY;
 use crate::util::digest::mix;
 
-/// Maximum number of generations remembered. Cursors from older generations are treated like another member's.
+/// Maximum number of generations remembered. Cursors from older generations are treated like cursors from another
+/// member.
 const GENERATIONS_MAX: usize = 64;
 /// Number of bits for the position in a cursor. The topic's mark uses the bits above them.
 const POSITION_BITS: u32 = 40;

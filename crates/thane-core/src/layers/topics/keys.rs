@@ -204,7 +204,7 @@ struct Keys {
     endorsements: Vec<Endorsement>,
 }
 
-/// Endorsements end a member's row, where earlier releases do not read them.
+/// Endorsements are stored at the end of a member's row, so earlier releases ignore them.
 type StoredEndorsements = Last<Most<BELIEVED_MAX>>;
 
 impl Keys {

@@ -40,8 +40,8 @@ pub const TURN_BYTES_MAX: usize = 512 << 10;
 pub const KEEP_BYTES_MAX: u64 = 1 << 30;
 /// Maximum number of gaps in one publisher's sequence numbers. Beyond it, the oldest gap is abandoned.
 pub const GAPS_MAX: usize = crate::util::interval_set::GAPS_MAX;
-/// Maximum number of consecutive comparisons that find none of the missing messages before they are declared lost.
-/// Their publisher is queried too.
+/// Missing messages are declared lost after this many consecutive comparisons have found none of them. Their publisher
+/// is queried too.
 pub const FRUITLESS_MAX: u32 = 8;
 /// Minimum time between comparisons that count toward that limit.
 pub const FRUITLESS_GAP: Duration = Duration::from_secs(1);

@@ -556,8 +556,8 @@ impl Log {
             self.fruitless = 0;
             return false;
         }
-        // Several comparisons may finish at once while the only member with the messages is briefly away, so
-        // space out the ones that count.
+        // Several comparisons may finish at once while the only member with the messages is briefly away, so count only
+        // comparisons that are far enough apart.
         if self.counted.is_some_and(|last| now.since(last) < FRUITLESS_GAP) {
             return false;
         }
@@ -670,8 +670,8 @@ impl Log {
         others
     }
 
-    /// Replaces batches with the batch that all other members have under these numbers. The replacement is
-    /// not delivered, since subscribers are already past it.
+    /// Replaces conflicting local batches with the batch that all other members have for the same sequence numbers. The
+    /// replacement is not delivered, since subscribers are already past it.
     pub(crate) fn replace(&mut self, others: &[Arc<MessageBatch>], batch: &Arc<MessageBatch>, now: Time) {
         let publisher = self.sender(&batch.id.sender);
         for other in others {

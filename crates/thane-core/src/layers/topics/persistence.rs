@@ -67,7 +67,7 @@ impl Persistence {
         self.journal.is_on()
     }
 
-    /// Returns whether subscribers wait until a message is on disk. They do not while the disk is failing.
+    /// Returns whether subscribers wait until a message is on disk. They do not wait while the disk is failing.
     pub(super) fn is_awaited(&self) -> bool {
         self.journal.is_on() && self.journal.is_healthy()
     }

@@ -160,7 +160,7 @@ pub(crate) enum Change {
     None,
     /// The definition is new, or is a later version.
     Later,
-    /// The definition replaced this one, which had the same version but different settings.
+    /// The incoming definition replaced the enclosed definition, which had the same version but different settings.
     Instead(Definition),
     /// The local definition won, and was raised above the incoming definition. It must be sent to other members.
     Stays,

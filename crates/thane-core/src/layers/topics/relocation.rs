@@ -13,7 +13,8 @@ use super::settings::{Order, Settings};
 use crate::layer::rows::Changes;
 use crate::layers::replication::VERSION_ROW;
 
-/// Removes all topics. The member keeps its key, so that a cell which knows it still trusts it.
+/// Removes all topics. The member keeps its signing key, so that a cell that already knows the key still trusts the
+/// member.
 pub(crate) fn remove_all_but_own_key() -> Changes {
     let mut changes = Changes::default();
     changes.remove(&[VERSION_ROW + 1], &[row::OWN_KEY]);
@@ -21,13 +22,13 @@ pub(crate) fn remove_all_but_own_key() -> Changes {
     changes
 }
 
-/// Returns the voters that these rows know, or `None` if the cluster has never had any.
+/// Returns the voters that are recorded in these rows, or `None` if the cluster has never had any.
 pub(crate) fn persisted_voters(rows: &[(Bytes, Bytes)]) -> Option<Vec<String>> {
     let card = definitions(rows).find(|definition| definition.name == authority::NAME)?;
     Some(Card::from_words(&card.settings)?.voters)
 }
 
-/// Returns the members whose signing keys these rows have.
+/// Returns the members whose signing keys are stored in these rows.
 pub(crate) fn persisted_members(rows: &[(Bytes, Bytes)]) -> BTreeSet<&str> {
     rows.iter().filter_map(|(key, _)| str::from_utf8(key.strip_prefix(&[row::MEMBER])?).ok()).collect()
 }

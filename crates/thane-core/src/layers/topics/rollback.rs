@@ -1,9 +1,9 @@
 //! Publisher rollback. A virtual machine that is restored from a memory snapshot reuses sequence numbers that other
 //! members have already seen, so they would drop its new messages as duplicates.
 //!
-//! A member that learns of one of its own messages that it does not remember switches to a new publisher identity, and
-//! republishes what it has sent since the rollback. A member that receives two batches with the same number sends the
-//! first back to the publisher.
+//! A member detects its rollback when a peer has a message from it that it does not remember sending. The member then
+//! switches to a new publisher identity, and republishes what it has sent since the rollback. A member that receives
+//! two batches with the same number sends the first back to the publisher.
 
 use std::sync::Arc;
 
@@ -16,7 +16,7 @@ use super::{PACKET_BESIDE, Topics, say};
 use crate::api::notice::{self, Level};
 use crate::layer::LayerContext;
 
-/// Number of its most recent messages that the publisher compares with other members' copies.
+/// How many of its most recent messages a publisher compares with other members' copies.
 const CHECKED: u64 = 1024;
 
 impl Topics {

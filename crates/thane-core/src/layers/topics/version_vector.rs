@@ -93,7 +93,7 @@ impl VersionVector {
         unread.iter().map(|range| range.end - range.start).sum()
     }
 
-    /// Marks a message as read. Everything read before it was written no later than `time`.
+    /// Marks a message as read. All previously read messages were written no later than `time`.
     fn add(&mut self, publisher: &Sender, number: u64, time: u64) {
         // The publisher's entry may have been evicted, in which case its earlier messages were read.
         let has_earlier = self.is_ordered || !self.is_complete() && self.of(publisher).is_none();

@@ -10,7 +10,7 @@ use crate::trust::grant::Role;
 
 /// Maximum number of frames in one message.
 pub(in crate::layers::cells) const FRAMES_MAX: usize = 256;
-/// What a frame with a body weighs beyond that body, so that empty bodies fill the window too.
+/// The fixed weight that a frame adds to the size of its body, so that empty bodies fill the window too.
 const FRAME_WEIGHT: u64 = 16;
 
 /// The end that opened a link makes the calls, and numbers them in ascending order.

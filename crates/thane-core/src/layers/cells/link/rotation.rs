@@ -24,7 +24,7 @@ impl<K: Ord + Copy> Rotation<K> {
         self.waiting.remove(&key);
     }
 
-    /// Removes the element that follows the one whose turn it was last, wrapping around at the end.
+    /// Removes the next element in round-robin order, wrapping around at the end.
     pub(super) fn pop_next(&mut self) -> Option<K> {
         let mut later = self.waiting.range((self.last.map_or(Unbounded, Excluded), Unbounded));
         let key = *later.next().or_else(|| self.waiting.first())?;

@@ -12,7 +12,7 @@ use crate::util::time::Time;
 const BYTES_MIN: u64 = 64 << 10;
 const BYTES_MAX: u64 = 4 << 20;
 const BYTES_INITIAL: u64 = 128 << 10;
-/// The queueing delay that is always tolerated. On a slow path, half of its round-trip time is.
+/// The queueing delay that is always tolerated. On a slow path, up to half of the round-trip time is tolerated.
 const QUEUEING: Duration = Duration::from_millis(25);
 
 #[derive(Debug)]
@@ -22,7 +22,7 @@ pub(super) struct Window {
     acknowledged: u64,
     /// The value of `sent` after each unacknowledged message, and when that message was sent.
     flight: VecDeque<(u64, Time)>,
-    /// The shortest delay so far, which stands for the path without a queue.
+    /// The shortest delay so far, which estimates the path's delay without queueing.
     base: Duration,
 }
 

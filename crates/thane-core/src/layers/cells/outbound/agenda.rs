@@ -1,4 +1,4 @@
-//! Many deadlines behind one of the layer's timers.
+//! A set of deadlines that share one of the layer's timers.
 
 use std::collections::{BTreeMap, BTreeSet};
 

@@ -24,9 +24,9 @@ use crate::util::time::Time;
 const GREETING_TIMEOUTS: u32 = 4;
 const GREETING_UNKNOWN: Duration = Duration::from_secs(4);
 const GREETING_MAX: Duration = Duration::from_secs(30);
-/// Maximum number of streams at which another connection is opened. The rest are left for anti-entropy.
+/// No connection is opened once this many streams are in use. The remaining streams are left for anti-entropy.
 const CONNECTIONS_MAX: usize = STREAMS_MAX - 32;
-/// Maximum number of connections to gateways. An older gateway needs two streams for each.
+/// Maximum number of connections to gateways. An older gateway needs two streams for each connection.
 const RELAYED_MAX: usize = STREAMS_MAX / 5;
 
 #[derive(Debug)]
@@ -141,7 +141,7 @@ impl Cells {
         let hello = self.hello(Intent::Call { cell: contact.cell.clone(), members, link: offer });
         let stream = cx.open_lasting(contact.addr, &hello, SILENCE_MAX);
         let outbound = &mut self.outbound;
-        // A handshake takes two more round trips, and so does an attempt without TLS before it.
+        // A handshake takes two more round trips, and so does a preceding attempt without TLS.
         let trips = if cx.own_identity().is_some() { 7 } else { 3 };
         let timeout =
             outbound.round_trip(&contact.cell).map_or(GREETING_UNKNOWN, |round_trip| round_trip * trips);
@@ -222,7 +222,7 @@ impl Cells {
         self.disconnect(cx, stream, &Ending::Failed(obstacle));
     }
 
-    /// Gives the stream to one of its waiters. The others each open their own.
+    /// Gives the stream to one of the waiting calls. Each of the other calls opens a separate stream.
     fn single_is_ready(&mut self, cx: &mut LayerContext<'_>, stream: StreamId, contact: &Contact) {
         let outbound = &mut self.outbound;
         cx.set_patience(stream, Duration::ZERO);
@@ -434,8 +434,9 @@ impl Cells {
         }
     }
 
-    /// Looks for other ways for the calls that can still take one. A firewall may have forgotten this connection, so
-    /// the same contact is among them. The link stays a candidate, since it may only have lost a packet.
+    /// Tries other connections for the calls that can still be rerouted. That includes a new connection to the same
+    /// contact, because a firewall may have dropped this one. The stalled link stays a candidate, since it may only
+    /// have lost a packet.
     fn link_stalled(&mut self, cx: &mut LayerContext<'_>, stream: StreamId, contact: &Contact) {
         let Some(session) = self.outbound.session_mut(stream) else { return };
         session.stall(cx.now());

@@ -32,7 +32,7 @@ pub(super) struct Session {
     last_number: u64,
     /// The number of calls whose response has begun to arrive.
     receiving: usize,
-    /// The last call that was made before a ping that has been answered.
+    /// The last call that the contact is known to have received, because it has replied to a later ping.
     confirmed: u64,
     /// The last call that was made before the outstanding ping, if there is one.
     pinged: Option<u64>,

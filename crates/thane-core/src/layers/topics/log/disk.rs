@@ -20,7 +20,7 @@ use crate::util::time::Time;
 #[derive(Debug, Default)]
 pub(super) struct Disk {
     is_there: bool,
-    /// Whether subscribers wait for the disk. They do not while it is failing.
+    /// Whether subscribers wait for the disk. They do not wait while the disk is failing.
     is_awaited: bool,
     /// Entries before this index are persisted.
     has: u64,
@@ -67,7 +67,7 @@ pub(in crate::layers::topics) fn forget(topic: u64, changes: &mut Changes) {
     }
 }
 
-/// Deletes a topic's messages. Its positions continue, so that no cursor points into later messages.
+/// Deletes a topic's messages. Positions are not reset, so that an old cursor cannot point into later messages.
 pub(in crate::layers::topics) fn clear(topic: u64, rows: &[(Bytes, Bytes)], changes: &mut Changes) {
     let (entries, next) = (entry_key(topic, 0)..=entry_key(topic, u64::MAX), next_key(topic));
     let last =
@@ -228,9 +228,9 @@ impl Log {
         true
     }
 
-    /// Returns the number before which all of a publisher's messages are delivered and persisted.
+    /// Returns the sequence number below which all of a publisher's messages are delivered and persisted.
     pub(in crate::layers::topics) fn kept_until(&self, sender: &Sender) -> u64 {
-        // While the disk is failing, subscribers continue without it, but the authority must not.
+        // While the disk is failing, subscribers do not wait for it, but the authority must still wait.
         let kept = if self.disk.is_there { self.kept() } else { self.entries.len() };
         let unread = self.entries.range(kept..);
         let first = unread.filter_map(|entry| match &entry.what {

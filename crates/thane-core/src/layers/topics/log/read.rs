@@ -285,7 +285,8 @@ impl Log {
     }
 
     /// Returns the position of the first message that a subscriber from another member has not read, and whether that
-    /// position is exact. It is inexact if `time` had to decide for publishers that did not fit in the version vector.
+    /// position is exact. The position is inexact if some publishers did not fit in the version vector, so that `time`
+    /// was used for them instead.
     pub(crate) fn first_unread(&self, read: &VersionVector, time: u64) -> (u64, bool) {
         let (mut first, mut is_exact, mut gaps_from) = (None, true, None);
         for entry in &self.entries {
