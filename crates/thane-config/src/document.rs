@@ -92,7 +92,7 @@ pub fn parse(text: &str, format: Format) -> Result<Tree, SyntaxError> {
     match format {
         Format::Json => json_document(text),
         Format::Toml => toml::document(text),
-        // HCL's own library distinguishes the two in the same way.
+        // HCL's own library also detects JSON by its opening brace.
         Format::Hcl if text.trim_start().starts_with('{') => json_document(text),
         Format::Hcl => hcl::document(text),
     }

@@ -1,6 +1,6 @@
 //! Suggestions for mistyped names.
 
-/// Maximum length of a name for which [`nearest`] makes a suggestion. Thane has no longer names.
+/// Maximum length of a name for which [`nearest`] makes a suggestion. No name in Thane is longer than this.
 const NAME_CHARS_MAX: usize = 32;
 /// Maximum number of characters that [`edit_distance`] compares.
 const COMPARED_CHARS_MAX: usize = 64;

@@ -1,10 +1,12 @@
 //! Consul's HTTP API.
 //!
-//! A handler takes [`Api`] as axum's state, and any of [`Params`](crate::Params), the `params::Name` at the end of the path and the
-//! `params::Content`. It returns `Result<Response, ApiError>`: from `blocking::respond` if it supports blocking queries, and otherwise from
-//! `blocking::json`. The server handles the [`CommonParams`], unsupported methods, compression and `pretty` for all routes.
+//! A handler takes [`Api`] as axum's state, and any of these extractors: [`Params`](crate::Params), `params::Name` (the
+//! end of the path) and `params::Content` (the body). It returns `Result<Response, ApiError>`, which comes from
+//! `blocking::respond` if it supports blocking queries, and otherwise from `blocking::json`. The server handles the
+//! [`CommonParams`], unsupported methods, compression and `pretty` for all routes.
 //!
-//! A route is for root only until it has a row in [`access::DECLARATIONS`]. Its handler then checks or filters with the request's `Principal`.
+//! Only the root token can use a route until the route has a row in [`access::DECLARATIONS`]. The handler then uses the
+//! request's `Principal` to check permissions or to filter results.
 
 mod absent;
 pub(crate) mod access;

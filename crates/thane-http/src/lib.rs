@@ -1,11 +1,11 @@
 //! An HTTP server for a cluster member, and Consul's HTTP API to run on it.
 //!
-//! [`Api::router`] returns Consul's routes. An application merges its own routes into them, puts them all behind the guard with
-//! [`Api::guard`], and passes the resulting [`Site`] to [`serve`].
+//! [`Api::router`] returns Consul's routes. An application merges its own routes into them, adds access control (the
+//! guard) to all routes with [`Api::guard`], and passes the resulting [`Site`] to [`serve`].
 //!
 //! | module | role |
 //! | --- | --- |
-//! | `server` | connections and their limits, TLS, the guard (host, origin, token and the declarations of routes), compression |
+//! | `server` | connections and their limits, TLS, the guard (host, origin, token and route permissions), compression |
 //! | `consul` | Consul's API, with one module for each group of routes |
 //! | [`openapi`] | `/openapi.json`, to which an application can add its own routes |
 //! | `params`, `error` | the request parts and the error type that handlers use |
@@ -81,7 +81,7 @@ pub trait Control: fmt::Debug + Send + Sync {
     /// Returns the application's metrics in the format of `agent/metrics`.
     fn metrics(&self) -> BoxFuture<'_, serde_json::Value>;
 
-    /// Takes a backup of the cluster. With `is_stale`, it must not wait for the voters.
+    /// Takes a backup of the cluster. If `is_stale` is true, the implementation must not wait for the voters.
     ///
     /// # Errors
     /// If the backup would be incomplete. By default, backups are not supported.
@@ -124,7 +124,7 @@ pub struct Settings {
     pub keys: KeysFrom,
 }
 
-/// The keys that clients read and write.
+/// The backend that stores the keys that clients read and write.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Default)]
 pub enum KeysFrom {
     /// The CRDT store, which is always writable but has no locks.
@@ -164,7 +164,7 @@ struct Parts {
 }
 
 impl Api {
-    /// Creates the API for a node. Requires a tokio runtime, on which it follows the node's events.
+    /// Creates the API for a node. Requires a tokio runtime, on which a background task records the node's events.
     pub fn new(node: thane::Node, registry: Registry, control: Arc<dyn Control>, settings: Settings) -> Self {
         let authorizer =
             Authorizer::new(None, AuthorizerSettings::with_root_token(settings.token.as_deref()));

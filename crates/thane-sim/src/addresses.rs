@@ -21,7 +21,8 @@ impl Addresses {
         self.by_addr.insert(addr, host).is_none()
     }
 
-    /// Changes a host's address. The old one becomes unreachable. Returns false if another host has the new one.
+    /// Changes a host's address. The old address becomes unreachable. Returns false if another host has the new
+    /// address.
     pub(crate) fn change(&mut self, host: HostId, addr: SocketAddr) -> bool {
         if self.find(addr).is_some() {
             return false;

@@ -1,7 +1,7 @@
 //! Upper bounds on how long a cluster takes to converge once faults stop, derived from its settings.
 //!
 //! Serf's recovery is randomized: a node picks at random which member to retry and which to exchange state with. The
-//! bounds are therefore probabilistic, and each term is large enough to be exceeded in fewer than one in 10^9 runs.
+//! bounds are therefore probabilistic, and each term is so large that it is exceeded in fewer than one in 10^9 runs.
 //! Most clusters converge much sooner; see [`typical_healing`].
 
 use std::time::Duration;
@@ -31,8 +31,9 @@ const PATIENCE: f64 = 20.8;
 ///    update, at least half of the rest receive it in each round. That gives `log2 n` doublings followed by
 ///    `PATIENCE / ln 2` halvings, each taking one (scaled) `push_pull_interval`.
 /// 5. **Gossip** of the resulting updates: twice the time for which a message is retransmitted.
-/// 6. **Steadiness**, if [`thane_core::Detector::unsteady`] is enabled. The last trials finish, their complaints count
-///    for 60 probe intervals, and another 60 must pass without two complaints. (thane-core: `node/detector/steady.rs`.)
+/// 6. **Steadiness**, if [`thane_core::Detector::unsteady`] is enabled. The last trials (tests of a member that
+///    responds only intermittently) finish. The resulting complaints stay valid for 60 probe intervals, and another 60
+///    intervals must pass without two complaints. (thane-core: `node/detector/steady.rs`.)
 pub fn convergence_bound(config: &Config, n: usize) -> Duration {
     let names = n.max(2) as f64;
     let streams = config.tcp_timeout * 3;
@@ -47,10 +48,11 @@ pub fn convergence_bound(config: &Config, n: usize) -> Duration {
         + if config.detector.unsteady { config.probe_interval * UNSTEADY_INTERVALS } else { Duration::ZERO }
 }
 
-/// Probe intervals until an unsteady member that responds again is considered steady everywhere: one trial, plus twice
-/// the lifetime of a complaint.
+/// The number of probe intervals until an unsteady member that responds again is considered steady everywhere: one
+/// trial, plus twice the lifetime of a complaint.
 const UNSTEADY_INTERVALS: u32 = 10 + 2 * 60;
-/// Reconnect intervals between attempts to reach failed members that were reaped. (thane-core: `node/serf/rejoin.rs`.)
+/// The number of reconnect intervals between attempts to reach failed members that were reaped. (thane-core:
+/// `node/serf/rejoin.rs`.)
 const LOST_INTERVALS: f64 = 4.0;
 /// Maximum number of reaped members that a node contacts per attempt. (thane-core: `node/serf/rejoin.rs`.)
 const LOST_ASKED_AT_ONCE: f64 = 8.0;
@@ -66,8 +68,8 @@ const LOST_ASKED_AT_ONCE: f64 = 8.0;
 ///    `min(a, b + d) × b / (b + d)` times per interval, and likewise in the other direction. Each contact takes two
 ///    streams, one to identify the peer and one for the exchange, and a stream succeeds despite packet loss with a
 ///    probability of at least `(1 - loss)²`. Two contacts are needed, because the first only raises the incarnations of
-///    the members that are considered dead. Each takes `PATIENCE` divided by the contact rate. If the partition lasted
-///    `reconnect_timeout`, the two sides have reaped each other. Every fourth interval, each member then pings
+///    the members that are considered dead. Each contact takes `PATIENCE` divided by the contact rate. If the partition
+///    lasted `reconnect_timeout`, the two sides have reaped each other. Every fourth interval, each member then pings
 ///    `(b + d) / a` of the reaped members, up to eight. One contact is enough in that case, because no member is still
 ///    considered dead.
 /// 3. **The longest suspicion**, because a failure reported in a state exchange starts a suspicion. This counts twice,
@@ -90,7 +92,7 @@ pub fn healing_bound(config: &Config, division: &Division) -> Duration {
     let mut meetings = config.reconnect_interval.mul_f64(2.0 * PATIENCE / rate + 2.0);
     let found = suspicion_max(config, n) * 2 + config.probe_interval * n as u32;
     if division.lasting + found >= config.reconnect_timeout {
-        // A ping, its ack and the stream that follows.
+        // A contact needs a ping, its ack and the following stream to succeed.
         let rate =
             (met(here, there, LOST_ASKED_AT_ONCE) + met(there, here, LOST_ASKED_AT_ONCE)) * kept.powi(4);
         let interval = config.reconnect_interval.mul_f64(LOST_INTERVALS);

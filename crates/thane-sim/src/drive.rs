@@ -1,5 +1,5 @@
-//! Drives a node in virtual time. It strictly follows the core's contract: after every input it drains all outputs, and
-//! then waits for more input or for the node's deadline.
+//! Drives a node in virtual time. The driver strictly follows the core's contract: after every input it drains all
+//! outputs, and then waits for more input or for the node's deadline.
 
 use std::net::SocketAddr;
 use std::time::Duration;
@@ -374,8 +374,8 @@ impl<O: Observer> World<O> {
         }
     }
 
-    /// Ensures that a wake-up is scheduled for the node's deadline. An earlier wake-up is kept, and rechecks the
-    /// deadline when it fires, so the queue never fills up with obsolete wake-ups.
+    /// Ensures that a wake-up is scheduled for the node's deadline. If an earlier wake-up is already scheduled, it is
+    /// kept, and it rechecks the deadline when it fires. That way, the queue never fills up with obsolete wake-ups.
     fn schedule_wake(&mut self, host: HostId) {
         let now = self.now;
         let it = &mut self.hosts[host.index()];

@@ -49,7 +49,8 @@ pub struct Shape {
 pub struct Fleet {
     /// The hosts and their network, for faults and planted bugs.
     pub world: World<Auditor>,
-    /// Whether a warm start staggers the ages of the summaries, so that cells renew them at a steady rate.
+    /// Whether a warm start staggers the ages of the summaries that cells publish about themselves, so that the
+    /// summaries are renewed at a steady rate.
     pub is_aged: bool,
     shape: Shape,
     seeds: Vec<SocketAddr>,
@@ -95,7 +96,7 @@ impl Fleet {
         }
     }
 
-    /// Starts all members in a converged state: each has its cell's member list and the directory.
+    /// Starts all members in a converged state: each member has its cell's member list and the directory of cells.
     pub fn start_warm(&mut self, mut progress: impl FnMut(usize)) {
         self.world.shared_at_start = Some(self.directory_of_all());
         for cell in 0..self.shape.cells {
@@ -186,7 +187,7 @@ impl Fleet {
         }
     }
 
-    /// The directory of a host's last process.
+    /// The directory of cells, as the host's last process saw it.
     pub fn directory(&self, host: HostId) -> Directory {
         Directory::new(self.world.hosts[host.index()].shared.clone().unwrap_or_default())
     }
@@ -229,7 +230,7 @@ impl Fleet {
     }
 
     /// Runs until every member lists exactly the live members of its cell, and knows a live contact in every cell that
-    /// has one.
+    /// still has a live contact.
     ///
     /// # Errors
     /// If that takes longer than `within`, or another guarantee is violated first.

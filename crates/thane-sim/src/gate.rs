@@ -12,10 +12,10 @@
 //! already read it. A new block interrupts this catch-up. As in the paper, a member that is blocked repeatedly with
 //! only short breaks falls behind, and acts on stale information until a state exchange updates it.
 //!
-//! Stream deadlines keep running during a block, as in memberlist. A write that is still held when the exchange is
-//! abandoned is never sent. An incoming request is buffered by the kernel, so the reader's deadline does not run while
-//! it waits. The requester may have given up by the time the reply is sent, but the state in its request is merged
-//! anyway.
+//! Stream deadlines keep running during a block, as in memberlist. If an exchange is abandoned while a write is still
+//! held at the gate, that write is never sent. An incoming request is buffered by the kernel, so the reader's deadline
+//! does not run while it waits. The requester may have given up by the time the reply is sent, but the state in its
+//! request is merged anyway.
 //!
 //! [`Node::handle_sends_held`]: thane_core::Node::handle_sends_held
 
@@ -29,8 +29,8 @@ use crate::drive::Input;
 use crate::streams::ConnId;
 use crate::world::{Happening, Host, HostId, Observer, ProcessId, World};
 
-/// The size of the socket's receive buffer, as measured by [`buffered`]. This is what Linux grants by default to a
-/// process that requests a larger buffer, as memberlist does.
+/// The size of the socket's receive buffer, as measured by [`buffered`]. memberlist requests a larger buffer, but this
+/// is the maximum that Linux grants by default.
 const SOCKET_BUFFER_BYTES: usize = 2 * 212_992;
 
 /// Messages held back in both directions.
@@ -67,7 +67,8 @@ impl Gate {
         self.streams.iter().any(|input| matches!(input, Input::Accept { conn: of, .. } | Input::Data { conn: of, .. } if *of == conn))
     }
 
-    /// Drops earlier writes to a stream that the node is now closing. Returns whether any writes remain.
+    /// Drops the held writes to a stream that the node is closing, except for writes made at this instant. Returns
+    /// whether any writes to the stream remain.
     fn give_up(&mut self, now: Time, closed: StreamId) -> bool {
         let is_of = |output: &Output| matches!(output, Output::Write { stream, .. } if *stream == closed);
         self.out.retain(|(since, output)| *since == now || !is_of(output));

@@ -43,8 +43,8 @@ pub struct Division {
     /// At least one host on that side survives.
     pub dead_seeds: usize,
     /// The factor by which failure detection and gossip are slower than in the LAN profile. With many members,
-    /// simulating days at LAN speed takes minutes and reveals nothing new. The factor does not affect how long members
-    /// are remembered or how often they are retried.
+    /// simulating days at LAN speed takes minutes of real time and reveals nothing new. The factor does not affect how
+    /// long members are remembered or how often they are retried.
     pub pace: u32,
 }
 
@@ -147,8 +147,8 @@ impl Division {
         Ok(Healed { took: one.since(healed), bound, inputs: world.tally().inputs })
     }
 
-    /// Runs until membership has been complete for [`STEADY`], scaled by the pace. Returns when it became
-    /// complete, or `None` if it is incomplete at the deadline.
+    /// Runs until membership has been complete for [`STEADY`], scaled by the pace. Returns the time at which membership
+    /// became complete, or `None` if it is still incomplete at the deadline.
     fn one_since(&self, world: &mut World, hosts: &[HostId], deadline: Time) -> Option<Time> {
         let pace = self.pace.max(1);
         let mut since = None;

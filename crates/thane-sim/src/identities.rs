@@ -1,8 +1,8 @@
-//! The driver's part of member identities, without cryptography.
+//! Simulates the driver's share of the work for member identities, without real cryptography.
 //!
-//! A TLS handshake is two more round trips on the stream, in which each side names its public key. A datagram has its real
-//! header and size, but is not encrypted, and a hash stands in for its tag. Everything that the core does, including its
-//! signatures, is real.
+//! A TLS handshake is modeled as two extra round trips on the stream, in which each side sends its public key. A
+//! datagram has its real header and size, but is not encrypted, and a hash replaces its authentication tag. Everything
+//! that the core does, including its signatures, is real.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::net::SocketAddr;
@@ -17,9 +17,9 @@ use crate::drive::Input;
 use crate::streams::{ConnId, Side};
 use crate::world::{HostId, Observer, World};
 
-/// Number of recent counters that a receiver remembers.
+/// Number of recent datagram counters that a receiver remembers in order to detect replays.
 const REPLAY_WINDOW: usize = 1024;
-/// The size of a datagram's tag.
+/// The size of a datagram's authentication tag.
 const TAG_BYTES: usize = secure::DATAGRAM_OVERHEAD - secure::DATAGRAM_HEADER_BYTES;
 
 /// The identity settings of a host's processes.
@@ -50,11 +50,12 @@ pub enum TransportBug {
 pub(crate) struct SecureDriver {
     key: PublicKey,
     bug: Option<TransportBug>,
-    /// By connection and, for the dialer, by stream, because a node may dial itself.
+    /// Handshakes in progress, keyed by connection. The dialer's key also includes its stream, because a node may dial
+    /// itself.
     handshakes: BTreeMap<(ConnId, Option<StreamId>), Handshake>,
-    /// The hellos of outbound streams that the network has yet to open.
+    /// The hello messages for outbound streams that are not connected yet.
     hellos: BTreeMap<StreamId, Bytes>,
-    /// The connection whose handshake the node is judging.
+    /// The connection whose handshake the node is currently verifying.
     exported: Option<(ConnId, Side)>,
     keys: BTreeMap<StreamId, DatagramKeys>,
 }
@@ -98,7 +99,7 @@ fn tag(header: DatagramHeader, plaintext: &[u8]) -> [u8; TAG_BYTES] {
     u128::from(hash.value()).to_be_bytes()
 }
 
-/// Removes a complete hello from the buffer, after `skipped` other bytes.
+/// Removes a complete hello from the buffer, where it follows `skipped` other bytes.
 fn take_hello(received: &mut BytesMut, skipped: usize) -> Option<Bytes> {
     let length = usize::from(u16::from_be_bytes(*received.get(skipped..)?.first_chunk()?));
     let start = skipped + 2;
@@ -152,7 +153,8 @@ impl<O: Observer> World<O> {
         self.hosts[host.index()].identity = identity.map(Box::new);
     }
 
-    /// Switches a running process, and later ones, between the modes optional and required, as a reload does.
+    /// Switches the running process and all later processes between the optional and the required identity mode, as a
+    /// reload does.
     ///
     /// # Panics
     /// If the host has no identity.
@@ -175,7 +177,7 @@ impl<O: Observer> World<O> {
     /// Sends the initial commands to a new process that has an identity.
     ///
     /// # Panics
-    /// If the node rejects one of them.
+    /// If the node rejects one of the commands.
     pub(crate) fn begin_identity(&mut self, host: HostId, node: &mut Node, now: Time) {
         let it = &mut self.hosts[host.index()];
         it.secure = None;
@@ -207,7 +209,7 @@ impl<O: Observer> World<O> {
         assert_eq!(answer, Answer::Identity(Ok(())), "{}", it.config.name);
     }
 
-    /// Carries out the outputs that concern identities. Returns what remains to be done with the network.
+    /// Executes the outputs that concern identities. Returns the network output that remains to be executed.
     ///
     /// # Panics
     /// If the node breaks its contract by naming keys that the driver does not have.
@@ -292,7 +294,7 @@ impl<O: Observer> World<O> {
         None
     }
 
-    /// Advances a handshake. Once it is over, returns the bytes that follow it.
+    /// Advances a handshake. Once the handshake is complete, returns the stream bytes that follow it.
     fn continue_handshake(
         &mut self,
         host: HostId,

@@ -30,8 +30,8 @@ impl<O: Observer> World<O> {
         Some(answer.map_err(|refused| refused.to_string()))
     }
 
-    /// Sets the offset of a host's wall clock, in milliseconds; negative values put it behind. This clock timestamps
-    /// writes to the store.
+    /// Sets the offset of a host's wall clock, in milliseconds; a negative offset sets the clock back. This clock
+    /// timestamps writes to the store.
     pub fn set_wall_clock(&mut self, host: HostId, ahead: i64) {
         self.hosts[host.index()].wall_ahead = ahead;
     }

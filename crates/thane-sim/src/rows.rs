@@ -37,7 +37,8 @@ impl Rows {
         self.change(layer, changes(record).unwrap_or_default());
     }
 
-    /// Prepares the rows for the cell of a process that is starting, as the library does. The rows of another fleet stay.
+    /// Prepares the rows for the cell in which a process is starting, as the library does. Rows that belong to another
+    /// fleet are left unchanged.
     pub(crate) fn claim_for_cell(&mut self, config: &Config) {
         let plan = Plan::new(config, None, |layer| Ok(self.all(layer))).unwrap_or_default();
         for (layer, changes) in plan.changes {

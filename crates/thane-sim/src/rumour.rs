@@ -7,12 +7,13 @@
 //!   they received the message, starting in the round after they received it.
 //! * The rule determines how many distinct peers the member contacts. They are chosen uniformly at random.
 //! * A duplicate counts as soon as it arrives, even in the same round as the first copy.
-//! * A member that is offered a message that it does not have requests it, and receives it in the same round. The
-//!   offer, the request and the message take one packet each. If any of them is lost, the member needs another offer.
+//! * A member that is offered a message that it does not have requests the message, and receives it in the same round.
+//!   The offer, the request and the message take one packet each. If any of them is lost, the member needs another
+//!   offer.
 //!
 //! Once all members have stopped, anti-entropy begins. In each period, every member in turn compares its state with one
-//! peer, and whichever is missing the message receives it. This takes one packet in each direction, and fails if either
-//! is lost. Anti-entropy continues until every member has the message.
+//! peer, and whichever of the two is missing the message receives it. This takes one packet in each direction, and
+//! fails if either packet is lost. Anti-entropy continues until every member has the message.
 
 mod compared;
 mod figures;

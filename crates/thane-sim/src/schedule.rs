@@ -1,9 +1,9 @@
 //! The event queue.
 //!
-//! This is a radix heap. It requires that no event is scheduled before the last event taken, which holds because time
-//! is monotonic. Each entry moves a few times between short buckets that are scanned sequentially, whereas a binary
-//! heap of the same size would access scattered memory. Ties are deterministic: events are ordered by time, then by the
-//! order in which they were scheduled.
+//! This is a radix heap. It requires that no event is scheduled earlier than the event that was last removed from the
+//! queue, which holds because time is monotonic. Each entry moves a few times between short buckets that are scanned
+//! sequentially, whereas a binary heap of the same size would access scattered memory. Ties are deterministic: events
+//! are ordered by time, then by the order in which they were scheduled.
 
 use std::time::Duration;
 
@@ -77,7 +77,7 @@ impl<T> Schedule<T> {
     /// Takes the next event, unless it is later than `until`.
     pub(crate) fn take(&mut self, until: Time) -> Option<(Time, T)> {
         let until = nanos(until) << 64 | u128::from(u64::MAX);
-        // Entries that differ only in a lower bit come before all that differ in a higher one.
+        // Entries whose keys differ from `last` only in lower bits come before entries that differ in a higher bit.
         let list = self.lists.get(self.filled.trailing_zeros() as usize)?;
         let (at, first) = list.iter().enumerate().min_by_key(|(_, entry)| entry.key)?;
         let (at, first) = (at, *first);

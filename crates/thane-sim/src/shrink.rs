@@ -16,8 +16,8 @@ use crate::world::HostId;
 
 /// Maximum number of candidates to run.
 const RUNS_MAX: usize = 250;
-/// Maximum number of inputs for all candidates together, about 30 s of work. If the failing run was
-/// expensive, the limit is four times its cost instead.
+/// Maximum number of inputs for all candidates together, about 30 s of work. If the failing run was expensive, the
+/// limit is four times that run's inputs instead.
 const INPUTS_MAX: u64 = 6_000_000;
 /// The number of seeds to try for a smaller cluster, since removing hosts changes the network's random draws.
 const SEEDS_TRIED: u64 = 3;

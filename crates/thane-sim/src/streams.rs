@@ -95,7 +95,7 @@ impl Connection {
     }
 }
 
-/// The node's id for its end of a connection, if it still uses it.
+/// The node's ID for its end of a connection, if the node still uses that end.
 pub(crate) fn open_stream(
     streams: &BTreeMap<StreamId, (ConnId, Side)>,
     stream: Option<StreamId>,
@@ -338,7 +338,8 @@ impl<O: Observer> World<O> {
         }
     }
 
-    /// Ends all connections of a process. A running kernel resets them; a machine that is down does not.
+    /// Ends all connections of a process. If the machine is still up, its kernel resets them. If the machine is down,
+    /// they go silent.
     pub(crate) fn drop_streams(&mut self, host: HostId, ending: Ending) {
         self.hosts[host.index()].streams.clear();
         let machine_down = ending == Ending::Crashed(Crash::Machine);

@@ -131,7 +131,7 @@ pub fn seeds(base: u64, count: usize) -> Vec<u64> {
 pub enum News<'a> {
     /// A run violated a rule. This is reported before shrinking, which can take far longer than the run.
     Failed(&'a Failure),
-    /// This many runs are complete, including the shrinking of failures.
+    /// The number of runs that have finished so far. A failed run counts as finished only after it has been shrunk.
     Done(usize),
 }
 

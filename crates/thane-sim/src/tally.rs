@@ -40,7 +40,7 @@ tally! {
     packets_cut = "packets cut",
     /// Packets that were delivered a second time.
     packets_duplicated = "packets duplicated",
-    /// Packets that arrived after one that the same sender had sent later (counted in worlds of up to 256 hosts).
+    /// Packets that were overtaken by a later packet from the same sender (counted in worlds of up to 256 hosts).
     packets_reordered = "packets reordered",
     /// Packets for a process that was not running, or whose buffer was full while it was paused or slow.
     packets_unheard = "packets unheard",
@@ -66,9 +66,9 @@ tally! {
     slowdowns = "slowdowns",
     /// Inputs that had to wait because a slow process was busy with others.
     inputs_queued = "inputs queued",
-    /// Process starts with a skewed clock.
+    /// The number of processes that started with a skewed clock.
     skewed_starts = "skewed starts",
-    /// Process starts with the files of an earlier process.
+    /// The number of processes that started with the files of an earlier process.
     restores = "restores",
     /// Writes to disks.
     disk_writes = "disk writes",

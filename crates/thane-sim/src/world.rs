@@ -32,7 +32,8 @@ use crate::tally::Tally;
 use crate::topics::Reader;
 use crate::trace::{TraceHash, Tracer};
 
-/// Minimum number of hosts at which nodes share state. In smaller worlds each node has its own copy, as agents do.
+/// Minimum number of hosts for which nodes share state in memory. In smaller worlds each node has its own copy, as
+/// agents do.
 const SHARING_HOSTS_MIN: usize = 64;
 
 /// A machine with an address. It runs at most one process at a time.
@@ -249,7 +250,7 @@ pub(crate) enum Happening {
 /// A host and the process on it.
 #[derive(Debug)]
 pub(crate) struct Host {
-    /// Boxed because a step rarely reads it, whereas it reads most of the other fields.
+    /// Boxed because a step rarely reads the configuration, but reads most of the other fields.
     pub(crate) config: Box<Config>,
     /// The number of processes started so far, which is also the number of the latest process.
     pub(crate) life: u32,
@@ -291,7 +292,7 @@ pub(crate) struct Host {
     pub(crate) reader: Option<Reader>,
     /// The store of its process, if it has one.
     pub(crate) store: Option<View>,
-    /// The shared store of its last process, if that had a cell.
+    /// The store that is shared between cells, as held by the host's last process, if that process belonged to a cell.
     pub(crate) shared: Option<View>,
     /// The key-value layer itself, so that its state can be rolled back.
     pub(crate) kv: Option<SharedLayer<Kv>>,
@@ -300,7 +301,7 @@ pub(crate) struct Host {
     /// The offset of its wall clock, which the store uses, in milliseconds.
     pub(crate) wall_ahead: i64,
     pub(crate) store_writer: Option<u64>,
-    /// The identity of its later processes.
+    /// The identity for processes that start on this host from now on.
     pub(crate) identity: Option<Box<HostIdentity>>,
     /// Present if its latest process has an identity.
     pub(crate) secure: Option<Box<SecureDriver>>,
@@ -434,8 +435,8 @@ impl<O: Observer> World<O> {
         self.start_process(host)
     }
 
-    /// Like [`World::start`], but the process advertises a private address that leads nowhere. Its connections work, and so do replies to
-    /// the source of its packets.
+    /// Like [`World::start`], but the process advertises a private address that is unreachable. Its outbound
+    /// connections work, and so do replies to the source address of its packets.
     pub fn start_behind_nat(&mut self, host: HostId, private: SocketAddr) -> ProcessId {
         let public = std::mem::replace(&mut self.hosts[host.index()].config.advertise, private);
         let process = self.start(host);
@@ -511,8 +512,8 @@ impl<O: Observer> World<O> {
         self.schedule(until, Happening::Resume { process, until });
     }
 
-    /// Slows a machine down for `span`. Its process handles inputs and timers one at a time, spending `each` on every
-    /// one, while further input waits in the socket buffer. A later call replaces an earlier call.
+    /// Slows a machine down for `span`. Its process handles inputs and timers one at a time, spending the duration
+    /// `each` on every input, while further input waits in the socket buffer. A later call replaces an earlier call.
     pub fn slow(&mut self, host: HostId, each: Duration, span: Duration) {
         let it = &mut self.hosts[host.index()];
         it.each_takes = each;

@@ -276,8 +276,8 @@ impl<'a> Reader<'a> {
         })
     }
 
-    /// Parses a heredoc, up to the line that has only the marker. With `<<-`, the marker's indentation is stripped if
-    /// all lines have it.
+    /// Parses a heredoc, up to the line that contains only the end marker. With `<<-`, the marker's indentation is
+    /// stripped from each line, provided that all lines start with it.
     fn heredoc(&mut self) -> Result<String, SyntaxError> {
         let opened = self.at;
         let rest = self.rest();

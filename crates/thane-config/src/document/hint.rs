@@ -5,7 +5,7 @@ use super::tree::position;
 /// Maximum length of a line that is shown, in characters.
 const LINE_CHARS_MAX: usize = 120;
 
-/// A run of at least this many letters and digits may be a key.
+/// A sequence of at least this many letters and digits may be a secret key.
 const SECRET_CHARS_MIN: usize = 20;
 
 /// Words that tend to appear near secrets.

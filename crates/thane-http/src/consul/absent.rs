@@ -1,5 +1,5 @@
-//! Consul features that Thane will not support. Lists are empty where that is accurate, and all other requests get an error
-//! that suggests an alternative.
+//! Consul features that Thane will not support. A list endpoint returns an empty list where that is accurate. All other
+//! requests get an error that suggests an alternative.
 
 use axum::Router;
 use axum::http::{Method, StatusCode};

@@ -1,4 +1,4 @@
-//! Access control for Consul's API: the declaration of every route, and `/v1/acl`.
+//! Access control for Consul's API: the permission that each route requires, and `/v1/acl`.
 
 use axum::Router;
 use axum::extract::State;
@@ -20,7 +20,7 @@ use crate::{Api, ApiError};
 /// The header that tells a client with a token that a list is incomplete.
 pub(crate) const FILTERED: HeaderName = HeaderName::from_static("x-consul-results-filtered-by-acls");
 
-/// The first match counts, and the most frequent requests come first.
+/// The first matching row applies. The rows for the most frequent requests come first.
 pub(crate) const DECLARATIONS: &[DeclaredRoute] = &[
     ("GET", "/v1/health/service/*", Lists(Service)),
     ("*", "/v1/kv/*", Checked),
@@ -138,7 +138,8 @@ async fn own_token(
     }))
 }
 
-/// Sets [`FILTERED`] if the handler has hidden something. As in Consul, a client without a token does not learn that.
+/// Sets [`FILTERED`] if the handler has filtered out any results. As in Consul, a client without a token never gets
+/// this header.
 pub(crate) fn report_filtering(principal: &Principal, response: &mut Response) {
     if principal.is_anonymous() {
         response.headers_mut().remove(FILTERED);

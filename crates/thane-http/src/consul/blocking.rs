@@ -26,15 +26,16 @@ use crate::{ApiError, JSON, Params};
 const WAIT_DEFAULT: Duration = Duration::from_secs(300);
 /// Maximum wait.
 const WAIT_MAX: Duration = Duration::from_secs(600);
-/// Each wait is extended by a varying amount up to this fraction, so that clients do not all return together.
+/// Each wait is extended by a varying amount, up to the wait divided by this number, so that clients do not all return
+/// together.
 const SPREAD: u32 = 16;
-/// Minimum time between two wakeups of a client. An isolated change is delivered immediately, but a rollout is combined
-/// into a few responses, because clients often do expensive work after each response.
+/// Minimum time between two wakeups of a client. An isolated change is delivered immediately, but a burst of changes,
+/// such as a rollout, is combined into a few responses, because clients often do expensive work after each response.
 const RESPONSE_INTERVAL: Duration = Duration::from_millis(50);
 /// The pause after a notification that did not change the response. It bounds the cost of re-evaluating the query.
 const RECHECK_INTERVAL: Duration = Duration::from_millis(5);
-/// The delay for a response that the client probably already has, because its index comes from a member that is ahead. Without
-/// it, a client that alternates between members would poll in a tight loop for as long as they differ.
+/// The delay for a response that the client probably already has, because its index comes from a member that is ahead.
+/// Without this delay, a client that alternates between members would poll in a tight loop for as long as they differ.
 const CATCH_UP: Duration = Duration::from_millis(500);
 /// Maximum wait if the client's index matches the hash but is older than the last change, because the hash bits may have collided.
 const DOUBTFUL_WAIT: Duration = Duration::from_secs(1);
@@ -43,7 +44,8 @@ const DOUBTFUL_WAIT: Duration = Duration::from_secs(1);
 #[derive(Debug, Clone)]
 pub(crate) struct Answer {
     pub(crate) payload: Payload,
-    /// A hash of the contents that is equal on all members. It excludes details that should wake no client, such as a check's output.
+    /// A hash of the contents that is equal on all members. It excludes details that should not wake clients, such as a
+    /// check's output.
     pub(crate) hash: u64,
     /// When this member learned of the last change, in milliseconds since 1970.
     pub(crate) changed: u64,
@@ -83,7 +85,7 @@ impl Answer {
         index(self.changed, self.hash)
     }
 
-    /// Returns an index above the client's, which may come from a member whose clock is ahead.
+    /// Returns an index that is greater than the client's index, which may come from a member whose clock is ahead.
     fn index_after(&self, known: u64) -> u64 {
         index_after(known, self.changed, self.hash)
     }
@@ -152,7 +154,8 @@ pub(crate) fn parse_duration(text: &str) -> Option<Duration> {
     duration::parse_unsigned(text).ok().filter(|_| !text.contains('\u{3bc}'))
 }
 
-/// Responds immediately, or waits for a change if the client already has the current response. A waiting client holds no body.
+/// Responds immediately, or waits for a change if the client already has the current response. No response body is kept
+/// in memory during the wait.
 ///
 /// # Errors
 /// If the parameters are malformed, or `evaluate` fails.

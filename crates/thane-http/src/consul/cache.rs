@@ -7,10 +7,10 @@ use super::blocking::Answer;
 
 /// Maximum number of cached responses.
 const ENTRIES_MAX: usize = 4096;
-/// Maximum total size of the cached requests and bodies. A response that exceeds it is still cached, as the only entry,
-/// because it benefits most from sharing.
+/// Maximum total size of the cached requests and bodies. A single response above this limit is still cached, as the
+/// only entry, because large responses benefit most from sharing.
 const BYTES_MAX: usize = 32 << 20;
-/// Minimum size of a body that is cached only to save memory.
+/// Minimum body size for caching a response whose version is unknown. Such an entry saves memory, but no work.
 const SHARED_BYTES_MIN: usize = 16 << 10;
 
 /// The latest response to each request, with the version `V` of the data that it was built from.
@@ -40,7 +40,8 @@ impl<V: Copy + PartialEq> Cache<V> {
         (*cached == Some(version)).then(|| answer.clone())
     }
 
-    /// Stores a response, whose version may be unknown. If the cached body is identical, the result uses that body instead of its own.
+    /// Stores a response, whose version may be unknown. If the cached body is identical, the returned response shares
+    /// the cached body.
     pub(crate) fn share(&self, request: &str, mut version: Option<V>, mut answer: Answer) -> Answer {
         if version.is_none() && answer.payload.size() < SHARED_BYTES_MIN {
             return answer;

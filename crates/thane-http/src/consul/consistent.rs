@@ -1,7 +1,8 @@
 //! `/v1/kv`, `/v1/session` and `/v1/txn` when keys are replicated with Raft, which enables locks, compare-and-set and
 //! transactions.
 //!
-//! A read sees every acknowledged write or fails, unless it asks for `stale` data, which comes straight from this member's replica.
+//! A read either sees every acknowledged write or fails. The exception is a `stale` read, which is served straight from
+//! this member's replica.
 
 mod keys;
 mod sessions;
@@ -39,7 +40,7 @@ async fn keys_of(api: &Api) -> Result<ConsistentKv, ApiError> {
     api.node().consistent_kv().await.map_err(undecided)
 }
 
-/// The error for a request that the voters did not decide. Consul clients recognize its prefix and retry.
+/// The error for a request on which the voters did not reach a decision. Consul clients recognize its prefix and retry.
 fn undecided(error: ConsistentError) -> ApiError {
     match error.refusal() {
         Some(Why::NoSession(id)) => ApiError::internal(format!("invalid session \"{id}\"")),
@@ -79,7 +80,8 @@ impl Mode {
         })
     }
 
-    /// Returns the time since the last contact with the leader, if the replica may be read without confirmation.
+    /// Returns the time since the last contact with the leader, if the replica may be read without confirmation from
+    /// the leader.
     fn accepts(self, kv: &ConsistentKv) -> Option<Duration> {
         let Self::Stale { age_max } = self else { return None };
         Some(kv.last_contact()).filter(|age| *age <= age_max && kv.freshness().is_loaded())
@@ -117,11 +119,13 @@ async fn respond(
         // A non-blocking query needs no index yet, and finding the index of a prefix means visiting every key.
         let (is_lost, changed) =
             if known > 0 { kv.read_scope(&scope, |store| store.skips(known)) } else { (false, 0) };
-        // After a restore, the current data can be older than the client's. Clients start over when an index decreases.
+        // After a restore, the current data can be older than the client's data. Clients start over when an index
+        // decreases.
         let is_new = changed > known || is_lost && changed.max(1) != known;
         if let Some(changes) = changes.as_mut().filter(|_| !is_new && !is_over) {
             is_confirmed = tokio::select! {
-                // A change that arrives during the query is more recent than the confirmation at its start.
+                // A change that arrives during the wait is newer than the leader's confirmation at the start of the
+                // query, so a current replica needs no second confirmation.
                 () = changes.next() => last_contact.is_none() && kv.freshness() == Freshness::Current,
                 () = kv.not_current(), if mode == Mode::Linearizable => false,
                 () = sleep_until(until) => false,
@@ -165,7 +169,8 @@ fn read_shared(
     Ok(cache.share(request, is_versioned.then_some(answer.changed), answer))
 }
 
-/// Adds the headers that say how current a response is. `last_contact` is `None` if the leader has confirmed it.
+/// Adds the headers that say how current a response is. `last_contact` is `None` if the leader has confirmed the
+/// response.
 fn add_freshness(
     headers: &mut HeaderMap,
     kv: &ConsistentKv,

@@ -20,9 +20,10 @@ use super::consistent::ensure_session_names_node;
 use crate::server::{Declaration, declarations};
 use crate::{Api, ApiError, KeysFrom, Params};
 
-/// Longer than any blocking query. A cell that goes silent is noticed within seconds.
+/// The timeout of a forwarded request, which is longer than any blocking query. An unresponsive cell is still detected
+/// within seconds.
 const PATIENCE: Duration = Duration::from_secs(660);
-/// The paths on which Consul ignores `dc`, even if it names no datacenter.
+/// The paths on which Consul ignores `dc`, even if the datacenter does not exist.
 const AGENT_LOCAL: [&str; 4] =
     ["/v1/agent/", "/v1/catalog/datacenters", "/v1/coordinate/datacenters", "/v1/event/list"];
 /// The paths that apply to a whole datacenter.
@@ -38,7 +39,7 @@ const FORWARDED: [&str; 10] = [
     "/v1/status/",
     "/v1/txn",
 ];
-/// The paths that serve consistent keys, sessions and locks, if the keys come from the voters.
+/// The paths that serve consistent keys, sessions and locks, if keys are replicated with Raft.
 const CONSISTENT: [&str; 3] = ["/v1/kv", "/v1/session/", "/v1/txn"];
 /// The paths that list the instances of a service.
 const INSTANCE_LISTS: [&str; 3] = ["/v1/catalog/service/", "/v1/health/service/", "/v1/sd/"];
@@ -112,7 +113,7 @@ impl Api {
         Ok([own.clone()].into_iter().chain(others).collect())
     }
 
-    /// Waits for the directory of cells if a request names a datacenter that is not in it yet.
+    /// Waits for the directory of cells to load, if a request names a datacenter that the directory does not list yet.
     pub(crate) async fn find_datacenter(&self, params: &Params) -> Result<(), ApiError> {
         let name = params.get("dc").filter(|name| !name.is_empty() && *name != self.settings().datacenter);
         let Some(name) = name else { return Ok(()) };
@@ -150,7 +151,7 @@ impl Api {
         request: &Parts,
         body: Body,
     ) -> Result<Response, ApiError> {
-        // The other cell's anonymous policy must not open this agent to clients that it would refuse itself.
+        // A client that this agent would refuse must not gain access through the other cell's anonymous policy.
         principal.require_policy()?;
         let body = to_bytes(body, BODY_BYTES_MAX).await.map_err(|_too_long_or_broken| {
             ApiError::new(
@@ -159,7 +160,7 @@ impl Api {
             )
         })?;
         ensure_session_names_node(request.uri.path(), &body)?;
-        // Other cells learn who the client is, but never its secret.
+        // Other cells receive the client's identity, but never its secret token.
         let query = request.uri.query().unwrap_or_default().split('&').filter(|it| !it.starts_with("token="));
         let uri = format!("{}?{}", request.uri.path(), query.collect::<Vec<_>>().join("&"));
         let message = |attempt| {
@@ -205,7 +206,7 @@ impl Api {
                         return Err(Attempt::FALLBACK_REFUSED.to_owned());
                     }
                     let body = to_bytes(body, BODY_BYTES_MAX).await.map_err(|error| error.to_string())?;
-                    // Earlier releases forward such a request unchecked.
+                    // Earlier releases forward session requests without this check.
                     ensure_session_names_node(uri.split('?').next().unwrap_or_default(), &body)
                         .map_err(|refusal| refusal.text)?;
                     let request = Request::builder().method(&*method).uri(uri).body(Body::from(body)).ok();

@@ -27,8 +27,8 @@ use super::blocking::{self, Changes};
 use crate::params::{Content, Name};
 use crate::{Api, ApiError, Params};
 
-/// How long a query waits for the event that its index refers to, if that has not reached this member. The delay also keeps a client that
-/// alternates between members from spinning.
+/// How long a query waits for the event that its index refers to, if that event has not reached this member. The delay
+/// also keeps a client that alternates between members from spinning.
 const CATCH_UP: Duration = Duration::from_secs(1);
 
 pub(crate) fn routes() -> Router<Api> {

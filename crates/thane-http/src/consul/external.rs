@@ -1,8 +1,8 @@
 //! `catalog/register` and `catalog/deregister`.
 //!
-//! Any agent changes external services and the records of failed members directly. Two kinds of requests are forwarded to a live member,
-//! because only it can change its own records: new tags for one of its services, and changes to an external node that an earlier release
-//! announces.
+//! Any agent can directly change external services and the records of failed members. Only a live member itself can
+//! change its records, so two kinds of requests are forwarded to it: new tags for one of its services, and changes to
+//! an external node that it announces because it runs an earlier release.
 
 use std::time::Duration;
 
@@ -52,7 +52,7 @@ enum Action {
 struct Targets {
     member: Option<Member>,
     is_external: bool,
-    /// The live members of earlier releases that announce an external node with that name.
+    /// The live members that run an earlier release and announce an external node with that name.
     announcers: Vec<String>,
 }
 
@@ -134,10 +134,11 @@ async fn handle(
     blocking::json(&true)
 }
 
-/// A change needs `node` write. A registration also needs `service` write on every service that it adds, replaces or changes a check of.
+/// A change needs `node` write. A registration also needs `service` write on every service that it adds or replaces, or
+/// whose checks it changes.
 fn needs(index: &Index, action: Action, change: &CatalogChange) -> Vec<Need<'static>> {
     let Registration { node, service, checks, .. } = &change.registration;
-    // The catalog ignores case, and rules do not.
+    // The catalog ignores case but ACL rules do not, so check both the requested and the registered spelling.
     let (registered, _) = index.as_registered(&node.name, &Part::Node);
     let mut needs =
         vec![Need::write(Kind::Node, node.name.clone()), Need::write(Kind::Node, registered.clone())];
@@ -161,7 +162,7 @@ fn needs(index: &Index, action: Action, change: &CatalogChange) -> Vec<Need<'sta
     needs
 }
 
-/// Makes the part of a change that needs no other member.
+/// Applies the part of a change that does not have to be forwarded to another member.
 async fn apply(
     node: &thane::Node,
     registry: &Registry,
@@ -248,8 +249,9 @@ async fn forward(node: &thane::Node, member: &str, action: Action, body: &[u8]) 
     }
 }
 
-/// Applies the catalog changes that other members forward to this one, until the node stops. An agent runs it even if it serves no HTTP:
-/// other members may change the tags of its services, and earlier releases forward changes of external services to it.
+/// Applies the catalog changes that other members forward to this one, until the node stops. An agent runs this task
+/// even if it does not serve HTTP: other members may change the tags of its services, and earlier releases forward
+/// changes of external services to it.
 pub async fn answer_members(node: thane::Node, registry: Registry) {
     let mut calls = node.answer_calls(CATALOG_SERVICE);
     while let Some(call) = calls.next().await {

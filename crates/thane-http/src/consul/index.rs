@@ -1,10 +1,10 @@
 //! The layout of an index: the millisecond of the last change, followed by a few bits of the response's hash.
 //!
-//! Lua prints a number with at most 14 digits, so clients such as APISIX cannot send a longer index back. Whole milliseconds keep
-//! consecutive writes in order, which leaves seven bits for the hash.
+//! Lua prints a number with at most 14 digits, so clients such as APISIX cannot send a longer index back. The time
+//! needs millisecond precision to keep consecutive writes in order, which leaves seven bits for the hash.
 //!
-//! Agents of earlier releases use a longer layout. A client that sends such an index gets its response in the same layout, so its index does
-//! not fall during an upgrade, and it can block at old and new agents alike.
+//! Agents of earlier releases use a longer layout. A client that sends such an index gets its response in the same
+//! layout, so its index does not decrease during an upgrade, and the client can block at old and new agents alike.
 
 /// Maximum difference between members' clocks in milliseconds, including the time that a change takes to reach them.
 pub(super) const CLOCKS_DIFFER_MAX: u64 = 10_000;

@@ -68,7 +68,7 @@ pub(crate) struct Keys {
 }
 
 impl Keys {
-    /// The store of the node, once it has loaded. Otherwise keys would seem to be missing.
+    /// Returns the node's store once it has loaded. Reading it earlier would make keys appear to be missing.
     async fn store(&self, api: &Api) -> Result<Kv, ApiError> {
         let store = api.node().kv();
         if !self.has_store.load(Ordering::Relaxed) {
@@ -152,7 +152,7 @@ pub(crate) fn need_to_delete(key: &str, is_tree: bool) -> Need<'_> {
     }
 }
 
-/// Whether a list of names without any visible key is an empty list instead of a 404, as in Consul.
+/// Whether a request for key names that finds no visible key returns an empty list instead of a 404, as in Consul.
 pub(crate) fn is_listed_when_empty(prefix: &str, principal: &Principal) -> bool {
     prefix.is_empty() && principal.is_restricted()
 }
@@ -257,7 +257,7 @@ fn pair<'a>(entry: &'a Entry, value: &[u8], flags: u64) -> Pair<'a> {
         key: &entry.key,
         flags,
         value: (!value.is_empty()).then(|| STANDARD.encode(value)),
-        // The store does not record when a key was created, and clients only expect this value to be stable.
+        // The store does not record when a key was created, and clients only expect the creation index to be stable.
         create_index: 1,
         modify_index: blocking::index(entry.time, hash),
     }
@@ -310,7 +310,7 @@ pub(crate) fn names<'a>(keys: impl Iterator<Item = &'a str>, prefix: &str, separ
     names
 }
 
-/// Returns the visible entries with a prefix in order, excluding the keys that store flags.
+/// Returns the visible entries that have this prefix, in key order, excluding the keys that store flags.
 fn entries(store: &Kv, principal: &Principal, prefix: &str) -> impl Iterator<Item = Entry> {
     store
         .list(prefix)

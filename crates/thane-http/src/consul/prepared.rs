@@ -25,7 +25,7 @@ use super::records::HealthEntry;
 use crate::params::{Content, Name};
 use crate::{Api, ApiError, KeysFrom, Params};
 
-/// The path below which requests get the [`ClientIp`] extension.
+/// Requests under this path get the [`ClientIp`] extension.
 pub(crate) const PATH: &str = "/v1/query";
 
 /// The address that a request came from. A request that another cell has forwarded has none.
@@ -91,7 +91,7 @@ async fn delete(State(api): State<Api>, principal: Principal, Name(id): Name) ->
     queries(&api).delete(&id).await.map_err(ApiError::internal)
 }
 
-/// Checks that a client may replace or delete a query, in addition to `other`.
+/// Checks that a client may replace or delete a query, and that it also has the permission `other`, if given.
 async fn require_write(
     api: &Api,
     principal: &Principal,
@@ -101,7 +101,8 @@ async fn require_write(
     if !principal.is_checked() {
         return Ok(());
     }
-    // A query that is unknown here may arrive before the write, under any name.
+    // A query that is unknown here may be replicated before the write runs, and could have any name. So require write
+    // access to all queries.
     let Some(current) = queries(api).get(id).await.map_err(ApiError::internal)? else {
         return Ok(principal.require(Need::prefix(Kind::Query, "", Level::Write))?);
     };
@@ -205,7 +206,7 @@ async fn execute(
     let queries = queries(&api);
     let mut query = queries.resolve(&name).await.map_err(lookup_error)?;
     query.definition.service.connect |= params.flag("connect")?.unwrap_or(false);
-    // As in Consul, anyone who knows the name may execute a query. The audit log still records it.
+    // As in Consul, anyone who knows the name may execute a query. The audit log still records the request.
     principal.require(Need::list(Kind::Service, &query.definition.service.name))?;
     let reader = query.definition.principal_for(&principal)?;
     let outcome = queries
@@ -232,12 +233,13 @@ fn limit(params: &Params) -> Result<Option<usize>, ApiError> {
     Ok(usize::try_from(limit).ok().filter(|limit| *limit > 0))
 }
 
-/// The client behind a proxy. It only affects the order of instances, so the header needs no trust.
+/// Returns the address of the client behind a proxy. The address affects only the order of instances, so a forged
+/// header is harmless.
 fn forwarded_for(headers: &HeaderMap) -> Option<IpAddr> {
     headers.get("x-forwarded-for")?.to_str().ok()?.split(',').next()?.trim().parse().ok()
 }
 
-/// Adds the headers of a read, which Go's client requires even where Consul cannot block.
+/// Adds the headers of a blocking query. Go's client requires them even on routes that cannot block in Consul.
 fn unblockable(api: &Api, body: &impl Serialize) -> Result<Response, ApiError> {
     let mut response = blocking::json(body)?;
     blocking::add_index(response.headers_mut(), 1);

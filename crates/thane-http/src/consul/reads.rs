@@ -1,4 +1,5 @@
-//! Reads of the catalog. Clients with the same request and the same access rules share one response until its subjects change.
+//! Reads of the catalog. Clients with the same request and the same access rules share one response until the parts of
+//! the catalog that it depends on (its subjects) change.
 
 use axum::extract::{FromRequestParts, State};
 use axum::http::request::Parts;
@@ -21,7 +22,7 @@ use crate::{Api, ApiError, Params};
 const WITHOUT_EFFECT: [&str; 10] =
     ["index", "wait", "stale", "consistent", "cached", "pretty", "token", "dc", "ns", "partition"];
 
-/// Enough for most cache keys, including the digest of the rules.
+/// Enough bytes for most cache keys, including the digest of the access rules.
 const KEY_CAPACITY: usize = 160;
 
 /// A request for something in the catalog.
@@ -29,7 +30,7 @@ const KEY_CAPACITY: usize = 160;
 pub(crate) struct Read {
     pub(crate) params: Params,
     pub(crate) principal: Principal,
-    /// Equal for all requests with the same response, or `None` if the response cannot be shared.
+    /// The cache key. It is equal for all requests with the same response, and `None` if the response cannot be shared.
     key: Option<String>,
 }
 
@@ -148,8 +149,8 @@ impl Read {
 
 /// Reports the age of a stale catalog in `X-Consul-LastContact`.
 ///
-/// `X-Consul-KnownLeader` stays `true`. The catalog needs no leader, and a client that discards responses without one would lose the
-/// instances that it can still reach in a partition.
+/// `X-Consul-KnownLeader` stays `true`. The catalog needs no leader, and a client that discards leaderless responses
+/// would lose the instances that it can still reach in a partition.
 pub(crate) fn with_age(mut response: Response, catalog: &Catalog) -> Response {
     if let Freshness::Stale { age } = catalog.freshness() {
         response.headers_mut().insert(LAST_CONTACT, (age.as_millis() as u64).into());

@@ -208,7 +208,8 @@ impl<'a> ServiceEntry<'a> {
         let (create_index, modify_index) = (index(instance.created, 0), index(instance.changed, 0));
         let mut own = Self::own(&instance.service);
         let is_given = |name: &str| instance.service.tagged_addresses.contains_key(name);
-        // Only agents derive tagged addresses. Terraform would report them as a change to its external services.
+        // Add derived tagged addresses only for services of members. For an external service, Terraform would report
+        // them as an unexpected change.
         own.tagged_addresses.retain(|name, _| instance.node.is_member() || is_given(name));
         Self {
             meta: own.meta.filter(|meta| instance.node.is_member() || !meta.is_empty()),

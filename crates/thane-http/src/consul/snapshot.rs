@@ -1,4 +1,5 @@
-//! `/v1/snapshot`, which `consul snapshot save` and `restore` use. The application around the node provides the backups.
+//! `/v1/snapshot`, which `consul snapshot save` and `restore` use. The application that hosts the node provides the
+//! backups.
 
 use axum::Router;
 use axum::body::Body;

@@ -7,8 +7,9 @@ use crate::JSON;
 
 /// An operation: one HTTP method on one path. Calls to its builder methods can be chained.
 ///
-/// [`returns`](Self::returns), [`returns_as`](Self::returns_as), [`streams`](Self::streams) and [`returns_header`](Self::returns_header)
-/// describe the response with status 200, or the one most recently started with [`status`](Self::status).
+/// [`returns`](Self::returns), [`returns_as`](Self::returns_as), [`streams`](Self::streams) and
+/// [`returns_header`](Self::returns_header) describe the response with status 200, or the response most recently
+/// started with [`status`](Self::status).
 #[derive(Debug)]
 pub struct Operation {
     method: &'static str,

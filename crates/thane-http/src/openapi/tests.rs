@@ -96,7 +96,7 @@ fn handler_source(directory: &Path) -> String {
     files.map(|file| if file.is_dir() { handler_source(&file) } else { read(&file) }).collect()
 }
 
-/// Consul's handlers ignore unknown parameters, so only their source shows which ones they read.
+/// Consul's handlers ignore unknown parameters, so only their source code shows which parameters they read.
 #[test]
 fn the_document_has_the_query_parameters_that_handlers_read() {
     let source = handler_source(Path::new(concat!(env!("CARGO_MANIFEST_DIR"), "/src/consul")));

@@ -1,8 +1,9 @@
 //! The byte stream between a client and hyper. It adds lenient request targets, a write timeout and support for half-closed connections.
 //!
-//! `nc` and `socat` shut down their sending side after the request, and still expect the response. A client that abandons a blocking query
-//! closes its socket. The server reads the same end of file in both cases, and only a write can tell them apart: a closed socket responds
-//! with a reset. So if a response takes long, its first byte is sent early as a probe. That byte is always the `H` of `HTTP/1.1`.
+//! `nc` and `socat` shut down their sending side after the request, and still expect the response. A client that
+//! abandons a blocking query closes its socket. The server reads the same end of file in both cases, and only a write
+//! can tell them apart: a closed socket responds with a reset. So if a response is slow, its first byte is sent early
+//! as a probe. That byte is always the `H` of `HTTP/1.1`.
 
 use std::io::{self, IoSlice};
 use std::pin::Pin;
@@ -91,7 +92,8 @@ impl<T: Transport> Connection<T> {
             ready!(check.as_mut().poll(context));
             match phase {
                 _ if self.budget.is_waiting() => {}
-                // An event stream has no byte to send early, so it ends when the client closes its sending side, as in Go.
+                // An event stream has already sent its first byte, so no probe is possible. As in Go, the stream ends
+                // when the client closes its sending side.
                 Phase::Streaming => return Poll::Ready(Ok(())),
                 Phase::Handling | Phase::WaitingToWrite if !self.is_probe_sent => {
                     // hyper flushes the transport after every read.

@@ -1,4 +1,4 @@
-//! What each route needs. A route without a declaration is for root only.
+//! The permission that each route requires. Only the root token can use a route that has no declaration.
 
 use axum::http::Method;
 use thane::access::{Kind, Level, Need, Principal};
@@ -9,11 +9,11 @@ use crate::{Api, ApiError};
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 #[non_exhaustive]
 pub enum Declaration {
-    /// It needs no token if ACLs are enforced, and an invalid one is ignored.
+    /// The route needs no token even if ACLs are enforced, and an invalid token is ignored.
     Open,
-    /// It needs this permission. A named rule applies to this member's name.
+    /// The route needs this permission. If the permission applies to a name, it is checked for this member's name.
     Needs(Kind, Level),
-    /// It returns a list of this kind, which the handler filters.
+    /// The route returns a list of resources of this kind, which the handler filters.
     Lists(Kind),
     /// The permission depends on the request, so the handler checks it with its [`Principal`].
     Checked,
@@ -21,7 +21,8 @@ pub enum Declaration {
     Constant,
 }
 
-/// A method, a path and their declaration. The method `*` matches every method, and a final `*` in the path matches any remainder.
+/// A method, a path and their access rule. The method `*` matches every method, and a final `*` in the path matches any
+/// remainder.
 pub type DeclaredRoute = (&'static str, &'static str, Declaration);
 
 /// Returns the first declaration that matches a request.

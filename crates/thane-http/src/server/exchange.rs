@@ -18,7 +18,8 @@ pub(super) enum Phase {
     Idle,
     /// A handler is running.
     Handling,
-    /// A handler is waiting to make a change, such as acquiring a lock. It must be canceled if the client disconnects.
+    /// A handler is waiting to make a change, such as acquiring a lock. The handler must be canceled if the client
+    /// disconnects.
     WaitingToWrite,
     /// hyper is reading a response body.
     Sending,
@@ -28,7 +29,8 @@ pub(super) enum Phase {
     Flushing,
 }
 
-/// The phase of one connection. The service advances it, and the [`Connection`](super::connection::Connection) acts on it.
+/// The phase of one connection. The request service advances the phase, and the
+/// [`Connection`](super::connection::Connection) acts on it.
 #[derive(Debug, Clone, Default)]
 pub(super) struct Exchange(Arc<Mutex<Phase>>);
 

@@ -4,7 +4,7 @@
 //! encode them before hyper reads them. To find each target on a persistent connection without altering any body, we track the framing of
 //! the requests. hyper still decides what is valid: after any unexpected input, bytes pass through unchanged.
 
-/// Maximum number of bytes that are kept of a header or a chunk size line.
+/// Maximum number of bytes to keep from a header line or a chunk size line.
 const LINE_BYTES_MAX: usize = 64;
 const CRLF_BYTES: u64 = 2;
 
@@ -22,7 +22,7 @@ enum State {
     Method,
     Target,
     Version,
-    /// Reading headers. Holds the body framing that they have declared so far.
+    /// Reading headers. Holds the body framing that the headers have declared so far.
     Headers(BodyLength),
     Body {
         left: u64,
@@ -132,7 +132,8 @@ impl State {
             Self::Headers(BodyLength::Known(0)) | Self::Trailers if is_empty => Self::BetweenRequests,
             Self::Headers(BodyLength::Known(left)) if is_empty => Self::Body { left },
             Self::Headers(BodyLength::Chunked) if is_empty => Self::ChunkSize,
-            // hyper closes the connection unless the last encoding is `chunked`, and then ignores any length.
+            // hyper closes the connection unless the last transfer encoding is `chunked`. If it is `chunked`, hyper
+            // ignores any `Content-Length`.
             Self::Headers(_) if value_of(line, b"transfer-encoding:").is_some() => {
                 Self::Headers(BodyLength::Chunked)
             }

@@ -66,7 +66,7 @@ impl Api {
             result => result.map_err(ApiError::from),
         }?;
         match host {
-            // A rebinding page does not know a token, so the host matters only without one.
+            // A page that uses DNS rebinding has no token, so the host is checked only for anonymous requests.
             Some(host) if principal.is_anonymous() && !self.is_trusted_host(host) => Err(forbidden(format!(
                 "{host:?} is not a name of this agent. To allow it, add it to http_hosts in the configuration"
             ))),
@@ -74,7 +74,8 @@ impl Api {
         }
     }
 
-    /// Returns the token of a request, or an empty string. Of several, the root token counts, or else the first in Consul's order.
+    /// Returns the token of a request, or an empty string. If the request has several tokens, the root token wins.
+    /// Otherwise the first token in Consul's order of precedence wins.
     pub(crate) fn secret<'a>(&self, request: &'a Parts) -> Cow<'a, str> {
         let mut given = secrets(request);
         let first = given.next().unwrap_or_default();
@@ -117,7 +118,7 @@ fn forbidden(text: impl Into<String>) -> ApiError {
 }
 
 fn text<'a>(headers: &'a HeaderMap, name: &str) -> Option<&'a str> {
-    // The replacement has a dot, so that it is not trusted as a single label.
+    // The placeholder for an invalid header contains a dot, so that it is not trusted as a single-label host name.
     headers.get(name).map(|value| value.to_str().unwrap_or("\u{fffd}.\u{fffd}"))
 }
 

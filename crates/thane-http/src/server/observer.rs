@@ -6,7 +6,8 @@ use axum::http::{Method, StatusCode, Uri};
 
 use super::Refusal;
 
-/// Receives the status of a response before it is sent. It is dropped without being called if the client disconnects first.
+/// A callback that receives the status of a response before the response is sent. The callback is dropped without being
+/// called if the client disconnects first.
 pub type Responded = Box<dyn FnOnce(StatusCode) + Send>;
 
 /// Observes the requests to a [`Site`](super::Site).

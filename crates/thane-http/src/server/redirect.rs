@@ -1,7 +1,8 @@
 //! Redirects from paths with `//`, `.` or `..`, which templates produce when they join a prefix and a name.
 //!
-//! Go's router always redirects such a path. Here, keys and IDs may contain these sequences, so the path is taken literally first, and the
-//! redirect replaces a 404, or a 403 from a rule that covers only the canonical path.
+//! Go's router always redirects such a path. Here, keys and IDs may contain these sequences, so the path is first taken
+//! literally. The client is redirected only if the result is a 404, or a 403 because its access rule covers only the
+//! canonical path.
 
 use axum::body::Body;
 use axum::extract::Request;

@@ -1,4 +1,4 @@
-//! Ends blocking queries and streams when their principal changes.
+//! Ends blocking queries and streams when the client's principal (its identity and permissions) changes.
 
 use std::pin::{Pin, pin};
 use std::task::{Context, Poll};
@@ -23,7 +23,7 @@ pub(super) async fn unless_changed(
     }
 }
 
-/// Makes a body of unknown length end when the principal changes. A client that may still read it reconnects.
+/// Ends a body of unknown length when the principal changes. A client that still has access can reconnect.
 pub(super) fn limit_stream(principal: &Principal, response: Response) -> Response {
     if response.body().size_hint().exact().is_some() {
         return response;
@@ -36,7 +36,7 @@ pub(super) fn limit_stream(principal: &Principal, response: Response) -> Respons
 }
 
 struct LimitedBody {
-    /// The body and the wait for a change, until that has happened.
+    /// The body, and the future that waits for the principal to change. `None` after the change.
     live: Option<(Body, crate::BoxFuture<'static, ()>)>,
     is_event_stream: bool,
 }

@@ -44,8 +44,8 @@ impl Site {
         Self { observer: Some(observer), ..self }
     }
 
-    /// Declares what the application's own routes need if ACLs are enforced. Without a declaration, a route is for root only. Handlers find
-    /// the [`Principal`] in the request's extensions.
+    /// Declares what the application's own routes need if ACLs are enforced. Only the root token can use a route that
+    /// has no declaration. Handlers find the [`Principal`] in the request's extensions.
     #[must_use]
     pub fn declaring(self, declarations: &'static [DeclaredRoute]) -> Self {
         Self { declarations, ..self }
@@ -82,7 +82,8 @@ impl Site {
         find(access::DECLARATIONS).or_else(|| find(self.declarations))
     }
 
-    /// Runs a blocking query. If its principal changes, responds immediately to `plain_read` under the new rules.
+    /// Runs a blocking query. If its principal changes, responds immediately with the result of the non-blocking
+    /// request `plain_read` under the new rules.
     async fn block(
         &self,
         principal: &Principal,
@@ -133,7 +134,7 @@ impl Site {
             Ok(common) => common,
             Err(refused) => return refused.into_response(),
         };
-        // The contact in another cell applies the declarations there.
+        // A forwarded request is authorized by the member that serves it in the other cell.
         if common.other_cell.is_none()
             && principal.is_checked()
             && let Err(refused) = api.authorize(principal, declaration, &method, parts.uri.path())
@@ -142,10 +143,11 @@ impl Site {
         }
         parts.extensions.insert(principal.clone());
         let encoding = Encoding::read(&parts.headers, &params);
-        // A blocking query can wait for minutes.
+        // Free the parameters now, because a blocking query can wait for minutes.
         drop(params);
         if is_api && method == Method::HEAD {
-            // No route has this method, so the response lists the allowed ones. axum would treat HEAD like GET.
+            // Substitute a method that no route has, so that the response lists the allowed methods. Otherwise axum
+            // would treat HEAD like GET.
             parts.method = Method::TRACE;
         }
         if parts.uri.path() == openapi::PATH {

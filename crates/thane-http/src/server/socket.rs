@@ -91,7 +91,7 @@ impl Socket {
         either!(self, stream => stream.take_error())
     }
 
-    /// Makes the kernel drop unsent data when the socket is closed. A Unix socket has none.
+    /// Makes the kernel drop unsent data when the socket is closed. A Unix socket has no unsent data.
     pub(super) fn set_zero_linger(&self) -> io::Result<()> {
         match self {
             Self::Tcp(stream) => stream.set_zero_linger(),

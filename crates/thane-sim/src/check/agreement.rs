@@ -18,7 +18,7 @@ pub enum Truth {
         ending: Ending,
         /// Whether the member ever left or was force-left. If so, its failure may be listed as a leave.
         ever_left: bool,
-        /// Whether the network was healthy throughout the leave, so that every member must know about it.
+        /// Whether the network was healthy throughout the leave, so that every member must know about the leave.
         leave_was_heard: bool,
     },
 }
@@ -30,7 +30,7 @@ pub enum Truth {
 ///   tags and address.
 /// * A member that crashed and never restarted is failed in every view that lists it. If it left or was forced to leave
 ///   in a previous run, stale gossip may turn the failure into a leave (Serf: serf.md, left lists of push/pull).
-/// * A member that left is listed as left in every view that has it. If the leave may not have reached any member,
+/// * A member that left is listed as left in every view that lists it. If the leave may not have reached any member,
 ///   because of a partition or heavy loss, it may be listed as failed instead.
 /// * No two views disagree about a member that is gone. A view may omit it, since newcomers do not learn of dead
 ///   members.
@@ -130,8 +130,9 @@ pub fn keyrings_agree(rings: &BTreeMap<String, Keyring>) -> Vec<String> {
     wrong
 }
 
-/// Compares the user events that processes delivered. If one process that ran throughout delivered an event, all such
-/// processes must have. Anti-entropy repairs what gossip loses, within the 512 Lamport times that nodes remember.
+/// Compares the user events that processes delivered. If one process that was running the whole time delivered an
+/// event, all such processes must have delivered it. Anti-entropy repairs what gossip loses, within the 512 Lamport
+/// times that nodes remember.
 ///
 /// An event can have several Lamport times, because a sender whose clock was behind sends it again. Delivery with any
 /// of these times counts.

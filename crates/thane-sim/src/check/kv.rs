@@ -1,7 +1,7 @@
 //! Checks the store's guarantees against the full history of writes.
 //!
-//! Given every write and the values that its writer had seen, the final state is known: it consists of the values that
-//! no write replaced. Every written value must be unique.
+//! The history records every write, and the values that its writer had seen. This determines the final state: it
+//! consists of the values that no write replaced. Every written value must be unique.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -12,7 +12,7 @@ use thane_core::kv::{Entry, Value, View};
 #[derive(Debug, Default)]
 pub struct StoreHistory {
     values: BTreeMap<String, Done>,
-    /// Values that were overwritten or deleted, and the operation that did it.
+    /// Values that were overwritten or deleted, and the operations that overwrote or deleted them.
     replaced: BTreeMap<String, Vec<Done>>,
 }
 

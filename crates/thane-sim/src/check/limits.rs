@@ -48,7 +48,7 @@ impl Checker for WithinLimits {
                 } else {
                     limits.queue_depth
                 };
-                // Between two samples a queue may briefly hold twice its limit.
+                // Between two of the node's depth checks, a queue may briefly grow to twice its limit.
                 let depth = 2 * depth;
                 let complaints = if limits.complaints { names + COMPLAINTS_MAX } else { 0 };
                 let rows = [

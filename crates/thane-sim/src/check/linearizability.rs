@@ -3,9 +3,10 @@
 //! This is Wing and Gong's search with Lowe's memoization ("Testing for linearizability", 2017). Keys are independent, so each key's history
 //! is checked separately.
 //!
-//! An operation with an unknown outcome stays open forever, and trying every subset of those would take exponential time on a history that is
-//! not linearizable. Such an operation can always be postponed, so the search uses one only when a completed operation needs it, and treats
-//! operations with indistinguishable effects as a single choice.
+//! An operation with an unknown outcome stays open forever, and trying every subset of such operations would take
+//! exponential time on a history that is not linearizable. Such an operation can always be postponed, so the search
+//! uses one only when a completed operation needs it, and treats operations with indistinguishable effects as a single
+//! choice.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -93,7 +94,7 @@ struct State {
     first_open: usize,
     /// The later operations that have taken effect.
     applied: BTreeSet<usize>,
-    /// How many operations with an unknown outcome have taken effect, by action.
+    /// How many operations with an unknown outcome have taken effect, counted per action.
     spent: BTreeMap<Action, usize>,
     value: Option<u64>,
 }
@@ -112,14 +113,15 @@ impl State {
 struct Search {
     /// The operations that returned, in the order of their calls.
     completed: Vec<Operation>,
-    /// The call times of the other operations, in order, by action.
+    /// The call times of the operations with an unknown outcome, sorted and grouped by action.
     unknown: BTreeMap<Action, Vec<u64>>,
 }
 
 impl Search {
     fn new(mut history: Vec<Operation>) -> Self {
         history.sort_by_key(|operation| operation.called);
-        // Values that no operation looks for are interchangeable, so the first one stands in for all of them.
+        // Values that no operation reads or compares with are interchangeable, so replace them all with the first such
+        // value.
         let observed: BTreeSet<_> =
             history.iter().filter_map(|operation| operation.action.observed()).collect();
         let mut unobserved = None;
@@ -140,7 +142,8 @@ impl Search {
     fn successors(&self, state: &State) -> Vec<State> {
         let operations = self.completed.iter().enumerate().skip(state.first_open);
         let mut candidates = Vec::new();
-        // Nothing that is called after an open operation has returned can take effect before it.
+        // An operation that is called after a pending operation has returned cannot take effect before that pending
+        // operation.
         let mut deadline = u64::MAX;
         for (index, operation) in operations.filter(|(index, _)| !state.applied.contains(index)) {
             if operation.called > deadline {
@@ -157,7 +160,8 @@ impl Search {
         successors
     }
 
-    /// Applies a completed operation, after the operations with an unknown outcome that its result requires.
+    /// Applies a completed operation. First applies any operations with an unknown outcome that are needed to explain
+    /// its result.
     fn explain(
         &self,
         index: usize,
@@ -176,7 +180,7 @@ impl Search {
         for (unknown, calls) in &self.unknown {
             let spent = state.spent.get(unknown).copied().unwrap_or_default();
             let is_available = calls.get(spent).is_some_and(|called| *called <= deadline);
-            // A write would erase the effect of the chain before it.
+            // A write would erase the effect of the operations that were just applied, so a write can only come first.
             if !is_available || is_chained && matches!(unknown, Action::Write(_)) {
                 continue;
             }
@@ -274,7 +278,7 @@ mod tests {
         assert!(!is_linearizable(history));
     }
 
-    /// Tries all orders, which only short histories allow.
+    /// Tries all orders, which is feasible only for short histories.
     fn by_brute_force(history: &[Operation], done: u32, state: Option<u64>) -> bool {
         let open = || (0..history.len()).filter(|index| done & 1 << index == 0);
         if open().all(|index| history[index].returned.is_none()) {

@@ -182,15 +182,15 @@ impl Checker for LeftStaysLeft {
 
 /// **No member is abandoned.** Once a node has listed a member as alive or failed, it keeps listing it or trying to
 /// reach it until the member is reported as having left. A live member therefore never stays dead permanently: a node
-/// that lost it retries for as long as both are running.
+/// that lost contact with the member keeps retrying for as long as both are running.
 #[derive(Debug, Default)]
 pub struct NobodyIsGivenUp {
     /// The members that each process must keep listing or trying to reach.
     owed: BTreeMap<ProcessId, BTreeSet<String>>,
     /// Members that a process tries to rejoin without listing them.
     sought: BTreeMap<ProcessId, BTreeSet<String>>,
-    /// Names that any member ever reported as having left. The report may arrive late, and is a good reason to drop
-    /// them.
+    /// Names that any member ever reported as having left. The report may reach a node late, and justifies dropping the
+    /// name.
     departed: BTreeSet<String>,
     /// Processes that are leaving. Nothing is required of them.
     going: BTreeSet<ProcessId>,
@@ -259,8 +259,8 @@ impl Checker for NobodyIsGivenUp {
     }
 }
 
-/// How long complaints about an intermittently responsive member count, under the steady rules in both profiles.
-/// Accusations this soon after the faults end may still be caused by those faults.
+/// How long complaints about an intermittently responsive member stay valid under the steady rules, in both profiles.
+/// An accusation within this time after the faults end may still be caused by those faults.
 const COMPLAINTS_COUNT: Duration = Duration::from_secs(30);
 
 /// **There are no false accusations without faults**: while no fault is active, no running member is suspected or
@@ -340,8 +340,8 @@ mod tests {
         Member { incarnation, state, ..member }
     }
 
-    /// Whether the checker fails when host 0 reports a join of `n1`, given the incarnations of `n1`'s processes, the
-    /// last of which has left.
+    /// Whether the checker fails when host 0 reports a join of `n1`, although the last process of `n1` has left.
+    /// `lives` holds the incarnation of each of its processes.
     fn objects(lives: &[u32]) -> bool {
         let mut checker = LeftStaysLeft::default();
         let mut see = |process, seen| checker.see(Time::ZERO, process, &seen);

@@ -90,7 +90,8 @@ pub enum Observation {
         /// The member's name.
         name: String,
     },
-    /// The failed members that the node has reaped but still tries to reach. Sampled just before its view.
+    /// The failed members that the node has reaped but still tries to reach. Sampled just before the node's member
+    /// list.
     Seeking(Vec<String>),
     /// The node's member list. Sampled periodically, and after each of its events.
     View(Vec<Member>),

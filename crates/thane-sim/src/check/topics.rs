@@ -15,7 +15,7 @@ pub struct Published {
     pub id: MessageId,
     /// Its payload.
     pub payload: Vec<u8>,
-    /// The messages that were delivered to the publisher before it: its causes.
+    /// The message's causes: the messages that were delivered to the publisher before it published this message.
     pub seen: Vec<MessageId>,
 }
 
@@ -70,8 +70,8 @@ pub fn topic_kept_its_promises(
     wrong
 }
 
-/// Checks that a topic with messages survives when other members create a topic of the same name. The first argument is
-/// the original topic's settings and messages. `have` holds each member's settings and deliveries.
+/// Checks that a topic with messages survives when other members create a topic of the same name. The first argument
+/// holds the original topic's settings and messages. `have` holds each member's settings and deliveries.
 pub fn topic_outlives_others_of_its_name(
     (settings, published): (&Words, &[Published]),
     have: &BTreeMap<String, (Words, Vec<Delivery>)>,

@@ -9,7 +9,8 @@ use thane_core::{Output, Time};
 use super::{Fleet, Promise, Violation, cell_name};
 use crate::world::HostId;
 
-/// Service numbers. The body of a call is an event name or a member name, respectively.
+/// The service numbers of calls between cells. The body of a call is an event name for the first service, and a member
+/// name for the second.
 const EVENT: u8 = 1;
 const FIND: u8 = 2;
 /// Matches how long the library waits for a cell's new contacts.
@@ -44,7 +45,7 @@ pub struct Reach {
 /// The result of searching all cells for a member.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Search {
-    /// The cells that list it.
+    /// The cells that list the member.
     pub found_in: Vec<String>,
     /// The time until the last cell responded.
     pub took: Duration,

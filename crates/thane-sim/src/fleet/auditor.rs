@@ -1,4 +1,4 @@
-//! The guarantees of cells. Safety is checked after each step, and liveness when the fleet requests it.
+//! The guarantees of cells. Safety is checked after each step, and liveness is checked on request.
 
 use std::collections::{BTreeMap, VecDeque};
 use std::fmt;
@@ -20,12 +20,12 @@ const HANDSHAKE_BYTES: u64 = 7 * SEGMENT_BYTES as u64;
 /// A guarantee that cells provide.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Promise {
-    /// No member lists a member of another cell, or has its store.
+    /// No member lists a member of another cell, or holds another cell's store.
     StaysApart,
     /// An event reaches every live member exactly once, unless the sender reports the member's cell as missed.
     DeliversOnce,
-    /// A failure in one cell affects other cells only through its summary. No packet leaves a cell, and no contact
-    /// responds for a cell that it has not found.
+    /// A failure in one cell affects other cells only through the summary that the cell publishes. No packet leaves a
+    /// cell, and no contact responds on behalf of a cell that it has not yet found.
     ContainsTrouble,
     /// Separated cells, and separated parts of a cell, find each other again. A loaded directory lists exactly the cells
     /// that exist, with their true ages.
@@ -72,7 +72,7 @@ struct HostRecord {
     cell: usize,
     former_cell: Option<usize>,
     started: Time,
-    /// Maximum gap between its packets if it is probing on time.
+    /// Maximum gap between the member's packets when it is probing on time.
     silence_max: Duration,
     last_packet: Option<Time>,
 }

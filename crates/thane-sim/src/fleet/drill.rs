@@ -33,7 +33,7 @@ pub enum Fault {
     FleetDivided(Duration),
     /// The two halves of one cell can reach all other cells, but not each other.
     CellDivided,
-    /// All members start within a second, so each cell is founded several times.
+    /// All members start within a second, so several members found each cell independently.
     FoundedTwice,
     /// Members restart in another cell without leaving first, and keep their snapshots and stores.
     MembersMove,
@@ -43,7 +43,7 @@ pub enum Fault {
     WrongJoins,
     /// A member of another fleet uses this fleet's seeds, and has a cell with the same name.
     SeedOfOtherFleet,
-    /// A contact leaves, and restarts without a cell.
+    /// A contact leaves, and restarts without a configured cell.
     ContactDefects,
     /// A firewall allows only gateways to connect out, and one gateway crashes.
     GatewaysOnly,
@@ -284,7 +284,7 @@ impl Fleet {
         self.start(host);
     }
 
-    /// At least one side of each join has a cell, because a join between two members without a cell is unguarded.
+    /// At least one side of each join has a cell, because a join between two members without a cell is never rejected.
     fn join_wrongly(&mut self) {
         for _ in 0..self.shape.cells * 2 {
             let mut pair = [self.any_member(), HostId::numbered(self.rng.below(self.world.hosts.len()))];

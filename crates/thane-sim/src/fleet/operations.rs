@@ -8,17 +8,17 @@ use super::{Fleet, Promise, Violation, cell_name};
 use crate::world::{Crash, HostId};
 
 const SECOND: Duration = Duration::from_secs(1);
-/// How often a checker looks at answers that must never be wrong, and for how long.
+/// How often and for how long a checker inspects responses that must never be wrong.
 const LOOK_PERIOD: Duration = Duration::from_millis(100);
 const LOOK_TIME: Duration = Duration::from_secs(30);
-/// The time over which the machines of a replaced cell start.
+/// The period over which the new machines of a replaced cell start.
 const BOOT_SPAN: Duration = Duration::from_secs(12);
 /// Maximum time for all cells to drop a cell whose members have left.
 const CLOSED_WITHIN: Duration = Duration::from_secs(30);
 /// The error of a wrong wall clock, in milliseconds.
 pub(super) const CLOCK_ERROR: i64 = 2 * 3_600_000;
 
-/// What the new machines of a cell take over from the old ones.
+/// The state that the new machines of a cell inherit from the old machines.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(super) enum Heritage {
     Nothing,
@@ -93,7 +93,7 @@ impl Fleet {
         })
     }
 
-    /// Gives all machines of a cell new addresses, and sends events while they find each other.
+    /// Gives all machines of a cell new addresses, and sends events while the members reconnect.
     pub(super) fn replace_cell(
         &mut self,
         cell: usize,
@@ -121,7 +121,7 @@ impl Fleet {
         events.into_iter().try_for_each(|event| self.deliver(event).map(drop))
     }
 
-    /// Restarts a cell's only gateway, and keeps asking it about another member of its cell.
+    /// Restarts a cell's only gateway, and repeatedly queries the gateway about another member of its cell.
     pub(super) fn restart_gateway(&mut self, cell: usize, caller: HostId) -> Result<(), Violation> {
         let hosts = self.hosts_of(cell);
         let member = self.world.name(hosts[1]).to_owned();
@@ -139,7 +139,7 @@ impl Fleet {
         Ok(())
     }
 
-    /// Restarts members from their disks, and checks that no summary is older than the fleet.
+    /// Restarts members from their disks, and checks that no cell's summary appears to be older than the fleet itself.
     pub(super) fn restart_with_wrong_clocks(&mut self, hosts: [HostId; 2]) -> Result<(), Violation> {
         for host in hosts {
             self.world.crash(host, Crash::Process);
@@ -159,7 +159,7 @@ impl Fleet {
         })
     }
 
-    /// Lets all members of a cell leave, together or one after another.
+    /// Makes all members of a cell leave, together or one after another.
     pub(super) fn close_cell(&mut self, cell: usize) -> Result<(), Violation> {
         let pause_max = [Duration::ZERO, 3 * SECOND][self.rng.below(2)];
         self.world.observer.trouble(cell);

@@ -16,9 +16,9 @@ pub struct Fault {
     pub target: Target,
     /// When it starts.
     pub at: Duration,
-    /// How long it lasts, or `None` if it is permanent.
+    /// How long the fault lasts, or `None` if it is permanent.
     pub lasting: Option<Duration>,
-    /// The interval at which it repeats until the run ends, with new targets each time. For a rolling restart or
+    /// The interval at which the fault repeats until the run ends, with new targets each time. For a rolling restart or
     /// flapping, this is the interval between steps instead.
     pub every: Option<Duration>,
 }
@@ -163,7 +163,8 @@ impl FaultKind {
         matches!(self, Self::Join | Self::Byzantine { .. })
     }
 
-    /// Whether `every` sets the pace within the fault instead of repeating it.
+    /// Whether `every` is the interval between the fault's steps, rather than the interval at which the whole fault
+    /// repeats.
     pub(super) fn has_own_beat(self) -> bool {
         matches!(self, Self::RollingRestart | Self::Flapping | Self::Byzantine { .. })
     }

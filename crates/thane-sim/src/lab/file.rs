@@ -7,7 +7,7 @@ use toml::de::{DeTable, DeValue};
 use super::keys::{self, FAULTS, OTHER};
 use super::setup::{Setup, SetupError};
 
-/// The key that names a file.
+/// The key whose value is a file name.
 const FILE_KEY: &str = "matrix";
 
 impl Setup {

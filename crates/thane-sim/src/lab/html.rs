@@ -1,7 +1,7 @@
 //! Renders a study or a comparison as a self-contained HTML page, with charts, tables and the command to reproduce it.
 //!
-//! This module computes the chart data. A script in the page draws it at the available width, so the page is also
-//! readable on a phone.
+//! This module computes the chart data. A script in the page draws the charts at the available width, so the page is
+//! also readable on a phone.
 
 mod charts;
 mod lanes;

@@ -1,8 +1,8 @@
 //! The observer that measures a run. It uses one bit per pair of members, and its memory does not grow over time.
 //!
-//! It must not slow down a run of 10,000 members, so it updates its counts incrementally. It scans all member lists
-//! only when a member goes up or down. It cannot see whether two hosts were connected, so `Play::judge` checks the
-//! network shortly afterwards.
+//! The meter must not slow down a run of 10,000 members, so it updates its counts incrementally. It scans all member
+//! lists only when a member goes up or down. The meter cannot see whether two hosts were connected, so `Play::judge`
+//! checks the network shortly afterwards.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
@@ -17,7 +17,8 @@ use super::timeline::{EntryKind, Logs, in_words};
 use crate::check::{Observation, Watch};
 use crate::world::{Carried, Ending, HostId, Observer, ProcessId};
 
-/// Maximum number of user events, topic messages and queries, each, that are tracked individually.
+/// Maximum number of user events that are tracked individually. The same limit applies to topic messages and to
+/// queries.
 pub(super) const MESSAGES_MAX: usize = 2000;
 /// Maximum number of crashes that are tracked individually. Later crashes are only counted as faults.
 const CRASHES_MAX: usize = 5000;
@@ -54,7 +55,7 @@ pub(super) struct Seat {
     right: u32,
     /// The number of members in its list that are down.
     wrong: u32,
-    /// The number of lists that contain it.
+    /// The number of member lists that contain this member.
     listed: u32,
     /// The index of its ongoing crash, if any.
     crash: Option<usize>,
@@ -71,7 +72,7 @@ pub(super) struct CrashRecord {
     pub(super) silent: bool,
     pub(super) suspected: Option<Time>,
     pub(super) delays: Vec<f32>,
-    /// The number of members that never detected it. Set when the crash is over.
+    /// The number of members that never detected the crash. Set when the crash is over.
     pub(super) unaware: Option<usize>,
 }
 
@@ -123,11 +124,11 @@ pub(super) struct Doubtful {
     pub(super) about: u32,
 }
 
-/// The member whose view a spectator has.
+/// The member whose view is shown to a spectator.
 #[derive(Debug)]
 pub(super) struct Watched {
     pub(super) host: HostId,
-    /// Its events since the spectator's last scene.
+    /// The member's events since the last scene was shown to the spectator.
     pub(super) happened: Vec<(Time, Happening)>,
 }
 
@@ -145,9 +146,10 @@ pub(super) struct Meter {
     words: usize,
     /// The number of members, including those that join later.
     members: usize,
-    /// One entry per member, followed by one per fictitious name. The latter are never up.
+    /// One entry per member, followed by one per fictitious name. Fictitious names never count as up.
     pub(super) seats: Vec<Seat>,
-    /// The indexes in `seats` of fictitious names, which byzantine peers invented or members misread.
+    /// The indexes in `seats` of fictitious names, which a byzantine peer invented or a member decoded from a corrupted
+    /// message.
     false_names: BTreeMap<String, u32>,
     pub(super) false_events: u64,
     /// The number of members that stopped because of a name conflict.
@@ -195,8 +197,8 @@ pub(super) struct Meter {
 }
 
 impl Meter {
-    /// Creates a meter for this setup. It records a timeline for the watched member, or picks a member at the end if
-    /// none is watched.
+    /// Creates a meter for this setup. It records a timeline for the watched member, or picks a member at the end of
+    /// the run if the setup watches none.
     pub(super) fn new(setup: &Setup) -> Self {
         let members = setup.nodes + setup.joining();
         let watch = setup.watch.map(|number| number as u32 - 1);
@@ -331,7 +333,7 @@ impl Meter {
     pub(super) fn was_wrong(&mut self, doubtful: Doubtful) {
         self.since.wrong_alarms += 1;
         self.wronged_members.insert(doubtful.about);
-        // The observer may already have corrected it.
+        // The observer may already list the member as alive again.
         if self.lists_it(doubtful.by, doubtful.about) {
             self.back_after.push(0.0);
         } else {
@@ -469,7 +471,7 @@ impl Meter {
         self.seats[member as usize].is_up && self.is_exact(member as usize)
     }
 
-    /// Marks a member as up or down, which inverts the correctness of its entry in every list.
+    /// Marks a member as up or down. Every list that was right about the member becomes wrong, and vice versa.
     fn set_up(&mut self, member: u32, up: bool, now: Time) {
         let index = member as usize;
         if self.seats[index].is_up == up {

@@ -37,7 +37,7 @@ const MARKS_MAX: usize = 500;
 /// The progress of a run.
 #[derive(Debug, Clone, Copy)]
 pub struct Progress {
-    /// Whether the cluster is still forming, before its clock starts.
+    /// Whether the cluster is still forming. The run's clock starts only afterwards.
     pub is_forming: bool,
     /// Virtual time since the clock started, or since formation began.
     pub now: Duration,
@@ -74,7 +74,7 @@ const TOPIC: &str = "lab";
 enum Step {
     /// A fault begins.
     Fault(usize),
-    /// A fault of some members or their links ends.
+    /// A fault that affects some members or their links ends.
     Mend {
         fault: usize,
         hosts: Vec<HostId>,
@@ -87,7 +87,7 @@ enum Step {
     },
     /// A process retries a failed join.
     Retry(HostId),
-    /// A self-terminating fault ends.
+    /// A fault that needs no cleanup ends.
     Over,
     /// The next member in a rolling restart goes down.
     Turn {

@@ -1,5 +1,5 @@
-//! The measurements of one run. Times are in seconds from the moment the cluster had formed, or from the first start
-//! if the run is about forming.
+//! The measurements of one run. Times are in seconds from the moment the cluster had formed, or from the first start if
+//! the run measures the formation itself.
 
 use serde::Serialize;
 
@@ -29,7 +29,7 @@ pub struct Report {
     pub events: Vec<Spread>,
     /// How each message to a topic spread.
     pub messages: Vec<Spread>,
-    /// The gossip cost and misses of topic messages; `null` if none were sent.
+    /// The cost of gossiping topic messages, and the deliveries that gossip missed; `null` if no messages were sent.
     pub gossip: Option<Gossip>,
     /// The results of queries.
     pub queries: Queries,
@@ -47,7 +47,7 @@ pub struct Report {
     pub samples: Vec<Sample>,
     /// The faults and their times.
     pub faults: Vec<FaultMark>,
-    /// The suspicions of one member, if any member was suspected.
+    /// The timeline of suspicions about one member, if any member was suspected.
     pub timeline: Option<Timeline>,
     /// The activity of byzantine peers, if there were any.
     pub lies: Option<Lied>,
@@ -102,7 +102,7 @@ pub struct Crash {
     pub last: Option<f64>,
     /// The number of members that detected it.
     pub aware: usize,
-    /// The number of members that had not detected it when it restarted or the run ended.
+    /// The number of members that had not detected the crash when the crashed member restarted or the run ended.
     pub unaware: usize,
     /// Each member's detection delay in seconds, sorted.
     #[serde(skip)]
@@ -120,7 +120,7 @@ pub struct Alarms {
     pub paused: u64,
     /// There was no path between the two members.
     pub cut_off: u64,
-    /// A fault was impairing the member, or it had been impaired or paused within the last ten seconds.
+    /// A fault was impairing the member, or the member had been impaired or paused within the last ten seconds.
     pub impaired: u64,
     /// A false positive: the member was up, healthy and reachable.
     pub wrong: u64,
@@ -134,9 +134,9 @@ pub struct Alarms {
     pub back_after_ms_max: Option<u64>,
     /// False positives that were still uncorrected at the end.
     pub not_back: u64,
-    /// The number of suspicions of members that were up.
+    /// The number of suspicions about members that were up.
     pub suspicions_of_the_living: u64,
-    /// The number of suspicions of members that were down.
+    /// The number of suspicions about members that were down.
     pub suspicions_of_the_dead: u64,
 }
 
@@ -202,7 +202,7 @@ pub struct Queries {
     pub acks_expected: u64,
     /// Acknowledgements that arrived in time.
     pub acks: u64,
-    /// The median, over all queries, of the seconds until the last acknowledgement arrived.
+    /// The time in seconds until a query's last acknowledgement arrived, as the median over all queries.
     pub last_ack_median: Option<f64>,
 }
 
@@ -239,7 +239,8 @@ pub struct Between {
 pub struct Started {
     /// When the last process started; `null` if the run ended first.
     pub last: Option<f64>,
-    /// When each member's list first held exactly the running members, after all had started; `null` if never.
+    /// The first time, after all members had started, at which every list held exactly the running members; `null` if
+    /// that never happened.
     pub complete: Option<f64>,
 }
 

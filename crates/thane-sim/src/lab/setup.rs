@@ -59,7 +59,7 @@ pub struct Load {
     pub queries: f64,
     /// Members that go down and come back. Crashes and leaves alternate.
     pub churn: f64,
-    /// How long each of those members stays down.
+    /// How long a member stays down during churn.
     pub away: Duration,
 }
 
@@ -78,11 +78,11 @@ pub struct Other {
 pub struct Setup {
     /// Reads a file that a value refers to. This crate does no file I/O itself.
     pub(super) read: ReadFile,
-    /// A cache of the matrices read so far, by name. Every new key causes all keys to be applied again.
+    /// A cache of the matrices read so far, by name. It is needed because setting any key applies all keys again.
     pub(super) matrices: BTreeMap<String, Matrix>,
     /// The gallery scenario that the setup is based on.
     scenario: Option<&'static str>,
-    /// All settings that differ from the gallery's, in a fixed order.
+    /// All settings that differ from the gallery scenario, in a fixed order.
     given: BTreeMap<String, String>,
     /// The explicitly given faults. If there are any, they replace the scenario's faults.
     given_faults: Vec<String>,
@@ -284,7 +284,7 @@ impl Setup {
         self.faults.iter().try_for_each(|fault| self.check_fault(fault))
     }
 
-    /// The value of a key: the explicit value if there is one, and otherwise the scenario's.
+    /// The value of a key: the explicit value if there is one, and otherwise the scenario's value.
     fn value(&self, name: &str) -> Option<&str> {
         // A matrix replaces the scenario's zones.
         let is_replaced = matches!(name, "zones" | "zone_latency") && self.given.contains_key("matrix");
@@ -342,8 +342,8 @@ impl Setup {
         Ok(Other { share, config: theirs.config })
     }
 
-    /// Sets a default duration that shows the effect of the last fault: a little more than the longest suspicion after
-    /// it.
+    /// Sets a default duration that shows the effect of the last fault. After that fault, the run continues for a
+    /// little longer than the longest suspicion timeout.
     fn with_duration(mut self) -> Self {
         let over =
             self.faults.iter().map(|fault| fault.at + fault.over_after(self.nodes).unwrap_or_default());
@@ -470,7 +470,7 @@ impl Setup {
         self.scenario
     }
 
-    /// The settings that differ from the gallery's.
+    /// The settings that differ from the gallery scenario.
     pub fn given(&self) -> impl Iterator<Item = (&str, &str)> {
         let keys = self.given.iter().map(|(key, value)| (key.as_str(), value.as_str()));
         keys.chain(self.given_faults.iter().map(|fault| ("fault", fault.as_str())))

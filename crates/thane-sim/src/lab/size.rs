@@ -51,7 +51,8 @@ impl Setup {
         // An interval of zero disables the activity.
         let rate = |every: Duration| if every.is_zero() { 0.0 } else { 1.0 / every.as_secs_f64() };
         let probes = rate(self.config.probe_interval) * PROBE_SECONDS;
-        // Each member retransmits a message this often, and packets are filled with whatever else is queued.
+        // Each member retransmits a message `copies` times. Queued messages share packets, so the gossip rate caps the
+        // cost.
         let load =
             self.load.events + self.load.messages + self.load.tags + self.load.queries + self.load.churn;
         let copies = f64::from(self.config.retransmit_mult) * (nodes + 1.0).log10().ceil();

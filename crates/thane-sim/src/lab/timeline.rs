@@ -7,9 +7,9 @@ use thane_core::{Cause, Node, Time};
 
 use super::setup::name_of;
 
-/// Maximum number of members whose suspicions are recorded.
+/// Maximum number of suspected members for which a timeline is recorded.
 const MEMBERS_MAX: usize = 48;
-/// Maximum number of observers per member. The first to notice are kept.
+/// Maximum number of observers per member. The observers that noticed first are kept.
 const OBSERVERS_MAX: usize = 120;
 /// Maximum number of entries per member.
 const ENTRIES_MAX: usize = 4000;
@@ -79,7 +79,7 @@ pub(super) struct Logs {
     /// If set, only this member's timeline is recorded.
     only: Option<u32>,
     by_member: BTreeMap<u32, Log>,
-    /// The open suspicions of each member, with the number of accusers that it knows of.
+    /// The open suspicions that each member holds, each with the number of accusers that the member knows of.
     suspecting: BTreeMap<u32, Vec<(u32, usize)>>,
 }
 
@@ -145,7 +145,8 @@ impl Logs {
         }
     }
 
-    /// Records new accusers of suspicions that `by` holds. Costs nothing at members without suspicions.
+    /// Records any new accusers in the suspicions that the member `by` holds. Costs nothing if that member suspects no
+    /// one.
     pub(super) fn look(&mut self, at: Time, by: u32, node: &Node) {
         let Some(suspects) = self.suspecting.get_mut(&by) else { return };
         for (about, known) in suspects {

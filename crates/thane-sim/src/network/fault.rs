@@ -69,8 +69,9 @@ pub enum Effect {
     },
     /// Drops IP packets larger than this many bytes.
     Mtu(usize),
-    /// A bandwidth limit. Each sender named by the fault has a separate queue; if the fault names only receivers, each
-    /// receiver does. A two-way fault gives each of these hosts a second queue for the opposite direction.
+    /// A bandwidth limit. Each sender named by the fault has a separate queue. If the fault names only receivers, each
+    /// receiver has a separate queue instead. A two-way fault gives each of these hosts a second queue for the opposite
+    /// direction.
     Bandwidth(Bandwidth),
 }
 
@@ -118,7 +119,7 @@ impl Hosts {
         }
     }
 
-    /// Renumbers the hosts with `map`, removing those that it drops. Returns `None` if the set becomes empty.
+    /// Renumbers the hosts with `map`, removing the hosts that `map` drops. Returns `None` if the set becomes empty.
     fn with_hosts(&self, map: impl Fn(HostId) -> Option<HostId>) -> Option<Self> {
         let moved = |some: &[HostId]| some.iter().filter_map(|host| map(*host)).collect::<Vec<_>>();
         match self {
@@ -157,8 +158,8 @@ impl LinkFault {
         Self { flapping: Some(Flapping { on, off }), ..self }
     }
 
-    /// Returns the link that carries affected traffic from `from` to `to`. It belongs to the host that the
-    /// fault lists explicitly.
+    /// Returns the link that carries affected traffic from `from` to `to`. The link belongs to the host that the fault
+    /// lists explicitly.
     pub(super) fn line(&self, from: HostId, to: HostId) -> Line {
         let is_forward = self.from.has(from) && self.to.has(to);
         let names_receivers = self.from == Hosts::All && self.to != Hosts::All;

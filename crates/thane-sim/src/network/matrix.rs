@@ -300,7 +300,7 @@ fn fill(cells: &mut [f32], places: usize) -> Result<(), String> {
                 continue;
             }
             cells[here] = if row == column {
-                // Two hosts at one place.
+                // The diagonal is the round-trip time between two hosts in the same place.
                 known[0].min(0.5)
             } else if cells[there].is_finite() {
                 cells[there]

@@ -218,7 +218,7 @@ impl Network {
         delay.min(LATENCY_MAX)
     }
 
-    /// Samples random loss. Returns `Some` if the packet is lost, with whether that happened in a burst.
+    /// Samples random loss. Returns `Some` if the packet is lost. The value is true if it was lost in a burst.
     pub(crate) fn loses(&mut self, rng: &mut SimRng, now: Time, from: HostId, to: HostId) -> Option<bool> {
         if from == to {
             return None;
@@ -305,7 +305,7 @@ impl Network {
         bytes: usize,
     ) -> Fate {
         let bytes = bytes + HEADER_BYTES;
-        // First the sender's link, then the network.
+        // A packet passes through the sender's link first, and then through the network.
         let Some(sent) = self.through_lines(now, from, to, bytes, true) else { return Fate::Overflow };
         if !self.reaches(from, to) {
             return Fate::Cut;

@@ -6,12 +6,12 @@
 //!   messages are lost.
 //! * A site that receives the rumor starts spreading it in the next cycle.
 //! * A contact is useless if the receiver already had the rumor at the start of the cycle.
-//! * With feedback and a counter, a spreader stops after `k` consecutive useless contacts. With pull, all contacts in a
-//!   cycle count as one, which is useless only if all of them are.
+//! * With feedback and a counter, a spreader stops after `k` consecutive useless contacts. With pull, all of a
+//!   spreader's contacts in a cycle count as one contact, which is useless only if every one of them is useless.
 //! * In the blind variant with a coin, a spreader stops after each contact with probability `1/k`.
 //!
-//! The paper's mean delays are omitted. With push, they exceed our mean arrival cycle by up to three cycles, and the
-//! paper does not say what it averages.
+//! The paper's mean delays are omitted. With push, they exceed the mean cycle in which the rumor arrives in our runs by
+//! up to three cycles, and the paper does not say what it averages.
 
 use super::{Cell, Options, PaperTable, Progress, Row, for_each};
 use crate::estimate::Estimate;

@@ -1,16 +1,15 @@
 //! Rapid's failure scenarios, which test whether members remove all faulty members and no healthy members.
 //!
-//! Rapid reaches consensus on each membership change, so its processes report few distinct cluster sizes and
-//! never remove a healthy member. Gossip has no consensus. This module measures what that costs under Serf's
-//! rules, Thane's default rules and [`Detector::steady`]. It runs a bootstrap through one seed, and three
-//! faults of ten members in a large cluster. The members crash, lose all incoming packets for 20 s out of
-//! every 40 s, or lose 80% of their packets. The paper's text applies that loss to outgoing packets, but its
-//! caption says incoming packets, so we run each direction, and both together.
+//! Rapid reaches consensus on each membership change, so its processes report few distinct cluster sizes and never
+//! remove a healthy member. Gossip has no consensus. This module measures the consequences under Serf's rules, Thane's
+//! default rules and [`Detector::steady`]. It runs a bootstrap through one seed, and three faults of ten members in a
+//! large cluster. The members crash, lose all incoming packets for 20 s out of every 40 s, or lose 80% of their
+//! packets. The paper's text applies that loss to outgoing packets, but its caption says incoming packets, so we run
+//! each direction, and both together.
 //!
-//! An observer has *removed* a member once it has reported the member's failure to its application, and until
-//! it reports the member's return. A run is *exact* if, at some moment within 30 s, every faulty member is
-//! removed at every healthy member, and no healthy member ever removes another healthy member. The views of
-//! faulty members are ignored.
+//! An observer has *removed* a member from the time it reports the member's failure to its application until it reports
+//! the member's return. A run is *exact* if, at some moment within 30 s, every faulty member is removed at every
+//! healthy member, and no healthy member ever removes another healthy member. The views of faulty members are ignored.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
@@ -29,8 +28,8 @@ const FAULT: Duration = Duration::from_secs(60);
 const CRASH: Duration = Duration::from_secs(40);
 /// The time limit for removing all faulty members, in seconds.
 const IN_TIME: f64 = 30.0;
-/// How long a run that only tests exactness continues after all faulty members are removed. This is a little longer
-/// than the shortest suspicion of a healthy member that could still expire.
+/// How long a run continues after all faulty members are removed, if the run only tests exactness. This is a little
+/// longer than the shortest suspicion timeout, so that a pending suspicion about a healthy member can still expire.
 const GUARD: Duration = Duration::from_secs(15);
 /// The quiet period before the fault.
 const QUIET: Duration = Duration::from_secs(5);
@@ -112,7 +111,7 @@ pub struct Removal {
     pub each_removed: Option<f64>,
     /// Seconds until all of those removals were in effect simultaneously; `None` if that never happened.
     pub all_removed: Option<f64>,
-    /// The fraction of the remaining time for which they all stayed in effect; 0 if they never were.
+    /// The fraction of the remaining time for which all removals stayed in effect; 0 if they were never all in effect.
     pub stays: f64,
     /// How often a healthy member removed another healthy member.
     pub healthy_removed: u64,
@@ -148,7 +147,8 @@ struct Watch {
     ever: BTreeSet<(HostId, String)>,
     each_removed: Option<Time>,
     all_removed: Option<Time>,
-    /// Since when all faulty members have been removed. `all_for` sums the earlier such periods.
+    /// The start of the current period in which all faulty members are removed. `all_for` is the total length of
+    /// earlier such periods.
     all_since: Option<Time>,
     all_for: Duration,
     healthy_removed: u64,

@@ -8,8 +8,8 @@
 //!   shuffled ring instead (section 4.3). With `m` other members, a crashed member goes unpinged for `t` periods with
 //!   probability `S(t)^m`, where `S(t) = 1 - t/m + t³/6m³` is the probability that one ring does not reach it
 //!   ([`periods_expected`]). Both approaches tend to the same mean, e/(e-1) = 1.582 periods.
-//! * The paper counts whole periods that are synchronized across members. Ours are not, so detection time is the number
-//!   of periods that had begun when the first unanswered ping was sent.
+//! * The paper counts whole periods that are synchronized across members. Our periods are not synchronized, so
+//!   detection time is the number of periods that had begun when the first unanswered ping was sent.
 //! * A false positive is a failed probe. The formula does not cover the suspicion that follows.
 //! * TCP pings and state exchanges are disabled, because the paper has neither.
 
@@ -41,7 +41,7 @@ struct Watch {
     sent: u64,
     /// The time of the first failed probe of the crashed member.
     found: Option<Time>,
-    /// Each member's ping count, which serves as its clock for `last_ping` and `gap_max`.
+    /// The number of pings that each member has sent. `last_ping` and `gap_max` are measured in these counts.
     pings: Vec<u64>,
     last_ping: Vec<Vec<Option<u64>>>,
     gap_max: u64,

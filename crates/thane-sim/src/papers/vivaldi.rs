@@ -4,7 +4,7 @@
 //! time) / time, over all ordered pairs whose time is known. Two rule sets are compared: the paper's (two dimensions
 //! and a height) and Serf's (eight dimensions, a height, an adjustment and gravity). Members use Serf's rules, which
 //! [`thane_core::vivaldi`] reproduces bit for bit. The paper's matrix of 1740 hosts is unavailable, so the reference
-//! figures come from an independent implementation of the same rules, run on the same matrices.
+//! figures come from an independent implementation of the same rules, run on the matrices that we use.
 //!
 //! Latencies also change over time. The second table steps through time slices, and measures how well coordinates
 //! predict the *next* slice and how far they drift, with and without the latency filter. (Ledlie, Gardner, Seltzer:
@@ -122,7 +122,7 @@ fn measure(
     let _learnt = clients[from].update(filter, &theirs, rtt, &mut || rng.unit()).is_ok();
 }
 
-/// Runs one set of rules on one matrix from one seed.
+/// Runs one set of rules on one matrix, with one seed.
 pub fn accuracy(times: &Times, rules: &VivaldiConfig, seed: u64) -> Accuracy {
     let mut rng = SimRng::new(seed, "vivaldi", 0);
     let mut clients = clients(rules, times.places);
@@ -254,7 +254,8 @@ pub fn wandering(slices: &[Times], rules: &VivaldiConfig, seed: u64) -> Wanderin
         }
         let Some(next) = slices.get(number + 1).filter(|_| number >= WARM_UP) else { continue };
         wrong.extend(errors(next, &clients));
-        // The distance between two coordinates includes both heights. The height that they share is not movement.
+        // The distance between two coordinates includes both of their heights. Subtract the height that they have in
+        // common, because it is not movement.
         let way = |(client, was): (&VivaldiClient, &_)| {
             let raw = raw_distance(client.coordinate(), was)?;
             Some((raw - client.coordinate().height.min(was.height) * 2.0) * 1e3)

@@ -111,7 +111,7 @@ impl Run<'_> {
         }
     }
 
-    /// Advances the key rotation if all members completed the last step, and abandons it otherwise.
+    /// Advances the key rotation if all members completed the last step, and abandons the rotation otherwise.
     pub(super) fn go_on_with_keys(&mut self) {
         let Some(rotation) = self.rotation.clone() else { return };
         if self.world.process(rotation.by.host) != Some(rotation.by) {
@@ -152,13 +152,13 @@ impl Run<'_> {
         }
     }
 
-    /// Restarts processes that missed a key rotation, with the operator's keys.
+    /// Restarts processes that missed a key rotation, and gives them the operator's current keys.
     pub(super) fn rekey_the_locked_out(&mut self) -> Result<(), FailureCause> {
         while self.rotation.is_some() {
             self.run_to(self.world.now() + Duration::from_millis(250))?;
         }
-        // A restarted process may be missing a key that a peer uses, or may receive an earlier rotation late. Repeat
-        // until all processes can decrypt each other's messages.
+        // A restarted process may be missing a key that a peer uses, or may receive the delayed messages of an earlier
+        // rotation. Repeat until all processes can decrypt each other's messages.
         while let Some(host) = self.locked_out() {
             self.operator_restarts += 1;
             self.act(&Action::Crash(host, Crash::Process));

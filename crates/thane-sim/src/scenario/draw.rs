@@ -148,8 +148,8 @@ fn draw_quality(rng: &mut SimRng) -> Quality {
 
 fn draw_bandwidth(rng: &mut SimRng) -> Bandwidth {
     Bandwidth {
-        // The bandwidth ranges from a dozen small packets per second to more than a cluster of this size can
-        // use.
+        // The bandwidth ranges from a dozen small packets per second to more traffic than a cluster of this size
+        // generates.
         bytes_per_second: rng.between(1_000, 20_000) as u64,
         queue_bytes: rng.between(600, 6_000) as u64,
     }
@@ -416,7 +416,7 @@ fn draw_link_fault(kind: Kind, hosts: &[HostId], host: HostId, rng: &mut SimRng)
     let side = draw_side(hosts, host, rng);
     let fault = match kind {
         Kind::Bridge => {
-            // Hosts on neither side reach both.
+            // Hosts on neither side can reach both sides.
             let bridges = rng.between(1, 2.min(hosts.len() - 2));
             let bridging: Vec<HostId> = (0..bridges).map(|_| one_of(hosts, rng)).collect();
             let (mut left, mut right) = (Vec::new(), Vec::new());

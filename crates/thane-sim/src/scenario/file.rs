@@ -22,8 +22,8 @@ impl std::fmt::Display for PlanError {
 impl std::error::Error for PlanError {}
 
 impl Scenario {
-    /// Serializes the scenario as one line of JSON. Durations are written like `1500ms`, and times as the duration
-    /// since the start; on input, both may also be numbers of seconds. Hosts are numbered from 0.
+    /// Serializes the scenario as one line of JSON. Durations are written like `1500ms`, and a point in time is written
+    /// as the duration since the start. On input, both may also be numbers of seconds. Hosts are numbered from 0.
     ///
     /// # Panics
     /// Never, because every field can be represented in JSON.

@@ -13,9 +13,9 @@ use crate::world::{Crash, HostId};
 
 /// The query timeout.
 const QUERY_TIMEOUT: Duration = Duration::from_secs(5);
-/// Maximum number of attempts for an operation that relies on gossip alone, which is best-effort, as in Serf.
-/// With the local profile, each recipient forwards a message twice, and one member in five misses a query.
-/// With the LAN profile, one member in fifty misses it, so one key command in four misses some member.
+/// Maximum number of attempts for an operation that relies on gossip alone, which is best-effort, as in Serf. With the
+/// local profile, each recipient forwards a message twice, and one member in five misses a query. With the LAN profile,
+/// one member in fifty misses a query, so one key command in four fails to reach every member.
 const TRIES: usize = 30;
 /// Maximum duration of a key command.
 const KEYS_TIMEOUT: Duration = Duration::from_secs(60);
@@ -122,7 +122,8 @@ impl Run<'_> {
         Err(FailureCause::Disagreement { bound: KEYS_TIMEOUT, about: "keys", differences })
     }
 
-    /// Repeats a key command until all members have executed it. Like a query, it is gossiped and can miss members.
+    /// Repeats a key command until all members have executed it. Like a query, a key command is gossiped and can miss
+    /// members.
     fn keys(&mut self, host: HostId, command: &KeyCommand) -> Result<(), FailureCause> {
         let mut complaints = Vec::new();
         for _ in 0..TRIES {

@@ -82,7 +82,7 @@ pub(super) struct Run<'a> {
     endings: BTreeMap<HostId, Ending>,
     /// Hosts that were ever started.
     started: BTreeSet<HostId>,
-    /// Names that ever left, or were forced to.
+    /// Members that ever left, or were forced to leave.
     ever_left: BTreeSet<HostId>,
     /// Hosts whose last leave must have reached all members.
     pub(super) heard_leaving: BTreeSet<HostId>,
@@ -102,7 +102,7 @@ pub(super) struct Run<'a> {
     pub(super) liars: u32,
     /// Whether members accept the messages of a byzantine peer, so that forged data may be anywhere.
     pub(super) forged: bool,
-    /// Deliveries before this time are not checked, since they may be forged.
+    /// Events before this Lamport time are not checked, since they may be forged.
     events_from: u64,
     operator_joins: u64,
     pub(super) operator_restarts: u64,
@@ -261,7 +261,8 @@ impl<'a> Run<'a> {
         let config = Config { detector, ..self.config().clone() };
         let bound = convergence_bound(&config, self.hosts.len());
         let mut deadline = self.world.now() + bound;
-        // Allow one deadline extension per host. A cluster that keeps splitting has not converged.
+        // Extend the deadline after an operator's join, but at most once per host. A cluster that keeps splitting has
+        // not converged.
         let joins_max = self.operator_joins + self.hosts.len() as u64;
         let mut since = None;
         loop {
@@ -347,8 +348,8 @@ impl<'a> Run<'a> {
         disagreements(&truth, &views)
     }
 
-    /// Whether a byzantine peer invented this member, which is listed as failed or left until it is reaped. Listing it
-    /// as alive would still be wrong, since it never responds to a probe.
+    /// Whether a byzantine peer invented this member. Such a member may be listed as failed or left until it is reaped.
+    /// Listing it as alive is still a violation, since it never responds to a probe.
     fn was_made_up(&self, member: &Member) -> bool {
         self.forged
             && matches!(member.status, Status::Failed | Status::Left)

@@ -88,7 +88,8 @@ impl Run<'_> {
         }
     }
 
-    /// Waits until all members have the same messages, except for reported gaps. The order must hold at any time.
+    /// Waits until all members have the same messages, except for reported gaps. The ordering guarantee must hold
+    /// throughout the wait.
     pub(super) fn topics_agree(&mut self) -> Result<(), FailureCause> {
         let bound = event_spread_bound(self.config(), self.running().len());
         let deadline: Time = self.world.now() + bound;
@@ -121,7 +122,7 @@ fn ids(items: &[Delivery]) -> Vec<MessageId> {
     items.iter().filter_map(id).collect()
 }
 
-/// Finds messages that one member has and another is missing without a reported gap.
+/// Finds messages that one member has, but that another member is missing without having reported a gap.
 fn missing(told: &BTreeMap<String, Vec<Delivery>>) -> Vec<String> {
     let all: BTreeSet<MessageId> = told.values().flat_map(|items: &Vec<Delivery>| ids(items)).collect();
     let mut missing: Vec<String> = Vec::new();

@@ -96,7 +96,8 @@ async fn report(
     Ok(api.registry().report(id, health, output).await?)
 }
 
-/// Clients register a check again when they learn that it is gone, so every token that may write some service gets that response.
+/// Returns the permission needed to change a check. If the check is unknown, write access to any service is enough,
+/// because clients must see the "unknown check" error in order to register the check again.
 fn need_to_change(api: &Api, principal: &Principal, id: &str) -> Need<'static> {
     api.registry().need_to_change_check(id).unwrap_or_else(|| {
         if principal.may_some(Kind::Service, Level::Write) {

@@ -105,7 +105,7 @@ struct Hashed<'a> {
     content_hash: &'a str,
 }
 
-/// An unknown ID stands for a service of that name, as in [`Registry::need_to_change_service`](thane_services::Registry).
+/// An unknown ID is treated as a service name, as in [`Registry::need_to_change_service`](thane_services::Registry).
 fn need_to_read<'a>(service: Option<&'a Service>, id: &'a str) -> Need<'a> {
     Need::read(Kind::Service, service.map_or(id, |service| &service.name))
 }
@@ -118,7 +118,7 @@ async fn service(
 ) -> Result<Response, ApiError> {
     let known = params.get("hash").filter(|it| !it.is_empty());
     let until = Instant::now() + blocking::wait(&params)?;
-    // The catalog reports a change before the registry has it.
+    // Watch the registry, because the catalog reports a change before the registry has applied it.
     let mut changes = api.registry().changes();
     let mut has_time = true;
     loop {

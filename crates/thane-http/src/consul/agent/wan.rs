@@ -1,4 +1,5 @@
-//! `/v1/agent/members?wan`: the contacts of every cell, which take the place of Consul's servers.
+//! `/v1/agent/members?wan`: lists each cell's contacts (the members that other cells call) in place of Consul's
+//! servers.
 
 use std::collections::BTreeSet;
 use std::time::Duration;
@@ -13,7 +14,8 @@ use crate::{Api, ApiError};
 /// Maximum time to wait for a cell before its contacts are listed as failed.
 const PING_TIMEOUT: Duration = Duration::from_secs(4);
 
-/// Lists contacts as `NAME.CELL`. Members of other cells are not monitored, so they have the status of their cell.
+/// Lists contacts as `NAME.CELL`. Members of other cells are not monitored, so each contact is listed with the status
+/// of its cell.
 pub(super) async fn members(api: &Api, principal: &Principal) -> Result<Vec<Value>, ApiError> {
     let (node, cells) = (api.node(), api.node().cells());
     let Some(own) = cells.own() else { return Ok(Vec::new()) };

@@ -170,9 +170,9 @@ async fn create(
     verify()?;
     let kv = keys_of(&api).await?;
     let id = kv.open_session(session.clone()).await.map_err(undecided)?;
-    // If a check failed before the session existed, the watcher had nothing to invalidate.
+    // Verify again: a check may have failed before the session existed, when the watcher had no session to invalidate.
     if let Err(error) = verify() {
-        // If this fails, no client knows the session, so it never holds a lock.
+        // A failure here is harmless: no client knows the session's ID, so the session never holds a lock.
         _ = kv.end_session(id).await;
         return Err(error);
     }

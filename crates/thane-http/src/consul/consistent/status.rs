@@ -8,7 +8,8 @@ use thane::Node;
 use crate::ApiError;
 use crate::consul::blocking;
 
-/// Maximum time to look for the leader. Health checks poll this route, and Consul responds with an empty string during an election too.
+/// Maximum time to look for the leader. It is short because health checks poll this route. The response after a timeout
+/// is an empty string, as in Consul during an election.
 const LEADER_TIMEOUT: Duration = Duration::from_secs(3);
 
 /// Responds with the leader's address, or with an empty string if no leader confirms that it has a quorum.

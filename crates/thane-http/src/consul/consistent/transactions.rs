@@ -1,6 +1,7 @@
 //! `/v1/txn`: several operations on keys, applied atomically.
 //!
-//! A transaction that only reads is evaluated on this member's replica, like any other read. The others go through the Raft log.
+//! A transaction that only reads is evaluated on this member's replica, like any other read. All other transactions go
+//! through the Raft log.
 
 mod operation;
 mod plan;
@@ -162,8 +163,8 @@ fn read(store: &ConsistentStore, operations: &[Operation]) -> Outcome {
 
 /// Submits a transaction to the voters.
 async fn write(kv: &ConsistentKv, operations: &[Operation]) -> Result<Outcome, ApiError> {
-    // Every replica collects the results, so check their size in advance. Only a prefix read can be much larger than a
-    // stale replica suggests.
+    // Every replica collects the results, so check their size before submitting the transaction. Catch up first only
+    // for a prefix read, because no other result can be much larger than a stale replica suggests.
     if operations.iter().any(|operation| matches!(operation, Operation::Step(Step::GetTree(_)))) {
         kv.catch_up().await.map_err(undecided)?;
     }
@@ -203,7 +204,7 @@ async fn write(kv: &ConsistentKv, operations: &[Operation]) -> Result<Outcome, A
     ))
 }
 
-/// Whether a large transaction was refused as a whole, which replicas report as an invalid first step.
+/// Whether a large transaction was refused as a whole, which replicas report by marking its first step as invalid.
 fn was_not_admitted(operations: &[Operation], refusals: &[Refusal]) -> bool {
     operations.len() > limits::STEPS_MAX && refusals == [Refusal { step: 0, why: Why::Invalid }]
 }

@@ -1,4 +1,4 @@
-//! Envoy's endpoint discovery over REST: each cluster of type `EDS` has the instances of the service with its
+//! Envoy's endpoint discovery over REST: each cluster of type `EDS` gets the instances of the service that has the same
 //! name.
 
 use std::collections::{BTreeMap, BTreeSet};
@@ -110,13 +110,15 @@ pub(super) async fn endpoints(
     Ok(reads::with_age(response, services.catalog()))
 }
 
-/// Lists the instances that may receive traffic. An unknown service has none, because Envoy would wait for a cluster that is left out.
+/// Lists the instances that may receive traffic. An unknown service gets an empty list, because Envoy would keep
+/// waiting for a cluster that is missing from the response.
 ///
-/// Critical instances are omitted rather than marked as unhealthy. If they were the majority, Envoy would panic and send traffic to them.
+/// Critical instances are omitted rather than marked as unhealthy. If they were the majority, Envoy would enter its
+/// panic mode and send traffic to them.
 fn assignment(index: &Index, principal: &Principal, cluster_name: String) -> Assignment {
     let visible = index.service(&cluster_name).filter(|instance| principal.sees_instance(instance));
     let mut usable: Vec<_> = visible.filter(|instance| instance.health() != Health::Critical).collect();
-    // Envoy keeps only one entry for an address, which must be the healthiest.
+    // Envoy keeps only one entry per address, so put the healthiest instance first.
     usable.sort_by_key(|instance| instance.health());
     let mut addresses = BTreeSet::new();
     let mut localities: BTreeMap<Locality, Vec<LbEndpoint>> = BTreeMap::new();
@@ -130,13 +132,14 @@ fn assignment(index: &Index, principal: &Principal, cluster_name: String) -> Ass
     Assignment { kind: ASSIGNMENT, cluster_name, endpoints: endpoints.collect() }
 }
 
-/// Returns `None` if the instance has a hostname or no port, for which Envoy would reject the whole response.
+/// Returns `None` if the instance has a hostname instead of an IP address, or has no port. In either case, Envoy would
+/// reject the whole response.
 fn address(instance: &Instance) -> Option<SocketAddress> {
     let port_value = u16::try_from(instance.service.port).ok().filter(|port| *port > 0)?;
     Some(SocketAddress { address: instance.address().parse().ok()?, port_value })
 }
 
-/// Returns the service's locality, falling back to its member's.
+/// Returns the service's locality, falling back to the locality of its member.
 fn locality(instance: &Instance) -> Locality {
     let tag = |name| instance.node.meta.get(name).map_or("", String::as_str);
     let (region, zone) =

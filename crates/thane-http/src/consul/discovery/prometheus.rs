@@ -23,7 +23,7 @@ struct Target {
     labels: BTreeMap<String, String>,
 }
 
-/// `service` (several), `tag`, `node-meta`, `passing` and `filter` choose instances.
+/// The parameters `service` (repeatable), `tag`, `node-meta`, `passing` and `filter` select the instances.
 pub(super) async fn targets(
     State(api): State<Api>,
     principal: Principal,

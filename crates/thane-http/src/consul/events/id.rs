@@ -13,7 +13,7 @@ use crate::consul::fingerprint::Fingerprint;
 /// The number of low bits in an index that distinguish events with the same Lamport time. An index stays within 14
 /// digits for 1.5 billion events.
 const HASH_BITS: u32 = 16;
-/// Lamport times are capped here, so that an index stays exact in JavaScript.
+/// Lamport times are capped here, so that an index fits in a JavaScript number without rounding.
 const LTIME_MAX: u64 = (1 << (52 - HASH_BITS)) - 1;
 
 /// A UUID that is derived from an event's contents, so that all members report the same one (RFC 9562, version 8).
@@ -27,7 +27,8 @@ impl EventId {
     pub(super) fn new(name: &str, payload: &[u8], ltime: u64) -> Self {
         let digest = |seed| Fingerprint::new().number(seed).number(ltime).text(name).bytes(payload).finish();
         let index = ltime.min(LTIME_MAX) << HASH_BITS | digest(1) >> (u64::BITS - HASH_BITS);
-        // The top two bits are the UUID variant. They carry over into the low half, because those bits of an index are always zero.
+        // The top two bits are the UUID variant. The low half gets the same two bits, because it is the XOR of the high
+        // half and the index, whose top two bits are always zero.
         let high = digest(0) & !(0b11 << 62) & !(0xf << 12) | 0b10 << 62 | 8 << 12;
         Self { high, low: high ^ index }
     }

@@ -12,7 +12,7 @@ use super::target::{event_for, fired};
 
 /// Maximum number of events that are kept, as in Consul.
 const EVENTS_MAX: usize = 256;
-/// Maximum size of their names and payloads.
+/// Maximum total size of the names and payloads of the kept events.
 const BYTES_MAX: usize = 1 << 20;
 /// The index of an empty list. It cannot be 0, because a client with index 0 would not block.
 const EMPTY: u64 = 1;
@@ -39,8 +39,8 @@ struct Log {
 
 #[derive(Debug)]
 struct Logged {
-    /// The index of the event's ID. If gossip delivered the event out of order, it is just above the previous event's index
-    /// instead.
+    /// The index that is derived from the event's ID. If gossip delivered the event out of order, this is just above
+    /// the previous event's index instead.
     index: u64,
     event: Fired,
 }
@@ -90,7 +90,8 @@ impl Log {
         } else {
             (Progress::Unchanged, known)
         };
-        // A client skips the events that it has handled only if it finds its index among the IDs. Otherwise we have to omit them here.
+        // A client skips the events that it has already handled only if one of the listed IDs matches its index. If no
+        // ID matches, we must omit those events here.
         let omits_handled =
             progress == Progress::Advanced && named().all(|logged| logged.event.id.index() != known);
         let events = named().filter(|logged| !omits_handled || logged.index > known);
@@ -128,7 +129,7 @@ impl Recent {
         self.0.changed.send_replace(index);
     }
 
-    /// Lists the events whose names are wanted, for a client that has the index `known`.
+    /// Lists the events whose names satisfy `is_wanted`, for a client whose last index is `known`.
     pub(super) fn list(&self, is_wanted: impl Fn(&str) -> bool, known: u64) -> Listing {
         self.log().list(is_wanted, known)
     }

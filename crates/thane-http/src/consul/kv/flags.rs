@@ -1,8 +1,8 @@
 //! The flags of a key: a number that Consul clients store with its value.
 //!
-//! Flags are stored under a separate key, so that the value stays plain for other clients and every release replicates
-//! them. That key also holds a hash of the value. If a different client overwrites the value, or only one of the two keys
-//! has arrived, the flags read as 0. They are never attached to the wrong value.
+//! Flags are stored under a separate key, so that other clients see the unmodified value and every release can
+//! replicate the flags. The separate key also holds a hash of the value. If a different client overwrites the value, or
+//! only one of the two keys has arrived, the flags read as 0. They are never attached to the wrong value.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -23,7 +23,7 @@ pub(super) fn is_companion(key: &str) -> bool {
     key.starts_with(FLAGS_PREFIX)
 }
 
-/// Returns the key that a change applies to.
+/// Returns the key that a change applies to. For a key that stores flags, this is the key that the flags belong to.
 pub(super) fn owner(key: &str) -> &str {
     key.strip_prefix(FLAGS_PREFIX).unwrap_or(key)
 }

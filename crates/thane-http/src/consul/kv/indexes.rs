@@ -6,7 +6,8 @@ use std::sync::{Mutex, PoisonError};
 
 use crate::consul::blocking;
 
-/// Maximum number of remembered responses. Beyond it, all are forgotten, and blocked clients repeat their request once.
+/// Maximum number of remembered responses. When the limit is exceeded, all responses are forgotten, and blocked clients
+/// repeat their request once.
 const ANSWERS_MAX: usize = 1 << 14;
 
 #[derive(Debug)]
@@ -32,8 +33,9 @@ impl Indexes {
         Self(Mutex::new(Known { answers: BTreeMap::new(), forgotten }))
     }
 
-    /// Returns when the response to this request changed to this hash, in milliseconds since 1970. `written` is the time of
-    /// the latest write in the response. The result never decreases, even if that write is deleted.
+    /// Returns the time at which the response to this request changed to this hash, in milliseconds since 1970.
+    /// `written` is the time of the latest write in the response. The result never decreases, even if the written key
+    /// is deleted.
     pub(super) fn changed(&self, question: String, hash: u64, written: u64) -> u64 {
         let mut known = self.0.lock().unwrap_or_else(PoisonError::into_inner);
         let changed = match known.answers.get(&question) {

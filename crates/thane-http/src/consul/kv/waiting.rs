@@ -1,4 +1,5 @@
-//! The blocking queries on each prefix. They share one watch, because the store allows fewer watches than there may be clients.
+//! The blocking queries on each prefix. They share one watch, because the number of clients may exceed the store's
+//! limit on watches.
 
 use std::collections::BTreeMap;
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError, Weak};
@@ -38,7 +39,7 @@ impl Waiting {
         Ok(Place { changes, prefix: prefix.to_owned(), waiting: Arc::clone(self), store: store.clone() })
     }
 
-    /// Returns the version of a watched prefix. It changes shortly after any key with that prefix does.
+    /// Returns the version of a watched prefix. The version changes shortly after any key with that prefix changes.
     pub(super) fn version(&self, prefix: &str) -> Option<u64> {
         self.lock().prefixes.get(prefix).map(|changes| *changes.borrow())
     }

@@ -35,7 +35,7 @@ pub(super) struct QueryDocument {
     create_index: u64,
     #[serde(alias = "modifyindex")]
     modify_index: u64,
-    /// Thane only.
+    /// This field exists only in Thane.
     #[serde(skip_serializing_if = "std::ops::Not::not")]
     shadowed: bool,
 }
@@ -244,7 +244,8 @@ fn unless_empty<T: Default + PartialEq>(collection: T) -> Option<T> {
     (collection != T::default()).then_some(collection)
 }
 
-/// Lowercases the names of fields and drops nulls, because Go's decoder ignores both. The JSON parser has limited the depth.
+/// Converts field names to lowercase and drops null fields, because Go's decoder ignores both case and nulls. The JSON
+/// parser has already limited the nesting depth.
 fn normalize(value: Value) -> Value {
     match value {
         Value::Array(elements) => elements.into_iter().map(normalize).collect(),

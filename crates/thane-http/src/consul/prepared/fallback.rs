@@ -95,7 +95,7 @@ pub(in crate::consul) fn instances_in(
             uri
         });
         let (status, body) = datacenters::get(&cells, &cell, uri, patience).await?;
-        // The call has limited the size.
+        // The call to the other cell has already limited the size.
         let body = to_bytes(body, usize::MAX).await.map_err(|error| Error::internal(error.to_string()))?;
         if status != 200 {
             return Err(Error::unavailable(String::from_utf8_lossy(&body)));

@@ -72,7 +72,7 @@ fn named(study: &str, what: &str) -> String {
     }
 }
 
-/// Downsamples to every nth point, always keeping the last.
+/// Downsamples to every nth point, always keeping the last point.
 fn thinned<T: Copy>(points: &[T]) -> Vec<T> {
     let step = points.len().div_ceil(POINTS_MAX).max(1);
     let mut thin: Vec<T> = points.iter().step_by(step).copied().collect();
@@ -143,7 +143,7 @@ fn spreading(studies: &[(&str, &Study)]) -> Chart {
                 event.delays.get(needed.max(1) - 1).copied()
             };
             let mut times: Vec<f32> = events.iter().filter_map(reached).collect();
-            // There is no median if fewer than half of the events got this far.
+            // There is no median if fewer than half of the events reached this many members.
             if times.is_empty() || times.len() * 2 < events.len() {
                 break;
             }

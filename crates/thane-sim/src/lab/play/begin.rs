@@ -79,7 +79,7 @@ impl<'a> Play<'a> {
         host
     }
 
-    /// Runs the cluster up to the start of the clock, and schedules the steps after that.
+    /// Runs the cluster until the run's clock starts, and schedules the steps that follow.
     pub(super) fn form(&mut self, progress: &mut dyn FnMut(&Progress) -> bool) {
         if self.setup.start != Start::Formed {
             let members = self.setup.nodes;

@@ -47,8 +47,8 @@ impl Play<'_> {
         let views_wrong_at_end = meter.differing();
         let wronged = std::mem::take(&mut meter.wronged_members);
         let crashed: Vec<u32> = meter.crashes.iter().map(|crash| crash.member).collect();
-        // Prefer a member that was wrongly declared failed, since that is most interesting, and otherwise one that
-        // crashed.
+        // Prefer a member that was wrongly declared failed, since its timeline is the most interesting, and otherwise a
+        // member that crashed.
         let prefer =
             |member: u32| wronged.contains(&member) || (wronged.is_empty() && crashed.contains(&member));
         let timeline = std::mem::take(&mut meter.logs).into_timeline(prefer, zero);

@@ -79,7 +79,7 @@ pub(super) fn decimal_of(cell: &str) -> Option<Decimal> {
     }
 }
 
-/// Splits an integer at its thousands separator, if any. One is enough, since no latency reaches a million
+/// Splits an integer at its thousands separator, if any. One separator is enough, since no latency reaches a million
 /// milliseconds.
 fn thousands(whole: &str, separator: char) -> Option<(&str, &str)> {
     if is_digits(whole) {

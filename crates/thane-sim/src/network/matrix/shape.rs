@@ -10,10 +10,11 @@ use thane_config::suggest::edit_distance;
 use super::number::{is_name, is_time};
 use super::table::Table;
 
-/// This many ascending integers are assumed to be names, since times would not be sorted by coincidence.
+/// A sequence of at least this many ascending integers is assumed to be place names, since times would not be sorted by
+/// coincidence.
 const NUMBERS_SURE: usize = 8;
 
-/// One in this many places may have a row but no column.
+/// At most one in this many places may have a row but no column.
 const STRANGERS_ONE_IN: usize = 10;
 
 /// The position of the times in a table.
@@ -21,7 +22,7 @@ const STRANGERS_ONE_IN: usize = 10;
 pub(super) struct Shape {
     /// The row of the first place.
     pub(super) first_row: usize,
-    /// For each place, the column with the times to it, if there is one.
+    /// For each place, the column that holds the times to that place, if the table has such a column.
     pub(super) columns: Vec<Option<usize>>,
     /// Whether matching row and column names confirm the layout.
     pub(super) is_named: bool,
@@ -67,7 +68,7 @@ impl Shape {
         };
         let are_names = |cells: &[&str]| {
             let names = cells.iter().filter(|cell| is_name(cell)).count();
-            // A single typo among times must not turn them into names.
+            // A single typo in a row or column of times must not make it count as names.
             names * 2 > cells.len() || (names > 0 && (corner.is_empty() || is_name(corner)))
         };
         match (are_names(&heading), are_names(&names)) {
@@ -228,7 +229,8 @@ fn by_name(table: &Table<'_>, top: usize, heading: &[&str], names: &[&str]) -> R
             ));
         }
     }
-    // An occasional place may be measured in only one direction. More than that means the names do not match.
+    // An occasional place may be measured in only one direction. If many places are, the row and column names do not
+    // match.
     let bearable = lost.len().min(names.len() / STRANGERS_ONE_IN);
     if let Some((index, name)) = strangers.get(bearable) {
         let place = table.place(first_row + index, 0);

@@ -101,7 +101,7 @@ impl<'a> Table<'a> {
             // These empty rows are only spacing. In other cases, an empty row is a place without measurements.
             rows.retain(|row| !is_empty(row));
         }
-        // R omits the corner cell, so the header is one cell shorter than the named rows.
+        // The R language omits the corner cell, so the header is one cell shorter than the named rows.
         let is_short = |row: &Row| row.len() + 1 == width && row.filled().all(is_name);
         if rows.len() == width
             && rows.first().is_some_and(is_short)

@@ -1,10 +1,10 @@
 //! The experiments' parameter grids, and a representative sample of them.
 //!
-//! Running every cell ten times takes hours, so we sample the grid. Every third count of anomalous members
-//! represents its two neighbors. Cells with similar results are merged: blocks shorter than a probe cause no
-//! failures, and one second of normal operation is enough to refute almost every false accusation. Each
-//! sampled cell is weighted by the number of cells that it represents, so means over the sample are
-//! comparable with means over the grid.
+//! A cell is one combination of parameters. Running every cell ten times takes hours, so we sample the grid. We run
+//! every third value for the number of anomalous members, and let it represent the two adjacent values. Cells with
+//! similar results are merged: blocks shorter than a probe cause no failures, and one second of normal operation is
+//! enough to refute almost every false accusation. Each sampled cell is weighted by the number of cells that it
+//! represents, so means over the sample are comparable with means over the grid.
 
 use std::time::Duration;
 
@@ -48,7 +48,7 @@ impl Grid {
         }
     }
 
-    /// The sample. Threshold runs are short, so it includes every member count for them, but only anomalies that last
+    /// The sampled grid. Threshold runs are short, so they cover every member count, but only the anomalies that last
     /// long enough to be detected.
     pub fn sample() -> Self {
         let cells =

@@ -2,10 +2,11 @@
 //! detected.
 //!
 //! The setup follows section 5. After 128 members have been idle for 15 s, C random members become anomalous in
-//! lockstep: they "block immediately before sending or after receiving any protocol message" for D, while their timers
-//! keep running. *Threshold* runs have one anomaly, and measure latency. *Interval* runs repeat the anomaly for 120 s,
-//! with I of normal operation in between, and measure false positives and load. A false positive is a failure event
-//! about a member that is not anomalous. False positives raised by healthy members are also counted separately.
+//! lockstep: they "block immediately before sending or after receiving any protocol message" for a duration D, while
+//! their timers keep running. *Threshold* runs have one anomaly, and measure latency. *Interval* runs repeat the
+//! anomaly for 120 s, with an interval I of normal operation in between, and measure false positives and load. A false
+//! positive is a failure event about a member that is not anomalous. False positives raised by healthy members are also
+//! counted separately.
 //!
 //! # Modeling the fault
 //!
@@ -13,19 +14,18 @@
 //! or after a receive. One probe and one gossip round therefore hang while sending, and the packet reader
 //! hangs with one packet in hand. Suspicions only wait on timers, so they still expire.
 //!
-//! Our core does no I/O. [`World::block`] therefore holds its outputs and notifies it, as a driver with a
-//! full socket would ([`thane_core::Node::handle_sends_held`]). Probing and gossip then pause, and each runs
-//! one overdue round afterwards. A probe whose deadline passed during the block fails when it resumes. A
-//! state exchange that becomes due opens its stream, as in memberlist, and is abandoned if nothing can be
-//! written for 10 s.
+//! Our core does no I/O. [`World::block`] therefore holds the core's outputs and notifies the core, as a driver with a
+//! full socket would ([`thane_core::Node::handle_sends_held`]). Probing and gossip then pause, and each runs one
+//! overdue round afterwards. A probe whose deadline passed during the block fails when it resumes. A state exchange
+//! that becomes due opens its stream, as in memberlist, and is abandoned if nothing can be written for 10 s.
 //!
 //! How much a member can receive between two anomalies depends on the paper's machine, so the model includes these
 //! details:
 //!
 //! * *Concurrency.* memberlist reads packets in one task, and serves each incoming or outgoing stream in a separate
 //!   task. After an anomaly, each task continues with the message that it holds, so a state exchange does not wait
-//!   behind hundreds of packets. It can thus deliver refutations that are still far back in the socket buffer. See
-//!   [`World::block`].
+//!   behind hundreds of packets. The exchange can thus deliver refutations that are still far back in the socket
+//!   buffer. See [`World::block`].
 //! * *Buffering.* memberlist requests a 2 MiB socket buffer, and gets Linux's default maximum of 416 KiB by the
 //!   kernel's accounting. That holds about 180 full packets or 550 small packets, and further packets are dropped.
 //! * *Processing speed.* The Go code of that time allocates 64 KiB per packet, decompresses it (compression is on by
@@ -33,21 +33,20 @@
 //!   parameter. With one anomalous member, 10 µs gives half of the paper's false positives, 25 or 30 µs gives 0.65
 //!   times as many, and 40 µs gives 0.7 times as many.
 //! * *Shared cores.* The paper pins 8 agents to each of 16 cores. Members that catch up on the same core take turns.
-//! * *Start times.* Members start one after another within 30 s. Serf retries failed members every 30 s from its start,
-//!   and these exchanges also deliver updates to blocked members.
+//! * *Start times.* Members start one after another within 30 s. Each Serf agent retries failed members every 30 s,
+//!   counted from its own start, and these exchanges also deliver updates to blocked members.
 //!
 //! # Accuracy
 //!
-//! We ran each of 22 representative cells once, for each of the nine counts of anomalous members. SWIM's
-//! median first detection is 12.1 to 12.4 s over the few anomalies sampled; the published figure is 12.44 s.
-//! Compared with Figure 2, SWIM has 0.7 times the paper's false positives with one anomalous member, 1.1
-//! times with 12, and 1.4 times with 24 and with 32. The excess arises because an accusation from an
-//! anomalous member reaches more of the other anomalous members here. In the paper, other work on their cores
-//! delays it.
+//! We ran each of 22 representative cells once, for each of the nine counts of anomalous members. SWIM's median first
+//! detection is 12.1 to 12.4 s over the few anomalies sampled; the published figure is 12.44 s. Compared with Figure 2,
+//! SWIM has 0.7 times the paper's false positives with one anomalous member, 1.1 times with 12, and 1.4 times with 24
+//! and with 32. The excess arises because an accusation from an anomalous member reaches more of the other anomalous
+//! members here. In the paper, other work on their cores delays the accusation.
 //!
 //! Lifeguard has so few false positives that a single run of each cell gives only their order of magnitude. We made two
-//! to ten runs of each cell that has any (blocks of 2 s or more). The total is 0.97 times the paper's, and breaks down
-//! by the number of anomalous members as follows:
+//! to ten runs of each cell that has any false positives (blocks of 2 s or more). The total is 0.97 times the paper's,
+//! and breaks down by the number of anomalous members as follows:
 //!
 //! | members | 1 | 4 | 8 | 12 | 16 | 20 | 24 | 28 | 32 |
 //! | --- | --- | --- | --- | --- | --- | --- | --- | --- | --- |
@@ -55,22 +54,22 @@
 //! | ratio to the paper | 0.8 | 0.66 | 2.1 | 1.5 | 0.95 | 0.96 | 0.89 | 0.81 | 1.02 |
 //! | uncertainty | 0.3 | 0.07 | 0.2 | 0.1 | 0.07 | 0.06 | 0.07 | 0.07 | 0.10 |
 //!
-//! In our runs, the false positives per anomalous member barely depend on how many such members there are. In
-//! one pass over the 48 cells, each member causes 2.4 false positives if 4 members are anomalous, 2.9 if 8
-//! are, 3.4 if 16 are, and 3.8 if 32 are. The paper has 3.6 for 4 members, 1.4 for 8, 1.9 for 12, and 3.6
-//! again for 16. We cannot explain that dip. No model can be within a factor of 1.5 of the figures for both 4
-//! and 8, unless a member does less harm among 8 than among 4.
+//! In our runs, the false positives per anomalous member barely depend on how many such members there are. In one pass
+//! over the 48 cells, each member causes 2.4 false positives if 4 members are anomalous, 2.9 if 8 are, 3.4 if 16 are,
+//! and 3.8 if 32 are. The paper has 3.6 for 4 members, 1.4 for 8, 1.9 for 12, and 3.6 again for 16. We cannot explain
+//! that dip. No model can be within a factor of 1.5 of the figures for both 4 and 8 members, unless each anomalous
+//! member does less harm in a group of 8 than in a group of 4.
 //!
 //! Most false positives come from blocks of 8 s or more that are 1 or 4 ms apart. At the end of its first block, a
 //! member accuses the member that it was probing. The refutation is queued behind hundreds of packets, of which the
 //! accuser processes about 25 after each block, and the suspicion expires after 63 s. At 20 µs per packet, 8 anomalous
-//! members give 1.4 times the paper's figure, but even at 30 µs SWIM has too few false positives with one anomalous
-//! member.
+//! members give 1.4 times the paper's figure, but that setting is too fast: even at 30 µs, SWIM has too few false
+//! positives with one anomalous member.
 //!
 //! With many anomalous members, it matters that a state exchange is abandoned after 10 s. If all exchanges that became
-//! due during a block took place at its end, members would use them to confirm each other's suspicions. False positives
-//! would then be 1.8 times the paper's with 28 members, and 2.5 times with 32. Having relays send their nacks earlier
-//! makes no difference.
+//! due during a block took place when the block ended, members would use them to confirm each other's suspicions. False
+//! positives would then be 1.8 times the paper's with 28 members, and 2.5 times with 32. Having relays send their nacks
+//! earlier makes no difference.
 //!
 //! Byte counts cover packets and streams, without compression.
 //!

@@ -54,7 +54,7 @@ pub struct Outcome {
     pub false_positives_healthy: u64,
     /// For each anomalous member, the seconds from the start of the anomaly to the first failure event about it.
     pub first: Vec<f64>,
-    /// The seconds until every healthy member has raised a failure event about it.
+    /// For each anomalous member, the seconds until every healthy member has raised a failure event about it.
     pub full: Vec<f64>,
     /// For each false positive, how long the observer listed the member as failed.
     pub false_for: Vec<f64>,
@@ -77,7 +77,7 @@ struct Watch {
     /// Set when the anomaly begins.
     began: Option<Time>,
     outcome: Outcome,
-    /// For each pair of members, since when the first has considered the second failed.
+    /// For each pair of members, the time since which the first has considered the second failed.
     failed: Vec<Vec<Option<Time>>>,
     first: Vec<Option<Time>>,
     /// For each anomalous member, which healthy members have ever raised a failure event about it.

@@ -65,8 +65,8 @@ fn read_or_miss(key: &Arc<str>, exists: bool) -> Step {
 
 impl<'a> Plan<'a> {
     pub(super) fn new(operations: &'a [Operation], store: &ConsistentStore) -> Self {
-        // A check yields no result, so reading its pair takes an additional step. The extra steps must not turn a small
-        // transaction into a large one.
+        // A check step returns no result, so an additional step must read the checked pair. These extra steps must not
+        // turn a small transaction into a large one.
         let steps_max =
             if operations.len() > limits::STEPS_MAX { limits::LARGE_STEPS_MAX } else { limits::STEPS_MAX };
         let mut spare = steps_max.saturating_sub(operations.len());
@@ -90,7 +90,7 @@ impl<'a> Plan<'a> {
         self.steps.iter().map(|(_, step)| step.clone()).collect()
     }
 
-    /// The total size of the transaction's own writes that later steps read back.
+    /// The total size of the values that the transaction writes and then reads back in later steps.
     pub(super) fn bytes_read_back(&self) -> usize {
         let (mut bytes, mut effects) = (0, Effects::default());
         for (_, step) in &self.steps {
