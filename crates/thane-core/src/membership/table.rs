@@ -290,7 +290,7 @@ impl Table {
         self.ring = ring;
     }
 
-    /// Removes an entry that neither layer remembers.
+    /// Removes the entry if neither memberlist nor Serf tracks the member.
     pub(crate) fn remove_if_unknown(&mut self, id: MemberId) {
         if self[id].state == State::Forgotten && self[id].status.is_none() {
             self.remove(id);
