@@ -2,6 +2,7 @@
 
 #![allow(clippy::unused_async, reason = "the signatures are those of `tls.rs`")]
 
+use std::convert::Infallible;
 use std::io;
 use std::net::SocketAddr;
 
@@ -11,8 +12,9 @@ use super::greeting::Handshake;
 
 pub(crate) type TlsSocket = TcpStream;
 
+/// The field is private, so that the compiler does not report the code that uses this type as unreachable.
 #[derive(Debug, Clone)]
-pub(crate) enum Tls {}
+pub(crate) struct Tls(Infallible);
 
 impl Tls {
     pub(crate) fn new(_seed: &[u8; 32]) -> io::Result<Self> {
@@ -20,11 +22,11 @@ impl Tls {
     }
 
     pub(super) async fn connect(&self, _: TcpStream, _: SocketAddr) -> io::Result<(TlsSocket, Handshake)> {
-        match *self {}
+        match self.0 {}
     }
 
     pub(super) async fn accept(&self, _: TcpStream) -> io::Result<(TlsSocket, Handshake)> {
-        match *self {}
+        match self.0 {}
     }
 }
 
