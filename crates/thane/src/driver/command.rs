@@ -5,7 +5,8 @@
 use thane_core::{Answer, CommandError, Input, LifeState, Measurements, Node as Core, OpId, Outcome, Time};
 use tokio::sync::oneshot;
 
-use super::{COMMANDS_MAX, Driver, IoCounters};
+use super::start::COMMANDS_MAX;
+use super::{Driver, IoCounters};
 use crate::addr::JoinTarget;
 use crate::query::{Asker, QueryReplies};
 use crate::snapshot::SnapshotWriter;

@@ -1,7 +1,9 @@
 use std::sync::atomic::{AtomicUsize, Ordering};
 
+use super::outputs::{FAILURES_AT_ONCE_MAX, Failure};
+use super::start::supervise;
 use super::*;
-use crate::{Coalesce, CommandError, Prune, Tags};
+use crate::{Coalesce, CommandError, Node, Prune, Tags};
 
 async fn node() -> Node {
     Node::builder().name("a").bind("127.0.0.1:0").start().await.unwrap()

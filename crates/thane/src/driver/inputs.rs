@@ -1,0 +1,155 @@
+//! Passes packets, connections and the results of background work to the core.
+
+use std::io;
+use std::net::SocketAddr;
+
+use thane_core::identity::IdentityInput;
+use thane_core::{Input, QueryId, StreamFailure, StreamId};
+use tokio::net::TcpStream;
+
+use crate::layer::Kept;
+use crate::sockets::{self};
+use crate::streams::{StreamEvent, What};
+
+use super::outputs::Failure;
+use super::{Driver, EVENTS_AT_ONCE_MAX};
+
+/// Maximum number of packets processed between timer checks.
+const PACKETS_AT_ONCE_MAX: usize = 64;
+/// Maximum number of stream events processed between timer checks.
+const STREAM_EVENTS_AT_ONCE_MAX: usize = 64;
+
+impl Driver {
+    /// Processes pending packets. Returns true if there may be more.
+    pub(super) fn receive_packets(&mut self) -> bool {
+        let told = self.told;
+        for _ in 0..PACKETS_AT_ONCE_MAX {
+            if self.told - told >= EVENTS_AT_ONCE_MAX {
+                return true;
+            }
+            if !self.receive_pause.is_over() {
+                return false;
+            }
+            self.packet.clear();
+            match self.sockets.udp.try_recv_buf_from(&mut self.packet) {
+                Ok((_bytes, from)) => {
+                    self.receive_pause.clear();
+                    let input = self.packet_input(sockets::canonical(from));
+                    self.core.handle(self.now(), input);
+                    self.drain();
+                }
+                Err(error) if error.kind() == io::ErrorKind::WouldBlock => return false,
+                Err(error) => self.receive_failed(&error),
+            }
+        }
+        true
+    }
+
+    pub(super) fn receive_failed(&mut self, error: &io::Error) {
+        self.io.receive_errors += 1;
+        tracing::debug!(target: "thane::driver", kind = "receive_error", %error, "a packet could not be received");
+        // Some systems report here that an earlier packet could not be delivered. Keep receiving anyway.
+        if !matches!(error.kind(), io::ErrorKind::ConnectionRefused | io::ErrorKind::ConnectionReset) {
+            self.receive_pause.begin();
+        }
+    }
+
+    /// Processes pending stream events. Returns true if there may be more.
+    pub(super) fn receive_stream_events(&mut self) -> bool {
+        for _ in 0..STREAM_EVENTS_AT_ONCE_MAX {
+            match self.streams.events.try_recv() {
+                Ok(event) => self.stream_event(event),
+                Err(_none) => return false,
+            }
+        }
+        true
+    }
+
+    pub(super) fn stream_event(&mut self, StreamEvent { stream, what }: StreamEvent) {
+        // The core may have closed the stream while this event was queued.
+        if !self.streams.is_open(stream) {
+            return;
+        }
+        let now = self.now();
+        match what {
+            What::Connected => {
+                self.streams.connected(stream);
+                self.core.handle(now, Input::StreamConnected { stream });
+            }
+            What::Greeted(greeting) => return self.greeted(stream, *greeting),
+            What::NotTls => {
+                self.streams.abort(stream);
+                self.core.handle(now, Input::Identity(IdentityInput::NotTls { stream }));
+            }
+            What::Data(bytes) => _ = self.core.handle(now, Input::StreamData { stream, bytes }),
+            What::Ended => _ = self.core.handle(now, Input::StreamEnded { stream }),
+            What::Failed(failure) => {
+                self.streams.abort(stream);
+                self.core.handle(now, Input::StreamFailed { stream, failure });
+            }
+        }
+        self.drain();
+    }
+
+    pub(super) fn accepted(&mut self, accepted: io::Result<(TcpStream, SocketAddr)>) {
+        let (socket, from) = match accepted {
+            Ok(accepted) => accepted,
+            Err(error) => {
+                self.io.accept_errors += 1;
+                self.accept_pause.begin();
+                tracing::warn!(target: "thane::driver", kind = "accept_error", "Error accepting TCP connection: {error}; if there are too many open files, raise the limit (ulimit -n)");
+                return;
+            }
+        };
+        self.accept_pause.clear();
+        let from = sockets::canonical(from);
+        match self.secure.as_mut() {
+            None => self.accept_plain(socket, from),
+            Some(secure) => {
+                if let Some((from, displaced)) = secure.inbound.begin(socket, from) {
+                    self.arrived(from, displaced);
+                }
+            }
+        }
+    }
+
+    pub(super) fn accept_plain(&mut self, socket: TcpStream, from: SocketAddr) {
+        if !self.streams.has_room() {
+            self.overflowed(from);
+            return;
+        }
+        // If the core rejects the stream, it logs the reason, and the socket is closed without a reply.
+        if let Some(stream) = self.core.accept(self.now(), Input::StreamAccepted { from }) {
+            // Capacity was checked above.
+            _ = self.streams.accept(stream, socket);
+        }
+        self.drain();
+    }
+
+    pub(super) fn overflowed(&mut self, peer: SocketAddr) {
+        self.io.streams_overflowed += 1;
+        tracing::debug!(target: "thane::driver", kind = "stream_overflow", %peer, "too many streams are open; closing one");
+    }
+
+    pub(super) fn dial_overflowed(&mut self, stream: StreamId, to: SocketAddr) {
+        self.overflowed(to);
+        let failure = StreamFailure::Other("too many streams are open".to_owned());
+        self.failures.others.push_back(Failure::Stream { stream, failure });
+    }
+
+    pub(super) fn forget_abandoned_queries(&mut self) {
+        let now = self.now();
+        let abandoned = self.askers.iter().filter(|(_, asker)| asker.is_abandoned());
+        let abandoned: Vec<QueryId> = abandoned.map(|(query, _)| *query).collect();
+        for query in abandoned {
+            self.askers.remove(&query);
+            self.core.handle(now, Input::CancelQuery(query));
+        }
+        self.drain();
+    }
+
+    /// Passes the result of persisting a record to the core.
+    pub(super) fn kept(&mut self, Kept { layer, record, result }: Kept) {
+        self.core.handle(self.now(), Input::Kept { layer, record, result });
+    }
+}

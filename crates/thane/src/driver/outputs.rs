@@ -1,0 +1,230 @@
+//! Performs the core's outputs, and reports their failures to it.
+
+use std::collections::VecDeque;
+use std::io;
+use std::net::SocketAddr;
+
+use thane_core::{Input, Keyring, Output, QueryId, QueryReply, StreamFailure, StreamId};
+use tokio::task::JoinError;
+
+use crate::addr::{self};
+use crate::events::Event;
+use crate::layer::{self, APPLICATIONS, Kept};
+use crate::log;
+use crate::node::Stopped;
+use crate::sockets::{self};
+use crate::streams::{self};
+
+use super::{Driver, Found};
+
+/// Maximum number of send or write failures reported to the core after one input.
+pub(super) const FAILURES_AT_ONCE_MAX: usize = 64;
+
+pub(super) enum Failure {
+    Send {
+        to: SocketAddr,
+        error: String,
+    },
+    Stream {
+        stream: StreamId,
+        failure: StreamFailure,
+    },
+    Keyring {
+        token: u64,
+        result: Result<(), String>,
+    },
+    /// A record could not be queued for storage.
+    Record(Kept),
+    /// The UDP socket is temporarily full.
+    SendsHeld,
+}
+
+/// Failures that have not been reported to the core yet.
+#[derive(Default)]
+pub(super) struct Failures {
+    /// The UDP socket is temporarily full.
+    pub(super) sends_held: bool,
+    pub(super) others: VecDeque<Failure>,
+}
+
+impl Failures {
+    /// Returns the next failure to report, given that `told` failures were already reported after this input.
+    ///
+    /// A full socket is always reported, so that the core learns that it was full before it learns that it is writable
+    /// again. Otherwise the core would wait forever. Other failures beyond the limit wait for the next input, because
+    /// handling the core's outputs could keep failing indefinitely.
+    pub(super) fn next(&mut self, told: usize) -> Option<Failure> {
+        if std::mem::take(&mut self.sends_held) {
+            return Some(Failure::SendsHeld);
+        }
+        if told < FAILURES_AT_ONCE_MAX { self.others.pop_front() } else { None }
+    }
+}
+
+impl Driver {
+    /// Handles all outputs of the core, and reports failures to it.
+    pub(super) fn drain(&mut self) {
+        self.do_outputs();
+        if let Some(snapshot) = &mut self.snapshot {
+            snapshot.catch_up(&self.core);
+        }
+    }
+
+    fn do_outputs(&mut self) {
+        let mut told = 0;
+        loop {
+            while let Some(output) = self.core.poll_output() {
+                self.perform(output);
+            }
+            let now = self.now();
+            let failure = self.failures.next(told);
+            told += 1;
+            match failure {
+                Some(Failure::Send { to, error }) => {
+                    self.core.handle(now, Input::SendFailed { to, error });
+                }
+                Some(Failure::SendsHeld) => {
+                    self.core.handle(now, Input::SendsHeld);
+                }
+                Some(Failure::Stream { stream, failure }) => {
+                    self.core.handle(now, Input::StreamFailed { stream, failure });
+                }
+                Some(Failure::Keyring { token, result }) => {
+                    self.core.handle(now, Input::KeyringPersisted { token, result });
+                }
+                Some(Failure::Record(kept)) => self.kept(kept),
+                None => return,
+            }
+        }
+    }
+
+    fn perform(&mut self, output: Output) {
+        match output {
+            Output::Send { to, packet } => self.send(to, &packet),
+            Output::Dial { stream, to, timeout } => {
+                if self.streams.dial(stream, to, timeout).is_err() {
+                    self.dial_overflowed(stream, to);
+                }
+            }
+            Output::SendSecure { to, keys, packet } => self.send_secure(to, keys, &packet),
+            Output::DialSecure { stream, to, timeout, hello } => self.dial_secure(stream, to, timeout, hello),
+            Output::KeepKeys { stream } => _ = self.with_secure(|secure| secure.keys.keep(stream)),
+            Output::DropKeys { keys } => _ = self.with_secure(|secure| secure.keys.forget(keys)),
+            Output::Write { stream, bytes } => {
+                if self.streams.write(stream, bytes).is_err() {
+                    self.io.streams_overflowed += 1;
+                    self.streams.abort(stream);
+                    let failure = StreamFailure::Other("too much data is waiting to be written".to_owned());
+                    self.failures.others.push_back(Failure::Stream { stream, failure });
+                }
+            }
+            Output::Close { stream } => {
+                self.streams.close(stream);
+                self.failures.others.retain(
+                    |failure| !matches!(failure, Failure::Stream { stream: failed, .. } if *failed == stream),
+                );
+            }
+            Output::Event(event) => self.event(event),
+            Output::Reply { query, reply } => self.reply(query, reply),
+            Output::PersistKeyring { token, keyring } => self.persist_keyring(token, keyring),
+            Output::Done { op, outcome } => self.done(op, outcome),
+            Output::LookUpSeeds => self.look_up_seeds(),
+            Output::Keep { layer, record, bytes } => {
+                let writer = if APPLICATIONS.contains(&layer) { &mut self.writer } else { &mut self.storage };
+                if let Err(refused) = writer.keep(layer, record, bytes) {
+                    self.failures.others.push_back(Failure::Record(refused));
+                }
+            }
+            Output::Told { layer, what } => {
+                if let Some(handle) = self.layers.get(layer) {
+                    handle.notify(&what, &self.handles);
+                } else {
+                    self.told += 1;
+                    self.hub.publish(Event::Told(layer::Notification { layer, what }));
+                }
+            }
+            Output::Notice(notice) => log::tell(&notice),
+            Output::Stop(reason) => self.must_stop = Some(Stopped::NameConflict(reason.to_string())),
+            other => {
+                tracing::warn!(target: "thane::driver", kind = "unknown_output", "ignoring an unknown output: {other:?}");
+            }
+        }
+    }
+
+    pub(super) fn send(&mut self, to: SocketAddr, packet: &[u8]) {
+        match self.sockets.udp.try_send_to(packet, sockets::as_seen_by(self.sockets.addr, to)) {
+            Ok(_bytes) => {}
+            // The protocol tolerates loss, and waiting would delay everything else.
+            Err(error) if error.kind() == io::ErrorKind::WouldBlock => {
+                self.io.packets_unsent += 1;
+                if !self.sends_held {
+                    self.sends_held = true;
+                    self.failures.sends_held = true;
+                }
+            }
+            Err(error) => {
+                self.io.send_errors += 1;
+                if self.failures.others.len() < FAILURES_AT_ONCE_MAX {
+                    self.failures.others.push_back(Failure::Send { to, error: streams::describe(&error) });
+                }
+            }
+        }
+    }
+
+    fn event(&mut self, event: thane_core::Event) {
+        self.told += 1;
+        if let Some(snapshot) = &mut self.snapshot {
+            snapshot.event(&event);
+        }
+        match Event::from_core(event, &self.commands_in) {
+            Some(event) => self.hub.publish(event),
+            None => {
+                tracing::warn!(target: "thane::driver", kind = "unknown_event", "ignoring an event of an unknown kind");
+            }
+        }
+    }
+
+    fn reply(&mut self, query: QueryId, reply: QueryReply) {
+        if let Some(asker) = self.askers.get(&query)
+            && !asker.tell(reply)
+        {
+            self.askers.remove(&query);
+        }
+    }
+
+    fn look_up_seeds(&mut self) {
+        let (resolver, seeds) = (self.names.resolver.clone(), self.names.seeds.clone());
+        let port = self.sockets.addr.port();
+        self.lookups.spawn(async move {
+            let (targets, unresolved) = addr::resolve_join(&resolver, &seeds, port).await;
+            Found { targets, unresolved }
+        });
+    }
+
+    pub(super) fn seeds_looked_up(&mut self, found: Result<Found, JoinError>) {
+        let found = found.unwrap_or_else(|error| {
+            tracing::error!(target: "thane::driver", kind = "lookup_failed", %error, "a lookup task failed; this is a bug in thane, please report it");
+            Found::default()
+        });
+        // Log an unresolved name only once, however often it is retried.
+        if found.unresolved != self.found.unresolved {
+            for (_given, why) in &found.unresolved {
+                tracing::warn!(target: "thane::serf", kind = "seed_unresolved", "{why}");
+            }
+        }
+        let addrs = found.targets.iter().map(|target| target.addr).collect();
+        self.found = found;
+        self.core.handle(self.now(), Input::SeedsLookedUp { addrs });
+        self.drain();
+    }
+
+    fn persist_keyring(&mut self, token: u64, keyring: Keyring) {
+        let begun = match &self.keyring {
+            Some(writer) => writer.write(token, keyring),
+            None => Err("the node has no keyring file".to_owned()),
+        };
+        if begun.is_err() {
+            self.failures.others.push_back(Failure::Keyring { token, result: begun });
+        }
+    }
+}
