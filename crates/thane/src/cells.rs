@@ -41,7 +41,7 @@ use thiserror::Error;
 use tokio::task::JoinSet;
 
 pub(crate) use self::outage::is_cut_off;
-use self::switchboard::Execution;
+pub(crate) use self::switchboard::Execution;
 pub use self::switchboard::Serving;
 pub(crate) use self::switchboard::Switchboard;
 use crate::identity::Role;
@@ -227,9 +227,7 @@ impl Cells {
         body: impl Into<Bytes>,
         patience: Duration,
     ) -> Result<Bytes, CallError> {
-        let request =
-            Request { cell: cell.to_owned(), service, body: body.into(), retry_for: Duration::ZERO };
-        Ok(self.send(request, patience).await?.0)
+        self.execute(Execution::AT_MOST_ONCE, cell, service, body.into(), patience).await
     }
 
     /// Like [`Cells::call`], but for a request that is harmless to execute more than once, such as a lookup.
@@ -246,9 +244,19 @@ impl Cells {
         body: impl Into<Bytes>,
         patience: Duration,
     ) -> Result<Bytes, CallError> {
-        let request =
-            Request { cell: cell.to_owned(), service, body: body.into(), retry_for: Duration::ZERO };
-        Ok(self.send_as(Execution::Repeatable, request, patience).await?.0)
+        self.execute(Execution::REPEATABLE, cell, service, body.into(), patience).await
+    }
+
+    pub(crate) async fn execute(
+        &self,
+        execution: Execution,
+        cell: &str,
+        service: u8,
+        body: Bytes,
+        patience: Duration,
+    ) -> Result<Bytes, CallError> {
+        let request = Request { cell: cell.to_owned(), service, body, retry_for: Duration::ZERO };
+        Ok(self.send_as(execution, request, patience).await?.0)
     }
 
     /// [Calls](Self::call) all these cells concurrently.

@@ -142,6 +142,8 @@ pub(crate) const FALLBACK_SEQ: u64 = 1;
 pub(crate) struct ForwardedRequest {
     pub(crate) request: Request,
     pub(crate) timeout: Duration,
+    /// Whether the request is about consistent keys, sessions or locks.
+    pub(crate) is_for_locks: bool,
 }
 
 impl Operation for InCells<ForwardedRequest> {
@@ -154,14 +156,20 @@ impl Operation for InCells<ForwardedRequest> {
     }
 
     async fn run(self, cx: Context<'_>) -> Result<Self::Output, Error> {
-        let ForwardedRequest { request, timeout } = self.request;
+        let ForwardedRequest { request, timeout, is_for_locks } = self.request;
         let encode = move |attempt| {
             let mut bytes = Vec::new();
             request.encode(if attempt == Attempt::Fallback { FALLBACK_SEQ } else { 0 }, &mut bytes);
             bytes.into()
         };
         let cells = resolve(cx.node(), self.cells).await?;
-        Ok(cx.node().cells().ask_as(cx.principal, cells, ClientService::RPC, encode, timeout))
+        Ok(cx.node().cells().ask_as(
+            cx.principal,
+            cells,
+            ClientService::RPC.for_locks(is_for_locks),
+            encode,
+            timeout,
+        ))
     }
 }
 

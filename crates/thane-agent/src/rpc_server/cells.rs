@@ -92,9 +92,8 @@ impl FanOut {
                 let lasts =
                     if let Request::Query(query) = &request { query.timeout_ns.unsigned_abs() } else { 0 };
                 let timeout = PATIENCE + Duration::from_nanos(lasts).min(QUERY_MAX);
-                Self::Command(
-                    caller.call(InCells { cells, request: ForwardedRequest { request, timeout } }).await?,
-                )
+                let request = ForwardedRequest { is_for_locks: is_for_locks(&request), request, timeout };
+                Self::Command(caller.call(InCells { cells, request }).await?)
             }
         })
     }
@@ -155,6 +154,23 @@ fn check_remote(request: &Request) -> Result<(), Error> {
         command => Err(Error::invalid(format!(
             "'{command}' cannot be forwarded to another cell; send it to an agent in that cell"
         ))),
+    }
+}
+
+/// Whether a request is about consistent keys, sessions or locks.
+fn is_for_locks(request: &Request) -> bool {
+    match ThaneRequest::try_from(request.clone()) {
+        Ok(ThaneRequest::ExportKeys(export)) => export.space == "consistent",
+        Ok(request) => matches!(
+            request,
+            ThaneRequest::ReadConsistentKeys(_)
+                | ThaneRequest::WriteConsistentKeys(_)
+                | ThaneRequest::ImportConsistentKeys(_)
+                | ThaneRequest::ChangeSession(_)
+                | ThaneRequest::ListSessions(_)
+                | ThaneRequest::TakeLock(_)
+        ),
+        Err(_) => false,
     }
 }
 

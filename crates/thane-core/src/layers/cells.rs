@@ -215,6 +215,10 @@ impl Layer for Cells {
             Command::Stream { id, request, is_repeatable } => {
                 self.call(cx, Caller::Application(id), request, Delivery::in_parts(is_repeatable));
             }
+            Command::StreamForLocks { id, request, is_repeatable } => {
+                let delivery = Delivery { needs_locks_role: true, ..Delivery::in_parts(is_repeatable) };
+                self.call(cx, Caller::Application(id), request, delivery);
+            }
             Command::Cancel { id } => self.cancel(cx, Caller::Application(id)),
             Command::Part { stream, bytes } => self.answer_part(cx, stream, bytes),
             Command::Answer { stream, answer } => self.answer(cx, stream, answer),

@@ -173,7 +173,9 @@ impl Api {
             encode(&head, &body).unwrap_or_default()
         };
         let cells = self.node().cells();
-        let service = ClientService::HTTP.repeatable(request.method.is_safe());
+        let service = ClientService::HTTP
+            .repeatable(request.method.is_safe())
+            .for_locks(self.is_consistent(request.uri.path()));
         let answer =
             cells.call_as(principal, cell, service, message, PATIENCE).await.map_err(
                 |error| match error {
@@ -233,6 +235,11 @@ impl Api {
         )
     }
 
+    /// Whether this agent serves a path from the consistent keys.
+    fn is_consistent(&self, path: &str) -> bool {
+        self.settings().keys == KeysFrom::Order && CONSISTENT.iter().any(|prefix| path.starts_with(prefix))
+    }
+
     async fn respond_to_cell(
         &self,
         mut routes: Router,
@@ -244,8 +251,7 @@ impl Api {
         let principal =
             if declaration == Some(Declaration::Open) { Principal::internal() } else { principal? };
         self.authorize(&principal, declaration, method, path)?;
-        if self.settings().keys == KeysFrom::Order && CONSISTENT.iter().any(|prefix| path.starts_with(prefix))
-        {
+        if self.is_consistent(path) {
             principal.require_locks_role()?;
         }
         request.extensions_mut().insert(principal.clone());

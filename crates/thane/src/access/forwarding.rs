@@ -23,7 +23,7 @@ use super::authorizer::Credential;
 use super::principal::Identity;
 use super::{Authorizer, Client, Interface, Kind, Level, Need, Origin, Principal, TokenId};
 use crate::Error;
-use crate::cells::{Answers, CallError, Cells, Serving, service};
+use crate::cells::{Answers, CallError, Cells, Execution, Serving, service};
 
 const VERSION: u8 = 1;
 
@@ -32,21 +32,34 @@ const VERSION: u8 = 1;
 pub struct ClientService {
     plain: u8,
     with_principal: u8,
-    is_repeatable: bool,
+    execution: Execution,
 }
 
 impl ClientService {
     /// Agent RPC commands.
-    pub const RPC: Self =
-        Self { plain: service::RPC, with_principal: service::RPC_WITH_PRINCIPAL, is_repeatable: false };
+    pub const RPC: Self = Self {
+        plain: service::RPC,
+        with_principal: service::RPC_WITH_PRINCIPAL,
+        execution: Execution::AT_MOST_ONCE,
+    };
     /// Consul HTTP API requests.
-    pub const HTTP: Self =
-        Self { plain: service::HTTP, with_principal: service::HTTP_WITH_PRINCIPAL, is_repeatable: false };
+    pub const HTTP: Self = Self {
+        plain: service::HTTP,
+        with_principal: service::HTTP_WITH_PRINCIPAL,
+        execution: Execution::AT_MOST_ONCE,
+    };
 
     /// Sets whether a request [may be executed more than once](Cells::call_repeatable).
     #[must_use]
     pub const fn repeatable(self, is_repeatable: bool) -> Self {
-        Self { is_repeatable, ..self }
+        Self { execution: Execution { is_repeatable, ..self.execution }, ..self }
+    }
+
+    /// Sets whether a request is about consistent keys, sessions or locks. If [identities](crate::identity) are required,
+    /// such a request is never sent to a member with the role `member`.
+    #[must_use]
+    pub const fn for_locks(self, needs_locks_role: bool) -> Self {
+        Self { execution: Execution { needs_locks_role, ..self.execution }, ..self }
     }
 }
 
@@ -80,13 +93,7 @@ impl Cells {
         encode: impl Fn(Attempt) -> Bytes,
         patience: Duration,
     ) -> Result<Bytes, CallError> {
-        let call = |number: u8, body: Bytes| async move {
-            if service.is_repeatable {
-                self.call_repeatable(cell, number, body, patience).await
-            } else {
-                self.call(cell, number, body, patience).await
-            }
-        };
+        let call = |number, body| self.execute(service.execution, cell, number, body, patience);
         let body = encode(Attempt::First);
         if !principal.is_under_acl() {
             return call(service.plain, body).await;

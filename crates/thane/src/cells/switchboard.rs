@@ -30,11 +30,17 @@ type Execute = Arc<
 /// A response and its round-trip time.
 type Timed<T = Bytes> = Result<(T, Duration), CallError>;
 
-/// How often a request may be executed.
+/// How often and where a request may be executed.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub(super) enum Execution {
-    AtMostOnce,
-    Repeatable,
+pub(crate) struct Execution {
+    pub(crate) is_repeatable: bool,
+    /// Whether only members with the role `locks` or `voter` may see the request.
+    pub(crate) needs_locks_role: bool,
+}
+
+impl Execution {
+    pub(crate) const AT_MOST_ONCE: Self = Self { is_repeatable: false, needs_locks_role: false };
+    pub(super) const REPEATABLE: Self = Self { is_repeatable: true, ..Self::AT_MOST_ONCE };
 }
 
 /// The core bounds the number of calls in both directions.
@@ -210,7 +216,7 @@ impl Drop for Waiting<'_> {
 
 impl Cells {
     pub(super) async fn send(&self, request: Request, patience: Duration) -> Timed {
-        self.send_as(Execution::AtMostOnce, request, patience).await
+        self.send_as(Execution::AT_MOST_ONCE, request, patience).await
     }
 
     pub(super) async fn send_as(&self, execution: Execution, request: Request, patience: Duration) -> Timed {
@@ -231,9 +237,13 @@ impl Cells {
                 state.waiting.insert(id, Outgoing { parts: Vec::new(), reply });
                 Waiting { node, id }
             };
-            let is_repeatable = execution == Execution::Repeatable;
-            let command = Command::Stream { id: waiting.id, request, is_repeatable }.encode();
-            let begun = node.command_layer(NUMBER, command).await;
+            let (id, is_repeatable) = (waiting.id, execution.is_repeatable);
+            let command = if execution.needs_locks_role && node.enforced_role().is_some() {
+                Command::StreamForLocks { id, request, is_repeatable }
+            } else {
+                Command::Stream { id, request, is_repeatable }
+            };
+            let begun = node.command_layer(NUMBER, command.encode()).await;
             begun.map_err(|refused| CallError::Unreached(refused.to_string()))?;
             answer.await.unwrap_or(Err(CallError::Uncertain))
         };

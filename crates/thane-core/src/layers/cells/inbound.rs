@@ -175,7 +175,14 @@ impl Cells {
                 close_with(cx, stream, &Message::Refused(reason));
             }
             (Some(Client { link: None, calls, .. }), Some(Message::Request(request))) if calls.is_empty() => {
-                let opening = Opening { request, members: 0, is_repeatable: false, credit: 0, role: None };
+                let opening = Opening {
+                    request,
+                    members: 0,
+                    is_repeatable: false,
+                    credit: 0,
+                    role: None,
+                    needs_locks_role: false,
+                };
                 self.accept_call(cx, stream, 0, opening);
             }
             (Some(Client { link: Some(_), .. }), Some(Message::Frames { sequence, frames })) => {
@@ -355,7 +362,7 @@ impl Cells {
     }
 
     fn accept_call(&mut self, cx: &mut LayerContext<'_>, stream: StreamId, number: u64, opening: Opening) {
-        let Opening { request, is_repeatable, credit, role: forwarded, .. } = opening;
+        let Opening { request, is_repeatable, credit, role: forwarded, needs_locks_role, .. } = opening;
         let role = cx.role_on(stream).map(|role| role.min(forwarded.unwrap_or(role)));
         let Inbound { clients, calls, last_id, quota, .. } = &mut self.inbound;
         let Some(client) = clients.get_mut(&stream) else { return };
@@ -372,7 +379,8 @@ impl Cells {
         client.link.iter_mut().for_each(|link| link.begin(number, credit));
         calls.insert(id, Served { stream, number, service, stage, size: 0, collected: Vec::new() });
         if stage == Stage::Relayed {
-            self.call(cx, Caller::Member(id), request, Delivery::relayed(is_repeatable, role));
+            let delivery = Delivery { role, needs_locks_role, ..Delivery::in_parts(is_repeatable) };
+            self.call(cx, Caller::Member(id), request, delivery);
         } else {
             self.execute(cx, id, request, role);
         }

@@ -166,6 +166,16 @@ pub enum Command {
         /// The next bytes of the response.
         bytes: Bytes,
     },
+    /// Like [`Command::Stream`], for consistent keys, sessions and locks. If [identities](crate::identity) are required,
+    /// the request is sent only to gateways and contacts with the role `locks` or `voter`.
+    StreamForLocks {
+        /// An ID that is unique for each call.
+        id: u64,
+        /// The request to send.
+        request: Request,
+        /// Whether executing the request more than once is harmless.
+        is_repeatable: bool,
+    },
 }
 
 /// A message to an application that uses [`Command::Stream`] or [`Command::Part`].
@@ -236,7 +246,8 @@ wire! {
         2 Cancel { id },
         3 Answer { stream, answer: Outcome },
         20 Stream { id, request, is_repeatable },
-        21 Part { stream, bytes }
+        21 Part { stream, bytes },
+        22 StreamForLocks { id, request, is_repeatable }
     }
     enum Transfer { 20 Part { id, bytes }, 21 Drained { stream } }
     enum Notification {

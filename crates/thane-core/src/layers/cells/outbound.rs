@@ -54,19 +54,18 @@ pub(super) enum Caller {
 /// How a request is sent, and how its response is passed on.
 #[derive(Debug, Default)]
 pub(super) struct Delivery {
-    is_repeatable: bool,
-    is_in_parts: bool,
+    pub(super) is_repeatable: bool,
+    pub(super) is_in_parts: bool,
     /// The role of the member for which this gateway makes the call.
-    role: Option<Role>,
+    pub(super) role: Option<Role>,
+    /// Whether the request is about consistent keys or locks. Any member can list itself as a contact or a gateway, so
+    /// only its role shows that it may see such a request.
+    pub(super) needs_locks_role: bool,
 }
 
 impl Delivery {
     pub(super) fn in_parts(is_repeatable: bool) -> Self {
-        Self { is_repeatable, is_in_parts: true, role: None }
-    }
-
-    pub(super) fn relayed(is_repeatable: bool, role: Option<Role>) -> Self {
-        Self { role, ..Self::in_parts(is_repeatable) }
+        Self { is_repeatable, is_in_parts: true, ..Self::default() }
     }
 }
 
@@ -205,6 +204,20 @@ impl Obstacle {
 impl Call {
     fn may_repeat(&self) -> bool {
         self.delivery.is_repeatable && self.repeats < REPEATS_MAX && self.received == 0
+    }
+
+    /// Returns whether the peer of an established connection may see the request. If not, notes the reason.
+    fn trusts(&mut self, cx: &LayerContext<'_>, stream: StreamId, addr: SocketAddr) -> bool {
+        let is_trusted = !self.delivery.needs_locks_role
+            || !cx.requires_identities()
+            || cx.role_on(stream) >= Some(Role::Locks);
+        if !is_trusted {
+            self.note(Obstacle::Refusal(format!(
+                "{addr} has the role member, but consistent keys, sessions and locks in another cell require the role locks on \
+                 gateways and contacts"
+            )));
+        }
+        is_trusted
     }
 
     fn note(&mut self, obstacle: Obstacle) {
@@ -408,7 +421,8 @@ impl Cells {
                 return;
             };
             call.round.untried.pop();
-            if self.outbound.is_usable(cx.now(), stream, call) {
+            // An untrusted contact is ruled out when its link shows a sign of life.
+            if self.outbound.is_usable(cx.now(), stream, call) && call.trusts(cx, stream, addr) {
                 return self.place(cx, caller, call, stream);
             }
             self.await_connection(cx, caller, call, stream);

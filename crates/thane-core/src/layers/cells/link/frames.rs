@@ -62,6 +62,8 @@ pub(in crate::layers::cells) struct Opening {
     pub(in crate::layers::cells) credit: u64,
     /// The role of the member for which a gateway with an identity makes the call.
     pub(in crate::layers::cells) role: Option<Role>,
+    /// Whether a gateway must relay the request only to a contact with the role `locks` or `voter`.
+    pub(in crate::layers::cells) needs_locks_role: bool,
 }
 
 impl Frame {
@@ -91,5 +93,5 @@ wire! {
         8 Goodbye,
         9 Distance { cell, round_trip: Microseconds }
     }
-    struct Opening { request, members, is_repeatable, credit, role: Last }
+    struct Opening { request, members, is_repeatable, credit, role: Last, needs_locks_role: Last }
 }

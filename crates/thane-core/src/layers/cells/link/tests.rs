@@ -57,10 +57,13 @@ fn the_bytes_of_a_link_stay_as_they_are() {
         assert!((0..bytes.len()).all(|cut| wire::decode::<Message>(&bytes[..cut].into()).is_err()));
     }
     let request = Request { cell: "b".into(), service: 3, body: "x".into(), retry_for: round_trip };
-    let opening = Opening { request, members: 7, is_repeatable: true, credit: 8, role: None };
+    let opening =
+        Opening { request, members: 7, is_repeatable: true, credit: 8, role: None, needs_locks_role: false };
     assert_eq!(wire::encode(&opening), b"\xa1b\x03\xc4\x01x\x05\x07\xc3\x08");
     let relayed = Opening { role: Some(crate::identity::Role::Locks), ..opening };
     assert_eq!(wire::encode(&relayed), b"\xa1b\x03\xc4\x01x\x05\x07\xc3\x08\x02");
+    let for_locks = Opening { needs_locks_role: true, ..relayed };
+    assert_eq!(wire::encode(&for_locks), b"\xa1b\x03\xc4\x01x\x05\x07\xc3\x08\x02\xc3");
 }
 
 #[test]

@@ -8,7 +8,7 @@ use std::time::Duration;
 use thane_wire::wire;
 
 use super::session::{Session, Step};
-use super::{Call, Caller, Contact, Due, HEDGE, Obstacle, Outbound, Placed, Round};
+use super::{Call, Caller, Contact, Delivery, Due, HEDGE, Obstacle, Outbound, Placed, Round};
 use crate::api::notice::{Level, Subsystem};
 use crate::api::output::StreamId;
 use crate::context::fleet::StreamFault;
@@ -17,6 +17,7 @@ use crate::layers::cells::link::{Frame, Link, Opening, RoundTrip, SILENCE_MAX, V
 use crate::layers::cells::messages::{CallError, Intent, Message, Request};
 use crate::layers::cells::{CELLS_MAX, Cells, STREAMS_MAX};
 use crate::membership::cell::is_name;
+use crate::trust::grant::Role;
 use crate::util::time::Time;
 
 /// Time that a contact has to accept a connection, and again to reply to the greeting. It is three round trips, but at
@@ -284,9 +285,13 @@ impl Cells {
     // ---- calls ----
 
     fn place_waiter(&mut self, cx: &mut LayerContext<'_>, caller: Caller, stream: StreamId) {
-        if let Some(mut call) = self.outbound.calls.remove(&caller) {
+        let Some(addr) = self.outbound.connections.get(&stream).map(|it| it.contact.addr) else { return };
+        let Some(mut call) = self.outbound.calls.remove(&caller) else { return };
+        if call.trusts(cx, stream, addr) {
             self.place(cx, caller, &mut call, stream);
             self.outbound.calls.insert(caller, call);
+        } else {
+            self.advance(cx, caller, call);
         }
     }
 
@@ -302,11 +307,13 @@ impl Cells {
         let (now, addr) = (cx.now(), connection.contact.addr);
         let request = Request { retry_for: call.retry_until.since(now), ..call.request.clone() };
         let number = if let State::Linked(session) = &mut connection.state {
-            let (members, is_repeatable) = (call.round.members, call.delivery.is_repeatable);
-            session.open(
-                caller,
-                Opening { request, members, is_repeatable, credit: 0, role: call.delivery.role },
-            )
+            let Delivery { is_repeatable, role, needs_locks_role, .. } = call.delivery;
+            let needs_locks_role = needs_locks_role && cx.own_identity().is_some();
+            // The flag can only follow a role. The highest role has no effect, because the receiver uses the lower one.
+            let role = role.or(needs_locks_role.then_some(Role::Voter));
+            let members = call.round.members;
+            session
+                .open(caller, Opening { request, members, is_repeatable, credit: 0, role, needs_locks_role })
         } else {
             connection.state = State::Single(Some(caller));
             // This cannot fail: the stream has just delivered a message, and the size was already checked.
