@@ -119,7 +119,7 @@ Usage: cargo xtask TASK [OPTIONS]
 
   bench acl
            Measures the CPU time of a cached read without a token, with rpc_auth, and with a token that has a policy.
-             --rounds N          number of measurements per agent (7)
+             --rounds N          number of measurements of each kind (21)
              --program PATH      use this binary instead of the release build
 
   bench services

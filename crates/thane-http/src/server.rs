@@ -43,6 +43,7 @@ use tokio_rustls::TlsAcceptor;
 use self::connection::{Connection, Transport};
 pub use self::declarations::{Declaration, DeclaredRoute};
 use self::exchange::Exchange;
+use self::guard::Caller;
 pub use self::observer::{Observer, Responded};
 pub use self::refusals::Refusal;
 use self::refusals::RefusalLog;
@@ -227,7 +228,7 @@ impl Server {
     }
 
     async fn converse(&self, transport: impl Transport, client: IpAddr) {
-        let exchange = &Exchange::default();
+        let (exchange, caller) = (&Exchange::default(), &Caller::new(Client::Address(client)));
         let service = service_fn(|mut request: hyper::Request<hyper::body::Incoming>| {
             if request.uri().path().starts_with(prepared::PATH) {
                 request.extensions_mut().insert(prepared::ClientIp(client));
@@ -236,9 +237,7 @@ impl Server {
             let responded =
                 self.site.observer().map(|observer| observer.begin(request.method(), request.uri()));
             async move {
-                let response =
-                    upload::respond(request, |request| self.site.respond(request, Client::Address(client)))
-                        .await;
+                let response = upload::respond(request, |request| self.site.respond(request, caller)).await;
                 if response.status() == StatusCode::REQUEST_TIMEOUT {
                     self.report(Refusal::ReadTimeout, client);
                 }

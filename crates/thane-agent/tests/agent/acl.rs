@@ -101,7 +101,9 @@ impl Response {
         let lines = stream.by_ref().lines().map(Result::unwrap).take_while(|line| !line.is_empty());
         let head = lines.collect::<Vec<_>>().join("\n").to_lowercase();
         let mut body = Vec::new();
-        if !head.contains("text/event-stream") {
+        if let Some(length) = head.lines().find_map(|line| line.strip_prefix("content-length: ")) {
+            stream.take(length.parse().unwrap()).read_to_end(&mut body).unwrap();
+        } else if !head.contains("text/event-stream") {
             stream.read_to_end(&mut body).unwrap();
         }
         let status =

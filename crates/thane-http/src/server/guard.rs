@@ -5,18 +5,19 @@
 
 use std::borrow::Cow;
 use std::net::IpAddr;
+use std::sync::{Mutex, PoisonError};
 
 use axum::http::request::Parts;
 use axum::http::uri::Authority;
-use axum::http::{HeaderMap, HeaderValue, Method, StatusCode, header};
+use axum::http::{HeaderMap, HeaderName, HeaderValue, Method, StatusCode, header};
 use thane::ErrorKind;
-use thane::access::{Client, Interface, Origin, Principal};
+use thane::access::{Authorizer, Client, Interface, LastLogin, Origin, Principal};
 
 use super::Declaration;
 use crate::{Api, ApiError, params};
 
 /// The header in which Consul clients send the token.
-const TOKEN: &str = "x-consul-token";
+static TOKEN: HeaderName = HeaderName::from_static("x-consul-token");
 
 /// Domains that are reserved or widely used for private networks, and do not exist in public DNS.
 const PRIVATE_DOMAINS: [&str; 12] = [
@@ -34,16 +35,34 @@ const PRIVATE_DOMAINS: [&str; 12] = [
     "test",
 ];
 
+/// The other end of a connection.
+#[derive(Debug)]
+pub(super) struct Caller {
+    origin: Origin,
+    last_login: Mutex<LastLogin>,
+}
+
+impl Caller {
+    pub(super) fn new(client: Client) -> Self {
+        Self { origin: Origin { interface: Interface::Http, client }, last_login: Mutex::default() }
+    }
+
+    fn authenticate(&self, authorizer: &Authorizer, secret: &str) -> Result<Principal, thane::Error> {
+        let mut last_login = self.last_login.lock().unwrap_or_else(PoisonError::into_inner);
+        last_login.authenticate(authorizer, secret, &self.origin)
+    }
+}
+
 impl Api {
     /// Checks that a request may be served, and identifies its sender.
     pub(super) fn admit(
         &self,
         request: &Parts,
         declaration: Option<Declaration>,
-        client: Client,
+        caller: &Caller,
     ) -> Result<Principal, ApiError> {
         let host = request.uri.authority().map(Authority::as_str);
-        let host = host.or_else(|| text(&request.headers, header::HOST.as_str()));
+        let host = host.or_else(|| text(&request.headers, &header::HOST));
         if !matches!(request.method, Method::GET | Method::HEAD | Method::OPTIONS)
             && request.headers.get_all(header::ORIGIN).iter().any(|origin| !is_origin_of(origin, host))
         {
@@ -51,15 +70,16 @@ impl Api {
         }
         let authorizer = self.authorizer();
         let has_tokens = authorizer.has_tokens();
-        let is_open = self.is_public_file(request.uri.path())
-            || authorizer.is_enforcing() && declaration == Some(Declaration::Open);
-        if has_tokens && is_open {
+        let is_open = || {
+            self.is_public_file(request.uri.path())
+                || authorizer.is_enforcing() && declaration == Some(Declaration::Open)
+        };
+        if has_tokens && is_open() {
             return Ok(Principal::internal());
         }
         // Consul clients send their token to every agent, whether or not it needs one.
         let secret = if has_tokens { self.secret(request) } else { Cow::default() };
-        let principal = match authorizer.authenticate(&secret, &Origin { interface: Interface::Http, client })
-        {
+        let principal = match caller.authenticate(authorizer, &secret) {
             Err(error) if error.kind() == ErrorKind::Denied && !authorizer.is_enforcing() => Err(forbidden(
                 "Permission denied: send this agent's token in X-Consul-Token, or as a Bearer token in Authorization",
             )),
@@ -117,7 +137,7 @@ fn forbidden(text: impl Into<String>) -> ApiError {
     ApiError::new(StatusCode::FORBIDDEN, text)
 }
 
-fn text<'a>(headers: &'a HeaderMap, name: &str) -> Option<&'a str> {
+fn text<'a>(headers: &'a HeaderMap, name: &HeaderName) -> Option<&'a str> {
     // The placeholder for an invalid header contains a dot, so that it is not trusted as a single-label host name.
     headers.get(name).map(|value| value.to_str().unwrap_or("\u{fffd}.\u{fffd}"))
 }
@@ -137,14 +157,14 @@ fn is_origin_of(origin: &HeaderValue, host: Option<&str>) -> bool {
 
 fn secrets(request: &Parts) -> impl Iterator<Item = Cow<'_, str>> {
     let headers = &request.headers;
-    let query = request.uri.query().unwrap_or_default();
-    let param = query.split('&').find_map(|pair| pair.strip_prefix("token="));
+    let query = request.uri.query().filter(|query| query.contains("token="));
+    let param = query.and_then(|query| query.split('&').find_map(|pair| pair.strip_prefix("token=")));
     let param = param.map(|value| Cow::Owned(params::decode(value, true)));
     let bearer = headers.get(header::AUTHORIZATION).and_then(|value| {
         let (scheme, token) = value.as_bytes().split_at_checked("Bearer ".len())?;
         scheme.eq_ignore_ascii_case(b"Bearer ").then_some(token)
     });
-    let in_headers = headers.get(TOKEN).map(HeaderValue::as_bytes).into_iter().chain(bearer);
+    let in_headers = headers.get(&TOKEN).map(HeaderValue::as_bytes).into_iter().chain(bearer);
     // The lossy conversion is several times slower, even for valid input.
     let decode = |bytes| str::from_utf8(bytes).map_or_else(|_| String::from_utf8_lossy(bytes), Cow::Borrowed);
     param.into_iter().chain(in_headers.map(decode)).filter(|secret| !secret.is_empty())

@@ -14,6 +14,7 @@ use thane::access::{Client, Principal};
 use tower_service::Service;
 
 use super::encoding::Encoding;
+use super::guard::Caller;
 use super::redirect::{Redirect, without_blocking};
 use super::{Declaration, DeclaredRoute, Observer, declarations, revocation, size};
 use crate::consul::{CommonParams, access};
@@ -57,13 +58,13 @@ impl Site {
 
     /// Responds to a request. The local address of its connection does not affect the response.
     pub async fn answer(&self, request: Request, _local: SocketAddr) -> Response {
-        self.respond(request, Client::Unknown).await
+        self.respond(request, &Caller::new(Client::Unknown)).await
     }
 
-    pub(super) async fn respond(&self, request: Request, client: Client) -> Response {
+    pub(super) async fn respond(&self, request: Request, caller: &Caller) -> Response {
         let (api, (parts, body)) = (&self.served.0, request.into_parts());
         let declaration = api.authorizer().checks_requests().then(|| self.declaration(&parts)).flatten();
-        let principal = match api.admit(&parts, declaration, client) {
+        let principal = match api.admit(&parts, declaration, caller) {
             Ok(principal) => principal,
             Err(refused) => return refused.into_response(),
         };

@@ -43,14 +43,16 @@ impl AuthorizerSettings {
         self.dns_policy.as_deref().unwrap_or(DNS_POLICY)
     }
 
-    /// The comparison time does not reveal how much of the secret is correct.
     fn is_root_token(&self, secret: &str) -> bool {
-        self.root_token.as_ref().is_some_and(|token| {
-            let pairs = token.bytes().zip(secret.bytes());
-            let difference = pairs.fold(0, |difference, (ours, theirs)| difference | (ours ^ theirs));
-            token.len() == secret.len() && std::hint::black_box(difference) == 0
-        })
+        self.root_token.as_ref().is_some_and(|token| is_same_secret(token, secret))
     }
+}
+
+/// The comparison time does not reveal how much of `given` is correct.
+pub(super) fn is_same_secret(known: &str, given: &str) -> bool {
+    let pairs = known.as_bytes().iter().zip(given.as_bytes());
+    let difference = pairs.fold(0, |difference, (known, given)| difference | (known ^ given));
+    known.len() == given.len() && std::hint::black_box(difference) == 0
 }
 
 impl fmt::Debug for AuthorizerSettings {

@@ -97,6 +97,18 @@ impl Principal {
         Self { client: Some(Arc::new(client)), role: None }
     }
 
+    /// Returns this principal for another request, unless the settings have changed or the token has expired. The previous
+    /// request must have released it, because the two would share the record of what was hidden.
+    pub(super) fn for_next_request(&mut self) -> Option<Self> {
+        if self.token().and_then(|token| token.expires).is_some_and(|expires| expires <= SystemTime::now()) {
+            return None;
+        }
+        let this = Arc::get_mut(self.client.as_mut()?)?;
+        *this.has_hidden.get_mut() = false;
+        let is_current = Arc::ptr_eq(&this.authorizer.0.settings.borrow(), &this.settings);
+        is_current.then(|| self.clone())
+    }
+
     fn identity(&self) -> &Identity {
         self.client.as_ref().map_or(&Identity::Root, |this| &this.identity)
     }

@@ -1,6 +1,6 @@
 //! Changes to tokens and policies apply to requests that are already waiting.
 
-use std::io::{BufRead as _, BufReader, Read as _};
+use std::io::{BufRead as _, BufReader, Read as _, Write as _};
 use std::net::TcpStream;
 
 use serde_json::json;
@@ -153,4 +153,40 @@ fn refusals_name_only_rules_that_exist() {
     let token = agent.token("app", "operator = \"deny\"\noperator = \"write\"");
     assert_eq!(agent.as_root("acl policy show app").trim(), r#"operator = "deny""#);
     agent.check(&token, "GET snapshot -> 403 lacks operator read");
+}
+
+#[test]
+fn a_persistent_connection_gets_the_current_rules_of_each_request() {
+    let operator = Operator::new("persistent");
+    let agent = operator.start("a", 209, &json!({}));
+    agent.check(ROOT, "PUT kv/public 1 -> 200\n PUT kv/private 1 -> 200");
+    let token = agent.token("app", r#"key "public" { policy = "read" }"#);
+    let mut connection = BufReader::new(TcpStream::connect((agent.host.as_str(), 8500)).unwrap());
+    let mut get = |token: &str, path: &str| {
+        write!(
+            connection.get_mut(),
+            "GET /v1/kv/{path} HTTP/1.1\r\nHost: a\r\nX-Consul-Token: {token}\r\n\r\n"
+        )
+        .unwrap();
+        let response = Response::read(&mut connection);
+        (response.status, response.is_filtered())
+    };
+
+    assert_eq!([get(&token, "?keys"), get(&token, "public")], [(200, true), (200, false)]);
+    let statuses = [ROOT, &token, ROOT, "", "the-root-toke", ROOT].map(|token| get(token, "private").0);
+    assert_eq!(statuses, [200, 403, 200, 403, 403, 200]);
+
+    agent.reload(ROOT, &json!({ "rpc_auth": "the-next-token" }));
+    assert_eq!(get(ROOT, "private").0, 403);
+    agent.reload("the-next-token", &json!({}));
+
+    assert_eq!(get(&token, "private").0, 403);
+    agent.set_policy("app", r#"key_prefix "" { policy = "read" }"#);
+    assert_eq!(get(&token, "private").0, 200);
+    agent.revoke("app");
+    assert_eq!(get(&token, "private").0, 403);
+
+    let brief = agent.token_with("brief", "-policy=app -ttl=3s");
+    assert_eq!(get(&brief, "private").0, 200);
+    wait_until("the token to expire", || get(&brief, "private").0 == 403);
 }

@@ -1,6 +1,7 @@
 //! `cargo xtask bench acl`: the cost of a token on a cached read.
 //!
 //! Three agents serve the same response in alternating turns, so that a change in the machine's load affects all of them alike.
+//! Every round starts new agents, because the memory layout of a process alone changes its speed by several percent.
 
 use std::net::Ipv4Addr;
 use std::path::Path;
@@ -23,18 +24,18 @@ use crate::{Outcome, arguments::Arguments, order};
 
 const ROOT: &str = "a-root-token-that-is-as-long-as-uuid";
 /// The length of one turn. The kernel reports CPU time in steps of 10 ms.
-const TURN: Duration = Duration::from_secs(3);
+const TURN: Duration = Duration::from_secs(2);
+const LABELS: [&str; 3] = ["no token", "rpc_auth", "a token with a policy"];
 
 /// An agent, and the token that its clients send.
 struct Subject {
-    label: &'static str,
     ip: Ipv4Addr,
     token: String,
     agent: Killed,
 }
 
 pub(in crate::bench) fn run(mut arguments: Arguments) -> Result<Outcome> {
-    let rounds = arguments.value("--rounds", 7)?;
+    let rounds = arguments.value("--rounds", 21)?;
     let given = arguments.value("--program", String::new())?;
     arguments.finish()?;
     ensure!(rounds > 0, "--rounds must be at least 1");
@@ -49,17 +50,19 @@ pub(in crate::bench) fn run(mut arguments: Arguments) -> Result<Outcome> {
 }
 
 async fn compare(program: &Path, directory: &Path, rounds: usize) -> Result<()> {
-    let subjects = start(program, directory).await?;
-    let mut costs = subjects.each_ref().map(|_| Vec::new());
-    for _ in 0..rounds {
-        for (subject, costs) in subjects.iter().zip(&mut costs) {
-            costs.push(cost_of_a_read(subject).await?);
+    let mut costs = LABELS.map(|_| Vec::new());
+    for round in 0..rounds {
+        let directory = directory.join(round.to_string());
+        fs::create_dir(&directory)?;
+        let subjects = start(program, &directory).await?;
+        for at in (round..).take(subjects.len()).map(|turn| turn % subjects.len()) {
+            costs[at].push(cost_of_a_read(&subjects[at]).await?);
         }
     }
     println!("    {:<28}{:>22}{:>22}", "", "CPU time per read, µs", "relative to no token");
-    for (subject, own) in subjects.iter().zip(&costs) {
+    for (label, own) in LABELS.iter().zip(&costs) {
         let ratio = median(own.iter().zip(&costs[0]).map(|(own, open)| own / open));
-        println!("    {:<28}{:>22.2}{ratio:>22.3}", subject.label, median(own.iter().copied()));
+        println!("    {label:<28}{:>22.2}{ratio:>22.3}", median(own.iter().copied()));
     }
     Ok(())
 }
@@ -72,7 +75,7 @@ async fn start(program: &Path, directory: &Path) -> Result<[Subject; 3]> {
     };
     let public_key = thane(&["operator", "keygen", "operator.key"])?;
     let place = Place::loopback(0);
-    let spawn = |number: usize, label, token: &str, mut settings: serde_json::Value| {
+    let spawn = |number: usize, token: &str, mut settings: serde_json::Value| {
         let (ip, file) = (place.ip(number), directory.join(format!("{number}.json")));
         settings["data_dir"] = json!(directory.join(number.to_string()));
         fs::write(&file, settings.to_string())?;
@@ -86,17 +89,12 @@ async fn start(program: &Path, directory: &Path) -> Result<[Subject; 3]> {
         command.args([format!("-rpc-addr={ip}:7373"), format!("-http-addr={ip}:{HTTP_PORT}")]);
         let agent =
             command.stdin(Stdio::null()).stdout(Stdio::null()).spawn().context("cannot start an agent")?;
-        anyhow::Ok(Subject { label, ip, token: token.to_owned(), agent: Killed(agent) })
+        anyhow::Ok(Subject { ip, token: token.to_owned(), agent: Killed(agent) })
     };
     let mut subjects = [
-        spawn(0, "no token", "", json!({}))?,
-        spawn(1, "rpc_auth", ROOT, json!({ "rpc_auth": ROOT }))?,
-        spawn(
-            2,
-            "a token with a policy",
-            ROOT,
-            json!({ "rpc_auth": ROOT, "acl": true, "operator_public_keys": [public_key] }),
-        )?,
+        spawn(0, "", json!({}))?,
+        spawn(1, ROOT, json!({ "rpc_auth": ROOT }))?,
+        spawn(2, ROOT, json!({ "rpc_auth": ROOT, "acl": true, "operator_public_keys": [public_key] }))?,
     ];
     for subject in &subjects {
         let mut http = Http::connect(subject.ip).await?.with_token(&subject.token);
