@@ -7,7 +7,7 @@ use thane_core::identity::{Grant, Identity, IdentityInput, JoinToken, Mode, Pack
 use thane_core::operator::command::OperatorCommand;
 use thane_core::operator::{self, SigningKey, kind};
 use thane_core::{Answer, Capabilities, Config, Node, Output, Replay, Seed, StreamId, Time};
-use thane_wire::secure::{self, DatagramHeader, Hello};
+use thane_wire::secure::{self, DatagramHeader, Hello, SpotCheck};
 
 use crate::cursor::Cursor;
 
@@ -18,12 +18,15 @@ fn operator_key() -> SigningKey {
     SigningKey::from_seed(&[1; 32]).expect("any seed is a key")
 }
 
-/// Reads the input as a hello, a datagram, a join token, an identity and the body of a token's record.
+/// Reads the input as a hello, a spot check, a datagram, a join token, an identity and the body of a token's record.
 pub(crate) fn formats(data: &[u8]) {
     if let Ok(hello) = Hello::decode(&Bytes::copy_from_slice(data)) {
         let frame = hello.frame();
         assert_eq!(secure::hello_length([frame[0], frame[1]]), Ok(frame.len() - 2));
         assert_eq!(Hello::decode(&frame.slice(2..)), Ok(hello));
+    }
+    if let Ok(check) = thane_wire::wire::decode::<SpotCheck>(&Bytes::copy_from_slice(data)) {
+        assert_eq!(thane_wire::wire::decode(&thane_wire::wire::encode(&check).into()), Ok(check));
     }
     if let Ok((header, sealed)) = DatagramHeader::decode(data) {
         assert_eq!([&header.encode()[..], sealed].concat(), data);

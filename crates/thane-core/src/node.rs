@@ -614,6 +614,7 @@ impl Node {
             Timer::Layer { number, timer } => self.layers.timer_fired(&mut self.cx, number, timer),
             Timer::ClaimStep => self.detector.claim_step(&mut self.cx),
             Timer::Greet => self.greet_next(),
+            Timer::SpotCheck => self.abandon_spot_check(),
             Timer::IdentityUpkeep => self.identity_upkeep(),
         }
     }

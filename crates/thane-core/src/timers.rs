@@ -63,6 +63,8 @@ pub(crate) enum Timer {
     ClaimStep,
     /// Start the next background handshake.
     Greet,
+    /// A spot check got no response.
+    SpotCheck,
     /// Renew old datagram keys, and drop those of members that are gone.
     IdentityUpkeep,
     /// A leaving member that is being pruned has had time to finish.

@@ -1,4 +1,4 @@
-//! The bytes that members with identities exchange outside their messages: hellos, and the header of a datagram.
+//! The bytes that members with identities exchange in addition to Serf's messages: hellos, datagram headers and spot checks.
 //!
 //! TLS and the encryption of datagrams belong to the driver. `docs/concepts/identities.md` describes the whole protocol.
 
@@ -8,6 +8,7 @@ use bytes::Bytes;
 use thiserror::Error;
 
 use crate::DecodeError;
+use crate::exchange::Turn;
 use crate::gossip::{ip_bytes, ip_from_bytes, kind};
 use crate::wire::{self, Form, Reader, Wire, Writer, wire};
 
@@ -27,6 +28,8 @@ pub const DATAGRAM_OVERHEAD: usize = DATAGRAM_HEADER_BYTES + 16;
 pub const HELLO_BYTES_MAX: usize = 2048;
 /// The layer number for the operator records that precede a state exchange. They are framed like a layer's message.
 pub const RECORDS_LAYER: u8 = 1;
+/// The layer number for a [`SpotCheck`], which is framed like a layer's message in a packet.
+pub const SPOT_CHECK_LAYER: u8 = 2;
 
 /// The start of the error for a stream without TLS. Peers match it to decide whether to retry with TLS.
 const REQUIRED: &str = "this member requires identities";
@@ -94,6 +97,32 @@ pub struct Greeting {
     /// From the dialer, a request to keep this handshake's datagram keys. From the acceptor, whether both sides keep
     /// them.
     pub keeps_keys: bool,
+}
+
+/// The start of a [state exchange](crate::exchange) in an authenticated packet, which saves a handshake if nothing differs.
+#[derive(Debug, Clone, PartialEq)]
+pub enum SpotCheck {
+    /// Asks whether the receiver has the same state.
+    Ask {
+        /// Chosen by the sender.
+        seq: u32,
+        /// A digest of the sender's operator records about identities, as in a [`Greeting`].
+        records: u64,
+        /// The first message of the exchange.
+        turn: Turn,
+    },
+    /// The members, user events and operator records are the same.
+    Same {
+        /// Copied from the request.
+        seq: u32,
+        /// The second message of the exchange.
+        turn: Turn,
+    },
+    /// The exchange must be repeated on a stream.
+    Differs {
+        /// Copied from the request.
+        seq: u32,
+    },
 }
 
 /// The reason a member's credential is not accepted.
@@ -178,7 +207,23 @@ impl Form<SocketAddr> for Address {
     }
 }
 
+/// A message of a state exchange, as a binary value.
+struct Nested;
+
+impl Form<Turn> for Nested {
+    fn write(turn: &Turn, w: &mut Writer<'_>) {
+        let mut bytes = Vec::new();
+        turn.encode(&mut bytes);
+        w.bytes(&bytes);
+    }
+
+    fn read(r: &mut Reader<'_>, field: &'static str) -> Result<Turn, DecodeError> {
+        Turn::decode(&Bytes::read(r, field)?)
+    }
+}
+
 wire! {
+    enum SpotCheck { 1 Ask { seq, records, turn: Nested }, 2 Same { seq, turn: Nested }, 3 Differs { seq } }
     enum Hello { 1 Greeting(greeting), 2 Refused(reason) }
     struct Greeting { name, signature, record, addr: Address, label, records, keeps_keys }
 }
@@ -288,6 +333,24 @@ mod tests {
             assert_eq!(Hello::decode(&vec![2, number].into()), Ok(Hello::Refused(reason)));
         }
         assert_eq!(Hello::decode(&vec![2, 99].into()), Ok(Hello::Refused(Unknown)));
+    }
+
+    #[test]
+    fn spot_checks_keep_their_bytes() {
+        let turn =
+            || Turn { body: crate::exchange::Body::Whole, sections: vec![(16, Bytes::from_static(b"x"))] };
+        for (check, bytes) in [
+            (
+                SpotCheck::Ask { seq: 7, records: 9, turn: turn() },
+                &b"\x01\x07\x09\xc4\x07\x06\x10\x01\0\0\0x"[..],
+            ),
+            (SpotCheck::Same { seq: 7, turn: turn() }, b"\x02\x07\xc4\x07\x06\x10\x01\0\0\0x"),
+            (SpotCheck::Differs { seq: 7 }, b"\x03\x07"),
+        ] {
+            assert_eq!(wire::encode(&check), bytes);
+            assert_eq!(wire::decode(&bytes.into()), Ok(check));
+            assert!((0..bytes.len()).all(|cut| wire::decode::<SpotCheck>(&bytes[..cut].into()).is_err()));
+        }
     }
 
     #[test]

@@ -14,7 +14,8 @@ use std::collections::BTreeMap;
 use std::net::SocketAddr;
 use std::sync::Arc;
 
-use thane_wire::packet::Codec;
+use thane_wire::Error;
+use thane_wire::packet::{Codec, CodecConfig};
 use thane_wire::secure::Refusal;
 
 use self::keys::DatagramKeys;
@@ -62,12 +63,16 @@ pub struct LastRefusal {
 #[derive(Debug)]
 pub(crate) struct Identities {
     pub(crate) is_required: bool,
+    /// True until the first upkeep, a minute after the start.
+    pub(crate) is_starting: bool,
     pub(crate) own: Identity,
     pub(crate) directory: Directory,
     /// The generation of the operator records with which the directory was last updated.
     pub(crate) records_generation: Option<u64>,
-    /// Frames the messages inside TLS and datagrams, without the label and the gossip key.
+    /// Frames the messages inside TLS, without the label and the gossip key.
     pub(crate) codec: Codec,
+    /// Frames the messages inside datagrams. It does not compress, because full packets consist mostly of signatures.
+    pub(crate) packet_codec: Codec,
     pub(crate) counters: IdentityCounters,
     pub(crate) last_refusal: Option<LastRefusal>,
     /// Increases whenever the mode or a member's role may have changed.
@@ -88,13 +93,19 @@ pub(crate) struct Identities {
 }
 
 impl Identities {
-    pub(crate) fn new(own: Identity, is_required: bool, codec: Codec) -> Self {
-        Self {
+    pub(crate) fn new(own: Identity, is_required: bool, compression: bool) -> Result<Self, Error> {
+        let codec = |compression| {
+            Codec::new(CodecConfig { compression, ..CodecConfig::default() })
+                .map_err(|error| Error::internal(error.to_string()))
+        };
+        Ok(Self {
             is_required,
+            is_starting: true,
             own,
             directory: Directory::default(),
             records_generation: None,
-            codec,
+            codec: codec(compression)?,
+            packet_codec: codec(false)?,
             counters: IdentityCounters::default(),
             last_refusal: None,
             revision: 1,
@@ -105,7 +116,7 @@ impl Identities {
             streams: BTreeMap::new(),
             redialed: BTreeMap::new(),
             hints: BTreeMap::new(),
-        }
+        })
     }
 }
 

@@ -188,7 +188,7 @@ impl Context {
         k: usize,
         wanted: impl Fn(MemberId, &Entry) -> bool,
     ) -> Vec<MemberId> {
-        let mut chosen = self.table.choose(&mut self.rng, k, &wanted);
+        let mut chosen = self.choose_with_keys(k, &wanted);
         let Some(vivaldi) = self.vivaldi.as_ref().filter(|_| self.prefers_near()) else { return chosen };
         let (ours, live) = (Spot::of(vivaldi.coordinate()), self.table.live());
         for at in 0..chosen.len() {
@@ -214,7 +214,7 @@ impl Context {
     pub(crate) fn choose_relays(&mut self, target: MemberId) -> Vec<MemberId> {
         let own = self.own;
         let fits = |id: MemberId, entry: &Entry| id != own && id != target && entry.state == State::Alive;
-        let mut relays = self.table.choose(&mut self.rng, self.config.indirect_checks, fits);
+        let mut relays = self.choose_with_keys(self.config.indirect_checks, fits);
         if !self.prefers_near() || relays.is_empty() {
             return relays;
         }

@@ -4,12 +4,14 @@
 //! | --- | --- |
 //! | `handshake` | checking hellos, and streams that use the wrong transport |
 //! | `announcements` | which announcements count |
+//! | `spot_check` | routine state exchanges that avoid a handshake |
 //! | `upkeep` | background handshakes, and the renewal of keys |
 //! | `report` | getters |
 
 mod announcements;
 mod handshake;
 pub(crate) mod report;
+mod spot_check;
 mod upkeep;
 
 use std::collections::{BTreeMap, VecDeque};
@@ -18,12 +20,12 @@ use std::sync::Arc;
 
 use bytes::Bytes;
 use thane_wire::Error;
-use thane_wire::packet::{Codec, CodecConfig};
 use thane_wire::secure::DATAGRAM_OVERHEAD;
 
 pub(super) use self::announcements::HELD_MAX;
 use self::announcements::HeldAnnouncement;
 pub(super) use self::handshake::KEYS_MAX;
+use self::spot_check::SpotChecks;
 use super::Node;
 use crate::api::event::{Cause, Path};
 use crate::api::identity::{Mode, PacketFault};
@@ -47,10 +49,13 @@ pub(super) struct Gatekeeper {
     /// The members that are next in line for a background handshake.
     to_greet: VecDeque<Arc<str>>,
     is_greeting: bool,
+    /// When another member last joined, not counting those that this node learned of in its own join.
+    last_newcomer: Option<Time>,
     /// When a state exchange last asked for missing signatures.
     last_repair: Option<Time>,
     /// When a packet with an unknown key was last traced to its member.
     last_trace: Option<Time>,
+    spot_checks: SpotChecks,
 }
 
 impl Gatekeeper {
@@ -76,11 +81,9 @@ impl Node {
                 "identities can be turned on only once, before the node meets other members",
             ));
         }
-        let codec =
-            Codec::new(CodecConfig { compression: self.cx.config.compression, ..CodecConfig::default() })
-                .map_err(|error| Error::internal(error.to_string()))?;
         let token = identity.credential().record.clone();
-        self.cx.identities = Some(Box::new(Identities::new(identity, mode == Mode::Required, codec)));
+        self.cx.identities =
+            Some(Box::new(Identities::new(identity, mode == Mode::Required, self.cx.config.compression)?));
         self.cx.config.abilities = self.cx.config.abilities | Capabilities::IDENTITY;
         self.merge_records(&[]);
         // After a change of the operator key, peers supply the record that was signed again.
@@ -151,7 +154,7 @@ impl Node {
         identities.sender = Some(Sender { peer: pair.peer.clone(), keys: Some(keys) });
         self.cx.counters.packets_received += 1;
         self.cx.counters.packet_bytes_received += (packet.len() + DATAGRAM_OVERHEAD) as u64;
-        let opened = identities.codec.open_packet(packet);
+        let opened = identities.packet_codec.open_packet(packet);
         self.cx.confirm_keys(keys);
         self.packet_opened(from, opened);
     }

@@ -4,8 +4,9 @@ use std::net::SocketAddr;
 
 use bytes::Bytes;
 use thane_wire::DecodeError;
-use thane_wire::gossip::{Ack, Alive, IndirectPing, Message, Ping, short_name};
+use thane_wire::gossip::{Ack, Alive, IndirectPing, LayerMessage, Message, Ping, short_name};
 use thane_wire::packet::{OpenedPacket, PacketError};
+use thane_wire::secure::SPOT_CHECK_LAYER;
 use thane_wire::serf::{self, SerfMessage};
 
 use super::Node;
@@ -115,6 +116,11 @@ impl Node {
                 };
                 self.detector.dead(&mut self.cx, &dead, cause, via);
             }
+            Message::Layer(LayerMessage { layer: SPOT_CHECK_LAYER, message })
+                if self.cx.sender().is_some() =>
+            {
+                self.spot_check_arrived(from, message);
+            }
             Message::Layer(message) => self.layers.message_arrived(&mut self.cx, from, message),
             Message::ShortPing(ping) => FailureDetector::short_ping_arrived(&mut self.cx, from, ping),
             Message::ShortAck(ack) => self.short_ack_arrived(ack),
@@ -140,10 +146,7 @@ impl Node {
         }
         if announcement.is_new {
             self.newcomer(matches!(via, Path::PushPull(_)));
-            // A member that arrives by gossip has just joined, and starts the handshake itself.
-            if self.cx.identities.is_some() && matches!(via, Path::PushPull(_)) {
-                self.greet_soon(self.cx.table.intern(alive.node));
-            }
+            self.greet_newcomer(alive.node, via);
         }
         self.contest_name();
     }

@@ -181,9 +181,10 @@ fn a_node_with_an_identity_replays() {
     header.config.abilities = header.config.abilities | crate::Capabilities::layer(operator::NUMBER);
     let [own, peer] = [("a", 3), ("b", 4)].map(|(name, seed)| token("*").admit(name, [seed; 32]).unwrap());
     let (from, key, stream) = (addr("10.0.0.2:7946"), peer.credential().key(), StreamId(0));
-    let codec = thane_wire::Codec::new(thane_wire::CodecConfig::default()).unwrap();
-    let hello =
-        crate::context::identities::Identities::new(peer, true, codec).hello(from, "", true).slice(2..);
+    let hello = crate::context::identities::Identities::new(peer, true, false)
+        .unwrap()
+        .hello(from, "", true)
+        .slice(2..);
     let command = OperatorCommand::Trust { keys: vec![operator().public_key()] }.encode();
     let inputs = [
         Input::Layer { layer: operator::NUMBER, command },

@@ -4,4 +4,5 @@ mod cells;
 mod cluster;
 mod lifecycle;
 mod promises;
+mod spot_checks;
 mod sweep;

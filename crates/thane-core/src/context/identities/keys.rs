@@ -36,6 +36,11 @@ impl DatagramKeys {
         self.names.len()
     }
 
+    /// The number of members for which there are keys.
+    pub(crate) fn members(&self) -> usize {
+        self.by_name.len()
+    }
+
     pub(crate) fn add(&mut self, pair: KeyPair) {
         self.names.insert(pair.id, pair.peer.name.clone());
         self.by_name.entry(pair.peer.name.clone()).or_default().push(pair);

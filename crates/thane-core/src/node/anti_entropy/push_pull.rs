@@ -38,17 +38,23 @@ impl Node {
         let scale = push_pull_scale(self.cx.table.known());
         self.cx.timers.set(self.cx.now + self.cx.config.push_pull_interval * scale, Timer::PushPullTick);
         self.allow_extra_push_pulls();
-        if !self.cx.push_pull_must_wait() {
-            self.push_pull_with_somebody();
+        if !self.cx.push_pull_must_wait()
+            && let Some(id) = self.choose_partner()
+            && !self.begin_spot_check(id)
+        {
+            self.exchange_state_with(id);
         }
     }
 
     pub(in crate::node) fn push_pull_with_somebody(&mut self) {
-        let own = self.cx.own;
-        let chosen = self.cx.choose_near(1, |id, entry| id != own && entry.state == State::Alive);
-        if let Some(id) = chosen.first() {
-            self.exchange_state_with(*id);
+        if let Some(id) = self.choose_partner() {
+            self.exchange_state_with(id);
         }
+    }
+
+    fn choose_partner(&mut self) -> Option<MemberId> {
+        let own = self.cx.own;
+        self.cx.choose_near(1, |id, entry| id != own && entry.state == State::Alive).first().copied()
     }
 
     pub(in crate::node) fn exchange_state_with(&mut self, id: MemberId) {

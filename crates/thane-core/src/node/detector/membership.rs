@@ -436,7 +436,7 @@ impl FailureDetector {
         let Some(id) = cx.table.find(suspect.node) else { return };
         let entry = &cx.table[id];
         if entry.state == State::Forgotten || suspect.incarnation < entry.incarnation {
-            return;
+            return self.correct_outdated_accusation(cx, id, via);
         }
         if self.is_unannounced_incarnation(cx, id, suspect.incarnation) {
             return Self::ignore_accusation(cx, suspect.node, suspect.incarnation);
@@ -614,7 +614,7 @@ impl FailureDetector {
         let Some(id) = cx.table.find(dead.node) else { return };
         let entry = &cx.table[id];
         if entry.state == State::Forgotten || dead.incarnation < entry.incarnation {
-            return;
+            return self.correct_outdated_accusation(cx, id, via);
         }
         let dead = &if !self.is_unannounced_incarnation(cx, id, dead.incarnation) {
             *dead
@@ -763,6 +763,22 @@ impl FailureDetector {
         {
             // The accuser is considered dead here, so it does not receive this node's gossip.
             let message = encode_alive(&cx.table[cx.own], &versions);
+            cx.send(from, Receiver::Sender, Checksum::Omit, &[message]);
+        }
+    }
+
+    /// Repeats this node's announcement to an authenticated member that accuses an earlier incarnation.
+    ///
+    /// A member that has restarted cannot decrypt packets until its next handshake, so it can miss every copy of an
+    /// announcement. It would then declare this node failed, and learn better only from a state exchange.
+    fn correct_outdated_accusation(&self, cx: &mut Context, accused: MemberId, via: Path) {
+        let is_running = !self.said_goodbye && !self.is_unannounced();
+        if let Path::Packet(from) = via
+            && accused == cx.own
+            && is_running
+            && cx.sender().is_some()
+        {
+            let message = encode_alive(&cx.table[cx.own], &cx.announced_versions(cx.own));
             cx.send(from, Receiver::Sender, Checksum::Omit, &[message]);
         }
     }

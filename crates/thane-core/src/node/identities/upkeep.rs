@@ -5,6 +5,7 @@ use std::net::SocketAddr;
 use std::sync::Arc;
 use std::time::Duration;
 
+use crate::api::event::Path;
 use crate::api::member::Status;
 use crate::context::LifeState;
 use crate::context::identities::keys::KeyPair;
@@ -17,6 +18,10 @@ use crate::util::member_id::MEMBERS_MAX;
 
 /// Time between two background handshakes.
 const GREETING_GAP: Duration = Duration::from_millis(20);
+/// Maximum number of recent handshakes in progress at which the next one starts. Slow peers thus slow down the rest.
+const GREETINGS_AT_ONCE: usize = 2;
+/// The number of probe intervals after another member's join during which only one handshake starts per interval.
+const QUIET_INTERVALS: u32 = 2;
 /// Time between two passes over all members.
 const UPKEEP_INTERVAL: Duration = Duration::from_secs(60);
 /// The age at which datagram keys are replaced, and the age at which they are dropped even without a replacement.
@@ -39,6 +44,7 @@ impl Node {
         let (Some(identities), table, now) = (&mut self.cx.identities, &self.cx.table, self.cx.now) else {
             return;
         };
+        identities.is_starting = false;
         let proofs = identities.proofs.len();
         identities.proofs.retain(|name, _| table.find(name).is_some());
         identities.revision += u64::from(identities.proofs.len() < proofs);
@@ -77,13 +83,35 @@ impl Node {
     /// Starts the next background handshake. Half of the handshake limit is reserved for packets that are waiting for
     /// keys.
     pub(in crate::node) fn greet_next(&mut self) {
-        if self.cx.identities.as_ref().is_some_and(|identities| identities.handshakes() < HANDSHAKES_MAX / 2)
-        {
+        let (now, interval) = (self.cx.now, self.cx.config.probe_interval);
+        let may_greet = self.cx.identities.as_ref().is_some_and(|identities| {
+            // An older handshake is probably with a host that is down.
+            let recent = identities.handshakes().filter(|since| now.since(*since) < interval);
+            recent.count() < GREETINGS_AT_ONCE && identities.handshakes().count() < HANDSHAKES_MAX / 2
+        });
+        if may_greet {
             while self.gatekeeper.to_greet.pop_front().is_some_and(|name| !self.greet(&name)) {}
         }
         self.gatekeeper.is_greeting = !self.gatekeeper.to_greet.is_empty();
         if self.gatekeeper.is_greeting {
-            self.cx.timers.set(self.cx.now + GREETING_GAP, Timer::Greet);
+            // When many members start together, completing their member lists is more urgent than keys for every pair.
+            let is_busy =
+                self.gatekeeper.last_newcomer.is_some_and(|at| now.since(at) < interval * QUIET_INTERVALS);
+            self.cx.timers.set(now + if is_busy { interval } else { GREETING_GAP }, Timer::Greet);
+        }
+    }
+
+    /// Handles a member that this node did not know before.
+    pub(in crate::node) fn greet_newcomer(&mut self, name: &str, via: Path) {
+        if self.cx.identities.is_none() {
+            return;
+        }
+        if !self.detector.catching_up {
+            self.gatekeeper.last_newcomer = Some(self.cx.now);
+        }
+        // A member that arrives by gossip has just joined, and starts the handshake itself.
+        if matches!(via, Path::PushPull(_)) {
+            self.greet_soon(self.cx.table.intern(name));
         }
     }
 

@@ -6,9 +6,9 @@ use thane_core::operator::{self, SigningKey};
 use thane_core::topics::command::{TopicAnswer, TopicCommand};
 use thane_core::topics::keys::Trust;
 use thane_core::{Cause, Config, Event, Output, Status};
-use thane_sim::{Crash, Latency, Quality};
+use thane_sim::{Crash, Latency, Quality, World};
 
-use super::cluster::{Cluster, SECOND, host, name, with_gossip_key, with_topics};
+use super::cluster::{Cluster, Log, SECOND, host, name, with_gossip_key, with_topics};
 
 fn has_failures(cluster: &Cluster) -> bool {
     cluster.world.observer().0.iter().any(|(_, output)| matches!(output, Output::Event(Event::Failed(_))))
@@ -421,4 +421,48 @@ fn keys_from_before_a_migration_are_trusted_after_it_without_a_message() {
         };
         assert!(keys.len() == 3 && keys.iter().all(|key| key.trust == Trust::Trusted), "{keys:?}");
     }
+}
+
+#[test]
+fn a_member_that_missed_an_announcement_is_corrected_when_it_accuses() {
+    let mut cluster = Cluster::new(&[Mode::Optional; 2], |config| config.push_pull_interval = 3600 * SECOND);
+    cluster.world.partition(&[host(1)]);
+    // The switch raises the incarnation, and every copy of that announcement is lost.
+    cluster.world.set_identity_mode(host(1), Mode::Required);
+    let is_suspected = |world: &World<Log>| {
+        world
+            .observer()
+            .0
+            .iter()
+            .any(|(at, output)| *at == 0 && matches!(output, Output::Event(Event::Suspected(_))))
+    };
+    assert!(cluster.world.run_until(10 * SECOND, is_suspected));
+    cluster.world.network_mut().heal();
+    cluster.world.run_for(30 * SECOND);
+    assert!(!has_failures(&cluster), "{}", cluster.describe());
+}
+
+#[test]
+#[cfg_attr(debug_assertions, ignore = "long")]
+fn members_that_start_together_complete_their_lists_before_most_handshakes() {
+    const MEMBERS: usize = 200;
+    let mut cluster = Cluster::empty(1, Quality::good(), |_| ());
+    let token = cluster.token("m*", Role::Member);
+    for at in 0..MEMBERS {
+        cluster.add_with(&name(at), token.clone());
+        cluster.start(at, Mode::Required);
+        cluster.join(at, 0);
+        cluster.world.run_for(SECOND / 100);
+    }
+    // Both ends count a handshake.
+    let per_member = |cluster: &Cluster| {
+        (0..MEMBERS).map(|at| cluster.counters(at).handshakes).sum::<u64>() / MEMBERS as u64
+    };
+    cluster.expect_whole(SECOND);
+    assert!(per_member(&cluster) < 70, "{}", per_member(&cluster));
+    cluster.world.run_for(10 * SECOND);
+    let settled = per_member(&cluster);
+    expect_datagrams(&mut cluster);
+    assert_eq!(per_member(&cluster), settled);
+    assert!(!has_failures(&cluster));
 }
