@@ -86,7 +86,7 @@ impl Node {
                 }
             }
             Ok(SpotCheck::Same { seq, turn }) if self.awaits_spot_check(seq) => {
-                self.digests_confirmed(from, turn)
+                self.digests_confirmed(from, turn);
             }
             Ok(SpotCheck::Differs { seq }) if self.awaits_spot_check(seq) => self.abandon_spot_check(),
             // The response is late, and a stream has taken over.
