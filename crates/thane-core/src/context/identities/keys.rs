@@ -46,6 +46,10 @@ impl DatagramKeys {
         self.by_name.entry(pair.peer.name.clone()).or_default().push(pair);
     }
 
+    pub(crate) fn contains(&self, id: StreamId) -> bool {
+        self.names.contains_key(&id)
+    }
+
     pub(crate) fn get_mut(&mut self, id: StreamId) -> Option<&mut KeyPair> {
         self.by_name.get_mut(self.names.get(&id)?)?.iter_mut().find(|pair| pair.id == id)
     }

@@ -184,7 +184,9 @@ impl Context {
     ) -> bool {
         let Some(identities) = &self.identities else { return false };
         let sender_keys = identities.sender.as_ref().and_then(|sender| sender.keys);
-        let reply_keys = sender_keys.filter(|_| matches!(receiver, Receiver::Sender));
+        // An earlier message in the same packet may have caused its keys to be dropped.
+        let reply_keys = sender_keys
+            .filter(|keys| matches!(receiver, Receiver::Sender) && identities.keys.contains(*keys));
         let name = self.name_of(receiver);
         let is_secure = match &name {
             Some(name) => reply_keys.is_some() || self.transport_to(Some(name), to) == Transport::Secure,

@@ -174,6 +174,12 @@ fn a_few_migrations_lock_nobody_out() {
     (0..4).for_each(|seed| survive(seed, |_| ()));
 }
 
+/// In this run, a member drops the keys of a packet while it handles that packet, and then replies.
+#[test]
+fn a_reply_never_uses_keys_that_were_just_dropped() {
+    survive(5399, |_| ());
+}
+
 #[test]
 fn the_sweep_notices_a_member_that_is_locked_out() {
     let failure = panic::catch_unwind(AssertUnwindSafe(|| {
