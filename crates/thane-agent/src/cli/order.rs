@@ -232,8 +232,8 @@ fn recover(parsed: &Parsed, output: &mut Output) -> Result<(), Failure> {
         thane_order::begin_anew(Path::new(folder), name, taken)
             .map_err(|problem| Failure::told(format!("Cannot start a new log: {problem}")))?;
         return Ok(output.line(&format!(
-            "'{name}' will begin a new log above {taken} when its agent starts. It has a new signing key, so run this \
-             on each member:\n    thane topics trust \"(order)\"\nThen add the other voters: thane order add MEMBER"
+            "'{name}' will begin a new log above {taken} when its agent starts. It has a new signing key. Unless \
+             identities are required, run this on each member:\n    thane topics trust \"(order)\"\nThen add the other voters: thane order add MEMBER"
         ))?);
     }
     let thane_order::Recovered { last, .. } = thane_order::recover(Path::new(folder), name, only_looks)

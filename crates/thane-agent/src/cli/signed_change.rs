@@ -38,6 +38,8 @@ pub(super) struct SignedChange {
     pub(super) client: Client,
     /// Describes the change in error messages.
     what: &'static str,
+    /// The warnings of the previous step, which the next step does not repeat.
+    warned: Vec<String>,
 }
 
 impl SignedChange {
@@ -45,7 +47,7 @@ impl SignedChange {
         let key = read_key(parsed)?;
         let mut client = connect(parsed)?;
         let known = fetch(&mut client, what)?;
-        Ok(Self { key, known, client, what })
+        Ok(Self { key, known, client, what, warned: Vec::new() })
     }
 
     /// Like [`Self::begin`], but fetches only the records about identities, which need no `acl` permission.
@@ -53,7 +55,7 @@ impl SignedChange {
         let key = read_key(parsed)?;
         let mut client = connect(parsed)?;
         let known = fetch_pages(&mut client, what, |from| ListIdentityRecords { from })?;
-        Ok(Self { key, known, client, what })
+        Ok(Self { key, known, client, what, warned: Vec::new() })
     }
 
     /// Like [`Self::begin`], for a change to one policy or token. It warns if the operator key may be about to be replaced.
@@ -95,7 +97,9 @@ impl SignedChange {
                 "Check the result with 'thane acl list' or 'thane identity list', and repeat the command if necessary.",
             ));
         }
-        warn_of_gaps(&total);
+        let gaps = gaps(&total);
+        gaps.iter().filter(|gap| !self.warned.contains(gap)).for_each(|gap| warn(gap));
+        self.warned = gaps;
         Ok(())
     }
 }
@@ -159,19 +163,26 @@ fn read_stdin() -> io::Result<Vec<u8>> {
     if read as u64 > FILE_BYTES_MAX { Err(ErrorKind::FileTooLarge.into()) } else { Ok(bytes) }
 }
 
-fn warn_of_gaps(submission: &OperatorSubmission) {
+/// Describes where a change has not arrived yet.
+fn gaps(submission: &OperatorSubmission) -> Vec<String> {
+    let mut gaps = Vec::new();
     if !submission.is_durable {
-        warn(
-            "the agent has no data directory, so the change is lost unless a member that has one receives it",
+        gaps.push(
+            "the agent has no data directory, so the change is lost unless a member that has one receives it"
+                .to_owned(),
         );
     }
     if !submission.failed_members.is_empty() {
         let members = submission.failed_members.join(", ");
-        warn(&format!("these members have failed, and apply the change only when they return: {members}"));
+        gaps.push(format!(
+            "these members have failed, and apply the change only when they return: {members}"
+        ));
     }
-    for (cell, reason) in &submission.missed_cells {
-        warn(&format!("the cell '{cell}' does not have the change yet: {reason}"));
-    }
+    let cells = submission.missed_cells.iter();
+    gaps.extend(
+        cells.map(|(cell, reason)| format!("the cell '{cell}' does not have the change yet: {reason}")),
+    );
+    gaps
 }
 
 pub(super) fn warn(text: &str) {

@@ -16,7 +16,7 @@ struct Listing {
     remedy: &'static str,
 }
 
-const LISTINGS: [Listing; 7] = [
+const LISTINGS: [Listing; 8] = [
     Listing {
         section: "identity_missing",
         kind: "identity-missing",
@@ -58,6 +58,13 @@ const LISTINGS: [Listing; 7] = [
         severity: [Severity::Warning, Severity::Error],
         what: "these members use consistent keys or locks, which their role does not allow with identity = \"required\"",
         remedy: "Restart each with a join token that has -role=locks, or stop using -http-kv=order and locks there.",
+    },
+    Listing {
+        section: "identity_store_only",
+        kind: "identity-role-store",
+        severity: [Severity::Note, Severity::Note],
+        what: "these agents have the role member, so their /v1/kv serves the store instead of the consistent keys",
+        remedy: "Point the clients that need consistent keys at agents with the role locks.",
     },
     Listing {
         section: "identity_gateways",

@@ -198,7 +198,9 @@ pub(super) fn http_kv(own: &View, peers: &[View]) -> Option<Finding> {
     let settings: BTreeMap<_, _> =
         peers.iter().chain([own]).flat_map(|view| view.section("http_kv")).collect();
     let mut members: BTreeMap<&str, Vec<&str>> = BTreeMap::new();
-    for (member, setting) in settings {
+    // These members have no choice, and another finding lists them.
+    let store_only = own.section("identity_store_only");
+    for (member, setting) in settings.into_iter().filter(|(member, _)| !store_only.contains_key(*member)) {
         members.entry(setting).or_default().push(member);
     }
     if members.len() < 2 {

@@ -525,6 +525,12 @@ fn a_key_space_is_reported_before_it_is_full() {
 }
 
 #[test]
+fn an_agent_whose_role_rules_out_consistent_keys_may_serve_the_store() {
+    let mixed = [("http_kv", "a", "order"), ("http_kv", "b", "store"), ("identity_store_only", "b", "")];
+    check(&mixed, &[("identity-role-store", Severity::Note)]);
+}
+
+#[test]
 fn agents_that_disagree_about_http_kv_are_named() {
     let order = [("http_kv", "a", "order"), ("http_kv", "c", "order")];
     check(&order, &[]);

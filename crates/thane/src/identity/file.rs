@@ -75,6 +75,11 @@ impl Settings {
             let key = format_key(&previous.credential().key());
             tracing::warn!(target: "thane::serf", kind = "identity_replaced", "the join token has changed; the previous member key {key} is kept in {}, and stays valid until it is revoked", path.display());
         }
+        if let Some(owner) =
+            previous.map(|previous| previous.credential().name()).filter(|owner| *owner != name)
+        {
+            tracing::warn!(target: "thane::serf", kind = "identity_copied", "this data directory belonged to {owner:?}, and still has that member's signing key for topics; if it is a copy, start with an empty directory instead");
+        }
         write(&self.path, &identity)?;
         let (key, role) = (format_key(&identity.credential().key()), token.grant().role());
         if is_restored {

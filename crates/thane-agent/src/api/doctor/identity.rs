@@ -55,6 +55,14 @@ pub(super) async fn sections(agent: &Agent, survey: &Survey) -> Stats {
     for user in users_of_locks(agent, survey).iter().filter(|user| is_below(user, Role::Locks)) {
         add("identity_needs_locks", user, String::new());
     }
+    let settings = http_kv_settings(agent, survey);
+    if settings.values().any(|setting| setting == "order") {
+        for (name, _) in
+            settings.iter().filter(|(name, setting)| *setting == "store" && is_below(name, Role::Locks))
+        {
+            add("identity_store_only", name, String::new());
+        }
+    }
     if !voters.is_empty() {
         let members = node.members().await;
         let gateways = members.iter().filter(|member| member.tags().contains_key(GATEWAY_TAG));
@@ -79,14 +87,19 @@ fn is_revoked(report: &IdentityReport, name: &str) -> bool {
 
 /// The members that serve the consistent keys over HTTP, or have a session.
 fn users_of_locks(agent: &Agent, survey: &Survey) -> Vec<String> {
-    let own = survey::http_kv(agent).map(|setting| (agent.node.name().to_owned(), setting));
-    let settings = survey.http_kv.clone().into_iter().chain(own);
+    let settings = http_kv_settings(agent, survey).into_iter();
     let mut users: Vec<_> =
         settings.filter(|(_, setting)| setting == "order").map(|(name, _)| name).collect();
     if let Some(kv) = agent.node.consistent_kv_if_there() {
         kv.read(|store| users.extend(store.sessions().map(|(_, session)| session.member.clone())));
     }
     users
+}
+
+/// The `-http-kv` setting of this agent and of each surveyed member.
+fn http_kv_settings(agent: &Agent, survey: &Survey) -> BTreeMap<String, String> {
+    let own = survey::http_kv(agent).map(|setting| (agent.node.name().to_owned(), setting));
+    survey.http_kv.clone().into_iter().chain(own).collect()
 }
 
 /// Whether the agent has an identity, but still accepts members without one.

@@ -157,6 +157,7 @@ struct Round {
 #[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord)]
 enum Obstacle {
     Fault(StreamFault, SocketAddr),
+    LowRole(SocketAddr),
     Refusal(String),
 }
 
@@ -165,6 +166,12 @@ impl Obstacle {
     fn describe(self) -> String {
         let (fault, addr) = match self {
             Self::Fault(fault, addr) => (fault, addr),
+            Self::LowRole(addr) => {
+                return format!(
+                    "no gateway or contact with the role locks responds, and {addr} has the role member; consistent keys, \
+                     sessions and locks in another cell require the role locks along the whole path"
+                );
+            }
             Self::Refusal(reason) => return reason,
         };
         let detail = match fault {
@@ -191,7 +198,11 @@ impl Obstacle {
     fn explain(obstacle: Option<Self>, cell: &str) -> String {
         let is_running = matches!(
             obstacle,
-            Some(Self::Refusal(_) | Self::Fault(StreamFault::WrongKey | StreamFault::IdentityRefused, _))
+            Some(
+                Self::Refusal(_)
+                    | Self::LowRole(_)
+                    | Self::Fault(StreamFault::WrongKey | StreamFault::IdentityRefused, _)
+            )
         );
         let reason = obstacle.map_or_else(|| "none of its contacts responds".to_owned(), Self::describe);
         if is_running {
@@ -212,10 +223,7 @@ impl Call {
             || !cx.requires_identities()
             || cx.role_on(stream) >= Some(Role::Locks);
         if !is_trusted {
-            self.note(Obstacle::Refusal(format!(
-                "{addr} has the role member, but consistent keys, sessions and locks in another cell require the role locks on \
-                 gateways and contacts"
-            )));
+            self.note(Obstacle::LowRole(addr));
         }
         is_trusted
     }
