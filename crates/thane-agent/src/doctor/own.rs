@@ -322,8 +322,7 @@ fn topics(view: &View) -> Vec<Finding> {
                 format!("topic {topic}"),
                 format!("has differed from other members' copies for {since}, with no new messages"),
                 "One side is rejecting the other's messages. Check the agents' logs for rejected messages, and \
-                 compare 'thane topics keys' and 'thane keys -list' on both sides. If a publisher was revoked, the \
-                 difference lasts until its messages expire.",
+                 compare 'thane topics keys' and 'thane keys -list' on both sides.",
             )
         })
     });

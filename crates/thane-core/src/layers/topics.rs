@@ -35,6 +35,7 @@ mod registry;
 mod relocation;
 mod rollback;
 pub mod settings;
+mod unendorsed;
 mod version_vector;
 
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
@@ -70,6 +71,7 @@ pub(crate) use self::relocation::{
     persisted_members, persisted_voters, remove_all_but_own_key, remove_authority,
 };
 use self::settings::{Settings, Token};
+use self::unendorsed::Unendorsed;
 pub use self::version_vector::{PortableCursor, VersionVector};
 use crate::api::measure::Measure;
 use crate::api::notice::{self, Level};
@@ -131,6 +133,7 @@ pub struct Topics {
     early: EarlyBatches,
     members: KeyDirectory,
     doubts: Doubts,
+    unendorsed: Unendorsed,
     generations: Generations,
     /// When the next messages expire, if a timer is set.
     trims_at: Option<Time>,
@@ -440,14 +443,14 @@ impl Topics {
         }
     }
 
-    /// Accepts batches, each with its hop count.
+    /// Accepts batches, each with its hop count. Returns the result of verifying each, which is unknown for duplicates.
     fn accept_all(
         &mut self,
         cx: &mut LayerContext<'_>,
         batches: &[Arc<MessageBatch>],
         by: Option<&str>,
         hops: &[u32],
-    ) {
+    ) -> Vec<Signed> {
         let is_here = |batch: &MessageBatch| {
             let topic = self.by_id.get(&batch.id.topic);
             topic.is_some_and(|topic| topic.log.has(&batch.id.sender, &batch.numbers()))
@@ -458,9 +461,10 @@ impl Topics {
             batches,
             |batch: &MessageBatch| if is_here(batch) { Signed::Unknown } else { self.proof(cx, batch) },
         );
-        for ((batch, hops), proof) in batches.iter().zip(hops).zip(proofs) {
-            self.accept(cx, batch, by, *hops, proof);
+        for ((batch, hops), proof) in batches.iter().zip(hops).zip(&proofs) {
+            self.accept(cx, batch, by, *hops, *proof);
         }
+        proofs
     }
 
     /// Accepts one batch: checks it, inserts it into the log, and forwards it.
@@ -491,7 +495,11 @@ impl Topics {
                 self.hold_unresolved(now, batch, by, hops);
             }
             if is_known && cx.requires_identities() {
-                self.report_unendorsed(cx, &id.sender.member, by.is_some());
+                cx.counters().topic_posts_doubted += 1;
+                // If a gossiped batch is genuine, anti-entropy fetches it again along with its endorsement.
+                if by.is_some() {
+                    self.has_news(cx);
+                }
             }
             return;
         };

@@ -4,5 +4,6 @@ mod cells;
 mod cluster;
 mod lifecycle;
 mod promises;
+mod revoked_publishers;
 mod spot_checks;
 mod sweep;

@@ -12,8 +12,8 @@ use std::sync::Arc;
 use bytes::Bytes;
 
 use super::batch::{MessageBatch, Sender};
-use super::keys::{Claim, Claimed, Trust};
-use super::limits::{TURN_BYTES_MAX, TURN_CLAIMS_MAX};
+use super::keys::{Claim, Claimed, Signed, Trust};
+use super::limits::{TURN_BYTES_MAX, TURN_CLAIMS_MAX, TURN_ENDORSEMENTS_MAX};
 use super::log::KnownMessages;
 use super::messages::{DO_NOT_FORWARD, Digests, MessageRange, Part, SyncMessage};
 use super::settings::Token;
@@ -163,13 +163,7 @@ impl Topics {
             self.take_endorsement(cx, endorsement);
         }
         self.compare_keys(cx, &said, &mut answer);
-        let taken = cx.counters().topic_posts_taken;
-        // Copy the bytes, since a slice would keep the whole message in memory.
-        let batches = said.batches.iter().map(|whole| MessageBatch::read(&Bytes::copy_from_slice(whole)));
-        let batches: Vec<_> = batches.filter_map(Result::ok).map(Arc::new).collect();
-        self.accept_all(cx, &batches, None, &vec![DO_NOT_FORWARD; batches.len()]);
-        let caught_up = cx.counters().topic_posts_taken - taken;
-        cx.counters().topic_posts_caught_up += caught_up;
+        let has_advanced = self.accept_fetched(cx, &said);
         if let Some(theirs) = &said.topics {
             self.note_differences(cx.now(), theirs);
             answer.known = self.known_of_others(theirs);
@@ -202,10 +196,26 @@ impl Topics {
         publishers.extend(answer.claims.iter().map(|(_, claim)| claim.member.clone()));
         answer.endorsements = self.endorsements_for(cx, &publishers);
         // Start another comparison as long as each comparison brings new messages.
-        if said.has_more && cx.counters().topic_posts_taken > taken {
+        if said.has_more && has_advanced {
             answer.digests = Some(self.digests());
         }
         (!answer.is_empty()).then_some(answer)
+    }
+
+    /// Accepts the batches in an anti-entropy message. Returns whether this member now lacks fewer messages.
+    fn accept_fetched(&mut self, cx: &mut LayerContext<'_>, said: &SyncMessage) -> bool {
+        let taken = cx.counters().topic_posts_taken;
+        // Copy the bytes, since a slice would keep the whole message in memory.
+        let batches = said.batches.iter().map(|whole| MessageBatch::read(&Bytes::copy_from_slice(whole)));
+        let batches: Vec<_> = batches.filter_map(Result::ok).map(Arc::new).collect();
+        let proofs = self.accept_all(cx, &batches, None, &vec![DO_NOT_FORWARD; batches.len()]);
+        let caught_up = cx.counters().topic_posts_taken - taken;
+        cx.counters().topic_posts_caught_up += caught_up;
+        // If the list of endorsements is full, the peer may have more.
+        let is_conclusive = cx.requires_identities() && said.endorsements.len() < TURN_ENDORSEMENTS_MAX;
+        let unverified = batches.iter().zip(proofs).filter(|(_, proof)| *proof == Signed::Unknown);
+        let has_skipped = is_conclusive && self.skip_unendorsed(cx, unverified.map(|(batch, _)| &**batch));
+        caught_up > 0 || has_skipped
     }
 
     /// Merges key claims, and responds with the claims that the peer is missing.

@@ -15,7 +15,6 @@ use super::authority::is_authority;
 use super::keys::{Claim, MemberKey, PublicKey, Signed, Trust};
 use super::limits::TURN_ENDORSEMENTS_MAX;
 use super::messages::Packet;
-use crate::api::notice::{Level, Subsystem};
 use crate::layer::LayerContext;
 use crate::trust::credential::{Admission, Identity};
 use crate::trust::grant::Role;
@@ -91,18 +90,6 @@ impl Topics {
         }
     }
 
-    /// Reports a batch that no endorsed key has signed. If the batch is genuine, anti-entropy fetches it again along
-    /// with its endorsement.
-    pub(super) fn report_unendorsed(&mut self, cx: &mut LayerContext<'_>, publisher: &str, is_gossip: bool) {
-        cx.counters().topic_posts_doubted += 1;
-        if is_gossip {
-            return self.has_news(cx);
-        }
-        cx.notice(Level::Info, Subsystem::Serf, "topic_key_unendorsed", || {
-            format!("skipped a message from {publisher}: no valid identity is known to have signed its key")
-        });
-    }
-
     /// Merges an endorsement from another member. Returns whether it is new.
     pub(super) fn take_endorsement(&mut self, cx: &mut LayerContext<'_>, endorsement: &Endorsement) -> bool {
         if cx.own_identity().is_none() || self.is_endorsed(cx, &endorsement.publisher, &endorsement.key) {
@@ -132,6 +119,7 @@ impl Topics {
         let is_stored = self.members.endorse(endorsement, |known| known.is_valid(cx), present);
         if is_stored {
             self.persistence.member_changed(&publisher);
+            self.unendorsed.forget(&publisher);
         }
         is_stored
     }

@@ -219,7 +219,7 @@ impl Cluster {
         self.world.run_for(5 * SECOND);
     }
 
-    pub(super) fn publish(&mut self, at: usize, payload: &'static str) {
+    pub(super) fn publish(&mut self, at: usize, payload: impl Into<Bytes>) {
         let time = self.world.now().since_start().as_millis() as u64;
         self.topics(
             at,

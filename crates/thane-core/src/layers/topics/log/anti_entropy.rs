@@ -6,7 +6,7 @@ use std::sync::Arc;
 
 use super::{GapReason, Log, PublisherState};
 use crate::layers::topics::batch::{MessageBatch, Sender};
-use crate::layers::topics::limits::SENDERS_MAX;
+use crate::layers::topics::limits::{GAPS_MAX, SENDERS_MAX};
 use crate::util::digest::mix;
 use crate::util::interval_set::IntervalSet;
 use crate::util::time::Time;
@@ -63,6 +63,23 @@ impl Log {
             }
         }
         wanted
+    }
+
+    /// Gives up on messages that peers have but that cannot be verified. Unlike lost messages, they count as known, so
+    /// that peers stop sending them. Returns whether any of them was missing.
+    pub(crate) fn reject(&mut self, sender: &Sender, numbers: Range<u64>, now: Time) -> bool {
+        let known = match self.senders.get(sender) {
+            Some(publisher) if publisher.known.ranges().len() < GAPS_MAX => &publisher.known,
+            None if self.senders.len() < SENDERS_MAX => const { &IntervalSet::NONE },
+            _ => return false,
+        };
+        let missing = IntervalSet::from_iter([numbers]).without(known);
+        for range in &missing {
+            self.give_up(sender, range.clone(), GapReason::Lost, now);
+            self.sender(sender).known.add(range.clone());
+        }
+        self.trim(now);
+        !missing.is_empty()
     }
 
     /// Whether later messages of this publisher have arrived.

@@ -68,7 +68,7 @@ impl SequencedBy {
 pub enum GapReason {
     /// They are older than the topic's retained history.
     Trimmed,
-    /// No member has them anymore.
+    /// No member has them anymore, or they cannot be verified because their publisher was revoked.
     Lost,
 }
 
