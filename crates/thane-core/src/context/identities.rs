@@ -4,8 +4,10 @@
 //! | --- | --- |
 //! | `transport` | choosing TLS or Serf's protocol for each stream and packet |
 //! | `keys` | the datagram keys that the driver holds, by member |
+//! | `crowd` | avoiding handshakes while many members join |
 //! | `proofs` | the signatures of the announcements in the member table |
 
+pub(crate) mod crowd;
 pub(crate) mod keys;
 mod proofs;
 pub(crate) mod transport;
@@ -18,6 +20,7 @@ use thane_wire::Error;
 use thane_wire::packet::{Codec, CodecConfig};
 use thane_wire::secure::Refusal;
 
+use self::crowd::Crowd;
 use self::keys::DatagramKeys;
 use self::transport::{StreamState, Transport, Waiting};
 use super::Context;
@@ -65,14 +68,15 @@ pub(crate) struct Identities {
     pub(crate) is_required: bool,
     /// True until the first upkeep, a minute after the start.
     pub(crate) is_starting: bool,
+    pub(crate) crowd: Crowd,
     pub(crate) own: Identity,
     pub(crate) directory: Directory,
     /// The generation of the operator records with which the directory was last updated.
     pub(crate) records_generation: Option<u64>,
     /// Frames the messages inside TLS, without the label and the gossip key.
     pub(crate) codec: Codec,
-    /// Frames the messages inside datagrams. It does not compress, because full packets consist mostly of signatures.
-    pub(crate) packet_codec: Codec,
+    /// Like `codec`, but for datagrams and member records, which consist mostly of signatures and do not compress.
+    pub(crate) uncompressed: Codec,
     pub(crate) counters: IdentityCounters,
     pub(crate) last_refusal: Option<LastRefusal>,
     /// Increases whenever the mode or a member's role may have changed.
@@ -101,11 +105,12 @@ impl Identities {
         Ok(Self {
             is_required,
             is_starting: true,
+            crowd: Crowd::default(),
             own,
             directory: Directory::default(),
             records_generation: None,
             codec: codec(compression)?,
-            packet_codec: codec(false)?,
+            uncompressed: codec(false)?,
             counters: IdentityCounters::default(),
             last_refusal: None,
             revision: 1,

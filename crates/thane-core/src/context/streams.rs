@@ -214,6 +214,16 @@ impl Context {
         self.write_sealed(id, bytes.into());
     }
 
+    /// Writes member records. Their signatures do not compress, so TLS streams carry them as they are.
+    pub(crate) fn write_records(&mut self, id: StreamId, role: Role, message: &[u8]) {
+        match self.identities.as_ref().filter(|_| self.is_secure(id)) {
+            Some(identities) => {
+                self.write_sealed(id, identities.uncompressed.seal_stream(role, message, [0; 12]).into());
+            }
+            None => self.write(id, role, message),
+        }
+    }
+
     pub(crate) fn write_sealed(&mut self, id: StreamId, bytes: Bytes) {
         self.counters.stream_bytes_sent += bytes.len() as u64;
         let stream = self.stream_state_mut(id).map_or(id, |state| {

@@ -92,9 +92,9 @@ impl LayerContext<'_> {
     /// Returns up to `count` random live members that run the same layer, excluding this node.
     pub fn choose(&mut self, count: usize) -> Vec<Arc<str>> {
         let (own, number) = (self.cx.own, self.number);
-        let chosen = self.cx.table.choose(&mut self.cx.rng, count, |id, entry| {
-            id != own && entry.is_live() && has_layer(entry, number)
-        });
+        let chosen = self
+            .cx
+            .choose_with_keys(count, |id, entry| id != own && entry.is_live() && has_layer(entry, number));
         chosen.into_iter().map(|id| self.cx.table[id].name.clone()).collect()
     }
 

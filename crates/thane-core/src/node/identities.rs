@@ -32,6 +32,7 @@ use crate::api::identity::{Mode, PacketFault};
 use crate::api::member::Status;
 use crate::api::notice::{Level, Subsystem};
 use crate::api::output::{ExchangeError, StreamId};
+use crate::context::identities::crowd::Crowd;
 use crate::context::identities::{Identities, Peer, Sender};
 use crate::membership::capabilities::Capabilities;
 use crate::trust::credential::Identity;
@@ -106,6 +107,7 @@ impl Node {
         }
         identities.revision += 1;
         identities.hints.clear();
+        identities.crowd = Crowd::default();
         if is_required {
             // Until now, any accusation could raise an incarnation.
             for (name, proof) in &identities.proofs {
@@ -154,7 +156,7 @@ impl Node {
         identities.sender = Some(Sender { peer: pair.peer.clone(), keys: Some(keys) });
         self.cx.counters.packets_received += 1;
         self.cx.counters.packet_bytes_received += (packet.len() + DATAGRAM_OVERHEAD) as u64;
-        let opened = identities.packet_codec.open_packet(packet);
+        let opened = identities.uncompressed.open_packet(packet);
         self.cx.confirm_keys(keys);
         self.packet_opened(from, opened);
     }

@@ -85,7 +85,7 @@ impl Node {
             self.send_records_first(id);
             let message = self.whole_state(join);
             self.anti_entropy.local_state_bytes = message.len();
-            return self.cx.write(id, role, &message);
+            return self.cx.write_records(id, role, &message);
         }
         let drawn = self.cx.rng.nonce();
         let bytes = self.sealed_state(role, join, drawn);
@@ -192,7 +192,7 @@ impl Node {
         if body.is_some() || !sections.is_empty() {
             self.send_records_first(id);
             let turn = Turn { body: body.unwrap_or(Body::Nothing), sections };
-            self.cx.write(id, Role::Acceptor, &framed_turn(&turn));
+            self.cx.write_records(id, Role::Acceptor, &framed_turn(&turn));
         }
         if is_over {
             self.end_talk(id);
@@ -575,7 +575,9 @@ impl Node {
 
     /// Handles the end of a state exchange that this node started.
     fn exchange_over(&mut self, stream: &Stream, op: Option<OpId>, result: Result<(), ExchangeError>) {
-        self.cx.measure(Measure::StateExchange, self.cx.now.since(stream.begun).as_secs_f64());
+        let took = self.cx.now.since(stream.begun);
+        self.cx.measure(Measure::StateExchange, took.as_secs_f64());
+        self.pause_after_exchange(took);
         match (&result, op) {
             (Err(error), None) => self.exchange_failed(stream.peer, error),
             // A member of a cell constantly retries seeds and former contacts. Their absence is not a network failure.

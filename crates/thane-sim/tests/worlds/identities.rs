@@ -2,6 +2,7 @@
 
 mod cells;
 mod cluster;
+mod crowds;
 mod lifecycle;
 mod promises;
 mod revoked_publishers;

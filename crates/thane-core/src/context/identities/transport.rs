@@ -30,9 +30,6 @@ const WAITING_PACKETS_MAX: usize = 8;
 pub(crate) const HANDSHAKES_MAX: usize = 128;
 /// Minimum time between two handshakes for the keys of one member.
 const HANDSHAKE_GAP: Duration = Duration::from_millis(500);
-/// Minimum number of members with keys to which a new member limits its gossip. Members that each choose this many peers
-/// at random are almost certainly connected.
-const OVERLAY_MIN: usize = 8;
 /// Maximum number of addresses whose transport is remembered. A forgotten address only costs another fallback.
 pub(crate) const HINTS_MAX: usize = 4096;
 
@@ -97,6 +94,11 @@ impl Identities {
         self.waiting.values().filter(|waiting| waiting.stream.is_some()).map(|waiting| waiting.since)
     }
 
+    /// Returns whether a handshake for this member's keys is in progress.
+    pub(super) fn awaits_keys(&self, entry: &Entry) -> bool {
+        self.waiting.get(&(entry.name.clone(), entry.reached_at())).is_some_and(|it| it.stream.is_some())
+    }
+
     pub(crate) fn hint(&mut self, addr: SocketAddr, transport: Transport) {
         if self.hints.len() >= HINTS_MAX {
             self.hints.pop_first();
@@ -153,26 +155,6 @@ impl Context {
         self.transport_to(Some(&self.table[id].name), self.table[id].reached_at()) == Transport::Secure
     }
 
-    /// Chooses up to `k` random members. A node that has just started and still lacks many keys prefers the members for which
-    /// it has keys, because otherwise most packets would start a handshake.
-    pub(crate) fn choose_with_keys(
-        &mut self,
-        k: usize,
-        wanted: impl Fn(MemberId, &Entry) -> bool,
-    ) -> Vec<MemberId> {
-        if let Some(Identities { keys, is_required: true, is_starting: true, .. }) =
-            self.identities.as_deref()
-            && (OVERLAY_MIN..self.table.live() * 7 / 8).contains(&keys.members())
-        {
-            let has_keys = |id, entry: &Entry| !keys.of(&entry.name).is_empty() && wanted(id, entry);
-            let chosen = self.table.choose(&mut self.rng, k, has_keys);
-            if chosen.len() == k {
-                return chosen;
-            }
-        }
-        self.table.choose(&mut self.rng, k, wanted)
-    }
-
     // ---- packets ----
 
     /// Sends a packet with datagram keys, now or after a handshake. Returns false if the receiver needs Serf's protocol.
@@ -196,7 +178,7 @@ impl Context {
             return false;
         }
         // The authentication tag replaces the checksum.
-        let packet = identities.packet_codec.seal_packet(messages, Checksum::Omit, [0; 12]);
+        let packet = identities.uncompressed.seal_packet(messages, Checksum::Omit, [0; 12]);
         match (reply_keys.or_else(|| Some(self.keys_for(name.as_ref()?, to)?.0)), name) {
             (Some(keys), _) => self.send_with_keys(to, keys, packet),
             (None, Some(name)) => self.wait_for_keys(name, to, packet),

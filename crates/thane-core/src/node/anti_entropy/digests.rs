@@ -159,6 +159,7 @@ impl Node {
         match body {
             Body::Same(theirs) => {
                 self.cx.counters.push_pulls_same += 1;
+                self.cx.note_same_state();
                 self.compared(peer, 0);
                 self.merge_clocks(peer, &theirs)?;
                 Ok(Move::Over)

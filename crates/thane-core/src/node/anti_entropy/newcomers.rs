@@ -13,6 +13,9 @@
 //! Peers that support digests (see `digests`) are preferred. Those exchanges are cheap, so they happen sooner, in small
 //! clusters too, and right after a join. With other peers, a node's first exchange does not trigger an extra exchange:
 //! the first already brings the current member list, and a single new member should put no extra load on the cluster.
+//!
+//! In a crowd of members with identities (see `context/identities/crowd.rs`), these exchanges replace gossip about new
+//! members. They then continue until the crowd ends, one at a time, and slow down if they take long.
 
 use std::net::SocketAddr;
 use std::time::Duration;
@@ -22,6 +25,7 @@ use crate::membership::capabilities::Capabilities;
 use crate::node::Node;
 use crate::timers::Timer;
 use crate::util::member_id::MemberId;
+use crate::util::time::Time;
 
 /// Maximum cluster size at which scheduled full exchanges are frequent enough.
 const SMALL: usize = 16;
@@ -37,6 +41,10 @@ const PART: u32 = 30;
 const EACH: Duration = Duration::from_micros(500);
 /// The factor by which the wait is shortened for exchanges that begin with a digest.
 const QUICK: u32 = 10;
+/// The same factor in a crowd, where each exchange needs a TLS handshake.
+const QUICK_IN_CROWD: u32 = 5;
+/// In a crowd, the pause after an exchange is this multiple of its duration, up to this many base gaps.
+const BACKOFF: u32 = 3;
 
 /// Members that have joined since the last state exchange.
 #[derive(Debug)]
@@ -51,11 +59,13 @@ pub(in crate::node) struct Newcomers {
     left: u32,
     /// The target of the last extra exchange that began with a digest.
     asked: Option<SocketAddr>,
+    /// The earliest time for the next exchange in a crowd.
+    paused_until: Time,
 }
 
 impl Default for Newcomers {
     fn default() -> Self {
-        Self { heard: 0, brought: 0, due: false, left: EXTRA_MAX, asked: None }
+        Self { heard: 0, brought: 0, due: false, left: EXTRA_MAX, asked: None, paused_until: Time::ZERO }
     }
 }
 
@@ -65,6 +75,8 @@ impl Node {
         if self.detector.catching_up {
             return;
         }
+        self.cx.note_newcomer(in_exchange);
+        self.exchange_soon_in_crowd();
         if in_exchange {
             self.anti_entropy.newcomers.brought += 1;
             return;
@@ -78,6 +90,10 @@ impl Node {
     /// Runs after merging a peer's state. The peer already knows the members that gossip announced, or soon will.
     pub(in crate::node) fn newcomers_merged(&mut self, was_catching_up: bool) {
         self.anti_entropy.newcomers.heard = 0;
+        if was_catching_up && self.cx.table.known() > SMALL {
+            self.cx.presume_crowd();
+            self.exchange_soon_in_crowd();
+        }
         let has_brought = std::mem::take(&mut self.anti_entropy.newcomers.brought) > 0;
         if has_brought || was_catching_up && self.somebody_to_compare_with().is_some() {
             self.exchange_soon();
@@ -96,28 +112,51 @@ impl Node {
         chosen.first().copied()
     }
 
-    fn exchange_soon(&mut self) {
-        let interval = self.cx.config.push_pull_interval;
-        if self.anti_entropy.newcomers.due || self.anti_entropy.newcomers.left == 0 || interval.is_zero() {
+    pub(in crate::node) fn exchange_soon(&mut self) {
+        let Newcomers { due, left, .. } = self.anti_entropy.newcomers;
+        if due || left == 0 || self.cx.config.push_pull_interval.is_zero() {
             return;
         }
         let quick = if self.somebody_to_compare_with().is_some() { QUICK } else { 1 };
         if quick == 1 && self.cx.table.known() <= SMALL {
             return;
         }
-        self.anti_entropy.newcomers.due = true;
         self.anti_entropy.newcomers.left -= 1;
+        self.schedule_extra(self.base_gap() / quick);
+    }
+
+    /// These exchanges do not count against [`EXTRA_MAX`], since only new members prolong a crowd.
+    fn exchange_soon_in_crowd(&mut self) {
+        if self.cx.is_in_crowd() && !self.anti_entropy.newcomers.due {
+            self.schedule_extra(self.base_gap() / QUICK_IN_CROWD);
+        }
+    }
+
+    fn base_gap(&self) -> Duration {
         let members = u32::try_from(self.cx.table.known()).unwrap_or(u32::MAX);
-        let apart = (interval / PART).max(EACH * members) / quick;
+        (self.cx.config.push_pull_interval / PART).max(EACH * members)
+    }
+
+    fn schedule_extra(&mut self, gap: Duration) {
+        self.anti_entropy.newcomers.due = true;
         // Add jitter, so that nodes do not all exchange at the same moment.
-        let wait = apart.mul_f64(1.0 + self.cx.rng.unit());
+        let wait = gap.mul_f64(1.0 + self.cx.rng.unit());
         self.cx.timers.set(self.cx.now + wait, Timer::ExtraPushPull);
+    }
+
+    /// Delays the next exchange in a crowd. A slow exchange indicates busy machines or a busy network.
+    pub(in crate::node) fn pause_after_exchange(&mut self, took: Duration) {
+        self.anti_entropy.newcomers.paused_until = self.cx.now + took.min(self.base_gap()) * BACKOFF;
     }
 
     pub(in crate::node) fn extra_push_pull(&mut self) {
         self.anti_entropy.newcomers.due = false;
         self.anti_entropy.newcomers.heard = 0;
-        if !self.cx.push_pull_must_wait() {
+        let is_paused = self.cx.is_in_crowd() && self.cx.now < self.anti_entropy.newcomers.paused_until;
+        if !is_paused && !self.cx.push_pull_must_wait() {
+            self.cx.note_extra_exchange();
+            // Assume the longest pause until the exchange is over.
+            self.pause_after_exchange(Duration::MAX);
             self.cx.counters.extra_push_pulls += 1;
             match self.somebody_to_compare_with() {
                 Some(id) => {
@@ -127,6 +166,7 @@ impl Node {
                 None => self.push_pull_with_somebody(),
             }
         }
+        self.exchange_soon_in_crowd();
     }
 
     /// Retries a failed extra exchange with a different member. A new member does not yet know which members are dead,

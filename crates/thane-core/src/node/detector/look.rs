@@ -201,7 +201,7 @@ impl FailureDetector {
             return;
         }
         let own = cx.own;
-        let chosen = cx.table.choose(&mut cx.rng, 1, |id, entry| id != own && entry.state == State::Alive);
+        let chosen = cx.choose_with_keys(1, |id, entry| id != own && entry.state == State::Alive);
         let Some(id) = chosen.first().copied() else { return };
         if let Some(seq) = self.begin_look(cx, id, Stage::Glancing, Self::look_after(cx, id)) {
             self.last_glance = Some(cx.now);
@@ -346,7 +346,7 @@ impl FailureDetector {
     /// Sends indirect pings, in case other members can reach the target.
     fn ask_relays(&mut self, cx: &mut Context, seq: u32, id: MemberId) {
         let own = cx.own;
-        let relays = cx.table.choose(&mut cx.rng, cx.config.indirect_checks, |other, entry| {
+        let relays = cx.choose_with_keys(cx.config.indirect_checks, |other, entry| {
             other != own && other != id && entry.state == State::Alive
         });
         let mut named = Vec::with_capacity(relays.len());
@@ -486,7 +486,7 @@ impl FailureDetector {
         let mut told: Vec<MemberId> =
             suspicion.accusers().iter().filter_map(|name| cx.table.find(name)).filter(alive).collect();
         told.truncate(WITNESSES);
-        let more = cx.table.choose(&mut cx.rng, WITNESSES - told.len(), |other, entry| {
+        let more = cx.choose_with_keys(WITNESSES - told.len(), |other, entry| {
             other != own && other != id && entry.state == State::Alive && !told.contains(&other)
         });
         told.extend(more);

@@ -245,7 +245,8 @@ impl FailureDetector {
         cx.table[id].incarnation = alive.incarnation;
         Self::find_route(cx, id);
         cx.set_proof(id, proof);
-        if !self.catching_up {
+        let is_left_to_exchanges = cx.table[id].status.is_none() && cx.is_in_crowd();
+        if !self.catching_up && !is_left_to_exchanges {
             // Bytes after a signature are not signed, and could make the announcement too long to gossip.
             let signed = proof.map(|proof| proof.behind(alive.versions));
             Self::broadcast_alive(cx, id, signed.as_deref().unwrap_or(alive.versions), None);

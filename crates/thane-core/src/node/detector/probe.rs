@@ -109,7 +109,7 @@ impl FailureDetector {
             }
             let id = cx.table.ring()[self.prober.ring_at];
             self.prober.ring_at += 1;
-            if id != cx.own && cx.table[id].is_live() {
+            if id != cx.own && cx.table[id].is_live() && !cx.skips_probe_of(id) {
                 self.probe(cx, id);
                 return;
             }

@@ -317,6 +317,12 @@ impl Node {
     pub(in crate::node) fn records_arrived(&mut self, id: StreamId, page: &Bytes) {
         match wire::decode(page) {
             Ok(Page { records }) => {
+                // A member that wants only keys has already joined, so this node may have missed its announcement.
+                let is_unknown =
+                    self.cx.sender().is_some_and(|peer| self.cx.table.find(&peer.name).is_none());
+                if records.is_empty() && is_unknown {
+                    self.exchange_soon();
+                }
                 if let Some(stream) = self.cx.streams.get_mut(&id) {
                     // The peer may now close the stream without an error, since its message has not begun.
                     stream.bytes_received = 0;

@@ -84,12 +84,17 @@ impl Node {
     /// keys.
     pub(in crate::node) fn greet_next(&mut self) {
         let (now, interval) = (self.cx.now, self.cx.config.probe_interval);
+        let is_in_crowd = self.cx.is_in_crowd();
+        if let Some(last) = self.gatekeeper.last_newcomer.as_mut().filter(|_| is_in_crowd) {
+            // Other members may take longer to complete their lists, so the quiet period begins when the crowd ends.
+            *last = now;
+        }
         let may_greet = self.cx.identities.as_ref().is_some_and(|identities| {
             // An older handshake is probably with a host that is down.
             let recent = identities.handshakes().filter(|since| now.since(*since) < interval);
             recent.count() < GREETINGS_AT_ONCE && identities.handshakes().count() < HANDSHAKES_MAX / 2
         });
-        if may_greet {
+        if may_greet && !is_in_crowd {
             while self.gatekeeper.to_greet.pop_front().is_some_and(|name| !self.greet(&name)) {}
         }
         self.gatekeeper.is_greeting = !self.gatekeeper.to_greet.is_empty();

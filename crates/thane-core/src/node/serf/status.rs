@@ -53,7 +53,11 @@ impl Node {
                 news.then_some(Queue::Intents)
             }
             SerfMessage::Join(join) => {
-                self.serf.join_intent(&mut self.cx, join.ltime, join.node, via).then_some(Queue::Intents)
+                // In a crowd, state exchanges carry the intents of new members, but a refuted leave is still urgent.
+                let status = self.cx.table.find(join.node).and_then(|id| self.cx.table[id].status);
+                let can_wait = self.cx.is_in_crowd() && matches!(status, None | Some(Status::Alive));
+                let news = self.serf.join_intent(&mut self.cx, join.ltime, join.node, via);
+                (news && !can_wait).then_some(Queue::Intents)
             }
             SerfMessage::UserEvent(_) if self.history_may_come() => {
                 self.cx.counters.user_events_unwanted += 1;

@@ -10,7 +10,7 @@ use thane_sim::{Crash, Latency, Quality, World};
 
 use super::cluster::{Cluster, Log, SECOND, host, name, with_gossip_key, with_topics};
 
-fn has_failures(cluster: &Cluster) -> bool {
+pub(super) fn has_failures(cluster: &Cluster) -> bool {
     cluster.world.observer().0.iter().any(|(_, output)| matches!(output, Output::Event(Event::Failed(_))))
 }
 
@@ -19,7 +19,7 @@ fn last_refusal(cluster: &Cluster, at: usize) -> Option<Refusal> {
 }
 
 /// Checks that packets get through for a while, so that no probe needs TCP.
-fn expect_datagrams(cluster: &mut Cluster) {
+pub(super) fn expect_datagrams(cluster: &mut Cluster) {
     let dials = |cluster: &Cluster| {
         let nodes = cluster.world.hosts().filter_map(|host| cluster.world.node(host));
         nodes
@@ -440,29 +440,4 @@ fn a_member_that_missed_an_announcement_is_corrected_when_it_accuses() {
     cluster.world.network_mut().heal();
     cluster.world.run_for(30 * SECOND);
     assert!(!has_failures(&cluster), "{}", cluster.describe());
-}
-
-#[test]
-#[cfg_attr(debug_assertions, ignore = "long")]
-fn members_that_start_together_complete_their_lists_before_most_handshakes() {
-    const MEMBERS: usize = 200;
-    let mut cluster = Cluster::empty(1, Quality::good(), |_| ());
-    let token = cluster.token("m*", Role::Member);
-    for at in 0..MEMBERS {
-        cluster.add_with(&name(at), token.clone());
-        cluster.start(at, Mode::Required);
-        cluster.join(at, 0);
-        cluster.world.run_for(SECOND / 100);
-    }
-    // Both ends count a handshake.
-    let per_member = |cluster: &Cluster| {
-        (0..MEMBERS).map(|at| cluster.counters(at).handshakes).sum::<u64>() / MEMBERS as u64
-    };
-    cluster.expect_whole(SECOND);
-    assert!(per_member(&cluster) < 70, "{}", per_member(&cluster));
-    cluster.world.run_for(10 * SECOND);
-    let settled = per_member(&cluster);
-    expect_datagrams(&mut cluster);
-    assert_eq!(per_member(&cluster), settled);
-    assert!(!has_failures(&cluster));
 }
