@@ -54,7 +54,8 @@ const WATCHED: &[Watched] = &[
         kind: "undecryptable",
         what: "connections with members failed because there was no common key",
         remedy: "On the agent that cannot join, put the cluster's primary key first in the keyring file and restart. \
-            That agent was probably down during a key rotation.",
+            That agent was probably down during a key rotation. A few failures are expected right after this agent \
+            has turned its identity off.",
     },
     Watched {
         counter: "packets_mislabeled",
