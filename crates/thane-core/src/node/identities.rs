@@ -52,6 +52,8 @@ pub(super) struct Gatekeeper {
     is_greeting: bool,
     /// When another member last joined, not counting those that this node learned of in its own join.
     last_newcomer: Option<Time>,
+    /// When this node was last in a crowd that other members were joining.
+    last_crowd: Option<Time>,
     /// When a state exchange last asked for missing signatures.
     last_repair: Option<Time>,
     /// When a packet with an unknown key was last traced to its member.

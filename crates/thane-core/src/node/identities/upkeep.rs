@@ -22,6 +22,9 @@ const GREETING_GAP: Duration = Duration::from_millis(20);
 const GREETINGS_AT_ONCE: usize = 2;
 /// The number of probe intervals after another member's join during which only one handshake starts per interval.
 const QUIET_INTERVALS: u32 = 2;
+/// The number of probe intervals after a crowd without background handshakes, since other members may still be
+/// completing their lists.
+const CROWD_INTERVALS: u32 = 5;
 /// Time between two passes over all members.
 const UPKEEP_INTERVAL: Duration = Duration::from_secs(60);
 /// The age at which datagram keys are replaced, and the age at which they are dropped even without a replacement.
@@ -84,24 +87,25 @@ impl Node {
     /// keys.
     pub(in crate::node) fn greet_next(&mut self) {
         let (now, interval) = (self.cx.now, self.cx.config.probe_interval);
-        let is_in_crowd = self.cx.is_in_crowd();
-        if let Some(last) = self.gatekeeper.last_newcomer.as_mut().filter(|_| is_in_crowd) {
-            // Other members may take longer to complete their lists, so the quiet period begins when the crowd ends.
-            *last = now;
+        if self.cx.is_in_crowd() && self.gatekeeper.last_newcomer.is_some() {
+            self.gatekeeper.last_crowd = Some(now);
         }
+        let is_paused = self.cx.is_in_crowd()
+            || self.gatekeeper.last_crowd.is_some_and(|at| now.since(at) < interval * CROWD_INTERVALS);
         let may_greet = self.cx.identities.as_ref().is_some_and(|identities| {
             // An older handshake is probably with a host that is down.
             let recent = identities.handshakes().filter(|since| now.since(*since) < interval);
             recent.count() < GREETINGS_AT_ONCE && identities.handshakes().count() < HANDSHAKES_MAX / 2
         });
-        if may_greet && !is_in_crowd {
+        if may_greet && !is_paused {
             while self.gatekeeper.to_greet.pop_front().is_some_and(|name| !self.greet(&name)) {}
         }
         self.gatekeeper.is_greeting = !self.gatekeeper.to_greet.is_empty();
         if self.gatekeeper.is_greeting {
             // When many members start together, completing their member lists is more urgent than keys for every pair.
-            let is_busy =
-                self.gatekeeper.last_newcomer.is_some_and(|at| now.since(at) < interval * QUIET_INTERVALS);
+            let is_busy = self.gatekeeper.last_newcomer.is_some_and(|at| {
+                is_paused || now.since(at) < interval * QUIET_INTERVALS
+            });
             self.cx.timers.set(now + if is_busy { interval } else { GREETING_GAP }, Timer::Greet);
         }
     }
