@@ -38,27 +38,16 @@
 //!
 //! # Accuracy
 //!
-//! We ran each of 22 representative cells once, for each of the nine counts of anomalous members. SWIM's median first
-//! detection is 12.1 to 12.4 s over the few anomalies sampled; the published figure is 12.44 s. Compared with Figure 2,
-//! SWIM has 0.7 times the paper's false positives with one anomalous member, 1.1 times with 12, and 1.4 times with 24
-//! and with 32. The excess arises because an accusation from an anomalous member reaches more of the other anomalous
-//! members here. In the paper, other work on their cores delays the accusation.
+//! The manual's benchmarks page has the results. Lifeguard has so few false positives that a single run of each cell
+//! gives only their order of magnitude.
 //!
-//! Lifeguard has so few false positives that a single run of each cell gives only their order of magnitude. We made two
-//! to ten runs of each cell that has any false positives (blocks of 2 s or more). The total is 0.97 times the paper's,
-//! and breaks down by the number of anomalous members as follows:
+//! With many anomalous members, SWIM can have more false positives than in the paper, because an accusation from one
+//! anomalous member reaches more of the others here. In the paper, other work on their cores delays the accusation.
 //!
-//! | members | 1 | 4 | 8 | 12 | 16 | 20 | 24 | 28 | 32 |
-//! | --- | --- | --- | --- | --- | --- | --- | --- | --- | --- |
-//! | false positives per run | 0.03 | 0.20 | 0.48 | 0.72 | 1.1 | 1.5 | 1.6 | 2.3 | 2.6 |
-//! | ratio to the paper | 0.8 | 0.66 | 2.1 | 1.5 | 0.95 | 0.96 | 0.89 | 0.81 | 1.02 |
-//! | uncertainty | 0.3 | 0.07 | 0.2 | 0.1 | 0.07 | 0.06 | 0.07 | 0.07 | 0.10 |
-//!
-//! In our runs, the false positives per anomalous member barely depend on how many such members there are. In one pass
-//! over the 48 cells, each member causes 2.4 false positives if 4 members are anomalous, 2.9 if 8 are, 3.4 if 16 are,
-//! and 3.8 if 32 are. The paper has 3.6 for 4 members, 1.4 for 8, 1.9 for 12, and 3.6 again for 16. We cannot explain
-//! that dip. No model can be within a factor of 1.5 of the figures for both 4 and 8 members, unless each anomalous
-//! member does less harm in a group of 8 than in a group of 4.
+//! In the simulation, the false positives per anomalous member barely depend on how many such members there are. The
+//! paper has 3.6 for 4 members, 1.4 for 8, 1.9 for 12, and 3.6 again for 16. We cannot explain that dip. No model can
+//! be within a factor of 1.5 of the figures for both 4 and 8 members, unless each anomalous member does less harm in a
+//! group of 8 than in a group of 4.
 //!
 //! Most false positives come from blocks of 8 s or more that are 1 or 4 ms apart. At the end of its first block, a
 //! member accuses the member that it was probing. The refutation is queued behind hundreds of packets, of which the
