@@ -227,7 +227,7 @@ fn missing(message: &Message) -> String {
     };
     let why = match message.why.as_str() {
         "trimmed" => "they are older than the topic's retention limit",
-        _ => "no member has them anymore",
+        _ => "no member has them anymore, or their publisher's identity is no longer valid",
     };
     format!("Missing: {count} messages{of}; {why}.\n")
 }

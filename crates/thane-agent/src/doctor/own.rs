@@ -139,8 +139,9 @@ const WATCHED: &[Watched] = &[
         counter: "topic_gaps",
         severity: Severity::Warning,
         kind: "topic-messages-lost",
-        what: "times topic messages were skipped because no member had them",
-        remedy: "The publisher stopped before any other member received them. The agent's log names the topic.",
+        what: "times topic messages were skipped because no member could supply them",
+        remedy: "The publisher stopped before any other member received them, or its identity is no longer valid. The \
+            agent's log names the topic and the cause.",
     },
     Watched {
         counter: "topic_writes_failed",

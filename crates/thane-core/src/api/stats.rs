@@ -180,7 +180,7 @@ counters! {
     topic_posts_refused,
     /// Topic posts dropped because their signing key is not trusted.
     topic_posts_doubted,
-    /// Times that messages in a topic were skipped because no member had them.
+    /// Times that messages in a topic were skipped because no member could supply them.
     topic_gaps,
     /// Failed attempts to persist topics to disk.
     topic_writes_failed,

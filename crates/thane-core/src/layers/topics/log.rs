@@ -89,6 +89,9 @@ struct PublisherState {
     known: IntervalSet,
     /// Numbers that were declared lost. Peers are not notified, since they may still have these messages.
     lost: IntervalSet,
+    /// Known numbers whose messages could not be verified, for as long as their gap is in the history. Peers are told that
+    /// these messages are retained, or they would take them for expired and report no gap.
+    rejected: IntervalSet,
     /// All messages before this number were delivered, unless the topic has no order.
     delivered: u64,
     /// Batches in the history, by their first number.
@@ -145,7 +148,8 @@ pub(crate) enum Insertion {
 impl PublisherState {
     /// The first number that is still in the history.
     fn kept_from(&self) -> u64 {
-        self.batches.first_key_value().map_or(self.known.end(), |(first, _)| *first)
+        let first = self.batches.first_key_value().map_or(self.known.end(), |(first, _)| *first);
+        self.rejected.ranges().first().map_or(first, |rejected| rejected.start.min(first))
     }
 
     /// The first range of missing numbers that is followed by numbers that have arrived.
@@ -611,6 +615,9 @@ impl Log {
                 && publisher.batches.get(&batch.id.first).is_some_and(|kept| Arc::ptr_eq(kept, batch))
             {
                 publisher.batches.remove(&batch.id.first);
+            }
+            if let EntryKind::Gap { sender: Some(sender), why: GapReason::Lost, .. } = &entry.what {
+                self.expire_rejected(sender);
             }
         }
         self.first > before

@@ -14,15 +14,19 @@ use super::Topics;
 use super::anti_entropy::fetch;
 use super::authority::is_authority;
 use super::batch::{MessageBatch, Sender};
-use super::limits::{FRUITLESS_GAP, FRUITLESS_MAX, SENDERS_MAX};
+use super::limits::{FRUITLESS_GAP, SENDERS_MAX};
 use super::messages::MessageRange;
 use super::settings::Token;
 use crate::api::notice::{Level, Subsystem};
 use crate::layer::LayerContext;
 use crate::util::time::Time;
 
-/// Time without an attempt after which the count starts over.
-const FORGOTTEN_AFTER: Duration = Duration::from_secs(60);
+/// Minimum number of attempts, and minimum time since the first, before a member gives up. The time is shorter than the
+/// wait for lost messages, so that a message that depends on a skipped one does not report a second gap.
+const ATTEMPTS_MIN: u32 = 3;
+const PATIENCE: Duration = Duration::from_secs(5);
+/// Time without an attempt after which the count starts over. Attempts are rare if few members have the messages.
+const FORGOTTEN_AFTER: Duration = Duration::from_secs(3600);
 
 /// The failed attempts to fetch each publisher's messages, by topic.
 #[derive(Debug, Default)]
@@ -31,7 +35,9 @@ pub(super) struct Unendorsed(BTreeMap<(u64, Sender), Attempts>);
 #[derive(Debug)]
 struct Attempts {
     count: u32,
+    first: Time,
     last: Time,
+    has_given_up: bool,
 }
 
 /// What to do after an attempt.
@@ -48,18 +54,19 @@ impl Unendorsed {
             if self.0.len() >= SENDERS_MAX {
                 return Step::Wait;
             }
-            self.0.insert(key, Attempts { count: 1, last: now });
+            self.0.insert(key, Attempts { count: 1, first: now, last: now, has_given_up: false });
             return Step::Retry { is_first: true };
         };
-        // Once a member has given up on a publisher, the rest of a long history is skipped without further delay.
-        if attempts.count < FRUITLESS_MAX && now.since(attempts.last) < FRUITLESS_GAP {
+        if attempts.has_given_up {
+            // The rest of a long history is skipped without further delay.
+            return Step::GiveUp { is_first: false };
+        }
+        if now.since(attempts.last) < FRUITLESS_GAP {
             return Step::Wait;
         }
-        *attempts = Attempts { count: attempts.count.saturating_add(1), last: now };
-        match attempts.count {
-            ..FRUITLESS_MAX => Step::Retry { is_first: false },
-            count => Step::GiveUp { is_first: count == FRUITLESS_MAX },
-        }
+        (attempts.count, attempts.last) = (attempts.count + 1, now);
+        attempts.has_given_up = attempts.count >= ATTEMPTS_MIN && now.since(attempts.first) >= PATIENCE;
+        if attempts.has_given_up { Step::GiveUp { is_first: true } } else { Step::Retry { is_first: false } }
     }
 
     /// Starts the count over for a publisher that has a new endorsement.
@@ -126,7 +133,7 @@ impl Topics {
             cx.counters().topic_gaps += 1;
             cx.notice(Level::Warn, Subsystem::Serf, "topic_messages_lost", || {
                 format!("skipped messages from {publisher} to topic {name:?}: no valid identity has signed its key, \
-                    which is expected if {publisher} was revoked; subscribers see a gap")
+                    as when a member is revoked, or leaves before its token is closed; subscribers see a gap")
             });
         }
         let expires_in = topic.log.expires_in(cx.now());
@@ -145,10 +152,10 @@ mod tests {
     }
 
     #[test]
-    fn only_attempts_that_are_far_enough_apart_count() {
+    fn a_member_gives_up_only_after_enough_attempts_and_enough_time() {
         let (mut unendorsed, mut now) = (Unendorsed::default(), Time::ZERO);
-        for attempt in 1..FRUITLESS_MAX {
-            assert_eq!(unendorsed.count(key("ada"), now), Step::Retry { is_first: attempt == 1 });
+        while now.since_start() < PATIENCE {
+            assert_eq!(unendorsed.count(key("ada"), now), Step::Retry { is_first: now == Time::ZERO });
             assert_eq!(unendorsed.count(key("ada"), now + FRUITLESS_GAP / 2), Step::Wait);
             now += FRUITLESS_GAP;
         }
@@ -157,6 +164,6 @@ mod tests {
         assert_eq!(unendorsed.count(key("ben"), now), Step::Retry { is_first: true });
         unendorsed.forget("ada");
         assert_eq!(unendorsed.count(key("ada"), now), Step::Retry { is_first: true });
-        assert_eq!(unendorsed.count(key("ben"), now), Step::Wait);
+        assert_eq!(unendorsed.count(key("ben"), now + PATIENCE), Step::Retry { is_first: false });
     }
 }

@@ -2,9 +2,9 @@
 
 use bytes::Bytes;
 use thane_core::identity::{Mode, Role};
-use thane_core::topics::Delivery;
 use thane_core::topics::command::{StartAt, TopicAnswer, TopicCommand};
 use thane_core::topics::limits::{TURN_BYTES_MAX, TURN_ENDORSEMENTS_MAX};
+use thane_core::topics::{Delivery, GapReason};
 use thane_sim::{Crash, Quality};
 
 use super::cluster::{Cluster, SECOND, TOPIC, host, name, with_topics};
@@ -24,10 +24,12 @@ fn read(cluster: &mut Cluster, at: usize) -> (Vec<Bytes>, u64) {
     for item in items {
         match item {
             Delivery::Message { payload, .. } => payloads.push(payload),
-            Delivery::Gap { sender: Some(sender), count, .. } if *sender.member == name(REVOKED) => {
+            Delivery::Gap { sender: Some(sender), count, why: GapReason::Lost }
+                if *sender.member == name(REVOKED) =>
+            {
                 lost += count;
             }
-            other => panic!("unexpected: {other:?}"),
+            other @ Delivery::Gap { .. } => panic!("unexpected: {other:?}"),
         }
     }
     (payloads, lost)
@@ -69,6 +71,22 @@ fn a_new_member_reports_them_as_a_gap_and_gets_all_later_messages() {
         cluster.world.run_for(120 * SECOND);
         assert_eq!(cluster.node(late).counters().topic_posts_doubted, 0, "{order}");
         assert_eq!(read(&mut cluster, late), expected, "{order}");
+    }
+}
+
+#[test]
+fn a_member_that_has_skipped_them_does_not_hide_them_from_the_next() {
+    let mut cluster = Cluster::new(&[Mode::Required; 3], with_topics);
+    cluster.create_topic("token", "ed25519");
+    cluster.publish(REVOKED, "unverifiable");
+    cluster.world.run_for(2 * SECOND);
+    cluster.revoke(REVOKED);
+    for number in 0..6 {
+        let late = cluster.add(&format!("late-{number}"), Role::Member);
+        cluster.start(late, Mode::Required);
+        cluster.join(late, if number == 0 { 0 } else { late - 1 });
+        cluster.world.run_for(40 * SECOND);
+        assert_eq!(read(&mut cluster, late), (Vec::new(), 1), "late-{number}");
     }
 }
 

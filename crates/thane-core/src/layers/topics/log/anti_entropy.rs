@@ -75,11 +75,25 @@ impl Log {
         };
         let missing = IntervalSet::from_iter([numbers]).without(known);
         for range in &missing {
+            let has_gap_already = self.sender(sender).lost.has_all(range);
             self.give_up(sender, range.clone(), GapReason::Lost, now);
-            self.sender(sender).known.add(range.clone());
+            let publisher = self.sender(sender);
+            publisher.known.add(range.clone());
+            // An earlier gap may have expired, and then nothing would ever remove the numbers again.
+            if !has_gap_already && publisher.rejected.ranges().len() < GAPS_MAX {
+                publisher.rejected.add(range.clone());
+            }
         }
         self.trim(now);
         !missing.is_empty()
+    }
+
+    /// Treats a publisher's rejected messages as expired, because their gap has left the history.
+    pub(super) fn expire_rejected(&mut self, sender: &Sender) {
+        if let Some(publisher) = self.senders.get_mut(sender).filter(|it| !it.rejected.ranges().is_empty()) {
+            publisher.rejected = IntervalSet::NONE;
+            self.changed(sender);
+        }
     }
 
     /// Whether later messages of this publisher have arrived.

@@ -145,7 +145,7 @@ impl Entry {
 
 impl PublisherState {
     /// Encodes the state. Waiting batches are omitted, and are fetched again after a restart.
-    fn write(&self, order: Order) -> Vec<u8> {
+    pub(super) fn write(&self, order: Order) -> Vec<u8> {
         let told = if order == Order::None {
             self.known.clone()
         } else {
@@ -154,9 +154,13 @@ impl PublisherState {
         };
         let mut out = Vec::new();
         let mut w = Writer::rpc(&mut out);
-        w.array(4).uint(self.delivered).uint(self.newest);
+        let has_rejected = !self.rejected.ranges().is_empty();
+        w.array(4 + usize::from(has_rejected)).uint(self.delivered).uint(self.newest);
         told.write(&mut w);
         self.lost.write(&mut w);
+        if has_rejected {
+            self.rejected.write(&mut w);
+        }
         out
     }
 }
@@ -325,13 +329,16 @@ impl Log {
         value: &Bytes,
     ) -> Result<(), DecodeError> {
         let r = &mut Reader::new(value);
-        if r.array("sender")?.is_none_or(|fields| fields < 4) {
+        let fields = r.array("sender")?.unwrap_or_default();
+        if fields < 4 {
             return Err(DecodeError::Malformed("a sender of a topic has too few fields"));
         }
         let (told, newest) = (r.u64("told")?, r.u64("newest")?);
         let [known, lost] = [IntervalSet::read(r, "known")?, IntervalSet::read(r, "lost")?];
+        let rejected = if fields > 4 { IntervalSet::read(r, "rejected")? } else { IntervalSet::NONE };
         self.is_restored = true;
         let publisher = self.sender(sender);
+        publisher.rejected = rejected;
         known.ranges().iter().for_each(|range| publisher.known.add(range.clone()));
         lost.ranges().iter().for_each(|range| publisher.lost.add(range.clone()));
         (publisher.delivered, publisher.newest) =

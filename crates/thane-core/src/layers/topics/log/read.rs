@@ -68,7 +68,7 @@ impl SequencedBy {
 pub enum GapReason {
     /// They are older than the topic's retained history.
     Trimmed,
-    /// No member has them anymore, or they cannot be verified because their publisher was revoked.
+    /// No member has them anymore, or their publisher's [identity](crate::identity) is no longer valid.
     Lost,
 }
 

@@ -45,6 +45,25 @@ fn told(log: &Log) -> Vec<String> {
 }
 
 #[test]
+fn rejected_messages_count_as_retained_until_their_gap_expires() {
+    let mut log = log(Order::Sender);
+    log.insert(&batch_of("a", 4, &["a4"], &[]), after(0));
+    assert!(log.reject(&sender("a"), 1..4, after(0)) && !log.reject(&sender("a"), 1..4, after(0)));
+    assert_eq!(told(&log), ["-3 Lost", "a4"]);
+    assert_eq!(log.known()[0].kept_from, 1);
+
+    // These bytes were written by the first code that stored rejected numbers.
+    let row = Bytes::from_static(b"\x95\x05\xcd\x0f\xa0\x92\x01\x05\x92\x01\x04\x92\x01\x04");
+    assert_eq!(log.senders[&sender("a")].write(Order::Sender), row);
+    let mut restored = self::log(Order::Sender);
+    restored.restore_sender(&sender("a"), &row).unwrap();
+    assert_eq!(restored.known(), log.known());
+
+    log.trim(Time::ZERO + log.keep.age * 2);
+    assert_eq!(log.known()[0].kept_from, 5);
+}
+
+#[test]
 fn each_order_holds_back_messages_that_arrive_early() {
     let batches = [
         batch_of("a", 2, &["a2"], &[]),
