@@ -40,6 +40,8 @@ pub(super) struct SignedChange {
     what: &'static str,
     /// The warnings of the previous step, which the next step does not repeat.
     warned: Vec<String>,
+    /// The cells that the previous step did not reach. `*` stands for all other cells.
+    missed_cells: Vec<String>,
 }
 
 impl SignedChange {
@@ -47,7 +49,7 @@ impl SignedChange {
         let key = read_key(parsed)?;
         let mut client = connect(parsed)?;
         let known = fetch(&mut client, what)?;
-        Ok(Self { key, known, client, what, warned: Vec::new() })
+        Ok(Self { key, known, client, what, warned: Vec::new(), missed_cells: Vec::new() })
     }
 
     /// Like [`Self::begin`], but fetches only the records about identities, which need no `acl` permission.
@@ -55,7 +57,7 @@ impl SignedChange {
         let key = read_key(parsed)?;
         let mut client = connect(parsed)?;
         let known = fetch_pages(&mut client, what, |from| ListIdentityRecords { from })?;
-        Ok(Self { key, known, client, what, warned: Vec::new() })
+        Ok(Self { key, known, client, what, warned: Vec::new(), missed_cells: Vec::new() })
     }
 
     /// Like [`Self::begin`], for a change to one policy or token. It warns if the operator key may be about to be replaced.
@@ -100,7 +102,13 @@ impl SignedChange {
         let gaps = gaps(&total);
         gaps.iter().filter(|gap| !self.warned.contains(gap)).for_each(|gap| warn(gap));
         self.warned = gaps;
+        self.missed_cells = total.missed_cells.into_keys().collect();
         Ok(())
+    }
+
+    /// Returns whether the previous step may not have reached this other cell.
+    pub(super) fn has_missed(&self, cell: &str) -> bool {
+        self.missed_cells.iter().any(|missed| missed == cell || missed == "*")
     }
 }
 

@@ -6,7 +6,7 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use thane_core::operator::command::{OperatorAnswer, OperatorCommand};
-use thane_core::operator::{Record, Session};
+use thane_core::operator::{Record, Session, kind};
 
 use super::handle::{Access, unexpected};
 use crate::Error;
@@ -14,6 +14,8 @@ use crate::cells::{Listing, service};
 
 /// Maximum time for one request to another cell.
 const CALL_MAX: Duration = Duration::from_secs(4);
+/// Maximum time by which other cells can delay a revocation in this cell.
+const AHEAD_MAX: Duration = Duration::from_millis(500);
 /// Maximum time for a session with another cell. If copying the records takes longer, the next session continues it.
 const SESSION_MAX: Duration = Duration::from_secs(60);
 /// Maximum number of cells to try in one round of reconciliation. The round ends once a cell with current records
@@ -39,6 +41,17 @@ impl Access {
         match self.command(OperatorCommand::Serve { request }).await? {
             OperatorAnswer::Response(response) => Ok(response),
             other => Err(unexpected(&other)),
+        }
+    }
+
+    /// Offers revocations to the other cells before they take effect here. The revoked member may be the only gateway
+    /// between two cells, which could then never pass the revocation on. Its response proves nothing, so the regular
+    /// delivery follows in any case.
+    pub(super) async fn send_revocations_ahead(&self, records: &[Record]) {
+        let revocations: Vec<_> =
+            records.iter().filter(|it| it.kind() == kind::REVOKED_MEMBER).cloned().collect();
+        if !revocations.is_empty() {
+            self.node.within(AHEAD_MAX, self.deliver_to_fleet(&revocations)).await;
         }
     }
 

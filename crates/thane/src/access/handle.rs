@@ -207,6 +207,8 @@ impl Access {
     /// # Errors
     /// If the records cannot be written to the disk, or the node has stopped.
     pub async fn submit(&self, records: &[Record]) -> Result<Submitted, Error> {
+        // Boxed, because it is rarely needed.
+        Box::pin(self.send_revocations_ahead(records)).await;
         let (mut submitted, mut last_write) = (Submitted::default(), None);
         for page in Record::pages(records) {
             let (tally, number) = self.merge(page.to_vec()).await?;

@@ -40,6 +40,11 @@ impl Census {
         self.lists.iter().flat_map(|list| &list.members)
     }
 
+    /// Lists the members that are not in the agent's own cell, each with its cell.
+    pub(super) fn members_elsewhere(&self) -> impl Iterator<Item = (&MemberIdentity, &str)> {
+        self.lists.iter().skip(1).flat_map(|list| list.members.iter().map(|member| (member, &*list.cell)))
+    }
+
     /// Returns the reasons why [`Self::members`] could omit a valid member, or fail to show it as valid.
     pub(super) fn gaps(&self) -> Vec<String> {
         let stale = self.lists.iter().filter(|list| list.is_stale);

@@ -41,7 +41,7 @@ pub(super) fn revoke(parsed: &Parsed, output: &mut Output) -> Result<(), Failure
         return Err(Failure::Usage("The member's name is empty."));
     }
     let mut change = SignedChange::begin_identities(parsed, "revoking the member")?;
-    let (key, member) = find(&mut change, wanted)?;
+    let Found { key, member, other_cell } = find(&mut change, wanted)?;
     // Revoke the member first, so that an unresponsive cell cannot delay the revocation.
     let signed = change.key.revoke_member(&change.known, &key, &member.name, SystemTime::now());
     change.submit_part(signed.map(|record| vec![record]))?;
@@ -52,6 +52,19 @@ pub(super) fn revoke(parsed: &Parsed, output: &mut Output) -> Result<(), Failure
             "If it is one of the voters, run this on another voter: thane order remove {}",
             member.name
         ))?;
+    }
+    if let Some(cell) = other_cell.filter(|cell| change.has_missed(cell)) {
+        return Err(Failure::mendable(
+            format!(
+                "The member's own cell '{cell}' has not confirmed the revocation, and may still trust it. Its token \
+                 stays open."
+            ),
+            format!(
+                "Repeat the command on another agent of that cell. If the cell has no other agent, run 'thane cells \
+                 remove {cell}', and then 'thane identity close-token {}'.",
+                member.token
+            ),
+        ));
     }
     if parsed.bool("keep-token") {
         return Ok(());
@@ -100,9 +113,17 @@ fn warn_of_other_tokens(change: &mut SignedChange, member: &MemberIdentity) -> R
     Ok(())
 }
 
+/// The member to revoke.
+struct Found {
+    key: PublicKey,
+    member: MemberIdentity,
+    /// The member's cell, unless it is the agent's own.
+    other_cell: Option<String>,
+}
+
 /// Finds the member with this name or key. Other cells are searched only if the agent's own cell has no match. A key
 /// need not belong to a listed member.
-fn find(change: &mut SignedChange, wanted: &str) -> Result<(PublicKey, MemberIdentity), Failure> {
+fn find(change: &mut SignedChange, wanted: &str) -> Result<Found, Failure> {
     let request = ListIdentities { member: wanted.to_owned(), ..ListIdentities::default() };
     let own = list(change, &request)?;
     if own.members.iter().any(|member| member.name == own.agent) {
@@ -116,8 +137,10 @@ fn find(change: &mut SignedChange, wanted: &str) -> Result<(PublicKey, MemberIde
     }
     let is_revoked = own.revoked.iter().any(|revoked| revoked.name == wanted);
     // A member that has left may have moved to another cell.
+    let mut cells = BTreeMap::new();
     let (members, silent) = if own.members.iter().all(has_left) {
         let census = Census::take(&mut change.client, own, request);
+        cells.extend(census.members_elsewhere().map(|(member, cell)| (member.key.clone(), cell.to_owned())));
         (census.members().cloned().collect(), census.silent)
     } else {
         (own.members, Vec::new())
@@ -135,7 +158,9 @@ fn find(change: &mut SignedChange, wanted: &str) -> Result<(PublicKey, MemberIde
         ));
     }
     let unlisted = || Some((parse_key(wanted)?, MemberIdentity::default()));
-    found.pop_first().or_else(unlisted).ok_or_else(|| {
+    let locate =
+        |(key, member): (_, MemberIdentity)| Found { key, other_cell: cells.remove(&member.key), member };
+    found.pop_first().or_else(unlisted).map(locate).ok_or_else(|| {
         let (problem, remedy) = if !members.is_empty() {
             ("has no verified identity", "Only a member that runs with -identity can be revoked.")
         } else if is_revoked {
@@ -193,6 +218,7 @@ fn close_token(
         left.iter().map(|member| member.name.as_str()).filter(|name| !names.contains(name)).collect();
     if !left.is_empty() {
         warn(&format!("these members have left, and need a new token to return: {}", left.join(", ")));
+        warn("members that do not have their messages to signed topics yet will skip those messages");
     }
     Ok(output.line(&if names.is_empty() {
         format!("Closed token {id}. None of its members stay.")

@@ -67,3 +67,20 @@ fn a_token_is_closed_only_with_the_members_of_all_cells() {
     );
     assert!(wait_for(&us, "identity list", "closed").contains(&token));
 }
+
+#[test]
+fn revoking_the_only_gateway_of_another_cell_reaches_that_cell_or_fails() {
+    let site = Site::new("gateway-revoke");
+    for name in ["eu", "gate", "us"] {
+        site.token(name, "member", name);
+    }
+    let eu = site.start("eu", "eu", None, "-cell=eu");
+    let gate = site.start("gate", "gate", Some(&eu), "-cell=us -cell-gateway");
+    let us = site.start("us", "us", Some(&gate), "-cell=us");
+    wait_for_member(&us, "gate", "alive");
+    wait_for(&eu, "identity list -all-cells", "gate");
+
+    // The revoked gateway's word does not count, even though this one has passed the revocation on.
+    site.fails(&eu, "identity revoke -operator-key=@key gate", "on another agent of that cell");
+    wait_for_member(&us, "gate", "left");
+}
