@@ -4,7 +4,8 @@ use super::finding::{Finding, Severity, some_of};
 use super::view::View;
 
 const NEW_TOKEN: &str = "If it was revoked or its token was closed, create a token with 'thane identity token', and restart the agent \
-    with it in join_token_file. If an operator key is not trusted, give all agents the same operator_public_keys.";
+    with it in join_token_file. If the machine was compromised, delete its data directory first. \
+    If an operator key is not trusted, give all agents the same operator_public_keys.";
 
 /// A section that lists members, and the finding for it.
 struct Listing {
@@ -50,7 +51,8 @@ const LISTINGS: [Listing; 8] = [
         kind: "identity-voter-revoked",
         severity: [Severity::Warning, Severity::Warning],
         what: "these members are revoked, but still count toward the quorum of the voters",
-        remedy: "Run 'thane order remove' for each of them on another voter.",
+        remedy: "Run 'thane order remove' for each of them on another voter. That needs a quorum; without one, see 'thane \
+            order recover'.",
     },
     Listing {
         section: "identity_needs_locks",

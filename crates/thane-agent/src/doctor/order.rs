@@ -98,7 +98,12 @@ pub(super) fn beginnings(own: &View, has_voters: bool) -> Vec<Finding> {
             "order-not-begun",
             "order",
             format!("locks, consistent keys and topics with order=total are unavailable: {missing}"),
-            "Start the missing voters. If a name is wrong, set the same -order-voters on all agents and restart them.",
+            if super::identity::is_required(own) {
+                "Start each voter with a join token that has -role=voter. If a name is wrong, set the same -order-voters on \
+                 all agents and restart them."
+            } else {
+                "Start the missing voters. If a name is wrong, set the same -order-voters on all agents and restart them."
+            },
         ));
     }
     let unproven: Vec<&str> = own.section("unproven").keys().map(String::as_str).collect();

@@ -118,12 +118,7 @@ impl Node {
                 }
             }
             let plain = self.cx.streams.keys().copied().filter(|id| !self.cx.is_secure(*id));
-            let failed = self.cx.counters.streams_failed;
-            for id in plain.collect::<Vec<_>>() {
-                self.abort_stream(id, ExchangeError::Broken("this node now requires identities".to_owned()));
-            }
-            // Closing the streams without TLS is not a network failure, so do not count it as one.
-            self.cx.counters.streams_failed = failed;
+            self.close_streams(plain.collect(), "this node now requires identities");
             // Earlier releases may have dropped the signature on its way to some members.
             self.announce_again();
             self.greet_all();
@@ -133,6 +128,15 @@ impl Node {
             format!("identities are now {mode}")
         });
         Ok(())
+    }
+
+    /// Closes streams that are no longer allowed. That is not a network failure, so it does not count as one.
+    fn close_streams(&mut self, streams: Vec<StreamId>, reason: &str) {
+        let failed = self.cx.counters.streams_failed;
+        for id in streams {
+            self.abort_stream(id, ExchangeError::Broken(reason.to_owned()));
+        }
+        self.cx.counters.streams_failed = failed;
     }
 
     fn announce_again(&mut self) {
@@ -238,12 +242,7 @@ impl Node {
         let banned =
             proofs.iter().filter_map(|(name, it)| Some((name.clone(), directory.ban(name, &it.admission)?)));
         let banned: Vec<_> = banned.collect();
-        for id in streams {
-            self.abort_stream(
-                id,
-                ExchangeError::Broken("the operator has changed or revoked its identity".to_owned()),
-            );
-        }
+        self.close_streams(streams, "the operator has changed or revoked its identity");
         for id in keys {
             self.cx.drop_keys(id);
         }

@@ -598,7 +598,9 @@ impl Node {
     }
 
     fn count_failed_exchange(&mut self, error: &ExchangeError) {
-        self.cx.counters.streams_failed += 1;
+        // A refused identity has its own counters, and shows that the network works.
+        let is_refusal = matches!(error, ExchangeError::Refused(_) | ExchangeError::Untrusted(_));
+        self.cx.counters.streams_failed += u64::from(!is_refusal);
         self.cx.counters.streams_undecryptable += u64::from(is_about_keys(error));
     }
 

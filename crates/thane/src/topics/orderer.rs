@@ -364,6 +364,12 @@ impl Node {
         if expected.is_empty() || !matches!(self.authority().await, Ok(None)) {
             return None;
         }
+        if let Some(identities) = self.identities()
+            && let Ok(report) = identities.report().await
+            && let Some(problem) = voters::lacking_role(&expected, &report)
+        {
+            return Some(problem);
+        }
         let members = self.members().await;
         let members: Vec<_> = members.iter().map(|member| (&*member.name, member.reached_at())).collect();
         Some(voters::what_is_missing(&expected, &members))

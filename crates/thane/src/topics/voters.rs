@@ -2,8 +2,25 @@
 
 use std::net::{IpAddr, SocketAddr};
 
+use thane_core::identity::{IdentityReport, Mode, Role, Standing};
+
 /// Maximum number of members listed in an error as examples of valid names.
 const NAMED_MAX: usize = 8;
+
+/// Names the voters whose role does not let them vote, if there are any.
+pub(super) fn lacking_role(voters: &[String], report: &IdentityReport) -> Option<String> {
+    let lacking = report.members.iter().filter(|member| {
+        matches!(member.standing, Standing::Valid { role, .. } if role < Role::Voter)
+            && voters.iter().any(|voter| **voter == *member.name)
+    });
+    let names: Vec<&str> = lacking.map(|member| &*member.name).collect();
+    (report.mode == Mode::Required && !names.is_empty()).then(|| {
+        format!(
+            "the voters {} do not have the role voter; each needs a join token with -role=voter",
+            names.join(", ")
+        )
+    })
+}
 
 /// Explains to the operator why these voters have not started. `members` lists all members and their addresses.
 pub(super) fn what_is_missing(voters: &[String], members: &[(&str, SocketAddr)]) -> String {

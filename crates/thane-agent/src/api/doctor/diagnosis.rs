@@ -175,7 +175,8 @@ impl Diagnostics {
             if member.state == State::Suspect {
                 suspect.insert(member.name.to_string(), member.addr.to_string());
             }
-            if answers.get(&member.name).is_some_and(|answer| answer.way == AnswerWay::TcpOnly) {
+            let is_live = matches!(member.state, State::Alive | State::Suspect);
+            if is_live && answers.get(&member.name).is_some_and(|answer| answer.way == AnswerWay::TcpOnly) {
                 tcp_only.insert(member.name.to_string(), member.addr.to_string());
             }
         }
@@ -345,8 +346,15 @@ async fn add_topics(node: &Node, sections: &mut Stats) {
     let differ = differ.map(|topic: Summary| (topic.name, topic.differs.to_string()));
     sections.insert("topics_differ".to_owned(), differ.collect());
     let keys: Vec<MemberKey> = node.member_keys().await.unwrap_or_default();
-    let doubted = keys.into_iter().filter(|key: &MemberKey| key.trust == Trust::Doubted);
-    let doubted = doubted.map(|key: MemberKey| (key.member, key.made.to_string()));
+    // With identities, the keys of a name's revoked holder stay untrusted after the name has a new holder.
+    let is_replaced = |old: &MemberKey| {
+        node.identities().is_some()
+            && keys
+                .iter()
+                .any(|new| new.member == old.member && new.trust == Trust::Trusted && new.made > old.made)
+    };
+    let doubted = keys.iter().filter(|key| key.trust == Trust::Doubted && !is_replaced(key));
+    let doubted = doubted.map(|key| (key.member.clone(), key.made.to_string()));
     sections.insert("keys_doubted".to_owned(), doubted.collect());
 }
 

@@ -103,9 +103,10 @@ impl Node {
         self.gatekeeper.is_greeting = !self.gatekeeper.to_greet.is_empty();
         if self.gatekeeper.is_greeting {
             // When many members start together, completing their member lists is more urgent than keys for every pair.
-            let is_busy = self.gatekeeper.last_newcomer.is_some_and(|at| {
-                is_paused || now.since(at) < interval * QUIET_INTERVALS
-            });
+            let is_busy = self
+                .gatekeeper
+                .last_newcomer
+                .is_some_and(|at| is_paused || now.since(at) < interval * QUIET_INTERVALS);
             self.cx.timers.set(now + if is_busy { interval } else { GREETING_GAP }, Timer::Greet);
         }
     }
