@@ -18,8 +18,11 @@ const TEST_TIME_MAX: Duration = Duration::from_secs(10 * 60);
 /// Maximum run time of any other job, which may get little CPU time while the real-time tests run.
 const OTHER_TIME_MAX: Duration = Duration::from_secs(45 * 60);
 
-/// The niceness of background jobs. Each gets about 3 % of the CPU time that a competing real-time test gets.
-const NICENESS: &str = "15";
+/// The niceness of background Cargo commands. Each gets about 10 % of the CPU time that a competing real-time test gets.
+const CARGO_NICENESS: &str = "10";
+/// The niceness of background tests. They yield to the Cargo commands, which must run one after the other and often use
+/// only one core, so that there are still tests to fill the other cores.
+const TEST_NICENESS: &str = "19";
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) enum Kind {
@@ -112,7 +115,8 @@ impl Job {
         let mut command = Command::new(self.command.get_program());
         if self.is_background && *HAS_NICE {
             command = Command::new("nice");
-            command.args(["-n", NICENESS]).arg(self.command.get_program());
+            let niceness = if self.kind == Kind::Test { TEST_NICENESS } else { CARGO_NICENESS };
+            command.args(["-n", niceness]).arg(self.command.get_program());
         }
         command.args(self.command.get_args());
         command.envs(self.command.get_envs().filter_map(|(name, value)| Some((name, value?))));
