@@ -58,6 +58,7 @@ impl<'a> Report<'a> {
     ) -> Self {
         let mut findings = order::check(voters, &own.members);
         findings.extend(order::beginnings(own, !voters.is_empty()));
+        identity::omit_revoked_voters(own, &mut findings);
         identity::withhold_remedies_if_refused(own, &mut findings);
         findings.extend(silent.iter().map(checks::unreachable_peer));
         findings.extend(checks::all(own, troubled, peers));

@@ -92,6 +92,12 @@ pub(super) fn is_refused(view: &View) -> bool {
     ["invalid", "refused_by"].iter().any(|key| !view.text("identity", key).is_empty())
 }
 
+/// A revoked voter has its own finding. The usual remedy for an unreachable voter, a restart, cannot help it.
+pub(super) fn omit_revoked_voters(view: &View, about_voters: &mut Vec<Finding>) {
+    let revoked = view.section("identity_revoked_voters");
+    about_voters.retain(|finding| finding.kind != "order-voter" || !revoked.contains_key(&finding.subject));
+}
+
 /// If other members refuse this agent's identity, healthy voters look lost to it. The usual remedy,
 /// `thane order recover`, would then cause a split brain.
 pub(super) fn withhold_remedies_if_refused(view: &View, about_voters: &mut [Finding]) {
@@ -155,4 +161,19 @@ pub(super) fn of_agent(view: &View) -> Vec<Finding> {
             Finding::new(Severity::Note, "identity-traffic-refused", view.name(), what, remedy)
         });
     refused.into_iter().chain(dropped).collect()
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_revoked_voter_is_not_reported_as_merely_unreachable() {
+        let revoked = [("v2".to_owned(), String::new())].into();
+        let view = View::new("", [("identity_revoked_voters".to_owned(), revoked)].into(), Vec::new());
+        let unreachable = |name| Finding::new(Severity::Warning, "order-voter", name, "", "");
+        let mut findings = vec![unreachable("v2"), unreachable("v3")];
+        omit_revoked_voters(&view, &mut findings);
+        assert_eq!(findings.iter().map(|finding| &finding.subject).collect::<Vec<_>>(), ["v3"]);
+    }
 }

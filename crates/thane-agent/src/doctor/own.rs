@@ -139,7 +139,7 @@ const WATCHED: &[Watched] = &[
         counter: "topic_gaps",
         severity: Severity::Warning,
         kind: "topic-messages-lost",
-        what: "times topic messages were skipped because no member could supply them",
+        what: "times topic messages were skipped because they were lost or could not be verified",
         remedy: "The publisher stopped before any other member received them, or its identity is no longer valid. The \
             agent's log names the topic and the cause.",
     },

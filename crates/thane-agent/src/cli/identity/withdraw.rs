@@ -61,7 +61,7 @@ pub(super) fn revoke(parsed: &Parsed, output: &mut Output) -> Result<(), Failure
             ),
             format!(
                 "Repeat the command on another agent of that cell. If the cell has no other agent, run 'thane cells \
-                 remove {cell}', and then 'thane identity close-token {}'.",
+                 remove {cell}', and then 'thane identity close-token' for the token {}.",
                 member.token
             ),
         ));
@@ -202,7 +202,10 @@ fn close_token(
                 "Token {id} stays open, because closing it could shut out valid members: {}.",
                 gaps.join("; ")
             ),
-            format!("When that is resolved, run 'thane identity close-token' for the token {id}."),
+            format!(
+                "When that is resolved, run 'thane identity close-token' for the token {id}. If a cell is permanently \
+                 gone, first remove it with 'thane cells remove'."
+            ),
         ));
     }
     let valid = census.members().filter(|member| member.identity == VALID && Some(&*member.name) != revoked);
