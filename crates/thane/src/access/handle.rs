@@ -202,12 +202,13 @@ impl Access {
 
     /// Stores signed records, and spreads them to all members of all cells. Each record is accepted or rejected
     /// independently: see [`Submitted::ensure_accepted`]. On return, the accepted records are in effect on this member,
-    /// and on its disk if it has one.
+    /// and on its disk if it has one. A member's revocation goes to the other cells first, which delays it here by up
+    /// to 500 ms.
     ///
     /// # Errors
     /// If the records cannot be written to the disk, or the node has stopped.
     pub async fn submit(&self, records: &[Record]) -> Result<Submitted, Error> {
-        // Boxed, because it is rarely needed.
+        // Boxed, so that the delivery does not enlarge every caller's future.
         Box::pin(self.send_revocations_ahead(records)).await;
         let (mut submitted, mut last_write) = (Submitted::default(), None);
         for page in Record::pages(records) {

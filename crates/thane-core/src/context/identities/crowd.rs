@@ -1,12 +1,12 @@
-//! Limits the cost of identities while a member starts, and while many members join at once.
+//! Limits the cost of identities during a member's startup, and during a burst of joins.
 //!
 //! The first packet to each member needs a handshake, and a packet holds only three or four signed announcements. If
 //! hundreds of new members gossiped as usual, the handshakes could overload their machines. Probes would then time out,
 //! and checking each false accusation would start further handshakes.
 //!
-//! A member that lacks many keys therefore prefers the members for which it has keys. In a *crowd*, when new members
-//! arrive faster than gossip forwards their announcements, it also leaves those announcements to frequent state
-//! exchanges (see `node/anti_entropy/newcomers.rs`). All other gossip continues as usual.
+//! Until a member has keys for most of its peers, it therefore prefers the peers that need no handshake. In a *crowd*,
+//! new members arrive faster than gossip forwards their announcements. Frequent state exchanges then carry those
+//! announcements (see `node/anti_entropy/newcomers.rs`), and all other gossip continues as usual.
 
 use crate::context::Context;
 use crate::membership::capabilities::Capabilities;
@@ -81,8 +81,8 @@ impl Context {
         is_starting && self.is_in_crowd() && self.lacks_keys(id)
     }
 
-    /// Chooses up to `k` random members. If this node has just started or is in a crowd, and lacks many keys, it prefers
-    /// the members for which it has keys or soon will.
+    /// Chooses up to `k` random members. During startup and in a crowd, members that need no new handshake come first,
+    /// until this node has keys for most members.
     pub(crate) fn choose_with_keys(
         &mut self,
         k: usize,

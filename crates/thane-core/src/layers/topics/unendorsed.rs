@@ -1,7 +1,7 @@
 //! Messages that peers have stored, but that no valid identity has endorsed.
 //!
-//! Members keep the messages of a publisher that is later revoked, and offer them to every member that lacks them. Such
-//! a member must reject them, because a compromised peer could have forged them with the revoked key. It must also stop
+//! Members keep the messages of a publisher that is later revoked, and anti-entropy offers them to new members. The
+//! receiver must reject them, because a compromised peer could have forged them with the revoked key. It must also stop
 //! waiting for them: peers send the oldest messages first, so they would otherwise hold up the rest of the topic.
 //!
 //! An endorsement may simply be late, so a member gives up only after several attempts, and asks the publisher too.

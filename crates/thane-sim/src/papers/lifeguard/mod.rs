@@ -45,9 +45,9 @@
 //! anomalous member reaches more of the others here. In the paper, other work on their cores delays the accusation.
 //!
 //! In the simulation, the false positives per anomalous member barely depend on how many such members there are. The
-//! paper has 3.6 for 4 members, 1.4 for 8, 1.9 for 12, and 3.6 again for 16. We cannot explain that dip. No model can
-//! be within a factor of 1.5 of the figures for both 4 and 8 members, unless each anomalous member does less harm in a
-//! group of 8 than in a group of 4.
+//! paper has 3.6 for 4 members, 1.4 for 8, 1.9 for 12, and 3.6 again for 16. We cannot explain that dip. It implies
+//! that an anomalous member does less harm in a group of 8 than in a group of 4. A model without that effect cannot
+//! match both figures within a factor of 1.5.
 //!
 //! Most false positives come from blocks of 8 s or more that are 1 or 4 ms apart. At the end of its first block, a
 //! member accuses the member that it was probing. The refutation is queued behind hundreds of packets, of which the
