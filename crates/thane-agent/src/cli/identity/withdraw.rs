@@ -56,8 +56,8 @@ pub(super) fn revoke(parsed: &Parsed, output: &mut Output) -> Result<(), Failure
     if let Some(cell) = other_cell.filter(|cell| change.has_missed(cell)) {
         return Err(Failure::mendable(
             format!(
-                "The member's own cell '{cell}' has not confirmed the revocation, and may still trust it. Its token \
-                 stays open."
+                "The member's own cell '{cell}' has not confirmed the revocation, and may still trust it. This command \
+                 has not closed its token."
             ),
             format!(
                 "Repeat the command on another agent of that cell. If the cell has no other agent, run 'thane cells \
@@ -221,7 +221,7 @@ fn close_token(
         left.iter().map(|member| member.name.as_str()).filter(|name| !names.contains(name)).collect();
     if !left.is_empty() {
         warn(&format!("these members have left, and need a new token to return: {}", left.join(", ")));
-        warn("members that do not have their messages to signed topics yet will skip those messages");
+        warn("new members will skip the messages that these members have published to signed topics");
     }
     Ok(output.line(&if names.is_empty() {
         format!("Closed token {id}. None of its members stay.")
