@@ -52,6 +52,7 @@ fn complete(
         let number = layer.number();
         // A driver that reads the store or the service catalog passes in its own instance.
         let is_known = APPLICATIONS.contains(&number)
+            || number == topics::NUMBER && config.topics
             || number == kv::NUMBER && config.kv
             || number == kv::SHARED_NUMBER && config.cell.is_some()
             || number == kv::SYSTEM_NUMBER && config.abilities.has(system_store)
@@ -64,7 +65,9 @@ fn complete(
         taken = taken | Capabilities::layer(number);
     }
     if config.topics {
-        layers.push(Box::new(Topics::default()));
+        if !taken.has(Capabilities::layer(topics::NUMBER)) {
+            layers.push(Box::new(Topics::default()));
+        }
         layers.push(Box::new(Calls::default()));
         taken = taken | Capabilities::layer(topics::NUMBER) | Capabilities::layer(calls::NUMBER);
         taken = taken | Capabilities::SIGNED_CALLS;

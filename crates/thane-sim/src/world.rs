@@ -674,6 +674,14 @@ impl<O: Observer> World<O> {
         self.run_to(self.now + span);
     }
 
+    /// Lets `span` pass at no cost, by pausing all processes. Their clocks advance, so whatever was due expires at once.
+    pub fn skip(&mut self, span: Duration) {
+        for host in self.hosts() {
+            self.pause(host, span);
+        }
+        self.run_for(span);
+    }
+
     /// Runs until the condition holds or `at_most` has elapsed, and returns whether it holds. The condition is checked
     /// every 50 ms of virtual time.
     pub fn run_until(&mut self, at_most: Duration, mut condition: impl FnMut(&Self) -> bool) -> bool {

@@ -33,6 +33,7 @@ use crate::events::{Events, Hub};
 use crate::kv::Store;
 use crate::resolve::Resolver;
 use crate::services::Directory;
+use crate::topics::notifications::Notifications;
 use crate::topics::orderer::Orderer;
 
 /// A handle to a running cluster member. Clones are cheap. When the last clone is dropped, the node stops without
@@ -82,8 +83,7 @@ pub(crate) struct Inner {
     pub(crate) hub: Arc<Hub>,
     pub(crate) resolver: Resolver,
     pub(crate) turns: Turns,
-    /// Notified when topics have new messages to read.
-    pub(crate) topic_news: watch::Receiver<()>,
+    pub(crate) topics: Notifications,
     pub(crate) store: Store,
     pub(crate) cell: Option<Cell>,
     /// The store that all cells share.

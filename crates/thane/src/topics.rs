@@ -21,6 +21,7 @@
 
 pub mod authority;
 mod history;
+pub(crate) mod notifications;
 pub(crate) mod orderer;
 mod voters;
 
@@ -50,6 +51,7 @@ use tokio::time::sleep;
 
 use crate::Error;
 use crate::driver::Response;
+use crate::kv::{WriteError, wait_for_disk};
 use crate::node::{Inner, Node};
 
 /// Maximum number of items and bytes that a subscription reads in one batch.
@@ -79,7 +81,7 @@ pub struct Published {
 
 impl Node {
     /// Creates a topic on all members. [`Settings`] documents the settings and their defaults. Does nothing if the
-    /// topic already exists with the same settings.
+    /// topic already exists with the same settings. With storage, this and all other changes return once they are durable.
     ///
     /// # Errors
     /// [`CommandError::Layer`] with a description of the problem, [`CommandError::NoLayer`] on a node without topics,
@@ -94,7 +96,7 @@ impl Node {
         V: Into<String>,
     {
         let settings = settings.into_iter().map(|(name, value)| (name.into(), value.into())).collect();
-        self.ask_topics(TopicCommand::Create { name: name.to_owned(), settings }).await.map(drop)
+        self.change_topics(TopicCommand::Create { name: name.to_owned(), settings }).await.map(drop)
     }
 
     /// Deletes a topic and its messages, on all members.
@@ -102,7 +104,7 @@ impl Node {
     /// # Errors
     /// See [`Node::create_topic`].
     pub async fn delete_topic(&self, name: &str) -> Result<(), CommandError> {
-        self.ask_topics(TopicCommand::Delete { name: name.to_owned() }).await.map(drop)
+        self.change_topics(TopicCommand::Delete { name: name.to_owned() }).await.map(drop)
     }
 
     /// All topics, sorted by name.
@@ -146,7 +148,7 @@ impl Node {
     /// # Errors
     /// See [`Node::create_topic`].
     pub async fn distrust_member_key(&self, member: &str, key: PublicKey) -> Result<(), CommandError> {
-        self.ask_topics(TopicCommand::Distrust { member: member.to_owned(), key }).await.map(drop)
+        self.change_topics(TopicCommand::Distrust { member: member.to_owned(), key }).await.map(drop)
     }
 
     /// Generates and returns a new signing key for this member. The current key signs the new key, so other members
@@ -184,7 +186,7 @@ impl Node {
     }
 
     async fn ask_for_key(&self, command: TopicCommand) -> Result<PublicKey, CommandError> {
-        match self.ask_topics(command).await? {
+        match self.change_topics(command).await? {
             TopicAnswer::Key(key) => Ok(key),
             other => Err(unexpected(&other)),
         }
@@ -193,6 +195,29 @@ impl Node {
     /// Returns a handle to the topic with this name, without checking that it exists.
     pub fn topic(&self, name: &str) -> Topic {
         Topic { node: self.clone(), name: name.into() }
+    }
+
+    /// Runs a command that changes persisted state, and waits for the disk.
+    async fn change_topics(&self, command: TopicCommand) -> Result<TopicAnswer, CommandError> {
+        let answer = self.ask_topics(command).await?;
+        self.commit_topics("the change was applied").await?;
+        Ok(answer)
+    }
+
+    /// Waits until all earlier commands are durable, if the node has storage. Concurrent callers share an fsync. `done`
+    /// describes what has happened even if the disk fails.
+    async fn commit_topics(&self, done: &str) -> Result<(), CommandError> {
+        let Some(persisted) = &self.inner.topics.persisted else { return Ok(()) };
+        let number = match self.ask_topics(TopicCommand::Commit).await? {
+            TopicAnswer::Committing(number) => number,
+            other => return Err(unexpected(&other)),
+        };
+        wait_for_disk(persisted.clone(), number).await.map_err(|error| match error {
+            WriteError::NotKept { reason } => self.layer_error(Error::internal(format!(
+                "{done}, but not saved to this member's disk: {reason}"
+            ))),
+            _ => CommandError::Stopped,
+        })
     }
 
     async fn ask_topics(&self, command: TopicCommand) -> Result<TopicAnswer, CommandError> {
@@ -230,13 +255,15 @@ impl Topic {
         &self.name
     }
 
-    /// Publishes a message. Waits up to 10 s while gossip is backlogged.
+    /// Publishes a message. Waits up to 10 s while gossip is backlogged. If the node has
+    /// [storage](crate::Builder::storage), also waits until the message is durable.
     ///
     /// If the future is dropped, the message may or may not be published.
     ///
     /// # Errors
     /// [`CommandError::NotYet`] if gossip stays backlogged, or [`CommandError::Layer`] if the topic does not exist or
-    /// the message is too long. Nothing is published in these cases.
+    /// the message is too long. Nothing is published in these cases. If the disk fails, the message is published, but the
+    /// result is a [`CommandError::Layer`], because the message would not survive a crash.
     pub async fn publish(&self, payload: impl Into<Bytes>) -> Result<Published, CommandError> {
         self.publish_all([payload.into()]).await
     }
@@ -263,7 +290,16 @@ impl Topic {
         key: Option<Bytes>,
         payloads: impl IntoIterator<Item = Bytes>,
     ) -> Result<Published, CommandError> {
-        let payloads: Vec<Bytes> = payloads.into_iter().collect();
+        let published = self.route(key, payloads.into_iter().collect()).await?;
+        // The voters have already persisted the messages that they ordered.
+        if published.group.is_none() {
+            self.node.commit_topics("the message was published").await?;
+        }
+        Ok(published)
+    }
+
+    /// Publishes directly or through the voters, as the topic requires.
+    async fn route(&self, key: Option<Bytes>, payloads: Vec<Bytes>) -> Result<Published, CommandError> {
         if self.node.inner.orderer.orders(&self.name)
             && let Some(outcome) = self.order(key.clone(), payloads.clone()).await
         {
@@ -283,7 +319,7 @@ impl Topic {
         })
     }
 
-    /// Like [`Topic::publish_all`], but does not wait. Fails for a totally ordered topic.
+    /// Like [`Topic::publish_all`], but waits neither for gossip nor for the disk. Fails for a totally ordered topic.
     ///
     /// # Errors
     /// See [`Topic::publish`].
@@ -338,7 +374,7 @@ impl Topic {
     pub fn subscribe(&self, from: StartAt) -> Messages {
         Messages {
             node: Arc::downgrade(&self.node.inner),
-            news: self.node.inner.topic_news.clone(),
+            news: self.node.inner.topics.news.clone(),
             topic: Arc::clone(&self.name),
             from,
             read: VecDeque::new(),

@@ -19,6 +19,8 @@ use super::{Agent, Context, Operation, View, doubtful_if_stopped};
 
 /// Maximum number of messages in one response.
 const MESSAGES_MAX: usize = 1024;
+/// Approximate maximum size of the cursors in one response. Each message has one, which grows with the publishers.
+const CURSORS_BYTES_MAX: usize = 1 << 20;
 /// Marks a message that has no position in its topic's total order.
 const UNORDERED: &str = "unordered";
 /// Maximum time that one request waits for a message.
@@ -153,6 +155,7 @@ impl Operation for ReadTopic {
             messages.cursor().await.map(Into::into)
         };
         let mut cursor = start?;
+        let most = most.min(CURSORS_BYTES_MAX.div_ceil(cursor.to_string().len()));
         let wait = Duration::from_nanos(self.wait_ns).min(WAIT_MAX);
         let items = match timeout(wait, messages.next_some(most)).await {
             Ok(items) => items?,

@@ -144,12 +144,28 @@ const WATCHED: &[Watched] = &[
             agent's log names the topic and the cause.",
     },
     Watched {
+        counter: "topic_posts_undelivered",
+        severity: Severity::Error,
+        kind: "topic-undelivered",
+        what: "times this agent could not accept a topic or its messages, so its subscribers are missing messages",
+        remedy: "The agent's log names the topic and the cause. If a signing key is missing, restart the publisher, or \
+            a voter for a topic with order=total. If the topic requires a newer version, upgrade this agent.",
+    },
+    Watched {
+        counter: "topic_restarts",
+        severity: Severity::Warning,
+        kind: "topic-started-over",
+        what: "times this agent started a topic over from other members after a long absence",
+        remedy: "No action is needed, but subscribers on this agent have missed messages that expired in the meantime. \
+            The agent's log names the topic.",
+    },
+    Watched {
         counter: "topic_writes_failed",
         severity: Severity::Error,
         kind: "topic-disk",
         what: "times topics could not be written to disk",
         remedy: "Free space in -data-dir, or make it writable by the agent; the agent's log shows the error. Until \
-            then, a restart loses the unwritten messages.",
+            then, publishing reports an error, and a restart loses the unwritten messages.",
     },
     Watched {
         counter: "kv_refused",

@@ -182,6 +182,14 @@ counters! {
     topic_posts_doubted,
     /// Times that messages in a topic were skipped because no member could supply them.
     topic_gaps,
+    /// Times that this node could not accept a topic or its messages, for example because a signing key is missing.
+    topic_posts_undelivered,
+    /// Publishers that topics have forgotten, some time after their last message was trimmed.
+    topic_publishers_forgotten,
+    /// Absent members whose signing keys were forgotten.
+    topic_keys_forgotten,
+    /// Times that this node started a topic over from its peers after a long absence.
+    topic_restarts,
     /// Failed attempts to persist topics to disk.
     topic_writes_failed,
     /// New changes applied to the store, including this node's own.

@@ -5,7 +5,7 @@ use thane_wire::Keyring;
 use super::registry::has_layer;
 use super::{Layer, LayerContext};
 use crate::api::measure::Measure;
-use crate::api::member::Member;
+use crate::api::member::{Member, Status};
 use crate::api::notice::{Level, Subsystem};
 use crate::api::stats::Counters;
 use crate::config::Config;
@@ -55,6 +55,16 @@ impl LayerContext<'_> {
     pub(crate) fn peers(&self) -> impl Iterator<Item = &Entry> {
         let others = self.cx.table.iter().filter(|(id, _)| *id != self.cx.own).map(|(_, entry)| entry);
         others.filter(|entry| entry.is_live() && has_layer(entry, self.number))
+    }
+
+    /// Whether a member with this name is alive or suspect.
+    pub(crate) fn is_live(&self, name: &str) -> bool {
+        self.cx.table.find(name).is_some_and(|id| self.cx.table[id].is_live())
+    }
+
+    /// Whether a member with this name has failed, and has not been reaped yet.
+    pub(crate) fn is_failed(&self, name: &str) -> bool {
+        self.cx.table.find(name).is_some_and(|id| self.cx.table[id].status == Some(Status::Failed))
     }
 
     /// When each failed member with the same layer was declared failed.

@@ -10,6 +10,7 @@
 //! * For a total order, sequence numbers are assigned by the [`authority`], a Raft group that runs outside
 //!   the core.
 //! * Members sign with Ed25519 keys if the topic requires it ([`keys`]).
+//! * Publishers and keys are forgotten some time after their last message (`forgetting`).
 //! * With persistent storage, topics survive restarts (`persistence`).
 //!
 //! Applications use topics through [commands](command).
@@ -22,6 +23,7 @@ pub mod command;
 mod doubts;
 mod endorsements;
 mod execute;
+mod forgetting;
 mod generations;
 #[cfg(test)]
 mod golden;
@@ -35,6 +37,7 @@ mod registry;
 mod relocation;
 mod rollback;
 pub mod settings;
+mod undelivered;
 mod unendorsed;
 mod version_vector;
 
@@ -52,6 +55,7 @@ pub use self::batch::Sender;
 use self::batch::{BatchId, MessageBatch, ShortId, proofs};
 use self::command::TopicCommand;
 use self::doubts::Doubts;
+use self::forgetting::Forgetting;
 use self::generations::Generations;
 use self::keys::{Claim, Claimed, KeyDirectory, OwnKey, Signed};
 use self::limits::{OURS_BYTES_MAX, OURS_MAX, UNRESOLVED_MAX, UNRESOLVED_TIME};
@@ -71,6 +75,7 @@ pub(crate) use self::relocation::{
     persisted_members, persisted_voters, remove_all_but_own_key, remove_authority,
 };
 use self::settings::{Settings, Token};
+use self::undelivered::{Obstacle, Stall};
 use self::unendorsed::Unendorsed;
 pub use self::version_vector::{PortableCursor, VersionVector};
 use crate::api::measure::Measure;
@@ -134,6 +139,7 @@ pub struct Topics {
     members: KeyDirectory,
     doubts: Doubts,
     unendorsed: Unendorsed,
+    forgetting: Forgetting,
     generations: Generations,
     /// When the next messages expire, if a timer is set.
     trims_at: Option<Time>,
@@ -157,6 +163,7 @@ struct Topic {
     news: Time,
     /// Whether the topic is read-only because it was archived after a name conflict.
     is_archived: bool,
+    stall: Option<Stall>,
 }
 
 impl Topic {
@@ -219,6 +226,12 @@ impl Topics {
             self.persistence.definition_changed(&forgotten);
         }
         if change == Change::None {
+            if !definition.is_deleted && self.registry.find(name).is_none() {
+                cx.counters().topic_posts_undelivered += 1;
+                cx.notice(Level::Warn, notice::Subsystem::Serf, "topic_undelivered", || {
+                    format!("cannot deliver topic {name:?}: this member has the maximum number of topics")
+                });
+            }
             return false;
         }
         self.persistence.definition_changed(name);
@@ -309,6 +322,7 @@ impl Topics {
                     self.archive_topic(cx, before, old);
                 }
                 if let Some(Err(problem)) = settings {
+                    cx.counters().topic_posts_undelivered += 1;
                     cx.notice(Level::Warn, notice::Subsystem::Serf, "topic_not_understood", || {
                         format!("topic {name:?} requires a newer version: {problem}")
                     });
@@ -375,7 +389,17 @@ impl Topics {
             log.keep_on_disk(self.persistence.is_awaited());
         }
         let (next, last, news) = (1, Bytes::new(), cx.now());
-        Topic { name: name.into(), settings, log, next, last, differs: None, news, is_archived: false }
+        Topic {
+            name: name.into(),
+            settings,
+            log,
+            next,
+            last,
+            differs: None,
+            news,
+            is_archived: false,
+            stall: None,
+        }
     }
 
     /// Retries batches whose topic or key was unknown.
@@ -404,8 +428,7 @@ impl Topics {
     /// Merges a key claim into the directory. If `is_to_believe` is set, the key is trusted even if it
     /// replaces another key.
     fn take_claim(&mut self, cx: &mut LayerContext<'_>, claim: &Claim, is_to_believe: bool) -> Claimed {
-        let present = || cx.members().into_iter().map(|member| member.name).collect();
-        let mut claimed = self.members.take(claim, present);
+        let mut claimed = self.members.take(claim);
         if claimed == Claimed::Doubted
             && is_to_believe
             && self.members.believe(&claim.member, Some(claim.key)).is_ok()
@@ -494,6 +517,9 @@ impl Topics {
             if let Some(by) = by {
                 self.hold_unresolved(now, batch, by, hops);
             }
+            if is_known {
+                self.cannot_accept(cx, batch, Obstacle::UnknownKey);
+            }
             if is_known && cx.requires_identities() {
                 cx.counters().topic_posts_doubted += 1;
                 // If a gossiped batch is genuine, anti-entropy fetches it again along with its endorsement.
@@ -504,10 +530,13 @@ impl Topics {
             return;
         };
         if proof == Signed::Doubted {
-            // No warning is needed, since one was logged when the untrusted key arrived.
             cx.counters().topic_posts_doubted += 1;
             self.send_key_verdict(cx, &id.sender.member);
-            return;
+            return self.cannot_accept(cx, batch, Obstacle::UntrustedKey);
+        }
+        // Only this member's own batches have made no hop, and the application expects them to be accepted.
+        if hops > 0 && !topic.log.has_room_for(&id.sender) {
+            return self.cannot_accept(cx, batch, Obstacle::TooManyPublishers);
         }
         if proof == Signed::No {
             let (name, token) = (Arc::clone(&topic.name), topic.settings.token);
@@ -829,9 +858,10 @@ impl Layer for Topics {
     }
 
     fn exchange(&mut self, cx: &mut LayerContext<'_>, heard: Option<&[u8]>) -> Option<Vec<u8>> {
+        self.sweep(cx);
         let answer = match heard {
             None => Some(messages::SyncMessage {
-                digests: Some(self.digests()),
+                digests: Some(self.digests(cx)),
                 ..messages::SyncMessage::default()
             }),
             Some(heard) => self.turn(cx, &Bytes::copy_from_slice(heard)),

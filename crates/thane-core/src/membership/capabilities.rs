@@ -30,8 +30,11 @@ impl Capabilities {
     /// Has an [identity](crate::identity): accepts TLS, and signs its announcements. The node sets this capability
     /// automatically.
     pub const IDENTITY: Self = Self(1 << 4);
+    /// Forgets the state that members leave behind, and compares only live state with members that do the same.
+    pub const FORGETS: Self = Self(1 << 5);
     /// The capabilities of the core itself.
-    pub const CORE: Self = Self(Self::SHORT_PINGS.0 | Self::DIGESTS.0 | Self::REACH_CHECK.0);
+    pub const CORE: Self =
+        Self(Self::SHORT_PINGS.0 | Self::DIGESTS.0 | Self::REACH_CHECK.0 | Self::FORGETS.0);
 
     /// Returns the capability of running a layer. The layer's number is its bit; layers use bits 16 and up.
     pub const fn layer(number: u8) -> Self {

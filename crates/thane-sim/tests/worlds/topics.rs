@@ -1,5 +1,6 @@
 //! Topics in simulated clusters. Their delivery guarantees must hold under any network faults.
 
+mod aging;
 mod cluster;
 mod cursors;
 mod definitions;

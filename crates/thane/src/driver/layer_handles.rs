@@ -42,11 +42,6 @@ impl LayerHandles {
         receiver
     }
 
-    /// Registers a layer whose readers fetch at their own pace, and only need to be woken.
-    pub(super) fn signal(&mut self, layer: u8) -> watch::Receiver<()> {
-        self.register(layer, watch::Sender::new(())).subscribe()
-    }
-
     pub(super) fn get(&self, layer: u8) -> Option<&dyn LayerHandle> {
         self.0.get(&layer).map(Arc::as_ref)
     }
@@ -71,11 +66,5 @@ impl<V: Send + Sync + 'static> LayerHandle for Replica<V> {
 
     fn close(&self) {
         (self.close)(&self.view);
-    }
-}
-
-impl LayerHandle for watch::Sender<()> {
-    fn notify(&self, _notification: &Bytes, _node: &Weak<Inner>) {
-        self.send_replace(());
     }
 }

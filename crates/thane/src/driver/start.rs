@@ -33,6 +33,7 @@ use crate::snapshot::{self, SnapshotWriter};
 use crate::sockets::Sockets;
 use crate::storage::{self, Begun, Storage};
 use crate::streams::Streams;
+use crate::topics::notifications::Notifier;
 use crate::topics::orderer::Orderer;
 
 use super::outputs::Failures;
@@ -57,6 +58,7 @@ pub(crate) fn start(
     let flush_max = core.config().tcp_timeout;
     let writer = DiskWriter::start(keep)?;
     let snapshot = restore_snapshot(&mut core, files.snapshot)?;
+    let has_storage = storage.is_some();
     let storage = DiskWriter::start(storage.map(write_behind))?;
     warn_of_openness(&core);
     let (commands_in, commands) = mpsc::channel(COMMANDS_MAX);
@@ -102,7 +104,7 @@ pub(crate) fn start(
             .map(|view| layers.register(thane_core::operator::NUMBER, access::Replica::new(view))),
         identity: identity.as_ref().map(|(own, _)| Arc::clone(own)),
         prepared_queries: crate::services::prepared::Shared::default(),
-        topic_news: layers.signal(topics::NUMBER),
+        topics: layers.register(topics::NUMBER, Notifier::default()).subscribe(has_storage),
         calls: layers.register(calls::NUMBER, PendingCalls::default()),
         switchboard: layers.register(cells::NUMBER, Switchboard::default()),
         orderer: Orderer::default(),

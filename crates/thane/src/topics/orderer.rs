@@ -210,7 +210,7 @@ impl Topic {
                 }
                 self.node.pause(PAUSE).await;
             };
-            let mut news = self.node.inner.topic_news.clone();
+            let mut news = self.node.inner.topics.news.clone();
             loop {
                 news.borrow_and_update();
                 let progress: Request = Request::Progress(vec![(group, topic)]);

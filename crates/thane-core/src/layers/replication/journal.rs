@@ -83,6 +83,11 @@ impl<Item: Ord + Clone> Journal<Item> {
         matches!(self.disk, Disk::Healthy)
     }
 
+    /// Whether a record is in flight.
+    pub(crate) fn is_writing(&self) -> bool {
+        self.in_flight.is_some()
+    }
+
     /// The reason the last write failed, until it is retried.
     pub(crate) fn failure(&self) -> Option<&str> {
         if let Disk::Failed(reason) = &self.disk { Some(reason) } else { None }

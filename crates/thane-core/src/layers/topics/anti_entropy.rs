@@ -11,16 +11,21 @@ use std::sync::Arc;
 
 use bytes::Bytes;
 
+use super::authority::is_group_name;
 use super::batch::{MessageBatch, Sender};
+use super::forgetting::Compared;
 use super::keys::{Claim, Claimed, Signed, Trust};
-use super::limits::{TURN_BYTES_MAX, TURN_CLAIMS_MAX, TURN_ENDORSEMENTS_MAX};
-use super::log::KnownMessages;
-use super::messages::{DO_NOT_FORWARD, Digests, MessageRange, Part, SyncMessage};
+use super::limits::{
+    INHERITED_KEYS_MAX, KEYS_MAX, MEMBERS_MAX, SENDERS_MAX, TURN_BYTES_MAX, TURN_CLAIMS_MAX,
+    TURN_ENDORSEMENTS_MAX,
+};
+use super::log::{KnownMessages, Slice, Stamps};
+use super::messages::{DO_NOT_FORWARD, Digests, Lists, MessageRange, Part, SyncMessage};
 use super::settings::Token;
 use super::{Topic, Topics, say};
 use crate::api::notice::{self, Level};
 use crate::layer::LayerContext;
-use crate::util::time::Time;
+use crate::membership::capabilities::Capabilities;
 
 /// Maximum number of publishers that are sent a request for missing messages in one pass.
 const ASKED_SENDERS_MAX: usize = 16;
@@ -32,6 +37,34 @@ pub(super) fn fetch(cx: &mut LayerContext<'_>, from: &str, wanted: MessageRange)
     _ = cx.open(from, &turn.encode());
 }
 
+impl SyncMessage {
+    /// The description of this message's lists, unless this member behaves like an older release.
+    fn lists(&mut self, cx: &LayerContext<'_>) -> Option<&mut Lists> {
+        cx.config().abilities.has(Capabilities::FORGETS).then(|| self.trailer.lists.get_or_insert_default())
+    }
+
+    /// Adds a topic's list of publishers, unless the lists already fill the message.
+    fn add_known(&mut self, cx: &mut LayerContext<'_>, id: u64, topic: &Topic) {
+        let listed: usize = self.known.iter().map(|(_, known)| known.len()).sum();
+        if listed * KnownMessages::BYTES >= TURN_BYTES_MAX {
+            return;
+        }
+        let slice = topic.log.choose_slice(|| cx.random());
+        let known = topic.log.known(slice);
+        if let Some(lists) = self.lists(cx) {
+            lists.topics.push((slice, topic.log.stamps(&known)));
+        }
+        self.known.push((id, known));
+    }
+
+    fn add_known_claims(&mut self, cx: &LayerContext<'_>, digests: Vec<u64>, is_second: bool) {
+        self.known_claims = Some(digests);
+        if let Some(lists) = self.lists(cx) {
+            lists.is_second_claims = is_second;
+        }
+    }
+}
+
 impl Topics {
     pub(super) fn has_news(&mut self, cx: &mut LayerContext<'_>) {
         self.schedule.restart(cx);
@@ -40,9 +73,10 @@ impl Topics {
     /// Compares with a random member, if a comparison is due.
     pub(super) fn compare(&mut self, cx: &mut LayerContext<'_>) {
         if self.schedule.is_due(cx.now()) {
+            self.sweep(cx);
             self.ask_senders(cx);
             match cx.choose(1).first() {
-                Some(other) => say(cx, other, &[Part::Compare(self.digests())]),
+                Some(other) => say(cx, other, &[Part::Compare(self.digests(cx))]),
                 None => self.schedule.stop(),
             }
         }
@@ -63,9 +97,21 @@ impl Topics {
         }
     }
 
-    pub(super) fn digests(&self) -> Digests {
-        let topics = self.shared().map(|(id, topic)| crate::util::digest::mix(id ^ topic.log.digest()));
-        [self.registry.digest(), self.members.digest(), topics.fold(0, u64::wrapping_add)]
+    pub(super) fn digests(&self, cx: &LayerContext<'_>) -> Digests {
+        let compared = self.compared_state(cx);
+        let topics =
+            self.shared().map(|(id, topic)| crate::util::digest::mix(id ^ topic.log.digest(compared)));
+        let keys = match compared {
+            Compared::Everything => self.members.digest(|_| true),
+            Compared::LiveState => self.members.digest(self.keys_in_use(cx)),
+        };
+        [self.registry.digest(), keys, topics.fold(0, u64::wrapping_add)]
+    }
+
+    /// Like [`Compared::in_cluster`], but skips the scan of all members if its result makes no difference.
+    fn compared_state(&self, cx: &LayerContext<'_>) -> Compared {
+        let is_moot = self.members.len() == 0 && self.shared().all(|(_, topic)| topic.log.era() == 0);
+        if is_moot { Compared::Everything } else { Compared::in_cluster(cx) }
     }
 
     pub(super) fn asked_to_compare(&mut self, cx: &mut LayerContext<'_>, by: &str, theirs: Digests) {
@@ -73,11 +119,11 @@ impl Topics {
         if self.members.trust(by).is_some_and(|trust| trust != Trust::Trusted) {
             self.send_key_verdict(cx, &by.into());
         }
-        if theirs == self.digests() {
+        if theirs == self.digests(cx) {
             say(cx, by, &[Part::Same]);
             self.is_same(cx);
         } else {
-            let turn = self.overview(theirs, false);
+            let turn = self.overview(cx, theirs, false);
             // If too many streams are open, the member will retry.
             _ = cx.open(by, &turn.encode());
         }
@@ -90,6 +136,9 @@ impl Topics {
         self.by_id.values_mut().for_each(|topic| topic.differs = None);
         let ids: Vec<_> = self.shared().map(|(id, _)| *id).collect();
         for id in ids {
+            if self.by_id.get_mut(&id).is_some_and(|topic| topic.log.confirm_all()) {
+                self.persistence.topic_changed(id);
+            }
             self.compared(cx, id);
         }
     }
@@ -112,21 +161,30 @@ impl Topics {
     }
 
     /// Starts a comparison with a member that has these digests.
-    fn overview(&self, [definitions, keys, messages]: Digests, comes_first: bool) -> SyncMessage {
+    fn overview(
+        &self,
+        cx: &LayerContext<'_>,
+        [definitions, keys, messages]: Digests,
+        comes_first: bool,
+    ) -> SyncMessage {
         if self.registry.has_drafts() && !comes_first {
             // Drafts must not shadow the cluster's topics, so the peer sends its definitions first. If it has drafts
             // too, `has_more` tells it not to wait.
-            return SyncMessage { digests: Some(self.digests()), has_more: true, ..SyncMessage::default() };
+            return SyncMessage { digests: Some(self.digests(cx)), has_more: true, ..SyncMessage::default() };
         }
-        let [our_definitions, our_keys, our_messages] = self.digests();
+        let [our_definitions, our_keys, our_messages] = self.digests(cx);
         let differ = definitions != our_definitions;
-        let all = || self.shared().map(|(id, topic)| (*id, topic.log.digest())).collect();
-        SyncMessage {
+        let compared = self.compared_state(cx);
+        let all = || self.shared().map(|(id, topic)| (*id, topic.log.digest(compared))).collect();
+        let mut overview = SyncMessage {
             definitions: if differ { self.registry.all().cloned().collect() } else { Vec::new() },
             topics: (differ || messages != our_messages).then(all),
-            known_claims: (keys != our_keys).then(|| self.members.digests()),
             ..SyncMessage::default()
+        };
+        if keys != our_keys {
+            overview.add_known_claims(cx, self.members.digests(), false);
         }
+        overview
     }
 
     /// Responds to an anti-entropy message. Returning `None` ends the conversation.
@@ -135,13 +193,13 @@ impl Topics {
             cx.drop_message("topic_turn", || "dropped a malformed topics message from a member".to_owned());
             return None;
         };
-        if said.digests.is_some_and(|theirs| theirs == self.digests()) {
+        if said.digests.is_some_and(|theirs| theirs == self.digests(cx)) {
             self.is_same(cx);
             return None;
         }
         let mut answer = said
             .digests
-            .map(|theirs| self.overview(theirs, said.has_more && said.batches.is_empty()))
+            .map(|theirs| self.overview(cx, theirs, said.has_more && said.batches.is_empty()))
             .unwrap_or_default();
         for definition in &said.definitions {
             // An empty topic has digest 0.
@@ -159,24 +217,17 @@ impl Topics {
         if said.topics.is_some() {
             self.release_drafts(cx);
         }
-        for endorsement in &said.endorsements {
+        for endorsement in &said.trailer.endorsements {
             self.take_endorsement(cx, endorsement);
         }
         self.compare_keys(cx, &said, &mut answer);
         let has_advanced = self.accept_fetched(cx, &said);
         if let Some(theirs) = &said.topics {
-            self.note_differences(cx.now(), theirs);
-            answer.known = self.known_of_others(theirs);
+            self.list_differing_topics(cx, theirs, &mut answer);
         }
         let mut batches = Vec::new();
-        for (id, theirs) in &said.known {
-            for known in theirs {
-                answer.wanted.extend(self.detect_rollback(cx, *id, &known.sender, known.numbers.end()));
-            }
-            batches.extend(self.compare_topic(cx, *id, theirs, &mut answer.wanted));
-            if let Some(topic) = self.by_id.get(id).filter(|topic| topic.log.has_trimmed(theirs)) {
-                answer.known.push((*id, topic.log.known()));
-            }
+        for index in 0..said.known.len() {
+            batches.extend(self.compare_topic(cx, &said, index, &mut answer));
         }
         for wanted in &said.wanted {
             batches.extend(self.wanted(wanted));
@@ -194,10 +245,10 @@ impl Topics {
             publishers.push(batch.id.sender.member.clone());
         }
         publishers.extend(answer.claims.iter().map(|(_, claim)| claim.member.clone()));
-        answer.endorsements = self.endorsements_for(cx, &publishers);
+        answer.trailer.endorsements = self.endorsements_for(cx, &publishers);
         // Start another comparison as long as each comparison brings new messages.
         if said.has_more && has_advanced {
-            answer.digests = Some(self.digests());
+            answer.digests = Some(self.digests(cx));
         }
         (!answer.is_empty()).then_some(answer)
     }
@@ -212,7 +263,8 @@ impl Topics {
         let caught_up = cx.counters().topic_posts_taken - taken;
         cx.counters().topic_posts_caught_up += caught_up;
         // If the list of endorsements is full, the peer may have more.
-        let is_conclusive = cx.requires_identities() && said.endorsements.len() < TURN_ENDORSEMENTS_MAX;
+        let is_conclusive =
+            cx.requires_identities() && said.trailer.endorsements.len() < TURN_ENDORSEMENTS_MAX;
         let unverified = batches.iter().zip(proofs).filter(|(_, proof)| *proof == Signed::Unknown);
         let has_skipped = is_conclusive && self.skip_unendorsed(cx, unverified.map(|(batch, _)| &**batch));
         caught_up > 0 || has_skipped
@@ -233,61 +285,117 @@ impl Topics {
             has_news |= matches!(claimed, Claimed::Believed | Claimed::Doubted);
         }
         let Some(theirs) = &said.known_claims else { return };
-        answer.claims = self.members.others(theirs, TURN_CLAIMS_MAX);
+        let lists = said.trailer.lists.as_ref();
+        let theirs = theirs.iter().copied().collect();
+        answer.claims = self.claims_for(cx, &theirs, lists.is_none());
         let ours: BTreeSet<_> = self.members.digests().into_iter().collect();
-        let has_more = answer.claims.len() == TURN_CLAIMS_MAX;
-        // Do not request rejected claims again.
-        if (said.claims.is_empty() || has_news)
-            && (has_more || theirs.iter().any(|claim| !ours.contains(claim)))
-        {
-            answer.known_claims = Some(ours.into_iter().collect());
+        // Do not request claims again that were rejected here, or that the peer keeps to itself.
+        let may_continue = said.claims.is_empty() || has_news;
+        let may_request = has_news || may_continue && !lists.is_some_and(|lists| lists.is_second_claims);
+        if may_continue && answer.claims.len() == TURN_CLAIMS_MAX || may_request && !theirs.is_subset(&ours) {
+            answer.add_known_claims(cx, ours.into_iter().collect(), true);
         }
     }
 
-    /// Records when each topic started to differ from other members.
-    fn note_differences(&mut self, now: Time, theirs: &[(u64, u64)]) {
-        for (id, digest) in theirs {
-            if let Some(topic) = self.by_id.get_mut(id) {
-                let differs = topic.log.digest() != *digest;
+    /// Chooses the claims to send to a peer that has those with the digests `theirs`.
+    fn claims_for(
+        &self,
+        cx: &LayerContext<'_>,
+        theirs: &BTreeSet<u64>,
+        is_older_release: bool,
+    ) -> Vec<(bool, Claim)> {
+        let missing =
+            |of: &dyn Fn(&str) -> bool, most| self.members.others(theirs, of).take(most).collect::<Vec<_>>();
+        if is_older_release && theirs.len() >= MEMBERS_MAX {
+            // The peer evicts another key for each that it receives, so send only those that it cannot do without.
+            return missing(&|member| is_group_name(member) || cx.is_live(member), TURN_CLAIMS_MAX);
+        }
+        if Compared::in_cluster(cx) == Compared::Everything && self.members.len() <= KEYS_MAX / 2 {
+            return missing(&|_| true, TURN_CLAIMS_MAX);
+        }
+        let is_in_use = self.keys_in_use(cx);
+        let mut claims = missing(&is_in_use, TURN_CLAIMS_MAX);
+        let room = INHERITED_KEYS_MAX.min(TURN_CLAIMS_MAX).saturating_sub(theirs.len() + claims.len());
+        claims.extend(missing(&|member| !is_in_use(member), room));
+        claims
+    }
+
+    /// Lists the publishers of the topics whose digests differ or that the peer does not have, and records when each topic
+    /// started to differ.
+    fn list_differing_topics(
+        &mut self,
+        cx: &mut LayerContext<'_>,
+        theirs: &[(u64, u64)],
+        answer: &mut SyncMessage,
+    ) {
+        let theirs: BTreeMap<_, _> = theirs.iter().copied().collect();
+        let (now, compared) = (cx.now(), self.compared_state(cx));
+        for (id, topic) in self.by_id.iter_mut().filter(|(_, topic)| !topic.is_archived) {
+            let differs = theirs.get(id).map(|digest| topic.log.digest(compared) != *digest);
+            if let Some(differs) = differs {
                 topic.differs = differs.then(|| topic.differs.unwrap_or(now));
             }
-        }
-    }
-
-    /// Returns the known sequence numbers for topics whose digests differ or that the peer does not have.
-    fn known_of_others(&self, theirs: &[(u64, u64)]) -> Vec<(u64, Vec<KnownMessages>)> {
-        /// Typical encoded size of one publisher's entry.
-        const SENDER_BYTES: usize = 48;
-        let theirs: BTreeMap<_, _> = theirs.iter().copied().collect();
-        let mut room = TURN_BYTES_MAX;
-        let mut all = Vec::new();
-        for (id, topic) in self.shared() {
-            if theirs.get(id) == Some(&topic.log.digest()) || room == 0 {
-                continue;
+            if differs != Some(false) {
+                answer.add_known(cx, *id, topic);
             }
-            let known = topic.log.known();
-            room = room.saturating_sub(known.len() * SENDER_BYTES);
-            all.push((*id, known));
         }
-        all
     }
 
-    /// Compares one topic. Returns the batches that the peer is missing, and adds the ranges missing locally to
-    /// `wanted`.
+    /// Compares the topic at this index of the peer's lists. Returns the batches that the peer is missing, and adds
+    /// everything else to `answer`.
     fn compare_topic(
+        &mut self,
+        cx: &mut LayerContext<'_>,
+        said: &SyncMessage,
+        index: usize,
+        answer: &mut SyncMessage,
+    ) -> Vec<Arc<MessageBatch>> {
+        let ((id, theirs), lists) = (&said.known[index], said.trailer.lists.as_ref());
+        let described = lists.and_then(|lists| lists.topics.get(index));
+        let (slice, stamps) =
+            described.map_or((Slice::WHOLE, None), |(slice, stamps)| (*slice, Some(stamps)));
+        for known in theirs {
+            answer.wanted.extend(self.detect_rollback(cx, *id, &known.sender, known.numbers.end()));
+        }
+        let is_ahead = self.merge_known(cx, *id, theirs, (slice, stamps), &mut answer.wanted);
+        let Some(topic) = self.by_id.get(id).filter(|it| !it.is_archived) else { return Vec::new() };
+        // An older release with a full table cannot learn of any more publishers.
+        let may_respond = lists.map_or(theirs.len() < SENDERS_MAX, |lists| !lists.is_second_known);
+        if may_respond && (is_ahead || topic.log.has_trimmed(theirs, slice)) {
+            answer.add_known(cx, *id, topic);
+            if let Some(lists) = answer.lists(cx) {
+                lists.is_second_known = true;
+            }
+        }
+        topic.log.lacking(theirs, slice)
+    }
+
+    /// Merges a peer's list of a topic's publishers, and adds the missing ranges to `wanted`. Returns whether the peer's
+    /// era or stamps are behind.
+    fn merge_known(
         &mut self,
         cx: &mut LayerContext<'_>,
         id: u64,
         theirs: &[KnownMessages],
+        (slice, stamps): (Slice, Option<&Stamps>),
         wanted: &mut Vec<MessageRange>,
-    ) -> Vec<Arc<MessageBatch>> {
+    ) -> bool {
         let now = cx.now();
-        let Some(topic) = self.by_id.get_mut(&id).filter(|it| !it.is_archived) else { return Vec::new() };
-        let before = topic.log.end();
-        let missing = topic.log.compare(theirs, now);
-        let has_told = topic.log.end() > before;
-        let lacking = topic.log.lacking(theirs);
-        let fills_a_gap = missing.iter().any(|(sender, numbers)| topic.log.is_gap(sender, numbers));
+        let Some(topic) = self.by_id.get_mut(&id).filter(|it| !it.is_archived) else { return false };
+        let (end, era) = (topic.log.end(), topic.log.era());
+        let merged = topic.log.merge_stamps(theirs, stamps, now);
+        if merged.was_away {
+            cx.counters().topic_restarts += 1;
+            cx.notice(Level::Warn, notice::Subsystem::Serf, "topic_started_over", || {
+                format!("starting over from other members' copies of topic {:?}: this member was away for so long that \
+                    they have forgotten publishers it may have missed; subscribers see a gap", topic.name)
+            });
+        }
+        let missing = topic.log.compare(&merged.current, now);
+        let (has_told, is_new_era) = (topic.log.end() > end, topic.log.era() > era);
+        let is_fruitless = topic.log.is_conclusive(slice)
+            && !missing.iter().any(|(sender, numbers)| topic.log.is_gap(sender, numbers));
+        let expires_in = topic.log.expires_in(now);
         wanted.extend(missing.into_iter().map(|(sender, numbers)| MessageRange {
             topic: id,
             sender: sender.short(),
@@ -297,9 +405,13 @@ impl Topics {
         if has_told {
             self.has_delivered(id);
         }
-        if !fills_a_gap {
+        if is_new_era {
+            self.trim_in(cx, expires_in);
+            self.has_news(cx);
+        }
+        if is_fruitless {
             self.compared(cx, id);
         }
-        lacking
+        merged.is_ahead
     }
 }

@@ -51,7 +51,17 @@ pub(super) fn is_authority(publisher: &str) -> bool {
     publisher == NAME || publisher.starts_with(OTHERS)
 }
 
+/// Like [`is_authority`], but only for the few names that a group can really have.
+pub(super) fn is_group_name(publisher: &str) -> bool {
+    is_authority(publisher) && (0..GROUPS_MAX).any(|group| name(group) == publisher)
+}
+
 impl Sender {
+    /// Returns whether this is one of the authority's groups, which are never forgotten.
+    pub(super) fn is_group(&self) -> bool {
+        self.group().is_some_and(|group| group < GROUPS_MAX && *self.member == name(group))
+    }
+
     /// Returns the publisher that represents one of the authority's groups.
     pub(crate) fn authority(group: u32) -> Self {
         Self { member: name(group).into(), life: group }
@@ -382,7 +392,7 @@ impl Topics {
     fn has_asked_callers(&mut self, cx: &mut LayerContext<'_>) -> bool {
         let unconfirmed = self.inquiry.unconfirmed_callers(cx.now());
         for member in unconfirmed.iter().take(ASKED_MAX) {
-            say(cx, member, &[Part::Compare(self.digests())]);
+            say(cx, member, &[Part::Compare(self.digests(cx))]);
         }
         unconfirmed.is_empty()
     }
@@ -402,7 +412,7 @@ impl Topics {
         let open = others.iter().filter(|member| !self.inquiry.same.contains(&*member.name));
         let open: Vec<_> = open.take(ASKED_MAX - self.inquiry.same.len()).map(|it| it.name.clone()).collect();
         for it in &open {
-            say(cx, it, &[Part::Compare(self.digests())]);
+            say(cx, it, &[Part::Compare(self.digests(cx))]);
         }
         open.is_empty()
     }

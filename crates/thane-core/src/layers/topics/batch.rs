@@ -378,7 +378,7 @@ mod tests {
 
     fn book() -> KeyDirectory {
         let mut book = KeyDirectory::default();
-        book.take(&own_key().claim, BTreeSet::new);
+        book.take(&own_key().claim);
         book
     }
 

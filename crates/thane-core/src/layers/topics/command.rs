@@ -13,6 +13,7 @@ use super::keys::{KeySeed, MemberKey, PublicKey};
 use super::log::{Delivery, GapReason, SequencedBy, WITHOUT_HISTORY};
 use super::settings::Words;
 use super::version_vector::PortableCursor;
+pub use crate::layers::replication::OnDisk;
 
 #[deprecated(note = "renamed to StartAt")]
 pub use self::StartAt as From;
@@ -129,6 +130,16 @@ pub enum TopicCommand {
         /// Maximum number of bytes. The first message may exceed this limit.
         bytes: u32,
     },
+    /// Asks to be [notified](on_disk) when the effects of all earlier commands are durable.
+    Commit,
+}
+
+/// The prefix of a notification about the disk. All other notifications are topic names, which have no spaces.
+pub(super) const ON_DISK: &[u8] = b" ";
+
+/// Decodes an [`crate::Output::Told`] from the layer. Returns `None` if it announces new messages instead.
+pub fn on_disk(told: &[u8]) -> Option<OnDisk> {
+    OnDisk::decode(told.strip_prefix(ON_DISK)?).ok()
 }
 
 /// The reason a cursor is not exact on this member. Unless a variant notes otherwise, every unread message is
@@ -252,6 +263,8 @@ pub enum TopicAnswer {
         /// The cursor for the next read.
         next: Cursor,
     },
+    /// The result of [`TopicCommand::Commit`]: the [`OnDisk::number`] to wait for, which is 0 without a disk.
+    Committing(u64),
 }
 
 wire! {
@@ -272,7 +285,8 @@ wire! {
         14 Authority(request),
         15 Locate { topic, cursor },
         16 Doubters { topic: Last },
-        17 Resume { topic, count, bytes, from }
+        17 Resume { topic, count, bytes, from },
+        18 Commit
     }
     enum StartAt { 0 Now, 1 Oldest, 2 Fresh, 3 Cursor(cursor) }
     struct Cursor { log, position, time }
@@ -288,7 +302,8 @@ wire! {
         9 Authority(reply),
         10 Located { cursor, moved },
         11 Doubters { members, are_all, awaits_more },
-        12 Resumed { start, moved, next, items: Unbounded }
+        12 Resumed { start, moved, next, items: Unbounded },
+        13 Committing(number)
     }
     struct Summary { name, by, settings, messages, bytes, waiting, differs }
     enum Moved { 0 OtherMember, 1 OtherTopic, 2 Restored }
@@ -399,6 +414,7 @@ mod tests {
             TopicCommand::Begin { epoch: u64::MAX },
             TopicCommand::Restore { rows: vec![("a".into(), "b".into()), ("c".into(), Bytes::new())] },
             TopicCommand::Keep,
+            TopicCommand::Commit,
             TopicCommand::Key { seed: [7; 32], made: 3, renews: true },
             TopicCommand::Publish {
                 topic: "t".into(),
@@ -449,6 +465,7 @@ mod tests {
         for answer in [
             TopicAnswer::Done,
             TopicAnswer::Busy,
+            TopicAnswer::Committing(7),
             TopicAnswer::Topics(vec![summary]),
             TopicAnswer::Keys(vec![MemberKey {
                 member: "ada".into(),

@@ -115,8 +115,7 @@ impl Topics {
 
     fn store_endorsement(&mut self, cx: &LayerContext<'_>, endorsement: Endorsement) -> bool {
         let publisher = endorsement.publisher.clone();
-        let present = || cx.members().into_iter().map(|member| member.name).collect();
-        let is_stored = self.members.endorse(endorsement, |known| known.is_valid(cx), present);
+        let is_stored = self.members.endorse(endorsement, |known| known.is_valid(cx));
         if is_stored {
             self.persistence.member_changed(&publisher);
             self.unendorsed.forget(&publisher);

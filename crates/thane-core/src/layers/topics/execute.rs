@@ -5,6 +5,7 @@ use bytes::Bytes;
 use super::authority::{self};
 use super::batch::{BatchId, Content, MessageBatch, Proof, Sender, ShortId, is_topic_name};
 use super::command::{Cursor, Moved, OVERLAP, StartAt, Summary, TopicAnswer, TopicCommand};
+use super::forgetting::Compared;
 use super::generations::{self, Generations};
 use super::keys::{KeySeed, OwnKey, PublicKey, Signed};
 use super::limits::{BATCH_MESSAGES_MAX, CAUSAL_DEPS_MAX, MESSAGE_BYTES_MAX};
@@ -59,6 +60,7 @@ impl Topics {
                 self.start_persistence(cx);
                 TopicAnswer::Done
             }
+            TopicCommand::Commit => TopicAnswer::Committing(self.persistence.commit()),
             TopicCommand::Key { seed, made, renews } => self.take_key(cx, seed, made, renews)?,
             TopicCommand::Publish { topic, .. } if self.order_of(&topic) == Some(Order::Total) => {
                 TopicAnswer::Ordered
@@ -137,7 +139,7 @@ impl Topics {
             self.define(cx, &definition, false);
             self.registry.is_a_draft(&definition.name);
             for other in &others {
-                say(cx, other, &[Part::Compare(self.digests())]);
+                say(cx, other, &[Part::Compare(self.digests(cx))]);
             }
         }
         if let Some(topic) = self.by_id.get_mut(&definition.id()) {
@@ -326,6 +328,7 @@ impl Topics {
             })
         })?;
         it.next = batch.numbers().end;
+        it.log.publishes(sender, batch.id.first);
         if token == Token::Ed25519 {
             it.last = batch.digest();
             if let Some(claim) =
@@ -421,7 +424,12 @@ impl Topics {
         // Trimmed messages are not reported as a gap until the next read.
         let can_begin = count > 0 || position >= log.front();
         if read.is_none() && can_begin && position & WITHOUT_HISTORY == 0 {
-            read = Some(log.version_vector(position));
+            read = Some(log.version_vector(position, None));
+        }
+        if let Some(read) = read.as_mut().filter(|read| position >= log.front() && log.can_improve(read))
+            && Compared::in_cluster(cx) == Compared::LiveState
+        {
+            *read = log.version_vector(position, Some(read));
         }
         let mut time = cursor.time.min(clock);
         let start = PortableCursor { cursor: generations.cursor(id, position, time), read };

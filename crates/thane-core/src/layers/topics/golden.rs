@@ -8,7 +8,7 @@ use super::batch::{BatchHeader, BatchId, Content, MessageBatch, Proof, Sender};
 use super::command::{Cursor, StartAt, TopicCommand};
 use super::keys::{Claim, OwnKey};
 use super::log::KnownMessages;
-use super::messages::{KeyVerdict, MessageRange, Packet, Part, SyncMessage};
+use super::messages::{KeyVerdict, MessageRange, Packet, Part, SyncMessage, Trailer};
 use super::registry::Definition;
 use super::settings::{Token, Words};
 use super::version_vector::PortableCursor;
@@ -96,7 +96,7 @@ impl Drawn {
                 .into_iter()
                 .map(|(claim, is_trusted)| (is_trusted, claim))
                 .collect(),
-            endorsements: Vec::new(),
+            trailer: Trailer::default(),
         }
     }
 

@@ -8,18 +8,23 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::fmt;
 use std::sync::Arc;
+use std::time::Duration;
 
 use aws_lc_rs::signature::{ED25519, Ed25519KeyPair, KeyPair as _, UnparsedPublicKey};
 use thane_wire::DecodeError;
 use thane_wire::Error;
 use thane_wire::wire::{self, Form, Last, Maybe, Most, Nested, Reader, Wire, Writer, wire};
 
+use super::authority::is_group_name;
 use super::endorsements::Endorsement;
-use super::limits::{BELIEVED_MAX, CLAIMS_MAX, MEMBERS_MAX};
+use super::limits::{BELIEVED_MAX, CLAIMS_MAX, KEYS_MAX, MEMBERS_MAX};
 use crate::config;
+use crate::util::time::Time;
 
 /// The domain separation label for signed claims.
 const CLAIM: &str = "thane member key 1";
+/// Minimum time that an unused key is kept. A new member receives keys before the messages that need them.
+const IDLE_MIN: Duration = Duration::from_secs(60);
 
 /// An Ed25519 public key.
 pub type PublicKey = [u8; 32];
@@ -202,6 +207,8 @@ struct Keys {
     claims: Vec<Claim>,
     /// At most one for each key, newest first.
     endorsements: Vec<Endorsement>,
+    /// When this process first found that the keys are not needed.
+    idle_since: Option<Time>,
 }
 
 /// Endorsements are stored at the end of a member's row, so earlier releases ignore them.
@@ -245,8 +252,17 @@ impl Keys {
 }
 
 impl KeyDirectory {
-    /// Merges a claim. `present` returns the live members; if the directory is full, an absent member is evicted.
-    pub(crate) fn take(&mut self, claim: &Claim, present: impl FnOnce() -> BTreeSet<Arc<str>>) -> Claimed {
+    /// The number of members with keys.
+    pub(crate) fn len(&self) -> usize {
+        self.0.len()
+    }
+
+    fn has_room_for(&self, member: &str) -> bool {
+        self.len() < KEYS_MAX || self.knows(member) || is_group_name(member)
+    }
+
+    /// Merges a claim.
+    pub(crate) fn take(&mut self, claim: &Claim) -> Claimed {
         let digest = claim.digest();
         let known = self.0.get(&claim.member);
         let is_known = |keys: &&Keys| keys.claims.iter().any(|claim| claim.digest() == digest);
@@ -256,17 +272,18 @@ impl KeyDirectory {
         if !claim.is_true() {
             return Claimed::False;
         }
-        if known.is_none() && self.0.len() >= MEMBERS_MAX && !self.forget_one(&present()) {
+        if !self.has_room_for(&claim.member) {
             return Claimed::Again;
         }
         let keys = self.0.entry(Arc::clone(&claim.member)).or_default();
+        keys.claims.reserve_exact(1);
         keys.claims.push(claim.clone());
         keys.claims.sort_by_key(|claim| std::cmp::Reverse((claim.made, claim.digest())));
         keys.claims.truncate(CLAIMS_MAX);
         if !keys.claims.contains(claim) {
             return Claimed::Again;
         }
-        if keys.believed.is_empty() {
+        if keys.believed.is_empty() && keys.refused.is_empty() {
             keys.believed.push(claim.key);
         }
         keys.follow();
@@ -278,10 +295,8 @@ impl KeyDirectory {
         &mut self,
         endorsement: Endorsement,
         is_valid: impl Fn(&Endorsement) -> bool,
-        present: impl FnOnce() -> BTreeSet<Arc<str>>,
     ) -> bool {
-        if !self.knows(&endorsement.publisher) && self.0.len() >= MEMBERS_MAX && !self.forget_one(&present())
-        {
+        if !self.has_room_for(&endorsement.publisher) {
             return false;
         }
         let (keys, key) = (self.0.entry(endorsement.publisher.clone()).or_default(), endorsement.key);
@@ -300,12 +315,29 @@ impl KeyDirectory {
         self.0.get(member).map_or(&[], |keys| &keys.endorsements)
     }
 
-    /// Forgets the absent member with the oldest key.
-    fn forget_one(&mut self, present: &BTreeSet<Arc<str>>) -> bool {
-        let absent = self.0.iter().filter(|(member, _)| !present.contains(*member));
-        let made = |keys: &Keys| keys.claims.first().map(|claim| claim.made);
-        let oldest = absent.min_by_key(|(_, keys)| made(keys)).map(|(member, _)| Arc::clone(member));
-        oldest.is_some_and(|member| self.0.remove(&member).is_some())
+    /// Forgets the members that have been unneeded for longest, until only `most` such members remain, and returns their
+    /// names. A key that an operator has revoked, or trusted in advance, keeps its member from being forgotten.
+    pub(super) fn forget_idle(
+        &mut self,
+        now: Time,
+        most: usize,
+        is_needed: impl Fn(&str) -> bool,
+    ) -> Vec<Arc<str>> {
+        let mut idle = Vec::new();
+        for (member, keys) in &mut self.0 {
+            let is_pinned =
+                !keys.refused.is_empty() || keys.claims.is_empty() && keys.endorsements.is_empty();
+            keys.idle_since = (!is_pinned && !is_needed(member)).then(|| keys.idle_since.unwrap_or(now));
+            if let Some(since) = keys.idle_since.filter(|since| now.since(*since) >= IDLE_MIN) {
+                idle.push((since, keys.claims.first().map(|claim| claim.made), member));
+            }
+        }
+        let surplus = idle.len().saturating_sub(most);
+        if surplus > 0 {
+            idle.select_nth_unstable(surplus - 1);
+        }
+        let forgotten: Vec<_> = idle[..surplus].iter().map(|(_, _, member)| Arc::clone(member)).collect();
+        forgotten.into_iter().filter(|member| self.0.remove(member).is_some()).collect()
     }
 
     /// Trusts a member's key, by default its newest untrusted key. Returns that key.
@@ -323,9 +355,9 @@ impl KeyDirectory {
                 None => Error::not_found(format!("no key is known for {member:?}; specify the key to trust")),
             });
         };
-        if known.is_none() && self.0.len() >= MEMBERS_MAX {
+        if !self.has_room_for(member) {
             return Err(Error::overloaded(format!(
-                "keys are already stored for the maximum of {MEMBERS_MAX} members"
+                "keys are already stored for the maximum of {KEYS_MAX} members"
             )));
         }
         self.0.entry(member.into()).or_default().believe(key);
@@ -412,26 +444,29 @@ impl KeyDirectory {
 
     // ---- anti-entropy ----
 
-    fn claims(&self) -> impl Iterator<Item = &Claim> {
-        self.0.values().flat_map(|keys| &keys.claims)
+    fn claims(&self, of: impl Fn(&str) -> bool) -> impl Iterator<Item = &Claim> {
+        self.0.iter().filter(move |(member, _)| of(member)).flat_map(|(_, keys)| &keys.claims)
     }
 
-    /// A digest of all claims. Trust is a local decision, so it is not included.
-    pub(crate) fn digest(&self) -> u64 {
-        self.claims().map(|claim| crate::util::digest::mix(claim.digest())).fold(0, u64::wrapping_add)
+    /// A digest of these members' claims. Trust is a local decision, so it is not included.
+    pub(crate) fn digest(&self, of: impl Fn(&str) -> bool) -> u64 {
+        self.claims(of).map(|claim| crate::util::digest::mix(claim.digest())).fold(0, u64::wrapping_add)
     }
 
     pub(crate) fn digests(&self) -> Vec<u64> {
-        self.claims().map(Claim::digest).collect()
+        self.claims(|_| true).take(MEMBERS_MAX * CLAIMS_MAX).map(Claim::digest).collect()
     }
 
-    /// Up to `most` claims that are not among these digests, each with whether it is trusted here.
-    pub(crate) fn others(&self, than: &[u64], most: usize) -> Vec<(bool, Claim)> {
-        let than: BTreeSet<_> = than.iter().copied().collect();
+    /// These members' claims that are not among the digests, each with whether it is trusted here.
+    pub(crate) fn others(
+        &self,
+        than: &BTreeSet<u64>,
+        of: impl Fn(&str) -> bool,
+    ) -> impl Iterator<Item = (bool, Claim)> {
         let is_believed =
             |claim: &Claim| self.0.get(&claim.member).is_some_and(|keys| keys.believed.contains(&claim.key));
-        let others = self.claims().filter(|claim| !than.contains(&claim.digest())).take(most);
-        others.map(|claim| (is_believed(claim), claim.clone())).collect()
+        let others = self.claims(of).filter(|claim| !than.contains(&claim.digest()));
+        others.map(move |claim| (is_believed(claim), claim.clone()))
     }
 
     // ---- persistence ----
@@ -441,7 +476,7 @@ impl KeyDirectory {
     }
 
     pub(crate) fn write(&self, member: &str, w: &mut Writer<'_>) {
-        let Some(Keys { believed, refused, claims, endorsements }) = self.0.get(member) else { return };
+        let Some(Keys { believed, refused, claims, endorsements, .. }) = self.0.get(member) else { return };
         w.array(3).bytes(&believed.concat()).bytes(&refused.concat()).array(claims.len());
         for claim in claims {
             claim.write(w);
@@ -458,7 +493,7 @@ impl KeyDirectory {
         let count = r.array("claims")?.unwrap_or_default().min(CLAIMS_MAX);
         let claims = (0..count).map(|_| Claim::read(r, "claim")).collect::<Result<_, DecodeError>>()?;
         let endorsements = StoredEndorsements::read(r, "endorsements")?;
-        self.0.insert(member.into(), Keys { believed, refused, claims, endorsements });
+        self.0.insert(member.into(), Keys { believed, refused, claims, endorsements, idle_since: None });
         Ok(())
     }
 }
@@ -473,7 +508,7 @@ mod tests {
 
     fn book(claims: &[&OwnKey]) -> (KeyDirectory, Vec<Claimed>) {
         let mut book = KeyDirectory::default();
-        let taken = claims.iter().map(|key| book.take(&key.claim, BTreeSet::new)).collect();
+        let taken = claims.iter().map(|key| book.take(&key.claim)).collect();
         (book, taken)
     }
 
@@ -499,15 +534,17 @@ mod tests {
         let (first, thief) = (own(1, 10, None), own(3, 30, None));
         let second = own(2, 20, Some(&first));
         let (known, _) = book(&[&first, &thief, &second]);
-        let told = known.others(&[], 9);
+        let others =
+            |than: &[u64]| known.others(&than.iter().copied().collect(), |_| true).collect::<Vec<_>>();
+        let told = others(&[]);
         assert_eq!(
             told.iter().map(|(is_believed, _)| *is_believed).collect::<Vec<bool>>(),
             [false, true, true]
         );
         let (late, _) = book(&[&second, &first]);
         assert_eq!([signed(&late, &first), signed(&late, &second)], [Signed::Yes; 2]);
-        assert_eq!(known.others(&known.digests(), 9), []);
-        assert_eq!(known.others(&[thief.claim.digest()], 1), [(true, second.claim)]);
+        assert_eq!(others(&known.digests()), []);
+        assert_eq!(others(&[thief.claim.digest()])[0], (true, second.claim));
     }
 
     #[test]
@@ -522,14 +559,46 @@ mod tests {
         // A stolen key must not be able to sign a successor.
         assert_eq!(book.refuse("ada", old.claim.key), Ok(()));
         assert!(book.refuse("ada", old.claim.key).is_err());
-        assert_eq!(book.take(&own(3, 30, Some(&old)).claim, BTreeSet::new), Claimed::Doubted);
+        assert_eq!(book.take(&own(3, 30, Some(&old)).claim), Claimed::Doubted);
         assert_eq!([signed(&book, &old), signed(&book, &new)], [Signed::Doubted, Signed::Yes]);
         // An operator may trust a key before it is announced.
         let ben = OwnKey::new([4; 32], &"ben".into(), 1, None).unwrap();
         assert_eq!(book.believe("ben", Some(ben.claim.key)), Ok(ben.claim.key));
-        assert_eq!(book.take(&ben.claim, BTreeSet::new), Claimed::Believed);
+        assert_eq!(book.take(&ben.claim), Claimed::Believed);
         let states: Vec<_> = book.all().iter().map(|key| key.trust).collect();
         assert_eq!(states, [Trust::Doubted, Trust::Trusted, Trust::Distrusted, Trust::Trusted]);
+    }
+
+    #[test]
+    fn distrusting_the_only_key_does_not_make_the_next_claim_the_first() {
+        let stolen = own(1, 10, None);
+        let (mut book, _) = book(&[&stolen]);
+        book.refuse("ada", stolen.claim.key).unwrap();
+        for claimed in [own(1, 11, None), own(2, 20, None)] {
+            assert_eq!(book.take(&claimed.claim), Claimed::Doubted);
+        }
+    }
+
+    #[test]
+    fn only_keys_that_nothing_needs_are_forgotten() {
+        let mut book = KeyDirectory::default();
+        let key = |name: &str, made| OwnKey::new([made as u8; 32], &name.into(), made, None).unwrap().claim;
+        for (made, name) in (1..).zip(["needed", "distrusted", "left later", "old", "new"]) {
+            book.take(&key(name, made));
+        }
+        book.refuse("distrusted", key("distrusted", 2).key).unwrap();
+        book.believe("expected", Some([9; 32])).unwrap();
+        assert_eq!(book.forget_idle(Time::ZERO, 0, |name| ["needed", "left later"].contains(&name)), []);
+        book.forget_idle(Time::ZERO + IDLE_MIN / 2, 0, |name| name == "needed");
+        let mut forget = |most| book.forget_idle(Time::ZERO + IDLE_MIN * 2, most, |name| name == "needed");
+        assert_eq!(
+            [forget(2), forget(1), forget(0)],
+            ["old", "new", "left later"].map(|name| vec![name.into()])
+        );
+        assert_eq!(
+            book.0.keys().map(|name| &**name).collect::<Vec<_>>(),
+            ["distrusted", "expected", "needed"]
+        );
     }
 
     #[test]
@@ -541,7 +610,7 @@ mod tests {
             Claim { made: 11, ..first.claim.clone() },
             Claim { before: Some((first.claim.key, [7; 64])), ..stranger.claim.clone() },
         ] {
-            assert_eq!(KeyDirectory::default().take(&forged, BTreeSet::new), Claimed::False);
+            assert_eq!(KeyDirectory::default().take(&forged), Claimed::False);
         }
     }
 
@@ -551,7 +620,7 @@ mod tests {
         let forth: Vec<_> = keys.iter().collect();
         let back: Vec<_> = keys.iter().rev().collect();
         let ((one, _), (other, _)) = (book(&forth), book(&back));
-        assert_eq!((one.digest(), one.digests().len()), (other.digest(), CLAIMS_MAX));
+        assert_eq!((one.digest(|_| true), one.digests().len()), (other.digest(|_| true), CLAIMS_MAX));
         assert_eq!(signed(&one, &keys[0]), Signed::Yes, "a trusted key stays trusted");
     }
 

@@ -19,8 +19,20 @@ pub const BATCH_MESSAGES_MAX: usize = 4096;
 pub const NUMBER_MAX: u64 = crate::util::interval_set::NUMBER_MAX;
 /// Maximum number of direct causal dependencies per batch. If a message has more, empty batches carry the excess first.
 pub const CAUSAL_DEPS_MAX: usize = 32;
-/// Maximum number of publishers that a topic remembers. Each restart of a member creates a new publisher.
+/// Maximum number of a topic's publishers in one anti-entropy message. Each restart of a member creates a new publisher.
 pub const SENDERS_MAX: usize = 4096;
+/// Maximum number of publishers that a topic remembers. Beyond it, new publishers wait until others are forgotten.
+pub const PUBLISHERS_MAX: usize = 1 << 15;
+/// Maximum number of publishers whose messages a topic retains. Beyond it, the oldest messages are trimmed.
+pub const RETAINED_PUBLISHERS_MAX: usize = 1 << 14;
+/// Minimum number of publishers without a process or a retained message before a topic starts to forget them.
+pub const ENDED_PUBLISHERS_MIN: usize = 256;
+/// The number of eras for which a publisher is remembered after its last message has been trimmed everywhere.
+pub const ERAS_KEPT: u32 = 8;
+/// Minimum length of an era.
+pub const ERA: Duration = Duration::from_secs(6 * 3600);
+/// Minimum length of an era while [`SENDERS_MAX`] publishers have ended.
+pub const ERA_CROWDED: Duration = Duration::from_secs(600);
 /// Maximum number of a topic's batches that can wait for dependencies. Any more are dropped, and anti-entropy fetches
 /// them again after the missing batches.
 pub const WAITING_MAX: usize = 4096;
@@ -47,8 +59,14 @@ pub const FRUITLESS_MAX: u32 = 8;
 pub const FRUITLESS_GAP: Duration = Duration::from_secs(1);
 /// Per-message overhead that counts toward the history limits, in bytes.
 pub const MESSAGE_COST: u64 = 64;
-/// Maximum number of members whose keys are stored. Beyond it, absent members are evicted.
+/// Maximum number of members whose keys an older release stores. Each claim that it receives beyond that evicts another.
 pub const MEMBERS_MAX: usize = 4096;
+/// Maximum number of members whose keys are stored. Beyond it, only the voters' keys are accepted.
+pub const KEYS_MAX: usize = 1 << 16;
+/// Maximum number of absent members without retained messages whose keys are stored. The longest absent is forgotten first.
+pub const IDLE_KEYS_MAX: usize = 1024;
+/// A member receives the keys of absent members from its peers only while it has fewer keys than this.
+pub const INHERITED_KEYS_MAX: usize = 128;
 /// Maximum number of recent keys stored per member. A member without a disk creates a new key at each start, and other
 /// members still have messages signed with its old keys.
 pub const CLAIMS_MAX: usize = 16;

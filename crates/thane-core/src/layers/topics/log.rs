@@ -6,6 +6,7 @@
 
 mod anti_entropy;
 pub(crate) mod disk;
+mod eras;
 mod read;
 
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
@@ -15,11 +16,13 @@ use std::time::Duration;
 
 use bytes::Bytes;
 
-pub(crate) use self::anti_entropy::KnownMessages;
+pub(crate) use self::anti_entropy::{KnownMessages, Slice};
 use self::disk::Disk;
+use self::eras::Eras;
+pub(crate) use self::eras::Stamps;
 pub use self::read::{Delivery, GapReason, SequencedBy};
 use super::batch::{MessageBatch, Sender, ShortId};
-use super::limits::{FRUITLESS_GAP, FRUITLESS_MAX, GAPS_MAX, MESSAGE_COST, SENDERS_MAX, WAITING_MAX};
+use super::limits::{FRUITLESS_GAP, FRUITLESS_MAX, GAPS_MAX, MESSAGE_COST, WAITING_MAX};
 use super::settings::{Keep, Order, Settings};
 use crate::util::interval_set::IntervalSet;
 use crate::util::time::Time;
@@ -79,6 +82,7 @@ pub(crate) struct Log {
     epoch: u64,
     /// When this member received the topic's definition, as Unix time in milliseconds.
     since: u64,
+    eras: Eras,
     disk: Disk,
 }
 
@@ -98,6 +102,8 @@ struct PublisherState {
     batches: BTreeMap<u64, Arc<MessageBatch>>,
     /// When the publisher's newest message was written.
     newest: u64,
+    /// The last [era](eras) in which the publisher was running, or some member retained its messages.
+    era: u32,
 }
 
 #[derive(Debug)]
@@ -227,12 +233,13 @@ impl Log {
             takes_history: false,
             epoch,
             since: u64::MAX,
+            eras: Eras::default(),
             disk: Disk::default(),
         }
     }
 
     pub(crate) fn is_known_since(&mut self, now: Time) {
-        self.since = self.clock(now);
+        (self.since, self.eras.began) = (self.clock(now), now);
     }
 
     pub(crate) fn keeps(&mut self, keep: Keep) {
@@ -246,7 +253,7 @@ impl Log {
 
     /// Returns whether any member is known to have published.
     pub(crate) fn is_used(&self) -> bool {
-        !self.senders.is_empty()
+        !self.senders.is_empty() || self.era() > 0
     }
 
     /// Delivers all waiting batches, since nothing more will arrive.
@@ -301,8 +308,7 @@ impl Log {
 
     /// Inserts a batch, and delivers every batch whose dependencies are now satisfied.
     pub(crate) fn insert(&mut self, batch: &Arc<MessageBatch>, now: Time) -> Insertion {
-        self.make_room(&batch.id.sender);
-        let order = self.order;
+        let (order, era) = (self.order, self.era());
         let publisher = self.sender(&batch.id.sender);
         let numbers = batch.numbers();
         if publisher.known.has_any(&numbers) {
@@ -317,6 +323,7 @@ impl Log {
         // Receiving new messages does not show that the missing messages can be recovered.
         let fills_a_gap = numbers.start < publisher.known.end();
         publisher.known.add(numbers);
+        publisher.era = era;
         self.changed(&batch.id.sender);
         let publisher = self.sender(&batch.id.sender);
         if order != Order::None && batch.id.first < publisher.delivered {
@@ -349,28 +356,12 @@ impl Log {
         if !self.senders.contains_key(sender) {
             self.by_short.entry(sender.short()).or_default().push(sender.clone());
         }
-        self.senders
-            .entry(sender.clone())
-            .or_insert_with(|| PublisherState { delivered: 1, ..PublisherState::default() })
-    }
-
-    /// If there are too many publishers, evicts the publisher that has been silent longest. Using the publishers' own
-    /// clocks makes all members evict the same publisher.
-    fn make_room(&mut self, new: &Sender) {
-        if self.senders.len() < SENDERS_MAX || self.senders.contains_key(new) {
-            return;
-        }
-        let silent = self.senders.iter().filter(|(_, publisher)| publisher.batches.is_empty());
-        let all = self.senders.iter();
-        let oldest = silent
-            .min_by_key(|(_, publisher)| publisher.newest)
-            .or_else(|| all.min_by_key(|(_, publisher)| publisher.newest));
-        let Some(sender) = oldest.map(|(sender, _)| sender.clone()) else { return };
-        self.senders.remove(&sender);
-        self.changed(&sender);
-        if let Some(same) = self.by_short.get_mut(&sender.short()) {
-            same.retain(|other| *other != sender);
-        }
+        let era = self.era();
+        self.senders.entry(sender.clone()).or_insert_with(|| PublisherState {
+            delivered: 1,
+            era,
+            ..PublisherState::default()
+        })
     }
 
     /// Returns a dependency of this batch that has not been delivered yet.
@@ -589,38 +580,57 @@ impl Log {
                 || self.lingering + 1 < self.entries.len()
                     && (self.held.1 - oldest.length() >= messages.max(1) || self.held.0 > bytes))
         {
-            self.lingering += 1;
-            self.lingering_bytes += oldest.cost();
-            self.held.0 -= oldest.cost();
-            self.held.1 -= oldest.length();
+            self.linger_oldest();
         }
         let before = self.first;
         while self.lingering > 0
             && let Some(oldest) = self.entries.front()
             && (now.saturating_sub(oldest.arrived) > age.min(LINGER.as_millis() as i64)
                 || self.lingering_bytes > bytes)
-            && let Some(entry) = self.entries.pop_front()
         {
-            self.first += 1;
-            self.lingering -= 1;
-            self.lingering_bytes -= entry.cost();
-            if entry.is_history {
-                self.trimmed_history.add(entry.position..entry.position + entry.length());
-                if self.trimmed_history.ranges().len() > HISTORY_MAX {
-                    self.trimmed_history.remove_first();
-                }
-            }
-            if let EntryKind::Batch(batch) | EntryKind::Late(batch) = &entry.what
-                && let Some(publisher) = self.senders.get_mut(&batch.id.sender)
-                && publisher.batches.get(&batch.id.first).is_some_and(|kept| Arc::ptr_eq(kept, batch))
-            {
-                publisher.batches.remove(&batch.id.first);
-            }
-            if let EntryKind::Gap { sender: Some(sender), why: GapReason::Lost, .. } = &entry.what {
-                self.expire_rejected(sender);
-            }
+            self.remove_oldest();
         }
         self.first > before
+    }
+
+    /// Hides the oldest entry of the history from new subscribers.
+    fn linger_oldest(&mut self) {
+        let Some(oldest) = self.entries.get(self.lingering) else { return };
+        self.lingering += 1;
+        self.lingering_bytes += oldest.cost();
+        self.held.0 -= oldest.cost();
+        self.held.1 -= oldest.length();
+    }
+
+    /// Removes the oldest lingering entry. Returns its publisher if that was one of the publisher's retained batches.
+    fn remove_oldest(&mut self) -> Option<Sender> {
+        let entry = self.entries.pop_front()?;
+        self.first += 1;
+        self.lingering -= 1;
+        self.lingering_bytes -= entry.cost();
+        if entry.is_history {
+            self.trimmed_history.add(entry.position..entry.position + entry.length());
+            if self.trimmed_history.ranges().len() > HISTORY_MAX {
+                self.trimmed_history.remove_first();
+            }
+        }
+        match &entry.what {
+            EntryKind::Batch(batch) | EntryKind::Late(batch) => {
+                let batches = &mut self.senders.get_mut(&batch.id.sender)?.batches;
+                batches.get(&batch.id.first).filter(|kept| Arc::ptr_eq(kept, batch))?;
+                batches.remove(&batch.id.first);
+                if batches.is_empty() {
+                    // An emptied map keeps its last node, which is larger than the rest of the publisher's state.
+                    *batches = BTreeMap::new();
+                }
+                Some(batch.id.sender.clone())
+            }
+            EntryKind::Gap { sender: Some(sender), why: GapReason::Lost, .. } => {
+                self.expire_rejected(sender);
+                None
+            }
+            EntryKind::Gap { .. } => None,
+        }
     }
 
     /// How long messages are kept, in milliseconds.

@@ -6,7 +6,7 @@ use std::ops::Range;
 
 use bytes::Bytes;
 use thane_wire::DecodeError;
-use thane_wire::wire::{self, Last, Maybe, Most, Nested, Reader, Wire, Writer, wire};
+use thane_wire::wire::{self, Last, Maybe, Most, Nested, Plain, Reader, Wire, Writer, wire};
 
 use super::batch::{BatchHeader, BatchId};
 use super::endorsements::Endorsement;
@@ -15,7 +15,7 @@ use super::keys::PublicKey;
 use super::limits::{
     CLAIMS_MAX, MEMBERS_MAX, SENDERS_MAX, TOPICS_MAX, TURN_CLAIMS_MAX, TURN_ENDORSEMENTS_MAX,
 };
-use super::log::KnownMessages;
+use super::log::{KnownMessages, Slice, Stamps};
 use super::registry::Definition;
 
 /// The hop count that marks a batch that the receiver must not forward.
@@ -106,8 +106,12 @@ wire! {
         has_more,
         known_claims: Maybe<Most<{ MEMBERS_MAX * CLAIMS_MAX }>>,
         claims: Most<TURN_CLAIMS_MAX, Nested<2>>,
-        endorsements: Last<Most<TURN_ENDORSEMENTS_MAX>>
+        trailer: Last
     } => is_bounded
+    struct Trailer { endorsements: Most<TURN_ENDORSEMENTS_MAX>, lists: Last<Maybe<Plain>> }
+    struct Lists[3..] { is_second_known, is_second_claims, topics: Most<TOPICS_MAX, Nested<4>> }
+    struct Slice { index, count } => is_valid
+    struct Stamps { era, ages }
 }
 
 impl Packet {
@@ -167,8 +171,27 @@ pub(crate) struct SyncMessage {
     pub(crate) known_claims: Option<Vec<u64>>,
     /// Claims that the receiver is missing, each preceded by whether the sender trusts it.
     pub(crate) claims: Vec<(bool, Claim)>,
-    /// Endorsements for the batches and claims. They follow the array, because its header is fixed.
+    pub(crate) trailer: Trailer,
+}
+
+/// The fields of a [`SyncMessage`] that follow its array, because the array's header is fixed.
+#[derive(Debug, Clone, PartialEq, Eq, Default)]
+pub(crate) struct Trailer {
+    /// Endorsements for the batches and claims.
     pub(crate) endorsements: Vec<Endorsement>,
+    /// `None` if the message has no lists, or comes from a release that does not forget.
+    pub(crate) lists: Option<Lists>,
+}
+
+/// Describes the lists [`SyncMessage::known`] and [`SyncMessage::known_claims`].
+#[derive(Debug, Clone, PartialEq, Eq, Default)]
+pub(crate) struct Lists {
+    /// Whether each list responds to the receiver's. Two lists may differ permanently, so a further round could repeat
+    /// without end.
+    pub(crate) is_second_known: bool,
+    pub(crate) is_second_claims: bool,
+    /// One element for each topic in [`SyncMessage::known`].
+    pub(crate) topics: Vec<(Slice, Stamps)>,
 }
 
 /// Maximum length of lists that have one element per message.
@@ -278,8 +301,16 @@ mod tests {
             has_more: true,
             known_claims: Some(vec![1, u64::MAX]),
             claims: vec![(true, claim())],
-            endorsements: Vec::new(),
+            trailer: Trailer::default(),
         };
+        let stamps = Stamps { era: 300, ages: Bytes::from_static(&[2]) };
+        let topics = vec![(Slice { index: 1, count: 3 }, stamps)];
+        let lists = Some(Lists { is_second_known: true, is_second_claims: false, topics });
+        let stamped = SyncMessage { trailer: Trailer { endorsements: Vec::new(), lists }, ..turn.clone() };
+        // The first code that stamped lists wrote these bytes. Older releases read an empty list of endorsements.
+        let trailer = b"\x90\x93\xc3\xc2\x91\x94\x01\x03\xcd\x01\x2c\xa1\x02";
+        assert_eq!(stamped.encode(), [&turn.encode()[..], trailer].concat());
+        assert_eq!(SyncMessage::decode(&stamped.encode().into()), Ok(stamped));
         for turn in [turn, SyncMessage::default()] {
             let bytes = turn.encode().into();
             assert_eq!(SyncMessage::decode(&bytes), Ok(turn));

@@ -8,15 +8,16 @@ use bytes::Bytes;
 use thane_wire::DecodeError;
 use thane_wire::wire::{Reader, Wire};
 
+use super::command::ON_DISK;
 use super::keys::OwnKey;
 use super::limits::TOPICS_MAX;
-use super::log::disk::{self, ENTRY, NEXT, SENDER};
+use super::log::disk::{self, ENTRY, ERA, NEXT, SENDER};
 use super::registry::Definition;
 use super::settings::Settings;
 use super::{Topic, Topics, archive};
 use crate::api::notice::{self, Level};
 use crate::layer::LayerContext;
-use crate::layers::replication::{Journal, Notices, RECORD_BYTES_MAX, VERSION_ROW};
+use crate::layers::replication::{Commits, Journal, Notices, OnDisk, RECORD_BYTES_MAX, VERSION_ROW};
 
 /// Maximum backlog of unwritten changes. Beyond it, deleted topics' rows stay on disk and are skipped on restore.
 const BACKLOG_MAX: usize = 16 * TOPICS_MAX;
@@ -60,6 +61,9 @@ pub(super) struct Persistence {
     journal: Journal<Item>,
     /// Topics with a corrupt entry.
     damaged: BTreeSet<u64>,
+    commits: Commits,
+    /// The progress that the application last received.
+    reported: OnDisk,
 }
 
 impl Persistence {
@@ -70,6 +74,20 @@ impl Persistence {
     /// Returns whether subscribers wait until a message is on disk. They do not wait while the disk is failing.
     pub(super) fn is_awaited(&self) -> bool {
         self.journal.is_on() && self.journal.is_healthy()
+    }
+
+    /// Returns the number at which all changes so far are durable, or 0 without a disk.
+    pub(super) fn commit(&mut self) -> u64 {
+        self.commits.number_of(self.is_on())
+    }
+
+    /// Tells the application which of its commits are durable, if that has changed.
+    fn report(&mut self, cx: &mut LayerContext<'_>) {
+        let progress = self.commits.progress(self.journal.failure());
+        if (progress.number, progress.failed) != (self.reported.number, self.reported.failed) {
+            cx.tell(&[ON_DISK, &progress.encode()].concat());
+            self.reported = progress;
+        }
     }
 
     fn changed(&mut self, item: impl FnOnce() -> Item) {
@@ -143,7 +161,7 @@ impl Topics {
     pub(super) fn persist(&mut self, cx: &mut LayerContext<'_>) {
         let clock = self.clock(cx.now());
         let Self { persistence, generations, own_key, registry, archive, members, by_id, .. } = self;
-        persistence.journal.flush(cx, |item, changes| {
+        let has_all = persistence.journal.flush(cx, |item, changes| {
             match item {
                 Item::Own => {
                     if let Some(places) = generations.first_form() {
@@ -184,12 +202,20 @@ impl Topics {
             }
             true
         });
+        if has_all {
+            persistence.commits.flushed();
+            if !persistence.journal.is_writing() {
+                persistence.commits.written();
+            }
+        }
+        persistence.report(cx);
     }
 
     /// Handles the result of writing a record.
     pub(super) fn persisted(&mut self, cx: &mut LayerContext<'_>, result: Result<(), String>) {
         let was_healthy = self.persistence.journal.is_healthy();
         if let Some(items) = self.persistence.journal.written(cx, result, &NOTICES) {
+            self.persistence.commits.written();
             for item in items {
                 if let Item::Log(id) = item
                     && self.by_id.get_mut(&id).is_some_and(|topic| topic.log.written())
@@ -262,6 +288,9 @@ impl Topics {
                 // This row would mark dropped messages as known. Skip it, so that they are fetched from other members.
                 let it = self.by_id.get_mut(&topic).filter(|_| !self.persistence.damaged.contains(&topic));
                 it.map_or(Ok(()), |topic| topic.log.restore_sender(&sender, value))
+            }),
+            ERA => disk::topic_of(name).ok_or(DecodeError::Truncated).and_then(|topic| {
+                self.by_id.get_mut(&topic).map_or(Ok(()), |topic| topic.log.restore_era(value))
             }),
             NEXT => disk::topic_of(name).ok_or(DecodeError::Truncated).and_then(|topic| {
                 self.by_id.get_mut(&topic).map_or(Ok(()), |topic| topic.log.restore_next(value))

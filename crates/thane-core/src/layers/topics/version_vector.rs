@@ -16,8 +16,11 @@ use super::command::Cursor;
 use super::log::{Delivery, SequencedBy};
 use crate::util::interval_set::{IntervalSet, NUMBER_MAX};
 
-/// Maximum number of publishers in a vector. The least recently read is evicted first.
-const PUBLISHERS_MAX: usize = 64;
+/// Maximum number of publishers in a vector. The least recently read is evicted first. A full cursor still fits in an HTTP
+/// request line.
+const PUBLISHERS_MAX: usize = 1024;
+/// Maximum number of publishers in a vector without an era, which older releases can read.
+const PUBLISHERS_V2_MAX: usize = 64;
 /// Maximum number of sequence number ranges per publisher. Beyond it, the oldest gap counts as read.
 const RANGES_MAX: usize = 16;
 
@@ -33,6 +36,8 @@ pub struct VersionVector {
     /// The write time of the newest message read from any publisher without an entry, in milliseconds since the Unix
     /// epoch. 0 if every publisher has an entry.
     others_until: u64,
+    /// The topic's era when the vector was last brought up to date. Publishers that were idle by then need no entry.
+    era: Option<u32>,
 }
 
 /// Whether a subscriber has read a message.
@@ -45,20 +50,49 @@ pub(crate) enum Seen {
 }
 
 /// Hashes a publisher to 48 bits, to keep cursors short.
-fn hash(publisher: &Sender) -> u64 {
+pub(super) fn hash(publisher: &Sender) -> u64 {
     publisher.digest() >> 16
 }
 
 impl VersionVector {
     /// `read` lists each publisher with the write time of its newest message and the numbers that were read.
-    pub(crate) fn new(is_ordered: bool, mut read: Vec<(&Sender, u64, IntervalSet)>) -> Self {
+    pub(crate) fn new(
+        is_ordered: bool,
+        era: Option<u32>,
+        mut read: Vec<(&Sender, u64, IntervalSet)>,
+    ) -> Self {
         read.retain(|(_, _, numbers)| !numbers.ranges().is_empty());
         read.sort_by_key(|(publisher, newest, _)| (*newest, hash(publisher)));
-        let others = read.len().saturating_sub(PUBLISHERS_MAX);
+        let others = read.len().saturating_sub(Self::capacity(era));
         let others_until = read[..others].last().map_or(0, |(_, newest, _)| (*newest).max(1));
         let publishers =
             read.drain(others..).map(|(publisher, _, numbers)| (hash(publisher), bounded(numbers)));
-        Self { publishers: publishers.collect(), is_ordered, others_until }
+        Self { publishers: publishers.collect(), is_ordered, others_until, era }
+    }
+
+    /// Whether this vector has an era, or would soon lose entries without one.
+    pub(crate) fn is_large(&self) -> bool {
+        self.era.is_some() || self.publishers.len() > PUBLISHERS_V2_MAX / 2
+    }
+
+    pub(crate) fn era(&self) -> Option<u32> {
+        self.era
+    }
+
+    fn capacity(era: Option<u32>) -> usize {
+        if era.is_some() { PUBLISHERS_MAX } else { PUBLISHERS_V2_MAX }
+    }
+
+    /// Whether entries were evicted although there is room for more.
+    pub(crate) fn can_be_completed(&self) -> bool {
+        !self.is_complete() && self.publishers.len() < PUBLISHERS_MAX
+    }
+
+    /// Adds what an earlier vector has read on other members. `is_obsolete` receives the [`hash`] of each publisher.
+    pub(crate) fn include(&mut self, earlier: &Self, is_obsolete: impl Fn(u64) -> bool, time: u64) {
+        for (hash, numbers) in earlier.publishers.iter().filter(|(hash, _)| !is_obsolete(*hash)) {
+            self.extend(*hash, numbers.ranges().iter().cloned(), time);
+        }
     }
 
     /// Whether a message was read. `time` is when it was written.
@@ -70,7 +104,7 @@ impl VersionVector {
         }
     }
 
-    fn of(&self, publisher: &Sender) -> Option<&IntervalSet> {
+    pub(super) fn of(&self, publisher: &Sender) -> Option<&IntervalSet> {
         let hash = hash(publisher);
         self.publishers.iter().rev().find(|(other, _)| *other == hash).map(|(_, numbers)| numbers)
     }
@@ -88,7 +122,7 @@ impl VersionVector {
         }
         let unread = numbers.without(self.of(publisher).unwrap_or(&IntervalSet::NONE));
         if !unread.is_empty() {
-            self.extend(publisher, unread.iter().cloned(), 0);
+            self.extend(hash(publisher), unread.iter().cloned(), 0);
         }
         unread.iter().map(|range| range.end - range.start).sum()
     }
@@ -98,15 +132,14 @@ impl VersionVector {
         // The publisher's entry may have been evicted, in which case its earlier messages were read.
         let has_earlier = self.is_ordered || !self.is_complete() && self.of(publisher).is_none();
         let first = if has_earlier { 1 } else { number };
-        self.extend(publisher, std::iter::once(first..number + 1), time);
+        self.extend(hash(publisher), std::iter::once(first..number + 1), time);
     }
 
-    fn extend(&mut self, publisher: &Sender, read: impl Iterator<Item = Range<u64>>, time: u64) {
-        let hash = hash(publisher);
+    fn extend(&mut self, hash: u64, read: impl Iterator<Item = Range<u64>>, time: u64) {
         let at = self.publishers.iter().rposition(|(other, _)| *other == hash);
         let mut numbers = at.map(|at| self.publishers.remove(at).1).unwrap_or_default();
         read.for_each(|range| numbers.add(range));
-        if self.publishers.len() >= PUBLISHERS_MAX {
+        if self.publishers.len() >= Self::capacity(self.era) {
             self.publishers.remove(0);
             self.others_until = self.others_until.max(time).max(1);
         }
@@ -116,6 +149,9 @@ impl VersionVector {
 
 impl Wire for VersionVector {
     fn write(&self, w: &mut Writer<'_>) {
+        if let Some(era) = self.era {
+            w.nil().uint(era);
+        }
         w.bool(self.is_ordered).uint(self.others_until).array(self.publishers.len());
         for (hash, numbers) in &self.publishers {
             numbers.write(w.uint(*hash));
@@ -123,15 +159,16 @@ impl Wire for VersionVector {
     }
 
     fn read(r: &mut Reader<'_>, _field: &'static str) -> Result<Self, DecodeError> {
+        let era = if r.nil()? { Some(r.u32("era")?) } else { None };
         let (is_ordered, others_until) = (r.bool("order")?, r.u64("others")?);
         let count = r.array("publishers")?.unwrap_or_default();
-        if count > PUBLISHERS_MAX {
-            let (found, limit) = (count as u64, PUBLISHERS_MAX as u64);
+        if count > Self::capacity(era) {
+            let (found, limit) = (count as u64, Self::capacity(era) as u64);
             return Err(DecodeError::TooLarge { what: "publishers in a cursor", found, limit });
         }
         let publisher = |_| Ok((r.u64("publisher")?, bounded(IntervalSet::read(r, "numbers")?)));
         let publishers = (0..count).map(publisher).collect::<Result<_, DecodeError>>()?;
-        Ok(Self { publishers, is_ordered, others_until })
+        Ok(Self { publishers, is_ordered, others_until, era })
     }
 }
 
@@ -201,17 +238,24 @@ impl Wire for PortableCursor {
 /// The prefix of a cursor with a version vector. Without a vector, the format is a plain [`Cursor`], which older
 /// releases can read.
 const VERSION: &str = "v2.";
+/// The prefix of a cursor whose vector has an era.
+const VERSION_WITH_ERA: &str = "v3.";
 
-/// The cursor is followed by `_o` (ordered) or `_u`, and the time for publishers without an entry. Each publisher
-/// follows as `_`, its hash, and the bounds of its ranges. The first bound is omitted if it is 1.
+/// The cursor is followed by `_` and the era if there is one, then by `_o` (ordered) or `_u` and the time for publishers
+/// without an entry. Each publisher follows as `_`, its hash, and the bounds of its ranges. The first bound is omitted if
+/// it is 1.
 impl fmt::Display for PortableCursor {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         let cursor = self.cursor.to_string();
-        let Some(VersionVector { publishers, is_ordered, others_until }) = &self.read else {
+        let Some(VersionVector { publishers, is_ordered, others_until, era }) = &self.read else {
             return f.write_str(&cursor);
         };
         let numbers = cursor.split_once('.').map_or("", |(_version, numbers)| numbers);
-        write!(f, "{VERSION}{numbers}_{}{others_until}", if *is_ordered { 'o' } else { 'u' })?;
+        match era {
+            Some(era) => write!(f, "{VERSION_WITH_ERA}{numbers}_{era}")?,
+            None => write!(f, "{VERSION}{numbers}")?,
+        }
+        write!(f, "_{}{others_until}", if *is_ordered { 'o' } else { 'u' })?;
         for (hash, numbers) in publishers {
             write!(f, "_{hash:x}")?;
             let bounds = numbers.ranges().iter().flat_map(|range| [range.start, range.end]);
@@ -227,25 +271,27 @@ impl FromStr for PortableCursor {
     type Err = String;
 
     fn from_str(text: &str) -> Result<Self, String> {
-        let Some(rest) = text.strip_prefix(VERSION) else {
+        let Some(rest) = text.strip_prefix(VERSION).or(text.strip_prefix(VERSION_WITH_ERA)) else {
             return text.parse().map(|cursor: Cursor| cursor.into());
         };
         let mut parts = rest.split('_');
         let cursor = format!("v1.{}", parts.next().unwrap_or_default()).parse().ok();
         let wrong = || format!("{text:?} is no cursor: take the whole of one that subscribing has shown");
-        let (cursor, read) = cursor.zip(read_vector(parts)).ok_or_else(wrong)?;
+        let era = text.starts_with(VERSION_WITH_ERA).then(|| parts.next()?.parse().ok());
+        let era = era.map(|era| era.ok_or_else(wrong)).transpose()?;
+        let (cursor, read) = cursor.zip(read_vector(era, parts)).ok_or_else(wrong)?;
         Ok(Self { cursor, read: Some(read) })
     }
 }
 
-fn read_vector<'a>(mut parts: impl Iterator<Item = &'a str>) -> Option<VersionVector> {
+fn read_vector<'a>(era: Option<u32>, mut parts: impl Iterator<Item = &'a str>) -> Option<VersionVector> {
     let head = parts.next()?;
     let (is_ordered, others_until) = match head.strip_prefix('o') {
         Some(time) => (true, time),
         None => (false, head.strip_prefix('u')?),
     };
     let mut read =
-        VersionVector { is_ordered, others_until: others_until.parse().ok()?, ..VersionVector::default() };
+        VersionVector { is_ordered, others_until: others_until.parse().ok()?, era, publishers: Vec::new() };
     for part in parts {
         let mut pieces = part.split('.');
         let hash = u64::from_str_radix(pieces.next()?, 16).ok()?;
@@ -256,7 +302,11 @@ fn read_vector<'a>(mut parts: impl Iterator<Item = &'a str>) -> Option<VersionVe
         let (pairs, _none) = bounds.as_chunks::<2>();
         let is_in_order = bounds.windows(2).all(|pair| pair[0] < pair[1]);
         let is_within = bounds.last().is_some_and(|last| *last <= NUMBER_MAX) && pairs.len() <= RANGES_MAX;
-        if !is_in_order || !is_within || bounds[0] == 0 || read.publishers.len() >= PUBLISHERS_MAX {
+        if !is_in_order
+            || !is_within
+            || bounds[0] == 0
+            || read.publishers.len() >= VersionVector::capacity(era)
+        {
             return None;
         }
         read.publishers.push((hash, pairs.iter().map(|[start, end]| *start..*end).collect()));
@@ -309,18 +359,25 @@ mod tests {
             let cursor = after(is_ordered, &read);
             assert_eq!(cursor.to_string().parse(), Ok(cursor));
         }
+        // The first code that gave vectors an era wrote this cursor.
+        let text = "v3.7.3.9_12_o0_5f3a9c0d1e2b.18";
+        let cursor = text.parse::<PortableCursor>().unwrap();
+        assert_eq!((cursor.to_string(), cursor.read.as_ref().unwrap().era), (text.to_owned(), Some(12)));
+        assert_eq!(thane_wire::wire::decode(&thane_wire::wire::encode(&cursor).into()), Ok(cursor));
         // The format of older releases.
         assert_eq!("v1.7.3.9".parse(), Ok(PortableCursor::from(Cursor { log: 7, position: 3, time: 9 })));
     }
 
     #[test]
     fn invalid_cursors_are_rejected() {
-        let long = format!("v2.7.3.9_o0{}", "_1.2".repeat(PUBLISHERS_MAX + 1));
+        let long = format!("v2.7.3.9_o0{}", "_1.2".repeat(PUBLISHERS_V2_MAX + 1));
         let bounds = (1..99).map(|bound| bound.to_string()).collect::<Vec<_>>();
         let scattered = format!("v2.7.3.9_u0_1.{}", bounds.join("."));
         for wrong in [
             "v2.7.3.9",
             "v2.7.3_o0",
+            "v3.7.3.9_o0",
+            "v3.7.3.9_4",
             "v2.7.3.9_0",
             "v2.7.3.9_x0",
             "v2.7.3.9_o0_",
@@ -354,7 +411,7 @@ mod tests {
             [Seen::No, Seen::Yes, Seen::No].map(Some)
         );
         // The first publisher is evicted. Anything it has written since then cannot have been read.
-        let read = (1..=PUBLISHERS_MAX as u32 + 1).map(|life| (life, 1)).collect::<Vec<_>>();
+        let read = (1..=PUBLISHERS_V2_MAX as u32 + 1).map(|life| (life, 1)).collect::<Vec<_>>();
         let full = after(true, &read);
         assert_eq!([0, 1_000].map(|time| seen(&full, 1, 1, time)), [Seen::Unknown, Seen::No].map(Some));
         assert_eq!(seen(&full, 2, 1, 0), Some(Seen::Yes));

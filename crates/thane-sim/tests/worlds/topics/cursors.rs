@@ -122,7 +122,11 @@ fn a_cursor_skips_nothing_after_a_topic_is_recreated_or_a_backup_is_restored() {
 }
 
 /// Reads all available messages on one member, using any member's cursor. Also returns whether some may be repeats.
-fn resume(cluster: &mut Cluster, at: usize, from: &mut PortableCursor) -> (Vec<Delivery>, Option<Moved>) {
+pub(super) fn resume(
+    cluster: &mut Cluster,
+    at: usize,
+    from: &mut PortableCursor,
+) -> (Vec<Delivery>, Option<Moved>) {
     let (mut all, mut first) = (Vec::new(), None);
     loop {
         // Subscribers keep cursors as text.

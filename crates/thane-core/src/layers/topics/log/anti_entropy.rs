@@ -6,7 +6,8 @@ use std::sync::Arc;
 
 use super::{GapReason, Log, PublisherState};
 use crate::layers::topics::batch::{MessageBatch, Sender};
-use crate::layers::topics::limits::{GAPS_MAX, SENDERS_MAX};
+use crate::layers::topics::forgetting::Compared;
+use crate::layers::topics::limits::{GAPS_MAX, SENDERS_MAX, TURN_BYTES_MAX};
 use crate::util::digest::mix;
 use crate::util::interval_set::IntervalSet;
 use crate::util::time::Time;
@@ -20,36 +21,76 @@ pub(crate) struct KnownMessages {
     pub(crate) kept_from: u64,
 }
 
+impl KnownMessages {
+    /// Typical encoded size of an entry with a short name.
+    pub(crate) const BYTES: usize = 48;
+}
+
+/// The share of a log's publishers that a list covers. A log with too many for one message compares a random share.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub(crate) struct Slice {
+    pub(crate) index: u32,
+    pub(crate) count: u32,
+}
+
+impl Slice {
+    pub(crate) const WHOLE: Self = Self { index: 0, count: 1 };
+
+    pub(crate) fn is_valid(&self) -> bool {
+        self.index < self.count
+    }
+
+    fn has(self, sender: &Sender) -> bool {
+        self == Self::WHOLE || sender.digest() % u64::from(self.count) == u64::from(self.index)
+    }
+}
+
 fn by_sender(known: &[KnownMessages]) -> BTreeMap<&Sender, &IntervalSet> {
     known.iter().map(|known| (&known.sender, &known.numbers)).collect()
 }
 
 impl Log {
-    /// A digest of all sequence numbers that are known here.
-    pub(crate) fn digest(&self) -> u64 {
+    /// A digest of all sequence numbers that are known here. In era 0, it does not depend on `compared`.
+    pub(crate) fn digest(&self, compared: Compared) -> u64 {
+        let era = |era: u32| if compared == Compared::LiveState { u64::from(era) } else { 0 };
         let of_sender = |(sender, publisher): (&Sender, &PublisherState)| {
             let ranges = publisher.known.ranges().iter();
-            ranges.fold(sender.digest(), |sum, range| mix(mix(sum ^ range.start) ^ range.end))
+            let start = sender.digest() ^ era(publisher.era);
+            ranges.fold(start, |sum, range| mix(mix(sum ^ range.start) ^ range.end))
         };
-        self.senders.iter().map(of_sender).fold(0, u64::wrapping_add)
+        self.shared().map(of_sender).fold(era(self.era()), u64::wrapping_add)
     }
 
-    pub(crate) fn known(&self) -> Vec<KnownMessages> {
+    /// Chooses a slice that fits in a message next to a full load of batches.
+    pub(crate) fn choose_slice(&self, random: impl FnOnce() -> u32) -> Slice {
+        let bytes: usize =
+            self.shared().map(|(sender, _)| sender.member.len() + KnownMessages::BYTES / 2).sum();
+        let publishers = self.shared().count();
+        if publishers <= SENDERS_MAX && bytes <= TURN_BYTES_MAX {
+            return Slice::WHOLE;
+        }
+        // Slices vary in size, so aim for half of the limits.
+        let count = publishers.div_ceil(SENDERS_MAX / 2).max(bytes.div_ceil(TURN_BYTES_MAX / 2)) as u32;
+        Slice { index: random() % count, count }
+    }
+
+    pub(crate) fn known(&self, slice: Slice) -> Vec<KnownMessages> {
         let known = |(sender, publisher): (&Sender, &PublisherState)| KnownMessages {
             sender: sender.clone(),
             numbers: publisher.known.clone(),
             kept_from: publisher.kept_from(),
         };
-        self.senders.iter().map(known).collect()
+        self.shared().filter(|(sender, _)| slice.has(sender)).take(SENDERS_MAX).map(known).collect()
     }
 
     /// Compares this log with a peer's. Returns the ranges that the peer retains and this log is missing.
     pub(crate) fn compare(&mut self, theirs: &[KnownMessages], now: Time) -> Vec<(Sender, Range<u64>)> {
+        if !self.eras.unshared.is_empty() {
+            let theirs = by_sender(theirs);
+            self.confirm(|sender| theirs.get(sender).map_or(1, |numbers| numbers.first_missing()));
+        }
         let mut wanted = Vec::new();
         for KnownMessages { sender, numbers, kept_from } in theirs {
-            if self.senders.len() >= SENDERS_MAX && !self.senders.contains_key(sender) {
-                continue;
-            }
             let ours = self.senders.get(sender).map(|publisher| publisher.known.clone()).unwrap_or_default();
             for range in numbers.without(&ours) {
                 let gone = range.start..range.end.min(*kept_from);
@@ -70,7 +111,7 @@ impl Log {
     pub(crate) fn reject(&mut self, sender: &Sender, numbers: Range<u64>, now: Time) -> bool {
         let known = match self.senders.get(sender) {
             Some(publisher) if publisher.known.ranges().len() < GAPS_MAX => &publisher.known,
-            None if self.senders.len() < SENDERS_MAX => const { &IntervalSet::NONE },
+            None if self.has_room_for(sender) => const { &IntervalSet::NONE },
             _ => return false,
         };
         let missing = IntervalSet::from_iter([numbers]).without(known);
@@ -96,16 +137,22 @@ impl Log {
         }
     }
 
+    /// Whether comparing this slice shows that the peer has none of the missing messages.
+    pub(crate) fn is_conclusive(&self, slice: Slice) -> bool {
+        slice == Slice::WHOLE
+            || self.has_compared && self.gaps().next().is_none_or(|(sender, _)| slice.has(sender))
+    }
+
     /// Whether later messages of this publisher have arrived.
     pub(crate) fn is_gap(&self, sender: &Sender, numbers: &Range<u64>) -> bool {
         self.senders.get(sender).is_some_and(|publisher| numbers.start < publisher.known.end())
     }
 
     /// Returns the batches that a peer is missing, oldest first.
-    pub(crate) fn lacking(&self, theirs: &[KnownMessages]) -> Vec<Arc<MessageBatch>> {
+    pub(crate) fn lacking(&self, theirs: &[KnownMessages], slice: Slice) -> Vec<Arc<MessageBatch>> {
         let theirs = by_sender(theirs);
         let mut batches = Vec::new();
-        for (sender, publisher) in &self.senders {
+        for (sender, publisher) in self.shared().filter(|(sender, _)| slice.has(sender)) {
             let lacks = |batch: &&Arc<MessageBatch>| {
                 !theirs.get(sender).is_some_and(|known| known.has_any(&batch.numbers()))
             };
@@ -117,9 +164,9 @@ impl Log {
 
     /// Returns whether a peer is missing messages that were trimmed here. The peer needs to know, or it would wait for
     /// them.
-    pub(crate) fn has_trimmed(&self, theirs: &[KnownMessages]) -> bool {
+    pub(crate) fn has_trimmed(&self, theirs: &[KnownMessages], slice: Slice) -> bool {
         let theirs = by_sender(theirs);
-        self.senders.iter().any(|(sender, publisher)| {
+        self.shared().filter(|(sender, _)| slice.has(sender)).any(|(sender, publisher)| {
             let known = theirs.get(sender).copied().unwrap_or(const { &IntervalSet::NONE });
             publisher.known.without(known).first().is_some_and(|range| range.start < publisher.kept_from())
         })

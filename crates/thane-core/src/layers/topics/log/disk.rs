@@ -30,6 +30,7 @@ pub(super) struct Disk {
     removed: u64,
     /// Publishers whose state has changed.
     changed: BTreeSet<Sender>,
+    is_era_changed: bool,
 }
 
 mod kind {
@@ -45,6 +46,8 @@ const UNNAMED: u32 = u32::MAX;
 /// The first byte of a row's key.
 pub(in crate::layers::topics) const ENTRY: u8 = b'e';
 pub(in crate::layers::topics) const SENDER: u8 = b's';
+/// The row that holds the log's era, unless that is 0.
+pub(in crate::layers::topics) const ERA: u8 = b'g';
 /// The row that holds an empty log's next position.
 pub(in crate::layers::topics) const NEXT: u8 = b'n';
 
@@ -56,20 +59,20 @@ fn sender_key(topic: u64, Sender { member, life }: &Sender) -> Vec<u8> {
     [&[SENDER][..], &topic.to_be_bytes(), &life.to_be_bytes(), member.as_bytes()].concat()
 }
 
-fn next_key(topic: u64) -> Vec<u8> {
-    [&[NEXT][..], &topic.to_be_bytes()].concat()
+fn topic_key(kind: u8, topic: u64) -> Vec<u8> {
+    [&[kind][..], &topic.to_be_bytes()].concat()
 }
 
 /// Deletes all rows of a topic.
 pub(in crate::layers::topics) fn forget(topic: u64, changes: &mut Changes) {
-    for kind in [ENTRY, SENDER, NEXT] {
-        changes.remove_all(&[&[kind][..], &topic.to_be_bytes()].concat());
+    for kind in [ENTRY, ERA, SENDER, NEXT] {
+        changes.remove_all(&topic_key(kind, topic));
     }
 }
 
 /// Deletes a topic's messages. Positions are not reset, so that an old cursor cannot point into later messages.
 pub(in crate::layers::topics) fn clear(topic: u64, rows: &[(Bytes, Bytes)], changes: &mut Changes) {
-    let (entries, next) = (entry_key(topic, 0)..=entry_key(topic, u64::MAX), next_key(topic));
+    let (entries, next) = (entry_key(topic, 0)..=entry_key(topic, u64::MAX), topic_key(NEXT, topic));
     let last =
         rows.iter().rev().find(|(key, _)| entries.start()[..] <= key[..] && key[..] <= entries.end()[..]);
     let end =
@@ -144,8 +147,9 @@ impl Entry {
 }
 
 impl PublisherState {
-    /// Encodes the state. Waiting batches are omitted, and are fetched again after a restart.
-    pub(super) fn write(&self, order: Order) -> Vec<u8> {
+    /// Encodes the state. Waiting batches are omitted, and are fetched again after a restart. `unshared` is the
+    /// first of this member's own messages that no peer is known to have.
+    pub(super) fn write(&self, order: Order, log_era: u32, unshared: Option<u64>) -> Vec<u8> {
         let told = if order == Order::None {
             self.known.clone()
         } else {
@@ -154,12 +158,18 @@ impl PublisherState {
         };
         let mut out = Vec::new();
         let mut w = Writer::rpc(&mut out);
-        let has_rejected = !self.rejected.ranges().is_empty();
-        w.array(4 + usize::from(has_rejected)).uint(self.delivered).uint(self.newest);
+        let has_era = log_era > 0 || unshared.is_some();
+        let has_rejected = has_era || !self.rejected.ranges().is_empty();
+        w.array(4 + usize::from(has_rejected) + 2 * usize::from(has_era))
+            .uint(self.delivered)
+            .uint(self.newest);
         told.write(&mut w);
         self.lost.write(&mut w);
         if has_rejected {
             self.rejected.write(&mut w);
+        }
+        if has_era {
+            w.uint(self.era).uint(unshared.unwrap_or_default());
         }
         out
     }
@@ -175,12 +185,21 @@ impl Log {
     pub(in crate::layers::topics) fn write_anew(&mut self) {
         let Self { disk, senders, first, .. } = self;
         (disk.has, disk.given, disk.removed) = (*first, *first, *first);
+        disk.is_era_changed = true;
         disk.changed = senders.keys().cloned().collect();
     }
 
     pub(super) fn changed(&mut self, sender: &Sender) {
         if self.disk.is_there && !self.disk.changed.contains(sender) {
             self.disk.changed.insert(sender.clone());
+        }
+    }
+
+    /// Notes that the log is about to leave its current era. Rows of era 0 have no stamps, so they are all rewritten.
+    pub(super) fn leaves_era(&mut self) {
+        self.disk.is_era_changed = true;
+        if self.disk.is_there && self.era() == 0 {
+            self.disk.changed.extend(self.senders.keys().cloned());
         }
     }
 
@@ -211,7 +230,7 @@ impl Log {
         if self.entries.is_empty() {
             let mut next = Vec::new();
             Writer::rpc(&mut next).uint(self.next);
-            changes.put(&next_key(topic), &next);
+            changes.put(&topic_key(NEXT, topic), &next);
         }
         let start = (self.disk.given - self.first) as usize;
         for entry in self.entries.range(start..) {
@@ -222,10 +241,14 @@ impl Log {
             self.disk.given += 1;
         }
         // A publisher's state may refer to these entries, so write it together with the last entry.
+        if std::mem::take(&mut self.disk.is_era_changed) && self.era() > 0 {
+            changes.put_with(&topic_key(ERA, topic), |w| _ = w.uint(self.era()));
+        }
         for sender in std::mem::take(&mut self.disk.changed) {
+            let unshared = self.eras.unshared.get(&sender).copied();
             let key = sender_key(topic, &sender);
             match self.senders.get(&sender) {
-                Some(publisher) => changes.put(&key, &publisher.write(self.order)),
+                Some(publisher) => changes.put(&key, &publisher.write(self.order, self.era(), unshared)),
                 None => changes.remove_one(&key),
             }
         }
@@ -255,6 +278,7 @@ impl Log {
     pub(in crate::layers::topics) fn not_written(&mut self) {
         let Self { disk, senders, .. } = self;
         (disk.given, disk.removed, disk.is_awaited) = (disk.has, 0, false);
+        disk.is_era_changed = true;
         disk.changed = senders.keys().cloned().collect();
     }
 
@@ -301,6 +325,14 @@ impl Log {
         Ok(())
     }
 
+    /// Restores the era. It follows the entries and precedes the publishers' rows, which hold their stamps.
+    pub(in crate::layers::topics) fn restore_era(&mut self, value: &Bytes) -> Result<(), DecodeError> {
+        let era = Reader::new(value).u32("era")?;
+        self.eras.current = era;
+        self.senders.values_mut().for_each(|publisher| publisher.era = era);
+        Ok(())
+    }
+
     /// Assigns generations to entries in the first format. `at` returns the generation that was running at a given
     /// time.
     pub(in crate::layers::topics) fn name_generations(&mut self, at: impl Fn(u64) -> u32) {
@@ -336,9 +368,13 @@ impl Log {
         let (told, newest) = (r.u64("told")?, r.u64("newest")?);
         let [known, lost] = [IntervalSet::read(r, "known")?, IntervalSet::read(r, "lost")?];
         let rejected = if fields > 4 { IntervalSet::read(r, "rejected")? } else { IntervalSet::NONE };
+        // After era 0, only an older release writes a row without a stamp.
+        let (era, unshared) = if fields > 6 { (r.u32("era")?, r.u64("unshared")?) } else { (self.era(), 0) };
+        self.eras.unshared.extend((unshared > 0).then(|| (sender.clone(), unshared)));
         self.is_restored = true;
+        let era = era.min(self.era());
         let publisher = self.sender(sender);
-        publisher.rejected = rejected;
+        (publisher.rejected, publisher.era) = (rejected, era);
         known.ranges().iter().for_each(|range| publisher.known.add(range.clone()));
         lost.ranges().iter().for_each(|range| publisher.lost.add(range.clone()));
         (publisher.delivered, publisher.newest) =

@@ -5,11 +5,11 @@ use std::ops::Range;
 
 use bytes::Bytes;
 
-use super::{Entry, EntryKind, Log, WITHOUT_HISTORY};
+use super::{Entry, EntryKind, Log, PublisherState, WITHOUT_HISTORY};
 use crate::layers::topics::authority;
 use crate::layers::topics::batch::{MessageBatch, Sender};
 use crate::layers::topics::settings::Order;
-use crate::layers::topics::version_vector::{Seen, VersionVector};
+use crate::layers::topics::version_vector::{self, Seen, VersionVector};
 use crate::util::interval_set::IntervalSet;
 
 /// An item that a subscriber receives: a message, or a gap in place of missing messages.
@@ -91,6 +91,11 @@ impl Entry {
             EntryKind::Late(_) | EntryKind::Gap { .. } => false,
         }
     }
+}
+
+/// Whether a vector has no entry for a publisher only because the publisher was idle.
+fn is_settled(read: &VersionVector, sender: &Sender, publisher: &PublisherState) -> bool {
+    read.era().is_some_and(|era| publisher.is_idle_in(era)) && read.of(sender).is_none()
 }
 
 impl Log {
@@ -185,8 +190,7 @@ impl Log {
             });
             return (found.collect(), next);
         };
-        let is_read =
-            |batch: &MessageBatch, number| read.has(&batch.id.sender, number, batch.time) == Seen::Yes;
+        let is_read = |batch: &MessageBatch, number| self.seen(read, batch, number) == Seen::Yes;
         let mut items = Vec::new();
         let next =
             self.scan(from, count, bytes, is_read, |item, end, time| items.push(Found { item, end, time }));
@@ -249,8 +253,23 @@ impl Log {
 
     // ---- subscribers that switch members ----
 
-    /// Returns what a subscriber at this position has read from each publisher.
-    pub(crate) fn version_vector(&self, position: u64) -> VersionVector {
+    /// Whether a subscriber has read a message, or was past it when its publisher's entry was dropped.
+    fn seen(&self, read: &VersionVector, batch: &MessageBatch, number: u64) -> Seen {
+        let sender = &batch.id.sender;
+        let is_settled =
+            self.senders.get(sender).is_some_and(|publisher| is_settled(read, sender, publisher));
+        if is_settled { Seen::Yes } else { read.has(sender, number, batch.time) }
+    }
+
+    /// Whether a new vector would be smaller or more exact than this one.
+    pub(crate) fn can_improve(&self, read: &VersionVector) -> bool {
+        read.can_be_completed() || (read.is_large() || self.era() > 0) && read.era() < Some(self.era())
+    }
+
+    /// Returns what a subscriber at this position has read from each publisher. With an `earlier` vector, the result has an
+    /// era, omits idle publishers, and includes what the subscriber has read on other members.
+    pub(crate) fn version_vector(&self, position: u64, earlier: Option<&VersionVector>) -> VersionVector {
+        let era = earlier.map(|earlier| earlier.era().unwrap_or_default().max(self.era()));
         let is_ordered = self.order != Order::None;
         let mut unread = BTreeMap::<&Sender, IntervalSet>::new();
         let start = self.entries.partition_point(|entry| entry.position + entry.length() <= position);
@@ -260,7 +279,11 @@ impl Log {
                 unread.entry(&batch.id.sender).or_default().add(first..batch.numbers().end);
             }
         }
-        let read = self.senders.iter().map(|(sender, publisher)| {
+        let is_idle = |sender: &Sender, publisher: &PublisherState| {
+            era.is_some_and(|era| publisher.is_idle_in(era)) && !unread.contains_key(sender)
+        };
+        let active = self.senders.iter().filter(|(sender, publisher)| !is_idle(sender, publisher));
+        let read = active.map(|(sender, publisher)| {
             let unread = unread.get(sender).unwrap_or(const { &IntervalSet::NONE });
             let read = if is_ordered {
                 let next = unread
@@ -281,7 +304,21 @@ impl Log {
             };
             (sender, publisher.newest, read)
         });
-        VersionVector::new(is_ordered, read.collect())
+        let mut vector = VersionVector::new(is_ordered, era, read.collect());
+        if let Some(earlier) = earlier {
+            let idle =
+                self.senders.iter().map(|(sender, it)| (version_vector::hash(sender), is_idle(sender, it)));
+            let idle: BTreeMap<_, _> = idle.collect();
+            // An unknown publisher has yet to arrive here, unless the vector is old enough for it to be forgotten.
+            let is_obsolete = |hash| idle.get(&hash).copied().unwrap_or(self.has_forgotten_since(earlier));
+            vector.include(earlier, is_obsolete, self.latest_time(&(0..self.next)).unwrap_or_default());
+        }
+        vector
+    }
+
+    /// Whether publishers that were active when this vector was last updated may have been forgotten.
+    fn has_forgotten_since(&self, read: &VersionVector) -> bool {
+        read.era().is_some_and(|era| era.saturating_sub(1) < self.horizon())
     }
 
     /// Returns the position of the first message that a subscriber from another member has not read, and whether that
@@ -299,7 +336,7 @@ impl Log {
                 }
             };
             for index in 0..batch.payloads.len() as u64 {
-                let seen = read.has(&batch.id.sender, batch.id.first + index, batch.time);
+                let seen = self.seen(read, batch, batch.id.first + index);
                 is_exact &= seen != Seen::Unknown;
                 if first.is_none() && (seen == Seen::No || seen == Seen::Unknown && entry.is_since(time)) {
                     // Include the gap that precedes this message.
@@ -314,11 +351,14 @@ impl Log {
     /// Advances a subscriber past messages that are no longer retained here. Returns how many of them it had not read.
     pub(crate) fn skip_trimmed(&self, read: &mut VersionVector) -> u64 {
         let trimmed = self.senders.iter().map(|(sender, publisher)| {
+            if is_settled(read, sender, publisher) {
+                return 0;
+            }
             let end = publisher.kept_from();
             let gone = publisher.known.ranges().iter().map(|range| range.start..range.end.min(end));
             read.skip(sender, &gone.filter(|range| !range.is_empty()).collect())
         });
-        trimmed.sum()
+        trimmed.sum::<u64>().max(self.has_forgotten_since(read).into())
     }
 
     fn placed(&self, sender: &Sender) -> SequencedBy {

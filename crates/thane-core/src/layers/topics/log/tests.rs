@@ -6,6 +6,7 @@ use thane_wire::Keyring;
 use super::*;
 use crate::layer::rows::Changes;
 use crate::layers::topics::batch::{BatchId, Content, Proof};
+use crate::layers::topics::forgetting::Compared;
 use crate::layers::topics::settings::Token;
 
 fn sender(name: &str) -> Sender {
@@ -50,17 +51,17 @@ fn rejected_messages_count_as_retained_until_their_gap_expires() {
     log.insert(&batch_of("a", 4, &["a4"], &[]), after(0));
     assert!(log.reject(&sender("a"), 1..4, after(0)) && !log.reject(&sender("a"), 1..4, after(0)));
     assert_eq!(told(&log), ["-3 Lost", "a4"]);
-    assert_eq!(log.known()[0].kept_from, 1);
+    assert_eq!(log.known(Slice::WHOLE)[0].kept_from, 1);
 
     // These bytes were written by the first code that stored rejected numbers.
     let row = Bytes::from_static(b"\x95\x05\xcd\x0f\xa0\x92\x01\x05\x92\x01\x04\x92\x01\x04");
-    assert_eq!(log.senders[&sender("a")].write(Order::Sender), row);
+    assert_eq!(log.senders[&sender("a")].write(Order::Sender, 0, None), row);
     let mut restored = self::log(Order::Sender);
     restored.restore_sender(&sender("a"), &row).unwrap();
-    assert_eq!(restored.known(), log.known());
+    assert_eq!(restored.known(Slice::WHOLE), log.known(Slice::WHOLE));
 
     log.trim(Time::ZERO + log.keep.age * 2);
-    assert_eq!(log.known()[0].kept_from, 5);
+    assert_eq!(log.known(Slice::WHOLE)[0].kept_from, 5);
 }
 
 #[test]
@@ -253,15 +254,15 @@ fn members_determine_which_messages_each_is_missing() {
             theirs.insert(&batch, Time::ZERO);
         }
     }
-    assert_ne!(ours.digest(), theirs.digest());
-    assert_eq!(ours.compare(&theirs.known(), Time::ZERO), [(sender("a"), 3..4)]);
+    assert_ne!(ours.digest(Compared::LiveState), theirs.digest(Compared::LiveState));
+    assert_eq!(ours.compare(&theirs.known(Slice::WHOLE), Time::ZERO), [(sender("a"), 3..4)]);
     for batch in theirs.batches(&sender("a"), &(3..4)) {
         assert_eq!(ours.insert(&batch, Time::ZERO), Insertion::Delivered);
     }
-    for batch in ours.lacking(&theirs.known()) {
+    for batch in ours.lacking(&theirs.known(Slice::WHOLE), Slice::WHOLE) {
         theirs.insert(&batch, Time::ZERO);
     }
-    assert_eq!(ours.digest(), theirs.digest());
+    assert_eq!(ours.digest(Compared::LiveState), theirs.digest(Compared::LiveState));
     assert_eq!(told(&theirs).len(), 6);
 }
 
@@ -280,12 +281,12 @@ fn trimmed_history_is_a_gap_for_a_returning_member_but_not_for_a_new_one() {
     }
     old.trim(Time::ZERO + 2 * LINGER);
     for (log, expected) in [(&mut new, vec!["x", "x"]), (&mut away, vec!["x", "-2 Trimmed", "x", "x"])] {
-        assert_eq!(log.compare(&old.known(), Time::ZERO), [(sender("a"), 4..6)]);
-        for batch in old.lacking(&log.known()) {
+        assert_eq!(log.compare(&old.known(Slice::WHOLE), Time::ZERO), [(sender("a"), 4..6)]);
+        for batch in old.lacking(&log.known(Slice::WHOLE), Slice::WHOLE) {
             log.insert(&batch, Time::ZERO);
         }
         assert_eq!(told(log), expected);
-        assert_eq!(log.digest(), old.digest());
+        assert_eq!(log.digest(Compared::LiveState), old.digest(Compared::LiveState));
     }
 }
 

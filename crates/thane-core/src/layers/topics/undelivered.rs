@@ -1,0 +1,67 @@
+//! Reports messages that peers have, but that this member cannot accept. The publisher sees no error in that case, so
+//! only the receiver can notice.
+
+use std::time::Duration;
+
+use super::batch::{BatchId, MessageBatch};
+use super::{Topic, Topics};
+use crate::api::notice::{Level, Subsystem};
+use crate::layer::LayerContext;
+use crate::util::time::Time;
+
+/// How long a batch must keep failing. Its key may be on its way, and a revoked publisher is reported as a gap instead.
+const REPORTED_AFTER: Duration = Duration::from_secs(10);
+/// Time without another failure after which the batch is assumed to have expired on the peers.
+const EXPIRED_AFTER: Duration = Duration::from_secs(300);
+
+/// Why a batch cannot be accepted.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub(super) enum Obstacle {
+    UnknownKey,
+    UntrustedKey,
+    TooManyPublishers,
+}
+
+/// A batch that could not be accepted. Peers send the oldest batches first, so one for each topic is enough.
+#[derive(Debug)]
+pub(super) struct Stall {
+    id: BatchId,
+    first: Time,
+    last: Time,
+}
+
+impl Topic {
+    /// Counts a failure, and returns whether the batch has been failing for long enough to report it.
+    fn is_stalled_by(&mut self, id: &BatchId, now: Time) -> bool {
+        self.stall.take_if(|Stall { id, last, .. }| {
+            self.log.has(&id.sender, &(id.first..id.first + 1)) || now.since(*last) > EXPIRED_AFTER
+        });
+        let stall = self.stall.get_or_insert_with(|| Stall { id: id.clone(), first: now, last: now });
+        if stall.id != *id {
+            return false;
+        }
+        stall.last = now;
+        now.since(stall.first) >= REPORTED_AFTER
+    }
+}
+
+impl Topics {
+    pub(super) fn cannot_accept(&mut self, cx: &mut LayerContext<'_>, batch: &MessageBatch, why: Obstacle) {
+        let Some(topic) = self.by_id.get_mut(&batch.id.topic) else { return };
+        if !topic.is_stalled_by(&batch.id, cx.now()) {
+            return;
+        }
+        let publisher = &batch.id.sender.member;
+        let reason = match why {
+            Obstacle::UnknownKey if cx.requires_identities() => "no valid identity has signed its key",
+            Obstacle::UnknownKey => "no member has supplied its signing key",
+            Obstacle::UntrustedKey => "its signing key is not trusted here; see 'thane topics keys'",
+            Obstacle::TooManyPublishers => "the topic has too many publishers",
+        };
+        // An untrusted key has its own counter.
+        cx.counters().topic_posts_undelivered += u64::from(why != Obstacle::UntrustedKey);
+        cx.notice(Level::Warn, Subsystem::Serf, "topic_undelivered", || {
+            format!("cannot deliver messages from {publisher} to topic {:?}: {reason}", topic.name)
+        });
+    }
+}

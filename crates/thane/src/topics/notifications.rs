@@ -1,0 +1,44 @@
+//! The topics layer's notifications: new messages for subscribers, and completed disk writes for publishers.
+
+use std::sync::Weak;
+
+use bytes::Bytes;
+use thane_core::topics::command::{OnDisk, on_disk};
+use tokio::sync::watch;
+
+use crate::driver::LayerHandle;
+use crate::node::Inner;
+
+/// The driver's end. It is dropped when the node stops, which wakes everything that waits.
+#[derive(Debug, Default)]
+pub(crate) struct Notifier {
+    news: watch::Sender<()>,
+    persisted: watch::Sender<OnDisk>,
+}
+
+/// The callers' end.
+#[derive(Debug)]
+pub(crate) struct Notifications {
+    /// Changes when topics have new messages to read.
+    pub(crate) news: watch::Receiver<()>,
+    /// `None` on a node without storage.
+    pub(crate) persisted: Option<watch::Receiver<OnDisk>>,
+}
+
+impl Notifier {
+    pub(crate) fn subscribe(&self, has_storage: bool) -> Notifications {
+        Notifications {
+            news: self.news.subscribe(),
+            persisted: has_storage.then(|| self.persisted.subscribe()),
+        }
+    }
+}
+
+impl LayerHandle for Notifier {
+    fn notify(&self, notification: &Bytes, _node: &Weak<Inner>) {
+        match on_disk(notification) {
+            Some(progress) => _ = self.persisted.send_replace(progress),
+            None => self.news.send_replace(()),
+        }
+    }
+}
