@@ -183,23 +183,36 @@ impl Shared {
         Ok(())
     }
 
-    /// Applies the records in a part of the journal.
-    fn take(&self, part: Range<usize>, last: u64) -> Result<(), redb::Error> {
-        let mut bytes = vec![0; part.len()];
-        self.file.read(part.start as u64, &mut bytes).map_err(failed)?;
-        let (records, end) = records(&bytes, self.id);
-        if end < bytes.len() || records.last().is_some_and(|(number, _)| *number != last) {
-            return Err(redb::Error::Corrupted(
+    /// Reads the record with this number, which must start at `part.start`, and removes it from `part`.
+    fn read_next(&self, part: &mut Range<usize>, number: u64) -> Result<Vec<u8>, redb::Error> {
+        let differs = || {
+            redb::Error::Corrupted(
                 "the data read back from the disk differs from what was written".to_owned(),
-            ));
-        }
+            )
+        };
+        let mut head = [0; HEAD];
+        self.file.read(part.start as u64, &mut head).map_err(failed)?;
+        let is_expected =
+            |head: &Head| head.number == number && head.length <= part.len().saturating_sub(HEAD);
+        let head = Head::read(&head, self.id).filter(is_expected).ok_or_else(differs)?;
+        let mut record = vec![0; head.length];
+        self.file.read((part.start + HEAD) as u64, &mut record).map_err(failed)?;
+        part.start += (HEAD + head.length).next_multiple_of(BLOCK);
+        if crc32fast::hash(&record) == head.checksum { Ok(record) } else { Err(differs()) }
+    }
+
+    /// Applies the records in a part of the journal. They are read one at a time, because the allocator would keep a
+    /// buffer for the whole part long after it was freed.
+    fn take(&self, mut part: Range<usize>, last: u64) -> Result<(), redb::Error> {
+        let applied = known(&self.database)?.map_or(0, |(_, applied)| applied);
         let (mut piece, mut size) = (Vec::new(), 0);
-        for (number, record) in records {
-            piece.push(record);
+        for number in applied + 1..=last {
+            let record = self.read_next(&mut part, number)?;
             size += record.len();
+            piece.push(record);
             if size > CHECKPOINT_BYTES || number == last {
                 let begun = Instant::now();
-                self.transact(&piece, number)?;
+                self.transact(&piece.iter().map(Vec::as_slice).collect::<Vec<_>>(), number)?;
                 (piece, size) = (Vec::new(), 0);
                 if number < last && !self.is_urgent.load(Ordering::Relaxed) {
                     thread::park_timeout(begun.elapsed() * PAUSE_FACTOR);
@@ -522,7 +535,7 @@ impl Shared {
 /// The records in both halves that come after `last`.
 fn new_records(halves: &[u8], id: u64, last: u64) -> Result<Vec<&[u8]>, JournalError> {
     let (first, second) = halves.split_at(halves.len() / 2);
-    let mut found = [records(first, id).0, records(second, id).0].concat();
+    let mut found = [records(first, id), records(second, id)].concat();
     found.retain(|(number, _)| *number > last);
     found.sort_unstable_by_key(|(number, _)| *number);
     if found.first().is_some_and(|(number, _)| *number > last + 1) {
@@ -539,8 +552,8 @@ fn new_records(halves: &[u8], id: u64, last: u64) -> Result<Vec<&[u8]>, JournalE
     Ok(found.into_iter().map(|(_, record)| record).collect())
 }
 
-/// The valid records at the start of a half, and the offset at which they end. Older or incomplete records may follow.
-fn records(half: &[u8], id: u64) -> (Vec<(u64, &[u8])>, usize) {
+/// The valid records at the start of a half. Older or incomplete records may follow.
+fn records(half: &[u8], id: u64) -> Vec<(u64, &[u8])> {
     let (mut at, mut records) = (0, Vec::new());
     while let Some(head) = half.get(at..).and_then(|rest: &[u8]| Head::read(rest, id))
         && records.last().is_none_or(|(number, _)| number + 1 == head.number)
@@ -550,7 +563,7 @@ fn records(half: &[u8], id: u64) -> (Vec<(u64, &[u8])>, usize) {
         records.push((head.number, record));
         at += (HEAD + head.length).next_multiple_of(BLOCK);
     }
-    (records, at)
+    records
 }
 
 /// The header of a record.

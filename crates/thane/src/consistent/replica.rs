@@ -15,6 +15,10 @@ const RECENT_MAX: usize = 1 << 14;
 /// Maximum total size of those commands. The next constant limits the number of pairs in their outcomes.
 const RECENT_BYTES_MAX: usize = 8 << 20;
 const RECENT_PAIRS_MAX: usize = 1 << 17;
+/// Maximum age of those commands in milliseconds. A follower that is further behind loads a snapshot.
+const RECENT_AGE_MS_MAX: u64 = 300_000;
+/// This many commands are retained regardless of their age, which a jump of the leader's clock can overstate.
+const RECENT_MIN: usize = 1024;
 
 /// The consistent keys on this member. A voter applies its Raft log to one replica. Every member also has a separate
 /// replica, to which it applies the commands that it receives from a voter.
@@ -70,11 +74,12 @@ impl Contents {
         }
         self.recent_bytes += decided.command.len();
         self.recent_pairs += pairs_of(&applied.outcome);
-        let position = self.store.position();
+        let (position, expired_before) = (self.store.position(), time.saturating_sub(RECENT_AGE_MS_MAX));
         self.recent.push_back(Recent { decided, outcome: applied.outcome.clone(), position });
         while self.recent.len() > RECENT_MAX
             || self.recent_bytes > RECENT_BYTES_MAX
             || self.recent_pairs > RECENT_PAIRS_MAX
+            || self.recent.len() > RECENT_MIN && self.recent[0].decided.time < expired_before
         {
             // Always keep the newest command, however large it is.
             if self.recent.len() == 1 {
@@ -193,5 +198,24 @@ impl Replica {
         let contents = self.contents();
         let at = contents.recent.binary_search_by_key(&revision, |it| it.decided.revision).ok()?;
         Some(contents.recent[at].outcome.clone())
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use bytes::Bytes;
+
+    use super::*;
+
+    #[test]
+    fn old_commands_are_discarded_except_for_the_latest_ones() {
+        let replica = Replica::default();
+        let command = |revision, time| Decided { revision, time, command: Bytes::new() };
+        let count = 2 * RECENT_MIN as u64;
+        replica.apply((1..=count).map(|revision| command(revision, 0)));
+        assert!(replica.outcome(1).is_some());
+        replica.apply([command(count + 1, RECENT_AGE_MS_MAX + 1)]);
+        assert_eq!(replica.contents().recent.len(), RECENT_MIN);
+        assert!(replica.commands_after(Position::default(), usize::MAX).is_none());
     }
 }
