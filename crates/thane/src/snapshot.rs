@@ -11,7 +11,7 @@ use std::sync::mpsc::{Receiver, RecvTimeoutError, SyncSender, TrySendError, sync
 use std::sync::{Arc, Mutex, PoisonError};
 use std::time::{Duration, Instant};
 
-use thane_core::snapshot::{Marks, Record, Restored, SnapshotLog, is_snapshot};
+use thane_core::snapshot::{Marks, Peer, Record, Restored, SnapshotLog, is_snapshot};
 use thane_core::{Event, Measure, Measurements};
 use tokio::sync::oneshot;
 
@@ -32,6 +32,8 @@ const FILE_BYTES_MAX: u64 = 256 << 20;
 const OWN_FILE: &str = "give the snapshot its own file, which is created if it does not exist";
 /// Maximum time that shutdown waits for the disk.
 const FINISH_MAX: Duration = Duration::from_secs(5);
+/// The time after a start at which the members of the previous run are expected to be in the member list.
+const REJOIN_TIME: Duration = Duration::from_secs(30);
 
 /// A file that has been opened and read.
 #[derive(Debug)]
@@ -126,6 +128,8 @@ impl Opened {
         let (done, finished) = oneshot::channel();
         let path = self.path.clone();
         let measured = Measured::default();
+        let previous =
+            PreviousRun { members: self.log.restored("").alive, until: Instant::now() + REJOIN_TIME };
         let writer = Writer {
             path: self.path,
             file: self.file,
@@ -153,6 +157,7 @@ impl Opened {
             lost: 0,
             left: false,
             behind: None,
+            previous: Some(previous),
             measured,
         })
     }
@@ -171,7 +176,17 @@ pub(crate) struct SnapshotWriter {
     left: bool,
     /// When records were first dropped, if the full state has not been sent since.
     behind: Option<Instant>,
+    previous: Option<PreviousRun>,
     measured: Measured,
+}
+
+/// The members that the file listed as alive at the start. No event reports those that departed while this node was down, so they
+/// would accumulate with every restart.
+#[derive(Debug)]
+struct PreviousRun {
+    members: Vec<Peer>,
+    /// After this time, the members that have not been found are recorded as lost, of which the file keeps a limited number.
+    until: Instant,
 }
 
 impl SnapshotWriter {
@@ -193,6 +208,18 @@ impl SnapshotWriter {
             // Lost members are not in the member list, so giving up on them produces no events.
             self.given_up = given_up;
             self.hand_over(Record::Everything(core.to_restore()));
+        }
+        // A node that is still alone needs all of these members to rejoin.
+        let is_due =
+            |previous: &mut PreviousRun| previous.until <= Instant::now() && core.members().nth(1).is_some();
+        if let Some(PreviousRun { members, .. }) = self.previous.take_if(is_due) {
+            let mut state = core.to_restore();
+            state.alive.retain(|peer| core.member(&peer.name).is_some());
+            let is_missing = |peer: &Peer| {
+                core.member(&peer.name).is_none() && state.alive.iter().all(|it| it.addr != peer.addr)
+            };
+            state.lost.extend(members.into_iter().filter(is_missing));
+            self.hand_over(Record::Everything(state));
         }
         if self.behind.is_some_and(|since| since.elapsed() >= FLUSH_INTERVAL) {
             self.behind = None;

@@ -1,8 +1,6 @@
 use std::fs;
 use std::sync::Arc;
 
-use thane_core::snapshot::Peer;
-
 use super::*;
 
 /// A temporary directory that is removed when the test ends.
@@ -245,6 +243,7 @@ async fn a_queue_that_is_full_is_made_up_for_with_the_whole_state() {
         lost: 0,
         left: false,
         behind: None,
+        previous: None,
         measured: Measured::default(),
     };
     assert!(writer.hand_over(alive("a")));
@@ -277,6 +276,41 @@ async fn a_lost_member_that_is_given_up_is_given_up_in_the_file() {
     let restored = open(path, false).unwrap().restored("a");
     let lost: Vec<&str> = restored.lost.iter().map(|peer| &*peer.name).collect();
     assert_eq!(lost, ["c"]);
+}
+
+#[tokio::test]
+async fn members_that_departed_while_the_node_was_down_are_recorded_as_lost() {
+    use thane_core::Time;
+    use thane_wire::gossip::{Alive, Message};
+
+    let directory = Directory::new("departed");
+    let lines = "alive: b 10.0.0.2:7946\nalive: c 10.0.0.3:7946\n# failed: d 10.0.0.4:7946\n";
+    fs::write(directory.file(), lines).unwrap();
+    let opened = open(directory.file(), false).unwrap();
+    let config = thane_core::Config::lan("a", "127.0.0.1:7946".parse().unwrap());
+    let mut core = thane_core::Node::new(config, thane_core::Seed::from(1), Time::ZERO).unwrap();
+    core.restore(Time::ZERO, opened.restored("a"));
+    let mut writer = opened.start().unwrap();
+    writer.previous.as_mut().unwrap().until = Instant::now();
+    writer.catch_up(&core);
+    assert!(writer.previous.is_some(), "a node that is alone keeps all members");
+
+    let (mut packet, versions) = (Vec::new(), &[1, 5, 2, 2, 5, 4]);
+    Message::Alive(Alive {
+        incarnation: 1,
+        node: "b",
+        addr: &[10, 0, 0, 2],
+        port: 7946,
+        meta: None,
+        versions,
+    })
+    .encode(&mut packet);
+    core.handle_packet(Time::ZERO, "10.0.0.2:7946".parse().unwrap(), packet.into());
+    writer.catch_up(&core);
+    writer.finish().await;
+    let Restored { alive, failed, lost, .. } = open(directory.file(), false).unwrap().restored("a");
+    let names = |peers: Vec<Peer>| peers.iter().map(|peer| &*peer.name).collect::<String>();
+    assert_eq!([alive, failed, lost].map(names), ["b", "", "cd"]);
 }
 
 #[test]
