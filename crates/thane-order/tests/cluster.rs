@@ -357,3 +357,19 @@ async fn invalid_settings_are_rejected_with_advice() {
     let refused = node.create_topic("ledger", [("order", "total"), ("authority", "off")]).await;
     assert!(refused.unwrap_err().to_string().contains("requires the authority"));
 }
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn a_reader_does_not_wait_for_the_messages_of_a_deleted_topic() {
+    let folder = Folder::new("deleted");
+    let member = Member::start(&folder, "a", &Order::voters(["a"]), None).await;
+    member.takes_part().await;
+    member.node.create_topic("batch", [("order", "total")]).await.unwrap();
+    let topic = member.node.topic("batch");
+    topic.publish("work").await.unwrap();
+    // The deletion takes effect after the reader has looked up the topic, and before the voter has responded.
+    let (caught_up, deleted) = tokio::join!(biased; topic.catch_up(), member.node.delete_topic("batch"));
+    deleted.unwrap();
+    let problem = caught_up.unwrap_err().to_string();
+    assert!(problem.contains("was deleted"), "{problem}");
+    member.stop().await;
+}

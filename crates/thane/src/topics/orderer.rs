@@ -79,9 +79,13 @@ impl Orderer {
 
     pub(super) fn note(&self, topic: &Arc<str>, is_ordered: bool) {
         let mut ordered = lock(&self.ordered);
-        if is_ordered && ordered.len() < TOPICS_MAX {
+        if is_ordered {
+            // Only deleted topics can fill the set. The others are noted again when they are next used.
+            if ordered.len() >= TOPICS_MAX {
+                ordered.clear();
+            }
             ordered.insert(Arc::clone(topic));
-        } else if !is_ordered {
+        } else {
             ordered.remove(topic);
         }
     }
@@ -179,8 +183,8 @@ impl Topic {
     /// Returns immediately for a topic without a total order, which has no such point.
     ///
     /// # Errors
-    /// [`CommandError::Layer`] if the authority is unavailable, or this member does not receive the messages within 10
-    /// s.
+    /// [`CommandError::Layer`] if the authority is unavailable, the topic does not exist, or this member does not receive
+    /// the messages within 10 s.
     pub async fn catch_up(&self) -> Result<(), CommandError> {
         let (_, card, mut routes) = self.node.routes(vec![self.name.to_string()]).await?;
         let (topic, shard): (u64, Shard) = match routes.pop() {
@@ -217,6 +221,11 @@ impl Topic {
                 let Reply::Progress(progress) = self.node.tell_from_authority(progress).await? else { break };
                 if progress.first().is_none_or(|first| first.told >= end) {
                     break;
+                }
+                // The missing messages never arrive if the topic has been deleted, even if its name is used again.
+                let route = self.node.routes(vec![self.name.to_string()]).await?.2.pop();
+                if !matches!(route, Some(Route::Ordered { topic: current, .. }) if current == topic) {
+                    return Err(self.node.unknown_topic(format!("topic {:?} was deleted", self.name)));
                 }
                 if Instant::now() > until {
                     return Err(self.node.unavailable(format!(
