@@ -157,6 +157,12 @@ pub trait Layer: Any + fmt::Debug + Send + Sync {
     #[doc(hidden)]
     fn search_changed(&mut self, _cx: &mut LayerContext<'_>) {}
 
+    /// Returns the names of the cluster's voters. Called only on the layer that carries calls to them.
+    #[doc(hidden)]
+    fn voters(&mut self, _cx: &mut LayerContext<'_>) -> Vec<String> {
+        Vec::new()
+    }
+
     /// Called when the node has switched from optional to required identities.
     #[doc(hidden)]
     fn identities_required(&mut self, _cx: &mut LayerContext<'_>) {}

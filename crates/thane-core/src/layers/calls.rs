@@ -302,6 +302,10 @@ impl Layer for Calls {
         NUMBER
     }
 
+    fn voters(&mut self, cx: &mut LayerContext<'_>) -> Vec<String> {
+        callers::voters(cx)
+    }
+
     fn command(&mut self, cx: &mut LayerContext<'_>, command: &[u8]) -> Result<Bytes, String> {
         if let Some(reconnect) = Reconnect::decode(command) {
             self.reconnects.start(cx, &reconnect);

@@ -49,7 +49,7 @@ impl Caller {
         let is_stale = freshness.into_iter().any(|freshness| matches!(freshness, Freshness::Stale { .. }));
         if consistency == Consistency::Linearizable && is_stale {
             return Err(Error::unavailable(
-                "this agent is cut off from other members, so its data may be incomplete; use another agent, or save what it has with -stale",
+                "this agent is cut off from other members, so its data may be incomplete; use another agent, remove members that are gone permanently with 'thane force-leave', or save what it has with -stale",
             ));
         }
         if let Some(kv) = &kv {

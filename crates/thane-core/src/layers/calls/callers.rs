@@ -64,6 +64,14 @@ pub(super) fn check_caller(
     }
 }
 
+/// Returns the names of the voters, or an empty list if this member knows of none.
+pub(super) fn voters(cx: &mut LayerContext<'_>) -> Vec<String> {
+    match ask_topics(cx, Request::Routes(Vec::new())) {
+        Some(Reply::Routes { card: Some(card), .. }) => card.voters,
+        _ => Vec::new(),
+    }
+}
+
 /// Sends a request to the topics layer, which holds the members' keys.
 fn ask_topics(cx: &mut LayerContext<'_>, request: Request) -> Option<Reply> {
     let command = TopicCommand::Authority(request);

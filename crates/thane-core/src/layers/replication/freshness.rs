@@ -4,6 +4,9 @@
 //! replica that is behind proves nothing, because two new members are equally empty. When a whole cluster starts, every
 //! replica is behind, so a replica also counts as caught up once it has compared with all of them.
 //!
+//! A replica cannot tell whether failed members were switched off or are on the other side of a partition. If the cluster
+//! has voters, the side with a quorum of them is current, however small it is. Otherwise, the larger side is current.
+//!
 //! The store and the service catalog each have a [`Judge`], which decides their freshness. Each layer reports its
 //! comparisons to its judge, and contacts the peers that the judge selects.
 
@@ -13,12 +16,14 @@ use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::Duration;
 
 use bytes::Bytes;
+use thane_wire::stream::CALLS_LAYER;
 use thane_wire::wire::{self, wire};
 
 use crate::api::event::Event;
 use crate::api::freshness::Freshness;
+use crate::api::member::Status;
 use crate::api::notice::{Level, Subsystem};
-use crate::context::search::Placing;
+use crate::context::search::{Attempt, Placing};
 use crate::layer::LayerContext;
 use crate::util::time::Time;
 
@@ -35,6 +40,8 @@ const SILENCE_MAX: Duration = Duration::from_secs(30);
 /// Members that failed within this time of each other were probably lost to the same partition. If older
 /// failures counted, a cluster whose machines are routinely replaced without leaving would look partitioned.
 const OUTAGE_WINDOW: Duration = Duration::from_secs(300);
+/// How often a replica that is cut off checks whether the set of voters has changed.
+const VOTERS_INTERVAL: Duration = Duration::from_secs(5);
 
 /// Driver commands that every layer with a [`Judge`] accepts. Their tags do not overlap with the layer's own
 /// commands.
@@ -142,9 +149,36 @@ enum Reach {
     Searching,
     /// The other replicas have failed, or were never reached.
     Isolated,
-    /// There are live peers, but at least half of the replicas were lost.
+    /// There are live peers, but this node is on the losing side of what may be a partition.
     Minority,
+    /// The other replicas have failed, but a quorum of the voters is alive.
+    LastWithQuorum,
     Connected,
+}
+
+/// Where a majority of the voters is, according to the member list.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+enum Quorum {
+    Alive,
+    /// A majority has failed, and may be running on the other side of a partition.
+    Failed,
+    /// There are no voters, or no side can have a majority of them.
+    Nowhere,
+}
+
+impl Quorum {
+    fn find(cx: &mut LayerContext<'_>) -> Self {
+        let voters = cx.call(CALLS_LAYER, |layer, cx| layer.voters(cx)).unwrap_or_default();
+        let table = &cx.cx.table;
+        let entries = || voters.iter().filter_map(|name| table.find(name)).map(|id| &table[id]);
+        if entries().filter(|entry| entry.is_live()).count() > voters.len() / 2 {
+            Self::Alive
+        } else if entries().filter(|entry| entry.status == Some(Status::Failed)).count() > voters.len() / 2 {
+            Self::Failed
+        } else {
+            Self::Nowhere
+        }
+    }
 }
 
 #[derive(Debug, Default)]
@@ -212,6 +246,7 @@ impl Judge {
         let is_ignored =
             !self.is_copying && self.waiting_since.is_some_and(|at| now.since(at) >= SILENCE_MAX);
         self.verdict = match (reach, self.verdict) {
+            (Reach::LastWithQuorum, _) => Verdict::Current,
             (Reach::Alone, _) if !self.has_loaded => Verdict::Current,
             (Reach::Isolated, _) if !self.has_loaded => Verdict::StaleSince(Time::ZERO),
             _ if !self.has_loaded && is_ignored => Verdict::StaleSince(Time::ZERO),
@@ -233,7 +268,7 @@ impl Judge {
         match reach {
             Reach::Connected => !self.is_settled(),
             Reach::Minority => !self.has_loaded,
-            Reach::Alone | Reach::Searching | Reach::Isolated => false,
+            Reach::Alone | Reach::Searching | Reach::Isolated | Reach::LastWithQuorum => false,
         }
     }
 }
@@ -298,7 +333,8 @@ impl Judge {
         self.next_round =
             self.needs_comparison(reach).then(|| self.next_round.unwrap_or(now + ROUND_INTERVAL));
         let deadline = cx.cx.search_progress().deadline.filter(|at| *at > now && !self.has_loaded);
-        match self.next_round.or(deadline) {
+        let recheck = matches!(reach, Reach::Isolated | Reach::Minority).then(|| now + VOTERS_INTERVAL);
+        match self.next_round.or(deadline).or(recheck) {
             // The layer has far fewer timers than the limit.
             Some(at) => _ = cx.set_timer(judged.timer, at.since(now)),
             None => cx.cancel_timer(judged.timer),
@@ -324,11 +360,17 @@ impl Judge {
             && (exhausted.len() >= PEERS_MAX || cx.peers().all(|peer| exhausted.contains(&peer.name)))
     }
 
-    fn reach(&self, cx: &LayerContext<'_>, judged: Judged) -> Reach {
+    fn reach(&self, cx: &mut LayerContext<'_>, judged: Judged) -> Reach {
         let lost = lost_together(&cx.peer_failures());
         let peers = cx.peers().take(lost + 1).count();
         if peers > 0 {
-            return if peers < lost { Reach::Minority } else { Reach::Connected };
+            let is_minority = lost > 0
+                && match Quorum::find(cx) {
+                    Quorum::Alive => false,
+                    Quorum::Failed => true,
+                    Quorum::Nowhere => peers < lost,
+                };
+            return if is_minority { Reach::Minority } else { Reach::Connected };
         }
         if !self.has_loaded && is_searching(cx, judged) {
             return Reach::Searching;
@@ -336,7 +378,13 @@ impl Judge {
         let progress = cx.cx.search_progress();
         let found_nobody =
             (progress.has_failed || progress.deadline.is_some()) && !cx.cx.detector_has_company();
-        if lost > 0 || found_nobody && !self.has_loaded { Reach::Isolated } else { Reach::Alone }
+        if lost == 0 && (self.has_loaded || !found_nobody) {
+            return Reach::Alone;
+        }
+        // A node that misses only the members in its snapshot has kept its disk. One that misses its seeds may be empty.
+        let has_restarted = cx.cx.search.rejoin != Attempt::NotConfigured && !cx.cx.misses_seeds();
+        let has_data = self.has_loaded || lost == 0 && has_restarted;
+        if has_data && Quorum::find(cx) == Quorum::Alive { Reach::LastWithQuorum } else { Reach::Isolated }
     }
 
     fn log_change(&self, cx: &mut LayerContext<'_>, judged: Judged, before: Verdict) {

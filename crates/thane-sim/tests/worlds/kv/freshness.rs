@@ -3,6 +3,8 @@
 use std::time::Duration;
 
 use thane_core::kv::command::{Action, Edit};
+use thane_core::topics::authority::{Card, Request};
+use thane_core::topics::command::TopicCommand;
 use thane_core::{Config, Freshness, Replay};
 use thane_sim::check::contents;
 use thane_sim::{Crash, HostId, Quality, World};
@@ -199,4 +201,55 @@ fn a_survivor_is_current_again_once_its_failed_peer_is_removed() {
     assert!(matches!(freshness(&world, hosts[0]), Freshness::Stale { .. }));
     world.command(hosts[0], |node, now| node.force_leave(now, "n1", thane_core::Prune::Keep).unwrap());
     assert_eq!(freshness(&world, hosts[0]), Freshness::Current);
+}
+
+/// Starts members of which the first are voters. Raft is not involved in the freshness of the store.
+fn with_voters(members: usize, voters: usize) -> (World, Vec<HostId>) {
+    let mut world: World = World::new(0, Quality::good());
+    let mut hosts = Vec::new();
+    for at in 0..members {
+        let config = Config::lan(format!("n{at}"), world.next_addr());
+        let host = world.add_host(Config { kv: true, topics: true, ..config });
+        world.start(host);
+        if at > 0 {
+            join(&mut world, host, &hosts);
+        }
+        hosts.push(host);
+    }
+    world.run_for(Duration::from_secs(5));
+    announce_voters(&mut world, hosts[0], voters);
+    (world, hosts)
+}
+
+fn announce_voters(world: &mut World, host: HostId, voters: usize) {
+    let card = Card { voters: (0..voters).map(|at| format!("n{at}")).collect(), groups: 1 };
+    let command = TopicCommand::Authority(Request::Announce(card));
+    world.command(host, |node, now| node.command_topics(now, command).unwrap());
+    world.run_for(Duration::from_secs(10));
+}
+
+#[test]
+fn a_cluster_that_shrinks_is_current_while_it_has_a_quorum() {
+    for (voters, survivors) in [(3, 3), (3, 2), (1, 1)] {
+        let (mut world, hosts) = with_voters(7, voters);
+        for host in &hosts[survivors..] {
+            world.crash(*host, Crash::Process);
+        }
+        world.run_for(MINUTE);
+        assert!(all_current(&world, &hosts[..survivors]), "{survivors} of {voters} voters");
+    }
+}
+
+#[test]
+fn the_side_without_a_quorum_is_stale_however_large_it_is() {
+    let (mut world, hosts) = with_voters(7, 3);
+    let (quorum, others) = (&hosts[1..3], [&hosts[..1], &hosts[3..]].concat());
+    world.partition(quorum);
+    world.run_for(MINUTE);
+    assert!(all_current(&world, quorum));
+    assert!(others.iter().all(|host| matches!(freshness(&world, *host), Freshness::Stale { .. })));
+
+    // Disaster recovery makes the remaining voter a quorum, without any change to the member list.
+    announce_voters(&mut world, hosts[0], 1);
+    assert!(all_current(&world, &others));
 }
