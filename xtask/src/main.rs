@@ -163,6 +163,14 @@ Usage: cargo xtask TASK [OPTIONS]
              --logs DIR          directory for the agents' logs and the history (target/chaos-order)
              --program PATH      use this binary instead of the release build
 
+  soak     Runs three voters and a worker with identities, ACLs, locks and backups, while short-lived members with new names
+           join, write, and leave or are killed. Prints the slope of memory, disk, idle traffic, table sizes and the cost of a
+           join. Fails if an acknowledged write is lost, a backup fails, or more than 5% of the requests of one kind fail.
+           Has the same requirements as chaos. The agents' logs stay in target/soak.
+             --minutes N         duration, rounded up to whole rounds of about two minutes (60)
+             --visitors N        maximum number of short-lived members per round (60)
+             --program PATH      use this binary instead of the release build
+
   calibrate
            Measures a cluster of real agents, simulates the same cluster, and reports the difference.
              --agents N          number of agents (50)
@@ -191,7 +199,7 @@ fn run(mut arguments: arguments::Arguments) -> Result<Outcome> {
         "tidy" => tidy::run(arguments),
         "fuzz" => fuzz::run(arguments),
         "story" => story::run(arguments),
-        "swarm" | "memory" | "bench" | "chaos" | "calibrate" => exec_lab(),
+        "swarm" | "memory" | "bench" | "chaos" | "soak" | "calibrate" => exec_lab(),
         "help" | "-h" | "--help" => {
             print!("{HELP}");
             Ok(Outcome::Held)

@@ -12,6 +12,7 @@ mod identities;
 mod memory;
 mod namespaces;
 mod order;
+mod soak;
 mod swarm;
 
 use anyhow::{Result, bail};
@@ -28,6 +29,7 @@ fn run(mut arguments: arguments::Arguments) -> Result<Outcome> {
         "memory" => memory::run(arguments),
         "bench" => bench::run(arguments),
         "chaos" => chaos::run(arguments),
+        "soak" => soak::run(arguments),
         "calibrate" => calibrate::run(arguments),
         unknown => bail!("unknown task `{unknown}`; see `cargo xtask help`"),
     }

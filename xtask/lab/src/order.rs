@@ -34,7 +34,7 @@ const VOTERS: usize = 3;
 const PATIENCE: Duration = Duration::from_secs(30);
 const PORT: u16 = 7373;
 /// The API token of all agents. An agent requires one to serve HTTP on an address other than loopback.
-const TOKEN: &str = "lab";
+pub(crate) const TOKEN: &str = "lab";
 /// The configuration file that contains the token.
 const CONFIG: &str = "agent.json";
 
@@ -248,7 +248,7 @@ async fn create(link: &mut Link, settings: &[(&str, &str)]) -> Result<()> {
 }
 
 /// Creates a runtime for many concurrent clients.
-fn runtime() -> Result<tokio::runtime::Runtime> {
+pub(crate) fn runtime() -> Result<tokio::runtime::Runtime> {
     Ok(tokio::runtime::Builder::new_current_thread().enable_all().build()?)
 }
 
