@@ -104,7 +104,8 @@ impl RpcServer {
                     }
                     let activity = Activity::default();
                     let serving = serve(stream, peer, Arc::clone(&shared), activity.clone());
-                    limiter.take(clients.spawn(serving), activity);
+                    // Large tasks fragment glibc's heap. See "Memory" in the documentation of `thane_order`.
+                    limiter.take(clients.spawn(Box::pin(serving)), activity);
                 }
                 Ok((_refused, peer)) => {
                     if notices.is_due(Instant::now()) {

@@ -155,7 +155,8 @@ pub async fn serve_all(listeners: Vec<(Listener, Option<Tls>)>, site: Site, limi
         if connections.len() >= limits.connections {
             server.turn_away(&stream, client, Refusal::Connections, "This agent has too many connections.");
         } else if let Some(slot) = slots.take(client, limits.connections_per_address) {
-            connections.spawn(server.connect(stream, slot));
+            // Large tasks fragment glibc's heap. See "Memory" in the documentation of `thane_order`.
+            connections.spawn(Box::pin(server.connect(stream, slot)));
         } else {
             let text = "This address has too many connections to this agent.";
             server.turn_away(&stream, client, Refusal::ConnectionsPerAddress, text);

@@ -27,6 +27,13 @@
 //! # }
 //! ```
 //!
+//! # Memory
+//!
+//! Every task that is spawned per request has its future boxed (`spawn(Box::pin(..))`). Tokio aligns tasks to cache
+//! lines, and before version 2.38, glibc cannot reuse a freed aligned block for another of the same size. A large task
+//! then leaves a hole of several kilobytes next to each small allocation that outlives it, such as a log entry. With a
+//! boxed future, the aligned block is small enough for ordinary allocations to fill the hole.
+//!
 //! # Modules
 //!
 //! | Module | Purpose |

@@ -177,9 +177,9 @@ impl<M: Member> VoterConnection<M> {
         } else {
             let (vote, prev) = (request.vote, request.prev_log_id);
             let (network, to, name) = (self.network.clone(), self.to, self.name.clone());
-            let answer = tokio::spawn(async move {
+            let answer = tokio::spawn(Box::pin(async move {
                 network.call(&name, to, &VoterRequest::AppendEntries(request), patience).await
-            });
+            }));
             InFlight { vote, prev, last, answer }
         };
         let sent = sending.last;

@@ -236,7 +236,7 @@ impl<M: Member> RaftGroup<M> {
                 continue;
             }
             let raft_group = Arc::clone(&self);
-            answers.spawn(async move {
+            answers.spawn(Box::pin(async move {
                 let response = match VoterRequest::decode(&body) {
                     Ok((to, _)) if to != ANY_DISK && to != raft_group.own => {
                         VoterResponse::Failed("this voter's disk has been replaced".to_owned())
@@ -248,7 +248,7 @@ impl<M: Member> RaftGroup<M> {
                     Err(error) => VoterResponse::Failed(error.to_string()),
                 };
                 answer(response.encode());
-            });
+            }));
         }
     }
 

@@ -94,6 +94,12 @@ impl Sequencer {
         self.topics.get(&topic).map_or(self.reserved + 1, |(next, _)| *next)
     }
 
+    /// The number that follows a topic's last message. Reserved numbers do not count, because a reader would wait for
+    /// messages that a new topic never had.
+    pub(crate) fn end(&self, topic: u64) -> u64 {
+        self.topics.get(&topic).map_or(1, |(next, _)| *next)
+    }
+
     /// The result of a proposal, if it is its sender's latest and was already applied.
     pub(crate) fn known_outcome(&self, proposal: &Proposal) -> Option<Outcome> {
         self.sessions
@@ -336,6 +342,7 @@ mod tests {
         let (outcomes, _) = apply(&mut sequencer, 1, 100, vec![proposal("a", 1, &[(7, 2)])]);
         assert_eq!(outcomes, [Outcome::Ordered { time: 100, firsts: vec![1001] }]);
         assert_eq!((sequencer.next_number(7), sequencer.next_number(8)), (1003, 1001));
+        assert_eq!((sequencer.end(7), sequencer.end(8)), (1003, 1));
         assert_eq!(Sequencer::decode(&sequencer.encode()), Ok(sequencer));
     }
 

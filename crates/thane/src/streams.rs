@@ -178,7 +178,8 @@ impl Streams {
         let room = Arc::new(Semaphore::new(QUEUED_BYTES_MAX));
         let (open, closed) = oneshot::channel();
         let ends = Ends { stream, events: self.sender.clone(), to_write, closed, flush_max: self.flush_max };
-        let task = self.tasks.spawn(task(ends));
+        // Large tasks fragment glibc's heap. See "Memory" in the documentation of `thane_order`.
+        let task = self.tasks.spawn(Box::pin(task(ends)));
         let before = self.open.insert(stream, Handle { writes, room, connected, task, _open: open });
         assert!(before.is_none(), "{stream:?} was used twice");
         Ok(())

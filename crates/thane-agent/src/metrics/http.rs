@@ -60,11 +60,11 @@ pub(super) async fn serve(listener: TcpListener, metrics: Metrics) {
                 let (page, activity) = (page.clone(), Activity::default());
                 limiter.make_room_at_any_price();
                 let asked = activity.clone();
-                let client = clients.spawn(async move {
+                let client = clients.spawn(Box::pin(async move {
                     if let Ok(Err(error)) = timeout(PATIENCE, respond(stream, page, asked)).await {
                         debug!(target: "agent", "A request for metrics from {from} failed: {error}");
                     }
-                });
+                }));
                 limiter.take(client, activity);
             }
             Err(error) => {

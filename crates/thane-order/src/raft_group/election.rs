@@ -54,9 +54,9 @@ impl<M: Member> RaftGroup<M> {
                     for (id, name) in self.others(&metrics).into_iter().filter(|(id, _)| is_due(*id)) {
                         let raft_group = Arc::clone(&self);
                         let alive = VoterRequest::Heartbeat { term: metrics.current_term };
-                        calls.spawn(async move {
+                        calls.spawn(Box::pin(async move {
                             drop(raft_group.network.call(&name, id, &alive, REACHABLE_FOR).await);
-                        });
+                        }));
                     }
                 }
             } else if self.network.last_contact.leader_silence() > ELECTION_TIMEOUT

@@ -151,7 +151,7 @@ impl<M: Member> RaftGroup<M> {
             }
             last = messages;
             askers.extend(together.iter().map(|proposal| (proposal.sender.clone(), Instant::now())));
-            tokio::spawn(Arc::clone(&self).propose(together, permit));
+            tokio::spawn(Box::pin(Arc::clone(&self).propose(together, permit)));
         }
     }
 

@@ -62,7 +62,7 @@ impl<M: Member> RaftGroup<M> {
                 continue;
             }
             if let Some(leader) = self.relay_target(&question, &hints).filter(|_| original.is_none()) {
-                tasks.spawn(Arc::clone(&self).relay(leader, body, answer));
+                tasks.spawn(Box::pin(Arc::clone(&self).relay(leader, body, answer)));
                 continue;
             }
             match question {
@@ -72,16 +72,16 @@ impl<M: Member> RaftGroup<M> {
                 Question::Decide { sender, number, is_again, items } => {
                     let proposal = Proposal { sender, number, is_again, items };
                     if proposal.commands().any(|command| Command::needs_admission(command)) {
-                        tasks.spawn(Arc::clone(&self).offer_large(proposal, answer));
+                        tasks.spawn(Box::pin(Arc::clone(&self).offer_large(proposal, answer)));
                     } else {
                         self.offer(proposal, IsFor::Keys, answer);
                     }
                 }
                 question => {
                     let raft_group = Arc::clone(&self);
-                    tasks.spawn(async move {
+                    tasks.spawn(Box::pin(async move {
                         answer(raft_group.respond(question, &hints).await.unwrap_or_else(|it| it.encode()));
-                    });
+                    }));
                 }
             }
         }
@@ -142,7 +142,7 @@ impl<M: Member> RaftGroup<M> {
                 }
                 let end = |topic| match topic {
                     KEYS_TOPIC => self.shared.replica.revision() + 1,
-                    topic => self.shared.sequencer().next_number(topic),
+                    topic => self.shared.sequencer().end(topic),
                 };
                 Answer::Ends(topics.into_iter().map(end).collect()).encode()
             }

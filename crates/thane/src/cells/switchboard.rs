@@ -133,7 +133,7 @@ impl LayerHandle for Switchboard {
             (Ok((Notification::Called { stream, service, body }, role)), Some(inner)) => {
                 let (node, drained) = (Node { inner }, Arc::new(Notify::new()));
                 let signal = Arc::clone(&drained);
-                let task = tokio::spawn(async move {
+                let task = tokio::spawn(Box::pin(async move {
                     let answer = match execute(&node, service, body, role).await {
                         Ok(parts) => send_parts(&node, stream, parts, &signal).await,
                         Err(error) => Err(error),
@@ -141,7 +141,7 @@ impl LayerHandle for Switchboard {
                     node.inner.switchboard.state().executing.remove(&stream);
                     // If the node has stopped, the caller sees the stream break.
                     _ = node.command_layer(NUMBER, Command::Answer { stream, answer }.encode()).await;
-                });
+                }));
                 state.executing.insert(stream, Incoming { task: task.abort_handle(), drained });
             }
             (Ok((Notification::Called { .. }, _)), None) => {}

@@ -42,7 +42,7 @@ impl Lease {
             ..Session::default()
         };
         let session = kv.open_session(session).await?;
-        let renewing = kv.node().inner.runtime.spawn(renew(kv.clone(), session, duration, report));
+        let renewing = kv.node().inner.runtime.spawn(Box::pin(renew(kv.clone(), session, duration, report)));
         let renewing = renewing.abort_handle();
         Ok(Self { kv: kv.clone(), session, duration, renewed, renewing, has_ended: false })
     }

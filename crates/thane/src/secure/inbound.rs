@@ -48,13 +48,13 @@ impl Inbound {
         let displaced =
             if self.unfinished.len() < UNFINISHED_MAX { None } else { self.unfinished.pop_front() };
         let (tls, timeout) = (self.tls.clone(), self.timeout);
-        let task = self.tasks.spawn(async move {
+        let task = self.tasks.spawn(Box::pin(async move {
             let arrival = match tokio::time::timeout(timeout, examine(&tls, socket)).await {
                 Ok(arrival) => arrival.unwrap_or_else(|error| Arrival::Failed(describe(&error))),
                 Err(_elapsed) => Arrival::Failed(format!("no hello within {timeout:?}")),
             };
             (from, arrival)
-        });
+        }));
         self.unfinished.push_back((from, task));
         displaced.map(|(from, task)| {
             task.abort();
