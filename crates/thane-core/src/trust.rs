@@ -5,6 +5,8 @@
 //! that one kind cannot be mistaken for another.
 
 pub(crate) mod announcement;
+pub mod bodies;
+pub mod checkpoint;
 pub(crate) mod credential;
 pub(crate) mod directory;
 pub(crate) mod grant;

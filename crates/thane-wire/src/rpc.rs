@@ -89,7 +89,10 @@ pub use kv::{
 };
 pub use member_keys::{DistrustMemberKey, MemberKey, MemberKeys, RenewMemberKey, TrustMemberKey};
 pub use migration::{MigratedEntry, ReadMigrated, ReplaceKeys, ReplacedKey, WriteMigrated};
-pub use operator::{ListOperatorRecords, OperatorRecordPage, OperatorSubmission, SubmitOperatorRecords};
+pub use operator::{
+    ListOperatorRecords, OperatorCoverage, OperatorRecordPage, OperatorSubmission, ReadOperatorCoverage,
+    SubmitOperatorRecords,
+};
 pub use order::{ChangeOrder, OrderStatus, OrderVoter};
 pub use page::PageAddress;
 pub use record::{EventName, MemberEvent, QueryEvent, QueryRecord, QueryRecordKind, Record, UserEvent};

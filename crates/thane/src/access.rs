@@ -28,13 +28,14 @@
 //! * [`Rules`] are the contents of a policy, in Consul's rule language.
 //! * An [`OperatorKey`] signs changes as [`Record`]s. It stays with the operator: members have only the public key, so
 //!   none of them can forge a record or undo a revocation.
+//! * A [checkpoint] makes members forget expired tokens and other history. An application that creates many tokens must
+//!   [sign one](OperatorKey::sign_checkpoint) from time to time.
 //! * [`Access`] submits records, and returns a [`Snapshot`] of this member's copy. An access decision never contacts
 //!   another member.
 //! * An [`Authorizer`] turns the secret of a request into a [`Principal`], which checks each [`Need`] and filters lists.
 
 mod audit;
 mod authorizer;
-mod bodies;
 mod fleet;
 mod forwarding;
 mod handle;
@@ -47,7 +48,7 @@ mod signing;
 mod snapshot;
 
 pub use thane_core::operator::command::Tally;
-pub use thane_core::operator::{Record, Status, Usage, kind, limits};
+pub use thane_core::operator::{Record, Status, Usage, checkpoint, kind, limits};
 
 pub use self::audit::{Audit, AuditEntry, Client, Interface, Origin, RefusalCounts};
 pub use self::authorizer::{Authorizer, AuthorizerSettings, UNKNOWN_TOKEN};

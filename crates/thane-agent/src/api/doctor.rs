@@ -15,7 +15,7 @@ use thane_wire::rpc::{Diagnose, Explanation, OrderVoter, Stats};
 pub(super) use self::diagnosis::Diagnostics;
 pub(crate) use self::diagnosis::{AskForKeys, silence_sections};
 pub(super) use self::history::SAMPLE_INTERVAL;
-pub(crate) use self::survey::{failed_members_elsewhere, respond_to_surveys};
+pub(crate) use self::survey::{cluster_clock_ms, failed_members_elsewhere, respond_to_surveys};
 use super::explain::explain;
 use super::{Agent, Backend, Context, Operation, View, order};
 use crate::doctor::{self, Report};

@@ -1,6 +1,6 @@
 //! `thane identity`: join tokens, and the identities of the members.
 
-mod census;
+pub(super) mod census;
 mod withdraw;
 
 use std::time::SystemTime;

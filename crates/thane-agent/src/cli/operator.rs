@@ -1,5 +1,7 @@
 //! `thane operator`: the key that signs policies and tokens.
 
+pub(super) mod checkpoint;
+
 use std::fs::OpenOptions;
 use std::io::{self, Write as _};
 
@@ -13,6 +15,12 @@ use crate::hostport::error_text;
 
 /// The subcommands, sorted by name.
 pub(super) const COMMANDS: &[Command] = &[
+    Command {
+        name: "checkpoint",
+        synopsis: "Forget expired tokens, old revocations and deleted policies",
+        flags: checkpoint::flags,
+        run: Run::Parsed(checkpoint::run),
+    },
     Command {
         name: "keygen",
         synopsis: "Generate an operator key",

@@ -5,6 +5,8 @@ use super::view::View;
 use crate::format::span;
 
 const SUBJECT: &str = "operator records";
+/// The number of revoked members and closed tokens at which they noticeably slow down joins.
+const BANS_MANY: u64 = 4096;
 
 /// The counters of rejected records: the counter, the kind and severity of its finding, the reason, and the remedy.
 const REJECTIONS: [(&str, &str, Severity, &str, &str); 3] = [
@@ -27,7 +29,7 @@ const REJECTIONS: [(&str, &str, Severity, &str, &str); 3] = [
         "operator-records-full",
         Severity::Error,
         "the limit on records has been reached",
-        "No token or policy can be created. Revoke unused and expired tokens, which moves them to the share for revocations.",
+        "No token or policy can be created. Revoke unused tokens, and forget old records with 'thane operator checkpoint'.",
     ),
 ];
 
@@ -52,6 +54,15 @@ pub(super) fn checks(view: &View) -> Vec<Finding> {
         let what =
             format!("{name} cannot write them to its disk, so a restart would undo recent revocations there");
         add(Severity::Error, "operator-disk", what, "Free space in the data directory, or repair its disk.");
+    }
+    let bans = view.number("replica_operator", "bans");
+    if bans >= BANS_MANY {
+        let what = format!(
+            "{name} keeps {bans} revoked members and closed tokens, which every new member must copy"
+        );
+        let remedy = "Replace and close the join tokens of the revoked members. Then review 'thane operator checkpoint \
+                      -retire-join-tokens -dry-run', and run it without -dry-run.";
+        add(Severity::Warning, "operator-many-revocations", what, remedy);
     }
     let untrusted = view.number("replica_operator", "untrusted");
     if untrusted > 0 {

@@ -39,8 +39,8 @@ struct Capacity {
 const RECONNECT_MEMBERS: &str = "Check the network between this agent and the other members, and its -retry-join addresses. It catches up \
                                automatically. If the missing members are gone permanently, remove them with 'thane force-leave'.";
 
-const OPERATOR_RECORDS_FULL: &str = "At the limit, no token or policy can be created. Expired tokens count too: revoke them, and \
-                                   reuse long-lived tokens instead of creating many short-lived ones.";
+const OPERATOR_RECORDS_FULL: &str = "At the limit, no token or policy can be created. Revoke unused tokens, and forget old \
+                                     records with 'thane operator checkpoint'.";
 
 const REPLICAS: [Replica; 6] = [
     Replica {

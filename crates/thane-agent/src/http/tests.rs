@@ -78,6 +78,7 @@ const COUNTERPARTS: &[(&str, Counterpart)] = &[
     ("operator-records", Routes(&["GET operator/records", "GET acl"])),
     ("list-identities", Routes(&["GET identities"])),
     ("identity-records", Routes(&["GET identities/records"])),
+    ("operator-coverage", Exempt("only the command that signs checkpoints needs it")),
     ("operator-submit", Routes(&["POST operator/records"])),
     ("export-keys", Routes(&["GET consistent", "GET kv", "GET shared"])),
     ("consistent-import", Routes(&["PUT /v1/kv/x"])),

@@ -8,7 +8,7 @@ pub(super) fn write(text: &mut Text, status: &Status) {
     for (name, help, value) in [
         (
             "thane_operator_records",
-            "Policies and tokens on this agent, including deleted and expired ones.",
+            "Policies and tokens on this agent, including deleted and expired ones that are not forgotten yet.",
             status.grants.records,
         ),
         (
@@ -45,12 +45,18 @@ pub(super) fn write(text: &mut Text, status: &Status) {
         "Operator records that were accepted as new.",
         status.accepted,
     );
+    text.counter(
+        "thane_operator_forgotten_total",
+        "Stored operator records that were dropped because of a checkpoint.",
+        status.forgotten,
+    );
     let rejected = [
         ("untrusted", status.rejected_untrusted),
         ("forged", status.rejected_forged),
         ("full", status.rejected_full),
+        ("forgotten", status.rejected_forgotten),
     ];
-    let help = "Operator records that were rejected: for an untrusted key, a wrong signature, or at a limit.";
+    let help = "Operator records that were rejected: for an untrusted key, a wrong signature, at a limit, or by a checkpoint.";
     let samples = rejected.map(|(reason, count)| ([("reason", reason)], count));
     text.family("thane_operator_rejected_total", "counter", help, samples);
 }

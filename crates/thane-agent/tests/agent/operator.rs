@@ -3,8 +3,11 @@
 use std::fs;
 use std::os::unix::fs::PermissionsExt as _;
 use std::process::Command;
+use std::time::{Duration, SystemTime};
 
 use serde_json::Value;
+use thane::access::{NewToken, OperatorKey, Snapshot};
+use thane_wire::rpc::{ListOperatorRecords, Request, SubmitOperatorRecords, ThaneRequest};
 
 use crate::harness::Agent;
 use crate::topics::agent;
@@ -205,4 +208,52 @@ fn a_restore_adds_records_and_never_undoes_a_revocation() {
     let foreign = desk.start("foreign", None, &desk.keygen("other"), &[]);
     desk.fails(&foreign, "backup restore @backup", &key);
     desk.run(&foreign, "backup restore -only=store @backup");
+}
+
+impl Desk {
+    /// Gives an agent tokens that were created a month ago.
+    fn add_old_tokens(&self, agent: &Agent, count: u64, ttl: Option<Duration>) {
+        let key: OperatorKey = fs::read_to_string(self.0.of("key")).unwrap().parse().unwrap();
+        let known = Snapshot::new(vec![key.public_key()], Vec::new());
+        let made = SystemTime::now() - Duration::from_secs(30 * 24 * 3600);
+        let sign = |number| {
+            let mut token = NewToken::generate("old", ["discovery"]).unwrap();
+            token.ttl = ttl;
+            key.create_token(&known, &token, made + Duration::from_secs(number)).unwrap().as_bytes().to_vec()
+        };
+        let submit = SubmitOperatorRecords { records: (0..count).map(sign).collect() };
+        agent.client().ask(9, &Request::Thane(ThaneRequest::SubmitOperatorRecords(submit)), 2);
+    }
+}
+
+#[test]
+fn commands_forget_old_tokens_and_keep_the_valid_ones() {
+    let desk = Desk::new("operator-checkpoint");
+    let key = desk.keygen("key");
+    let a = desk.start("a", None, &key, &[]);
+    desk.add_old_tokens(&a, 1, None);
+    desk.add_old_tokens(&a, 300, Some(Duration::from_secs(1)));
+    desk.run(&a, "backup save @before");
+    let page = |from| {
+        let list = ThaneRequest::ListOperatorRecords(ListOperatorRecords { from });
+        a.client().ask(9, &Request::Thane(list), 2).remove(1)
+    };
+    let next = page(0)["Next"].as_u64().unwrap();
+    assert_eq!(
+        desk.run(&a, "operator checkpoint -operator-key=@key -dry-run").0,
+        "Would forget 235 records.\n"
+    );
+    assert_eq!(desk.run(&a, "acl token create -operator-key=@key -policy=discovery new").1, "");
+    assert_eq!(page(next), page(0), "the listing starts over, instead of skipping records");
+
+    desk.run(&a, "backup restore -only=operator @before");
+    let tokens = desk.tokens(&a);
+    assert!(tokens.len() == 67 && tokens.contains(&"old:valid".to_owned()), "{tokens:?}");
+
+    desk.run(&a, "backup save @after");
+    let other = desk.start("other", None, &key, &[]);
+    desk.add_old_tokens(&other, 1, None);
+    desk.fails(&other, "backup restore -only=operator @after", "would drop this cluster's token");
+    let lost = desk.start("lost", None, &key, &["-retry-join=127.0.0.1:1"]);
+    desk.fails(&lost, "operator checkpoint -operator-key=@key", "has not reached the other members");
 }

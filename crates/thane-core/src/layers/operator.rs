@@ -1,11 +1,13 @@
 //! Operator records: policies, tokens and revocations, signed with a key that no member has.
 //!
-//! [`Operator`] is a layer of the core. Every member that has it keeps all records, and accepts a record only if a trusted
+//! [`Operator`] is a layer of the core. Every member that has it keeps all current records, and accepts a record only if a trusted
 //! operator key has signed it. A member can therefore withhold a record, but cannot forge one or roll one back. The core
 //! reads only the records about [identities](crate::identity). The library `thane` gives the others their meaning, and
 //! records of unknown kinds are replicated like any other.
 //!
 //! * For each kind and ID, the highest serial wins. A revocation replaces its token permanently (`contents`).
+//! * A [checkpoint] makes members forget expired tokens, revocations and other history. Agents of earlier releases
+//!   forget nothing, so a replica that meets one compares a separate copy with it (`contents`).
 //! * Small records travel by gossip. After a large or bulk change, a member sends its digest to a few others, which
 //!   fetch the difference and then announce it in turn (`replica`).
 //! * Two replicas reconcile in a [`Session`]. Within a cell, its requests travel on a stream. Between cells, the
@@ -16,6 +18,7 @@
 
 pub mod command;
 mod contents;
+mod forgotten;
 mod messages;
 mod persistence;
 mod replica;
@@ -29,6 +32,7 @@ use std::net::SocketAddr;
 use bytes::Bytes;
 
 use self::command::OperatorCommand;
+use self::contents::Source;
 pub use self::contents::{Status, Usage};
 use self::replica::Replica;
 pub use self::session::{Session, Step};
@@ -38,10 +42,10 @@ use crate::api::output::StreamId;
 use crate::layer::{Heard, Layer, LayerContext, Talk};
 use crate::layers::command::execute_encoded;
 use crate::layers::replication::handle_expect_join;
-pub use crate::trust::limits;
 use crate::trust::record::LAYER;
 pub use crate::trust::record::{Record, SigningKey, kind};
 pub use crate::trust::signature::PublicKey;
+pub use crate::trust::{bodies, checkpoint, limits};
 
 /// The layer's number on the wire.
 pub const NUMBER: u8 = LAYER;
@@ -109,7 +113,7 @@ impl Layer for Operator {
     }
 
     fn merge_operator_records(&mut self, cx: &mut LayerContext<'_>, records: &[Record]) {
-        self.with(cx, |replica, cx| replica.submit(cx, records));
+        self.with(cx, |replica, cx| replica.submit(cx, records, Source::Peer));
     }
 
     fn search_changed(&mut self, cx: &mut LayerContext<'_>) {

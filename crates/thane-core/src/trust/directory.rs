@@ -4,6 +4,7 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use thane_wire::secure::Refusal;
 
+use super::checkpoint::Checkpoint;
 use super::credential::{Admission, TokenRecord};
 use super::grant::{Role, is_listed};
 use super::record::{Record, kind};
@@ -21,6 +22,8 @@ pub(crate) struct Directory {
     /// Revocations stay in effect even if their operator key is removed.
     revoked: BTreeMap<PublicKey, Record>,
     closed: BTreeMap<PublicKey, Record>,
+    /// The checkpoints about identities.
+    checkpoints: Vec<Checkpoint>,
     digest: u64,
     revision: u64,
 }
@@ -51,6 +54,8 @@ impl Directory {
             Ok(())
         } else if !self.operators.contains(token.record.signer()) {
             Err(Refusal::UntrustedOperator)
+        } else if self.is_retired(token) {
+            Err(Refusal::TokenClosed)
         } else if token.record.has_valid_signature() {
             self.tokens.insert(token.id, token.clone());
             self.changed();
@@ -60,16 +65,27 @@ impl Directory {
         }
     }
 
+    /// Returns whether a checkpoint has retired this join token.
+    pub(crate) fn is_retired(&self, token: &TokenRecord) -> bool {
+        self.checkpoints.iter().any(|checkpoint| checkpoint.forgets(&token.record, &self.operators))
+    }
+
     /// Catches up with the replicated records, whose signatures have been verified.
     pub(crate) fn update<'a>(
         &mut self,
         operators: &BTreeSet<PublicKey>,
+        checkpoints: &[Checkpoint],
         records: impl Iterator<Item = &'a Record>,
     ) {
-        let mut is_changed = self.operators != *operators;
+        let checkpoints: Vec<_> = checkpoints.iter().filter(|it| it.is_about_identities()).cloned().collect();
+        let mut is_changed = self.operators != *operators || self.checkpoints != checkpoints;
         if is_changed {
             self.operators.clone_from(operators);
-            self.tokens.retain(|_, token| operators.contains(token.record.signer()));
+            let stays = |record: &Record| !checkpoints.iter().any(|it| it.forgets(record, operators));
+            self.tokens.retain(|_, token| operators.contains(token.record.signer()) && stays(&token.record));
+            self.revoked.retain(|_, record| stays(record));
+            self.closed.retain(|_, record| stays(record));
+            self.checkpoints = checkpoints;
         }
         for record in records {
             is_changed |= self.store(record);
@@ -102,9 +118,10 @@ impl Directory {
         self.digest = self.records().map(short).fold(0, u64::wrapping_add);
     }
 
-    /// The records that other members would accept, with the revocations first.
+    /// The records that other members would accept, with the checkpoints and revocations first.
     pub(crate) fn records(&self) -> impl Iterator<Item = &Record> {
-        let bans = self.revoked.values().chain(self.closed.values());
+        let checkpoints = self.checkpoints.iter().map(|checkpoint| &checkpoint.record);
+        let bans = checkpoints.chain(self.revoked.values()).chain(self.closed.values());
         bans.filter(|record| self.operators.contains(record.signer()))
             .chain(self.tokens().map(|token| &token.record))
     }

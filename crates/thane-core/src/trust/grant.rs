@@ -111,7 +111,8 @@ impl Grant {
     }
 }
 
-/// Signs the record that bans a member key permanently. The name is only for listings.
+/// Signs the record that bans a member key permanently. The name must be the member's, or empty if it is unknown: a
+/// [checkpoint](crate::operator::checkpoint) forgets the record once no join token admits that name.
 ///
 /// # Errors
 /// If the name is too long for a record.
@@ -150,7 +151,7 @@ pub(super) fn name_and_key(name: &str, key: &PublicKey) -> Vec<u8> {
     out
 }
 
-fn member_hash(name: &str, key: &PublicKey) -> [u8; 32] {
+pub(super) fn member_hash(name: &str, key: &PublicKey) -> [u8; 32] {
     let mut hash = [0; 32];
     hash.copy_from_slice(digest(&SHA256, &name_and_key(name, key)).as_ref());
     hash

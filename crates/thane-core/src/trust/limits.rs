@@ -1,6 +1,7 @@
 //! Limits of the operator records.
 
-/// Maximum number of records that trusted keys have signed.
+/// Maximum number of records that trusted keys have signed. Checkpoints, revoked members and closed tokens do not count,
+/// so that a member can always be revoked, and a full table can always be emptied.
 pub const RECORDS_MAX: u64 = 65_536;
 /// Maximum total size of those records.
 pub const BYTES_MAX: u64 = 16 << 20;
@@ -8,6 +9,9 @@ pub const BYTES_MAX: u64 = 16 << 20;
 pub const GRANTS_MAX: u64 = RECORDS_MAX / 4 * 3;
 /// Maximum total size of the records that are not revocations.
 pub const GRANT_BYTES_MAX: u64 = BYTES_MAX / 4 * 3;
+/// Records from other members may exceed the limits above by this factor. Otherwise full replicas would each keep
+/// different records, and a checkpoint from one replica would drop valid records of the others.
+pub const PEER_FACTOR: u64 = 2;
 /// Maximum size of one record.
 pub const RECORD_BYTES_MAX: usize = 256 << 10;
 /// Maximum length of a record's kind.

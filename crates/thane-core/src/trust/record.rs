@@ -36,6 +36,8 @@ pub mod kind {
     pub const REVOKED_MEMBER: &str = "revoked-member";
     /// Closes the join token with the same ID to all members that the record does not list.
     pub const CLOSED_TOKEN: &str = "closed-token";
+    /// A [checkpoint](crate::operator::checkpoint). Its ID is its part, followed by a hash of its body.
+    pub const CHECKPOINT: &str = "checkpoint";
 }
 
 /// The first half of a record's SHA-256.

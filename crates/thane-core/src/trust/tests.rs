@@ -25,7 +25,7 @@ fn member(name: &str, seed: u8) -> Identity {
 
 fn directory(records: &[Record]) -> Directory {
     let mut directory = Directory::default();
-    directory.update(&BTreeSet::from([operator().public_key()]), records.iter());
+    directory.update(&BTreeSet::from([operator().public_key()]), &[], records.iter());
     directory
 }
 
@@ -86,10 +86,13 @@ fn revocations_name_keys_and_outlive_their_operator_key() {
 
     let (successor, record) = (SigningKey::from_seed(&[9; 32]).unwrap(), token("web-*").record().clone());
     let operators = BTreeSet::from([successor.public_key()]);
-    directory.update(&operators, [].iter());
+    directory.update(&operators, &[], [].iter());
     assert_eq!(check(&mut directory, &stays), Err(Refusal::UntrustedOperator));
-    directory
-        .update(&operators, [successor.sign(record.kind(), record.id(), 2, record.body()).unwrap()].iter());
+    directory.update(
+        &operators,
+        &[],
+        [successor.sign(record.kind(), record.id(), 2, record.body()).unwrap()].iter(),
+    );
     assert_eq!([&stays, &revoked, &late, &renamed].map(|identity| check(&mut directory, identity)), expected);
 }
 

@@ -7,10 +7,13 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use thane_core::layer::rows::{Change, changes};
+use thane_core::operator::bodies::TokenBody;
+use thane_core::operator::checkpoint::{Plan, RETENTION, Scope};
 use thane_core::operator::command::{Notification, OperatorCommand};
 use thane_core::operator::{NUMBER, Operator, Record, SigningKey, View, kind};
 use thane_core::{Capabilities, Config, Freshness, Replay, Time};
 use thane_sim::{Crash, HostId, Kept, Latency, Loss, Quality, SimRng, World};
+use thane_wire::wire;
 
 /// Maximum time for a record to reach the disk.
 const WRITTEN: Duration = Duration::from_millis(50);
@@ -47,13 +50,13 @@ struct Cluster {
 }
 
 fn rows_of(kept: &[Kept]) -> Rows {
-    let all = kept.iter().flat_map(|kept| changes(&kept.bytes).unwrap());
-    let rows: BTreeMap<_, _> = all
-        .map(|change| match change {
-            Change::Put { key, value } => (key, value),
-            Change::Remove { .. } => panic!("an operator record was deleted"),
-        })
-        .collect();
+    let mut rows = BTreeMap::new();
+    for change in kept.iter().flat_map(|kept| changes(&kept.bytes).unwrap()) {
+        match change {
+            Change::Put { key, value } => _ = rows.insert(key, value),
+            Change::Remove { from, until } => rows.retain(|key, _| !(&from..&until).contains(&key)),
+        }
+    }
     rows.into_iter().collect()
 }
 
@@ -330,4 +333,62 @@ fn the_first_member_of_a_cell_is_loading_until_it_has_tried_another_cell() {
         (1, Freshness::Current),
         "one turn at a time"
     );
+}
+
+const DAY_MS: u64 = 24 * 3600 * 1000;
+const FIRST_DAY_MS: u64 = 20_000 * DAY_MS;
+
+impl Cluster {
+    fn token(&self, name: &str, serial: u64, expires: Option<u64>) -> Record {
+        let body = wire::encode(&TokenBody { name: name.to_owned(), policies: Vec::new(), expires });
+        self.key.sign(kind::TOKEN, name.as_bytes(), serial, &body).unwrap()
+    }
+
+    /// Creates the short-lived tokens of one day at the first member, and signs a checkpoint if one is due.
+    fn live_day(&mut self, day: u64) {
+        let now = FIRST_DAY_MS + day * DAY_MS;
+        let token = |job| self.token(&format!("{job}-{day}"), now, Some(now + DAY_MS / 3));
+        let mut records: Vec<_> = (0..10).map(token).collect();
+        let (keys, known) = self.view(0).keys_and_records();
+        let plan = Plan::new(&keys, &known, Scope::Tokens, now - RETENTION.as_millis() as u64);
+        records.extend(plan.is_due().then(|| plan.sign(&self.key).unwrap()).into_iter().flatten());
+        self.command(0, &OperatorCommand::Merge { records });
+        self.world.run_for(Duration::from_secs(1));
+    }
+}
+
+#[test]
+fn a_member_that_returns_after_a_checkpoint_brings_nothing_back() {
+    let mut cluster = Cluster::new(5, Quality::good(), 3, None);
+    let [kept, leaked] = ["kept", "leaked"].map(|name| cluster.token(name, FIRST_DAY_MS, None));
+    cluster.command(0, &OperatorCommand::Merge { records: vec![kept.clone(), leaked] });
+    (0..5).for_each(|day| cluster.live_day(day));
+    cluster.world.crash(cluster.members[2].host, Crash::Machine);
+    let revocation =
+        cluster.key.sign(kind::REVOKED_TOKEN, b"leaked", FIRST_DAY_MS + 5 * DAY_MS, b"").unwrap();
+    cluster.command(0, &OperatorCommand::Merge { records: vec![revocation] });
+    (5..40).for_each(|day| cluster.live_day(day));
+
+    cluster.start(2);
+    let views = [0, 1, 2].map(|at| cluster.view(at));
+    let has_leaked = |view: &View| view.keys_and_records().1.iter().any(|record| record.id() == "leaked");
+    assert!(has_leaked(&views[2]), "the member has the token on its disk");
+    assert!(cluster.world.run_until(Duration::from_secs(5), |_| {
+        assert!(!views[..2].iter().any(has_leaked));
+        views.iter().all(|view| view.keys_and_records() == views[0].keys_and_records())
+    }));
+    let records = views[2].keys_and_records().1;
+    assert!(records.contains(&kept) && records.len() < 130, "{} records", records.len());
+
+    cluster.world.run_for(Duration::from_secs(10));
+    let offered = || views.each_ref().map(|view| view.status().rejected_forgotten);
+    let before = offered();
+    cluster.world.run_for(Duration::from_secs(120));
+    assert_eq!(offered(), before, "forgotten records no longer travel");
+    for at in 0..3 {
+        cluster.world.crash(cluster.members[at].host, Crash::Process);
+        cluster.start(at);
+        let rows = cluster.members[at].process.lock().unwrap().1.len();
+        assert_eq!(rows, records.len() + 1, "the disk has only the version and the current records");
+    }
 }

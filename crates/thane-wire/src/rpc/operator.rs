@@ -4,8 +4,8 @@ use std::collections::BTreeMap;
 
 use crate::wire::wire;
 
-/// Reads one page of the agent's operator records. Records are never deleted, so a change between two pages can repeat
-/// a record, but cannot skip a record that already existed.
+/// Reads one page of the agent's operator records. A change between two pages can repeat records, but cannot skip a
+/// record that already existed: if a checkpoint has removed records, the listing starts over.
 #[derive(Debug, Clone, PartialEq, Eq, Default)]
 pub struct ListOperatorRecords {
     /// 0, or the `next` of the previous page.
@@ -47,7 +47,21 @@ pub struct OperatorSubmission {
     pub missed_cells: BTreeMap<String, String>,
 }
 
+/// Asks up to which time the agent has all operator records, which limits the horizon of a checkpoint.
+#[derive(Debug, Clone, PartialEq, Eq, Default)]
+pub struct ReadOperatorCoverage;
+
+/// The result of [`ReadOperatorCoverage`].
+#[derive(Debug, Clone, PartialEq, Eq, Default)]
+pub struct OperatorCoverage {
+    /// Milliseconds since 1970, or 0 if the agent cannot tell.
+    pub until_ms: u64,
+    /// The reasons why that time is not the present.
+    pub gaps: Vec<String>,
+}
+
 wire! {
+    map OperatorCoverage { gaps: "Gaps", until_ms: "Until" }
     map ListOperatorRecords { from: "From" }
     map OperatorRecordPage { keys: "Keys", next: "Next" if set, records: "Records", is_stale: "Stale" }
     map SubmitOperatorRecords { records: "Records" }

@@ -19,7 +19,10 @@ use super::identity::{IdentityList, ListIdentities, ListIdentityRecords};
 use super::kv::{KeyEntry, KeyUpdates, KeysStatus, ReadKeys, WatchKeys, WriteKeys, Written};
 use super::member_keys::{DistrustMemberKey, MemberKey, MemberKeys, RenewMemberKey, TrustMemberKey};
 use super::migration::{MigratedEntry, ReadMigrated, ReplaceKeys, WriteMigrated};
-use super::operator::{ListOperatorRecords, OperatorRecordPage, OperatorSubmission, SubmitOperatorRecords};
+use super::operator::{
+    ListOperatorRecords, OperatorCoverage, OperatorRecordPage, OperatorSubmission, ReadOperatorCoverage,
+    SubmitOperatorRecords,
+};
 use super::order::{ChangeOrder, OrderStatus, OrderVoter};
 use super::page::PageAddress;
 use super::reload::{Reload, Reloaded};
@@ -211,6 +214,7 @@ commands! {
     "shared-status"       SharedKeysStatus  -> BTreeMap<String, String>;
     "operator-records"    ListOperatorRecords -> OperatorRecordPage, Long;
     "operator-submit"     SubmitOperatorRecords -> OperatorSubmission, Long;
+    "operator-coverage"   ReadOperatorCoverage -> OperatorCoverage, Long;
     "list-identities"     ListIdentities    -> IdentityList, Long;
     "identity-records"    ListIdentityRecords -> OperatorRecordPage, Long;
     "export-keys"         ExportKeys        -> ExportPage, Long;
@@ -250,6 +254,7 @@ macro_rules! nothing {
 }
 
 nothing! { (), Diagnose, ListTopics, MemberKeys, RenewMemberKey, OrderStatus, KeysStatus, ListSessions, PageAddress, Reload }
+nothing! { ReadOperatorCoverage }
 
 /// Maps the [`Request`] variants that predate the table to their request types. External code constructs and matches
 /// these variants.

@@ -62,8 +62,10 @@ impl Replica {
 
     fn build_snapshot(&self) -> Arc<Snapshot> {
         let generation = self.view.generation();
-        let (keys, records) = self.view.keys_and_records();
-        let snapshot = Arc::new(Snapshot::new(keys.into_iter().map(OperatorPublicKey).collect(), records));
+        let (keys, records, removals) = self.view.listing();
+        let mut snapshot = Snapshot::new(keys.into_iter().map(OperatorPublicKey).collect(), records);
+        snapshot.removals = removals;
+        let snapshot = Arc::new(snapshot);
         *self.cached.write().unwrap_or_else(PoisonError::into_inner) =
             Some((generation, Arc::clone(&snapshot)));
         snapshot
@@ -124,7 +126,7 @@ impl Submitted {
         } else if full > 0 {
             Err(Error::conflict(format!(
                 "no room for {full} of the records: the maximum is {RECORDS_MAX} records and {} MiB, of which policies \
-                 and tokens may use {GRANTS_MAX} and {} MiB",
+                 and tokens may use {GRANTS_MAX} and {} MiB; forget old records with 'thane operator checkpoint'",
                 BYTES_MAX >> 20,
                 GRANT_BYTES_MAX >> 20
             )))

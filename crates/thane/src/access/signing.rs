@@ -3,10 +3,11 @@
 use std::fmt;
 use std::time::{Duration, SystemTime};
 
+use thane_core::operator::bodies::{POLICIES_MAX, PolicyBody, RevocationBody, TokenBody};
+use thane_core::operator::checkpoint::{Checkpoint, Plan};
 use thane_core::operator::{Record, kind};
 use thane_wire::wire::{self, Wire};
 
-use super::bodies::{POLICIES_MAX, PolicyBody, RevocationBody, TokenBody};
 use super::keys::{OperatorKey, random};
 use super::rules::{BUILT_IN_POLICIES, Rules};
 use super::snapshot::{Snapshot, TokenId, hex};
@@ -107,7 +108,7 @@ impl OperatorKey {
     /// Deletes a policy. Its tokens stay valid, and keep what their other policies grant.
     ///
     /// # Errors
-    /// If the policy is built in, or has never existed.
+    /// If the policy is built in, or unknown.
     pub fn delete_policy(&self, known: &Snapshot, name: &str, now: SystemTime) -> Result<Record, Error> {
         validate_own_policy(name)?;
         if find(known, kind::POLICY, name.as_bytes()).is_none() {
@@ -149,7 +150,7 @@ impl OperatorKey {
     /// both sides of a partition. Repeating a revocation is harmless.
     ///
     /// # Errors
-    /// If no token has ever had this name.
+    /// If no known token has this name.
     pub fn revoke_token(&self, known: &Snapshot, name: &str, now: SystemTime) -> Result<Vec<Record>, Error> {
         let named = |kind| {
             known
@@ -194,6 +195,15 @@ impl OperatorKey {
         in_effect.filter(|record| *record.signer() != self.public_key().0).map(resign).collect()
     }
 
+    /// Signs the checkpoints of a [plan](Snapshot::plan_checkpoint). There are none if the plan forgets nothing.
+    ///
+    /// # Errors
+    /// If so many records stay that their list does not fit.
+    pub fn sign_checkpoint(&self, known: &Snapshot, plan: &Plan) -> Result<Vec<Record>, Error> {
+        self.ensure_trusted(known)?;
+        plan.sign(&self.signing)
+    }
+
     fn sign(
         &self,
         known: &Snapshot,
@@ -205,7 +215,9 @@ impl OperatorKey {
         self.signing.sign(kind, id, self.next_serial(known, kind, id, now)?, &wire::encode(body))
     }
 
-    /// Returns the serial number that a new version of a record needs in order to replace the known version.
+    /// Returns the serial number that a new version of a record needs in order to replace the known version. Even
+    /// with a slow clock, it is after every checkpoint's horizon, and a revocation is later than its token. A checkpoint
+    /// that forgets the revocation therefore also keeps the token out.
     pub(crate) fn next_serial(
         &self,
         known: &Snapshot,
@@ -214,9 +226,14 @@ impl OperatorKey {
         now: SystemTime,
     ) -> Result<u64, Error> {
         self.ensure_trusted(known)?;
-        let present =
-            find(known, kind, id).filter(|record| known.trusts(record) || record.has_plausible_serial());
-        Ok(unix_ms(now).max(present.map_or(0, |record| record.serial().saturating_add(1))))
+        let token = (kind == kind::REVOKED_TOKEN).then(|| find(known, kind::TOKEN, id)).flatten();
+        let replaced = find(known, kind, id).or(token);
+        let replaced = replaced.filter(|record| known.trusts(record) || record.has_plausible_serial());
+        let (own, trusted) = (self.public_key().0, known.keys().iter().map(|key| key.0).collect());
+        let horizons =
+            known.checkpoints().iter().filter(|it| it.binds(&own, &trusted)).map(Checkpoint::horizon);
+        let latest = horizons.chain(replaced.map(Record::serial)).max();
+        Ok(unix_ms(now).max(latest.map_or(0, |serial| serial.saturating_add(1))))
     }
 
     fn ensure_trusted(&self, known: &Snapshot) -> Result<(), Error> {

@@ -7,12 +7,14 @@ use std::time::{Duration, SystemTime};
 
 use aws_lc_rs::digest::{SHA256, digest};
 use thane_core::identity::Grant;
+use thane_core::operator::bodies::{PolicyBody, RevocationBody, TokenBody};
+use thane_core::operator::checkpoint::{Checkpoint, Plan, Scope};
 use thane_core::operator::{Record, kind};
 use thane_wire::wire;
 
-use super::bodies::{PolicyBody, RevocationBody, TokenBody};
 use super::keys::OperatorPublicKey;
 use super::rules::{BUILT_IN_POLICIES, Rules};
+use super::signing::unix_ms;
 
 /// The SHA-256 of a token's secret. The secret itself is stored nowhere.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash)]
@@ -73,6 +75,8 @@ pub struct Snapshot {
     tokens: HashMap<TokenId, Arc<Token>>,
     /// The name of each revoked token.
     revoked: HashMap<TokenId, String>,
+    checkpoints: Vec<Checkpoint>,
+    pub(super) removals: u64,
 }
 
 impl Snapshot {
@@ -80,6 +84,8 @@ impl Snapshot {
     /// has fetched them. It does not verify signatures.
     pub fn new(keys: Vec<OperatorPublicKey>, records: Vec<Record>) -> Self {
         let mut snapshot = Self {
+            checkpoints: records.iter().filter_map(Checkpoint::of).collect(),
+            removals: 0,
             keys,
             records,
             policies: BTreeMap::new(),
@@ -136,6 +142,25 @@ impl Snapshot {
     /// Returns every stored record, including those of unknown kinds and of keys that are no longer trusted.
     pub fn records(&self) -> &[Record] {
         &self.records
+    }
+
+    /// Returns a number that increases whenever a checkpoint removes some of the member's [records](Self::records), and
+    /// so moves the others to earlier positions.
+    pub fn removals(&self) -> u64 {
+        self.removals
+    }
+
+    /// Returns the member's checkpoints.
+    pub fn checkpoints(&self) -> &[Checkpoint] {
+        &self.checkpoints
+    }
+
+    /// Plans checkpoints for the records that were signed before `cutoff`, which is usually the
+    /// [`RETENTION`](super::checkpoint::RETENTION) before the present. The member must have all of those records:
+    /// any that it is missing are dropped from the cluster.
+    pub fn plan_checkpoint(&self, scope: Scope<'_>, cutoff: SystemTime) -> Plan {
+        let keys: Vec<_> = self.keys.iter().map(|key| key.0).collect();
+        Plan::new(&keys, &self.records, scope, unix_ms(cutoff))
     }
 
     /// Returns whether the member trusts the key that has signed this record.

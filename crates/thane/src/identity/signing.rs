@@ -3,6 +3,7 @@
 use std::time::SystemTime;
 
 use thane_core::identity::{self, Grant, PublicKey};
+use thane_core::operator::checkpoint::Checkpoint;
 use thane_core::operator::{Record, kind};
 
 use super::JoinToken;
@@ -12,6 +13,7 @@ use crate::access::{OperatorKey, Snapshot, random, unix_ms};
 /// Returns whether a record is about member identities, rather than about the API's policies and tokens.
 pub fn is_identity_record(record: &Record) -> bool {
     [kind::JOIN_TOKEN, kind::REVOKED_MEMBER, kind::CLOSED_TOKEN].contains(&record.kind())
+        || Checkpoint::of(record).is_some_and(|checkpoint| checkpoint.is_about_identities())
 }
 
 impl OperatorKey {
@@ -23,8 +25,9 @@ impl OperatorKey {
         identity::JoinToken::new(&self.signing, random()?, grant, unix_ms(now)).map(JoinToken)
     }
 
-    /// Permanently bans a member's key. `name` is only for display. A machine that has the member's join token can
-    /// rejoin with a new key, unless the token is [closed](Self::close_token) too.
+    /// Permanently bans a member's key. A machine that has the member's join token can rejoin with a new key, unless
+    /// the token is [closed](Self::close_token) too. `name` must be the member's name, or empty if that is unknown: a
+    /// [checkpoint](crate::access::checkpoint) about identities forgets the ban once no join token admits the name.
     ///
     /// # Errors
     /// If `known` does not trust this key.
@@ -35,12 +38,11 @@ impl OperatorKey {
         name: &str,
         now: SystemTime,
     ) -> Result<Record, Error> {
-        identity::revoke_member(
-            &self.signing,
-            key,
-            name,
-            self.next_serial(known, kind::REVOKED_MEMBER, key, now)?,
-        )
+        // Checkpoints rely on a revocation being later than the member's join token, whatever the clocks were.
+        let admits = |token: &&Record| Grant::of(token).is_some_and(|grant| grant.covers(name));
+        let tokens = known.records().iter().filter(admits).filter(|token| known.trusts(token));
+        let serial = self.next_serial(known, kind::REVOKED_MEMBER, key, now)?;
+        identity::revoke_member(&self.signing, key, name, tokens.map(Record::serial).fold(serial, u64::max))
     }
 
     /// Permanently closes a join token. Of the members that joined with it, only those with these names and keys stay

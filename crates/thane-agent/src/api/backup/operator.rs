@@ -1,9 +1,11 @@
 //! The operator records in a backup. A restore merges them, so it can bring back lost records but never undo a change.
 
 use std::collections::BTreeSet;
+use std::time::SystemTime;
 
 use thane::Error;
-use thane::access::{Access, OperatorPublicKey, Record, kind};
+use thane::access::checkpoint::{Checkpoint, is_live};
+use thane::access::{Access, OperatorPublicKey, Record, Snapshot, kind};
 
 use super::restore::unsupported;
 use crate::api::operator::access;
@@ -34,7 +36,22 @@ pub(super) fn restorable(access: &Access, saved: Vec<Record>) -> Result<Vec<Reco
     let present: BTreeSet<_> =
         known.records().iter().filter(|record| known.is_in_effect(record)).map(subject).collect();
     let (trusted, others): (Vec<_>, Vec<_>) = saved.into_iter().partition(|record| known.trusts(record));
-    match others.iter().find(|record| !present.contains(&subject(record))) {
+    let keys = known.keys().iter().map(|key| key.0).collect();
+    let is_dropped =
+        |checkpoints: &[Checkpoint], record: &Record| checkpoints.iter().any(|it| it.forgets(record, &keys));
+    // The backup may come from another cluster with the same operator key.
+    let checkpoints: Vec<_> = trusted.iter().filter_map(Checkpoint::of).collect();
+    let now = SystemTime::UNIX_EPOCH.elapsed().map_or(0, |elapsed| elapsed.as_millis() as u64);
+    let mut valid = known.records().iter().filter(|it| is_live(it, now) || it.kind() == kind::JOIN_TOKEN);
+    if let Some(lost) = valid.find(|record| is_dropped(&checkpoints, record)) {
+        return Err(Error::conflict(format!(
+            "a checkpoint in the backup would drop this cluster's {} {:?}; remove it first, or name the other \
+             sections with -only",
+            lost.kind(),
+            Snapshot::name_in(lost)
+        )));
+    }
+    match others.iter().find(|it| !present.contains(&subject(it)) && !is_dropped(known.checkpoints(), it)) {
         Some(lost) => {
             let key = OperatorPublicKey(*lost.signer());
             Err(unsupported("policies or tokens", &format!("their key {key} is not in operator_public_keys")))

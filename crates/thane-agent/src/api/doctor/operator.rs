@@ -28,6 +28,7 @@ pub(super) fn add_sections(node: &Node, sections: &mut Stats) {
         ("records_max", status.grants_max().records.to_string()),
         ("bytes", status.grants.bytes.to_string()),
         ("bytes_max", status.grants_max().bytes.to_string()),
+        ("bans", status.bans.records.to_string()),
         ("untrusted", status.untrusted.to_string()),
         ("disk", if status.is_disk_failing { "failing" } else { "ok" }.to_owned()),
     ];

@@ -1,13 +1,13 @@
 //! Queries other agents for facts that only they know: their `-http-kv`, `-acl` and `-identity` settings, and the usage of the consistent keys.
 //!
 //! A tag could spread these settings to every member, but tags belong to the user. A survey is sent only for a
-//! diagnosis or to close a join token, so it costs an idle agent nothing. Earlier releases reject the request without
+//! diagnosis, a checkpoint or to close a join token, so it costs an idle agent nothing. Earlier releases reject the request without
 //! logging it, and Serf members never receive it.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::hash::{BuildHasher as _, RandomState};
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
-use std::time::{Duration, Instant};
+use std::time::{Duration, Instant, SystemTime};
 
 use futures_util::future::join_all;
 use serde::{Deserialize, Serialize};
@@ -39,6 +39,8 @@ struct Response {
     consistent: Option<ConsistentUsage>,
     enforces_acl: bool,
     is_identity_optional: bool,
+    /// The agent's wall clock, in milliseconds since 1970.
+    clock_ms: Option<u64>,
     /// The names and keys of the failed members that joined with the token in the request.
     #[serde(skip_serializing_if = "Vec::is_empty")]
     failed_members: Vec<(String, PublicKey)>,
@@ -133,12 +135,27 @@ async fn live_peers(node: &Node) -> Vec<String> {
 /// Asks other agents for the names and keys of the failed members that joined with a token. An agent that starts after
 /// a member has failed never learns of that member.
 pub(crate) async fn failed_members_elsewhere(node: &Node, token: PublicKey) -> BTreeSet<(String, PublicKey)> {
+    ask_some(node, &token).await.into_iter().flat_map(|response| response.failed_members).collect()
+}
+
+/// Returns the median of this agent's clock and those of other agents, in milliseconds since 1970. Of two clocks, the
+/// earlier one counts.
+pub(crate) async fn cluster_clock_ms(node: &Node) -> u64 {
+    let others = ask_some(node, &[]).await.into_iter().filter_map(|response| response.clock_ms);
+    let mut clocks: Vec<_> = others.chain([clock_ms()]).collect();
+    clocks.sort_unstable();
+    clocks[(clocks.len() - 1) / 2]
+}
+
+fn clock_ms() -> u64 {
+    SystemTime::UNIX_EPOCH.elapsed().map_or(0, |elapsed| elapsed.as_millis() as u64)
+}
+
+async fn ask_some(node: &Node, request: &[u8]) -> Vec<Response> {
     let others = live_peers(node).await;
     let asked = sample(others.iter().map(String::as_str).collect(), &[]);
-    let bodies = join_all(asked.iter().map(|name| node.call(name, SERVICE, token.to_vec(), TIMEOUT))).await;
-    let responses =
-        bodies.into_iter().filter_map(|body| serde_json::from_slice::<Response>(&body.ok()?).ok());
-    responses.flat_map(|response| response.failed_members).collect()
+    let bodies = join_all(asked.iter().map(|name| node.call(name, SERVICE, request.to_vec(), TIMEOUT))).await;
+    bodies.into_iter().filter_map(|body| serde_json::from_slice(&body.ok()?).ok()).collect()
 }
 
 async fn failed_members_here(node: &Node, wanted: &[u8]) -> Vec<(String, PublicKey)> {
@@ -186,6 +203,7 @@ pub(crate) async fn respond_to_surveys(agent: Arc<Agent>) {
             consistent,
             enforces_acl,
             is_identity_optional,
+            clock_ms: Some(clock_ms()),
             failed_members,
         };
         if let Ok(body) = serde_json::to_vec(&response) {

@@ -2,7 +2,10 @@
 
 use std::time::SystemTime;
 
+use thane::access::checkpoint::Scope;
+
 use crate::cli::connection::connect;
+use crate::cli::operator::checkpoint::sign_if_due;
 use crate::cli::signed_change::{SignedChange, fetch, read_text, warn, with_operator_key};
 use crate::cli::{Failure, Output};
 use crate::goflags::{FlagSet, Parsed};
@@ -40,9 +43,12 @@ fn set(parsed: &Parsed, name: &str, file: &str, output: &mut Output) -> Result<(
     if rules.iter().len() == 0 {
         warn(&format!("'{file}' has no rules, so the policy grants nothing"));
     }
-    let change = SignedChange::begin_edit(parsed, "setting the policy")?;
+    let mut change = SignedChange::begin_edit(parsed, "setting the policy")?;
     let done = if change.known.policy(name).is_some() { "Updated" } else { "Created" };
     let signed = change.key.set_policy(&change.known, name, &rules, SystemTime::now());
+    if signed.is_ok() {
+        sign_if_due(&mut change, Scope::Policies);
+    }
     change.submit(signed.map(|record| vec![record]))?;
     Ok(output.line(&format!("{done} policy '{name}'."))?)
 }

@@ -2,8 +2,10 @@
 
 use std::time::SystemTime;
 
+use thane::access::checkpoint::Scope;
 use thane::access::{NewToken, UNKNOWN_TOKEN};
 
+use crate::cli::operator::checkpoint::sign_if_due;
 use crate::cli::signed_change::{SignedChange, read_text, warn, with_operator_key};
 use crate::cli::{Failure, Output};
 use crate::client::{Client, ConnectError};
@@ -15,7 +17,7 @@ pub(super) fn flags() -> FlagSet {
         "acl token create|revoke [flags] NAME",
         "'create' makes the token NAME and prints its secret, which cannot be shown again. Clients present it wherever\n\
          they would present rpc_auth. To change a token's policies or TTL, create it again with its -secret-file.\n\
-         'revoke' ends the token NAME permanently. Its name can be used again, but its secret cannot.",
+         'revoke' ends the token NAME permanently. Its name can be used again, but never reuse its secret.",
     ))
     .list("policy", "Name of a policy for the new token.")
     .duration("ttl", "How long the new token is valid. By default it never expires.")
@@ -47,10 +49,13 @@ fn create(parsed: &Parsed, name: &str, output: &mut Output) -> Result<(), Failur
     // A negative TTL becomes zero, which is rejected.
     token.ttl = parsed.is_set("ttl").then(|| parsed.duration("ttl").to_std().unwrap_or_default());
 
-    let change = SignedChange::begin_edit(parsed, "creating the token")?;
+    let mut change = SignedChange::begin_edit(parsed, "creating the token")?;
     let missing: Vec<_> =
         token.policies.iter().filter(|policy| change.known.policy(policy).is_none()).collect();
     let signed = change.key.create_token(&change.known, &token, SystemTime::now());
+    if signed.is_ok() {
+        sign_if_due(&mut change, Scope::Tokens);
+    }
     change.submit(signed.map(|record| vec![record]))?;
     if token.ttl.is_some() && is_refused(parsed, &token.secret) {
         return Err(Failure::mendable(

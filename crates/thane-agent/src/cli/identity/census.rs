@@ -9,7 +9,7 @@ use crate::client::{Client, Remote, RpcError};
 
 /// The responses of all cells to one request.
 #[derive(Debug)]
-pub(super) struct Census {
+pub(in crate::cli) struct Census {
     /// The agent's own cell comes first.
     lists: Vec<IdentityList>,
     /// An explanation for each cell that did not respond.
@@ -18,7 +18,7 @@ pub(super) struct Census {
 
 impl Census {
     /// Adds the other cells, if there are any, to the agent's own response to `request`.
-    pub(super) fn take(client: &mut Client, own: IdentityList, request: ListIdentities) -> Self {
+    pub(in crate::cli) fn take(client: &mut Client, own: IdentityList, request: ListIdentities) -> Self {
         let cell = own.cell.clone();
         let mut census = Self { lists: vec![own], silent: Vec::new() };
         if cell.is_empty() {
@@ -36,7 +36,7 @@ impl Census {
         census
     }
 
-    pub(super) fn members(&self) -> impl Iterator<Item = &MemberIdentity> {
+    pub(in crate::cli) fn members(&self) -> impl Iterator<Item = &MemberIdentity> {
         self.lists.iter().flat_map(|list| &list.members)
     }
 
@@ -46,7 +46,7 @@ impl Census {
     }
 
     /// Returns the reasons why [`Self::members`] could omit a valid member, or fail to show it as valid.
-    pub(super) fn gaps(&self) -> Vec<String> {
+    pub(in crate::cli) fn gaps(&self) -> Vec<String> {
         let stale = self.lists.iter().filter(|list| list.is_stale);
         let stale = stale.map(|list| format!("the agent '{}' is cut off from the other members", list.agent));
         let is_revoked =

@@ -7,6 +7,7 @@ use thane_wire::wire::{self, Most, Unbounded, wire};
 use thane_wire::{DecodeError, Error};
 
 use super::Operator;
+use super::contents::Source;
 use super::limits::{KEYS_MAX, PAGE_RECORDS_MAX};
 use crate::layer::LayerContext;
 use crate::layers::command::Command;
@@ -41,6 +42,8 @@ pub enum OperatorCommand {
     },
     /// Reports that the work for a [`Notification::Reconcile`] is over, whatever its result.
     Reconciled,
+    /// Reports that a session with another cell has [met an earlier release](super::Session::is_peer_older).
+    MetOlderPeer,
 }
 
 /// The result of a command.
@@ -65,7 +68,7 @@ pub enum OperatorAnswer {
 pub struct Tally {
     /// Stored.
     pub new: u32,
-    /// Ignored, because a later version or a revocation is stored.
+    /// Ignored, because a later version, a revocation or a checkpoint has replaced them.
     pub outdated: u32,
     /// Rejected, because the key is not trusted.
     pub untrusted: u32,
@@ -114,7 +117,8 @@ wire! {
         3 Keep,
         4 Merge { records: Most<PAGE_RECORDS_MAX> },
         5 Serve { request },
-        6 Reconciled
+        6 Reconciled,
+        7 MetOlderPeer
     }
     enum OperatorAnswer { 1 Done, 2 Merged { tally, number }, 3 Response(response) }
     struct Tally { new, outdated, untrusted, forged, full }
@@ -158,7 +162,7 @@ impl Command for OperatorCommand {
                 }
                 Self::Keep => replica.persistence.turn_on(),
                 Self::Merge { records } => {
-                    let tally = replica.submit(cx, &records);
+                    let tally = replica.submit(cx, &records, Source::Application);
                     return Ok(OperatorAnswer::Merged { tally, number: replica.persistence.number() });
                 }
                 Self::Serve { request } => {
@@ -170,6 +174,7 @@ impl Command for OperatorCommand {
                         .map_err(invalid);
                 }
                 Self::Reconciled => replica.reconciled(),
+                Self::MetOlderPeer => replica.met_older_peer(cx),
             }
             Ok(OperatorAnswer::Done)
         })

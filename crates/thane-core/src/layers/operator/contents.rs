@@ -4,8 +4,10 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use bytes::Bytes;
 
-use super::limits::{BYTES_MAX, GRANT_BYTES_MAX, GRANTS_MAX, RECORDS_MAX};
-use crate::trust::record::{Fingerprint, Record};
+use super::limits::{BYTES_MAX, GRANT_BYTES_MAX, GRANTS_MAX, PEER_FACTOR, RECORDS_MAX};
+use crate::trust::checkpoint::Checkpoint;
+use crate::trust::directory;
+use crate::trust::record::{Fingerprint, Record, kind};
 use crate::trust::signature::PublicKey;
 
 /// Replicas compare their records in this many groups, by the first byte of the fingerprint.
@@ -38,10 +40,12 @@ impl Usage {
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Default)]
 #[non_exhaustive]
 pub struct Status {
-    /// The records that trusted keys have signed.
+    /// The records that trusted keys have signed, except for checkpoints.
     pub all: Usage,
     /// The subset of `all` that excludes revocations.
     pub grants: Usage,
+    /// The subset of `all` that revokes members or closes join tokens. No limit applies to these records.
+    pub bans: Usage,
     /// The number of stored records whose key is no longer trusted.
     pub untrusted: u64,
     /// Counts the records that were accepted as new.
@@ -52,6 +56,10 @@ pub struct Status {
     pub rejected_forged: u64,
     /// Counts the records that were rejected because a limit was reached.
     pub rejected_full: u64,
+    /// Counts the stored records that were dropped because of a checkpoint.
+    pub forgotten: u64,
+    /// Counts the records that were ignored because a checkpoint has forgotten them.
+    pub rejected_forgotten: u64,
     /// Whether the last write to the disk failed.
     pub is_disk_failing: bool,
 }
@@ -59,7 +67,7 @@ pub struct Status {
 impl Status {
     /// Returns the limits on [`Status::grants`], which shrink once revocations exceed the share reserved for them.
     pub fn grants_max(&self) -> Usage {
-        let revocations = self.all.minus(self.grants);
+        let revocations = self.all.minus(self.grants).minus(self.bans);
         Usage {
             records: GRANTS_MAX.min(RECORDS_MAX.saturating_sub(revocations.records)),
             bytes: GRANT_BYTES_MAX.min(BYTES_MAX.saturating_sub(revocations.bytes)),
@@ -75,7 +83,16 @@ pub(super) enum Merged {
     Known,
     /// A record that supersedes the incoming record is already stored.
     Outdated,
+    /// A checkpoint has forgotten the record.
+    Forgotten,
     Rejected(Rejection),
+}
+
+/// Where a record comes from.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub(super) enum Source {
+    Application,
+    Peer,
 }
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -85,7 +102,7 @@ pub(super) enum Rejection {
     Full,
 }
 
-#[derive(Debug)]
+#[derive(Debug, Clone)]
 pub(super) struct Contents {
     keys: BTreeSet<PublicKey>,
     /// Every record, by [slot](Record::slot). A record whose key was removed stays, in case the key returns.
@@ -94,8 +111,19 @@ pub(super) struct Contents {
     shared: BTreeMap<Fingerprint, Record>,
     /// The sum of the shared fingerprints in each bucket.
     sums: Vec<u128>,
+    /// The stored records that are checkpoints.
+    checkpoints: Vec<Checkpoint>,
+    /// The records as an earlier release holds them, without applying checkpoints. None of them take effect. Without this
+    /// copy, such a peer would deliver every forgotten record again in each comparison.
+    pub(super) history: Option<Box<Contents>>,
+    /// The records that were dropped during the current input, each with the horizon of its checkpoint.
+    pub(super) dropped: Vec<(Record, u64)>,
     /// Increases whenever the records or the keys change.
     pub(super) generation: u64,
+    /// The generation of the last change that may concern identities.
+    pub(super) identity_generation: u64,
+    /// Increases whenever a checkpoint removes records.
+    pub(super) removals: u64,
     pub(super) status: Status,
     /// A planted bug.
     pub(super) lets_tokens_return: bool,
@@ -108,7 +136,12 @@ impl Default for Contents {
             slots: BTreeMap::new(),
             shared: BTreeMap::new(),
             sums: vec![0; BUCKETS],
+            checkpoints: Vec::new(),
+            history: None,
+            dropped: Vec::new(),
             generation: 0,
+            identity_generation: 0,
+            removals: 0,
             status: Status::default(),
             lets_tokens_return: false,
         }
@@ -118,6 +151,24 @@ impl Default for Contents {
 impl Contents {
     pub(super) fn keys(&self) -> &BTreeSet<PublicKey> {
         &self.keys
+    }
+
+    pub(super) fn checkpoints(&self) -> &[Checkpoint] {
+        &self.checkpoints
+    }
+
+    /// Returns the records to compare with an earlier release.
+    pub(super) fn with_history(&self) -> &Self {
+        self.history.as_deref().unwrap_or(self)
+    }
+
+    /// Starts a history, unless there is one or it would be identical. Returns whether it did.
+    pub(super) fn begin_history(&mut self) -> bool {
+        let begins = self.history.is_none() && !self.checkpoints.is_empty();
+        if begins {
+            self.history = Some(Box::new(Self { checkpoints: Vec::new(), ..self.clone() }));
+        }
+        begins
     }
 
     pub(super) fn is_empty(&self) -> bool {
@@ -158,6 +209,11 @@ impl Contents {
         self.sums.iter().fold(0, |total: u128, sum| total.wrapping_add(*sum)).to_be_bytes()
     }
 
+    /// Returns whether a peer with this digest has the same records, with or without the history.
+    pub(super) fn has_digest(&self, digest: &Fingerprint) -> bool {
+        self.digest() == *digest || self.history.as_ref().is_some_and(|history| history.digest() == *digest)
+    }
+
     /// Replaces the trusted keys. Returns whether they have changed.
     pub(super) fn trust(&mut self, keys: BTreeSet<PublicKey>) -> bool {
         if keys == self.keys {
@@ -172,18 +228,28 @@ impl Contents {
             self.index(record);
         }
         self.generation += 1;
+        (self.identity_generation, self.history) = (self.generation, None);
+        for checkpoint in self.checkpoints.clone() {
+            self.apply(&checkpoint);
+        }
         true
     }
 
     /// Stores a record, if it is authentic and replaces whatever its slot holds.
-    pub(super) fn merge(&mut self, record: &Record) -> Merged {
-        let merged = self.judge(record);
+    pub(super) fn merge(&mut self, record: &Record, source: Source) -> Merged {
+        if let Some(history) = &mut self.history
+            && history.judge(record, source) == Merged::New
+        {
+            history.store(record.clone());
+        }
+        let merged = self.judge(record, source);
         match merged {
             Merged::New => {
                 self.insert(record.clone());
                 self.status.accepted += 1;
             }
             Merged::Known | Merged::Outdated => {}
+            Merged::Forgotten => self.status.rejected_forgotten += 1,
             Merged::Rejected(Rejection::Untrusted) => self.status.rejected_untrusted += 1,
             Merged::Rejected(Rejection::Forged) => self.status.rejected_forged += 1,
             Merged::Rejected(Rejection::Full) => self.status.rejected_full += 1,
@@ -192,7 +258,7 @@ impl Contents {
     }
 
     /// The signature is verified last, because gossip delivers most records several times.
-    fn judge(&self, record: &Record) -> Merged {
+    fn judge(&self, record: &Record, source: Source) -> Merged {
         let present = self.slots.get(&record.slot());
         if !self.is_trusted(record) {
             Merged::Rejected(Rejection::Untrusted)
@@ -200,17 +266,57 @@ impl Contents {
             Merged::Known
         } else if present.is_some_and(|present| self.rank(present) > self.rank(record)) {
             Merged::Outdated
+        } else if self.forgotten_by(record).is_some() {
+            Merged::Forgotten
         } else if !record.has_valid_signature() {
             Merged::Rejected(Rejection::Forged)
-        } else if !self.has_room(record, present.filter(|present| self.is_trusted(present))) {
+        } else if !self.has_room(record, present.filter(|present| self.is_trusted(present)), source) {
             Merged::Rejected(Rejection::Full)
         } else {
             Merged::New
         }
     }
 
-    /// Stores a record without any check.
+    /// Stores a record from the disk, unless a checkpoint has forgotten it.
+    pub(super) fn restore(&mut self, record: Record) {
+        match self.forgotten_by(&record).map(Checkpoint::horizon) {
+            Some(horizon) => self.dropped.push((record, horizon)),
+            None => self.insert(record),
+        }
+    }
+
+    fn forgotten_by(&self, record: &Record) -> Option<&Checkpoint> {
+        self.checkpoints.iter().find(|checkpoint| checkpoint.forgets(record, &self.keys))
+    }
+
+    /// Stores a record without any check, and applies it if it is a checkpoint.
     pub(super) fn insert(&mut self, record: Record) {
+        let checkpoint = Checkpoint::of(&record);
+        let is_about_identities = directory::KINDS.contains(&record.kind())
+            || checkpoint.as_ref().is_some_and(Checkpoint::is_about_identities);
+        self.store(record);
+        if let Some(checkpoint) = checkpoint {
+            self.apply(&checkpoint);
+        }
+        if is_about_identities {
+            self.identity_generation = self.generation;
+        }
+    }
+
+    /// Drops the records that a checkpoint forgets.
+    fn apply(&mut self, checkpoint: &Checkpoint) {
+        let forgotten = self.records().filter(|record| checkpoint.forgets(record, &self.keys));
+        let forgotten: Vec<_> = forgotten.cloned().collect();
+        self.removals += u64::from(!forgotten.is_empty());
+        for record in forgotten {
+            self.slots.remove(&record.slot());
+            self.unindex(&record);
+            self.dropped.push((record, checkpoint.horizon()));
+        }
+        self.checkpoints = self.of_kind(kind::CHECKPOINT).filter_map(Checkpoint::of).collect();
+    }
+
+    pub(super) fn store(&mut self, record: Record) {
         if let Some(replaced) = self.slots.remove(&record.slot()) {
             self.unindex(&replaced);
         }
@@ -234,17 +340,22 @@ impl Contents {
         (is_final, serial_counts, record.serial(), record.as_bytes())
     }
 
-    fn has_room(&self, record: &Record, replaced: Option<&Record>) -> bool {
+    fn has_room(&self, record: &Record, replaced: Option<&Record>, source: Source) -> bool {
+        if is_ban(record) || record.kind() == kind::CHECKPOINT {
+            return true;
+        }
         if record.is_revocation() && replaced.is_some_and(|token| !token.is_revocation()) {
             // Nothing may prevent the revocation of a stored token.
             return true;
         }
         let freed = replaced.map(Usage::of).unwrap_or_default();
+        let factor = if source == Source::Peer { PEER_FACTOR } else { 1 };
         let fits = |used: Usage, records_max: u64, bytes_max: u64| {
             let after = used.plus(Usage::of(record)).minus(freed);
-            after.records <= records_max && after.bytes <= bytes_max.max(used.bytes)
+            after.records <= (records_max * factor).max(used.records)
+                && after.bytes <= (bytes_max * factor).max(used.bytes)
         };
-        fits(self.status.all, RECORDS_MAX, BYTES_MAX)
+        fits(self.status.all.minus(self.status.bans), RECORDS_MAX, BYTES_MAX)
             && (record.is_revocation() || fits(self.status.grants, GRANTS_MAX, GRANT_BYTES_MAX))
     }
 
@@ -270,9 +381,18 @@ impl Contents {
         let fingerprint = record.fingerprint();
         let bucket = &mut self.sums[usize::from(fingerprint[0])];
         *bucket = sum(*bucket, u128::from_be_bytes(fingerprint));
+        if record.kind() == kind::CHECKPOINT {
+            return;
+        }
         self.status.all = total(self.status.all, Usage::of(record));
         if !record.is_revocation() {
             self.status.grants = total(self.status.grants, Usage::of(record));
+        } else if is_ban(record) {
+            self.status.bans = total(self.status.bans, Usage::of(record));
         }
     }
+}
+
+fn is_ban(record: &Record) -> bool {
+    matches!(record.kind(), kind::REVOKED_MEMBER | kind::CLOSED_TOKEN)
 }

@@ -2,7 +2,7 @@
 
 use std::sync::Arc;
 
-use thane_wire::wire::{Byte, Most, wire};
+use thane_wire::wire::{Byte, Last, Most, wire};
 
 use super::contents::BUCKETS;
 use super::limits::{PAGE_RECORDS_MAX, RECORDS_MAX};
@@ -25,19 +25,28 @@ pub(super) enum Message {
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub(super) struct Summary {
     pub(super) member: Arc<str>,
+    /// The digest that an earlier release compares, which includes the replica's history.
     pub(super) digest: Fingerprint,
     /// Present while the replica is not current: whether it may have records that no other replica has.
     pub(super) behind: Option<bool>,
+    /// The digest without the history, if the replica has a history.
+    pub(super) current: Option<Fingerprint>,
 }
 
 /// A request in a [`Session`](super::Session). The responder keeps no state between requests.
+///
+/// `forgets` shows that the sender applies checkpoints. It is set as soon as either side has a checkpoint.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub(super) enum Request {
-    Digest(Fingerprint),
+    Digest {
+        digest: Fingerprint,
+        forgets: bool,
+    },
     /// The sums of the buckets from `first` to the last.
     Sums {
         first: u8,
         sums: Vec<Fingerprint>,
+        forgets: bool,
     },
     /// Delivers records, and asks for others.
     Trade {
@@ -51,6 +60,7 @@ pub(super) enum Response {
     Digest {
         is_same: bool,
         is_current: bool,
+        forgets: bool,
     },
     /// All of the responder's fingerprints in the buckets that differ, up to and including the bucket `last`.
     Offer {
@@ -69,14 +79,14 @@ pub(super) enum Response {
 
 wire! {
     enum Message { 1 Record(record), 2 Compare(summary), 3 Summary(summary) }
-    struct Summary { member, digest, behind }
+    struct Summary { member, digest, behind, current: Last }
     enum Request {
-        1 Digest(digest),
-        2 Sums { first: Byte, sums: Most<BUCKETS> },
+        1 Digest { digest, forgets: Last },
+        2 Sums { first: Byte, sums: Most<BUCKETS>, forgets: Last },
         3 Trade { records: Most<PAGE_RECORDS_MAX>, wanted: Most<PAGE_RECORDS_MAX> }
     }
     enum Response {
-        1 Digest { is_same, is_current },
+        1 Digest { is_same, is_current, forgets: Last },
         2 Offer { last: Byte, buckets, fingerprints: Most<OFFERED_MAX> },
         3 Traded { handled, records: Most<PAGE_RECORDS_MAX>, rejected }
     }

@@ -16,9 +16,10 @@ const RECORD: u8 = b'r';
 
 #[derive(Debug, Default)]
 pub(super) struct Persistence {
-    /// The slots that have changed.
+    /// The slots that have changed. A checkpoint sorts before the records that it forgets, so it is written first.
     journal: Journal<Bytes>,
     commits: Commits,
+    has_restored: bool,
 }
 
 impl Persistence {
@@ -36,6 +37,13 @@ impl Persistence {
         self.commits.number_of(self.journal.is_on());
     }
 
+    /// Removes a forgotten record's row. A restored row can be one, if a crash or an earlier release left it behind.
+    pub(super) fn record_forgotten(&mut self, record: &Record) {
+        if self.journal.is_on() || self.has_restored {
+            self.journal.restored_outdated(record.slot());
+        }
+    }
+
     /// Returns the number to wait for until all records so far are durable, or `None` without a disk.
     pub(super) fn number(&mut self) -> Option<u64> {
         self.journal.is_on().then(|| self.commits.number_of(false))
@@ -44,8 +52,10 @@ impl Persistence {
     /// Starts the next write, unless one is in flight.
     pub(super) fn flush(&mut self, cx: &mut LayerContext<'_>, contents: &Contents) {
         let has_all = self.journal.flush(cx, |slot, changes| {
-            if let Some(record) = contents.in_slot(slot) {
-                changes.put(&[&[RECORD], &slot[..]].concat(), record.as_bytes());
+            let key = [&[RECORD], &slot[..]].concat();
+            match contents.in_slot(slot) {
+                Some(record) => changes.put(&key, record.as_bytes()),
+                None => changes.remove_one(&key),
             }
             true
         });
@@ -72,10 +82,11 @@ impl Persistence {
         contents: &mut Contents,
         rows: &[(Bytes, Bytes)],
     ) -> Result<(), String> {
+        self.has_restored = true;
         for (key, value) in rows {
             let restored = match key.first() {
                 Some(&VERSION_ROW) => self.journal.restore_version(value, NOTICES.what)?,
-                Some(&RECORD) => Record::decode(value).map(|record| contents.insert(record)),
+                Some(&RECORD) => Record::decode(value).map(|record| contents.restore(record)),
                 // A row of a later version, which this version can ignore.
                 _ => Ok(()),
             };

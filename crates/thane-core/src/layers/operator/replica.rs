@@ -8,7 +8,8 @@ use thane_wire::DecodeError;
 use thane_wire::wire;
 
 use super::command::{Notification, Tally};
-use super::contents::{Merged, Rejection};
+use super::contents::{Merged, Rejection, Source};
+use super::forgotten::Forgotten;
 use super::messages::{Message, Request, Response, Summary};
 use super::persistence::Persistence;
 use super::session::{self, Session, Step};
@@ -19,7 +20,7 @@ use crate::api::output::StreamId;
 use crate::layer::{Heard, LayerContext, Talk};
 use crate::layers::replication::{AntiEntropySchedule, Behind, Judge, Judged, PeerState, Verdict};
 use crate::trust::directory;
-use crate::trust::record::Record;
+use crate::trust::record::{Record, kind};
 use crate::trust::signature::PublicKey;
 
 /// Maximum number of records of one command that are gossiped individually.
@@ -37,6 +38,10 @@ const RECONCILE_PERIOD: Duration = Duration::from_secs(4);
 const RECONCILERS: usize = 2;
 /// How often a member of a cell checks whether it has loaded, and can begin to reconcile.
 const LOADED_CHECK: Duration = Duration::from_millis(100);
+/// How long a replica keeps the history of an earlier release. If that peer is still there, the replica copies it again.
+const HISTORY_TIME: Duration = Duration::from_secs(24 * 3600);
+/// The checkpoints of all parts that arrive within this time share one log line.
+const REPORT_DELAY: Duration = Duration::from_secs(1);
 
 /// Timers of this layer. There are far fewer than the limit, so setting one cannot fail.
 mod timer {
@@ -48,6 +53,8 @@ mod timer {
     pub(super) const SESSION: u64 = OWN + 2;
     pub(super) const GREET: u64 = OWN + 3;
     pub(super) const RECONCILE: u64 = OWN + 4;
+    pub(super) const HISTORY: u64 = OWN + 5;
+    pub(super) const REPORT: u64 = OWN + 6;
 }
 
 const JUDGED: Judged = Judged {
@@ -71,6 +78,7 @@ pub(super) struct Replica {
     newcomer: Option<Arc<str>>,
     is_announcing: bool,
     fleet: Fleet,
+    unreported: Forgotten,
     /// The generation and the freshness verdict that were last reported to the application.
     published: (u64, Verdict),
 }
@@ -98,11 +106,15 @@ enum Fleet {
 impl Replica {
     /// Runs at the end of every call to the layer.
     pub(super) fn settle(&mut self, cx: &mut LayerContext<'_>) {
+        if !self.view.read().dropped.is_empty() {
+            self.finish_forgetting(cx);
+        }
         let contents = self.view.read();
         let (generation, is_empty) = (contents.generation, contents.is_empty());
         self.persistence.flush(cx, &contents);
-        if let Some(outdated) = cx.directory_before(generation) {
-            outdated.update(contents.keys(), directory::KINDS.iter().flat_map(|kind| contents.of_kind(kind)));
+        if let Some(outdated) = cx.directory_before(contents.identity_generation) {
+            let records = directory::KINDS.iter().flat_map(|kind| contents.of_kind(kind));
+            outdated.update(contents.keys(), contents.checkpoints(), records);
         }
         drop(contents);
         self.judge.has_own_data = !is_empty;
@@ -120,6 +132,30 @@ impl Replica {
         }
     }
 
+    /// Removes the rows of the records that checkpoints have dropped, and counts the records.
+    fn finish_forgetting(&mut self, cx: &mut LayerContext<'_>) {
+        let mut contents = self.view.write();
+        for (record, horizon) in std::mem::take(&mut contents.dropped) {
+            self.persistence.record_forgotten(&record);
+            if record.kind() != kind::CHECKPOINT {
+                contents.status.forgotten += 1;
+                self.unreported.add(&record, horizon);
+            }
+        }
+        _ = cx.set_timer(timer::REPORT, REPORT_DELAY);
+    }
+
+    /// Starts to keep the records that this peer has not forgotten, so that the two digests can match.
+    pub(super) fn met_older_peer(&mut self, cx: &mut LayerContext<'_>) {
+        if self.view.write().begin_history() {
+            _ = cx.set_timer(timer::HISTORY, HISTORY_TIME);
+            cx.notice(Level::Warn, Subsystem::Serf, "operator_older_peer", || {
+                "another member runs a release that ignores checkpoints, so its operator records keep growing; upgrade it"
+                    .to_owned()
+            });
+        }
+    }
+
     pub(super) fn trust(&mut self, cx: &mut LayerContext<'_>, keys: Vec<PublicKey>) {
         if self.view.write().trust(keys.into_iter().collect()) {
             // Peers may have records that were rejected until now.
@@ -131,11 +167,11 @@ impl Replica {
         }
     }
 
-    /// Merges records from the application.
-    pub(super) fn submit(&mut self, cx: &mut LayerContext<'_>, records: &[Record]) -> Tally {
+    /// Merges records from the application or a handshake.
+    pub(super) fn submit(&mut self, cx: &mut LayerContext<'_>, records: &[Record], source: Source) -> Tally {
         let mut tally = Tally::default();
         for record in records {
-            if self.merge(cx, record, &mut tally) == Merged::New {
+            if self.merge(cx, record, source, &mut tally) == Merged::New {
                 let message = wire::encode(&Message::Record(record.clone()));
                 if records.len() > GOSSIPED_MAX || cx.spread(&message).is_err() {
                     self.announce_soon(cx);
@@ -149,15 +185,21 @@ impl Replica {
     fn receive(&mut self, cx: &mut LayerContext<'_>, records: &[Record]) -> Tally {
         let mut tally = Tally::default();
         for record in records {
-            if self.merge(cx, record, &mut tally) == Merged::New {
+            if self.merge(cx, record, Source::Peer, &mut tally) == Merged::New {
                 self.announce_soon(cx);
             }
         }
         tally
     }
 
-    fn merge(&mut self, cx: &mut LayerContext<'_>, record: &Record, tally: &mut Tally) -> Merged {
-        let merged = self.view.write().merge(record);
+    fn merge(
+        &mut self,
+        cx: &mut LayerContext<'_>,
+        record: &Record,
+        source: Source,
+        tally: &mut Tally,
+    ) -> Merged {
+        let merged = self.view.write().merge(record, source);
         match merged {
             Merged::New => {
                 tally.new += 1;
@@ -165,7 +207,7 @@ impl Replica {
                 self.schedule.restart(cx);
             }
             Merged::Known => {}
-            Merged::Outdated => tally.outdated += 1,
+            Merged::Outdated | Merged::Forgotten => tally.outdated += 1,
             Merged::Rejected(rejection) => {
                 let (count, notice, reason) = match rejection {
                     Rejection::Untrusted => (
@@ -219,6 +261,8 @@ impl Replica {
                 self.send_summary(cx, newcomer.as_slice(), Message::Compare);
             }
             timer::RECONCILE => self.take_turn_with_fleet(cx),
+            timer::HISTORY => self.view.write().history = None,
+            timer::REPORT => std::mem::take(&mut self.unreported).report(cx),
             _ => {}
         }
     }
@@ -244,7 +288,8 @@ impl Replica {
 impl Replica {
     pub(super) fn on_packet(&mut self, cx: &mut LayerContext<'_>, message: &[u8]) -> Heard {
         match wire::decode(&Bytes::copy_from_slice(message)) {
-            Ok(Message::Record(record)) => match self.merge(cx, &record, &mut Tally::default()) {
+            Ok(Message::Record(record)) => match self.merge(cx, &record, Source::Peer, &mut Tally::default())
+            {
                 Merged::New => return Heard::News,
                 _ => return Heard::Again,
             },
@@ -279,7 +324,9 @@ impl Replica {
 
     fn summary(&self, cx: &LayerContext<'_>) -> Summary {
         let behind = self.judge.report().map(|behind| behind.has_own_data);
-        Summary { member: cx.own_name(), digest: self.view.read().digest(), behind }
+        let contents = self.view.read();
+        let current = contents.history.is_some().then(|| contents.digest());
+        Summary { member: cx.own_name(), digest: contents.with_history().digest(), behind, current }
     }
 
     fn send_summary(&self, cx: &mut LayerContext<'_>, peers: &[Arc<str>], wrap: fn(Summary) -> Message) {
@@ -294,7 +341,7 @@ impl Replica {
     fn matches(&mut self, summary: &Summary) -> bool {
         let report = summary.behind.map(|has_own_data| Behind { has_own_data });
         let state = self.judge.peer_state(&summary.member, report);
-        let is_same = summary.digest == self.view.read().digest();
+        let is_same = self.view.read().has_digest(&summary.current.unwrap_or(summary.digest));
         if is_same {
             self.judge.compared(&summary.member, state);
         }
@@ -393,6 +440,9 @@ impl Replica {
         } else if !continues {
             self.schedule.extend(cx);
         }
+        if session.is_peer_older() {
+            self.met_older_peer(cx);
+        }
         if self.receive(cx, &records).new > 0 {
             self.judge.copy_began();
         }
@@ -409,11 +459,19 @@ impl Replica {
         request: &Bytes,
     ) -> Result<Vec<u8>, DecodeError> {
         let response = match wire::decode(request)? {
-            Request::Digest(digest) => Response::Digest {
-                is_same: digest == self.view.read().digest(),
-                is_current: self.published.1 == Verdict::Current,
-            },
-            Request::Sums { first, sums } => session::offer(&self.view.read(), first, &sums),
+            Request::Digest { digest, forgets } => {
+                let contents = self.view.read();
+                Response::Digest {
+                    is_same: contents.has_digest(&digest),
+                    is_current: self.published.1 == Verdict::Current,
+                    forgets: forgets || !contents.checkpoints().is_empty(),
+                }
+            }
+            Request::Sums { first, sums, forgets: true } => session::offer(&self.view.read(), first, &sums),
+            Request::Sums { first, sums, forgets: false } => {
+                self.met_older_peer(cx);
+                session::offer(self.view.read().with_history(), first, &sums)
+            }
             Request::Trade { records, wanted } => {
                 let rejected = self.receive(cx, &records).rejected();
                 session::trade(&self.view.read(), &wanted, rejected)

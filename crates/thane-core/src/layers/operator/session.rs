@@ -28,7 +28,18 @@ pub struct Session {
     wanted: Vec<Fingerprint>,
     to_deliver: Vec<Record>,
     is_peer_current: bool,
+    peer: Release,
     has_gaps: bool,
+}
+
+/// Whether the other replica applies checkpoints.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+enum Release {
+    /// It makes no difference, because neither replica has a checkpoint.
+    Either,
+    /// It does, unless its first response shows otherwise.
+    Forgetting,
+    Older,
 }
 
 /// The response that the last request calls for.
@@ -51,15 +62,18 @@ pub struct Step {
 impl Session {
     /// Returns a new session and its first request.
     pub fn begin(view: &View) -> (Self, Bytes) {
+        let contents = view.read();
+        let (digest, forgets) = (contents.digest(), !contents.checkpoints().is_empty());
         let session = Self {
             awaiting: Awaiting::Digest,
             next_bucket: Some(0),
             wanted: Vec::new(),
             to_deliver: Vec::new(),
             is_peer_current: false,
+            peer: if forgets { Release::Forgetting } else { Release::Either },
             has_gaps: false,
         };
-        (session, wire::encode(&Request::Digest(view.read().digest())).into())
+        (session, wire::encode(&Request::Digest { digest, forgets }).into())
     }
 
     /// Returns a request that delivers one [page](Record::pages) of records, outside any session.
@@ -87,13 +101,22 @@ impl Session {
         let contents = view.read();
         let mut received = Vec::new();
         match (self.awaiting, response) {
-            (Awaiting::Digest, Response::Digest { is_same, is_current }) => {
+            (Awaiting::Digest, Response::Digest { is_same, is_current, forgets }) => {
+                self.peer = match (self.peer, forgets) {
+                    (_, true) => Release::Forgetting,
+                    (Release::Either, false) => Release::Either,
+                    (_, false) => Release::Older,
+                };
                 self.is_peer_current = is_current;
                 self.next_bucket = (!is_same).then_some(0);
             }
             (Awaiting::Offer { first }, Response::Offer { last, buckets, fingerprints }) if last >= first => {
                 self.next_bucket = last.checked_add(1);
-                self.compare(&contents, buckets.into_iter().collect(), fingerprints.into_iter().collect());
+                self.compare(
+                    self.side(&contents),
+                    buckets.into_iter().collect(),
+                    fingerprints.into_iter().collect(),
+                );
             }
             (Awaiting::Traded { asked }, Response::Traded { handled, records, .. })
                 if (asked.min(1)..=asked).contains(&(handled as usize)) =>
@@ -104,7 +127,7 @@ impl Session {
             }
             _ => return Err(MISMATCH),
         }
-        let request = self.next_request(&contents).map(|request| wire::encode(&request).into());
+        let request = self.next_request(self.side(&contents)).map(|request| wire::encode(&request).into());
         Ok(Step { records: received, request })
     }
 
@@ -119,6 +142,16 @@ impl Session {
         self.is_peer_current
     }
 
+    /// Returns whether the other replica runs a release that ignores this replica's checkpoints. The caller must then
+    /// send [`MetOlderPeer`](super::command::OperatorCommand::MetOlderPeer) before it merges records.
+    pub fn is_peer_older(&self) -> bool {
+        self.peer == Release::Older
+    }
+
+    fn side<'a>(&self, contents: &'a Contents) -> &'a Contents {
+        if self.is_peer_older() { contents.with_history() } else { contents }
+    }
+
     fn compare(&mut self, contents: &Contents, buckets: BTreeSet<u8>, offered: BTreeSet<Fingerprint>) {
         let own = buckets.into_iter().flat_map(|bucket| contents.bucket(bucket));
         self.to_deliver = own.filter(|record| !offered.contains(&record.fingerprint())).cloned().collect();
@@ -130,7 +163,7 @@ impl Session {
             let first = self.next_bucket?;
             self.awaiting = Awaiting::Offer { first };
             let sums = (first..=u8::MAX).map(|bucket| contents.sum(bucket)).collect();
-            return Some(Request::Sums { first, sums });
+            return Some(Request::Sums { first, sums, forgets: self.peer != Release::Either });
         }
         let wanted: Vec<_> = self.wanted.iter().take(PAGE_RECORDS_MAX).copied().collect();
         let records = self.to_deliver.drain(..page_len(self.to_deliver.iter())).collect();
@@ -157,7 +190,9 @@ pub(super) fn offer(contents: &Contents, first: u8, sums: &[Fingerprint]) -> Res
 
 /// Responds to [`Request::Trade`].
 pub(super) fn trade(contents: &Contents, wanted: &[Fingerprint], rejected: u32) -> Response {
-    let found: Vec<_> = wanted.iter().map(|fingerprint| contents.shared(fingerprint)).collect();
+    let find =
+        |fingerprint| contents.shared(fingerprint).or_else(|| contents.with_history().shared(fingerprint));
+    let found: Vec<_> = wanted.iter().map(find).collect();
     let fitting = page_len(found.iter().flatten().copied());
     let mut positions = found.iter().enumerate().filter(|(_, record)| record.is_some());
     let handled = positions.nth(fitting).map_or(wanted.len(), |(first_unsent, _)| first_unsent);

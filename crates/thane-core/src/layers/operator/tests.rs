@@ -1,3 +1,5 @@
+mod checkpoints;
+
 use proptest::collection::vec;
 use proptest::prelude::*;
 use thane_wire::wire;
@@ -6,6 +8,12 @@ use super::contents::{Contents, Merged, Rejection};
 use super::limits::{GRANT_BYTES_MAX, PAGE_RECORDS_MAX, RECORD_BYTES_MAX};
 use super::messages::{Message, Request, Response, Summary};
 use super::*;
+
+impl Contents {
+    fn submit(&mut self, record: &Record) -> Merged {
+        self.merge(record, Source::Application)
+    }
+}
 
 fn key(number: u8) -> SigningKey {
     SigningKey::from_seed(&[number; 32]).unwrap()
@@ -36,23 +44,23 @@ fn changing_any_byte_invalidates_a_record() {
         let mut changed = genuine.as_bytes().to_vec();
         changed[position] ^= 1;
         if let Ok(forged) = Record::decode(&changed) {
-            assert!(matches!(trusting(&[1]).merge(&forged), Merged::Rejected(_)), "byte {position}");
+            assert!(matches!(trusting(&[1]).submit(&forged), Merged::Rejected(_)), "byte {position}");
         }
     }
-    assert_eq!(trusting(&[2]).merge(&genuine), Merged::Rejected(Rejection::Untrusted));
-    assert_eq!(trusting(&[1]).merge(&genuine), Merged::New);
+    assert_eq!(trusting(&[2]).submit(&genuine), Merged::Rejected(Rejection::Untrusted));
+    assert_eq!(trusting(&[1]).submit(&genuine), Merged::New);
 }
 
 #[test]
 fn a_revocation_outranks_every_token_and_outlives_its_key() {
     let mut contents = trusting(&[1, 2]);
-    assert_eq!(contents.merge(&record(2, kind::TOKEN, "t", 5)), Merged::New);
-    assert_eq!(contents.merge(&record(1, kind::REVOKED_TOKEN, "t", 1)), Merged::New);
+    assert_eq!(contents.submit(&record(2, kind::TOKEN, "t", 5)), Merged::New);
+    assert_eq!(contents.submit(&record(1, kind::REVOKED_TOKEN, "t", 1)), Merged::New);
     trust(&mut contents, &[2]);
-    assert_eq!(contents.merge(&record(2, kind::TOKEN, "t", u64::MAX)), Merged::Outdated);
+    assert_eq!(contents.submit(&record(2, kind::TOKEN, "t", u64::MAX)), Merged::Outdated);
     assert_eq!((contents.status.untrusted, contents.status.all.records), (1, 0));
     assert_eq!(
-        contents.merge(&record(2, kind::REVOKED_TOKEN, "t", 0)),
+        contents.submit(&record(2, kind::REVOKED_TOKEN, "t", 0)),
         Merged::New,
         "it can be signed again"
     );
@@ -61,30 +69,30 @@ fn a_revocation_outranks_every_token_and_outlives_its_key() {
 #[test]
 fn a_removed_key_does_not_block_a_slot() {
     let mut contents = trusting(&[1]);
-    contents.merge(&record(1, kind::POLICY, "p", u64::MAX));
+    contents.submit(&record(1, kind::POLICY, "p", u64::MAX));
     let digest = contents.digest();
     trust(&mut contents, &[2]);
     assert_eq!(contents.digest(), Contents::default().digest());
     trust(&mut contents, &[1]);
     assert_eq!(contents.digest(), digest, "its records count again when it returns");
     trust(&mut contents, &[2]);
-    assert_eq!(contents.merge(&record(2, kind::POLICY, "p", 1)), Merged::New);
+    assert_eq!(contents.submit(&record(2, kind::POLICY, "p", 1)), Merged::New);
 }
 
 #[test]
 fn an_older_version_does_not_return_when_a_key_is_removed() {
     let mut contents = trusting(&[1, 2]);
-    contents.merge(&record(1, kind::POLICY, "p", 9));
+    contents.submit(&record(1, kind::POLICY, "p", 9));
     trust(&mut contents, &[2]);
-    assert_eq!(contents.merge(&record(2, kind::POLICY, "p", 5)), Merged::Outdated);
-    assert_eq!(contents.merge(&record(2, kind::POLICY, "p", 10)), Merged::New);
+    assert_eq!(contents.submit(&record(2, kind::POLICY, "p", 5)), Merged::Outdated);
+    assert_eq!(contents.submit(&record(2, kind::POLICY, "p", 10)), Merged::New);
 }
 
 #[test]
 fn later_kinds_are_kept_side_by_side() {
     let mut contents = trusting(&[1]);
     for kind in ["join-token", "closed-token", "revoked-member", "unheard-of"] {
-        assert_eq!(contents.merge(&record(1, kind, "same", 1)), Merged::New, "{kind}");
+        assert_eq!(contents.submit(&record(1, kind, "same", 1)), Merged::New, "{kind}");
     }
     assert_eq!((contents.status.all.records, contents.status.grants.records), (4, 2));
 }
@@ -95,11 +103,11 @@ fn revocations_fit_after_the_other_records_have_filled_their_share() {
     let large =
         |kind, id: u64, serial| key(1).sign(kind, &id.to_be_bytes(), serial, &vec![0; 250_000]).unwrap();
     let fitting =
-        (0..100).take_while(|id| contents.merge(&large(kind::TOKEN, *id, 1)) == Merged::New).count();
+        (0..100).take_while(|id| contents.submit(&large(kind::TOKEN, *id, 1)) == Merged::New).count();
     assert_eq!(fitting as u64, GRANT_BYTES_MAX / large(kind::TOKEN, 0, 1).as_bytes().len() as u64);
     assert_eq!(contents.status.rejected_full, 1);
-    assert_eq!(contents.merge(&large(kind::TOKEN, 0, 2)), Merged::New, "an update needs no further room");
-    assert_eq!(contents.merge(&large("revoked-member", 0, 1)), Merged::New);
+    assert_eq!(contents.submit(&large(kind::TOKEN, 0, 2)), Merged::New, "an update needs no further room");
+    assert_eq!(contents.submit(&large("revoked-member", 0, 1)), Merged::New);
     assert!(key(1).sign(kind::POLICY, b"p", 1, &vec![0; RECORD_BYTES_MAX]).is_err());
 }
 
@@ -110,16 +118,17 @@ fn view_of(records: impl IntoIterator<Item = Record>) -> View {
     view
 }
 
+/// Responds like a release without checkpoints.
 fn respond(view: &View, request: &Bytes) -> Bytes {
     let mut contents = view.write();
     let response = match wire::decode(request).unwrap() {
-        Request::Digest(digest) => {
-            Response::Digest { is_same: digest == contents.digest(), is_current: true }
+        Request::Digest { digest, .. } => {
+            Response::Digest { is_same: digest == contents.digest(), is_current: true, forgets: false }
         }
-        Request::Sums { first, sums } => session::offer(&contents, first, &sums),
+        Request::Sums { first, sums, .. } => session::offer(&contents, first, &sums),
         Request::Trade { records, wanted } => {
             for record in &records {
-                contents.merge(record);
+                contents.submit(record);
             }
             session::trade(&contents, &wanted, 0)
         }
@@ -134,7 +143,7 @@ fn reconcile(initiator: &View, responder: &View, mut between: impl FnMut(usize))
         between(number);
         let step = session.step(initiator, &respond(responder, &request)).unwrap();
         assert!(step.records.len() <= PAGE_RECORDS_MAX);
-        step.records.iter().for_each(|record| _ = initiator.write().merge(record));
+        step.records.iter().for_each(|record| _ = initiator.write().submit(record));
         let Some(next) = step.request else { break };
         request = next;
     }
@@ -157,7 +166,7 @@ fn a_session_is_incomplete_if_an_offered_record_is_replaced() {
     let (initiator, responder) = (view_of([]), view_of([record(1, kind::TOKEN, "t", 1)]));
     let replace = |request| {
         if request == 2 {
-            responder.write().merge(&record(1, kind::TOKEN, "t", 2));
+            responder.write().submit(&record(1, kind::TOKEN, "t", 2));
         }
     };
     assert!(!reconcile(&initiator, &responder, replace).is_complete());
@@ -190,7 +199,7 @@ proptest! {
     fn replicas_agree_whatever_the_order_of_arrival(one in records(), other in records()) {
         let merged = |records: &mut dyn Iterator<Item = &Record>| {
             let view = view_of([]);
-            records.for_each(|record| _ = view.write().merge(record));
+            records.for_each(|record| _ = view.write().submit(record));
             view
         };
         let (initiator, responder) = (merged(&mut one.iter()), merged(&mut other.iter()));
@@ -208,15 +217,15 @@ proptest! {
 #[test]
 fn the_first_format_is_unchanged() {
     let signed = record(1, kind::POLICY, "app", 300);
-    let summary = Summary { member: "m".into(), digest: [7; 16], behind: Some(true) };
+    let summary = Summary { member: "m".into(), digest: [7; 16], behind: Some(true), current: None };
     let encoded = [
         signed.as_bytes().to_vec(),
         signed.fingerprint().to_vec(),
         wire::encode(&Message::Compare(summary)),
-        wire::encode(&Request::Digest([7; 16])),
-        wire::encode(&Request::Sums { first: 255, sums: vec![[7; 16]] }),
+        wire::encode(&Request::Digest { digest: [7; 16], forgets: false }),
+        wire::encode(&Request::Sums { first: 255, sums: vec![[7; 16]], forgets: false }),
         wire::encode(&Request::Trade { records: Vec::new(), wanted: vec![[7; 16]] }),
-        wire::encode(&Response::Digest { is_same: false, is_current: true }),
+        wire::encode(&Response::Digest { is_same: false, is_current: true, forgets: false }),
         wire::encode(&Response::Offer { last: 9, buckets: vec![7], fingerprints: vec![[7; 16]] }),
         wire::encode(&Response::Traded { handled: 1, records: Vec::new(), rejected: 2 }),
         OperatorCommand::Trust { keys: vec![key(1).public_key()] }.encode().to_vec(),

@@ -30,8 +30,14 @@ impl View {
     /// Returns the trusted keys and every stored record. A record is in effect if its signer is among the keys, or if
     /// it is a [revocation](Record::is_revocation).
     pub fn keys_and_records(&self) -> (Vec<PublicKey>, Vec<Record>) {
+        let (keys, records, _removals) = self.listing();
+        (keys, records)
+    }
+
+    /// Like [`View::keys_and_records`], followed by a number that increases whenever records are removed.
+    pub fn listing(&self) -> (Vec<PublicKey>, Vec<Record>, u64) {
         let contents = self.read();
-        (contents.keys().iter().copied().collect(), contents.records().cloned().collect())
+        (contents.keys().iter().copied().collect(), contents.records().cloned().collect(), contents.removals)
     }
 
     /// Returns sizes and counters.

@@ -149,8 +149,9 @@ impl Node {
             is_closed: directory.closed().contains_key(id),
         });
         let own_refusal = match directory.role(own.name(), &own.admission) {
-            // The node has offered its own token's record, so the token can be unknown only if its operator key is not
-            // trusted.
+            // The node has offered its own token's record, so the token can be unknown only if it was retired, or its
+            // operator key is not trusted.
+            Err(Refusal::UnknownToken) if directory.is_retired(&own.record) => Some(Refusal::TokenClosed),
             Err(Refusal::UnknownToken) => Some(Refusal::UntrustedOperator),
             verdict => verdict.err(),
         };

@@ -1,6 +1,7 @@
 //! Joining, migrating, revoking, and the failures that a member with an identity survives.
 
-use thane_core::identity::{JoinToken, Mode, Refusal, Role, Standing, close_token};
+use thane_core::identity::{JoinToken, Mode, Refusal, Role, Standing, close_token, revoke_member};
+use thane_core::operator::checkpoint::{Plan, Scope};
 use thane_core::operator::command::OperatorCommand;
 use thane_core::operator::{self, SigningKey};
 use thane_core::topics::command::{TopicAnswer, TopicCommand};
@@ -248,6 +249,36 @@ fn a_member_that_missed_a_revocation_learns_of_it_in_its_first_exchange() {
     cluster.join(2, 0);
     cluster.world.run_for(SECOND / 10);
     assert_eq!([0, 2].map(|at| cluster.status(at, "m3")), [Some(Status::Left); 2]);
+}
+
+#[test]
+fn a_revoked_member_stays_out_after_a_checkpoint_has_forgotten_it() {
+    const SERIAL: u64 = 1 << 41;
+    let mut cluster = Cluster::new(&[Mode::Required; 4], |_| ());
+    cluster.world.crash(host(2), Crash::Machine);
+    let (key, operator) = (cluster.identities[3].credential().key(), &cluster.operator);
+    let revocation = revoke_member(operator, &key, "m3", SERIAL).unwrap();
+    let mut known: Vec<_> = cluster.tokens.iter().map(|token| token.record().clone()).collect();
+    known.extend((0..65).map(|id| operator.sign("activity", &[id], SERIAL, b"").unwrap()));
+    known.push(revocation.clone());
+    let in_use = cluster.tokens[..3].iter().map(JoinToken::id).collect();
+    let plan = Plan::new(&[operator.public_key()], &known, Scope::Identities { in_use: &in_use }, SERIAL);
+    for records in [vec![revocation], plan.sign(operator).unwrap()] {
+        cluster.submit(0, records);
+        cluster.world.run_for(2 * SECOND);
+    }
+    // The member that was away has neither record, and the revoked member still has its identity.
+    cluster.start(2, Mode::Required);
+    cluster.join(2, 0);
+    cluster.world.run_for(SECOND / 10);
+    for at in 0..3 {
+        cluster.start(3, Mode::Required);
+        cluster.join(3, at);
+        cluster.world.run_for(SECOND);
+        assert_eq!(last_refusal(&cluster, 3), Some(Refusal::TokenClosed));
+        let report = cluster.node(at).identity_report().unwrap();
+        assert_eq!((report.revoked.len(), report.tokens.len(), report.own_refusal), (0, 3, None));
+    }
 }
 
 #[test]

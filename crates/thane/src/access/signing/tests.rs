@@ -178,3 +178,13 @@ fn keys_are_parsed_from_their_text_and_never_confused() {
     let error = private_line.parse::<OperatorPublicKey>().unwrap_err().to_string();
     assert!(!error.contains(private_line) && !format!("{key:?}").contains(private_line), "{error}");
 }
+
+#[test]
+fn a_revocation_is_later_than_its_token_whatever_the_clock() {
+    let mut bench = Bench::new();
+    bench.create(&NewToken::generate("app", ["app"]).unwrap()).unwrap();
+    let created = bench.records[0].serial();
+    bench.now = SystemTime::UNIX_EPOCH;
+    bench.revoke("app").unwrap();
+    assert!(bench.records[0].serial() > created);
+}

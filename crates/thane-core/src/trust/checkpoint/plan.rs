@@ -1,0 +1,158 @@
+//! Decides what a new checkpoint keeps.
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::time::Duration;
+
+use bytes::Bytes;
+use thane_wire::{Error, wire};
+
+use super::{
+    Body, Hash, IDENTITY_PART, POLICY_PART, TOKEN_PARTS, VERSION, hash, is_behind, part_of, subject,
+};
+use crate::trust::bodies::{PolicyBody, TokenBody};
+use crate::trust::grant::Grant;
+use crate::trust::record::{Record, SigningKey, kind};
+use crate::trust::signature::PublicKey;
+
+/// The usual distance between the horizon and the present. Every record has this long to reach the signer.
+pub const RETENTION: Duration = Duration::from_secs(7 * 24 * 3600);
+/// The horizon never passes this many of the newest records. A replica that has been isolated therefore cannot pass
+/// judgment on the time that it has missed, and a clock that has just jumped ahead cannot expire tokens.
+const NEWEST_KEPT: usize = 64;
+/// A checkpoint is due when it forgets this fraction of its scope, within the following bounds.
+const DUE_DIVISOR: usize = 20;
+const DUE_MIN: usize = 32;
+const DUE_MAX: usize = 256;
+/// Maximum difference between the clocks that signed a join token and the revocation of one of its members.
+const SKEW_MAX_MS: u64 = 24 * 3600 * 1000;
+
+/// The records that a [`Plan`] covers.
+#[derive(Debug, Clone, Copy)]
+pub enum Scope<'a> {
+    /// Forgets expired and revoked tokens.
+    Tokens,
+    /// Forgets deleted policies.
+    Policies,
+    /// Retires the old join tokens that are not in use, **including those that have never been used**. Forgets their
+    /// records, and the revocations of members that no remaining token admits.
+    Identities {
+        /// The join tokens of the members of all cells.
+        in_use: &'a BTreeSet<PublicKey>,
+    },
+}
+
+/// The checkpoints for one scope, before they are signed.
+#[derive(Debug)]
+pub struct Plan {
+    parts: BTreeMap<u8, Body>,
+    forgotten: Vec<Record>,
+    covered: usize,
+}
+
+impl Plan {
+    /// Plans checkpoints from a replica's trusted keys and stored records. The replica must have every record that was
+    /// signed before `cutoff_ms`, which is usually the [`RETENTION`] before the present, in milliseconds since 1970.
+    pub fn new(keys: &[PublicKey], records: &[Record], scope: Scope<'_>, cutoff_ms: u64) -> Self {
+        let horizon = horizon(records, cutoff_ms);
+        let parts = match scope {
+            Scope::Tokens => 0..=TOKEN_PARTS - 1,
+            Scope::Policies => POLICY_PART..=POLICY_PART,
+            Scope::Identities { .. } => IDENTITY_PART..=IDENTITY_PART,
+        };
+        let mut plan = Self { parts: BTreeMap::new(), forgotten: Vec::new(), covered: 0 };
+        for part in parts {
+            let covered: Vec<_> = records.iter().filter(|record| part_of(record) == Some(part)).collect();
+            let (kept, admitted) = match scope {
+                Scope::Identities { in_use } => join_tokens(&covered, keys, in_use, horizon),
+                Scope::Tokens | Scope::Policies => {
+                    let stays = |record: &&Record| !is_behind(record, horizon) || is_live(record, horizon);
+                    (covered.iter().copied().filter(stays).collect(), Vec::new())
+                }
+            };
+            let kept = entries(kept.into_iter().map(|record| (subject(record), record.serial())));
+            let body =
+                Body { version: VERSION, horizon, keys: keys.to_vec(), kept, admitted: entries(admitted) };
+            plan.covered += covered.len();
+            plan.forgotten.extend(covered.into_iter().filter(|record| body.forgets(record)).cloned());
+            plan.parts.insert(part, body);
+        }
+        plan
+    }
+
+    /// The records that members will drop.
+    pub fn forgotten(&self) -> &[Record] {
+        &self.forgotten
+    }
+
+    /// Returns whether the checkpoints forget enough records to be worth signing unasked.
+    pub fn is_due(&self) -> bool {
+        self.forgotten.len() >= (self.covered / DUE_DIVISOR).clamp(DUE_MIN, DUE_MAX)
+    }
+
+    /// Returns the records to submit, which are none if there is nothing to forget.
+    ///
+    /// # Errors
+    /// If more than about 10,000 subjects stay in one part, so that its list does not fit in a record.
+    pub fn sign(&self, key: &SigningKey) -> Result<Vec<Record>, Error> {
+        let sign = |(part, body): (&u8, &Body)| {
+            let encoded = wire::encode(body);
+            key.sign(kind::CHECKPOINT, &[&[*part][..], &hash(&encoded)].concat(), body.horizon, &encoded)
+        };
+        self.parts.iter().filter(|_| !self.forgotten.is_empty()).map(sign).collect()
+    }
+}
+
+/// Returns whether a record is a policy or token that grants something at this time. An unreadable one may.
+pub fn is_live(record: &Record, at_ms: u64) -> bool {
+    match record.kind() {
+        kind::TOKEN => wire::decode(record.body())
+            .map_or(true, |TokenBody { expires, .. }| expires.is_none_or(|expires| expires > at_ms)),
+        kind::POLICY => wire::decode(record.body()).map_or(true, |PolicyBody { rules }| rules.is_some()),
+        _ => false,
+    }
+}
+
+fn horizon(records: &[Record], cutoff_ms: u64) -> u64 {
+    let changes = records.iter().filter(|record| record.kind() != kind::CHECKPOINT);
+    let mut serials: Vec<_> = changes.map(Record::serial).collect();
+    serials.sort_unstable();
+    serials.into_iter().nth_back(NEWEST_KEPT).unwrap_or(0).min(cutoff_ms)
+}
+
+/// Returns the join tokens and closed tokens that stay, and the members that those tokens admit.
+fn join_tokens<'a>(
+    records: &[&'a Record],
+    keys: &[PublicKey],
+    in_use: &BTreeSet<PublicKey>,
+    horizon: u64,
+) -> (Vec<&'a Record>, Vec<(Hash, u64)>) {
+    let of_kind = |kind| records.iter().copied().filter(move |record| record.kind() == kind);
+    let mut closings: BTreeMap<_, _> = of_kind(kind::CLOSED_TOKEN).map(|it| (it.id(), it)).collect();
+    let (mut kept, mut admitted) = (Vec::new(), Vec::new());
+    for token in of_kind(kind::JOIN_TOKEN) {
+        let closing = closings.remove(token.id());
+        let is_used = PublicKey::try_from(&token.id()[..]).is_ok_and(|id| in_use.contains(&id));
+        if !is_used && [token].into_iter().chain(closing).all(|record| is_behind(record, horizon)) {
+            continue;
+        }
+        kept.push(token);
+        // New members never receive a closing by a key that is no longer trusted.
+        if let Some(closing) = closing.filter(|closing| keys.contains(closing.signer())) {
+            admitted.extend(closing.body().as_chunks::<32>().0.iter().map(|member| (hash(member), 0)));
+        } else {
+            let names = Grant::of(token).map_or_else(|| "*".to_owned(), |grant| grant.names().to_owned());
+            admitted.push((hash(names.as_bytes()), token.serial().saturating_sub(SKEW_MAX_MS)));
+        }
+    }
+    // These tokens have never been used, so their serials are unknown, and may be after the horizon.
+    kept.extend(closings.into_values());
+    (kept, admitted)
+}
+
+/// Encodes sorted entries, with the lowest serial for each hash.
+fn entries(entries: impl IntoIterator<Item = (Hash, u64)>) -> Bytes {
+    let mut entries: Vec<_> = entries.into_iter().collect();
+    entries.sort_unstable();
+    entries.dedup_by_key(|(hash, _)| *hash);
+    entries.into_iter().flat_map(|(hash, serial)| hash.into_iter().chain(serial.to_be_bytes())).collect()
+}
