@@ -137,9 +137,9 @@ impl Kv {
     ///
     /// * `Loading` lasts from startup until the first copy from another member is complete. A node without
     ///   [seeds](crate::Builder::seeds) is `Current` until it meets another replica.
-    /// * `Stale` means that the seeds were unreachable, or that this member has lost at least half of the replicas in
-    ///   one outage. It ends once the partition has healed and this member has compared its replica with another
-    ///   member's.
+    /// * `Stale` means that the seeds were unreachable, or that this member is cut off: it has lost a majority of the
+    ///   voters or, if no side has such a majority, more than half of the replicas in one outage. It ends once the
+    ///   partition has healed and this member has compared its replica with another member's.
     ///
     /// Reads and writes work in every state. Call [`Kv::loaded`] first if a missing key would be misleading.
     pub fn freshness(&self) -> Freshness {
