@@ -198,7 +198,7 @@ impl OperatorKey {
     /// Signs the checkpoints of a [plan](Snapshot::plan_checkpoint). There are none if the plan forgets nothing.
     ///
     /// # Errors
-    /// If so many records stay that their list does not fit.
+    /// If so many records stay that their list does not fit, or a record to forget is forged.
     pub fn sign_checkpoint(&self, known: &Snapshot, plan: &Plan) -> Result<Vec<Record>, Error> {
         self.ensure_trusted(known)?;
         plan.sign(&self.signing)

@@ -2,8 +2,6 @@
 
 use std::time::SystemTime;
 
-use thane::access::checkpoint::Scope;
-
 use crate::cli::connection::connect;
 use crate::cli::operator::checkpoint::sign_if_due;
 use crate::cli::signed_change::{SignedChange, fetch, read_text, warn, with_operator_key};
@@ -47,7 +45,7 @@ fn set(parsed: &Parsed, name: &str, file: &str, output: &mut Output) -> Result<(
     let done = if change.known.policy(name).is_some() { "Updated" } else { "Created" };
     let signed = change.key.set_policy(&change.known, name, &rules, SystemTime::now());
     if signed.is_ok() {
-        sign_if_due(&mut change, Scope::Policies);
+        sign_if_due(parsed, &mut change)?;
     }
     change.submit(signed.map(|record| vec![record]))?;
     Ok(output.line(&format!("{done} policy '{name}'."))?)

@@ -2,7 +2,6 @@
 
 use std::time::SystemTime;
 
-use thane::access::checkpoint::Scope;
 use thane::access::{NewToken, UNKNOWN_TOKEN};
 
 use crate::cli::operator::checkpoint::sign_if_due;
@@ -54,7 +53,7 @@ fn create(parsed: &Parsed, name: &str, output: &mut Output) -> Result<(), Failur
         token.policies.iter().filter(|policy| change.known.policy(policy).is_none()).collect();
     let signed = change.key.create_token(&change.known, &token, SystemTime::now());
     if signed.is_ok() {
-        sign_if_due(&mut change, Scope::Tokens);
+        sign_if_due(parsed, &mut change)?;
     }
     change.submit(signed.map(|record| vec![record]))?;
     if token.ttl.is_some() && is_refused(parsed, &token.secret) {

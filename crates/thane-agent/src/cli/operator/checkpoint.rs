@@ -8,7 +8,7 @@ use thane::access::{Record, Snapshot, kind};
 use thane::identity::{PublicKey, format_key, parse_key};
 use thane_wire::rpc::{ListIdentities, OperatorCoverage, ReadOperatorCoverage, SubmitOperatorRecords};
 
-use crate::cli::connection::failed;
+use crate::cli::connection::{connect, failed};
 use crate::cli::identity::census::Census;
 use crate::cli::signed_change::{SignedChange, fetch, warn, with_operator_key};
 use crate::cli::{Failure, Output};
@@ -73,20 +73,26 @@ pub(super) fn run(parsed: &Parsed, output: &mut Output) -> Result<(), Failure> {
     Ok(output.line(&format!("{forgot} {} {noun}.", forgotten.len()))?)
 }
 
-/// Signs a checkpoint if one is due, before a change that adds a record. A problem does not prevent that change.
-pub(in crate::cli) fn sign_if_due(change: &mut SignedChange, scope: Scope<'_>) {
-    if change.known.plan_checkpoint(scope, before(SystemTime::now(), RETENTION)).is_due()
-        && let Err(reason) = sign_covered(change, scope)
-    {
-        warn(&format!(
-            "old operator records were not forgotten: {reason}; see 'thane operator checkpoint -h'"
-        ));
+/// Signs the checkpoints that are due, before a change that adds a record. If that fails, the change still proceeds.
+pub(in crate::cli) fn sign_if_due(parsed: &Parsed, change: &mut SignedChange) -> Result<(), Failure> {
+    for scope in [Scope::Tokens, Scope::Policies] {
+        if change.known.plan_checkpoint(scope, before(SystemTime::now(), RETENTION)).is_due()
+            && let Err(reason) = sign_covered(change, scope)
+        {
+            warn(&format!(
+                "old operator records were not forgotten: {reason}; see 'thane operator checkpoint -h'"
+            ));
+            // An earlier release closes the connection after a command that it does not know.
+            change.client = connect(parsed)?;
+        }
     }
+    Ok(())
 }
 
 /// A gap only moves the horizon back, so that members that have failed recently do not block checkpoints.
 fn sign_covered(change: &mut SignedChange, scope: Scope<'_>) -> Result<(), String> {
-    let (until, gaps) = coverage(change).map_err(|_| "the agent cannot tell which records it is missing")?;
+    let (until, gaps) =
+        coverage(change).map_err(|_| "the agent is unavailable, or runs an earlier release")?;
     let plan = change.known.plan_checkpoint(scope, before(until, RETENTION));
     if plan.forgotten().is_empty() && !gaps.is_empty() {
         return Err(gaps.join("; "));

@@ -92,8 +92,15 @@ impl Plan {
     /// Returns the records to submit, which are none if there is nothing to forget.
     ///
     /// # Errors
-    /// If more than about 10,000 subjects stay in one part, so that its list does not fit in a record.
+    /// If more than about 10,000 subjects stay in one part, so that its list does not fit in a record, or if a
+    /// record to forget is forged.
     pub fn sign(&self, key: &SigningKey) -> Result<Vec<Record>, Error> {
+        // A compromised replica could otherwise provoke a checkpoint whenever it likes.
+        if !self.forgotten.iter().take(DUE_MAX).all(Record::has_valid_signature) {
+            return Err(Error::invalid(
+                "a record has an invalid signature; do not trust the member that it came from",
+            ));
+        }
         let sign = |(part, body): (&u8, &Body)| {
             let encoded = wire::encode(body);
             key.sign(kind::CHECKPOINT, &[&[*part][..], &hash(&encoded)].concat(), body.horizon, &encoded)
