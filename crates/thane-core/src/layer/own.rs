@@ -86,6 +86,12 @@ impl LayerContext<'_> {
         abilities != Capabilities::NONE && !abilities.has(Capabilities::layer(self.number))
     }
 
+    /// Returns whether a member runs this layer, but does not have a capability.
+    pub(crate) fn runs_without(&self, name: &str, ability: Capabilities) -> bool {
+        let entry = self.cx.table.find(name).map(|id| &self.cx.table[id]);
+        entry.is_some_and(|entry| has_layer(entry, self.number) && !entry.abilities.has(ability))
+    }
+
     /// Whether the driver has seed names.
     pub(crate) fn has_seeds(&self) -> bool {
         self.cx.has_seeds

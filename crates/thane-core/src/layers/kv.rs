@@ -8,6 +8,8 @@
 //!   tombstones: if a replica has seen a write but no longer has it, the write was deleted.
 //! * Changes are gossiped until a [stop rule](crate::stop) ends their spread. Large values are fetched instead.
 //!   Anti-entropy repairs anything that gossip missed (`anti_entropy`) by comparing hash trees of the keys.
+//! * Writers whose writes were all deleted long ago are forgotten (`retention`), and old contributions to a counter are
+//!   merged (`folding`). Both follow the time for which replicas have run together (`timeline`), not wall clocks.
 //! * A replica knows whether it is loading, current or stale (`freshness`).
 //! * With storage, replicas survive restarts (`persistence`).
 //!
@@ -18,6 +20,7 @@ pub mod command;
 mod contents;
 mod entry;
 mod execute;
+mod folding;
 mod freshness;
 #[cfg(test)]
 mod golden;
@@ -27,7 +30,9 @@ pub mod limits;
 mod messages;
 mod persistence;
 mod replica;
+mod retention;
 mod shared;
+mod timeline;
 mod version_vector;
 mod view;
 mod watches;
@@ -46,6 +51,7 @@ pub(crate) use self::persistence::{persisted_values, remove_all};
 use self::replica::Replica;
 pub use self::shared::DIRECTORY_PREFIX;
 use self::shared::Scope;
+use self::timeline::Timeline;
 use self::version_vector::VersionVector;
 pub use self::view::{Update, View, Watch};
 pub use self::write::{Dot, Kind};
@@ -70,6 +76,7 @@ mod timer {
     pub(super) const END: u64 = crate::layers::replication::timer::OWN;
     pub(super) const IDENTITY: u64 = END + 1;
     pub(super) const FRESHNESS: u64 = END + 2;
+    pub(super) const CONFIRMED: u64 = END + 3;
 }
 
 /// A replica as it is in memory, so that simulations can restore a machine to a snapshot.
@@ -80,6 +87,7 @@ pub struct Memory {
     seen: VersionVector,
     identity: Identity,
     latest: u64,
+    timeline: Timeline,
 }
 
 /// The key-value store of one member.
@@ -116,9 +124,9 @@ impl Kv {
     /// Returns a copy of the replica's in-memory state.
     #[doc(hidden)]
     pub fn memory(&self) -> Memory {
-        let Replica { seen, identity, latest, .. } = &self.replica;
-        let (seen, identity, latest) = (seen.clone(), identity.clone(), *latest);
-        Memory { contents: self.view.read().clone(), seen, identity, latest }
+        let Replica { seen, identity, latest, timeline, .. } = &self.replica;
+        let (seen, identity, latest, timeline) = (seen.clone(), identity.clone(), *latest, timeline.clone());
+        Memory { contents: self.view.read().clone(), seen, identity, latest, timeline }
     }
 
     /// Restores the replica in memory, as when a virtual machine is restored from a snapshot.
@@ -130,6 +138,7 @@ impl Kv {
         contents.watches = watches;
         let Replica { seen, identity, latest, .. } = &mut self.replica;
         (*seen, *identity, *latest) = (memory.seen, memory.identity, memory.latest);
+        self.replica.timeline = memory.timeline;
         self.replica.anti_entropy.break_off();
         self.replica.forget_news();
     }
@@ -158,6 +167,7 @@ impl Kv {
         let contents = &mut self.view.change();
         contents.place();
         contents.now = cx.now();
+        self.replica.begin_input(cx);
         let result = run(&mut self.replica, cx, contents);
         self.replica.correct_counters(cx, contents);
         contents.epoch = self.replica.epoch;
@@ -188,6 +198,7 @@ impl Layer for Kv {
         self.with(cx, |replica, cx, contents| match timer {
             timer::ROUND => replica.round(cx),
             timer::DISK => replica.retry_disk(),
+            timer::CONFIRMED => replica.persistence.save_confirmed(),
             timer::IDENTITY => replica.ask_for_fingerprints(cx, contents),
             timer::FRESHNESS => replica.freshness_round(cx, contents),
             timer::END => {
@@ -214,6 +225,7 @@ impl Layer for Kv {
         if matches!(event, Event::Joined(_)) {
             self.replica.members_joined(cx);
         }
+        self.replica.review_membership(cx, event);
         self.replica.judge.member_changed(cx, self.replica.judged(), event);
         self.view.publish(&mut self.view.change(), self.replica.judge.verdict());
     }

@@ -1,6 +1,7 @@
 //! The store in simulated clusters. Under all faults, members converge, deleted values stay deleted, and no write is
 //! lost.
 
+mod aging;
 mod freshness;
 
 use std::collections::{BTreeMap, BTreeSet};
@@ -47,10 +48,20 @@ struct Cluster {
 impl Cluster {
     /// `has_disk` has one entry per member.
     fn new(seed: u64, quality: Quality, has_disk: &[bool]) -> Self {
+        Self::configured(seed, quality, has_disk, |_, config| config)
+    }
+
+    /// Like [`Self::new`], but `adjust` can change the settings of each member.
+    fn configured(
+        seed: u64,
+        quality: Quality,
+        has_disk: &[bool],
+        adjust: fn(usize, Config) -> Config,
+    ) -> Self {
         let mut world: World = World::new(seed, quality);
         let add = |(at, has_disk): (usize, &bool)| {
             let config: Config = Config::lan(format!("n{at}"), world.next_addr());
-            let host: HostId = world.add_host(Config { kv: true, ..config });
+            let host: HostId = world.add_host(adjust(at, Config { kv: true, ..config }));
             if *has_disk {
                 world.add_disk(host, false);
             }

@@ -17,6 +17,8 @@ use super::hash_tree::HashRange;
 use super::limits::{FETCHES_MAX, LISTED_MAX, TURN_BYTES_MAX};
 use super::messages::{self, ChangeId, Digests, Message, Part, SHORT, WriteRef};
 use super::replica::Replica;
+use super::retention::reported_branches;
+use super::timeline::{Branches, Stamp};
 use super::timer;
 use super::write::{Dot, Write};
 use crate::api::notice::{self, Level};
@@ -75,6 +77,14 @@ pub(super) enum Purpose {
     Identity,
 }
 
+/// The sender of a message, and what it reports about its replica.
+#[derive(Debug)]
+pub(super) struct Peer<'a> {
+    name: &'a str,
+    state: PeerState,
+    branches: Branches,
+}
+
 /// A session that this member has opened.
 #[derive(Debug)]
 struct Session {
@@ -85,6 +95,10 @@ struct Session {
     wanted: BTreeSet<WriteRef>,
     /// The peer's version vector at the start of the session, if it was requested.
     seen: Option<BTreeMap<u64, IntervalSet>>,
+    /// The stamps of the entries in `seen`.
+    writer_stamps: Vec<Stamp>,
+    /// The peer's branches at its first reply.
+    branches: Branches,
     /// The number of keys left to copy.
     to_come: u64,
     fruitless: u32,
@@ -126,6 +140,10 @@ impl AntiEntropy {
 
     /// Records that a change was requested. If the request or its response is lost, no later offer may follow.
     pub(super) fn has_requested(&mut self, cx: &mut LayerContext<'_>) {
+        self.schedule.extend(cx);
+    }
+
+    pub(super) fn compare_again(&mut self, cx: &mut LayerContext<'_>) {
         self.schedule.extend(cx);
     }
 
@@ -220,23 +238,27 @@ impl Replica {
         _ = cx.send(to, &question.into_bytes());
     }
 
+    pub(super) fn peer<'a>(&mut self, name: &'a str, parts: &[Part]) -> Peer<'a> {
+        Peer { name, state: self.peer_state(name, parts), branches: reported_branches(parts) }
+    }
+
     pub(super) fn handle_compare(
         &mut self,
         cx: &mut LayerContext<'_>,
-        contents: &Contents,
-        (by, state): (&str, PeerState),
+        contents: &mut Contents,
+        peer: &Peer<'_>,
         theirs: Digests,
     ) {
-        let ours = self.digests(contents);
+        let (by, ours) = (peer.name, self.digests(contents));
         let result = if theirs == ours {
             self.identity.compares();
-            self.is_same(by, state);
+            self.is_same(cx, contents, peer);
             Part::Same
         } else if theirs == Digests::default() {
             // The peer is empty, and copies everything at its own pace.
             self.judge.compared(by, PeerState::Behind);
             Part::Differ(ours)
-        } else if state == PeerState::Behind {
+        } else if peer.state == PeerState::Behind {
             // Only the side that opens a session learns that it has caught up.
             Part::Differ(ours)
         } else {
@@ -258,12 +280,14 @@ impl Replica {
     }
 
     /// Records that another replica has the same digests.
-    pub(super) fn is_same(&mut self, peer: &str, state: PeerState) {
-        self.judge.compared(peer, state);
+    pub(super) fn is_same(&mut self, cx: &mut LayerContext<'_>, contents: &mut Contents, peer: &Peer<'_>) {
+        self.judge.compared(peer.name, peer.state);
         self.anti_entropy.schedule.matched();
         (self.anti_entropy.differs, self.anti_entropy.without_vector) = (None, 0);
         self.anti_entropy.is_complete = true;
         self.identity.is_same();
+        self.advance(cx, contents, &peer.branches);
+        self.confirm_shared(cx, contents);
     }
 
     /// This layer's part of a state exchange: digests, and the reply to them.
@@ -273,12 +297,13 @@ impl Replica {
         contents: &mut Contents,
         heard: Option<&[u8]>,
     ) -> Option<Vec<u8>> {
-        let heard = heard.map(|heard| cx.check_sender(messages::read(heard)));
-        let mut state = PeerState::Current;
-        if let Some(Ok((by, parts))) = &heard {
-            self.check_identity(cx, contents, parts);
-            state = self.peer_state(by, parts);
-        }
+        let heard = heard.map(|heard| {
+            cx.check_sender(messages::read(heard)).map(|(by, mut parts)| {
+                self.check_identity(cx, contents, &parts);
+                self.read_stamps(cx, contents, by, &mut parts);
+                (self.peer(by, &parts), parts)
+            })
+        });
         let ours = self.digests(contents);
         let mut aside = None;
         let answer = match heard {
@@ -287,20 +312,20 @@ impl Replica {
                 aside = self.identity.sample(cx);
                 Part::Compare(ours)
             }
-            Some(Ok((by, parts))) => match parts.first()? {
+            Some(Ok((peer, parts))) => match parts.first()? {
                 Part::Compare(_) if self.objects(&parts, &mut aside) => Part::Differ(ours),
                 Part::Compare(theirs) if *theirs == ours => {
                     self.identity.compares();
-                    self.is_same(by, state);
+                    self.is_same(cx, contents, &peer);
                     Part::Same
                 }
                 Part::Compare(_) => Part::Differ(ours),
                 Part::Differ(theirs) => {
-                    self.begin(cx, contents, by, *theirs);
+                    self.begin(cx, contents, peer.name, *theirs);
                     return None;
                 }
                 Part::Same => {
-                    self.is_same(by, state);
+                    self.is_same(cx, contents, &peer);
                     return None;
                 }
                 _ => return None,
@@ -450,23 +475,26 @@ impl Replica {
         mut session: Session,
         said: &[u8],
     ) -> Option<()> {
-        let Ok((_, parts)) = cx.check_sender(messages::read(said)) else {
+        let Ok((by, mut parts)) = cx.check_sender(messages::read(said)) else {
             drop_malformed(cx);
             return None;
         };
         self.check_identity(cx, contents, &parts);
+        self.read_stamps(cx, contents, by, &mut parts);
         if session.about == Purpose::Identity {
             self.handle_fingerprints(cx, contents, &session.with, &parts);
             return None;
         }
         if session.about == Purpose::All && session.peer_state.is_none() {
             session.peer_state = Some(self.peer_state(&session.with, &parts));
+            session.branches = reported_branches(&parts);
             self.judge.copy_began();
         }
         let (before, left) = (contents.digest(), session.wanted.len() + session.todo.len());
         for part in parts {
             match part {
                 Part::VersionVector(seen) => session.seen = Some(seen.into_iter().collect()),
+                Part::WriterStamps(stamps) => session.writer_stamps = stamps,
                 Part::Later(span) => session.todo.push_back(Step::Look(span)),
                 Part::Left { from, until, keys } => {
                     session.todo.push_back(Step::Copy { from, until });
@@ -491,9 +519,9 @@ impl Replica {
                 Part::Dead(refs) => {
                     for it in refs {
                         if session.wanted.remove(&it) && !self.identity.is_reused(it.dot) {
-                            self.mark_seen(it.dot);
+                            self.mark_seen(it.dot, self.stamp());
                         }
-                        self.accept_deletion(contents, it);
+                        self.accept_deletion(cx, contents, it);
                     }
                 }
                 // The peer has nothing in this range, and can later request any writes that are not sent now. A replica
@@ -548,7 +576,7 @@ impl Replica {
     }
 
     /// Merges the peer's version vector from the start of the session, since this replica now has all of those writes.
-    fn finish(&mut self, cx: &mut LayerContext<'_>, contents: &Contents, session: Session) {
+    fn finish(&mut self, cx: &mut LayerContext<'_>, contents: &mut Contents, session: Session) {
         if session.about != Purpose::All {
             return;
         }
@@ -557,11 +585,15 @@ impl Replica {
         // The dropped writes may belong to a session that is still running.
         self.leaves_out &= self.anti_entropy.sessions.values().any(|other| other.about == Purpose::All);
         if has_all {
-            for (writer, numbers) in session.seen.into_iter().flatten() {
-                if !self.identity.is_reused_writer(writer) && self.seen.add_all(writer, &numbers) {
-                    self.persistence.writer_changed(writer);
+            let stamps = session.writer_stamps.into_iter().chain(std::iter::repeat(Stamp::PINNED));
+            for ((writer, numbers), stamp) in session.seen.into_iter().flatten().zip(stamps) {
+                let is_forgotten =
+                    self.seen.of(writer).is_none() && self.is_obsolete(contents, writer, stamp);
+                if !is_forgotten && !self.identity.is_reused_writer(writer) {
+                    self.mark_all_seen(writer, &numbers, stamp);
                 }
             }
+            self.advance(cx, contents, &session.branches);
         }
         if !std::mem::replace(&mut self.anti_entropy.is_complete, true) {
             let (store, keys, with) = (self.scope.terms().name, contents.len(), &session.with);
@@ -581,11 +613,12 @@ impl Replica {
         contents: &mut Contents,
         said: &[u8],
     ) -> Option<Vec<u8>> {
-        let Ok((by, parts)) = cx.check_sender(messages::read(said)) else {
+        let Ok((by, mut parts)) = cx.check_sender(messages::read(said)) else {
             drop_malformed(cx);
             return None;
         };
         self.check_identity(cx, contents, &parts);
+        self.read_stamps(cx, contents, by, &mut parts);
         self.peer_state(by, &parts);
         let mut message = Message::by(&cx.own_name());
         let mut steps = VecDeque::new();
@@ -594,7 +627,13 @@ impl Replica {
                 // The version vector is read before the contents, so that the contents sent later are at least as new
                 // as the vector.
                 Part::VersionVectorHashes(sums) => {
-                    message.push(&Part::VersionVector(self.seen.others(&sums, WRITERS_AT_ONCE)));
+                    let entries = self.seen.others(&sums, WRITERS_AT_ONCE);
+                    let stamps: Vec<_> =
+                        entries.iter().filter_map(|(writer, _)| self.seen.stamp(*writer)).collect();
+                    message.push(&Part::VersionVector(entries));
+                    if stamps.iter().any(|stamp| *stamp != Stamp::PINNED) {
+                        message.push(&Part::WriterStamps(stamps));
+                    }
                 }
                 Part::Fingerprints { writer, .. } => {
                     let highest = self.seen.of(writer).map_or(0, |seen| seen.end() - 1);
@@ -618,7 +657,9 @@ impl Replica {
                         });
                     }
                 }
-                Part::Dead(refs) => refs.into_iter().for_each(|write| self.accept_deletion(contents, write)),
+                Part::Dead(refs) => {
+                    refs.into_iter().for_each(|write| self.accept_deletion(cx, contents, write))
+                }
                 other => self.consider(contents, &other, &mut steps),
             }
         }
@@ -699,6 +740,7 @@ impl Replica {
         mut tell: impl FnMut(Step),
     ) {
         let (dot, size) = (write.dot, write.what.len());
+        let is_outdated = self.timeline.is_behind_horizon(write.stamp);
         contents.watches.is_first_copy =
             !self.anti_entropy.is_complete && (self.is_older(&write) || !self.is_asked_for(dot));
         let is_news = self.add(cx, contents, key, write.clone(), is_covered, left);
@@ -716,20 +758,27 @@ impl Replica {
             }
             self.was_fetched(cx, hash_of(key), dot, size);
             self.anti_entropy.has_news(cx);
-        } else if self.seen.has(dot) && !contents.has(key, dot) && !self.identity.is_reused(dot) {
+        } else if (is_outdated || self.seen.has(dot))
+            && !contents.has(key, dot)
+            && !self.identity.is_reused(dot)
+        {
             tell(Step::Dead(WriteRef { hash: hash_of(key), dot }));
         }
     }
 
     /// Handles another replica's report that a write was deleted.
-    fn accept_deletion(&mut self, contents: &mut Contents, it: WriteRef) {
+    fn accept_deletion(&mut self, cx: &mut LayerContext<'_>, contents: &mut Contents, it: WriteRef) {
         if self.identity.is_reused(it.dot) || !self.identity.accepts_end_of(it.dot) {
             return;
         }
         contents.watches.is_first_copy = !self.anti_entropy.is_complete;
         // If the write is not present, its dot may belong to a different write.
-        if let Some(key) = find(contents, it).map(|(key, _)| Arc::clone(key)) {
-            self.remove(contents, &key, it.dot);
+        if let Some(key) = find(contents, it).map(|(key, _)| Arc::clone(key))
+            && let Some(removed) = self.discard(contents, &key, it.dot)
+        {
+            // The replica that deleted the write decides how long its writer is retained.
+            self.forget_if_expired(cx, contents, it.dot.writer);
+            self.note_removed(&removed);
             if let Some(import) = self.imports.of(&key) {
                 import.removed.push(it.dot);
             }
@@ -752,6 +801,8 @@ impl Session {
             todo,
             wanted: BTreeSet::new(),
             seen: None,
+            writer_stamps: Vec::new(),
+            branches: Vec::new(),
             to_come: 0,
             fruitless: 0,
             rests: false,

@@ -10,8 +10,9 @@ use std::time::Duration;
 use super::entry::Entry;
 use super::hash_tree::{self, HashRange, HashTree};
 use super::limits::{CONFLICTS_MAX, WRITE_COST};
+use super::timeline::Stamp;
 use super::watches::Watches;
-use super::write::{Dot, Kind, Payload, Write};
+use super::write::{Base, Dot, Kind, Payload, Write};
 use crate::util::copy_on_write::CopyOnWrite;
 use crate::util::digest::mix;
 use crate::util::time::Time;
@@ -26,6 +27,11 @@ pub(crate) struct Contents {
     ending: CopyOnWrite<BTreeSet<(Time, Arc<str>, Dot)>>,
     /// Expiry times of leases, by key and dot.
     ends: CopyOnWrite<BTreeMap<(Arc<str>, Dot), Time>>,
+    /// The number of live writes of each writer.
+    writers: CopyOnWrite<BTreeMap<u64, usize>>,
+    /// The keys of the writes that are [pending](Stamp::PENDING).
+    pending: BTreeMap<Dot, Arc<str>>,
+    bases: BTreeMap<Dot, Base>,
     /// The time of the current input, and the wall-clock time of time zero in milliseconds. Together they determine the
     /// remaining time of leases.
     pub(super) now: Time,
@@ -143,6 +149,8 @@ impl Contents {
     fn hold(&mut self, hash: u64, key: &str, write: Write) -> Option<Arc<str>> {
         self.bytes += cost(key, &write);
         self.sums.add(hash, write.dot.digest());
+        *self.writers.entry(write.dot.writer).or_default() += 1;
+        let pending = (write.stamp == Stamp::PENDING).then_some(write.dot);
         let new = if let Some(writes) = self.keys.get_mut(key) {
             let place = (write.what.place(), write.age());
             let at = writes.partition_point(|other| (other.what.place(), other.age()) < place);
@@ -155,6 +163,11 @@ impl Contents {
             self.keys.insert(Arc::clone(&key), vec![write]);
             Some(key)
         };
+        if let Some(dot) = pending
+            && let Some((key, _)) = self.keys.get_key_value(key)
+        {
+            self.pending.insert(dot, Arc::clone(key));
+        }
         if self.sums.is_coarse(self.keys.len()) {
             self.sums.refine(self.keys.iter().map(|(key, writes)| (hash_of(key), digest(writes))));
         }
@@ -181,6 +194,12 @@ impl Contents {
         self.clashes = self.clashes + after - before;
         self.bytes -= cost(&key, &write);
         self.sums.add(hash, write.dot.digest().wrapping_neg());
+        match self.writers.get_mut(&dot.writer) {
+            Some(count @ 2..) => *count -= 1,
+            _ => _ = self.writers.remove(&dot.writer),
+        }
+        self.pending.remove(&dot);
+        self.bases.remove(&dot);
         if write.until > 0
             && let Some(at) = self.ends.remove(&(Arc::clone(&key), dot))
         {
@@ -204,6 +223,39 @@ impl Contents {
         (same.clone().count() > CONFLICTS_MAX)
             .then(|| same.map(Write::age).min().map(|(_, dot)| dot))
             .flatten()
+    }
+
+    // ---- stamps ----
+
+    pub(crate) fn has_writer(&self, writer: u64) -> bool {
+        self.writers.contains_key(&writer)
+    }
+
+    pub(crate) fn pending(&self) -> impl Iterator<Item = Dot> {
+        self.pending.keys().copied()
+    }
+
+    /// Stamps a pending write, and returns its key.
+    pub(crate) fn confirm(&mut self, dot: Dot, stamp: Stamp) -> Option<Arc<str>> {
+        let key = self.pending.remove(&dot)?;
+        self.bases.remove(&dot);
+        self.keys.get_mut(&key)?.iter_mut().rfind(|write| write.dot == dot)?.stamp = stamp;
+        Some(key)
+    }
+
+    pub(crate) fn base(&self, dot: Dot) -> Option<Base> {
+        self.bases.get(&dot).copied()
+    }
+
+    pub(crate) fn set_base(&mut self, dot: Dot, base: Base) {
+        if self.pending.contains_key(&dot) {
+            self.bases.insert(dot, base);
+        }
+    }
+
+    /// The pending counter parts that continue a confirmed subtotal.
+    pub(crate) fn bases(&self) -> impl Iterator<Item = (Arc<str>, Dot, Base)> {
+        self.bases.iter().filter_map(|(dot, base)| Some((Arc::clone(self.pending.get(dot)?), *dot, *base)))
     }
 
     // ---- leases ----
@@ -278,7 +330,7 @@ mod tests {
     use super::*;
 
     fn write(number: u64, what: Payload) -> Write {
-        Write { dot: Dot { writer: 1, number }, time: number, until: 0, what }
+        Write::new(Dot { writer: 1, number }, number, 0, what)
     }
 
     #[test]

@@ -139,7 +139,7 @@ mod tests {
         let mut contents = Contents::default();
         for (what, number) in writes.iter().zip(1..) {
             let dot = Dot { writer: 1, number };
-            contents.add("key", Write { dot, time: number * 1000, until: 0, what: what.clone() });
+            contents.add("key", Write::new(dot, number * 1000, 0, what.clone()));
         }
         contents.entry("key").unwrap()
     }

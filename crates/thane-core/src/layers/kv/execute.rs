@@ -8,10 +8,12 @@ use super::Kv;
 use super::command::{Action, Edit, KvAnswer, KvCommand, Status};
 use super::contents::{Contents, milliseconds};
 use super::entry::version;
+use super::folding::WRITER_PREFIX;
 use super::limits::{COUNTER_PARTS_MAX, EDITS_MAX, KEY_BYTES_MAX, NAME_BYTES_MAX, PARTS_MAX, WRITE_COST};
 use super::messages::{Change, is_key};
 use super::replica::Replica;
 use super::shared::{DIRECTORY_PREFIX, Scope, Terms};
+use super::timeline::DAY;
 use super::write::{Dot, Kind, Payload, Write};
 use crate::Error;
 use crate::layer::LayerContext;
@@ -20,7 +22,6 @@ use crate::layers::replication::Verdict;
 use crate::util::digest::mix;
 use crate::util::time::Time;
 
-const DAY: u64 = 86_400_000;
 /// Minimum duration of a lease.
 const LASTS_MIN: Duration = Duration::from_millis(1);
 
@@ -232,8 +233,7 @@ impl Replica {
             Action::Delete => (None, all()),
             Action::Count(by) => {
                 // A PN-counter: each writer has its own subtotal, and the value is their sum.
-                let writer = self.identity.author.writer;
-                let ours = present.iter().find(|write| write.dot.writer == writer);
+                let ours = self.own_part(present);
                 let before = ours.map_or(0, |write| write.what.count());
                 let others = present.iter().filter(|write| Some(*write) != ours);
                 let sum = before.saturating_add(by);
@@ -261,7 +261,7 @@ impl Replica {
             // Measured from the write's timestamp, so that every replica knows the duration regardless of its own
             // clock.
             let until = lasts.map_or(0, |lasts| (time / 1000).saturating_add(milliseconds(lasts)));
-            Write { dot: self.next_dot(cx), time, until, what }
+            Write::new(self.next_dot(cx), time, until, what)
         });
         Some(Change { key: Arc::from(key), write, replaces, prints: Vec::new() })
     }
@@ -275,7 +275,7 @@ impl Replica {
             // Clones of one memory image draw the same random number, but are unlikely to do so at the same time.
             let chance =
                 mix(random ^ mix(milliseconds(cx.now().since_start()) ^ self.clock(cx.now()) << 20)) >> 16;
-            self.identity.author.writer = day.min(u64::from(u16::MAX)) << 48 | chance;
+            self.identity.author.writer = day.min((WRITER_PREFIX >> 48) - 1) << 48 | chance;
         }
         self.judge.has_own_data = true;
         let author = &mut self.identity.author;

@@ -20,8 +20,9 @@ impl Replica {
         }
     }
 
-    /// Adds this replica's state to `message`, unless the replica is current.
+    /// Adds this replica's timeline to `message`, and its state unless the replica is current.
     pub(super) fn report_state(&self, message: &mut Message) {
+        self.report_timeline(message);
         if let Some(Behind { has_own_data }) = self.judge.report() {
             message.push(&Part::Behind { has_own_data });
         }

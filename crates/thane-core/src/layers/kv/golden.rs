@@ -6,6 +6,7 @@ use std::time::Duration;
 use super::command::{Action, Edit, KvCommand, OnDisk};
 use super::hash_tree::HashRange;
 use super::messages::{Change, ChangeId, Digests, Message, Part, SHORT, WriteRef, read};
+use super::timeline::{Branch, Stamp};
 use super::version_vector::PARTS;
 use super::write::{Dot, Payload, Write};
 use crate::util::drawn::{Drawn, hash_of};
@@ -25,7 +26,7 @@ impl Drawn {
     }
 
     fn write(&mut self) -> Write {
-        Write { dot: self.dot(), time: self.below(1 << 57), until: self.number(), what: self.payload() }
+        Write::new(self.dot(), self.below(1 << 57), self.number(), self.payload())
     }
 
     fn change(&mut self) -> Change {
@@ -116,6 +117,28 @@ fn messages_keep_their_bytes() {
     };
     let hash = hash_of(draw, write, |bytes| read(bytes).map(|(by, parts)| (by.to_owned(), parts)));
     assert_eq!(hash, 0xd242_f025_ce37_5bbd);
+}
+
+#[test]
+fn stamps_keep_their_bytes() {
+    let (dot, stamp) = (Dot { writer: 1, number: 2 }, Stamp { branch: 5, time: 6 });
+    let write = Write { stamp, ..Write::new(dot, 3, 4, Payload::register(b"")) };
+    let branches = vec![(5, Branch { complete: 7, age: 8 })];
+    for (part, bytes) in [
+        (Part::Timeline { now: stamp, branches }, &b"\x93\x15\x92\x05\x06\x92\x05\x92\x07\x08"[..]),
+        (Part::Receipts(vec![(dot, stamp)]), b"\x92\x16\x93\x01\x02\x92\x05\x06"),
+        (Part::WriterStamps(vec![Stamp::PINNED, Stamp::PENDING]), b"\x92\x18\x92\x92\0\0\x92\0\x01"),
+        (
+            Part::Writes { key: "k".into(), writes: vec![write], left: vec![] },
+            b"\x93\x10\xa1k\x91\x95\x01\x02\x03\x04\xc4\x01\0\x92\x17\x91\x92\x05\x06",
+        ),
+    ] {
+        let mut message = Message::by("");
+        message.push(&part);
+        let message = message.into_bytes();
+        assert_eq!(message[1..], *bytes, "{part:?}");
+        assert_eq!(read(&message), Ok(("", vec![part])));
+    }
 }
 
 #[test]

@@ -21,13 +21,15 @@ use super::contents::{Contents, hash_of};
 use super::messages::{Change, Message, Part, WriteRef};
 use super::replica::Replica;
 use super::timer;
-use super::write::{Dot, Kind, Write};
+use super::write::{Base, Dot, Kind, Write};
 use crate::api::notice::{self, Level};
 use crate::layer::LayerContext;
 use crate::util::digest::mix;
 
 /// Maximum number of local writes that are retained so that they can be repeated if their dots were reused.
 const OWN_MAX: usize = 8192;
+/// The number of old local writes that are retained, so that a reuse of their dots is still detected.
+const OWN_MIN: u64 = 64;
 /// Maximum total size of the retained values, in bytes.
 const OWN_BYTES_MAX: usize = 16 << 20;
 /// Maximum number of recent writes, from all members, whose fingerprints are kept.
@@ -113,6 +115,8 @@ pub(super) struct Author {
     /// Live writes that another replica has reported as deleted. The report may refer to a different write with the
     /// same dot.
     accused: BTreeSet<u64>,
+    /// The value of `shared` at the last [trim](Identity::trim).
+    shared_at_trim: u64,
 }
 
 impl Author {
@@ -139,7 +143,14 @@ impl Author {
         };
         self.bytes += write.what.len();
         self.recent.insert(write.dot.number, own);
-        while (self.recent.len() > OWN_MAX || self.bytes > OWN_BYTES_MAX)
+        self.drop_before(0);
+    }
+
+    /// Drops the retained writes before this sequence number, and any that exceed the limits.
+    fn drop_before(&mut self, number: u64) {
+        while (self.recent.len() > OWN_MAX
+            || self.bytes > OWN_BYTES_MAX
+            || self.recent.first_key_value().is_some_and(|(first, _)| *first < number))
             && let Some((_, oldest)) = self.recent.pop_first()
         {
             self.bytes -= oldest.write.map_or(0, |write| write.what.len());
@@ -340,6 +351,29 @@ impl Identity {
         Part::Known { writer, prints }
     }
 
+    /// Whether this process made a write after the last comparison that found equal digests.
+    pub(super) fn is_unshared(&self, dot: Dot) -> bool {
+        dot.writer == self.author.writer && dot.number > self.author.shared
+    }
+
+    /// The key of a recent local write.
+    pub(super) fn key_of(&self, dot: Dot) -> Option<&Arc<str>> {
+        self.author.recent.get(&dot.number).filter(|_| dot.writer == self.author.writer).map(|own| &own.key)
+    }
+
+    /// The subtotal of the local write `earlier`, if the local write `number` continues it.
+    pub(super) fn subtotal_before(&self, number: u64, earlier: u64) -> Option<i64> {
+        self.author.base(number, earlier).filter(|(found, _)| *found == earlier).map(|(_, sum)| sum)
+    }
+
+    /// Drops the fingerprints of forgotten writers, and the local writes that other replicas had at the last call.
+    pub(super) fn trim(&mut self, is_known: impl Fn(u64) -> bool) {
+        self.prints.all.retain(|dot, _| is_known(dot.writer));
+        self.prints.order.retain(|dot| is_known(dot.writer));
+        let shared = std::mem::replace(&mut self.author.shared_at_trim, self.author.shared);
+        self.author.drop_before(shared.saturating_sub(OWN_MIN));
+    }
+
     /// Records that digests of the current state were sent.
     pub(super) fn compares(&mut self) {
         self.author.compared = self.author.last;
@@ -368,8 +402,24 @@ impl Replica {
         if let Some(reused) = &mut self.identity.reused {
             reused.author.replaced(&change.replaces);
         }
-        self.identity.author.wrote(contents.get(&change.key), &change);
+        self.identity.author.wrote(present, &change);
+        let count = change.write.as_ref().filter(|write| write.what.kind() == Some(Kind::Counter));
+        let base = count.filter(|write| write.until == 0).and_then(|write| {
+            let mut own = present.iter().filter(|part| part.dot.writer == write.dot.writer);
+            let Write { dot, what, stamp, .. } = own.find(|part| change.replaces.contains(&part.dot))?;
+            let confirmed = Base { number: dot.number, sum: what.count(), stamp: *stamp };
+            Some((write.dot, if stamp.is_dated() { confirmed } else { contents.base(*dot)? }))
+        });
+        if count.is_none() && change.replaces.len() == present.len() {
+            self.delete_folds(&change.key, present);
+        }
+        if let Some(write) = &mut change.write {
+            write.stamp = self.stamp();
+        }
         self.apply(cx, contents, &change, None);
+        if let Some((dot, base)) = base {
+            contents.set_base(dot, base);
+        }
     }
 
     /// Looks for dots that have this writer's ID but were written by another process.
@@ -479,6 +529,7 @@ impl Replica {
         }
         self.seen.forget(writer, parted + 1..end.min(last) + 1);
         self.persistence.writer_changed(writer);
+        self.timeline.reset();
         let given_up = since.iter().filter(|(number, _)| is_taken(*number));
         self.identity.given_up =
             given_up.map(|(number, own)| (Dot { writer, number: *number }, short(own.print))).collect();

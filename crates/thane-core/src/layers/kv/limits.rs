@@ -1,5 +1,7 @@
 //! Limits of the store, for a member and for the network.
 
+use std::time::Duration;
+
 /// Maximum number of keys that members may write. Up to twice as many are accepted from other replicas.
 pub const KEYS_MAX: usize = 1 << 20;
 /// Maximum total size of all keys and values in bytes, with an overhead of [`WRITE_COST`] each. Up to twice as much is
@@ -15,8 +17,9 @@ pub const NAME_BYTES_MAX: usize = 1024;
 pub const VALUE_BYTES_MAX: usize = 1 << 20;
 /// Maximum number of elements in a set, or fields in a map.
 pub const PARTS_MAX: usize = 4096;
-/// Maximum number of parts in a counter. Each process that has changed the counter has one part.
-pub const COUNTER_PARTS_MAX: usize = 8 * PARTS_MAX;
+/// Maximum number of parts in a counter. Each process that has changed the counter has a part, until that part is
+/// older than [`RETENTION`] and is folded.
+pub const COUNTER_PARTS_MAX: usize = 10 * PARTS_MAX;
 /// Maximum number of concurrent values for one key. Beyond this limit, the oldest are dropped.
 pub const CONFLICTS_MAX: usize = 8;
 /// Maximum number of edits in one command.
@@ -24,6 +27,12 @@ pub const EDITS_MAX: usize = 4096;
 /// Maximum number of entries in the version vector. Beyond this limit, the oldest writers are forgotten, and their
 /// deleted writes may reappear when a member that was offline returns.
 pub const WRITERS_MAX: usize = 1 << 18;
+/// How long the version vector keeps a writer that has no live writes, and how long a counter keeps an unchanged part.
+/// Only the time in which replicas run together counts.
+pub const RETENTION: Duration = Duration::from_secs(14 * 86_400);
+/// Maximum number of branches that a replica tracks. A branch is a period in which a cluster ran without interruption.
+/// The writers of earlier branches stay in the version vector.
+pub const BRANCHES_MAX: usize = 32;
 /// Maximum number of open watches on one member.
 pub const WATCHES_MAX: usize = 4096;
 /// Maximum number of changed keys queued for one watch. Beyond this limit, the watch restarts from the current state.

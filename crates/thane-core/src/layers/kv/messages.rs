@@ -11,6 +11,7 @@ use thane_wire::wire::{self, Flat, Form, Last, Reader, Unbounded, Wire, Writer, 
 
 use super::hash_tree::{self, HashRange};
 use super::limits::{KEY_BYTES_MAX, TURN_BYTES_MAX};
+use super::timeline::{Branches, Stamp};
 use super::version_vector;
 use super::write::{Dot, Write};
 use crate::util::interval_set::IntervalSet;
@@ -77,11 +78,19 @@ pub(crate) enum Part {
     Known { writer: u64, prints: Vec<(u64, u64)> },
     /// The sender is loading or stale. `has_own_data` is false if all of its data was copied from other members.
     Behind { has_own_data: bool },
+    /// The sender's present moment, and its progress on each branch.
+    Timeline { now: Stamp, branches: Branches },
+    /// The sender has received these writes from their author, and has given them these stamps.
+    Receipts(Vec<(Dot, Stamp)>),
+    /// The stamps of the writes in the preceding part. [`read`] moves them into those writes.
+    Stamps(Vec<Stamp>),
     // ---- in sessions ----
     /// Hashes of the parts of the version vector. The reply has the parts that differ.
     VersionVectorHashes(Vec<u64>),
     /// Parts of the version vector.
     VersionVector(Vec<(u64, IntervalSet)>),
+    /// The stamps of the entries in the preceding [`Part::VersionVector`].
+    WriterStamps(Vec<Stamp>),
     /// The hashes of the child ranges of a range.
     Hashes { span: HashRange, sums: Vec<u64> },
     /// All writes in a range.
@@ -127,7 +136,34 @@ wire! {
         17 Differ(digests),
         18 Fingerprints { writer, prints: Flat<2> },
         19 Known { writer, prints: Flat<2> },
-        20 Behind { has_own_data }
+        20 Behind { has_own_data },
+        21 Timeline { now, branches: Flat<2> },
+        22 Receipts(receipts: Flat<3>),
+        23 Stamps(stamps: Unbounded),
+        24 WriterStamps(stamps: Unbounded)
+    }
+}
+
+impl Part {
+    pub(crate) fn writes_mut(&mut self) -> &mut [Write] {
+        match self {
+            Self::Change { change, .. } => change.write.as_mut_slice(),
+            Self::Writes { writes, .. } => writes,
+            _ => &mut [],
+        }
+    }
+
+    /// Appends the part, followed by the stamps of its writes.
+    pub(crate) fn encode(&self, bytes: &mut Vec<u8>) {
+        wire::write_part(self, bytes);
+        let writes = match self {
+            Self::Change { change, .. } => change.write.as_slice(),
+            Self::Writes { writes, .. } => writes,
+            _ => &[],
+        };
+        if writes.iter().any(|write| write.stamp != Stamp::PINNED) {
+            wire::write_part(&Self::Stamps(writes.iter().map(|write| write.stamp).collect()), bytes);
+        }
     }
 }
 
@@ -235,7 +271,7 @@ impl Message {
 
     /// Appends a part, regardless of its size.
     pub(crate) fn push(&mut self, part: &Part) {
-        wire::write_part(part, &mut self.bytes);
+        part.encode(&mut self.bytes);
     }
 
     /// Whether the message has reached the size limit for one turn.
@@ -246,7 +282,7 @@ impl Message {
     /// Appends a part if it fits.
     pub(crate) fn try_push(&mut self, part: &Part) -> bool {
         let before = self.bytes.len();
-        wire::write_part(part, &mut self.bytes);
+        part.encode(&mut self.bytes);
         let fits = before < BEGINNING || self.bytes.len() <= TURN_BYTES_MAX;
         if !fits {
             self.bytes.truncate(before);
@@ -263,7 +299,13 @@ impl Message {
 pub(crate) fn read(message: &[u8]) -> Result<(&str, Vec<Part>), DecodeError> {
     let r = &mut Reader::new(message);
     let by = r.str("by")?;
-    Ok((by, wire::read_parts(r)?))
+    let mut parts: Vec<Part> = wire::read_parts(r)?;
+    parts.dedup_by(|part, previous| {
+        let Part::Stamps(stamps) = part else { return false };
+        previous.writes_mut().iter_mut().zip(stamps).for_each(|(write, stamp)| write.stamp = *stamp);
+        true
+    });
+    Ok((by, parts))
 }
 
 /// Whether a string is a valid key.
@@ -279,7 +321,7 @@ mod tests {
     #[test]
     fn messages_are_read_as_they_are_written() {
         let dot = Dot { writer: u64::MAX, number: 7 };
-        let write = Write { dot, time: 1, until: 0, what: Payload::register(b"blue") };
+        let write = Write::new(dot, 1, 0, Payload::register(b"blue"));
         let id = ChangeId { dot, deletes: true };
         let refs = vec![WriteRef { hash: 9, dot }];
         let span = HashRange::ALL.part(7);
@@ -332,12 +374,7 @@ mod tests {
     fn a_message_takes_one_long_part_or_many_short_ones() {
         let part = |bytes: usize| Part::Writes {
             key: "key".into(),
-            writes: vec![Write {
-                dot: Dot { writer: 1, number: 1 },
-                time: 0,
-                until: 0,
-                what: Payload::register(&vec![0; bytes]),
-            }],
+            writes: vec![Write::new(Dot { writer: 1, number: 1 }, 0, 0, Payload::register(&vec![0; bytes]))],
             left: vec![],
         };
         let mut message = Message::by("ada");

@@ -1,15 +1,18 @@
 //! Persistence of a replica: a row for each write, and one for each entry of the version vector.
 
 use std::sync::Arc;
+use std::time::Duration;
 
 use bytes::Bytes;
 use thane_wire::DecodeError;
-use thane_wire::wire::{Reader, Wire, Writer};
+use thane_wire::wire::{Flat, Form, Reader, Wire, Writer};
 
 use super::command::OnDisk;
 use super::contents::Contents;
 use super::replica::Replica;
-use super::write::{Dot, Write};
+use super::timeline::Stamp;
+use super::timer;
+use super::write::{Base, Dot, Write};
 use crate::api::notice::{self, Level};
 use crate::layer::LayerContext;
 use crate::layer::rows::Changes;
@@ -18,16 +21,21 @@ use crate::util::interval_set::IntervalSet;
 
 /// With more unwritten changes than this, anti-entropy waits for the disk, unless the disk has failed.
 const BEHIND: usize = 8192;
+/// How long a stamp waits before it is written, so that receipts do not double the number of disk syncs.
+const CONFIRMED_DELAY: Duration = Duration::from_millis(100);
 const NOTICES: Notices = Notices { what: "the store", failed: "kv_disk", recovered: "kv_disk_again" };
 
 /// The first byte of each row's key. Rows are restored in this order, after the version.
 mod row {
+    /// The progress on each branch of the timeline.
+    pub(super) const BRANCHES: u8 = b'b';
     /// The entry of one writer in the version vector.
     pub(super) const SEEN: u8 = b's';
     pub(super) const WRITE: u8 = b'w';
 }
 
-/// The version vector is written after all writes that it covers, so a replica that crashed never mistakes an
+/// The version vector and the branches are written after all writes that they cover,
+/// so a replica that crashed never mistakes an
 /// unpersisted write for a deleted write.
 #[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord)]
 enum Item {
@@ -38,12 +46,15 @@ enum Item {
     Write(Arc<str>, Dot),
     /// This writer's entry in the version vector.
     Seen(u64),
+    Branches,
 }
 
 #[derive(Debug, Default)]
 pub(super) struct Persistence {
     journal: Journal<Item>,
     commits: Commits,
+    /// Writes whose stamp or base has changed, and that are not in the journal yet.
+    confirmed: Vec<(Arc<str>, Dot)>,
 }
 
 impl Persistence {
@@ -51,6 +62,36 @@ impl Persistence {
         let piles_up = !self.journal.is_healthy() || self.journal.backlog() > BEHIND;
         let item = || if piles_up { Item::Writes(key.into()) } else { Item::Write(key.into(), dot) };
         self.journal.changed(item);
+    }
+
+    /// Writes all rows of a key in one record.
+    pub(super) fn key_changed(&mut self, key: &str) {
+        self.journal.changed(|| Item::Writes(key.into()));
+    }
+
+    pub(super) fn write_confirmed(&mut self, cx: &mut LayerContext<'_>, key: Arc<str>, dot: Dot) {
+        if self.journal.is_on() {
+            if self.confirmed.is_empty() {
+                // The number of timers is far below the limit.
+                _ = cx.set_timer(timer::CONFIRMED, CONFIRMED_DELAY);
+            }
+            self.confirmed.push((key, dot));
+        }
+    }
+
+    pub(super) fn save_confirmed(&mut self) {
+        for (key, dot) in std::mem::take(&mut self.confirmed) {
+            self.write_changed(&key, dot);
+        }
+    }
+
+    pub(super) fn timeline_changed(&mut self) {
+        self.journal.changed(|| Item::Branches);
+    }
+
+    /// Marks the restored branches as obsolete.
+    pub(super) fn timeline_outdated(&mut self) {
+        self.journal.restored_outdated(Item::Branches);
     }
 
     /// Marks a restored row as obsolete.
@@ -101,10 +142,14 @@ fn read_write_key(key: &[u8]) -> Option<(&str, Dot)> {
 }
 
 /// Writes the value of a write's row. A lease is followed by its expiry time on this member's clock, because the
-/// writer's clock may differ. Earlier releases ignore that field.
+/// writer's clock may differ. The stamp and the base come last. Earlier releases ignore these fields.
 fn write_row(contents: &Contents, key: &str, write: &Write, w: &mut Writer<'_>) {
     write.write(w);
-    if let Some(ends) = (write.until > 0).then(|| contents.local_expiry(key, write.dot)).flatten() {
+    let ends = (write.until > 0).then(|| contents.local_expiry(key, write.dot)).flatten();
+    if write.stamp != Stamp::PINNED {
+        write.stamp.write(w.uint(ends.unwrap_or(write.until)));
+        contents.base(write.dot).inspect(|base| base.write(w));
+    } else if let Some(ends) = ends {
         w.uint(ends);
     }
 }
@@ -112,6 +157,7 @@ fn write_row(contents: &Contents, key: &str, write: &Write, w: &mut Writer<'_>) 
 /// Removes a replica's contents.
 pub(crate) fn remove_all() -> Changes {
     let mut changes = Changes::default();
+    changes.remove_all(&[row::BRANCHES]);
     changes.remove_all(&[row::SEEN]);
     changes.remove_all(&[row::WRITE]);
     changes
@@ -133,7 +179,7 @@ impl Replica {
 
     /// Starts the next record, unless one is in flight.
     pub(super) fn keep(&mut self, cx: &mut LayerContext<'_>, contents: &Contents) {
-        let Self { persistence, seen, .. } = self;
+        let Self { persistence, seen, timeline, .. } = self;
         let has_all = persistence.journal.flush(cx, |item, changes| {
             match item {
                 Item::Writes(key) => {
@@ -151,10 +197,17 @@ impl Replica {
                 }
                 Item::Seen(writer) => {
                     let row = [&[row::SEEN][..], &writer.to_be_bytes()].concat();
+                    let stamp = seen.stamp(*writer).filter(|stamp| *stamp != Stamp::PINNED);
                     match seen.of(*writer) {
-                        Some(numbers) => changes.put_with(&row, |w| numbers.write(w)),
+                        Some(numbers) => changes.put_with(&row, |w| {
+                            numbers.write(w);
+                            stamp.inspect(|stamp| stamp.write(w));
+                        }),
                         None => changes.remove_one(&row),
                     }
+                }
+                Item::Branches => {
+                    changes.put_with(&[row::BRANCHES], |w| Flat::<2>::write(&timeline.branches(), w))
                 }
             }
             true
@@ -203,9 +256,17 @@ impl Replica {
                 Ok(()) => return Ok(()),
                 Err(damaged) => damaged,
             },
+            row::BRANCHES => match Flat::<2>::read(r, "branches") {
+                Ok(branches) => {
+                    self.timeline.merge(&branches);
+                    return Ok(());
+                }
+                Err(damaged) => damaged,
+            },
             row::SEEN => match (rest.try_into().map(u64::from_be_bytes), IntervalSet::read(r, "numbers")) {
                 (Ok(writer), Ok(numbers)) => {
                     self.seen.add_all(writer, &numbers);
+                    self.seen.set_stamp(writer, Stamp::read(r, "stamp").unwrap_or(Stamp::PINNED));
                     return Ok(());
                 }
                 (_, numbers) => numbers.err().unwrap_or(DecodeError::Truncated),
@@ -213,7 +274,11 @@ impl Replica {
             row::WRITE => match (read_write_key(rest), Write::read(r, "write")) {
                 (Some((key, dot)), Ok(write)) if write.dot == dot => {
                     let ends = if r.is_empty() { None } else { r.u64("expiry").ok() };
-                    self.restore_write(cx.now(), contents, key, write, ends);
+                    let stamp = Stamp::read(r, "stamp").unwrap_or(Stamp::PINNED);
+                    self.restore_write(cx.now(), contents, key, Write { stamp, ..write }, ends);
+                    if let Ok(base) = Base::read(r, "base") {
+                        contents.set_base(dot, base);
+                    }
                     return Ok(());
                 }
                 (found, write) => {
@@ -223,6 +288,7 @@ impl Replica {
                         Some((_, Dot { writer, number })) => self.seen.forget(writer, number..number + 1),
                         None => self.seen.clear(),
                     }
+                    self.timeline.reset();
                     write.err().unwrap_or(DecodeError::Malformed("its key does not match its row"))
                 }
             },
@@ -254,13 +320,26 @@ mod tests {
     #[test]
     fn the_row_of_a_lease_ends_with_its_local_expiry_time() {
         let (mut contents, dot) = (Contents::default(), Dot { writer: 1, number: 2 });
-        let write = Write { dot, time: 3, until: 4, what: super::super::write::Payload::register(b"x") };
+        let write = Write::new(dot, 3, 4, super::super::write::Payload::register(b"x"));
         contents.add("key", write.clone());
         contents.end_at("key", dot, crate::Time::from_start(std::time::Duration::from_millis(9)));
         contents.epoch = 100;
         let mut row = Vec::new();
         write_row(&contents, "key", &write, &mut Writer::rpc(&mut row));
         assert_eq!(row, [&thane_wire::wire::encode(&write)[..], &[109]].concat());
+    }
+
+    #[test]
+    fn the_row_of_a_pending_count_ends_with_its_stamp_and_its_base() {
+        let (mut contents, dot) = (Contents::default(), Dot { writer: 1, number: 2 });
+        let what = super::super::write::Payload::counter(8);
+        let write = Write { stamp: Stamp::PENDING, ..Write::new(dot, 3, 0, what) };
+        contents.add("key", write.clone());
+        contents.set_base(dot, Base { number: 1, sum: 5, stamp: Stamp { branch: 6, time: 7 } });
+        let mut row = Vec::new();
+        write_row(&contents, "key", &write, &mut Writer::rpc(&mut row));
+        let added = [0, 0x92, 0, 1, 0x93, 1, 5, 0x92, 6, 7];
+        assert_eq!(row, [&thane_wire::wire::encode(&write)[..], &added].concat());
     }
 
     #[test]

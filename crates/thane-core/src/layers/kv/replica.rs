@@ -6,15 +6,16 @@
 use std::sync::Arc;
 use std::time::Duration;
 
-use thane_wire::wire;
-
 use super::anti_entropy::AntiEntropy;
 use super::contents::{Contents, hash_of, milliseconds};
+use super::folding::Folding;
 use super::identity::{Identity, print_of, short};
 use super::limits::WRITERS_MAX;
 use super::messages::{self, Change, ChangeId, Digests, Message, Part};
 use super::persistence::Persistence;
+use super::retention::Retention;
 use super::shared::{DIRECTORY_PREFIX, Imports, Scope, Terms};
+use super::timeline::{Stamp, Timeline};
 use super::timer;
 use super::version_vector::VersionVector;
 use super::write::{Dot, TIME_MAX, Write};
@@ -22,7 +23,7 @@ use crate::api::notice::{self, Level};
 use crate::layer::{Heard, LayerContext};
 use crate::layers::replication::{Encoded, Judge, PATIENCE, Rumor, Rumors};
 use crate::layers::stop::{PushOffer, Turn};
-use crate::util::interval_set::GAPS_MAX;
+use crate::util::interval_set::{GAPS_MAX, IntervalSet};
 use crate::util::time::Time;
 
 /// Maximum size of a change that is gossiped in full. Larger changes are announced, and then fetched.
@@ -70,6 +71,11 @@ pub(super) struct Replica {
     pub(super) anti_entropy: AntiEntropy,
     pub(super) judge: Judge,
     pub(super) persistence: Persistence,
+    pub(super) timeline: Timeline,
+    pub(super) retention: Retention,
+    /// The timeline's [mark](Timeline::expiry_mark) when expired records were last dropped.
+    pub(super) swept_at: u64,
+    pub(super) folding: Folding,
     /// Some writes were rejected because the store is full.
     pub(super) leaves_out: bool,
 }
@@ -129,20 +135,40 @@ impl Replica {
 
     /// Removes a write that was replaced or deleted. Returns true if this replica did not know that yet.
     pub(super) fn remove(&mut self, contents: &mut Contents, key: &str, dot: Dot) -> bool {
-        let was_there = contents.remove(key, dot).is_some();
-        if was_there {
-            self.persistence.write_changed(key, dot);
-        }
-        self.mark_seen(dot) || was_there
+        let Some(Write { stamp, .. }) = self.discard(contents, key, dot) else {
+            return self.mark_seen(dot, self.stamp());
+        };
+        self.touch(dot.writer, if self.timeline.is_stranded(stamp) { Stamp::PINNED } else { self.stamp() });
+        true
+    }
+
+    /// Like [`Self::remove`], but does not extend the retention of the writer. Returns the write if it was present.
+    pub(super) fn discard(&mut self, contents: &mut Contents, key: &str, dot: Dot) -> Option<Write> {
+        let write = contents.remove(key, dot)?;
+        self.persistence.write_changed(key, dot);
+        self.mark_seen(dot, write.stamp);
+        Some(write)
     }
 
     /// Adds a dot to the version vector. Returns true if it is new.
-    pub(super) fn mark_seen(&mut self, dot: Dot) -> bool {
+    pub(super) fn mark_seen(&mut self, dot: Dot, stamp: Stamp) -> bool {
         let is_news = self.seen.add(dot);
         if is_news {
             self.persistence.writer_changed(dot.writer);
+            self.touch(dot.writer, stamp);
         }
         is_news
+    }
+
+    /// Adds a set of a writer's numbers to the version vector.
+    pub(super) fn mark_all_seen(&mut self, writer: u64, numbers: &IntervalSet, stamp: Stamp) {
+        let is_news = self.seen.add_all(writer, numbers);
+        if is_news {
+            self.persistence.writer_changed(writer);
+        }
+        if is_news || stamp != Stamp::PENDING {
+            self.touch(writer, stamp);
+        }
     }
 
     /// Applies a write unless it was seen before, and returns true if it is new. `is_covered` means that a version
@@ -156,8 +182,12 @@ impl Replica {
         is_covered: bool,
         left: Option<Duration>,
     ) -> bool {
-        let dot = write.dot;
+        let Write { dot, stamp, .. } = write;
         if self.has_seen(contents, key, dot) {
+            return false;
+        }
+        if self.timeline.is_behind_horizon(stamp) {
+            cx.counters().kv_writes_outdated += 1;
             return false;
         }
         let lasts = (write.until > 0).then(|| {
@@ -165,11 +195,14 @@ impl Replica {
             left.map_or(whole, |left| left.min(whole))
         });
         if lasts.is_some_and(|lasts| lasts.is_zero()) {
-            return self.mark_seen(dot);
+            return self.mark_seen(dot, stamp);
         }
         let Terms { keys_max, bytes_max, .. } = self.scope.terms();
         if contents.bytes() > 2 * bytes_max || contents.len() > 2 * keys_max {
             self.refuse(cx);
+            return false;
+        }
+        if !self.admit_fold(contents, key, &write) {
             return false;
         }
         if write.time < self.clock(cx.now()).saturating_mul(1000).saturating_add(AHEAD_MAX) {
@@ -180,7 +213,7 @@ impl Replica {
         contents.add(key, write);
         self.persistence.write_changed(key, dot);
         if !is_covered {
-            self.mark_seen(dot);
+            self.mark_seen(dot, stamp);
         }
         if let Some(oldest) = contents.surplus(key, &what) {
             cx.counters().kv_conflicts_dropped += 1;
@@ -227,6 +260,10 @@ impl Replica {
             let left = left.max(self.scope.restored_lease_min(key));
             if left.is_zero() {
                 self.expired_while_down(key, dot);
+                if self.timeline.is_behind_horizon(write.stamp) {
+                    self.timeline.reset();
+                    self.persistence.timeline_outdated();
+                }
                 return;
             }
             let at = now + left.min(self.lasts(now, &write));
@@ -250,7 +287,7 @@ impl Replica {
         }
     }
 
-    /// Bounds the version vector: each process that has ever written adds an entry.
+    /// Bounds the version vector, in case too many of its writers are pinned.
     pub(super) fn forget_oldest_writers(&mut self, cx: &mut LayerContext<'_>) {
         while self.seen.writers() > WRITERS_MAX
             && let Some(writer) = self.seen.give_up_oldest()
@@ -300,7 +337,9 @@ impl Replica {
             }
         }
         if let Some(write) = &change.write {
-            is_news |= self.add(cx, contents, &change.key, write.clone(), false, None);
+            // The stamp of a local write is only a proposal until a receipt arrives.
+            let stamp = if by.is_none() && write.stamp.is_dated() { Stamp::PENDING } else { write.stamp };
+            is_news |= self.add(cx, contents, &change.key, Write { stamp, ..write.clone() }, false, None);
         }
         contents.watches.is_first_copy = false;
         let announced = self.rumors.arrived(&id);
@@ -326,7 +365,7 @@ impl Replica {
     ) {
         let Some(id) = change.id() else { return };
         let mut whole = Vec::new();
-        wire::write_part(&Part::Change { hops, change: change.clone() }, &mut whole);
+        Part::Change { hops, change: change.clone() }.encode(&mut whole);
         let is_short = whole.len() <= WHOLE_MAX.min(cx.room().saturating_sub(BESIDE));
         let (hash, size) = (hash_of(&change.key), whole.len());
         self.spread(cx, News { id, hash, change: is_short.then(|| change.clone()), size }, teller, hops);
@@ -377,7 +416,7 @@ impl Replica {
                 _ => Part::Notice { hops, id: *id, hash: change.is_none().then_some(*hash) },
             };
             let mut bytes = Vec::new();
-            wire::write_part(&part, &mut bytes);
+            part.encode(&mut bytes);
             Encoded { bytes, is_whole: matches!(part, Part::Change { .. }), known_by: &[] }
         });
         cx.counters().kv_changes_sent += copies;
@@ -394,9 +433,10 @@ impl Replica {
         contents: &mut Contents,
         message: &[u8],
     ) -> Heard {
-        let Ok((by, parts)) = cx.check_sender(messages::read(message)) else { return Heard::Malformed };
+        let Ok((by, mut parts)) = cx.check_sender(messages::read(message)) else { return Heard::Malformed };
         self.check_identity(cx, contents, &parts);
-        let state = self.peer_state(by, &parts);
+        self.read_stamps(cx, contents, by, &mut parts);
+        let peer = self.peer(by, &parts);
         for part in parts {
             match part {
                 Part::Change { hops, change } => {
@@ -413,15 +453,15 @@ impl Replica {
                         send_part(cx, by, &part);
                     }
                 }
-                Part::Compare(theirs) => self.handle_compare(cx, contents, (by, state), theirs),
+                Part::Compare(theirs) => self.handle_compare(cx, contents, &peer, theirs),
                 Part::Differ(theirs) => self.begin(cx, contents, by, theirs),
-                Part::Same => self.is_same(by, state),
+                Part::Same => self.is_same(cx, contents, &peer),
                 Part::Fingerprints { writer, prints } => {
                     if let Some(objection) = self.identity.objection(writer, &prints) {
                         send_part(cx, by, &objection);
                     }
                 }
-                Part::Known { .. } | Part::Behind { .. } => {}
+                Part::Known { .. } | Part::Behind { .. } | Part::Timeline { .. } | Part::Receipts(_) => {}
                 _ => return Heard::Malformed,
             }
         }
@@ -484,7 +524,7 @@ mod tests {
             ("written by an earlier release that had seen a later timestamp", 9_000_000, 5_002_000, 2_000),
         ] {
             let dot = Dot { writer: 1, number: 1 };
-            let write = Write { dot, time: written_ms * 1000, until, what: Payload::register(b"") };
+            let write = Write::new(dot, written_ms * 1000, until, Payload::register(b""));
             assert_eq!(replica.lasts(now, &write), Duration::from_millis(lasts_ms), "{name}");
         }
     }

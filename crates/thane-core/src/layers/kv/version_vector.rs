@@ -7,6 +7,7 @@ use std::collections::BTreeMap;
 use std::ops::Range;
 
 use super::messages::SHORT;
+use super::timeline::Stamp;
 use super::write::Dot;
 use crate::util::copy_on_write::CopyOnWrite;
 use crate::util::digest::mix;
@@ -16,8 +17,21 @@ use crate::util::interval_set::{GAPS_MAX, IntervalSet};
 pub(crate) const PARTS: usize = 64;
 
 #[derive(Debug, Clone)]
+struct Seen {
+    numbers: IntervalSet,
+    /// When a write of this writer was last added or deleted. It is not part of the hashes.
+    stamp: Stamp,
+}
+
+impl Default for Seen {
+    fn default() -> Self {
+        Self { numbers: IntervalSet::NONE, stamp: Stamp::PENDING }
+    }
+}
+
+#[derive(Debug, Clone)]
 pub(crate) struct VersionVector {
-    by_writer: CopyOnWrite<BTreeMap<u64, IntervalSet>>,
+    by_writer: CopyOnWrite<BTreeMap<u64, Seen>>,
     /// A hash of each part.
     sums: [u64; PARTS],
 }
@@ -47,12 +61,12 @@ fn part_of(writer: u64) -> usize {
 impl VersionVector {
     pub(crate) fn has(&self, dot: Dot) -> bool {
         let numbers = dot.number..dot.number + 1;
-        self.by_writer.get(&dot.writer).is_some_and(|seen| seen.has_all(&numbers))
+        self.of(dot.writer).is_some_and(|seen| seen.has_all(&numbers))
     }
 
     /// Changes a writer's entry. Returns true if it is different afterward.
     fn change(&mut self, writer: u64, change: impl FnOnce(&mut IntervalSet)) -> bool {
-        let seen = self.by_writer.entry(writer).or_default();
+        let seen = &mut self.by_writer.entry(writer).or_default().numbers;
         let before = digest_of_all(writer, seen);
         change(seen);
         let after = digest_of_all(writer, seen);
@@ -62,7 +76,7 @@ impl VersionVector {
     /// Updates the hashes after a writer's entry has changed by `by`. Returns false if the change was undone because
     /// the entry had too many gaps.
     fn has_changed(&mut self, writer: u64, mut by: u64) -> bool {
-        if let Some(seen) = self.by_writer.get_mut(&writer) {
+        if let Some(Seen { numbers: seen, .. }) = self.by_writer.get_mut(&writer) {
             // Forgotten dots count as unseen, and their writes are accepted again.
             while seen.ranges().len() > GAPS_MAX
                 && let Some(given_up) = seen.remove_first()
@@ -85,7 +99,7 @@ impl VersionVector {
         }
         let one = dot.number..dot.number + 1;
         let by = digest(dot.writer, &one);
-        self.by_writer.entry(dot.writer).or_default().add(one);
+        self.by_writer.entry(dot.writer).or_default().numbers.add(one);
         self.has_changed(dot.writer, by)
     }
 
@@ -111,12 +125,31 @@ impl VersionVector {
     /// Forgets the writer that started first. All replicas choose the same one.
     pub(crate) fn give_up_oldest(&mut self) -> Option<u64> {
         let writer = *self.by_writer.first_key_value()?.0;
-        self.change(writer, |seen| *seen = IntervalSet::NONE);
+        self.remove(writer);
         Some(writer)
     }
 
+    pub(crate) fn remove(&mut self, writer: u64) {
+        self.change(writer, |seen| *seen = IntervalSet::NONE);
+    }
+
     pub(crate) fn of(&self, writer: u64) -> Option<&IntervalSet> {
-        self.by_writer.get(&writer)
+        self.by_writer.get(&writer).map(|seen| &seen.numbers)
+    }
+
+    pub(crate) fn stamp(&self, writer: u64) -> Option<Stamp> {
+        self.by_writer.get(&writer).map(|seen| seen.stamp)
+    }
+
+    pub(crate) fn set_stamp(&mut self, writer: u64, stamp: Stamp) {
+        if let Some(seen) = self.by_writer.get_mut(&writer) {
+            seen.stamp = stamp;
+        }
+    }
+
+    /// Returns every writer with its stamp.
+    pub(crate) fn stamps(&self) -> Vec<(u64, Stamp)> {
+        self.by_writer.iter().map(|(writer, seen)| (*writer, seen.stamp)).collect()
     }
 
     /// The hashes of the parts, truncated as on the wire.
@@ -142,7 +175,7 @@ impl VersionVector {
             }
         }
         let writers = self.by_writer.iter().filter(|(writer, _)| taken[part_of(**writer)]);
-        writers.map(|(writer, seen)| (*writer, seen.clone())).collect()
+        writers.map(|(writer, seen)| (*writer, seen.numbers.clone())).collect()
     }
 }
 

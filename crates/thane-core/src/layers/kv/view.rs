@@ -73,6 +73,12 @@ impl View {
         self.len() == 0
     }
 
+    /// The number of writes that make up a key, such as the parts of a counter.
+    #[doc(hidden)]
+    pub fn parts(&self, key: &str) -> usize {
+        self.read().get(key).len()
+    }
+
     /// Returns up to `most` entries with this prefix, ordered by key, starting after the key `after`.
     pub fn list(&self, prefix: &str, after: Option<&str>, most: usize) -> Vec<Entry> {
         let start = match after {
@@ -236,7 +242,7 @@ mod tests {
 
     fn put(view: &View, key: &str, number: u64) {
         let what = Payload::register(number.to_string().as_bytes());
-        view.change().add(key, Write { dot: Dot { writer: 1, number }, time: number, until: 0, what });
+        view.change().add(key, Write::new(Dot { writer: 1, number }, number, 0, what));
     }
 
     fn next(watch: &mut Watch) -> String {

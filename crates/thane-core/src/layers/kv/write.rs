@@ -8,6 +8,7 @@ use thane_wire::DecodeError;
 use thane_wire::wire::{Reader, Wire, Writer, wire};
 
 use super::limits::{NAME_BYTES_MAX, VALUE_BYTES_MAX};
+use super::timeline::Stamp;
 use crate::util::digest::mix;
 use crate::util::interval_set::NUMBER_MAX;
 
@@ -192,16 +193,53 @@ pub(crate) struct Write {
     /// When the lease expires, in milliseconds since 1970; 0 if it never does.
     pub(crate) until: u64,
     pub(crate) what: Payload,
+    /// When the write first reached a second replica. It is encoded separately, because earlier releases reject
+    /// additional fields.
+    pub(crate) stamp: Stamp,
+}
+
+/// The last subtotal that another replica is known to have, for a counter part that is still pending.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub(crate) struct Base {
+    /// The sequence number of that subtotal's write.
+    pub(crate) number: u64,
+    pub(crate) sum: i64,
+    pub(crate) stamp: Stamp,
 }
 
 wire! {
     struct Dot { writer, number } => is_possible
-    struct Write[5] { dot, time, until, what } => is_possible
+    struct Base[3] { number, sum, stamp } => is_possible
+}
+
+impl Base {
+    fn is_possible(&self) -> bool {
+        self.number < NUMBER_MAX
+    }
+}
+
+impl Wire for Write {
+    fn write(&self, w: &mut Writer<'_>) {
+        self.dot.write(w.array(5));
+        self.what.write(w.uint(self.time).uint(self.until));
+    }
+
+    fn read(r: &mut Reader<'_>, _field: &'static str) -> Result<Self, DecodeError> {
+        if r.array("Write")? != Some(5) {
+            return Err(DecodeError::Malformed("Write has the wrong number of fields"));
+        }
+        let (dot, time, until) = (Dot::read(r, "dot")?, r.u64("time")?, r.u64("until")?);
+        if time > TIME_MAX {
+            return Err(DecodeError::Malformed("Write has invalid values"));
+        }
+        Ok(Self::new(dot, time, until, Payload::read(r, "what")?))
+    }
 }
 
 impl Write {
-    fn is_possible(&self) -> bool {
-        self.time <= TIME_MAX
+    /// Creates a write that has no stamp yet.
+    pub(crate) fn new(dot: Dot, time: u64, until: u64, what: Payload) -> Self {
+        Self { dot, time, until, what, stamp: Stamp::PINNED }
     }
 
     /// Orders concurrent writes: the last writer wins, on all replicas.
@@ -217,7 +255,7 @@ mod tests {
     use super::*;
 
     fn read(what: &Payload) -> Result<Write, DecodeError> {
-        let write = Write { dot: Dot { writer: 7, number: 1 }, time: 2, until: 3, what: what.clone() };
+        let write = Write::new(Dot { writer: 7, number: 1 }, 2, 3, what.clone());
         let read = wire::decode(&wire::encode(&write).into())?;
         assert_eq!(read, write);
         Ok(read)
