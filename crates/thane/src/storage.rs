@@ -17,7 +17,7 @@ use thane_core::relocation::{Origin, Plan};
 use thane_core::services::command::ServicesCommand;
 use thane_core::services::{self, Services};
 use thane_core::topics::command::TopicCommand;
-use thane_core::{Answer, Capabilities, Config, ConfigError, Input, Seed, Time, topics};
+use thane_core::{Answer, Capabilities, Config, ConfigError, Input, Seed, Time, calls, topics};
 
 use crate::access::{Access, OperatorPublicKey};
 use crate::error::StartError;
@@ -157,6 +157,7 @@ pub(crate) fn begin(
     let mut storage: Option<Box<dyn Storage>> = layers.storage;
     let now: u64 = crate::topics::now();
     if has_topics {
+        tell(&mut core, Input::Layer { layer: calls::NUMBER, command: calls::DEFER_TO_VOTERS.into() })?;
         let mut tell = |command| tell(&mut core, Input::Topics(command));
         tell(TopicCommand::Begin { epoch: now })?;
         if let Some(storage) = &mut storage {

@@ -27,6 +27,10 @@ use crate::trust::grant::Role;
 /// The layer's number.
 pub const NUMBER: u8 = thane_wire::stream::CALLS_LAYER;
 
+/// An encoded command that lets the voters decide which side of a partition has current replicas. A driver sends it once,
+/// at the start. It is not the default, because recordings of earlier releases must replay unchanged.
+pub const DEFER_TO_VOTERS: &[u8] = &[3];
+
 /// Maximum size of a request or response body.
 pub const BODY_BYTES_MAX: usize = crate::layer::limits::SECTION_BYTES_MAX - 1024;
 /// Maximum number of outstanding calls from this member.
@@ -128,6 +132,7 @@ pub struct Calls {
     silent: BTreeSet<StreamId>,
     looks: bool,
     reconnects: Attempts,
+    defers_to_voters: bool,
 }
 
 /// The former name of [`Notification`].
@@ -303,10 +308,14 @@ impl Layer for Calls {
     }
 
     fn voters(&mut self, cx: &mut LayerContext<'_>) -> Vec<String> {
-        callers::voters(cx)
+        if self.defers_to_voters { callers::voters(cx) } else { Vec::new() }
     }
 
     fn command(&mut self, cx: &mut LayerContext<'_>, command: &[u8]) -> Result<Bytes, String> {
+        if command == DEFER_TO_VOTERS {
+            self.defers_to_voters = true;
+            return Ok(Bytes::new());
+        }
         if let Some(reconnect) = Reconnect::decode(command) {
             self.reconnects.start(cx, &reconnect);
             return Ok(Bytes::new());

@@ -96,7 +96,7 @@ impl<'a> Workload<'a> {
             scope.spawn(|| repeat(until, LOCK_INTERVAL, |turn| this.take_lock(at(turn))));
             scope.spawn(|| {
                 repeat(until, TOPIC_INTERVAL, |turn| {
-                    _ = tally.request("topic", || this.replace_topic(at(turn)))
+                    _ = tally.request("topic", || this.replace_topic(at(turn)));
                 });
             });
             for number in returning {

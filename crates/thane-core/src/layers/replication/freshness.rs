@@ -24,7 +24,7 @@ use crate::api::freshness::Freshness;
 use crate::api::member::Status;
 use crate::api::notice::{Level, Subsystem};
 use crate::context::search::{Attempt, Placing};
-use crate::layer::LayerContext;
+use crate::layer::{Layer, LayerContext};
 use crate::util::time::Time;
 
 /// Maximum number of peers to compare with if all of them are behind.
@@ -168,7 +168,7 @@ enum Quorum {
 
 impl Quorum {
     fn find(cx: &mut LayerContext<'_>) -> Self {
-        let voters = cx.call(CALLS_LAYER, |layer, cx| layer.voters(cx)).unwrap_or_default();
+        let voters = cx.call(CALLS_LAYER, Layer::voters).unwrap_or_default();
         let table = &cx.cx.table;
         let entries = || voters.iter().filter_map(|name| table.find(name)).map(|id| &table[id]);
         if entries().filter(|entry| entry.is_live()).count() > voters.len() / 2 {

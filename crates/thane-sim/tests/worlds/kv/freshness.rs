@@ -5,7 +5,7 @@ use std::time::Duration;
 use thane_core::kv::command::{Action, Edit};
 use thane_core::topics::authority::{Card, Request};
 use thane_core::topics::command::TopicCommand;
-use thane_core::{Config, Freshness, Replay};
+use thane_core::{Config, Freshness, Replay, calls};
 use thane_sim::check::contents;
 use thane_sim::{Crash, HostId, Quality, World};
 
@@ -211,6 +211,9 @@ fn with_voters(members: usize, voters: usize) -> (World, Vec<HostId>) {
         let config = Config::lan(format!("n{at}"), world.next_addr());
         let host = world.add_host(Config { kv: true, topics: true, ..config });
         world.start(host);
+        world.command(host, |node, now| {
+            node.command_layer(now, calls::NUMBER, calls::DEFER_TO_VOTERS).unwrap()
+        });
         if at > 0 {
             join(&mut world, host, &hosts);
         }
