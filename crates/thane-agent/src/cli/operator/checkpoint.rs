@@ -92,7 +92,7 @@ pub(in crate::cli) fn sign_if_due(parsed: &Parsed, change: &mut SignedChange) ->
 /// A gap only moves the horizon back, so that members that have failed recently do not block checkpoints.
 fn sign_covered(change: &mut SignedChange, scope: Scope<'_>) -> Result<(), String> {
     let (until, gaps) =
-        coverage(change).map_err(|_| "the agent is unavailable, or runs an earlier release")?;
+        coverage(change).map_err(|_failure| "the agent is unavailable, or runs an earlier release")?;
     let plan = change.known.plan_checkpoint(scope, before(until, RETENTION));
     if plan.forgotten().is_empty() && !gaps.is_empty() {
         return Err(gaps.join("; "));

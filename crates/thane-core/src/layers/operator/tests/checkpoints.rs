@@ -43,7 +43,9 @@ fn sign(view: &View, scope: Scope<'_>, cutoff: u64) -> Vec<Record> {
 }
 
 fn merge(view: &View, records: &[Record]) {
-    records.iter().for_each(|record| _ = view.write().merge(record, Source::Peer));
+    for record in records {
+        view.write().merge(record, Source::Peer);
+    }
 }
 
 /// Signs checkpoints at a replica, and applies them there.
