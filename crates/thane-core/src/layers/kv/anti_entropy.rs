@@ -658,7 +658,9 @@ impl Replica {
                     }
                 }
                 Part::Dead(refs) => {
-                    refs.into_iter().for_each(|write| self.accept_deletion(cx, contents, write))
+                    for write in refs {
+                        self.accept_deletion(cx, contents, write);
+                    }
                 }
                 other => self.consider(contents, &other, &mut steps),
             }

@@ -176,7 +176,7 @@ impl Contents {
 
     pub(crate) fn remove(&mut self, key: &str, dot: Dot) -> Option<Write> {
         let (key, writes) = self.keys.get_key_value(key)?;
-        let at = writes.iter().position(|write| write.dot == dot)?;
+        let at = writes.iter().rposition(|write| write.dot == dot)?;
         let key = Arc::clone(key);
         let writes = self.keys.get_mut(&key)?;
         let before = clashes_at(writes, at) + clashes_at(writes, at + 1);

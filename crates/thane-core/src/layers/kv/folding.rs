@@ -1,7 +1,7 @@
 //! Folding of counters: the parts that no writer changes any more are replaced by one part with their sum.
 //!
 //! A fold is not a new decision that could conflict with another one. Every replica computes it from the same input: the
-//! parts of one branch whose stamps have expired. Its dot is derived from that input, so equal folds are the same write,
+//! parts of one branch whose [periods](Period) have expired. Its dot is derived from that input, so equal folds are the same write,
 //! and a later fold contains every earlier one. A counter keeps only the largest fold of each branch.
 //!
 //! A writer continues a part only while the part is recent, so it never changes a part that a peer is folding. The
@@ -16,7 +16,7 @@ use super::contents::{Contents, hash_of, milliseconds};
 use super::limits::RETENTION;
 use super::replica::Replica;
 use super::retention::Retention;
-use super::timeline::{Branch, DAY, Stamp};
+use super::timeline::{Branch, DAY, Period, Stamp};
 use super::write::{Base, Dot, Kind, Payload, Write};
 use crate::layer::LayerContext;
 use crate::util::digest::mix;
@@ -27,8 +27,6 @@ const PARTS_MIN: usize = 16;
 /// Like [`PARTS_MIN`], but for pinned parts. Their writers keep no [`Base`], so a part is counted twice if its writer
 /// returns with a later subtotal. They are therefore folded only in a counter that is filling up.
 const PINNED_PARTS_MIN: usize = 4096;
-/// Maximum number of parts that are folded in one input.
-const STEP_MAX: usize = 1024;
 /// The number of comparisons before a fold, in which a fold that a peer has already made can arrive.
 const COMPARISONS: u8 = 3;
 /// The high bits of the writer ID of a fold. No process has such an ID.
@@ -38,22 +36,25 @@ pub(super) const WRITER_PREFIX: u64 = 0xffff << 48;
 #[derive(Debug, Clone, Copy)]
 struct FoldNumber {
     parts: u64,
-    group: u16,
+    /// The period of the newest part.
+    last: Period,
 }
 
 impl FoldNumber {
     fn of(write: &Write) -> Option<Self> {
         let Dot { writer, number } = write.dot;
-        let is_fold = writer >= WRITER_PREFIX && number >> 32 > 0 && write.what.kind() == Some(Kind::Counter);
-        is_fold.then_some(Self { parts: number >> 32, group: (number >> 16) as u16 })
+        let fields = Self { parts: number >> 32, last: Period { bits: number as u32 } };
+        (writer >= WRITER_PREFIX && fields.parts > 0 && write.what.kind() == Some(Kind::Counter))
+            .then_some(fields)
     }
 
-    fn encode(self, sum: i64) -> u64 {
-        self.parts << 32 | u64::from(self.group) << 16 | mix(sum.cast_unsigned()) >> 48
+    /// Returns `None` if there are too many parts.
+    fn encode(self) -> Option<u64> {
+        Some(self.parts << 32 | u64::from(self.last.bits)).filter(|number| *number < NUMBER_MAX)
     }
 }
 
-/// The parts of a counter that were stamped on one branch, oldest first, and their fold so far.
+/// The parts of a counter that were written on one branch, oldest first, and their fold so far.
 #[derive(Debug, Default)]
 struct Group<'a> {
     fold: Option<&'a Write>,
@@ -62,9 +63,9 @@ struct Group<'a> {
 
 impl Group<'_> {
     /// The group of the pinned parts.
-    const PINNED: u16 = 0;
+    const PINNED: u32 = 0;
 
-    fn parts_min(id: u16) -> usize {
+    fn parts_min(id: u32) -> usize {
         if id == Self::PINNED { PINNED_PARTS_MIN } else { PARTS_MIN }
     }
 
@@ -76,15 +77,15 @@ impl Group<'_> {
     }
 }
 
-fn groups(writes: &[Write]) -> BTreeMap<u16, Group<'_>> {
-    let mut groups = BTreeMap::<u16, Group<'_>>::new();
+fn groups(writes: &[Write]) -> BTreeMap<u32, Group<'_>> {
+    let mut groups = BTreeMap::<u32, Group<'_>>::new();
     for write in writes.iter().filter(|write| write.what.kind() == Some(Kind::Counter) && write.until == 0) {
         if let Some(number) = FoldNumber::of(write) {
-            groups.entry(number.group).or_default().fold = Some(write);
+            groups.entry(number.last.tag()).or_default().fold = Some(write);
         } else if write.stamp == Stamp::PINNED {
             groups.entry(Group::PINNED).or_default().parts.push(write);
-        } else if write.stamp.is_dated() {
-            groups.entry((mix(write.stamp.branch) as u16).max(1)).or_default().parts.push(write);
+        } else if write.period != Period::NONE {
+            groups.entry(write.period.tag()).or_default().parts.push(write);
         }
     }
     groups
@@ -109,7 +110,9 @@ impl Replica {
         own.max_by_key(|write| write.dot).filter(|part| {
             let is_never_folded = part.until > 0 || part.stamp == Stamp::PENDING;
             let is_pinned = part.stamp == Stamp::PINNED && self.retention != Retention::On;
-            is_never_folded || is_pinned || self.timeline.is_recent(part.stamp)
+            let now = Period::of(self.timeline.now());
+            let is_recent = now.tag() == part.period.tag() && now.hour().abs_diff(part.period.hour()) < 24;
+            is_never_folded || is_pinned || is_recent && self.timeline.is_recent(part.stamp)
         })
     }
 
@@ -128,15 +131,10 @@ impl Replica {
             let folds = groups(writes).into_iter().filter_map(|(id, group)| self.next_fold(key, id, &group));
             folds.map(|(fold, parts)| (Arc::clone(key), fold, parts))
         });
-        let mut budget = STEP_MAX;
-        let within_budget = folds.take_while(|(_, _, parts)| {
-            let has_room = budget > 0;
-            budget = budget.saturating_sub(parts.len());
-            has_room
-        });
-        for (key, fold, parts) in within_budget.collect::<Vec<_>>() {
+        for (key, fold, parts) in folds.collect::<Vec<_>>() {
             if self.add(cx, contents, &key, fold, false, None) {
-                for part in &parts {
+                // Removing the last part first moves the least memory.
+                for part in parts.iter().rev() {
                     self.discard(contents, &key, *part);
                     self.forget_if_expired(cx, contents, part.writer);
                 }
@@ -145,33 +143,38 @@ impl Replica {
                 self.anti_entropy.has_news(cx);
             }
         }
-        if budget == 0 {
-            self.folding.schedule();
-        }
     }
 
     /// Returns the next fold of a group, and the parts that it adds.
-    fn next_fold(&self, key: &str, id: u16, group: &Group<'_>) -> Option<(Write, Vec<Dot>)> {
+    fn next_fold(&self, key: &str, id: u32, group: &Group<'_>) -> Option<(Write, Vec<Dot>)> {
         let writer = group.writer(key, Group::parts_min(id))?;
-        // No pinned part has been written since the current branch began.
-        let began = Stamp { time: 0, ..self.timeline.now() };
-        let is_due =
-            |part: &&Write| self.timeline.has_expired(if id == Group::PINNED { began } else { part.stamp });
-        let parts: Vec<_> = group.parts.iter().copied().filter(is_due).take(STEP_MAX).collect();
+        let (before, expired) = (group.fold.and_then(FoldNumber::of), self.timeline.expired_hours(id));
+        // A peer's fold can arrive before the removal of its parts, which must not be added a second time.
+        let is_due = |part: &&Write| {
+            if id == Group::PINNED {
+                // No pinned part has been written since the current branch began.
+                let began = Stamp { time: 0, ..self.timeline.now() };
+                self.timeline.has_expired(began) && group.fold.is_none_or(|fold| part.time > fold.time)
+            } else {
+                let hour = part.period.hour();
+                u64::from(hour) < expired && before.is_none_or(|before| hour > before.last.hour())
+            }
+        };
+        let parts: Vec<_> = group.parts.iter().copied().filter(is_due).collect();
+        let last = parts.iter().map(|part| part.period).max_by_key(|period| period.hour())?;
         let all = || parts.iter().copied().chain(group.fold);
         let sum = all().try_fold(0_i64, |sum, part| sum.checked_add(part.what.count()))?;
-        let before = group.fold.and_then(FoldNumber::of).map_or(0, |number| number.parts);
-        let number = FoldNumber { parts: before + parts.len() as u64, group: id }.encode(sum);
-        let time = all().map(|part| part.time).max().filter(|_| !parts.is_empty() && number < NUMBER_MAX)?;
-        let (dot, what) = (Dot { writer, number }, Payload::counter(sum));
-        let fold = Write { dot, time, until: 0, what, stamp: self.stamp() };
+        let number =
+            FoldNumber { parts: before.map_or(0, |it| it.parts) + parts.len() as u64, last }.encode()?;
+        let (dot, time) = (Dot { writer, number }, all().map(|part| part.time).max()?);
+        let fold = Write { stamp: self.stamp(), ..Write::new(dot, time, 0, Payload::counter(sum)) };
         Some((fold, parts.iter().map(|part| part.dot).collect()))
     }
 
     /// If `write` is a fold, keeps only the larger of it and the present fold of its group. Returns false if `write`
     /// loses.
     pub(super) fn admit_fold(&mut self, contents: &mut Contents, key: &str, write: &Write) -> bool {
-        let Some(FoldNumber { group, .. }) =
+        let Some(FoldNumber { last, .. }) =
             FoldNumber::of(write).filter(|_| self.retention != Retention::Off)
         else {
             return true;
@@ -182,7 +185,8 @@ impl Replica {
             &std::iter::once(1..write.dot.number + 1).collect(),
             write.stamp,
         );
-        let is_rival = |other: &&Write| FoldNumber::of(other).is_some_and(|other| other.group == group);
+        let is_rival =
+            |other: &&Write| FoldNumber::of(other).is_some_and(|other| other.last.tag() == last.tag());
         let Some(rival) = contents.get(key).iter().find(is_rival).map(|rival| rival.dot) else { return true };
         let is_larger = (write.dot.number, write.dot.writer) > (rival.number, rival.writer);
         if is_larger {
@@ -208,8 +212,8 @@ impl Replica {
     /// Delays the next fold if a peer has removed a part by folding it, since that fold may not have arrived yet.
     pub(super) fn note_removed(&mut self, removed: &Write) {
         if self.folding.comparisons_left > 0 && removed.what.kind() == Some(Kind::Counter) {
-            let is_foldable =
-                removed.stamp == Stamp::PINNED || self.timeline.is_behind_horizon(removed.stamp);
+            let is_foldable = removed.stamp == Stamp::PINNED
+                || u64::from(removed.period.hour()) < self.timeline.expired_hours(removed.period.tag());
             if is_foldable {
                 self.folding.schedule();
             }
@@ -260,5 +264,62 @@ impl Replica {
                 self.write(cx, contents, change);
             }
         }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    /// A replica that has followed branch 1 for this many days.
+    fn replica(days: u64) -> Replica {
+        let mut replica = Replica { retention: Retention::On, ..Replica::default() };
+        replica.timeline.join(Stamp { branch: 1, time: days * DAY });
+        replica.timeline.merge(&[(1, Branch { complete: days * DAY, age: days * DAY })]);
+        replica
+    }
+
+    /// One part with a subtotal of 1 for each of 20 days.
+    fn parts() -> Vec<Write> {
+        let part = |day| Write {
+            stamp: Stamp { branch: 1, time: day * DAY },
+            period: Period::of(Stamp { branch: 1, time: day * DAY }),
+            ..Write::new(Dot { writer: day + 1, number: 1 }, day, 0, Payload::counter(1))
+        };
+        (0..20).map(part).collect()
+    }
+
+    fn fold(days: u64, writes: &[Write]) -> Option<Write> {
+        let (id, group) = groups(writes).pop_first()?;
+        replica(days).next_fold("key", id, &group).map(|(fold, _)| fold)
+    }
+
+    #[test]
+    fn a_fold_does_not_depend_on_the_folds_before_it() {
+        let (first, direct) = (fold(18, &parts()).unwrap(), fold(22, &parts()).unwrap());
+        assert_eq!((first.what.count(), direct.what.count()), (3, 7));
+        assert_eq!(fold(22, &[&parts()[3..], std::slice::from_ref(&first)].concat()), Some(direct.clone()));
+        assert!(direct.dot > first.dot);
+    }
+
+    #[test]
+    fn parts_whose_removal_is_still_on_its_way_are_not_folded_again() {
+        let writes = [parts(), vec![fold(18, &parts()).unwrap()]].concat();
+        assert_eq!(fold(18, &writes), None);
+        assert_eq!(fold(22, &writes), fold(22, &parts()));
+    }
+
+    #[test]
+    fn a_fold_does_not_depend_on_stamps() {
+        let mut writes = parts();
+        writes[1].stamp = Stamp { branch: 2, time: 0 };
+        assert_eq!(fold(22, &writes), fold(22, &parts()));
+    }
+
+    #[test]
+    fn fold_numbers_keep_their_bits() {
+        let last = Period { bits: 3 };
+        assert_eq!(FoldNumber { parts: 2, last }.encode(), Some(0x2_0000_0003));
+        assert_eq!(FoldNumber { parts: 1 << 24, last }.encode(), None);
     }
 }

@@ -6,7 +6,7 @@ use std::time::Duration;
 use super::command::{Action, Edit, KvCommand, OnDisk};
 use super::hash_tree::HashRange;
 use super::messages::{Change, ChangeId, Digests, Message, Part, SHORT, WriteRef, read};
-use super::timeline::{Branch, Stamp};
+use super::timeline::{Branch, Period, Stamp};
 use super::version_vector::PARTS;
 use super::write::{Dot, Payload, Write};
 use crate::util::drawn::{Drawn, hash_of};
@@ -122,7 +122,7 @@ fn messages_keep_their_bytes() {
 #[test]
 fn stamps_keep_their_bytes() {
     let (dot, stamp) = (Dot { writer: 1, number: 2 }, Stamp { branch: 5, time: 6 });
-    let write = Write { stamp, ..Write::new(dot, 3, 4, Payload::register(b"")) };
+    let write = Write { stamp, period: Period { bits: 9 }, ..Write::new(dot, 3, 4, Payload::register(b"")) };
     let branches = vec![(5, Branch { complete: 7, age: 8 })];
     for (part, bytes) in [
         (Part::Timeline { now: stamp, branches }, &b"\x93\x15\x92\x05\x06\x92\x05\x92\x07\x08"[..]),
@@ -130,7 +130,7 @@ fn stamps_keep_their_bytes() {
         (Part::WriterStamps(vec![Stamp::PINNED, Stamp::PENDING]), b"\x92\x18\x92\x92\0\0\x92\0\x01"),
         (
             Part::Writes { key: "k".into(), writes: vec![write], left: vec![] },
-            b"\x93\x10\xa1k\x91\x95\x01\x02\x03\x04\xc4\x01\0\x92\x17\x91\x92\x05\x06",
+            b"\x93\x10\xa1k\x91\x95\x01\x02\x03\x04\xc4\x01\0\x92\x17\x92\x92\x05\x06\x09",
         ),
     ] {
         let mut message = Message::by("");

@@ -20,6 +20,7 @@ use super::command::Action;
 use super::contents::{Contents, hash_of};
 use super::messages::{Change, Message, Part, WriteRef};
 use super::replica::Replica;
+use super::timeline::Period;
 use super::timer;
 use super::write::{Base, Dot, Kind, Write};
 use crate::api::notice::{self, Level};
@@ -34,6 +35,8 @@ const OWN_MIN: u64 = 64;
 const OWN_BYTES_MAX: usize = 16 << 20;
 /// Maximum number of recent writes, from all members, whose fingerprints are kept.
 const PRINTS_MAX: usize = 1 << 15;
+/// Maximum number of daily [trims](Identity::trim) that a fingerprint survives.
+const PRINT_TRIMS_MAX: u32 = 14;
 /// The number of local fingerprints in each comparison.
 const SAMPLE: usize = 6;
 /// The number of members that must report their fingerprints, if the cluster has enough. Each may have missed writes.
@@ -67,17 +70,24 @@ pub(super) fn short(print: u64) -> u32 {
 #[derive(Debug, Clone, Default)]
 struct Fingerprints {
     all: BTreeMap<Dot, u64>,
-    order: VecDeque<Dot>,
+    /// The dots, oldest first, each with the value of `trims` when it was added.
+    order: VecDeque<(Dot, u32)>,
+    trims: u32,
 }
 
 impl Fingerprints {
     fn add(&mut self, dot: Dot, print: u64) {
         if self.all.insert(dot, print).is_none() {
-            self.order.push_back(dot);
+            self.order.push_back((dot, self.trims));
         }
-        if self.order.len() > PRINTS_MAX
-            && let Some(oldest) = self.order.pop_front()
+        self.drop_oldest();
+    }
+
+    fn drop_oldest(&mut self) {
+        while let Some(&(oldest, trims)) = self.order.front()
+            && (self.order.len() > PRINTS_MAX || self.trims - trims > PRINT_TRIMS_MAX)
         {
+            self.order.pop_front();
             self.all.remove(&oldest);
         }
     }
@@ -366,10 +376,10 @@ impl Identity {
         self.author.base(number, earlier).filter(|(found, _)| *found == earlier).map(|(_, sum)| sum)
     }
 
-    /// Drops the fingerprints of forgotten writers, and the local writes that other replicas had at the last call.
-    pub(super) fn trim(&mut self, is_known: impl Fn(u64) -> bool) {
-        self.prints.all.retain(|dot, _| is_known(dot.writer));
-        self.prints.order.retain(|dot| is_known(dot.writer));
+    /// Drops old fingerprints, and the local writes that other replicas had at the last call.
+    pub(super) fn trim(&mut self) {
+        self.prints.trims += 1;
+        self.prints.drop_oldest();
         let shared = std::mem::replace(&mut self.author.shared_at_trim, self.author.shared);
         self.author.drop_before(shared.saturating_sub(OWN_MIN));
     }
@@ -415,6 +425,8 @@ impl Replica {
         }
         if let Some(write) = &mut change.write {
             write.stamp = self.stamp();
+            write.period =
+                if write.what.kind() == Some(Kind::Counter) { Period::of(write.stamp) } else { Period::NONE };
         }
         self.apply(cx, contents, &change, None);
         if let Some((dot, base)) = base {

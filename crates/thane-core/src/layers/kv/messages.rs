@@ -11,7 +11,7 @@ use thane_wire::wire::{self, Flat, Form, Last, Reader, Unbounded, Wire, Writer, 
 
 use super::hash_tree::{self, HashRange};
 use super::limits::{KEY_BYTES_MAX, TURN_BYTES_MAX};
-use super::timeline::{Branches, Stamp};
+use super::timeline::{Branches, Period, Stamp};
 use super::version_vector;
 use super::write::{Dot, Write};
 use crate::util::interval_set::IntervalSet;
@@ -82,8 +82,8 @@ pub(crate) enum Part {
     Timeline { now: Stamp, branches: Branches },
     /// The sender has received these writes from their author, and has given them these stamps.
     Receipts(Vec<(Dot, Stamp)>),
-    /// The stamps of the writes in the preceding part. [`read`] moves them into those writes.
-    Stamps(Vec<Stamp>),
+    /// The stamps and periods of the writes in the preceding part. [`read`] moves them into those writes.
+    Stamps(Vec<(Stamp, Period)>),
     // ---- in sessions ----
     /// Hashes of the parts of the version vector. The reply has the parts that differ.
     VersionVectorHashes(Vec<u64>),
@@ -139,7 +139,7 @@ wire! {
         20 Behind { has_own_data },
         21 Timeline { now, branches: Flat<2> },
         22 Receipts(receipts: Flat<3>),
-        23 Stamps(stamps: Unbounded),
+        23 Stamps(stamps: Flat<2>),
         24 WriterStamps(stamps: Unbounded)
     }
 }
@@ -162,7 +162,10 @@ impl Part {
             _ => &[],
         };
         if writes.iter().any(|write| write.stamp != Stamp::PINNED) {
-            wire::write_part(&Self::Stamps(writes.iter().map(|write| write.stamp).collect()), bytes);
+            wire::write_part(
+                &Self::Stamps(writes.iter().map(|write| (write.stamp, write.period)).collect()),
+                bytes,
+            );
         }
     }
 }
@@ -302,7 +305,9 @@ pub(crate) fn read(message: &[u8]) -> Result<(&str, Vec<Part>), DecodeError> {
     let mut parts: Vec<Part> = wire::read_parts(r)?;
     parts.dedup_by(|part, previous| {
         let Part::Stamps(stamps) = part else { return false };
-        previous.writes_mut().iter_mut().zip(stamps).for_each(|(write, stamp)| write.stamp = *stamp);
+        for (write, stamp) in previous.writes_mut().iter_mut().zip(stamps) {
+            (write.stamp, write.period) = *stamp;
+        }
         true
     });
     Ok((by, parts))

@@ -10,7 +10,7 @@ use thane_wire::wire::{Flat, Form, Reader, Wire, Writer};
 use super::command::OnDisk;
 use super::contents::Contents;
 use super::replica::Replica;
-use super::timeline::Stamp;
+use super::timeline::{Period, Stamp};
 use super::timer;
 use super::write::{Base, Dot, Write};
 use crate::api::notice::{self, Level};
@@ -142,12 +142,13 @@ fn read_write_key(key: &[u8]) -> Option<(&str, Dot)> {
 }
 
 /// Writes the value of a write's row. A lease is followed by its expiry time on this member's clock, because the
-/// writer's clock may differ. The stamp and the base come last. Earlier releases ignore these fields.
+/// writer's clock may differ. The stamp, the period and the base come last. Earlier releases ignore these fields.
 fn write_row(contents: &Contents, key: &str, write: &Write, w: &mut Writer<'_>) {
     write.write(w);
     let ends = (write.until > 0).then(|| contents.local_expiry(key, write.dot)).flatten();
     if write.stamp != Stamp::PINNED {
         write.stamp.write(w.uint(ends.unwrap_or(write.until)));
+        write.period.write(w);
         contents.base(write.dot).inspect(|base| base.write(w));
     } else if let Some(ends) = ends {
         w.uint(ends);
@@ -207,7 +208,7 @@ impl Replica {
                     }
                 }
                 Item::Branches => {
-                    changes.put_with(&[row::BRANCHES], |w| Flat::<2>::write(&timeline.branches(), w))
+                    changes.put_with(&[row::BRANCHES], |w| Flat::<2>::write(&timeline.branches(), w));
                 }
             }
             true
@@ -275,7 +276,8 @@ impl Replica {
                 (Some((key, dot)), Ok(write)) if write.dot == dot => {
                     let ends = if r.is_empty() { None } else { r.u64("expiry").ok() };
                     let stamp = Stamp::read(r, "stamp").unwrap_or(Stamp::PINNED);
-                    self.restore_write(cx.now(), contents, key, Write { stamp, ..write }, ends);
+                    let period = Period::read(r, "period").unwrap_or(Period::NONE);
+                    self.restore_write(cx.now(), contents, key, Write { stamp, period, ..write }, ends);
                     if let Ok(base) = Base::read(r, "base") {
                         contents.set_base(dot, base);
                     }
@@ -322,7 +324,7 @@ mod tests {
         let (mut contents, dot) = (Contents::default(), Dot { writer: 1, number: 2 });
         let write = Write::new(dot, 3, 4, super::super::write::Payload::register(b"x"));
         contents.add("key", write.clone());
-        contents.end_at("key", dot, crate::Time::from_start(std::time::Duration::from_millis(9)));
+        contents.end_at("key", dot, crate::Time::from_start(Duration::from_millis(9)));
         contents.epoch = 100;
         let mut row = Vec::new();
         write_row(&contents, "key", &write, &mut Writer::rpc(&mut row));
@@ -338,7 +340,7 @@ mod tests {
         contents.set_base(dot, Base { number: 1, sum: 5, stamp: Stamp { branch: 6, time: 7 } });
         let mut row = Vec::new();
         write_row(&contents, "key", &write, &mut Writer::rpc(&mut row));
-        let added = [0, 0x92, 0, 1, 0x93, 1, 5, 0x92, 6, 7];
+        let added = [0, 0x92, 0, 1, 0, 0x93, 1, 5, 0x92, 6, 7];
         assert_eq!(row, [&thane_wire::wire::encode(&write)[..], &added].concat());
     }
 

@@ -14,7 +14,7 @@ use super::limits::RETENTION;
 use super::messages::{Message, Part};
 use super::replica::{Replica, send_part};
 use super::shared::Scope;
-use super::timeline::{Branch, Branches, DAY, Stamp};
+use super::timeline::{Branch, Branches, DAY, Period, Stamp};
 use super::write::Dot;
 use crate::api::event::Event;
 use crate::api::notice::{Level, Subsystem};
@@ -82,7 +82,7 @@ impl Replica {
         match event {
             Event::Failed(_) if self.timeline.now().is_dated() && is_cut_off(cx) => self.timeline.leave(),
             Event::Joined(change) if cx.runs_without(&change.member.name, Capabilities::FORGETS) => {
-                self.postpone()
+                self.postpone();
             }
             _ => {}
         }
@@ -108,7 +108,10 @@ impl Replica {
         parts: &mut [Part],
     ) {
         if self.retention == Retention::Off {
-            parts.iter_mut().flat_map(Part::writes_mut).for_each(|write| write.stamp = Stamp::PINNED);
+            parts
+                .iter_mut()
+                .flat_map(Part::writes_mut)
+                .for_each(|write| (write.stamp, write.period) = (Stamp::PINNED, Period::NONE));
             return;
         }
         for part in parts.iter() {
@@ -193,7 +196,7 @@ impl Replica {
         self.timeline.advance();
         self.timeline.merge(theirs);
         if self.timeline.hour_mark() != hour {
-            self.persistence.timeline_changed();
+            self.save_timeline();
         }
         if self.retention == Retention::Postponed {
             return;
@@ -208,6 +211,13 @@ impl Replica {
             self.sweep(cx, contents);
         }
         self.fold_if_due(cx, contents);
+    }
+
+    /// Persists the timeline, unless the store is unused.
+    fn save_timeline(&mut self) {
+        if self.seen.writers() > 0 {
+            self.persistence.timeline_changed();
+        }
     }
 
     fn log_absence(&self, cx: &mut LayerContext<'_>, theirs: &[(u64, Branch)]) {
@@ -227,6 +237,7 @@ impl Replica {
 
     /// Drops the records that have expired. This runs about once a day.
     fn sweep(&mut self, cx: &mut LayerContext<'_>, contents: &Contents) {
+        self.save_timeline();
         for (writer, stamp) in self.seen.stamps() {
             if stamp == Stamp::PENDING {
                 self.touch(writer, self.stamp());
@@ -235,8 +246,7 @@ impl Replica {
             }
             self.forget_if_expired(cx, contents, writer);
         }
-        self.identity.trim(|writer| self.seen.of(writer).is_some());
-        self.persistence.timeline_changed();
+        self.identity.trim();
         self.folding.schedule();
     }
 

@@ -11,6 +11,7 @@ use thane_wire::wire::wire;
 
 use super::contents::milliseconds;
 use super::limits::{BRANCHES_MAX, RETENTION};
+use crate::util::digest::mix;
 use crate::util::time::Time;
 
 const HOUR: u64 = 3_600_000;
@@ -20,7 +21,7 @@ const SPREAD: u64 = HOUR;
 /// Maximum time that counts between two comparisons. A longer gap means that the replica was alone or paused.
 const STEP_MAX: u64 = 3 * DAY;
 
-/// A moment on a branch. The stamp of a write tells when the write first reached a second replica.
+/// A moment on a branch. The stamp of a write records when the write first reached a second replica.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Default)]
 pub(crate) struct Stamp {
     pub(super) branch: u64,
@@ -37,6 +38,37 @@ impl Stamp {
 
     pub(super) fn is_dated(self) -> bool {
         self.branch != 0
+    }
+}
+
+/// The hour in which a counter part was written: a 14-bit tag of the branch, and 18 bits for the hour on that branch.
+/// Replicas can disagree on a write's stamp, but never on its period, which only the author sets.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Default)]
+pub(crate) struct Period {
+    pub(super) bits: u32,
+}
+
+impl Period {
+    /// The period of a write whose author was on no branch.
+    pub(crate) const NONE: Self = Self { bits: 0 };
+    const HOUR_BITS: u32 = 18;
+
+    pub(super) fn of(stamp: Stamp) -> Self {
+        let tag = 1 + mix(stamp.branch) % ((1 << (32 - Self::HOUR_BITS)) - 1);
+        let (hour, bits) = (stamp.time / HOUR, (tag as u32) << Self::HOUR_BITS);
+        if stamp.is_dated() && hour < 1 << Self::HOUR_BITS {
+            Self { bits: bits | hour as u32 }
+        } else {
+            Self::NONE
+        }
+    }
+
+    pub(super) fn tag(self) -> u32 {
+        self.bits >> Self::HOUR_BITS
+    }
+
+    pub(super) fn hour(self) -> u32 {
+        self.bits % (1 << Self::HOUR_BITS)
     }
 }
 
@@ -67,6 +99,7 @@ pub(crate) type Branches = Vec<(u64, Branch)>;
 
 wire! {
     struct Stamp[2] { branch, time }
+    struct Period { bits }
     struct Branch[2] { complete, age }
 }
 
@@ -115,6 +148,13 @@ impl Timeline {
 
     pub(super) fn has_expired(&self, stamp: Stamp) -> bool {
         stamp.time < self.of(stamp).expiry()
+    }
+
+    /// The number of whole hours that have expired on the branch with this [tag](Period::tag).
+    pub(super) fn expired_hours(&self, tag: u32) -> u64 {
+        let tagged =
+            self.branches.iter().filter(|(id, _)| Period::of(Stamp { branch: **id, time: 0 }).tag() == tag);
+        tagged.map(|(_, branch)| branch.expiry() / HOUR).min().unwrap_or_default()
     }
 
     /// Whether the horizon will never reach a stamp, because its branch ended too soon afterward or is unknown.
@@ -214,7 +254,7 @@ mod tests {
 
     fn run(timeline: &mut Timeline, days: u64) {
         for _ in 0..days {
-            timeline.input_at = timeline.input_at + Duration::from_millis(DAY);
+            timeline.input_at += Duration::from_millis(DAY);
             timeline.advance();
         }
     }

@@ -8,7 +8,7 @@ use thane_wire::DecodeError;
 use thane_wire::wire::{Reader, Wire, Writer, wire};
 
 use super::limits::{NAME_BYTES_MAX, VALUE_BYTES_MAX};
-use super::timeline::Stamp;
+use super::timeline::{Period, Stamp};
 use crate::util::digest::mix;
 use crate::util::interval_set::NUMBER_MAX;
 
@@ -196,6 +196,8 @@ pub(crate) struct Write {
     /// When the write first reached a second replica. It is encoded separately, because earlier releases reject
     /// additional fields.
     pub(crate) stamp: Stamp,
+    /// Decides when a counter part is folded. It is encoded separately too.
+    pub(crate) period: Period,
 }
 
 /// The last subtotal that another replica is known to have, for a counter part that is still pending.
@@ -239,7 +241,7 @@ impl Wire for Write {
 impl Write {
     /// Creates a write that has no stamp yet.
     pub(crate) fn new(dot: Dot, time: u64, until: u64, what: Payload) -> Self {
-        Self { dot, time, until, what, stamp: Stamp::PINNED }
+        Self { dot, time, until, what, stamp: Stamp::PINNED, period: Period::NONE }
     }
 
     /// Orders concurrent writes: the last writer wins, on all replicas.

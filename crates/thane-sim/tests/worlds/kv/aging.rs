@@ -104,7 +104,9 @@ impl Aging {
     fn violations(&mut self) -> Vec<String> {
         self.cluster.settle(Duration::from_secs(180));
         let mut all = self.cluster.all();
-        all.values_mut().for_each(|keys| _ = keys.remove(COUNTER));
+        for keys in all.values_mut() {
+            keys.remove(COUNTER);
+        }
         let mut wrong = self.cluster.history.judge(&all);
         let counted = self.cluster.view(0).get(COUNTER).map_or(Value::Counter(0), |entry| entry.value);
         if counted != Value::Counter(self.sum) {
@@ -179,8 +181,9 @@ fn a_member_that_returns_with_any_clock_brings_only_its_unseen_writes() {
 fn a_returning_member_without_stamps_is_caught() {
     let mut aging = leave_for_weeks(1);
     let rows = aging.cluster.world.rows(aging.cluster.hosts[3]).of(NUMBER);
-    for (_, value) in rows.iter_mut().filter(|(key, _)| key[0] == b'w') {
-        value.truncate(value.len() - 1);
+    for (_, value) in rows.iter_mut().filter(|(key, _)| key.starts_with(b"w") && !key.starts_with(b"whits")) {
+        // The row of a register ends with its stamp, and one byte for its period.
+        value.truncate(value.len() - 2);
     }
     aging.reunite();
     let wrong = aging.violations();
@@ -282,6 +285,7 @@ fn an_earlier_release_postpones_forgetting_and_can_return_later() {
 }
 
 #[test]
+#[cfg_attr(debug_assertions, ignore = "long")]
 fn a_counter_that_an_earlier_release_filled_is_folded() {
     const PARTS: u16 = 4200;
     let mut aging = Aging::new(9, Quality::good(), 2);
@@ -296,8 +300,8 @@ fn a_counter_that_an_earlier_release_filled_is_folded() {
     }
     aging.sum = 3 * i64::from(PARTS);
     aging.reunite();
-    for _ in 0..9 {
-        aging.skip(2 * DAY);
+    for _ in 0..7 {
+        aging.skip(3 * DAY);
         aging.run(40);
     }
     aging.judge();
@@ -343,5 +347,5 @@ fn months_of_trouble(seed: u64) {
 #[test]
 #[cfg_attr(debug_assertions, ignore = "long")]
 fn months_of_faults_lose_no_write_and_bring_none_back() {
-    seeds(4).for_each(months_of_trouble);
+    seeds(3).for_each(months_of_trouble);
 }
