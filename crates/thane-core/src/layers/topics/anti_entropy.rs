@@ -16,8 +16,7 @@ use super::batch::{MessageBatch, Sender};
 use super::forgetting::Compared;
 use super::keys::{Claim, Claimed, Signed, Trust};
 use super::limits::{
-    INHERITED_KEYS_MAX, KEYS_MAX, MEMBERS_MAX, SENDERS_MAX, TURN_BYTES_MAX, TURN_CLAIMS_MAX,
-    TURN_ENDORSEMENTS_MAX,
+    KEYS_MAX, MEMBERS_MAX, SENDERS_MAX, TURN_BYTES_MAX, TURN_CLAIMS_MAX, TURN_ENDORSEMENTS_MAX,
 };
 use super::log::{KnownMessages, Slice, Stamps};
 use super::messages::{DO_NOT_FORWARD, Digests, Lists, MessageRange, Part, SyncMessage};
@@ -37,10 +36,14 @@ pub(super) fn fetch(cx: &mut LayerContext<'_>, from: &str, wanted: MessageRange)
     _ = cx.open(from, &turn.encode());
 }
 
+/// Returns false for a node that replays the recording of an older release, and must behave like that release.
+fn forgets(cx: &LayerContext<'_>) -> bool {
+    cx.config().abilities.has(Capabilities::FORGETS)
+}
+
 impl SyncMessage {
-    /// The description of this message's lists, unless this member behaves like an older release.
     fn lists(&mut self, cx: &LayerContext<'_>) -> Option<&mut Lists> {
-        cx.config().abilities.has(Capabilities::FORGETS).then(|| self.trailer.lists.get_or_insert_default())
+        forgets(cx).then(|| self.trailer.lists.get_or_insert_default())
     }
 
     /// Adds a topic's list of publishers, unless the lists already fill the message.
@@ -211,7 +214,10 @@ impl Topics {
         }
         // If the definitions differ, topic digests arrive together with all definitions.
         let has_drafts = self.registry.has_drafts() && said.topics.is_some();
-        if has_drafts || !said.definitions.is_empty() {
+        // Any other list of definitions is partial. Responding to it with the rest, as older releases do, repeats without
+        // end if the peer does the same.
+        let is_complete = said.topics.is_some() || !forgets(cx);
+        if has_drafts || is_complete && !said.definitions.is_empty() {
             answer.definitions = self.registry.later_than(&said.definitions);
         }
         if said.topics.is_some() {
@@ -315,7 +321,7 @@ impl Topics {
         }
         let is_in_use = self.keys_in_use(cx);
         let mut claims = missing(&is_in_use, TURN_CLAIMS_MAX);
-        let room = INHERITED_KEYS_MAX.min(TURN_CLAIMS_MAX).saturating_sub(theirs.len() + claims.len());
+        let room = self.forgetting.inherited_keys_max().saturating_sub(theirs.len() + claims.len());
         claims.extend(missing(&|member| !is_in_use(member), room));
         claims
     }

@@ -315,6 +315,13 @@ impl Inquiry {
         }
     }
 
+    /// Makes room for new callers by forgetting those that are gone.
+    pub(super) fn retain_callers(&mut self, is_live: impl Fn(&str) -> bool) {
+        if self.callers.len() == CALLERS_MAX {
+            self.callers.retain(|member, _| is_live(member));
+        }
+    }
+
     /// Returns the callers that may still know of a key that this member does not.
     fn unconfirmed_callers(&mut self, now: Time) -> Vec<String> {
         for comparison in self.callers.values_mut() {

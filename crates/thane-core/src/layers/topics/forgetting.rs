@@ -10,7 +10,7 @@ use std::time::Duration;
 
 use super::Topics;
 use super::authority::is_group_name;
-use super::limits::{IDLE_KEYS_MAX, KEYS_MAX};
+use super::limits::{IDLE_KEYS_MAX, INHERITED_KEYS_MAX, KEYS_MAX};
 use super::settings::Token;
 use crate::api::notice::{Level, Subsystem};
 use crate::layer::LayerContext;
@@ -31,6 +31,13 @@ pub(super) struct Forgetting {
 impl Default for Forgetting {
     fn default() -> Self {
         Self { swept: Time::ZERO, idle_keys_max: IDLE_KEYS_MAX, evicts_voters_key: false }
+    }
+}
+
+impl Forgetting {
+    /// A member must not inherit more keys than it keeps, or it would keep fetching those that it has forgotten.
+    pub(super) fn inherited_keys_max(&self) -> usize {
+        INHERITED_KEYS_MAX.min(self.idle_keys_max)
     }
 }
 
@@ -83,6 +90,7 @@ impl Topics {
             return;
         }
         self.forgetting.swept = now;
+        self.inquiry.retain_callers(|member| cx.is_live(member));
         let all_forget = Compared::in_cluster(cx) == Compared::LiveState;
         // A member that counted eras alone would make its cluster appear to have been away.
         let is_unanimous = all_forget && cx.peers().next().is_some();

@@ -66,7 +66,7 @@ pub const KEYS_MAX: usize = 1 << 16;
 /// Maximum number of absent members without retained messages whose keys are stored. The longest absent is forgotten first.
 pub const IDLE_KEYS_MAX: usize = 1024;
 /// A member receives the keys of absent members from its peers only while it has fewer keys than this.
-pub const INHERITED_KEYS_MAX: usize = 128;
+pub const INHERITED_KEYS_MAX: usize = TURN_CLAIMS_MAX;
 /// Maximum number of recent keys stored per member. A member without a disk creates a new key at each start, and other
 /// members still have messages signed with its old keys.
 pub const CLAIMS_MAX: usize = 16;

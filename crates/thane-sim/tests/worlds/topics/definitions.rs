@@ -199,3 +199,22 @@ fn a_topic_deleted_during_a_disk_failure_stays_deleted() {
         assert_eq!(topics_at(&mut cluster, 1).len(), 0, "seed {seed}");
     }
 }
+
+#[test]
+fn a_comparison_of_different_definitions_ends() {
+    let mut cluster = Cluster::new(0, Quality::good(), 2);
+    let create = |name: String| TopicCommand::Create { name, settings: Words::new() };
+    cluster.ask(0, create("shared".into())).unwrap();
+    cluster.world.run_for(Duration::from_secs(10));
+    // Gossip gives up during the cut, so each member receives the other's definition by anti-entropy.
+    cluster.world.partition(&[cluster.hosts[1]]);
+    for at in 0..2 {
+        cluster.ask(at, create(format!("of-{at}"))).unwrap();
+    }
+    cluster.world.run_for(Duration::from_secs(2));
+    cluster.world.network_mut().heal();
+    cluster.wait_until(|cluster| (0..2).all(|at| topics_at(cluster, at).len() == 3));
+    cluster.world.run_for(Duration::from_secs(10));
+    let sent = cluster.world.node(cluster.hosts[0]).unwrap().counters().stream_bytes_sent;
+    assert!(sent < 10_000, "{sent}");
+}
