@@ -199,6 +199,7 @@ impl Node {
 
     /// Runs a command that changes persisted state, and waits for the disk.
     async fn change_topics(&self, command: TopicCommand) -> Result<TopicAnswer, CommandError> {
+        self.inner.topics.expedite_write();
         let answer = self.ask_topics(command).await?;
         self.commit_topics("the change was applied").await?;
         Ok(answer)
@@ -208,6 +209,8 @@ impl Node {
     /// describes what has happened even if the disk fails.
     async fn commit_topics(&self, done: &str) -> Result<(), CommandError> {
         let Some(persisted) = &self.inner.topics.persisted else { return Ok(()) };
+        // An earlier write may have used up the first request.
+        self.inner.topics.expedite_write();
         let number = match self.ask_topics(TopicCommand::Commit).await? {
             TopicAnswer::Committing(number) => number,
             other => return Err(unexpected(&other)),
@@ -305,6 +308,7 @@ impl Topic {
         {
             return outcome;
         }
+        self.node.inner.topics.expedite_write();
         let send = || async { Some(self.send(self.publish_command(payloads.clone())).await) };
         let sent = self.node.in_turn(&self.node.inner.turns.topics, send).await;
         if let Some(published) = sent.unwrap_or(Err(CommandError::Stopped))? {

@@ -1,6 +1,7 @@
 //! Starts the driver task, and supervises it.
 
 use std::collections::BTreeMap;
+use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::{Arc, OnceLock};
 use std::time::Duration;
 
@@ -58,8 +59,9 @@ pub(crate) fn start(
     let flush_max = core.config().tcp_timeout;
     let writer = DiskWriter::start(keep)?;
     let snapshot = restore_snapshot(&mut core, files.snapshot)?;
-    let has_storage = storage.is_some();
-    let storage = DiskWriter::start(storage.map(write_behind))?;
+    let mut layers = LayerHandles::default();
+    let topics = layers.register(topics::NUMBER, Notifier::default()).subscribe(storage.is_some());
+    let storage = DiskWriter::start(storage.map(|storage| write_behind(storage, topics.is_awaited.clone())))?;
     warn_of_openness(&core);
     let (commands_in, commands) = mpsc::channel(COMMANDS_MAX);
     let (stop_in, stop) = watch::channel(false);
@@ -67,7 +69,6 @@ pub(crate) fn start(
     let hub = Arc::new(Hub::default());
     let events = hub.subscribe();
     let last = Arc::new(OnceLock::new());
-    let mut layers = LayerHandles::default();
     let mut store = |number, view: &View| Store {
         view: view.clone(),
         kept: layers.replica(number, view.clone(), View::close),
@@ -104,7 +105,7 @@ pub(crate) fn start(
             .map(|view| layers.register(thane_core::operator::NUMBER, access::Replica::new(view))),
         identity: identity.as_ref().map(|(own, _)| Arc::clone(own)),
         prepared_queries: crate::services::prepared::Shared::default(),
-        topics: layers.register(topics::NUMBER, Notifier::default()).subscribe(has_storage),
+        topics,
         calls: layers.register(calls::NUMBER, PendingCalls::default()),
         switchboard: layers.register(cells::NUMBER, Switchboard::default()),
         orderer: Orderer::default(),
@@ -175,12 +176,13 @@ fn restore_snapshot(
 }
 
 /// Writes the records of Thane's own layers to the storage.
-fn write_behind(mut storage: Box<dyn Storage>) -> Keep {
+fn write_behind(mut storage: Box<dyn Storage>, is_awaited: Arc<AtomicBool>) -> Keep {
     let mut last = None;
     Box::new(move |records: &[Record]| {
-        // Batch topic records into the next write, so that a busy topic does not monopolize the disk. Store and service
-        // writes are not delayed, because a caller is waiting for them.
-        if records.iter().all(|record| record.layer == topics::NUMBER) {
+        // Batch topic records into the next write, so that a busy topic does not monopolize the disk. Writes that a
+        // caller is waiting for are not delayed, which includes all those of the store and the services.
+        let is_awaited = is_awaited.swap(false, Ordering::Relaxed);
+        if !is_awaited && records.iter().all(|record| record.layer == topics::NUMBER) {
             let since = last.map(|last: std::time::Instant| last.elapsed());
             std::thread::sleep(since.map_or(Duration::ZERO, |since| STORAGE_GAP.saturating_sub(since)));
         }

@@ -1,6 +1,7 @@
 //! The topics layer's notifications: new messages for subscribers, and completed disk writes for publishers.
 
-use std::sync::Weak;
+use std::sync::atomic::{AtomicBool, Ordering};
+use std::sync::{Arc, Weak};
 
 use bytes::Bytes;
 use thane_core::topics::command::{OnDisk, on_disk};
@@ -23,6 +24,16 @@ pub(crate) struct Notifications {
     pub(crate) news: watch::Receiver<()>,
     /// `None` on a node without storage.
     pub(crate) persisted: Option<watch::Receiver<OnDisk>>,
+    /// Whether a caller waits for the next disk write. The disk writer clears it.
+    pub(crate) is_awaited: Arc<AtomicBool>,
+}
+
+impl Notifications {
+    /// Makes the disk writer skip its pause before the next write. Call this before the command, since the write can
+    /// begin before the command returns.
+    pub(crate) fn expedite_write(&self) {
+        self.is_awaited.store(true, Ordering::Relaxed);
+    }
 }
 
 impl Notifier {
@@ -30,6 +41,7 @@ impl Notifier {
         Notifications {
             news: self.news.subscribe(),
             persisted: has_storage.then(|| self.persisted.subscribe()),
+            is_awaited: Arc::default(),
         }
     }
 }
