@@ -313,7 +313,7 @@ impl<O: Observer> World<O> {
                 self.keep_rows(process, layer, record, bytes);
             }
             Output::Keep { layer: operator::NUMBER, record, bytes }
-                if self.hosts[host.index()].secure.is_some() =>
+                if self.hosts[host.index()].disk.is_some() =>
             {
                 self.keep_rows(process, operator::NUMBER, record, bytes);
             }

@@ -45,9 +45,11 @@
 //! | `check`, `bounds`, `shrink`, `sweep` | invariants, time limits, minimization of failing plans, and runs over many seeds |
 //! | `rumour` | a round-based model of gossiping one message: the coverage and cost of each stop rule |
 //! | `fleet` | many cells in one world, with their guarantees and faults |
+//! | `age` | years of member churn, and the figures that must stay flat |
 //! | `lab` | the implementation of `thane sim`, except for its input and output |
 
 mod addresses;
+pub mod age;
 pub mod bounds;
 mod byzantine;
 pub mod check;

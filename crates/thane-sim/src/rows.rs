@@ -28,6 +28,11 @@ impl Rows {
         self.0.entry(layer).or_default()
     }
 
+    /// The total size of all keys and values.
+    pub(crate) fn bytes(&self) -> u64 {
+        self.0.values().flatten().map(|(key, value)| (key.len() + value.len()) as u64).sum()
+    }
+
     pub(crate) fn all(&self, layer: u8) -> Vec<(Bytes, Bytes)> {
         let rows = self.0.get(&layer).into_iter().flatten();
         rows.map(|(key, value)| (key.clone(), value.clone())).collect()
@@ -51,7 +56,12 @@ impl Rows {
         for change in changes {
             match change {
                 Change::Put { key, value } => _ = rows.insert(key, value),
-                Change::Remove { from, until } => rows.retain(|key, _| *key < from || *key >= until),
+                Change::Remove { from, until } => {
+                    let removed = rows.range(from..).map(|(key, _)| key).take_while(|key| **key < until);
+                    for key in removed.cloned().collect::<Vec<_>>() {
+                        rows.remove(&key);
+                    }
+                }
             }
         }
     }

@@ -3,6 +3,7 @@
 //! The simulation runs the same core as the agent. The simulator crate does the work, and this module provides the
 //! command line. Each subcommand has one file here and one entry in [`COMMANDS`].
 
+mod age;
 mod asked;
 mod compare;
 mod files;
@@ -23,6 +24,12 @@ use crate::goflags::{FlagSet, Parsed};
 
 /// The subcommands, sorted by name.
 pub(super) const COMMANDS: &[Command] = &[
+    Command {
+        name: "age",
+        synopsis: "Simulate years of member churn, and check that costs stay flat",
+        flags: age::flags,
+        run: Run::Parsed(age::run),
+    },
     Command {
         name: "compare",
         synopsis: "Compare two configurations using the same seeds",
