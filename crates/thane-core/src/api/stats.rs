@@ -207,7 +207,7 @@ counters! {
     /// Writers removed from the store's version vector because all of their writes were deleted long ago.
     kv_writers_forgotten,
     /// Parts of counters that this member folded into a sum.
-    kv_counter_parts_folded,
+    kv_parts_folded,
     /// Store writes rejected because they were deleted while the member that sent them was away.
     kv_writes_outdated,
     /// Times that this member took a new writer identity because its previous one was used twice.

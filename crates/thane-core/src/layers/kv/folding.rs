@@ -139,7 +139,7 @@ impl Replica {
                     self.forget_if_expired(cx, contents, part.writer);
                 }
                 self.persistence.key_changed(&key);
-                cx.counters().kv_counter_parts_folded += parts.len() as u64;
+                cx.counters().kv_parts_folded += parts.len() as u64;
                 self.anti_entropy.has_news(cx);
             }
         }

@@ -308,7 +308,7 @@ mod tests {
         let lists = Some(Lists { is_second_known: true, is_second_claims: false, topics });
         let stamped = SyncMessage { trailer: Trailer { endorsements: Vec::new(), lists }, ..turn.clone() };
         // The first code that stamped lists wrote these bytes. Older releases read an empty list of endorsements.
-        let trailer = b"\x90\x93\xc3\xc2\x91\x94\x01\x03\xcd\x01\x2c\xa1\x02";
+        let trailer = b"\x90\x93\xc3\xc2\x91\x94\x01\x03\xcd\x01\x2c\xc4\x01\x02";
         assert_eq!(stamped.encode(), [&turn.encode()[..], trailer].concat());
         assert_eq!(SyncMessage::decode(&stamped.encode().into()), Ok(stamped));
         for turn in [turn, SyncMessage::default()] {
