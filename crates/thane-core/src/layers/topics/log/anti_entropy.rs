@@ -36,7 +36,7 @@ pub(crate) struct Slice {
 impl Slice {
     pub(crate) const WHOLE: Self = Self { index: 0, count: 1 };
 
-    pub(crate) fn is_valid(&self) -> bool {
+    pub(crate) fn is_valid(self) -> bool {
         self.index < self.count
     }
 
