@@ -301,7 +301,7 @@ impl Aging {
         Ok(())
     }
 
-    fn violation(&self, what: impl ToString) -> Violation {
-        Violation { day: self.day + 1, what: what.to_string() }
+    fn violation(&self, what: String) -> Violation {
+        Violation { day: self.day + 1, what }
     }
 }
