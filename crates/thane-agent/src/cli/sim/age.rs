@@ -53,7 +53,7 @@ pub(super) fn run(parsed: &Parsed, output: &mut Output) -> Result<(), Failure> {
     let mut figures = FIGURES.map(|_| Vec::new());
     for number in 1..=months {
         let month = aging.run_month(|day| {
-            progress.note(&format!("day {day} of {}", months as u64 * u64::from(MONTH_DAYS)))
+            progress.note(&format!("day {day} of {}", months as u64 * u64::from(MONTH_DAYS)));
         })?;
         let memory = memory_kilobytes();
         let (disk, idle, join) = (month.disk_bytes / 1000, month.idle_bytes / 60, month.join_bytes / 1000);
