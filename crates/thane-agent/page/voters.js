@@ -38,7 +38,7 @@ export function voters(app) {
     say(
       summary,
       works
-        ? `${leader?.member} is the leader. ${spare ? `The cluster can lose ${many(spare, 'voter')} and keep its quorum.` : 'Losing a voter would break the quorum.'}`
+        ? `${leader?.member} is the leader. ${spare ? `The cluster can lose ${many(spare, 'voter')} and keep its quorum.` : 'Losing a voter could break the quorum.'}`
         : 'There is no leader: a majority of the voters is unreachable, or an election is in progress.',
     );
     each(
@@ -53,7 +53,7 @@ export function voters(app) {
               h('a', { href: app.href({ show: `member/${it.member}` }) }, it.member),
               hasGroups && h('small', {}, ` group ${it.group}`),
             ],
-            [mark(LEVELS[it.state]), ` ${it.state}${it.problem ? `: ${it.problem}` : ''}`],
+            [mark(it.problem && it.state === 'follows' ? 'warn' : LEVELS[it.state]), ` ${it.state}${it.problem ? `: ${it.problem}` : ''}`],
             it.behind == null ? '–' : count(it.behind),
             it.write_100us ? `${(it.write_100us / 10).toFixed(1)} ms` : '–',
           ],

@@ -53,6 +53,7 @@ mod own_network;
 mod page;
 mod places;
 mod policy_file;
+mod quorum;
 mod replicas;
 mod rpc_server;
 mod secret_files;

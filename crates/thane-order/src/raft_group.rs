@@ -12,6 +12,7 @@ mod proposals;
 mod requests;
 mod restores;
 mod sessions;
+mod status;
 mod versions;
 
 use std::collections::{BTreeMap, BTreeSet};
@@ -24,7 +25,6 @@ use openraft::storage::Snapshot;
 use openraft::{BasicNode, Config, RaftMetrics, SnapshotPolicy};
 use thane::consistent::limits;
 use thane::topics::Sender;
-use thane::topics::authority::{Voter, VoterStatus};
 use tokio::sync::{mpsc, watch};
 use tokio::task::JoinSet;
 use tokio::time::{Instant, timeout};
@@ -174,6 +174,7 @@ impl<M: Member> RaftGroup<M> {
         tasks.spawn(Arc::clone(&raft_group).maintain());
         tasks.spawn(Arc::clone(&raft_group).maintain_followers());
         tasks.spawn(Arc::clone(&raft_group).keep_sessions());
+        tasks.spawn(Arc::clone(&raft_group).probe_voters());
         Ok(raft_group)
     }
 
@@ -346,40 +347,5 @@ impl<M: Member> RaftGroup<M> {
         }
         state.extend_from_slice(part);
         Ok((state.len() as u64 >= size).then(|| std::mem::take(state).freeze()))
-    }
-
-    pub(crate) fn status(&self) -> VoterStatus {
-        let metrics = self.metrics();
-        let members = metrics.membership_config.membership();
-        let leads = self.leads(&metrics);
-        let has_leader = leads || self.network.last_contact.leader_silence() < ELECTION_TIMEOUT;
-        let leader = metrics.current_leader.filter(|_| has_leader).and_then(|id| members.get_node(&id));
-        let voters: BTreeSet<DiskId> = members.voter_ids().collect();
-        let last = metrics.last_log_index.unwrap_or_default();
-        let voter = |(id, node): (&DiskId, &BasicNode)| {
-            let replicated = metrics.replication.as_ref().and_then(|progress| progress.get(id).copied());
-            let behind = match replicated {
-                Some(log_id) => Some(last - log_id.map_or(0, |it| it.index).min(last)),
-                None => (*id == self.own).then_some(0),
-            };
-            Voter {
-                name: node.addr.clone(),
-                has_vote: voters.contains(id),
-                is_reached: *id == self.own || self.network.last_contact.is_reached(*id, REACHABLE_FOR),
-                behind: behind.filter(|_| leads),
-            }
-        };
-        let mut voters: Vec<Voter> = members.nodes().map(voter).collect();
-        voters.sort_by(|a, b| a.name.cmp(&b.name));
-        let (median, slowest) = self.disk.times();
-        VoterStatus {
-            leader: leader.map(|it| it.addr.clone()),
-            term: metrics.current_term,
-            voters,
-            decided: metrics.last_applied.map_or(0, |it| it.index),
-            sync: (median.as_micros() as u64, slowest.as_micros() as u64),
-            disk: self.disk.space(),
-            problem: None,
-        }
     }
 }

@@ -1,26 +1,25 @@
 //! The voters: their state, and changes to them.
 
 mod json;
+mod status;
 
 use std::collections::BTreeMap;
 use std::time::Duration;
 
 use thane::access::{Kind, Need};
-use thane::topics::authority::{Answer, Card, Change, Question, Voter, VoterStatus, service};
+use thane::topics::authority::{Answer, Card, Change, Question};
 use thane::{Error, ErrorCode, ErrorKind, Node};
 use thane_wire::rpc::{ChangeOrder, OrderStatus, OrderVoter};
 use tokio::task::JoinSet;
 use tokio::time::Instant;
 
-pub(crate) use self::json::{MissingVoter, OrderDocument, Outlook};
+pub(crate) use self::json::{MissingVoter, OrderDocument};
+use self::status::status_of;
 use super::{Agent, Context, Operation, View};
+pub(crate) use crate::quorum::Outlook;
 
-/// Maximum time to wait for a voter's status.
-const PATIENCE: Duration = Duration::from_secs(1);
 /// Maximum time for a leadership transfer, including retries if a different voter wins the election.
 const LEAD_PATIENCE: Duration = Duration::from_secs(10);
-/// Explains why a voter that started with an empty disk cannot vote, when there is no majority to add it back.
-const NEW_DISK: &str = "it restarted with an empty data directory and lost its vote";
 /// The interval at which to poll for the current leader.
 const LOOK: Duration = Duration::from_millis(100);
 
@@ -59,78 +58,6 @@ pub(super) async fn voters(node: &Node) -> Result<Vec<OrderVoter>, Error> {
     }
     let groups: BTreeMap<_, _> = groups.join_all().await.into_iter().collect();
     Ok(groups.into_values().flatten().collect())
-}
-
-/// Whether a voter is the leader and can reach a majority. A partitioned leader may not know yet that it has been
-/// replaced.
-fn leads(name: &str, status: &VoterStatus) -> bool {
-    let votes = || status.voters.iter().filter(|it| it.has_vote);
-    let reached = votes().filter(|it| it.is_reached).count();
-    status.leader.as_deref() == Some(name) && status.problem.is_none() && reached > votes().count() / 2
-}
-
-async fn status_of(node: &Node, card: &Card, group: u32) -> Vec<OrderVoter> {
-    let mut answers = JoinSet::new();
-    for name in card.voters.clone() {
-        let node = node.clone();
-        answers.spawn(async move {
-            let answer = node.call(&name, service(group), Question::Status.encode(), PATIENCE).await;
-            let status = match answer.map(|answer| Answer::decode(&answer)) {
-                Ok(Ok(Answer::Status(status))) => Some(*status),
-                _ => None,
-            };
-            (name, status)
-        });
-    }
-    let said: BTreeMap<String, Option<VoterStatus>> = answers.join_all().await.into_iter().collect();
-    describe(group, &said)
-}
-
-/// Combines the voters' own reports with the leader's view of the others.
-fn describe(group: u32, said: &BTreeMap<String, Option<VoterStatus>>) -> Vec<OrderVoter> {
-    let known = said.iter().filter_map(|(name, status)| Some((name, status.as_ref()?)));
-    let leader =
-        known.clone().filter(|(name, status)| leads(name, status)).max_by_key(|(_, status)| status.term);
-    // Without a leader, the voter with the longest log has the latest list of voters.
-    let knows = known.filter(|(_, status)| !status.voters.is_empty()).max_by_key(|(_, it)| it.decided);
-    let voters = match leader.or(knows) {
-        Some((_, status)) => status.voters.clone(),
-        None => {
-            said.keys().map(|name| Voter { name: name.clone(), has_vote: true, ..Voter::default() }).collect()
-        }
-    };
-    let has_lost_vote = |name: &str, status: &VoterStatus| {
-        leader.is_none() && !status.voters.iter().any(|voter| voter.name == name && voter.has_vote)
-    };
-    let voter = |Voter { name, has_vote, is_reached, behind }: Voter| {
-        let status = said.get(&name).and_then(Option::as_ref);
-        let problem = match status {
-            Some(VoterStatus { problem: Some(problem), .. }) => problem.clone(),
-            Some(status) if has_vote && has_lost_vote(&name, status) => NEW_DISK.to_owned(),
-            _ => String::new(),
-        };
-        let state = match status {
-            _ if leader.is_some_and(|(leader, _)| *leader == name) => "leads",
-            None if !is_reached => "unreachable",
-            _ if !problem.is_empty() => "rests",
-            _ if has_vote => "follows",
-            _ => "learns",
-        };
-        let of = |number: fn(&VoterStatus) -> u64| status.map(number).unwrap_or_default();
-        OrderVoter {
-            group: group.into(),
-            member: name,
-            state: state.to_owned(),
-            decided: of(|it| it.decided),
-            behind: behind.map_or(-1, |entries| i64::try_from(entries).unwrap_or(i64::MAX)),
-            sync: of(|it| it.sync.0),
-            slowest: of(|it| it.sync.1),
-            used: of(|it| it.disk.0),
-            free: of(|it| it.disk.1),
-            problem,
-        }
-    };
-    voters.into_iter().map(voter).collect()
 }
 
 /// Adds or removes a voter, or transfers the leadership, in all groups.
@@ -237,46 +164,5 @@ async fn lead(node: &Node, card: &Card, group: u32, member: &str) -> Result<(), 
             let message = format!("the leader is {leader}, not {member}: {why}");
             return Err(why.with_message(message));
         }
-    }
-}
-
-#[cfg(test)]
-mod tests {
-    use super::*;
-
-    fn status(leader: &str, term: u64, reached: &[&str]) -> VoterStatus {
-        let voter = |name: &str| Voter {
-            name: name.to_owned(),
-            has_vote: true,
-            is_reached: reached.contains(&name),
-            behind: None,
-        };
-        let voters = ["a", "b", "c"].map(voter).to_vec();
-        VoterStatus { leader: Some(leader.to_owned()), term, voters, ..VoterStatus::default() }
-    }
-
-    #[test]
-    fn a_leader_without_a_majority_does_not_lead() {
-        let states = |said: [Option<VoterStatus>; 3]| {
-            let said = ["a", "b", "c"].map(str::to_owned).into_iter().zip(said).collect();
-            describe(0, &said).into_iter().map(|it| it.state).collect::<Vec<_>>()
-        };
-        let whole = Some(status("a", 1, &["a", "b", "c"]));
-        assert_eq!(states([whole.clone(), whole.clone(), whole]), ["leads", "follows", "follows"]);
-        assert_eq!(
-            states([Some(status("a", 1, &["a"])), None, None]),
-            ["follows", "unreachable", "unreachable"]
-        );
-        // The old leader was partitioned, and does not know about the new leader yet.
-        let later = Some(status("b", 2, &["b", "c"]));
-        assert_eq!(
-            states([Some(status("a", 1, &["a"])), later.clone(), later]),
-            ["follows", "leads", "follows"]
-        );
-        let empty = Some(VoterStatus::default());
-        assert_eq!(
-            states([Some(status("a", 1, &["a"])), empty.clone(), empty]),
-            ["follows", "rests", "rests"]
-        );
     }
 }

@@ -6,6 +6,7 @@ use thane_wire::rpc::{Member, OrderVoter};
 
 use super::finding::{Finding, Severity};
 use super::view::View;
+use crate::quorum::{NEW_DISK, Outlook};
 
 /// Maximum acceptable disk write latency in microseconds. A slower disk delays all publishers.
 const SLOW: u64 = 50_000;
@@ -16,14 +17,16 @@ const FREE_MIN: u64 = 1 << 30;
 
 /// Reports problems with the voters, if the cluster has any.
 pub(super) fn check(voters: &[OrderVoter], members: &[Member]) -> Vec<Finding> {
-    let majority = Majority::of(voters);
+    let outlook = Outlook::of(voters);
     let mut findings: Vec<Finding> = Vec::new();
     // Groups have the same voters, so a problem in several groups is reported once.
-    let by_name: BTreeMap<&str, &OrderVoter> =
-        voters.iter().map(|voter: &OrderVoter| (voter.member.as_str(), voter)).collect();
-    match majority {
-        Majority::Leads => {}
-        Majority::IsThere => findings.push(Finding::new(
+    let mut worst_last: Vec<_> = voters.iter().collect();
+    worst_last.sort_by_key(|voter| (voter.state == "unreachable", !voter.problem.is_empty()));
+    let by_name: BTreeMap<_, _> =
+        worst_last.into_iter().map(|voter| (voter.member.as_str(), voter)).collect();
+    match outlook {
+        Outlook { works: true, .. } | Outlook { voters: 0, .. } => {}
+        Outlook { there, needed, .. } if there >= needed => findings.push(Finding::new(
             Severity::Error,
             "order-stopped",
             "order",
@@ -31,7 +34,7 @@ pub(super) fn check(voters: &[OrderVoter], members: &[Member]) -> Vec<Finding> {
             "A quorum of voters is available and should elect a leader within seconds, so check again. If there is \
              still no leader, check the voters' logs.",
         )),
-        Majority::IsMissing { there, needed } => findings.push(Finding::new(
+        Outlook { there, needed, .. } => findings.push(Finding::new(
             Severity::Error,
             "order-stopped",
             "order",
@@ -54,37 +57,10 @@ pub(super) fn check(voters: &[OrderVoter], members: &[Member]) -> Vec<Finding> {
         ));
     }
     for (name, voter) in &by_name {
-        findings.extend(one(name, voter, majority));
+        findings.extend(one(name, voter, &outlook));
     }
     findings.extend(together(&by_name, members));
     findings
-}
-
-/// Whether the voters have a quorum and a leader, in the group that is in the worst state.
-#[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
-enum Majority {
-    IsMissing { there: usize, needed: usize },
-    IsThere,
-    Leads,
-}
-
-impl Majority {
-    fn of(voters: &[OrderVoter]) -> Self {
-        let mut groups: BTreeMap<u64, Vec<&str>> = BTreeMap::new();
-        for it in voters.iter().filter(|voter| voter.state != "learns") {
-            groups.entry(it.group).or_default().push(&it.state);
-        }
-        let of_group = |states: Vec<&str>| {
-            let there = states.iter().filter(|state| matches!(**state, "leads" | "follows")).count();
-            let needed = states.len() / 2 + 1;
-            match states.contains(&"leads") {
-                _ if there < needed => Self::IsMissing { there, needed },
-                false => Self::IsThere,
-                true => Self::Leads,
-            }
-        };
-        groups.into_values().map(of_group).min().unwrap_or(Self::Leads)
-    }
 }
 
 /// Reports the problems that the agent itself has noticed with the voters' startup, and with members that publish
@@ -120,18 +96,24 @@ pub(super) fn beginnings(own: &View, has_voters: bool) -> Vec<Finding> {
     findings
 }
 
-fn one(name: &str, voter: &OrderVoter, majority: Majority) -> Vec<Finding> {
+fn one(name: &str, voter: &OrderVoter, outlook: &Outlook) -> Vec<Finding> {
     let OrderVoter { state, behind, slowest, sync, free, problem, .. } = voter;
     let warning = |kind: &'static str, what: String, remedy: &str| {
         Finding::new(Severity::Warning, kind, name, what, remedy)
     };
     let mut findings: Vec<Finding> = Vec::new();
     match state.as_str() {
+        "follows" | "unreachable" if !problem.is_empty() => findings.push(warning(
+            "order-link",
+            format!("is a voter, and {problem}, so the cluster tolerates fewer failures"),
+            "Every voter must be able to open TCP connections to the gossip port of every other voter. Check the \
+             firewalls and routes between these hosts, in both directions.",
+        )),
         "unreachable" => findings.push(warning(
             "order-voter",
             "is a voter, but cannot be reached".to_owned(),
             // Only a majority can change the voters.
-            if majority == Majority::Leads {
+            if outlook.works {
                 "Restart its agent. If the host is permanently gone, remove the voter with 'thane order remove' and \
                  add another with 'thane order add'."
             } else {
@@ -141,7 +123,12 @@ fn one(name: &str, voter: &OrderVoter, majority: Majority) -> Vec<Finding> {
         "rests" => findings.push(warning(
             "order-voter",
             format!("is a voter, but is not participating: {problem}"),
-            "Free space on its disk, or fix the reported error. The voter retries every ten seconds.",
+            if problem == NEW_DISK {
+                "While the other voters have a quorum, it copies the log and regains its vote automatically. Do not stop \
+                 another voter until then."
+            } else {
+                "Free space on its disk, or fix the reported error. The voter retries every ten seconds."
+            },
         )),
         _ => {}
     }
@@ -226,6 +213,10 @@ mod tests {
         for (bad, kind) in [
             (voter("c", "unreachable"), "order-voter"),
             (voter("c", "rests"), "order-voter"),
+            (
+                OrderVoter { problem: "it has no working connection to b".into(), ..good[2].clone() },
+                "order-link",
+            ),
             (OrderVoter { sync: 60_000, ..good[2].clone() }, "order-disk-slow"),
             (OrderVoter { behind: 2000, ..good[2].clone() }, "order-behind"),
             (OrderVoter { free: 1 << 20, ..good[2].clone() }, "order-disk-full"),

@@ -7,6 +7,7 @@ use thane::topics::authority::{Answer, Question, Voter, VoterStatus, service};
 use thane::{Node, State};
 
 use super::text::Text;
+use crate::quorum::distinct_voters;
 
 /// Maximum time that the voter in this process may take to report its status. It normally responds immediately.
 const STATUS_TIMEOUT: Duration = Duration::from_secs(1);
@@ -60,7 +61,7 @@ impl Group {
 
 /// The number of additional voters that may fail, or `None` if the reachable voters are not a quorum.
 fn failure_tolerance(status: &VoterStatus) -> Option<usize> {
-    let voters = || status.voters.iter().filter(|voter| voter.has_vote);
+    let voters = || distinct_voters(&status.voters).filter(|voter| voter.has_vote);
     voters().filter(|voter| voter.is_reached).count().checked_sub(voters().count() / 2 + 1)
 }
 
@@ -101,8 +102,8 @@ impl Raft {
         // Only a leader contacts every voter, so the other voters cannot report these.
         let leading = || self.groups.iter().filter(|group| group.role == Role::Leader);
         for (name, help, value) in PEER_GAUGES {
-            let peers =
-                leading().flat_map(|group| distinct_voters(&group.status).map(move |voter| (group, voter)));
+            let peers = leading()
+                .flat_map(|group| distinct_voters(&group.status.voters).map(move |voter| (group, voter)));
             let samples = peers.filter_map(|(group, voter)| {
                 Some(([("group", &*group.label), ("voter", &*voter.name)], value(voter)?))
             });
@@ -113,12 +114,6 @@ impl Raft {
             write_disk(text, &group.status);
         }
     }
-}
-
-/// While a voter's disk is being replaced, its name is listed once for each disk. Duplicate series would invalidate the whole scrape.
-fn distinct_voters(status: &VoterStatus) -> impl Iterator<Item = &Voter> {
-    let disks_by_name = status.voters.chunk_by(|a, b| a.name == b.name);
-    disks_by_name.filter_map(|disks| disks.iter().max_by_key(|disk| (disk.has_vote, disk.is_reached)))
 }
 
 fn write_disk(text: &mut Text, status: &VoterStatus) {

@@ -115,6 +115,27 @@ fn voters_are_set_up_with_one_flag_and_managed_with_commands() {
 }
 
 #[test]
+fn the_next_voter_can_be_stopped_as_soon_as_the_status_says_so() {
+    let folders = Folders::new("wiped");
+    let mut a = folders.start("a", None);
+    let [b, mut c] = ["b", "c"].map(|name| folders.start(name, Some(&a)));
+    wait_for(&b, |status| status["works"] == true && status["may_fail"] == 1);
+    assert!(thane(&b, &["order", "transfer", "a"]).0);
+    c.kill();
+    let (_, status) = said(&b, &["order", "status"]);
+    assert!(!status.contains("can tolerate"), "the leader has not noticed yet, but c is gone: {status}");
+
+    fs::remove_dir_all(folders.of("c")).unwrap();
+    let _c = folders.start("c", Some(&a));
+    wait_for(&b, |status| {
+        assert_eq!(status["voters"].as_array().map(Vec::len), Some(3), "{status}");
+        status["may_fail"] == 1
+    });
+    a.kill();
+    wait_for(&b, |status| status["works"] == true && state(status, "a") == Some("unreachable"));
+}
+
+#[test]
 fn a_voter_without_a_data_directory_reports_it_at_startup() {
     let without: Agent = Agent::spawn(&["-node=a", "-order-voters=a,b,c"]);
     without.wait_for("a is one of the voters, but has no data directory; set data_dir");

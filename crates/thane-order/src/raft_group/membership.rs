@@ -53,15 +53,9 @@ impl<M: Member> RaftGroup<M> {
                 self.change_voters(|voters| _ = voters.insert(disk)).await
             }
             Change::Remove(name) => {
-                let learners = members.nodes().filter(|(id, node)| node.addr == name && !voters.contains(id));
-                let learners: BTreeSet<DiskId> = learners.map(|(id, _)| *id).collect();
                 let voter = named(&name);
-                if voter.is_none() && learners.is_empty() {
+                if !self.remove_learners(&name).await? && voter.is_none() {
                     return Err(Error::not_found(format!("{name} is no voter")));
-                }
-                if !learners.is_empty() {
-                    let removed = ChangeMembers::RemoveNodes(learners);
-                    self.in_time(self.raft.change_membership(removed, false)).await?;
                 }
                 match voter {
                     Some(_) if voters.len() == 1 => {
@@ -87,6 +81,18 @@ impl<M: Member> RaftGroup<M> {
                 self.transfer_leadership(disk, &name).await
             }
         }
+    }
+
+    /// Removes a member's disks that have no vote. Returns whether it had any.
+    async fn remove_learners(&self, name: &str) -> Result<bool, Error> {
+        let members = self.metrics().membership_config.membership().clone();
+        let is_named = |id: &DiskId| members.get_node(id).is_some_and(|node| node.addr == name);
+        let learners: BTreeSet<_> = members.learner_ids().filter(is_named).collect();
+        if learners.is_empty() {
+            return Ok(false);
+        }
+        self.in_time(self.raft.change_membership(ChangeMembers::RemoveNodes(learners), false)).await?;
+        Ok(true)
     }
 
     /// Waits until one of these voters leads, so that the operator's next command does not run into the election.
@@ -365,7 +371,9 @@ impl<M: Member> RaftGroup<M> {
             voters.remove(&old);
             voters.insert(disk);
         })
-        .await
+        .await?;
+        // The member may have lost further disks while it was catching up.
+        self.remove_learners(name).await.map(drop)
     }
 
     /// Compacts the log by taking a snapshot and purging the entries before it. Entries are retained until this

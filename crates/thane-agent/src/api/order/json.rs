@@ -7,6 +7,7 @@ use thane_wire::rpc::{Explanation, OrderVoter, SessionEntry};
 
 use crate::api::locks::SessionDocument;
 use crate::format::span;
+use crate::quorum::Outlook;
 
 /// The status of the voters.
 #[derive(Serialize)]
@@ -110,35 +111,7 @@ impl MissingVoter {
     }
 }
 
-/// An assessment of the voters.
-#[derive(Debug, Default, PartialEq, Eq)]
-pub(crate) struct Outlook {
-    /// Whether messages can be ordered.
-    pub(crate) works: bool,
-    /// The number of additional voter failures that can be tolerated.
-    pub(crate) may_fail: usize,
-    /// The number of voters in a quorum. `there` is the number that are participating.
-    needed: usize,
-    there: usize,
-    voters: usize,
-    group: u64,
-}
-
 impl Outlook {
-    /// Assesses the group that is in the worst state.
-    pub(crate) fn of(voters: &[OrderVoter]) -> Self {
-        let groups = (0..=voters.iter().map(|it| it.group).max().unwrap_or_default()).map(|group: u64| {
-            let votes = || voters.iter().filter(|voter| voter.group == group && voter.state != "learns");
-            let there = votes().filter(|voter| matches!(voter.state.as_str(), "leads" | "follows")).count();
-            let (all, has_leader) = (votes().count(), votes().any(|voter| voter.state == "leads"));
-            let needed = all / 2 + 1;
-            // A partitioned leader may not have noticed the partition yet.
-            let works = has_leader && there >= needed;
-            Self { works, may_fail: there.saturating_sub(needed), needed, there, voters: all, group }
-        });
-        groups.min_by_key(|outlook| (outlook.works, outlook.may_fail)).unwrap_or_default()
-    }
-
     pub(crate) fn sentence(&self) -> String {
         match self {
             Self { works: false, needed, there, voters, .. } if there < needed => format!(
@@ -149,6 +122,10 @@ impl Outlook {
             }
             Self { voters: 1, .. } => {
                 "There is only one voter. If it fails, nothing can be ordered.".to_owned()
+            }
+            Self { may_fail: 0, there, needed, .. } if there > needed => {
+                "Some voters cannot reach each other. If the leader fails, they may not elect a new one."
+                    .to_owned()
             }
             Self { may_fail: 0, .. } => "If one more voter fails, nothing can be ordered.".to_owned(),
             Self { may_fail: 1, .. } => "The cluster can tolerate one more voter failure.".to_owned(),
@@ -188,24 +165,6 @@ impl Outlook {
 #[cfg(test)]
 mod tests {
     use super::*;
-
-    #[test]
-    fn the_outlook_reflects_the_worst_group() {
-        let voter =
-            |group: u64, state: &str| OrderVoter { group, state: state.into(), ..OrderVoter::default() };
-        let outlook = |states: &[(u64, &str)]| {
-            let voters: Vec<OrderVoter> = states.iter().map(|(group, state)| voter(*group, state)).collect();
-            let Outlook { works, may_fail, .. } = Outlook::of(&voters);
-            (works, may_fail)
-        };
-        let all: [(u64, &str); 3] = [(0, "leads"), (0, "follows"), (0, "follows")];
-        assert_eq!(outlook(&all), (true, 1));
-        assert_eq!(outlook(&[all[0], all[1], (0, "unreachable"), (0, "learns")]), (true, 0));
-        assert_eq!(outlook(&[all[1], (0, "unreachable"), (0, "rests")]), (false, 0));
-        assert_eq!(outlook(&[all[0], (0, "unreachable"), (0, "unreachable")]), (false, 0));
-        assert_eq!(outlook(&[all[0], all[1], all[2], (1, "leads"), (1, "rests"), (1, "follows")]), (true, 0));
-        assert_eq!(outlook(&[]), (false, 0));
-    }
 
     #[test]
     fn the_missing_voters_are_named_without_a_quorum() {

@@ -83,7 +83,9 @@ fn keys_are_edited_with_compare_and_set_on_a_narrow_screen() {
         edit_during_another_change(&mut browser, place, &keys, &axe);
         create_and_delete(&mut browser, place, &keys);
     }
-    assert!(browser.complaints().iter().all(|text| text.contains("409")), "{:?}", browser.complaints());
+    // The page may still be reloading a key when the key is deleted.
+    let is_expected = |text: &String| text.contains("409") || text.contains("404");
+    assert!(browser.complaints().iter().all(is_expected), "{:?}", browser.complaints());
 }
 
 fn edit_during_another_change(browser: &mut Browser, place: &str, keys: &Keys<'_>, axe: &str) {
