@@ -36,8 +36,9 @@ const SHIFTS_PER_DAY: u32 = 4;
 const SHIFT: Duration = Duration::from_secs(24 * 3600 / SHIFTS_PER_DAY as u64);
 /// The number of days between two guests.
 const GUEST_DAYS: u32 = 6;
-/// The number of months for which a killed guest stays away.
-const AWAY_MONTHS: usize = 4;
+/// The number of months for which a killed guest stays away. The absent guests' disks take memory, so their number must stop
+/// growing with the warm-up.
+const AWAY_MONTHS: usize = WARM_UP_MONTHS;
 /// How far the clock of a returning guest may be ahead, in milliseconds.
 const CLOCK_ERRORS: [i64; 3] = [0, 10 * YEAR_MS, -30 * YEAR_MS];
 const YEAR_MS: i64 = 365 * 24 * 3600 * 1000;

@@ -16,6 +16,8 @@ use crate::HostId;
 
 /// Time limit for each step of a visitor's leave.
 const LEAVING: Duration = Duration::from_millis(50);
+/// More than the number of streams that a visitor opens while it joins.
+const FIRST_STREAMS: u64 = 8;
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(super) enum Role {
@@ -39,7 +41,10 @@ impl<L: Layer> Layer for GossipOnly<L> {
 
     fn exchange(&mut self, cx: &mut LayerContext<'_>, heard: Option<&[u8]>) -> Option<Vec<u8>> {
         // The store exchanges only digests here, and the time by which it dates its writes.
-        (self.number() == kv::NUMBER).then(|| self.0.exchange(cx, heard))?
+        let section = (self.number() == kv::NUMBER).then(|| self.0.exchange(cx, heard))?;
+        // Cancel the copy that the store has just requested, before a resident spends time on the response.
+        (0..FIRST_STREAMS).for_each(|stream| cx.close(StreamId(stream)));
+        section
     }
 
     fn timer(&mut self, cx: &mut LayerContext<'_>, timer: u64) {
