@@ -51,6 +51,11 @@ pub enum Input {
     SendsHeld,
     /// [`Node::handle_sends_resumed`].
     SendsResumed,
+    /// [`Node::handle_address_changed`].
+    AddressChanged {
+        /// The address to advertise from now on.
+        addr: SocketAddr,
+    },
     /// [`Node::handle_stream_accepted`].
     StreamAccepted {
         /// The peer's address.

@@ -11,6 +11,8 @@
 //! | [`serf`] | Serf's view of members, its events and queries, and asynchronous commands |
 //! | [`packets`] | decoding and dispatching incoming packets |
 //! | [`cell_guard`] | keeping out members of other cells |
+//! | [`reconnect_guard`] | keeping automatic reconnections out of other clusters |
+//! | [`arrival`] | changes of this node's own address |
 //! | [`identities`] | admitting only members with a valid identity |
 //! | [`streams`] | TCP exchanges from dial to close |
 //! | [`held`] | periods in which packets cannot be sent |
@@ -19,6 +21,7 @@
 //! | [`evidence`] | the reasons for members' states, and dropped packets |
 
 mod anti_entropy;
+mod arrival;
 mod cell_guard;
 mod detector;
 mod dissemination;
@@ -28,6 +31,7 @@ pub(crate) mod identities;
 mod layers;
 mod occupancy;
 mod packets;
+mod reconnect_guard;
 mod serf;
 mod streams;
 
@@ -41,6 +45,7 @@ use thane_wire::packet::{Codec, CodecConfig};
 use thane_wire::tags::Tags;
 
 use self::anti_entropy::AntiEntropy;
+use self::arrival::Arrival;
 use self::detector::FailureDetector;
 use self::dissemination::Dissemination;
 use self::identities::Gatekeeper;
@@ -111,6 +116,7 @@ pub struct Node {
     next_op: u64,
     rejoin: Rejoin,
     seeds: Seeds,
+    arrival: Arrival,
     gatekeeper: Gatekeeper,
 }
 
@@ -161,6 +167,7 @@ impl Node {
             next_op: 0,
             rejoin: Rejoin::default(),
             seeds: Seeds::default(),
+            arrival: Arrival::new(now),
             gatekeeper: Gatekeeper::default(),
         };
         node.detector.announce_ourselves(&mut node.cx, Cause::Started, None);

@@ -88,7 +88,7 @@ pub struct Peer {
 pub struct Restored {
     /// Clocks and incarnation.
     pub marks: Marks,
-    /// Members that were alive.
+    /// Members that were alive, which may include the node itself.
     pub alive: Vec<Peer>,
     /// Members that had failed but were not yet reaped.
     pub failed: Vec<Peer>,
@@ -319,6 +319,14 @@ impl SnapshotLog {
             lost: peers(&self.lost),
             seen: self.seen.iter().filter(|event| event.ltime > declined).collect(),
         }
+    }
+
+    /// Like [`SnapshotLog::restored`], but lists the node itself too, so that it can tell whether its address has changed.
+    pub fn restored_with_self(&self, own_name: &str) -> Restored {
+        let mut restored = self.restored(own_name);
+        let former = self.alive.get(own_name).and_then(|addr| addr.parse().ok());
+        restored.alive.extend(former.map(|addr| Peer { name: own_name.into(), addr }));
+        restored
     }
 
     /// Adds a record to be written.

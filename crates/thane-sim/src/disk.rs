@@ -201,7 +201,7 @@ impl Disk {
             *bytes = (*bytes).min(found.whole_bytes);
             *bytes > 0
         });
-        let restored = found.log.restored(name);
+        let restored = found.log.restored_with_self(name);
         self.writer = Some(Writer {
             log: found.log,
             bytes: found.whole_bytes,

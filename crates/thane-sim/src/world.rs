@@ -540,14 +540,38 @@ impl<O: Observer> World<O> {
     /// If a process is running on the host.
     pub fn move_host(&mut self, host: HostId) -> SocketAddr {
         assert!(self.hosts[host.index()].node.is_none(), "cannot move {host:?} while a process is running");
-        self.tally.moves += 1;
-        let number = self.tally.moves as u32;
+        self.change_address(host)
+    }
+
+    /// Gives a host an unused address, like a new DHCP lease. A running process notices the change immediately.
+    ///
+    /// # Panics
+    /// If the host's process is paused.
+    pub fn change_address(&mut self, host: HostId) -> SocketAddr {
+        let number = self.tally.moves as u32 + 1;
         let addr = SocketAddr::new(Ipv4Addr::from_bits(0x0a80_0000 + number).into(), 7946);
+        self.assign_address(host, addr);
+        addr
+    }
+
+    /// Gives the address of `owner` to `heir`, which may belong to another cluster. `owner` gets an unused address.
+    ///
+    /// # Panics
+    /// If a process on either host is paused.
+    pub fn reuse_address(&mut self, owner: HostId, heir: HostId) {
+        let addr = self.addr(owner);
+        self.change_address(owner);
+        self.assign_address(heir, addr);
+    }
+
+    fn assign_address(&mut self, host: HostId, addr: SocketAddr) {
+        assert!(self.hosts[host.index()].paused_until.is_none(), "cannot move {host:?} while it is paused");
+        self.tally.moves += 1;
         let free = self.addrs.change(host, addr);
         assert!(free, "{addr} is already in use");
         let config = &mut self.hosts[host.index()].config;
         (config.advertise, config.bind_port) = (addr, addr.port());
-        addr
+        self.command(host, |node, now| node.handle_address_changed(now, addr));
     }
 
     /// Runs a command on the node, as its application would, and processes the outputs. Returns `None` if no process is

@@ -55,9 +55,7 @@ pub(crate) async fn resolve_listen(
     let (host, port) = split_listen(text.trim(), default_port).map_err(wrong)?;
     // Binding to port 0 picks a free port, so advertising port 0 means the port that was picked.
     let port = if port == 0 && field != BIND { default_port } else { port };
-    if field != BIND
-        && let Some(ip) = advertise::machine_ip(&host).map_err(wrong)?
-    {
+    if let Some(ip) = advertise::machine_ip(&host).map_err(wrong)? {
         return Ok(SocketAddr::new(ip, port));
     }
     if host.is_empty() {
@@ -67,6 +65,12 @@ pub(crate) async fn resolve_listen(
     let addrs: Vec<SocketAddr> = found.into_iter().map(sockets::canonical).collect();
     let ipv4 = addrs.iter().find(|addr| addr.is_ipv4());
     ipv4.or(addrs.first()).copied().ok_or_else(|| wrong(format!("the name {host} has no address")))
+}
+
+/// Returns the interface or network that an address of this machine names, if it names one.
+pub(crate) fn selector_in(text: &str) -> Option<String> {
+    let (host, _port) = split_listen(text.trim(), DEFAULT_PORT).ok()?;
+    matches!(advertise::machine_ip(&host), Ok(Some(_))).then_some(host)
 }
 
 fn split_listen(text: &str, default_port: u16) -> Result<(String, u16), String> {

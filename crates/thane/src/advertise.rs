@@ -51,7 +51,7 @@ pub fn machine_public_ip() -> Option<IpAddr> {
     if_addrs::get_if_addrs().ok()?.iter().map(Interface::ip).find(|ip| is_public(*ip))
 }
 
-fn choose_of_machine(interfaces: &[Interface], text: &str) -> Result<Option<IpAddr>, String> {
+pub(crate) fn choose_of_machine(interfaces: &[Interface], text: &str) -> Result<Option<IpAddr>, String> {
     if let Some((network, prefix)) = text.split_once('/') {
         let wrong =
             || format!("{text} is not a valid network; use CIDR notation, such as 10.0.0.0/8 or fd00::/8");
@@ -71,7 +71,7 @@ fn choose_of_machine(interfaces: &[Interface], text: &str) -> Result<Option<IpAd
 }
 
 /// The device name of an interface. The system may report an address label instead, such as `eth0:1`.
-fn device(interface: &Interface) -> &str {
+pub(crate) fn device(interface: &Interface) -> &str {
     interface.name.split(':').next().unwrap_or_default()
 }
 
@@ -95,7 +95,7 @@ fn is_within(ip: IpAddr, network: IpAddr, prefix: u32) -> bool {
     }
 }
 
-fn private_ip(interfaces: &[Interface], default_route: Option<Ipv4Addr>) -> Option<Ipv4Addr> {
+pub(crate) fn private_ip(interfaces: &[Interface], default_route: Option<Ipv4Addr>) -> Option<Ipv4Addr> {
     let candidates = || {
         interfaces.iter().filter(|interface| !interface.is_loopback()).filter_map(|interface| match interface
             .ip()
@@ -140,7 +140,7 @@ pub(crate) fn is_public(ip: IpAddr) -> bool {
 
 /// The source address of the default route. Nothing is sent: connecting a UDP socket only consults the routing table.
 /// The destination is a documentation address (RFC 5737), which matches only a default route.
-fn default_route_ip() -> Option<Ipv4Addr> {
+pub(crate) fn default_route_ip() -> Option<Ipv4Addr> {
     let socket = UdpSocket::bind((Ipv4Addr::UNSPECIFIED, 0)).ok()?;
     socket.connect((Ipv4Addr::new(192, 0, 2, 1), 9)).ok()?;
     match socket.local_addr().ok()?.ip() {
@@ -191,10 +191,10 @@ fn choose_on_interface(interfaces: &[Interface], name: &str, bind: SocketAddr) -
 }
 
 #[cfg(test)]
-mod tests {
+pub(crate) mod tests {
     use super::*;
 
-    fn interface(name: &str, ip: &str) -> Interface {
+    pub(crate) fn interface(name: &str, ip: &str) -> Interface {
         let addr = match ip.parse().unwrap() {
             IpAddr::V4(ip) => if_addrs::IfAddr::V4(if_addrs::Ifv4Addr {
                 ip,

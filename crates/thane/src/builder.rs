@@ -14,6 +14,7 @@ use tokio::runtime::Handle;
 
 use crate::access::OperatorPublicKey;
 use crate::addr;
+use crate::address_watch::{AddressWatch, Choice};
 use crate::addresses::{OwnAddress, PeerAddresses};
 use crate::advertise;
 use crate::driver::{self, Files, Names};
@@ -75,6 +76,7 @@ pub struct Builder {
     keyring: Keyring,
     keyring_file: Option<PathBuf>,
     snapshot_path: Option<PathBuf>,
+    fallback_snapshot_path: Option<PathBuf>,
     rejoin_after_leave: bool,
     record: Option<PathBuf>,
     record_limit: Option<u64>,
@@ -106,7 +108,8 @@ impl Builder {
     }
 
     /// Sets the address to listen on: `host`, `host:port`, `[v6]`, `[v6]:port` or a [`SocketAddr`]. Port 0 picks a port
-    /// that is free for both UDP and TCP. Default: `0.0.0.0:7946`.
+    /// that is free for both UDP and TCP. The host may also be a network or an interface, as in [`Builder::advertise`].
+    /// Default: `0.0.0.0:7946`.
     pub fn bind<Kind>(mut self, addr: impl OwnAddress<Kind>) -> Self {
         self.bind = Some(addr.into_text());
         self
@@ -115,6 +118,9 @@ impl Builder {
     /// Sets the address that the node advertises, in the same forms as `bind`. The port defaults to the bound port.
     /// `10.0.0.0/8` selects the machine's address in that network, and `eth1` the address of that interface. Default:
     /// the bound address, or a private address of the machine if the node is bound to `0.0.0.0`.
+    ///
+    /// If the machine loses an address that the node selected itself, the node selects again and announces the result. It
+    /// reports the loss of any other address with [`Node::lost_address`].
     pub fn advertise<Kind>(mut self, addr: impl OwnAddress<Kind>) -> Self {
         self.advertise = Some(addr.into_text());
         self
@@ -188,6 +194,13 @@ impl Builder {
     /// while the node is running are logged and retried.
     pub fn snapshot_path(mut self, path: impl Into<PathBuf>) -> Self {
         self.snapshot_path = Some(path.into());
+        self
+    }
+
+    /// Sets the snapshot file to use if there is no [`Builder::snapshot_path`]. If this file is unusable, the node logs an
+    /// error and starts without a snapshot. Default: none.
+    pub fn fallback_snapshot_path(mut self, path: impl Into<PathBuf>) -> Self {
+        self.fallback_snapshot_path = Some(path.into());
         self
     }
 
@@ -510,6 +523,10 @@ impl Builder {
         let bind =
             addr::resolve_listen(addr::BIND, self.bind.as_deref().unwrap_or("0.0.0.0"), addr::DEFAULT_PORT)
                 .await?;
+        let bind_selector = match &self.interface {
+            Some(interface) if bind.ip().is_unspecified() => Some(interface.clone()),
+            _ => self.bind.as_deref().and_then(addr::selector_in),
+        };
         let bind = match &self.interface {
             Some(interface) => advertise::on_interface(interface, bind)?,
             None => bind,
@@ -518,6 +535,8 @@ impl Builder {
         let keyring_age = self.load_keyring().await?;
         let sockets = with_drivers(|| sockets::listen(bind))??;
         let advertise = self.advertise_addr(sockets.addr).await?;
+        let advertise_choice = self.advertise.as_deref().map(|text| Choice::from(addr::selector_in(text)));
+        let watch = AddressWatch::new((sockets.addr, bind_selector.into()), (advertise, advertise_choice));
         let networks = self.resolve_networks(advertise, sockets.addr.port()).await?;
         let snapshot = self.open_snapshot().await?;
         let keyring = self.keyring_file.take();
@@ -541,7 +560,7 @@ impl Builder {
         let uses_disk = layers.storage.is_some() || recording.is_some() || layers.identity.mode != Mode::Off;
         let begin = move || storage::begin(config, seed, layers, recording);
         let begun: Begun = if uses_disk { blocking(begin).await } else { begin() }?;
-        driver::start(begun, sockets, files, Names { resolver, seeds })
+        driver::start(begun, sockets, watch, files, Names { resolver, seeds })
     }
 
     fn assign_cell(&self, member: &str) -> Result<Option<Cell>, ConfigError> {
@@ -596,9 +615,18 @@ impl Builder {
     }
 
     async fn open_snapshot(&mut self) -> Result<Option<snapshot::Opened>, StartError> {
-        let Some(path) = self.snapshot_path.take() else { return Ok(None) };
-        let rejoin_after_leave = self.rejoin_after_leave;
-        blocking(move || snapshot::open(path, rejoin_after_leave)).await.map(Some)
+        let (is_required, rejoin_after_leave) = (self.snapshot_path.is_some(), self.rejoin_after_leave);
+        let Some(path) = self.snapshot_path.take().or(self.fallback_snapshot_path.take()) else {
+            return Ok(None);
+        };
+        match blocking(move || snapshot::open(path, rejoin_after_leave)).await {
+            Err(error) if !is_required => {
+                tracing::error!(target: "thane::serf", kind = "snapshot_error", "{error}; until that is fixed, this node does \
+                     not remember its cluster across restarts");
+                Ok(None)
+            }
+            opened => opened.map(Some),
+        }
     }
 
     /// Returns the address to advertise, given the bound address.

@@ -33,6 +33,7 @@ use self::command::Reply;
 use self::layer_handles::LayerHandles;
 use self::outputs::Failures;
 use crate::addr::JoinTarget;
+use crate::address_watch::AddressWatch;
 use crate::events::Hub;
 use crate::identity::Own;
 use crate::keyring_file::KeyringWriter;
@@ -118,6 +119,7 @@ struct Driver {
     /// Zero on the core's clock.
     start: Instant,
     sockets: Sockets,
+    address_watch: AddressWatch,
     /// The receive buffer. It is never zeroed, so only the pages that packets have filled occupy memory.
     packet: Vec<u8>,
     streams: Streams,
@@ -264,6 +266,7 @@ impl Driver {
                     self.kept(kept);
                     self.drain();
                 }
+                () = self.address_watch.due() => self.check_addresses(),
                 () = &mut sleep => {}
             }
             if self.now().since(self.core.poll_timeout()) >= LATE {
@@ -283,6 +286,13 @@ impl Driver {
                 tokio::task::yield_now().await;
                 self.let_others_read().await;
             }
+        }
+    }
+
+    fn check_addresses(&mut self) {
+        if let Some(addr) = self.address_watch.check(&mut self.sockets) {
+            self.core.handle(self.now(), Input::AddressChanged { addr });
+            self.drain();
         }
     }
 

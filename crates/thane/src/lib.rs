@@ -101,6 +101,7 @@
 
 pub mod access;
 mod addr;
+mod address_watch;
 pub mod addresses;
 mod advertise;
 mod builder;

@@ -5,7 +5,7 @@
 
 use std::collections::BTreeMap;
 use std::fmt;
-use std::net::SocketAddr;
+use std::net::{IpAddr, SocketAddr};
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::sync::{Arc, OnceLock};
 use std::time::Duration;
@@ -22,6 +22,7 @@ use tokio::task::JoinSet;
 use tokio::time::{Instant, sleep_until};
 
 use crate::addr::{self, JoinTarget};
+use crate::address_watch::Addresses;
 use crate::addresses::PeerAddresses;
 use crate::builder::Builder;
 use crate::calls::PendingCalls;
@@ -63,8 +64,7 @@ pub struct Node {
 /// stops the driver.
 pub(crate) struct Inner {
     pub(crate) name: String,
-    pub(crate) local_addr: SocketAddr,
-    pub(crate) advertise_addr: SocketAddr,
+    pub(crate) addresses: watch::Receiver<Addresses>,
     pub(crate) networks: Vec<Network>,
     pub(crate) start: Instant,
     /// The runtime on which the driver runs.
@@ -197,15 +197,26 @@ impl Node {
     /// The address that the node listens on for both UDP and TCP. The IP may be a wildcard; the port is the actual
     /// port.
     pub fn local_addr(&self) -> SocketAddr {
-        self.inner.local_addr
+        self.inner.addresses.borrow().local
     }
 
-    /// The address that the node advertises.
+    /// The address that the node advertises. It can change while the node runs; see [`Builder::advertise`].
     pub fn advertise_addr(&self) -> SocketAddr {
-        self.inner.advertise_addr
+        self.inner.addresses.borrow().advertised
     }
 
-    /// The node's networks, with its address on each; see [`crate::Builder::network`].
+    /// Waits until the node advertises an address other than `known`, and returns it. Returns `None` once the node has stopped.
+    pub async fn advertise_addr_changed(&self, known: SocketAddr) -> Option<SocketAddr> {
+        let mut addresses = self.inner.addresses.clone();
+        addresses.wait_for(|now| now.advertised != known).await.ok().map(|now| now.advertised)
+    }
+
+    /// An address that the node listens on or advertises, but that this machine no longer has.
+    pub fn lost_address(&self) -> Option<IpAddr> {
+        self.inner.addresses.borrow().lost
+    }
+
+    /// The node's networks, with its address on each at startup; see [`crate::Builder::network`].
     pub fn networks(&self) -> &[Network] {
         &self.inner.networks
     }
@@ -252,7 +263,7 @@ impl Node {
 
     async fn join_given(&self, given: Vec<String>, replay: Replay) -> Result<JoinReport, JoinError> {
         // Resolve on the node's runtime, because the caller may have a different runtime or none.
-        let (resolver, port) = (self.inner.resolver.clone(), self.inner.local_addr.port());
+        let (resolver, port) = (self.inner.resolver.clone(), self.local_addr().port());
         let resolved = async move { addr::resolve_join(&resolver, &given, port).await };
         let (targets, mut failed) =
             self.inner.runtime.spawn(resolved).await.map_err(|_ended| JoinError::Stopped)?;
@@ -441,6 +452,13 @@ impl Node {
     /// for more than a few seconds after a join, the node is probably behind NAT or a firewall.
     pub async fn is_unreached(&self) -> bool {
         self.read(Core::is_unreached).await.unwrap_or_default()
+    }
+
+    /// The address from which a member joined this node, if the member advertises a different address and has never responded
+    /// there. Such a member is usually behind NAT.
+    pub async fn joined_from_elsewhere(&self, name: &str) -> Option<IpAddr> {
+        let name = name.to_owned();
+        self.read(move |core| core.joined_from_elsewhere(&name)).await.flatten()
     }
 
     /// The node's protocol counters.
@@ -731,8 +749,8 @@ impl fmt::Debug for Node {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         f.debug_struct("Node")
             .field("name", &self.inner.name)
-            .field("local_addr", &self.inner.local_addr)
-            .field("advertise_addr", &self.inner.advertise_addr)
+            .field("local_addr", &self.local_addr())
+            .field("advertise_addr", &self.advertise_addr())
             .finish_non_exhaustive()
     }
 }

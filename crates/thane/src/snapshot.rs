@@ -119,7 +119,7 @@ fn warn_of(path: &Path, found: &thane_core::snapshot::Found) {
 impl Opened {
     /// The state to restore for the node with this name.
     pub(crate) fn restored(&self, own_name: &str) -> Restored {
-        self.log.restored(own_name)
+        self.log.restored_with_self(own_name)
     }
 
     /// Starts the writer thread.

@@ -35,6 +35,17 @@ pub(super) async fn resolve_own(text: &str) -> Result<SocketAddr, String> {
     }
 }
 
+/// Returns the form in which to pass an address to the node. A network or an interface is kept, so that the node can select
+/// again when the machine's address changes.
+pub(super) fn for_node(text: &str, resolved: SocketAddr) -> String {
+    match hostport::split(text) {
+        Ok((host, _port)) if matches!(thane::machine_ip(host), Ok(Some(_))) => {
+            format!("[{host}]:{}", resolved.port())
+        }
+        _ => resolved.to_string(),
+    }
+}
+
 /// Returns the bind address for the named interface, and whether the interface determined it. A wildcard `bind` selects
 /// the interface's first address that is not link-local. Any other `bind` must be one of the interface's addresses.
 ///

@@ -11,6 +11,7 @@ use std::time::Duration;
 use thane::access::{OperatorPublicKey, limits::KEYS_MAX};
 use thane::{Detector, NAME_BYTES_MAX, NETWORKS_MAX, Network, Profile, Tags, USER_EVENT_BYTES_MAX};
 use thane_services::definition::Specs;
+use thane_wire::limits::LABEL_BYTES_MAX;
 
 use super::access::AccessSettings;
 use super::config::{self, Layer};
@@ -42,7 +43,7 @@ pub(super) struct Settings {
     pub(super) node_name: Option<String>,
     pub(super) bind: String,
     pub(super) interface: Option<String>,
-    advertise: Option<String>,
+    pub(super) advertise: Option<String>,
     /// The name of each network, and its address if that differs from the advertised address. The node resolves these
     /// addresses itself, because they use the port that the node listens on.
     pub(super) networks: Vec<(String, Option<String>)>,
@@ -102,6 +103,7 @@ pub(super) struct Settings {
 #[derive(Debug, Clone, PartialEq, Default)]
 #[allow(clippy::struct_excessive_bools, reason = "each bool is a separate configuration key")]
 pub(super) struct Tuning {
+    pub(super) label: String,
     pub(super) detector: Detector,
     pub(super) reconnect_interval: Option<Duration>,
     pub(super) reconnect_timeout: Option<Duration>,
@@ -200,7 +202,7 @@ impl Settings {
         let own_files = OwnFiles::read(&config, given.list(config::FILES_FLAG), &mut warnings)?;
         let snapshot_path = own_files.snapshot;
         let rejoin_after_leave = config.bool("rejoin_after_leave");
-        if rejoin_after_leave && snapshot_path.is_none() {
+        if rejoin_after_leave && snapshot_path.is_none() && own_files.data_dir.is_none() {
             warnings.push("Warning: 'RejoinAfterLeave' enabled without snapshot file".to_owned());
         }
         // Serf silently ignores positional arguments, although they are often flags with a missing dash.
@@ -524,6 +526,7 @@ fn tuning(config: &Layer) -> Result<Tuning, String> {
     let detector = config.text("detector").unwrap_or_default();
     let detector = detector.parse().map_err(|unknown| format!("Invalid detector: {unknown} (-detector)"))?;
     Ok(Tuning {
+        label: config.text("label").unwrap_or_default().to_owned(),
         detector,
         reconnect_interval: span("reconnect_interval")?,
         reconnect_timeout: span("reconnect_timeout")?,
@@ -544,8 +547,14 @@ impl Tuning {
     /// Checks that the node supports these values.
     ///
     /// # Errors
-    /// Serf's message, if the user event size limit is too large.
+    /// If the label is too long, or Serf's message if the user event size limit is too large.
     pub(super) fn check(&self) -> Result<(), String> {
+        if self.label.len() > LABEL_BYTES_MAX {
+            let length = self.label.len();
+            return Err(format!(
+                "the label has {length} bytes, but the maximum is {LABEL_BYTES_MAX}; shorten -label"
+            ));
+        }
         if self.user_event_size_limit.is_some_and(|limit| limit > USER_EVENT_BYTES_MAX) {
             return Err(format!(
                 "user event size limit exceeds limit of {USER_EVENT_BYTES_MAX} bytes; lower user_event_size_limit"
@@ -566,6 +575,7 @@ impl Tuning {
         set(&mut config.user_event_size_limit, self.user_event_size_limit);
         set(&mut config.query_size_limit, self.query_size_limit);
         set(&mut config.query_response_size_limit, self.query_response_size_limit);
+        config.label.clone_from(&self.label);
         config.detector = self.detector;
         config.name_conflict_resolution = !self.disable_name_resolution;
         config.coordinates = !self.disable_coordinates;

@@ -17,7 +17,7 @@ use super::banner::{self, Row};
 use super::file_limit::FileLimit;
 use super::serving::Serving;
 use super::settings::{Place, Settings};
-use super::{dev, host, identity, keyring_file};
+use super::{address, dev, host, identity, keyring_file};
 use crate::api::Backend;
 use crate::api::agent::{Agent, KeepTags, PROTOCOL_MAX, check_tags};
 use crate::events::deliver_events;
@@ -37,6 +37,8 @@ const LEAVE_MARGIN: Duration = Duration::from_secs(2);
 const JOIN_PATIENCE: Duration = Duration::from_secs(15);
 /// The equivalent limit for multicast DNS, where silence is the only sign that there is no other agent.
 const DISCOVERY_PATIENCE: Duration = Duration::from_secs(1);
+/// The name of the snapshot in the data directory, which is used unless `-snapshot` is given.
+const SNAPSHOT_IN_DATA_DIR: &str = "members.snapshot";
 
 /// A running agent and its background tasks.
 pub(super) struct Running {
@@ -225,7 +227,7 @@ fn tell_service_manager() {
 }
 
 /// Starts discovery by multicast DNS, if it is enabled.
-fn discover(settings: &Settings, agent: &Arc<Agent>) -> Result<Option<MdnsHandle>, String> {
+pub(super) fn discover(settings: &Settings, agent: &Arc<Agent>) -> Result<Option<MdnsHandle>, String> {
     let Some(wanted) = settings.discovery.clone() else { return Ok(None) };
     if let Some(interface) = &wanted.interface {
         info!(target: "agent", "Starting mDNS listener on interface {interface}");
@@ -295,7 +297,7 @@ async fn start_node(settings: &Settings, place: &Place, tags: Tags) -> Result<(N
     let mut builder = Node::builder()
         .own_thread()
         .typed_errors(true)
-        .bind(place.bind.to_string())
+        .rejoin_after_leave(settings.rejoin_after_leave)
         .tags(tags)
         .profile(place.profile)
         .compression(settings.compression)
@@ -304,8 +306,12 @@ async fn start_node(settings: &Settings, place: &Place, tags: Tags) -> Result<(N
     if let Some(name) = &settings.node_name {
         builder = builder.name(name);
     }
-    if let Some(advertise) = place.advertise {
-        builder = builder.advertise(advertise.to_string());
+    builder = match &place.interface {
+        Some(interface) => builder.interface(interface).bind(format!("0.0.0.0:{}", place.bind.port())),
+        None => builder.bind(address::for_node(&settings.bind, place.bind)),
+    };
+    if let Some((text, resolved)) = settings.advertise.as_deref().zip(place.advertise) {
+        builder = builder.advertise(address::for_node(text, resolved));
     }
     for (name, addr) in &settings.networks {
         builder = builder.network(name, addr.clone());
@@ -317,9 +323,10 @@ async fn start_node(settings: &Settings, place: &Place, tags: Tags) -> Result<(N
         builder = builder.keyring_file(file);
     }
     if let Some(path) = &settings.snapshot_path {
-        builder = builder.snapshot_path(path).rejoin_after_leave(settings.rejoin_after_leave);
+        builder = builder.snapshot_path(path);
     }
     if let Some(folder) = settings.data_dir.clone() {
+        builder = builder.fallback_snapshot_path(folder.join(SNAPSHOT_IN_DATA_DIR));
         // Open the directory on a blocking thread, because it may need a repair after a power failure.
         let opened: Result<DataDir, OpenError> =
             spawn_blocking(move || DataDir::open(folder)).await.map_err(|error| error.to_string())?;

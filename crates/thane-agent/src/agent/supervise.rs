@@ -15,7 +15,7 @@ use super::joining::{join, stay_joined};
 use super::serving;
 use super::settings::Settings;
 use super::signals::{self, Caught, Held, Signals};
-use super::start::{Running, start};
+use super::start::{Running, discover, start};
 use super::validation::{self, invalid_level};
 use crate::api::agent::Leaving;
 use crate::exit::Exit;
@@ -246,6 +246,7 @@ impl Supervisor<'_> {
         let agent = Arc::clone(&self.running.agent);
         let stay_joined = stay_joined(&agent, self.settings, std::mem::take(&mut self.start_seeds));
         tokio::pin!(stay_joined);
+        let mut advertised = agent.node.advertise_addr();
         loop {
             tokio::select! {
                 caught = signals.next() => if let Some(end) = self.react(caught, signals).await {
@@ -255,11 +256,25 @@ impl Supervisor<'_> {
                 // The requester may have stopped waiting.
                 reply = agent.next_reload() => drop(reply.send(self.reload().await)),
                 reason = agent.node.stopped() => return self.node_stopped(&reason),
+                Some(addr) = agent.node.advertise_addr_changed(advertised) => {
+                    advertised = addr;
+                    self.restart_discovery();
+                }
                 () = &mut stay_joined => {
                     error!(target: "agent", "maximum retry join attempts made, exiting; could not join any -retry-join \
                         address");
                     return End::Abrupt;
                 }
+            }
+        }
+    }
+
+    /// Restarts multicast DNS, whose responses contain the advertised address.
+    fn restart_discovery(&mut self) {
+        match discover(self.settings, &self.running.agent) {
+            Ok(discovery) => self.running.discovery = discovery,
+            Err(reason) => {
+                error!(target: "agent", "mDNS still announces the old address: {reason}; restart the agent")
             }
         }
     }

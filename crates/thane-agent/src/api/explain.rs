@@ -44,6 +44,7 @@ pub(super) async fn explain(node: &thane::Node, name: &str) -> Result<Explanatio
         health: node.stats().await.health_score,
         answered: node.last_answer(name).await,
         suspicion_ends: node.suspicion_ends(name).await,
+        joined_from: node.joined_from_elsewhere(name).await,
     };
     known.explain(name)
 }
@@ -61,6 +62,8 @@ pub(crate) struct Known {
     pub(crate) health: u32,
     pub(crate) answered: Option<LastAnswer>,
     pub(crate) suspicion_ends: Option<Time>,
+    /// The source of the member's join, if the member has never responded at the different address that it advertises.
+    pub(crate) joined_from: Option<IpAddr>,
 }
 
 impl Known {
@@ -69,7 +72,7 @@ impl Known {
     /// # Errors
     /// If there is no such member. The error suggests a similar name.
     pub(crate) fn explain(&self, name: &str) -> Result<Explanation, Error> {
-        let Self { agent, clock, members, evidence, health, answered, suspicion_ends } = self;
+        let Self { agent, clock, members, evidence, health, answered, suspicion_ends, joined_from } = self;
         let Some(member) = members.iter().find(|member| &*member.name == name) else {
             return Err(unknown(name, members));
         };
@@ -99,7 +102,8 @@ impl Known {
             verdict_ns: suspicion_ends.map(|end| clock.unix_ns(end)),
             answered,
             evidence: Vec::new(),
-            advice: advice::advice(member, evidence, *health, agent),
+            advice: advice::behind_nat(member, evidence, *joined_from)
+                .unwrap_or_else(|| advice::advice(member, evidence, *health, agent)),
         };
         let mut before = None;
         for piece in evidence {

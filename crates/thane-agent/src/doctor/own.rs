@@ -66,6 +66,14 @@ const WATCHED: &[Watched] = &[
             address from the sender's join list, or give both the same label.",
     },
     Watched {
+        counter: "reconnects_refused",
+        severity: Severity::Warning,
+        kind: "other-cluster",
+        what: "reconnections were abandoned, because another cluster now has the address of a former member or a seed",
+        remedy: "The clusters have stayed separate, and the agent's log has the address. Give each cluster its own gossip \
+            key or -label. If they should be one cluster, run 'thane join' with that address.",
+    },
+    Watched {
         counter: "packets_dropped",
         severity: Severity::Warning,
         kind: "unreadable",

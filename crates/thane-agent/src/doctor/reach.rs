@@ -5,6 +5,8 @@ use super::view::View;
 
 /// The key in the section `agent` of the statistics and the diagnosis. It holds the advertised address until a member has reached it.
 pub(crate) const KEY: &str = "unreached_addr";
+/// The key in the section `agent` of the diagnosis for an address that the agent uses, but that its machine no longer has.
+pub(crate) const LOST_KEY: &str = "lost_addr";
 
 pub(crate) fn problem(addr: &str) -> String {
     format!(
@@ -20,9 +22,15 @@ pub(crate) fn remedy(addr: &str) -> String {
     )
 }
 
-/// Reports an agent that no member has reached. That state is normal for a moment after a join, so it is reported only
-/// after a probe has received no ack.
+/// Reports an agent that has lost its address, or that no member has reached. The second state is normal for a moment
+/// after a join, so it is reported only after a probe has received no ack.
 pub(super) fn check(view: &View) -> Option<Finding> {
+    if let Some(ip) = view.section("agent").get(LOST_KEY) {
+        let what = format!("its address {ip} is gone from this machine, so other members cannot reach it");
+        let remedy = "Restore the address, or restart the agent with the new address in -bind and -advertise. To follow \
+            address changes automatically, name an interface or a network there, or omit both flags.";
+        return Some(Finding::new(Severity::Error, "address-lost", view.name(), what, remedy));
+    }
     let addr = view.section("agent").get(KEY).filter(|_| view.number("total", "probes") > 1)?;
     Some(Finding::new(Severity::Error, "not-reached", view.name(), problem(addr), remedy(addr)))
 }

@@ -303,6 +303,12 @@ fn an_agent_that_was_never_reached_is_told_how_to_fix_its_address() {
 }
 
 #[test]
+fn a_lost_address_and_refused_reconnections_are_reported() {
+    check(&[("agent", "lost_addr", "10.0.0.1")], &[("address-lost", Severity::Error)]);
+    check(&[("recent", "reconnects_refused", "2")], &[("other-cluster", Severity::Warning)]);
+}
+
+#[test]
 fn views_are_compared_member_by_member() {
     let own = view("a", &[("a", 1, "alive"), ("b", 2, "alive"), ("c", 3, "failed"), ("d", 4, "left")], &[]);
     let mut peer =

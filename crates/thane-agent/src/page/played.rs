@@ -98,6 +98,7 @@ pub(crate) fn explain(
         health: view.health(),
         answered: view.last_answer(name),
         suspicion_ends: view.suspicion_ends(name),
+        joined_from: None,
     };
     known.explain(name)
 }

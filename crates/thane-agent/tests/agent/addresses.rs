@@ -3,6 +3,40 @@
 use std::process::Command;
 
 use crate::harness::Agent;
+use crate::voters::Folders;
+
+#[test]
+fn a_data_directory_remembers_the_members() {
+    let folders = Folders::new("remembered-members");
+    let data = format!("-data-dir={}", folders.of("seed"));
+    let snapshot = format!("{}/members.snapshot", folders.of("seed"));
+    let mut seed = Agent::start(&["-node=seed", &data]);
+    let other = Agent::start(&["-node=other", &format!("-join={}", seed.address("Bind addr"))]);
+    seed.wait_for("EventMemberJoin: other");
+    seed.signal("TERM");
+    seed.wait();
+
+    // The seed listens on a new port, so the other member cannot find it.
+    seed = Agent::start(&["-node=seed", &data]);
+    seed.wait_for("Re-joined to previously known node: other");
+    seed.kill();
+    drop(other);
+    seed = Agent::start(&["-node=seed", &data]);
+    seed.wait_for("is stale");
+    seed.kill();
+
+    std::fs::write(&snapshot, b"\x7fELF\0\0\x01\n").unwrap();
+    Agent::start(&["-node=seed", &data]).wait_for("does not remember its cluster across restarts");
+}
+
+#[test]
+fn only_agents_with_the_same_label_join() {
+    let seed = Agent::start(&["-node=seed", "-label=prod"]);
+    let join = format!("-retry-join={}", seed.address("Bind addr"));
+    Agent::start(&["-node=stranger", "-label=staging", &join]).wait_for("Join failed");
+    Agent::start(&["-node=friend", "-label=prod", &join]).wait_for("Join completed");
+    assert!(!seed.said().contains("EventMemberJoin: stranger"));
+}
 
 #[test]
 fn ambiguous_numeric_addresses_are_rejected() {

@@ -22,8 +22,8 @@ pub enum Event {
     Left(Change),
     /// A member failed.
     Failed(Change),
-    /// A member's tags or versions changed. Only a member that was gone can change its address, so a new address is
-    /// reported with [`Event::Joined`].
+    /// A member's tags or versions changed. This event also reports a change of this node's own address. Another
+    /// member's new address is reported with [`Event::Joined`].
     Updated(Change),
     /// A member was removed from the list.
     Reaped(Change),

@@ -154,6 +154,10 @@ counters! {
     name_conflicts,
     /// Times that this node reclaimed its name from an address that no longer responded.
     names_taken_over,
+    /// Times that this node announced a new address while it was running.
+    address_changes,
+    /// Reconnections that were abandoned because the peer belongs to another cluster.
+    reconnects_refused,
     /// Members rejected for an unusable address, incompatible versions, an application rule or the member limit.
     members_refused,
     /// State exchanges that the application rejected.

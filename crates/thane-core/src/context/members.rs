@@ -12,6 +12,7 @@ use super::recent_intents::IntentKind;
 use crate::api::event::{Cause, Event};
 use crate::api::member::{State, Status};
 use crate::gossip::broadcast_queue::Message;
+use crate::membership::capabilities::Capabilities;
 use crate::membership::entry::Entry;
 use crate::util::member_id::MemberId;
 
@@ -116,6 +117,10 @@ impl Context {
     pub(crate) fn detector_has_company(&self) -> bool {
         let own_is_live = matches!(self.table[self.own].state, State::Alive | State::Suspect);
         self.table.live() > usize::from(own_is_live)
+    }
+
+    pub(crate) fn guards_reconnects(&self) -> bool {
+        self.config.abilities.has(Capabilities::RECONNECT_GUARD)
     }
 
     /// Whether this is an address of this node, on any network.

@@ -32,6 +32,9 @@ pub(crate) enum Purpose {
     /// Verifies that the named member is at this address. If so, a state exchange follows as part of a join or
     /// reconnect.
     Ask { seq: u32, target: Arc<str>, op: Option<OpId> },
+    /// Fetches a peer's full list without sending this node's list (see `reconnect_guard`). A join follows if the list
+    /// meets the requirement.
+    Inspect { required: Requirement, op: Option<OpId> },
     /// The TCP half of a probe.
     Ping { seq: u32, target: Arc<str> },
     /// The TCP half of a direct check.
@@ -45,6 +48,15 @@ pub(crate) enum Purpose {
     Talk { layer: u8, first: Bytes },
     /// A handshake that is made only for its datagram keys.
     Handshake,
+}
+
+/// The condition that a peer's member list must meet before this node reconnects to the peer.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub(crate) enum Requirement {
+    /// The list does not give the names of this cluster's live members to other machines.
+    NoNamesakes,
+    /// In addition, the list has something in common with this cluster, or the peer is alone.
+    SharedMember,
 }
 
 /// An open stream, or one that is being opened.

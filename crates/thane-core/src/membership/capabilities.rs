@@ -32,9 +32,17 @@ impl Capabilities {
     pub const IDENTITY: Self = Self(1 << 4);
     /// Forgets the state that members leave behind, and compares only live state with members that do the same.
     pub const FORGETS: Self = Self(1 << 5);
+    /// Checks that a peer belongs to the same cluster before it reconnects, and tells a reconnecting peer whether it remembers
+    /// that peer.
+    pub const RECONNECT_GUARD: Self = Self(1 << 6);
     /// The capabilities of the core itself.
-    pub const CORE: Self =
-        Self(Self::SHORT_PINGS.0 | Self::DIGESTS.0 | Self::REACH_CHECK.0 | Self::FORGETS.0);
+    pub const CORE: Self = Self(
+        Self::SHORT_PINGS.0
+            | Self::DIGESTS.0
+            | Self::REACH_CHECK.0
+            | Self::FORGETS.0
+            | Self::RECONNECT_GUARD.0,
+    );
 
     /// Returns the capability of running a layer. The layer's number is its bit; layers use bits 16 and up.
     pub const fn layer(number: u8) -> Self {

@@ -2,7 +2,7 @@
 //! nodes can share sits behind one pointer, and fields that few members need sit behind a second pointer. The first
 //! piece of evidence, which is all that most members ever have, takes twelve bytes.
 
-use std::net::{Ipv4Addr, SocketAddr, SocketAddrV4};
+use std::net::{IpAddr, Ipv4Addr, SocketAddr, SocketAddrV4};
 use std::ops::Deref;
 use std::sync::Arc;
 use std::time::Duration;
@@ -48,6 +48,8 @@ struct Rare {
     silent_at: Option<SocketAddr>,
     /// Whether the member has acknowledged a direct ping at the address in use.
     way_works: bool,
+    /// The source of the member's join, if that differs from the announced address.
+    joined_from: Option<Box<IpAddr>>,
     /// When the member became leaving, failed or left. Used by the reaper.
     gone_since: Time,
     suspicion: Option<Box<Suspicion>>,
@@ -182,7 +184,7 @@ impl Entry {
         if before != self.addr() {
             self.forget_measurements();
             if let Some(rare) = &mut self.rare {
-                rare.silent_at = None;
+                (rare.silent_at, rare.joined_from) = (None, None);
             }
         }
     }
@@ -266,6 +268,14 @@ impl Entry {
 
     pub(crate) fn set_gone_since(&mut self, at: Time) {
         self.rare().gone_since = at;
+    }
+
+    pub(crate) fn joined_from(&self) -> Option<IpAddr> {
+        self.rare.as_ref()?.joined_from.as_deref().copied()
+    }
+
+    pub(crate) fn set_joined_from(&mut self, source: IpAddr) {
+        self.rare().joined_from = Some(Box::new(source));
     }
 
     pub(crate) fn suspicion(&self) -> Option<&Suspicion> {

@@ -1,9 +1,13 @@
 //! Evidence for operators: why a member is in its state, when it last responded, how long a suspect has left, and which
 //! packets were dropped.
 
+use std::net::{IpAddr, SocketAddr};
 use std::sync::Arc;
 
+use thane_wire::stream::PushPull;
+
 use super::Node;
+use crate::api::delegate::Candidate;
 use crate::api::event::{Comparison, DroppedPacket, Evidence, LastAnswer};
 use crate::util::time::Time;
 
@@ -17,6 +21,30 @@ impl Node {
     pub fn last_answer(&self, name: &str) -> Option<LastAnswer> {
         let answered = self.cx.table[self.cx.table.find(name)?].answered()?;
         Some(LastAnswer { at: answered.at, rtt: answered.rtt(), way: answered.way })
+    }
+
+    /// Returns the address from which a member joined this node, if the member advertises a different address and has never
+    /// responded there. Such a member is usually behind NAT.
+    pub fn joined_from_elsewhere(&self, name: &str) -> Option<IpAddr> {
+        let entry = &self.cx.table[self.cx.table.find(name)?];
+        entry.joined_from().filter(|_| entry.answered().is_none())
+    }
+
+    /// Records the source of a join. A state exchange does not name its sender, so the list must have only one member.
+    pub(super) fn note_join_source(&mut self, peer: SocketAddr, remote: &PushPull) {
+        let sender =
+            remote.nodes().flatten().next().filter(|_| remote.header.join && remote.header.nodes == 1);
+        let Some(sender) = sender.and_then(|record| Candidate::recorded(&record, self.cx.config.bind_port))
+        else {
+            return;
+        };
+        let Some(id) = self.cx.table.find(sender.name).filter(|id| *id != self.cx.own) else { return };
+        let entry = &self.cx.table[id];
+        let is_announced = [entry.addr().ip(), entry.reached_at().ip()].contains(&peer.ip());
+        // On loopback, the system uses the same source address for every member.
+        if entry.addr() == sender.addr && !is_announced && !peer.ip().is_loopback() {
+            self.cx.table.aside(id).set_joined_from(peer.ip());
+        }
     }
 
     /// Returns when a suspect will be declared dead, unless it refutes or more members accuse it. Returns `None` if the

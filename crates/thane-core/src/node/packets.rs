@@ -36,7 +36,9 @@ impl Node {
                     self.cx.table.fetch(messages.iter().flatten().filter_map(whom));
                 }
                 self.cx.fleet.withholds_gossip = self.is_quarantined(from, &messages);
-                let is_for_another = self.is_for_another(from, &messages) || self.cx.fleet.withholds_gossip;
+                let is_for_another = self.is_for_another(from, &messages)
+                    || self.cx.fleet.withholds_gossip
+                    || self.is_from_lost_member(&messages);
                 if !is_for_another {
                     self.detector.reach.packet_arrived(&self.cx, from, &messages);
                 }
@@ -72,6 +74,13 @@ impl Node {
             self.detector.taken_for_another = Some(self.cx.now);
         }
         true
+    }
+
+    /// Returns whether a packet responds to a ping of a reaped member. Its sender may be a namesake in another cluster.
+    fn is_from_lost_member(&self, messages: &[Result<Message<'_>, DecodeError>]) -> bool {
+        let is_awaited =
+            |message: &Message<'_>| matches!(message, Message::Ack(ack) if self.serf.lost.awaits(ack.seq));
+        self.cx.guards_reconnects() && messages.iter().flatten().any(is_awaited)
     }
 
     fn message_arrived(&mut self, from: SocketAddr, message: Result<Message<'_>, DecodeError>) {

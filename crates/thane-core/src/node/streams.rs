@@ -10,6 +10,7 @@ use thane_wire::secure::{RECORDS_LAYER, says_identities_required};
 use thane_wire::stream::{self, PushPull, Role, StreamError, StreamMessage};
 
 use super::anti_entropy::digests::Move;
+use super::reconnect_guard::{self, REMEMBERED};
 use super::{Node, StreamFailure};
 use crate::api::event::{AnswerWay, Path};
 use crate::api::measure::Measure;
@@ -44,6 +45,10 @@ impl Node {
                 let mut message = Vec::new();
                 PushPull::encode(false, 0, &[], &[], &mut message);
                 message
+            }
+            Purpose::Inspect { .. } => {
+                self.cx.rearm(id, self.cx.config.tcp_timeout);
+                reconnect_guard::inspection()
             }
             Purpose::Ask { seq, target, .. } => {
                 self.cx.rearm(id, self.cx.config.tcp_timeout);
@@ -253,6 +258,8 @@ impl Node {
         let (followed, is_first) = (stream.followed.take(), stream.bytes_received == 0);
         stream.bytes_received += bytes.len();
         let role = if stream.purpose == Purpose::Inbound { Role::Acceptor } else { Role::Dialer };
+        // An inspection needs the records that both sides have, too.
+        let is_inspection = matches!(stream.purpose, Purpose::Inspect { .. });
         let known =
             if is_first { self.shared_message(role, bytes).map(|message| (message, 0)) } else { followed };
         let mut before: &[u8] = &[];
@@ -265,7 +272,7 @@ impl Node {
                     stream.followed = Some((message.clone(), end));
                     return Ok(None);
                 }
-                if let Some(state) = self.news_of(message) {
+                if let Some(state) = self.news_of(message).filter(|_| !is_inspection) {
                     return Ok(Some(StreamMessage::PushPull(state)));
                 }
             }
@@ -301,6 +308,14 @@ impl Node {
             self.cx.measure(Measure::RemoteState, stream.bytes_received as f64);
         }
         match (&stream.purpose, message) {
+            (Purpose::Inbound, StreamMessage::PushPull(remote)) if self.is_inspection(&remote) => {
+                self.write_state(id, Role::Acceptor, false);
+                self.cx.close(id);
+            }
+            (Purpose::Inspect { required, op }, StreamMessage::PushPull(remote)) => {
+                self.cx.close(id);
+                self.inspected(stream.peer, &remote, *required, *op);
+            }
             (Purpose::Inbound, StreamMessage::PushPull(remote))
                 if self.answer_for_cell(id, stream.peer, &remote) => {}
             (Purpose::Survey { joins, op }, StreamMessage::PushPull(remote)) => {
@@ -317,25 +332,7 @@ impl Node {
                 self.cx.close(id);
             }
             (Purpose::Inbound, StreamMessage::PushPull(remote)) => {
-                if let Err(veto) = self.admit_exchange(&remote, remote.header.join) {
-                    // Differs from Serf: it replies with its state anyway, so the peer believes that the join
-                    // succeeded.
-                    let mut message = Vec::new();
-                    stream::encode_error(veto.reason(), &mut message);
-                    self.cx.write(id, Role::Acceptor, &message);
-                    self.cx.close(id);
-                    self.exchange_failed(stream.peer, &veto.into());
-                    return;
-                }
-                // A join may arrive at any of this node's addresses, but members send other exchanges to the advertised
-                // address.
-                self.detector.reach.is_reached |= !remote.header.join;
-                // Reply first, so that the peer gets the table as it was before the merge, as in memberlist.
-                self.write_state(id, Role::Acceptor, remote.header.join);
-                self.cx.close(id);
-                if let Err(error) = self.merge(stream.peer, &remote, None) {
-                    self.exchange_failed(stream.peer, &error);
-                }
+                self.answer_exchange(id, stream.peer, &remote);
             }
             (Purpose::Inbound, StreamMessage::Ping(body)) => self.stream_ping(id, stream.peer, &body),
             (Purpose::Inbound, StreamMessage::User(payload)) => {
@@ -363,14 +360,10 @@ impl Node {
                     Some(target.clone()),
                     || format!("{target} responds at {}", stream.peer),
                 );
-                self.cx.dial(
-                    stream.peer,
-                    Receiver::Sender,
-                    self.cx.join_purpose(*op),
-                    self.cx.config.tcp_timeout,
-                );
+                let payload = Ack::decode(&body).ok().and_then(|ack| ack.payload);
+                self.found_by_name(stream.peer, target, payload, *op);
             }
-            (Purpose::Ask { op, .. } | Purpose::Survey { op, .. }, answer) => {
+            (Purpose::Ask { op, .. } | Purpose::Survey { op, .. } | Purpose::Inspect { op, .. }, answer) => {
                 self.cx.close(id);
                 let error = match answer {
                     StreamMessage::Error(text) => ExchangeError::Remote(text),
@@ -400,6 +393,27 @@ impl Node {
                 self.cx.close(id);
                 self.exchange_failed(stream.peer, &ExchangeError::Unexpected);
             }
+        }
+    }
+
+    /// Responds to a full state exchange that a peer started, and merges the peer's state.
+    fn answer_exchange(&mut self, id: StreamId, peer: SocketAddr, remote: &PushPull) {
+        if let Err(veto) = self.admit_exchange(remote, remote.header.join) {
+            // Differs from Serf: it replies with its state anyway, so the peer believes that the join succeeded.
+            let mut message = Vec::new();
+            stream::encode_error(veto.reason(), &mut message);
+            self.cx.write(id, Role::Acceptor, &message);
+            self.cx.close(id);
+            return self.exchange_failed(peer, &veto.into());
+        }
+        // A join may arrive at any of this node's addresses, but members send other exchanges to the advertised address.
+        self.detector.reach.is_reached |= !remote.header.join;
+        // Reply first, so that the peer gets the table as it was before the merge, as in memberlist.
+        self.write_state(id, Role::Acceptor, remote.header.join);
+        self.cx.close(id);
+        match self.merge(peer, remote, None) {
+            Ok(()) => self.note_join_source(peer, remote),
+            Err(error) => self.exchange_failed(peer, &error),
         }
     }
 
@@ -448,10 +462,7 @@ impl Node {
             Ok(ping) if self.cx.is_impersonation(ping.source_node, "a ping") => {}
             Ok(ping) if self.detector.is_own_inquiry(&mut self.cx, &ping) => {}
             Ok(ping) if ping.node.is_empty() || *ping.node == *self.cx.own_name() => {
-                self.detector.reach.is_reached = true;
-                let mut message = Vec::new();
-                Ack { seq: ping.seq, payload: None }.encode(&mut message);
-                self.cx.write(id, Role::Acceptor, &message);
+                self.ack_stream_ping(id, peer, &ping);
             }
             Ok(ping) => {
                 let node = ping.node.to_owned();
@@ -464,6 +475,20 @@ impl Node {
             }),
         }
         self.cx.close(id);
+    }
+
+    fn ack_stream_ping(&mut self, id: StreamId, peer: SocketAddr, ping: &Ping<'_>) {
+        let is_remembered = self.remembers_sender(peer, ping);
+        // Another node with this node's name must find out that the name is in use.
+        if !is_remembered && ping.source_node != self.cx.config.name && self.avoids_strangers() {
+            return self.cx.notice(Level::Info, Subsystem::Memberlist, "ping_from_stranger", None, || {
+                format!("ignored a TCP ping from {peer}: this node has not found its cluster yet, and does not know the sender")
+            });
+        }
+        self.detector.reach.is_reached = true;
+        let mut message = Vec::new();
+        Ack { seq: ping.seq, payload: is_remembered.then_some(REMEMBERED) }.encode(&mut message);
+        self.cx.write(id, Role::Acceptor, &message);
     }
 
     fn merge_reply(&mut self, stream: &Stream, remote: &PushPull) -> Result<(), ExchangeError> {
@@ -559,7 +584,10 @@ impl Node {
             Purpose::Ask { target, op, .. } if error == StreamError::Ended(0).into() => {
                 self.exchange_over(stream, *op, Err(ExchangeError::Stranger { name: target.clone() }));
             }
-            Purpose::PushPull { op, .. } | Purpose::Ask { op, .. } | Purpose::Survey { op, .. } => {
+            Purpose::PushPull { op, .. }
+            | Purpose::Ask { op, .. }
+            | Purpose::Survey { op, .. }
+            | Purpose::Inspect { op, .. } => {
                 self.exchange_over(stream, *op, Err(error));
             }
             // Only count the failure. A probe handles the missing response at its deadline, and a check needs no action

@@ -79,6 +79,10 @@ impl Value for Input {
                 out.push(17);
                 input.put(out);
             }
+            Self::AddressChanged { addr } => {
+                out.push(18);
+                addr.put(out);
+            }
             command => put_command(command, out),
         }
     }
@@ -104,6 +108,7 @@ impl Value for Input {
                 Self::Kept { layer: Value::get(from)?, record: Value::get(from)?, result: Value::get(from)? }
             }
             17 => Self::Identity(Value::get(from)?),
+            18 => Self::AddressChanged { addr: Value::get(from)? },
             kind => get_command(kind, from)?,
         })
     }
@@ -164,6 +169,7 @@ fn put_command(command: &Input, out: &mut Vec<u8>) {
         | Input::SendFailed { .. }
         | Input::SendsHeld
         | Input::SendsResumed
+        | Input::AddressChanged { .. }
         | Input::StreamAccepted { .. }
         | Input::StreamConnected { .. }
         | Input::StreamData { .. }

@@ -270,3 +270,21 @@ fn a_node_with_new_seeds_has_not_joined_yet() {
     net.nodes[0].node.seeds_changed(net.now, 1);
     assert!(!net.nodes[0].node.has_joined(), "the new names have not been resolved yet");
 }
+
+#[test]
+fn a_seed_address_that_leads_to_namesakes_is_not_joined_again() {
+    let namesake = |at: usize| thane_core::Config { name: format!("n{}", at - 3), ..lan(at) };
+    let mut net = Net::new((0..3).map(lan).chain((3..6).map(namesake)));
+    for (at, seed) in [(1, 0), (2, 0), (4, 3), (5, 3)] {
+        net.join(at, seed);
+    }
+    net.run(ms(5_000));
+    net.nodes[2].node.seeds_changed(net.now, 1);
+    net.down.insert(0);
+    next_lookup(&mut net, 2, 60_000).expect("the seed has failed");
+    answer(&mut net, 2, &[3]);
+    net.run(ms(30_000));
+    assert_eq!(net.nodes[2].node.counters().reconnects_refused, 1);
+    assert!(net.nodes.iter().all(|bench| bench.node.counters().name_conflicts == 0));
+    assert_eq!(net.status(2, "n0"), Some(Status::Failed));
+}

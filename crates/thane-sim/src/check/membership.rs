@@ -3,7 +3,7 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
-use thane_core::{Cause, Event, LifeState, State, Status, Time};
+use thane_core::{Cause, Event, LifeState, Member, State, Status, Time};
 
 use super::{Checker, Observation};
 use crate::world::{Ending, ProcessId};
@@ -328,7 +328,7 @@ impl Checker for NeverStopsItself {
 mod tests {
     use std::net::SocketAddr;
 
-    use thane_core::{Cause, Change, Config, Member, Node, Path, Seed, Stats};
+    use thane_core::{Cause, Change, Config, Node, Path, Seed, Stats};
 
     use super::super::Limits;
     use super::*;
@@ -376,14 +376,18 @@ mod tests {
 }
 
 /// **Separate clusters never merge without a join**, even if an address moves from a member of one to a member of the
-/// other. A name's prefix identifies its cluster, as in `shop/1` and `blog/1`. A name without a slash has no cluster.
+/// other. The tag `cluster` identifies a member's cluster, so that two clusters can use the same names. Without the tag,
+/// the name's prefix does, as in `shop/1` and `blog/1`.
 #[derive(Debug, Default)]
 pub struct ClustersStayApart {
     names: BTreeMap<u32, String>,
 }
 
-fn cluster_of(name: &str) -> Option<&str> {
-    name.split_once('/').map(|(cluster, _number)| cluster)
+fn cluster_of(member: &Member) -> Option<String> {
+    member
+        .tags()
+        .remove("cluster")
+        .or_else(|| member.name.split_once('/').map(|(cluster, _)| cluster.to_owned()))
 }
 
 impl Checker for ClustersStayApart {
@@ -397,12 +401,14 @@ impl Checker for ClustersStayApart {
                 self.names.insert(process.host.0, name.clone());
             }
             Observation::View(view) => {
-                let Some(own) = self.names.get(&process.host.0).and_then(|name| cluster_of(name)) else {
-                    return Ok(());
-                };
-                let is_foreign = |name: &str| cluster_of(name).is_some_and(|cluster| cluster != own);
-                if let Some(stranger) = view.iter().find(|member| is_foreign(&member.name)) {
-                    return Err(format!("a member of {own} lists {}", stranger.name));
+                let local = self
+                    .names
+                    .get(&process.host.0)
+                    .and_then(|name| view.iter().find(|it| *it.name == **name));
+                let Some(own) = local.and_then(cluster_of) else { return Ok(()) };
+                let is_foreign = |member: &&Member| cluster_of(member).is_some_and(|cluster| cluster != own);
+                if let Some(stranger) = view.iter().find(is_foreign) {
+                    return Err(format!("a member of {own} lists {} at {}", stranger.name, stranger.addr));
                 }
             }
             _ => {}

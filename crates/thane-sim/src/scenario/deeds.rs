@@ -55,6 +55,9 @@ impl Run<'_> {
             Action::Move(host) if self.world.node(*host).is_none() => {
                 self.world.move_host(*host);
             }
+            Action::ChangeAddress(host) if self.world.command(*host, |_, _| ()).is_some() => {
+                self.world.change_address(*host);
+            }
             Action::Restart(host) => self.restart(*host),
             Action::Byzantine(what) => self.let_lie(what),
             Action::Query(host) => self.query(*host),

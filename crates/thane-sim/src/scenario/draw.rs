@@ -38,6 +38,7 @@ impl Scenario {
         let mut rng = SimRng::new(seed, "plan", 0);
         let plan = draw_plan(&parameters, &mut rng);
         let plan = draw_moves(plan, &mut SimRng::new(seed, "moves", 0));
+        let plan = draw_address_changes(&parameters, plan, &mut SimRng::new(seed, "leases", 0));
         let plan = draw_messages(&parameters, plan, &mut SimRng::new(seed, "messages", 0));
         Self { parameters, plan }
     }
@@ -63,6 +64,21 @@ fn draw_moves(plan: Vec<Planned>, rng: &mut SimRng) -> Vec<Planned> {
         moving.push(planned);
     }
     moving
+}
+
+/// For one seed in five, a few running members get a new address.
+fn draw_address_changes(parameters: &Parameters, mut plan: Vec<Planned>, rng: &mut SimRng) -> Vec<Planned> {
+    if !rng.chance(0.2) {
+        return plan;
+    }
+    let hosts: Vec<HostId> = (0..parameters.hosts as u32).map(HostId).collect();
+    let span = parameters.faults_until.since(parameters.faults_from);
+    for _ in 0..rng.between(1, 4) {
+        let at = parameters.faults_from + rng.span(Duration::ZERO, span);
+        plan.push(Planned { at, action: Action::ChangeAddress(one_of(&hosts, rng)) });
+    }
+    plan.sort_by_key(|planned| planned.at);
+    plan
 }
 
 /// For one seed in three, members publish to a topic.

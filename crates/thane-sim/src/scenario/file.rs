@@ -77,6 +77,7 @@ impl Action {
             | Self::BreakDisk(host, ..)
             | Self::Restart(host)
             | Self::Move(host)
+            | Self::ChangeAddress(host)
             | Self::Query(host)
             | Self::RotateKeys(host)
             | Self::Leave(host) => vec![host],

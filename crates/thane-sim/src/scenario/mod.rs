@@ -139,6 +139,8 @@ pub enum Action {
     BreakDisk(HostId, DiskFault, #[serde(with = "crate::span")] Duration),
     /// Move a host that has no running process to a new address.
     Move(HostId),
+    /// Give a host a new address while its process is running.
+    ChangeAddress(HostId),
     /// Start a process with the previous process's files.
     Restart(HostId),
     /// Start a byzantine peer, which runs until all faults stop.

@@ -359,7 +359,7 @@ impl<'a> Run<'a> {
     /// Acts as an operator, and joins parts of the cluster that cannot find each other. Two running processes
     /// are in the same part if one lists the other at the correct address, either as alive or as failed,
     /// since failed members are retried. The address may be wrong because it was forged, or because the
-    /// member has moved.
+    /// member has moved. A failed member that has joined only strangers counts as another cluster.
     fn join_strangers(&mut self) -> Result<(), FailureCause> {
         loop {
             let running = self.running();
@@ -367,10 +367,13 @@ impl<'a> Run<'a> {
                 running.iter().enumerate().map(|(number, host)| (*host, number)).collect();
             for &a in &running {
                 for member in self.world.node(a).into_iter().flat_map(thane_core::Node::members) {
-                    let tried = matches!(member.status, Status::Alive | Status::Failed);
                     let b = running.iter().copied().find(|host| self.world.name(*host) == &*member.name);
                     let where_it_is = |b: &HostId| self.world.addr(*b) == member.addr;
-                    if let (true, Some(b)) = (tried, b.filter(where_it_is)) {
+                    let is_tried = |b: &HostId| {
+                        member.status == Status::Alive
+                            || member.status == Status::Failed && self.recognizes(a, *b)
+                    };
+                    if let Some(b) = b.filter(where_it_is).filter(is_tried) {
                         let (keep, lose) = (part[&a], part[&b]);
                         part.values_mut().filter(|label| **label == lose).for_each(|label| *label = keep);
                     }
@@ -387,6 +390,15 @@ impl<'a> Run<'a> {
                 self.run_to(self.world.now() + TICK)?;
             }
         }
+    }
+
+    /// Whether `a` can tell that `b` belongs to its cluster: `b` lists `a`, or `a` lists every member that is alive at `b`.
+    fn recognizes(&self, a: HostId, b: HostId) -> bool {
+        let (Some(a), Some(b)) = (self.world.node(a), self.world.node(b)) else { return false };
+        let lists = |node: &thane_core::Node, it: &Member| {
+            node.member(&it.name).is_some_and(|known| known.addr == it.addr)
+        };
+        lists(b, &a.local()) || b.members().all(|it| it.status != Status::Alive || lists(a, &it))
     }
 
     // ---- applications ----

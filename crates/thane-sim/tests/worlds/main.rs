@@ -3,6 +3,7 @@
 #![allow(clippy::unwrap_used, reason = "tests should panic on unexpected results")]
 #![allow(clippy::print_stdout, reason = "tests print their seeds and measurements")]
 
+mod addresses;
 mod age;
 mod both_ways;
 mod bursts;

@@ -132,3 +132,14 @@ fn a_seed_that_dies_before_it_sends_a_packet_is_still_detected() {
         assert!(took < Duration::from_secs(limit), "{crash:?}: {took:?}");
     }
 }
+
+#[test]
+fn a_seed_remembers_where_an_unreachable_member_joined_from() {
+    let (mut world, [seed, _]) = pair(1, Detector::thane(), ReachCheck::On);
+    let container = add(&mut world, "container", Detector::thane(), ReachCheck::On);
+    world.start_behind_nat(container, ([172, 17, 0, 2], 7946).into());
+    join(&mut world, container, seed);
+    world.run_for(Duration::from_secs(90));
+    let source = |name| world.node(seed).unwrap().joined_from_elsewhere(name);
+    assert_eq!((source("container"), source("newcomer")), (Some(world.addr(container).ip()), None));
+}

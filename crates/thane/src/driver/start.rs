@@ -17,6 +17,7 @@ use tokio::time::Instant;
 
 use super::layer_handles::LayerHandles;
 use crate::access;
+use crate::address_watch::AddressWatch;
 use crate::advertise;
 use crate::calls::PendingCalls;
 use crate::cells::Switchboard;
@@ -51,6 +52,7 @@ const STORAGE_GAP: Duration = Duration::from_millis(10);
 pub(crate) fn start(
     begun: Begun,
     sockets: Sockets,
+    address_watch: AddressWatch,
     files: Files,
     names: Names,
 ) -> Result<(Node, Events), StartError> {
@@ -77,8 +79,7 @@ pub(crate) fn start(
     let catalog = Catalog::new(services.clone(), system.clone(), start);
     let node = Node::new(Inner {
         name: core.config().name.clone(),
-        local_addr: sockets.addr,
-        advertise_addr: core.config().advertise,
+        addresses: address_watch.subscribe(),
         networks: core.config().networks.clone(),
         start,
         runtime: Handle::current(),
@@ -117,6 +118,7 @@ pub(crate) fn start(
         core,
         start,
         sockets,
+        address_watch,
         packet: Vec::with_capacity(PACKET_BYTES_MAX),
         streams: Streams::new(flush_max),
         identity: node.inner.identity.clone(),

@@ -17,6 +17,8 @@ mod lifecycle;
 mod loopback;
 mod measurements;
 #[cfg(all(target_os = "linux", feature = "dns"))]
+mod moving;
+#[cfg(all(target_os = "linux", feature = "dns"))]
 mod own_network;
 mod queries;
 mod recordings;

@@ -175,6 +175,12 @@ pub(super) const KEYS: &[Key] = &[
          with the same name use that address; all others use the advertised address. Thane only.",
     )
     .flag(Topic::Network, "advertise-network"),
+    Key::new(
+        "label",
+        Kind::Text,
+        "Name of the cluster, up to 255 bytes. Members reject all traffic with a different label. Thane only.",
+    )
+    .flag(Topic::Network, "label"),
     Key::new("rpc_addr", Kind::Text, "Address to serve RPC on, as HOST:PORT or unix:///PATH. The other thane commands connect to it.")
         .flag(Topic::Apis, "rpc-addr")
         .also(&["rpc_address", "client_addr"])
@@ -297,7 +303,8 @@ pub(super) const KEYS: &[Key] = &[
     Key::new(
         "data_dir",
         Kind::Text,
-        "Directory that persists topics, the key-value store and this member's signing key. Thane only.",
+        "Directory that persists topics, the key-value store and this member's signing key. It also holds the snapshot, \
+         unless -snapshot is set. Thane only.",
     )
     .flag(Topic::Storage, "data-dir")
     .also(&["data_directory"]),
@@ -320,7 +327,7 @@ pub(super) const KEYS: &[Key] = &[
     Key::new(
         "rejoin_after_leave",
         Kind::Bool,
-        "Rejoin the cluster at startup even after a graceful leave. Requires -snapshot.",
+        "Rejoin the cluster at startup even after a graceful leave. Requires -snapshot or -data-dir.",
     )
     .flag(Topic::Joining, "rejoin"),
     Key::new("log_level", Kind::Text, "Minimum log level: TRACE, DEBUG, INFO, WARN or ERR.")

@@ -34,7 +34,11 @@ const NOTES: &[(&str, &str)] = &[
         "A reload switches between `optional` and `required`. See [Member identities](../operations/identities.md).",
     ),
     ("mdns.interface", r#"Defaults to `interface`. In JSON, write `"mdns": {"interface": "eth1"}`."#),
-    ("snapshot_path", "It lets the agent rejoin its cluster without a seed."),
+    (
+        "snapshot_path",
+        "It lets the agent rejoin its cluster without a seed. Defaults to `members.snapshot` in `data_dir`.",
+    ),
+    ("label", "See [Reused addresses](../concepts/failure-detection.md#reused-addresses)."),
     ("keyring_file", "Cannot be combined with `encrypt_key`."),
     ("tags", "Tags are visible to all members."),
     ("tags_file", "Cannot be combined with `tags`."),

@@ -150,6 +150,10 @@ impl Diagnostics {
             let agent = sections.entry("agent".to_owned()).or_default();
             agent.insert(crate::doctor::reach::KEY.to_owned(), node.advertise_addr().to_string());
         }
+        if let Some(ip) = node.lost_address() {
+            let agent = sections.entry("agent".to_owned()).or_default();
+            agent.insert(crate::doctor::reach::LOST_KEY.to_owned(), ip.to_string());
+        }
         let windows = sections.entry("recent".to_owned()).or_default();
         windows.insert("window_seconds".to_owned(), window.as_secs().to_string());
         self.add_members(node, &mut sections).await;

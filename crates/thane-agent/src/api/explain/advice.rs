@@ -1,5 +1,6 @@
 //! Advice on what to do next, based on the evidence.
 
+use std::net::IpAddr;
 use std::time::Duration;
 
 use thane::{Cause, Evidence, Member, ProbeFailure, State, Status, TcpProbe};
@@ -26,6 +27,23 @@ pub(super) fn advice(member: &Member, evidence: &[Evidence], health: u32, own: &
         ));
     }
     advice
+}
+
+/// Returns advice for a member that joined from another address, and has been suspected without ever responding at its own.
+pub(super) fn behind_nat(
+    member: &Member,
+    evidence: &[Evidence],
+    joined_from: Option<IpAddr>,
+) -> Option<Vec<String>> {
+    let was_accused = evidence.iter().any(|piece| matches!(piece.state, State::Suspect | State::Dead));
+    let source =
+        joined_from.filter(|_| was_accused && matches!(member.status, Status::Alive | Status::Failed))?;
+    let (name, addr, port) = (&member.name, member.addr, member.addr.port());
+    Some(vec![format!(
+        "{name} joined from {source}, but advertises {addr} and has never responded there. It is probably behind NAT, such \
+         as a container on a bridge network. Publish TCP and UDP port {port} on its host, and restart it with -advertise set \
+         to the host's address. Alternatively, run the container on the host's network."
+    )])
 }
 
 /// Returns advice for a member that is suspect or failed.

@@ -203,3 +203,19 @@ async fn an_unknown_name_is_rejected_with_a_suggestion() {
     );
     node.shutdown().await;
 }
+
+#[test]
+fn a_member_that_joined_from_another_address_is_suspected_of_being_behind_nat() {
+    let source = Some("10.0.0.9".parse().unwrap());
+    let accused =
+        [evidence(State::Suspect, Cause::Accused { by: "b".into(), incarnation: 4, via: Path::Local })];
+    let failed = Member { status: Status::Failed, ..member("c", "172.17.0.2", &[]) };
+    let advice = advice::behind_nat(&failed, &accused, source).unwrap().concat();
+    assert!(advice.contains("joined from 10.0.0.9") && advice.contains("-advertise"), "{advice}");
+    assert_eq!(advice::behind_nat(&failed, &accused, None), None);
+    assert_eq!(
+        advice::behind_nat(&member("c", "172.17.0.2", &[]), &[], source),
+        None,
+        "it has not been probed yet"
+    );
+}

@@ -249,6 +249,9 @@ impl Node {
         // This node may have taken over another member's address. In that case it has just exchanged state with itself,
         // and no other member knows it yet.
         self.cx.has_cluster |= has_others || fitting == 0;
+        if has_others {
+            self.arrival.listed();
+        }
         Ok(())
     }
 

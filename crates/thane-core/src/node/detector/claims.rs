@@ -19,7 +19,7 @@ use thane_wire::gossip::{
 use thane_wire::packet::Checksum;
 use thane_wire::stream::PushPull;
 
-use crate::api::event::Cause;
+use crate::api::event::{Cause, Path};
 use crate::api::member::State;
 use crate::api::notice::{Level, Subsystem};
 use crate::api::output::StreamId;
@@ -27,6 +27,7 @@ use crate::context::Context;
 use crate::context::packets::Receiver;
 use crate::context::streams::Purpose;
 use crate::gossip::broadcast_queue::Message;
+use crate::membership::identity::Announced;
 use crate::node::detector::FailureDetector;
 use crate::timers::{Timer, TimerKey};
 use crate::util::member_id::MemberId;
@@ -364,6 +365,16 @@ impl FailureDetector {
             cx.dial(to, Receiver::Member(id), Purpose::HandOver, cx.config.tcp_timeout);
         }
         cx.timers.set(cx.now + cx.config.probe_timeout / 4, Timer::ClaimStep);
+    }
+
+    /// Moves this node's name from `former` to the address that is now in the settings.
+    pub(in crate::node) fn announce_move(&mut self, cx: &mut Context, former: Holder) {
+        let (name, addr) = (cx.own_name(), cx.config.advertise);
+        let (ip, port, meta) = (addr.ip().to_canonical(), addr.port(), &self.own_meta);
+        let (versions, abilities) = (cx.config.version_bytes(), cx.config.abilities);
+        cx.table.identify(cx.own, &Announced { name: &name, ip, port, meta, versions, abilities });
+        self.take_name(cx, former);
+        cx.member_updated(cx.own, Cause::Announced { incarnation: self.own_incarnation, via: Path::Local });
     }
 
     fn tell_that_name_moved(&mut self, cx: &mut Context) {

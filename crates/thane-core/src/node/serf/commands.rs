@@ -20,7 +20,7 @@ use crate::context::LifeState;
 use crate::context::fleet::History;
 use crate::context::packets::Receiver;
 use crate::context::queues::Queue;
-use crate::context::streams::Purpose;
+use crate::context::streams::{Purpose, Requirement};
 use crate::membership::entry::Entry;
 use crate::membership::networks;
 use crate::node::{Node, Prune, Replay};
@@ -63,13 +63,22 @@ enum Stage {
 #[derive(Debug)]
 struct Target {
     addr: SocketAddr,
-    /// The expected member, or `None` if a user supplied the address and any member may respond.
-    name: Option<Arc<str>>,
+    expected: Expected,
+}
+
+/// The node that a join accepts at an address.
+#[derive(Debug)]
+enum Expected {
+    /// Any node, because a user supplied the address.
+    Anyone,
+    /// Any node that is not evidently in another cluster.
+    SameCluster,
+    Member(Arc<str>),
 }
 
 impl From<&Peer> for Target {
     fn from(peer: &Peer) -> Self {
-        Self { addr: peer.addr, name: Some(peer.name.clone()) }
+        Self { addr: peer.addr, expected: Expected::Member(peer.name.clone()) }
     }
 }
 
@@ -197,12 +206,24 @@ impl Node {
         addrs: &[SocketAddr],
         replay: Replay,
     ) -> Result<OpId, CommandError> {
-        self.begin_join(addrs.iter().map(|addr| Target { addr: *addr, name: None }).collect(), replay)
+        self.begin_join(
+            addrs.iter().map(|addr| Target { addr: *addr, expected: Expected::Anyone }).collect(),
+            replay,
+        )
     }
 
     /// Joins the peers that are still at their known addresses, and delivers the events missed in the meantime.
     pub(in crate::node) fn start_rejoin(&mut self, peers: &[Peer]) -> Result<OpId, CommandError> {
         self.begin_join(peers.iter().map(Target::from).collect(), Replay::Old)
+    }
+
+    /// Joins the cluster again through its seeds, and delivers the events missed in the meantime.
+    pub(in crate::node) fn start_rejoin_through(
+        &mut self,
+        seeds: &[SocketAddr],
+    ) -> Result<OpId, CommandError> {
+        let targets = seeds.iter().map(|addr| Target { addr: *addr, expected: Expected::SameCluster });
+        self.begin_join(targets.collect(), Replay::Old)
     }
 
     /// Joins the local cell's contacts by name. Earlier events are always delivered if this node already knows other
@@ -246,14 +267,21 @@ impl Node {
         loop {
             let Some(Op { stage: Stage::Joining(joining), .. }) = self.ops.get_mut(&id) else { return };
             if joining.open < JOIN_PARALLEL_MAX
-                && let Some(Target { addr, name }) = joining.waiting.pop_front()
+                && let Some(Target { addr, expected }) = joining.waiting.pop_front()
             {
                 joining.open += 1;
-                let purpose = match name.clone() {
-                    Some(target) => Purpose::Ask { seq: self.cx.next_seq(), target, op: Some(id) },
-                    None => self.cx.join_purpose(Some(id)),
+                let op = Some(id);
+                let (receiver, purpose) = match &expected {
+                    Expected::Anyone => (Receiver::Anyone, self.cx.join_purpose(op)),
+                    // The whole cluster may have moved, so it need not have an address in common with this node's list.
+                    Expected::SameCluster => {
+                        (Receiver::Anyone, Purpose::Inspect { required: Requirement::NoNamesakes, op })
+                    }
+                    Expected::Member(name) => (
+                        Receiver::Named(name),
+                        Purpose::Ask { seq: self.cx.next_seq(), target: name.clone(), op },
+                    ),
                 };
-                let receiver = name.as_deref().map_or(Receiver::Anyone, Receiver::Named);
                 self.cx.dial(addr, receiver, purpose, self.cx.config.tcp_timeout);
                 continue;
             }
@@ -459,6 +487,9 @@ impl Node {
     ) -> Result<OpId, CommandError> {
         if self.cx.life == LifeState::Left {
             return Err(CommandError::Stopped);
+        }
+        if self.cx.guards_reconnects() {
+            self.stop_seeking(name);
         }
         let message = self.own_leave_intent(name, prune == Prune::Erase);
         let id = self.new_op(Stage::ForceLeave);

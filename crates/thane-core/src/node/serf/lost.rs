@@ -10,6 +10,7 @@ use thane_wire::packet::Checksum;
 use crate::api::member::Status;
 use crate::api::notice::{Level, Subsystem};
 use crate::context::packets::Receiver;
+use crate::context::streams::Purpose;
 use crate::context::{Context, LifeState};
 use crate::snapshot::{LOST_MAX, Peer};
 use crate::timers::Timer;
@@ -52,6 +53,15 @@ impl LostMembers {
     pub(in crate::node) fn iter(&self, cx: &Context) -> impl Iterator<Item = Peer> {
         let lost = self.members.iter().filter(|(name, _)| !cx.is_listed(name));
         lost.map(|(name, lost)| Peer { name: Arc::clone(name), addr: lost.addr })
+    }
+
+    pub(in crate::node) fn addr_of(&self, name: &str) -> Option<SocketAddr> {
+        self.members.get(name).map(|lost| lost.addr)
+    }
+
+    /// Whether a ping with this sequence number was sent to a lost member.
+    pub(in crate::node) fn awaits(&self, seq: u32) -> bool {
+        self.asked.contains_key(&seq)
     }
 
     /// Remembers a failed member that is about to be reaped, since it may be healthy on the other side of a partition.
@@ -138,7 +148,7 @@ impl LostMembers {
         self.asked.insert(seq, name);
     }
 
-    /// Handles an ack from a lost member by starting a state exchange, which reunites the two sides of the cluster.
+    /// Handles an ack from a lost member by starting a reconnection, which reunites the two sides of the cluster.
     /// Returns whether the ack came from a lost member.
     pub(in crate::node) fn answered(&mut self, cx: &mut Context, seq: u32) -> bool {
         let Some(name) = self.asked.remove(&seq) else { return false };
@@ -147,7 +157,12 @@ impl LostMembers {
             cx.notice(Level::Info, Subsystem::Serf, "reconnect", Some(name.clone()), || {
                 format!("{name}, which was reaped after it failed, responds at {to}; rejoining it")
             });
-            cx.dial(to, Receiver::Named(&name), cx.join_purpose(None), cx.config.tcp_timeout);
+            let purpose = if cx.guards_reconnects() {
+                Purpose::Ask { seq: cx.next_seq(), target: name.clone(), op: None }
+            } else {
+                cx.join_purpose(None)
+            };
+            cx.dial(to, Receiver::Named(&name), purpose, cx.config.tcp_timeout);
         }
         true
     }

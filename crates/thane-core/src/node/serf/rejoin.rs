@@ -52,6 +52,10 @@ impl Node {
         self.restore_marks(restored.marks, restored.seen);
         let own = self.cx.own_name();
         let (mut alive, mut failed) = (restored.alive, restored.failed);
+        if let Some(former) = alive.iter().find(|peer| peer.name == own && !self.cx.is_own_address(peer.addr))
+        {
+            self.moved_from(former.addr);
+        }
         // A member at this node's address was this node under a different name.
         let is_other = |peer: &Peer| peer.name != own && !self.cx.is_own_address(peer.addr);
         alive.retain(is_other);
@@ -109,7 +113,16 @@ impl Node {
 
     /// Returns whether the previous run knew a member with this name at this address.
     pub(in crate::node) fn knew_earlier(&self, name: &str, addr: SocketAddr) -> bool {
-        self.rejoin.earlier.get(name) == Some(&addr)
+        self.earlier_addr(name) == Some(addr)
+    }
+
+    /// Returns the address at which the previous run knew a member.
+    pub(in crate::node) fn earlier_addr(&self, name: &str) -> Option<SocketAddr> {
+        self.rejoin.earlier.get(name).copied()
+    }
+
+    pub(in crate::node) fn earlier_names(&self) -> impl Iterator<Item = &Arc<str>> {
+        self.rejoin.earlier.keys()
     }
 
     /// Returns whether the previous run knew any member at this address.
@@ -195,6 +208,27 @@ impl Node {
         if let Ok(op) = self.start_rejoin(&some) {
             self.rejoin.trying = Some(op);
             self.rejoin.tried = some;
+        }
+    }
+
+    /// Restarts the search immediately, with the members that have failed if no others are being sought.
+    pub(in crate::node) fn rejoin_failed_members(&mut self) {
+        if self.rejoin.known.is_empty() {
+            (self.rejoin.known, self.rejoin.failed_from) = (self.to_restore().failed, 0);
+        }
+        (self.rejoin.next, self.rejoin.pause) = (0, Duration::ZERO);
+        self.shuffle_known();
+        self.rejoin_step();
+    }
+
+    /// Stops looking for a member that was removed on purpose. Without this, the last member of a cluster would stay stale.
+    pub(in crate::node) fn stop_seeking(&mut self, name: &str) {
+        let Some(at) = self.rejoin.known.iter().position(|peer| *peer.name == *name) else { return };
+        self.rejoin.known.remove(at);
+        self.rejoin.failed_from -= usize::from(at < self.rejoin.failed_from);
+        self.cx.counters.lost_given_up += 1;
+        if self.rejoin.known.is_empty() {
+            self.cx.search.rejoin.succeed();
         }
     }
 

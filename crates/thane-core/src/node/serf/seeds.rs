@@ -119,7 +119,11 @@ impl Node {
             } else if others.is_empty() {
                 self.seeds_pause("they resolve only to this node's own address");
             } else {
-                let begun = self.start_join(&others, replay);
+                let begun = if self.seeds.has_met_others && self.cx.guards_reconnects() {
+                    self.start_rejoin_through(&others)
+                } else {
+                    self.start_join(&others, replay)
+                };
                 // A node that has left cannot join.
                 self.seeds.step = begun.map_or(Step::Off, Step::Joining);
             }
@@ -165,6 +169,11 @@ impl Node {
         if !self.cx.has_seeds && self.seeds.places.len() < PLACES_MAX {
             self.seeds.places.insert(addr);
         }
+    }
+
+    /// Whether the application joined through this address, and no seed names would lead there again.
+    pub(in crate::node) fn was_joined_through(&self, addr: SocketAddr) -> bool {
+        !self.cx.has_seeds && self.seeds.places.contains(&addr)
     }
 
     /// Whether another seed is a live member, or this node is the only seed.

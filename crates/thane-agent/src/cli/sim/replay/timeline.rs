@@ -333,6 +333,7 @@ fn input(input: &Input) -> Option<Description<'_>> {
         Input::Identity(input) => ordinary("identity", input.describe()),
         Input::SendsHeld => Some(("unsent", None, "sending packets is paused".to_owned(), false)),
         Input::SendsResumed => Some(("unsent", None, "sending packets has resumed".to_owned(), false)),
+        Input::AddressChanged { addr } => ordinary("command", format!("advertise the new address {addr}")),
     }
 }
 

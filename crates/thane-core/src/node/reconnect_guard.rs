@@ -1,0 +1,186 @@
+//! Keeps an automatic reconnection from merging two clusters.
+//!
+//! Addresses are reassigned, and two installations of the same software often use the same member names, so a node with
+//! the expected name at the expected address may still belong to another cluster. A reconnection therefore has three steps:
+//!
+//! 1. The node pings the member by name over TCP. A peer that remembers the sender, by name and address, says so in its ack.
+//! 2. Any other peer is *inspected*: the node fetches the peer's member list without sending its own, because a peer merges
+//!    whatever it receives.
+//! 3. The node joins the peer, unless the list shows a different cluster.
+//!
+//! A join that the application requests is never checked.
+
+use std::net::SocketAddr;
+
+use thane_wire::gossip::{Ping, ip_from_bytes};
+use thane_wire::serf::{PushPullState, SerfMessage};
+use thane_wire::stream::PushPull;
+
+use super::Node;
+use crate::api::delegate::{Candidate, Veto};
+use crate::api::member::State;
+use crate::api::notice::{Level, Subsystem};
+use crate::api::output::OpId;
+use crate::context::packets::Receiver;
+use crate::context::streams::{Purpose, Requirement};
+use crate::membership::networks;
+
+/// The payload of a TCP ack whose sender remembers the node that sent the ping. Serf ignores it.
+pub(super) const REMEMBERED: &[u8] = &[1];
+
+/// The result of comparing a peer's member list with this node's. The peer's own record is not counted.
+#[derive(Debug, Default)]
+struct Overlap<'a> {
+    /// The number of members that both sides know at the same address.
+    shared: usize,
+    /// The members that are live on both sides, but at different addresses.
+    namesakes: Vec<Candidate<'a>>,
+    /// The number of members that are live on the peer's side.
+    live: usize,
+}
+
+impl Node {
+    // ---- reconnecting ----
+
+    /// Continues a reconnection after the node at `peer` has responded to the name `target`.
+    pub(super) fn found_by_name(
+        &mut self,
+        peer: SocketAddr,
+        target: &str,
+        payload: Option<&[u8]>,
+        op: Option<OpId>,
+    ) {
+        // A cell's contacts come from the directory. This node need not have met them before.
+        let is_contact = op.is_some_and(|op| self.cx.fleet.joins.contains_key(&op));
+        let purpose = if !self.cx.guards_reconnects() || is_contact || payload == Some(REMEMBERED) {
+            self.cx.join_purpose(op)
+        } else {
+            Purpose::Inspect { required: self.requirement_for(peer, target), op }
+        };
+        self.cx.dial(peer, Receiver::Sender, purpose, self.cx.config.tcp_timeout);
+    }
+
+    fn requirement_for(&self, peer: SocketAddr, target: &str) -> Requirement {
+        let is_live = self.cx.table.find(target).is_some_and(|id| self.cx.table[id].is_live());
+        let listed = self.cx.table.iter().map(|(_, entry)| &entry.name);
+        let knows_others = listed
+            .chain(self.earlier_names())
+            .any(|name| **name != *target && **name != *self.cx.config.name);
+        // A seed that restarts without its disk may meet new members before it meets the old ones.
+        if is_live || !knows_others || self.was_joined_through(peer) {
+            Requirement::NoNamesakes
+        } else {
+            Requirement::SharedMember
+        }
+    }
+
+    /// Joins an inspected peer, unless it belongs to another cluster.
+    pub(super) fn inspected(
+        &mut self,
+        peer: SocketAddr,
+        remote: &PushPull,
+        required: Requirement,
+        op: Option<OpId>,
+    ) {
+        // The cell guard rejects a peer in another cell, and learns from the attempt that the peer has moved there.
+        let difference =
+            self.difference_from(peer, remote, required).filter(|_| self.objection_to(remote).is_none());
+        let Some(difference) = difference else {
+            self.cx.dial(peer, Receiver::Sender, self.cx.join_purpose(op), self.cx.config.tcp_timeout);
+            return;
+        };
+        let reason = format!("it belongs to another cluster: {difference}");
+        self.cx.counters.reconnects_refused += 1;
+        self.cx.notice(Level::Warn, Subsystem::Serf, "other_cluster", None, || {
+            format!("not reconnecting to {peer}, because {reason}; if the two clusters should be one, join that address")
+        });
+        if let Some(op) = op {
+            self.join_exchange_over(op, peer, Err(Veto::new(reason).into()));
+        }
+    }
+
+    /// Describes the evidence that a peer belongs to another cluster, if there is any.
+    fn difference_from(&self, peer: SocketAddr, remote: &PushPull, required: Requirement) -> Option<String> {
+        let Overlap { shared, namesakes, live } = self.overlap_with(peer, remote);
+        // A member that has just moved is a namesake for a moment, and a second reassigned address looks like a shared
+        // member. A tie counts as a different cluster, because a reconnection is retried and a merge cannot be undone.
+        if let Some(namesake) = namesakes.first().filter(|_| namesakes.len() >= shared) {
+            return Some(format!("it knows a different {}, at {}", namesake.name, namesake.addr));
+        }
+        let is_unrelated =
+            required == Requirement::SharedMember && live > 0 && shared == 0 && !self.is_named_in(remote);
+        is_unrelated.then(|| "this node knows none of its other members".to_owned())
+    }
+
+    fn overlap_with<'a>(&self, peer: SocketAddr, remote: &'a PushPull) -> Overlap<'a> {
+        let mut overlap = Overlap::default();
+        let records = remote.nodes().flatten();
+        for member in records.filter_map(|record| Candidate::recorded(&record, self.cx.config.bind_port)) {
+            let route = networks::route(&self.cx.config.networks, member.meta).map(|(_network, addr)| addr);
+            let is_at = |addr: SocketAddr| addr == member.addr || Some(addr) == route;
+            if is_at(peer) {
+                continue;
+            }
+            let is_live = matches!(member.state, State::Alive | State::Suspect);
+            let is_live_here = self.cx.table.find(member.name).is_some_and(|id| self.cx.table[id].is_live());
+            overlap.live += usize::from(is_live);
+            if self.remembers(member.name, is_at) {
+                overlap.shared += 1;
+            } else if is_live && is_live_here {
+                overlap.namesakes.push(member);
+            }
+        }
+        overlap
+    }
+
+    /// Whether a peer lists this node's name in any status. A state exchange has no address for a member that failed
+    /// more than a few seconds ago.
+    fn is_named_in(&self, remote: &PushPull) -> bool {
+        let Ok(SerfMessage::PushPull(state)) = SerfMessage::decode(&remote.user_state) else { return false };
+        state.status_ltimes.iter().any(|(name, _)| *name == self.cx.config.name)
+    }
+
+    /// Whether the last address that this node has for a member matches. For this node's own name, the address before
+    /// the last move matches too.
+    fn remembers(&self, name: &str, matches: impl Fn(SocketAddr) -> bool) -> bool {
+        match self.cx.table.find(name).map(|id| &self.cx.table[id]) {
+            Some(entry) => {
+                let former = self.arrival.former_addr().filter(|_| name == self.cx.config.name);
+                [entry.addr(), entry.reached_at()].into_iter().chain(former).any(matches)
+            }
+            None => self.earlier_addr(name).into_iter().chain(self.serf.lost.addr_of(name)).any(matches),
+        }
+    }
+
+    // ---- being reconnected to ----
+
+    /// Whether this node remembers the sender of a TCP ping.
+    pub(super) fn remembers_sender(&self, peer: SocketAddr, ping: &Ping<'_>) -> bool {
+        // A member with several networks sends no address.
+        let source =
+            ip_from_bytes(ping.source_addr).map(|ip| SocketAddr::new(ip.to_canonical(), ping.source_port));
+        let matches = |addr: SocketAddr| source.map_or(addr.ip() == peer.ip(), |source| addr == source);
+        self.cx.guards_reconnects()
+            && ping.source_node != self.cx.config.name
+            && self.remembers(ping.source_node, matches)
+    }
+
+    /// Whether a state exchange is an inspection, which must not count as contact with a cluster.
+    pub(super) fn is_inspection(&self, remote: &PushPull) -> bool {
+        self.cx.guards_reconnects() && remote.header.nodes == 0 && remote.user_state == empty_serf_state()
+    }
+}
+
+/// Encodes the request of an inspection: a state exchange without members. Serf's part distinguishes it from the survey of
+/// a cell, to which a member responds with only its own record.
+pub(super) fn inspection() -> Vec<u8> {
+    let mut message = Vec::new();
+    PushPull::encode(false, 0, &[], &empty_serf_state(), &mut message);
+    message
+}
+
+fn empty_serf_state() -> Vec<u8> {
+    let mut state = Vec::new();
+    SerfMessage::PushPull(PushPullState::default()).encode(&mut state);
+    state
+}
