@@ -31,7 +31,7 @@ fn alive(name: &str) -> Record {
 
 fn names(path: &Path) -> Vec<Arc<str>> {
     let opened = open(path.to_owned(), false).unwrap();
-    opened.restored("nobody").alive.into_iter().map(|peer| peer.name).collect()
+    opened.log.restored("nobody").alive.into_iter().map(|peer| peer.name).collect()
 }
 
 /// Waits, with a deadline, until the file contains `what`.
@@ -268,12 +268,12 @@ async fn a_lost_member_that_is_given_up_is_given_up_in_the_file() {
     let opened = open(path.clone(), false).unwrap();
     let config = thane_core::Config::lan("a", "127.0.0.1:7946".parse().unwrap());
     let mut core = thane_core::Node::new(config, thane_core::Seed::from(1), thane_core::Time::ZERO).unwrap();
-    core.restore(thane_core::Time::ZERO, opened.restored("a"));
+    core.restore(thane_core::Time::ZERO, opened.log.restored("a"));
     let mut writer = opened.start().unwrap();
     core.force_leave(thane_core::Time::ZERO, "b", thane_core::Prune::Keep).unwrap();
     writer.catch_up(&core);
     writer.finish().await;
-    let restored = open(path, false).unwrap().restored("a");
+    let restored = open(path, false).unwrap().log.restored("a");
     let lost: Vec<&str> = restored.lost.iter().map(|peer| &*peer.name).collect();
     assert_eq!(lost, ["c"]);
 }
@@ -289,7 +289,7 @@ async fn members_that_departed_while_the_node_was_down_are_recorded_as_lost() {
     let opened = open(directory.file(), false).unwrap();
     let config = thane_core::Config::lan("a", "127.0.0.1:7946".parse().unwrap());
     let mut core = thane_core::Node::new(config, thane_core::Seed::from(1), Time::ZERO).unwrap();
-    core.restore(Time::ZERO, opened.restored("a"));
+    core.restore(Time::ZERO, opened.log.restored("a"));
     let mut writer = opened.start().unwrap();
     writer.previous.as_mut().unwrap().until = Instant::now();
     writer.catch_up(&core);
@@ -308,7 +308,7 @@ async fn members_that_departed_while_the_node_was_down_are_recorded_as_lost() {
     core.handle_packet(Time::ZERO, "10.0.0.2:7946".parse().unwrap(), packet.into());
     writer.catch_up(&core);
     writer.finish().await;
-    let Restored { alive, failed, lost, .. } = open(directory.file(), false).unwrap().restored("a");
+    let Restored { alive, failed, lost, .. } = open(directory.file(), false).unwrap().log.restored("a");
     let names = |peers: Vec<Peer>| peers.iter().map(|peer| &*peer.name).collect::<String>();
     assert_eq!([alive, failed, lost].map(names), ["b", "", "cd"]);
 }
@@ -403,7 +403,7 @@ fn sf_333_a_snapshot_truncated_at_any_byte_keeps_its_complete_lines_and_stays_wr
             let lines = whole[..end].matches('\n').count();
             let (alive, failed, [member, event, query]) = said_by(lines);
             let opened = open(path.clone(), false).unwrap();
-            let restored = opened.restored("c");
+            let restored = opened.log.restored("c");
             assert_eq!(
                 (texts(&restored.alive), texts(&restored.failed)),
                 (alive.clone(), failed),
@@ -418,7 +418,7 @@ fn sf_333_a_snapshot_truncated_at_any_byte_keeps_its_complete_lines_and_stays_wr
             let mut file = opened.file;
             file.write_all(log.to_append()).unwrap();
             drop(opened.claim);
-            let again = open(path.clone(), false).unwrap().restored("c");
+            let again = open(path.clone(), false).unwrap().log.restored("c");
             let mut expected = alive;
             expected.push("echo 10.0.0.5:7946".to_owned());
             assert_eq!(texts(&again.alive), expected, "{end} bytes");
@@ -446,7 +446,7 @@ fn sf_333_a_damaged_byte_costs_no_more_than_its_line() {
                 let mut bytes = whole.clone().into_bytes();
                 bytes[at] = byte;
                 fs::write(&path, &bytes).unwrap();
-                let restored = open(path.clone(), false).unwrap().restored("c");
+                let restored = open(path.clone(), false).unwrap().log.restored("c");
                 let known: Vec<&str> =
                     restored.alive.iter().chain(&restored.failed).map(|peer| &*peer.name).collect();
                 let lost =
@@ -561,7 +561,7 @@ mod killed {
             }
             let (said, end) = victim.kill();
             let told = said.before(end, FLUSH_INTERVAL + SLACK + stall.max(last_look.elapsed()));
-            let restored = open(path.clone(), false).unwrap().restored("");
+            let restored = open(path.clone(), false).unwrap().log.restored("");
             let event = restored.marks.event;
             assert!(event >= seen && event >= told, "saved {event}; seen {seen}, told {told}");
             seen = event;

@@ -47,7 +47,7 @@ const NOTES: &[(&str, &str)] = &[
     ("profile", "See [Timing profiles](#timing-profiles)."),
     ("detector", "See [Failure detection](../concepts/failure-detection.md)."),
     ("dead_node_reclaim_time", "This applies to a member at a different address. `0s` means never."),
-    ("data_dir", "It also holds registered services and a voter's Raft log."),
+    ("data_dir", "Registered services and a voter's Raft log are stored there too."),
     ("disable_topics", "The agent neither stores nor forwards their messages."),
     ("order_voters", "See [Voters](../operations/voters.md)."),
     (
