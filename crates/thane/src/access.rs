@@ -36,6 +36,7 @@
 
 mod audit;
 mod authorizer;
+mod enforcement;
 mod fleet;
 mod forwarding;
 mod handle;
@@ -52,6 +53,7 @@ pub use thane_core::operator::{Record, Status, Usage, checkpoint, kind, limits};
 
 pub use self::audit::{Audit, AuditEntry, Client, Interface, Origin, RefusalCounts};
 pub use self::authorizer::{Authorizer, AuthorizerSettings, UNKNOWN_TOKEN};
+pub use self::enforcement::Enforcement;
 #[doc(hidden)]
 pub use self::forwarding::fuzz_header;
 pub use self::forwarding::{Attempt, ClientService};

@@ -5,7 +5,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use thane::Node;
-use thane::access::{Authorizer, AuthorizerSettings};
+use thane::access::{Authorizer, AuthorizerSettings, Enforcement};
 use tokio::task::spawn_blocking;
 use tokio::time::timeout;
 
@@ -21,7 +21,7 @@ pub(super) struct AccessSettings {
     is_enforced: bool,
     anonymous_policy: Option<String>,
     dns_policy: Option<String>,
-    audit_log: Option<PathBuf>,
+    pub(super) audit_log: Option<PathBuf>,
 }
 
 impl AccessSettings {
@@ -50,6 +50,10 @@ impl AccessSettings {
             dns_policy: config.text("acl_dns_policy").map(str::to_owned),
             audit_log: config.text("audit_log").map(PathBuf::from),
         })
+    }
+
+    pub(super) const fn enforcement(&self) -> Enforcement {
+        if self.is_enforced { Enforcement::Enforced } else { Enforcement::Open }
     }
 
     async fn open_audit_log(&self) -> Result<Option<Arc<AuditLog>>, String> {

@@ -193,6 +193,9 @@ impl Serving {
         if serves_http || settings.data_dir.is_some() {
             servers.spawn(doctor::respond_to_surveys(Arc::clone(agent)));
         }
+        if !agent.authorizer.is_enforcing() {
+            servers.spawn(doctor::warn_if_open(agent.node.clone()));
+        }
         if !settings.has_services() {
             return Ok(Self { _servers: servers, ..Self::default() });
         }

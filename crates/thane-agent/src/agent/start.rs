@@ -332,6 +332,10 @@ async fn start_node(settings: &Settings, place: &Place, tags: Tags) -> Result<(N
             spawn_blocking(move || DataDir::open(folder)).await.map_err(|error| error.to_string())?;
         builder = builder.storage(opened.map_err(|error: OpenError| error.to_string())?);
     }
+    if !settings.operator_keys.is_empty() {
+        let enforcement = settings.access.enforcement();
+        builder = builder.configure(move |config| enforcement.announce(config));
+    }
     builder = settings.identity.apply(builder)?;
     if let Some((path, limit)) = &settings.record {
         builder = builder.record(path);

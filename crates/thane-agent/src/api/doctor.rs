@@ -1,6 +1,7 @@
 //! The agent's diagnosis of itself and its cluster, which `thane doctor`, HTTP and the web UI evaluate.
 
 mod access;
+mod acl_coverage;
 mod diagnosis;
 mod history;
 mod identity;
@@ -12,6 +13,7 @@ use thane::Error;
 use thane::access::{Kind, Level, Need};
 use thane_wire::rpc::{Diagnose, Explanation, OrderVoter, Stats};
 
+pub(crate) use self::acl_coverage::warn_if_open;
 pub(super) use self::diagnosis::Diagnostics;
 pub(crate) use self::diagnosis::{AskForKeys, silence_sections};
 pub(super) use self::history::SAMPLE_INTERVAL;

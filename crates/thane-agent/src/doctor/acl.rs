@@ -19,14 +19,21 @@ pub(super) fn checks(view: &View) -> Vec<Finding> {
             "Create the policy with 'thane acl policy set', or correct the setting and reload the agent.";
         findings.push(Finding::new(Severity::Error, "acl-policy-missing", view.name(), what, remedy));
     }
-    let members: Vec<_> = view.section("members_without_acl").keys().map(String::as_str).collect();
-    if !members.is_empty() {
+    let open = view.section("members_without_acl");
+    let (own, others): (Vec<_>, Vec<_>) =
+        open.keys().map(String::as_str).partition(|name| *name == view.name());
+    if !own.is_empty() {
+        let what = "this agent does not enforce ACLs, although other members do, so its clients can bypass the rules";
+        let remedy = "Set acl = true, and restart the agent.";
+        findings.push(Finding::new(Severity::Error, "acl-not-everywhere", view.name(), what, remedy));
+    }
+    if !others.is_empty() {
         let what = format!(
             "these members do not enforce ACLs, so their clients can bypass the rules: {}",
-            some_of(&members)
+            some_of(&others)
         );
-        let remedy = "Set acl = true on those agents and restart them. Upgrade them first if they run Serf or an older release.";
-        findings.push(Finding::new(Severity::Warning, "acl-not-everywhere", "cluster", what, remedy));
+        let remedy = "Set acl = true on those agents and restart them. Upgrade them first if they run an older release.";
+        findings.push(Finding::new(Severity::Error, "acl-not-everywhere", "cluster", what, remedy));
     }
     findings
 }

@@ -263,7 +263,10 @@ fn dns_and_anonymous_clients_follow_their_policies_and_doctor_reports_the_gaps()
     a.check("mistyped", "GET catalog/services -> 403 =ACL not found");
     assert!(a.run("", "members").unwrap().contains("alive"));
 
-    let _open = crate::topics::agent("open", Some(&a.agent), &[]);
+    let open = crate::topics::agent("open", Some(&a.agent), &[]);
+    open.wait_for("[ERR] agent: this agent does not enforce ACLs, although a does");
+    let (is_healthy, findings) = crate::voters::said(&open, &["doctor"]);
+    assert!(!is_healthy && findings.contains("open: this agent does not enforce ACLs"), "{findings}");
     wait_until("all findings", || {
         let findings = a.http(ROOT, "GET thane/doctor").body;
         ["acl-anonymous-policy", "acl-policy-missing", "bypass the rules: open"]

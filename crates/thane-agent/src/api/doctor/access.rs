@@ -2,13 +2,26 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
+use thane::access::Enforcement;
 use thane_wire::rpc::Stats;
 
+use super::acl_coverage::Coverage;
+use super::survey::Survey;
 use crate::api::Agent;
 use crate::doctor::KEY_CHARS;
 
-/// Returns the sections `acl`, `acl_missing_policies` and `members_without_acl`, if this agent enforces ACLs.
-pub(super) fn sections(agent: &Agent, members_without_acl: &[String]) -> Stats {
+/// Returns the section `members_without_acl` if any member enforces ACLs, and also `acl` and `acl_missing_policies` if
+/// this agent does.
+pub(super) async fn sections(agent: &Agent, survey: &Survey) -> Stats {
+    let (mut sections, coverage) = (own_policies(agent), Coverage::read(&agent.node, survey).await);
+    if coverage.has(Enforcement::Enforced) {
+        let open = coverage.members(Enforcement::Open).map(|name| (name.to_owned(), String::new()));
+        sections.insert("members_without_acl".to_owned(), open.collect());
+    }
+    sections
+}
+
+fn own_policies(agent: &Agent) -> Stats {
     let Some(access) = agent.node.access().filter(|_| agent.authorizer.is_enforcing()) else {
         return Stats::new();
     };
@@ -23,12 +36,7 @@ pub(super) fn sections(agent: &Agent, members_without_acl: &[String]) -> Stats {
         .collect();
     let mut missing = policies.clone();
     missing.retain(|_, name| snapshot.policy(name).is_none());
-    let members = members_without_acl.iter().map(|name| (name.clone(), String::new())).collect();
-    Stats::from([
-        ("acl".to_owned(), policies),
-        ("acl_missing_policies".to_owned(), missing),
-        ("members_without_acl".to_owned(), members),
-    ])
+    Stats::from([("acl".to_owned(), policies), ("acl_missing_policies".to_owned(), missing)])
 }
 
 /// Shortens the gossip keys in a diagnosis to the characters that `doctor` shows. A numeric suffix keeps the shortened

@@ -22,7 +22,7 @@
 //! | `http_kv` | the `-http-kv` setting of this agent and of the members that were surveyed |
 //! | `survey` | `skipped`: the number of live members whose setting is unknown |
 //! | `acl`, `acl_missing_policies` | if ACLs are enforced: the policies that the settings name, and those of them that do not exist |
-//! | `members_without_acl` | the surveyed members that do not enforce ACLs |
+//! | `members_without_acl` | the live members that do not enforce ACLs, if any member does |
 //! | `identity`, `identity_...` | the mode, and why this agent is refused; the members that `required` refuses or restricts |
 //! | `checks_failing` | failing health checks of the agent's machine, and why they fail |
 //! | `service_failing.N` | a service that has unhealthy instances anywhere in the cluster |
@@ -89,7 +89,7 @@ impl Backend {
             unreachable_cells(node, ask)
         );
         sections.extend(unreachable);
-        sections.extend(access::sections(&self.agent, &survey.without_acl));
+        sections.extend(access::sections(&self.agent, &survey).await);
         sections.extend(identity::sections(&self.agent, &survey).await);
         sections.extend(replicas::sections(&self.agent, survey).await);
         operator::add_sections(node, &mut sections);

@@ -11,6 +11,7 @@ use std::time::{Duration, Instant, SystemTime};
 
 use futures_util::future::join_all;
 use serde::{Deserialize, Serialize};
+use thane::access::Enforcement;
 use thane::calls::CallError;
 use thane::identity::{PublicKey, Standing};
 use thane::{Freshness, Node, State, Status};
@@ -55,8 +56,8 @@ pub(super) struct Survey {
     pub(super) consistent: Option<ConsistentUsage>,
     /// The number of live members that were not queried or did not respond.
     pub(super) skipped: usize,
-    /// The members that are known not to enforce ACLs.
-    pub(super) without_acl: Vec<String>,
+    /// Whether each member that responded enforces ACLs.
+    pub(super) acl: BTreeMap<String, Enforcement>,
     /// The members that are known to have `identity = "optional"`.
     pub(super) identity_optional: Vec<String>,
 }
@@ -71,7 +72,8 @@ impl Surveys {
         let node = &agent.node;
         // Without voters, every working agent serves the store.
         let has_voters = matches!(node.authority().await, Ok(Some(_)));
-        let is_guarded = agent.authorizer.is_enforcing() || node.identities().is_some();
+        let may_have_acls = node.acl_enforcement().await.into_values().any(|it| it != Enforcement::Open);
+        let is_guarded = may_have_acls || node.identities().is_some();
         if !has_voters && agent.http_kv.get() != Some(&KeysFrom::Order) && !is_guarded {
             return Survey::default();
         }
@@ -96,7 +98,7 @@ impl Surveys {
 }
 
 impl Survey {
-    async fn take(node: &Node) -> Self {
+    pub(super) async fn take(node: &Node) -> Self {
         let voters = node.authority().await.ok().flatten().map(|card| card.voters).unwrap_or_default();
         let others = live_peers(node).await;
         let others: Vec<&str> = others.iter().map(String::as_str).collect();
@@ -109,7 +111,7 @@ impl Survey {
                 Ok(Ok(response)) => survey.add(name, response),
                 // This member does not respond to surveys, so it has no ACLs: ACLs require a data directory, and every
                 // agent with one responds.
-                Err(CallError::NoService(_)) => survey.without_acl.push(name.to_owned()),
+                Err(CallError::NoService(_)) => _ = survey.acl.insert(name.to_owned(), Enforcement::Open),
                 _ => {}
             }
         }
@@ -119,7 +121,8 @@ impl Survey {
     fn add(&mut self, name: &str, response: Response) {
         let Response { http_kv, consistent, enforces_acl, is_identity_optional, .. } = response;
         self.identity_optional.extend(is_identity_optional.then(|| name.to_owned()));
-        self.without_acl.extend((!enforces_acl).then(|| name.to_owned()));
+        self.acl
+            .insert(name.to_owned(), if enforces_acl { Enforcement::Enforced } else { Enforcement::Open });
         self.skipped -= 1;
         self.http_kv.extend(http_kv.map(|setting| (name.to_owned(), setting)));
         self.consistent = self.consistent.into_iter().chain(consistent).max_by_key(|usage| usage.revision);

@@ -1,0 +1,76 @@
+//! Whether each member enforces ACLs. Members announce this, so every member knows it without sending a request.
+
+use std::collections::BTreeMap;
+use std::sync::Arc;
+
+use thane_core::{Capabilities, Config, Status, calls, kv, operator, services};
+
+use crate::Node;
+
+/// How a member that has the cluster's data treats its clients.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub enum Enforcement {
+    /// It checks their tokens against the policies.
+    Enforced,
+    /// It serves them without regard to the policies.
+    Open,
+    /// It replicates the policies, and does not announce whether it applies them.
+    Unknown,
+}
+
+impl Enforcement {
+    /// Makes a node announce this value. Call it from [`Builder::configure`](crate::Builder::configure). A node without
+    /// operator keys need not announce anything, because it cannot enforce ACLs.
+    pub fn announce(self, config: &mut Config) {
+        let announced = match self {
+            Self::Enforced => Capabilities::layer(8),
+            Self::Open => Capabilities::layer(9),
+            Self::Unknown => Capabilities::NONE,
+        };
+        config.abilities = config.abilities | announced;
+    }
+
+    /// Returns `None` for a member that has no data to serve, such as a Serf agent.
+    fn of(announced: Capabilities) -> Option<Self> {
+        let runs = |layer| announced.has(Capabilities::layer(layer));
+        if announced.has(Capabilities::layer(8)) {
+            Some(Self::Enforced)
+        } else if runs(operator::NUMBER) {
+            Some(if announced.has(Capabilities::layer(9)) { Self::Open } else { Self::Unknown })
+        } else {
+            [calls::NUMBER, kv::NUMBER, services::NUMBER].into_iter().any(runs).then_some(Self::Open)
+        }
+    }
+}
+
+impl Node {
+    /// Returns whether each live member enforces ACLs, including this node. Members that replicate no data are omitted.
+    pub async fn acl_enforcement(&self) -> BTreeMap<Arc<str>, Enforcement> {
+        let members = self.read(|core| {
+            let live = core.member_capabilities().filter(|(member, _)| member.status == Status::Alive);
+            live.filter_map(|(member, announced)| Some((member.name, Enforcement::of(announced)?))).collect()
+        });
+        members.await.unwrap_or_default()
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn only_a_member_that_may_have_policies_has_to_announce_anything() {
+        let with_store = Capabilities::CORE | Capabilities::layer(kv::NUMBER);
+        let with_policies = with_store | Capabilities::layer(operator::NUMBER);
+        for (announced, expected) in [
+            (Capabilities::NONE, None),
+            (Capabilities::CORE, None),
+            (with_store, Some(Enforcement::Open)),
+            (with_policies, Some(Enforcement::Unknown)),
+            (with_policies | Capabilities::layer(9), Some(Enforcement::Open)),
+            (with_policies | Capabilities::layer(8), Some(Enforcement::Enforced)),
+        ] {
+            assert_eq!(Enforcement::of(announced), expected, "{announced:?}");
+        }
+    }
+}
