@@ -57,6 +57,7 @@ mod quorum;
 mod replicas;
 mod rpc_server;
 mod secret_files;
+mod systemd;
 mod terminal;
 mod unix_socket;
 

@@ -5,7 +5,7 @@
 
 use std::collections::BTreeSet;
 use std::net::SocketAddr;
-use std::path::PathBuf;
+use std::path::{Path, PathBuf};
 use std::time::Duration;
 
 use thane::access::{OperatorPublicKey, limits::KEYS_MAX};
@@ -24,8 +24,8 @@ use super::{address, dev, host};
 use crate::base64_key;
 use crate::goflags::{FlagSet, GoDuration, Parsed};
 use crate::handlers::HandlerSpec;
-use crate::hostport;
 use crate::metrics::MetricsConfig;
+use crate::{hostport, unix_socket};
 
 /// Minimum for the join retry interval and the broadcast timeout.
 const DURATION_MIN: Duration = Duration::from_secs(1);
@@ -407,6 +407,19 @@ impl Settings {
         let keys = self.keyring_file.as_deref().into_iter().chain(self.serving.tls_key_file());
         let keys = keys.chain(self.identity.secret_files());
         keys.map(PathBuf::from).chain(self.config.secret_files().iter().cloned()).collect()
+    }
+
+    /// The directories in which the agent creates or replaces files.
+    pub(super) fn written_directories(&self) -> BTreeSet<&Path> {
+        let addresses = self.serving.http_addrs.iter().map(|http| &http.address).chain([&self.rpc_addr]);
+        let files = [&self.keyring_file, &self.snapshot_path, &self.access.audit_log].map(Option::as_deref);
+        let others =
+            [self.tags_file.as_ref().map(TagsFile::path), self.record.as_ref().map(|(path, _)| &**path)];
+        let files =
+            files.into_iter().chain(others).chain(addresses.map(|address| unix_socket::path(address)));
+        // A device such as /dev/stdout is writable on a read-only mount.
+        let directories = files.filter_map(|file| file?.parent()).filter(|path| !path.starts_with("/dev"));
+        directories.chain(self.data_dir.as_deref()).collect()
     }
 
     /// Whether traffic is encrypted.

@@ -26,6 +26,7 @@ use crate::handlers::HandlerSpec;
 use crate::logging::{Console, Log, LogLevel, SyslogSink};
 use crate::metrics::Metrics;
 use crate::output::complain;
+use crate::systemd;
 
 /// Maximum time for pending handlers to finish after the node has stopped. The node's own leave is an event too, which
 /// scripts use to remove a service from a load balancer. Without this wait, events that the snapshot marks as delivered
@@ -61,6 +62,14 @@ pub(super) async fn run(console: &Console, flags: &Parsed) -> Exit {
     // such a file could stop a whole cluster during an upgrade.
     for lost in settings.lost_protections() {
         console.output(&format!("WARNING: {lost}. {}", Exposure::CONSUL_REMEDY));
+    }
+    if systemd::is_supervising() {
+        for directory in settings.written_directories().into_iter().filter(|path| systemd::is_read_only(path))
+        {
+            let remedy = systemd::write_remedy(directory);
+            console
+                .output(&format!("WARNING: {} is read-only for this service. {remedy}", directory.display()));
+        }
     }
     let hold = if settings.is_dev { Held::all } else { Held::reload };
     let held = match signals::ignore_usr2().and_then(|()| hold()) {
@@ -169,7 +178,9 @@ struct Supervisor<'a> {
 enum End {
     /// The agent has left the cluster, as requested.
     Orderly,
-    /// The agent exits without leaving, or has failed.
+    /// A signal has stopped the agent before it left the cluster.
+    Signaled,
+    /// The agent has failed.
     Abrupt,
     /// The agent received SIGQUIT, and stops immediately.
     Quit,
@@ -198,7 +209,9 @@ impl Supervisor<'_> {
         self.stop().await;
         match end {
             End::Orderly => Exit::Success,
-            End::Abrupt => Exit::Failure,
+            // Differs from Serf: systemd would record status 1 after its own stop request as a failure.
+            End::Signaled if systemd::is_supervising() => Exit::Success,
+            End::Signaled | End::Abrupt => Exit::Failure,
             End::Quit => Exit::Quit,
         }
     }
@@ -300,8 +313,8 @@ impl Supervisor<'_> {
         }
         self.console.output(&format!("Caught signal: {caught}"));
         match caught {
-            Caught::Interrupt if self.latest.skip_leave_on_interrupt => Some(End::Abrupt),
-            Caught::Terminated if !self.latest.leave_on_terminate => Some(End::Abrupt),
+            Caught::Interrupt if self.latest.skip_leave_on_interrupt => Some(End::Signaled),
+            Caught::Terminated if !self.latest.leave_on_terminate => Some(End::Signaled),
             Caught::Interrupt | Caught::Terminated => Some(self.leave(signals).await),
             Caught::Hangup => {
                 // `reload` has already reported any error.
@@ -328,7 +341,7 @@ impl Supervisor<'_> {
             },
             second = signals.next() => match second {
                 Caught::Quit => self.quit().await,
-                _ => End::Abrupt,
+                _ => End::Signaled,
             },
             () = sleep(*leave_limit) => {
                 let limit = leave_limit.as_secs();

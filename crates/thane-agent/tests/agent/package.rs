@@ -70,6 +70,10 @@ fn an_agent_starts_with_the_example_configuration_and_tells_systemd_when_it_list
     // Once the agent reports that it is ready, it must accept clients.
     agent.client();
     assert!(directory.0.join("snapshot").is_file());
+    // This is how the unit restarts the agent. Serf's status 1 would mark the service as failed.
+    agent.wait_for("Log data will now stream in");
+    agent.signal("TERM");
+    assert_eq!(agent.wait().0.code(), Some(0));
 }
 
 #[test]
