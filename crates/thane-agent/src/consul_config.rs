@@ -4,6 +4,7 @@
 //! into Thane's, and records them in the [`Report`]. [`other_settings`] explains whatever no step has used. The result
 //! passes the agent's own validation before [`destination`] writes it.
 
+mod acl;
 mod definitions;
 mod destination;
 mod dns;
@@ -12,6 +13,7 @@ mod node;
 mod other_settings;
 mod report;
 mod security;
+mod service_unit;
 mod source;
 mod template;
 #[cfg(test)]
@@ -45,7 +47,8 @@ pub(crate) struct Options {
     pub(crate) cert_file: Option<String>,
     pub(crate) key_file: Option<String>,
     pub(crate) join_token_file: Option<String>,
-    pub(crate) acl: bool,
+    /// Whether Consul's servers enforce ACLs, or `None` if the operator has not said so.
+    pub(crate) acl: Option<bool>,
     pub(crate) operator_public_keys: Vec<String>,
     pub(crate) acl_anonymous_policy: Option<String>,
     pub(crate) acl_dns_policy: Option<String>,
@@ -84,6 +87,7 @@ pub(crate) fn translate(
     translation.dns()?;
     translation.security(&http)?;
     translation.other_settings();
+    translation.service_unit();
     let services = translation.definitions()?;
 
     let Translation { settings, secrets, mut report, .. } = translation;

@@ -20,6 +20,9 @@ const MAPS: [&str; 5] = ["header", "locality", "meta", "tagged_addresses", "weig
 /// Consul refuses a script check in a file unless one of these is on.
 const ENABLE_SCRIPTS: [&str; 2] = ["enable_script_checks", "enable_local_script_checks"];
 
+/// The programs that need more privileges than the packaged systemd unit has.
+const PRIVILEGED: [&str; 2] = ["sudo", "docker"];
+
 impl Translation<'_> {
     /// Returns the file with the services and checks of all of Consul's files, unless there are none.
     pub(super) fn definitions(&mut self) -> Result<Option<OutputFile>, InvalidInput> {
@@ -139,6 +142,17 @@ impl Translation<'_> {
             self.report.warn(format!(
                 "{}: Thane will run this check's command, although these files do not enable script checks.",
                 file.place(at)
+            ));
+        }
+        let args = entries.iter().filter(|entry| entry.name.eq_ignore_ascii_case("args"));
+        let words =
+            args.flat_map(|entry| elements(&entry.tree)).filter_map(as_text).flat_map(str::split_whitespace);
+        if let Some(program) =
+            words.filter_map(|word| word.rsplit('/').next()).find(|it| PRIVILEGED.contains(it))
+        {
+            self.report.warn(format!(
+                "The packaged systemd service does not let checks use {program}. To allow it, see \
+                 /usr/share/doc/thane/examples/handlers.conf."
             ));
         }
         unwrap_maps(entries);

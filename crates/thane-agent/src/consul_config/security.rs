@@ -1,4 +1,4 @@
-//! Encryption, TLS and ACLs. The result is never less protected than the original, unless the operator accepts that.
+//! Encryption, TLS and the root token. The result is never less protected than the original, unless the operator accepts that.
 
 use std::io::ErrorKind;
 use std::path::Path;
@@ -14,18 +14,6 @@ use crate::base64_key;
 use crate::hostport::error_text;
 
 // Each list has the names of one setting, in the order of Consul's precedence.
-const ACL_ENABLED: &[&str] = &["acl.enabled", "acl_datacenter"];
-const DEFAULT_POLICY: &[&str] = &["acl.default_policy", "acl_default_policy"];
-const DEFAULT_TOKEN: &[&str] = &["acl.tokens.default", "acl_token"];
-const AGENT_TOKEN: &[&str] = &["acl.tokens.agent", "acl_agent_token"];
-const ROOT_TOKEN: &[&str] = &[
-    "acl.tokens.initial_management",
-    "acl.tokens.master",
-    "acl_master_token",
-    "acl.tokens.agent_recovery",
-    "acl.tokens.agent_master",
-    "acl_agent_master_token",
-];
 const CERTIFICATE: &[&str] = &["tls.https.cert_file", "tls.defaults.cert_file", "cert_file"];
 const PRIVATE_KEY: &[&str] = &["tls.https.key_file", "tls.defaults.key_file", "key_file"];
 const TLS_VERSION: &[&str] =
@@ -53,7 +41,7 @@ impl<'a> Translation<'a> {
             self.set_secret("rpc_auth", token.clone(), &[]);
         }
         if has_acls {
-            self.acls(client_certificates.is_some())?;
+            self.acls(client_certificates)?;
         } else if !http.is_served {
             // The Consul agent served no HTTP API, so an RPC without a token would give clients access that they did
             // not have before.
@@ -82,19 +70,6 @@ impl<'a> Translation<'a> {
             self.report.warn("If clients without a token reach the agent by a public DNS name, add that name to http_hosts.");
         }
         self.socket_mode()
-    }
-
-    /// A client may have tokens without the `enabled` setting, because Consul's servers enforce the ACLs.
-    fn has_acls(&mut self) -> Result<bool, InvalidInput> {
-        let source = self.source;
-        let is_enabled = source.bool("acl.enabled")?.unwrap_or_else(|| source.is_on("acl_datacenter"));
-        let is_client = !source.is_on("server");
-        let has_tokens = DEFAULT_TOKEN.iter().chain(AGENT_TOKEN).any(|name| source.is_on(name));
-        let has_acls = self.options.acl || is_enabled || is_client && has_tokens;
-        if !has_acls && is_client {
-            self.report.warn("If Consul's servers enforce ACLs, pass -acl. In Thane, every agent enforces them for its own clients.");
-        }
-        Ok(has_acls)
     }
 
     /// Returns the setting that makes an interface require client certificates, if there is one. `own` and `legacy` are
@@ -231,7 +206,7 @@ impl<'a> Translation<'a> {
     }
 
     /// Trusts the operator's key, and makes sure that the agent can store the records signed with that key.
-    fn require_operator_key(&mut self, agent: &str, records: &str) {
+    pub(super) fn require_operator_key(&mut self, agent: &str, records: &str) {
         if self.settings.contains_key("operator_public_keys") {
             return;
         }
@@ -246,57 +221,8 @@ impl<'a> Translation<'a> {
         self.set("operator_public_keys", keys, &[]);
     }
 
-    fn acls(&mut self, needs_credentials: bool) -> Result<(), InvalidInput> {
-        let options = self.options;
-        self.set("acl", true, ACL_ENABLED);
-        self.require_operator_key("An agent with ACLs", "policies and tokens");
-        if let (None, Some((name, token))) = (&options.root_token, self.first_text(ROOT_TOKEN)?) {
-            self.set_secret("rpc_auth", token.to_owned(), &[name]);
-        }
-        self.generate_root_token();
-        let allows = match self.first_text(DEFAULT_POLICY)? {
-            Some((_, "allow")) => true,
-            Some((_, "deny")) => false,
-            Some((name, _)) => return Err(self.source.invalid(name, "expected allow or deny")),
-            // Consul's servers set the default policy, so a client's files do not reveal it.
-            None if !self.source.is_on("server") || options.acl => {
-                self.report.warn(
-                    "The files have no default policy, so requests without a token are refused. If the servers allow them, pass \
-                     -acl-anonymous-policy=admin.",
-                );
-                false
-            }
-            None => true,
-        };
-        let default_token = self.first_text(DEFAULT_TOKEN)?.map(|(name, _secret)| name);
-        if let Some(policy) = &options.acl_anonymous_policy {
-            self.set("acl_anonymous_policy", policy.as_str(), default_token.as_slice());
-        } else {
-            if let Some(name) = default_token {
-                let remedy = "Pass the policy of that token as -acl-anonymous-policy=NAME.";
-                self.lose(name, "Thane has no default token for requests that carry none.", remedy);
-            }
-            if allows && !needs_credentials {
-                self.set("acl_anonymous_policy", "admin", DEFAULT_POLICY);
-            }
-        }
-        if allows {
-            self.report.warn("A token grants only what its policies allow, although Consul's default policy allowed everything else.");
-        }
-        self.explain(DEFAULT_POLICY, Outcome::Translated, "Whatever no policy allows is denied.");
-        if let Some(policy) = &options.acl_dns_policy {
-            self.set("acl_dns_policy", policy.as_str(), &["acl.tokens.dns"]);
-        } else if self.settings.contains_key("dns_addr") && (!allows || self.source.is_on("acl.tokens.dns")) {
-            self.report.require(
-                "Consul's DNS serves only what its token may read, and the files do not say what that is. Pass the token's policy \
-                 as -acl-dns-policy=NAME, or -acl-dns-policy=discovery to serve all services and nodes.",
-            );
-        }
-        Ok(())
-    }
-
     /// Gives the agent a random root token, unless it has one.
-    fn generate_root_token(&mut self) {
+    pub(super) fn generate_root_token(&mut self) {
         if self.secrets.contains_key("rpc_auth") {
             return;
         }
@@ -326,7 +252,10 @@ impl<'a> Translation<'a> {
     }
 
     /// Returns the first of these settings that is not empty, with its value.
-    fn first_text(&self, names: &[&'static str]) -> Result<Option<(&'static str, &'a str)>, InvalidInput> {
+    pub(super) fn first_text(
+        &self,
+        names: &[&'static str],
+    ) -> Result<Option<(&'static str, &'a str)>, InvalidInput> {
         for name in names {
             if let Some(text) = self.source.text(name)? {
                 return Ok(Some((name, text)));

@@ -1,3 +1,5 @@
+mod acl;
+
 use std::fs;
 use std::time::SystemTime;
 
@@ -23,6 +25,11 @@ fn try_translate<T: AsRef<[u8]>>(files: &[(&str, T)], options: &Options) -> Resu
     let root = directory.path("");
     translate(std::slice::from_ref(&root), options, &Destination::none())
         .map_err(|invalid| invalid.to_string().replace(root.to_str().unwrap(), ""))
+}
+
+/// The options for a cluster whose servers do not enforce ACLs.
+fn without_acls() -> Options {
+    Options { acl: Some(false), ..Options::default() }
 }
 
 fn hcl(text: &str, options: &Options) -> Migration {
@@ -58,8 +65,7 @@ fn a_typical_server_is_translated_and_every_setting_is_reported() {
         "recursors": ["10.0.0.53"], "dns_config": {"only_passing": true, "service_ttl": {"*": "10s", "web": "5s"}},
         "performance": {"raft_multiplier": 1}, "raft_protocol": 3, "ui": true, "log_file": "/var/log/consul/consul.log",
     });
-    let options =
-        Options { voters: names(&["s1", "s2", "s3"]), gossip_port: Some(7946), ..Options::default() };
+    let options = Options { voters: names(&["s1", "s2", "s3"]), gossip_port: Some(7946), ..without_acls() };
     let migration = try_translate(&[("config.json", config.to_string())], &options).unwrap();
     let expected = json!({
         "node_name": "s1", "datacenter": "eu", "domain": "consul", "order_voters": ["s1", "s2", "s3"], "http_kv": "order",
@@ -93,9 +99,7 @@ fn every_setting_of_consul_is_known() {
         // Every setting accepts at least one of these values, so try them in turn.
         let migration = ["\"\"", "false", "0", "[]"]
             .iter()
-            .find_map(|value| {
-                try_translate(&[("a.hcl", format!("{name} = {value}"))], &Options::default()).ok()
-            })
+            .find_map(|value| try_translate(&[("a.hcl", format!("{name} = {value}"))], &without_acls()).ok())
             .unwrap_or_else(|| panic!("{name}"));
         assert_eq!(migration.report.problems, [""; 0], "{name}");
     }
@@ -114,7 +118,7 @@ fn files_are_merged_as_in_consul() {
         ),
         ("z.toml", "node_name = \"not read\""),
     ];
-    let migration = try_translate(&files, &Options::default()).unwrap();
+    let migration = try_translate(&files, &without_acls()).unwrap();
     let agent = migration.file("agent.json");
     let keys = ["node_name", "retry_join", "rejoin_after_leave", "http_addr", "dns_addr", "tags"];
     let expected = json!(["b", ["x", "y"], false, "127.0.0.1:1", "127.0.0.1:2", {"a": "1", "b": "2"}]);
@@ -171,7 +175,7 @@ fn nothing_is_lost_silently() {
         }),
     ];
     for (settings, problem, supply) in rows {
-        let (text, mut options) = (format!("{SERVER}{settings}"), Options::default());
+        let (text, mut options) = (format!("{SERVER}{settings}"), without_acls());
         let problems = hcl(&text, &options).report.problems;
         assert!(matches!(&problems[..], [only] if only.contains(problem)), "{settings}: {problems:?}");
         supply(&mut options);
@@ -192,7 +196,7 @@ fn a_join_token_replaces_agent_certificates_and_the_gossip_key() {
         let problems = hcl(&text, options).report.problems;
         assert!(matches!(&problems[..], [only] if only.contains(expected)), "{problems:?}");
     };
-    let mut options = Options::default();
+    let mut options = without_acls();
     assert_problem(&options, "-join-token-file=FILE");
     options.join_token_file = Some(token_file.display().to_string());
     assert_problem(&options, "-operator-public-key=KEY");
@@ -218,14 +222,13 @@ fn acls_keep_their_default_policy() {
         gossip_key: Some(KEY.into()),
         operator_public_keys: names(&[OPERATOR_KEY]),
         acl_dns_policy: Some("discovery".into()),
-        ..Options::default()
+        ..without_acls()
     };
     let client = "data_dir = \"/nowhere/consul\"\n";
     for (role, settings, anonymous) in [
         (SERVER, "acl { enabled = true }", json!("admin")),
         (SERVER, "acl { enabled = true, default_policy = \"deny\" }", Value::Null),
         (SERVER, "acl_datacenter = \"dc1\"\nacl_default_policy = \"deny\"", Value::Null),
-        (client, "acl { enabled = true, default_policy = \"allow\" }", json!("admin")),
         (client, "acl { enabled = true }", Value::Null),
         (client, "acl { tokens { agent = \"hidden\" } }", Value::Null),
     ] {
@@ -239,7 +242,7 @@ fn acls_keep_their_default_policy() {
         "{SERVER}acl {{ enabled = true, default_policy = \"deny\", tokens {{ master = \"hidden\" }} }}\n"
     );
     assert_eq!(hcl(&deny, &options).file("secrets.json")["rpc_auth"], "hidden");
-    let report = hcl(&format!("{deny}acl_token = \"hidden\""), &Options::default()).report;
+    let report = hcl(&format!("{deny}acl_token = \"hidden\""), &without_acls()).report;
     for flag in ["-encrypt-file=", "-operator-public-key=", "-acl-anonymous-policy=", "-acl-dns-policy="] {
         assert!(report.problems.iter().any(|problem| problem.contains(flag)), "{flag}: {report:?}");
     }
@@ -248,9 +251,32 @@ fn acls_keep_their_default_policy() {
 
 #[test]
 fn the_rpc_is_no_more_open_than_consuls_http() {
-    let socket = hcl("addresses { http = \"unix:///run/consul/http.sock\" }", &Options::default());
+    let socket = hcl("addresses { http = \"unix:///run/consul/http.sock\" }", &without_acls());
     assert_eq!(socket.file("agent.json")["rpc_addr"], "unix:///run/consul/thane-rpc.sock");
-    assert!(hcl("ports { http = -1 }", &Options::default()).file("secrets.json")["rpc_auth"].is_string());
+    assert!(hcl("ports { http = -1 }", &without_acls()).file("secrets.json")["rpc_auth"].is_string());
+}
+
+#[test]
+fn what_the_packaged_service_may_not_do_is_pointed_out() {
+    let check = |args| format!("check {{ name = \"c\", args = [{args}], interval = \"1s\" }}");
+    for (text, expected) in [
+        ("data_dir = \"/opt/consul\"".to_owned(), Some("ReadWritePaths=/opt/thane ")),
+        (
+            "addresses { http = \"unix:///run/consul/http.sock\" }".to_owned(),
+            Some("ReadWritePaths=/run/consul "),
+        ),
+        (check(r#""sh", "-c", "/usr/bin/sudo true""#), Some("use sudo")),
+        (
+            "data_dir = \"/var/lib/consul\"\naddresses { http = \"unix:///run/thane/http.sock\" }".to_owned(),
+            None,
+        ),
+        (format!("ports {{ dns = 53 }}\n{}", check(r#""ping", "-c1", "db""#)), None),
+    ] {
+        let mut warnings = hcl(&text, &without_acls()).report.warnings;
+        warnings.retain(|warning| warning.contains("systemd"));
+        assert_eq!(warnings.len(), usize::from(expected.is_some()), "{text}: {warnings:?}");
+        assert!(expected.is_none_or(|part| warnings[0].contains(part)), "{text}: {warnings:?}");
+    }
 }
 
 #[test]
@@ -260,7 +286,7 @@ fn the_keyring_in_consuls_data_directory_has_the_current_key() {
     fs::write(data.path("serf/local.keyring"), json!([OPERATOR_KEY, KEY]).to_string()).unwrap();
     for encrypt in ["", KEY] {
         let text = json!({"data_dir": data.path(""), "encrypt": encrypt}).to_string();
-        assert_eq!(hcl(&text, &Options::default()).file("secrets.json")["encrypt_key"], OPERATOR_KEY);
+        assert_eq!(hcl(&text, &without_acls()).file("secrets.json")["encrypt_key"], OPERATOR_KEY);
     }
 }
 
@@ -268,7 +294,7 @@ fn the_keyring_in_consuls_data_directory_has_the_current_key() {
 fn cloud_auto_join_becomes_a_command_without_its_credentials() {
     let migration = hcl(
         "retry_join = [\"provider=aws tag_key=a tag_value=b secret_access_key=hidden\"]",
-        &Options::default(),
+        &without_acls(),
     );
     let agent = migration.file("agent.json");
     assert!(agent["retry_join"][0].as_str().unwrap().starts_with("exec=aws ec2 "), "{agent}");
@@ -288,7 +314,7 @@ fn definitions_are_rewritten_where_thane_differs() {
           connect { sidecar_service {} }
         }
         service { name = "web-proxy", kind = "connect-proxy" }"#;
-    let migration = hcl(text, &Options::default());
+    let migration = hcl(text, &without_acls());
     let checks = json!([
         {"args": ["docker", "exec", "c1", "/check"], "interval": "1s"},
         {"args": ["/bin/sh", "-c", "exit 0"], "interval": "1s"},
@@ -307,13 +333,10 @@ fn files_saved_on_windows_give_the_same_result() {
     let documents = |migration: Migration| {
         ["agent.json", "secrets.json", "services.json"].map(|name| migration.file(name))
     };
-    let expected = documents(hcl(&text, &Options::default()));
+    let expected = documents(hcl(&text, &without_acls()));
     let windows = format!("\u{feff}{}", text.replace('\n', "\r\n"));
     for bytes in [windows.clone().into_bytes(), windows.encode_utf16().flat_map(u16::to_le_bytes).collect()] {
-        assert_eq!(
-            documents(try_translate(&[("consul.hcl", bytes)], &Options::default()).unwrap()),
-            expected
-        );
+        assert_eq!(documents(try_translate(&[("consul.hcl", bytes)], &without_acls()).unwrap()), expected);
     }
 }
 
@@ -333,7 +356,7 @@ fn a_malformed_file_is_named_with_its_line() {
         ("a.json", "", "the file is empty"),
         ("a.txt", "", "There are no *.json or *.hcl files"),
     ] {
-        let error = try_translate(&[(name, text)], &Options::default()).unwrap_err();
+        let error = try_translate(&[(name, text)], &without_acls()).unwrap_err();
         assert!(error.contains(expected), "{text}: {error}");
     }
 }
@@ -344,7 +367,7 @@ fn a_script_check_that_consul_would_refuse_is_pointed_out() {
     for (setting, warns) in
         [("", true), ("enable_script_checks = false", true), ("enable_local_script_checks = true", false)]
     {
-        let warnings = hcl(&format!("{check}{setting}"), &Options::default()).report.warnings;
+        let warnings = hcl(&format!("{check}{setting}"), &without_acls()).report.warnings;
         assert_eq!(warnings.iter().any(|it| it.contains("do not enable script checks")), warns, "{setting}");
     }
 }

@@ -27,7 +27,7 @@ fn write(path: &str, text: &str) {
 }
 
 fn migrate(from: &str, to: &str, flags: &[&str]) -> (bool, String) {
-    thane(&[&["migrate", "consul-config", &format!("-out={to}"), from], flags].concat())
+    thane(&[&["migrate", "consul-config", "-acl=false", &format!("-out={to}"), from], flags].concat())
 }
 
 /// Starts an agent with nothing but its configuration directory.
@@ -176,7 +176,7 @@ fn the_modes_do_not_depend_on_the_umask() {
     let folders = Folders::new("consul-config-umask");
     let [from, to] = ["consul.hcl", "thane.d"].map(|name| folders.of(name));
     write(&from, &format!("encrypt = \"{KEY}\""));
-    let script = r#"umask 077; exec "$0" migrate consul-config -out="$1" "$2""#;
+    let script = r#"umask 077; exec "$0" migrate consul-config -acl=false -out="$1" "$2""#;
     let output =
         Command::new("sh").args(["-c", script, env!("CARGO_BIN_EXE_thane"), &to, &from]).output().unwrap();
     assert!(output.status.success(), "{output:?}");

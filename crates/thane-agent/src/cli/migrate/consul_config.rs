@@ -43,7 +43,7 @@ pub(super) fn flags() -> FlagSet {
     .string("cert-file", "", "Certificate for HTTPS, in place of Consul's.")
     .string("key-file", "", "Private key for HTTPS, in place of Consul's.")
     .string("join-token-file", "", "This host's token from 'thane identity token', in place of Consul's agent certificate.")
-    .bool("acl", false, "Enforce ACLs, even if the files leave that to Consul's servers.")
+    .bool("acl", false, "Whether Consul's servers enforce ACLs. A client whose files do not show that needs -acl or -acl=false.")
     .list("operator-public-key", "Public key from 'thane operator keygen'. ACLs and join tokens require one.")
     .string("acl-anonymous-policy", "", "Policy for requests without a token, in place of Consul's default token.")
     .string("acl-dns-policy", "", "Policy that decides what DNS serves. 'discovery' serves everything.")
@@ -112,7 +112,7 @@ fn options(parsed: &Parsed) -> Result<Options, Failure> {
         cert_file: absolute(parsed, "cert-file")?,
         key_file: absolute(parsed, "key-file")?,
         join_token_file: absolute(parsed, "join-token-file")?,
-        acl: parsed.bool("acl"),
+        acl: parsed.is_set("acl").then(|| parsed.bool("acl")),
         operator_public_keys: names("operator-public-key"),
         acl_anonymous_policy: text("acl-anonymous-policy"),
         acl_dns_policy: text("acl-dns-policy"),
