@@ -7,12 +7,18 @@ use thane_config::document::{self, Entry, Format, Tree, Value, nearest, place};
 
 const PREFIX: &str = "_prefix";
 /// Consul's rules for its service mesh. Ignoring them grants nothing.
-const IGNORED_RULES: [&str; 2] = ["mesh", "peering"];
+const IGNORED_RULES: [&str; 4] = ["mesh", "peering", "identity", "identity_prefix"];
+/// Consul Enterprise's blocks, which limit the rules in them to some admin partitions or namespaces.
+const TENANCIES: [&str; 2] = ["partition", "namespace"];
+/// The only partition and the only namespace that Thane has.
+const DEFAULT_TENANCY: &str = "default";
 
 /// The contents of a valid policy file.
 #[derive(Debug)]
 pub(crate) struct PolicyFile {
     pub(crate) rules: Rules,
+    /// Whether the file has blocks for partitions or namespaces.
+    pub(crate) has_tenancies: bool,
     /// Each starts with its position, as `FILE:LINE:COLUMN`.
     pub(crate) warnings: Vec<String>,
 }
@@ -35,7 +41,8 @@ pub(crate) fn parse(shown: &str, text: &str) -> Result<PolicyFile, Vec<String>> 
         shown_notes.map(|(at, message)| format!("{}: {message}", place(shown, text, at))).collect()
     };
     if reader.errors.is_empty() {
-        Ok(PolicyFile { rules: reader.rules.into_iter().collect(), warnings: located(reader.warnings) })
+        let (rules, has_tenancies) = (reader.effective_rules(), reader.has_tenancies);
+        Ok(PolicyFile { rules, has_tenancies, warnings: located(reader.warnings) })
     } else {
         Err(located(reader.errors))
     }
@@ -78,7 +85,13 @@ type Note = (usize, String);
 
 #[derive(Default)]
 struct Reader {
+    /// The rules of the current block.
     rules: Vec<Rule>,
+    /// How loosely the current block matches the default partition and namespace. 0 is an exact match.
+    distance: usize,
+    /// The rules of the blocks that have been read, each with the distance of its block.
+    nested: Vec<(usize, Rule)>,
+    has_tenancies: bool,
     warnings: Vec<Note>,
     errors: Vec<Note>,
 }
@@ -121,6 +134,12 @@ impl Reader {
                 }
             }
             _ if IGNORED_RULES.contains(&&*word) => self.ignore(entry),
+            _ if TENANCIES.contains(&stem) => {
+                let expected = format!("write this block as: {word} \"NAME\" {{ RULES }}");
+                for block in self.entries(&entry.tree, &expected) {
+                    self.tenancy(stem, scope, block, &expected);
+                }
+            }
             _ => {
                 let named = Kind::ALL.into_iter().filter(|kind| kind.is_named());
                 let prefixed = named.map(|kind| format!("{kind}{PREFIX}"));
@@ -128,6 +147,57 @@ impl Reader {
                 self.unknown("rule", entry, words.iter().map(String::as_str));
             }
         }
+    }
+
+    /// Reads a block for partitions or namespaces, if it covers the default one.
+    fn tenancy(&mut self, noun: &str, scope: Scope, block: &Entry, expected: &str) {
+        self.has_tenancies = true;
+        let distance = match DEFAULT_TENANCY.strip_prefix(&block.name) {
+            Some("") if scope == Scope::Exact => 0,
+            Some(rest) if scope == Scope::Prefix => rest.len() + 1,
+            _ => {
+                self.warnings.push((
+                    block.at,
+                    format!("ignoring this block, because Thane has only the default {noun}"),
+                ));
+                return;
+            }
+        };
+        let outer = std::mem::take(&mut self.rules);
+        self.distance += distance;
+        for entry in self.entries(&block.tree, expected) {
+            // The block's own policy is the right to manage the partition or the namespace itself.
+            if !entry.name.eq_ignore_ascii_case("policy") {
+                self.rule(entry);
+            } else if self.grant(&entry.tree) == Some(Grant::Deny) {
+                self.errors.push((
+                    entry.at,
+                    format!("Thane cannot deny a whole {noun}; deny each kind of resource"),
+                ));
+            }
+        }
+        let inner = std::mem::replace(&mut self.rules, outer);
+        self.nested.extend(inner.into_iter().map(|rule| (self.distance, rule)));
+        self.distance -= distance;
+    }
+
+    /// Combines the rules of all blocks. A block that matches by prefix grants only what no closer block has a rule
+    /// for. A denial applies from any block, so that the result errs on the side of less access.
+    fn effective_rules(&self) -> Rules {
+        let all = || {
+            self.rules.iter().map(|rule| (0, rule)).chain(self.nested.iter().map(|(at, rule)| (*at, rule)))
+        };
+        let covers = |closer: &Rule, rule: &Rule| match closer.scope {
+            _ if closer.kind != rule.kind => false,
+            Scope::Prefix => rule.name.starts_with(&closer.name),
+            Scope::Exact => rule.scope == Scope::Exact && rule.name == closer.name,
+        };
+        let applies = |(distance, rule): &(usize, &Rule)| {
+            *distance == 0
+                || rule.grant == Grant::Deny
+                || !all().any(|(closer, other)| closer < *distance && covers(other, rule))
+        };
+        all().filter(applies).map(|(_, rule)| rule.clone()).collect()
     }
 
     fn denies(&self, kind: Kind) -> bool {

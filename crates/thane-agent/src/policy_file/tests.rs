@@ -34,10 +34,34 @@ fn consuls_query_rule_covers_only_prepared_queries() {
 #[test]
 fn rules_for_the_service_mesh_are_ignored_with_a_warning() {
     let text = "mesh = \"write\"\npeering = \"read\"\nservice \"web\" {\n  policy = \"read\"\n  intentions = \"write\"\n}";
-    let PolicyFile { rules, warnings } = parse("p.hcl", text).unwrap();
+    let PolicyFile { rules, warnings, .. } = parse("p.hcl", text).unwrap();
     assert_eq!(render(&rules), "service \"web\" { policy = \"read\" }\n");
     let places: Vec<_> = warnings.iter().filter_map(|warning| warning.split(": ").next()).collect();
     assert_eq!(places, ["p.hcl:1:1", "p.hcl:2:1", "p.hcl:5:3"]);
+}
+
+#[test]
+fn only_the_rules_for_the_default_namespace_and_partition_count() {
+    let key = |prefix: &str, policy: &str| format!("key_prefix \"{prefix}\" {{ policy = \"{policy}\" }}\n");
+    let (read, write, secret) = (key("", "read"), key("", "write"), key("secret/", "deny"));
+    for (text, expected) in [
+        (format!("identity_prefix \"\" {{ policy = \"write\" }}\n{read}"), read.clone()),
+        (
+            format!("partition_prefix \"\" {{\nmesh = \"read\"\nnamespace_prefix \"def\" {{\n{read}}}\n}}"),
+            read.clone(),
+        ),
+        (format!("{read}namespace \"default\" {{\npolicy = \"write\"\n{write}}}"), write.clone()),
+        (
+            format!("{read}namespace \"team\" {{\n{write}{secret}}}\nnamespace \"def\" {{\n{write}}}"),
+            read.clone(),
+        ),
+        (format!("partition \"other\" {{\nnamespace \"default\" {{\n{write}}}\n}}"), String::new()),
+        // A looser block cannot widen a closer one, but it can narrow it.
+        (format!("{read}namespace_prefix \"\" {{\n{write}{secret}}}"), format!("{read}{secret}")),
+        (format!("namespace_prefix \"\" {{\n{}}}\n{secret}", key("secret/a", "read")), secret.clone()),
+    ] {
+        assert_eq!(rendered(&text), expected, "{text}");
+    }
 }
 
 #[test]
@@ -47,7 +71,8 @@ fn every_error_names_its_file_and_line() {
             "\nkey_prefx \"a\" { policy = \"read\" }",
             "p.hcl:2:1: unknown rule \"key_prefx\"; did you mean \"key_prefix\"?",
         ),
-        ("namespace \"a\" { acl = \"read\" }", "p.hcl:1:1: unknown rule \"namespace\""),
+        ("namespace \"default\" { kee = \"read\" }", "p.hcl:1:23: unknown rule \"kee\""),
+        ("namespace_prefix \"\" { policy = \"deny\" }", "p.hcl:1:23: Thane cannot deny a whole namespace"),
         ("operator_prefix \"\" { policy = \"read\" }", "p.hcl:1:1: unknown rule \"operator_prefix\""),
         ("key \"a\" {\n policy = \"all\"\n}", "p.hcl:2:11: invalid policy \"all\"; use"),
         ("key \"a\" { polcy = \"read\" }", "p.hcl:1:11: unknown field \"polcy\"; did you mean \"policy\"?"),

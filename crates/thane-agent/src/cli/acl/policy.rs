@@ -33,7 +33,7 @@ pub(super) fn run(parsed: &Parsed, output: &mut Output) -> Result<(), Failure> {
 }
 
 fn set(parsed: &Parsed, name: &str, file: &str, output: &mut Output) -> Result<(), Failure> {
-    let PolicyFile { rules, warnings } =
+    let PolicyFile { rules, warnings, .. } =
         policy_file::parse(file, &read_text(file)?).map_err(|errors| Failure::told(errors.join("\n")))?;
     for warning in &warnings {
         warn(warning);

@@ -12,6 +12,7 @@ mod http;
 mod keys;
 mod ledger;
 mod merge;
+mod protection;
 mod report;
 
 use thane::access::{Kind, Level};
@@ -42,6 +43,7 @@ pub(super) fn flags() -> FlagSet {
         .string("prefer", "", "The side that wins if an item was changed on both: consul or thane.")
         .bool("overwrite", false, "Like -prefer=consul, but also undo changes made only in Thane to items that Consul has.")
         .bool("forget", false, "Disregard earlier runs, in order to copy from a different Consul.")
+        .bool("allow-open-agents", false, "Copy from a Consul with ACLs even if some agents do not enforce ACLs.")
         .bool("verbose", false, "List every item that is written or kept.")
         .example("thane migrate consul-data -from=127.0.0.1:8500 -dry-run")
         .example("thane migrate consul-data -from=127.0.0.1:8500 -token-file=consul.token -operator-key=operator.key")
@@ -115,6 +117,11 @@ pub(super) fn run(parsed: &Parsed, output: &mut Output) -> Result<(), Failure> {
     let progress = Progress::start("Connecting to Consul");
     let mut consul = Consul::connect(parsed)?;
     consul.require(&parts)?;
+    progress.note("Checking the agents");
+    let exposure = consul
+        .has_acls()
+        .then(|| protection::check(&mut client, parsed.bool("allow-open-agents")))
+        .transpose()?;
     let mut copier = Copier::new(client, &progress, preference, parsed.bool("dry-run"));
     progress.note("Reading keys from Consul");
     let keys = key_target.map(|target| Ok::<_, Failure>((target, target.fetch(&mut consul)?))).transpose()?;
@@ -142,6 +149,7 @@ pub(super) fn run(parsed: &Parsed, output: &mut Output) -> Result<(), Failure> {
     }
 
     let mut report = copier.finish();
+    report.notes.extend(exposure.flatten());
     report.notes.extend(consul.notes(has(Part::Acl), parsed.list("only").is_empty()));
     // The copy is complete, so it does not matter if Consul has stopped in the meantime.
     if key_index.is_some_and(|copied| consul.key_index().is_ok_and(|now| now > copied)) {

@@ -209,6 +209,10 @@ fn a_token_that_sees_only_a_part_copies_nothing() {
         expect(&server.migrate(&agent, &[&format!("-token={token}")]), 1, &["Nothing was copied", reason]);
         assert_eq!(api.status("GET", "kv/?recurse"), 404);
     }
+    let open = Agent::start(219, &["-node=open"]);
+    expect(&server.migrate(&open, &[]), 1, &["Nothing was copied", "-allow-open-agents"]);
+    assert_eq!(Api::new(open.http(), "").status("GET", "kv/?recurse"), 404);
+    expect(&server.migrate(&open, &["-allow-open-agents"]), 0, &["keys 2 0", "these agents do not"]);
     expect(&server.migrate(&agent, &[]), 0, &["keys 2 0", "add -operator-key"]);
 
     crate::support::wait_for("the upgrade of the legacy token", || {

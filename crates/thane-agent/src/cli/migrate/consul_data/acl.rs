@@ -1,11 +1,14 @@
 //! Policies and tokens: reading them from Consul, and signing them for Thane.
 
+#[cfg(test)]
+mod tests;
 mod translate;
 
 use std::collections::BTreeMap;
 use std::time::{Duration, SystemTime};
 
 use serde::Deserialize;
+use serde::de::DeserializeOwned;
 use thane::Error;
 use thane::access::{BUILT_IN_POLICIES, NewToken, Record, Rules};
 
@@ -22,6 +25,8 @@ use crate::goflags::Parsed;
 const WHAT: &str = "copying policies and tokens";
 /// The ID of the policy `global-management`.
 const MANAGEMENT_POLICY: &str = "00000000-0000-0000-0000-000000000001";
+/// The secret of Consul's anonymous token, which applies to requests that carry no token.
+pub(super) const ANONYMOUS_SECRET: &str = "anonymous";
 
 #[derive(Debug, Clone, Default, Deserialize)]
 struct Link {
@@ -102,41 +107,55 @@ pub(super) struct ConsulAcl {
 
 impl ConsulAcl {
     pub(super) fn fetch(consul: &mut Consul) -> Result<Self, Failure> {
-        let allows_by_default = consul.allows_by_default.ok_or_else(|| {
-            Failure::mendable(
-                "Nothing was copied, because Consul does not reveal its default policy to this token.",
-                "Pass a management token.",
-            )
-        })?;
-        let mut acl = Self { datacenter: consul.datacenter.clone(), allows_by_default, ..Self::default() };
+        let mut acl = Self { datacenter: consul.datacenter.clone(), ..Self::default() };
         if consul.has_legacy_acls() {
             acl.tokens = consul.get("acl/list?consistent")?;
-            return Ok(acl);
+        } else {
+            let policies: Vec<Link> = consul.get("acl/policies?consistent")?;
+            acl.fetch_policies(consul, &policies)?;
+            for listed in consul.get::<Vec<ConsulToken>>("acl/tokens?consistent")? {
+                let token = acl.fetch_token(consul, listed)?;
+                acl.tokens.extend(token);
+            }
         }
-        for listed in consul.get::<Vec<ConsulToken>>("acl/tokens?consistent")? {
-            // Only some Consul releases include secrets in the token list, and no release includes the rules of legacy
-            // tokens. A legacy token has no accessor ID until it is upgraded.
-            let is_complete = !listed.secret.is_empty() && !listed.grants.policies.is_empty();
-            let path = format!("acl/token/{}?consistent", escaped(&listed.accessor));
-            acl.tokens.push(if is_complete || listed.accessor.is_empty() {
-                listed
-            } else {
-                consul.get(&path)?
-            });
-        }
-        let roles: Vec<_> = acl.tokens.iter().flat_map(|token| token.roles.clone()).collect();
-        acl.fetch_roles(consul, &roles)?;
-        let policies: Vec<Link> = consul.get("acl/policies?consistent")?;
-        acl.fetch_policies(consul, &policies)?;
+        let anonymous = acl.tokens.iter().find(|token| token.secret == ANONYMOUS_SECRET);
+        let anonymous = anonymous.and_then(|token| Translation::new(&acl).merged_rules(token).ok());
+        acl.allows_by_default = consul.allows_by_default(anonymous.as_ref())?;
         Ok(acl)
+    }
+
+    /// Completes a token from the list, and fetches its roles and policies. Returns `None` if the token has ended.
+    fn fetch_token(
+        &mut self,
+        consul: &mut Consul,
+        listed: ConsulToken,
+    ) -> Result<Option<ConsulToken>, Failure> {
+        // Only some Consul releases include secrets in the token list, and no release includes the rules of legacy
+        // tokens. A legacy token has no accessor ID until it is upgraded.
+        let is_complete = !listed.secret.is_empty() && !listed.grants.policies.is_empty();
+        let path = format!("acl/token/{}?consistent", escaped(&listed.accessor));
+        let token = if is_complete || listed.accessor.is_empty() {
+            Some(listed)
+        } else {
+            consul.get_unless_deleted(&path)?
+        };
+        let Some(token) = token else { return Ok(None) };
+        if self.fetch_links(consul, &token)? {
+            return Ok(Some(token));
+        }
+        // A token is often deleted together with its policy. Without that policy, a copy could grant more than the
+        // token ever did.
+        let token: Option<ConsulToken> = consul.get_unless_deleted(&path)?;
+        if let Some(token) = &token {
+            self.fetch_links(consul, token)?;
+        }
+        Ok(token)
     }
 
     /// Returns the rules that a token has in Consul, apart from the default policy.
     pub(super) fn rules_of(token: &ConsulToken, consul: &mut Consul) -> Result<Rules, Failure> {
         let mut acl = Self { datacenter: consul.datacenter.clone(), ..Self::default() };
-        acl.fetch_roles(consul, &token.roles)?;
-        let policies: Vec<_> = acl.grants_of(token).flat_map(|grants| grants.policies.clone()).collect();
-        acl.fetch_policies(consul, &policies)?;
+        acl.fetch_links(consul, token)?;
         Translation::new(&acl).merged_rules(token).map_err(|reason| {
             Failure::mendable(
                 format!("Nothing was copied, because it is unknown what this token may read: {reason}."),
@@ -145,25 +164,43 @@ impl ConsulAcl {
         })
     }
 
-    fn fetch_roles(&mut self, consul: &mut Consul, links: &[Link]) -> Result<(), Failure> {
-        for Link { id } in links {
-            if !self.roles.contains_key(id) {
-                self.roles.insert(id.clone(), consul.get(&format!("acl/role/{}?consistent", escaped(id)))?);
-            }
-        }
-        Ok(())
+    /// Fetches a token's roles and policies, and returns whether all of them still exist.
+    fn fetch_links(&mut self, consul: &mut Consul, token: &ConsulToken) -> Result<bool, Failure> {
+        let has_roles = fetch_missing(consul, "role", &token.roles, &mut self.roles)?;
+        let policies: Vec<_> = self.grants_of(token).flat_map(|grants| grants.policies.clone()).collect();
+        Ok(self.fetch_policies(consul, &policies)? && has_roles)
     }
 
-    fn fetch_policies(&mut self, consul: &mut Consul, links: &[Link]) -> Result<(), Failure> {
-        for Link { id } in links.iter().filter(|link| link.id != MANAGEMENT_POLICY) {
-            self.policies.insert(id.clone(), consul.get(&format!("acl/policy/{}?consistent", escaped(id)))?);
-        }
-        Ok(())
+    fn fetch_policies(&mut self, consul: &mut Consul, links: &[Link]) -> Result<bool, Failure> {
+        fetch_missing(
+            consul,
+            "policy",
+            links.iter().filter(|link| link.id != MANAGEMENT_POLICY),
+            &mut self.policies,
+        )
     }
 
     fn grants_of<'a>(&'a self, token: &'a ConsulToken) -> impl Iterator<Item = &'a Grants> {
         [&token.grants].into_iter().chain(token.roles.iter().filter_map(|role| self.roles.get(&role.id)))
     }
+}
+
+/// Adds the linked roles or policies to `known`, and returns whether all of them still exist.
+fn fetch_missing<'a, T: DeserializeOwned>(
+    consul: &mut Consul,
+    kind: &str,
+    links: impl IntoIterator<Item = &'a Link>,
+    known: &mut BTreeMap<String, T>,
+) -> Result<bool, Failure> {
+    let mut all_exist = true;
+    for Link { id } in links {
+        if !known.contains_key(id) {
+            let item = consul.get_unless_deleted(&format!("acl/{kind}/{}?consistent", escaped(id)))?;
+            all_exist &= item.is_some();
+            known.extend(item.map(|item| (id.clone(), item)));
+        }
+    }
+    Ok(all_exist)
 }
 
 /// The operator records of the cluster.

@@ -5,13 +5,14 @@
 use std::collections::BTreeMap;
 
 use hyper::StatusCode;
+use hyper::header::HeaderValue;
 use serde::de::DeserializeOwned;
 use serde::{Deserialize, Deserializer};
 use serde_json::Value;
 use thane::access::{Kind, Level, Rules};
 
 use super::Part;
-use super::acl::{ConsulAcl, ConsulToken};
+use super::acl::{ANONYMOUS_SECRET, ConsulAcl, ConsulToken};
 use super::endpoint::Endpoint;
 use super::http::{Http, Response};
 use super::ledger::SourceId;
@@ -53,8 +54,9 @@ pub(super) struct Consul {
     acls: Acls,
     version: String,
     pub(super) datacenter: String,
-    /// Whether Consul allows requests that match no rule, or `None` if Consul does not reveal that.
-    pub(super) allows_by_default: Option<bool>,
+    /// Whether the agent allows requests that match no rule, or `None` if it does not reveal that.
+    allows_by_default: Option<bool>,
+    is_server: bool,
 }
 
 /// Go encodes an empty list or map as `null`.
@@ -77,6 +79,7 @@ impl Consul {
             version: String::new(),
             datacenter: String::new(),
             allows_by_default: None,
+            is_server: false,
         };
         let agent: Value = consul.get("agent/self")?;
         let text = |pointer: &str| agent.pointer(pointer).and_then(Value::as_str);
@@ -90,14 +93,14 @@ impl Consul {
         let default_policy = text("/DebugConfig/ACLDefaultPolicy")
             .or_else(|| text("/DebugConfig/ACLResolverSettings/ACLDefaultPolicy"));
         consul.allows_by_default = default_policy.map(|policy| policy == "allow");
+        consul.is_server = agent["Config"]["Server"] == true;
         consul.acls = consul.find_acls()?;
         Ok(consul)
     }
 
     fn find_acls(&mut self) -> Result<Acls, Failure> {
         let own = self.http.get("acl/token/self?consistent")?;
-        let is_legacy = own.status == StatusCode::NOT_FOUND
-            || String::from_utf8_lossy(&own.body).contains("in legacy mode");
+        let is_legacy = own.status == StatusCode::NOT_FOUND || own.says("in legacy mode");
         let (path, response) =
             if is_legacy { ("acl/list", self.http.get("acl/list")?) } else { ("acl/token/self", own) };
         if response.status == StatusCode::UNAUTHORIZED {
@@ -152,6 +155,34 @@ impl Consul {
         ))
     }
 
+    /// Returns whether the servers allow requests that match no rule. A client's own default policy does not apply to
+    /// the cluster's data, so a client is tested with a request that none of the `anonymous` token's rules match.
+    pub(super) fn allows_by_default(&mut self, anonymous: Option<&Rules>) -> Result<bool, Failure> {
+        let known = self.allows_by_default.filter(|_| self.is_server);
+        let is_testable = anonymous.is_some_and(|rules| rules.iter().all(|rule| rule.kind != Kind::Operator));
+        let tested = if known.is_none() && is_testable { self.serves_anonymous_operator()? } else { None };
+        known.or(tested).ok_or_else(|| {
+            Failure::mendable(
+                "Nothing was copied, because this Consul agent does not reveal the default policy of its servers.",
+                "Set -from to the HTTP address of a Consul server, and pass a management token.",
+            )
+        })
+    }
+
+    fn serves_anonymous_operator(&mut self) -> Result<Option<bool>, Failure> {
+        let headers = self.http.endpoint.headers.clone();
+        // Without any token, the agent would use its default token.
+        self.http.endpoint.headers.insert("x-consul-token", HeaderValue::from_static(ANONYMOUS_SECRET));
+        let response = self.http.get("operator/raft/configuration");
+        self.http.endpoint.headers = headers;
+        let response = response?;
+        Ok(if response.status == StatusCode::OK {
+            Some(true)
+        } else {
+            response.says("Permission denied").then_some(false)
+        })
+    }
+
     pub(super) const fn has_acls(&self) -> bool {
         !matches!(self.acls, Acls::Off)
     }
@@ -198,6 +229,20 @@ impl Consul {
         self.decode(path, &response)
     }
 
+    /// Reads a token, a role or a policy. Returns `None` if it has been deleted or has expired since it was listed.
+    pub(super) fn get_unless_deleted<T: DeserializeOwned>(
+        &mut self,
+        path: &str,
+    ) -> Result<Option<T>, Failure> {
+        let response = self.http.get(path)?;
+        // A proxy's own 404 has no index.
+        if response.says("ACL not found") || response.status == StatusCode::NOT_FOUND && response.index > 0 {
+            // Consul responds in the same way if the token of this command has ended.
+            return self.get::<Value>("acl/token/self?consistent").map(|_| None);
+        }
+        self.decode(path, &response).map(Some)
+    }
+
     /// Reads a list of keys, with its index.
     pub(super) fn list<T: DeserializeOwned>(
         &mut self,
@@ -231,6 +276,10 @@ impl Consul {
         let text: String = String::from_utf8_lossy(&response.body).trim().chars().take(QUOTED_MAX).collect();
         let message = failure(format!("{} {}", response.status.as_u16(), one_line(&text)).trim_end());
         Err(match response.status {
+            _ if response.is_rate_limited() => Failure::mendable(
+                message,
+                "Set -from to a less busy Consul agent, or raise the agent's limits.",
+            ),
             StatusCode::FORBIDDEN => Failure::mendable(message, TOKEN_HINT),
             StatusCode::BAD_REQUEST if text.contains("HTTPS") => {
                 Failure::mendable(message, "Start the address in -from with https://.")

@@ -1,12 +1,13 @@
 //! A blocking HTTP client that reads from Consul over one connection.
 
 use std::fmt::Write as _;
-use std::io;
-use std::time::Duration;
+use std::time::{Duration, Instant};
+use std::{io, thread};
 
 use bytes::Bytes;
 use http_body_util::{BodyExt as _, Empty};
 use hyper::client::conn::http1::{self, SendRequest};
+use hyper::header::RETRY_AFTER;
 use hyper::{Request, StatusCode};
 use hyper_util::rt::TokioIo;
 use tokio::io::{AsyncRead, AsyncWrite};
@@ -24,6 +25,11 @@ const CONNECT_TIMEOUT: Duration = Duration::from_secs(10);
 const SILENCE_MAX: Duration = Duration::from_secs(120);
 /// Maximum size of a response. It exceeds the base64 form of a full store.
 const RESPONSE_BYTES_MAX: usize = 2_000_000_000;
+/// The first pause after Consul has rejected a request because of a rate limit. It doubles up to [`BACKOFF_MAX`].
+const BACKOFF_MIN: Duration = Duration::from_millis(50);
+const BACKOFF_MAX: Duration = Duration::from_secs(2);
+/// Maximum time for which one request is repeated because of a rate limit.
+const RATE_LIMITED_MAX: Duration = Duration::from_secs(30);
 
 type Sender = SendRequest<Empty<Bytes>>;
 
@@ -34,7 +40,20 @@ pub(super) struct Response {
     pub(super) index: u64,
     /// Whether Consul reports that it removed results that the token may not read. Releases before 1.11 never do.
     pub(super) is_filtered: bool,
+    retry_after: Option<Duration>,
     pub(super) body: Vec<u8>,
+}
+
+impl Response {
+    /// Whether the body contains one of Consul's error messages.
+    pub(super) fn says(&self, message: &str) -> bool {
+        !self.status.is_success() && String::from_utf8_lossy(&self.body).contains(message)
+    }
+
+    /// An agent's limit gives 429. A server's limit can also give 503, or 500 through a client that does not know it.
+    pub(super) fn is_rate_limited(&self) -> bool {
+        self.status == StatusCode::TOO_MANY_REQUESTS || self.says("rate limit exceeded")
+    }
 }
 
 pub(super) struct Http {
@@ -51,8 +70,21 @@ impl Http {
         Ok(Self { endpoint, connection: None, runtime })
     }
 
-    /// Sends a `GET` request for a path below `/v1/`.
+    /// Sends a `GET` request for a path below `/v1/`, and repeats it for a while if Consul is limiting the rate.
     pub(super) fn get(&mut self, path: &str) -> Result<Response, Failure> {
+        let (start, mut backoff) = (Instant::now(), BACKOFF_MIN);
+        loop {
+            let response = self.get_once(path)?;
+            let pause = response.retry_after.unwrap_or_default().max(backoff);
+            if !response.is_rate_limited() || start.elapsed().saturating_add(pause) > RATE_LIMITED_MAX {
+                return Ok(response);
+            }
+            thread::sleep(pause);
+            backoff = BACKOFF_MAX.min(backoff * 2);
+        }
+    }
+
+    fn get_once(&mut self, path: &str) -> Result<Response, Failure> {
         let (endpoint, connection) = (&self.endpoint, &mut self.connection);
         let response = self.runtime.block_on(async {
             // The server may have closed the connection while it was idle.
@@ -143,6 +175,7 @@ async fn exchange(endpoint: &Endpoint, sender: &mut Sender, path: &str) -> io::R
         status: head.status,
         index: header("x-consul-index").and_then(|index| index.parse().ok()).unwrap_or_default(),
         is_filtered: header("x-consul-results-filtered-by-acls") == Some("true"),
+        retry_after: header(RETRY_AFTER.as_str()).and_then(|it| it.parse().ok()).map(Duration::from_secs),
         body,
     })
 }

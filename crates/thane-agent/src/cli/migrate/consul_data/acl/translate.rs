@@ -9,15 +9,13 @@ use std::time::{Duration, SystemTime};
 use jiff::Timestamp;
 use thane::access::{BUILT_IN_POLICIES, Grant, Kind, Rule, Rules, SECRET_CHARS_MIN, Scope, TokenId};
 
-use super::{ConsulAcl, ConsulToken, Identity, MANAGEMENT_POLICY, unix_ms};
+use super::{ANONYMOUS_SECRET, ConsulAcl, ConsulToken, Identity, MANAGEMENT_POLICY, unix_ms};
 use crate::cli::migrate::consul_data::copier::{Source, Unusable};
 use crate::cli::migrate::consul_data::report::note_about;
-use crate::policy_file;
+use crate::policy_file::{self, PolicyFile};
 
 /// Thane's counterpart of `global-management`.
 const ADMIN: &str = "admin";
-/// The secret of Consul's anonymous token, which applies to requests that carry no token.
-const ANONYMOUS_SECRET: &str = "anonymous";
 /// The policy with the rules of the anonymous token.
 const ANONYMOUS_POLICY: &str = "consul:anonymous";
 /// Maximum number of characters that a token's name takes from its description.
@@ -48,17 +46,28 @@ pub(super) struct Translation<'a> {
     policies: Source<Rules>,
     /// The policies and identities that Consul limits to some datacenters, including this one.
     limited: BTreeSet<String>,
+    /// The policies and identities that apply only in other datacenters.
+    elsewhere: BTreeSet<String>,
 }
 
 impl<'a> Translation<'a> {
     pub(super) fn new(acl: &'a ConsulAcl) -> Self {
-        let mut translation = Self { acl, policies: Source::new(), limited: BTreeSet::new() };
+        let mut translation =
+            Self { acl, policies: Source::new(), limited: BTreeSet::new(), elsewhere: BTreeSet::new() };
+        let mut with_tenancies = Vec::new();
         for policy in acl.policies.values() {
             let name = policy_name(&policy.name);
             if translation.applies(&name, &policy.datacenters) {
-                translation.policies.add(name, parse(&policy.rules));
+                let file = parse(&policy.rules);
+                with_tenancies
+                    .extend(file.as_ref().is_ok_and(|file| file.has_tenancies).then(|| name.clone()));
+                translation.policies.add(name, file.map(|file| file.rules));
             }
         }
+        translation.policies.notes.extend(note_about(
+            "These policies keep only their rules for the default namespace and partition",
+            &with_tenancies,
+        ));
         translation
     }
 
@@ -95,6 +104,10 @@ impl<'a> Translation<'a> {
         tokens.notes.extend(note_about(
             "Consul limits these policies and tokens to some datacenters, but in Thane they apply in every cell",
             &Vec::from_iter(self.limited),
+        ));
+        tokens.notes.extend(note_about(
+            "These policies apply only in other datacenters, so they are left out and their tokens do not get their rules",
+            &Vec::from_iter(self.elsewhere),
         ));
         tokens.notes.extend(note_about(
             "Thane has no auth methods, so the clients of these tokens cannot log in again",
@@ -134,7 +147,7 @@ impl<'a> Translation<'a> {
         self.policies.add(ANONYMOUS_POLICY.to_owned(), rules);
         self.policies.notes.push(format!(
             "To give clients without a token the access that they have in Consul, set acl_anonymous_policy = \"{ANONYMOUS_POLICY}\" \
-             on every agent."
+             on every agent, except where Consul's HTTPS required client certificates."
         ));
     }
 
@@ -166,7 +179,7 @@ impl<'a> Translation<'a> {
         } else if !token.rules.trim().is_empty() {
             // In the legacy syntax, every name is a prefix.
             let as_prefix = |rule: &Rule| Rule::new(rule.kind, Scope::Prefix, &rule.name, rule.grant);
-            let rules = parse(&token.rules)?.iter().map(as_prefix).collect();
+            let rules = parse(&token.rules)?.rules.iter().map(as_prefix).collect();
             names.insert(self.generate(format!("legacy:{}", short_id(token)), rules));
         }
         let rules = self.merge(&names)?;
@@ -209,9 +222,12 @@ impl<'a> Translation<'a> {
 
     /// Whether a policy or identity that Consul limits to these datacenters applies in the datacenter being copied.
     fn applies(&mut self, name: &str, datacenters: &[String]) -> bool {
-        let is_limited_here = datacenters.contains(&self.acl.datacenter);
-        self.limited.extend(is_limited_here.then(|| name.to_owned()));
-        datacenters.is_empty() || is_limited_here
+        if datacenters.is_empty() {
+            return true;
+        }
+        let applies = datacenters.contains(&self.acl.datacenter);
+        if applies { &mut self.limited } else { &mut self.elsewhere }.insert(name.to_owned());
+        applies
     }
 }
 
@@ -231,8 +247,8 @@ fn missing_policy(name: &str) -> String {
     format!("its policy {name:?} cannot be copied")
 }
 
-fn parse(text: &str) -> Result<Rules, String> {
-    policy_file::parse("rules", text).map(|file| file.rules).map_err(|errors| errors.join("; "))
+fn parse(text: &str) -> Result<PolicyFile, String> {
+    policy_file::parse("rules", text).map_err(|errors| errors.join("; "))
 }
 
 fn policy_name(name: &str) -> String {

@@ -10,7 +10,7 @@ fn consul(token: Value) -> ConsulAcl {
         "1": {"Name": "app", "Rules": r#"key_prefix "app/" { policy = "write" }"#, "Datacenters": null},
         "2": {"Name": "admin", "Rules": r#"key_prefix "" { policy = "read" }"#},
         "3": {"Name": "elsewhere", "Rules": r#"operator = "write""#, "Datacenters": ["dc2"]},
-        "4": {"Name": "enterprise", "Rules": r#"namespace "a" { acl = "write" }"#},
+        "4": {"Name": "enterprise", "Rules": r#"key "a" { policy = "write", sentinel { code = "" } }"#},
     });
     let roles = json!({"r": {"Policies": [{"ID": "1"}], "NodeIdentities": [{"NodeName": "web-1", "Datacenter": "dc1"}]}});
     let mut token: ConsulToken = serde_json::from_value(token).unwrap();
@@ -110,6 +110,15 @@ fn a_token_that_would_grant_something_else_is_not_copied() {
     let (_, mut tokens) = translate(&consul(json!({"Policies": [{"ID": "1"}]})));
     hold_back(&mut tokens, &["app".to_owned()].into());
     assert_eq!((tokens.items.len(), tokens.unusable.len()), (0, 1));
+}
+
+#[test]
+fn a_policy_for_another_datacenter_is_left_out_with_a_note() {
+    let (policies, tokens) = translate(&consul(json!({"Policies": [{"ID": "3"}]})));
+    assert!(!policies.items.contains_key("elsewhere"));
+    let is_noted =
+        |note: &String| note.contains("only in other datacenters") && note.ends_with(": elsewhere.");
+    assert!(tokens.notes.iter().any(is_noted), "{:?}", tokens.notes);
 }
 
 #[test]
