@@ -27,6 +27,7 @@ mod health;
 mod index;
 mod kv;
 pub(crate) mod openapi;
+mod operator;
 mod payload;
 pub(crate) mod prepared;
 mod reads;
@@ -47,6 +48,7 @@ pub(crate) use self::common_params::CommonParams;
 pub use self::events::event_for;
 pub use self::external::answer_members;
 pub use self::kv::flags::{FLAGS_PREFIX, flags_entry, stored_flags};
+pub use self::operator::{RaftServer, RaftStatus};
 pub use self::prepared::parse_prepared_query;
 pub use self::snapshot::Snapshot;
 use crate::{Api, KeysFrom};
@@ -112,6 +114,7 @@ pub(crate) fn routes(keys: KeysFrom) -> Router<Api> {
         .merge(events::routes())
         .merge(external::routes())
         .merge(health::routes())
+        .merge(operator::routes())
         .merge(prepared::routes())
         .merge(snapshot::routes())
         .merge(match keys {

@@ -31,7 +31,8 @@ use thane::access::{Authorizer, AuthorizerSettings};
 use thane_services::Registry;
 
 pub use self::consul::{
-    FLAGS_PREFIX, Snapshot, answer_members, event_for, flags_entry, parse_prepared_query, stored_flags,
+    FLAGS_PREFIX, RaftServer, RaftStatus, Snapshot, answer_members, event_for, flags_entry,
+    parse_prepared_query, stored_flags,
 };
 pub use self::error::ApiError;
 pub use self::params::Params;
@@ -80,6 +81,16 @@ pub trait Control: fmt::Debug + Send + Sync {
 
     /// Returns the application's metrics in the format of `agent/metrics`.
     fn metrics(&self) -> BoxFuture<'_, serde_json::Value>;
+
+    /// Returns the state of the voters.
+    ///
+    /// # Errors
+    /// If the cluster has no voters, or they are not known yet. By default, their state is not available.
+    fn raft_status(&self) -> BoxFuture<'_, Result<RaftStatus, ApiError>> {
+        Box::pin(async {
+            Err(ApiError::new(StatusCode::NOT_IMPLEMENTED, "this application does not report on voters"))
+        })
+    }
 
     /// Takes a backup of the cluster. If `is_stale` is true, the implementation must not wait for the voters.
     ///

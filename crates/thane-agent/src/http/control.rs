@@ -3,15 +3,18 @@
 use std::sync::Arc;
 
 use axum::body::Body;
+use axum::http::StatusCode;
 use serde_json::Value;
+use thane::ErrorKind;
 use thane::access::Principal;
-use thane_http::{ApiError, BoxFuture, Control, Snapshot};
-use thane_wire::rpc::{Reload, RestoreBackup};
+use thane_http::{ApiError, BoxFuture, Control, RaftServer, RaftStatus, Snapshot};
+use thane_wire::rpc::{OrderStatus, OrderVoter, Reload, RestoreBackup};
 
 use super::backup;
 use crate::api::agent::{Join, Leave, ReadMetrics};
 use crate::api::events::SendEvent;
 use crate::api::members::ForceLeave;
+use crate::api::order::Outlook;
 use crate::api::{Backend, Caller, Consistency, Operation};
 
 /// Forwards these requests to the API layer. Consul uses one status for all their failures, so only the message is
@@ -59,6 +62,18 @@ impl Control for ConsulControl {
         Box::pin(async { self.call(ReadMetrics).await.unwrap_or_default() })
     }
 
+    fn raft_status(&self) -> BoxFuture<'_, Result<RaftStatus, ApiError>> {
+        Box::pin(async {
+            match self.caller().call(OrderStatus).await {
+                Ok(voters) => Ok(raft_status(&voters)),
+                Err(error) if error.kind() == ErrorKind::Disabled => {
+                    Err(ApiError::new(StatusCode::NOT_IMPLEMENTED, error.message()))
+                }
+                Err(error) => Err(ApiError::internal(format!("No cluster leader: {error}"))),
+            }
+        })
+    }
+
     fn save_snapshot(&self, is_stale: bool) -> BoxFuture<'_, Result<Snapshot, ApiError>> {
         Box::pin(async move {
             let download = self.caller().save_backup(Consistency::unless_stale(is_stale)).await;
@@ -73,4 +88,20 @@ impl Control for ConsulControl {
             restored.map(drop).map_err(ApiError::internal)
         })
     }
+}
+
+/// Consul has a single Raft group. The group of the consistent keys stands for it, as in `status/leader`, and a voter is
+/// healthy if it participates in every group.
+fn raft_status(voters: &[OrderVoter]) -> RaftStatus {
+    let outlook = Outlook::of(voters);
+    let is_unwell = |voter: &OrderVoter| !matches!(&*voter.state, "leads" | "follows");
+    let server = |voter: &OrderVoter| RaftServer {
+        name: voter.member.clone(),
+        is_leader: voter.state == "leads",
+        is_voter: voter.state != "learns",
+        is_healthy: !voters.iter().any(|row| row.member == voter.member && is_unwell(row)),
+        last_index: voter.decided,
+    };
+    let servers = voters.iter().filter(|voter| voter.group == 0).map(server).collect();
+    RaftStatus { has_quorum: outlook.works, failure_tolerance: outlook.may_fail, servers }
 }

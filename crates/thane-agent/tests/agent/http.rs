@@ -7,6 +7,7 @@ mod external;
 mod file_limit;
 mod freshness;
 mod locks;
+mod servers;
 mod visibility;
 
 use std::io::{BufRead as _, BufReader, Read as _, Write as _};

@@ -350,6 +350,8 @@ fn cluster(client: &mut Client, agent: &Served) {
                     500 PUT /v1/agent/force-leave/nobody
                     200 GET /v1/status/leader
                     200 GET /v1/status/peers
+                    200 GET /v1/operator/raft/configuration
+                    200 GET /v1/operator/autopilot/health
                     200 GET /v1/coordinate/datacenters
                     200 GET /v1/coordinate/nodes
                     200 GET /v1/coordinate/node/a

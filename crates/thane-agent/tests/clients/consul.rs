@@ -235,6 +235,9 @@ fn consul_lock_never_runs_more_holders_than_it_may() {
     let folder = Folder::new("consul-lock");
     let agent = agent_with_locks(63, &folder);
     let Some(consul) = Consul::installed(&agent) else { return };
+    consul.says("operator raft list-peers", "leader true 3");
+    consul.says("members", "alive server");
+    consul.fails("exec true", "Thane has no remote execution");
     let lock = |arguments: &[&str]| {
         let mut command = consul.command(&[&["lock", "-child-exit-code"][..], arguments].concat());
         Reaped(command.current_dir(folder.path()).spawn().unwrap())

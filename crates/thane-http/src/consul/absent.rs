@@ -19,7 +19,10 @@ const ABSENT: [(&str, &str); 4] = [
     ("connect", NO_MESH),
     ("agent/connect", NO_MESH),
     ("discovery-chain", "there is no service mesh: use health/service"),
-    ("operator", "there are no servers to operate: see thane order and thane keys"),
+    (
+        "operator",
+        "only the Raft configuration and its health can be read here: see thane order and thane keys",
+    ),
 ];
 
 pub(crate) fn routes() -> Router<Api> {
@@ -66,7 +69,9 @@ mod tests {
             ("GET", "/v1/config/service-defaults", 200, "[]"),
             ("GET", "/v1/config/service-defaults/web", 501, "configuration entries"),
             ("PUT", "/v1/config", 501, "configuration entries"),
-            ("GET", "/v1/operator/raft/configuration", 501, "thane order"),
+            ("DELETE", "/v1/operator/raft/peer?id=a", 501, "thane order"),
+            ("GET", "/v1/operator/raft/configuration", 501, "voters"),
+            ("PUT", "/v1/event/fire/_rexec", 501, "thane query"),
             ("GET", "/v1/snapshot", 501, "backups"),
             ("PUT", "/v1/snapshot", 501, "backups"),
         ];

@@ -67,6 +67,8 @@ pub(crate) const DECLARATIONS: &[DeclaredRoute] = &[
     ("PUT", "/v1/agent/leave", Needs(Agent, Write)),
     ("PUT", "/v1/agent/reload", Needs(Agent, Write)),
     ("PUT", "/v1/agent/force-leave/*", Needs(Operator, Write)),
+    ("GET", "/v1/operator/raft/configuration", Needs(Operator, Read)),
+    ("GET", "/v1/operator/autopilot/health", Needs(Operator, Read)),
     ("GET", "/v1/coordinate/datacenters", Lists(Node)),
     ("GET", "/v1/coordinate/nodes", Lists(Node)),
     ("GET", "/v1/coordinate/node/*", Checked),

@@ -44,13 +44,18 @@ fn wants_text(params: &Params, headers: &HeaderMap) -> bool {
 }
 
 /// Converts a member to Consul's format. Some of Consul's tags carry settings that are cluster-wide in Thane.
-fn member_entry(api: &Api, member: &Member) -> serde_json::Value {
+fn member_entry(api: &Api, member: &Member, voters: &[String]) -> serde_json::Value {
     let settings = api.settings();
     let mut tags = member.tags();
+    let is_voter = voters.iter().any(|voter| **voter == *member.name);
+    if is_voter {
+        // Monitoring agents compare the address and this port with `status/leader`.
+        tags.insert("port".to_owned(), member.addr.port().to_string());
+    }
     let given = [
         ("build", format!("{}:", settings.consul_version)),
         ("dc", settings.datacenter.clone()),
-        ("role", "node".to_owned()),
+        ("role", if is_voter { "consul" } else { "node" }.to_owned()),
         ("segment", String::new()),
         ("vsn", "2".to_owned()),
     ];
@@ -78,9 +83,16 @@ fn member_entry(api: &Api, member: &Member) -> serde_json::Value {
     })
 }
 
+/// Returns the names of the voters, which Consul clients see as servers.
+async fn voters(api: &Api) -> Vec<String> {
+    api.node().authority().await.ok().flatten().map(|card| card.voters).unwrap_or_default()
+}
+
 async fn itself(State(api): State<Api>) -> Result<Response, ApiError> {
     let (node, settings) = (api.node(), api.settings());
     let (member, stats) = (node.local_member().await, node.stats().await);
+    let voters = voters(&api).await;
+    let is_voter = voters.iter().any(|voter| voter == node.name());
     let checks = api.registry().checks();
     let count = |kind: &str| checks.iter().filter(|own| own.check.kind == kind).count().to_string();
     let coordinate = node.coordinate().await;
@@ -95,7 +107,7 @@ async fn itself(State(api): State<Api>) -> Result<Response, ApiError> {
             "NodeName": node.name(),
             "NodeID": node_id(node.name()),
             "Revision": "",
-            "Server": false,
+            "Server": is_voter,
             "Version": settings.consul_version,
         },
         "DebugConfig": {
@@ -105,9 +117,10 @@ async fn itself(State(api): State<Api>) -> Result<Response, ApiError> {
             "DNSPort": settings.dns_addr.map_or(-1, |addr| i32::from(addr.port())),
             "GRPCPort": -1,
             "GRPCTLSPort": -1,
+            "ServerMode": is_voter,
         },
         "Coord": coordinate,
-        "Member": member_entry(&api, &member),
+        "Member": member_entry(&api, &member, &voters),
         "Meta": member.tags(),
         "Stats": {
             "agent": {
@@ -117,7 +130,7 @@ async fn itself(State(api): State<Api>) -> Result<Response, ApiError> {
                 "services": api.registry().services().len().to_string(),
             },
             "build": { "prerelease": "", "revision": "", "version": settings.consul_version },
-            "consul": { "known_servers": "0", "server": "false" },
+            "consul": { "known_servers": voters.len().to_string(), "server": is_voter.to_string() },
             "serf_lan": {
                 "encrypted": stats.encrypted.to_string(),
                 "event_queue": stats.event_queue.to_string(),
@@ -147,9 +160,9 @@ async fn members(State(api): State<Api>, principal: Principal, params: Params) -
     if params.has("wan") {
         return blocking::json(&wan::members(&api, &principal).await?);
     }
-    let members = api.node().members().await;
+    let (members, voters) = (api.node().members().await, voters(&api).await);
     let visible = members.iter().filter(|member| principal.sees(Kind::Node, &member.name));
-    blocking::json(&visible.map(|member| member_entry(&api, member)).collect::<Vec<_>>())
+    blocking::json(&visible.map(|member| member_entry(&api, member, &voters)).collect::<Vec<_>>())
 }
 
 async fn metrics(State(api): State<Api>, params: Params) -> Result<Response, ApiError> {

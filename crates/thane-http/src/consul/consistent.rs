@@ -115,13 +115,18 @@ async fn respond(
         if last_contact.is_none() && !is_confirmed {
             kv.catch_up().await.map_err(undecided)?;
         }
+        let is_ahead = || known > kv.read(ConsistentStore::revision);
+        // The index may come from a member whose replica is ahead, and only the leader can rule that out.
+        let is_unissued = is_ahead()
+            && (last_contact.is_none()
+                || kv.freshness() == Freshness::Current && kv.catch_up().await.is_ok() && is_ahead());
         let is_over = changes.is_none() || Instant::now() >= until;
         // A non-blocking query needs no index yet, and finding the index of a prefix means visiting every key.
         let (is_lost, changed) =
             if known > 0 { kv.read_scope(&scope, |store| store.skips(known)) } else { (false, 0) };
         // After a restore, the current data can be older than the client's data. Clients start over when an index
         // decreases.
-        let is_new = changed > known || is_lost && changed.max(1) != known;
+        let is_new = changed > known || (is_lost || is_unissued) && changed.max(1) != known;
         if let Some(changes) = changes.as_mut().filter(|_| !is_new && !is_over) {
             is_confirmed = tokio::select! {
                 // A change that arrives during the wait is newer than the leader's confirmation at the start of the

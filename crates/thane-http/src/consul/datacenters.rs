@@ -27,12 +27,14 @@ const PATIENCE: Duration = Duration::from_secs(660);
 const AGENT_LOCAL: [&str; 4] =
     ["/v1/agent/", "/v1/catalog/datacenters", "/v1/coordinate/datacenters", "/v1/event/list"];
 /// The paths that apply to a whole datacenter.
-const FORWARDED: [&str; 10] = [
+const FORWARDED: [&str; 12] = [
     "/v1/catalog/",
     "/v1/coordinate/node",
     "/v1/event/fire/",
     "/v1/health/",
     "/v1/kv",
+    "/v1/operator/autopilot/health",
+    "/v1/operator/raft/configuration",
     "/v1/query",
     "/v1/sd/",
     "/v1/session/",

@@ -30,6 +30,8 @@ use crate::{Api, ApiError, Params};
 /// How long a query waits for the event that its index refers to, if that event has not reached this member. The delay
 /// also keeps a client that alternates between members from spinning.
 const CATCH_UP: Duration = Duration::from_secs(1);
+/// The event with which `consul exec` starts a job. That command reports success if no agent responds to the event.
+const REMOTE_EXEC: &str = "_rexec";
 
 pub(crate) fn routes() -> Router<Api> {
     Router::new()
@@ -64,6 +66,10 @@ async fn fire(
         return Err(ApiError::bad_request("Missing name"));
     }
     principal.require(Need::send_event(&name))?;
+    if name == REMOTE_EXEC {
+        let text = "Thane has no remote execution: to run a command on other members, use thane query with an event handler";
+        return Err(ApiError::new(StatusCode::NOT_IMPLEMENTED, text));
+    }
     let target = Target::read(&params)?;
     let (sent_name, sent) = target.enclose(&name, payload.clone())?;
     let sending = api.node().user_event(&sent_name, sent.clone(), Coalesce::No);

@@ -1,4 +1,5 @@
-//! Redirects from paths with `//`, `.` or `..`, which templates produce when they join a prefix and a name.
+//! Redirects from paths with `//`, `.` or `..`, which templates produce when they join a prefix and a name, and
+//! from `/v1/kv` to `/v1/kv/`.
 //!
 //! Go's router always redirects such a path. Here, keys and IDs may contain these sequences, so the path is first taken
 //! literally. The client is redirected only if the result is a 404, or a 403 because its access rule covers only the
@@ -80,6 +81,10 @@ pub(super) fn without_blocking(request: &Parts) -> Option<Parts> {
 
 /// Cleans a path like `cleanPath` in Go's `net/http`. Returns `None` if that changes nothing.
 fn canonical(path: &str) -> Option<String> {
+    // This is the only route that is useful without a name.
+    if path == "/v1/kv" {
+        return Some("/v1/kv/".to_owned());
+    }
     if !path.as_bytes().windows(2).any(|pair| matches!(pair, b"//" | b"/.")) {
         return None;
     }
@@ -103,6 +108,7 @@ mod tests {
     fn paths_are_cleaned_as_in_go() {
         for (path, expected) in [
             ("/v1/kv/a/b/", None),
+            ("/v1/kv", Some("/v1/kv/")),
             ("/v1/kv/.hidden/..a", None),
             ("/v1/kv/a%2F%2Fb", None),
             ("/v1/kv/a//b", Some("/v1/kv/a/b")),

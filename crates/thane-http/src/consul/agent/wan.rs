@@ -39,7 +39,7 @@ pub(super) async fn members(api: &Api, principal: &Principal) -> Result<Vec<Valu
             let name = format!("{}.{}", contact.name, cell.name).into();
             let member =
                 Member { name, addr: contact.addr, status, meta: bytes::Bytes::new(), ..local.clone() };
-            let mut entry = member_entry(api, &member);
+            let mut entry = member_entry(api, &member, &[]);
             entry["Tags"]["dc"] = cell.name.as_str().into();
             entry["Tags"]["role"] = "consul".into();
             entries.push(entry);

@@ -100,8 +100,9 @@ pub(super) async fn endpoints(
     let services = api.node().services();
     services.loaded().await.map_err(ApiError::internal)?;
     let index = services.catalog().read_loaded().map_err(ApiError::internal)?;
-    let resources: Vec<_> =
-        request.resource_names.into_iter().map(|name| assignment(&index, &principal, name)).collect();
+    let mut seen = BTreeSet::new();
+    let names = request.resource_names.into_iter().filter(|name| seen.insert(name.clone()));
+    let resources: Vec<_> = names.map(|name| assignment(&index, &principal, name)).collect();
     drop(index);
     // Envoy applies a response only if its version has changed.
     let contents = serde_json::to_vec(&resources).map_err(ApiError::internal)?;

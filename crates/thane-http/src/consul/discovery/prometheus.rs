@@ -1,7 +1,7 @@
 //! A target list for `http_sd_configs`. It has the labels of `consul_sd_configs`, so existing relabeling rules keep
 //! working.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::net::IpAddr;
 
 use axum::extract::State;
@@ -49,7 +49,9 @@ pub(super) async fn targets(
 
 fn wanted<'a>(index: &'a Index, params: &'a Params) -> Box<dyn Iterator<Item = &'a Instance> + 'a> {
     if params.has("service") {
-        Box::new(params.all("service").flat_map(|name| index.service(name)))
+        let mut seen = BTreeSet::new();
+        let names = params.all("service").filter(move |name| seen.insert(name.to_lowercase()));
+        Box::new(names.flat_map(|name| index.service(name)))
     } else {
         Box::new(
             index

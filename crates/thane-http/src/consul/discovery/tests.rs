@@ -54,7 +54,7 @@ async fn prometheus_gets_the_labels_that_it_makes_from_consul() {
     assert_eq!(found("passing").await, ["127.0.0.1:80", "10.0.0.4:0"]);
     assert_eq!(found("service=web&tag=v1&tag=w2").await, ["[fd00::2]:80"]);
     assert_eq!(found("filter=Checks.Status+==+critical").await, ["web.example:80"]);
-    assert_eq!(found("service=none&service=WEB&node-meta=zone:z1").await.len(), 4);
+    assert_eq!(found("service=none&service=WEB&service=web&service=web&node-meta=zone:z1").await.len(), 4);
     assert_eq!(found("node-meta=zone:z2").await, [""; 0]);
     assert_eq!(agent.get("/v1/sd/prometheus?filter=Foo==1").await.status, 400);
     let plain = Service { name: "plain".to_owned(), tags: Vec::new(), ..service("p", "", Health::Passing) };
@@ -70,7 +70,7 @@ async fn envoy_gets_weights_health_and_zones() {
     let request = json!({
         "version_info": "", "response_nonce": "",
         "node": {"id": "e1", "cluster": "edge", "extensions": []},
-        "resource_names": ["web", "none"],
+        "resource_names": ["web", "none", "web"],
         "type_url": "type.googleapis.com/envoy.config.endpoint.v3.ClusterLoadAssignment",
     });
     let ask = async |request: &Value| agent.ask("POST", "/v3/discovery:endpoints", request.to_string()).await;

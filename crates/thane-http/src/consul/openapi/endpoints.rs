@@ -210,6 +210,17 @@ fn cluster(api: &mut Document) {
     api.get("/v1/status/leader", "Get the address of the leading voter").returns(string());
     api.get("/v1/status/peers", "List the addresses of the voters").returns(list(string()));
 
+    api.group("operator", "The voters, which Consul clients see as servers.", |operation| {
+        operation.with(forwarded).fails(501, "The cluster has no voters.");
+    });
+    api.get("/v1/operator/raft/configuration", "List the voters")
+        .params("stale")
+        .returns(named("RaftConfiguration"));
+    api.get("/v1/operator/autopilot/health", "Get the health of the voters")
+        .returns(named("RaftHealth"))
+        .status(429, "A voter is unhealthy.")
+        .returns(named("RaftHealth"));
+
     api.group("coordinate", "Network coordinates, whose distances estimate round-trip times.", local);
     api.get("/v1/coordinate/datacenters", "List the coordinates of the local datacenter")
         .returns(list(named("DatacenterCoordinates")));

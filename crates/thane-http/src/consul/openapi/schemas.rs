@@ -196,7 +196,7 @@ fn agent(api: &mut Document) {
     api.schema("AgentMember", with_all(member, versions, integer));
 
     api.schema("AgentVersion", with_all(object(), "SHA BuildDate HumanVersion FIPS", string));
-    let config = object().field("Server", boolean(), "Always false.");
+    let config = object().field("Server", boolean(), "Whether the agent is a voter.");
     let config = with_all(config, "Datacenter PrimaryDatacenter NodeName NodeID Revision Version", string);
     api.schema(
         "AgentSelf",
@@ -207,6 +207,28 @@ fn agent(api: &mut Document) {
             .field("Member", named("AgentMember"), "")
             .field("Meta", map(string()), "The member's tags.")
             .field("Stats", map(map(string())), ""),
+    );
+
+    let server = || {
+        with_all(with_all(object(), "ID Address", string), "Leader Voter", boolean).field(
+            "LastIndex",
+            integer(),
+            "",
+        )
+    };
+    let peers = list(with_all(server(), "Node ProtocolVersion", string));
+    api.schema(
+        "RaftConfiguration",
+        object().field("Servers", peers, "").field("Index", integer(), "Always 0."),
+    );
+    let health = with_all(server(), "Name SerfStatus Version LastContact StableSince", string);
+    api.schema(
+        "RaftHealth",
+        object().field("Healthy", boolean(), "").field("FailureTolerance", integer(), "").field(
+            "Servers",
+            list(health.field("Healthy", boolean(), "").field("LastTerm", integer(), "")),
+            "`LastContact`, `LastTerm` and `StableSince` are placeholders.",
+        ),
     );
 
     let metric = || object().field("Name", string(), "").field("Labels", map(string()), "");
