@@ -4,14 +4,14 @@ use super::*;
 use crate::voters::Folders;
 
 impl Served {
-    fn consul(&self, method: &str, path: &str) -> Answer {
+    fn v1(&self, method: &str, path: &str) -> Answer {
         self.ask_with(method, &format!("/v1/{path}"), "", "")
     }
 
     fn wait_for_health(&self, status: u16) -> Value {
         let start = Instant::now();
         loop {
-            let answer = self.consul("GET", "operator/autopilot/health");
+            let answer = self.v1("GET", "operator/autopilot/health");
             if answer.status == status {
                 return serde_json::from_str(&answer.body).unwrap_or_default();
             }
@@ -35,9 +35,9 @@ fn the_leader_recognizes_itself_and_a_failed_voter_is_unhealthy() {
         let health = voter.wait_for_health(200);
         assert_eq!((&health["Healthy"], &health["FailureTolerance"]), (&json!(true), &json!(1)));
     }
-    let leader = voters[0].consul("GET", "status/leader").json();
+    let leader = voters[0].v1("GET", "status/leader").json();
     let is_leader = |voter: &Served| {
-        let own = voter.consul("GET", "agent/self").json();
+        let own = voter.v1("GET", "agent/self").json();
         assert_eq!(
             (&own["Config"]["Server"], &own["Member"]["Tags"]["role"]),
             (&json!(true), &json!("consul"))
@@ -48,7 +48,7 @@ fn the_leader_recognizes_itself_and_a_failed_voter_is_unhealthy() {
     };
     voters.sort_by_key(is_leader);
     assert_eq!(voters.iter().map(is_leader).collect::<Vec<_>>(), [false, false, true]);
-    let peers = voters[0].consul("GET", "operator/raft/configuration").json();
+    let peers = voters[0].v1("GET", "operator/raft/configuration").json();
     let leaders = peers["Servers"].as_array().unwrap().iter().filter(|server| server["Leader"] == true);
     assert_eq!(leaders.map(|server| &server["Address"]).collect::<Vec<_>>(), [&leader]);
 
@@ -57,8 +57,8 @@ fn the_leader_recognizes_itself_and_a_failed_voter_is_unhealthy() {
     assert_eq!((&health["Healthy"], &health["FailureTolerance"]), (&json!(false), &json!(0)));
     voters[1].agent.kill();
     voters[2].wait_for_health(500);
-    assert_eq!(voters[2].consul("GET", "operator/raft/configuration").status, 500);
-    let stale = voters[2].consul("GET", "operator/raft/configuration?stale").json();
+    assert_eq!(voters[2].v1("GET", "operator/raft/configuration").status, 500);
+    let stale = voters[2].v1("GET", "operator/raft/configuration?stale").json();
     assert_eq!(stale["Servers"].as_array().unwrap().len(), 3);
 }
 
@@ -68,14 +68,14 @@ fn an_index_that_was_never_issued_is_replaced_immediately() {
     let data = format!("-data-dir={}", folders.of("a"));
     let a = Served::start(139, &["-node=a", "-order-voters=a", "-http-kv=order", &data]);
     a.until_ok("GET", "consistent");
-    assert_eq!(a.consul("PUT", "kv/color").status, 200);
-    let index = a.consul("GET", "kv/color").json()[0]["ModifyIndex"].as_u64().unwrap();
+    assert_eq!(a.v1("PUT", "kv/color").status, 200);
+    let index = a.v1("GET", "kv/color").json()[0]["ModifyIndex"].as_u64().unwrap();
     for query in ["color?", "color?stale&", "?recurse&"] {
         for future in [index + 1000, 999_999_999_999_999, u64::MAX] {
-            let head = a.consul("GET", &format!("kv/{query}index={future}")).head;
+            let head = a.v1("GET", &format!("kv/{query}index={future}")).head;
             assert!(head.contains(&format!("x-consul-index: {index}")), "{query} {future}: {head}");
         }
     }
-    let redirect = a.consul("GET", "kv?keys");
+    let redirect = a.v1("GET", "kv?keys");
     assert!(redirect.status == 301 && redirect.head.contains("location: /v1/kv/?keys"), "{redirect:?}");
 }
