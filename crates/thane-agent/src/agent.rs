@@ -21,6 +21,7 @@ mod identity;
 mod joining;
 mod keyring_file;
 mod listeners;
+mod operator_keys;
 mod own_files;
 pub(crate) mod seeds;
 mod serving;

@@ -77,6 +77,19 @@ fn escaped(name: &str) -> String {
     text
 }
 
+/// Returns a warning for a rule that was almost certainly meant to cover a prefix. Before Consul 1.4, every rule did.
+fn meant_as_prefix(kind: Kind, scope: Scope, name: &str) -> Option<String> {
+    let problem = match scope {
+        _ if name.ends_with('*') => "'*' is not a wildcard",
+        // The empty name stands for the prepared queries that have no name.
+        Scope::Exact if name.is_empty() && kind != Kind::Query || name.ends_with('/') => {
+            "this rule matches only that exact name"
+        }
+        _ => return None,
+    };
+    Some(format!("{problem}; did you mean {kind}{PREFIX} \"{}\"?", escaped(name.trim_end_matches('*'))))
+}
+
 /// Maximum number of errors or warnings that are reported for one file.
 const NOTES_MAX: usize = 20;
 
@@ -214,7 +227,10 @@ impl Reader {
             }
         }
         match grant {
-            Some(grant) => self.rules.push(Rule::new(kind, scope, &named.name, grant)),
+            Some(grant) => {
+                self.warnings.extend(meant_as_prefix(kind, scope, &named.name).map(|text| (named.at, text)));
+                self.rules.push(Rule::new(kind, scope, &named.name, grant));
+            }
             None if self.errors.len() == errors_before => {
                 self.errors.push((named.at, format!("the rule has no policy; {expected}")));
             }

@@ -396,10 +396,12 @@ impl Registry {
         self.change(|draft| draft.override_tags(id, tags)).await
     }
 
+    /// Applies a client's change. Definition files bypass this, so that an agent that is shut out can still start and reload.
     async fn change(
         &self,
         change: impl FnOnce(&mut Draft<'_>) -> Result<(), RegistryError>,
     ) -> Result<(), RegistryError> {
+        self.0.shared.node.ensure_admitted().map_err(WriteError::from)?;
         self.0.shared.change(change).await
     }
 }

@@ -35,7 +35,7 @@ use self::outputs::Failures;
 use crate::addr::JoinTarget;
 use crate::address_watch::AddressWatch;
 use crate::events::Hub;
-use crate::identity::Own;
+use crate::identity::{Excluded, Own};
 use crate::keyring_file::KeyringWriter;
 use crate::layer::DiskWriter;
 use crate::node::{Inner, Last, Stopped};
@@ -126,6 +126,7 @@ struct Driver {
     /// Both are `None` while identities are off.
     secure: Option<Box<Secure>>,
     identity: Option<Arc<Own>>,
+    excluded: Arc<Excluded>,
     commands: mpsc::Receiver<Command>,
     /// Attached to each delivered query, so that the application can respond.
     commands_in: mpsc::Sender<Command>,

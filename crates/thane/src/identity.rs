@@ -33,16 +33,18 @@
 //!   [`close_token`](crate::access::OperatorKey::close_token) sign records for
 //!   [`Access::submit`](crate::access::Access::submit).
 
+mod exclusion;
 mod file;
 mod handle;
 mod signing;
 mod token;
 
 pub use thane_core::identity::{
-    Credential, Grant, IdentityCounters, IdentityReport, LastRefusal, MemberIdentity, Mode, PublicKey,
-    Refusal, Revocation, Role, Standing, TokenInfo,
+    Admitted, Credential, Grant, IdentityCounters, IdentityReport, LastRefusal, MemberIdentity, Mode,
+    PublicKey, Refusal, RefusedPeer, Revocation, Role, Standing, TokenInfo, is_listed,
 };
 
+pub(crate) use self::exclusion::Excluded;
 pub(crate) use self::file::Settings;
 pub use self::handle::Identities;
 pub(crate) use self::handle::Own;

@@ -143,7 +143,8 @@ impl Kv {
     ///
     /// Reads and writes work in every state. Call [`Kv::loaded`] first if a missing key would be misleading.
     pub fn freshness(&self) -> Freshness {
-        self.store().view.freshness(self.node.now())
+        let now = self.node.now();
+        self.node.inner.excluded.limit(self.store().view.freshness(now), now)
     }
 
     /// Waits up to [`LOADING_WAIT_MAX`] for the local replica to finish loading.
@@ -308,6 +309,7 @@ impl Kv {
 
     /// Like [`Kv::write`], but does not wait for the disk. Also returns the number to pass to [`Kv::persisted`].
     pub(crate) async fn write_to_memory(&self, edits: Vec<Edit>) -> Result<(u64, Vec<i64>), WriteError> {
+        self.node.ensure_admitted()?;
         let keys: Vec<String> = edits.iter().map(|edit: &Edit| edit.key.clone()).collect();
         match self.ask(KvCommand::Write { now: now(), edits }).await? {
             KvAnswer::Written { number, sums } => Ok((number, sums)),

@@ -98,6 +98,7 @@ pub(crate) struct Inner {
     pub(crate) calls: Arc<PendingCalls>,
     /// See [`Builder::identity`].
     pub(crate) identity: Option<Arc<crate::identity::Own>>,
+    pub(crate) excluded: Arc<crate::identity::Excluded>,
     /// The client of the authority, which sequences totally ordered topics.
     pub(crate) orderer: Orderer,
     /// The consistent keys.
@@ -363,6 +364,7 @@ impl Node {
     /// # Errors
     /// If the request is rejected, or could not be broadcast in time.
     pub async fn force_leave(&self, name: &str, prune: Prune) -> Result<(), ForceLeaveError> {
+        self.ensure_admitted()?;
         let spread =
             self.carry_out(Input::ForceLeave { name: name.to_owned(), prune }, |outcome| match outcome {
                 Outcome::ForceLeave(spread) => Ok(spread),
@@ -387,6 +389,7 @@ impl Node {
         payload: impl Into<Bytes>,
         coalesce: Coalesce,
     ) -> Result<u64, CommandError> {
+        self.ensure_admitted()?;
         let (payload, coalesce): (Bytes, bool) = (payload.into(), coalesce == Coalesce::Yes);
         let send = async || {
             let event = Input::UserEvent { name: name.to_owned(), payload: payload.clone(), coalesce };

@@ -285,6 +285,7 @@ impl Node {
     /// queries are being sent faster than members can absorb them and this one could not be sent within 10 s
     /// ([`thane_core::CommandError::NotYet`]). Nothing is sent in these cases.
     pub async fn query(&self, query: Query) -> Result<QueryReplies, QueryError> {
+        self.ensure_admitted()?;
         let send = async || {
             let Query { name, payload, params } = query.clone();
             Some(match self.tell(Input::Query { name, payload, params }).await? {

@@ -108,6 +108,7 @@ impl Services {
     /// # Errors
     /// The same as for [`Services::write`].
     pub async fn register(&self, service: Service, private: &[u8]) -> Result<(), WriteError> {
+        self.node.ensure_admitted()?;
         let id = RecordId::service(&service.id);
         let private = Bytes::copy_from_slice(private);
         self.write(vec![Write { id, record: Some(Record::Service(service)), private }]).await
@@ -118,6 +119,7 @@ impl Services {
     /// # Errors
     /// The same as for [`Services::write`].
     pub async fn deregister(&self, id: &str) -> Result<(), WriteError> {
+        self.node.ensure_admitted()?;
         self.write(vec![Write { id: RecordId::service(id), record: None, private: Bytes::new() }]).await
     }
 

@@ -95,6 +95,7 @@ impl Node {
         K: Into<String>,
         V: Into<String>,
     {
+        self.ensure_admitted()?;
         let settings = settings.into_iter().map(|(name, value)| (name.into(), value.into())).collect();
         self.change_topics(TopicCommand::Create { name: name.to_owned(), settings }).await.map(drop)
     }
@@ -104,6 +105,7 @@ impl Node {
     /// # Errors
     /// See [`Node::create_topic`].
     pub async fn delete_topic(&self, name: &str) -> Result<(), CommandError> {
+        self.ensure_admitted()?;
         self.change_topics(TopicCommand::Delete { name: name.to_owned() }).await.map(drop)
     }
 
@@ -303,6 +305,7 @@ impl Topic {
 
     /// Publishes directly or through the voters, as the topic requires.
     async fn route(&self, key: Option<Bytes>, payloads: Vec<Bytes>) -> Result<Published, CommandError> {
+        self.node.ensure_admitted()?;
         if self.node.inner.orderer.orders(&self.name)
             && let Some(outcome) = self.order(key.clone(), payloads.clone()).await
         {
@@ -328,6 +331,7 @@ impl Topic {
     /// # Errors
     /// See [`Topic::publish`].
     pub async fn try_publish(&self, payloads: Vec<Bytes>) -> Result<Published, CommandError> {
+        self.node.ensure_admitted()?;
         self.send(self.publish_command(payloads)).await?.ok_or_else(|| is_ordered(&self.node))
     }
 

@@ -3,6 +3,7 @@
 use std::io::ErrorKind;
 use std::path::{Path, PathBuf};
 
+use thane::access::OperatorPublicKey;
 use thane::identity::{JoinToken, Mode};
 use thane::{Builder, Node};
 use thane_config::document::folder::{FILE_BYTES_MAX, contents};
@@ -10,10 +11,13 @@ use tracing::info;
 
 use super::config::Layer;
 use super::home;
+use super::operator_keys::{RESIGN_FIRST, read_token_record};
 use crate::hostport::error_text;
 
 /// The name of the identity file in the data directory.
 const FILE: &str = "identity";
+/// The name of the file with a copy of the join token's current record.
+const TOKEN_RECORD_FILE: &str = "join-token.record";
 
 #[derive(Debug, Clone, PartialEq, Default)]
 pub(super) struct IdentitySettings {
@@ -78,6 +82,34 @@ impl IdentitySettings {
                 Err(format!("there is no identity in {} yet; set join_token_file", self.file.display()))
             }
             _ => Ok(()),
+        }
+    }
+
+    pub(super) fn token_record_file(&self) -> Option<PathBuf> {
+        (self.mode != Mode::Off).then(|| self.file.with_file_name(TOKEN_RECORD_FILE))
+    }
+
+    /// Checks that one of these operator keys has signed the agent's join token.
+    pub(super) fn check_signer(
+        &self,
+        keys: &[OperatorPublicKey],
+        warnings: &mut Vec<String>,
+        errors: &mut Vec<String>,
+    ) {
+        let token = self.token().ok().flatten();
+        let record = self.token_record_file().and_then(|path| read_token_record(&path));
+        // With another token, the agent would create a new identity.
+        let record = record.filter(|record| token.as_ref().is_none_or(|token| record.id()[..] == token.id()));
+        match (record.map(|record| OperatorPublicKey(*record.signer())), token.map(|token| token.signer())) {
+            (Some(key), _) if !keys.contains(&key) => errors.push(format!(
+                "Error: this agent's identity depends on the operator key {key}, which is not in operator_public_keys. \
+                 {RESIGN_FIRST}"
+            )),
+            (None, Some(key)) if !keys.contains(&key) => warnings.push(format!(
+                "Warning: the join token was created with the operator key {key}, which is not in operator_public_keys; \
+                 it is refused unless 'thane operator resign' has signed it again"
+            )),
+            _ => {}
         }
     }
 

@@ -196,6 +196,9 @@ impl Serving {
         if !agent.authorizer.is_enforcing() {
             servers.spawn(doctor::warn_if_open(agent.node.clone()));
         }
+        if let Some(path) = settings.identity.token_record_file() {
+            servers.spawn(super::operator_keys::keep_token_record(agent.node.clone(), path));
+        }
         if !settings.has_services() {
             return Ok(Self { _servers: servers, ..Self::default() });
         }

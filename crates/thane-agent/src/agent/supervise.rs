@@ -371,19 +371,10 @@ impl Supervisor<'_> {
     /// Rereads flags and files, and applies the settings that can change at runtime. If reading fails, nothing changes.
     async fn reload(&mut self) -> Result<Reloaded, String> {
         self.console.output("Reloading configuration...");
-        let new = match read_again(self.flags).await {
-            Ok(new) => new,
-            Err(reason) => {
-                self.console.output(&reason);
-                self.console.output("Failed to reload configs");
-                return Err(reason);
-            }
-        };
-        if let Err(reason) = self.register_services(&new).await {
-            self.console.output(&reason);
+        let new = self.begin_reload().await.inspect_err(|reason| {
+            self.console.output(reason);
             self.console.output("Failed to reload configs");
-            return Err(reason);
-        }
+        })?;
         let (mut warnings, mut errors) = (new.warnings.clone(), Vec::new());
         match LogLevel::parse(&new.log_level) {
             Ok(level) => self.log.set_level(level),
@@ -395,7 +386,7 @@ impl Supervisor<'_> {
             self.replace_tags(&new).await.err().map(|reason| format!("Failed to update tags: {reason}")),
         );
         let mut later = self.settings.changed_for_later(&new);
-        later.extend(self.replace_operator_keys(&new, &mut errors).await);
+        later.extend(self.replace_operator_keys(&new, &mut warnings, &mut errors).await);
         later.extend(new.identity.reload(&self.running.agent.node).await);
         let fatal = validation::restart_errors(&new).into_iter();
         errors.extend(fatal.map(|reason| format!("A restart would fail: {reason}")));
@@ -415,6 +406,18 @@ impl Supervisor<'_> {
         let lost = self.latest.lost_protections().into_iter();
         warnings.extend(lost.map(|lost| format!("Warning: {lost}. {}", Exposure::CONSUL_REMEDY)));
         Ok(Reloaded { errors, warnings, restart_required: later.into_iter().map(str::to_owned).collect() })
+    }
+
+    /// Performs the steps that can reject the whole reload.
+    async fn begin_reload(&self) -> Result<Settings, String> {
+        let new = read_again(self.flags).await?;
+        if let Some(reason) =
+            super::operator_keys::objection(&self.running.agent.node, &new.operator_keys).await
+        {
+            return Err(reason);
+        }
+        self.register_services(&new).await?;
+        Ok(new)
     }
 
     /// Reads the certificate and its key again. Returns the setting's name if the change requires a restart. Turning
@@ -472,7 +475,12 @@ impl Supervisor<'_> {
 
     /// Replaces the trusted operator keys. Returns the setting's name if the change requires a restart. Adding the
     /// first key or removing the last key requires one.
-    async fn replace_operator_keys(&self, new: &Settings, errors: &mut Vec<String>) -> Option<&'static str> {
+    async fn replace_operator_keys(
+        &self,
+        new: &Settings,
+        warnings: &mut Vec<String>,
+        errors: &mut Vec<String>,
+    ) -> Option<&'static str> {
         match (self.running.agent.node.access(), &new.operator_keys[..]) {
             (None, []) => {}
             (None, _) | (Some(_), []) => return Some("operator_public_keys"),
@@ -483,11 +491,12 @@ impl Supervisor<'_> {
                 let (count, snapshot) = (access.status().untrusted, access.snapshot());
                 if count > 0 {
                     let examples = snapshot.untrusted().take(10).collect::<Vec<_>>().join(", ");
-                    warn!(
-                        target: "agent",
+                    let problem = format!(
                         "{count} operator records are signed by a key that is no longer trusted, including {examples}; \
                          run 'thane doctor' for advice"
                     );
+                    warn!(target: "agent", "{problem}");
+                    warnings.push(format!("Warning: {problem}"));
                 }
             }
         }

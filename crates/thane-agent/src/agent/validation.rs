@@ -73,6 +73,7 @@ fn examine(settings: Result<Settings, String>, scope: Scope) -> Findings {
         errors.extend(incomplete.map(|omission| format!("Error: {omission}")));
         errors.extend(check_conflicts(&settings).err());
         errors.extend(settings.identity.check(&node_name(&settings)).err().map(|it| format!("Error: {it}")));
+        settings.identity.check_signer(&settings.operator_keys, &mut warnings, &mut errors);
         errors.extend(settings.tags_file.as_ref().and_then(|file| file.load().err()));
         let data_dir = settings.data_dir.as_deref().filter(|path| path.exists() && !path.is_dir());
         errors

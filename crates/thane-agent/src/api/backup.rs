@@ -3,6 +3,7 @@
 //! A backup spans several kinds of data (views), so these operations are methods of [`Caller`]. Each method runs the
 //! access and availability checks once per view.
 
+mod closed_tokens;
 mod deletions;
 mod json;
 mod operator;

@@ -6,6 +6,7 @@ mod diagnosis;
 mod history;
 mod identity;
 mod operator;
+mod refused;
 mod replicas;
 mod survey;
 
@@ -17,7 +18,7 @@ pub(crate) use self::acl_coverage::warn_if_open;
 pub(super) use self::diagnosis::Diagnostics;
 pub(crate) use self::diagnosis::{AskForKeys, silence_sections};
 pub(super) use self::history::SAMPLE_INTERVAL;
-pub(crate) use self::survey::{cluster_clock_ms, failed_members_elsewhere, respond_to_surveys};
+pub(crate) use self::survey::{absent_elsewhere, cluster_clock_ms, respond_to_surveys};
 use super::explain::explain;
 use super::{Agent, Backend, Context, Operation, View, order};
 use crate::doctor::{self, Report};

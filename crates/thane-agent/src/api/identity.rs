@@ -2,6 +2,8 @@
 
 mod json;
 
+use std::collections::BTreeSet;
+
 use thane::access::{Kind, Need};
 use thane::identity::{
     self, Identities, IdentityReport, Standing, format_key, is_identity_record, parse_key,
@@ -13,13 +15,15 @@ use thane_wire::rpc::{
 };
 
 pub(crate) use self::json::{IdentityDocument, MemberEntry};
-use super::doctor::failed_members_elsewhere;
+use super::doctor::absent_elsewhere;
 use super::operator::{access, page};
 use super::{Agent, Context, Operation, View};
 
 /// Two values of a member's `identity`: its credential is valid, or its signature has not arrived yet.
 pub(crate) const VALID: &str = "valid";
-const UNSIGNED: &str = "unsigned";
+pub(crate) const UNSIGNED: &str = "unsigned";
+/// The `identity` of a former member whose signed messages are retained. Only filtered lists have such entries.
+pub(crate) const PUBLISHER: &str = "publisher";
 
 pub(super) fn identities(node: &Node) -> Result<Identities, Error> {
     node.identities().ok_or_else(|| {
@@ -48,7 +52,9 @@ impl Operation for ListIdentities {
                     || entry.identity == UNSIGNED)
         };
         let mut members: Vec<_> = report.members.iter().map(entry).collect();
-        members.extend(unlisted_members(node, &report, &self.token).await);
+        if self != Self::default() {
+            add_unlisted(&mut members, node, &report, &self.token).await?;
+        }
         members.retain(is_wanted);
         members.sort_by(|one, other| one.name.cmp(&other.name));
         let token = |token: &identity::TokenInfo| JoinTokenEntry {
@@ -73,27 +79,49 @@ impl Operation for ListIdentities {
     }
 }
 
-/// Returns the failed members that joined with this token and that only other agents know. If the token were closed
-/// without listing them, they could not rejoin.
-async fn unlisted_members(node: &Node, report: &IdentityReport, token: &str) -> Vec<MemberIdentity> {
+/// Adds the former publishers, and the absent members of this token that only other agents know. If the token were
+/// closed without listing them, the members could not rejoin, and new members would skip the publishers' messages.
+async fn add_unlisted(
+    members: &mut Vec<MemberIdentity>,
+    node: &Node,
+    report: &IdentityReport,
+    token: &str,
+) -> Result<(), Error> {
+    let mut unlisted = Vec::new();
     let known = parse_key(token).and_then(|id| report.tokens.iter().find(|known| known.id == id));
-    let Some(identity::TokenInfo { id, grant: Some(grant), is_closed: false, .. }) = known else {
-        return Vec::new();
-    };
-    let failed = failed_members_elsewhere(node, *id).await.into_iter().filter(|(name, key)| {
-        grant.covers(name)
-            && report.members.iter().all(|member| *member.name != **name)
-            && report.revoked.iter().all(|revoked| revoked.key != *key)
-    });
-    let entries = failed.map(|(name, key)| MemberIdentity {
-        name,
-        status: Status::Failed.to_string(),
-        identity: VALID.to_owned(),
-        role: grant.role().to_string(),
-        key: format_key(&key),
-        token: format_key(id),
-    });
-    entries.collect()
+    if let Some(identity::TokenInfo { id, grant: Some(grant), .. }) = known {
+        let absent = absent_elsewhere(node, *id).await;
+        for (found, status, identity) in [
+            (absent.failed_members, Status::Failed, VALID),
+            (absent.left_members, Status::Left, VALID),
+            (absent.publishers, Status::Left, PUBLISHER),
+        ] {
+            let covered = found.into_iter().filter(|(name, _)| grant.covers(name));
+            unlisted.extend(covered.map(|(name, key)| (name, key, *id, status, identity)));
+        }
+    }
+    let publishers = identities(node)?.publishers().await?.into_iter();
+    unlisted.extend(publishers.map(|it| (it.name, it.key, it.token, Status::Left, PUBLISHER)));
+
+    let identified = members.iter().filter(|member| !member.key.is_empty());
+    let mut keys: BTreeSet<_> = report.revoked.iter().map(|revoked| revoked.key).collect();
+    keys.extend(identified.clone().filter(|it| it.identity == VALID).filter_map(|it| parse_key(&it.key)));
+    let names: BTreeSet<_> = identified.map(|member| member.name.clone()).collect();
+    for (name, key, token, status, identity) in unlisted {
+        // Another agent may still list a key that its member has since replaced.
+        if (identity == PUBLISHER || !names.contains(&name)) && keys.insert(key) {
+            let grant = report.tokens.iter().find(|it| it.id == token).and_then(|it| it.grant.as_ref());
+            members.push(MemberIdentity {
+                name,
+                status: status.to_string(),
+                identity: identity.to_owned(),
+                role: grant.filter(|_| identity == VALID).map(|it| it.role().to_string()).unwrap_or_default(),
+                key: format_key(&key),
+                token: format_key(&token),
+            });
+        }
+    }
+    Ok(())
 }
 
 fn entry(member: &identity::MemberIdentity) -> MemberIdentity {

@@ -70,6 +70,9 @@ impl Operation for KeyRequest<'_> {
     async fn run(self, cx: Context<'_>) -> Result<KeyOutcome, Error> {
         info!(target: "agent", "{}", self.log_line());
         let node = cx.node();
+        if self != Self::List {
+            node.ensure_admitted()?;
+        }
         let command = self.command()?;
         let has_valid_length = command.is_ok();
         let report = match command {

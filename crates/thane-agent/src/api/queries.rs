@@ -2,16 +2,18 @@
 
 mod json;
 mod pending;
+mod replies;
 
 use std::time::Duration;
 
 use thane::access::{Kind, Need};
-use thane::{Error, ErrorCode, Query, QueryReplies};
+use thane::{Error, ErrorCode, Query};
 use thane_wire::rpc::{self, error_text};
 use tracing::{debug, warn};
 
 pub(crate) use self::json::QueryAnswers;
 pub(crate) use self::pending::PendingQueries;
+pub(crate) use self::replies::VisibleReplies;
 use super::{Agent, Context, Operation, View};
 use crate::events::event::respond;
 use crate::format::go_quote;
@@ -24,7 +26,7 @@ const PING: &str = "_serf_ping";
 
 /// Starts a query. A negative timeout has already expired, so it yields no replies.
 impl Operation for rpc::Query {
-    type Output = Option<QueryReplies>;
+    type Output = Option<VisibleReplies>;
     const VIEW: View = View::Cluster;
 
     fn needs(&self, _agent: &Agent) -> Vec<Need<'_>> {
@@ -37,7 +39,9 @@ impl Operation for rpc::Query {
         let Some(query) = to_query(self)? else { return Ok(None) };
         debug!(target: "agent", "Requesting query send: {name}. Payload: {shown}");
         let replies = cx.node().query(query).await;
-        Ok(Some(replies.inspect_err(|error| warn!(target: "agent", "failed to start user query: {error}"))?))
+        let replies =
+            replies.inspect_err(|error| warn!(target: "agent", "failed to start user query: {error}"))?;
+        Ok(Some(VisibleReplies::new(replies, cx.principal.clone())))
     }
 }
 

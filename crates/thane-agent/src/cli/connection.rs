@@ -29,7 +29,12 @@ pub(super) fn with_connection(flags: FlagSet) -> FlagSet {
 
 /// Connects to the agent selected by the flags.
 pub(super) fn connect(parsed: &Parsed) -> Result<Client, Failure> {
-    Ok(connect_to(parsed.string("rpc-addr"), parsed)?.in_cell(cell(parsed).map(str::to_owned)))
+    try_connect(parsed).map_err(|error| unconnected(parsed.string("rpc-addr"), &error))
+}
+
+/// Like [`connect`], for a caller that acts on the cause of a failure.
+pub(super) fn try_connect(parsed: &Parsed) -> Result<Client, ConnectError> {
+    Ok(Client::connect(parsed.string("rpc-addr"), &token(parsed))?.in_cell(cell(parsed).map(str::to_owned)))
 }
 
 /// Returns the value of `-cell`. An empty name is passed on as an invalid name, so that an unset variable in a script
@@ -40,9 +45,12 @@ pub(super) fn cell(parsed: &Parsed) -> Option<&str> {
 
 /// Connects to the agent at `address`, using the token from the flags.
 pub(super) fn connect_to(address: &str, parsed: &Parsed) -> Result<Client, Failure> {
-    Client::connect(address, &token(parsed)).map_err(|error| {
-        Failure::mendable(format!("Error connecting to Serf agent: {error}"), hint(address, &error))
-    })
+    Client::connect(address, &token(parsed)).map_err(|error| unconnected(address, &error))
+}
+
+/// Builds the failure for a connection that could not be opened.
+pub(super) fn unconnected(address: &str, error: &ConnectError) -> Failure {
+    Failure::mendable(format!("Error connecting to Serf agent: {error}"), hint(address, error))
 }
 
 /// Returns the token from the flags or the environment, or an empty string if there is none.

@@ -1,7 +1,8 @@
 //! `thane identity`: join tokens, and the identities of the members.
 
 pub(super) mod census;
-mod withdraw;
+mod close;
+mod revoke;
 
 use std::time::SystemTime;
 
@@ -27,8 +28,8 @@ pub(super) const COMMANDS: &[Command] = &[
     Command {
         name: "close-token",
         synopsis: "Stop a join token from admitting new members",
-        flags: withdraw::close_flags,
-        run: Run::Parsed(withdraw::close),
+        flags: close::flags,
+        run: Run::Parsed(close::run),
     },
     Command {
         name: "list",
@@ -39,8 +40,8 @@ pub(super) const COMMANDS: &[Command] = &[
     Command {
         name: "revoke",
         synopsis: "Remove a member from the cluster permanently",
-        flags: withdraw::revoke_flags,
-        run: Run::Parsed(withdraw::revoke),
+        flags: revoke::flags,
+        run: Run::Parsed(revoke::run),
     },
     Command { name: "token", synopsis: "Create a join token", flags: token_flags, run: Run::Parsed(token) },
 ];

@@ -36,6 +36,8 @@ pub(super) struct SignedChange {
     /// The agent's records before the change.
     pub(super) known: Snapshot,
     pub(super) client: Client,
+    /// Whether changes are signed, but not submitted.
+    pub(super) is_dry_run: bool,
     /// Describes the change in error messages.
     what: &'static str,
     /// The warnings of the previous step, which the next step does not repeat.
@@ -49,15 +51,17 @@ impl SignedChange {
         let key = read_key(parsed)?;
         let mut client = connect(parsed)?;
         let known = fetch(&mut client, what)?;
-        Ok(Self { key, known, client, what, warned: Vec::new(), missed_cells: Vec::new() })
+        Ok(Self { key, known, client, is_dry_run: false, what, warned: Vec::new(), missed_cells: Vec::new() })
     }
 
-    /// Like [`Self::begin`], but fetches only the records about identities, which need no `acl` permission.
+    /// Like [`Self::begin`], but fetches only the records about identities, which need no `acl` permission. The
+    /// command must have the flag `-dry-run`.
     pub(super) fn begin_identities(parsed: &Parsed, what: &'static str) -> Result<Self, Failure> {
         let key = read_key(parsed)?;
         let mut client = connect(parsed)?;
         let known = fetch_pages(&mut client, what, |from| ListIdentityRecords { from })?;
-        Ok(Self { key, known, client, what, warned: Vec::new(), missed_cells: Vec::new() })
+        let is_dry_run = parsed.bool("dry-run");
+        Ok(Self { key, known, client, is_dry_run, what, warned: Vec::new(), missed_cells: Vec::new() })
     }
 
     /// Like [`Self::begin`], for a change to one policy or token. It warns if the operator key may be about to be replaced.
@@ -84,6 +88,9 @@ impl SignedChange {
     pub(super) fn submit_part(&mut self, signed: Result<Vec<Record>, Error>) -> Result<(), Failure> {
         let what = self.what;
         let records = signed.map_err(|error| Failure::told(format!("Error {what}: {error}")))?;
+        if self.is_dry_run {
+            return Ok(());
+        }
         let mut total = OperatorSubmission { is_durable: true, ..OperatorSubmission::default() };
         for page in Record::pages(&records) {
             let records = page.iter().map(|record| record.as_bytes().to_vec()).collect();

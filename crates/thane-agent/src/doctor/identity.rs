@@ -1,5 +1,7 @@
 //! Checks of member identities: why this agent is refused, and what `identity = "required"` refuses or would refuse.
 
+use std::collections::BTreeMap;
+
 use super::finding::{Finding, Severity, some_of};
 use super::view::View;
 
@@ -17,7 +19,14 @@ struct Listing {
     remedy: &'static str,
 }
 
-const LISTINGS: [Listing; 8] = [
+const LISTINGS: [Listing; 9] = [
+    Listing {
+        section: "identity_hosts_revoked",
+        kind: "identity-revoked-running",
+        severity: [Severity::Note, Severity::Note],
+        what: "these hosts are revoked, and keep trying to connect",
+        remedy: "They are refused. Stop their agents.",
+    },
     Listing {
         section: "identity_missing",
         kind: "identity-missing",
@@ -125,6 +134,7 @@ pub(super) fn of_cluster(view: &View) -> Vec<Finding> {
         )
     };
     let mut findings: Vec<_> = listed.map(finding).collect();
+    findings.extend(of_refused_hosts(view));
     let mut optional = names("identity_optional");
     if view.text("identity", "mode") == "optional" {
         optional.insert(0, view.name());
@@ -138,6 +148,20 @@ pub(super) fn of_cluster(view: &View) -> Vec<Finding> {
         findings.push(Finding::new(Severity::Warning, "identity-optional", "cluster", what, remedy));
     }
     findings
+}
+
+/// One finding for each reason for which hosts are being refused.
+fn of_refused_hosts(view: &View) -> impl Iterator<Item = Finding> {
+    let mut by_reason = BTreeMap::<_, Vec<_>>::new();
+    for (host, reason) in view.section("identity_hosts_refused") {
+        by_reason.entry(reason).or_default().push(host.as_str());
+    }
+    by_reason.into_iter().map(|(reason, hosts)| {
+        let what = format!("these hosts are being refused: {}; {reason}", some_of(&hosts));
+        let remedy = "If they should be members, correct their settings or give them a token from 'thane identity token', \
+                      and restart them. For an autoscaling group, also update its template.";
+        Finding::new(Severity::Warning, "identity-hosts-refused", "cluster", what, remedy)
+    })
 }
 
 /// The findings about one agent.

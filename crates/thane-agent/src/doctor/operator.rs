@@ -73,7 +73,7 @@ pub(super) fn checks(view: &View) -> Vec<Finding> {
             some_of(&records)
         );
         let remedy = "Add that key to operator_public_keys again, run 'thane operator resign' with the new key, and remove the old \
-                      one. If it was stolen, leave it out: run 'thane operator resign', and replace or revoke the rest.";
+                      one. If it was stolen and no identity depends on it, leave it out, and create the policies and tokens again.";
         add(Severity::Warning, "operator-records-untrusted", what, remedy);
     }
     let missing: Vec<_> = view.section("policies_missing").keys().map(String::as_str).collect();

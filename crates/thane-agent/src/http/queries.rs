@@ -5,7 +5,6 @@ use std::collections::{BTreeMap, BTreeSet};
 use axum::extract::{Path, State};
 use axum::response::sse::Event;
 use serde::Serialize;
-use thane::QueryReplies;
 use thane_wire::rpc;
 
 use super::Context;
@@ -14,7 +13,7 @@ use super::response::{Reply, document, done};
 use super::stream::{Source, event};
 use crate::api::Caller;
 use crate::api::events::Payload;
-use crate::api::queries::{QueryAnswers, Respond};
+use crate::api::queries::{QueryAnswers, Respond, VisibleReplies};
 
 /// Sends a query. Returns all responses at the end, or each as it arrives if the client requests a stream.
 pub(super) async fn ask(
@@ -62,7 +61,7 @@ pub(super) async fn respond(
 /// The replies so far.
 struct Answers {
     /// `None` when the query is over.
-    replies: Option<QueryReplies>,
+    replies: Option<VisibleReplies>,
     acks: BTreeSet<String>,
     responses: BTreeMap<String, Vec<u8>>,
     /// The number of responses to wait for, or `None` for all.

@@ -103,3 +103,22 @@ proptest! {
         prop_assert_eq!(parse("p.hcl", &render(&rules)).unwrap().rules, rules);
     }
 }
+
+#[test]
+fn a_rule_that_looks_like_a_prefix_gets_a_warning() {
+    for (rule, meant) in [
+        (r#"key """#, Some(r#"key_prefix """#)),
+        (r#"session """#, Some(r#"session_prefix """#)),
+        (r#"service "*""#, Some(r#"service_prefix """#)),
+        (r#"node_prefix "web-*""#, Some(r#"node_prefix "web-""#)),
+        (r#"key "vault/""#, Some(r#"key_prefix "vault/""#)),
+        (r#"key_prefix "vault/""#, None),
+        (r#"query """#, None),
+        (r#"service "web""#, None),
+    ] {
+        let PolicyFile { rules, warnings } =
+            parse("p.hcl", &format!("{rule} {{ policy = \"deny\" }}")).unwrap();
+        let suggested = warnings.first().and_then(|it| it.split_once("did you mean ")?.1.strip_suffix('?'));
+        assert_eq!((suggested, rules.iter().len()), (meant, 1), "{rule}");
+    }
+}

@@ -2,10 +2,11 @@
 
 use std::sync::Arc;
 
-use thane::{QueryReplies, Reply};
+use thane::Reply;
 use thane_wire::rpc::{QueryRecord, QueryRecordKind, Record};
 
 use super::outbox::{Outbox, Source};
+use crate::api::queries::VisibleReplies;
 
 /// Maximum number of concurrent queries per client.
 pub(super) const QUERIES_MAX: usize = 256;
@@ -13,7 +14,7 @@ pub(super) const QUERIES_MAX: usize = 256;
 /// Forwards the replies to the client, followed by the final record. A client that does not read them delays only
 /// itself.
 pub(super) async fn forward(
-    mut replies: Option<QueryReplies>,
+    mut replies: Option<VisibleReplies>,
     seq: u64,
     source: Source,
     outbox: Arc<Outbox>,

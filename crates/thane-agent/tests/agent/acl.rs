@@ -7,6 +7,7 @@ mod consul;
 mod every_entrance;
 mod prepared_queries;
 mod revocation;
+mod surprises;
 
 use std::fs;
 use std::io::{BufRead as _, BufReader, Read as _, Write as _};
@@ -215,7 +216,7 @@ impl Guarded<'_> {
     }
 }
 
-fn wait_until(what: &str, mut condition: impl FnMut() -> bool) {
+pub(crate) fn wait_until(what: &str, mut condition: impl FnMut() -> bool) {
     let deadline = Instant::now() + DEADLINE;
     while !condition() {
         assert!(Instant::now() < deadline, "timed out waiting for {what}");

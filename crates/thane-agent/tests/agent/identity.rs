@@ -2,6 +2,7 @@
 
 mod cells;
 mod operator_key;
+mod procedures;
 
 use std::fs;
 use std::io::{Read as _, Write as _};

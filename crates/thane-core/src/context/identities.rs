@@ -6,10 +6,12 @@
 //! | `keys` | the datagram keys that the driver holds, by member |
 //! | `crowd` | avoiding handshakes while many members join |
 //! | `proofs` | the signatures of the announcements in the member table |
+//! | `refusals` | whether this node is shut out, and which hosts it has refused |
 
 pub(crate) mod crowd;
 pub(crate) mod keys;
 mod proofs;
+pub(crate) mod refusals;
 pub(crate) mod transport;
 
 use std::collections::BTreeMap;
@@ -22,6 +24,7 @@ use thane_wire::secure::Refusal;
 
 use self::crowd::Crowd;
 use self::keys::DatagramKeys;
+use self::refusals::Refusals;
 use self::transport::{StreamState, Transport, Waiting};
 use super::Context;
 use crate::api::identity::{IdentityCounters, Mode};
@@ -79,6 +82,7 @@ pub(crate) struct Identities {
     pub(crate) uncompressed: Codec,
     pub(crate) counters: IdentityCounters,
     pub(crate) last_refusal: Option<LastRefusal>,
+    pub(crate) refusals: Refusals,
     /// Increases whenever the mode or a member's role may have changed.
     pub(crate) revision: u64,
     pub(crate) sender: Option<Sender>,
@@ -113,6 +117,7 @@ impl Identities {
             uncompressed: codec(false)?,
             counters: IdentityCounters::default(),
             last_refusal: None,
+            refusals: Refusals::default(),
             revision: 1,
             sender: None,
             proofs: BTreeMap::new(),
@@ -122,6 +127,20 @@ impl Identities {
             redialed: BTreeMap::new(),
             hints: BTreeMap::new(),
         })
+    }
+
+    /// Returns the reason that this node's credential is invalid, according to its own records.
+    pub(crate) fn own_refusal(&self) -> Option<Refusal> {
+        let own = self.own.credential();
+        match self.directory.role(own.name(), &own.admission) {
+            // The node has offered its own token's record, so the token can be unknown only if it was retired, or its
+            // operator key is not trusted.
+            Err(Refusal::UnknownToken) if self.directory.is_retired(&own.record) => {
+                Some(Refusal::TokenClosed)
+            }
+            Err(Refusal::UnknownToken) => Some(Refusal::UntrustedOperator),
+            verdict => verdict.err(),
+        }
     }
 }
 

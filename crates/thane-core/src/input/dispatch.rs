@@ -122,6 +122,12 @@ impl Node {
         self.ask_layer(now, topics::NUMBER, |target, cx| execute(target, cx, command))
     }
 
+    /// Returns the identities that the retained messages of signed topics depend on, including those of former members.
+    pub fn publisher_identities(&self) -> Vec<crate::identity::Admitted> {
+        let both = self.layer::<topics::Topics>().zip(self.directory());
+        both.map(|(topics, directory)| topics.publisher_identities(directory)).unwrap_or_default()
+    }
+
     /// Executes a command on the key-value store.
     ///
     /// # Errors

@@ -64,6 +64,11 @@ impl LayerContext<'_> {
         self.cx.identities.as_ref()?.directory.role(name, admission).ok()
     }
 
+    /// Returns whether the messages of a member whose admission has a valid signature still count.
+    pub(crate) fn accepts_messages_of(&self, name: &str, admission: &Admission) -> bool {
+        self.cx.identities.as_ref().is_some_and(|it| it.directory.accepts_messages_of(name, admission))
+    }
+
     pub(crate) fn own_identity(&self) -> Option<&Identity> {
         self.cx.identities.as_ref().map(|identities| &identities.own)
     }

@@ -33,6 +33,7 @@ use crate::api::member::Status;
 use crate::api::notice::{Level, Subsystem};
 use crate::api::output::{ExchangeError, StreamId};
 use crate::context::identities::crowd::Crowd;
+use crate::context::identities::refusals::is_ban;
 use crate::context::identities::{Identities, Peer, Sender};
 use crate::membership::capabilities::Capabilities;
 use crate::trust::credential::Identity;
@@ -159,6 +160,8 @@ impl Node {
             return self.bad_packet_arrived(from, PacketFault::UnknownKey);
         };
         pair.seen_at = Some(from);
+        // A member drops its keys for a peer that it no longer admits.
+        identities.refusals.standing = None;
         identities.sender = Some(Sender { peer: pair.peer.clone(), keys: Some(keys) });
         self.cx.counters.packets_received += 1;
         self.cx.counters.packet_bytes_received += (packet.len() + DATAGRAM_OVERHEAD) as u64;
@@ -233,6 +236,7 @@ impl Node {
             return;
         }
         identities.revision += 1;
+        identities.refusals.own_ban = identities.own_refusal().filter(|reason| is_ban(*reason));
         let Identities { directory, streams, keys, proofs, .. } = &**identities;
         // A peer whose role has changed gets the new role with its next handshake.
         let is_outdated = |peer: &Peer| directory.role(&peer.name, &peer.admission) != Ok(peer.role);

@@ -18,7 +18,7 @@ use bytes::Bytes;
 use thane_wire::wire::{self, Most, wire};
 
 pub use self::plan::{Plan, RETENTION, Scope, is_live};
-use super::grant::member_hash;
+use super::grant::{member_hash, publisher_hash};
 use super::limits::KEYS_MAX;
 use super::record::{Record, kind};
 use super::signature::PublicKey;
@@ -122,7 +122,8 @@ impl Body {
         let name = str::from_utf8(revocation.body()).ok().filter(|name| !name.is_empty());
         let (Some(name), Ok(key)) = (name, revocation.id()[..].try_into()) else { return true };
         let prefixes = (0..=name.len()).map(|end| hash(&[&name.as_bytes()[..end], b"*"].concat()));
-        let mut hashes = prefixes.chain([hash(name.as_bytes()), hash(&member_hash(name, &key))]);
+        let listings = [member_hash(name, &key), publisher_hash(name, &key)].map(|entry| hash(&entry));
+        let mut hashes = prefixes.chain([hash(name.as_bytes())]).chain(listings);
         hashes.any(|hash| find(&self.admitted, &hash).is_some_and(|since| since <= revocation.serial()))
     }
 }

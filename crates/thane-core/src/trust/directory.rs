@@ -6,7 +6,7 @@ use thane_wire::secure::Refusal;
 
 use super::checkpoint::Checkpoint;
 use super::credential::{Admission, TokenRecord};
-use super::grant::{Role, is_listed};
+use super::grant::{Role, is_listed, is_listed_publisher};
 use super::record::{Record, kind};
 use super::signature::PublicKey;
 
@@ -36,6 +36,19 @@ impl Directory {
         }
         let grant = &self.tokens.get(&admission.token).ok_or(Refusal::UnknownToken)?.grant;
         if grant.covers(name) { Ok(grant.role()) } else { Err(Refusal::NameNotCovered) }
+    }
+
+    /// Returns whether the messages of a member whose admission has a valid signature still count. A closed token must
+    /// list its former members, because a thief can still use it to create any number of new identities.
+    pub(crate) fn accepts_messages_of(&self, name: &str, admission: &Admission) -> bool {
+        let Admission { key, token, .. } = admission;
+        match self.role(name, admission) {
+            Err(Refusal::TokenClosed) => {
+                self.tokens.get(token).is_some_and(|token| token.grant.covers(name))
+                    && self.closed.get(token).is_some_and(|closed| is_listed_publisher(closed, name, key))
+            }
+            verdict => verdict.is_ok(),
+        }
     }
 
     /// Returns the reason if the operator has banned this member.

@@ -56,6 +56,18 @@ impl FromStr for Role {
     }
 }
 
+/// A name and a member key that a join token has admitted.
+#[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord)]
+#[non_exhaustive]
+pub struct Admitted {
+    /// The member's name.
+    pub name: String,
+    /// The member's key.
+    pub key: PublicKey,
+    /// The ID of the join token.
+    pub token: PublicKey,
+}
+
 /// The names that a join token admits, and their role.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Grant {
@@ -135,13 +147,33 @@ pub fn close_token<'a>(
     members: impl IntoIterator<Item = (&'a str, &'a PublicKey)>,
     serial: u64,
 ) -> Result<Record, Error> {
-    let sorted: BTreeSet<_> = members.into_iter().map(|(name, key)| member_hash(name, key)).collect();
+    close_token_keeping_messages(operator, token, members, [], serial)
+}
+
+/// Like [`close_token`], but also lists former members. They cannot return, but their signed messages stay valid.
+///
+/// # Errors
+/// If the two lists together are too long for one record.
+pub fn close_token_keeping_messages<'a>(
+    operator: &SigningKey,
+    token: &PublicKey,
+    members: impl IntoIterator<Item = (&'a str, &'a PublicKey)>,
+    publishers: impl IntoIterator<Item = (&'a str, &'a PublicKey)>,
+    serial: u64,
+) -> Result<Record, Error> {
+    let mut sorted: BTreeSet<_> = members.into_iter().map(|(name, key)| member_hash(name, key)).collect();
+    sorted.extend(publishers.into_iter().map(|(name, key)| publisher_hash(name, key)));
     operator.sign(kind::CLOSED_TOKEN, token, serial, &sorted.into_iter().flatten().collect::<Vec<_>>())
 }
 
 /// Returns whether a `closed-token` record lets this member stay.
-pub(super) fn is_listed(closed: &Record, name: &str, key: &PublicKey) -> bool {
+pub fn is_listed(closed: &Record, name: &str, key: &PublicKey) -> bool {
     closed.body().as_chunks().0.binary_search(&member_hash(name, key)).is_ok()
+}
+
+/// Returns whether a `closed-token` record keeps this former member's messages valid.
+pub(super) fn is_listed_publisher(closed: &Record, name: &str, key: &PublicKey) -> bool {
+    closed.body().as_chunks().0.binary_search(&publisher_hash(name, key)).is_ok()
 }
 
 /// Encodes a member's name and key, which a join token signs and a closed token lists.
@@ -152,7 +184,16 @@ pub(super) fn name_and_key(name: &str, key: &PublicKey) -> Vec<u8> {
 }
 
 pub(super) fn member_hash(name: &str, key: &PublicKey) -> [u8; 32] {
+    sha256(&name_and_key(name, key))
+}
+
+/// This never equals a [`member_hash`], so earlier releases ignore such an entry.
+pub(super) fn publisher_hash(name: &str, key: &PublicKey) -> [u8; 32] {
+    sha256(&[&name_and_key(name, key)[..], b"publisher"].concat())
+}
+
+fn sha256(bytes: &[u8]) -> [u8; 32] {
     let mut hash = [0; 32];
-    hash.copy_from_slice(digest(&SHA256, &name_and_key(name, key)).as_ref());
+    hash.copy_from_slice(digest(&SHA256, bytes).as_ref());
     hash
 }

@@ -21,7 +21,7 @@ impl Registry {
     pub async fn load(&self, specs: Specs) -> Result<(), RegistryError> {
         let services = specs.services.into_iter().map(|service| service.definition).collect();
         let checks = specs.checks.into_iter().map(|check| check.definition).collect();
-        self.change(|draft| draft.reload::<ServiceSpec>(services, checks)).await
+        self.0.shared.change(|draft| draft.reload::<ServiceSpec>(services, checks)).await
     }
 
     /// Like [`Registry::load`], but for plain definitions.
@@ -33,7 +33,10 @@ impl Registry {
         services: Vec<ServiceDefinition>,
         checks: Vec<CheckDefinition>,
     ) -> Result<(), RegistryError> {
-        self.change(|draft| draft.reload(services, checks.into_iter().map(Into::into).collect())).await
+        self.0
+            .shared
+            .change(|draft| draft.reload(services, checks.into_iter().map(Into::into).collect()))
+            .await
     }
 
     /// Returns the reasons for which [`Registry::load`] would reject these definitions on a member that has no other registrations.

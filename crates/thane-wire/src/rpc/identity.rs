@@ -37,7 +37,8 @@ pub struct MemberIdentity {
     pub name: String,
     /// `alive`, `leaving`, `left` or `failed`.
     pub status: String,
-    /// `valid`, `refused`, `missing`, or `unsigned` if it has an identity whose signature has not arrived yet.
+    /// `valid`, `refused`, `missing`, or `unsigned` if it has an identity whose signature has not arrived yet. A
+    /// filtered list also has `publisher` for each former member whose signed messages are retained.
     pub identity: String,
     /// `member`, `locks` or `voter`. Empty if it has no valid identity.
     pub role: String,

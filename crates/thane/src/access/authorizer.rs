@@ -44,7 +44,9 @@ impl AuthorizerSettings {
     }
 
     fn is_root_token(&self, secret: &str) -> bool {
-        self.root_token.as_ref().is_some_and(|token| is_same_secret(token, secret))
+        let secret = secret.trim();
+        !secret.is_empty()
+            && self.root_token.as_ref().is_some_and(|token| is_same_secret(token.trim(), secret))
     }
 }
 
@@ -247,10 +249,13 @@ mod tests {
     use super::*;
 
     #[test]
-    fn only_the_exact_root_token_matches() {
+    fn only_the_root_token_matches_with_or_without_whitespace() {
         let settings = AuthorizerSettings::with_root_token(Some("sesame"));
-        assert!(settings.is_root_token("sesame"));
-        for wrong in ["", "sesam", "sesame ", "tesame", "sesamf"] {
+        assert!(settings.is_root_token("sesame") && settings.is_root_token(" sesame\r\n"));
+        assert!(AuthorizerSettings::with_root_token(Some("sesame\n")).is_root_token("sesame"));
+        assert!(!AuthorizerSettings::with_root_token(Some(" ")).is_root_token(""));
+        assert_eq!(TokenId::of("\tsecret\n"), TokenId::of("secret"));
+        for wrong in ["", "sesam", "ses ame", "tesame", "sesamf"] {
             assert!(!settings.is_root_token(wrong), "{wrong:?}");
         }
         assert!(!AuthorizerSettings::with_root_token(Some("")).is_root_token(""));

@@ -156,7 +156,8 @@ impl Access {
     /// Returns how current the records are. While they are loading, an unknown token may yet turn out to be valid. To
     /// be sure that a token is invalid, call this first and [`Access::snapshot`] second.
     pub fn freshness(&self) -> Freshness {
-        self.replica.view.freshness(self.node.now())
+        let now = self.node.now();
+        self.node.inner.excluded.limit(self.replica.view.freshness(now), now)
     }
 
     /// Waits until the records are no longer [loading](Access::freshness), for at most [`LOADING_WAIT_MAX`].
@@ -208,8 +209,10 @@ impl Access {
     /// to 500 ms.
     ///
     /// # Errors
-    /// If the records cannot be written to the disk, or the node has stopped.
+    /// If the records cannot be written to the disk, this member is [shut out](Node::ensure_admitted), or the node has
+    /// stopped.
     pub async fn submit(&self, records: &[Record]) -> Result<Submitted, Error> {
+        self.node.ensure_admitted()?;
         // Boxed, so that the delivery does not enlarge every caller's future.
         Box::pin(self.send_revocations_ahead(records)).await;
         let (mut submitted, mut last_write) = (Submitted::default(), None);

@@ -237,6 +237,17 @@ impl Rules {
             && narrower.all(|rule| rule.grant.allows(level))
     }
 
+    /// Returns the rules that forbid something which `other` allows. Replacing these rules with `other` lifts them.
+    pub fn lifted_by<'a>(&'a self, other: &'a Self) -> impl Iterator<Item = &'a Rule> {
+        self.iter().filter(|rule| {
+            // No rule's name contains this byte, so it stands for the names that no narrower rule covers.
+            let rest: &[u8] = if rule.scope == Scope::Prefix { &[0xff] } else { &[] };
+            let name = [rule.name.as_bytes(), rest].concat();
+            let is_gained = |level| other.allows(rule.kind, &name, level) && !rule.grant.allows(level);
+            is_gained(Level::Read) || is_gained(Level::Write)
+        })
+    }
+
     /// Returns whether these rules allow access to at least one resource of a kind.
     pub fn allows_any(&self, kind: Kind, level: Level) -> bool {
         self.iter().any(|rule| rule.kind == kind && rule.grant.allows(level))

@@ -21,9 +21,9 @@ use super::signing::unix_ms;
 pub struct TokenId(pub [u8; 32]);
 
 impl TokenId {
-    /// Returns the ID of the token with this secret.
+    /// Returns the ID of the token with this secret. Surrounding whitespace, such as a file's last newline, is ignored.
     pub fn of(secret: &str) -> Self {
-        Self(sha256(secret.as_bytes()))
+        Self(sha256(secret.trim().as_bytes()))
     }
 
     /// Returns a public identifier in the form of a UUID, like Consul's accessor IDs.

@@ -77,6 +77,7 @@ impl Node {
         if self.has_replica() {
             return Ok(());
         }
+        self.ensure_admitted()?;
         self.within(UPGRADE_NOTICED, self.view().loaded()).await;
         self.within(PATIENCE.saturating_sub(UPGRADE_NOTICED), self.view().loaded_or_refused()).await;
         if self.has_replica() {

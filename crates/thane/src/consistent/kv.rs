@@ -100,6 +100,7 @@ impl ConsistentKv {
     /// # Errors
     /// [`ConsistentError::Undecided`] if no leader with a quorum responds. The call waits for an election, but for no more than 10 s.
     pub async fn catch_up(&self) -> Result<(), ConsistentError> {
+        self.node.ensure_admitted()?;
         self.node.view().catch_up().await.map_err(|problem| self.node.view_error(problem))
     }
 

@@ -64,6 +64,7 @@ impl Failures {
 impl Driver {
     /// Handles all outputs of the core, and reports failures to it.
     pub(super) fn drain(&mut self) {
+        self.excluded.set(self.core.exclusion(), || self.now());
         self.do_outputs();
         if let Some(snapshot) = &mut self.snapshot {
             snapshot.catch_up(&self.core);

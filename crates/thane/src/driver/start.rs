@@ -24,6 +24,7 @@ use crate::cells::Switchboard;
 use crate::consistent::Replicas;
 use crate::error::StartError;
 use crate::events::{Events, Hub};
+use crate::identity::Excluded;
 use crate::keyring_file::KeyringWriter;
 use crate::kv::Store;
 use crate::layer::{DiskWriter, Keep, Record};
@@ -76,7 +77,8 @@ pub(crate) fn start(
         kept: layers.replica(number, view.clone(), View::close),
         is_behind: Arc::clone(&storage.is_behind),
     };
-    let catalog = Catalog::new(services.clone(), system.clone(), start);
+    let excluded = Arc::<Excluded>::default();
+    let catalog = Catalog::new(services.clone(), system.clone(), start, Arc::clone(&excluded));
     let node = Node::new(Inner {
         name: core.config().name.clone(),
         addresses: address_watch.subscribe(),
@@ -105,6 +107,7 @@ pub(crate) fn start(
         operator: operator
             .map(|view| layers.register(thane_core::operator::NUMBER, access::Replica::new(view))),
         identity: identity.as_ref().map(|(own, _)| Arc::clone(own)),
+        excluded: Arc::clone(&excluded),
         prepared_queries: crate::services::prepared::Shared::default(),
         topics,
         calls: layers.register(calls::NUMBER, PendingCalls::default()),
@@ -122,6 +125,7 @@ pub(crate) fn start(
         packet: Vec::with_capacity(PACKET_BYTES_MAX),
         streams: Streams::new(flush_max),
         identity: node.inner.identity.clone(),
+        excluded,
         secure: identity.map(|(_, tls)| Box::new(Secure::new(tls, flush_max))),
         commands,
         commands_in,

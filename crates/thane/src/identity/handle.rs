@@ -3,7 +3,9 @@
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
 
-use thane_core::identity::{Credential, IdentityCounters, IdentityInput, IdentityReport, Mode, Role};
+use thane_core::identity::{
+    Admitted, Credential, IdentityCounters, IdentityInput, IdentityReport, Mode, Role,
+};
 use thane_core::{Answer, CommandError, Input, Node as Core};
 
 use crate::Error;
@@ -64,6 +66,14 @@ impl Identities {
     /// If the node has failed.
     pub async fn report(&self) -> Result<IdentityReport, Error> {
         Ok(self.node.read(Core::identity_report).await.flatten().ok_or(CommandError::Stopped)?)
+    }
+
+    /// Lists the identities that the retained messages of signed topics depend on, including those of former members.
+    ///
+    /// # Errors
+    /// If the node has failed.
+    pub async fn publishers(&self) -> Result<Vec<Admitted>, Error> {
+        Ok(self.node.read(Core::publisher_identities).await.ok_or(CommandError::Stopped)?)
     }
 
     /// Returns the counters of handshakes and refusals.

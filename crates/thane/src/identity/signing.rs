@@ -57,11 +57,23 @@ impl OperatorKey {
         members: impl IntoIterator<Item = (&'a str, &'a PublicKey)>,
         now: SystemTime,
     ) -> Result<Record, Error> {
-        identity::close_token(
-            &self.signing,
-            token,
-            members,
-            self.next_serial(known, kind::CLOSED_TOKEN, token, now)?,
-        )
+        self.close_token_keeping_messages(known, token, members, [], now)
+    }
+
+    /// Like [`Self::close_token`], but the signed messages of these former members stay valid, although the members
+    /// cannot return. [`Identities::publishers`](super::Identities::publishers) lists them for one cell.
+    ///
+    /// # Errors
+    /// See [`Self::close_token`].
+    pub fn close_token_keeping_messages<'a>(
+        &self,
+        known: &Snapshot,
+        token: &PublicKey,
+        members: impl IntoIterator<Item = (&'a str, &'a PublicKey)>,
+        publishers: impl IntoIterator<Item = (&'a str, &'a PublicKey)>,
+        now: SystemTime,
+    ) -> Result<Record, Error> {
+        let serial = self.next_serial(known, kind::CLOSED_TOKEN, token, now)?;
+        identity::close_token_keeping_messages(&self.signing, token, members, publishers, serial)
     }
 }

@@ -7,7 +7,7 @@ use base64::engine::general_purpose::STANDARD;
 use thane_core::identity::{self, Grant, PublicKey};
 
 use crate::Error;
-use crate::access::hex;
+use crate::access::{OperatorPublicKey, hex};
 
 /// The prefix of a token's text form, so that a token cannot be mistaken for another secret. The encoding after the
 /// prefix is versioned.
@@ -26,6 +26,11 @@ impl JoinToken {
     /// The names that the token covers, and their role.
     pub fn grant(&self) -> &Grant {
         self.0.grant()
+    }
+
+    /// The public key of the operator key that created the token.
+    pub fn signer(&self) -> OperatorPublicKey {
+        OperatorPublicKey(*self.0.record().signer())
     }
 
     /// Returns the contents of a token file, which [`str::parse`] reads. A comment describes the token.
@@ -64,7 +69,7 @@ pub fn format_key(key: &PublicKey) -> String {
 
 /// The inverse of [`format_key`].
 pub fn parse_key(text: &str) -> Option<PublicKey> {
-    let digits: Vec<_> = text.chars().map(|digit| digit.to_digit(16)).collect::<Option<_>>()?;
+    let digits: Vec<_> = text.trim().chars().map(|digit| digit.to_digit(16)).collect::<Option<_>>()?;
     let (pairs, []) = digits.as_chunks() else { return None };
     pairs.iter().map(|[high, low]| (high << 4 | low) as u8).collect::<Vec<_>>().try_into().ok()
 }

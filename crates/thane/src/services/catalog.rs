@@ -19,6 +19,7 @@ use self::feed::Feed;
 use self::index::Applied;
 pub use self::index::{Index, Instance, InstanceEvent, MEMBER_CHECK, Node};
 use self::slots::Slots;
+use crate::identity::Excluded;
 use crate::topics::now;
 use crate::{Error, Freshness, Time, loading};
 
@@ -57,6 +58,7 @@ pub struct Catalog(Arc<Shared>);
 struct Shared {
     view: View,
     system: Feed,
+    excluded: Arc<Excluded>,
     upkeep_needed: Notify,
     /// Time zero of the node's clock. `None` for a catalog without a node.
     start: Option<Instant>,
@@ -71,11 +73,17 @@ struct Shared {
 }
 
 impl Catalog {
-    pub(crate) fn new(view: View, system: thane_core::kv::View, start: Instant) -> Self {
+    pub(crate) fn new(
+        view: View,
+        system: thane_core::kv::View,
+        start: Instant,
+        excluded: Arc<Excluded>,
+    ) -> Self {
         let index = Slots::new(Index::new(now()));
         Self(Arc::new(Shared {
             view,
             system: Feed::new(system),
+            excluded,
             start: Some(start),
             index,
             ..Shared::default()
@@ -85,9 +93,9 @@ impl Catalog {
     /// Returns whether the catalog is loading, current or stale, by the same rules as [`Kv::freshness`](crate::kv::Kv::freshness). This
     /// takes no lock.
     pub fn freshness(&self) -> Freshness {
-        let Shared { view, system, start, loads_applied, .. } = &*self.0;
-        let freshness =
-            view.freshness(Time::from_start(start.map_or(Duration::ZERO, |start| start.elapsed())));
+        let Shared { view, system, excluded, start, loads_applied, .. } = &*self.0;
+        let now = Time::from_start(start.map_or(Duration::ZERO, |start| start.elapsed()));
+        let freshness = excluded.limit(view.freshness(now), now);
         // The index follows the node's replica with a short delay.
         let is_applied = loads_applied.load(Ordering::Acquire) == view.loads();
         if is_applied && system.is_loaded() { freshness } else { Freshness::Loading }

@@ -262,6 +262,7 @@ impl Node {
     /// # Errors
     /// If the command was not committed, or its outcome is unknown. The message states which.
     pub(crate) async fn decide(&self, command: Bytes) -> Result<u64, CommandError> {
+        self.ensure_admitted()?;
         if command.len() > MESSAGE_BYTES_MAX {
             let size = command.len();
             return Err(self.layer_error(Error::invalid(format!(

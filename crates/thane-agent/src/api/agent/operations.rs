@@ -108,6 +108,7 @@ impl Operation for ChangeTags<'_> {
     }
 
     async fn run(self, cx: Context<'_>) -> Result<(), Error> {
+        cx.node().ensure_admitted()?;
         cx.agent().change_tags(self.set, self.delete).await
     }
 }

@@ -153,7 +153,11 @@ impl Caller {
         if let Some(records) = backup.operator {
             match self.call_if_enabled(OpenOperatorRecords).await? {
                 Some(access) => {
-                    plan.operator = Some((access.clone(), operator::restorable(&access, records)?));
+                    let (node, records) =
+                        (self.call(OpenNode).await?, operator::restorable(&access, records)?);
+                    node.ensure_admitted()?;
+                    Box::pin(self.ensure_members_stay(&node, &access.snapshot(), &records)).await?;
+                    plan.operator = Some((access, records));
                 }
                 None if records.is_empty() => {}
                 None => {

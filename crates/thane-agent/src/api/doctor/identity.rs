@@ -7,6 +7,7 @@ use thane::cells::GATEWAY_TAG;
 use thane::identity::{IdentityReport, Mode, Role, Standing};
 use thane_wire::rpc::Stats;
 
+use super::refused::RefusedHost;
 use super::survey::{self, Survey};
 use crate::api::Agent;
 
@@ -40,8 +41,18 @@ pub(super) async fn sections(agent: &Agent, survey: &Survey) -> Stats {
     for name in &survey.identity_optional {
         add("identity_optional", name, String::new());
     }
-
     let roles = roles(&report);
+    // A host that has been given a new token may have joined through another agent.
+    let has_joined = |name: &str| {
+        let is_alive = report.members.iter().any(|it| *it.name == *name && it.status == Status::Alive);
+        is_alive && roles.contains_key(name)
+    };
+    for host in RefusedHost::all_in(&report).iter().chain(&survey.refused_hosts) {
+        if !has_joined(&host.name) {
+            let section = if host.is_revoked { "identity_hosts_revoked" } else { "identity_hosts_refused" };
+            add(section, &format!("{:?} at {}", host.name, host.ip), host.reason.clone());
+        }
+    }
     let is_below = |name: &str, needed| roles.get(name).is_some_and(|role| *role < needed);
     let voters = node.authority().await.ok().flatten().map(|card| card.voters).unwrap_or_default();
     for voter in voters.iter().filter(|voter| is_below(voter, Role::Voter)) {

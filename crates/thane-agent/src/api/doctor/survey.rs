@@ -13,11 +13,12 @@ use futures_util::future::join_all;
 use serde::{Deserialize, Serialize};
 use thane::access::Enforcement;
 use thane::calls::CallError;
-use thane::identity::{PublicKey, Standing};
+use thane::identity::{Identities, IdentityReport, PublicKey, Standing};
 use thane::{Freshness, Node, State, Status};
 use thane_http::KeysFrom;
 
 use super::AskForKeys;
+use super::refused::RefusedHost;
 use crate::api::Agent;
 use crate::replicas::ConsistentUsage;
 
@@ -25,6 +26,8 @@ use crate::replicas::ConsistentUsage;
 const SERVICE: u8 = 31;
 /// Maximum number of members in one survey. Each takes one of the node's connections for a few seconds, and Raft needs some too.
 const MEMBERS_MAX: usize = 32;
+/// Maximum number of members that have left, and of publishers, in one response, so that the response fits in a call.
+const FORMER_MAX: usize = 1024;
 /// Maximum time that a paused member can delay a diagnosis.
 const TIMEOUT: Duration = Duration::from_secs(2);
 /// Maximum age of the survey that the web UI uses for its findings.
@@ -42,9 +45,20 @@ struct Response {
     is_identity_optional: bool,
     /// The agent's wall clock, in milliseconds since 1970.
     clock_ms: Option<u64>,
-    /// The names and keys of the failed members that joined with the token in the request.
-    #[serde(skip_serializing_if = "Vec::is_empty")]
-    failed_members: Vec<(String, PublicKey)>,
+    /// The members that joined with the token in the request.
+    #[serde(flatten)]
+    absent: Absent,
+    refused_hosts: Vec<RefusedHost>,
+}
+
+/// The names and keys of one join token's members that are not running.
+#[derive(Debug, Default, Serialize, Deserialize)]
+#[serde(default)]
+pub(crate) struct Absent {
+    pub(crate) failed_members: BTreeSet<(String, PublicKey)>,
+    pub(crate) left_members: BTreeSet<(String, PublicKey)>,
+    /// The identities that signed messages depend on, whatever has become of their members.
+    pub(crate) publishers: BTreeSet<(String, PublicKey)>,
 }
 
 /// The combined responses of other agents.
@@ -60,6 +74,8 @@ pub(super) struct Survey {
     pub(super) acl: BTreeMap<String, Enforcement>,
     /// The members that are known to have `identity = "optional"`.
     pub(super) identity_optional: Vec<String>,
+    /// The hosts that the other agents have recently refused.
+    pub(super) refused_hosts: Vec<RefusedHost>,
 }
 
 /// The latest survey, and when it was started.
@@ -123,6 +139,7 @@ impl Survey {
         self.identity_optional.extend(is_identity_optional.then(|| name.to_owned()));
         self.acl
             .insert(name.to_owned(), if enforces_acl { Enforcement::Enforced } else { Enforcement::Open });
+        self.refused_hosts.extend(response.refused_hosts);
         self.skipped -= 1;
         self.http_kv.extend(http_kv.map(|setting| (name.to_owned(), setting)));
         self.consistent = self.consistent.into_iter().chain(consistent).max_by_key(|usage| usage.revision);
@@ -135,10 +152,16 @@ async fn live_peers(node: &Node) -> Vec<String> {
     others.map(|member| member.name.to_string()).collect()
 }
 
-/// Asks other agents for the names and keys of the failed members that joined with a token. An agent that starts after
-/// a member has failed never learns of that member.
-pub(crate) async fn failed_members_elsewhere(node: &Node, token: PublicKey) -> BTreeSet<(String, PublicKey)> {
-    ask_some(node, &token).await.into_iter().flat_map(|response| response.failed_members).collect()
+/// Asks other agents for the absent members that joined with a token. An agent that starts after a member has failed or
+/// left never learns of that member.
+pub(crate) async fn absent_elsewhere(node: &Node, token: PublicKey) -> Absent {
+    let mut all = Absent::default();
+    for Response { absent, .. } in ask_some(node, &token).await {
+        all.failed_members.extend(absent.failed_members);
+        all.left_members.extend(absent.left_members);
+        all.publishers.extend(absent.publishers);
+    }
+    all
 }
 
 /// Returns the median of this agent's clock and those of other agents, in milliseconds since 1970. Of two clocks, the
@@ -161,17 +184,25 @@ async fn ask_some(node: &Node, request: &[u8]) -> Vec<Response> {
     bodies.into_iter().filter_map(|body| serde_json::from_slice(&body.ok()?).ok()).collect()
 }
 
-async fn failed_members_here(node: &Node, wanted: &[u8]) -> Vec<(String, PublicKey)> {
-    let Some(identities) = node.identities().filter(|_| !wanted.is_empty()) else { return Vec::new() };
-    let Ok(report) = identities.report().await else { return Vec::new() };
-    let failed = report.members.iter().filter(|member| member.status == Status::Failed);
-    let of_token = failed.filter_map(|member| match member.standing {
-        Standing::Valid { key, token, .. } if token.as_slice() == wanted => {
-            Some((member.name.to_string(), key))
-        }
-        _ => None,
-    });
-    of_token.collect()
+async fn absent_here(identities: &Identities, report: &IdentityReport, wanted: &[u8]) -> Absent {
+    if wanted.is_empty() {
+        return Absent::default();
+    }
+    let with_status = |status| {
+        report.members.iter().filter_map(move |member| match member.standing {
+            Standing::Valid { key, token, .. } if member.status == status && token == wanted => {
+                Some((member.name.to_string(), key))
+            }
+            _ => None,
+        })
+    };
+    let publishers = identities.publishers().await.unwrap_or_default().into_iter();
+    let publishers = publishers.filter(|it| it.token == wanted).map(|it| (it.name, it.key));
+    Absent {
+        failed_members: with_status(Status::Failed).collect(),
+        left_members: with_status(Status::Left).take(FORMER_MAX).collect(),
+        publishers: publishers.take(FORMER_MAX).collect(),
+    }
 }
 
 /// Picks the voters plus a random sample of other members, so that a disagreement with the voters is always detected.
@@ -200,14 +231,21 @@ pub(crate) async fn respond_to_surveys(agent: Arc<Agent>) {
         let consistent = ConsistentUsage::read(node).filter(|_| is_current);
         let enforces_acl = agent.authorizer.is_enforcing();
         let is_identity_optional = super::identity::is_optional(&agent);
-        let failed_members = failed_members_here(node, &call.body).await;
+        let (mut absent, mut refused_hosts) = Default::default();
+        if let Some(identities) = node.identities()
+            && let Ok(report) = identities.report().await
+        {
+            absent = absent_here(&identities, &report, &call.body).await;
+            refused_hosts = RefusedHost::all_in(&report);
+        }
         let response = Response {
             http_kv: http_kv(&agent),
             consistent,
             enforces_acl,
             is_identity_optional,
             clock_ms: Some(clock_ms()),
-            failed_members,
+            absent,
+            refused_hosts,
         };
         if let Ok(body) = serde_json::to_vec(&response) {
             call.answer(body);

@@ -2,6 +2,8 @@
 
 use std::time::SystemTime;
 
+use thane::access::{Rules, Snapshot, Token};
+
 use crate::cli::connection::connect;
 use crate::cli::operator::checkpoint::sign_if_due;
 use crate::cli::signed_change::{SignedChange, fetch, read_text, warn, with_operator_key};
@@ -17,6 +19,7 @@ pub(super) fn flags() -> FlagSet {
          its tokens. 'show' prints a policy's rules as HCL, and needs no operator key. 'delete' removes a policy; its\n\
          tokens keep what their other policies grant. The policies admin, dashboard and discovery are built in.",
     ))
+    .bool("force", false, "Delete the policy even if tokens gain access because its restrictions end.")
     .example("thane acl policy set -operator-key=operator.key vault vault.hcl")
     .example("thane acl policy show dashboard")
     .example("thane acl policy delete -operator-key=operator.key vault")
@@ -62,8 +65,19 @@ fn show(parsed: &Parsed, name: &str, output: &mut Output) -> Result<(), Failure>
 fn delete(parsed: &Parsed, name: &str, output: &mut Output) -> Result<(), Failure> {
     let (change, now) = (SignedChange::begin_edit(parsed, "deleting the policy")?, SystemTime::now());
     let valid = change.known.tokens().filter(|token| !token.is_expired(now));
-    let users = valid.filter(|token| token.policies.iter().any(|policy| policy == name)).count();
-    let signed = change.key.delete_policy(&change.known, name, now);
+    let users: Vec<_> = valid.filter(|token| token.policies.iter().any(|policy| policy == name)).collect();
+    let mut gains: Vec<_> = users.iter().filter_map(|token| gain(&change.known, token, name)).collect();
+    let (users, signed) = (users.len(), change.key.delete_policy(&change.known, name, now));
+    if signed.is_ok() && !gains.is_empty() && !parsed.bool("force") {
+        gains.sort_unstable();
+        return Err(Failure::mendable(
+            format!(
+                "Nothing was changed, because deleting '{name}' would give tokens more access: {}.",
+                gains.join("; ")
+            ),
+            "Revoke these tokens or narrow their other policies first. If they should have that access, add -force.",
+        ));
+    }
     change.submit(signed.map(|record| vec![record]))?;
     if users > 0 {
         warn(&format!(
@@ -71,4 +85,15 @@ fn delete(parsed: &Parsed, name: &str, output: &mut Output) -> Result<(), Failur
         ));
     }
     Ok(output.line(&format!("Deleted policy '{name}'."))?)
+}
+
+/// Describes the restrictions that would end for a token if one of its policies were deleted.
+fn gain(known: &Snapshot, token: &Token, deleted: &str) -> Option<String> {
+    let merged = |skipped: Option<&str>| -> Rules {
+        let names = token.policies.iter().filter(|name| Some(name.as_str()) != skipped);
+        names.filter_map(|name| known.policy(name)).flat_map(|rules| rules.iter().cloned()).collect()
+    };
+    let lifted: Rules = merged(None).lifted_by(&merged(Some(deleted))).cloned().collect();
+    let rules = policy_file::render(&lifted).lines().collect::<Vec<_>>().join(", ");
+    (!rules.is_empty()).then(|| format!("'{}' would no longer be limited by {rules}", token.name))
 }

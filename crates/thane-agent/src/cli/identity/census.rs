@@ -5,6 +5,8 @@ use thane_wire::rpc::{
 };
 
 use crate::api::identity::VALID;
+use crate::cli::Failure;
+use crate::cli::connection::failed;
 use crate::client::{Client, Remote, RpcError};
 
 /// The responses of all cells to one request.
@@ -58,6 +60,10 @@ impl Census {
             undecided.map(|member| format!("the identity of '{}' cannot be verified yet", member.name));
         self.silent.iter().cloned().chain(stale).chain(undecided).collect()
     }
+}
+
+pub(in crate::cli) fn list(client: &mut Client, request: &ListIdentities) -> Result<IdentityList, Failure> {
+    client.call(request).map_err(|error| failed("listing identities", &error))
 }
 
 pub(super) fn has_left(member: &MemberIdentity) -> bool {

@@ -10,8 +10,8 @@ use thane::consistent::lock_key;
 use super::Event;
 use super::claim::{Reply, Request, Response};
 use crate::api::locks::WAIT_MAX;
-use crate::cli::connection::connect;
-use crate::client::{ChangeSession, Client, ReadConsistentKeys, RpcError, TakeLock};
+use crate::cli::connection::{try_connect, unconnected};
+use crate::client::{ChangeSession, Client, ConnectError, ReadConsistentKeys, RpcError, TakeLock};
 use crate::goflags::Parsed;
 
 pub(super) struct Requests {
@@ -41,10 +41,14 @@ impl Requests {
         let (unsent, sent) = (request.clone(), Instant::now());
         let started = thread::Builder::new().spawn(move || {
             let open = shared.idle().pop().filter(Client::is_open);
-            let result = match open.map_or_else(|| connect(&shared.parsed), Ok) {
+            let address = shared.parsed.string("rpc-addr");
+            let result = match open.map_or_else(|| try_connect(&shared.parsed), Ok) {
                 Ok(client) => shared.execute(client, &request),
                 // A wrong address or token should not look like an outage.
-                Err(failure) if is_first => return shared.report(Event::Unreachable(failure)),
+                Err(error) if is_first => {
+                    return shared.report(Event::Unreachable(unconnected(address, &error)));
+                }
+                Err(ConnectError::Refused(error)) => Err(RpcError::Agent(error)),
                 Err(_) => Err(RpcError::Io("cannot connect to the agent".to_owned())),
             };
             shared.report(Event::Response(Response { request, sent, result }));

@@ -9,7 +9,7 @@ use thane::identity::{PublicKey, format_key, parse_key};
 use thane_wire::rpc::{ListIdentities, OperatorCoverage, ReadOperatorCoverage, SubmitOperatorRecords};
 
 use crate::cli::connection::{connect, failed};
-use crate::cli::identity::census::Census;
+use crate::cli::identity::census::{Census, list};
 use crate::cli::signed_change::{SignedChange, fetch, warn, with_operator_key};
 use crate::cli::{Failure, Output};
 use crate::goflags::{FlagSet, Parsed};
@@ -119,16 +119,27 @@ fn coverage(change: &mut SignedChange) -> Result<(SystemTime, Vec<String>), Fail
     Ok((until, gaps))
 }
 
-/// Returns the join tokens of the listed members of all cells, whatever their status.
+/// Returns the join tokens of the members of all cells, whatever their status, and of the former members whose signed
+/// messages are retained.
 fn tokens_in_use(change: &mut SignedChange) -> Result<BTreeSet<PublicKey>, Failure> {
-    let own = change.client.call(&ListIdentities::default()).map_err(|error| failed(WHAT, &error))?;
+    let own = list(&mut change.client, &ListIdentities::default())?;
     let census = Census::take(&mut change.client, own, ListIdentities::default());
-    let in_use: BTreeSet<_> = census.members().filter_map(|member| parse_key(&member.token)).collect();
+    let mut in_use: BTreeSet<_> = census.members().filter_map(|member| parse_key(&member.token)).collect();
     let tokens = change.known.records().iter().filter(|record| record.kind() == kind::JOIN_TOKEN);
     let stored: BTreeSet<_> = tokens.map(|token| &token.id()[..]).collect();
     let missing = in_use.iter().filter(|id| !stored.contains(&id[..]));
     let missing = missing.map(|id| format!("the agent does not have the token {}", format_key(id)));
-    let gaps: Vec<_> = census.gaps().into_iter().chain(missing).collect();
+    let mut gaps: Vec<_> = census.gaps().into_iter().chain(missing).collect();
+    // Only a request for one token finds the members that other agents know, and the former publishers.
+    for id in stored.iter().filter_map(|id| PublicKey::try_from(*id).ok()) {
+        if gaps.is_empty() && !in_use.contains(&id) {
+            let request = ListIdentities { token: format_key(&id), ..ListIdentities::default() };
+            let own = list(&mut change.client, &request)?;
+            let census = Census::take(&mut change.client, own, request);
+            in_use.extend(census.members().filter_map(|member| parse_key(&member.token)));
+            gaps = census.gaps();
+        }
+    }
     if gaps.is_empty() {
         return Ok(in_use);
     }

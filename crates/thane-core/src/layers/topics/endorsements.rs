@@ -1,7 +1,9 @@
 //! Ties signing keys to [member identities](crate::identity), which replaces trust on first use.
 //!
 //! A member signs its topic key with its identity, and a voter does the same for the keys of the authority. If
-//! identities are required, a message counts only if its key has such an endorsement from a member that is still valid.
+//! identities are required, a message counts only if its key has such an endorsement from a member that is still valid,
+//! or that the operator listed as a former publisher when its token was closed.
+//!
 //! On the wire, endorsements are appended after the claims and messages that need them, so earlier releases ignore
 //! them.
 
@@ -17,7 +19,8 @@ use super::limits::TURN_ENDORSEMENTS_MAX;
 use super::messages::Packet;
 use crate::layer::LayerContext;
 use crate::trust::credential::{Admission, Identity};
-use crate::trust::grant::Role;
+use crate::trust::directory::Directory;
+use crate::trust::grant::{Admitted, Role};
 use crate::trust::signature::{Label, Signature, is_signed};
 
 /// A member's statement that a key may sign messages in a publisher's name.
@@ -57,8 +60,11 @@ impl Endorsement {
 }
 
 fn may_endorse(cx: &LayerContext<'_>, by: &str, admission: &Admission, publisher: &str) -> bool {
-    let Some(role) = cx.role_by(by, admission) else { return false };
-    if is_authority(publisher) { role == Role::Voter } else { by == publisher }
+    if is_authority(publisher) {
+        cx.role_by(by, admission) == Some(Role::Voter)
+    } else {
+        by == publisher && cx.accepts_messages_of(by, admission)
+    }
 }
 
 fn statement(publisher: &str, key: &PublicKey, made: u64) -> Vec<u8> {
@@ -70,6 +76,19 @@ fn statement(publisher: &str, key: &PublicKey, made: u64) -> Vec<u8> {
 impl Topics {
     pub(super) fn is_endorsed(&self, cx: &LayerContext<'_>, publisher: &str, key: &PublicKey) -> bool {
         self.members.endorsements(publisher).iter().any(|it| it.key == *key && it.is_valid(cx))
+    }
+
+    /// Returns the identities that the retained messages of signed topics depend on.
+    pub(crate) fn publisher_identities(&self, directory: &Directory) -> Vec<Admitted> {
+        let members = self.signed_publishers().into_iter().filter(|member| !is_authority(member));
+        let endorsements = members.flat_map(|member| self.members.endorsements(member));
+        let valid = endorsements.filter(|it| directory.accepts_messages_of(&it.by, &it.admission));
+        let identity = |Endorsement { by, admission, .. }: &Endorsement| Admitted {
+            name: by.to_string(),
+            key: admission.key,
+            token: admission.token,
+        };
+        valid.map(identity).collect::<BTreeSet<_>>().into_iter().collect()
     }
 
     /// Checks a signature against the publisher's endorsed keys. An endorsement may still be on its way, so the

@@ -70,11 +70,16 @@ impl Topics {
         self.forgetting.evicts_voters_key = true;
     }
 
+    /// Returns the members whose signed messages may be retained somewhere.
+    pub(super) fn signed_publishers(&self) -> BTreeSet<&str> {
+        let signed = self.shared().filter(|(_, topic)| topic.settings.token == Token::Ed25519);
+        signed.flat_map(|(_, topic)| topic.log.recent_members()).collect()
+    }
+
     /// Returns a test for whether a member's keys are in use: they belong to the voters, to a live member, or to a
     /// publisher whose signed messages may be retained somewhere.
     pub(super) fn keys_in_use<'a>(&'a self, cx: &'a LayerContext<'_>) -> impl Fn(&str) -> bool + 'a {
-        let signed = self.shared().filter(|(_, topic)| topic.settings.token == Token::Ed25519);
-        let publishers: BTreeSet<_> = signed.flat_map(|(_, topic)| topic.log.recent_members()).collect();
+        let publishers = self.signed_publishers();
         move |member| {
             if is_group_name(member) {
                 return !self.forgetting.evicts_voters_key;

@@ -133,7 +133,7 @@ impl Topics {
             cx.counters().topic_gaps += 1;
             cx.notice(Level::Warn, Subsystem::Serf, "topic_messages_lost", || {
                 format!("skipped messages from {publisher} to topic {name:?}: no valid identity has signed its key, \
-                    as when a member is revoked, or leaves before its token is closed; subscribers see a gap")
+                    as when a member is revoked; subscribers see a gap")
             });
         }
         let expires_in = topic.log.expires_in(cx.now());

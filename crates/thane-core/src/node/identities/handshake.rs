@@ -11,6 +11,7 @@ use thane_wire::wire::{self, Most, wire};
 use crate::api::notice::{Level, Subsystem};
 use crate::api::output::{ExchangeError, Output, StreamId};
 use crate::context::identities::keys::KeyPair;
+use crate::context::identities::refusals::is_ban;
 use crate::context::identities::transport::{StreamState, Transport};
 use crate::context::identities::{LastRefusal, Peer, Sender};
 use crate::context::streams::Purpose;
@@ -57,6 +58,9 @@ impl Node {
 
     fn report_refusal(&mut self, peer: SocketAddr, hello: Option<&Greeting>, reason: Refusal) {
         self.cx.count_identity(|counters| &mut counters.peers_refused);
+        if let Some((identities, hello)) = self.cx.identities.as_mut().zip(hello) {
+            identities.refusals.peer_refused(&hello.name, peer, reason, self.cx.now);
+        }
         self.cx.notice(Level::Warn, Subsystem::Memberlist, "peer_refused", None, || match hello {
             Some(Greeting { name, .. }) => format!("refused {peer}, which claims to be {name:?}: {reason}"),
             None => format!("refused {peer}: {reason}"),
@@ -68,6 +72,7 @@ impl Node {
         let Some(identities) = &mut self.cx.identities else { return };
         let Some(state) = identities.streams.get_mut(&id) else { return };
         identities.counters.handshakes += 1;
+        identities.refusals.peer_admitted(&peer.name);
         if identities.hints.get(&peer.addr) == Some(&Transport::Plain) {
             identities.hints.remove(&peer.addr);
         }
@@ -173,10 +178,11 @@ impl Node {
         key: PublicKey,
         hello: &Bytes,
     ) -> Result<(Arc<Peer>, Greeting), ExchangeError> {
+        let is_layer = self.cx.streams.get(&id).is_some_and(|it| matches!(it.purpose, Purpose::Talk { .. }));
         let greeting = match Hello::decode(hello) {
             Ok(Hello::Greeting(greeting)) => greeting,
             Ok(Hello::Refused(reason)) => {
-                self.refused_by(to, reason);
+                self.refused_by(to, reason, is_layer);
                 return Err(ExchangeError::Refused(reason));
             }
             Err(_malformed) => {
@@ -189,12 +195,10 @@ impl Node {
             ExchangeError::Untrusted(reason)
         })?;
         if let Some(identities) = &mut self.cx.identities {
-            identities.last_refusal = None;
+            (identities.last_refusal, identities.refusals.standing) = (None, None);
         }
         if let Some(name) = self.cx.stream_state(id).and_then(|state| state.expected.clone()) {
             // A layer chooses a member by its announced role, and a token with a lower role may cover the same name.
-            let is_layer =
-                self.cx.streams.get(&id).is_some_and(|it| matches!(it.purpose, Purpose::Talk { .. }));
             if peer.name != name || is_layer && Some(peer.role) < self.cx.role_of(&name) {
                 self.cx.count_identity(|counters| &mut counters.handshakes_failed);
                 self.cx.notice(Level::Info, Subsystem::Memberlist, "wrong_peer", Some(name.clone()), || {
@@ -206,10 +210,14 @@ impl Node {
         Ok((peer, greeting))
     }
 
-    fn refused_by(&mut self, by: SocketAddr, reason: Refusal) {
+    fn refused_by(&mut self, by: SocketAddr, reason: Refusal, is_layer: bool) {
         let Some(identities) = &mut self.cx.identities else { return };
         identities.counters.refused_by_peers += 1;
         identities.last_refusal = Some(LastRefusal { by, at: self.cx.now, reason });
+        // A layer may have called another cell, whose settings say nothing about this node's own cell.
+        if is_ban(reason) || !is_layer {
+            identities.refusals.standing = identities.last_refusal;
+        }
         self.cx.notice(Level::Error, Subsystem::Memberlist, "identity_refused", None, || {
             format!("{by} refused this node's identity: {reason}")
         });

@@ -7,11 +7,13 @@ use thane_wire::secure::Refusal;
 
 use crate::api::identity::{IdentityCounters, Mode};
 use crate::api::member::Status;
+use crate::context::identities::refusals::{Exclusion, RefusedPeer};
 use crate::context::identities::{Identities, LastRefusal};
 use crate::membership::capabilities::Capabilities;
 use crate::membership::entry::Entry;
 use crate::node::Node;
 use crate::trust::credential::{Admission, Credential};
+use crate::trust::directory::Directory;
 use crate::trust::grant::{Grant, Role};
 use crate::trust::signature::PublicKey;
 
@@ -27,6 +29,8 @@ pub struct IdentityReport {
     pub own_refusal: Option<Refusal>,
     /// The most recent refusal of the node by a peer, unless a peer has admitted the node since then.
     pub last_refusal: Option<LastRefusal>,
+    /// The hosts that the node has refused in the last two minutes, and has not admitted since.
+    pub refused_peers: Vec<RefusedPeer>,
     /// Every listed member in any status, including this node, ordered by name.
     pub members: Vec<MemberIdentity>,
     /// The revoked member keys.
@@ -119,6 +123,15 @@ impl Node {
         self.cx.identities.as_ref().map_or(0, |identities| identities.revision)
     }
 
+    /// Returns the reason if the cluster has shut this node out, so that its changes would reach no member.
+    pub fn exclusion(&self) -> Option<Exclusion> {
+        self.cx.identities.as_ref()?.refusals.exclusion(self.cx.now, self.cx.table.live().saturating_sub(1))
+    }
+
+    pub(crate) fn directory(&self) -> Option<&Directory> {
+        self.cx.identities.as_ref().map(|identities| &identities.directory)
+    }
+
     /// Returns the counts of handshakes and refusals.
     pub fn identity_counters(&self) -> IdentityCounters {
         self.cx.identities.as_ref().map(|identities| identities.counters).unwrap_or_default()
@@ -148,17 +161,11 @@ impl Node {
             grant: directory.token(id).map(|token| token.grant.clone()),
             is_closed: directory.closed().contains_key(id),
         });
-        let own_refusal = match directory.role(own.name(), &own.admission) {
-            // The node has offered its own token's record, so the token can be unknown only if it was retired, or its
-            // operator key is not trusted.
-            Err(Refusal::UnknownToken) if directory.is_retired(&own.record) => Some(Refusal::TokenClosed),
-            Err(Refusal::UnknownToken) => Some(Refusal::UntrustedOperator),
-            verdict => verdict.err(),
-        };
         Some(IdentityReport {
             mode: self.identity_mode(),
             own: own.clone(),
-            own_refusal,
+            own_refusal: identities.own_refusal(),
+            refused_peers: identities.refusals.recent_peers(self.cx.now),
             last_refusal: identities.last_refusal,
             members,
             revoked: revoked.collect(),

@@ -225,6 +225,8 @@ fn revocation_spreads(members: usize) {
         (0..last).all(|at| !cluster.has_event(at, "from outside")) && !cluster.has_event(last, "from inside")
     );
     assert_eq!(last_refusal(&cluster, last), Some(Refusal::Revoked));
+    assert_eq!(cluster.node(last).exclusion().map(|it| it.reason), Some(Refusal::Revoked));
+    assert!((0..last).all(|at| cluster.node(at).exclusion().is_none()));
 }
 
 #[test]
@@ -326,6 +328,28 @@ fn a_closed_token_keeps_its_members_and_admits_no_others() {
     let statuses = ["web-1", "web-2", "web-3"].map(|name| cluster.status(1, name));
     assert_eq!(statuses, [Some(Status::Alive), Some(Status::Left), None]);
     assert_eq!([stays, late].map(|at| last_refusal(&cluster, at)), [None, Some(Refusal::TokenClosed)]);
+    let refused = cluster.node(1).identity_report().unwrap().refused_peers;
+    assert!(refused.iter().any(|it| it.name == "web-3" && it.reason == Refusal::TokenClosed), "{refused:?}");
+}
+
+#[test]
+fn a_join_to_the_wrong_cluster_does_not_shut_a_member_out_of_its_own() {
+    let mut cluster = Cluster::new(&[Mode::Required; 2], |_| ());
+    cluster.operator = SigningKey::from_seed(&[200; 32]).unwrap();
+    let stranger = cluster.add("stranger", Role::Member);
+    cluster.start(stranger, Mode::Required);
+    cluster.join(0, stranger);
+    cluster.join(stranger, 0);
+    cluster.world.run_for(SECOND / 10);
+    assert_eq!(last_refusal(&cluster, 0), Some(Refusal::UntrustedOperator));
+    let is_excluded = |cluster: &Cluster| [0, stranger].map(|at| cluster.node(at).exclusion().is_some());
+    assert_eq!(
+        is_excluded(&cluster),
+        [false, true],
+        "only the member without peers may be the misconfigured one"
+    );
+    cluster.world.run_for(130 * SECOND);
+    assert_eq!(is_excluded(&cluster), [false; 2]);
 }
 
 #[test]

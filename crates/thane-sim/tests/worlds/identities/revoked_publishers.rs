@@ -1,7 +1,7 @@
 //! What becomes of a publisher's messages after it is revoked.
 
 use bytes::Bytes;
-use thane_core::identity::{Mode, Role};
+use thane_core::identity::{Mode, Refusal, Role, close_token_keeping_messages};
 use thane_core::topics::command::{StartAt, TopicAnswer, TopicCommand};
 use thane_core::topics::limits::{TURN_BYTES_MAX, TURN_ENDORSEMENTS_MAX};
 use thane_core::topics::{Delivery, GapReason};
@@ -130,4 +130,35 @@ fn publishers_that_are_merely_down_are_not_skipped() {
     let late = join_late(&mut cluster);
     cluster.world.run_for(20 * SECOND);
     assert_eq!(read(&mut cluster, late), (vec![Bytes::from("hello"); PUBLISHERS], 0));
+}
+
+#[test]
+fn a_closed_token_keeps_only_the_messages_of_its_listed_publishers_that_are_not_revoked() {
+    for (is_listed, is_revoked) in [(true, false), (false, false), (true, true)] {
+        let mut cluster = Cluster::new(&[Mode::Required; 3], with_topics);
+        cluster.create_topic("token", "ed25519");
+        cluster.publish(REVOKED, "before");
+        cluster.world.run_for(2 * SECOND);
+        cluster.world.crash(host(REVOKED), Crash::Process);
+        let publishers = cluster.node(0).publisher_identities();
+        let [publisher] = &publishers[..] else { panic!("{publishers:?}") };
+        let listed = is_listed.then_some((publisher.name.as_str(), &publisher.key));
+        let closing = close_token_keeping_messages(&cluster.operator, &publisher.token, [], listed, 1);
+        cluster.submit(0, vec![closing.unwrap()]);
+        if is_revoked {
+            cluster.revoke(REVOKED);
+        }
+
+        let late = join_late(&mut cluster);
+        cluster.world.run_for(20 * SECOND);
+        let expected =
+            if is_listed && !is_revoked { (vec![Bytes::from("before")], 0) } else { (Vec::new(), 1) };
+        assert_eq!(read(&mut cluster, late), expected, "listed: {is_listed}, revoked: {is_revoked}");
+
+        cluster.start(REVOKED, Mode::Required);
+        cluster.join(REVOKED, 0);
+        cluster.world.run_for(SECOND);
+        let reason = if is_revoked { Refusal::Revoked } else { Refusal::TokenClosed };
+        assert_eq!(cluster.node(REVOKED).exclusion().map(|it| it.reason), Some(reason));
+    }
 }

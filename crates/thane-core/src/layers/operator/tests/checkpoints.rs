@@ -4,7 +4,7 @@ use super::*;
 use crate::trust::bodies::{PolicyBody, TokenBody};
 use crate::trust::checkpoint::{Plan, Scope};
 use crate::trust::credential::JoinToken;
-use crate::trust::grant::{Grant, Role, close_token, revoke_member};
+use crate::trust::grant::{Grant, Role, close_token_keeping_messages, revoke_member};
 use crate::{Capabilities, Config, Node, Seed, Time};
 
 /// Returns the serial of a day, counted from one in 2024.
@@ -151,7 +151,14 @@ fn a_revoked_member_is_forgotten_only_if_no_join_token_admits_it() {
     let [open, closed, idle] =
         [(1, "web-*"), (2, "db-*"), (3, "job-*")].map(|(seed, names)| join_token(seed, names, 1));
     let successor = join_token(4, "job-*", 8);
-    let closing = close_token(&key(1), &closed.id(), [("db-1", &[2; 32])], day(2)).unwrap();
+    let closing = close_token_keeping_messages(
+        &key(1),
+        &closed.id(),
+        [("db-1", &[2; 32])],
+        [("db-3", &[6; 32])],
+        day(2),
+    )
+    .unwrap();
     let tokens = [&open, &closed, &idle, &successor].map(|token| token.record().clone());
     let view = replica(20, &[&tokens[..], &[closing]].concat());
     let in_use = BTreeSet::from([open.id(), closed.id(), successor.id()]);
@@ -165,6 +172,7 @@ fn a_revoked_member_is_forgotten_only_if_no_join_token_admits_it() {
         (3, "db-2", Merged::Forgotten),
         (4, "job-1", Merged::Forgotten),
         (5, "", Merged::New),
+        (6, "db-3", Merged::New),
     ] {
         let ban = revoke_member(&key(1), &[id; 32], name, day(3)).unwrap();
         assert_eq!(view.write().submit(&ban), expected, "{name:?}");

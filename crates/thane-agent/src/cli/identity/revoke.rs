@@ -1,19 +1,20 @@
-//! `thane identity revoke` and `thane identity close-token`.
+//! `thane identity revoke`.
 
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::BTreeMap;
 use std::time::SystemTime;
 
 use thane::identity::{Grant, PublicKey, Role, format_key, parse_key};
-use thane_wire::rpc::{IdentityList, ListIdentities, MemberIdentity};
+use thane_wire::rpc::{ListIdentities, MemberIdentity, OrderStatus};
 
-use super::census::{Census, has_left};
-use crate::api::identity::VALID;
-use crate::cli::connection::failed;
+use super::census::{Census, has_left, list};
+use super::close::close_token;
+use crate::api::identity::{PUBLISHER, VALID};
+use crate::cli::connection::connect;
 use crate::cli::signed_change::{SignedChange, warn, with_operator_key};
 use crate::cli::{Failure, Output};
 use crate::goflags::{FlagSet, Parsed};
 
-pub(super) fn revoke_flags() -> FlagSet {
+pub(super) fn flags() -> FlagSet {
     with_operator_key(FlagSet::new(
         "identity revoke",
         "identity revoke [flags] NAME|KEY",
@@ -22,31 +23,31 @@ pub(super) fn revoke_flags() -> FlagSet {
          but the token stays open and the exit status is 1.",
     ))
     .bool("keep-token", false, "Leave the member's join token open, as for a machine that is merely retired.")
+    .bool("dry-run", false, "Show the whole effect without changing anything.")
+    .bool("force", false, "Revoke a voter even if the other voters then have no quorum.")
+    .example("thane identity revoke -operator-key=operator.key -dry-run web-3")
     .example("thane identity revoke -operator-key=operator.key web-3")
 }
 
-pub(super) fn close_flags() -> FlagSet {
-    with_operator_key(FlagSet::new(
-        "identity close-token",
-        "identity close-token [flags] ID",
-        "Closes a join token permanently. Its alive and failed members stay, and are listed. Any other machine needs a new\n\
-         token, even one that has left or has lost its data directory. All cells must respond.",
-    ))
-    .example("thane identity close-token -operator-key=operator.key ID")
-}
-
-pub(super) fn revoke(parsed: &Parsed, output: &mut Output) -> Result<(), Failure> {
+pub(super) fn run(parsed: &Parsed, output: &mut Output) -> Result<(), Failure> {
     let [wanted] = parsed.args() else { return Err(Failure::Usage("Specify exactly one member.")) };
     if wanted.is_empty() {
         return Err(Failure::Usage("The member's name is empty."));
     }
     let mut change = SignedChange::begin_identities(parsed, "revoking the member")?;
     let Found { key, member, other_cell } = find(&mut change, wanted)?;
+    if member.role == Role::Voter.as_str() && !parsed.bool("force") {
+        ensure_quorum_survives(parsed, &member.name, other_cell.clone())?;
+    }
+    if !parsed.bool("keep-token") {
+        warn_of_tokens(&mut change, &member)?;
+    }
     // Revoke the member first, so that an unresponsive cell cannot delay the revocation.
     let signed = change.key.revoke_member(&change.known, &key, &member.name, SystemTime::now());
     change.submit_part(signed.map(|record| vec![record]))?;
+    let revoked = if change.is_dry_run { "Would revoke" } else { "Revoked" };
     let name = if member.name.is_empty() { String::new() } else { format!(" of member '{}'", member.name) };
-    output.line(&format!("Revoked the key {}{name}.", format_key(&key)))?;
+    output.line(&format!("{revoked} the key {}{name}.", format_key(&key)))?;
     if member.role == Role::Voter.as_str() {
         output.line(&format!(
             "If it is one of the voters, run this on another voter: thane order remove {}",
@@ -69,7 +70,6 @@ pub(super) fn revoke(parsed: &Parsed, output: &mut Output) -> Result<(), Failure
     if parsed.bool("keep-token") {
         return Ok(());
     }
-    warn_of_other_tokens(&mut change, &member)?;
     let Some(token) = parse_key(&member.token) else {
         return Err(Failure::mendable(
             "No listed member has this key, so its join token is unknown and stays open.",
@@ -79,34 +79,56 @@ pub(super) fn revoke(parsed: &Parsed, output: &mut Output) -> Result<(), Failure
     close_token(&mut change, &token, Some(&member.name), output)
 }
 
-pub(super) fn close(parsed: &Parsed, output: &mut Output) -> Result<(), Failure> {
-    let [id] = parsed.args() else { return Err(Failure::Usage("Specify exactly one token ID.")) };
-    let token = parse_key(id).ok_or_else(|| {
-        Failure::mendable(
-            "A token ID has 64 hexadecimal digits.",
-            "'thane identity list' shows the IDs, and so does the first line of a token file.",
-        )
-    })?;
-    close_token(&mut SignedChange::begin_identities(parsed, "closing the token")?, &token, None, output)
+/// Without a quorum, the voters could not even remove the revoked voter.
+fn ensure_quorum_survives(parsed: &Parsed, name: &str, cell: Option<String>) -> Result<(), Failure> {
+    let mut client = connect(parsed)?.in_cell(cell);
+    // A cell that has no voters, or does not respond, must not prevent a revocation.
+    let (Ok(list), Ok(voters)) = (client.call(&ListIdentities::default()), client.call(&OrderStatus)) else {
+        return Ok(());
+    };
+    let voters: Vec<_> = voters.iter().filter(|it| it.group == 0 && it.state != "learns").collect();
+    let is_up = |name: &str| list.members.iter().any(|it| it.name == name && it.status == "alive");
+    let up: Vec<_> = voters.iter().map(|voter| voter.member.as_str()).filter(|name| is_up(name)).collect();
+    if !up.contains(&name) || up.len() != voters.len() / 2 + 1 {
+        return Ok(());
+    }
+    Err(Failure::mendable(
+        format!(
+            "Nothing was changed, because the voters would lose their quorum without '{name}', and all members would \
+             lose locks and consistent keys. Of {} voters, these are running: {}.",
+            voters.len(),
+            up.join(", ")
+        ),
+        format!(
+            "First start or add another voter, or run 'thane order remove {name}'. To revoke it anyway, add -force, and \
+             see 'thane order recover'."
+        ),
+    ))
 }
 
-fn list(change: &mut SignedChange, request: &ListIdentities) -> Result<IdentityList, Failure> {
-    change.client.call(request).map_err(|error| failed("listing identities", &error))
-}
-
-/// A machine that has changed its token may still have the earlier token, and the identity created with that token.
-fn warn_of_other_tokens(change: &mut SignedChange, member: &MemberIdentity) -> Result<(), Failure> {
+/// Warns of the machines that closing the member's token would refuse, and of other tokens for the member's name. A
+/// machine that has changed its token may still have the earlier token, and the identity created with that token.
+fn warn_of_tokens(change: &mut SignedChange, member: &MemberIdentity) -> Result<(), Failure> {
     if member.name.is_empty() {
         return Ok(());
     }
     let request = ListIdentities { member: member.key.clone(), ..ListIdentities::default() };
-    for token in list(change, &request)?.tokens {
-        let covers = Grant::new(&token.names, Role::Member).is_ok_and(|grant| grant.covers(&member.name));
-        if covers && !token.is_closed && token.id != member.token {
+    for token in list(&mut change.client, &request)?.tokens.iter().filter(|token| !token.is_closed) {
+        let (id, names) = (&token.id, &token.names);
+        if *id == member.token && names.ends_with('*') {
             warn(&format!(
-                "token {} also covers '{}' and stays open; if the machine has ever had it, close it with \
+                "revoking '{}' also closes the join token for '{names}', so new machines with that token will be \
+                 refused, as in an autoscaling group; give the group a new token, or pass -keep-token if the machine \
+                 is not compromised",
+                member.name
+            ));
+        } else if *id != member.token
+            && Grant::new(names, Role::Member).is_ok_and(|it| it.covers(&member.name))
+        {
+            warn(&format!(
+                "token {id} also covers '{}' and stays open; if the machine has ever had it, close it with \
                  'thane identity close-token'",
-                token.id, member.name
+                member.name
             ));
         }
     }
@@ -125,8 +147,8 @@ struct Found {
 /// need not belong to a listed member.
 fn find(change: &mut SignedChange, wanted: &str) -> Result<Found, Failure> {
     let request = ListIdentities { member: wanted.to_owned(), ..ListIdentities::default() };
-    let own = list(change, &request)?;
-    if own.members.iter().any(|member| member.name == own.agent) {
+    let own = list(&mut change.client, &request)?;
+    if own.members.iter().any(|member| member.name == own.agent && member.identity != PUBLISHER) {
         return Err(Failure::mendable(
             format!(
                 "The agent '{}' cannot revoke itself, because it would be cut off before it has finished.",
@@ -147,13 +169,16 @@ fn find(change: &mut SignedChange, wanted: &str) -> Result<Found, Failure> {
     };
     let with_keys = members.iter().filter_map(|member| Some((parse_key(&member.key)?, member.clone())));
     let mut found: BTreeMap<_, _> = with_keys.collect();
+    if found.values().any(|member| member.identity != PUBLISHER) {
+        found.retain(|_, member| member.identity != PUBLISHER);
+    }
     if found.values().any(|member| member.identity == VALID) {
         found.retain(|_, member| member.identity == VALID);
     }
     if found.len() > 1 {
         let keys: Vec<_> = found.keys().map(format_key).collect();
         return Err(Failure::mendable(
-            format!("Several cells have a member named '{wanted}', with these keys: {}.", keys.join(", ")),
+            format!("Several members are or were named '{wanted}', with these keys: {}.", keys.join(", ")),
             "Specify the key instead of the name. 'thane identity list -all-cells' shows each member's cell.",
         ));
     }
@@ -174,58 +199,4 @@ fn find(change: &mut SignedChange, wanted: &str) -> Result<Found, Failure> {
         let reasons = [format!("'{wanted}' {problem}")].into_iter().chain(silent);
         Failure::mendable(format!("{}.", reasons.collect::<Vec<_>>().join("; ")), remedy)
     })
-}
-
-/// Closes a token. The member named `revoked` is excluded from the members that remain valid, even if it has just
-/// returned with a new key.
-fn close_token(
-    change: &mut SignedChange,
-    token: &PublicKey,
-    revoked: Option<&str>,
-    output: &mut Output,
-) -> Result<(), Failure> {
-    let id = format_key(token);
-    let request = ListIdentities { token: id.clone(), ..ListIdentities::default() };
-    let own = list(change, &request)?;
-    match own.tokens.iter().find(|known| known.id == id) {
-        // Closing the token again could only remove members from its list of valid members, such as those that are
-        // restarting.
-        Some(known) if known.is_closed => return Ok(output.line(&format!("Token {id} is already closed."))?),
-        Some(_) => {}
-        None => warn("no member has joined with this token; check the ID if that is unexpected"),
-    }
-    let census = Census::take(&mut change.client, own, request);
-    let gaps = census.gaps();
-    if !gaps.is_empty() {
-        return Err(Failure::mendable(
-            format!(
-                "Token {id} stays open, because closing it could shut out valid members: {}.",
-                gaps.join("; ")
-            ),
-            format!(
-                "When that is resolved, run 'thane identity close-token' for the token {id}. If a cell is permanently \
-                 gone, first remove it with 'thane cells remove'."
-            ),
-        ));
-    }
-    let valid = census.members().filter(|member| member.identity == VALID && Some(&*member.name) != revoked);
-    let (left, staying): (Vec<_>, Vec<_>) = valid.partition(|member| has_left(member));
-    let staying: BTreeSet<_> =
-        staying.iter().filter_map(|member| Some((member.name.as_str(), parse_key(&member.key)?))).collect();
-    let members = staying.iter().map(|(name, key)| (*name, key));
-    let signed = change.key.close_token(&change.known, token, members, SystemTime::now());
-    change.submit_part(signed.map(|record| vec![record]))?;
-
-    let names: Vec<_> = staying.iter().map(|(name, _)| *name).collect();
-    let left: Vec<_> =
-        left.iter().map(|member| member.name.as_str()).filter(|name| !names.contains(name)).collect();
-    if !left.is_empty() {
-        warn(&format!("these members have left, and need a new token to return: {}", left.join(", ")));
-        warn("new members will skip the messages that these members have published to signed topics");
-    }
-    Ok(output.line(&if names.is_empty() {
-        format!("Closed token {id}. None of its members stay.")
-    } else {
-        format!("Closed token {id}. These members stay: {}", names.join(", "))
-    })?)
 }

@@ -1,0 +1,41 @@
+//! Everyday commands must not reveal or grant more than they were asked to.
+
+use serde_json::json;
+
+use super::{Operator, ROOT};
+
+#[test]
+fn a_policy_that_restricts_a_token_is_deleted_only_deliberately() {
+    let operator = Operator::new("deletion");
+    let agent = operator.start("a", 188, &json!({}));
+    agent.set_policy("broad", r#"key_prefix "" { policy = "write" }"#);
+    agent.set_policy("limits", r#"key_prefix "vault/" { policy = "read" } service "db" { policy = "deny" }"#);
+    agent.set_policy("extra", r#"event "deploy" { policy = "write" } key "vault/a" { policy = "read" }"#);
+    let token = agent.token_with("app", "-policy=broad,limits,extra");
+    agent.as_root("acl policy delete -operator-key=operator.key extra");
+
+    let refusal = agent.run(ROOT, "acl policy delete -operator-key=operator.key limits").unwrap_err();
+    assert!(refusal.contains(r#"'app' would no longer be limited by key_prefix "vault/""#), "{refusal}");
+    assert!(!refusal.contains("db"), "{refusal}");
+    agent.check(&token, "PUT kv/vault/a 1 -> 403");
+    agent.as_root("acl policy delete -operator-key=operator.key -force limits");
+    agent.run(&format!("\t{token}\n"), "kv put vault/a 1").unwrap();
+}
+
+#[test]
+fn a_query_names_only_the_members_that_the_token_may_read() {
+    let operator = Operator::new("acks");
+    let agent = operator.start("canary", 189, &json!({ "event_handlers": ["query:uptime=echo long"] }));
+    let rules = r#"member_query "uptime" { policy = "write" }"#;
+    let blind = agent.token("blind", rules);
+    let reader = agent.token("reader", &format!(r#"{rules} node "canary" {{ policy = "read" }}"#));
+    for (token, is_named) in [(&blind, false), (&reader, true)] {
+        let (over_rpc, over_http) = (
+            agent.run(token, "query -timeout=20s uptime").unwrap(),
+            agent.http(token, "POST thane/queries/uptime?timeout=20s").body,
+        );
+        for output in [over_rpc, over_http] {
+            assert!(output.contains("long") && output.contains("canary") == is_named, "{output}");
+        }
+    }
+}

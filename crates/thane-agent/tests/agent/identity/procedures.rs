@@ -1,0 +1,155 @@
+//! The manual's procedures, followed while members reboot, join or have left.
+
+use std::fs;
+
+use super::{Site, borrowed, entry, http, http_flag, wait_for, wait_for_member};
+use crate::acl::wait_until;
+use crate::harness::Agent;
+use crate::topics::agent;
+
+/// Stops an agent as a reboot does, and waits until `witness` has noticed.
+fn stop(mut agent: Agent, name: &str, witness: &Agent) {
+    agent.signal("INT");
+    wait_for_member(witness, name, "left");
+    agent.kill();
+}
+
+#[test]
+fn a_revocation_affects_only_the_revoked_member_and_new_machines_and_tells_both_why() {
+    let site = Site::new("group");
+    let token = site.token("web", "member", "web-*");
+    site.token("new", "member", "new");
+    let first = site.start("web-1", "web", None, "");
+    let revoked = site.start("web-2", "web", Some(&first), &format!("-services {}", http_flag(187)));
+    let [rebooting, retired] = ["web-3", "web-4"].map(|name| site.start(name, "web", Some(&first), ""));
+    site.run(&retired, "topics create -token=ed25519 deploys");
+    site.run(&retired, "publish deploys farewell");
+    for agent in [&first, &revoked] {
+        wait_for(agent, "subscribe -from=oldest -until-now deploys", "farewell");
+    }
+    stop(retired, "web-4", &first);
+    site.run(&first, "force-leave -prune web-4");
+    stop(rebooting, "web-3", &first);
+
+    let plan = site.run(&first, "identity revoke -operator-key=@key -dry-run web-2");
+    let stay = format!("Would close token {token}. These members stay: web-1, web-3\n");
+    for expected in ["Would revoke", "autoscaling", &stay, "can return: web-3\n", "stay readable: web-4\n"] {
+        assert!(plan.contains(expected), "{expected}: {plan}");
+    }
+    assert!(!site.run(&first, "identity list").contains("closed"));
+    assert_eq!(entry(&first, "web-2")["identity"], "valid");
+
+    site.run(&first, "identity revoke -operator-key=@key web-2");
+    let _rebooted = site.start("web-3", "web", Some(&first), "");
+    wait_for_member(&first, "web-3", "alive");
+    let newcomer = site.start("new", "new", Some(&first), "");
+    wait_for(&newcomer, "subscribe -from=oldest -until-now deploys", "farewell");
+
+    let refused = site.start_knocking("web-5", "web", &first);
+    let report = wait_for(&newcomer, "doctor -format=json", "identity-hosts-refused");
+    assert!(report.contains("web-5") && report.contains("token has been closed"), "{report}");
+    refused.wait_for("token has been closed");
+    site.fails(&refused, "kv put color blue", "token has been closed");
+
+    revoked.wait_for("revoked");
+    for line in [
+        "publish deploys lost",
+        "topics create other",
+        "kv put color blue",
+        "event deploy",
+        "query uptime",
+        "services register -name=shop",
+        "tags -set role=web",
+        "force-leave web-1",
+        "identity revoke -operator-key=@key web-1",
+    ] {
+        site.fails(&revoked, line, "has been revoked");
+    }
+    let address = revoked.address("HTTP addr");
+    for request in ["PUT /v1/kv/color", "PUT /v1/event/fire/deploy", "PUT /v1/agent/maintenance?enable=true"]
+    {
+        let response = http(&address, request);
+        assert!(
+            response.starts_with("HTTP/1.1 403") && response.contains("revoked"),
+            "{request}: {response}"
+        );
+    }
+    assert!(site.run(&revoked, "kv status").contains("stale_seconds"));
+}
+
+#[test]
+fn a_rebuilt_cluster_keeps_its_members_when_the_backup_closes_their_token() {
+    let site = Site::new("rebuilt");
+    let token = site.token("web", "member", "web-*");
+    let close = format!("identity close-token -operator-key=@key {token}");
+    let start = || {
+        let first = site.start("web-1", "web", None, "");
+        let second = site.start("web-2", "web", Some(&first), "");
+        wait_for_member(&first, "web-2", "alive");
+        (first, second)
+    };
+    let (mut first, mut second) = start();
+    site.run(&first, "kv put color blue");
+    site.run(&first, &close);
+    site.run(&first, "backup save @all.backup");
+    for (agent, name) in [(&mut first, "web-1"), (&mut second, "web-2")] {
+        agent.kill();
+        fs::remove_dir_all(site.path(name)).unwrap();
+    }
+
+    let (first, second) = start();
+    stop(second, "web-2", &first);
+    site.fails(&first, "backup restore @all.backup", "would shut out web-1, web-2");
+    assert!(!site.run(&first, "kv list").contains("color"));
+    site.run(&first, &close);
+    site.run(&first, "backup restore @all.backup");
+    let second = site.start("web-2", "web", Some(&first), "");
+    wait_for(&second, "kv get color", "blue");
+}
+
+#[test]
+fn a_stolen_operator_key_is_replaced_while_the_cluster_keeps_its_quorum() {
+    let site = Site::new("stolen");
+    for (name, role) in [("db", "voter"), ("web", "locks"), ("thief", "member")] {
+        site.token(name, role, name);
+    }
+    let (old, new) = (site.public_key.clone(), site.keygen("new.key"));
+    let trust = |keys: &[&str]| {
+        for name in ["db", "web", "thief"] {
+            let settings = serde_json::json!({
+                "node_name": name, "identity": "required", "operator_public_keys": keys, "order_voters": ["db"],
+                "data_dir": site.path(name), "join_token_file": site.path(&format!("{name}.token")),
+            });
+            fs::write(site.path(&format!("{name}.json")), settings.to_string()).unwrap();
+        }
+    };
+    let start =
+        |name: &str, seed| agent(name, seed, &borrowed(&site.words(&format!("-config-file=@{name}.json"))));
+    trust(&[&old]);
+    let db = start("db", None);
+    let [web, thief] = ["web", "thief"].map(|name| start(name, Some(&db)));
+    wait_for(&web, "lock job echo held", "held");
+    wait_for_member(&db, "thief", "alive");
+    site.fails(&web, "identity revoke -operator-key=@key db", "lose their quorum");
+
+    trust(&[&new]);
+    site.fails(&db, "reload", "identities of these members: db, thief, web");
+    let validated = site.offline("validate @db.json");
+    assert!(!validated.status.success() && String::from_utf8_lossy(&validated.stdout).contains(&old));
+
+    trust(&[&old, &new]);
+    for agent in [&db, &web] {
+        site.run(agent, "reload");
+    }
+    stop(web, "web", &db);
+    site.run(&db, "identity revoke -operator-key=@new.key thief");
+    site.run(&db, "operator resign -operator-key=@new.key");
+    trust(&[&new]);
+    wait_until("a valid configuration", || site.offline("validate @db.json").status.success());
+    site.run(&db, "reload");
+
+    let web = start("web", Some(&db));
+    wait_for(&web, "lock job echo held", "held");
+    site.fails(&thief, &format!("join {}", db.address("Bind addr")), "revoked");
+    site.fails(&db, "identity revoke -operator-key=@key web", "does not trust this operator key");
+}
