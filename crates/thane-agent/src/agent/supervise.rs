@@ -12,6 +12,7 @@ use tracing::{error, info, warn};
 
 use super::dev::TemporaryDirectory;
 use super::joining::{join, stay_joined};
+use super::operator_keys;
 use super::serving;
 use super::settings::Settings;
 use super::signals::{self, Caught, Held, Signals};
@@ -371,10 +372,16 @@ impl Supervisor<'_> {
     /// Rereads flags and files, and applies the settings that can change at runtime. If reading fails, nothing changes.
     async fn reload(&mut self) -> Result<Reloaded, String> {
         self.console.output("Reloading configuration...");
-        let new = self.begin_reload().await.inspect_err(|reason| {
+        let report = |reason: &String| {
             self.console.output(reason);
             self.console.output("Failed to reload configs");
-        })?;
+        };
+        let new = read_again(self.flags).await.inspect_err(report)?;
+        if let Some(reason) = operator_keys::objection(&self.running.agent.node, &new.operator_keys).await {
+            report(&reason);
+            return Err(reason);
+        }
+        self.register_services(&new).await.inspect_err(report)?;
         let (mut warnings, mut errors) = (new.warnings.clone(), Vec::new());
         match LogLevel::parse(&new.log_level) {
             Ok(level) => self.log.set_level(level),
@@ -406,18 +413,6 @@ impl Supervisor<'_> {
         let lost = self.latest.lost_protections().into_iter();
         warnings.extend(lost.map(|lost| format!("Warning: {lost}. {}", Exposure::CONSUL_REMEDY)));
         Ok(Reloaded { errors, warnings, restart_required: later.into_iter().map(str::to_owned).collect() })
-    }
-
-    /// Performs the steps that can reject the whole reload.
-    async fn begin_reload(&self) -> Result<Settings, String> {
-        let new = read_again(self.flags).await?;
-        if let Some(reason) =
-            super::operator_keys::objection(&self.running.agent.node, &new.operator_keys).await
-        {
-            return Err(reason);
-        }
-        self.register_services(&new).await?;
-        Ok(new)
     }
 
     /// Reads the certificate and its key again. Returns the setting's name if the change requires a restart. Turning

@@ -1,6 +1,6 @@
 //! `thane identity revoke`.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::time::SystemTime;
 
 use thane::identity::{Grant, PublicKey, Role, format_key, parse_key};
@@ -86,9 +86,10 @@ fn ensure_quorum_survives(parsed: &Parsed, name: &str, cell: Option<String>) -> 
     let (Ok(list), Ok(voters)) = (client.call(&ListIdentities::default()), client.call(&OrderStatus)) else {
         return Ok(());
     };
-    let voters: Vec<_> = voters.iter().filter(|it| it.group == 0 && it.state != "learns").collect();
+    let voters = voters.iter().filter(|it| it.group == 0 && it.state != "learns");
+    let voters: BTreeSet<_> = voters.map(|voter| voter.member.as_str()).collect();
     let is_up = |name: &str| list.members.iter().any(|it| it.name == name && it.status == "alive");
-    let up: Vec<_> = voters.iter().map(|voter| voter.member.as_str()).filter(|name| is_up(name)).collect();
+    let up: Vec<_> = voters.iter().copied().filter(|name| is_up(name)).collect();
     if !up.contains(&name) || up.len() != voters.len() / 2 + 1 {
         return Ok(());
     }
