@@ -30,6 +30,7 @@ use self::waiting::Waiting;
 use super::blocking::{self, Answer};
 use super::cache::Cache;
 use super::fingerprint::Fingerprint;
+use super::reads::with_freshness;
 use crate::params::{Content, Name};
 use crate::server::size::json;
 use crate::{Api, ApiError, Params};
@@ -191,6 +192,7 @@ async fn read(
         Ok(answer)
     })
     .await
+    .map(|response| with_freshness(response, store.freshness()))
 }
 
 /// Builds the response to a read. Its timestamp is the time of the latest write that it contains.

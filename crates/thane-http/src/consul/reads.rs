@@ -151,8 +151,13 @@ impl Read {
 ///
 /// `X-Consul-KnownLeader` stays `true`. The catalog needs no leader, and a client that discards leaderless responses
 /// would lose the instances that it can still reach in a partition.
-pub(crate) fn with_age(mut response: Response, catalog: &Catalog) -> Response {
-    if let Freshness::Stale { age } = catalog.freshness() {
+pub(crate) fn with_age(response: Response, catalog: &Catalog) -> Response {
+    with_freshness(response, catalog.freshness())
+}
+
+/// Like [`with_age`], for any replica.
+pub(crate) fn with_freshness(mut response: Response, freshness: Freshness) -> Response {
+    if let Freshness::Stale { age } = freshness {
         response.headers_mut().insert(LAST_CONTACT, (age.as_millis() as u64).into());
     }
     response

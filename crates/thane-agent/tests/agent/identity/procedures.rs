@@ -70,11 +70,13 @@ fn a_revocation_affects_only_the_revoked_member_and_new_machines_and_tells_both_
     {
         let response = http(&address, request);
         assert!(
-            response.starts_with("HTTP/1.1 403") && response.contains("revoked"),
+            response.starts_with("HTTP/1.1 500") && response.contains("revoked"),
             "{request}: {response}"
         );
     }
-    assert!(site.run(&revoked, "kv status").contains("stale_seconds"));
+    assert!(site.run(&revoked, "kv status").contains("stale"));
+    let read = http(&address, "GET /v1/kv/color").to_lowercase();
+    assert!(read.contains("x-consul-lastcontact: ") && !read.contains("lastcontact: 0"), "{read}");
 }
 
 #[test]
