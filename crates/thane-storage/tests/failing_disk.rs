@@ -63,7 +63,9 @@ async fn a_message_that_could_not_be_persisted_is_delivered_but_not_acknowledged
     assert!(created.ends_with("not saved to this member's disk: it is full"), "{created}");
     let topic = node.topic("jobs");
     let published = tokio::time::timeout(Duration::from_secs(5), topic.publish("one")).await.unwrap();
-    assert!(published.unwrap_err().to_string().contains("the message was published, but not saved"));
+    let error = thane::Error::from(published.unwrap_err());
+    assert!(error.message().contains("the message was published, but not saved"), "{error}");
+    assert_eq!(error.kind(), thane::ErrorKind::InDoubt, "a retry could publish it twice");
     let delivered = topic.subscribe(StartAt::Oldest).next().await.unwrap();
     assert!(matches!(delivered, Delivery::Message { payload, .. } if payload == "one"));
     node.shutdown().await;

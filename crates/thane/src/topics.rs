@@ -218,7 +218,7 @@ impl Node {
             other => return Err(unexpected(&other)),
         };
         wait_for_disk(persisted.clone(), number).await.map_err(|error| match error {
-            WriteError::NotKept { reason } => self.layer_error(Error::internal(format!(
+            WriteError::NotKept { reason } => self.layer_error(Error::in_doubt(format!(
                 "{done}, but not saved to this member's disk: {reason}"
             ))),
             _ => CommandError::Stopped,

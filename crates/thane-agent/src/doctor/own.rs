@@ -157,7 +157,8 @@ const WATCHED: &[Watched] = &[
         kind: "topic-undelivered",
         what: "times this agent could not accept a topic or its messages, so its subscribers are missing messages",
         remedy: "The agent's log names the topic and the cause. If a signing key is missing, restart the publisher, or \
-            a voter for a topic with order=total. If the topic requires a newer version, upgrade this agent.",
+            a voter for a topic with order=total. If the key is not trusted, see 'thane topics keys'. If the topic \
+            requires a newer version, upgrade this agent.",
     },
     Watched {
         counter: "topic_restarts",

@@ -62,6 +62,12 @@ fn topics_survive_when_all_agents_are_killed() {
     let (_, place): (bool, String) =
         thane(&second, &["subscribe", "deploys", "-from=oldest", "-count=1", "-format=json"]);
     let place: Value = serde_json::from_str(&place).unwrap();
+    let (_, portable) =
+        thane(&second, &["subscribe", "deploys", "-from=oldest", "-count=1", "-format=json", "-portable"]);
+    assert!(
+        portable.contains("\"cursor\":\"v3."),
+        "even the first cursor has room for 1,024 publishers: {portable}"
+    );
     let keys: Vec<(String, String)> = wait_for_keys(&first, "second", 1);
     first.kill();
     second.kill();

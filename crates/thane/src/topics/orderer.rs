@@ -228,10 +228,16 @@ impl Topic {
                     return Err(self.node.unknown_topic(format!("topic {:?} was deleted", self.name)));
                 }
                 if Instant::now() > until {
-                    return Err(self.node.unavailable(format!(
-                        "this member has not yet received the latest messages of topic {:?}",
-                        self.name
-                    )));
+                    let disk = self.node.inner.topics.persisted.as_ref().map(|it| it.borrow().reason.clone());
+                    let name = &self.name;
+                    return Err(self.node.unavailable(match disk.filter(|reason| !reason.is_empty()) {
+                        Some(reason) => {
+                            format!("this member cannot save the latest messages of topic {name:?}: {reason}")
+                        }
+                        None => {
+                            format!("this member has not yet received the latest messages of topic {name:?}")
+                        }
+                    }));
                 }
                 _ = self.node.within(LOOK, news.changed()).await;
             }

@@ -11,6 +11,8 @@ use crate::util::time::Time;
 
 /// How long a batch must keep failing. Its key may be on its way, and a revoked publisher is reported as a gap instead.
 const REPORTED_AFTER: Duration = Duration::from_secs(10);
+/// The interval between reports about one batch, which peers offer several times a second.
+const REPORT_INTERVAL: Duration = Duration::from_secs(30);
 /// Time without another failure after which the batch is assumed to have expired on the peers.
 const EXPIRED_AFTER: Duration = Duration::from_secs(300);
 
@@ -26,22 +28,30 @@ pub(super) enum Obstacle {
 #[derive(Debug)]
 pub(super) struct Stall {
     id: BatchId,
-    first: Time,
+    report_at: Time,
     last: Time,
 }
 
 impl Topic {
-    /// Counts a failure, and returns whether the batch has been failing for long enough to report it.
+    /// Counts a failure, and returns whether a report about the batch is due.
     fn is_stalled_by(&mut self, id: &BatchId, now: Time) -> bool {
         self.stall.take_if(|Stall { id, last, .. }| {
             self.log.has(&id.sender, &(id.first..id.first + 1)) || now.since(*last) > EXPIRED_AFTER
         });
-        let stall = self.stall.get_or_insert_with(|| Stall { id: id.clone(), first: now, last: now });
+        let stall = self.stall.get_or_insert_with(|| Stall {
+            id: id.clone(),
+            report_at: now + REPORTED_AFTER,
+            last: now,
+        });
         if stall.id != *id {
             return false;
         }
         stall.last = now;
-        now.since(stall.first) >= REPORTED_AFTER
+        let is_due = now >= stall.report_at;
+        if is_due {
+            stall.report_at = now + REPORT_INTERVAL;
+        }
+        is_due
     }
 }
 
@@ -58,8 +68,7 @@ impl Topics {
             Obstacle::UntrustedKey => "its signing key is not trusted here; see 'thane topics keys'",
             Obstacle::TooManyPublishers => "the topic has too many publishers",
         };
-        // An untrusted key has its own counter.
-        cx.counters().topic_posts_undelivered += u64::from(why != Obstacle::UntrustedKey);
+        cx.counters().topic_posts_undelivered += 1;
         cx.notice(Level::Warn, Subsystem::Serf, "topic_undelivered", || {
             format!("cannot deliver messages from {publisher} to topic {:?}: {reason}", topic.name)
         });

@@ -70,11 +70,6 @@ impl VersionVector {
         Self { publishers: publishers.collect(), is_ordered, others_until, era }
     }
 
-    /// Whether this vector has an era, or would soon lose entries without one.
-    pub(crate) fn is_large(&self) -> bool {
-        self.era.is_some() || self.publishers.len() > PUBLISHERS_V2_MAX / 2
-    }
-
     pub(crate) fn era(&self) -> Option<u32> {
         self.era
     }

@@ -276,6 +276,21 @@ fn a_portable_cursor_stays_exact_and_follows_the_retained_publishers() {
 }
 
 #[test]
+fn messages_with_a_distrusted_key_are_reported_twice_a_minute_at_most() {
+    let mut aging = Aging::new(0, 2, &[("token", "ed25519")]);
+    aging.publish(1, "accepted");
+    aging.cluster.world.run_for(Duration::from_secs(2));
+    let Ok(TopicAnswer::Keys(keys)) = aging.cluster.ask(0, TopicCommand::Keys) else { panic!("no keys") };
+    let member = aging.cluster.world.name(aging.host(1)).to_owned();
+    let key = keys.iter().find(|key| *key.member == *member).unwrap().key;
+    aging.cluster.ask(0, TopicCommand::Distrust { member, key }).unwrap();
+    aging.publish(1, "rejected");
+    aging.cluster.world.run_for(Duration::from_secs(120));
+    let reports = aging.counters(0).topic_posts_undelivered;
+    assert!((1..=4).contains(&reports), "{reports}");
+}
+
+#[test]
 fn messages_whose_key_no_member_supplies_are_reported() {
     let mut aging = Aging::new(0, 2, &[("token", "ed25519")]);
     aging.publish(1, "signed");

@@ -263,7 +263,7 @@ impl Log {
 
     /// Whether a new vector would be smaller or more exact than this one.
     pub(crate) fn can_improve(&self, read: &VersionVector) -> bool {
-        read.can_be_completed() || (read.is_large() || self.era() > 0) && read.era() < Some(self.era())
+        read.can_be_completed() || read.era() < Some(self.era())
     }
 
     /// Returns what a subscriber at this position has read from each publisher. With an `earlier` vector, the result has an
