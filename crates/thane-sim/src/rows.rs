@@ -55,7 +55,10 @@ impl Rows {
         let rows: &mut BTreeMap<Bytes, Bytes> = self.of(layer);
         for change in changes {
             match change {
-                Change::Put { key, value } => _ = rows.insert(key, value),
+                // Copied, so that a row does not keep its whole record in memory.
+                Change::Put { key, value } => {
+                    rows.insert(Bytes::copy_from_slice(&key), Bytes::copy_from_slice(&value));
+                }
                 Change::Remove { from, until } => {
                     let removed = rows.range(from..).map(|(key, _)| key).take_while(|key| **key < until);
                     for key in removed.cloned().collect::<Vec<_>>() {
