@@ -288,7 +288,7 @@ impl Supervisor<'_> {
         match discover(self.settings, &self.running.agent) {
             Ok(discovery) => self.running.discovery = discovery,
             Err(reason) => {
-                error!(target: "agent", "mDNS still announces the old address: {reason}; restart the agent")
+                error!(target: "agent", "mDNS still announces the old address: {reason}; restart the agent");
             }
         }
     }
