@@ -35,6 +35,11 @@ impl Capabilities {
     /// Checks that a peer belongs to the same cluster before it reconnects, and tells a reconnecting peer whether it remembers
     /// that peer.
     pub const RECONNECT_GUARD: Self = Self(1 << 6);
+    /// Checks its clients' tokens against the cluster's policies.
+    pub const ENFORCES_ACL: Self = Self(1 << 8);
+    /// Replicates policies, but does not apply them to its clients. Earlier releases announce neither this nor
+    /// [`Self::ENFORCES_ACL`].
+    pub const IGNORES_ACL: Self = Self(1 << 9);
     /// The capabilities of the core itself.
     pub const CORE: Self = Self(
         Self::SHORT_PINGS.0

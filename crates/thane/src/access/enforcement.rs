@@ -23,8 +23,8 @@ impl Enforcement {
     /// operator keys need not announce anything, because it cannot enforce ACLs.
     pub fn announce(self, config: &mut Config) {
         let announced = match self {
-            Self::Enforced => Capabilities::layer(8),
-            Self::Open => Capabilities::layer(9),
+            Self::Enforced => Capabilities::ENFORCES_ACL,
+            Self::Open => Capabilities::IGNORES_ACL,
             Self::Unknown => Capabilities::NONE,
         };
         config.abilities = config.abilities | announced;
@@ -33,10 +33,10 @@ impl Enforcement {
     /// Returns `None` for a member that has no data to serve, such as a Serf agent.
     fn of(announced: Capabilities) -> Option<Self> {
         let runs = |layer| announced.has(Capabilities::layer(layer));
-        if announced.has(Capabilities::layer(8)) {
+        if announced.has(Capabilities::ENFORCES_ACL) {
             Some(Self::Enforced)
         } else if runs(operator::NUMBER) {
-            Some(if announced.has(Capabilities::layer(9)) { Self::Open } else { Self::Unknown })
+            Some(if announced.has(Capabilities::IGNORES_ACL) { Self::Open } else { Self::Unknown })
         } else {
             [calls::NUMBER, kv::NUMBER, services::NUMBER].into_iter().any(runs).then_some(Self::Open)
         }
@@ -67,8 +67,8 @@ mod tests {
             (Capabilities::CORE, None),
             (with_store, Some(Enforcement::Open)),
             (with_policies, Some(Enforcement::Unknown)),
-            (with_policies | Capabilities::layer(9), Some(Enforcement::Open)),
-            (with_policies | Capabilities::layer(8), Some(Enforcement::Enforced)),
+            (with_policies | Capabilities::IGNORES_ACL, Some(Enforcement::Open)),
+            (with_policies | Capabilities::ENFORCES_ACL, Some(Enforcement::Enforced)),
         ] {
             assert_eq!(Enforcement::of(announced), expected, "{announced:?}");
         }
