@@ -330,6 +330,8 @@ systemctl() {
             until command thane identity list -format=json | grep '"required"'; do command sleep 0.1; done ;;
     esac
 }
+# The service's user does not exist here.
+install() { shift 4; command install "$@"; }
 mkdir -p var/lib/thane
 start
 "#;
