@@ -123,7 +123,7 @@ impl Node {
     }
 
     /// Returns the identities that the retained messages of signed topics depend on, including those of former members.
-    pub fn publisher_identities(&self) -> Vec<crate::identity::Admitted> {
+    pub fn publisher_identities(&self) -> Vec<crate::trust::grant::Admitted> {
         let both = self.layer::<topics::Topics>().zip(self.directory());
         both.map(|(topics, directory)| topics.publisher_identities(directory)).unwrap_or_default()
     }
