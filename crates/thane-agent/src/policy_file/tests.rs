@@ -116,7 +116,7 @@ fn a_rule_that_looks_like_a_prefix_gets_a_warning() {
         (r#"query """#, None),
         (r#"service "web""#, None),
     ] {
-        let PolicyFile { rules, warnings } =
+        let PolicyFile { rules, warnings, .. } =
             parse("p.hcl", &format!("{rule} {{ policy = \"deny\" }}")).unwrap();
         let suggested = warnings.first().and_then(|it| it.split_once("did you mean ")?.1.strip_suffix('?'));
         assert_eq!((suggested, rules.iter().len()), (meant, 1), "{rule}");

@@ -81,6 +81,8 @@ impl Aging {
         (config.topics, config.kv, config.services) = (true, true, true);
         // Compression would take a quarter of the run's time.
         config.compression = false;
+        // Probes carry coordinates only while those drift, which would hide a trend in the idle traffic.
+        config.coordinates = false;
         if role == Role::Visitor {
             // Most of the run's time goes into visitors, so they do not linger.
             (config.broadcast_timeout, config.leave_propagate_delay) = (LEAVING, Duration::ZERO);

@@ -158,7 +158,7 @@ fn refusals_name_only_rules_that_exist() {
 #[test]
 fn a_persistent_connection_gets_the_current_rules_of_each_request() {
     let operator = Operator::new("persistent");
-    let agent = operator.start("a", 209, &json!({}));
+    let agent = operator.start("a", 239, &json!({}));
     agent.check(ROOT, "PUT kv/public 1 -> 200\n PUT kv/private 1 -> 200");
     let token = agent.token("app", r#"key "public" { policy = "read" }"#);
     let mut connection = BufReader::new(TcpStream::connect((agent.host.as_str(), 8500)).unwrap());
