@@ -49,7 +49,7 @@ pub(super) fn run(parsed: &Parsed, output: &mut Output) -> Result<(), Failure> {
             "Repeat the command when that is resolved. If the missing members or cells are gone permanently, add -force.",
         ));
     }
-    let in_use = parsed.bool("retire-join-tokens").then(|| tokens_in_use(&mut change)).transpose()?;
+    let in_use = parsed.bool("retire-join-tokens").then(|| tokens_in_use(parsed, &mut change)).transpose()?;
     let identities = in_use.as_ref().map(|in_use| Scope::Identities { in_use });
     let scopes = [Scope::Tokens, Scope::Policies].into_iter().chain(identities);
     let plans: Vec<_> = scopes.map(|scope| change.known.plan_checkpoint(scope, before(until, age))).collect();
@@ -121,9 +121,16 @@ fn coverage(change: &mut SignedChange) -> Result<(SystemTime, Vec<String>), Fail
 
 /// Returns the join tokens of the members of all cells, whatever their status, and of the former members whose signed
 /// messages are retained.
-fn tokens_in_use(change: &mut SignedChange) -> Result<BTreeSet<PublicKey>, Failure> {
+fn tokens_in_use(parsed: &Parsed, change: &mut SignedChange) -> Result<BTreeSet<PublicKey>, Failure> {
     let own = list(&mut change.client, &ListIdentities::default())?;
     let census = Census::take(&mut change.client, own, ListIdentities::default());
+    // An agent that has left its cluster and restarted has the cluster's tokens, but knows none of their users.
+    if census.members().count() < 2 && !parsed.bool("force") {
+        return Err(Failure::mendable(
+            "Nothing was forgotten, because the agent knows no other member, so it would retire all of their tokens.",
+            "Join the agent to its cluster, or use a different agent. If it is the only member, add -force.",
+        ));
+    }
     let mut in_use: BTreeSet<_> = census.members().filter_map(|member| parse_key(&member.token)).collect();
     let tokens = change.known.records().iter().filter(|record| record.kind() == kind::JOIN_TOKEN);
     let stored: BTreeSet<_> = tokens.map(|token| &token.id()[..]).collect();

@@ -20,7 +20,10 @@ fn a_revocation_affects_only_the_revoked_member_and_new_machines_and_tells_both_
     let token = site.token("web", "member", "web-*");
     site.token("new", "member", "new");
     let first = site.start("web-1", "web", None, "");
+    let retire = "operator checkpoint -operator-key=@key -retire-join-tokens";
+    site.fails(&first, retire, "knows no other member");
     let revoked = site.start("web-2", "web", Some(&first), &format!("-services {}", http_flag(187)));
+    wait_for(&first, &site.words(retire).join(" "), "no records to forget");
     let [rebooting, retired] = ["web-3", "web-4"].map(|name| site.start(name, "web", Some(&first), ""));
     site.run(&retired, "topics create -token=ed25519 deploys");
     site.run(&retired, "publish deploys farewell");
