@@ -305,7 +305,10 @@ fn an_agent_that_was_never_reached_is_told_how_to_fix_its_address() {
 #[test]
 fn a_lost_address_and_refused_reconnections_are_reported() {
     check(&[("agent", "lost_addr", "10.0.0.1")], &[("address-lost", Severity::Error)]);
-    check(&[("recent", "reconnects_refused", "2")], &[("other-cluster", Severity::Warning)]);
+    check(
+        &[("recent", "reconnects_refused", "2"), ("total", "reconnects_refused", "2")],
+        &[("other-cluster", Severity::Warning)],
+    );
 }
 
 #[test]

@@ -73,6 +73,12 @@ impl LayerContext<'_> {
         failed.filter(|entry| has_layer(entry, self.number)).map(Entry::gone_since).collect()
     }
 
+    /// Whether every failed member with the same layer also runs another layer.
+    pub(crate) fn failed_peers_have_layer(&self, other: u8) -> bool {
+        let mut failed = self.cx.table.failed().iter().map(|id| &self.cx.table[*id]);
+        failed.all(|entry| !has_layer(entry, self.number) || has_layer(entry, other))
+    }
+
     /// All members that applications see, in any status.
     pub(crate) fn all_members(&self) -> Vec<Member> {
         let all = self.cx.table.iter().filter(|(_, entry)| entry.status.is_some());

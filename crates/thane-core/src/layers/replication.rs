@@ -12,7 +12,9 @@ mod schedule;
 pub(crate) use self::commits::Commits;
 pub use self::commits::OnDisk;
 pub use self::freshness::expect_join;
-pub(crate) use self::freshness::{Behind, Judge, Judged, PeerState, Published, Verdict, handle_expect_join};
+pub(crate) use self::freshness::{
+    Behind, Judge, Judged, PeerState, Published, Quorum, Verdict, handle_expect_join,
+};
 pub(crate) use self::journal::{Journal, Notices, RECORD_BYTES_MAX, VERSION_ROW};
 pub(crate) use self::rumors::{Encoded, HOT_MAX, PATIENCE, ROUND_PACKETS_MAX, Rumor, Rumors};
 pub(crate) use self::schedule::AntiEntropySchedule;

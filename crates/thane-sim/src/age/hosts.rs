@@ -4,6 +4,7 @@ use std::net::SocketAddr;
 use std::time::Duration;
 
 use bytes::Bytes;
+use thane_core::calls;
 use thane_core::kv::{self, Kv};
 use thane_core::layer::{Heard, Layer, LayerContext, Talk};
 use thane_core::operator::{self, Operator};
@@ -124,6 +125,10 @@ impl Aging {
 
     fn join(&mut self, host: HostId) -> Result<(), Violation> {
         self.begin_records(host)?;
+        let answer = self
+            .world
+            .command(host, |node, now| node.command_layer(now, calls::NUMBER, calls::DEFER_TO_VOTERS));
+        self.accepted(host, answer)?;
         let running =
             self.residents.iter().filter(|other| **other != host && self.world.node(**other).is_some());
         let seeds: Vec<_> = running.map(|other| self.world.addr(*other)).collect();

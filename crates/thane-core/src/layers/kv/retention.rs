@@ -9,6 +9,8 @@
 
 use std::time::Duration;
 
+use thane_wire::stream::CALLS_LAYER;
+
 use super::contents::Contents;
 use super::limits::RETENTION;
 use super::messages::{Message, Part};
@@ -19,6 +21,7 @@ use super::write::Dot;
 use crate::api::event::Event;
 use crate::api::notice::{Level, Subsystem};
 use crate::layer::LayerContext;
+use crate::layers::replication::Quorum;
 use crate::membership::capabilities::Capabilities;
 
 /// Members that fail within this time may have been lost to one partition.
@@ -49,11 +52,19 @@ pub(super) fn reported_branches(parts: &[Part]) -> Branches {
     reported.unwrap_or_default()
 }
 
-/// Whether this member has just lost at least half of the replicas. Only the larger side of a partition may continue a
-/// branch.
-fn is_cut_off(cx: &LayerContext<'_>) -> bool {
-    let lost = cx.peer_failures().into_iter().filter(|at| cx.now().since(*at) < OUTAGE_WINDOW).count();
-    cx.peers().take(lost).count() < lost
+/// Whether this member may be on the side of a partition that must not continue the branch. The side with a quorum of the
+/// voters continues it, so that a cluster can lose most of its workers. Without voters, the larger side does.
+fn is_cut_off(cx: &mut LayerContext<'_>) -> bool {
+    match Quorum::find(cx) {
+        Quorum::Failed => true,
+        // A member that cannot call the voters does not know them, and would continue on the larger side.
+        Quorum::Alive if cx.failed_peers_have_layer(CALLS_LAYER) => false,
+        Quorum::Alive | Quorum::Nowhere => {
+            let lost =
+                cx.peer_failures().into_iter().filter(|at| cx.now().since(*at) < OUTAGE_WINDOW).count();
+            cx.peers().take(lost).count() < lost
+        }
+    }
 }
 
 impl Replica {
@@ -78,7 +89,7 @@ impl Replica {
     }
 
     /// Leaves the branch if this member is cut off, or if a member that ignores stamps has joined.
-    pub(super) fn review_membership(&mut self, cx: &LayerContext<'_>, event: &Event) {
+    pub(super) fn review_membership(&mut self, cx: &mut LayerContext<'_>, event: &Event) {
         match event {
             Event::Failed(_) if self.timeline.now().is_dated() && is_cut_off(cx) => self.timeline.leave(),
             Event::Joined(change) if cx.runs_without(&change.member.name, Capabilities::FORGETS) => {

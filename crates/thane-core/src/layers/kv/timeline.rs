@@ -2,7 +2,7 @@
 //!
 //! Wall clocks can be wrong, and they keep running while a cluster is switched off. The store therefore counts the time
 //! for which replicas have been running *together*. An uninterrupted stretch of that time is a [`Branch`]. A replica
-//! leaves its branch when it restarts or loses half of its peers, and rejoins it when it meets a replica that is still
+//! leaves its branch when it restarts or is cut off, and rejoins it when it meets a replica that is still
 //! on it. Replicas that cannot rejoin start a new branch, so two groups that are apart do not share one.
 
 use std::collections::BTreeMap;

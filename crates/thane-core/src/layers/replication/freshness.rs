@@ -158,7 +158,7 @@ enum Reach {
 
 /// Where a majority of the voters is, according to the member list.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-enum Quorum {
+pub(crate) enum Quorum {
     Alive,
     /// A majority has failed, and may be running on the other side of a partition.
     Failed,
@@ -167,7 +167,7 @@ enum Quorum {
 }
 
 impl Quorum {
-    fn find(cx: &mut LayerContext<'_>) -> Self {
+    pub(crate) fn find(cx: &mut LayerContext<'_>) -> Self {
         let voters = cx.call(CALLS_LAYER, Layer::voters).unwrap_or_default();
         let table = &cx.cx.table;
         let entries = || voters.iter().filter_map(|name| table.find(name)).map(|id| &table[id]);

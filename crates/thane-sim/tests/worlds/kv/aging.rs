@@ -5,9 +5,10 @@ use std::time::Duration;
 use bytes::Bytes;
 use thane_core::kv::command::{Action, KvAnswer, KvCommand};
 use thane_core::kv::{NUMBER, Value};
-use thane_core::{Capabilities, Config, Replay};
+use thane_core::{Capabilities, Config, Replay, calls};
 use thane_sim::{Crash, Quality, SimRng};
 
+use super::freshness::announce_voters;
 use super::{Cluster, edit, lossy, seeds};
 
 const DAY: Duration = Duration::from_secs(86_400);
@@ -229,6 +230,50 @@ fn two_halves_that_run_apart_for_weeks_lose_nothing() {
     for at in [0, 3] {
         assert!(aging.cluster.view(at).parts(COUNTER) < 42, "n{at} has folded");
     }
+    aging.reunite();
+    aging.judge();
+}
+
+/// Five members, of which the first is the only voter.
+fn with_one_voter(seed: u64) -> Aging {
+    let with_topics = |_, config| Config { topics: true, ..config };
+    let mut aging = Aging::of(Cluster::configured(seed, Quality::good(), &[true; 5], with_topics));
+    let Cluster { world, hosts, .. } = &mut aging.cluster;
+    for host in hosts.iter() {
+        world.command(*host, |node, now| {
+            node.command_layer(now, calls::NUMBER, calls::DEFER_TO_VOTERS).unwrap()
+        });
+    }
+    announce_voters(world, hosts[0], 1);
+    aging.age(4, &[]);
+    aging
+}
+
+#[test]
+fn a_cluster_with_a_quorum_folds_the_counts_of_workers_that_are_killed_together() {
+    let (mut aging, workers, rounds) = (with_one_voter(9), [2, 3, 4], 20);
+    for _ in 0..rounds {
+        workers.into_iter().for_each(|at| aging.count(at, 1));
+        aging.run(2);
+        workers.into_iter().for_each(|at| aging.cluster.crash(at, Crash::Machine));
+        aging.run(60);
+        aging.skip(2 * DAY);
+        aging.reunite();
+    }
+    let parts = aging.cluster.view(0).parts(COUNTER);
+    assert!(parts <= 33, "{parts} parts are left of {}", rounds * workers.len());
+    aging.judge();
+}
+
+#[test]
+fn the_larger_side_of_a_partition_loses_nothing_if_the_voters_are_on_the_smaller_side() {
+    let mut aging = with_one_voter(10);
+    aging.split(&[2, 3, 4]);
+    for (at, key) in [(1, "with the voter"), (3, "without it")] {
+        aging.cluster.change(at, key, false);
+        aging.count(at, 1);
+    }
+    aging.age(28, &[]);
     aging.reunite();
     aging.judge();
 }
