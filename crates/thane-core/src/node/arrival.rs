@@ -76,7 +76,10 @@ impl Node {
     /// Records that this node had a different address until now.
     pub(super) fn moved_from(&mut self, former: SocketAddr) {
         (self.arrival.former_addr, self.arrival.is_unlisted) = (Some(former), true);
-        self.detector.taken_for_another = Some(self.cx.now);
+        // A cell's members find each other through the directory, so a peer that this node does not know is expected.
+        if self.cx.config.cell.is_none() {
+            self.detector.taken_for_another = Some(self.cx.now);
+        }
     }
 
     /// Whether this node is alone, but should not let an unknown peer reconnect to it. The peer would take it for a
@@ -86,6 +89,7 @@ impl Node {
         let awaits_seeds = matches!(self.cx.search.seeds, Attempt::Pending { .. })
             && self.cx.now.since(self.arrival.started) < SEEDS_FIRST;
         self.cx.guards_reconnects()
+            && self.cx.config.cell.is_none()
             && !self.cx.detector_has_company()
             && (self.arrival.is_unlisted || awaits_seeds)
     }

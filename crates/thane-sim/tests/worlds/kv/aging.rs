@@ -253,9 +253,13 @@ fn with_one_voter(seed: u64) -> Aging {
 fn a_cluster_with_a_quorum_folds_the_counts_of_workers_that_are_killed_together() {
     let (mut aging, workers, rounds) = (with_one_voter(9), [2, 3, 4], 20);
     for _ in 0..rounds {
-        workers.into_iter().for_each(|at| aging.count(at, 1));
+        for at in workers {
+            aging.count(at, 1);
+        }
         aging.run(2);
-        workers.into_iter().for_each(|at| aging.cluster.crash(at, Crash::Machine));
+        for at in workers {
+            aging.cluster.crash(at, Crash::Machine);
+        }
         aging.run(60);
         aging.skip(2 * DAY);
         aging.reunite();
