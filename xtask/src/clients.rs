@@ -28,7 +28,7 @@ struct Client {
     tests: &'static [&'static str],
 }
 
-enum Source {
+pub(crate) enum Source {
     /// Python packages: the client and all its dependencies.
     Python(&'static [&'static str]),
     /// One of our test binaries, which uses the client's crate.
@@ -236,6 +236,13 @@ pub fn program(name: &str) -> Result<Option<PathBuf>> {
     let client = CLIENTS.iter().find(|client| client.name == name).context("there is no such client")?;
     let folder = std::path::absolute(client.folder())?;
     Ok(client.install(&folder)?.then(|| folder.join("bin").join(name)))
+}
+
+/// Installs a development tool like a client, and returns its directory. If that fails, prints the reason and returns `None`.
+pub(crate) fn tool(name: &'static str, source: Source) -> Result<Option<PathBuf>> {
+    let tool = Client { name, source, tests: &[] };
+    let folder = std::path::absolute(tool.folder())?;
+    Ok(tool.install(&folder)?.then_some(folder))
 }
 
 /// The tests of `cargo xtask test --all` whose clients are not in the target directory.

@@ -9,6 +9,7 @@
 
 pub mod arguments;
 pub mod clients;
+pub mod packages;
 pub mod process;
 pub mod serf;
 

@@ -15,7 +15,7 @@ mod tidy;
 
 use anyhow::{Context as _, Result, bail};
 use std::{env, os::unix::process::CommandExt as _, process::ExitCode};
-use xtask::{Outcome, arguments, clients, process, root, serf};
+use xtask::{Outcome, arguments, clients, packages, process, root, serf};
 
 const HELP: &str = "\
 Usage: cargo xtask TASK [OPTIONS]
@@ -25,7 +25,7 @@ Usage: cargo xtask TASK [OPTIONS]
            the real Serf. Installs the Debian package `serf` if it is missing. With filters, runs only the tests and checks whose
            names contain one of them, such as `thane-core/node::probing` or `clippy`.
              --all               run everything that CI runs: adds clippy, rustdoc, the long tests, third-party clients, the
-                                 browser, containers and a short `chaos order`, and installs what they need
+                                 browser, `packages`, containers and a short `chaos order`, and installs what they need
              --without-peers     skip the tests against Serf, and pass without them
              --jobs N            maximum number of real-time tests that run concurrently (3 per core; 2 with --all)
              --list              print each test with the tier that runs it, and run nothing
@@ -38,6 +38,10 @@ Usage: cargo xtask TASK [OPTIONS]
 
   clients  Installs third-party Serf and Consul clients into the target directory, for the tests.
              --all               install additional clients, and run the tests of every client
+
+  packages Checks the Python and Go clients in clients/: runs ruff, mypy, gofmt, go vet, and both test suites against real agents.
+           Installs the tools into the target directory, and exits with status 77 if that fails.
+             --program PATH      use this binary instead of the debug build
 
   image    Builds the container image thane:latest, which compose.yaml runs. Builds the base image from Debian packages,
            which requires root, and caches it.
@@ -195,6 +199,7 @@ fn run(mut arguments: arguments::Arguments) -> Result<Outcome> {
         "test" => test::run(arguments),
         "compat" => compat::run(arguments),
         "clients" => clients::run(arguments),
+        "packages" => packages::run(arguments),
         "image" => image::run(arguments),
         "tidy" => tidy::run(arguments),
         "fuzz" => fuzz::run(arguments),

@@ -46,6 +46,7 @@ const CARGO_CHECKS: [(&str, &str); 4] = [
 ];
 
 const CONTAINERS: &str = "containers";
+const PACKAGES: &str = "packages";
 const CHAOS: &str = "chaos order";
 
 #[derive(Debug)]
@@ -148,7 +149,7 @@ fn build_and_test(options: &Options, runner: &Runner) {
         if options.tier == Tier::Quick {
             let checks = CARGO_CHECKS.map(|(name, _)| name).join(", ");
             runner.note([format!(
-                "Also deferred to `{}`: {checks}, {CONTAINERS}, {CHAOS}",
+                "Also deferred to `{}`: {checks}, {CONTAINERS}, {PACKAGES}, {CHAOS}",
                 Tier::All.command()
             )]);
         }
@@ -217,7 +218,7 @@ fn chaos_job(options: &Options, runner: &Runner) -> Option<Job> {
         .then(|| Job { may_retry: true, ..Job::new(CHAOS, Kind::Check, command) })
 }
 
-/// The jobs that need third-party software: the container scenario and the client tests.
+/// The jobs that need third-party software: the container scenario, the Python and Go packages, and the client tests.
 fn client_jobs<'a>(options: &Options, tests: impl Iterator<Item = &'a Test<'a>>) -> Vec<Job> {
     let mut jobs = Vec::new();
     if options.tier == Tier::All && options.selects(CONTAINERS) {
@@ -226,6 +227,10 @@ fn client_jobs<'a>(options: &Options, tests: impl Iterator<Item = &'a Test<'a>>)
             Kind::Check,
             &[&"story", &"--program", &story::built_by_tests()],
         ));
+    }
+    if options.tier == Tier::All && options.selects(PACKAGES) {
+        let job = options.xtask(PACKAGES, Kind::Check, &[&PACKAGES, &"--program", &story::built_by_tests()]);
+        jobs.push(Job { may_retry: true, ..job });
     }
     let missing = clients::missing();
     let names: Vec<_> = missing.iter().map(|missing| missing.client).collect();

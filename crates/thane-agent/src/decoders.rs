@@ -5,18 +5,18 @@
 use std::collections::BTreeMap;
 use std::net::SocketAddr;
 
-use crate::agent::readers;
-use crate::events::filter::EventFilter;
-use crate::goflags::parse_duration;
-use crate::hostport;
-use crate::mdns;
+use thane_daemon::agent::readers;
+use thane_daemon::events::filter::EventFilter;
+use thane_daemon::{base64_key, mdns};
+use thane_term::goflags::parse_duration;
+use thane_term::hostport;
 
 /// Parses a configuration file: as TOML if it has that extension, and otherwise as JSON.
 ///
 /// # Errors
 /// The error, formatted for display.
 pub fn configuration(name: &str, text: &[u8]) -> Result<(), String> {
-    readers::configuration(name, text)
+    readers::configuration(name, text).map_err(|error| error.to_string())
 }
 
 /// Parses the bytes as a backup, and also as the records inside one, which bypasses the checksums.
@@ -24,8 +24,8 @@ pub fn configuration(name: &str, text: &[u8]) -> Result<(), String> {
 /// # Errors
 /// If the bytes are not a valid backup.
 pub fn backup(bytes: &[u8]) -> Result<(), String> {
-    drop(crate::backup::read_unverified(bytes));
-    crate::backup::Backup::read(bytes).map(drop).map_err(|error| error.to_string())
+    drop(thane_api::backup::read_unverified(bytes));
+    thane_api::backup::Backup::read(bytes).map(drop).map_err(|error| error.to_string())
 }
 
 /// Parses a policy file, and returns its rules as `thane acl policy show` prints them.
@@ -33,7 +33,7 @@ pub fn backup(bytes: &[u8]) -> Result<(), String> {
 /// # Errors
 /// The errors, formatted for display.
 pub fn policy_file(text: &str) -> Result<String, Vec<String>> {
-    crate::policy_file::parse("policy.hcl", text).map(|file| crate::policy_file::render(&file.rules))
+    thane_api::policy_file::parse("policy.hcl", text).map(|file| thane_api::policy_file::render(&file.rules))
 }
 
 /// Reads a tags file.
@@ -41,7 +41,7 @@ pub fn policy_file(text: &str) -> Result<String, Vec<String>> {
 /// # Errors
 /// The error, formatted for display.
 pub fn tags_file(text: &[u8]) -> Result<BTreeMap<String, String>, String> {
-    readers::tags(text)
+    readers::tags(text).map_err(|error| error.to_string())
 }
 
 /// Encodes tags as a tags file.
@@ -63,6 +63,6 @@ pub fn discovery_answers(packet: &[u8]) -> Vec<Vec<u8>> {
 pub fn small_texts(text: &str) {
     drop(parse_duration(text));
     drop(hostport::split(text));
-    drop(readers::key(text));
+    drop(base64_key::decode(text));
     drop(EventFilter::parse_list(text));
 }

@@ -129,7 +129,7 @@ pub(crate) struct Context {
     pub(crate) vivaldi: Option<VivaldiClient>,
     pub(crate) near: Near,
     /// The coordinate that was last sent to other members.
-    pub(crate) told: Option<Coordinate>,
+    pub(crate) advertised: Option<Coordinate>,
 }
 
 impl Context {
@@ -188,7 +188,7 @@ impl Context {
             last_dropped_packet: None,
             vivaldi,
             near: Near::default(),
-            told: None,
+            advertised: None,
             streams: BTreeMap::new(),
             next_stream: 0,
             identities: None,

@@ -124,7 +124,7 @@ pub struct Node {
 /// exceed the probe interval.
 const PAUSE_MIN: Duration = Duration::from_secs(1);
 /// Maximum capacity of the output queue that is retained between inputs.
-const OUTPUTS_KEPT: usize = 64;
+const OUTPUTS_RETAINED: usize = 64;
 /// Maximum cluster size at which debug builds check the invariants after every input. The check visits every member.
 const CHECKED_MEMBERS_MAX: usize = 48;
 
@@ -205,7 +205,7 @@ impl Node {
     /// Returns the driver's next task, or `None` if there is nothing to do for now.
     pub fn poll_output(&mut self) -> Option<Output> {
         let output = self.cx.outputs.pop_front();
-        if output.is_none() && self.cx.outputs.capacity() > OUTPUTS_KEPT {
+        if output.is_none() && self.cx.outputs.capacity() > OUTPUTS_RETAINED {
             // Joining a large cluster emits a burst of one event per member. That capacity will not be needed again.
             self.cx.outputs = VecDeque::new();
         }
@@ -246,63 +246,44 @@ impl Node {
 
     /// Handles a UDP packet. `from` is the source address reported by the operating system.
     pub fn handle_packet(&mut self, now: Time, from: SocketAddr, packet: Bytes) {
-        self.advance(now);
-        self.packet_arrived(from, packet);
-        self.settle();
+        self.input(now, |node| node.packet_arrived(from, packet));
     }
 
     /// Handles a report from the operating system that a packet to this address could not be delivered, such as
     /// "unreachable".
     pub fn handle_send_failed(&mut self, now: Time, to: SocketAddr, error: &str) {
-        self.advance(now);
-        self.detector.send_failed(&mut self.cx, to, error);
-        self.settle();
+        self.input(now, |node| node.detector.send_failed(&mut node.cx, to, error));
     }
 
     /// Handles a stream opened by a peer. Returns `None` if too many streams are open, in which case the driver must
     /// close it without a reply.
     pub fn handle_stream_accepted(&mut self, now: Time, from: SocketAddr) -> Option<StreamId> {
-        self.advance(now);
-        let stream = self.stream_accepted(from);
-        self.settle();
-        stream
+        self.input(now, |node| node.stream_accepted(from))
     }
 
     /// Reports that a stream requested by [`Output::Dial`] has connected.
     pub fn handle_stream_connected(&mut self, now: Time, stream: StreamId) {
-        self.advance(now);
-        // A TLS stream counts as connected only once the peer's hello has arrived.
-        if let Some(stream) = self.cx.stream_for(stream).filter(|stream| !self.cx.is_secure(*stream)) {
-            self.stream_connected(stream);
-        }
-        self.settle();
+        self.stream_input(now, stream, |node, stream| {
+            // A TLS stream counts as connected only once the peer's hello has arrived.
+            if !node.cx.is_secure(stream) {
+                node.stream_connected(stream);
+            }
+        });
     }
 
     /// Handles bytes received on a stream. They may be split into chunks of any size.
     pub fn handle_stream_data(&mut self, now: Time, stream: StreamId, bytes: &[u8]) {
-        self.advance(now);
-        if let Some(stream) = self.cx.stream_for(stream) {
-            self.stream_data(stream, bytes);
-        }
-        self.settle();
+        self.stream_input(now, stream, |node, stream| node.stream_data(stream, bytes));
     }
 
     /// Reports that the peer has finished sending on a stream.
     pub fn handle_stream_ended(&mut self, now: Time, stream: StreamId) {
-        self.advance(now);
-        if let Some(stream) = self.cx.stream_for(stream) {
-            self.stream_ended(stream);
-        }
-        self.settle();
+        self.stream_input(now, stream, Self::stream_ended);
     }
 
     /// Reports that a stream failed to connect or broke. The core forgets the stream, so no [`Output::Close`] follows.
     pub fn handle_stream_failed(&mut self, now: Time, stream: StreamId, failure: StreamFailure) {
-        self.advance(now);
-        if let Some(stream) = self.cx.stream_for(stream) {
-            self.stream_failed(stream, failure);
-        }
-        self.settle();
+        self.stream_input(now, stream, |node, stream| node.stream_failed(stream, failure));
     }
 
     // ---- commands ----
@@ -313,10 +294,7 @@ impl Node {
     /// # Errors
     /// [`CommandError::JoinAfterLeave`].
     pub fn join(&mut self, now: Time, addrs: &[SocketAddr], replay: Replay) -> Result<OpId, CommandError> {
-        self.advance(now);
-        let op = self.start_join(addrs, replay);
-        self.settle();
-        op
+        self.input(now, |node| node.start_join(addrs, replay))
     }
 
     /// Leaves the cluster gracefully by announcing the leave and waiting for it to propagate. Completes with
@@ -325,10 +303,7 @@ impl Node {
     /// # Errors
     /// [`CommandError::LeaveInProgress`].
     pub fn leave(&mut self, now: Time) -> Result<OpId, CommandError> {
-        self.advance(now);
-        let op = self.start_leave();
-        self.settle();
-        op
+        self.input(now, Self::start_leave)
     }
 
     /// Announces that a failed member has left permanently. Completes with [`crate::Outcome::ForceLeave`]. If the
@@ -338,10 +313,7 @@ impl Node {
     /// # Errors
     /// [`CommandError::Stopped`] after a leave.
     pub fn force_leave(&mut self, now: Time, name: &str, prune: Prune) -> Result<OpId, CommandError> {
-        self.advance(now);
-        let op = self.start_force_leave(name, prune);
-        self.settle();
-        op
+        self.input(now, |node| node.start_force_leave(name, prune))
     }
 
     /// Sends a user event to every member, and to the local application. Returns its Lamport time.
@@ -356,10 +328,7 @@ impl Node {
         payload: &[u8],
         coalesce: bool,
     ) -> Result<u64, CommandError> {
-        self.advance(now);
-        let ltime = self.serf.user_events.send(&mut self.cx, name, payload, coalesce);
-        self.settle();
-        ltime
+        self.input(now, |node| node.serf.user_events.send(&mut node.cx, name, payload, coalesce))
     }
 
     /// Replaces this node's tags and announces them. Completes with [`crate::Outcome::SetTags`].
@@ -367,10 +336,7 @@ impl Node {
     /// # Errors
     /// [`CommandError::TagsTooLarge`], in which case the tags are unchanged.
     pub fn set_tags(&mut self, now: Time, tags: Tags) -> Result<OpId, CommandError> {
-        self.advance(now);
-        let op = self.start_set_tags(tags);
-        self.settle();
-        op
+        self.input(now, |node| node.start_set_tags(tags))
     }
 
     /// Sends a query to some or all members. Replies arrive as [`Output::Reply`], ending with
@@ -386,17 +352,12 @@ impl Node {
         payload: &[u8],
         params: &QueryParams,
     ) -> Result<QueryId, CommandError> {
-        self.advance(now);
-        let query = self.start_query(name, payload, params);
-        self.settle();
-        query
+        self.input(now, |node| node.start_query(name, payload, params))
     }
 
     /// Cancels a query that this node sent. No more replies follow, not even the final `Done`.
     pub fn cancel_query(&mut self, now: Time, query: QueryId) {
-        self.advance(now);
-        self.serf.queries.cancel(&mut self.cx, query);
-        self.settle();
+        self.input(now, |node| node.serf.queries.cancel(&mut node.cx, query));
     }
 
     /// Responds to a query that was delivered as [`Event::Query`](crate::Event::Query). Each query accepts one
@@ -405,10 +366,7 @@ impl Node {
     /// # Errors
     /// Fails if the query is unknown, has expired or already has a response, or if the payload is too large.
     pub fn respond(&mut self, now: Time, query: QueryToken, payload: &[u8]) -> Result<(), RespondError> {
-        self.advance(now);
-        let result = self.serf.queries.respond(&mut self.cx, query, payload);
-        self.settle();
-        result
+        self.input(now, |node| node.serf.queries.respond(&mut node.cx, query, payload))
     }
 
     /// Changes or lists the keys of all live members. Completes with [`crate::Outcome::Keys`]. For `relay_factor`, see
@@ -417,17 +375,13 @@ impl Node {
     /// # Errors
     /// Fails if too many queries are in progress.
     pub fn keys(&mut self, now: Time, command: &KeyCommand, relay_factor: u8) -> Result<OpId, CommandError> {
-        self.advance(now);
-        let op = self.start_keys(command, relay_factor);
-        self.settle();
-        op
+        self.input(now, |node| node.start_keys(command, relay_factor))
     }
 
     /// Reports the result of writing the keyring for [`Output::PersistKeyring`].
     pub fn handle_keyring_persisted(&mut self, now: Time, token: u64, result: Result<(), String>) {
-        self.advance(now);
-        self.serf.keyring_persisted(&mut self.cx, token, result);
-        self.settle();
+        let result = result.map_err(crate::Error::internal);
+        self.input(now, |node| node.serf.keyring_persisted(&mut node.cx, token, result));
     }
 
     // ---- getters ----
@@ -552,6 +506,19 @@ impl Node {
 
     // ---- used by every part ----
 
+    /// Processes one input: advances the clock, calls `handle`, and carries out what follows from it.
+    pub(crate) fn input<R>(&mut self, now: Time, handle: impl FnOnce(&mut Self) -> R) -> R {
+        self.advance(now);
+        let result = handle(self);
+        self.settle();
+        result
+    }
+
+    /// Processes an input about a stream, which the driver may know under another ID.
+    fn stream_input(&mut self, now: Time, driver_id: StreamId, handle: impl FnOnce(&mut Self, StreamId)) {
+        self.input(now, |node| node.cx.stream_for(driver_id).map(|id| handle(node, id)));
+    }
+
     /// Advances the clock, and treats a late wake-up as a pause of this node rather than a failure of other members.
     pub(crate) fn advance(&mut self, now: Time) {
         // The node was running when it handled the last input, even if timers are overdue.
@@ -581,7 +548,7 @@ impl Node {
         if let Some(held) = &mut self.cx.held {
             held.excused += late;
         }
-        self.push_pull_with_somebody();
+        self.push_pull_with_random_peer();
     }
 
     fn fire(&mut self, timer: Timer) {

@@ -296,9 +296,9 @@ impl SnapshotLog {
     /// the clock is past every recorded event, either another implementation wrote it (Serf records no events) or the
     /// node had left. In that case, no event up to the clock is delivered again.
     fn dealt_with(&self) -> (u64, u64) {
-        let told = self.marks.declined.max(self.seen.newest().unwrap_or(0));
-        let declined = if self.marks.event > told { self.marks.event } else { self.marks.declined };
-        (self.marks.event.max(told), declined)
+        let delivered = self.marks.declined.max(self.seen.newest().unwrap_or(0));
+        let declined = if self.marks.event > delivered { self.marks.event } else { self.marks.declined };
+        (self.marks.event.max(delivered), declined)
     }
 
     /// Returns the state to restore into the named node. Members whose address cannot be parsed are omitted.

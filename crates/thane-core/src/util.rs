@@ -11,3 +11,10 @@ pub(crate) mod name_index;
 pub(crate) mod pattern;
 pub(crate) mod rng;
 pub(crate) mod time;
+
+/// Returns the bytes that an encoder writes.
+pub(crate) fn encoded(encode: impl FnOnce(&mut Vec<u8>)) -> Vec<u8> {
+    let mut bytes = Vec::new();
+    encode(&mut bytes);
+    bytes
+}

@@ -18,7 +18,7 @@ use crate::query::Transport;
 /// Maximum number of concurrent queries to recursors. Additional queries fail immediately.
 const OUTSTANDING_MAX: usize = 512;
 /// How long to wait for a recursor before trying the next. (Consul: `recursor_timeout`.)
-const PATIENCE: Duration = Duration::from_secs(2);
+const QUERY_TIMEOUT: Duration = Duration::from_secs(2);
 /// The UDP payload size that this server advertises in its own queries. Packets of this size are never fragmented.
 const PACKET_BYTES: u16 = 1232;
 /// Maximum number of addresses to use for one host.
@@ -57,7 +57,7 @@ impl Recursors {
                     Transport::Tcp => by_stream(*server, question).await,
                 }
             };
-            match timeout(PATIENCE, queried)
+            match timeout(QUERY_TIMEOUT, queried)
                 .await
                 .unwrap_or_else(|_elapsed| Err(io::ErrorKind::TimedOut.into()))
             {

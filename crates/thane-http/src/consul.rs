@@ -1,7 +1,7 @@
 //! Consul's HTTP API.
 //!
-//! A handler takes [`Api`] as axum's state, and any of these extractors: [`Params`](crate::Params), `params::Name` (the
-//! end of the path) and `params::Content` (the body). It returns `Result<Response, ApiError>`, which comes from
+//! A handler takes a `params::ApiRequest` (the [`Api`], the principal, the end of the path and the query parameters) or
+//! only the parts that it needs, and `params::Content` (the body). It returns `Result<Response, ApiError>`, which comes from
 //! `blocking::respond` if it supports blocking queries, and otherwise from `blocking::json`. The server handles the
 //! [`CommonParams`], unsupported methods, compression and `pretty` for all routes.
 //!

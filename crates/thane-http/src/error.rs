@@ -36,6 +36,16 @@ impl ApiError {
         Self::new(StatusCode::REQUEST_TIMEOUT, "The request body took too long")
     }
 
+    /// Creates a 413 error, for a request or a response that exceeds a limit.
+    pub(crate) fn too_large(text: impl Into<String>) -> Self {
+        Self::new(StatusCode::PAYLOAD_TOO_LARGE, text)
+    }
+
+    /// Creates a 501 error, for a feature that this agent lacks.
+    pub(crate) fn not_implemented(text: impl Into<String>) -> Self {
+        Self::new(StatusCode::NOT_IMPLEMENTED, text)
+    }
+
     /// Creates a 500 error, for a failure that is not the client's fault.
     pub fn internal(why: impl fmt::Display) -> Self {
         Self::new(StatusCode::INTERNAL_SERVER_ERROR, why.to_string())

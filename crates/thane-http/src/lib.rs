@@ -26,7 +26,6 @@ use std::sync::Arc;
 
 use axum::Router;
 use axum::body::Body;
-use axum::http::StatusCode;
 use thane::access::{Authorizer, AuthorizerSettings};
 use thane_services::Registry;
 
@@ -87,9 +86,7 @@ pub trait Control: fmt::Debug + Send + Sync {
     /// # Errors
     /// If the cluster has no voters, or they are not known yet. By default, their state is not available.
     fn raft_status(&self) -> BoxFuture<'_, Result<RaftStatus, ApiError>> {
-        Box::pin(async {
-            Err(ApiError::new(StatusCode::NOT_IMPLEMENTED, "this application does not report on voters"))
-        })
+        Box::pin(async { Err(ApiError::not_implemented("this application does not report on voters")) })
     }
 
     /// Takes a backup of the cluster. If `is_stale` is true, the implementation must not wait for the voters.
@@ -110,7 +107,7 @@ pub trait Control: fmt::Debug + Send + Sync {
 }
 
 fn no_backups() -> ApiError {
-    ApiError::new(StatusCode::NOT_IMPLEMENTED, "this application does not support backups")
+    ApiError::not_implemented("this application does not support backups")
 }
 
 /// Settings of the API.

@@ -4,10 +4,11 @@ use std::convert::Infallible;
 use std::time::Duration;
 
 use axum::extract::{FromRequest, FromRequestParts, RawPathParams, Request};
-use axum::http::StatusCode;
 use axum::http::request::Parts;
 use bytes::Bytes;
 use http_body_util::{BodyExt, LengthLimitError, Limited};
+use serde::de::DeserializeOwned;
+use serde_json::Value;
 use thane::access::Principal;
 
 use super::{Api, ApiError};
@@ -40,6 +41,11 @@ impl Params {
     /// The first value of a parameter.
     pub fn get(&self, name: &str) -> Option<&str> {
         self.0.iter().find(|(key, _)| key == name).map(|(_, value)| value.as_str())
+    }
+
+    /// Like [`Params::get`], but an empty value counts as missing.
+    pub(crate) fn nonempty(&self, name: &str) -> Option<&str> {
+        self.get(name).filter(|value| !value.is_empty())
     }
 
     /// All values of a parameter.
@@ -100,6 +106,54 @@ impl<S: Send + Sync> FromRequestParts<S> for Name {
     }
 }
 
+/// The parts of a request that most handlers need.
+#[derive(Debug)]
+pub(crate) struct ApiRequest {
+    pub(crate) api: Api,
+    pub(crate) principal: Principal,
+    /// See [`Name`].
+    pub(crate) name: String,
+    pub(crate) params: Params,
+}
+
+impl FromRequestParts<Api> for ApiRequest {
+    type Rejection = ApiError;
+
+    async fn from_request_parts(parts: &mut Parts, api: &Api) -> Result<Self, ApiError> {
+        let principal = Principal::from_request_parts(parts, api).await?;
+        let Name(name) = Name::from_request_parts(parts, api).await?;
+        let Ok(params) = Params::from_request_parts(parts, api).await;
+        Ok(Self { api: api.clone(), principal, name, params })
+    }
+}
+
+/// Rejects an empty [`Name`] with Consul's message, such as `Missing key name`.
+pub(crate) fn ensure_given(name: &str, what: &str) -> Result<(), ApiError> {
+    if name.is_empty() { Err(ApiError::bad_request(format!("Missing {what}"))) } else { Ok(()) }
+}
+
+/// Decodes a JSON body into a type with lowercase field names. The keys inside the fields named in `maps` keep their case.
+pub(crate) fn parse_like_go<T: DeserializeOwned>(body: &[u8], maps: &[&str]) -> serde_json::Result<T> {
+    serde_json::from_value(normalize(serde_json::from_slice(body)?, maps))
+}
+
+/// Converts field names to lowercase and drops null fields, because Go's decoder ignores both case and nulls. The JSON
+/// parser has already limited the nesting depth.
+fn normalize(value: Value, maps: &[&str]) -> Value {
+    let field = |(name, value): (String, Value)| {
+        let name = name.to_ascii_lowercase();
+        let value = if maps.contains(&name.as_str()) { value } else { normalize(value, maps) };
+        (name, value)
+    };
+    match value {
+        Value::Array(elements) => elements.into_iter().map(|element| normalize(element, maps)).collect(),
+        Value::Object(fields) => {
+            fields.into_iter().filter(|(_, value)| !value.is_null()).map(field).collect()
+        }
+        scalar => scalar,
+    }
+}
+
 /// The body of a request, subject to the size and time limits.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub(crate) struct Content(pub(crate) Bytes);
@@ -111,10 +165,9 @@ impl<S: Sync> FromRequest<S> for Content {
         let body = Limited::new(request.into_body(), BODY_BYTES_MAX).collect();
         match tokio::time::timeout(BODY_TIME_MAX, body).await {
             Ok(Ok(body)) => Ok(Self(body.to_bytes())),
-            Ok(Err(error)) if error.is::<LengthLimitError>() => Err(ApiError::new(
-                StatusCode::PAYLOAD_TOO_LARGE,
-                format!("Request body too large, max size: {BODY_BYTES_MAX} bytes"),
-            )),
+            Ok(Err(error)) if error.is::<LengthLimitError>() => {
+                Err(ApiError::too_large(format!("Request body too large, max size: {BODY_BYTES_MAX} bytes")))
+            }
             Ok(Err(_)) => Err(ApiError::bad_request("The request body ended early")),
             Err(_) => Err(ApiError::body_timeout()),
         }

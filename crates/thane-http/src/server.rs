@@ -26,7 +26,7 @@ use std::future::poll_fn;
 use std::io;
 use std::net::{IpAddr, SocketAddr};
 use std::path::Path;
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError, RwLock};
+use std::sync::{Arc, Mutex, RwLock};
 use std::task::Poll;
 use std::time::Duration;
 
@@ -37,6 +37,7 @@ use hyper_util::rt::{TokioIo, TokioTimer};
 use rustls::pki_types::pem::PemObject;
 use rustls::pki_types::{CertificateDer, PrivateKeyDer};
 use thane::access::Client;
+use thane::sync::{lock, read_lock, write_lock};
 use tokio::task::JoinSet;
 use tokio_rustls::TlsAcceptor;
 
@@ -117,11 +118,11 @@ impl Tls {
     /// Uses another certificate and key for all new connections. Open connections are not affected.
     pub fn replace(&self, renewed: &Self) {
         let renewed = renewed.acceptor();
-        *self.0.write().unwrap_or_else(PoisonError::into_inner) = renewed;
+        *write_lock(&self.0) = renewed;
     }
 
     fn acceptor(&self) -> TlsAcceptor {
-        self.0.read().unwrap_or_else(PoisonError::into_inner).clone()
+        read_lock(&self.0).clone()
     }
 }
 
@@ -271,12 +272,8 @@ impl Server {
 struct Slots(Arc<Mutex<BTreeMap<IpAddr, usize>>>);
 
 impl Slots {
-    fn lock(&self) -> MutexGuard<'_, BTreeMap<IpAddr, usize>> {
-        self.0.lock().unwrap_or_else(PoisonError::into_inner)
-    }
-
     fn take(&self, address: IpAddr, max: usize) -> Option<Slot> {
-        let mut taken = self.lock();
+        let mut taken = lock(&self.0);
         let count = taken.entry(address).or_default();
         if *count >= max {
             return None;
@@ -295,7 +292,7 @@ struct Slot {
 
 impl Drop for Slot {
     fn drop(&mut self) {
-        let mut taken = self.slots.lock();
+        let mut taken = lock(&self.slots.0);
         if let Some(count) = taken.get_mut(&self.address) {
             *count -= 1;
             if *count == 0 {

@@ -53,5 +53,5 @@ pub fn begin_anew(folder: &Path, name: &str, reserved: u64) -> Result<(), String
         (VOTE, encode(&Vote::new(TERM, own))),
     ];
     let of_group = |group| rows.clone().map(|(name, value)| Write::Set { group, name, value }).into_iter();
-    file.commit(&(0..groups).flat_map(of_group).collect::<Vec<_>>())
+    Ok(file.commit(&(0..groups).flat_map(of_group).collect::<Vec<_>>())?)
 }

@@ -4,16 +4,22 @@
 use std::collections::{BTreeMap, VecDeque};
 use std::ops::Range;
 use std::path::Path;
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::sync::{Arc, Mutex};
 use std::time::Duration;
 
 use bytes::Bytes;
-use redb::{ReadableDatabase as _, ReadableTable as _, TableDefinition, TableError, WriteTransaction};
+use redb::{
+    Key, ReadTransaction, ReadableDatabase as _, ReadableTable as _, TableDefinition, TableError,
+    WriteTransaction,
+};
+use thane::sync::lock;
 use thane_storage::journal::{Checkpoint, Journal, JournalError};
 use thane_wire::DecodeError;
 use thane_wire::msgpack::{Reader, Writer};
 use tokio::sync::{mpsc, oneshot};
 use tokio::time::Instant;
+
+use crate::disk_error::DiskError;
 
 /// The name of the database file in the data directory.
 pub(crate) const FILE: &str = thane_storage::VOTER_FILE;
@@ -54,11 +60,7 @@ impl Content {
         match write {
             Write::Entry { group, index, entry } => _ = self.log.insert((*group, *index), entry.clone()),
             Write::Remove { group, from, until } => {
-                let gone: Vec<(u32, u64)> =
-                    self.log.range((*group, *from)..(*group, *until)).map(|(key, _)| *key).collect();
-                for key in gone {
-                    self.log.remove(&key);
-                }
+                self.log.retain(|(of, index), _| of != group || !(from..until).contains(&index));
             }
             Write::Set { group, name, value } => {
                 self.state.insert((*group, (*name).to_owned()), value.clone());
@@ -70,7 +72,7 @@ impl Content {
 /// The storage behind a [`Disk`].
 pub(crate) trait Store: Send + 'static {
     /// Commits these writes atomically and durably.
-    fn commit(&mut self, writes: &[Write]) -> Result<(), String>;
+    fn commit(&mut self, writes: &[Write]) -> Result<(), DiskError>;
 }
 
 /// A database with a write-ahead journal.
@@ -82,59 +84,53 @@ pub(crate) struct File {
 }
 
 impl File {
-    pub(crate) fn open(folder: &Path) -> Result<Self, String> {
+    pub(crate) fn open(folder: &Path) -> Result<Self, DiskError> {
         let path = folder.join(FILE);
         let gone: Arc<Mutex<BTreeMap<u32, u64>>> = Arc::default();
         let known = Arc::clone(&gone);
         let checkpoint: Checkpoint = Arc::new(move |transaction, records| {
-            let gone: BTreeMap<u32, u64> = known.lock().unwrap_or_else(PoisonError::into_inner).clone();
+            let gone: BTreeMap<u32, u64> = lock(&known).clone();
             merge_journal(transaction, records, &gone)
         });
-        let opened: Result<Journal, JournalError> =
-            Journal::open(&path, CACHE_BYTES, JOURNAL_BYTES, &checkpoint);
-        let journal = opened.map_err(|error| match error {
-            JournalError::InUse => {
-                format!("{} is in use by another member; give each member its own data directory", path.display())
-            }
-            JournalError::Io(error) => format!("{}: {error}", path.display()),
-            other => format!(
-                "{} cannot be read: {other}; move it aside, and the other voters will re-add this member as a new voter",
-                path.display()
-            ),
-        })?;
+        let journal =
+            Journal::open(&path, CACHE_BYTES, JOURNAL_BYTES, &checkpoint).map_err(|error| match error {
+                JournalError::InUse => DiskError::InUse(path),
+                JournalError::Io(error) => DiskError::Io(path.display().to_string(), error.into()),
+                other => DiskError::Unreadable(path, other.into()),
+            })?;
         Ok(Self { journal, gone })
     }
 
-    pub(crate) fn read(&mut self) -> Result<Content, String> {
-        self.try_read().map_err(|error| error.to_string())
+    pub(crate) fn read(&mut self) -> Result<Content, DiskError> {
+        Ok(self.try_read()?)
     }
 
     fn try_read(&mut self) -> Result<Content, redb::Error> {
         let mut content = Content::default();
         let transaction = self.journal.database()?.begin_read()?;
-        match transaction.open_table(LOG) {
-            Ok(table) => {
-                for row in table.iter()? {
-                    let (key, value) = row?;
-                    content.log.insert(key.value(), Bytes::copy_from_slice(value.value()));
-                }
-            }
-            Err(TableError::TableDoesNotExist(_)) => {}
-            Err(error) => return Err(error.into()),
-        }
-        match transaction.open_table(STATE) {
-            Ok(table) => {
-                for row in table.iter()? {
-                    let (key, value) = row?;
-                    let (group, name) = key.value();
-                    content.state.insert((group, name.to_owned()), Bytes::copy_from_slice(value.value()));
-                }
-            }
-            Err(TableError::TableDoesNotExist(_)) => {}
-            Err(error) => return Err(error.into()),
-        }
+        for_each_row(&transaction, LOG, |key, entry| _ = content.log.insert(key, entry))?;
+        for_each_row(&transaction, STATE, |(group, name), value| {
+            content.state.insert((group, name.to_owned()), value);
+        })?;
         Ok(content)
     }
+}
+
+/// Visits the rows of a table. A table that does not exist has none.
+fn for_each_row<K: Key + 'static>(
+    transaction: &ReadTransaction,
+    table: TableDefinition<'_, K, &'static [u8]>,
+    mut visit: impl FnMut(K::SelfType<'_>, Bytes),
+) -> Result<(), redb::Error> {
+    let table = match transaction.open_table(table) {
+        Err(TableError::TableDoesNotExist(_)) => return Ok(()),
+        table => table?,
+    };
+    for row in table.iter()? {
+        let (key, value) = row?;
+        visit(key.value(), Bytes::copy_from_slice(value.value()));
+    }
+    Ok(())
 }
 
 fn write_writes(w: &mut Writer<'_>, writes: &[Write]) {
@@ -227,12 +223,11 @@ impl<'a> NetChanges<'a> {
 }
 
 impl Store for File {
-    fn commit(&mut self, writes: &[Write]) -> Result<(), String> {
-        let committed = self.journal.commit(|out| write_writes(&mut Writer::rpc(out), writes));
-        committed.map_err(|error| error.to_string())?;
+    fn commit(&mut self, writes: &[Write]) -> Result<(), DiskError> {
+        self.journal.commit(|out| write_writes(&mut Writer::rpc(out), writes))?;
         for write in writes {
             if let Write::Remove { group, from: 0, until } = write {
-                let mut gone = self.gone.lock().unwrap_or_else(PoisonError::into_inner);
+                let mut gone = lock(&self.gone);
                 // An open-ended removal is a truncation, after which these indexes are reused.
                 if *until < u64::MAX {
                     gone.insert(*group, *until)
@@ -245,7 +240,7 @@ impl Store for File {
     }
 }
 
-type Done = oneshot::Sender<Result<(), String>>;
+type Done = oneshot::Sender<Result<(), DiskError>>;
 /// A token that is held while the file is open. The receiver waits until all clones are dropped.
 pub(crate) type OpenToken = std::sync::mpsc::Sender<()>;
 
@@ -304,15 +299,15 @@ impl Disk {
     }
 
     /// Queues writes. The receiver gets the result when they are durable.
-    pub(crate) fn write(&self, writes: Vec<Write>) -> oneshot::Receiver<Result<(), String>> {
+    pub(crate) fn write(&self, writes: Vec<Write>) -> oneshot::Receiver<Result<(), DiskError>> {
         let (done, answer) = oneshot::channel();
         // If the writer has exited, the receiver sees a closed channel.
         _ = self.writes.send((writes, done));
         answer
     }
 
-    pub(crate) async fn write_and_wait(&self, writes: Vec<Write>) -> Result<(), String> {
-        self.write(writes).await.unwrap_or_else(|_ended| Err("the disk writer has stopped".to_owned()))
+    pub(crate) async fn write_and_wait(&self, writes: Vec<Write>) -> Result<(), DiskError> {
+        self.write(writes).await.unwrap_or(Err(DiskError::Stopped))
     }
 
     /// How long the current write has been running, or zero if there is none.
@@ -338,10 +333,6 @@ impl Disk {
         times.sort_unstable();
         (times.get(times.len() / 2).copied().unwrap_or_default(), times.last().copied().unwrap_or_default())
     }
-}
-
-fn lock(times: &Mutex<WriteTimes>) -> MutexGuard<'_, WriteTimes> {
-    times.lock().unwrap_or_else(PoisonError::into_inner)
 }
 
 fn commit(store: &mut impl Store, batch: &mut Vec<(Vec<Write>, Done)>, times: &Mutex<WriteTimes>) {
@@ -406,7 +397,7 @@ mod tests {
                 if rng.chance(0.05) {
                     drop(file);
                     file = File::open(&folder).unwrap();
-                    assert_eq!(file.read().as_ref(), Ok(&expected), "seed {seed}, step {step}");
+                    assert_eq!(file.read().unwrap(), expected, "seed {seed}, step {step}");
                 }
             }
             drop(file);
@@ -436,12 +427,12 @@ mod tests {
         }
         assert_eq!(expected.log.len(), 2);
         let mut file = File::open(&folder).unwrap();
-        assert_eq!(file.read(), Ok(Content::default()));
+        assert_eq!(file.read().unwrap(), Content::default());
         file.commit(&writes).unwrap();
-        assert!(File::open(&folder).unwrap_err().contains("in use by another member"));
+        assert!(matches!(File::open(&folder), Err(DiskError::InUse(_))));
         drop(file);
         let mut file = File::open(&folder).unwrap();
-        assert_eq!(file.read(), Ok(expected.clone()));
+        assert_eq!(file.read().unwrap(), expected);
         // A truncation may remove the whole log.
         let remove = |until| Write::Remove { group: 1, from: 0, until };
         let again = [remove(3), remove(u64::MAX), entry(0)];
@@ -449,7 +440,7 @@ mod tests {
             file.commit(std::slice::from_ref(&write)).unwrap();
             expected.apply(&write);
         }
-        assert_eq!(file.read(), Ok(expected));
+        assert_eq!(file.read().unwrap(), expected);
         std::fs::remove_dir_all(&folder).unwrap();
     }
 }

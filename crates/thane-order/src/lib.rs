@@ -49,6 +49,7 @@
 
 mod disaster_recovery;
 mod disk;
+mod disk_error;
 mod forms;
 #[cfg(test)]
 mod golden;
@@ -182,11 +183,9 @@ impl Settings {
         let Some(folder) = folder else { return Ok(Order { stop: None, stopped: None }) };
         let is_voter = setup.voters.iter().any(|voter| voter == node.name());
         let (token, all_closed) = std::sync::mpsc::channel();
-        let disk = if is_voter || folder.join(disk::FILE).exists() {
-            Some(service::open(&folder, &setup, &token).map_err(StartError::Disk)?)
-        } else {
-            None
-        };
+        let has_disk = is_voter || folder.join(disk::FILE).exists();
+        let disk = has_disk.then(|| service::open(&folder, &setup, &token)).transpose();
+        let disk = disk.map_err(|error| StartError::Disk(error.to_string()))?;
         let (stop, stopping) = oneshot::channel();
         let (ended, stopped) = oneshot::channel();
         let (node, runtime) =

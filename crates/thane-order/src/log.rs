@@ -1,10 +1,19 @@
 //! The Raft log of one group, stored on disk with a copy in memory. Snapshots keep it short.
+//!
+//! A leader replicates an entry while it syncs it (section 10.2.1 of Ongaro's dissertation). Openraft 0.9 replicates only
+//! what has been reported as flushed, so the log reports such an entry early. Three rules keep that safe:
+//!
+//! * The network withholds a follower's response until the entry is [synced](Log::synced) here, and a leader that is a
+//!   quorum by itself reports nothing early. Every committed entry is thus durable on a majority.
+//! * Followers may have an entry that the leader loses in a crash. If the leader resumed its term, it would give a
+//!   different entry the same ID. Its own vote is therefore stored as that of a candidate, which has to win a new election.
+//! * No further entry or vote is written until the sync has succeeded.
 
 use std::collections::BTreeMap;
 use std::fmt::Debug;
 use std::io;
 use std::ops::RangeBounds;
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::sync::{Arc, Mutex, MutexGuard};
 use std::time::Duration;
 
 use bytes::Bytes;
@@ -12,11 +21,13 @@ use openraft::entry::EntryPayload;
 use openraft::storage::{LogFlushed, RaftLogStorage};
 use openraft::{AnyError, LogState, RaftLogReader, StorageError, StorageIOError, Vote};
 use thane::consistent::RestoreStep;
+use thane::sync::lock;
 use thane_wire::DecodeError;
 use tokio::sync::watch;
 use tokio::time::timeout;
 
 use crate::disk::{Content, Disk, Write};
+use crate::disk_error::DiskError;
 use crate::forms::{decode, encode};
 use crate::types::{DiskId, Entry, LogCommand, LogId, TypeConfig};
 
@@ -29,13 +40,17 @@ pub(crate) const VOTE: &str = "vote";
 pub(crate) const COMMITTED: &str = "decided";
 pub(crate) const PURGED: &str = "purged";
 
-#[derive(Debug)]
+#[derive(Debug, Clone)]
 pub(crate) struct Log {
     group: u32,
     disk: Disk,
     cached: Arc<Mutex<CachedLog>>,
     /// The last entry covered by the snapshot on disk. Later entries must not be purged.
-    saved: watch::Sender<Result<Option<LogId>, String>>,
+    saved: watch::Sender<Result<Option<LogId>, DiskError>>,
+    /// The index of the first entry that was reported as flushed, but is still being synced.
+    unsynced: watch::Sender<Result<Option<u64>, DiskError>>,
+    /// This voter, unless a planted bug lets it resume its term.
+    own: Option<DiskId>,
 }
 
 #[derive(Debug, Default)]
@@ -46,17 +61,10 @@ struct CachedLog {
     vote: Option<Vote<DiskId>>,
     committed: Option<LogId>,
     purged: Option<LogId>,
-}
-
-impl Clone for Log {
-    fn clone(&self) -> Self {
-        Self {
-            group: self.group,
-            disk: self.disk.clone(),
-            cached: Arc::clone(&self.cached),
-            saved: self.saved.clone(),
-        }
-    }
+    /// The last appended entry that began a term or changed the voters.
+    last_change: Option<LogId>,
+    /// The vote with which this voter leads, while it may report its entries as flushed early.
+    overlapping: Option<Vote<DiskId>>,
 }
 
 fn size(entry: &Entry) -> usize {
@@ -77,11 +85,16 @@ fn size(entry: &Entry) -> usize {
 }
 
 impl Log {
-    pub(crate) fn open(group: u32, disk: Disk, content: &Content) -> Result<Self, DecodeError> {
+    pub(crate) fn open(
+        group: u32,
+        own: Option<DiskId>,
+        disk: Disk,
+        content: &Content,
+    ) -> Result<Self, DecodeError> {
         let state = |name: &str| content.state.get(&(group, name.to_owned()));
         let log_id = |name| state(name).map_or(Ok(None), decode);
         let mut cached = CachedLog {
-            vote: state(VOTE).map(decode).transpose()?,
+            vote: state(VOTE).map(decode).transpose()?.map(|vote| stored(vote, own)),
             committed: log_id(COMMITTED)?,
             purged: log_id(PURGED)?,
             ..CachedLog::default()
@@ -91,11 +104,43 @@ impl Log {
             cached.bytes += size(&entry);
             cached.entries.insert(*index, entry);
         }
-        Ok(Self { group, disk, cached: Arc::new(Mutex::new(cached)), saved: watch::Sender::new(Ok(None)) })
+        let (saved, unsynced) = (watch::Sender::new(Ok(None)), watch::Sender::new(Ok(None)));
+        Ok(Self { group, disk, cached: Arc::new(Mutex::new(cached)), saved, unsynced, own })
+    }
+
+    /// Lets the leader with this vote replicate while it syncs, until the voters change. Its voters as of `applied` must
+    /// include others.
+    pub(crate) fn overlap(&self, vote: Vote<DiskId>, applied: Option<LogId>) {
+        let mut cached = self.cached();
+        cached.overlapping = (applied >= cached.last_change).then_some(vote);
+    }
+
+    /// Waits until all entries up to this index that were reported as flushed really are.
+    pub(crate) async fn synced(&self, index: u64) -> Result<(), DiskError> {
+        let mut unsynced = self.unsynced.subscribe();
+        let state = unsynced.wait_for(|state| !matches!(state, Ok(Some(first)) if *first <= index)).await;
+        state.map_or(Err(DiskError::Stopped), |state| state.clone().map(drop))
+    }
+
+    /// Waits until a sync has failed that Raft does not know about.
+    pub(crate) async fn failure(&self) -> DiskError {
+        let mut unsynced = self.unsynced.subscribe();
+        let state = unsynced.wait_for(Result::is_err).await;
+        state.ok().and_then(|state| state.clone().err()).unwrap_or(DiskError::Stopped)
+    }
+
+    /// Waits until the leader has appended an entry after this one.
+    pub(crate) async fn grows_past(&self, last: Option<LogId>) {
+        _ = self.unsynced.subscribe().wait_for(|_| self.last() > last).await;
+    }
+
+    /// How long the disk has been busy with its current write.
+    pub(crate) fn busy_for(&self) -> Duration {
+        self.disk.busy_for()
     }
 
     fn cached(&self) -> MutexGuard<'_, CachedLog> {
-        self.cached.lock().unwrap_or_else(PoisonError::into_inner)
+        lock(&self.cached)
     }
 
     pub(crate) fn last(&self) -> Option<LogId> {
@@ -131,7 +176,7 @@ impl Log {
     }
 
     /// Reports that the snapshot up to this entry is on disk, or that the disk has failed.
-    pub(crate) fn saved(&self, last: Result<Option<LogId>, String>) {
+    pub(crate) fn saved(&self, last: Result<Option<LogId>, DiskError>) {
         _ = self.saved.send_replace(last);
     }
 
@@ -146,7 +191,12 @@ impl Log {
     }
 }
 
-fn write_failed(problem: String) -> StorageError<DiskId> {
+/// Returns a vote as it is stored: this voter is never recorded as elected.
+fn stored(vote: Vote<DiskId>, own: Option<DiskId>) -> Vote<DiskId> {
+    Vote { committed: vote.committed && Some(vote.leader_id.node_id) != own, ..vote }
+}
+
+fn write_failed(problem: impl ToString) -> StorageError<DiskId> {
     StorageIOError::write_logs(AnyError::error(problem)).into()
 }
 
@@ -189,7 +239,8 @@ impl RaftLogStorage<TypeConfig> for Log {
     }
 
     async fn save_vote(&mut self, vote: &Vote<DiskId>) -> Result<(), StorageError<DiskId>> {
-        let written = self.set(VOTE, encode(vote));
+        self.synced(u64::MAX).await.map_err(write_failed)?;
+        let written = self.set(VOTE, encode(&stored(*vote, self.own)));
         self.disk.write_and_wait(vec![written]).await.map_err(write_failed)?;
         self.cached().vote = Some(*vote);
         Ok(())
@@ -218,22 +269,34 @@ impl RaftLogStorage<TypeConfig> for Log {
         I: IntoIterator<Item = Entry> + Send,
         I::IntoIter: Send,
     {
-        let mut writes = Vec::new();
-        {
+        self.synced(u64::MAX).await.map_err(write_failed)?;
+        let (mut writes, mut first) = (Vec::new(), None);
+        let overlaps = {
             let mut cached = self.cached();
             for entry in entries {
+                if !matches!(entry.payload, EntryPayload::Normal(_)) {
+                    (cached.last_change, cached.overlapping) = (Some(entry.log_id), None);
+                }
                 let index = entry.log_id.index;
+                first.get_or_insert(index);
                 writes.push(Write::Entry { group: self.group, index, entry: encode(&entry) });
                 cached.bytes += size(&entry);
                 cached.entries.insert(index, entry);
             }
             writes.push(self.set(COMMITTED, encode(&cached.committed)));
-        }
+            cached.vote.is_some() && cached.vote == cached.overlapping
+        };
         let written = self.disk.write(writes);
-        tokio::spawn(async move {
-            let result = written.await.unwrap_or_else(|_ended| Err("the disk writer has stopped".to_owned()));
-            flushed.log_io_completed(result.map_err(io::Error::other));
-        });
+        let written = async { written.await.unwrap_or(Err(DiskError::Stopped)) };
+        if overlaps {
+            let unsynced = self.unsynced.clone();
+            _ = unsynced.send_replace(Ok(first));
+            flushed.log_io_completed(Ok(()));
+            tokio::spawn(Box::pin(async move { _ = unsynced.send_replace(written.await.map(|()| None)) }));
+        } else {
+            // Openraft does nothing else until the entries are flushed.
+            flushed.log_io_completed(written.await.map_err(io::Error::other));
+        }
         Ok(())
     }
 
@@ -251,14 +314,15 @@ impl RaftLogStorage<TypeConfig> for Log {
     /// the voter could not restart.
     async fn purge(&mut self, upto: LogId) -> Result<(), StorageError<DiskId>> {
         let mut saved = self.saved.subscribe();
-        let is_known = |state: &Result<Option<LogId>, String>| {
+        let is_known = |state: &Result<Option<LogId>, DiskError>| {
             state.as_ref().map_or(true, |saved| saved.is_some_and(|id| id.index >= upto.index))
         };
-        let is_saved = match timeout(SNAPSHOT_TIMEOUT, saved.wait_for(is_known)).await {
-            Ok(Ok(saved)) => saved.clone().map(drop),
-            Ok(Err(_)) | Err(_) => Err("the snapshot that replaces the log was not saved".to_owned()),
-        };
-        is_saved.map_err(write_failed)?;
+        match timeout(SNAPSHOT_TIMEOUT, saved.wait_for(is_known)).await {
+            Ok(Ok(saved)) => _ = saved.as_ref().map_err(write_failed)?,
+            Ok(Err(_)) | Err(_) => {
+                return Err(write_failed("the snapshot that replaces the log was not saved"));
+            }
+        }
         {
             let mut cached = self.cached();
             let kept = cached.entries.split_off(&(upto.index + 1));

@@ -39,7 +39,7 @@ pub(crate) trait Member: Clone + Send + Sync + std::fmt::Debug + 'static {
         member: &str,
         service: u8,
         question: Bytes,
-        patience: Duration,
+        timeout: Duration,
     ) -> impl Future<Output = Result<Bytes, CallError>> + Send;
 
     /// Registers a service, and returns its calls.
@@ -119,6 +119,12 @@ pub(crate) enum PlantedBug {
     EndsSessionsByClock,
     /// Revisions do not jump above the leader's clock after a backup is restored.
     FencesFall,
+    /// A leader that stops rejects the proposals that it has appended.
+    RejectsAppended,
+    /// A leader counts its own copy of an entry before it has synced it.
+    CountsUnsynced,
+    /// A leader that restarts resumes its term.
+    ResumesTerm,
 }
 
 /// Rejects a member's request before it reaches the voter, if the caller uses another member's name or proposals are
@@ -146,12 +152,12 @@ impl Member for Node {
         member: &str,
         service: u8,
         question: Bytes,
-        patience: Duration,
+        timeout: Duration,
     ) -> Result<Bytes, CallError> {
         if question.len() > LONG_BYTES {
-            return self.call_apart(member, service, question, patience).await;
+            return self.call_apart(member, service, question, timeout).await;
         }
-        Self::call(self, member, service, question, patience).await
+        Self::call(self, member, service, question, timeout).await
     }
 
     fn serve(&self, service: u8) -> mpsc::Receiver<IncomingCall> {

@@ -14,6 +14,7 @@ use openraft::entry::EntryPayload;
 use tokio::time::{Instant, sleep};
 
 use crate::disk::{Content, FILE, File};
+use crate::disk_error::DiskError;
 use crate::forms::decode;
 use crate::member::{Lineage, Member};
 use crate::raft_group::RaftGroup;
@@ -55,7 +56,7 @@ pub(crate) async fn discard_unused_log<M: Member>(
     member: &M,
     folder: &Path,
     groups: u32,
-) -> Result<bool, String> {
+) -> Result<bool, DiskError> {
     let mut superseded = Vec::new();
     for group in 0..groups {
         if member.lineage(group).await == Lineage::HasPredecessor {
@@ -81,7 +82,8 @@ pub(crate) async fn discard_unused_log<M: Member>(
         member.trust_predecessor(group).await;
     }
     let path = folder.join(FILE);
-    std::fs::remove_file(&path).map_err(|error| format!("cannot delete {}: {error}", path.display()))?;
+    std::fs::remove_file(&path)
+        .map_err(|error| DiskError::Io(format!("cannot delete {}", path.display()), error.into()))?;
     tracing::warn!(target: "thane::order", kind = "order_log_discarded", "discarded this voter's new and unused log, because other members remember an earlier one");
     Ok(true)
 }

@@ -13,17 +13,20 @@ mod requests;
 mod restores;
 mod sessions;
 mod status;
+mod superseded;
 mod versions;
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::atomic::AtomicBool;
-use std::sync::{Arc, Mutex, PoisonError};
+use std::sync::{Arc, Mutex};
 use std::time::Duration;
 
 use bytes::{Bytes, BytesMut};
 use openraft::storage::Snapshot;
 use openraft::{BasicNode, Config, RaftMetrics, SnapshotPolicy};
+use thane::Error;
 use thane::consistent::limits;
+use thane::sync::lock;
 use thane::topics::Sender;
 use tokio::sync::{mpsc, watch};
 use tokio::task::JoinSet;
@@ -37,8 +40,8 @@ use self::followers::Snapshots;
 use self::versions::Admission;
 use crate::disk::{Content, Disk};
 use crate::log::Log;
-use crate::member::{IncomingCall, Member};
-use crate::network::{LastContact, VoterNetwork};
+use crate::member::{IncomingCall, Member, PlantedBug};
+use crate::network::{LastContact, Replication, VoterNetwork};
 use crate::state_machine::{SharedState, StateMachine};
 use crate::types::{ANY_DISK, DiskId, LOG_VERSION, Proposal, Raft, Setup, VoterRequest, VoterResponse};
 
@@ -50,7 +53,7 @@ const PRE_VOTE_SILENCE: Duration = ELECTION_TIMEOUT.saturating_sub(TICK.saturati
 /// How often each voter checks whether it has to send heartbeats, or to campaign.
 const TICK: Duration = Duration::from_millis(50);
 /// If one disk write takes longer than this, the leader stops sending heartbeats, so that another voter is elected.
-const DISK_TIMEOUT: Duration = Duration::from_secs(5);
+pub(crate) const DISK_TIMEOUT: Duration = Duration::from_secs(5);
 /// A voter that has responded within this time counts as reachable.
 const REACHABLE_FOR: Duration = Duration::from_millis(1200);
 /// The timeout for short requests between voters.
@@ -128,19 +131,26 @@ impl<M: Member> RaftGroup<M> {
         disk: Disk,
         content: &Content,
         tasks: &mut JoinSet<()>,
-    ) -> Result<Arc<Self>, String> {
-        let unreadable = |error| format!("the Raft log is damaged: {error}");
+    ) -> Result<Arc<Self>, Error> {
+        let unreadable = |error| Error::unavailable(format!("the Raft log is damaged: {error}"));
         let shared = Arc::default();
-        let log = Log::open(group, disk.clone(), content).map_err(unreadable)?;
+        let log = Log::open(
+            group,
+            (!member.has_bug(PlantedBug::ResumesTerm)).then_some(own),
+            disk.clone(),
+            content,
+        )
+        .map_err(unreadable)?;
         let parts = (disk.clone(), log.clone());
         let state_machine = StateMachine::open(group, member.clone(), parts, content, Arc::clone(&shared))
             .map_err(unreadable)?;
         state_machine.tell_keys().await;
         let network =
             VoterNetwork { group, member: member.clone(), last_contact: Arc::new(LastContact::default()) };
-        let raft = Raft::new(own, Arc::new(config()), network.clone(), log.clone(), state_machine)
+        let replication = Replication { network: network.clone(), log: log.clone() };
+        let raft = Raft::new(own, Arc::new(config()), replication, log.clone(), state_machine)
             .await
-            .map_err(|error| error.to_string())?;
+            .map_err(|error| Error::unavailable(error.to_string()))?;
         let (proposals, waiting) = mpsc::channel(PROPOSALS_MAX);
         let raft_group = Arc::new(Self {
             group,
@@ -199,6 +209,7 @@ impl<M: Member> RaftGroup<M> {
             tokio::select! {
                 changed = metrics.changed() => if changed.is_err() { return "Raft has stopped".to_owned() },
                 _ = given_up.changed() => {}
+                error = self.log.failure() => return error.to_string(),
             }
         }
     }
@@ -303,7 +314,7 @@ impl<M: Member> RaftGroup<M> {
                             |response| VoterResponse::InstallSnapshot(response.vote),
                         )
                     }
-                    Err(problem) => failed(problem),
+                    Err(error) => failed(error.to_string()),
                 }
             }
             VoterRequest::Heartbeat { term: theirs } => {
@@ -336,14 +347,14 @@ impl<M: Member> RaftGroup<M> {
     }
 
     /// Adds a part to the incoming snapshot, and returns the whole state when it is complete.
-    fn assemble(&self, id: &str, offset: u64, size: u64, part: &[u8]) -> Result<Option<Bytes>, String> {
-        let mut incoming = self.incoming_snapshot.lock().unwrap_or_else(PoisonError::into_inner);
+    fn assemble(&self, id: &str, offset: u64, size: u64, part: &[u8]) -> Result<Option<Bytes>, Error> {
+        let mut incoming = lock(&self.incoming_snapshot);
         if offset == 0 {
             *incoming = (id.to_owned(), BytesMut::new());
         }
         let (current, state) = &mut *incoming;
         if current != id || state.len() as u64 != offset || size > STATE_BYTES_MAX {
-            return Err("received a snapshot chunk out of order".to_owned());
+            return Err(Error::invalid("received a snapshot chunk out of order"));
         }
         state.extend_from_slice(part);
         Ok((state.len() as u64 >= size).then(|| std::mem::take(state).freeze()))

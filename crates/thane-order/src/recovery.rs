@@ -9,12 +9,13 @@ use thane_wire::DecodeError;
 use thane_wire::wire;
 
 use crate::disk::{Content, File, Store as _, Write};
+use crate::disk_error::DiskError;
 use crate::forms::{decode, encode};
 use crate::log::{COMMITTED, PURGED, VOTE};
 use crate::sequencer::Sequencer;
-use crate::service::{SETUP, identity, identity_row};
+use crate::service::{SETUP, identity, identity_row, random_disk_id};
 use crate::state_machine::{SNAPSHOT, StoredSnapshot};
-use crate::types::{ANY_DISK, DiskId, Entry, SnapshotMeta};
+use crate::types::{DiskId, Entry, SnapshotMeta};
 
 /// Minimum term of a recovered log. A recovery skips this many terms, so that its term is above any term that a lost
 /// voter may have started.
@@ -30,8 +31,8 @@ pub struct Recovered {
 /// Makes the voter in this data directory the only voter of its groups. Its member must not be running. Entries that it
 /// does not have are lost.
 ///
-/// The other voters must not return with their old data: two of them would form a quorum and continue the old log
-/// (split brain).
+/// Voters that return with their old data stop as soon as they reach the recovered voter. Until then, two of them can
+/// form a quorum and continue the old log.
 ///
 /// # Errors
 /// If the directory contains no voter data, or the data cannot be modified.
@@ -81,16 +82,12 @@ fn lacks_snapshot(content: &Content, groups: u32) -> Result<bool, DecodeError> {
 
 /// Clears a disk that is [missing a snapshot](lacks_snapshot) and gives it a new ID, so that it rejoins its groups as a
 /// new node. Such a disk never bootstraps a log.
-pub(crate) fn reset_incomplete_disk(content: &mut Content) -> Result<Vec<Write>, String> {
+pub(crate) fn reset_incomplete_disk(content: &mut Content) -> Result<Vec<Write>, DiskError> {
     let Some((_, groups)) = identity(content)? else { return Ok(Vec::new()) };
-    if !lacks_snapshot(content, groups)
-        .map_err(|error| format!("{} is damaged: {error}", crate::disk::FILE))?
-    {
+    if !lacks_snapshot(content, groups)? {
         return Ok(Vec::new());
     }
-    let mut disk = [0; 8];
-    getrandom::fill(&mut disk).map_err(|error| format!("cannot generate a random number: {error}"))?;
-    let disk = DiskId::from_le_bytes(disk).max(ANY_DISK + 1);
+    let disk = random_disk_id()?;
     let nowhere = encode(&None::<LogId<DiskId>>);
     let empty = StoredSnapshot { meta: SnapshotMeta::default(), state: Sequencer::default().encode() };
     let set = |group, name, value| Write::Set { group, name, value };
@@ -130,10 +127,7 @@ fn sole_voter(
         None => purged,
     };
     let Some(last) = last else { return Ok(None) };
-    let vote = match state(VOTE) {
-        Some(row) => decode::<Vote<DiskId>>(row)?.leader_id.term,
-        None => 0,
-    };
+    let vote = state(VOTE).map(decode::<Vote<DiskId>>).transpose()?.map_or(0, |vote| vote.leader_id.term);
     let term = vote.max(last.leader_id.term) + RECOVERED_TERM_MIN;
     let nodes: BTreeMap<_, _> = [(own, BasicNode::new(name))].into();
     let members = Membership::new(vec![[own].into()], nodes);

@@ -13,6 +13,7 @@ use tokio::task::JoinSet;
 use tokio::time::{Instant, timeout_at};
 
 use crate::disk::{Content, Disk, FILE, File, OpenToken, Store as _, Write};
+use crate::disk_error::DiskError;
 use crate::member::{IncomingCall, Member};
 use crate::network::{LastContact, VoterNetwork, service};
 use crate::predecessor;
@@ -22,7 +23,7 @@ use crate::state_machine::SNAPSHOT;
 use crate::types::{ANY_DISK, DiskId, LOG_VERSION, Setup, VoterRequest, VoterResponse};
 
 /// The version of the on-disk format.
-const VERSION: u32 = 1;
+pub(crate) const VERSION: u32 = 1;
 pub(crate) const SETUP: &str = "setup";
 /// The delay before a voter with a failed disk retries.
 const RETRY_DELAY: Duration = Duration::from_secs(10);
@@ -39,15 +40,11 @@ pub(crate) struct OpenDisk {
 }
 
 /// Reads the disk's ID and the number of groups.
-pub(crate) fn identity(content: &Content) -> Result<Option<(DiskId, u32)>, String> {
+pub(crate) fn identity(content: &Content) -> Result<Option<(DiskId, u32)>, DiskError> {
     let Some(bytes) = content.state.get(&(0, SETUP.to_owned())) else { return Ok(None) };
-    let (version, (own, groups)): (u32, (DiskId, u32)) =
-        wire::decode(bytes).map_err(|error| format!("{FILE} is damaged: {error}"))?;
+    let (version, (own, groups)): (u32, (DiskId, u32)) = wire::decode(bytes)?;
     if version != VERSION {
-        return Err(format!(
-            "{FILE} was written by a later version of thane (format {version}, but this version reads \
-             {VERSION}); run that version instead"
-        ));
+        return Err(DiskError::LaterVersion(version));
     }
     Ok(Some((own, groups.clamp(1, GROUPS_MAX))))
 }
@@ -68,30 +65,28 @@ fn has_begun(content: &Content, group: u32) -> bool {
         || content.state.contains_key(&(group, SNAPSHOT.to_owned()))
 }
 
+pub(crate) fn random_disk_id() -> Result<DiskId, DiskError> {
+    Ok(getrandom::u64().map_err(DiskError::Random)?.max(ANY_DISK + 1))
+}
+
 /// Assigns a random ID to a new disk, and stores the number of groups on a disk that has not joined yet.
 pub(crate) fn init_disk(
     content: &mut Content,
     setup: &mut Setup,
     new: Option<DiskId>,
-) -> Result<(DiskId, Option<Write>), String> {
+) -> Result<(DiskId, Option<Write>), DiskError> {
     let identity = identity(content)?;
     if let Some((own, groups)) = identity.filter(|_| has_members(content)) {
         setup.groups = groups;
         return Ok((own, None));
     }
-    let own = if let Some(own) = identity.map(|(own, _)| own).or(new) {
-        own
-    } else {
-        let mut bytes = [0; 8];
-        getrandom::fill(&mut bytes).map_err(|error| format!("cannot generate a random number: {error}"))?;
-        DiskId::from_le_bytes(bytes).max(ANY_DISK + 1)
-    };
+    let own = identity.map(|(own, _)| own).or(new).map_or_else(random_disk_id, Ok)?;
     let write = Write::Set { group: 0, name: SETUP, value: identity_row(own, setup.groups) };
     content.apply(&write);
     Ok((own, Some(write)))
 }
 
-pub(crate) fn open(folder: &Path, setup: &Setup, open: &OpenToken) -> Result<OpenDisk, String> {
+pub(crate) fn open(folder: &Path, setup: &Setup, open: &OpenToken) -> Result<OpenDisk, DiskError> {
     let mut file = File::open(folder)?;
     let (mut content, mut setup) = (file.read()?, setup.clone());
     let changes = reset_incomplete_disk(&mut content)?;
@@ -103,7 +98,7 @@ pub(crate) fn open(folder: &Path, setup: &Setup, open: &OpenToken) -> Result<Ope
         file.commit(&[write])?;
     }
     let disk = Disk::start(file, folder, open.clone())
-        .map_err(|error| format!("cannot start the disk writer thread: {error}"))?;
+        .map_err(|error| DiskError::Io("cannot start the disk writer thread".to_owned(), error.into()))?;
     Ok(OpenDisk { disk, content, own, setup })
 }
 
@@ -121,9 +116,8 @@ pub(crate) async fn run<M: Member>(
             None => match wait_and_open(&member, folder, &setup, &opened).await {
                 Ok(Some(disk)) => disk,
                 Ok(None) => return,
-                Err(problem) => {
-                    log_failure(&problem);
-                    explain_and_wait(&member, setup.groups, &problem).await;
+                Err(error) => {
+                    explain_and_wait(&member, setup.groups, &error.to_string()).await;
                     continue;
                 }
             },
@@ -133,15 +127,10 @@ pub(crate) async fn run<M: Member>(
         let problem = match predecessor::discard_unused_log(&member, folder, groups).await {
             Ok(true) => continue,
             Ok(false) => problem,
-            Err(problem) => problem,
+            Err(error) => error.to_string(),
         };
-        log_failure(&problem);
         explain_and_wait(&member, groups, &problem).await;
     }
-}
-
-fn log_failure(problem: &str) {
-    tracing::error!(target: "thane::order", kind = "order_voter_failed", "this voter is not taking part in ordering messages: {problem}; retrying in {RETRY_DELAY:?}");
 }
 
 /// Opens the disk. A member that is not a voter first waits for a voter's invitation. Returns `None` if the member has
@@ -151,7 +140,7 @@ async fn wait_and_open<M: Member>(
     folder: &Path,
     setup: &Setup,
     opened: &OpenToken,
-) -> Result<Option<OpenDisk>, String> {
+) -> Result<Option<OpenDisk>, DiskError> {
     if setup.voters.contains(&member.name()) || folder.join(FILE).exists() {
         return open(folder, setup, opened).map(Some);
     }
@@ -182,7 +171,7 @@ pub(crate) async fn run_groups<M: Member>(member: &M, disk: OpenDisk) -> String 
         let (setup, disk) = (setup.clone(), disk.clone());
         match RaftGroup::start(group, setup, member.clone(), own, disk, &content, &mut tasks).await {
             Ok(raft_group) => raft_groups.push(raft_group),
-            Err(problem) => return problem,
+            Err(error) => return error.to_string(),
         }
     }
     // A voter that was killed while bootstrapping may have only some of the groups.
@@ -351,6 +340,7 @@ async fn bootstrap<M: Member>(member: M, own: DiskId, setup: Setup, raft_groups:
 
 /// Waits before the next attempt, reporting the problem in status responses in the meantime.
 async fn explain_and_wait<M: Member>(member: &M, groups: u32, problem: &str) {
+    tracing::error!(target: "thane::order", kind = "order_voter_failed", "this voter is not taking part in ordering messages: {problem}; retrying in {RETRY_DELAY:?}");
     let until = Instant::now() + RETRY_DELAY;
     let mut answering = JoinSet::new();
     for group in 0..groups.max(1) {

@@ -3,11 +3,14 @@
 //! total order.
 
 mod disks;
+mod doubt;
 mod freshness;
 mod hosts;
 mod intruder;
 mod keys;
+mod proposers;
 mod publishers;
+mod unsynced;
 mod views;
 
 use std::collections::BTreeMap;
@@ -15,11 +18,12 @@ use std::sync::atomic::{AtomicU64, AtomicUsize, Ordering};
 use std::sync::{Arc, Mutex};
 use std::time::Duration;
 
+use thane::topics::Authority;
 use thane::topics::authority::{Answer, Change, Question, Voter, service};
 use thane_sim::SimRng;
 use thane_sim::check::order::{Wanted, one_order};
 
-use self::hosts::{Bug, World};
+use self::hosts::{Bug, Names, World};
 use self::intruder::{INTRUDER, INTRUDER_DISK, disk_of, intrude, requests, send};
 use self::keys::{HOMES, Seen, restore_backups, use_keys};
 use self::publishers::{Publisher, publish};
@@ -29,8 +33,9 @@ use crate::types::{VoterRequest, VoterResponse};
 
 /// The initial voters.
 const VOTERS: [&str; 3] = ["a", "b", "c"];
-/// All members that can become voters.
-const MEMBERS: [&str; 4] = ["a", "b", "c", "d"];
+const FIVE_VOTERS: [&str; 5] = ["a", "b", "c", "d", "e"];
+/// The members that can become voters. A cluster uses one more than it has initial voters.
+const MEMBERS: Names = &["a", "b", "c", "d", "e", "f"];
 /// How long faults are injected, and how long the cluster has to recover.
 const FAULTS: Duration = Duration::from_secs(15);
 const PEACE: Duration = Duration::from_secs(12);
@@ -49,9 +54,9 @@ struct Run {
 
 /// Injects a random fault for a while, or an operator's command.
 async fn fault(world: &Arc<World>, rng: &mut SimRng, may_lose_a_disk: &mut bool) {
-    let name = MEMBERS[rng.below(MEMBERS.len())];
+    let name = world.members[rng.below(world.members.len())];
     let while_it_lasts = Duration::from_millis(rng.between(50, 3000) as u64);
-    let what = rng.below(22);
+    let what = rng.below(23);
     world.note(&|| format!("fault {what} at {name} for {while_it_lasts:?}"));
     match what {
         0..=2 => {
@@ -60,11 +65,11 @@ async fn fault(world: &Arc<World>, rng: &mut SimRng, may_lose_a_disk: &mut bool)
             world.start(name);
         }
         3 => {
-            for it in MEMBERS {
+            for it in world.members {
                 world.crash(it);
             }
             tokio::time::sleep(while_it_lasts).await;
-            for it in MEMBERS {
+            for it in world.members {
                 world.start(it);
             }
         }
@@ -92,21 +97,7 @@ async fn fault(world: &Arc<World>, rng: &mut SimRng, may_lose_a_disk: &mut bool)
             world.disk(name).replace();
             world.start(name);
         }
-        12 | 13 => {
-            // A voter that is far behind receives a snapshot. The power can fail during any write of the snapshot.
-            world.crash(name);
-            tokio::time::sleep(while_it_lasts).await;
-            world.disk(name).fail_after(rng.below(10));
-            world.start(name);
-            for _ in 0..20 {
-                if world.disk(name).has_failed() {
-                    break;
-                }
-                tokio::time::sleep(Duration::from_millis(50)).await;
-            }
-            world.crash(name);
-            world.start(name);
-        }
+        12 | 13 => fail_during_snapshot(world, rng, name, while_it_lasts).await,
         14 | 15 => {
             // The leader fails in the middle of a change.
             let wanted = if rng.chance(0.5) { Change::Add(name.into()) } else { Change::Remove(name.into()) };
@@ -121,9 +112,9 @@ async fn fault(world: &Arc<World>, rng: &mut SimRng, may_lose_a_disk: &mut bool)
         16 | 17 => {
             // Non-voters can still reach this voter. A long partition makes its replica stale.
             if what == 16 {
-                world.cut(&[name], &MEMBERS);
+                world.cut(&[name], world.members);
             }
-            world.cut(&MEMBERS, &[name]);
+            world.cut(world.members, &[name]);
             tokio::time::sleep(while_it_lasts * 2).await;
             world.heal();
         }
@@ -143,6 +134,15 @@ async fn fault(world: &Arc<World>, rng: &mut SimRng, may_lose_a_disk: &mut bool)
                 world.cut_off(None);
             }
         }
+        21 => {
+            // The leader's entries reach only one follower, so its successor may either commit or overwrite them.
+            let leader = leader(world).await.map_or(name.to_owned(), |it| it.0);
+            let others: Vec<_> = world.members.iter().copied().filter(|it| *it != name).collect();
+            world.cut(&[&leader], &others);
+            world.cut(world.members, &[&leader]);
+            tokio::time::sleep(while_it_lasts).await;
+            world.heal();
+        }
         _ => {
             world.lose(rng.unit() * 0.3);
             tokio::time::sleep(while_it_lasts).await;
@@ -152,15 +152,31 @@ async fn fault(world: &Arc<World>, rng: &mut SimRng, may_lose_a_disk: &mut bool)
     tokio::time::sleep(Duration::from_millis(rng.between(0, 1500) as u64)).await;
 }
 
+/// A voter that is far behind receives a snapshot. The power can fail during any write of the snapshot.
+async fn fail_during_snapshot(world: &Arc<World>, rng: &mut SimRng, name: &str, downtime: Duration) {
+    world.crash(name);
+    tokio::time::sleep(downtime).await;
+    world.disk(name).fail_after(rng.below(10));
+    world.start(name);
+    for _ in 0..20 {
+        if world.disk(name).has_failed() {
+            break;
+        }
+        tokio::time::sleep(Duration::from_millis(50)).await;
+    }
+    world.crash(name);
+    world.start(name);
+}
+
 /// The leader, and the voters as it sees them.
 async fn leader(world: &Arc<World>) -> Option<(String, Vec<Voter>)> {
-    for member in world.members() {
+    for &member in world.members {
         let question = Question::Status.encode();
-        let answer = world.ask("operator", &member, service(0), question, Duration::from_secs(1)).await;
+        let answer = world.ask("operator", member, service(0), question, Duration::from_secs(1)).await;
         if let Ok(Ok(Answer::Status(status))) = answer.map(|bytes| Answer::decode(&bytes))
-            && status.leader.as_ref() == Some(&member)
+            && status.leader.as_deref() == Some(member)
         {
-            return Some((member, status.voters));
+            return Some((member.to_owned(), status.voters));
         }
     }
     None
@@ -197,14 +213,11 @@ async fn recovers(world: &Arc<World>) -> (Vec<Wanted>, Vec<String>) {
         {
             change(world, Change::Lead(name.clone())).await;
         }
-        let mut publisher = Publisher::new(world, &format!("operator at {name}"), 0);
-        publisher.leader = Some(name.clone());
-        let published = publisher.publish(format!("after all, {name}")).await;
-        if published.acknowledged.is_none_or(|(at, _)| at - published.since > LEADS_WITHIN.as_nanos() as u64)
-        {
+        let mut publisher = Publisher::new(world, &format!("operator at {name}"));
+        if !publisher.commits("after the faults").await {
             wrong.push(format!("no message was ordered after leadership was transferred to {name}"));
         }
-        wanted.push(published);
+        wanted.append(&mut publisher.wanted);
     }
     tokio::time::sleep(Duration::from_secs(2)).await;
     (wanted, wrong)
@@ -213,9 +226,9 @@ async fn recovers(world: &Arc<World>) -> (Vec<Wanted>, Vec<String>) {
 /// Sends an operator's command to all members until the leader responds.
 async fn change(world: &Arc<World>, change: Change) {
     let question = Question::Change(change).encode();
-    for member in world.members() {
+    for &member in world.members {
         let answer =
-            world.ask("operator", &member, service(0), question.clone(), Duration::from_secs(5)).await;
+            world.ask("operator", member, service(0), question.clone(), Duration::from_secs(5)).await;
         let answer = answer.map(|bytes| Answer::decode(&bytes));
         world.note(&|| format!("{member} responded to the operator: {answer:?}"));
         if matches!(answer, Ok(Ok(Answer::Done | Answer::Refused(_)))) {
@@ -241,12 +254,12 @@ async fn all_disks_lost(world: &Arc<World>) -> bool {
     // The last committed messages reach the topics.
     world.lose(1.0);
     tokio::time::sleep(Duration::from_secs(1)).await;
-    for it in MEMBERS {
+    for it in world.members {
         world.crash(it);
         world.disk(it).replace();
     }
     world.lose(0.0);
-    for it in MEMBERS {
+    for it in world.members {
         world.start(it);
     }
     tokio::time::sleep(FAULTS / 3).await;
@@ -256,7 +269,7 @@ async fn all_disks_lost(world: &Arc<World>) -> bool {
 
 /// Isolates the leader while writes wait for slow disks, for long enough that a snapshot replaces their entries.
 async fn leaders_cut_off(world: &Arc<World>) -> bool {
-    let slow = |extra| MEMBERS.iter().for_each(|name| world.disk(name).slow(extra));
+    let slow = |extra| world.members.iter().for_each(|name| world.disk(name).slow(extra));
     for _ in 0..3 {
         tokio::time::sleep(FAULTS / 15).await;
         slow(Duration::from_millis(300));
@@ -270,9 +283,9 @@ async fn leaders_cut_off(world: &Arc<World>) -> bool {
     true
 }
 
-async fn run(seed: u64, bug: Bug, faults: impl AsyncFnOnce(&Arc<World>) -> bool) -> Run {
-    let world = World::new(seed, bug, &MEMBERS);
-    for it in MEMBERS.into_iter().chain(NON_VOTERS) {
+async fn run(seed: u64, bug: Bug, voters: Names, faults: impl AsyncFnOnce(&Arc<World>) -> bool) -> Run {
+    let world = World::new(seed, bug, voters, &MEMBERS[..=voters.len()]);
+    for it in world.members.iter().chain(&NON_VOTERS) {
         world.start(it);
     }
     let publishers: Vec<_> =
@@ -300,7 +313,7 @@ async fn run(seed: u64, bug: Bug, faults: impl AsyncFnOnce(&Arc<World>) -> bool)
     if is_to_recover {
         wrong.extend(world.views.lagging());
     }
-    let heard = world.told();
+    let heard = world.delivered();
     wrong.extend(one_order(&wanted, &heard));
     Run {
         acknowledged: wanted.iter().filter(|it| it.acknowledged.is_some()).count(),
@@ -311,11 +324,12 @@ async fn run(seed: u64, bug: Bug, faults: impl AsyncFnOnce(&Arc<World>) -> bool)
 }
 
 fn simulate(seed: u64, bug: Bug) -> Run {
-    simulate_with(seed, bug, any_faults)
+    let voters: Names = if seed.is_multiple_of(4) { &FIVE_VOTERS } else { &VOTERS };
+    in_virtual_time(run(seed, bug, voters, any_faults))
 }
 
 fn simulate_with(seed: u64, bug: Bug, faults: impl AsyncFnOnce(&Arc<World>) -> bool) -> Run {
-    in_virtual_time(run(seed, bug, faults))
+    in_virtual_time(run(seed, bug, &VOTERS, faults))
 }
 
 fn in_virtual_time<T>(story: impl Future<Output = T>) -> T {
@@ -424,6 +438,7 @@ fn planted_bugs_are_caught() {
         (Bug::NoFlush, "is lost"),
         (Bug::TwoVotes, ""),
         (Bug::RepeatsCount, "appears twice"),
+        (Bug::ForgetsDoubt, "never published"),
         (Bug::LocksTwice, "has the lock"),
         (Bug::InVoters(PlantedBug::AnswersAnyone), ""),
         (Bug::InVoters(PlantedBug::LeavesChangesHalfDone), "half done"),
@@ -445,12 +460,8 @@ fn a_large_message_crosses_slow_links_and_small_messages_follow() {
     let gets_through = async |bug| {
         let (world, mut publisher) = three_voters(bug).await;
         world.slow_lines(1_000_000);
-        for text in ["x".repeat(900_000), "second".to_owned()] {
-            if publisher.publish(text).await.acknowledged.is_none() {
-                return false;
-            }
-        }
-        true
+        publisher.publish(vec![("x".repeat(900_000), Authority::Required)]).await
+            && publisher.commits("second").await
     };
     assert!(in_virtual_time(gets_through(Bug::None)));
     assert!(!in_virtual_time(gets_through(Bug::InVoters(PlantedBug::SendsCopies))));
@@ -477,7 +488,7 @@ fn snapshots_keep_the_log_short_under_load() {
 fn a_voter_recovers_from_a_crash_between_two_writes_of_an_earlier_version() {
     let returns = async |bug| {
         let (world, mut publisher) = three_voters(bug).await;
-        assert!(publisher.publish("second".to_owned()).await.acknowledged.is_some());
+        assert!(publisher.commits("second").await);
         world.crash("b");
         world.disk("b").lose_state();
         world.start("b");
@@ -493,12 +504,12 @@ fn a_voter_recovers_from_a_crash_between_two_writes_of_an_earlier_version() {
 
 /// Starts three voters and commits a message. The other members are not running yet.
 async fn three_voters(bug: Bug) -> (Arc<World>, Publisher) {
-    let world = World::new(1, bug, &["a", "b", "c", "d", "e"]);
+    let world = World::new(1, bug, &VOTERS, &FIVE_VOTERS);
     for it in VOTERS.into_iter().chain(NON_VOTERS) {
         world.start(it);
     }
-    let mut publisher = Publisher::new(&world, "publisher", 0);
-    assert!(publisher.publish("first".to_owned()).await.acknowledged.is_some());
+    let mut publisher = Publisher::new(&world, "publisher");
+    assert!(publisher.commits("first").await);
     (world, publisher)
 }
 
@@ -525,7 +536,7 @@ fn a_leader_that_removed_itself_and_failed_gives_the_others_its_vote() {
         removal.await.expect("the operator gets a response");
         world.start("a");
         world.start("b");
-        publisher.publish("second".to_owned()).await.acknowledged.is_some()
+        publisher.commits("second").await
     };
     assert!(in_virtual_time(goes_on(Bug::None)));
     assert!(!in_virtual_time(goes_on(Bug::InVoters(PlantedBug::KeepsItsVote))));
@@ -562,7 +573,7 @@ fn voters_reject_raft_requests_from_non_voters() {
             Some(VoterResponse::Yes)
         );
         assert_eq!(leader(&world).await.map(|it| it.0), Some(before));
-        assert!(publisher.publish("second".to_owned()).await.acknowledged.is_some());
+        assert!(publisher.commits("second").await);
     });
 }
 
@@ -586,8 +597,7 @@ fn a_returning_voter_follows_voters_that_it_does_not_know() {
                 world.crash("b");
             }
             world.start("c");
-            let published = publisher.publish("second".to_owned()).await;
-            assert!(published.acknowledged.is_some(), "all replaced: {are_replaced}");
+            assert!(publisher.commits("second").await, "all replaced: {are_replaced}");
             tokio::time::sleep(Duration::from_secs(2)).await;
             let (leader, voters) = leader(&world).await.expect("there is a leader");
             let c = voters.iter().find(|voter| voter.name == "c").expect("it is a voter");

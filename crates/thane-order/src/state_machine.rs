@@ -3,7 +3,7 @@
 
 use std::collections::{BTreeMap, VecDeque};
 use std::sync::atomic::{AtomicBool, Ordering};
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::sync::{Arc, Mutex, MutexGuard};
 use std::time::Duration;
 
 use bytes::Bytes;
@@ -11,6 +11,7 @@ use openraft::entry::EntryPayload;
 use openraft::storage::{RaftStateMachine, Snapshot};
 use openraft::{AnyError, RaftLogReader as _, RaftSnapshotBuilder, StorageError, StorageIOError};
 use thane::consistent::{Replica, Why};
+use thane::sync::lock;
 use thane::topics::authority::{Reply, Request};
 use thane_wire::DecodeError;
 use thane_wire::wire::{self, wire};
@@ -51,10 +52,6 @@ pub(crate) struct SharedState {
     last_persisted: Mutex<Option<LogId>>,
 }
 
-fn lock<T>(it: &Mutex<T>) -> MutexGuard<'_, T> {
-    it.lock().unwrap_or_else(PoisonError::into_inner)
-}
-
 impl SharedState {
     pub(crate) fn sequencer(&self) -> MutexGuard<'_, Sequencer> {
         lock(&self.sequencer)
@@ -89,11 +86,11 @@ impl SharedState {
     }
 
     /// Given the number up to which each topic is persisted, returns the last entry that is no longer needed.
-    pub(crate) fn kept(&self, kept: &BTreeMap<u64, u64>) -> Option<LogId> {
+    pub(crate) fn persisted_up_to(&self, persisted: &BTreeMap<u64, u64>) -> Option<LogId> {
         let mut unpersisted = lock(&self.unpersisted);
         let mut last = lock(&self.last_persisted);
         while let Some((log_id, ends)) = unpersisted.front()
-            && ends.iter().all(|(topic, end)| kept.get(topic).is_some_and(|kept| kept >= end))
+            && ends.iter().all(|(topic, end)| persisted.get(topic).is_some_and(|persisted| persisted >= end))
         {
             *last = Some(*log_id);
             unpersisted.pop_front();

@@ -287,11 +287,26 @@ async fn one_voter_continues_after_the_others_are_permanently_lost() {
     assert_eq!(recover(&folder.of("c"), "c", false).unwrap().last, last);
     let c = Member::start(&folder, "c", &settings, None).await;
     assert_eq!(c.node.topic("ledger").publish("2").await.unwrap().first, 2);
-    // The others have to start with empty disks.
+    // The others still have a quorum of the old log, but must not use it.
+    let old = [
+        Member::start(&folder, "a", &settings, Some(&c.node)).await,
+        Member::start(&folder, "b", &settings, Some(&c.node)).await,
+    ];
+    let until = Instant::now() + PATIENCE;
+    for member in &old {
+        while member.own_status().await.and_then(|it| it.problem).is_none_or(|it| !it.contains("obsolete")) {
+            assert!(Instant::now() < until, "{} did not notice the recovery", member.node.name());
+            tokio::time::sleep(Duration::from_millis(20)).await;
+        }
+    }
+    for member in old {
+        member.stop().await;
+    }
     std::fs::remove_dir_all(folder.of("a")).unwrap();
     let a = Member::start(&folder, "a", &settings, Some(&c.node)).await;
     let added = c.node.ask_authority(0, &Question::Change(Change::Add("a".into()))).await;
     assert_eq!(added, Ok(Answer::Done));
+    a.knows("ledger").await;
     assert_eq!(a.read("ledger", 2).await, [(1, "1".into()), (2, "2".into())]);
     a.stop().await;
     c.stop().await;
@@ -335,6 +350,7 @@ async fn a_rolled_back_publisher_continues_with_a_new_identity() {
     let after = a.node.topic("ledger").publish("2").await.unwrap();
     assert_eq!(after.first, 2);
     assert_ne!(after.sender, before.sender);
+    a.knows("ledger").await;
     assert_eq!(a.read("ledger", 2).await, [(1, "1".into()), (2, "2".into())]);
     a.stop().await;
 }

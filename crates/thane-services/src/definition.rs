@@ -3,7 +3,7 @@
 //! Files and requests share one table of keys for services and one for checks. Only the spelling of the keys differs.
 
 mod address;
-mod check;
+pub(crate) mod check;
 mod consul;
 mod decoder;
 pub mod files;

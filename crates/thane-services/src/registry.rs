@@ -14,11 +14,12 @@ mod reload;
 mod stored;
 
 use std::collections::{BTreeMap, BTreeSet};
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::sync::{Arc, Mutex, MutexGuard};
 use std::time::{Duration, SystemTime};
 
 use thane::kv::WriteError;
 use thane::services::{Check, Health, Record, RecordId, Service, Write};
+use thane::sync::lock;
 use thiserror::Error;
 use tokio::sync::{Notify, OwnedMutexGuard, watch};
 use tokio::task::AbortHandle;
@@ -402,7 +403,7 @@ impl Registry {
         change: impl FnOnce(&mut Draft<'_>) -> Result<(), RegistryError>,
     ) -> Result<(), RegistryError> {
         self.0.shared.node.ensure_admitted().map_err(WriteError::from)?;
-        self.0.shared.change(change).await
+        self.0.shared.change(Disk::Awaited, change).await
     }
 }
 
@@ -415,7 +416,7 @@ enum Disk {
 
 impl Shared {
     pub(crate) fn state(&self) -> MutexGuard<'_, State> {
-        self.state.lock().unwrap_or_else(PoisonError::into_inner)
+        lock(&self.state)
     }
 
     /// The time on the node's monotonic clock.
@@ -428,23 +429,16 @@ impl Shared {
         _ = self.node.stopped().await;
     }
 
-    /// Makes a change atomically: writes the records whose contents differ, applies the change, and waits for the disk.
-    async fn change(
-        self: &Arc<Self>,
-        change: impl FnOnce(&mut Draft<'_>) -> Result<(), RegistryError>,
-    ) -> Result<(), RegistryError> {
-        self.change_and(Disk::Awaited, change).await
-    }
-
     /// Like [`Shared::change`], but an unresponsive disk does not block the caller. The entries are written again later.
     pub(crate) async fn change_soon(
         self: &Arc<Self>,
         change: impl FnOnce(&mut Draft<'_>) -> Result<(), RegistryError>,
     ) -> Result<(), RegistryError> {
-        self.change_and(Disk::Later, change).await
+        self.change(Disk::Later, change).await
     }
 
-    async fn change_and(
+    /// Makes a change atomically: writes the records whose contents differ, applies the change, and waits for the disk if told to.
+    async fn change(
         self: &Arc<Self>,
         disk: Disk,
         change: impl FnOnce(&mut Draft<'_>) -> Result<(), RegistryError>,

@@ -68,7 +68,7 @@ impl Setup {
     }
 }
 
-/// The averages of one month.
+/// The typical figures of one month.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Default)]
 #[non_exhaustive]
 pub struct Month {
@@ -156,7 +156,7 @@ impl Aging {
     /// # Errors
     /// If acknowledged data is lost, deleted data returns, or a member does not receive everything.
     pub fn run_month(&mut self, mut on_day: impl FnMut(u32)) -> Result<Month, Violation> {
-        let (mut sums, mut guests) = (Month::default(), 0);
+        let (mut sums, mut guests, mut idle) = (Month::default(), 0, Vec::new());
         self.restart_resident()?;
         if self.away.len() >= AWAY_MONTHS {
             self.return_guest()?;
@@ -164,7 +164,7 @@ impl Aging {
         for day in 0..MONTH_DAYS {
             let guest = if day % GUEST_DAYS == 1 { self.spare.pop() } else { None };
             if let Some(guest) = guest {
-                sums.idle_bytes += self.measure_idle_traffic();
+                idle.push(self.measure_idle_traffic());
                 sums.join_bytes += self.admit_guest(guest)?;
                 guests += 1;
             }
@@ -177,10 +177,12 @@ impl Aging {
             sums.disk_bytes += self.world.rows(self.residents[0]).bytes();
             on_day(self.day);
         }
+        // The median, because a sample can include the moment at which the store forgets a day's writers.
+        idle.sort_unstable();
         Ok(Month {
             members: self.members,
             disk_bytes: sums.disk_bytes / u64::from(MONTH_DAYS),
-            idle_bytes: sums.idle_bytes / guests,
+            idle_bytes: idle[idle.len() / 2],
             join_bytes: sums.join_bytes / guests,
         })
     }

@@ -11,8 +11,8 @@ use thane_core::Config;
 use crate::healing::Division;
 use crate::portable::{exp, ln};
 
-/// −ln(10⁻⁹). A step that succeeds with probability p per round takes at most `PATIENCE / p` rounds.
-const PATIENCE: f64 = 20.8;
+/// −ln(10⁻⁹). A step that succeeds with probability p per round takes at most `LN_FAILURE_ODDS / p` rounds.
+const LN_FAILURE_ODDS: f64 = 20.8;
 
 /// Maximum time from the end of the last fault until all views agree, in a cluster of up to `n` members.
 ///
@@ -26,10 +26,10 @@ const PATIENCE: f64 = 20.8;
 /// 3. **Reconnection.** Every `reconnect_interval`, with probability `min(1, failed / alive)`, a node retries one of
 ///    its failed members, chosen uniformly. Any given member is therefore retried with probability `≥ 1 / n`. If both
 ///    sides consider each other dead, the first contact only raises their incarnations, and the second delivers the
-///    update. Each of the two contacts takes at most `n × PATIENCE` rounds.
+///    update. Each of the two contacts takes at most `n × LN_FAILURE_ODDS` rounds.
 /// 4. **Anti-entropy.** Updates that are no longer gossiped spread by push/pull. Once half of the members have an
 ///    update, at least half of the rest receive it in each round. That gives `log2 n` doublings followed by
-///    `PATIENCE / ln 2` halvings, each taking one (scaled) `push_pull_interval`.
+///    `LN_FAILURE_ODDS / ln 2` halvings, each taking one (scaled) `push_pull_interval`.
 /// 5. **Gossip** of the resulting updates: twice the time for which a message is retransmitted.
 /// 6. **Steadiness**, if [`thane_core::Detector::unsteady`] is enabled. The last trials (tests of a member that
 ///    responds only intermittently) finish. The resulting complaints stay valid for 60 probe intervals, and another 60
@@ -38,7 +38,7 @@ pub fn convergence_bound(config: &Config, n: usize) -> Duration {
     let names = n.max(2) as f64;
     let streams = config.tcp_timeout * 3;
     let ring = config.probe_interval.mul_f64(names * f64::from(config.awareness_max_multiplier));
-    let reconnection = config.reconnect_interval.mul_f64(2.0 * names * PATIENCE);
+    let reconnection = config.reconnect_interval.mul_f64(2.0 * names * LN_FAILURE_ODDS);
     streams
         + ring
         + suspicion_max(config, n) * 2
@@ -55,7 +55,7 @@ const UNSTEADY_INTERVALS: u32 = 10 + 2 * 60;
 /// `node/serf/rejoin.rs`.)
 const LOST_INTERVALS: f64 = 4.0;
 /// Maximum number of reaped members that a node contacts per attempt. (thane-core: `node/serf/rejoin.rs`.)
-const LOST_ASKED_AT_ONCE: f64 = 8.0;
+const LOST_PER_ROUND_MAX: f64 = 8.0;
 
 /// Maximum time from the end of a partition of any length until its two sides merge, under constant packet loss.
 ///
@@ -68,7 +68,7 @@ const LOST_ASKED_AT_ONCE: f64 = 8.0;
 ///    `min(a, b + d) × b / (b + d)` times per interval, and likewise in the other direction. Each contact takes two
 ///    streams, one to identify the peer and one for the exchange, and a stream succeeds despite packet loss with a
 ///    probability of at least `(1 - loss)²`. Two contacts are needed, because the first only raises the incarnations of
-///    the members that are considered dead. Each contact takes `PATIENCE` divided by the contact rate. If the partition
+///    the members that are considered dead. Each contact takes `LN_FAILURE_ODDS` divided by the contact rate. If the partition
 ///    lasted `reconnect_timeout`, the two sides have reaped each other. Every fourth interval, each member then pings
 ///    `(b + d) / a` of the reaped members, up to eight. One contact is enough in that case, because no member is still
 ///    considered dead.
@@ -77,42 +77,42 @@ const LOST_ASKED_AT_ONCE: f64 = 8.0;
 /// 4. **Gossip** of the updates from the contact, counted twice and slowed by loss.
 /// 5. **Anti-entropy** for the fraction of members that gossip misses. That fraction is `q = e^(-R (1 - q))` if each
 ///    recipient forwards a message `R = (1 - loss) × retransmit limit` times (the final size of an epidemic). A member
-///    that missed the message exchanges state with a member that has it within `1 + PATIENCE / ln(1 / q)` push/pull
+///    that missed the message exchanges state with a member that has it within `1 + LN_FAILURE_ODDS / ln(1 / q)` push/pull
 ///    intervals.
 ///
 /// With the LAN profile, no loss and an even split, the bound is 16 min for two nodes, 7 min for 50 and 11
 /// min for 500. After a three-day partition with 30% loss, it is 96 min for two nodes and 16 min for 500.
 pub fn healing_bound(config: &Config, division: &Division) -> Duration {
     let n = division.hosts;
-    let kept = (1.0 - division.loss).max(0.1);
+    let delivered = (1.0 - division.loss).max(0.1);
     let dead = division.dead_seeds as f64;
     let (here, there) = ((division.here as f64 - dead).max(1.0), (n - division.here) as f64);
     let met = |a: f64, b: f64, most: f64| a * ((b + dead) / a).min(most) * b / (b + dead);
-    let rate = (met(here, there, 1.0) + met(there, here, 1.0)) * kept.powi(4);
-    let mut meetings = config.reconnect_interval.mul_f64(2.0 * PATIENCE / rate + 2.0);
+    let rate = (met(here, there, 1.0) + met(there, here, 1.0)) * delivered.powi(4);
+    let mut meetings = config.reconnect_interval.mul_f64(2.0 * LN_FAILURE_ODDS / rate + 2.0);
     let found = suspicion_max(config, n) * 2 + config.probe_interval * n as u32;
     if division.lasting + found >= config.reconnect_timeout {
         // A contact needs a ping, its ack and the following stream to succeed.
         let rate =
-            (met(here, there, LOST_ASKED_AT_ONCE) + met(there, here, LOST_ASKED_AT_ONCE)) * kept.powi(4);
+            (met(here, there, LOST_PER_ROUND_MAX) + met(there, here, LOST_PER_ROUND_MAX)) * delivered.powi(4);
         let interval = config.reconnect_interval.mul_f64(LOST_INTERVALS);
-        meetings = meetings.max(interval.mul_f64(PATIENCE / rate + 2.0));
+        meetings = meetings.max(interval.mul_f64(LN_FAILURE_ODDS / rate + 2.0));
     }
     let sick = config.probe_interval * config.awareness_max_multiplier;
     config.tcp_timeout * 3
         + sick
         + meetings
         + suspicion_max(config, n) * 2
-        + gossip_time(config, n).mul_f64(2.0 / kept)
-        + anti_entropy_after_gossip(config, n, kept)
+        + gossip_time(config, n).mul_f64(2.0 / delivered)
+        + anti_entropy_after_gossip(config, n, delivered)
 }
 
-/// The time that anti-entropy needs to reach the members that gossip missed. `kept` is the packet delivery rate.
-fn anti_entropy_after_gossip(config: &Config, n: usize, kept: f64) -> Duration {
-    let passed_on = kept * transmits(config, n);
+/// The time that anti-entropy needs to reach the members that gossip missed. `delivered` is the packet delivery rate.
+fn anti_entropy_after_gossip(config: &Config, n: usize, delivered: f64) -> Duration {
+    let passed_on = delivered * transmits(config, n);
     // Iterate toward the final size of an epidemic, from above.
     let missed = (0..50).fold(0.5, |missed: f64, _| exp(-passed_on * (1.0 - missed)));
-    let rounds = 1.0 + PATIENCE / ln(1.0 / missed.clamp(1e-9, 0.9));
+    let rounds = 1.0 + LN_FAILURE_ODDS / ln(1.0 / missed.clamp(1e-9, 0.9));
     push_pull_interval(config, n).mul_f64(rounds)
 }
 
@@ -156,7 +156,7 @@ fn gossip_time(config: &Config, n: usize) -> Duration {
 }
 
 fn anti_entropy(config: &Config, n: usize) -> Duration {
-    let rounds = (n.max(2) as f64).log2().ceil() + PATIENCE / std::f64::consts::LN_2;
+    let rounds = (n.max(2) as f64).log2().ceil() + LN_FAILURE_ODDS / std::f64::consts::LN_2;
     push_pull_interval(config, n).mul_f64(rounds)
 }
 

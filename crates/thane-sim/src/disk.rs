@@ -14,7 +14,6 @@ use thane_core::snapshot::{Marks, Record, SnapshotLog};
 use thane_core::{Keyring, Node, Output, Time};
 use thane_wire::keyring_file;
 
-use crate::drive::Input;
 use crate::rng::SimRng;
 use crate::rows::Rows;
 use crate::world::{Crash, Ending, Happening, HostId, Observer, ProcessId, World};
@@ -40,7 +39,13 @@ pub enum DiskFault {
 
 /// A failed write.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-struct WriteError;
+pub(crate) struct WriteError;
+
+impl From<WriteError> for String {
+    fn from(_: WriteError) -> Self {
+        "no space left on device".to_owned()
+    }
+}
 
 /// A host's disk, and the process's writer for it.
 #[derive(Debug)]
@@ -141,18 +146,23 @@ impl Disk {
         writer.bytes = self.snapshot.len();
         writer.log.appended();
         self.unsynced.push_back((now, writer.bytes));
+        self.write_back(now);
+        Ok(())
+    }
+
+    /// Makes durable what the operating system has written back on its own by `now`.
+    fn write_back(&mut self, now: Time) {
         while let Some(&(since, bytes)) = self.unsynced.front()
             && now.since(since) >= WRITE_BACK
         {
             self.synced = bytes;
             self.unsynced.pop_front();
         }
-        Ok(())
     }
 
     fn compact(&mut self, writer: &mut Writer) -> Result<(), WriteError> {
         let text = writer.log.compacted();
-        self.takes(text.len()).map_err(|(_, error)| error)?;
+        self.takes_whole(text.len())?;
         writer.bytes = text.len();
         writer.log.replaced(text.len() as u64);
         self.snapshot = text;
@@ -167,22 +177,17 @@ impl Disk {
 
     /// Drops the data that a machine crash loses. Returns whether there was any.
     fn lose_unsynced(&mut self, now: Time) -> bool {
-        while let Some(&(since, bytes)) = self.unsynced.front()
-            && now.since(since) >= WRITE_BACK
-        {
-            self.synced = bytes;
-            self.unsynced.pop_front();
-        }
+        self.write_back(now);
         self.unsynced.clear();
         let length = self.snapshot.len();
-        let kept = self.rng.between(self.synced.min(length), length);
-        self.snapshot.truncate(kept);
-        if kept < length && self.rng.chance(0.2) {
+        let survived = self.rng.between(self.synced.min(length), length);
+        self.snapshot.truncate(survived);
+        if survived < length && self.rng.chance(0.2) {
             // The file's new length reached the disk, but its contents did not.
             self.snapshot.resize(length, 0);
         }
         self.synced = self.snapshot.len();
-        kept < length
+        survived < length
     }
 
     fn empty(&mut self) {
@@ -218,7 +223,7 @@ impl Disk {
         keyring_file::parse(self.keyring.as_deref()?).ok()
     }
 
-    fn write_keyring(&mut self, keyring: &Keyring) -> Result<(), String> {
+    fn write_keyring(&mut self, keyring: &Keyring) -> Result<(), WriteError> {
         let text = keyring_file::encode(keyring).into_bytes();
         // The new file is written next to the old file and then renamed, so the write is atomic.
         self.takes_whole(text.len())?;
@@ -226,8 +231,8 @@ impl Disk {
         Ok(())
     }
 
-    pub(crate) fn takes_whole(&mut self, bytes: usize) -> Result<(), String> {
-        self.takes(bytes).map_err(|(_, WriteError)| "no space left on device".to_owned())
+    pub(crate) fn takes_whole(&mut self, bytes: usize) -> Result<(), WriteError> {
+        self.takes(bytes).map_err(|(_, error)| error)
     }
 }
 
@@ -262,7 +267,7 @@ impl<O: Observer> World<O> {
         disk.room = disk.rng.below(LAST_ROOM_BYTES);
         let number = disk.faults;
         self.tally.disk_faults += 1;
-        self.schedule(self.now + span, Happening::DiskMended { host, number });
+        self.schedule(self.now + span, Happening::DiskRepaired { host, number });
     }
 
     /// The current contents of the snapshot file on a host's disk.
@@ -270,7 +275,7 @@ impl<O: Observer> World<O> {
         self.hosts[host.index()].disk.as_ref().map(|disk| disk.snapshot.as_slice())
     }
 
-    pub(crate) fn disk_mended(&mut self, host: HostId, number: u64) {
+    pub(crate) fn disk_repaired(&mut self, host: HostId, number: u64) {
         if let Some(disk) = self.hosts[host.index()].disk.as_mut().filter(|disk| disk.faults == number) {
             disk.fault = None;
         }
@@ -314,12 +319,6 @@ impl<O: Observer> World<O> {
                 self.schedule(self.now + took, Happening::KeyringWritten { process, token, result });
             }
             _ => {}
-        }
-    }
-
-    pub(crate) fn keyring_written(&mut self, process: ProcessId, token: u64, result: Result<(), String>) {
-        if self.is_current(process) {
-            self.give(process.host, Input::KeyringWritten { token, result });
         }
     }
 

@@ -5,8 +5,9 @@ use std::net::SocketAddr;
 use std::time::Duration;
 
 use bytes::Bytes;
-use thane_core::{Node, Output, StreamFailure, StreamId, Time, kv, operator, services, topics};
+use thane_core::{Output, StreamFailure, StreamId, Time, kv, operator, services, topics};
 
+use crate::disk::WriteError;
 use crate::network::Fate;
 use crate::streams::{ConnId, open_stream};
 use crate::world::{Carried, Ending, Happening, HostId, Observer, ProcessId, World};
@@ -29,8 +30,8 @@ pub(crate) enum Input {
     Data { stream: Option<StreamId>, conn: ConnId, bytes: Bytes },
     Ended { stream: Option<StreamId>, conn: ConnId },
     Failed { stream: Option<StreamId>, conn: ConnId, failure: StreamFailure },
-    KeyringWritten { token: u64, result: Result<(), String> },
-    RowsKept { layer: u8, record: u64, result: Result<(), String> },
+    KeyringWritten { token: u64, result: Result<(), WriteError> },
+    RowsPersisted { layer: u8, record: u64, result: Result<(), WriteError> },
 }
 
 impl<O: Observer> World<O> {
@@ -44,20 +45,24 @@ impl<O: Observer> World<O> {
             Happening::Pipe { conn, from } => self.pipe_moves(conn, from),
             Happening::Unblock { process, until } => self.unblock(process, until),
             Happening::CatchUp { process } => self.catch_up(process),
-            Happening::Kept { process, record, kept } => self.record_kept(process, record, kept),
+            Happening::Persisted { process, record, contents } => {
+                self.record_persisted(process, record, contents);
+            }
             Happening::Lie { peer } => self.lie(peer),
             Happening::LieOnStream { peer, stream, bytes, closes } => {
                 self.lie_on_stream(peer, stream, bytes, closes);
             }
             Happening::Flush { process, due } => self.flush(process, due),
             Happening::TopicNews { process } => self.topic_news(process),
-            Happening::RowsKept { process, layer, record, bytes } => {
-                self.rows_kept(process, layer, record, &bytes);
+            Happening::RowsPersisted { process, layer, record, bytes } => {
+                self.rows_persisted(process, layer, record, &bytes);
             }
             Happening::KeyringWritten { process, token, result } => {
-                self.keyring_written(process, token, result);
+                if self.is_current(process) {
+                    self.give(process.host, Input::KeyringWritten { token, result });
+                }
             }
-            Happening::DiskMended { host, number } => self.disk_mended(host, number),
+            Happening::DiskRepaired { host, number } => self.disk_repaired(host, number),
             Happening::Work { process } => self.work_done(process),
             Happening::SlowEnds { host, number } => self.slow_ends(host, number),
             Happening::Flap { fault } => self.flap(fault),
@@ -235,8 +240,12 @@ impl<O: Observer> World<O> {
                     node.handle_stream_ended(now, stream);
                 }
             }
-            Input::KeyringWritten { token, result } => node.handle_keyring_persisted(now, token, result),
-            Input::RowsKept { layer, record, result } => node.handle_kept(now, layer, record, result),
+            Input::KeyringWritten { token, result } => {
+                node.handle_keyring_persisted(now, token, result.map_err(String::from));
+            }
+            Input::RowsPersisted { layer, record, result } => {
+                node.handle_kept(now, layer, record, result.map_err(String::from));
+            }
             Input::Failed { stream, conn, failure } => {
                 if let Some(stream) = open_stream(&it.streams, stream, conn) {
                     it.streams.remove(&stream);
@@ -281,7 +290,7 @@ impl<O: Observer> World<O> {
         self.hosts[host.index()].saboteur = saboteur;
         self.observer.settled(self.now, process, &node);
         self.catch_up_on_disk(process, &node);
-        self.put_back(host, node);
+        self.hosts[host.index()].node = Some(node);
         match ending {
             Some(ending) => self.end(host, ending),
             None => self.schedule_wake(host),
@@ -337,10 +346,6 @@ impl<O: Observer> World<O> {
             // Other outputs do not involve the network.
             _ => {}
         }
-    }
-
-    fn put_back(&mut self, host: HostId, node: Box<Node>) {
-        self.hosts[host.index()].node = Some(node);
     }
 
     pub(crate) fn send(&mut self, host: HostId, to: SocketAddr, packet: Vec<u8>) {

@@ -34,7 +34,7 @@ use crate::world::{Happening, Host, HostId, Observer, ProcessId, World};
 const SOCKET_BUFFER_BYTES: usize = 2 * 212_992;
 
 /// Messages held back in both directions.
-#[derive(Debug)]
+#[derive(Debug, Default)]
 pub(crate) struct Gate {
     /// When the gate opens, or `None` if it is open and the backlog is being processed.
     closed_until: Option<Time>,
@@ -51,17 +51,6 @@ pub(crate) struct Gate {
 }
 
 impl Gate {
-    fn new() -> Self {
-        Self {
-            closed_until: None,
-            out: VecDeque::new(),
-            packets: VecDeque::new(),
-            buffered: 0,
-            streams: VecDeque::new(),
-            catching_up: false,
-        }
-    }
-
     /// Whether any input from this connection is being held.
     fn keeps_of(&self, conn: ConnId) -> bool {
         self.streams.iter().any(|input| matches!(input, Input::Accept { conn: of, .. } | Input::Data { conn: of, .. } if *of == conn))
@@ -81,8 +70,8 @@ impl Gate {
 fn buffered(packet: &Bytes) -> usize {
     const HEADERS: usize = 60;
     const NOTES_INSIDE: usize = 320;
-    const NOTES_BESIDE: usize = 256;
-    (packet.len() + HEADERS + NOTES_INSIDE).next_power_of_two() + NOTES_BESIDE
+    const NOTES_OUTSIDE: usize = 256;
+    (packet.len() + HEADERS + NOTES_INSIDE).next_power_of_two() + NOTES_OUTSIDE
 }
 
 impl Host {
@@ -103,7 +92,7 @@ impl Host {
             Input::Accept { .. } | Input::Data { .. } => gate.closed_until.is_some(),
             Input::Ended { conn, .. } | Input::Failed { conn, .. } => gate.keeps_of(*conn),
             // These come from the process's own kernel or disk, and not from the network.
-            Input::Connected { .. } | Input::KeyringWritten { .. } | Input::RowsKept { .. } => false,
+            Input::Connected { .. } | Input::KeyringWritten { .. } | Input::RowsPersisted { .. } => false,
         };
         if waits {
             gate.streams.push_back(input);
@@ -144,7 +133,7 @@ impl<O: Observer> World<O> {
         if it.node.is_none() {
             return;
         }
-        let gate = it.gate.get_or_insert_with(|| Box::new(Gate::new()));
+        let gate = it.gate.get_or_insert_default();
         if gate.closed_until.is_some_and(|already| already >= until) {
             return;
         }

@@ -3,16 +3,16 @@
 //! A [`Division`] is one experiment. A cluster forms, is partitioned, and may lose its seeds. The network is restored
 //! seconds or days later, and the cluster must then merge within [`crate::bounds::healing_bound`], without an operator.
 
-use std::collections::BTreeMap;
 use std::fmt;
-use std::sync::atomic::{AtomicUsize, Ordering};
-use std::sync::{Mutex, PoisonError};
+use std::net::SocketAddr;
 use std::time::Duration;
 
 use thane_core::{Config, Node, Replay, State, Status, Time};
+use thiserror::Error;
 
 use crate::bounds::{convergence_bound, healing_bound};
 use crate::network::{Loss, Quality};
+use crate::papers::for_each;
 use crate::rng::SimRng;
 use crate::world::{Crash, HostId, World};
 
@@ -60,21 +60,14 @@ pub struct Healed {
 }
 
 /// The result of an experiment in which the cluster did not heal.
-#[derive(Debug, Clone, PartialEq)]
+#[derive(Debug, Clone, PartialEq, Error)]
+#[error("{division}\n  {what}")]
 pub struct Unhealed {
     /// The experiment that failed.
     pub division: Division,
     /// A description of the failure.
     pub what: String,
 }
-
-impl fmt::Display for Unhealed {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        write!(f, "{}\n  {}", self.division, self.what)
-    }
-}
-
-impl std::error::Error for Unhealed {}
 
 impl fmt::Display for Division {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
@@ -121,13 +114,8 @@ impl Division {
         let unhealed = |what: String| Box::new(Unhealed { division: self.clone(), what });
         let quality = Quality { loss: Loss::Uniform(self.loss), ..Quality::good() };
         let mut world = World::new(self.seed, quality);
-        let hosts: Vec<HostId> = (0..self.hosts)
-            .map(|number| {
-                let config = self.config(&format!("n{number}"), &world);
-                world.add_host(config)
-            })
-            .collect();
-        let config = self.config("n0", &World::new(0, Quality::good()));
+        let config = self.config(0, world.next_addr());
+        let hosts = world.add_hosts(self.hosts, |number, addr| self.config(number, addr));
         Self::form(&mut world, &hosts);
         let within = convergence_bound(&config, self.hosts);
         if !until(&mut world, within, |world| self.is_one(world, &hosts)) {
@@ -210,8 +198,8 @@ impl Division {
         )
     }
 
-    fn config(&self, name: &str, world: &World) -> Config {
-        let mut config = Config::lan(name, world.next_addr());
+    fn config(&self, number: usize, addr: SocketAddr) -> Config {
+        let mut config = Config::lan(format!("n{number}"), addr);
         for interval in [
             &mut config.probe_interval,
             &mut config.probe_timeout,
@@ -269,21 +257,5 @@ pub fn heal_all(
     threads: usize,
     progress: impl Fn(usize) + Sync,
 ) -> Vec<Result<Healed, Box<Unhealed>>> {
-    let next = AtomicUsize::new(0);
-    let results = Mutex::new(BTreeMap::new());
-    std::thread::scope(|scope| {
-        for _ in 0..threads.max(1) {
-            scope.spawn(|| {
-                loop {
-                    let place = next.fetch_add(1, Ordering::Relaxed);
-                    let Some(division) = divisions.get(place) else { return };
-                    let result = division.run();
-                    let mut results = results.lock().unwrap_or_else(PoisonError::into_inner);
-                    results.insert(place, result);
-                    progress(results.len());
-                }
-            });
-        }
-    });
-    results.into_inner().unwrap_or_else(PoisonError::into_inner).into_values().collect()
+    for_each(divisions, threads, Division::run, progress)
 }

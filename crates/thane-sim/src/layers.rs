@@ -26,15 +26,15 @@ type Make = Box<dyn Fn(&[Kept]) -> Vec<Box<dyn Layer>> + Send + Sync>;
 /// The layers of one host.
 pub(crate) struct HostLayers {
     make: Make,
-    kept: Vec<Kept>,
-    told: Vec<Bytes>,
+    persisted: Vec<Kept>,
+    notifications: Vec<Bytes>,
 }
 
 impl fmt::Debug for HostLayers {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         f.debug_struct("HostLayers")
-            .field("kept", &self.kept)
-            .field("told", &self.told)
+            .field("persisted", &self.persisted)
+            .field("notifications", &self.notifications)
             .finish_non_exhaustive()
     }
 }
@@ -47,43 +47,43 @@ impl<O: Observer> World<O> {
         host: HostId,
         make: impl Fn(&[Kept]) -> Vec<Box<dyn Layer>> + Send + Sync + 'static,
     ) {
-        let layers = HostLayers { make: Box::new(make), kept: Vec::new(), told: Vec::new() };
+        let layers = HostLayers { make: Box::new(make), persisted: Vec::new(), notifications: Vec::new() };
         self.hosts[host.index()].layers = Some(Box::new(layers));
     }
 
     /// The messages that this host's layers have delivered to the application since the last call.
     pub fn take_told(&mut self, host: HostId) -> Vec<Bytes> {
         let layers = self.hosts[host.index()].layers.as_mut();
-        layers.map(|layers| std::mem::take(&mut layers.told)).unwrap_or_default()
+        layers.map(|layers| std::mem::take(&mut layers.notifications)).unwrap_or_default()
     }
 
     pub(crate) fn make_layers(&self, host: HostId) -> Vec<Box<dyn Layer>> {
         let layers = self.hosts[host.index()].layers.as_ref();
-        layers.map(|layers| (layers.make)(&layers.kept)).unwrap_or_default()
+        layers.map(|layers| (layers.make)(&layers.persisted)).unwrap_or_default()
     }
 
     /// Handles a layer's request to its application.
     pub(crate) fn serve_layer(&mut self, process: ProcessId, output: Output) {
         let Some(layers) = self.hosts[process.host.index()].layers.as_mut() else { return };
         match output {
-            Output::Told { what, .. } => layers.told.push(what),
+            Output::Told { what, .. } => layers.notifications.push(what),
             Output::Keep { layer, record, bytes } => {
-                let kept = Kept { layer, bytes };
-                self.schedule(self.now + WRITING, Happening::Kept { process, record, kept });
+                let contents = Kept { layer, bytes };
+                self.schedule(self.now + WRITING, Happening::Persisted { process, record, contents });
             }
             _ => {}
         }
     }
 
     /// Completes the write of a record. The record is lost if its process has exited.
-    pub(crate) fn record_kept(&mut self, process: ProcessId, record: u64, kept: Kept) {
+    pub(crate) fn record_persisted(&mut self, process: ProcessId, record: u64, persisted: Kept) {
         let it = &mut self.hosts[process.host.index()];
         if it.life != process.life || it.node.is_none() {
             return;
         }
-        let layer = kept.layer;
+        let layer = persisted.layer;
         if let Some(layers) = it.layers.as_mut() {
-            layers.kept.push(kept);
+            layers.persisted.push(persisted);
         }
         let now = it.clock.shows(self.now);
         if let Some(node) = it.node.as_mut() {

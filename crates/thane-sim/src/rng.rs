@@ -39,6 +39,12 @@ impl SimRng {
         low + self.below(high.saturating_sub(low) + 1)
     }
 
+    /// A number below `n` that is not `own`.
+    pub(crate) fn other_than(&mut self, own: usize, n: usize) -> usize {
+        let drawn = self.below(n - 1);
+        if drawn < own { drawn } else { drawn + 1 }
+    }
+
     /// Uniform in `[0, 1)`.
     pub fn unit(&mut self) -> f64 {
         (self.u64() >> 11) as f64 / (1u64 << 53) as f64

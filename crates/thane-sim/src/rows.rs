@@ -83,20 +83,20 @@ impl<O: Observer> World<O> {
     /// Starts writing a layer's record.
     pub(crate) fn keep_rows(&mut self, process: ProcessId, layer: u8, record: u64, bytes: Bytes) {
         let took: Duration = self.rng.span(WRITING.0, WRITING.1);
-        self.schedule(self.now + took, Happening::RowsKept { process, layer, record, bytes });
+        self.schedule(self.now + took, Happening::RowsPersisted { process, layer, record, bytes });
     }
 
     /// Completes the write of a record, which may fail. Nothing is written if the process has exited.
-    pub(crate) fn rows_kept(&mut self, process: ProcessId, layer: u8, record: u64, bytes: &Bytes) {
+    pub(crate) fn rows_persisted(&mut self, process: ProcessId, layer: u8, record: u64, bytes: &Bytes) {
         if !self.is_current(process) {
             return;
         }
         let Some(disk) = &mut self.hosts[process.host.index()].disk else { return };
-        let result: Result<(), String> = disk.takes_whole(bytes.len());
+        let result = disk.takes_whole(bytes.len());
         if result.is_ok() {
             disk.rows.apply(layer, bytes);
         }
         self.tally.disk_errors += u64::from(result.is_err());
-        self.give(process.host, Input::RowsKept { layer, record, result });
+        self.give(process.host, Input::RowsPersisted { layer, record, result });
     }
 }

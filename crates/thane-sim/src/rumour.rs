@@ -177,18 +177,12 @@ impl Rumour {
         let count: usize = count.min(self.cluster.members - 1);
         let mut others: Vec<usize> = Vec::with_capacity(count);
         while others.len() < count {
-            let other: usize = self.other(member);
+            let other: usize = self.chance.other_than(member, self.cluster.members);
             if !others.contains(&other) {
                 others.push(other);
             }
         }
         others
-    }
-
-    /// Another member, uniformly at random.
-    fn other(&mut self, member: usize) -> usize {
-        let drawn: usize = self.chance.below(self.cluster.members - 1);
-        if drawn < member { drawn } else { drawn + 1 }
     }
 
     fn lacking(&self) -> usize {
@@ -203,7 +197,7 @@ impl Rumour {
                 return (Some(period), sent);
             }
             for member in 0..self.cluster.members {
-                let other: usize = self.other(member);
+                let other: usize = self.chance.other_than(member, self.cluster.members);
                 if self.known[member].is_some() != self.known[other].is_some()
                     && !self.is_lost()
                     && !self.is_lost()

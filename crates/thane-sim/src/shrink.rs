@@ -118,10 +118,15 @@ impl Shrinking<'_> {
 
     /// Drops the steps after the failure, which cannot have caused it.
     fn cut_the_end(&mut self) {
-        let mut candidate = self.best.scenario.clone();
         let end = self.best.at;
-        candidate.plan.retain(|planned| planned.at <= end);
-        self.try_this(&candidate);
+        self.try_changed(|candidate| candidate.plan.retain(|planned| planned.at <= end));
+    }
+
+    /// Tries the smallest failing scenario with one change.
+    fn try_changed(&mut self, change: impl FnOnce(&mut Scenario)) -> bool {
+        let mut candidate = self.best.scenario.clone();
+        change(&mut candidate);
+        self.try_this(&candidate)
     }
 
     /// Tries removing half of the hosts, then a quarter, and so on down to single hosts.
@@ -162,9 +167,7 @@ impl Shrinking<'_> {
             let mut to = self.best.scenario.plan.len();
             while to > 0 {
                 let from = to.saturating_sub(chunk);
-                let mut candidate = self.best.scenario.clone();
-                candidate.plan.drain(from..to);
-                self.try_this(&candidate);
+                self.try_changed(|candidate| drop(candidate.plan.drain(from..to)));
                 to = from;
             }
             chunk /= 2;
@@ -180,9 +183,7 @@ impl Shrinking<'_> {
             |scenario| scenario.parameters.compressed = false,
         ];
         for simpler in simplify {
-            let mut candidate = self.best.scenario.clone();
-            simpler(&mut candidate);
-            self.try_this(&candidate);
+            self.try_changed(simpler);
         }
     }
 
@@ -200,19 +201,13 @@ impl Shrinking<'_> {
         };
         let halve =
             |scenario: &mut Scenario| map_times(scenario, |at| Time::from_start(at.since_start() / 2));
-        let mut candidate = self.best.scenario.clone();
-        stop_with_the_last(&mut candidate);
-        self.try_this(&candidate);
+        self.try_changed(stop_with_the_last);
         for _ in 0..4 {
-            let mut candidate = self.best.scenario.clone();
-            halve(&mut candidate);
-            if !self.try_this(&candidate) {
+            if !self.try_changed(halve) {
                 break;
             }
         }
-        let mut candidate = self.best.scenario.clone();
-        whole_seconds(&mut candidate);
-        self.try_this(&candidate);
+        self.try_changed(whole_seconds);
     }
 }
 

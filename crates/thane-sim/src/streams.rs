@@ -154,9 +154,7 @@ impl<O: Observer> World<O> {
     }
 
     pub(crate) fn hang_up(&mut self, conn: ConnId, side: Side) {
-        if let Some(end) =
-            self.conns.get_mut(&conn).and_then(|connection| connection.ends[side.index()].as_mut())
-        {
+        if let Some(end) = self.end_of(conn, side) {
             end.open = false;
         }
         self.push(conn, side, Segment::End);
@@ -165,22 +163,20 @@ impl<O: Observer> World<O> {
 
     /// Handles a node's response to an incoming connection: a stream ID, or `None` if it has too many streams.
     pub(crate) fn accepted(&mut self, host: HostId, conn: ConnId, stream: Option<StreamId>) {
-        let Some(end) =
-            self.conns.get_mut(&conn).and_then(|connection| connection.ends[Side::Acceptor.index()].as_mut())
-        else {
-            // The connection broke before the process accepted it. The failure is already in the process's queue.
-            if let Some(stream) = stream {
-                self.hosts[host.index()].streams.insert(stream, (conn, Side::Acceptor));
-            }
-            return;
-        };
-        end.stream = stream;
         if let Some(stream) = stream {
             self.hosts[host.index()].streams.insert(stream, (conn, Side::Acceptor));
-        } else {
+        }
+        // Without an end, the connection broke before the process accepted it. The failure is already in the process's queue.
+        let Some(end) = self.end_of(conn, Side::Acceptor) else { return };
+        end.stream = stream;
+        if stream.is_none() {
             end.open = false;
             self.push(conn, Side::Acceptor, Segment::End);
         }
+    }
+
+    fn end_of(&mut self, conn: ConnId, side: Side) -> Option<&mut End> {
+        self.conns.get_mut(&conn)?.ends[side.index()].as_mut()
     }
 
     // ---- network events ----
@@ -324,11 +320,7 @@ impl<O: Observer> World<O> {
 
     /// Reports to one end that the connection failed or broke.
     fn fail(&mut self, conn: ConnId, side: Side, failure: StreamFailure) {
-        let Some(end) =
-            self.conns.get_mut(&conn).and_then(|connection| connection.ends[side.index()].as_mut())
-        else {
-            return;
-        };
+        let Some(end) = self.end_of(conn, side) else { return };
         if !std::mem::replace(&mut end.open, false) {
             return;
         }
@@ -397,10 +389,10 @@ impl<O: Observer> World<O> {
     /// Forgets a connection that neither end uses and on which nothing is in flight.
     fn forget_if_over(&mut self, conn: ConnId) {
         let Some(it) = self.conns.get(&conn) else { return };
-        let nobody = it.ends.iter().flatten().all(|end| !end.open);
+        let is_closed = it.ends.iter().flatten().all(|end| !end.open);
         let nothing =
             it.ends[Side::Acceptor.index()].is_none() || it.pipes.iter().all(|pipe| pipe.waiting.is_empty());
-        if nobody && nothing {
+        if is_closed && nothing {
             self.conns.remove(&conn);
         }
     }

@@ -4,6 +4,7 @@ use thane_core::topics::NUMBER;
 use thane_core::topics::command::{StartAt, TopicAnswer, TopicCommand};
 use thane_core::{Node, Time};
 
+use crate::kv::milliseconds;
 use crate::rng::SimRng;
 use crate::world::{HostId, Observer, ProcessId, World};
 
@@ -50,7 +51,6 @@ impl<O: Observer> World<O> {
         if let Some(reader) = &mut it.reader {
             reader.from = StartAt::Oldest;
         }
-        let milliseconds = |time: Time| time.since_start().as_millis() as u64;
         let now: u64 = milliseconds(self.now);
         let mut commands: Vec<TopicCommand> =
             vec![TopicCommand::Begin { epoch: now.saturating_sub(milliseconds(shown)) }];

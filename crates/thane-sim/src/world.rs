@@ -17,7 +17,7 @@ use thane_core::{
 use crate::addresses::Addresses;
 use crate::byzantine::Peer;
 use crate::clock::Clock;
-use crate::disk::Disk;
+use crate::disk::{Disk, WriteError};
 use crate::drive::Input;
 use crate::gate::Gate;
 use crate::identities::{HostIdentity, SecureDriver};
@@ -202,9 +202,9 @@ pub(crate) enum Happening {
     KeyringWritten {
         process: ProcessId,
         token: u64,
-        result: Result<(), String>,
+        result: Result<(), WriteError>,
     },
-    RowsKept {
+    RowsPersisted {
         process: ProcessId,
         layer: u8,
         record: u64,
@@ -215,10 +215,10 @@ pub(crate) enum Happening {
         process: ProcessId,
     },
     /// A record of a layer is written.
-    Kept {
+    Persisted {
         process: ProcessId,
         record: u64,
-        kept: Kept,
+        contents: Kept,
     },
     /// A byzantine peer sends something.
     Lie {
@@ -232,7 +232,7 @@ pub(crate) enum Happening {
         closes: bool,
     },
     /// A disk fault ends.
-    DiskMended {
+    DiskRepaired {
         host: HostId,
         number: u64,
     },
@@ -416,6 +416,15 @@ impl<O: Observer> World<O> {
     /// Adds a host with the LAN profile and the next free address.
     pub fn add_lan_host(&mut self, name: &str) -> HostId {
         self.add_host(Config::lan(name, self.next_addr()))
+    }
+
+    /// Adds `count` hosts. `config` receives the number of each, from zero, and its address.
+    pub(crate) fn add_hosts(
+        &mut self,
+        count: usize,
+        config: impl Fn(usize, SocketAddr) -> Config,
+    ) -> Vec<HostId> {
+        (0..count).map(|number| self.add_host(config(number, self.next_addr()))).collect()
     }
 
     /// Disables state sharing for nodes that start from now on. Each node then encodes and decodes every state exchange

@@ -36,13 +36,13 @@ pub(crate) trait Directory: fmt::Debug + Send + Sync {
     fn open(&self, which: Which) -> io::Result<Opened>;
 
     /// Creates an empty file that will replace this one.
-    fn create_beside(&self, which: Which) -> io::Result<Opened>;
+    fn create_replacement(&self, which: Which) -> io::Result<Opened>;
 
     /// Renames the new file over the old one, and syncs the directory.
     fn replace(&self, which: Which) -> io::Result<()>;
 
     /// Removes the new file, if there is one.
-    fn remove_beside(&self, which: Which);
+    fn remove_replacement(&self, which: Which);
 
     /// Syncs the directory, so that new files survive a crash.
     fn sync_names(&self) -> io::Result<()>;
@@ -56,19 +56,19 @@ pub(crate) trait Directory: fmt::Debug + Send + Sync {
 
 /// A directory in the real file system.
 #[derive(Debug)]
-pub(crate) struct Folder {
+pub(crate) struct DiskDirectory {
     database: PathBuf,
     journal: PathBuf,
 }
 
-impl Folder {
+impl DiskDirectory {
     /// `database` is the path of the database. The journal is stored next to it.
     pub(crate) fn of(database: &Path) -> Self {
         // Follow symbolic links, so that a new file does not replace the link.
         let database = fs::canonicalize(database).unwrap_or_else(|_new| {
-            let folder =
-                folder_of(database).canonicalize().unwrap_or_else(|_error| folder_of(database).into());
-            folder.join(database.file_name().unwrap_or_default())
+            let parent =
+                parent_of(database).canonicalize().unwrap_or_else(|_error| parent_of(database).into());
+            parent.join(database.file_name().unwrap_or_default())
         });
         Self { journal: database.with_extension("journal"), database }
     }
@@ -80,14 +80,14 @@ impl Folder {
         }
     }
 
-    fn beside(&self, which: Which) -> PathBuf {
+    fn replacement_path(&self, which: Which) -> PathBuf {
         let mut name = self.path(which).as_os_str().to_owned();
         name.push(".new");
         name.into()
     }
 }
 
-fn folder_of(path: &Path) -> &Path {
+fn parent_of(path: &Path) -> &Path {
     path.parent().filter(|parent| !parent.as_os_str().is_empty()).unwrap_or(Path::new("."))
 }
 
@@ -105,7 +105,7 @@ pub(crate) fn sync_directory(path: &Path) -> io::Result<()> {
     }
 }
 
-impl Directory for Folder {
+impl Directory for DiskDirectory {
     fn key(&self) -> PathBuf {
         self.database.clone()
     }
@@ -122,9 +122,9 @@ impl Directory for Folder {
         opened(file, is_read_only)
     }
 
-    fn create_beside(&self, which: Which) -> io::Result<Opened> {
-        self.remove_beside(which);
-        let file = options().create_new(true).open(self.beside(which))?;
+    fn create_replacement(&self, which: Which) -> io::Result<Opened> {
+        self.remove_replacement(which);
+        let file = options().create_new(true).open(self.replacement_path(which))?;
         if let Ok(old) = fs::metadata(self.path(which)) {
             take_after(&file, &old)?;
         }
@@ -132,17 +132,17 @@ impl Directory for Folder {
     }
 
     fn replace(&self, which: Which) -> io::Result<()> {
-        fs::rename(self.beside(which), self.path(which))?;
+        fs::rename(self.replacement_path(which), self.path(which))?;
         self.sync_names()
     }
 
-    fn remove_beside(&self, which: Which) {
+    fn remove_replacement(&self, which: Which) {
         // The file may not exist. If it exists and cannot be removed, the next attempt to create it reports the error.
-        _ = fs::remove_file(self.beside(which));
+        _ = fs::remove_file(self.replacement_path(which));
     }
 
     fn sync_names(&self) -> io::Result<()> {
-        sync_directory(folder_of(&self.database))
+        sync_directory(parent_of(&self.database))
     }
 
     fn id(&self, which: Which) -> Option<FileId> {
@@ -151,7 +151,7 @@ impl Directory for Folder {
 
     #[cfg(unix)]
     fn free(&self) -> u64 {
-        rustix::fs::statvfs(folder_of(&self.database))
+        rustix::fs::statvfs(parent_of(&self.database))
             .map_or(u64::MAX, |stats| stats.f_bavail * stats.f_frsize)
     }
 

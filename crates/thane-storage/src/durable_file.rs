@@ -8,10 +8,11 @@
 use std::collections::BTreeMap;
 use std::ops::Bound;
 use std::path::PathBuf;
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::sync::{Arc, Mutex};
 use std::{fmt, io};
 
 use redb::{BackendError, StorageBackend};
+use thane::sync::lock;
 
 use crate::directory::{Directory, FileId, Opened, Which};
 
@@ -71,10 +72,6 @@ impl fmt::Debug for Memory {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         f.debug_struct("Memory").field("has_lost", &self.has_lost).finish_non_exhaustive()
     }
-}
-
-fn lock<T>(mutex: &Mutex<T>) -> MutexGuard<'_, T> {
-    mutex.lock().unwrap_or_else(PoisonError::into_inner)
 }
 
 pub(crate) fn io_error(error: BackendError) -> io::Error {
@@ -162,14 +159,14 @@ impl DurableFile {
                 format!("a sync failed, and there is not enough space to rewrite the file; free {room} MiB");
             return Err(io::Error::new(io::ErrorKind::StorageFull, problem));
         }
-        let new = Self::new(directory.create_beside(which)?);
+        let new = Self::new(directory.create_replacement(which)?);
         let copied = self.copy_to(&new, length).and_then(|()| {
             // Keep the new file open and locked, so that any process that opens this name finds it in use.
             lock(&self.memory).heir = Some(Arc::clone(&new.open));
             directory.replace(which)
         });
         if copied.is_err() {
-            directory.remove_beside(which);
+            directory.remove_replacement(which);
         }
         copied.map(|()| new)
     }
@@ -374,8 +371,8 @@ impl Files {
 
     /// Removes unfinished replacements left by an earlier process. The caller must hold the locks.
     pub(crate) fn clean(&self) {
-        self.directory.remove_beside(Which::Database);
-        self.directory.remove_beside(Which::Journal);
+        self.directory.remove_replacement(Which::Database);
+        self.directory.remove_replacement(Which::Journal);
     }
 }
 
@@ -393,14 +390,14 @@ mod tests {
     use std::fs;
 
     use super::*;
-    use crate::directory::Folder;
+    use crate::directory::DiskDirectory;
 
     #[test]
     fn after_a_failed_sync_a_new_file_has_all_that_was_written() {
-        let folder = std::env::temp_dir().join(format!("thane-safe-file-{}", std::process::id()));
-        fs::create_dir_all(&folder).unwrap();
-        let directory = Folder::of(&folder.join("a.redb"));
-        let open = || Files::open(Arc::new(Folder::of(&folder.join("a.redb")))).unwrap();
+        let parent = std::env::temp_dir().join(format!("thane-safe-file-{}", std::process::id()));
+        fs::create_dir_all(&parent).unwrap();
+        let directory = DiskDirectory::of(&parent.join("a.redb"));
+        let open = || Files::open(Arc::new(DiskDirectory::of(&parent.join("a.redb")))).unwrap();
         let whole = (Bound::Unbounded, Bound::Unbounded);
         let files = open();
         assert!(files.database.try_lock_range(whole.0, whole.1).unwrap());
@@ -417,13 +414,13 @@ mod tests {
         assert_ne!(directory.id(Which::Database), old);
         let mut expected = vec![1; 9000];
         expected[4090..4110].fill(2);
-        assert!(fs::read(folder.join("a.redb")).unwrap() == expected);
-        let names = fs::read_dir(&folder).unwrap().count();
+        assert!(fs::read(parent.join("a.redb")).unwrap() == expected);
+        let names = fs::read_dir(&parent).unwrap().count();
         assert_eq!(names, 2, "only the database and its journal are left");
         let other = DurableFile::new(directory.open(Which::Database).unwrap());
         assert!(!other.try_lock_range(whole.0, whole.1).unwrap(), "the new file is unlocked");
         drop(files);
         assert!(other.try_lock_range(whole.0, whole.1).unwrap());
-        fs::remove_dir_all(&folder).unwrap();
+        fs::remove_dir_all(&parent).unwrap();
     }
 }

@@ -21,7 +21,7 @@ use redb::{
 };
 use thiserror::Error;
 
-use crate::directory::Folder;
+use crate::directory::DiskDirectory;
 use crate::durable_file::{DurableFile, Files, io_error};
 
 /// The magic bytes at the start of the journal.
@@ -238,7 +238,7 @@ impl Journal {
         half: usize,
         checkpoint: &Checkpoint,
     ) -> Result<Self, JournalError> {
-        Self::with(Files::open(Arc::new(Folder::of(path)))?, cache, half, checkpoint)
+        Self::with(Files::open(Arc::new(DiskDirectory::of(path)))?, cache, half, checkpoint)
     }
 
     /// Like [`Journal::open`], but works with any directory implementation.
@@ -619,13 +619,13 @@ mod tests {
         Ok(())
     }
 
-    struct Folder(PathBuf);
+    struct Scratch(PathBuf);
 
-    impl Folder {
+    impl Scratch {
         fn new(test: &str) -> Self {
-            let folder = std::env::temp_dir().join(format!("thane-journal-{test}-{}", std::process::id()));
-            fs::create_dir_all(&folder).unwrap();
-            Self(folder)
+            let scratch = std::env::temp_dir().join(format!("thane-journal-{test}-{}", std::process::id()));
+            fs::create_dir_all(&scratch).unwrap();
+            Self(scratch)
         }
 
         fn open(&self) -> Result<Journal, JournalError> {
@@ -663,7 +663,7 @@ mod tests {
         }
     }
 
-    impl Drop for Folder {
+    impl Drop for Scratch {
         fn drop(&mut self) {
             _ = fs::remove_dir_all(&self.0);
         }
@@ -692,9 +692,9 @@ mod tests {
     #[test]
     fn all_commits_are_visible_immediately_and_after_a_crash_or_restart() {
         for waits in [false, true] {
-            let folder = Folder::new("all");
+            let scratch = Scratch::new("all");
             let open = || {
-                let mut journal = folder.open().unwrap();
+                let mut journal = scratch.open().unwrap();
                 journal.waits = waits;
                 journal
             };
@@ -710,8 +710,8 @@ mod tests {
                 }
                 // Copying the files while a checkpoint writes them would mix states.
                 if row % 3 == 0 && waits {
-                    let crashed = Folder::new("crashed");
-                    crashed.put_back(&folder.files());
+                    let crashed = Scratch::new("crashed");
+                    crashed.put_back(&scratch.files());
                     assert_eq!(rows(&mut crashed.open().unwrap()), expected, "after {row}");
                 }
                 if row % 13 == 0 {
@@ -720,67 +720,67 @@ mod tests {
                 }
             }
             assert_eq!(rows(&mut journal), expected);
-            assert!(matches!(folder.open(), Err(JournalError::InUse)));
+            assert!(matches!(scratch.open(), Err(JournalError::InUse)));
         }
     }
 
     #[test]
     fn a_journal_that_is_damaged_or_not_its_own_is_refused() {
-        let folder = Folder::new("damaged");
-        let early = folder.crash_after(1..=3);
-        let good = folder.crash_after(4..=6);
+        let scratch = Scratch::new("damaged");
+        let early = scratch.crash_after(1..=3);
+        let good = scratch.crash_after(4..=6);
 
         let mut damaged = good.clone();
         damaged[1][2 * BLOCK + 40] ^= 1;
-        folder.put_back(&damaged);
-        assert_eq!(folder.refused(), "its journal is damaged: record 5 is missing");
+        scratch.put_back(&damaged);
+        assert_eq!(scratch.refused(), "its journal is damaged: record 5 is missing");
 
-        folder.put_back(&[early[0].clone(), good[1].clone()]);
-        assert!(folder.refused().contains("it is older than its journal"));
+        scratch.put_back(&[early[0].clone(), good[1].clone()]);
+        assert!(scratch.refused().contains("it is older than its journal"));
 
-        let other = Folder::new("other");
-        folder.put_back(&[good[0].clone(), other.crash_after(1..=1)[1].clone()]);
-        assert!(folder.refused().contains("belongs to a different database"));
+        let other = Scratch::new("other");
+        scratch.put_back(&[good[0].clone(), other.crash_after(1..=1)[1].clone()]);
+        assert!(scratch.refused().contains("belongs to a different database"));
 
         let mut later = good.clone();
         later[1][8] += 1;
-        folder.put_back(&later);
-        assert!(folder.refused().contains("a later version"));
+        scratch.put_back(&later);
+        assert!(scratch.refused().contains("a later version"));
 
-        folder.put_back(&[good[0].clone(), good[1][..5 * BLOCK].to_vec()]);
-        assert!(folder.refused().contains("has the wrong length"));
+        scratch.put_back(&[good[0].clone(), good[1][..5 * BLOCK].to_vec()]);
+        assert!(scratch.refused().contains("has the wrong length"));
 
-        folder.put_back(&good);
-        fs::remove_file(folder.journal()).unwrap();
+        scratch.put_back(&good);
+        fs::remove_file(scratch.journal()).unwrap();
         assert!(
-            folder
+            scratch
                 .open()
                 .unwrap_err()
                 .to_string()
                 .contains("its journal, which holds the latest writes, is missing")
         );
 
-        folder.put_back(&good);
-        assert_eq!(rows(&mut folder.open().unwrap()), (1..=6).map(|row| (row, 10)).collect::<Vec<_>>());
+        scratch.put_back(&good);
+        assert_eq!(rows(&mut scratch.open().unwrap()), (1..=6).map(|row| (row, 10)).collect::<Vec<_>>());
     }
 
     #[test]
     fn a_reset_database_does_not_treat_its_journal_as_new() {
-        let folder = Folder::new("beginning");
-        let mut files = folder.crash_after(1..=3);
+        let scratch = Scratch::new("beginning");
+        let mut files = scratch.crash_after(1..=3);
         files[0][BLOCK..6 * BLOCK].fill(0);
-        folder.put_back(&files);
-        folder.refused();
+        scratch.put_back(&files);
+        scratch.refused();
     }
 
     #[test]
     fn a_new_database_takes_no_old_journal() {
-        let folder = Folder::new("new");
-        folder.crash_after(1..=3);
-        fs::remove_file(folder.0.join("test.redb")).unwrap();
-        let mut journal = folder.open().unwrap();
+        let scratch = Scratch::new("new");
+        scratch.crash_after(1..=3);
+        fs::remove_file(scratch.0.join("test.redb")).unwrap();
+        let mut journal = scratch.open().unwrap();
         commit(&mut journal, 9, 1);
         drop(journal);
-        assert_eq!(rows(&mut folder.open().unwrap()), [(9, 1)]);
+        assert_eq!(rows(&mut scratch.open().unwrap()), [(9, 1)]);
     }
 }

@@ -42,7 +42,7 @@ use thane::storage::{Change, Changes, Row, Storage, up_to};
 use thane_wire::msgpack::{Reader, Writer};
 use thiserror::Error;
 
-use crate::directory::{Directory, Folder};
+use crate::directory::{Directory, DiskDirectory};
 use crate::durable_file::Files;
 use crate::journal::{Checkpoint, Journal, JournalError, contain};
 
@@ -102,17 +102,17 @@ impl DataDir {
     ///
     /// # Errors
     /// If the directory cannot be used. The error explains how to fix it.
-    pub fn open(folder: impl AsRef<Path>) -> Result<Self, OpenError> {
-        let folder = folder.as_ref();
-        let path = folder.join(FILE);
-        make_folder(folder).map_err(|error| OpenError::Folder { path: folder.to_owned(), error })?;
-        Self::at(Arc::new(Folder::of(&path)), path)
+    pub fn open(directory: impl AsRef<Path>) -> Result<Self, OpenError> {
+        let directory = directory.as_ref();
+        let path = directory.join(FILE);
+        make_directory(directory).map_err(|error| OpenError::Folder { path: directory.to_owned(), error })?;
+        Self::at(Arc::new(DiskDirectory::of(&path)), path)
     }
 
     fn at(directory: Arc<dyn Directory>, path: PathBuf) -> Result<Self, OpenError> {
-        let mut folder = Self { path, directory, database: None, id: None };
-        folder.journal()?;
-        Ok(folder)
+        let mut data = Self { path, directory, database: None, id: None };
+        data.journal()?;
+        Ok(data)
     }
 
     fn journal(&mut self) -> Result<&mut Journal, OpenError> {
@@ -139,10 +139,10 @@ impl DataDir {
     }
 
     fn refused(&self, error: JournalError) -> OpenError {
-        let folder = || self.path.parent().unwrap_or(&self.path).to_owned();
+        let directory = || self.path.parent().unwrap_or(&self.path).to_owned();
         match error {
-            JournalError::InUse => OpenError::InUse { path: folder() },
-            JournalError::Io(error) => OpenError::Folder { path: folder(), error },
+            JournalError::InUse => OpenError::InUse { path: directory() },
+            JournalError::Io(error) => OpenError::Folder { path: directory(), error },
             JournalError::Damaged(problem) => OpenError::Damaged { path: self.path.clone(), problem },
         }
     }
@@ -239,18 +239,20 @@ impl Storage for DataDir {
 
     /// Creates the data directory `set-aside/LABEL.N` inside this one. A voter's files are moved there too.
     fn set_aside(&mut self, label: &str) -> Result<String, String> {
-        set_aside::set_aside(self, label).map(|path| path.display().to_string())
+        set_aside::set_aside(self, label)
+            .map(|path| path.display().to_string())
+            .map_err(|error| error.to_string())
     }
 }
 
-fn make_folder(folder: &Path) -> io::Result<()> {
-    if folder.is_dir() {
+fn make_directory(directory: &Path) -> io::Result<()> {
+    if directory.is_dir() {
         return Ok(());
     }
     let mut builder = fs::DirBuilder::new();
     #[cfg(unix)]
     std::os::unix::fs::DirBuilderExt::mode(&mut builder, 0o700);
-    builder.recursive(true).create(folder)
+    builder.recursive(true).create(directory)
 }
 
 #[cfg(test)]

@@ -8,11 +8,12 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::io;
 use std::path::PathBuf;
 use std::sync::atomic::{AtomicU64, Ordering};
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::sync::{Arc, Mutex, MutexGuard};
 
 use bytes::Bytes;
 use redb::{BackendError, StorageBackend};
 use thane::storage::{Change, Changes, Row, Storage as _};
+use thane::sync::lock;
 use thane_sim::SimRng;
 use thane_wire::msgpack::Writer;
 
@@ -109,8 +110,8 @@ struct File {
     number: usize,
 }
 
-fn name(which: Which, is_beside: bool) -> usize {
-    usize::from(which == Which::Journal) + 2 * usize::from(is_beside)
+fn name(which: Which, is_replacement: bool) -> usize {
+    usize::from(which == Which::Journal) + 2 * usize::from(is_replacement)
 }
 
 impl Disk {
@@ -128,7 +129,7 @@ impl Disk {
     }
 
     fn contents(&self) -> MutexGuard<'_, Contents> {
-        self.contents.lock().unwrap_or_else(PoisonError::into_inner)
+        lock(&self.contents)
     }
 
     /// Starts a new process.
@@ -188,7 +189,7 @@ impl Directory for Disk {
         Ok(opened)
     }
 
-    fn create_beside(&self, which: Which) -> io::Result<Opened> {
+    fn create_replacement(&self, which: Which) -> io::Result<Opened> {
         Ok(self.create(name(which, true)))
     }
 
@@ -199,7 +200,7 @@ impl Directory for Disk {
         self.sync_names()
     }
 
-    fn remove_beside(&self, which: Which) {
+    fn remove_replacement(&self, which: Which) {
         self.contents().names[name(which, true)] = None;
     }
 

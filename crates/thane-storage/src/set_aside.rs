@@ -6,10 +6,11 @@
 use std::path::{Path, PathBuf};
 use std::{fs, io};
 
+use thane::Error;
 use thane::storage::{Change, Changes, Storage as _};
 
 use crate::directory::sync_directory;
-use crate::{DataDir, FILE, VOTER_FILE, make_folder};
+use crate::{DataDir, FILE, VOTER_FILE, make_directory};
 
 /// The subdirectory that holds the copies.
 const DIRECTORY: &str = "set-aside";
@@ -19,22 +20,23 @@ const PARTIAL: &str = "copy.partial";
 const BATCH_BYTES: usize = 1 << 20;
 
 /// Copies all rows to a new directory, moves the voter's files there, and returns its path.
-pub(crate) fn set_aside(data: &mut DataDir, label: &str) -> Result<PathBuf, String> {
+pub(crate) fn set_aside(data: &mut DataDir, label: &str) -> Result<PathBuf, Error> {
     let home = data.path.parent().unwrap_or(Path::new(".")).to_owned();
     let (copies, partial) = (home.join(DIRECTORY), home.join(DIRECTORY).join(PARTIAL));
-    let failed = |error: io::Error| format!("cannot write to {}: {error}", copies.display());
-    make_folder(&partial).map_err(failed)?;
+    let failed = |error: io::Error| Error::internal(format!("cannot write to {}: {error}", copies.display()));
+    make_directory(&partial).map_err(failed)?;
     // An interrupted attempt may have left rows, which are copied again, and voter files, which must stay.
     for file in with_journal(FILE) {
         ignore_missing(fs::remove_file(partial.join(file))).map_err(failed)?;
     }
-    copy_rows(data, &mut DataDir::open(&partial).map_err(|error| error.to_string())?)?;
+    copy_rows(data, &mut DataDir::open(&partial).map_err(|error| Error::internal(error.to_string()))?)?;
     for file in with_journal(VOTER_FILE) {
         ignore_missing(fs::rename(home.join(&file), partial.join(&file))).map_err(failed)?;
     }
     sync_directory(&partial).map_err(failed)?;
     let mut names = (1..=u32::MAX).map(|number| copies.join(format!("{label}.{number}")));
-    let target = names.find(|path| !path.exists()).ok_or("there are too many copies")?;
+    let target =
+        names.find(|path| !path.exists()).ok_or_else(|| Error::overloaded("there are too many copies"))?;
     fs::rename(&partial, &target)
         .and_then(|()| sync_directory(&copies))
         .and_then(|()| sync_directory(&home))
@@ -42,15 +44,15 @@ pub(crate) fn set_aside(data: &mut DataDir, label: &str) -> Result<PathBuf, Stri
     Ok(target)
 }
 
-fn copy_rows(from: &mut DataDir, to: &mut DataDir) -> Result<(), String> {
+fn copy_rows(from: &mut DataDir, to: &mut DataDir) -> Result<(), Error> {
     for layer in 0..=u8::MAX {
         let mut start = Vec::new();
         loop {
-            let rows = from.rows_from(layer, &start, BATCH_BYTES)?;
+            let rows = from.rows_from(layer, &start, BATCH_BYTES).map_err(Error::internal)?;
             let Some((last, _)) = rows.last() else { break };
             start = [&last[..], &[0]].concat();
             let puts = rows.into_iter().map(|(key, value)| Change::Put { key, value });
-            to.write(&[Changes::new(layer, puts.collect())])?;
+            to.write(&[Changes::new(layer, puts.collect())]).map_err(Error::internal)?;
         }
     }
     Ok(())

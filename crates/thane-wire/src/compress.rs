@@ -8,7 +8,7 @@ use weezl::{BitOrder, LzwStatus};
 
 use crate::DecodeError;
 use crate::gossip::kind;
-use crate::msgpack::{Reader, Writer};
+use crate::msgpack::{Reader, Writer, fields};
 use crate::packet::PacketError;
 
 const LITERAL_BITS: u8 = 8;
@@ -29,15 +29,11 @@ pub(crate) fn compress(message: &[u8]) -> Vec<u8> {
 /// Decodes the body of a compress message and returns its LZW data.
 pub(crate) fn decode(body: &[u8]) -> Result<Cow<'_, [u8]>, PacketError> {
     let (mut algorithm, mut lzw) = (0, None);
-    Reader::new(body)
-        .fields("compress", &["Algo", "Buf"], |index, r| {
-            match index {
-                0 => algorithm = r.u8("Algo")?,
-                _ => lzw = r.bytes_cow("Buf")?,
-            }
-            Ok(())
-        })
-        .map_err(PacketError::Message)?;
+    fields!(Reader::new(body), "compress", |r, key| {
+        "Algo" => algorithm = r.u8(key)?,
+        "Buf" => lzw = r.bytes_cow(key)?,
+    })
+    .map_err(PacketError::Message)?;
     if algorithm != 0 {
         return Err(PacketError::Compression("its algorithm is not LZW"));
     }
@@ -66,11 +62,7 @@ impl Expander {
             match step.status {
                 // The buffer has one byte beyond the limit, to detect an overflow.
                 _ if filled > limit => {
-                    return Err(PacketError::Message(DecodeError::TooLarge {
-                        what: "expanded size",
-                        found: filled as u64,
-                        limit: limit as u64,
-                    }));
+                    return Err(DecodeError::too_large("expanded size", filled, limit).into());
                 }
                 Ok(LzwStatus::Done) => break,
                 Err(_invalid_code) => {

@@ -1,8 +1,8 @@
 //! Network coordinates, as carried in probe acks and the RPC. (Serf: `ping_delegate.go`, `coordinate/coordinate.go`.)
 
 use crate::DecodeError;
-use crate::msgpack::{Reader, Writer};
-use crate::serf::list;
+use crate::msgpack::{Reader, Writer, fields};
+use crate::serf::{list, write_list};
 
 /// The first byte of an ack's payload.
 pub const PING_VERSION: u8 = 1;
@@ -69,14 +69,11 @@ impl Coordinate {
 
     pub(crate) fn read(reader: &mut Reader<'_>) -> Result<Self, DecodeError> {
         let mut coordinate = Self::default();
-        reader.fields("coordinate", &["Vec", "Error", "Adjustment", "Height"], |index, r| {
-            match index {
-                0 => coordinate.vec = list(r, "Vec", DIMENSIONS_MAX, |r| r.f64("Vec"))?.unwrap_or_default(),
-                1 => coordinate.error = r.f64("Error")?,
-                2 => coordinate.adjustment = r.f64("Adjustment")?,
-                _ => coordinate.height = r.f64("Height")?,
-            }
-            Ok(())
+        fields!(reader, "coordinate", |r, key| {
+            "Vec" => coordinate.vec = list(r, key, DIMENSIONS_MAX, |r| r.f64(key))?.unwrap_or_default(),
+            "Error" => coordinate.error = r.f64(key)?,
+            "Adjustment" => coordinate.adjustment = r.f64(key)?,
+            "Height" => coordinate.height = r.f64(key)?,
         })?;
         Ok(coordinate)
     }
@@ -84,14 +81,7 @@ impl Coordinate {
     pub(crate) fn write(&self, writer: &mut Writer<'_>) {
         writer.map(4).str("Adjustment").f64(self.adjustment).str("Error").f64(self.error);
         writer.str("Height").f64(self.height).str("Vec");
-        if self.vec.is_empty() {
-            writer.nil();
-            return;
-        }
-        writer.array(self.vec.len());
-        for axis in &self.vec {
-            writer.f64(*axis);
-        }
+        write_list(writer, Some(&self.vec[..]).filter(|vec| !vec.is_empty()), |w, axis| _ = w.f64(*axis));
     }
 }
 

@@ -51,3 +51,9 @@ pub enum DecodeError {
     #[error("{0}")]
     Malformed(&'static str),
 }
+
+impl DecodeError {
+    pub(crate) fn too_large(what: &'static str, found: usize, limit: usize) -> Self {
+        Self::TooLarge { what, found: found as u64, limit: limit as u64 }
+    }
+}

@@ -13,6 +13,7 @@ use crate::DecodeError;
 use crate::gossip::short_name;
 use crate::limits::STREAM_VALUE_BYTES_MAX;
 use crate::msgpack::Skipper;
+use crate::serf::check_count;
 use crate::stream::PushPull;
 
 /// Maximum number of sections in one message: one per layer.
@@ -252,10 +253,7 @@ impl Rest {
         let (mut at, mut found) = (0, 0);
         while at < records.len() {
             let length = Skipper::new().advance(&records[at..])?;
-            if length > STREAM_VALUE_BYTES_MAX {
-                let (found, limit) = (length as u64, STREAM_VALUE_BYTES_MAX as u64);
-                return Err(DecodeError::TooLarge { what: "record in a state exchange", found, limit });
-            }
+            check_count("record in a state exchange", length, STREAM_VALUE_BYTES_MAX)?;
             at += length;
             found += 1;
         }

@@ -4,8 +4,8 @@
 //! encoding. The receiver evaluates a tag filter's expression.
 
 use crate::DecodeError;
-use crate::msgpack::{Reader, Writer};
-use crate::serf::{LIST_ENTRIES_MAX, list};
+use crate::msgpack::{Reader, Writer, fields};
+use crate::serf::{LIST_ENTRIES_MAX, list, write_list};
 
 /// The type byte of a name filter.
 const NODES: u8 = 0;
@@ -46,12 +46,9 @@ impl<'a> Filter<'a> {
             }
             TAG => {
                 let (mut tag, mut expr) = ("", "");
-                reader.fields("tag filter", &["Tag", "Expr"], |index, r| {
-                    match index {
-                        0 => tag = r.str("Tag")?,
-                        _ => expr = r.str("Expr")?,
-                    }
-                    Ok(())
+                fields!(reader, "tag filter", |r, key| {
+                    "Tag" => tag = r.str(key)?,
+                    "Expr" => expr = r.str(key)?,
                 })?;
                 Ok(Self::Tag { tag, expr })
             }
@@ -64,11 +61,7 @@ impl<'a> Filter<'a> {
         match self {
             Self::Nodes(names) => {
                 out.push(NODES);
-                let mut writer = Writer::gossip(out);
-                writer.array(names.len());
-                for name in names {
-                    writer.str(name);
-                }
+                write_list(&mut Writer::gossip(out), Some(names), |w, name| _ = w.str(name));
             }
             Self::Tag { tag, expr } => {
                 out.push(TAG);

@@ -4,8 +4,8 @@
 
 use std::net::IpAddr;
 
-pub use crate::among_us::{LayerMessage, ShortAck, ShortPing, digest, fingerprint, short_name};
-use crate::msgpack::{Reader, Writer};
+pub use crate::extensions::{LayerMessage, ShortAck, ShortPing, digest, fingerprint, short_name};
+use crate::msgpack::{Reader, Writer, fields};
 use crate::{DecodeError, limits};
 
 /// The type byte that starts each message.
@@ -259,16 +259,12 @@ impl<'a> Ping<'a> {
     /// If the bytes are not a valid map for this message.
     pub fn decode(body: &'a [u8]) -> Result<Self, DecodeError> {
         let mut ping = Self::default();
-        let names = ["SeqNo", "Node", "SourceAddr", "SourcePort", "SourceNode"];
-        Reader::new(body).fields("ping", &names, |index, r| {
-            match index {
-                0 => ping.seq = r.u32("SeqNo")?,
-                1 => ping.node = r.str("Node")?,
-                2 => ping.source_addr = r.bytes("SourceAddr")?.unwrap_or_default(),
-                3 => ping.source_port = r.u16("SourcePort")?,
-                _ => ping.source_node = r.str("SourceNode")?,
-            }
-            Ok(())
+        fields!(Reader::new(body), "ping", |r, key| {
+            "SeqNo" => ping.seq = r.u32(key)?,
+            "Node" => ping.node = r.str(key)?,
+            "SourceAddr" => ping.source_addr = r.bytes(key)?.unwrap_or_default(),
+            "SourcePort" => ping.source_port = r.u16(key)?,
+            "SourceNode" => ping.source_node = r.str(key)?,
         })?;
         Ok(ping)
     }
@@ -320,19 +316,15 @@ impl<'a> IndirectPing<'a> {
     /// If the bytes are not a valid map for this message.
     pub fn decode(body: &'a [u8]) -> Result<Self, DecodeError> {
         let mut ping = Self::default();
-        let names = ["SeqNo", "Target", "Port", "Node", "Nack", "SourceAddr", "SourcePort", "SourceNode"];
-        Reader::new(body).fields("indirect ping", &names, |index, r| {
-            match index {
-                0 => ping.seq = r.u32("SeqNo")?,
-                1 => ping.target = r.bytes("Target")?.unwrap_or_default(),
-                2 => ping.port = r.u16("Port")?,
-                3 => ping.node = r.str("Node")?,
-                4 => ping.nack = r.bool("Nack")?,
-                5 => ping.source_addr = r.bytes("SourceAddr")?.unwrap_or_default(),
-                6 => ping.source_port = r.u16("SourcePort")?,
-                _ => ping.source_node = r.str("SourceNode")?,
-            }
-            Ok(())
+        fields!(Reader::new(body), "indirect ping", |r, key| {
+            "SeqNo" => ping.seq = r.u32(key)?,
+            "Target" => ping.target = r.bytes(key)?.unwrap_or_default(),
+            "Port" => ping.port = r.u16(key)?,
+            "Node" => ping.node = r.str(key)?,
+            "Nack" => ping.nack = r.bool(key)?,
+            "SourceAddr" => ping.source_addr = r.bytes(key)?.unwrap_or_default(),
+            "SourcePort" => ping.source_port = r.u16(key)?,
+            "SourceNode" => ping.source_node = r.str(key)?,
         })?;
         Ok(ping)
     }
@@ -356,12 +348,9 @@ impl<'a> Ack<'a> {
     /// If the bytes are not a valid map for this message.
     pub fn decode(body: &'a [u8]) -> Result<Self, DecodeError> {
         let mut ack = Self::default();
-        Reader::new(body).fields("ack", &["SeqNo", "Payload"], |index, r| {
-            match index {
-                0 => ack.seq = r.u32("SeqNo")?,
-                _ => ack.payload = r.bytes("Payload")?,
-            }
-            Ok(())
+        fields!(Reader::new(body), "ack", |r, key| {
+            "SeqNo" => ack.seq = r.u32(key)?,
+            "Payload" => ack.payload = r.bytes(key)?,
         })?;
         Ok(ack)
     }
@@ -379,12 +368,7 @@ impl Nack {
     /// # Errors
     /// If the bytes are not a valid map for this message.
     pub fn decode(body: &[u8]) -> Result<Self, DecodeError> {
-        let mut nack = Self::default();
-        Reader::new(body).fields("nack", &["SeqNo"], |_seq, r| {
-            nack.seq = r.u32("SeqNo")?;
-            Ok(())
-        })?;
-        Ok(nack)
+        Ok(Self { seq: Reader::new(body).only("nack", "SeqNo", Reader::u32)? })
     }
 
     /// Appends the whole message, type byte first.
@@ -429,13 +413,10 @@ impl<'a> Dead<'a> {
 /// Suspect and dead messages have the same body: incarnation, accused member and accuser.
 fn decode_accusation<'a>(what: &'static str, body: &'a [u8]) -> Result<(u32, &'a str, &'a str), DecodeError> {
     let (mut incarnation, mut node, mut from) = (0, "", "");
-    Reader::new(body).fields(what, &["Incarnation", "Node", "From"], |index, r| {
-        match index {
-            0 => incarnation = r.u32("Incarnation")?,
-            1 => node = r.str("Node")?,
-            _ => from = r.str("From")?,
-        }
-        Ok(())
+    fields!(Reader::new(body), what, |r, key| {
+        "Incarnation" => incarnation = r.u32(key)?,
+        "Node" => node = r.str(key)?,
+        "From" => from = r.str(key)?,
     })?;
     Ok((incarnation, node, from))
 }
@@ -453,17 +434,13 @@ impl<'a> Alive<'a> {
     /// If the bytes are not a valid map for this message.
     pub fn decode(body: &'a [u8]) -> Result<Self, DecodeError> {
         let mut alive = Self::default();
-        let names = ["Incarnation", "Node", "Addr", "Port", "Meta", "Vsn"];
-        Reader::new(body).fields("alive", &names, |index, r| {
-            match index {
-                0 => alive.incarnation = r.u32("Incarnation")?,
-                1 => alive.node = r.str("Node")?,
-                2 => alive.addr = r.bytes("Addr")?.unwrap_or_default(),
-                3 => alive.port = r.u16("Port")?,
-                4 => alive.meta = r.bytes("Meta")?,
-                _ => alive.versions = r.bytes("Vsn")?.unwrap_or_default(),
-            }
-            Ok(())
+        fields!(Reader::new(body), "alive", |r, key| {
+            "Incarnation" => alive.incarnation = r.u32(key)?,
+            "Node" => alive.node = r.str(key)?,
+            "Addr" => alive.addr = r.bytes(key)?.unwrap_or_default(),
+            "Port" => alive.port = r.u16(key)?,
+            "Meta" => alive.meta = r.bytes(key)?,
+            "Vsn" => alive.versions = r.bytes(key)?.unwrap_or_default(),
         })?;
         Ok(alive)
     }
@@ -521,18 +498,14 @@ impl<'a> NodeState<'a> {
             state: NodeStateKind::Alive,
             versions: &[],
         };
-        let names = ["Name", "Addr", "Port", "Meta", "Incarnation", "State", "Vsn"];
-        reader.fields("node state", &names, |index, r| {
-            match index {
-                0 => node.name = r.str("Name")?,
-                1 => node.addr = r.bytes("Addr")?.unwrap_or_default(),
-                2 => node.port = r.u16("Port")?,
-                3 => node.meta = r.bytes("Meta")?,
-                4 => node.incarnation = r.u32("Incarnation")?,
-                5 => node.state = NodeStateKind::from_wire(r.i64("State")?),
-                _ => node.versions = r.bytes("Vsn")?.unwrap_or_default(),
-            }
-            Ok(())
+        fields!(reader, "node state", |r, key| {
+            "Name" => node.name = r.str(key)?,
+            "Addr" => node.addr = r.bytes(key)?.unwrap_or_default(),
+            "Port" => node.port = r.u16(key)?,
+            "Meta" => node.meta = r.bytes(key)?,
+            "Incarnation" => node.incarnation = r.u32(key)?,
+            "State" => node.state = NodeStateKind::from_wire(r.i64(key)?),
+            "Vsn" => node.versions = r.bytes(key)?.unwrap_or_default(),
         })?;
         Ok(node)
     }
@@ -555,13 +528,10 @@ impl PushPullHeader {
     /// [`limits::STREAM_FRAME_BYTES_MAX`]).
     pub fn decode(body: &[u8]) -> Result<Self, DecodeError> {
         let mut header = Self::default();
-        Reader::new(body).fields("push/pull header", &["Nodes", "UserStateLen", "Join"], |index, r| {
-            match index {
-                0 => header.nodes = count(r, "Nodes", limits::PUSH_PULL_NODES_MAX)?,
-                1 => header.user_state_len = count(r, "UserStateLen", limits::STREAM_FRAME_BYTES_MAX)?,
-                _ => header.join = r.bool("Join")?,
-            }
-            Ok(())
+        fields!(Reader::new(body), "push/pull header", |r, key| {
+            "Nodes" => header.nodes = count(r, key, limits::PUSH_PULL_NODES_MAX)?,
+            "UserStateLen" => header.user_state_len = count(r, key, limits::STREAM_FRAME_BYTES_MAX)?,
+            "Join" => header.join = r.bool(key)?,
         })?;
         Ok(header)
     }

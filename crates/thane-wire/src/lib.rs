@@ -24,12 +24,12 @@
 //! | [`mod@wire`] | one definition for each of Thane's own messages |
 //! | [`limits`] | all size limits |
 
-mod among_us;
 mod compress;
 pub mod coordinate;
 mod envelope;
 mod error;
 pub mod exchange;
+mod extensions;
 pub mod filter;
 pub mod gossip;
 pub mod keyring;

@@ -18,6 +18,21 @@ pub use self::writer::Writer;
 use crate::DecodeError;
 use crate::limits::NESTING_MAX;
 
+/// Calls [`Reader::fields`] with a table: each key, in Go's declaration order, and the statement that reads its value.
+macro_rules! fields {
+    ($reader:expr, $what:expr, |$r:ident, $key:pat_param| { $($name:expr => $read:expr,)+ }) => {{
+        const NAMES: &[&str] = &[$($name),+];
+        $reader.fields($what, NAMES, |index, $r| {
+            let ($key, mut rows) = (NAMES[index], 0..);
+            $(if rows.next() == Some(index) {
+                $read;
+            })+
+            Ok(())
+        })
+    }};
+}
+pub(crate) use fields;
+
 /// The kind of the next value.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Kind {
@@ -437,6 +452,18 @@ impl<'a> Reader<'a> {
             }
         }
         Ok(())
+    }
+
+    /// Reads a struct that has a single field. If `key` is absent, the result is the default.
+    pub(crate) fn only<T: Default>(
+        &mut self,
+        what: &'static str,
+        key: &'static str,
+        mut read: impl FnMut(&mut Self, &'static str) -> Result<T, DecodeError>,
+    ) -> Result<T, DecodeError> {
+        let mut value = T::default();
+        self.fields(what, &[key], |_index, r| read(r, key).map(|read| value = read))?;
+        Ok(value)
     }
 
     // ---- fast paths for the most common values; `None` leaves the position unchanged ----

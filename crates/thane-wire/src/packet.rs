@@ -10,6 +10,7 @@ use crate::limits::{
     COMPOUND_PARTS_MAX, LABEL_BYTES_MAX, PACKET_COMPRESSED_MAX, PACKET_EXPANDED_BYTES_MAX,
     PACKET_NESTING_MAX, PACKET_PARTS_MAX,
 };
+use crate::serf::check_count;
 use crate::{DecodeError, Keyring, label};
 
 /// The size of the checksum header: the type byte and the CRC-32.
@@ -120,13 +121,7 @@ impl Codec {
     /// # Errors
     /// [`DecodeError::TooLarge`] when the label is longer than [`LABEL_BYTES_MAX`] bytes.
     pub fn new(config: CodecConfig) -> Result<Self, DecodeError> {
-        if config.label.len() > LABEL_BYTES_MAX {
-            return Err(DecodeError::TooLarge {
-                what: "label length",
-                found: config.label.len() as u64,
-                limit: LABEL_BYTES_MAX as u64,
-            });
-        }
+        check_count("label length", config.label.len(), LABEL_BYTES_MAX)?;
         Ok(Self { config })
     }
 

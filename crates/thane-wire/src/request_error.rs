@@ -183,6 +183,8 @@ codes! {
     InvalidGossipKey = "invalid-gossip-key", Invalid;
     /// Some members did not respond to a keyring operation. The others have carried it out.
     KeyringIncomplete = "keyring-incomplete", Conflict;
+    /// A key change would lock out members that are down. Nothing was changed.
+    MembersAbsent = "members-absent", Conflict;
     /// None of the addresses of a join could be contacted.
     JoinFailed = "join-failed", Unreachable;
     /// The node has left its cluster, and cannot join another without a restart.

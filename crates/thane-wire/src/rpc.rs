@@ -55,6 +55,7 @@ mod identity;
 mod kv;
 mod member_keys;
 mod migration;
+mod named;
 mod operator;
 mod order;
 mod page;
@@ -67,47 +68,28 @@ mod thane;
 mod topics;
 mod typed_errors;
 
-pub use backup::{
-    BackupPart, ExportKeys, ExportPage, ExportedKey, ImportConsistentKeys, ImportedKey, RestoreBackup,
-    RestoreReport, RestoreStatus, SaveBackup, UploadBackup,
-};
-pub use cells::{AskCells, CellAnswer, CellAnswers, CellEntry, ListCells, RemoveCell, Shared};
+pub use backup::*;
+pub use cells::*;
 pub use command::Command;
-pub use consistent::{
-    ChangeSession, ConsistentEdit, ConsistentKey, ListSessions, LockEntry, LockTaken, ReadConsistentKeys,
-    SessionEntry, TakeLock, WriteConsistentKeys,
-};
+pub use consistent::*;
 pub use decoder::{Incoming, RequestDecoder, ResponseDecoder, ValueDecoder};
-pub use explain::{Answered, Diagnose, EvidenceRecord, Explain, Explanation};
+pub use explain::*;
 pub use fields::LIST_ENTRIES_MAX;
-pub use identity::{
-    IdentityList, JoinTokenEntry, ListIdentities, ListIdentityRecords, MemberIdentity, RevokedMember,
-};
-pub use kv::{
-    EditAction, KeyEdit, KeyEntry, KeyUpdate, KeyUpdates, KeyValue, KeysStatus, ReadKeys, WatchKeys,
-    WriteKeys, Written,
-};
-pub use member_keys::{DistrustMemberKey, MemberKey, MemberKeys, RenewMemberKey, TrustMemberKey};
-pub use migration::{MigratedEntry, ReadMigrated, ReplaceKeys, ReplacedKey, WriteMigrated};
-pub use operator::{
-    ListOperatorRecords, OperatorCoverage, OperatorRecordPage, OperatorSubmission, ReadOperatorCoverage,
-    SubmitOperatorRecords,
-};
-pub use order::{ChangeOrder, OrderStatus, OrderVoter};
-pub use page::PageAddress;
+pub use identity::*;
+pub use kv::*;
+pub use member_keys::*;
+pub use migration::*;
+pub use operator::*;
+pub use order::*;
+pub use page::*;
 pub use record::{EventName, MemberEvent, QueryEvent, QueryRecord, QueryRecordKind, Record, UserEvent};
-pub use reload::{Reload, Reloaded};
+pub use reload::*;
 pub use request::{Query, Request, RequestHeader};
-pub use response::{KeyReply, Member, Response, ResponseBody, ResponseHeader, Stats};
-pub use services::{
-    CheckEntry, DeregisterService, ListChecks, ListServices, MaintainService, RegisterServices, ServiceEntry,
-    ServicesChanged, WaitForServices,
-};
-pub use thane::{Handler, RpcCommand, Service, ThaneRequest, TimeoutClass};
-pub use topics::{
-    CreateTopic, DeleteTopic, ListTopics, Message, Publish, Published, ReadTopic, Topic, TopicPart,
-};
-pub use typed_errors::{encode_typed_error, encode_typed_handshake};
+pub use response::{KeyReply, Member, MemberStatus, Response, ResponseBody, ResponseHeader, Stats};
+pub use services::*;
+pub use thane::{Forwarding, Handler, RpcCommand, Service, ThaneRequest, TimeoutClass};
+pub use topics::*;
+pub use typed_errors::{encode_typed_error, encode_typed_handshake, mark_stale};
 
 /// The former name of [`TimeoutClass`].
 #[deprecated(note = "renamed to `TimeoutClass`")]

@@ -258,9 +258,7 @@ fn check_hello_length(length: usize) -> Result<usize, DecodeError> {
     match length {
         0 => Err(DecodeError::Malformed("a hello is empty")),
         1..=HELLO_BYTES_MAX => Ok(length),
-        _ => {
-            Err(DecodeError::TooLarge { what: "hello", found: length as u64, limit: HELLO_BYTES_MAX as u64 })
-        }
+        _ => Err(DecodeError::too_large("hello", length, HELLO_BYTES_MAX)),
     }
 }
 

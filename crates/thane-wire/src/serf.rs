@@ -3,6 +3,8 @@
 mod decode;
 mod encode;
 
+pub(crate) use encode::write_list;
+
 use std::net::SocketAddr;
 
 use crate::DecodeError;
@@ -142,7 +144,7 @@ pub(crate) fn list<'a, T>(
 /// Rejects a count over its limit. An element may take one byte on the wire but tens of bytes in memory.
 pub(crate) fn check_count(what: &'static str, count: usize, limit: usize) -> Result<(), DecodeError> {
     if count > limit {
-        return Err(DecodeError::TooLarge { what, found: count as u64, limit: limit as u64 });
+        return Err(DecodeError::too_large(what, count, limit));
     }
     Ok(())
 }

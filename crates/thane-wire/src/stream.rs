@@ -10,6 +10,7 @@ use crate::limits::{
 };
 use crate::msgpack::{Reader, Skipper, Writer};
 use crate::packet::{Codec, PacketError};
+use crate::serf::check_count;
 use crate::{DecodeError, envelope, label};
 
 /// The size of the header before an encrypted envelope: the type byte and the envelope's length.
@@ -258,7 +259,7 @@ impl StreamDecoder {
             if !opened {
                 return match self.buffer.len() {
                     0..=STREAM_BYTES_MAX => Ok(None),
-                    found => Err(too_large("stream", found, STREAM_BYTES_MAX).into()),
+                    found => Err(DecodeError::too_large("stream", found, STREAM_BYTES_MAX).into()),
                 };
             }
         }
@@ -285,10 +286,7 @@ impl StreamDecoder {
             }
             let Some(header) = self.buffer.first_chunk::<FRAME_HEADER_BYTES>() else { return Ok(false) };
             let length = u32::from_be_bytes([header[1], header[2], header[3], header[4]]) as usize;
-            if length > STREAM_FRAME_BYTES_MAX {
-                let error = too_large("encrypted frame", length, STREAM_FRAME_BYTES_MAX);
-                return Err(PacketError::Message(error).into());
-            }
+            check_count("encrypted frame", length, STREAM_FRAME_BYTES_MAX).map_err(PacketError::Message)?;
             let end = FRAME_HEADER_BYTES + length;
             let Some(sealed) = self.buffer.get(FRAME_HEADER_BYTES..end) else { return Ok(false) };
             let associated = [&header[..], config.label.as_bytes()].concat();
@@ -430,9 +428,7 @@ impl Progress {
                     if length == 0 {
                         return Err(DecodeError::Malformed("a message in a conversation has no recipient"));
                     }
-                    if length > STREAM_FRAME_BYTES_MAX {
-                        return Err(too_large("message of a conversation", length, STREAM_FRAME_BYTES_MAX));
-                    }
+                    check_count("message of a conversation", length, STREAM_FRAME_BYTES_MAX)?;
                     self.at += 4;
                     self.parts_at = self.at;
                     Step::Raw(length)
@@ -454,13 +450,11 @@ impl Progress {
         let rest = &bytes[self.at..];
         let length = match self.skipper.advance(rest) {
             Err(DecodeError::Truncated) if rest.len() > STREAM_VALUE_BYTES_MAX => {
-                return Err(too_large("value on a stream", rest.len(), STREAM_VALUE_BYTES_MAX));
+                return Err(DecodeError::too_large("value on a stream", rest.len(), STREAM_VALUE_BYTES_MAX));
             }
             other => other?,
         };
-        if length > STREAM_VALUE_BYTES_MAX {
-            return Err(too_large("value on a stream", length, STREAM_VALUE_BYTES_MAX));
-        }
+        check_count("value on a stream", length, STREAM_VALUE_BYTES_MAX)?;
         self.skipper = Skipper::new();
         self.at += length;
         Ok(&rest[..length])
@@ -479,25 +473,12 @@ fn first_step(role: Role, first: u8) -> Result<Step, DecodeError> {
 }
 
 fn decode_user_header(header: &[u8]) -> Result<usize, DecodeError> {
-    let mut length = 0;
-    Reader::new(header).fields("user message header", &["UserMsgLen"], |_length, r| {
-        length = count(r, "UserMsgLen", STREAM_FRAME_BYTES_MAX)?;
-        Ok(())
-    })?;
-    Ok(length)
+    Reader::new(header)
+        .only("user message header", "UserMsgLen", |r, key| count(r, key, STREAM_FRAME_BYTES_MAX))
 }
 
 fn decode_error(body: &[u8]) -> Result<String, DecodeError> {
-    let mut text = String::new();
-    Reader::new(body).fields("error", &["Error"], |_text, r| {
-        text = String::from_utf8_lossy(r.text("Error")?).into_owned();
-        Ok(())
-    })?;
-    Ok(text)
-}
-
-fn too_large(what: &'static str, found: usize, limit: usize) -> DecodeError {
-    DecodeError::TooLarge { what, found: found as u64, limit: limit as u64 }
+    Ok(String::from_utf8_lossy(Reader::new(body).only("error", "Error", Reader::text)?).into_owned())
 }
 
 impl Codec {
@@ -526,14 +507,8 @@ impl Codec {
         let length = u32::try_from(sealed_len).expect("a frame's length fits in 32 bits");
         out.extend_from_slice(&length.to_be_bytes());
         let associated = [&out[frame_at..], self.config().label.as_bytes()].concat();
-        envelope::seal(
-            &self.config().keyring,
-            self.envelope_version(),
-            nonce,
-            &associated,
-            message,
-            &mut out,
-        );
+        let (keyring, version) = (&self.config().keyring, self.envelope_version());
+        envelope::seal(keyring, version, nonce, &associated, message, &mut out);
         out
     }
 }

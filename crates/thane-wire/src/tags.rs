@@ -13,6 +13,7 @@ use std::collections::BTreeMap;
 
 use crate::DecodeError;
 use crate::msgpack::{Reader, Writer};
+use crate::wire::Wire;
 
 /// A member's tags, by key.
 pub type Tags = BTreeMap<String, String>;
@@ -25,11 +26,7 @@ const MAGIC: u8 = 0xff;
 /// [`crate::limits::META_BYTES_MAX`].
 pub fn encode(tags: &Tags) -> Vec<u8> {
     let mut out = vec![MAGIC];
-    let mut writer = Writer::gossip(&mut out);
-    writer.map(tags.len());
-    for (key, value) in tags {
-        writer.str(key).str(value);
-    }
+    tags.write(&mut Writer::gossip(&mut out));
     out
 }
 

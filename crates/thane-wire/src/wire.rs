@@ -263,20 +263,6 @@ pub(crate) fn write_only<T: Wire>(w: &mut Writer<'_>, key: &str, value: &T) {
     value.write(w.map(1).str(key));
 }
 
-/// Reads what [`write_only`] has written.
-pub(crate) fn read_only<T: Wire + Default>(
-    r: &mut Reader<'_>,
-    field: &'static str,
-    key: &'static str,
-) -> Result<T, DecodeError> {
-    let mut read = T::default();
-    r.fields(field, &[key], |_index, r| {
-        read = T::read(r, key)?;
-        Ok(())
-    })?;
-    Ok(read)
-}
-
 /// Implements `Wire` for numbers and booleans, given their `Writer` and `Reader` methods.
 macro_rules! numbers {
     ($($number:ty: $write:ident $read:ident),+) => { $(

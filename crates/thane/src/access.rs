@@ -57,15 +57,13 @@ pub use self::enforcement::Enforcement;
 #[doc(hidden)]
 pub use self::forwarding::fuzz_header;
 pub use self::forwarding::{Attempt, ClientService};
-pub(crate) use self::handle::Replica;
+pub(crate) use self::handle::register;
 pub use self::handle::{Access, Submitted};
-pub(crate) use self::keys::random;
 pub use self::keys::{OperatorKey, OperatorPublicKey};
 pub use self::last_login::LastLogin;
 pub use self::need::{ENVELOPE_EVENT, FLAGS_PREFIX, Need};
 pub use self::principal::Principal;
 pub use self::rules::{BUILT_IN_POLICIES, Grant, Kind, Level, Rule, Rules, Scope};
-pub(crate) use self::signing::unix_ms;
 pub use self::signing::{NewToken, SECRET_CHARS_MIN};
 pub(crate) use self::snapshot::hex;
 pub use self::snapshot::{Snapshot, Token, TokenId};

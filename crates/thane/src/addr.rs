@@ -7,10 +7,10 @@ use thane_core::JoinFailure;
 use tokio::task::JoinSet;
 use tokio::time::{Instant, sleep_until};
 
-use crate::advertise;
 use crate::error::StartError;
 use crate::resolve::{self, Place, Resolver};
 use crate::sockets;
+use crate::{Error, advertise};
 
 /// Serf's default port. (Serf: `agent/config.go`, `DefaultBindPort`.)
 pub const DEFAULT_PORT: u16 = 7946;
@@ -52,7 +52,7 @@ pub(crate) async fn resolve_listen(
     default_port: u16,
 ) -> Result<SocketAddr, StartError> {
     let wrong = |problem: String| StartError::Address { field, value: text.to_owned(), problem };
-    let (host, port) = split_listen(text.trim(), default_port).map_err(wrong)?;
+    let (host, port) = split_listen(text.trim(), default_port).map_err(|error| wrong(error.to_string()))?;
     // Binding to port 0 picks a free port, so advertising port 0 means the port that was picked.
     let port = if port == 0 && field != BIND { default_port } else { port };
     if let Some(ip) = advertise::machine_ip(&host).map_err(wrong)? {
@@ -73,11 +73,11 @@ pub(crate) fn selector_in(text: &str) -> Option<String> {
     matches!(advertise::machine_ip(&host), Ok(Some(_))).then_some(host)
 }
 
-fn split_listen(text: &str, default_port: u16) -> Result<(String, u16), String> {
+fn split_listen(text: &str, default_port: u16) -> Result<(String, u16), Error> {
     if !text.starts_with('[') && text.matches(':').count() > 1 {
-        return Err(format!(
+        return Err(Error::invalid(format!(
             "address {text}: too many colons in address; write IPv6 addresses in brackets: [{text}]"
-        ));
+        )));
     }
     let (host, port) = split_port(text)?;
     Ok((host, port.unwrap_or(default_port)))
@@ -85,7 +85,7 @@ fn split_listen(text: &str, default_port: u16) -> Result<(String, u16), String> 
 
 /// Splits `host[:port]`. A string that starts with a bracket has a port if a colon follows the last closing bracket.
 /// Any other string has a port if it contains exactly one colon. (memberlist: `util.go`, hasPort and ensurePort.)
-fn split_port(text: &str) -> Result<(String, Option<u16>), String> {
+fn split_port(text: &str) -> Result<(String, Option<u16>), Error> {
     let colon = match text.strip_prefix('[') {
         Some(_) => text.rfind(']').and_then(|end| text[end..].find(':').map(|colon| end + colon)),
         None if text.matches(':').count() == 1 => text.find(':'),
@@ -95,14 +95,15 @@ fn split_port(text: &str) -> Result<(String, Option<u16>), String> {
         None => (text, None),
         Some(colon) => {
             let port = &text[colon + 1..];
-            let read =
-                port.parse().map_err(|_no_port| format!("invalid port {port:?}; it must be 0 to 65535"));
-            (&text[..colon], Some(read?))
+            let invalid = |_no_port| Error::invalid(format!("invalid port {port:?}; it must be 0 to 65535"));
+            (&text[..colon], Some(port.parse().map_err(invalid)?))
         }
     };
     let host = host.strip_prefix('[').and_then(|host| host.strip_suffix(']')).unwrap_or(host);
     if host.contains(['[', ']']) {
-        return Err(format!("address {text}: brackets are only allowed around an IPv6 address"));
+        return Err(Error::invalid(format!(
+            "address {text}: brackets are only allowed around an IPv6 address"
+        )));
     }
     Ok((host.to_owned(), port))
 }
@@ -148,7 +149,7 @@ pub(crate) async fn resolve_join(
             lookups.spawn(async move {
                 let found = match place {
                     Ok(place) => resolver.addresses(&place).await.map_err(|problem| problem.to_string()),
-                    Err(problem) => Err(problem),
+                    Err(problem) => Err(problem.to_string()),
                 };
                 (i, found)
             });
@@ -189,28 +190,30 @@ pub(crate) async fn resolve_join(
 
 /// Parses `[name/]host[:port]`. The name is for transports that route by name, which TCP and UDP do not. (memberlist:
 /// `memberlist.go`, resolveAddr.)
-fn split_join(text: &str, default_port: u16) -> Result<Place, String> {
+fn split_join(text: &str, default_port: u16) -> Result<Place, Error> {
     let text = text.trim();
     if text.contains("://") {
-        return Err("a member's address must not include a scheme; use HOST or HOST:PORT".to_owned());
+        return Err(Error::invalid("a member's address must not include a scheme; use HOST or HOST:PORT"));
     }
     if text.contains(|character: char| character == ',' || character.is_whitespace()) {
-        return Err("this looks like several addresses; pass each one separately".to_owned());
+        return Err(Error::invalid("this looks like several addresses; pass each one separately"));
     }
     let host_port = match text.split_once('/') {
-        Some(("", _)) => return Err("the node name before the slash is empty".to_owned()),
+        Some(("", _)) => return Err(Error::invalid("the node name before the slash is empty")),
         Some((_name, host_port)) => host_port,
         None => text,
     };
     let (host, port) = split_port(host_port)?;
     if host.is_empty() {
-        return Err("the host is empty; give an address or a name".to_owned());
+        return Err(Error::invalid("the host is empty; give an address or a name"));
     }
     if port == Some(0) {
-        return Err("port 0 is not valid here; give the port that the member listens on".to_owned());
+        return Err(Error::invalid("port 0 is not valid here; give the port that the member listens on"));
     }
     if host.parse::<Ipv6Addr>().is_ok_and(|ip| ip.is_unicast_link_local()) {
-        return Err(format!("{host} is link-local; add its interface, as in [{host}%eth0]:7946"));
+        return Err(Error::invalid(format!(
+            "{host} is link-local; add its interface, as in [{host}%eth0]:7946"
+        )));
     }
     Ok(Place::new(host, port, default_port))
 }

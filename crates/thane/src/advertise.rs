@@ -4,6 +4,7 @@ use std::net::{IpAddr, Ipv4Addr, SocketAddr, UdpSocket};
 
 use if_addrs::Interface;
 
+use crate::Error;
 use crate::error::StartError;
 
 /// Returns the default advertise IP, which is the bound IP. For `0.0.0.0`, picks a private address of this machine,
@@ -38,7 +39,7 @@ pub fn machine_ip(text: &str) -> Result<Option<IpAddr>, String> {
         Err(_unreadable) if !text.contains('/') => return Ok(None),
         Err(error) => return Err(format!("the network interfaces cannot be read: {error}")),
     };
-    choose_of_machine(&interfaces, text)
+    choose_of_machine(&interfaces, text).map_err(|error| error.to_string())
 }
 
 /// Returns the private address that a node advertises by default, if this machine has one.
@@ -51,17 +52,17 @@ pub fn machine_public_ip() -> Option<IpAddr> {
     if_addrs::get_if_addrs().ok()?.iter().map(Interface::ip).find(|ip| is_public(*ip))
 }
 
-pub(crate) fn choose_of_machine(interfaces: &[Interface], text: &str) -> Result<Option<IpAddr>, String> {
+pub(crate) fn choose_of_machine(interfaces: &[Interface], text: &str) -> Result<Option<IpAddr>, Error> {
     if let Some((network, prefix)) = text.split_once('/') {
-        let wrong =
-            || format!("{text} is not a valid network; use CIDR notation, such as 10.0.0.0/8 or fd00::/8");
+        let advice = "use CIDR notation, such as 10.0.0.0/8 or fd00::/8";
+        let wrong = || Error::invalid(format!("{text} is not a valid network; {advice}"));
         let network: IpAddr = network.parse().map_err(|_no_ip| wrong())?;
         let bits = if network.is_ipv4() { 32 } else { 128 };
         let prefix: u32 = prefix.parse().ok().filter(|prefix| *prefix <= bits).ok_or_else(wrong)?;
         let own = || interfaces.iter().map(Interface::ip);
         return own().find(|ip| is_within(*ip, network, prefix)).map(Some).ok_or_else(|| {
             let list = own().map(|ip| ip.to_string()).collect::<Vec<_>>().join(", ");
-            format!("this machine has no address in {text}; its addresses are {list}")
+            Error::not_found(format!("this machine has no address in {text}; its addresses are {list}"))
         });
     }
     if !interfaces.iter().any(|interface| is_on(interface, text)) {
@@ -155,10 +156,10 @@ pub(crate) fn on_interface(name: &str, bind: SocketAddr) -> Result<SocketAddr, S
     let failed = |problem| StartError::Interface { interface: name.to_owned(), problem };
     let interfaces = if_addrs::get_if_addrs()
         .map_err(|error| failed(format!("the network interfaces cannot be read: {error}")))?;
-    choose_on_interface(&interfaces, name, bind).map_err(failed)
+    choose_on_interface(&interfaces, name, bind).map_err(|error| failed(error.to_string()))
 }
 
-fn choose_on_interface(interfaces: &[Interface], name: &str, bind: SocketAddr) -> Result<SocketAddr, String> {
+fn choose_on_interface(interfaces: &[Interface], name: &str, bind: SocketAddr) -> Result<SocketAddr, Error> {
     let own: Vec<IpAddr> =
         interfaces.iter().filter(|interface| is_on(interface, name)).map(Interface::ip).collect();
     if own.is_empty() {
@@ -166,16 +167,16 @@ fn choose_on_interface(interfaces: &[Interface], name: &str, bind: SocketAddr) -
         names.sort_unstable();
         names.dedup();
         let names = names.join(", ");
-        return Err(format!(
+        return Err(Error::invalid(format!(
             "Invalid network interface: no interface '{name}' with an address; available interfaces: {names}"
-        ));
+        )));
     }
     if bind.ip() != IpAddr::V4(Ipv4Addr::UNSPECIFIED) {
         return if own.contains(&bind.ip()) {
             Ok(bind)
         } else {
             let list = own.iter().map(ToString::to_string).collect::<Vec<_>>().join(", ");
-            Err(format!("Interface '{name}' has no '{}' address; it has {list}", bind.ip()))
+            Err(Error::invalid(format!("Interface '{name}' has no '{}' address; it has {list}", bind.ip())))
         };
     }
     let usable = own.iter().find(|ip| match ip {
@@ -183,10 +184,10 @@ fn choose_on_interface(interfaces: &[Interface], name: &str, bind: SocketAddr) -
         IpAddr::V6(ip) => !ip.is_unicast_link_local(),
     });
     usable.map(|ip| SocketAddr::new(*ip, bind.port())).ok_or_else(|| {
-        format!(
+        Error::not_found(format!(
             "Failed to find usable address for interface '{name}': it has only link-local addresses; choose \
              one with Builder::bind"
-        )
+        ))
     })
 }
 
@@ -308,7 +309,10 @@ pub(crate) mod tests {
             ("eth9", "0.0.0.0:7", "available interfaces: bad0, eth0, eth2, lo"),
         ] {
             let problem = choose(name, bind);
-            assert!(problem.as_ref().is_err_and(|problem| problem.contains(part)), "{name}: {problem:?}");
+            assert!(
+                problem.as_ref().is_err_and(|problem| problem.message().contains(part)),
+                "{name}: {problem:?}"
+            );
         }
     }
 
@@ -347,7 +351,10 @@ pub(crate) mod tests {
             ("10.0.0.0/", "is not a valid network"),
         ] {
             let problem = choose_of_machine(&interfaces, text);
-            assert!(problem.as_ref().is_err_and(|problem| problem.contains(part)), "{text}: {problem:?}");
+            assert!(
+                problem.as_ref().is_err_and(|problem| problem.message().contains(part)),
+                "{text}: {problem:?}"
+            );
         }
         assert_eq!(machine_ip("10.0.0.1"), Ok(None), "an IP address does not select an interface");
     }

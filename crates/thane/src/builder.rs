@@ -1,5 +1,9 @@
 //! Configures and starts a node.
 
+mod assemble;
+mod own_thread;
+mod restore;
+
 use std::fmt;
 use std::net::SocketAddr;
 use std::panic::AssertUnwindSafe;
@@ -7,29 +11,23 @@ use std::path::PathBuf;
 use std::sync::Arc;
 use std::time::Duration;
 
-use thane_core::ConfigError;
 use thane_core::cells::Cell;
-use thane_core::{Config, Delegate, Key, Keyring, Network, Seed, Tags};
+use thane_core::{Config, ConfigError, Delegate, Error, Key, Keyring, Network, Seed, Tags};
 use tokio::runtime::Handle;
 
+use self::restore::{Layers, restore};
 use crate::access::OperatorPublicKey;
-use crate::addr;
 use crate::address_watch::{AddressWatch, Choice};
 use crate::addresses::{OwnAddress, PeerAddresses};
-use crate::advertise;
-use crate::driver::{self, Files, Names};
+use crate::driver::events::Events;
+use crate::driver::{Files, Names, Transport};
 use crate::error::StartError;
-use crate::events::Events;
 use crate::identity::{JoinToken, Mode};
-use crate::keyring_file;
-use crate::layer::{Layer, Layers, Record};
+use crate::layer::{Layer, Record};
 use crate::node::Node;
-use crate::own_thread;
-use crate::recorder;
-use crate::resolve::{Resolver, SERVERS_MAX, parse_server};
-use crate::snapshot;
-use crate::sockets;
-use crate::storage::{self, Begun, Storage};
+use crate::resolve::Resolver;
+use crate::storage::Storage;
+use crate::{addr, advertise, keyring_file, recorder, snapshot, sockets, system};
 
 /// memberlist's timing presets for gossip and failure detection.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Default)]
@@ -98,6 +96,13 @@ pub struct Builder {
 }
 
 type Configure = Box<dyn FnOnce(&mut Config) + Send>;
+
+impl Node {
+    /// Returns a builder for a new node. Start it with [`Builder::start`].
+    pub fn builder() -> Builder {
+        Builder::default()
+    }
+}
 
 impl Builder {
     /// Sets the node's name, which identifies it in the cluster. The name must be unique, and stable across restarts.
@@ -242,10 +247,10 @@ impl Builder {
 
     /// Announces that the application is about to call [`Node::join`] instead of using [`Builder::seeds`]. The store
     /// and the catalog then report [`Freshness::Loading`](crate::Freshness::Loading) from the start, rather than
-    /// claiming to be current and empty. If the join fails or has not ended within `patience`, the store and the
+    /// claiming to be current and empty. If the join fails or has not ended within `timeout`, the store and the
     /// catalog are stale until the node reaches another member.
-    pub fn expect_join(mut self, patience: Duration) -> Self {
-        self.layers.join_patience = Some(patience);
+    pub fn expect_join(mut self, timeout: Duration) -> Self {
+        self.layers.join_timeout = Some(timeout);
         self
     }
 
@@ -460,9 +465,9 @@ impl Builder {
     /// ```
     pub fn keep_records(
         mut self,
-        store: impl FnMut(&[Record]) -> Result<(), String> + Send + 'static,
+        mut store: impl FnMut(&[Record]) -> Result<(), String> + Send + 'static,
     ) -> Self {
-        self.layers.keep = Some(Box::new(store));
+        self.layers.keep = Some(Box::new(move |records| store(records).map_err(Error::internal)));
         self
     }
 
@@ -514,7 +519,7 @@ impl Builder {
     }
 
     /// Starts the node on the current runtime.
-    pub(crate) async fn start_here(mut self) -> Result<(Node, Events), StartError> {
+    async fn start_here(mut self) -> Result<(Node, Events), StartError> {
         check_runtime()?;
         let name = match self.name.take() {
             Some(name) => name,
@@ -531,7 +536,7 @@ impl Builder {
             Some(interface) => advertise::on_interface(interface, bind)?,
             None => bind,
         };
-        let resolver = self.resolver()?;
+        let resolver = Resolver::new(&self.dns_servers)?;
         let keyring_age = self.load_keyring().await?;
         let sockets = with_drivers(|| sockets::listen(bind))??;
         let advertise = self.advertise_addr(sockets.addr).await?;
@@ -542,7 +547,7 @@ impl Builder {
         let keyring = self.keyring_file.take();
         let (record, record_limit) = (self.record.take(), self.record_limit);
         let seeds = std::mem::take(&mut self.seeds);
-        let layers = std::mem::take(&mut self.layers);
+        let mut layers = std::mem::take(&mut self.layers);
         let cell = self.assign_cell(&name).map_err(|wrong| StartError::Config(vec![wrong]))?;
         self.configure.insert(0, Box::new(|config| config.cell = cell));
         let mut config = self.config(name, advertise, networks, sockets.addr.port());
@@ -553,14 +558,15 @@ impl Builder {
             recorder::check(path, &config)?;
         }
         let recording = open_recording(record, record_limit).await?;
-        let files = Files { keyring, keyring_age, snapshot };
-        let seed: Seed = seed()?;
+        let files = Files { keyring, keyring_age, snapshot, records: layers.keep.take() };
+        let seed = Seed(system::random().map_err(|_unavailable| StartError::NoRandomness)?);
         // Restoring persisted state may take a while. A node without files skips the blocking thread, because that
         // thread's stack and allocator arena would stay resident after it has exited.
         let uses_disk = layers.storage.is_some() || recording.is_some() || layers.identity.mode != Mode::Off;
-        let begin = move || storage::begin(config, seed, layers, recording);
-        let begun: Begun = if uses_disk { blocking(begin).await } else { begin() }?;
-        driver::start(begun, sockets, watch, files, Names { resolver, seeds })
+        let restore = move || restore(config, seed, layers, recording);
+        let restored = if uses_disk { blocking(restore).await } else { restore() }?;
+        let transport = Transport { sockets, address_watch: watch, names: Names { resolver, seeds } };
+        assemble::start(restored, transport, files)
     }
 
     fn assign_cell(&self, member: &str) -> Result<Option<Cell>, ConfigError> {
@@ -575,26 +581,6 @@ impl Builder {
                 Ok(Some(cell))
             }
         }
-    }
-
-    fn resolver(&mut self) -> Result<Resolver, StartError> {
-        let given = std::mem::take(&mut self.dns_servers);
-        if given.len() > SERVERS_MAX {
-            let problem = format!("{} were given, and the maximum is {SERVERS_MAX}", given.len());
-            return Err(StartError::Address {
-                field: "DNS server",
-                value: given[SERVERS_MAX].clone(),
-                problem,
-            });
-        }
-        let servers = given.into_iter().map(|text| {
-            parse_server(&text).map_err(|problem| StartError::Address {
-                field: "DNS server",
-                value: text,
-                problem,
-            })
-        });
-        servers.collect::<Result<_, _>>().map(Resolver::new)
     }
 
     /// Loads the keyring file, if one is configured. Returns the age of the file.
@@ -713,14 +699,6 @@ async fn blocking<T: Send + 'static>(work: impl FnOnce() -> T + Send + 'static) 
             Err(_cancelled) => std::future::pending().await,
         },
     }
-}
-
-fn seed() -> Result<Seed, StartError> {
-    let mut bytes = [0; 32];
-    // Use the OS directly: a library generator would first gather its own entropy, which takes longer than the rest of
-    // startup.
-    getrandom::fill(&mut bytes).map_err(|_unavailable| StartError::NoRandomness)?;
-    Ok(Seed(bytes))
 }
 
 impl fmt::Debug for Builder {

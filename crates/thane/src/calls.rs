@@ -27,21 +27,21 @@
 
 use std::collections::BTreeMap;
 use std::fmt;
-use std::sync::{Mutex, MutexGuard, PoisonError, Weak};
+use std::sync::{Mutex, MutexGuard, Weak};
 use std::time::Duration;
 
 use bytes::Bytes;
 pub use thane_core::calls::{BODY_BYTES_MAX, WAITING_MAX};
 use thane_core::calls::{Command, Notification, Reconnect, Status};
+use thane_core::identity::Role;
+use thane_core::topics::authority::GROUPS_MAX;
 use thane_core::{Answer, CommandError, Input};
 use thiserror::Error;
 use tokio::sync::{mpsc, oneshot};
 
-use crate::driver;
-use crate::driver::LayerHandle;
-use crate::identity::Role;
+use crate::driver::{self, LayerHandle, Registry, Response};
 use crate::node::{Inner, Node};
-use crate::topics::authority::is_voter_service;
+use crate::sync::lock;
 
 /// Maximum number of calls queued for one service. Further callers receive a busy error.
 pub const QUEUE_MAX: usize = 256;
@@ -50,6 +50,9 @@ pub const QUEUE_MAX: usize = 256;
 pub const CATALOG_SERVICE: u8 = 9;
 /// The number that earlier releases use instead of [`CATALOG_SERVICE`]. The last Raft group uses the same number.
 pub const FORMER_CATALOG_SERVICE: u8 = 8;
+/// The first of the services that only voters provide, one for each Raft group: to members, and to the other voters.
+pub(crate) const AUTHORITY_SERVICE: u8 = 1;
+pub(crate) const RAFT_SERVICE: u8 = 16;
 
 /// Maximum length of another member's error message that is passed to the caller.
 const REASON_BYTES_MAX: usize = 512;
@@ -138,8 +141,8 @@ impl Call {
             Some(Back::Member { node, stream, id }) => {
                 let Some(node) = node.upgrade() else { return };
                 let input = Input::Call(Command::Answer { stream, id, status, body });
-                let (reply, _nobody_waits) = oneshot::channel();
-                let command = driver::Command::Tell { input, reply };
+                let (reply, _unused) = oneshot::channel();
+                let command = driver::Command::Submit { input, reply };
                 if let Err(mpsc::error::TrySendError::Full(command)) = node.commands.try_send(command) {
                     let commands = node.commands.clone();
                     node.runtime.spawn(async move { drop(commands.send(command).await) });
@@ -170,7 +173,7 @@ impl Questions {
 
 /// Tracks pending calls and registered services.
 #[derive(Debug, Default)]
-pub(crate) struct PendingCalls(Mutex<State>);
+struct PendingCalls(Mutex<State>);
 
 #[derive(Debug, Default)]
 struct State {
@@ -179,9 +182,13 @@ struct State {
     services: BTreeMap<u8, mpsc::Sender<Call>>,
 }
 
+pub(crate) fn register(registry: &mut Registry) {
+    registry.layer_state(thane_core::calls::NUMBER, PendingCalls::default());
+}
+
 impl PendingCalls {
     fn state(&self) -> MutexGuard<'_, State> {
-        self.0.lock().unwrap_or_else(PoisonError::into_inner)
+        lock(&self.0)
     }
 
     fn ask_service(&self, service: u8, call: Call) {
@@ -233,6 +240,12 @@ fn addressee(service: u8, body: &[u8]) -> u8 {
     }
 }
 
+fn is_voter_service(service: u8) -> bool {
+    [AUTHORITY_SERVICE, RAFT_SERVICE]
+        .iter()
+        .any(|first| (*first..first + GROUPS_MAX as u8).contains(&service))
+}
+
 impl Node {
     /// Calls the service with this number on a member, and waits for the response. Calls to the same service on the
     /// same member arrive in order.
@@ -246,9 +259,9 @@ impl Node {
         member: &str,
         service: u8,
         question: impl Into<Bytes>,
-        patience: Duration,
+        timeout: Duration,
     ) -> Result<Bytes, CallError> {
-        self.call_on(service, member, service, question.into(), patience).await
+        self.call_on(service, member, service, question.into(), timeout).await
     }
 
     /// Like [`Node::call`], but uses a second connection, so that large requests do not delay small ones. Requests sent
@@ -261,9 +274,9 @@ impl Node {
         member: &str,
         service: u8,
         question: impl Into<Bytes>,
-        patience: Duration,
+        timeout: Duration,
     ) -> Result<Bytes, CallError> {
-        self.call_on(!service, member, service, question.into(), patience).await
+        self.call_on(!service, member, service, question.into(), timeout).await
     }
 
     async fn call_on(
@@ -272,7 +285,7 @@ impl Node {
         member: &str,
         service: u8,
         body: Bytes,
-        patience: Duration,
+        timeout: Duration,
     ) -> Result<Bytes, CallError> {
         if body.len() > BODY_BYTES_MAX {
             return Err(CallError::NotSent(format!(
@@ -286,19 +299,17 @@ impl Node {
                 .await
                 .map_err(|error| CallError::NotSent(error.to_string()))?;
         }
-        let (reply, answer) = oneshot::channel();
+        let (calls, (reply, answer)) = (self.feature::<PendingCalls>(), oneshot::channel());
         let waits: Waits<'_> = if member == self.name() {
             let by: String = member.to_owned();
-            self.inner.calls.ask_service(
-                service,
-                Call { by, body, role: self.enforced_role(), back: Some(Back::Own(reply)) },
-            );
-            Waits { calls: &self.inner.calls, id: 0 }
+            let (role, back) = (self.enforced_role(), Some(Back::Own(reply)));
+            calls.ask_service(service, Call { by, body, role, back });
+            Waits { calls, id: 0 }
         } else {
-            let waits: Waits<'_> = self.inner.calls.wait(reply);
+            let waits: Waits<'_> = calls.wait(reply);
             let call = Command::Call { member: member.to_owned(), line, service, id: waits.id, body };
-            let sent = match self.tell(Input::Call(call)).await {
-                Some(driver::Response::Answer(Answer::Call(sent))) => sent,
+            let sent = match self.submit(Input::Call(call)).await {
+                Some(Response::Answer(Answer::Call(sent))) => sent,
                 Some(other) => Err(other.unexpected()),
                 None => Err(CommandError::Stopped),
             };
@@ -307,7 +318,7 @@ impl Node {
                 Err(error) => return Err(CallError::NotSent(error.to_string())),
             }
         };
-        let answered: Option<(Status, Bytes)> = self.within(patience, answer).await.and_then(Result::ok);
+        let answered: Option<(Status, Bytes)> = self.within(timeout, answer).await.and_then(Result::ok);
         drop(waits);
         let member: String = member.to_owned();
         match answered {
@@ -332,7 +343,7 @@ impl Node {
     /// Starts handling calls to the service with this number, replacing any previous handler.
     pub fn answer_calls(&self, service: u8) -> Questions {
         let (calls, questions) = mpsc::channel(QUEUE_MAX);
-        self.inner.calls.state().services.insert(service, calls);
+        self.feature::<PendingCalls>().state().services.insert(service, calls);
         Questions(questions)
     }
 }
@@ -363,7 +374,7 @@ impl PendingCalls {
 mod tests {
     use super::*;
     use crate::topics::Sender;
-    use crate::topics::authority::{GROUPS_MAX, Question, service};
+    use crate::topics::authority::{Question, service};
 
     #[test]
     fn the_last_raft_group_and_the_catalog_each_get_their_own_calls() {

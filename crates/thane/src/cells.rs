@@ -23,9 +23,9 @@ mod distance;
 mod events;
 mod keys;
 mod members;
-mod outage;
 mod switchboard;
 
+use std::fmt::Display;
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -35,16 +35,15 @@ pub use thane_core::cells::{
     Pong, RESPONSE_BYTES_MAX, Summary,
 };
 use thane_core::cells::{Directory, PING, Request};
+use thane_core::identity::Role;
 pub use thane_core::kv::DIRECTORY_PREFIX;
 use thane_wire::wire::{self, Wire};
 use thiserror::Error;
 use tokio::task::JoinSet;
 
-pub(crate) use self::outage::is_cut_off;
-pub(crate) use self::switchboard::Execution;
 pub use self::switchboard::Serving;
-pub(crate) use self::switchboard::Switchboard;
-use crate::identity::Role;
+pub(crate) use self::switchboard::{CUT_OFF, Execution, InstanceLookup, is_cut_off, register};
+use self::switchboard::{Execute, Switchboard, call_error};
 use crate::node::Node;
 use crate::{ErrorCode, Freshness, loading};
 
@@ -67,7 +66,7 @@ pub mod service {
 }
 
 /// Timeout for calls to the library's own services. A call to an unreachable cell fails sooner.
-const PATIENCE: Duration = Duration::from_secs(120);
+const CALL_TIMEOUT: Duration = Duration::from_secs(120);
 /// Maximum time that a request waits for the cell directory.
 const LOADING_MAX: Duration = Duration::from_secs(8);
 /// How long a removal waits for the cell to respond to a ping before it proceeds.
@@ -97,7 +96,7 @@ impl From<FleetError> for crate::Error {
 /// The cells of a node's fleet. Clones are cheap.
 #[derive(Debug, Clone)]
 pub struct Cells {
-    node: Node,
+    pub(crate) node: Node,
 }
 
 /// One response from each cell that was called, in arrival order. Dropping this cancels the remaining calls.
@@ -136,11 +135,7 @@ impl Cells {
     }
 
     fn directory(&self) -> Directory {
-        Directory::new(self.node.inner.shared.view.clone())
-    }
-
-    pub(crate) fn member_name(&self) -> &str {
-        self.node.name()
+        Directory::new(self.node.shared().view().clone())
     }
 
     fn is_own(&self, cell: &str) -> bool {
@@ -225,9 +220,9 @@ impl Cells {
         cell: &str,
         service: u8,
         body: impl Into<Bytes>,
-        patience: Duration,
+        timeout: Duration,
     ) -> Result<Bytes, CallError> {
-        self.execute(Execution::AT_MOST_ONCE, cell, service, body.into(), patience).await
+        self.execute(Execution::AT_MOST_ONCE, cell, service, body.into(), timeout).await
     }
 
     /// Like [`Cells::call`], but for a request that is harmless to execute more than once, such as a lookup.
@@ -242,9 +237,9 @@ impl Cells {
         cell: &str,
         service: u8,
         body: impl Into<Bytes>,
-        patience: Duration,
+        timeout: Duration,
     ) -> Result<Bytes, CallError> {
-        self.execute(Execution::REPEATABLE, cell, service, body.into(), patience).await
+        self.execute(Execution::REPEATABLE, cell, service, body.into(), timeout).await
     }
 
     pub(crate) async fn execute(
@@ -253,10 +248,10 @@ impl Cells {
         cell: &str,
         service: u8,
         body: Bytes,
-        patience: Duration,
+        timeout: Duration,
     ) -> Result<Bytes, CallError> {
         let request = Request { cell: cell.to_owned(), service, body, retry_for: Duration::ZERO };
-        Ok(self.send_as(execution, request, patience).await?.0)
+        Ok(self.send_as(execution, request, timeout).await?.0)
     }
 
     /// [Calls](Self::call) all these cells concurrently.
@@ -265,12 +260,12 @@ impl Cells {
         cells: impl IntoIterator<Item = impl Into<String>>,
         service: u8,
         body: impl Into<Bytes>,
-        patience: Duration,
+        timeout: Duration,
     ) -> Answers<Bytes> {
         let body = body.into();
         self.for_each(cells, |cells, cell| {
             let body = body.clone();
-            async move { cells.call(&cell, service, body, patience).await }
+            async move { cells.call(&cell, service, body, timeout).await }
         })
     }
 
@@ -319,22 +314,23 @@ impl Cells {
     where
         F: Future<Output = Result<Vec<Bytes>, String>> + Send + 'static,
     {
-        self.node
-            .inner
-            .switchboard
-            .register(service, Arc::new(move |body, role| Box::pin(execute(body, role))))
+        let execute: Execute = Arc::new(move |body, role| {
+            let executed = execute(body, role);
+            Box::pin(async { executed.await.map_err(call_error) })
+        });
+        self.node.feature::<Switchboard>().register(service, execute)
     }
 
     /// Measures the round-trip time to each of these remote cells, and fetches its current size.
     pub fn ping(
         &self,
         cells: impl IntoIterator<Item = impl Into<String>>,
-        patience: Duration,
+        timeout: Duration,
     ) -> Answers<(Duration, Pong)> {
         self.for_each(cells, |cells, cell| async move {
             let request = Request { cell, service: PING, body: Bytes::new(), retry_for: Duration::ZERO };
-            let (pong, round_trip) = cells.send(request, patience).await?;
-            Ok((round_trip, decode(&pong).map_err(CallError::Failed)?))
+            let (pong, round_trip) = cells.send(request, timeout).await?;
+            Ok((round_trip, decode(&pong)?))
         })
     }
 
@@ -358,10 +354,15 @@ impl Cells {
         service: u8,
         request: &(impl Wire + Sync),
     ) -> Result<A, CallError> {
-        decode(&self.call(cell, service, wire::encode(request), PATIENCE).await?).map_err(CallError::Failed)
+        decode(&self.call(cell, service, wire::encode(request), CALL_TIMEOUT).await?)
     }
 }
 
-fn decode<T: Wire>(body: &Bytes) -> Result<T, String> {
-    wire::decode(body).map_err(|error| format!("a message between cells cannot be read: {error}"))
+fn decode<T: Wire>(body: &Bytes) -> Result<T, CallError> {
+    wire::decode(body)
+        .map_err(|error| failed(format_args!("a message between cells cannot be read: {error}")))
+}
+
+fn failed(reason: impl Display) -> CallError {
+    CallError::Failed(reason.to_string())
 }

@@ -33,6 +33,7 @@ mod follower;
 mod kv;
 mod lease;
 mod lock;
+mod permissions;
 mod queue;
 mod replica;
 mod restore;
@@ -51,12 +52,11 @@ use thane_core::{CommandError, ErrorCode};
 use thiserror::Error;
 
 pub use self::election::{Election, Leader};
-pub(crate) use self::follow::Replicas;
+pub(crate) use self::follow::register;
 #[doc(hidden)]
 pub use self::follower::Lane;
 pub use self::kv::ConsistentKv;
 pub use self::lock::{Lock, LockOptions, lock_key};
-pub(crate) use self::queue::protected_key;
 pub use self::queue::{LockStatus, Waiter, is_queue_entry, locks, waiters};
 pub use self::replica::Replica;
 pub use self::restore::{RestoreReply, RestoreStep};
@@ -66,7 +66,7 @@ pub use self::unchanged::IdenticalCas;
 pub use self::view::{Link, View};
 
 /// How long a read or a write waits for this member's replica.
-const PATIENCE: Duration = Duration::from_secs(10);
+const REPLICA_TIMEOUT: Duration = Duration::from_secs(10);
 
 /// An error from an operation on consistent keys.
 #[derive(Debug, Clone, PartialEq, Eq, Error)]

@@ -8,11 +8,15 @@
 //! first processes pending packets and stream events, and only then handles timeouts. It processes a bounded number, so
 //! that a flood cannot starve the timers.
 
+mod admission;
 mod command;
+pub(crate) mod events;
 mod inputs;
-mod layer_handles;
 mod outputs;
+pub(crate) mod query;
+mod registry;
 mod secure;
+mod shared;
 mod start;
 
 use std::collections::BTreeMap;
@@ -25,21 +29,23 @@ use tokio::sync::{Notify, mpsc, watch};
 use tokio::task::JoinSet;
 use tokio::time::Instant;
 
+pub(crate) use admission::Admission;
 pub(crate) use command::{Command, Response, Search};
-pub(crate) use layer_handles::LayerHandle;
-pub(crate) use start::start;
+pub(crate) use registry::{LayerHandle, Registry};
+pub(crate) use shared::Inner;
+pub use shared::Stopped;
+pub(crate) use start::prepare;
 
 use self::command::Reply;
-use self::layer_handles::LayerHandles;
+use self::events::Hub;
 use self::outputs::Failures;
+use self::query::Asker;
+use self::shared::Last;
+use crate::Backoff;
 use crate::addr::JoinTarget;
 use crate::address_watch::AddressWatch;
-use crate::events::Hub;
-use crate::identity::{Excluded, Own};
+use crate::disk_writer::{DiskWriter, Keep};
 use crate::keyring_file::KeyringWriter;
-use crate::layer::DiskWriter;
-use crate::node::{Inner, Last, Stopped};
-use crate::query::Asker;
 use crate::recorded_node::RecordedNode;
 use crate::resolve::Resolver;
 use crate::secure::Secure;
@@ -65,9 +71,8 @@ const SLEEP_MAX: Duration = Duration::from_secs(3600);
 const LATE: Duration = Duration::from_millis(5);
 /// Maximum time that shutdown waits for topic records to be persisted.
 const STORAGE_FINISH_MAX: Duration = Duration::from_secs(5);
-/// Initial and maximum backoff after a local socket error, such as too many open files.
-const PAUSE_MIN: Duration = Duration::from_millis(5);
-const PAUSE_MAX: Duration = Duration::from_secs(1);
+/// The backoff after a local socket error, such as too many open files.
+const SOCKET_BACKOFF: Backoff = Backoff::new(Duration::from_millis(5), Duration::from_secs(1));
 
 /// Counters for the I/O between the operating system and the protocol. All are monotonic.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Default)]
@@ -95,7 +100,6 @@ pub struct IoCounters {
 }
 
 /// The files that a node maintains.
-#[derive(Debug, Default)]
 pub(crate) struct Files {
     /// The file to which keyring changes are written.
     pub(crate) keyring: Option<PathBuf>,
@@ -103,6 +107,15 @@ pub(crate) struct Files {
     pub(crate) keyring_age: Duration,
     /// The restored snapshot, and its writer.
     pub(crate) snapshot: Option<snapshot::Opened>,
+    /// The store for the records of application layers.
+    pub(crate) records: Option<Keep>,
+}
+
+/// A node's access to the network.
+pub(crate) struct Transport {
+    pub(crate) sockets: Sockets,
+    pub(crate) address_watch: AddressWatch,
+    pub(crate) names: Names,
 }
 
 /// Seed names and their resolver.
@@ -123,10 +136,9 @@ struct Driver {
     /// The receive buffer. It is never zeroed, so only the pages that packets have filled occupy memory.
     packet: Vec<u8>,
     streams: Streams,
-    /// Both are `None` while identities are off.
+    /// `None` while identities are off.
     secure: Option<Box<Secure>>,
-    identity: Option<Arc<Own>>,
-    excluded: Arc<Excluded>,
+    admission: Arc<Admission>,
     commands: mpsc::Receiver<Command>,
     /// Attached to each delivered query, so that the application can respond.
     commands_in: mpsc::Sender<Command>,
@@ -144,7 +156,7 @@ struct Driver {
     writer: DiskWriter,
     /// Persists the records of Thane's own layers.
     storage: DiskWriter,
-    layers: LayerHandles,
+    layers: BTreeMap<u8, Arc<dyn LayerHandle>>,
     /// The node's handle for responders. It does not keep the node running.
     handles: Weak<Inner>,
     names: Names,
@@ -158,9 +170,9 @@ struct Driver {
     sends_held: bool,
     io: IoCounters,
     /// The number of events published so far.
-    told: u64,
-    /// The value of `told` when subscribers last had a chance to catch up.
-    told_before_turn: u64,
+    published: u64,
+    /// The value of `published` when subscribers last had a chance to catch up.
+    published_before_turn: u64,
     /// The driver's own measurements; `None` until the first request.
     measurements: Option<Measurements>,
     receive_pause: Pause,
@@ -186,7 +198,7 @@ impl Driver {
         let stopped = self.serve().await;
         // Pending callers will get no response.
         self.askers.clear();
-        self.layers.close();
+        self.layers.values().for_each(|layer| layer.close());
         self.io.events_missed = self.hub.missed();
         self.streams.shutdown().await;
         if let Some(secure) = &mut self.secure {
@@ -211,10 +223,9 @@ impl Driver {
     async fn finish_storage(&mut self) {
         let until: Instant = Instant::now() + STORAGE_FINISH_MAX;
         while self.storage.is_busy()
-            && let Ok(kept) = tokio::time::timeout_at(until, self.storage.kept()).await
+            && let Ok(persisted) = tokio::time::timeout_at(until, self.storage.persisted()).await
         {
-            self.kept(kept);
-            self.drain();
+            self.handle(persisted.into());
         }
     }
 
@@ -240,8 +251,7 @@ impl Driver {
                 // Resume sending even after an error. The next send then reports the actual problem.
                 _ready = self.sockets.udp.writable(), if self.sends_held => {
                     self.sends_held = false;
-                    self.core.handle(self.now(), Input::SendsResumed);
-                    self.drain();
+                    self.handle(Input::SendsResumed);
                 }
                 accepted = self.sockets.tcp.accept(), if self.accept_pause.is_over() => self.accepted(accepted),
                 Some((from, arrival)) = secure::arrival(&mut self.secure) => self.arrived(from, arrival),
@@ -255,18 +265,9 @@ impl Driver {
                 () = self.hub.marker_wanted.notified() => self.hub.mark(&mut || self.core.members().collect()),
                 () = self.abandoned.notified() => self.forget_abandoned_queries(),
                 Some(found) = self.lookups.join_next() => self.seeds_looked_up(found),
-                Some((token, result)) = written(&mut self.keyring) => {
-                    self.core.handle(self.now(), Input::KeyringPersisted { token, result });
-                    self.drain();
-                }
-                kept = self.writer.kept() => {
-                    self.kept(kept);
-                    self.drain();
-                }
-                kept = self.storage.kept() => {
-                    self.kept(kept);
-                    self.drain();
-                }
+                Some(written) = written(&mut self.keyring) => self.handle(written),
+                persisted = self.writer.persisted() => self.handle(persisted.into()),
+                persisted = self.storage.persisted() => self.handle(persisted.into()),
                 () = self.address_watch.due() => self.check_addresses(),
                 () = &mut sleep => {}
             }
@@ -292,17 +293,16 @@ impl Driver {
 
     fn check_addresses(&mut self) {
         if let Some(addr) = self.address_watch.check(&mut self.sockets) {
-            self.core.handle(self.now(), Input::AddressChanged { addr });
-            self.drain();
+            self.handle(Input::AddressChanged { addr });
         }
     }
 
     /// Waits briefly for subscribers after a burst of events. Yielding is not enough for subscribers on other threads.
     async fn let_others_read(&mut self) {
-        if self.told - self.told_before_turn < EVENTS_AT_ONCE_MAX {
+        if self.published - self.published_before_turn < EVENTS_AT_ONCE_MAX {
             return;
         }
-        self.told_before_turn = self.told;
+        self.published_before_turn = self.published;
         let end: Instant = Instant::now() + READERS_TURN;
         while self.hub.is_crowded() && Instant::now() < end {
             tokio::time::sleep(READERS_CHECK).await;
@@ -342,25 +342,23 @@ impl Driver {
     }
 }
 
-/// Waits for the keyring writer's next result. Never returns if there is no writer.
-async fn written(keyring: &mut Option<KeyringWriter>) -> Option<(u64, Result<(), String>)> {
-    match keyring {
-        Some(keyring) => keyring.written().await,
-        None => std::future::pending().await,
-    }
+/// Waits for the keyring writer's next result, if there is a writer.
+async fn written(keyring: &mut Option<KeyringWriter>) -> Option<Input> {
+    keyring.as_mut()?.written().await
 }
 
 /// Exponential backoff after socket errors.
-#[derive(Debug, Default)]
+#[derive(Debug)]
 struct Pause {
     until: Option<Instant>,
-    length: Duration,
+    backoff: Backoff,
 }
 
 impl Pause {
+    const NONE: Self = Self { until: None, backoff: SOCKET_BACKOFF };
+
     fn begin(&mut self) {
-        self.length = (self.length * 2).clamp(PAUSE_MIN, PAUSE_MAX);
-        self.until = Some(Instant::now() + self.length);
+        self.until = Some(Instant::now() + self.backoff.advance());
     }
 
     /// Whether no backoff is in effect.
@@ -370,7 +368,7 @@ impl Pause {
 
     /// Resets the backoff once the socket works again.
     fn clear(&mut self) {
-        *self = Self::default();
+        *self = Self::NONE;
     }
 }
 

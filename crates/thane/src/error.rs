@@ -1,4 +1,5 @@
-//! One small error enum per operation, and their conversions to the classified [`crate::Error`].
+//! One small error enum per operation, their conversions to the classified [`crate::Error`], and the wording of I/O
+//! errors.
 
 use std::fmt;
 use std::io;
@@ -7,8 +8,6 @@ use std::path::PathBuf;
 
 use thane_core::{BroadcastTimeout, CommandError, ConfigError, Error, ErrorCode};
 use thiserror::Error;
-
-use crate::node::Node;
 
 /// Why a node could not start. Nothing is left running, and no port stays occupied.
 #[derive(Error)]
@@ -298,17 +297,6 @@ pub enum KeysError {
     Stopped,
 }
 
-impl Node {
-    /// Wraps an error from one of Thane's own layers in the variant that the application has chosen.
-    pub(crate) fn layer_error(&self, error: Error) -> CommandError {
-        if self.inner.has_typed_errors {
-            CommandError::Typed(error)
-        } else {
-            CommandError::Layer(error.to_string())
-        }
-    }
-}
-
 impl From<JoinError> for Error {
     fn from(error: JoinError) -> Self {
         match error {
@@ -372,6 +360,34 @@ impl From<KeysError> for Error {
             KeysError::Refused(error) => error.into(),
             KeysError::Stopped => CommandError::Stopped.into(),
         }
+    }
+}
+
+/// Formats a network error with Go's wording, for the cases that Serf users recognize.
+pub(crate) fn describe(error: &io::Error) -> String {
+    let known = match error.kind() {
+        io::ErrorKind::ConnectionRefused => "connection refused",
+        io::ErrorKind::ConnectionReset => "connection reset by peer",
+        io::ErrorKind::BrokenPipe => "broken pipe",
+        io::ErrorKind::TimedOut => "connection timed out",
+        io::ErrorKind::HostUnreachable => "no route to host",
+        io::ErrorKind::NetworkUnreachable => "network is unreachable",
+        io::ErrorKind::PermissionDenied => "permission denied",
+        io::ErrorKind::AddrNotAvailable => "cannot assign requested address",
+        _ => return error.to_string(),
+    };
+    known.to_owned()
+}
+
+/// Like [`describe`], but for a file error.
+pub(crate) fn file_error(error: &io::Error) -> String {
+    match error.kind() {
+        io::ErrorKind::NotFound => "no such file or directory".to_owned(),
+        io::ErrorKind::IsADirectory => "is a directory".to_owned(),
+        io::ErrorKind::StorageFull => "no space left on device".to_owned(),
+        io::ErrorKind::ReadOnlyFilesystem => "read-only file system".to_owned(),
+        io::ErrorKind::FileTooLarge => "file too large".to_owned(),
+        _ => describe(error),
     }
 }
 

@@ -41,17 +41,17 @@ pub fn replace(path: &Path, content: &[u8]) -> io::Result<()> {
         return Err(io::Error::new(io::ErrorKind::InvalidInput, "it is not a regular file"));
     }
     // Only Thane uses this name, so an existing file can be removed.
-    let beside = with_suffix(&path, ".thane.tmp");
-    match write_beside(&beside, &path, content, 0o600).and_then(|()| rename(&beside, &path)) {
+    let temporary = with_suffix(&path, ".thane.tmp");
+    match write_temporary(&temporary, &path, content, 0o600).and_then(|()| rename(&temporary, &path)) {
         Err(error) if is_about_the_directory(&error) => {
-            drop(fs::remove_file(&beside));
+            drop(fs::remove_file(&temporary));
             // If there is nothing to overwrite, the directory is the problem.
             overwrite(&path, content)
                 .map_err(|later| if later.kind() == io::ErrorKind::NotFound { error } else { later })
         }
         Err(error) => {
             // The file may be incomplete. The next attempt would remove it too.
-            drop(fs::remove_file(&beside));
+            drop(fs::remove_file(&temporary));
             Err(error)
         }
         Ok(()) => Ok(()),
@@ -76,16 +76,16 @@ fn overwrite(path: &Path, content: &[u8]) -> io::Result<()> {
     })
 }
 
-/// Creates `beside` and syncs it to disk. It gets the mode and owner of `model`, if that file exists.
-pub(crate) fn write_beside(beside: &Path, model: &Path, content: &[u8], mode: u32) -> io::Result<()> {
-    match fs::remove_file(beside) {
+/// Creates `temporary` and syncs it to disk. It gets the mode and owner of `model`, if that file exists.
+pub(crate) fn write_temporary(temporary: &Path, model: &Path, content: &[u8], mode: u32) -> io::Result<()> {
+    match fs::remove_file(temporary) {
         Err(error) if error.kind() != io::ErrorKind::NotFound => return Err(error),
         _ => {}
     }
     let mut options = OpenOptions::new();
     options.write(true).create_new(true);
     set_mode(&mut options, mode);
-    let mut file = options.open(beside)?;
+    let mut file = options.open(temporary)?;
     if let Ok(model) = fs::metadata(model) {
         file.set_permissions(with_owner(&file, &model)?)?;
     }
@@ -147,8 +147,8 @@ fn with_owner(file: &File, model: &fs::Metadata) -> io::Result<fs::Permissions> 
     if new.uid() != model.uid() {
         drop(fchown(file, Some(model.uid()), None));
     }
-    let kept = if file.metadata()?.gid() == model.gid() { 0o7777 } else { 0o7707 };
-    Ok(fs::Permissions::from_mode(model.mode() & kept))
+    let mask = if file.metadata()?.gid() == model.gid() { 0o7777 } else { 0o7707 };
+    Ok(fs::Permissions::from_mode(model.mode() & mask))
 }
 
 /// Other systems have no Unix file owners.

@@ -33,7 +33,6 @@
 //!   [`close_token`](crate::access::OperatorKey::close_token) sign records for
 //!   [`Access::submit`](crate::access::Access::submit).
 
-mod exclusion;
 mod file;
 mod handle;
 mod signing;
@@ -44,9 +43,7 @@ pub use thane_core::identity::{
     PublicKey, Refusal, RefusedPeer, Revocation, Role, Standing, TokenInfo, is_listed,
 };
 
-pub(crate) use self::exclusion::Excluded;
 pub(crate) use self::file::Settings;
 pub use self::handle::Identities;
-pub(crate) use self::handle::Own;
 pub use self::signing::is_identity_record;
 pub use self::token::{JoinToken, format_key, parse_key};

@@ -4,20 +4,19 @@ use std::fs;
 use std::path::{Path, PathBuf};
 use std::time::Duration;
 
-use thane_core::Keyring;
+use thane_core::{Error, Input, Keyring};
 use thane_wire::keyring_file;
 use tokio::sync::mpsc;
 use tokio::time::timeout;
 
-use crate::error::StartError;
+use crate::Backoff;
+use crate::error::{StartError, file_error};
 use crate::files::{self, Claim};
-use crate::streams::describe;
 
 /// Maximum number of keyrings waiting to be written. The core never has more changes pending.
 const WAITING_MAX: usize = 64;
-/// Initial and maximum backoff before retrying a failed write.
-const RETRY_MIN: Duration = Duration::from_secs(1);
-const RETRY_MAX: Duration = Duration::from_secs(30);
+/// The backoff before retrying a failed write.
+const RETRY: Backoff = Backoff::new(Duration::from_secs(1), Duration::from_secs(30));
 
 /// Reads the file, which must exist and have at least one key.
 pub(crate) fn load(path: &Path) -> Result<Keyring, StartError> {
@@ -29,19 +28,6 @@ pub(crate) fn load(path: &Path) -> Result<Keyring, StartError> {
     keyring_file::parse(&content).map_err(|error| failed(error.to_string()))
 }
 
-/// Formats an I/O error with Go's wording, for the cases that Serf users recognize.
-pub(crate) fn file_error(error: &std::io::Error) -> String {
-    use std::io::ErrorKind::{FileTooLarge, IsADirectory, NotFound, ReadOnlyFilesystem, StorageFull};
-    match error.kind() {
-        NotFound => "no such file or directory".to_owned(),
-        IsADirectory => "is a directory".to_owned(),
-        StorageFull => "no space left on device".to_owned(),
-        ReadOnlyFilesystem => "read-only file system".to_owned(),
-        FileTooLarge => "file too large".to_owned(),
-        _ => describe(error),
-    }
-}
-
 /// A background task that writes keyrings to the file in order, without blocking the driver.
 ///
 /// The node adopts the cluster's keys even if it cannot persist them, because a member that kept its old keys would be
@@ -49,7 +35,7 @@ pub(crate) fn file_error(error: &std::io::Error) -> String {
 #[derive(Debug)]
 pub(crate) struct KeyringWriter {
     to_write: mpsc::Sender<(u64, Keyring)>,
-    written: mpsc::Receiver<(u64, Result<(), String>)>,
+    written: mpsc::Receiver<Input>,
     task: tokio::task::JoinHandle<()>,
 }
 
@@ -64,19 +50,19 @@ impl KeyringWriter {
             .ok();
         let (to_write, waiting) = mpsc::channel(WAITING_MAX);
         let (done, written) = mpsc::channel(WAITING_MAX);
-        let writer = Writer { path, unwritten: None, pause: RETRY_MIN, _claim: claim };
+        let writer = Writer { path, unwritten: None, retry: RETRY, _claim: claim };
         Self { to_write, written, task: tokio::spawn(writer.run(waiting, done)) }
     }
 
     /// Queues a keyring for writing. Fails immediately if the queue is full, which the core prevents.
-    pub(crate) fn write(&self, token: u64, ring: Keyring) -> Result<(), String> {
+    pub(crate) fn write(&self, token: u64, ring: Keyring) -> Result<(), Error> {
         self.to_write
             .try_send((token, ring))
-            .map_err(|_full| "too many keyring writes are pending".to_owned())
+            .map_err(|_full| Error::overloaded("too many keyring writes are pending"))
     }
 
     /// Waits for the result of the next write.
-    pub(crate) async fn written(&mut self) -> Option<(u64, Result<(), String>)> {
+    pub(crate) async fn written(&mut self) -> Option<Input> {
         self.written.recv().await
     }
 
@@ -89,26 +75,26 @@ impl KeyringWriter {
     }
 }
 
+/// The input that reports the result of a write to the core.
+pub(crate) fn persisted(token: u64, result: Result<(), Error>) -> Input {
+    Input::KeyringPersisted { token, result: result.map_err(|error| error.to_string()) }
+}
+
 /// The state of the writer task.
 struct Writer {
     path: PathBuf,
     /// The latest keyring, if writing it failed.
     unwritten: Option<Keyring>,
-    /// The delay before the next retry.
-    pause: Duration,
+    retry: Backoff,
     _claim: Option<Claim>,
 }
 
 impl Writer {
-    async fn run(
-        mut self,
-        mut waiting: mpsc::Receiver<(u64, Keyring)>,
-        done: mpsc::Sender<(u64, Result<(), String>)>,
-    ) {
+    async fn run(mut self, mut waiting: mpsc::Receiver<(u64, Keyring)>, done: mpsc::Sender<Input>) {
         loop {
             let next = match &self.unwritten {
                 None => waiting.recv().await,
-                Some(ring) => match timeout(self.pause, waiting.recv()).await {
+                Some(ring) => match timeout(self.retry.delay(), waiting.recv()).await {
                     Ok(next) => next,
                     Err(_elapsed) => {
                         let ring = ring.clone();
@@ -121,7 +107,7 @@ impl Writer {
             let Some((token, ring)) = next else { break };
             let result = self.write(ring).await;
             // If the driver is gone, keep writing the remaining keyrings and discard the results.
-            _ = done.send((token, result)).await;
+            _ = done.send(persisted(token, result)).await;
         }
         if let Some(ring) = self.unwritten.take() {
             _ = self.write(ring).await;
@@ -129,20 +115,20 @@ impl Writer {
     }
 
     /// Writes a keyring. Logs the first failure, and the recovery.
-    async fn write(&mut self, ring: Keyring) -> Result<(), String> {
+    async fn write(&mut self, ring: Keyring) -> Result<(), Error> {
         let path = self.path.clone();
         let writing = tokio::task::spawn_blocking(move || (write(&path, &ring), ring)).await;
         let (result, ring) = match writing {
             Ok((result, ring)) => (result, Some(ring)),
             // A bug, or runtime shutdown.
-            Err(error) => (Err(error.to_string()), self.unwritten.clone()),
+            Err(error) => (Err(Error::internal(error.to_string())), self.unwritten.clone()),
         };
         match &result {
             Ok(()) => {
                 if self.unwritten.take().is_some() {
                     tracing::info!(target: "thane::serf", kind = "keyring_file_recovered", "the keyring file {} is writable again, and now contains the keys in use", self.path.display());
                 }
-                self.pause = RETRY_MIN;
+                self.retry.reset();
             }
             Err(reason) => {
                 if self.unwritten.is_none() {
@@ -151,7 +137,7 @@ impl Writer {
                          is using the new keys and will retry the write; if it stops before a write succeeds, \
                          it will restart with the old keys");
                 } else {
-                    self.pause = (self.pause * 2).min(RETRY_MAX);
+                    self.retry.advance();
                 }
                 self.unwritten = ring;
             }
@@ -160,9 +146,9 @@ impl Writer {
     }
 }
 
-fn write(path: &Path, ring: &Keyring) -> Result<(), String> {
+fn write(path: &Path, ring: &Keyring) -> Result<(), Error> {
     files::replace(path, keyring_file::encode(ring).as_bytes())
-        .map_err(|error| format!("open {}: {}", path.display(), file_error(&error)))
+        .map_err(|error| Error::internal(format!("open {}: {}", path.display(), file_error(&error))))
 }
 
 #[cfg(test)]
@@ -173,7 +159,7 @@ mod tests {
     use thane_core::Key;
 
     use super::*;
-    use crate::killed::{Victim, moments, orders, tell};
+    use crate::killed::{Victim, moments, orders, report_step};
 
     /// The keyring for one step. Every key encodes the step number.
     fn ring_of(step: u64) -> Keyring {
@@ -197,7 +183,7 @@ mod tests {
         let Some((path, from)) = orders() else { return };
         for step in from.. {
             write(&path, &ring_of(step)).unwrap();
-            tell(step);
+            report_step(step);
         }
     }
 
@@ -212,13 +198,13 @@ mod tests {
             while begun.elapsed() < wait {
                 step_of(&load(&path).unwrap()).expect("the file always holds a complete keyring");
             }
-            let (said, _) = victim.kill();
-            let told = said.steps.last().map_or(last, |(step, _)| *step);
+            let (output, _) = victim.kill();
+            let reported = output.steps.last().map_or(last, |(step, _)| *step);
             let found = step_of(&load(&path).unwrap()).expect("the file holds a complete keyring");
             // `first_step` consumed the first step, which is no later than any other.
             assert!(
-                found == told || found == told + 1 || (said.steps.is_empty() && found > last),
-                "{found}, told {told}"
+                found == reported || found == reported + 1 || (output.steps.is_empty() && found > last),
+                "{found}, told {reported}"
             );
             last = found;
         }

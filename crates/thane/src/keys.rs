@@ -87,7 +87,7 @@ impl Node {
         let uses = self.key_uses().await;
         let here = self.now().since(uses.last()?.since);
         // Only the first key can predate this run of the node.
-        Some(if uses.len() == 1 { here + self.first_keyring_age() } else { here })
+        Some(if uses.len() == 1 { here + self.inner.keyring_age } else { here })
     }
 
     /// Runs any of the four key commands. Each response is also relayed through up to `relay_factor` members, to guard

@@ -29,8 +29,8 @@ pub(crate) struct Progress {
 impl Progress {
     /// The last step that was printed at least `margin` before `end`, by the reader's clock.
     pub(crate) fn before(&self, end: Instant, margin: Duration) -> u64 {
-        let told = self.steps.iter().rev().find(|(_, at)| *at + margin <= end);
-        told.map_or(0, |(step, _)| *step)
+        let reported = self.steps.iter().rev().find(|(_, at)| *at + margin <= end);
+        reported.map_or(0, |(step, _)| *step)
     }
 }
 
@@ -47,12 +47,12 @@ impl Victim {
             .spawn()
             .unwrap();
         let stdout = BufReader::new(child.stdout.take().unwrap());
-        let (told, steps) = channel();
+        let (reported, steps) = channel();
         std::thread::spawn(move || {
             for line in stdout.lines().map_while(Result::ok) {
                 // The test name precedes the marker on the same line.
                 let step = line.split(MARK).nth(1).and_then(|step| step.parse().ok());
-                if step.is_some_and(|step| told.send((step, Instant::now())).is_err()) {
+                if step.is_some_and(|step| reported.send((step, Instant::now())).is_err()) {
                     return;
                 }
             }
@@ -89,7 +89,7 @@ pub(crate) fn orders() -> Option<(PathBuf, u64)> {
 }
 
 /// Prints a completed step from the victim.
-pub(crate) fn tell(step: u64) {
+pub(crate) fn report_step(step: u64) {
     let mut stdout = std::io::stdout().lock();
     // Exit if the parent has stopped reading.
     if writeln!(stdout, "{MARK}{step}").and_then(|()| stdout.flush()).is_err() {

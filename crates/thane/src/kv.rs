@@ -28,37 +28,42 @@
 //! wins, and [`Entry::others`] holds the other values. If all members must agree on the order of writes, use
 //! [topics](crate::topics) with `order=total` instead.
 
-use std::sync::Arc;
-use std::sync::atomic::{AtomicBool, Ordering};
+use std::sync::atomic::Ordering;
 use std::time::Duration;
 
 use bytes::Bytes;
 pub use thane_core::kv::command::{Action, Edit, Status};
 use thane_core::kv::command::{KvAnswer, KvCommand, OnDisk};
 pub use thane_core::kv::{Entry, Kind, Update, Value, limits};
-use thane_core::kv::{SHARED_NUMBER, SYSTEM_NUMBER, View};
+use thane_core::kv::{NUMBER, SHARED_NUMBER, SYSTEM_NUMBER, View};
 use thane_core::{Answer, CommandError, Input};
 use thiserror::Error;
 use tokio::sync::watch;
 
-use crate::driver::Response;
+use crate::driver::{Registry, Response};
 use crate::loading;
 pub use crate::loading::LOADING_WAIT_MAX;
 use crate::node::Node;
-use crate::topics::now;
+use crate::system::now;
 use crate::{Error, Freshness};
 
 /// Maximum time that a write waits for the disk.
 const DISK_MAX: Duration = Duration::from_secs(10);
 
-/// The state that a node's handles share to access its store.
-#[derive(Debug, Clone)]
-pub(crate) struct Store {
-    pub(crate) view: View,
+/// The state that a node's handles share to access its stores, in the order of [`Which`].
+struct Stores([Store; 3]);
+
+struct Store {
+    view: View,
     /// The progress of persisting writes.
-    pub(crate) kept: watch::Receiver<OnDisk>,
-    /// Whether a disk write has failed, for either the store or topics.
-    pub(crate) is_behind: Arc<AtomicBool>,
+    persisted: watch::Receiver<OnDisk>,
+}
+
+/// Takes the views of the node's own store, the shared store and the system store.
+pub(crate) fn register(registry: &mut Registry, [own, shared, system]: [View; 3]) {
+    let stores = [(NUMBER, own), (SHARED_NUMBER, shared), (SYSTEM_NUMBER, system)]
+        .map(|(layer, view)| Store { persisted: registry.replica(layer, view.clone(), View::close), view });
+    registry.state(Stores(stores));
 }
 
 /// Why a write failed.
@@ -144,7 +149,7 @@ impl Kv {
     /// Reads and writes work in every state. Call [`Kv::loaded`] first if a missing key would be misleading.
     pub fn freshness(&self) -> Freshness {
         let now = self.node.now();
-        self.node.inner.excluded.limit(self.store().view.freshness(now), now)
+        self.node.inner.admission.limit(self.view().freshness(now), now)
     }
 
     /// Waits up to [`LOADING_WAIT_MAX`] for the local replica to finish loading.
@@ -177,18 +182,18 @@ impl Kv {
 
     /// Returns the entry for a key.
     pub fn get(&self, key: &str) -> Option<Entry> {
-        self.store().view.get(key)
+        self.view().get(key)
     }
 
     /// Lists all entries with this prefix, ordered by key. Entries are read in batches, so concurrent changes may or
     /// may not be included.
     pub fn list(&self, prefix: &str) -> impl Iterator<Item = Entry> + use<> {
-        self.store().view.all(prefix)
+        self.view().all(prefix)
     }
 
     /// Lists up to `most` entries with this prefix, starting after the key `after`.
     pub fn list_after(&self, prefix: &str, after: Option<&str>, most: usize) -> Vec<Entry> {
-        self.store().view.list(prefix, after, most)
+        self.view().list(prefix, after, most)
     }
 
     /// Watches a prefix: yields the current entries and then every change, with no gap in between. A slow reader gets
@@ -197,7 +202,7 @@ impl Kv {
     /// # Errors
     /// If this member already has [`limits::WATCHES_MAX`] watches.
     pub fn watch(&self, prefix: &str) -> Result<Watch, CommandError> {
-        begun(&self.node, self.store().view.watch(prefix))
+        begun(&self.node, self.view().watch(prefix))
     }
 
     /// Watches a prefix for changes only, for actions that must run only when a key changes. Skips the current entries,
@@ -206,7 +211,7 @@ impl Kv {
     /// # Errors
     /// See [`Kv::watch`].
     pub fn watch_changes(&self, prefix: &str) -> Result<Watch, CommandError> {
-        begun(&self.node, self.store().view.watch_changes(prefix))
+        begun(&self.node, self.view().watch_changes(prefix))
     }
 
     /// Sets a value unconditionally.
@@ -322,7 +327,7 @@ impl Kv {
 
     /// Waits until the write with this number is durable.
     pub(crate) async fn persisted(&self, number: u64) -> Result<(), WriteError> {
-        wait_for_disk(self.store().kept.clone(), number).await
+        wait_for_disk(self.store().persisted.clone(), number).await
     }
 
     /// The state of this replica: its size, and whether it has caught up with the others.
@@ -332,19 +337,19 @@ impl Kv {
     pub async fn status(&self) -> Result<Status, CommandError> {
         match self.ask(KvCommand::Status).await? {
             KvAnswer::Status(mut status) => {
-                status.is_kept &= !self.store().is_behind.load(Ordering::Relaxed);
+                status.is_kept &= !self.node.inner.is_disk_behind.load(Ordering::Relaxed);
                 Ok(status)
             }
             other => Err(unexpected(&other)),
         }
     }
 
+    pub(crate) fn view(&self) -> &View {
+        &self.store().view
+    }
+
     fn store(&self) -> &Store {
-        match self.which {
-            Which::Own => &self.node.inner.store,
-            Which::Shared => &self.node.inner.shared,
-            Which::System => &self.node.inner.system,
-        }
+        &self.node.feature::<Stores>().0[self.which as usize]
     }
 
     async fn edit(&self, key: &str, action: Action) -> Result<Vec<i64>, WriteError> {
@@ -356,7 +361,7 @@ impl Kv {
             Which::Shared => (SHARED_NUMBER, "this member has no cell, so it has no shared keys"),
             Which::System => (SYSTEM_NUMBER, "this member runs without services, so it has no system store"),
             Which::Own => {
-                return match self.node.tell(Input::Kv(command)).await.ok_or(CommandError::Stopped)? {
+                return match self.node.submit(Input::Kv(command)).await.ok_or(CommandError::Stopped)? {
                     Response::Answer(Answer::Kv(answer)) => answer,
                     other => Err(other.unexpected()),
                 };
@@ -373,13 +378,16 @@ impl Kv {
 
 /// Waits until a write is durable. Concurrent writes share an fsync (group commit). While the disk is failing, returns
 /// the error instead of waiting for a retry.
-pub(crate) async fn wait_for_disk(mut kept: watch::Receiver<OnDisk>, number: u64) -> Result<(), WriteError> {
-    let answered = |kept: &OnDisk| kept.number >= number || !kept.reason.is_empty();
-    let Ok(kept) = tokio::time::timeout(DISK_MAX, kept.wait_for(answered)).await else {
+pub(crate) async fn wait_for_disk(
+    mut progress: watch::Receiver<OnDisk>,
+    number: u64,
+) -> Result<(), WriteError> {
+    let answered = |progress: &OnDisk| progress.number >= number || !progress.reason.is_empty();
+    let Ok(progress) = tokio::time::timeout(DISK_MAX, progress.wait_for(answered)).await else {
         return Err(WriteError::NotKept { reason: format!("the disk did not respond within {DISK_MAX:?}") });
     };
-    let kept = kept.map_err(|_stopped| CommandError::Stopped)?.clone();
-    if number > kept.number { Err(WriteError::NotKept { reason: kept.reason }) } else { Ok(()) }
+    let progress = progress.map_err(|_stopped| CommandError::Stopped)?.clone();
+    if number > progress.number { Err(WriteError::NotKept { reason: progress.reason }) } else { Ok(()) }
 }
 
 fn begun(node: &Node, watch: Option<thane_core::kv::Watch>) -> Result<Watch, CommandError> {

@@ -1,8 +1,8 @@
 //! Layers: application-defined state machines that run on top of membership.
 //!
-//! Register a layer with [`Builder::layer`](crate::Builder::layer), and send it commands with [`Node::command_layer`].
-//! Its messages to the application arrive as [`Event::Told`](crate::Event::Told), and its records go to
-//! [`Builder::keep_records`](crate::Builder::keep_records).
+//! Register a layer with [`Builder::layer`](crate::Builder::layer), and send it commands with
+//! [`Node::command_layer`](crate::Node::command_layer). Its messages to the application arrive as
+//! [`Event::Told`](crate::Event::Told), and its records go to [`Builder::keep_records`](crate::Builder::keep_records).
 //!
 //! ```
 //! # #[tokio::main(flavor = "current_thread")]
@@ -37,20 +37,10 @@
 //! # }
 //! ```
 
-mod disk_writer;
-
 pub use bytes::Bytes;
 pub use thane_core::layer::*;
 /// The member events that layers receive ([`Layer::member_changed`]), and the ID of a layer's stream.
 pub use thane_core::{Event, StreamId};
-
-use thane_core::{Answer, CommandError, Input};
-
-use crate::driver;
-use crate::node::Node;
-use crate::storage::Storage;
-
-pub(crate) use self::disk_writer::{DiskWriter, Keep, Kept};
 
 /// A message from a layer to the application.
 #[derive(Debug, Clone, PartialEq, Eq)]
@@ -74,39 +64,4 @@ pub struct Record {
     pub layer: u8,
     /// The record, in the layer's own encoding.
     pub bytes: Bytes,
-}
-
-/// A node's layers, and the storage for their records.
-#[derive(Default)]
-pub(crate) struct Layers {
-    pub(crate) all: Vec<Box<dyn Layer>>,
-    pub(crate) keep: Option<Keep>,
-    /// The storage for the records of Thane's own layers.
-    pub(crate) storage: Option<Box<dyn Storage>>,
-    /// See [`Builder::typed_errors`](crate::Builder::typed_errors).
-    pub(crate) has_typed_errors: bool,
-    /// See [`Builder::operator_keys`](crate::Builder::operator_keys).
-    pub(crate) operator_keys: Vec<crate::access::OperatorPublicKey>,
-    /// See [`Builder::identity`](crate::Builder::identity).
-    pub(crate) identity: crate::identity::Settings,
-    /// See [`Builder::expect_join`](crate::Builder::expect_join).
-    pub(crate) join_patience: Option<std::time::Duration>,
-    /// See [`Builder::cell_voters`](crate::Builder::cell_voters).
-    pub(crate) voters: Option<Vec<String>>,
-}
-
-impl Node {
-    /// Sends a command to a layer and returns its response. See [`Builder::layer`](crate::Builder::layer).
-    ///
-    /// If the future is dropped, the layer may or may not have received the command.
-    ///
-    /// # Errors
-    /// [`CommandError::Layer`] with the layer's error message, [`CommandError::NoLayer`] or [`CommandError::Stopped`].
-    pub async fn command_layer(&self, layer: u8, command: impl Into<Bytes>) -> Result<Bytes, CommandError> {
-        let input: Input = Input::Layer { layer, command: command.into() };
-        match self.tell(input).await.ok_or(CommandError::Stopped)? {
-            driver::Response::Answer(Answer::Layer(answer)) => answer,
-            other => Err(other.unexpected()),
-        }
-    }
 }

@@ -104,13 +104,14 @@ mod addr;
 mod address_watch;
 pub mod addresses;
 mod advertise;
+mod backoff;
 mod builder;
 pub mod calls;
 pub mod cells;
 pub mod consistent;
+mod disk_writer;
 mod driver;
 mod error;
-mod events;
 pub mod files;
 pub mod identity;
 mod keyring_file;
@@ -124,8 +125,6 @@ mod loading;
 mod log;
 mod member_filter;
 mod node;
-mod own_thread;
-mod query;
 mod recorded_node;
 mod recorder;
 mod resolve;
@@ -135,19 +134,24 @@ mod snapshot;
 mod sockets;
 pub mod storage;
 mod streams;
+#[doc(hidden)]
+pub mod sync;
+mod system;
 pub mod topics;
 
 pub use addr::DEFAULT_PORT;
 pub use advertise::{machine_ip, machine_private_ip, machine_public_ip};
+#[doc(hidden)]
+pub use backoff::Backoff;
 pub use builder::{Builder, Profile};
-pub use driver::IoCounters;
+pub use driver::events::{CoalescedEvent, Coalescer, EVENT_QUEUE_MAX, Event, Events, Missed};
+pub use driver::query::{IncomingQuery, Query, QueryReplies, REPLY_QUEUE_MAX, Reply};
+pub use driver::{IoCounters, Stopped};
 pub use error::{
     ForceLeaveError, JoinError, KeysError, LeaveError, QueryError, RespondError, SetTagsError, StartError,
 };
-pub use events::{CoalescedEvent, Coalescer, EVENT_QUEUE_MAX, Event, Events, Missed};
 pub use member_filter::MemberFilter;
-pub use node::{Coalesce, JoinReport, Node, Stopped};
-pub use query::{IncomingQuery, Query, QueryReplies, REPLY_QUEUE_MAX, Reply};
+pub use node::{Coalesce, JoinReport, Node};
 pub use resolve::{look_up, parse_ip};
 #[doc(hidden)]
 pub use secure::fuzz_datagram;

@@ -4,13 +4,12 @@ use std::time::Duration;
 
 use tokio::time::Instant;
 
-use crate::{CommandError, Error};
+use crate::{Backoff, CommandError, Error};
 
 /// Maximum time that a request waits for a view that is loading. Consul holds a request equally long while it has no leader.
 pub const LOADING_WAIT_MAX: Duration = Duration::from_secs(7);
-/// The initial and maximum interval between checks.
-const CHECK_INTERVAL_MIN: Duration = Duration::from_millis(1);
-const CHECK_INTERVAL_MAX: Duration = Duration::from_millis(50);
+/// The intervals between checks.
+const CHECK_INTERVALS: Backoff = Backoff::new(Duration::from_millis(1), Duration::from_millis(50));
 
 /// Repeats `ensure_loaded` until it succeeds, and returns its error after `limit`. `pause_until` returns `None` if the node has stopped.
 pub(crate) async fn wait<Pause: Future<Output = Option<()>>>(
@@ -18,14 +17,13 @@ pub(crate) async fn wait<Pause: Future<Output = Option<()>>>(
     ensure_loaded: impl Fn() -> Result<(), Error>,
     pause_until: impl Fn(Instant) -> Pause,
 ) -> Result<(), Error> {
-    let (mut begun, mut interval) = (None, CHECK_INTERVAL_MIN);
+    let (mut begun, mut intervals) = (None, CHECK_INTERVALS);
     while let Err(loading) = ensure_loaded() {
         let now = Instant::now();
         if now - *begun.get_or_insert(now) >= limit {
             return Err(loading);
         }
-        pause_until(now + interval).await.ok_or(CommandError::Stopped)?;
-        interval = (interval * 2).min(CHECK_INTERVAL_MAX);
+        pause_until(now + intervals.advance()).await.ok_or(CommandError::Stopped)?;
     }
     Ok(())
 }

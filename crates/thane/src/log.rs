@@ -3,8 +3,8 @@
 use thane_core::{Level, Notice, Subsystem};
 
 /// Logs a notice. The `tracing` macro needs a constant target and level, hence the table.
-pub(crate) fn tell(notice: &Notice) {
-    macro_rules! tell {
+pub(crate) fn emit(notice: &Notice) {
+    macro_rules! emit {
         ($target:literal, $level:ident) => {
             tracing::event!(
                 target: $target,
@@ -18,13 +18,13 @@ pub(crate) fn tell(notice: &Notice) {
         };
     }
     match (notice.layer, notice.level) {
-        (Subsystem::Memberlist, Level::Debug) => tell!("thane::memberlist", DEBUG),
-        (Subsystem::Memberlist, Level::Info) => tell!("thane::memberlist", INFO),
-        (Subsystem::Memberlist, Level::Warn) => tell!("thane::memberlist", WARN),
-        (Subsystem::Memberlist, Level::Error) => tell!("thane::memberlist", ERROR),
-        (Subsystem::Serf, Level::Debug) => tell!("thane::serf", DEBUG),
-        (Subsystem::Serf, Level::Info) => tell!("thane::serf", INFO),
-        (Subsystem::Serf, Level::Warn) => tell!("thane::serf", WARN),
-        (Subsystem::Serf, Level::Error) => tell!("thane::serf", ERROR),
+        (Subsystem::Memberlist, Level::Debug) => emit!("thane::memberlist", DEBUG),
+        (Subsystem::Memberlist, Level::Info) => emit!("thane::memberlist", INFO),
+        (Subsystem::Memberlist, Level::Warn) => emit!("thane::memberlist", WARN),
+        (Subsystem::Memberlist, Level::Error) => emit!("thane::memberlist", ERROR),
+        (Subsystem::Serf, Level::Debug) => emit!("thane::serf", DEBUG),
+        (Subsystem::Serf, Level::Info) => emit!("thane::serf", INFO),
+        (Subsystem::Serf, Level::Warn) => emit!("thane::serf", WARN),
+        (Subsystem::Serf, Level::Error) => emit!("thane::serf", ERROR),
     }
 }

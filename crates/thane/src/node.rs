@@ -3,39 +3,34 @@
 //! A handle holds no protocol state. Each call is one message to the driver task and one response. No call takes a lock
 //! that gossip needs.
 
+mod admission;
+
+use std::any::{Any, TypeId, type_name};
 use std::collections::BTreeMap;
 use std::fmt;
 use std::net::{IpAddr, SocketAddr};
-use std::sync::atomic::{AtomicU64, Ordering};
-use std::sync::{Arc, OnceLock};
+use std::sync::atomic::Ordering;
+use std::sync::{Arc, Weak};
 use std::time::Duration;
 
 use bytes::Bytes;
 use thane_core::{
-    Answer, CommandError, Comparison, Config, Coordinate, Counters, DroppedPacket, Evidence, Input,
-    LastAnswer, LifeState, Measurements, Member, Network, Node as Core, Outcome, Prune, Replay, Stats, Tags,
-    Time, vivaldi,
+    Answer, CommandError, Comparison, Config, Coordinate, Counters, DroppedPacket, Error, Evidence, Input,
+    LastAnswer, LifeState, Measurements, Member, Network, Node as Core, Outcome, Prune, Replay, State, Stats,
+    Tags, Time, vivaldi,
 };
 use tokio::runtime::Handle;
-use tokio::sync::{Mutex, mpsc, oneshot, watch};
+use tokio::sync::{Mutex, oneshot};
 use tokio::task::JoinSet;
 use tokio::time::{Instant, sleep_until};
 
 use crate::addr::{self, JoinTarget};
-use crate::address_watch::Addresses;
 use crate::addresses::PeerAddresses;
-use crate::builder::Builder;
-use crate::calls::PendingCalls;
-use crate::cells::{Cell, Switchboard};
-use crate::consistent::Replicas;
-use crate::driver::{Command, IoCounters, Response, Search};
-use crate::error::{ForceLeaveError, JoinError, LeaveError, SetTagsError};
-use crate::events::{Events, Hub};
-use crate::kv::Store;
-use crate::resolve::Resolver;
-use crate::services::Directory;
-use crate::topics::notifications::Notifications;
-use crate::topics::orderer::Orderer;
+pub(crate) use crate::driver::Inner;
+use crate::driver::events::Events;
+use crate::driver::query::{Query, QueryReplies};
+use crate::driver::{Command, IoCounters, Response, Search, Stopped};
+use crate::error::{ForceLeaveError, JoinError, LeaveError, QueryError, SetTagsError};
 
 /// A handle to a running cluster member. Clones are cheap. When the last clone is dropped, the node stops without
 /// leaving.
@@ -60,106 +55,11 @@ pub struct Node {
     pub(crate) inner: Arc<Inner>,
 }
 
-/// The state shared by all handles of one node. Dropping it with the last handle closes the driver's channels, which
-/// stops the driver.
-pub(crate) struct Inner {
-    pub(crate) name: String,
-    pub(crate) addresses: watch::Receiver<Addresses>,
-    pub(crate) networks: Vec<Network>,
-    pub(crate) start: Instant,
-    /// The runtime on which the driver runs.
-    pub(crate) runtime: Handle,
-    /// The age of the keyring file at startup.
-    pub(crate) keyring_age: Duration,
-    /// The node's own member entry at startup, used as a fallback if the node fails.
-    pub(crate) first_self: Member,
-    /// See [`Node::revision`].
-    pub(crate) revision: Arc<AtomicU64>,
-    pub(crate) commands: mpsc::Sender<Command>,
-    pub(crate) stop: watch::Sender<bool>,
-    pub(crate) stopped: watch::Receiver<Option<Stopped>>,
-    /// The final state of the core, which remains readable after the node stops.
-    pub(crate) last: Arc<OnceLock<Last>>,
-    pub(crate) hub: Arc<Hub>,
-    pub(crate) resolver: Resolver,
-    pub(crate) turns: Turns,
-    pub(crate) topics: Notifications,
-    pub(crate) store: Store,
-    pub(crate) cell: Option<Cell>,
-    /// The store that all cells share.
-    pub(crate) shared: Store,
-    pub(crate) system: Store,
-    pub(crate) switchboard: Arc<Switchboard>,
-    pub(crate) directory: Directory,
-    /// The operator records, if the node has operator keys.
-    pub(crate) operator: Option<Arc<crate::access::Replica>>,
-    pub(crate) prepared_queries: crate::services::prepared::Shared,
-    /// Pending calls between members, and the services that handle them.
-    pub(crate) calls: Arc<PendingCalls>,
-    /// See [`Builder::identity`].
-    pub(crate) identity: Option<Arc<crate::identity::Own>>,
-    pub(crate) excluded: Arc<crate::identity::Excluded>,
-    /// The client of the authority, which sequences totally ordered topics.
-    pub(crate) orderer: Orderer,
-    /// The consistent keys.
-    pub(crate) replicas: Replicas,
-    /// See [`Builder::typed_errors`].
-    pub(crate) has_typed_errors: bool,
-}
-
-impl fmt::Debug for Inner {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        f.debug_struct("Inner").field("name", &self.name).finish_non_exhaustive()
-    }
-}
-
-/// FIFO queues of callers that are waiting until the cluster can absorb more messages.
-#[derive(Debug, Default)]
-pub(crate) struct Turns {
-    pub(crate) user_events: Mutex<()>,
-    pub(crate) queries: Mutex<()>,
-    pub(crate) topics: Mutex<()>,
-    pub(crate) external_services: Mutex<()>,
-}
-
 /// Maximum time that a user event or query waits until the cluster can absorb it.
 const TURN_MAX: Duration = Duration::from_secs(10);
 
 /// How often a node that is waiting to join checks its progress.
 const SEARCH_CHECK: Duration = Duration::from_millis(20);
-
-/// The last state of a stopped node.
-pub(crate) struct Last {
-    pub(crate) core: Box<Core>,
-    pub(crate) io: IoCounters,
-}
-
-/// How and why a node stopped.
-#[derive(Debug, Clone, PartialEq, Eq)]
-#[non_exhaustive]
-pub enum Stopped {
-    /// [`Node::shutdown`] was called.
-    Requested,
-    /// The last handle was dropped.
-    Dropped,
-    /// The cluster voted that the node's name belongs to another node. Contains the result of the vote.
-    NameConflict(String),
-    /// The node failed, because of a bug in Thane or because the tokio runtime shut down. Contains the reason. Other
-    /// members will detect the failure.
-    Failed(String),
-}
-
-/// Completes the sentence `the node has stopped: ...`.
-impl fmt::Display for Stopped {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        match self {
-            Self::Requested => f.write_str("shutdown was requested"),
-            Self::Dropped => f.write_str("its last handle was dropped"),
-            Self::NameConflict(vote) => write!(f, "its name belongs to another node: {vote}"),
-            Self::Failed(why) => f.write_str(why),
-        }
-    }
-}
 
 /// The result of a join that reached at least one member.
 #[derive(Debug, Clone, PartialEq, Eq, Default)]
@@ -181,15 +81,6 @@ pub enum Coalesce {
 }
 
 impl Node {
-    /// Returns a builder for a new node. Start it with [`Builder::start`].
-    pub fn builder() -> Builder {
-        Builder::default()
-    }
-
-    pub(crate) fn new(inner: Inner) -> Self {
-        Self { inner: Arc::new(inner) }
-    }
-
     /// The node's name, which identifies it in the cluster.
     pub fn name(&self) -> &str {
         &self.inner.name
@@ -201,7 +92,7 @@ impl Node {
         self.inner.addresses.borrow().local
     }
 
-    /// The address that the node advertises. It can change while the node runs; see [`Builder::advertise`].
+    /// The address that the node advertises. It can change while the node runs; see [`Builder::advertise`](crate::Builder::advertise).
     pub fn advertise_addr(&self) -> SocketAddr {
         self.inner.addresses.borrow().advertised
     }
@@ -233,7 +124,7 @@ impl Node {
     /// Each address has the form `[name/]host[:port]`, and the port defaults to this node's port. A host name expands
     /// to all its addresses (at most 64). A name that starts with an underscore (`_serf._tcp.example.com`), or that is
     /// written `dnssrv+NAME`, expands to the hosts and ports of its SRV records, in priority order. Names are resolved
-    /// on every call; see [`Builder::dns_servers`]. All addresses are tried, and the join succeeds if at least one
+    /// on every call; see [`Builder::dns_servers`](crate::Builder::dns_servers). All addresses are tried, and the join succeeds if at least one
     /// responds. An empty list also succeeds.
     ///
     /// The argument can also be a single address, and need not be a string: see [`PeerAddresses`].
@@ -243,7 +134,7 @@ impl Node {
     /// # Errors
     /// [`JoinError::NoneContacted`] with the error for each address, [`JoinError::AfterLeave`] or
     /// [`JoinError::Stopped`]. A service that may start before its peers should not exit on `NoneContacted`; use
-    /// [`Builder::seeds`], which keeps retrying.
+    /// [`Builder::seeds`](crate::Builder::seeds), which keeps retrying.
     pub async fn join<I, Kind>(&self, addrs: I) -> Result<JoinReport, JoinError>
     where
         I: PeerAddresses<Kind>,
@@ -284,7 +175,7 @@ impl Node {
         Ok(JoinReport { contacted, failed })
     }
 
-    /// Waits until the node has joined the cluster through its [seeds](Builder::seeds): a member has responded and the
+    /// Waits until the node has joined the cluster through its [seeds](crate::Builder::seeds): a member has responded and the
     /// two have exchanged state, including topic definitions. Messages and keys may still be in transit. Returns
     /// immediately if the node has no seeds, or is its own only seed.
     ///
@@ -303,21 +194,21 @@ impl Node {
     /// ```
     ///
     /// # Errors
-    /// [`JoinError::NoneContacted`], with the error for each seed, if no member responds within `patience`. The node
+    /// [`JoinError::NoneContacted`], with the error for each seed, if no member responds within `timeout`. The node
     /// keeps trying, so the first member of a cluster can ignore this error. Also [`JoinError::AfterLeave`] or
     /// [`JoinError::Stopped`].
-    pub async fn joined(&self, patience: Duration) -> Result<(), JoinError> {
+    pub async fn joined(&self, timeout: Duration) -> Result<(), JoinError> {
         let begun = Instant::now();
         loop {
             let search = self.ask(|reply| Command::Search { reply }).await.ok_or(JoinError::Stopped)?;
-            let left = patience.saturating_sub(begun.elapsed());
+            let left = timeout.saturating_sub(begun.elapsed());
             let is_late = left.is_zero();
             match search {
                 Search::Over => return Ok(()),
                 Search::Exchanging if is_late => return Ok(()),
                 Search::Left => return Err(JoinError::AfterLeave),
                 Search::Alone { seeds, failed } if is_late => {
-                    return Err(JoinError::NoneContacted(with_the_silent(seeds, failed, patience)));
+                    return Err(JoinError::NoneContacted(with_the_silent(seeds, failed, timeout)));
                 }
                 Search::Exchanging | Search::Alone { .. } => {}
             }
@@ -325,7 +216,7 @@ impl Node {
         }
     }
 
-    /// Replaces the seeds that [`Builder::seeds`] set at startup. An empty list disables discovery. Discovery starts
+    /// Replaces the seeds that [`Builder::seeds`](crate::Builder::seeds) set at startup. An empty list disables discovery. Discovery starts
     /// immediately if the node knows no other live member.
     ///
     /// If the future is dropped, the change still takes effect. A node that has stopped ignores it.
@@ -393,12 +284,70 @@ impl Node {
         let (payload, coalesce): (Bytes, bool) = (payload.into(), coalesce == Coalesce::Yes);
         let send = async || {
             let event = Input::UserEvent { name: name.to_owned(), payload: payload.clone(), coalesce };
-            Some(match self.tell(event).await? {
+            Some(match self.submit(event).await? {
                 Response::Answer(Answer::UserEvent(sent)) => sent,
                 other => Err(other.unexpected()),
             })
         };
-        self.in_turn(&self.inner.turns.user_events, send).await.unwrap_or(Err(CommandError::Stopped))
+        self.in_turn(&self.inner.user_event_turn, send).await.unwrap_or(Err(CommandError::Stopped))
+    }
+
+    /// Sends a query to some or all members, including this node. It reaches the others through gossip, in about a
+    /// second. Drop the replies once you have enough.
+    ///
+    /// ```
+    /// # #[tokio::main(flavor = "current_thread")]
+    /// # async fn main() -> Result<(), Box<dyn std::error::Error>> {
+    /// use thane::{Event, Node, Query, Reply};
+    ///
+    /// let (node, mut events) = Node::builder().name("web").bind("127.0.0.1:0").start_with_events().await?;
+    /// let mut replies = node.query(Query::new("load").acks()).await?;
+    ///
+    /// // Each member responds to the queries that it recognizes.
+    /// while let Some(event) = events.next().await {
+    ///     if let Event::Query(query) = event {
+    ///         query.respond("0.42").await?;
+    ///         break;
+    ///     }
+    /// }
+    ///
+    /// assert!(matches!(replies.next().await, Some(Reply::Ack { .. })));
+    /// let Some(Reply::Response { from, payload }) = replies.next().await else { panic!("expected a response") };
+    /// assert_eq!((&*from, &*payload), ("web", b"0.42".as_slice()));
+    /// assert_eq!(replies.next().await, None, "all members have responded");
+    /// # Ok(())
+    /// # }
+    /// ```
+    ///
+    /// # Errors
+    /// If the query is too large (over 1024 bytes encoded), or this node already has 1024 queries in progress. Also if
+    /// queries are being sent faster than members can absorb them and this one could not be sent within 10 s
+    /// ([`thane_core::CommandError::NotYet`]). Nothing is sent in these cases.
+    pub async fn query(&self, query: Query) -> Result<QueryReplies, QueryError> {
+        self.ensure_admitted()?;
+        let send = async || {
+            let Query { name, payload, params } = query.clone();
+            Some(match self.submit(Input::Query { name, payload, params }).await? {
+                Response::Replies(replies) => Ok(replies),
+                Response::Answer(Answer::Query(Err(refused))) => Err(refused),
+                other => Err(other.unexpected()),
+            })
+        };
+        Ok(self.in_turn(&self.inner.query_turn, send).await.ok_or(QueryError::Stopped)??)
+    }
+
+    /// Sends a command to a layer and returns its response. See [`Builder::layer`](crate::Builder::layer).
+    ///
+    /// If the future is dropped, the layer may or may not have received the command.
+    ///
+    /// # Errors
+    /// [`CommandError::Layer`] with the layer's error message, [`CommandError::NoLayer`] or [`CommandError::Stopped`].
+    pub async fn command_layer(&self, layer: u8, command: impl Into<Bytes>) -> Result<Bytes, CommandError> {
+        let input = Input::Layer { layer, command: command.into() };
+        match self.submit(input).await.ok_or(CommandError::Stopped)? {
+            Response::Answer(Answer::Layer(answer)) => answer,
+            other => Err(other.unexpected()),
+        }
     }
 
     /// Replaces and announces the node's tags.
@@ -437,8 +386,7 @@ impl Node {
 
     /// The member with this name.
     pub async fn member(&self, name: &str) -> Option<Member> {
-        let name = name.to_owned();
-        self.read(move |core| core.member(&name)).await.flatten()
+        self.read_member(name, Core::member).await
     }
 
     /// This node's own entry in the member list.
@@ -460,8 +408,7 @@ impl Node {
     /// The address from which a member joined this node, if the member advertises a different address and has never responded
     /// there. Such a member is usually behind NAT.
     pub async fn joined_from_elsewhere(&self, name: &str) -> Option<IpAddr> {
-        let name = name.to_owned();
-        self.read(move |core| core.joined_from_elsewhere(&name)).await.flatten()
+        self.read_member(name, Core::joined_from_elsewhere).await
     }
 
     /// The node's protocol counters.
@@ -489,14 +436,12 @@ impl Node {
     /// Explains a member's current state with its most recent state changes, as this node observed them, oldest first.
     /// At most eight are kept.
     pub async fn evidence(&self, name: &str) -> Vec<Evidence> {
-        let name = name.to_owned();
-        self.read(move |core| core.evidence(&name)).await.unwrap_or_default()
+        self.read_member(name, Core::evidence).await
     }
 
     /// A member's last response to a probe from this node, if any.
     pub async fn last_answer(&self, name: &str) -> Option<LastAnswer> {
-        let name = name.to_owned();
-        self.read(move |core| core.last_answer(&name)).await.flatten()
+        self.read_member(name, Core::last_answer).await
     }
 
     /// The last response from each member that has responded to a probe from this node.
@@ -508,6 +453,16 @@ impl Node {
         all.await.unwrap_or_default()
     }
 
+    /// The live members that respond to this node's probes only through other members, or late.
+    pub async fn indirectly_reached(&self) -> Vec<Member> {
+        let members = self.read(|core| {
+            let is_indirect =
+                |it: &Member| it.state == State::Alive && core.is_reached_only_indirectly(&it.name);
+            core.members().filter(is_indirect).collect()
+        });
+        members.await.unwrap_or_default()
+    }
+
     /// The last comparison of this node's member list with another member's, which is part of each periodic state
     /// exchange. `None` before the first comparison, or if all other members run Serf.
     pub async fn last_comparison(&self) -> Option<Comparison> {
@@ -517,8 +472,7 @@ impl Node {
     /// The time, on the clock of [`Node::now`], at which a suspect will be declared dead if it does not refute and no
     /// other member accuses it. `None` if the member is not a suspect.
     pub async fn suspicion_ends(&self, name: &str) -> Option<Time> {
-        let name = name.to_owned();
-        self.read(move |core| core.suspicion_ends(&name)).await.flatten()
+        self.read_member(name, Core::suspicion_ends).await
     }
 
     /// The last packet that was dropped as unusable. Helps to find a peer that uses a different key or label, or sends
@@ -541,8 +495,7 @@ impl Node {
     /// The coordinate from a member's last ack to this node. `None` if the member is unknown or has not been probed
     /// yet.
     pub async fn cached_coordinate(&self, name: &str) -> Option<Coordinate> {
-        let name = name.to_owned();
-        self.read(move |core| core.cached_coordinate(&name)).await.flatten()
+        self.read_member(name, Core::cached_coordinate).await
     }
 
     /// The estimated round-trip time between two members, either of which may be this node. `None` until both have a
@@ -589,7 +542,7 @@ impl Node {
     }
 
     /// Subscribes to future events. To get the current state as well, call [`Node::members`] after subscribing. To
-    /// receive every event from the start, use [`Builder::start_with_events`].
+    /// receive every event from the start, use [`Builder::start_with_events`](crate::Builder::start_with_events).
     pub fn events(&self) -> Events {
         self.inner.hub.subscribe()
     }
@@ -622,14 +575,34 @@ impl Node {
         }
     }
 
-    /// The age of the keyring file at startup, or zero if there is no file.
-    pub(crate) fn first_keyring_age(&self) -> Duration {
-        self.inner.keyring_age
+    /// Returns a handle, unless the last one has been dropped.
+    pub(crate) fn upgrade(node: &Weak<Inner>) -> Option<Self> {
+        node.upgrade().map(|inner| Self { inner })
+    }
+
+    /// The state of a feature that every node [registers](crate::driver::Registry::state).
+    pub(crate) fn feature<T: Any>(&self) -> &T {
+        let state = self.inner.features.get(&TypeId::of::<T>()).and_then(|state| state.downcast_ref());
+        state.unwrap_or_else(|| unreachable!("the builder has not registered {}", type_name::<T>()))
+    }
+
+    /// Like [`Node::feature`], but for a feature that may be turned off.
+    pub(crate) fn optional_feature<T: Any + Send + Sync>(&self) -> Option<Arc<T>> {
+        Arc::clone(self.inner.features.get(&TypeId::of::<T>())?).downcast().ok()
+    }
+
+    /// Wraps an error from one of Thane's own layers in the variant that the application has chosen.
+    pub(crate) fn layer_error(&self, error: Error) -> CommandError {
+        if self.inner.has_typed_errors {
+            CommandError::Typed(error)
+        } else {
+            CommandError::Layer(error.to_string())
+        }
     }
 
     /// Passes an input to the core, and waits for the result. `None` if the node has stopped.
-    pub(crate) async fn tell(&self, input: Input) -> Option<Response> {
-        self.ask(|reply| Command::Tell { input, reply }).await
+    pub(crate) async fn submit(&self, input: Input) -> Option<Response> {
+        self.ask(|reply| Command::Submit { input, reply }).await
     }
 
     /// Runs a long-running command in the core and waits for it to complete. `read` extracts the expected kind of
@@ -639,7 +612,7 @@ impl Node {
         command: Input,
         read: impl FnOnce(Outcome) -> Result<T, Outcome>,
     ) -> Result<T, CommandError> {
-        match self.tell(command).await.ok_or(CommandError::Stopped)? {
+        match self.submit(command).await.ok_or(CommandError::Stopped)? {
             Response::Done(outcome) => read(outcome).map_err(|other| Response::Done(other).unexpected()),
             Response::Answer(Answer::Op(Err(refused))) => Err(refused),
             other => Err(other.unexpected()),
@@ -684,13 +657,13 @@ impl Node {
     }
 
     /// Awaits a future with a timeout, which runs on the node's runtime.
-    pub(crate) async fn within<T>(&self, patience: Duration, what: impl Future<Output = T>) -> Option<T> {
+    pub(crate) async fn within<T>(&self, timeout: Duration, what: impl Future<Output = T>) -> Option<T> {
         tokio::pin!(what);
         tokio::select! {
             // Poll the future first, because the timer may have to spawn a task.
             biased;
             done = &mut what => Some(done),
-            _ = self.pause_until(Instant::now() + patience) => None,
+            _ = self.pause_until(Instant::now() + timeout) => None,
         }
     }
 
@@ -710,6 +683,16 @@ impl Node {
     #[cfg(test)]
     pub(crate) async fn inject(&self, command: Command) {
         self.inner.commands.send(command).await.unwrap_or_else(|_stopped| panic!("the node has stopped"));
+    }
+
+    /// Like [`Node::read`], but for a fact about one member. Returns the default value if there is no core to read.
+    pub(crate) async fn read_member<T: Default + Send + 'static>(
+        &self,
+        name: &str,
+        read: fn(&Core, &str) -> T,
+    ) -> T {
+        let name = name.to_owned();
+        self.read(move |core| read(core, &name)).await.unwrap_or_default()
     }
 
     /// Reads from the core, or from its final state if the node has stopped. Returns `None` if neither is available.
@@ -737,11 +720,11 @@ impl Node {
 fn with_the_silent(
     seeds: Vec<String>,
     mut failed: Vec<(String, String)>,
-    patience: Duration,
+    timeout: Duration,
 ) -> Vec<(String, String)> {
     for seed in seeds {
         if failed.iter().all(|(given, _)| *given != seed) {
-            let why = format!("Failed to join {seed}: no response within {patience:?}");
+            let why = format!("Failed to join {seed}: no response within {timeout:?}");
             failed.push((seed, why));
         }
     }

@@ -42,12 +42,12 @@ impl RecordedNode {
         // Draw entropy only once the input is fixed. If a virtual machine is cloned after this point, every clone
         // handles the same input with the same entropy.
         if self.core.wants_entropy(&input) {
-            self.tell(now, Input::Entropy(entropy()));
+            self.record_and_handle(now, Input::Entropy(entropy()));
         }
-        self.tell(now, input)
+        self.record_and_handle(now, input)
     }
 
-    fn tell(&mut self, now: Time, input: Input) -> Answer {
+    fn record_and_handle(&mut self, now: Time, input: Input) -> Answer {
         if let Some(recorder) = &mut self.recorder {
             recorder.input(now, &input);
         }

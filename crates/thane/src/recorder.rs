@@ -16,9 +16,9 @@ use thane_core::recording::{self, End, Header, MAGIC};
 use thane_core::{Config, Input, Output, Seed, Time};
 use tokio::sync::oneshot;
 
-use crate::error::StartError;
+use crate::Error;
+use crate::error::{StartError, file_error};
 use crate::files::{self, Claim, foreign};
-use crate::keyring_file::file_error;
 
 /// Default maximum size of a recording, in bytes.
 pub(crate) const LIMIT_DEFAULT: u64 = 256 << 20;
@@ -61,25 +61,25 @@ pub(crate) fn check(path: &Path, config: &Config) -> Result<(), StartError> {
 pub(crate) fn open(path: PathBuf, limit: u64) -> Result<Opened, StartError> {
     // Follow links, which may point to a disk with enough space for the recording.
     let target = files::target(&path);
-    let claimed = Claim::take(&path).map_err(|taken| taken.to_string());
+    let claimed = Claim::take(&path).map_err(|taken| Error::conflict(taken.to_string()));
     match claimed.and_then(|claim| Ok((make(&target)?, claim))) {
         Ok((file, claim)) => Ok(Opened { path: target, file, limit, claim }),
-        Err(problem) => Err(StartError::Recording { path, problem }),
+        Err(error) => Err(StartError::Recording { path, problem: error.to_string() }),
     }
 }
 
-fn make(path: &Path) -> Result<File, String> {
-    let failed = |error: io::Error| format!("{}: {}", path.display(), file_error(&error));
+fn make(path: &Path) -> Result<File, Error> {
+    let failed = |error: io::Error| Error::internal(format!("{}: {}", path.display(), file_error(&error)));
     if path.try_exists().map_err(failed)? {
         let earlier = files::with_suffix(path, ".1");
         for taken in [path, &earlier] {
             if taken.try_exists().map_err(failed)?
                 && let Some(other) = other_kind(taken).map_err(failed)?
             {
-                return Err(format!(
+                return Err(Error::conflict(format!(
                     "{} exists and is not a recording but {other}; choose a different file, or remove it",
                     taken.display()
-                ));
+                )));
             }
         }
         files::rename(path, &earlier).map_err(failed)?;

@@ -25,6 +25,7 @@ use tokio::time::timeout;
 pub(crate) use self::problem::Problem;
 #[cfg(feature = "dns")]
 use self::servers::Servers;
+use crate::error::StartError;
 
 /// Marks a service name that has SRV records but no leading underscore, as Consul's names do. Thanos and Loki, which
 /// also gossip, use the same prefix.
@@ -39,7 +40,7 @@ const LOOKUP_TIME_MAX: Duration = Duration::from_secs(30);
 #[cfg(feature = "dns")]
 const TARGETS_TIME_MAX: Duration = Duration::from_millis(29_500);
 /// Maximum number of configured DNS servers.
-pub(crate) const SERVERS_MAX: usize = 8;
+const SERVERS_MAX: usize = 8;
 /// The default port of a DNS server.
 const DNS_PORT: u16 = 53;
 
@@ -72,8 +73,12 @@ pub(crate) struct Resolver {
 
 impl Resolver {
     /// Creates a resolver that queries these servers in order, or the system's servers if the list is empty.
-    pub(crate) fn new(servers: Vec<SocketAddr>) -> Self {
-        Self { servers }
+    pub(crate) fn new(servers: &[String]) -> Result<Self, StartError> {
+        if let Some(surplus) = servers.get(SERVERS_MAX) {
+            let problem = format!("{} were given, and the maximum is {SERVERS_MAX}", servers.len());
+            return Err(unusable_server(surplus, &problem));
+        }
+        Ok(Self { servers: servers.iter().map(|server| parse_server(server)).collect::<Result<_, _>>()? })
     }
 
     /// Resolves a place to at least one address.
@@ -141,11 +146,12 @@ impl Resolver {
 }
 
 /// Parses `ADDR`, `ADDR:PORT`, `[v6]` or `[v6]:PORT`. `:PORT` means this machine.
-pub(crate) fn parse_server(text: &str) -> Result<SocketAddr, String> {
+fn parse_server(given: &str) -> Result<SocketAddr, StartError> {
     if !cfg!(feature = "dns") {
-        return Err("custom DNS servers require the `dns` feature of the `thane` crate; enable it".to_owned());
+        let problem = "custom DNS servers require the `dns` feature of the `thane` crate; enable it";
+        return Err(unusable_server(given, problem));
     }
-    let text = text.trim();
+    let text = given.trim();
     if let Ok(addr) = text.parse::<SocketAddr>() {
         return Ok(addr);
     }
@@ -153,9 +159,12 @@ pub(crate) fn parse_server(text: &str) -> Result<SocketAddr, String> {
         return Ok(SocketAddr::from(([127, 0, 0, 1], port)));
     }
     let bare = text.strip_prefix('[').and_then(|text| text.strip_suffix(']')).unwrap_or(text);
-    bare.parse::<IpAddr>().map(|ip| SocketAddr::new(ip, DNS_PORT)).map_err(|_no_ip| {
-        "it must be an IP address with an optional port (default 53), such as 127.0.0.1:8600".to_owned()
-    })
+    let problem = "it must be an IP address with an optional port (default 53), such as 127.0.0.1:8600";
+    bare.parse().map(|ip| SocketAddr::new(ip, DNS_PORT)).map_err(|_no_ip| unusable_server(given, problem))
+}
+
+fn unusable_server(given: &str, problem: &str) -> StartError {
+    StartError::Address { field: "DNS server", value: given.to_owned(), problem: problem.to_owned() }
 }
 
 /// Resolves a host through the operating system, which applies the hosts file, search domains and more.

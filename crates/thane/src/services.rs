@@ -23,6 +23,7 @@
 //! services are removed. Services on machines without an agent are [`external`], and belong to the whole cluster.
 //! [`prepared`] queries also belong to the whole cluster.
 
+mod absence;
 pub mod catalog;
 pub mod external;
 mod placement;
@@ -39,13 +40,15 @@ use thane_core::services::View;
 use thane_core::services::command::{OnDisk, OwnRecord, ServicesAnswer, ServicesCommand, Status};
 pub use thane_core::services::limits;
 use thane_core::{Answer, CommandError, Input};
-use tokio::sync::watch;
+use tokio::sync::{Mutex, watch};
 
 pub use self::catalog::{Catalog, Index, Instance, InstanceEvent, MEMBER_CHECK, Subject};
 pub use self::placement::Locality;
 pub use self::record::{Check, Health, NodeRecord, Record, RecordId, Service, ServiceAddress, Weights};
 use crate::Error;
-use crate::driver::Response;
+use crate::access::{Kind, Principal};
+use crate::cells::InstanceLookup;
+use crate::driver::{Registry, Response};
 use crate::kv::{WriteError, wait_for_disk};
 use crate::loading::{self, LOADING_WAIT_MAX};
 use crate::node::Node;
@@ -55,12 +58,27 @@ use crate::node::Node;
 const OUTPUT_BYTES_MAX: usize = 128;
 
 /// The state that a node's handles share to access its service directory.
-#[derive(Debug, Clone)]
-pub(crate) struct Directory {
-    pub(crate) view: View,
-    pub(crate) catalog: Catalog,
+struct Directory {
+    view: View,
+    catalog: Catalog,
     /// How much of this member's records has reached the disk.
-    pub(crate) kept: watch::Receiver<OnDisk>,
+    persisted: watch::Receiver<OnDisk>,
+    /// Held while a change of external services is planned and written.
+    external_turn: Mutex<()>,
+    prepared_queries: prepared::Shared,
+}
+
+/// Takes the views of the service directory and the system store.
+pub(crate) fn register(registry: &mut Registry, view: View, system: thane_core::kv::View) {
+    let directory = Directory {
+        catalog: Catalog::new(view.clone(), system, registry.start, Arc::clone(&registry.admission)),
+        persisted: registry.replica(thane_core::services::NUMBER, view.clone(), View::close),
+        view,
+        external_turn: Mutex::default(),
+        prepared_queries: prepared::Shared::default(),
+    };
+    registry.state(directory);
+    registry.state(InstanceLookup(|node, request| Box::pin(prepared::serve(node, request))));
 }
 
 /// A handle to the services of the cluster. Clones are cheap.
@@ -91,7 +109,7 @@ impl Node {
 impl Services {
     /// All services of the cluster.
     pub fn catalog(&self) -> &Catalog {
-        &self.node.inner.directory.catalog
+        &self.directory().catalog
     }
 
     /// Waits until the catalog is no longer [loading](Catalog::freshness), for at most [`LOADING_WAIT_MAX`].
@@ -171,7 +189,7 @@ impl Services {
     }
 
     async fn persisted(&self, number: u64) -> Result<(), WriteError> {
-        wait_for_disk(self.node.inner.directory.kept.clone(), number).await
+        wait_for_disk(self.directory().persisted.clone(), number).await
     }
 
     /// The state of the directory on this member.
@@ -181,7 +199,7 @@ impl Services {
     pub async fn status(&self) -> Result<Status, CommandError> {
         match self.ask(ServicesCommand::Status).await? {
             ServicesAnswer::Status(mut status) => {
-                status.is_kept &= !self.node.inner.store.is_behind.load(Ordering::Relaxed);
+                status.is_kept &= !self.node.inner.is_disk_behind.load(Ordering::Relaxed);
                 Ok(status)
             }
             other => Err(unexpected(&other)),
@@ -196,15 +214,8 @@ impl Services {
             let record = Record::decode(&own.record?).ok()?;
             Some(Write { id, record: Some(record), private: own.private })
         };
-        let (outputs, mut own): (Vec<_>, Vec<_>) = self
-            .node
-            .inner
-            .directory
-            .view
-            .own()
-            .into_iter()
-            .filter_map(read)
-            .partition(|it| !it.id.check.is_empty());
+        let stored = self.directory().view.own().into_iter().filter_map(read);
+        let (outputs, mut own): (Vec<_>, Vec<_>) = stored.partition(|it| !it.id.check.is_empty());
         let mut records: BTreeMap<_, _> =
             own.iter_mut().map(|write| (&write.id, &mut write.record)).collect();
         for Write { id, record, .. } in outputs {
@@ -220,7 +231,7 @@ impl Services {
 
     /// Moves long outputs into separate records, and removes output records that are no longer needed.
     fn encode(&self, writes: Vec<Write>) -> Vec<OwnRecord> {
-        let view = &self.node.inner.directory.view;
+        let view = &self.directory().view;
         let mut records = Vec::new();
         for Write { id, mut record, private } in writes {
             let mut outputs = BTreeSet::new();
@@ -242,11 +253,23 @@ impl Services {
         records
     }
 
+    fn directory(&self) -> &Directory {
+        self.node.feature()
+    }
+
     async fn ask(&self, command: ServicesCommand) -> Result<ServicesAnswer, CommandError> {
-        match self.node.tell(Input::Services(command)).await.ok_or(CommandError::Stopped)? {
+        match self.node.submit(Input::Services(command)).await.ok_or(CommandError::Stopped)? {
             Response::Answer(Answer::Services(answer)) => answer,
             other => Err(other.unexpected()),
         }
+    }
+}
+
+impl Principal {
+    /// Like [`Principal::sees`], for a service instance. Both the service and its node must be readable.
+    pub fn sees_instance(&self, instance: &Instance) -> bool {
+        !self.is_restricted()
+            || self.sees(Kind::Service, &instance.service.name) && self.sees(Kind::Node, &instance.node.name)
     }
 }
 

@@ -7,17 +7,18 @@
 use std::fs::{self, File, OpenOptions};
 use std::io::{self, Read as _, Write as _};
 use std::path::{Path, PathBuf};
-use std::sync::mpsc::{Receiver, RecvTimeoutError, SyncSender, TrySendError, sync_channel};
-use std::sync::{Arc, Mutex, PoisonError};
+use std::sync::mpsc::{Receiver, RecvTimeoutError, SyncSender, sync_channel};
+use std::sync::{Arc, Mutex};
 use std::time::{Duration, Instant};
 
 use thane_core::snapshot::{Marks, Peer, Record, Restored, SnapshotLog, is_snapshot};
 use thane_core::{Event, Measure, Measurements};
 use tokio::sync::oneshot;
 
-use crate::error::StartError;
+use crate::Backoff;
+use crate::error::{StartError, file_error};
 use crate::files::{self, Claim, foreign};
-use crate::keyring_file::file_error;
+use crate::sync::lock;
 
 /// Maximum number of records queued for the disk. Additional records are dropped, and the full state is sent later.
 const RECORDS_MAX: usize = 2048;
@@ -135,9 +136,10 @@ impl Opened {
             file: self.file,
             log: self.log,
             bytes: self.bytes,
-            trouble: None,
+            backoff: Backoff::new(FLUSH_INTERVAL, RETRY_MAX),
+            retry_at: None,
             compact_after: None,
-            unwritable_told: 0,
+            unwritable_logged: 0,
             measured: Arc::clone(&measured),
             _claim: self.claim,
         };
@@ -242,20 +244,18 @@ impl SnapshotWriter {
 
     /// Takes the write timings collected since the last call. Collection starts with the first call.
     pub(crate) fn take_measurements(&self) -> Measurements {
-        let mut measured = self.measured.lock().unwrap_or_else(PoisonError::into_inner);
+        let mut measured = lock(&self.measured);
         std::mem::take(measured.get_or_insert_default())
     }
 
     fn hand_over(&mut self, record: Record) -> bool {
-        match self.records.try_send(record) {
-            Ok(()) => true,
-            // The thread can exit only through a bug in Thane. The node keeps running without it.
-            Err(TrySendError::Full(_) | TrySendError::Disconnected(_)) => {
-                self.lost += 1;
-                self.behind.get_or_insert_with(Instant::now);
-                false
-            }
+        // The thread can exit only through a bug in Thane. The node keeps running without it.
+        let is_sent = self.records.try_send(record).is_ok();
+        if !is_sent {
+            self.lost += 1;
+            self.behind.get_or_insert_with(Instant::now);
         }
+        is_sent
     }
 
     /// Waits until everything is on disk, within a time limit.
@@ -277,19 +277,15 @@ struct Writer {
     log: SnapshotLog,
     /// The length of the file, excluding the remains of a failed write.
     bytes: u64,
-    trouble: Option<Trouble>,
+    backoff: Backoff,
+    /// The time of the next attempt, while writes are failing.
+    retry_at: Option<Instant>,
     /// The earliest time to retry a failed compaction.
     compact_after: Option<Instant>,
-    unwritable_told: u64,
+    unwritable_logged: u64,
     measured: Measured,
     /// Held for as long as this thread may write.
     _claim: Claim,
-}
-
-/// The backoff state while writes are failing.
-struct Trouble {
-    pause: Duration,
-    retry_at: Instant,
 }
 
 impl Writer {
@@ -304,7 +300,7 @@ impl Writer {
                 Ok(record) => {
                     let is_leave = record == Record::Leave;
                     self.log.record(record);
-                    self.tell_unwritable();
+                    self.log_unwritable();
                     if is_leave {
                         self.flush();
                         self.sync();
@@ -320,7 +316,7 @@ impl Writer {
             self.flush();
             last_flush = Some(Instant::now());
         }
-        self.trouble = None;
+        self.retry_at = None;
         self.flush();
         self.sync();
     }
@@ -332,13 +328,13 @@ impl Writer {
             return None;
         }
         let due = last.map_or_else(Instant::now, |last| last + FLUSH_INTERVAL);
-        Some(self.trouble.as_ref().map_or(due, |trouble| trouble.retry_at.max(due)))
+        Some(self.retry_at.map_or(due, |at| at.max(due)))
     }
 
     /// Appends the buffered lines. Rewrites the whole file if it has grown too long or is missing, or if too much is
     /// buffered.
     fn flush(&mut self) {
-        if self.trouble.as_ref().is_some_and(|trouble| trouble.retry_at > Instant::now()) {
+        if self.retry_at.is_some_and(|at| at > Instant::now()) {
             return;
         }
         let is_gone = matches!(self.path.try_exists(), Ok(false));
@@ -346,7 +342,7 @@ impl Writer {
         match result {
             Ok(()) => {
                 self.shorten();
-                if self.trouble.take().is_some() {
+                if self.retry_at.take().is_some() {
                     tracing::info!(target: "thane::serf", kind = "snapshot_recovered", "the snapshot {} is writable again", self.path.display());
                 }
             }
@@ -356,7 +352,7 @@ impl Writer {
 
     /// Records the duration of a write.
     fn measure(&self, measure: Measure, begun: Instant) {
-        let mut measured = self.measured.lock().unwrap_or_else(PoisonError::into_inner);
+        let mut measured = lock(&self.measured);
         if let Some(measurements) = &mut *measured {
             measurements.add_time(measure, begun.elapsed());
         }
@@ -405,15 +401,15 @@ impl Writer {
     fn compact(&mut self) -> io::Result<()> {
         let begun = Instant::now();
         let text = self.log.compacted();
-        let beside = files::with_suffix(&self.path, ".compact");
-        if fs::read(&beside).is_ok_and(|found| !is_snapshot(&found)) {
+        let temporary = files::with_suffix(&self.path, ".compact");
+        if fs::read(&temporary).is_ok_and(|found| !is_snapshot(&found)) {
             let problem =
-                format!("{} is in the way and is not a snapshot; move or delete it", beside.display());
+                format!("{} is in the way and is not a snapshot; move or delete it", temporary.display());
             return Err(io::Error::other(problem));
         }
-        files::write_beside(&beside, &self.path, &text, 0o644)?;
-        let file = OpenOptions::new().read(true).append(true).open(&beside)?;
-        files::rename(&beside, &self.path)?;
+        files::write_temporary(&temporary, &self.path, &text, 0o644)?;
+        let file = OpenOptions::new().read(true).append(true).open(&temporary)?;
+        files::rename(&temporary, &self.path)?;
         self.file = file;
         self.bytes = text.len() as u64;
         self.log.replaced(self.bytes);
@@ -422,15 +418,14 @@ impl Writer {
     }
 
     fn failed(&mut self, error: &io::Error) {
-        let pause =
-            self.trouble.as_ref().map_or(FLUSH_INTERVAL, |trouble| (trouble.pause * 2).min(RETRY_MAX));
-        if self.trouble.is_none() {
+        if self.retry_at.is_none() {
+            self.backoff.reset();
             tracing::error!(target: "thane::serf", kind = "snapshot_error", "the snapshot {} cannot be written: \
                  {}; free some disk space, or make the file and its directory writable. The node keeps running \
                  and will retry; if it stops before a write succeeds, it may not rejoin its cluster \
                  automatically, and may deliver events again", self.path.display(), file_error(error));
         }
-        self.trouble = Some(Trouble { pause, retry_at: Instant::now() + pause });
+        self.retry_at = Some(Instant::now() + self.backoff.advance());
     }
 
     fn sync(&mut self) {
@@ -439,12 +434,12 @@ impl Writer {
         }
     }
 
-    fn tell_unwritable(&mut self) {
+    fn log_unwritable(&mut self) {
         let count = self.log.unwritable();
-        if count > 0 && self.unwritable_told == 0 {
+        if count > 0 && self.unwritable_logged == 0 {
             tracing::warn!(target: "thane::serf", kind = "snapshot_name", "a member was omitted from the snapshot because its name contains a line break; rename the member");
         }
-        self.unwritable_told = count;
+        self.unwritable_logged = count;
     }
 }
 

@@ -4,7 +4,7 @@ use std::io;
 use std::net::{IpAddr, SocketAddr};
 
 use socket2::{Domain, Protocol, Socket, Type};
-use tokio::net::{TcpListener, UdpSocket};
+use tokio::net::{TcpListener, TcpStream, UdpSocket};
 
 use crate::error::StartError;
 
@@ -99,6 +99,12 @@ pub(crate) fn canonical(addr: SocketAddr) -> SocketAddr {
         IpAddr::V4(ip) => SocketAddr::new(ip.into(), addr.port()),
         // Keep the scope, without which a link-local address is meaningless.
         IpAddr::V6(_) => addr,
+    }
+}
+
+pub(crate) fn disable_nagle(socket: &TcpStream) {
+    if let Err(error) = socket.set_nodelay(true) {
+        tracing::debug!(target: "thane::driver", kind = "nodelay", %error, "cannot disable Nagle's algorithm on a stream");
     }
 }
 

@@ -18,7 +18,9 @@ use tokio::net::TcpStream;
 use tokio::sync::{OwnedSemaphorePermit, Semaphore, mpsc, oneshot};
 use tokio::task::{AbortHandle, JoinSet};
 
+use crate::error::describe;
 use crate::secure::{self, DialError, Greeting, Tls, TlsSocket};
+use crate::sockets::disable_nagle;
 
 /// Maximum number of bytes per read.
 const CHUNK_BYTES: usize = 16 * 1024;
@@ -105,12 +107,12 @@ impl Streams {
         self.spawn(stream, false, move |ends| async move {
             match tokio::time::timeout(timeout, TcpStream::connect(to)).await {
                 Ok(Ok(socket)) => {
-                    if ends.tell(What::Connected).await {
+                    if ends.report(What::Connected).await {
                         ends.run(socket).await;
                     }
                 }
-                Ok(Err(error)) => _ = ends.tell(What::Failed(connect_failure(&error))).await,
-                Err(_elapsed) => _ = ends.tell(timed_out()).await,
+                Ok(Err(error)) => _ = ends.report(What::Failed(connect_failure(&error))).await,
+                Err(_elapsed) => _ = ends.report(timed_out()).await,
             }
         })
     }
@@ -137,11 +139,11 @@ impl Streams {
             match tokio::time::timeout(timeout, greet).await.unwrap_or_else(|_elapsed| Err(timed_out())) {
                 Ok((socket, greeting)) => {
                     let (reader, writer) = tokio::io::split(socket);
-                    if ends.tell(What::Greeted(Box::new(greeting))).await {
+                    if ends.report(What::Greeted(Box::new(greeting))).await {
                         ends.run_halves(reader, writer).await;
                     }
                 }
-                Err(failed) => _ = ends.tell(failed).await,
+                Err(failed) => _ = ends.report(failed).await,
             }
         })
     }
@@ -241,8 +243,8 @@ struct Ends {
 
 impl Ends {
     /// Sends an event to the driver. Returns false if the driver is gone.
-    async fn tell(&self, what: What) -> bool {
-        tell(&self.events, self.stream, what).await
+    async fn report(&self, what: What) -> bool {
+        report(&self.events, self.stream, what).await
     }
 
     async fn run(self, socket: TcpStream) {
@@ -269,13 +271,13 @@ impl Ends {
         match written {
             Ok(()) => linger(reader, writer).await,
             Err(error) => {
-                _ = tell(&events, stream, What::Failed(StreamFailure::Other(describe(&error)))).await;
+                _ = report(&events, stream, What::Failed(StreamFailure::Other(describe(&error)))).await;
             }
         }
     }
 }
 
-async fn tell(events: &mpsc::Sender<StreamEvent>, stream: StreamId, what: What) -> bool {
+async fn report(events: &mpsc::Sender<StreamEvent>, stream: StreamId, what: What) -> bool {
     events.send(StreamEvent { stream, what }).await.is_ok()
 }
 
@@ -307,7 +309,7 @@ async fn pump(
                 Err(error) => return Err(error),
             };
             let ended = matches!(what, What::Ended);
-            if !tell(events, stream, what).await || ended {
+            if !report(events, stream, what).await || ended {
                 return Ok(());
             }
         }
@@ -346,12 +348,6 @@ async fn linger(mut reader: impl AsyncRead + Unpin, mut writer: impl AsyncWrite 
     _ = tokio::time::timeout(LINGER, drain).await;
 }
 
-pub(crate) fn disable_nagle(socket: &TcpStream) {
-    if let Err(error) = socket.set_nodelay(true) {
-        tracing::debug!(target: "thane::driver", kind = "nodelay", %error, "cannot disable Nagle's algorithm on a stream");
-    }
-}
-
 fn timed_out() -> What {
     What::Failed(StreamFailure::TimedOut("i/o timeout".to_owned()))
 }
@@ -363,22 +359,6 @@ fn connect_failure(error: &io::Error) -> StreamFailure {
         io::ErrorKind::TimedOut => StreamFailure::TimedOut(text),
         _ => StreamFailure::Other(text),
     }
-}
-
-/// Formats an I/O error with Go's wording, for the cases that Serf users recognize.
-pub(crate) fn describe(error: &io::Error) -> String {
-    let known = match error.kind() {
-        io::ErrorKind::ConnectionRefused => "connection refused",
-        io::ErrorKind::ConnectionReset => "connection reset by peer",
-        io::ErrorKind::BrokenPipe => "broken pipe",
-        io::ErrorKind::TimedOut => "connection timed out",
-        io::ErrorKind::HostUnreachable => "no route to host",
-        io::ErrorKind::NetworkUnreachable => "network is unreachable",
-        io::ErrorKind::PermissionDenied => "permission denied",
-        io::ErrorKind::AddrNotAvailable => "cannot assign requested address",
-        _ => return error.to_string(),
-    };
-    known.to_owned()
 }
 
 #[cfg(test)]

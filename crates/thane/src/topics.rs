@@ -21,13 +21,14 @@
 
 pub mod authority;
 mod history;
-pub(crate) mod notifications;
-pub(crate) mod orderer;
+mod notifications;
+mod orderer;
 mod voters;
 
 use std::collections::VecDeque;
-use std::sync::{Arc, Weak};
-use std::time::{Duration, SystemTime};
+use std::sync::atomic::AtomicBool;
+use std::sync::{Arc, OnceLock, Weak};
+use std::time::Duration;
 
 use bytes::Bytes;
 #[deprecated(note = "renamed to Delivery")]
@@ -46,13 +47,18 @@ pub use thane_core::topics::{
     Delivery, GapReason, PortableCursor, Sender, SequencedBy, VersionVector, limits, stop,
 };
 use thane_core::{Answer, CommandError, Input};
-use tokio::sync::watch;
+use tokio::sync::{Mutex, watch};
 use tokio::time::sleep;
 
+use self::notifications::{Notifications, Notifier};
+use self::orderer::Orderer;
+#[doc(hidden)]
+pub use self::orderer::proposer;
 use crate::Error;
-use crate::driver::Response;
+use crate::driver::{Registry, Response};
 use crate::kv::{WriteError, wait_for_disk};
 use crate::node::{Inner, Node};
+use crate::system::now;
 
 /// Maximum number of items and bytes that a subscription reads in one batch.
 const AT_ONCE: (u32, u32) = (1024, 1 << 20);
@@ -60,6 +66,25 @@ const AT_ONCE: (u32, u32) = (1024, 1 << 20);
 const RETRY: Duration = Duration::from_millis(20);
 /// The delay between polls for other members' verdicts on a new key.
 const VERDICT_PAUSE: Duration = Duration::from_millis(10);
+
+/// The state that a node's publishers share.
+#[derive(Default)]
+struct Shared {
+    /// The FIFO queue of callers that are waiting until gossip can absorb more messages.
+    turn: Mutex<()>,
+    /// See [`Node::track_highest_revision`].
+    highest_revision: OnceLock<Box<dyn Fn() -> u64 + Send + Sync>>,
+}
+
+/// Returns the flag that shows whether a caller is waiting for the next disk write.
+pub(crate) fn register(registry: &mut Registry, has_storage: bool) -> Arc<AtomicBool> {
+    registry.state(Shared::default());
+    registry.state(Orderer::default());
+    let notifier = Notifier::default();
+    let notifications = registry.state(notifier.subscribe(has_storage));
+    registry.layer(thane_core::topics::NUMBER, Arc::new(notifier));
+    Arc::clone(&notifications.is_awaited)
+}
 
 /// The error of [`Topic::try_publish`] for a topic with a total order.
 fn is_ordered(node: &Node) -> CommandError {
@@ -159,6 +184,7 @@ impl Node {
     /// # Errors
     /// See [`Node::create_topic`].
     pub async fn renew_member_key(&self) -> Result<PublicKey, CommandError> {
+        self.ensure_admitted()?;
         let mut seed = [0; 32];
         getrandom::fill(&mut seed)
             .map_err(|error| CommandError::Layer(format!("cannot generate a new key: {error}")))?;
@@ -173,11 +199,11 @@ impl Node {
     /// # Errors
     /// See [`Node::create_topic`].
     pub async fn key_doubters(&self) -> Result<Vec<String>, CommandError> {
-        let (members, _are_all) = self.ask_doubters(None).await?;
+        let (members, _are_all) = self.ask_distrusting(None).await?;
         Ok(members)
     }
 
-    async fn ask_doubters(&self, topic: Option<&str>) -> Result<(Vec<String>, bool), CommandError> {
+    async fn ask_distrusting(&self, topic: Option<&str>) -> Result<(Vec<String>, bool), CommandError> {
         loop {
             match self.ask_topics(TopicCommand::Doubters { topic: topic.map(str::to_owned) }).await? {
                 TopicAnswer::Doubters { awaits_more: true, .. } => sleep(VERDICT_PAUSE).await,
@@ -199,9 +225,19 @@ impl Node {
         Topic { node: self.clone(), name: name.into() }
     }
 
+    /// Sets the source of the highest revision of the consistent keys that this member has seen, which every request to
+    /// the voters reports.
+    pub(crate) fn track_highest_revision(&self, source: impl Fn() -> u64 + Send + Sync + 'static) {
+        self.feature::<Shared>().highest_revision.get_or_init(|| Box::new(source));
+    }
+
+    fn highest_revision(&self) -> u64 {
+        self.feature::<Shared>().highest_revision.get().map_or(0, |source| source())
+    }
+
     /// Runs a command that changes persisted state, and waits for the disk.
     async fn change_topics(&self, command: TopicCommand) -> Result<TopicAnswer, CommandError> {
-        self.inner.topics.expedite_write();
+        self.feature::<Notifications>().expedite_write();
         let answer = self.ask_topics(command).await?;
         self.commit_topics("the change was applied").await?;
         Ok(answer)
@@ -210,9 +246,9 @@ impl Node {
     /// Waits until all earlier commands are durable, if the node has storage. Concurrent callers share an fsync. `done`
     /// describes what has happened even if the disk fails.
     async fn commit_topics(&self, done: &str) -> Result<(), CommandError> {
-        let Some(persisted) = &self.inner.topics.persisted else { return Ok(()) };
+        let Some(persisted) = &self.feature::<Notifications>().persisted else { return Ok(()) };
         // An earlier write may have used up the first request.
-        self.inner.topics.expedite_write();
+        self.feature::<Notifications>().expedite_write();
         let number = match self.ask_topics(TopicCommand::Commit).await? {
             TopicAnswer::Committing(number) => number,
             other => return Err(unexpected(&other)),
@@ -226,22 +262,16 @@ impl Node {
     }
 
     async fn ask_topics(&self, command: TopicCommand) -> Result<TopicAnswer, CommandError> {
-        match self.tell(Input::Topics(command)).await.ok_or(CommandError::Stopped)? {
+        match self.submit(Input::Topics(command)).await.ok_or(CommandError::Stopped)? {
             Response::Answer(Answer::Topics(answer)) => answer,
             other => Err(other.unexpected()),
         }
     }
 }
 
-/// The time in milliseconds since 1970.
-pub(crate) fn now() -> u64 {
-    let since_1970 = SystemTime::UNIX_EPOCH.elapsed().unwrap_or_default();
-    u64::try_from(since_1970.as_millis()).unwrap_or(u64::MAX)
-}
-
 /// The error for a response that does not match its command. This is a bug in Thane, but must not crash the
 /// application.
-fn unexpected(answer: &TopicAnswer) -> CommandError {
+fn unexpected(answer: &impl std::fmt::Debug) -> CommandError {
     CommandError::Layer(format!(
         "unexpected response from the topics layer: {answer:?}; this is a bug in thane, please report it"
     ))
@@ -306,18 +336,18 @@ impl Topic {
     /// Publishes directly or through the voters, as the topic requires.
     async fn route(&self, key: Option<Bytes>, payloads: Vec<Bytes>) -> Result<Published, CommandError> {
         self.node.ensure_admitted()?;
-        if self.node.inner.orderer.orders(&self.name)
+        if self.node.feature::<Orderer>().orders(&self.name)
             && let Some(outcome) = self.order(key.clone(), payloads.clone()).await
         {
             return outcome;
         }
-        self.node.inner.topics.expedite_write();
+        self.node.feature::<Notifications>().expedite_write();
         let send = || async { Some(self.send(self.publish_command(payloads.clone())).await) };
-        let sent = self.node.in_turn(&self.node.inner.turns.topics, send).await;
+        let sent = self.node.in_turn(&self.node.feature::<Shared>().turn, send).await;
         if let Some(published) = sent.unwrap_or(Err(CommandError::Stopped))? {
             return Ok(published);
         }
-        self.node.inner.orderer.note(&self.name, true);
+        self.node.feature::<Orderer>().note(&self.name, true);
         self.order(key, payloads).await.unwrap_or_else(|| {
             Err(self.node.layer_error(Error::unavailable(format!(
                 "topic {:?} was just replaced; try again",
@@ -362,7 +392,7 @@ impl Topic {
     /// # Errors
     /// See [`Node::create_topic`].
     pub async fn doubters(&self) -> Result<(Vec<String>, bool), CommandError> {
-        self.node.ask_doubters(Some(&self.name)).await
+        self.node.ask_distrusting(Some(&self.name)).await
     }
 
     /// Translates a cursor from any member into a cursor on this member. If the position is not exactly the same, also
@@ -382,7 +412,7 @@ impl Topic {
     pub fn subscribe(&self, from: StartAt) -> Messages {
         Messages {
             node: Arc::downgrade(&self.node.inner),
-            news: self.node.inner.topics.news.clone(),
+            news: self.node.feature::<Notifications>().news.clone(),
             topic: Arc::clone(&self.name),
             from,
             read: VecDeque::new(),
@@ -497,7 +527,7 @@ impl Messages {
             self.read_unread(PortableCursor { cursor, read: Some(seen.clone()) }).await?;
             return Ok(!self.read.is_empty());
         }
-        let node = Node { inner: self.node.upgrade().ok_or(CommandError::Stopped)? };
+        let node = Node::upgrade(&self.node).ok_or(CommandError::Stopped)?;
         let (count, bytes) = AT_ONCE;
         let read = TopicCommand::Read { topic: self.topic.to_string(), from: self.from, count, bytes };
         let (items, next) = match node.ask_topics(read).await? {
@@ -544,7 +574,7 @@ impl Messages {
         from: PortableCursor,
         (count, bytes): (u32, u32),
     ) -> Result<Resumed, CommandError> {
-        let node = Node { inner: self.node.upgrade().ok_or(CommandError::Stopped)? };
+        let node = Node::upgrade(&self.node).ok_or(CommandError::Stopped)?;
         match node
             .ask_topics(TopicCommand::Resume { topic: self.topic.to_string(), from, count, bytes })
             .await?

@@ -18,20 +18,57 @@ const MAY_KNOW: &[(&str, &[&str])] = &[
     ("thane-services", &["thane", "thane-config", "thane-wire"]),
     ("thane-dns", &["thane"]),
     ("thane-http", &["thane", "thane-config", "thane-services"]),
-    // The agent uses the core only through the library. `thane-wire` is for its RPC, and `thane-sim` for `thane sim`.
+    // The binary's crates use the core only through the library. `thane-wire` is for the RPC.
+    ("thane-term", &["thane", "thane-config"]),
+    ("thane-api", &["thane", "thane-config", "thane-http", "thane-term", "thane-wire"]),
     (
-        "thane-agent",
+        "thane-daemon",
         &[
             "thane",
+            "thane-api",
             "thane-config",
             "thane-dns",
             "thane-http",
             "thane-order",
             "thane-services",
-            "thane-sim",
             "thane-storage",
+            "thane-term",
             "thane-wire",
         ],
+    ),
+    // Never `thane-daemon`: a command reaches an agent only through the RPC.
+    (
+        "thane-cli",
+        &[
+            "thane",
+            "thane-api",
+            "thane-config",
+            "thane-http",
+            "thane-order",
+            "thane-services",
+            "thane-term",
+            "thane-wire",
+        ],
+    ),
+    (
+        "thane-tools",
+        &[
+            "thane",
+            "thane-api",
+            "thane-cli",
+            "thane-config",
+            "thane-daemon",
+            "thane-http",
+            "thane-services",
+            "thane-sim",
+            "thane-term",
+            "thane-wire",
+        ],
+    ),
+    // `thane` and `thane-wire` are for the end-to-end tests.
+    (
+        "thane-agent",
+        &["thane", "thane-api", "thane-cli", "thane-daemon", "thane-term", "thane-tools", "thane-wire"],
     ),
     ("thane-sim", &["thane-config", "thane-core", "thane-wire"]),
     (
@@ -163,6 +200,8 @@ mod tests {
             (edge("thane-wire", "thane-core", "dev"), false),
             (edge("thane-core", "thane", "normal"), false),
             (edge("thane-agent", "thane-core", "normal"), false),
+            (edge("thane-cli", "thane-daemon", "normal"), false),
+            (edge("thane-cli", "thane-daemon", "dev"), false),
             (edge("thane", "thane-sim", "normal"), false),
             (edge("thane", "thane-sim", "dev"), true),
             (edge("thane-wire", FEATURES, "dev"), true),

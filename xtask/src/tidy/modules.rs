@@ -7,7 +7,14 @@ use std::{
 };
 
 /// The source directories of the crates that are checked.
-const LAYERED: [&str; 2] = ["crates/thane-agent/src", "crates/thane-core/src"];
+const LAYERED: &[&str] = &[
+    "crates/thane-api/src",
+    "crates/thane-core/src",
+    "crates/thane-daemon/src",
+    "crates/thane-term/src",
+    "crates/thane-tools/src",
+    "crates/thane/src",
+];
 
 /// Imports that are forbidden even if they would not create a cycle.
 const STRANGERS: [(&str, &str, &[&str]); 3] = [
@@ -21,7 +28,7 @@ type Imports = BTreeMap<String, BTreeSet<String>>;
 
 pub(super) fn check(sources: &[Source]) -> Vec<String> {
     let mut complaints = Vec::new();
-    for folder in LAYERED {
+    for &folder in LAYERED {
         let imports = imports(folder, sources);
         complaints.extend(circles(folder, &imports));
         for (_, module, strangers) in STRANGERS.iter().filter(|(place, ..)| *place == folder) {
@@ -35,15 +42,31 @@ pub(super) fn check(sources: &[Source]) -> Vec<String> {
 }
 
 fn imports(folder: &str, sources: &[Source]) -> Imports {
+    let root = sources.iter().find(|source| source.path == Path::new(folder).join("lib.rs"));
+    let homes = root.map(|root| re_exports(&root.text)).unwrap_or_default();
     let mut imports: Imports = Imports::new();
     for source in sources {
         let Ok(path) = source.path.strip_prefix(folder) else { continue };
         let Some(module) = module_of(path) else { continue };
-        let named: BTreeSet<String> =
-            named(&source.text).into_iter().filter(|name| *name != module).collect();
+        let named = named(&source.text).into_iter().map(|name| homes.get(&name).cloned().unwrap_or(name));
+        let named: BTreeSet<String> = named.filter(|name| *name != module).collect();
         imports.entry(module).or_default().extend(named);
     }
     imports
+}
+
+/// The module of each type that the crate root re-exports, so that `crate::Node` counts as an import of `node`.
+fn re_exports(root: &str) -> BTreeMap<String, String> {
+    let mut homes = BTreeMap::new();
+    for statement in root.split("\npub use ").skip(1).filter_map(|rest| rest.split(';').next()) {
+        let mut words = statement.split(|letter: char| !letter.is_alphanumeric() && letter != '_');
+        let Some(module) = words.find(|word| !["", "crate", "self", "layers"].contains(word)) else {
+            continue;
+        };
+        let types = words.filter(|word| word.starts_with(char::is_uppercase));
+        homes.extend(types.map(|name| (name.to_owned(), module.to_owned())));
+    }
+    homes
 }
 
 /// The top-level module that a file belongs to, or `None` for the crate root and for tests. Each of the core's
@@ -152,6 +175,16 @@ mod tests {
             found[0].contains("`log` imports `rpc`") && found[1].contains("`rpc` imports `log`"),
             "{found:?}"
         );
+    }
+
+    #[test]
+    fn a_cycle_through_the_crate_root_is_found() {
+        let found = check(&[
+            source("lib.rs", "mod node;\npub use node::{Node, Stopped};\n"),
+            source("node.rs", "use crate::driver::Command;"),
+            source("driver.rs", "use crate::Node;"),
+        ]);
+        assert!(found.len() == 2 && found[0].contains("`driver` imports `node`"), "{found:?}");
     }
 
     #[test]

@@ -2,13 +2,16 @@
 
 use std::fmt::Write as _;
 
-use super::{COMMANDS, Command, Failure, Output};
-use crate::goflags::{FlagSet, Parsed};
+use thane_cli::Command;
+use thane_term::goflags::{FlagSet, Parsed};
+use thane_term::output::{Failure, Output};
+
+use super::COMMANDS;
 
 pub(super) fn flags() -> FlagSet {
     FlagSet::new(
-        "completion",
         "completion bash|zsh|fish",
+        "Print a shell completion script",
         "Prints a shell script that completes thane's commands and flags.",
     )
     .example("source <(thane completion bash)")
@@ -25,7 +28,7 @@ pub(super) fn run(parsed: &Parsed, output: &mut Output) -> Result<(), Failure> {
         "zsh" => zsh(),
         "fish" => fish(),
         other => {
-            return Err(Failure::mendable(
+            return Err(Failure::with_hint(
                 format!("Unsupported shell '{other}'"),
                 "The supported shells are bash, zsh and fish.",
             ));
@@ -47,14 +50,14 @@ fn push(script: &mut String, line: &str) {
 /// Returns a shell pattern that matches every `GROUP:COMMAND`.
 fn subcommand_pattern() -> String {
     let of_group = |group: &'static Command| {
-        group.subcommands().iter().map(move |sub| format!("{}:{}", group.name, sub.name))
+        group.subcommands().iter().map(move |sub| format!("{}:{}", group.name(), sub.name()))
     };
     COMMANDS.iter().flat_map(of_group).collect::<Vec<_>>().join("|")
 }
 
 fn bash() -> String {
     let mut script = String::new();
-    let commands: Vec<&str> = COMMANDS.iter().map(|command| command.name).collect();
+    let commands: Vec<&str> = COMMANDS.iter().map(Command::name).collect();
     push(&mut script, "_thane() {");
     push(&mut script, "    local i words subcommand= current=${COMP_WORDS[COMP_CWORD]}");
     // Flags may precede the subcommand.
@@ -71,10 +74,10 @@ fn bash() -> String {
     };
     for command in COMMANDS {
         for sub in command.subcommands() {
-            arm(&format!("*:{}:{}", command.name, sub.name), Vec::new(), &(sub.flags)());
+            arm(&format!("*:{}:{}", command.name(), sub.name()), Vec::new(), &(sub.flags)());
         }
-        let names = command.subcommands().iter().map(|sub| sub.name.to_owned()).collect();
-        arm(&format!("*:{}:*", command.name), names, &(command.flags)());
+        let names = command.subcommands().iter().map(|sub| sub.name().to_owned()).collect();
+        arm(&format!("*:{}:*", command.name()), names, &(command.flags)());
     }
     push(&mut script, "    esac");
     push(&mut script, "    COMPREPLY=($(compgen -W \"$words\" -- \"$current\"))");
@@ -105,16 +108,16 @@ fn zsh() -> String {
         push(&mut script, &format!("        ); _describe {what} words_here ;;"));
     };
     let named = |commands: &[Command]| -> Vec<String> {
-        commands.iter().map(|command| described(command.name, command.synopsis)).collect()
+        commands.iter().map(|command| described(command.name(), command.synopsis())).collect()
     };
     let flagged = |command: &Command| -> Vec<String> {
         (command.flags)().infos().map(|flag| described(&format!("-{}", flag.name), flag.help)).collect()
     };
     arm("2:* | 3:help:*", "command", named(COMMANDS));
     for command in COMMANDS {
-        let name = command.name;
+        let name = command.name();
         for sub in command.subcommands() {
-            arm(&format!("*:{name}:{}", sub.name), "-o flag", flagged(sub));
+            arm(&format!("*:{name}:{}", sub.name()), "-o flag", flagged(sub));
         }
         match command.subcommands() {
             [] => arm(&format!("*:{name}:*"), "-o flag", flagged(command)),
@@ -136,7 +139,7 @@ fn zsh() -> String {
 fn fish() -> String {
     let mut script = String::new();
     for command in COMMANDS {
-        let (name, synopsis) = (command.name, quoted(command.synopsis));
+        let (name, synopsis) = (command.name(), quoted(command.synopsis()));
         push(&mut script, &format!("complete -c thane -f -n __fish_use_subcommand -a {name} -d {synopsis}"));
         push(
             &mut script,
@@ -144,14 +147,14 @@ fn fish() -> String {
         );
         let seen = format!("__fish_seen_subcommand_from {name}");
         let subcommands = command.subcommands();
-        let names: Vec<&str> = subcommands.iter().map(|sub| sub.name).collect();
+        let names: Vec<&str> = subcommands.iter().map(Command::name).collect();
         let alone = match names[..] {
             [] => seen.clone(),
             _ => format!("{seen}; and not __fish_seen_subcommand_from {}", names.join(" ")),
         };
         fish_flags(&mut script, &alone, command);
         for sub in subcommands {
-            let (name, synopsis) = (sub.name, quoted(sub.synopsis));
+            let (name, synopsis) = (sub.name(), quoted(sub.synopsis()));
             push(&mut script, &format!("complete -c thane -n '{alone}' -a {name} -d {synopsis}"));
             fish_flags(&mut script, &format!("{seen}; and __fish_seen_subcommand_from {name}"), sub);
         }
@@ -178,9 +181,9 @@ mod tests {
     fn every_command_and_flag_is_in_every_script() {
         for script in [bash(), zsh(), fish()] {
             for command in COMMANDS.iter().chain(COMMANDS.iter().flat_map(Command::subcommands)) {
-                assert!(script.contains(command.name), "{}", command.name);
+                assert!(script.contains(command.name()), "{}", command.name());
                 for flag in (command.flags)().infos() {
-                    assert!(script.contains(flag.name), "-{} of {}", flag.name, command.name);
+                    assert!(script.contains(flag.name), "-{} of {}", flag.name, command.name());
                 }
             }
         }

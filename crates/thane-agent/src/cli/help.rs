@@ -1,13 +1,16 @@
 //! `thane help`: the same text as `-h`, but on standard output, where a pager or `grep` can read it.
 
-use super::{COMMANDS, Command, Failure, Output, usage};
-use crate::format::for_terminal;
-use crate::goflags::{FlagSet, Parsed, Width, nearest};
+use thane_cli::Command;
+use thane_term::format::for_terminal;
+use thane_term::goflags::{FlagSet, Parsed, Width, nearest};
+use thane_term::output::{Failure, Output};
+
+use super::{COMMANDS, usage};
 
 pub(super) fn flags() -> FlagSet {
     FlagSet::new(
-        "help",
         "help [COMMAND [SUBCOMMAND]]",
+        "Show help for a command",
         "Prints the help for a command on standard output. Without a command, lists all commands.",
     )
     .example("thane help agent | less")
@@ -46,13 +49,13 @@ impl Subject {
 /// Looks up a subcommand of `group`, or a top-level command.
 fn find(group: Option<&Command>, name: &str) -> Result<&'static Command, Failure> {
     let commands = group.map_or(COMMANDS, Command::subcommands);
-    commands.iter().find(|command| command.name == name).ok_or_else(|| {
-        let prefix = group.map(|group| format!("{} ", group.name)).unwrap_or_default();
-        let hint = match (nearest(name, commands.iter().map(|command| command.name)), group) {
+    commands.iter().find(|command| command.name() == name).ok_or_else(|| {
+        let prefix = group.map(|group| format!("{} ", group.name())).unwrap_or_default();
+        let hint = match (nearest(name, commands.iter().map(Command::name)), group) {
             (Some(near), _) => format!("Did you mean '{prefix}{near}'?"),
-            (None, Some(group)) => format!("Run 'thane help {}' for usage.", group.name),
+            (None, Some(group)) => format!("Run 'thane help {}' for usage.", group.name()),
             (None, None) => "Run 'thane help' to list the commands.".to_owned(),
         };
-        Failure::mendable(format!("Unknown command '{prefix}{}'", for_terminal(name)), hint)
+        Failure::with_hint(format!("Unknown command '{prefix}{}'", for_terminal(name)), hint)
     })
 }

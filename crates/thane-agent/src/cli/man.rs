@@ -5,14 +5,17 @@ mod reference;
 
 use std::fmt::Write as _;
 
+use thane_cli::Command;
+use thane_term::goflags::{FlagSet, Parsed};
+use thane_term::output::{Failure, Output};
+
+use super::COMMANDS;
 use super::help::Subject;
-use super::{COMMANDS, Command, Failure, Output};
-use crate::goflags::{FlagSet, Parsed};
 
 pub(super) fn flags() -> FlagSet {
     FlagSet::new(
-        "man",
         "man [COMMAND [SUBCOMMAND]]",
+        "Print a manual page",
         "Prints the manual page for thane or one of its commands, in the format that man reads.",
     )
     .example("thane man query | man -l -")
@@ -50,7 +53,7 @@ fn overview() -> String {
     heading(&mut page, "thane", "cluster membership and gossip, compatible with Serf");
     push(&mut page, ".SH SYNOPSIS\n.B thane\n.I command\n[flags] [arguments]\n.SH COMMANDS");
     for command in COMMANDS {
-        push(&mut page, &format!(".TP\n.B {}\n{}", plain(command.name), plain(command.synopsis)));
+        push(&mut page, &format!(".TP\n.B {}\n{}", plain(command.name()), plain(command.synopsis())));
     }
     push(&mut page, ".SH ENVIRONMENT");
     push(&mut page, ".TP\n.B SERF_RPC_ADDR\nRPC address of the agent, unless \\-rpc\\-addr is given.");
@@ -63,8 +66,8 @@ fn overview() -> String {
 fn page(group: Option<&Command>, command: &Command) -> String {
     let flags = (command.flags)();
     let mut page = String::new();
-    let above = group.map_or("thane".to_owned(), |group| format!("thane-{}", group.name));
-    heading(&mut page, &format!("{above}-{}", command.name), command.synopsis);
+    let above = group.map_or("thane".to_owned(), |group| format!("thane-{}", group.name()));
+    heading(&mut page, &format!("{above}-{}", command.name()), command.synopsis());
     push(&mut page, &format!(".SH SYNOPSIS\n.B thane {}", plain(flags.usage_line())));
     push(&mut page, ".SH DESCRIPTION");
     for line in flags.about().lines() {
@@ -86,7 +89,7 @@ fn page(group: Option<&Command>, command: &Command) -> String {
         push(&mut page, ".SH COMMANDS");
     }
     for sub in command.subcommands() {
-        push(&mut page, &format!(".TP\n.B {}\n{}", plain(sub.name), plain(sub.synopsis)));
+        push(&mut page, &format!(".TP\n.B {}\n{}", plain(sub.name()), plain(sub.synopsis())));
     }
     if !flags.examples().is_empty() {
         push(&mut page, ".SH EXAMPLES\n.nf");
@@ -114,7 +117,7 @@ mod tests {
             COMMANDS.iter().flat_map(|group| group.subcommands().iter().map(move |sub| (Some(group), sub)));
         for (group, command) in alone.chain(grouped) {
             let above = group.map_or_else(overview, |group| page(None, group));
-            assert!(above.contains(&plain(command.synopsis)), "{}", command.name);
+            assert!(above.contains(&plain(command.synopsis())), "{}", command.name());
             let text = page(group, command);
             let name = (command.flags)().command().replace(' ', "-").to_uppercase();
             assert!(text.starts_with(&format!(".TH THANE-{name} 1")), "{text}");
@@ -136,9 +139,9 @@ mod tests {
         let folder = Path::new(env!("CARGO_MANIFEST_DIR")).join("packaging/man");
         let mut pages = BTreeMap::from([("thane.1".to_owned(), overview())]);
         for command in COMMANDS {
-            pages.insert(format!("thane-{}.1", command.name), page(None, command));
+            pages.insert(format!("thane-{}.1", command.name()), page(None, command));
             for sub in command.subcommands() {
-                pages.insert(format!("thane-{}-{}.1", command.name, sub.name), page(Some(command), sub));
+                pages.insert(format!("thane-{}-{}.1", command.name(), sub.name()), page(Some(command), sub));
             }
         }
         if std::env::var_os("THANE_BLESS").is_some() {
@@ -149,11 +152,14 @@ mod tests {
             }
         }
         let files = fs::read_dir(&folder).unwrap().map(|entry| entry.unwrap());
-        let kept: BTreeMap<String, String> = files
+        let committed: BTreeMap<String, String> = files
             .map(|file| (file.file_name().into_string().unwrap(), fs::read_to_string(file.path()).unwrap()))
             .collect();
-        let differing: Vec<&String> =
-            pages.keys().chain(kept.keys()).filter(|name| pages.get(*name) != kept.get(*name)).collect();
+        let differing: Vec<&String> = pages
+            .keys()
+            .chain(committed.keys())
+            .filter(|name| pages.get(*name) != committed.get(*name))
+            .collect();
         assert!(
             differing.is_empty(),
             "{differing:?} in {} differ; regenerate them: THANE_BLESS=1 cargo test -p thane-agent --lib cli::man",

@@ -2,7 +2,9 @@
 
 use std::path::{Path, PathBuf};
 
-use super::{COMMANDS, Command};
+use thane_cli::Command;
+
+use super::COMMANDS;
 
 const QUOTES: [char; 3] = ['\'', '"', '`'];
 
@@ -59,12 +61,12 @@ fn problem(arguments: &str) -> Option<String> {
     if !is_literal(name) || name == "help" {
         return None;
     }
-    let Some(group) = COMMANDS.iter().find(|command| command.name == name.as_str()) else {
+    let Some(group) = COMMANDS.iter().find(|command| command.name() == name.as_str()) else {
         return Some(format!("unknown command {name}"));
     };
     let subcommand: Option<&Command> = group.subcommand(rest).map(|(_, command)| command);
     // `sim` also accepts a scenario in place of a subcommand.
-    let needs_subcommand = !group.subcommands().is_empty() && group.name != "sim";
+    let needs_subcommand = !group.subcommands().is_empty() && group.name() != "sim";
     let word = rest.first().filter(|word| !word.starts_with('-') && word.as_str() != "COMMAND");
     if let Some(word) = word.filter(|_| needs_subcommand && subcommand.is_none()) {
         return Some(format!("unknown subcommand {word}"));
@@ -81,9 +83,11 @@ fn problem(arguments: &str) -> Option<String> {
 
 #[test]
 fn every_quoted_command_exists() {
-    let root = Path::new(env!("CARGO_MANIFEST_DIR"));
+    let crates = Path::new(env!("CARGO_MANIFEST_DIR")).join("..");
+    let directories =
+        ["agent/src", "api/src", "cli/src", "daemon/page", "daemon/src", "term/src", "tools/src"];
     let (mut count, mut problems) = (0, Vec::new());
-    for path in [sources(&root.join("src")), sources(&root.join("page"))].concat() {
+    for path in directories.iter().flat_map(|directory| sources(&crates.join(format!("thane-{directory}")))) {
         for arguments in quoted(&std::fs::read_to_string(&path).unwrap()) {
             count += 1;
             if let Some(problem) = problem(&arguments) {

@@ -1,13 +1,12 @@
-//! `thane validate`.
+//! `thane validate` and `thane services validate`, which check files with the daemon's own code.
 
-use super::{Failure, Output};
-use crate::agent::validation::{self, Findings, Scope};
-use crate::goflags::{FlagSet, Parsed};
+use thane_daemon::agent::validation::{self, Findings, Scope};
+use thane_term::goflags::{FlagSet, Parsed};
+use thane_term::output::{Failure, Output};
 
 pub(super) fn flags() -> FlagSet {
     FlagSet::new(
-        "validate",
-        "validate [flags] PATH...",
+        "validate [flags] PATH...", "Check an agent's configuration files",
         "Checks files and directories as an agent's whole configuration: its settings, services and health checks, and the \
          keyring and certificate that they name. Pass every path that the agent reads. This needs no running agent, and \
          changes nothing.",
@@ -20,12 +19,7 @@ pub(super) fn run(parsed: &Parsed, output: &mut Output) -> Result<(), Failure> {
 }
 
 /// Validates the paths in the arguments, and prints the findings. `verdict` is the message for a success.
-pub(super) fn check(
-    parsed: &Parsed,
-    output: &mut Output,
-    scope: Scope,
-    verdict: &str,
-) -> Result<(), Failure> {
+fn check(parsed: &Parsed, output: &mut Output, scope: Scope, verdict: &str) -> Result<(), Failure> {
     if parsed.args().is_empty() {
         return Err(Failure::Usage("Specify at least one file or directory."));
     }
@@ -43,4 +37,18 @@ pub(super) fn check(
         1 => Err(Failure::Aside(format!("1 problem: {consequence}."))),
         problems => Err(Failure::Aside(format!("{problems} problems: {consequence}."))),
     }
+}
+
+pub(super) fn services_flags() -> FlagSet {
+    FlagSet::new(
+        "services validate [flags] PATH...", "Validate definition files without an agent",
+        "Reads files and directories as an agent would with -config-dir, and reports what would stop it from starting. Name\n\
+         all paths that the agent reads: a check may refer to a service in another file. This needs no running agent.",
+    )
+    .mixed()
+    .example("thane services validate /etc/thane.d")
+}
+
+pub(super) fn run_services(parsed: &Parsed, output: &mut Output) -> Result<(), Failure> {
+    check(parsed, output, Scope::Definitions, "All definitions are valid")
 }

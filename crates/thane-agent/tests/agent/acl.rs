@@ -274,6 +274,9 @@ fn dns_and_anonymous_clients_follow_their_policies_and_doctor_reports_the_gaps()
             .iter()
             .all(|text| findings.contains(text))
     });
+    open.signal("INT");
+    wait_until("the open agent to leave", || a.run(ROOT, "members -name=open").unwrap().contains("left"));
+    assert!(a.http(ROOT, "GET thane/doctor").body.contains("bypass the rules: open"), "it may be rebooting");
 
     a.set_policy("web", r#"service "web" { policy = "read" } node_prefix "" { policy = "read" }"#);
     assert_eq!(names.map(|name| a.resolves(name)), [true, false, true]);

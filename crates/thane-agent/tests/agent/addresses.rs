@@ -25,6 +25,8 @@ fn a_data_directory_remembers_the_members() {
     seed.wait_for("is stale");
     seed.kill();
 
+    Agent::start(&["-node=copy", &data]).wait_for("knew under another name");
+
     std::fs::write(&snapshot, b"\x7fELF\0\0\x01\n").unwrap();
     Agent::start(&["-node=seed", &data]).wait_for("does not remember its cluster across restarts");
 }

@@ -160,6 +160,21 @@ fn a_backup_is_private_and_a_failed_save_keeps_the_previous_one() {
 }
 
 #[test]
+fn the_data_of_another_cluster_replaces_neither_a_backup_nor_a_store() {
+    let folders = Folders::new("unrelated");
+    let (a, other, file) = (agent("a", None, &[]), agent("a", None, &[]), folders.of("backup"));
+    fs::create_dir_all(folders.of("")).unwrap();
+    run(&a, "kv put color blue");
+    run(&a, &format!("backup save {file}"));
+    fails(&other, &format!("backup save {file}"), "has none of its keys");
+    run(&other, "kv put size 1");
+    fails(&other, &format!("backup save {file}"), "has none of its keys");
+    fails(&other, &format!("backup restore {file}"), r#"every key of this one (1 in all, such as "size")"#);
+    run(&a, &format!("backup restore {file}"));
+    run(&other, &format!("backup save -force {file}"));
+}
+
+#[test]
 fn an_agent_that_cannot_reach_its_cluster_saves_only_with_stale() {
     let folders = Folders::new("save-stale");
     let seed = agent("seed", None, &[]);

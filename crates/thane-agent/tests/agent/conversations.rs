@@ -444,11 +444,12 @@ fn keys_are_managed_as_recorded() {
     // From this point on, beta is cut off in the recording.
     pair.beta.kill();
     pair.wait_for_failure();
-    replay.run(rest, "keys_errors", |_moment| {});
-    drop(replay);
     for name in ["keys_nil_body", "keys_with_failed_member"] {
         pair.replay(&recordings, name);
     }
+    // Differs from Serf, which changes keys on an agent that has lost all other members.
+    assert!(crate::voters::said(&pair.alpha, &["force-leave", "-prune", "beta"]).0);
+    replay.run(rest, "keys_errors", |_moment| {});
     tell("keys", 3, 1);
 }
 

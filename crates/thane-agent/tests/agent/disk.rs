@@ -75,7 +75,7 @@ impl OnFullDisk {
 fn a_full_disk_logs_one_line_per_file_and_loses_no_saved_data() {
     let directory = Directory::new("full");
     let [snapshot, ring, tags] = ["snapshot", "ring", "tags"].map(|name| directory.path(name));
-    let before = ["alive: gone 127.0.0.1:9\nclock: 4\n", &format!("[\"{}\"]", KEYS[0]), "{\"a\": \"1\"}"];
+    let before = ["event-clock: 7\nclock: 4\n", &format!("[\"{}\"]", KEYS[0]), "{\"a\": \"1\"}"];
     for (path, content) in [&snapshot, &ring, &tags].into_iter().zip(before) {
         fs::write(path, content).unwrap();
     }

@@ -301,6 +301,7 @@ fn keys_are_written_read_and_watched() {
     assert_eq!(one.next().unwrap()["value"], "red");
     let refused = alpha.ask("PUT", &format!("kv/config/color?cas={version}"), "green");
     assert_eq!(refused.status, 409, "{refused:?}");
+    assert_eq!(alpha.ask("PUT", "kv/config/color?cas=", "green").error(), (400, "invalid", ""));
 
     assert_eq!(alpha.ask("POST", "kv/deploys?by=3", "").json(), json!({"key": "deploys", "counter": 3}));
     alpha.change("PUT", "kv/hosts?element=web-1", "");

@@ -355,14 +355,22 @@ fn doctor_reports_what_a_reload_to_required_then_refuses() {
     set_mode("optional");
     let start = |name: &str, host, seed| {
         let more = format!("-config-file=@mode.json -order-voters=db -http-kv=order {}", http_flag(host));
-        agent(name, seed, &borrowed(&site.flags(name, name, &more)[1..]))
+        agent(name, seed, &borrowed(&site.flags(name, name, &format!("{GOSSIP_KEY} {more}"))[1..]))
     };
     let db = start("db", 182, None);
-    let (web, plain) = (start("web", 183, Some(&db)), agent("plain", Some(&db), &[]));
+    let (web, plain) = (start("web", 183, Some(&db)), agent("plain", Some(&db), &[GOSSIP_KEY]));
     wait_for(&web, "lock job echo held", "held");
     let report = wait_for(&db, "doctor -format=json", "identity-role-locks");
     assert!(report.contains("shuts them out: plain") && report.contains("identity-optional"), "{report}");
     site.run(&plain, "leave");
+    wait_for_member(&db, "plain", "left");
+    wait_for(&db, "doctor -format=json", "shuts them out: plain");
+    set_mode("required");
+    site.fails(&db, "reload", "no valid identity: plain.");
+    site.run(&db, "force-leave -prune plain");
+    for agent in [&db, &web] {
+        crate::acl::wait_until("a pruned member", || entry(agent, "plain").is_null());
+    }
 
     let reload = |mode: &str, logged: &str| {
         set_mode(mode);
@@ -380,4 +388,23 @@ fn doctor_reports_what_a_reload_to_required_then_refuses() {
     reload("off", "restart the agent to apply changes to identity");
     reload("optional", "identities are now optional");
     wait_for(&web, "lock job echo held", "held");
+}
+
+#[test]
+fn a_reload_neither_opens_the_cluster_nor_stops_a_voter() {
+    let site = Site::new("switch");
+    site.token("db", "member", "db");
+    let set_mode =
+        |mode: &str| fs::write(site.path("mode.json"), format!(r#"{{"identity": "{mode}"}}"#)).unwrap();
+    let start = |more: &str| agent("db", None, &borrowed(&site.flags("db", "db", more)[1..]));
+    set_mode("required");
+    let mut db = start("-config-file=@mode.json");
+    set_mode("optional");
+    site.fails(&db, "reload", "would let any host join");
+    db.kill();
+
+    let db = start("-config-file=@mode.json -order-voters=db");
+    wait_for(&db, "order status", "leads");
+    set_mode("required");
+    site.fails(&db, "reload", "do not have the role voter: db.");
 }

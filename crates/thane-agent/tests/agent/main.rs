@@ -31,6 +31,7 @@ mod end;
 mod exposure;
 #[cfg(target_os = "linux")]
 mod goldens;
+mod gossip_keys;
 mod handler_goldens;
 mod handlers;
 mod http;
@@ -52,6 +53,7 @@ mod own_host;
 mod own_network;
 #[cfg(target_os = "linux")]
 mod package;
+mod pipelining;
 mod prepared_queries;
 mod queries;
 mod recorded;

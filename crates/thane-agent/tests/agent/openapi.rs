@@ -66,7 +66,7 @@ fn the_document_has_exactly_the_routes_and_methods_that_are_served() {
     for path in undescribed.iter().filter_map(Value::as_str).filter(|path| !path.starts_with("/ui")) {
         // Consul features that Thane does not have reject every method, even this one.
         let status = Response::of(&agent, "OPTIONS", &example(path), "", "").status;
-        assert!(matches!(status, 401 | 501), "{path} is served, but src/http/openapi/ does not describe it");
+        assert!(matches!(status, 401 | 501), "{path} is served, but /openapi.json does not describe it");
     }
     for (path, methods) in document["paths"].as_object().unwrap() {
         let options = Response::of(&agent, "OPTIONS", &example(path), "", "");
@@ -403,7 +403,7 @@ fn backups(client: &mut Client, agent: &Served) {
                   400 PUT /v1/thane/backup not a backup
                   200 PUT /v1/thane/backup?only=consistent,store,topics&above=1 @FILE
                   200 PUT /v1/snapshot @FILE";
-    let file = concat!(env!("CARGO_MANIFEST_DIR"), "/tests/vectors/backup/format-1.backup");
+    let file = concat!(env!("CARGO_MANIFEST_DIR"), "/../thane-api/tests/vectors/backup/format-1.backup");
     client.run(agent, &script.replace("FILE", file));
 }
 

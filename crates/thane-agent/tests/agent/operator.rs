@@ -150,23 +150,31 @@ fn the_operator_key_is_replaced_without_a_restart() {
         let (_, warnings) = desk.run(&a, &format!("acl token {line} -operator-key=@old"));
         assert!(warnings.contains("no data directory"), "{warnings}");
     }
-    reload(&[&new]);
-    assert_eq!(desk.tokens(&a), ["gone:revoked"], "only the revocation outlives its key");
-    assert!(said(&a, &["doctor", "-format=json"]).1.contains("operator-records-untrusted"));
+    trust(&[&new]);
+    desk.fails(&a, "reload", r#"missed them: revoked-token "gone""#);
 
     reload(&[&old, &new]);
+    let review = || {
+        let (plan, _) = desk.run(&a, "operator resign -operator-key=@new -dry-run");
+        assert!(plan.ends_with("Would sign 3 records.\n"), "{plan}");
+        let flag = plan.split_whitespace().find(|word| word.starts_with("-reviewed=")).unwrap();
+        format!("operator resign -operator-key=@new {flag}")
+    };
+    let set_policy = || desk.run(&a, "acl policy set -operator-key=@old web @app.hcl");
+    set_policy();
+    let outdated = review();
+    set_policy();
+    desk.fails(&a, &outdated, "differ from those that you reviewed");
+    let (listed, _) = desk.run(&a, &review());
     assert!(
-        desk.run(&a, "operator resign -operator-key=@new -dry-run").0.ends_with("Would sign 2 records.\n")
-    );
-    let (listed, _) = desk.run(&a, "operator resign -operator-key=@new");
-    assert!(
-        listed.contains("kept") && listed.contains(&old) && listed.contains("Signed 2 records"),
+        listed.contains("kept") && listed.contains(&old) && listed.contains("Signed 3 records"),
         "{listed}"
     );
     let (_, warnings) = desk.run(&a, "acl policy set -operator-key=@old app @app.hcl");
     assert!(warnings.contains("run 'thane operator resign'"), "{warnings}");
     reload(&[&new]);
     assert_eq!(desk.tokens(&a), ["gone:revoked", "kept:valid"]);
+    assert!(said(&a, &["doctor", "-format=json"]).1.contains("operator-records-untrusted"));
     desk.fails(&a, "acl token revoke -operator-key=@old kept", "does not trust this operator key");
 }
 
@@ -174,12 +182,14 @@ fn the_operator_key_is_replaced_without_a_restart() {
 fn records_reach_other_cells_even_if_they_missed_the_command() {
     let desk = Desk::new("operator-cells");
     let key = desk.keygen("key");
-    let eu = desk.start("a", None, &key, &["-cell=eu"]);
+    let second_key = format!("-operator-public-keys={}", desk.keygen("new"));
+    let eu = desk.start("a", None, &key, &["-cell=eu", &second_key]);
     desk.run(&eu, "acl token create -operator-key=@key -policy=admin early");
     let mut us = desk.start("b", Some(&eu), &key, &["-cell=us"]);
     assert_eq!(desk.tokens(&us), ["early:valid"], "a new cell loads before it responds");
 
     wait_until_said(&eu, &["cells"], "2 cells");
+    desk.fails(&eu, "acl token revoke -operator-key=@new early", "would reject the change: b.");
     desk.run(&eu, "acl token create -operator-key=@key -policy=admin late");
     assert_eq!(desk.tokens(&us), ["early:valid", "late:valid"]);
 

@@ -80,8 +80,14 @@ impl Browser {
     }
 
     /// Runs a protocol command.
-    #[expect(clippy::needless_pass_by_value, reason = "callers build the parameters in place")]
     pub(crate) fn call(&mut self, method: &str, params: Value) -> Value {
+        let response = self.request(method, params);
+        assert!(response.get("error").is_none(), "{method}: {response}");
+        response["result"].clone()
+    }
+
+    #[expect(clippy::needless_pass_by_value, reason = "callers build the parameters in place")]
+    fn request(&mut self, method: &str, params: Value) -> Value {
         self.last += 1;
         let mut command = json!({ "id": self.last, "method": method, "params": params });
         if let Some(session) = &self.session {
@@ -91,10 +97,7 @@ impl Browser {
         let deadline = Instant::now() + PATIENCE;
         loop {
             match self.answers.recv_timeout(deadline.saturating_duration_since(Instant::now())) {
-                Ok(answer) if answer["id"] == self.last => {
-                    assert!(answer.get("error").is_none(), "{method}: {answer}");
-                    return answer["result"].clone();
-                }
+                Ok(answer) if answer["id"] == self.last => return answer,
                 Ok(event) => self.events.push(event),
                 Err(RecvTimeoutError::Timeout) => panic!("{method} got no response"),
                 Err(RecvTimeoutError::Disconnected) => panic!("the browser has exited"),
@@ -126,7 +129,9 @@ impl Browser {
     /// Waits until an expression is true. On timeout, the failure message includes the value of `shown`.
     pub(crate) fn wait(&mut self, expression: &str, shown: &str) {
         let deadline = Instant::now() + PATIENCE;
-        while self.js(&format!("!!({expression})")) != true {
+        let params = json!({ "expression": format!("!!({expression})"), "returnByValue": true });
+        // An evaluation fails if the page navigates meanwhile, which counts as "not yet".
+        while self.request("Runtime.evaluate", params.clone())["result"]["result"]["value"] != true {
             assert!(Instant::now() < deadline, "{expression} never became true: {}", self.js(shown));
             std::thread::sleep(Duration::from_millis(50));
         }

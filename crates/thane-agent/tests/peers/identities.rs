@@ -78,6 +78,13 @@ fn a_cluster_migrates_and_goes_back_without_a_failed_member() {
         assert!(first.own_cli(&["doctor"]).stdout.contains("identity"));
         serf.signal("INT");
         serf.wait_for_end();
+        for agent in &thanes {
+            cluster.wait_for("a pruned member", || {
+                agent.own_cli(&["force-leave", "-prune", "serf"]);
+                let members = agent.own_cli(&["members", "-name=serf"]).stdout;
+                (!members.contains("serf")).then_some(()).ok_or(members)
+            });
+        }
 
         for mode in ["required", "optional"] {
             for agent in &thanes {

@@ -33,9 +33,10 @@ fn mixed_cluster(cluster: &Cluster, key: &str) -> Vec<Agent> {
 }
 
 /// Runs one step of a rotation. Like an operator, it retries if a busy member did not respond in time.
-pub(crate) fn step(cluster: &Cluster, agent: &Agent, program: Kind, flag: &str, key: &str) -> Answer {
+pub(crate) fn step(cluster: &Cluster, agent: &Agent, program: Kind, flags: &str, key: &str) -> Answer {
+    let arguments: Vec<&str> = ["keys"].into_iter().chain(flags.split(' ')).chain([key]).collect();
     cluster.wait_for("the key to change on all members", || {
-        let answer = agent.cli(program, &["keys", flag, key]);
+        let answer = agent.cli(program, &arguments);
         if answer.code == Some(0) { Ok(answer) } else { Err(format!("{answer:?}")) }
     })
 }
@@ -145,9 +146,12 @@ fn sf_579_a_member_returns(kind: Kind) {
         let load = Load::start(&live);
         crash(cluster, &load, away, &live);
 
-        // The live members rotate the key. Each step succeeds, and names the members that were skipped.
+        // The live members rotate the key. The switch has to be forced, and each step names the members that were skipped.
         let [old, new] = [KEYS[0], KEYS[1]];
-        for flag in ["-install", "-use"] {
+        for program in BOTH {
+            live[0].cli(program, &["keys", "-use", new]).refused(&format!("{} (failed)", away.name()));
+        }
+        for flag in ["-install", "-force -use"] {
             let answer = step(cluster, live[0], Kind::Thane, flag, new);
             assert!(
                 answer.stderr.contains(&format!("Skipped failed members: {}. ", away.name())),
@@ -184,7 +188,7 @@ fn sf_579_a_member_returns(kind: Kind) {
         wait_for_keys(cluster, &live, &[new]);
 
         // Second remedy, which leaves the member's files alone: the others switch back to the old key until it has rejoined.
-        for flag in ["-install", "-use"] {
+        for flag in ["-install", "-force -use"] {
             step(cluster, live[0], Kind::Thane, flag, old);
         }
         // Serf would obey a key removal that is still being gossiped when it returns.

@@ -60,6 +60,19 @@ impl Reader<'_> {
         self.peek()
     }
 
+    /// Takes the next byte if it is one of `wanted`.
+    fn take(&mut self, wanted: &[u8]) -> bool {
+        let is_there = self.peek().is_some_and(|byte| wanted.contains(&byte));
+        self.at += usize::from(is_there);
+        is_there
+    }
+
+    /// Like [`take`](Self::take), after any whitespace.
+    fn take_visible(&mut self, wanted: &[u8]) -> bool {
+        self.next_visible();
+        self.take(wanted)
+    }
+
     /// The error for an unexpected next byte.
     fn invalid(&self, context: &str) -> Fault {
         let Some(byte) = self.peek() else { return Fault::End { is_blank: false } };
@@ -94,8 +107,7 @@ impl Reader<'_> {
     fn map(&mut self, depth: usize) -> Result<Value, Fault> {
         self.at += 1;
         let mut entries = Vec::new();
-        if self.next_visible() == Some(b'}') {
-            self.at += 1;
+        if self.take_visible(b"}") {
             return Ok(Value::Map(entries));
         }
         loop {
@@ -104,19 +116,16 @@ impl Reader<'_> {
             }
             let at = self.at;
             let name = self.text()?;
-            if self.next_visible() != Some(b':') {
+            if !self.take_visible(b":") {
                 return Err(self.invalid("after object key"));
             }
-            self.at += 1;
             let tree = self.value(depth + 1)?;
             entries.push(Entry { at, name, tree });
-            match self.next_visible() {
-                Some(b',') => self.at += 1,
-                Some(b'}') => {
-                    self.at += 1;
-                    return Ok(Value::Map(entries));
-                }
-                _ => return Err(self.invalid("after object key:value pair")),
+            if self.take_visible(b"}") {
+                return Ok(Value::Map(entries));
+            }
+            if !self.take(b",") {
+                return Err(self.invalid("after object key:value pair"));
             }
         }
     }
@@ -124,19 +133,16 @@ impl Reader<'_> {
     fn list(&mut self, depth: usize) -> Result<Value, Fault> {
         self.at += 1;
         let mut elements = Vec::new();
-        if self.next_visible() == Some(b']') {
-            self.at += 1;
+        if self.take_visible(b"]") {
             return Ok(Value::List(elements));
         }
         loop {
             elements.push(self.value(depth + 1)?);
-            match self.next_visible() {
-                Some(b',') => self.at += 1,
-                Some(b']') => {
-                    self.at += 1;
-                    return Ok(Value::List(elements));
-                }
-                _ => return Err(self.invalid("after array element")),
+            if self.take_visible(b"]") {
+                return Ok(Value::List(elements));
+            }
+            if !self.take(b",") {
+                return Err(self.invalid("after array element"));
             }
         }
     }
@@ -155,23 +161,17 @@ impl Reader<'_> {
 
     fn number(&mut self) -> Result<Value, Fault> {
         let start = self.at;
-        if self.peek() == Some(b'-') {
-            self.at += 1;
-        }
+        self.take(b"-");
         match self.peek() {
             // Characters after a leading zero do not belong to the number.
             Some(b'0') => self.at += 1,
             _ => self.digits("in numeric literal")?,
         }
-        if self.peek() == Some(b'.') {
-            self.at += 1;
+        if self.take(b".") {
             self.digits("after decimal point in numeric literal")?;
         }
-        if matches!(self.peek(), Some(b'e' | b'E')) {
-            self.at += 1;
-            if matches!(self.peek(), Some(b'+' | b'-')) {
-                self.at += 1;
-            }
+        if self.take(b"eE") {
+            self.take(b"+-");
             self.digits("in exponent of numeric literal")?;
         }
         let digits = String::from_utf8_lossy(&self.text[start..self.at]);
@@ -186,13 +186,9 @@ impl Reader<'_> {
 
     /// Consumes one or more digits.
     fn digits(&mut self, context: &str) -> Result<(), Fault> {
-        if !self.peek().is_some_and(|byte| byte.is_ascii_digit()) {
-            return Err(self.invalid(context));
-        }
-        while self.peek().is_some_and(|byte| byte.is_ascii_digit()) {
-            self.at += 1;
-        }
-        Ok(())
+        let start = self.at;
+        while self.take(b"0123456789") {}
+        if self.at > start { Ok(()) } else { Err(self.invalid(context)) }
     }
 
     /// Parses a quoted string. Invalid UTF-8 becomes U+FFFD.

@@ -7,7 +7,7 @@ use std::fmt;
 use std::net::SocketAddr;
 use std::time::Duration;
 
-use thane_wire::gossip::{Alive, NodeState, NodeStateKind, ip_from_bytes};
+use thane_wire::gossip::{Alive, NodeState, ip_from_bytes};
 use thane_wire::tags::{self, Tags};
 use thiserror::Error;
 
@@ -147,13 +147,7 @@ impl<'a> Candidate<'a> {
 
     /// Converts a record from a peer's table. Returns `None` for records that a merge would also skip.
     pub(crate) fn recorded(record: &NodeState<'a>, bind_port: u16) -> Option<Self> {
-        let state = match record.state {
-            NodeStateKind::Alive => State::Alive,
-            NodeStateKind::Suspect => State::Suspect,
-            NodeStateKind::Dead => State::Dead,
-            NodeStateKind::Left => State::Left,
-            _ => return None,
-        };
+        let state = State::of(record.state)?;
         Some(Self {
             name: record.name,
             addr: addr(record.addr, record.port, bind_port)?,
@@ -165,7 +159,7 @@ impl<'a> Candidate<'a> {
     }
 }
 
-fn addr(ip: &[u8], port: u16, bind_port: u16) -> Option<SocketAddr> {
+pub(crate) fn addr(ip: &[u8], port: u16, bind_port: u16) -> Option<SocketAddr> {
     let port = if port == 0 { bind_port } else { port };
     ip_from_bytes(ip).map(|ip| SocketAddr::new(ip.to_canonical(), port))
 }

@@ -5,7 +5,7 @@ use std::time::Duration;
 
 /// Maximum number of buffered measurements. With a reader that polls once a second, only a node handling thousands of
 /// messages per second reaches it. The oldest measurements are then dropped and counted.
-const KEPT_MAX: usize = 4096;
+const RETAINED_MAX: usize = 4096;
 
 /// The kind of a measurement.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash)]
@@ -59,7 +59,7 @@ pub struct Measurements {
 impl Measurements {
     /// Adds a measurement, dropping the oldest if the buffer is full.
     pub fn add(&mut self, measure: Measure, value: f64) {
-        if self.kept.len() == KEPT_MAX {
+        if self.kept.len() == RETAINED_MAX {
             self.kept.pop_front();
             self.missed += 1;
         }
@@ -87,14 +87,14 @@ mod tests {
     #[test]
     fn the_oldest_measurements_are_dropped_and_counted() {
         let mut measurements = Measurements::default();
-        for number in 0..KEPT_MAX + 3 {
+        for number in 0..RETAINED_MAX + 3 {
             measurements.add(Measure::MessageSent, number as f64);
         }
-        assert_eq!((measurements.kept.len(), measurements.missed), (KEPT_MAX, 3));
+        assert_eq!((measurements.kept.len(), measurements.missed), (RETAINED_MAX, 3));
         assert!((measurements.kept[0].value - 3.0).abs() < f64::EPSILON);
         let mut all = Measurements::default();
         all.add_time(Measure::Probe, Duration::from_millis(5));
         all.append(measurements);
-        assert_eq!((all.kept.len(), all.missed), (KEPT_MAX, 4), "earlier drops are still counted");
+        assert_eq!((all.kept.len(), all.missed), (RETAINED_MAX, 4), "earlier drops are still counted");
     }
 }

@@ -5,6 +5,7 @@ use std::net::SocketAddr;
 use std::sync::Arc;
 
 use bytes::Bytes;
+use thane_wire::gossip::NodeStateKind;
 use thane_wire::tags::{self, Tags};
 
 use crate::util::time::Time;
@@ -46,6 +47,19 @@ pub enum State {
     Left,
     /// No longer remembered by the detector; Serf's layer still lists it as failed or left.
     Forgotten,
+}
+
+impl State {
+    /// The state that a record of a state exchange reports, unless this version does not know it.
+    pub(crate) fn of(kind: NodeStateKind) -> Option<Self> {
+        match kind {
+            NodeStateKind::Alive => Some(Self::Alive),
+            NodeStateKind::Suspect => Some(Self::Suspect),
+            NodeStateKind::Dead => Some(Self::Dead),
+            NodeStateKind::Left => Some(Self::Left),
+            _ => None,
+        }
+    }
 }
 
 impl fmt::Display for State {

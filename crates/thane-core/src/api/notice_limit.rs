@@ -19,20 +19,20 @@ pub(crate) struct NoticeLimit {
 #[derive(Debug)]
 struct Window {
     began: Time,
-    told: u32,
+    logged: u32,
     suppressed: u64,
 }
 
 impl NoticeLimit {
     /// Returns `None` to suppress a notice, or the number of notices of its kind suppressed since the last one logged.
     pub(crate) fn admit(&mut self, kind: &'static str, now: Time) -> Option<u64> {
-        let window = self.kinds.entry(kind).or_insert(Window { began: now, told: 0, suppressed: 0 });
+        let window = self.kinds.entry(kind).or_insert(Window { began: now, logged: 0, suppressed: 0 });
         if now.since(window.began) >= WINDOW {
             window.began = now;
-            window.told = 0;
+            window.logged = 0;
         }
-        if window.told < NOTICES_MAX {
-            window.told += 1;
+        if window.logged < NOTICES_MAX {
+            window.logged += 1;
             Some(std::mem::take(&mut window.suppressed))
         } else {
             window.suppressed += 1;
@@ -48,8 +48,8 @@ mod tests {
     #[test]
     fn a_flood_is_cut_and_counted() {
         let mut limit = NoticeLimit::default();
-        let told = (0..100).filter(|_| limit.admit("x", Time::ZERO).is_some()).count();
-        assert_eq!(told, NOTICES_MAX as usize);
+        let logged = (0..100).filter(|_| limit.admit("x", Time::ZERO).is_some()).count();
+        assert_eq!(logged, NOTICES_MAX as usize);
         assert_eq!(limit.admit("y", Time::ZERO), Some(0), "other kinds are not affected");
         assert_eq!(
             limit.admit("x", Time::ZERO + WINDOW),

@@ -100,11 +100,9 @@ impl OutputHash {
         self.word(member.status_ltime);
         self.word(member.state_since.since_start().as_nanos() as u64);
         let it = member.versions;
-        let (detector, delegate) = (
-            [it.protocol_min, it.protocol_max, it.protocol_current, 0],
-            [it.delegate_min, it.delegate_max, it.delegate_current, 0],
-        );
-        self.word(u64::from(u32::from_le_bytes(detector)) << 32 | u64::from(u32::from_le_bytes(delegate)));
+        let detector = u32::from_le_bytes([it.protocol_min, it.protocol_max, it.protocol_current, 0]);
+        let delegate = u32::from_le_bytes([it.delegate_min, it.delegate_max, it.delegate_current, 0]);
+        self.word(u64::from(detector) << 32 | u64::from(delegate));
         if let Some(route) = &member.route {
             self.addr(**route);
         }

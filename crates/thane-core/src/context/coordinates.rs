@@ -9,6 +9,7 @@ use super::Context;
 use crate::api::measure::Measure;
 use crate::api::notice::{Level, Subsystem};
 use crate::membership::entry::Measured;
+use crate::util::encoded;
 use crate::util::member_id::MemberId;
 use crate::vivaldi;
 
@@ -20,9 +21,7 @@ const MOVED_SHARE: f64 = 0.05;
 impl Context {
     /// The payload of acks: this node's coordinate.
     pub(crate) fn ack_payload(&self) -> Option<Vec<u8>> {
-        let mut payload = Vec::new();
-        self.vivaldi.as_ref()?.coordinate().encode_ack(&mut payload);
-        Some(payload)
+        self.vivaldi.as_ref().map(|vivaldi| encoded(|out| vivaldi.coordinate().encode_ack(out)))
     }
 
     // ---- short pings ----
@@ -32,20 +31,18 @@ impl Context {
     pub(crate) fn encode_short_ping(&self, seq: u32, id: MemberId) -> Vec<u8> {
         let entry = &self.table[id];
         let held = entry.measured().map_or(0, |measured| fingerprint(&payload_of(&measured.coordinate)));
-        let mut message = Vec::new();
-        ShortPing { seq, target: short_name(&entry.name), coordinate: held }.encode(&mut message);
-        message
+        encoded(|out| ShortPing { seq, target: short_name(&entry.name), coordinate: held }.encode(out))
     }
 
     /// Returns the coordinate to send. It changes only when this node has moved by more than the noise, so it rarely
     /// has to be resent to a member.
-    pub(crate) fn told_coordinate(&mut self) -> Option<Vec<u8>> {
+    pub(crate) fn advertised_coordinate(&mut self) -> Option<Vec<u8>> {
         let now = self.vivaldi.as_ref()?.coordinate();
-        let moved = self.told.as_ref().and_then(|told| vivaldi::distance(told, now));
+        let moved = self.advertised.as_ref().and_then(|advertised| vivaldi::distance(advertised, now));
         if moved.is_none_or(|moved| moved > MOVED_MIN.max(size_of(now).mul_f64(MOVED_SHARE))) {
-            self.told = Some(now.clone());
+            self.advertised = Some(now.clone());
         }
-        self.told.as_ref().map(payload_of)
+        self.advertised.as_ref().map(payload_of)
     }
 
     /// Updates coordinates after a timely ack to a direct probe. An empty payload means that the member has coordinates
@@ -90,9 +87,7 @@ impl Context {
 
 /// Encodes a coordinate in Thane's short format.
 pub(crate) fn payload_of(coordinate: &Coordinate) -> Vec<u8> {
-    let mut payload = Vec::new();
-    coordinate.encode_short(&mut payload);
-    payload
+    encoded(|out| coordinate.encode_short(out))
 }
 
 /// The coordinate's distance from the origin.

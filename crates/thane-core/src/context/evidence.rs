@@ -31,7 +31,8 @@ impl Context {
                 AnswerWay::Tcp => self.table[id].answered().and_then(Answered::usual_rtt),
                 AnswerWay::Relayed | AnswerWay::TcpOnly => None,
             };
-            self.table.aside(id).set_answered(Answered::new(self.now, rtt, way));
+            let answered = Answered::new(self.now, rtt, way, self.table[id].answered());
+            self.table.aside(id).set_answered(answered);
         }
     }
 

@@ -68,10 +68,10 @@ impl Context {
     /// Differs from Serf: only a leaving member sends a leave message, so that counts as a leave even before the intent
     /// arrives. Serf reports a failure first, and a leave once the intent arrives.
     pub(crate) fn member_gone(&mut self, id: MemberId, cause: Cause) {
-        let said_goodbye = matches!(cause, Cause::SaidGoodbye { .. });
+        let sent_leave = matches!(cause, Cause::SaidGoodbye { .. });
         match self.table[id].status {
             Some(Status::Leaving) => self.member_left(id, cause),
-            Some(Status::Alive) if said_goodbye => self.member_left(id, cause),
+            Some(Status::Alive) if sent_leave => self.member_left(id, cause),
             Some(Status::Alive) => {
                 self.set_status(id, Some(Status::Failed));
                 self.record(id, &cause);

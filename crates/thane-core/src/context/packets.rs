@@ -2,15 +2,16 @@
 
 use std::net::SocketAddr;
 
-use thane_wire::gossip::encode_user;
-use thane_wire::gossip::{Ping, ip_bytes};
+use thane_wire::gossip::{IndirectPing, Ping, ip_bytes};
 use thane_wire::packet::Checksum;
 
 use super::Context;
+use super::queues::frame;
 use crate::api::member::State;
 use crate::api::output::Output;
 use crate::gossip::nonces::Sealed;
 use crate::membership::entry::Entry;
+use crate::util::encoded;
 use crate::util::member_id::MemberId;
 use crate::util::rng::Drawn;
 
@@ -53,16 +54,36 @@ impl Context {
             source_port,
             source_node: &self.table[self.own].name,
         };
-        let mut message = Vec::new();
-        ping.encode(&mut message);
-        message
+        encoded(|out| ping.encode(out))
+    }
+
+    /// Encodes a request to ping the member `node` at `target` on behalf of this node.
+    pub(crate) fn encode_indirect_ping(
+        &self,
+        seq: u32,
+        node: &str,
+        target: SocketAddr,
+        nack: bool,
+    ) -> Vec<u8> {
+        let ((source, source_port), (ip, len)) = (self.source(), ip_bytes(target.ip()));
+        let request = IndirectPing {
+            seq,
+            target: &ip[..len],
+            port: target.port(),
+            node,
+            nack,
+            source_addr: source.as_slice(),
+            source_port,
+            source_node: &self.table[self.own].name,
+        };
+        encoded(|out| request.encode(out))
     }
 
     /// Returns the reply address for a ping, or an empty address to have the ack sent to the ping's source.
     ///
     /// With several networks, no single address works for every peer. Only the path that the ping took is known to
     /// work.
-    pub(crate) fn source(&self) -> (ReplyIp, u16) {
+    fn source(&self) -> (ReplyIp, u16) {
         let own = &self.table[self.own];
         if self.config.networks.is_empty() {
             let (bytes, len) = ip_bytes(own.ip);
@@ -110,10 +131,12 @@ impl Context {
 
     /// Sends one of Serf's messages to one member.
     pub(crate) fn send_serf_directly(&mut self, to: SocketAddr, name: &str, message: &[u8]) {
-        let mut framed = Vec::with_capacity(message.len() + 1);
-        encode_user(message, &mut framed);
-        let checksum = self.checksum_by_name(name);
-        self.send(to, Receiver::Named(name), checksum, &[framed]);
+        self.send(to, Receiver::Named(name), self.checksum_by_name(name), &[frame(message)]);
+    }
+
+    /// Sends one packet to a member at `to`, with a checksum if the member understands it.
+    pub(crate) fn send_to_member(&mut self, id: MemberId, to: SocketAddr, messages: &[impl AsRef<[u8]>]) {
+        self.send(to, Receiver::Member(id), self.checksum_for(id), messages);
     }
 
     /// Encodes these messages as one packet, encrypting it if required.

@@ -92,13 +92,10 @@ impl Context {
         if steps == 0 {
             return;
         }
-        let now = self.now;
         if queue == Queue::Queries {
-            let allowance = self.allowance(self.config.query_buffer_size);
-            self.send_rate.queries.ran(now, steps, allowance);
+            self.send_rate.queries.ran(self.now, steps, self.allowance(self.config.query_buffer_size));
         } else {
-            let allowance = self.allowance(self.config.event_buffer_size);
-            self.send_rate.events.ran(now, steps, allowance);
+            self.send_rate.events.ran(self.now, steps, self.allowance(self.config.event_buffer_size));
         }
     }
 

@@ -38,7 +38,7 @@ impl Context {
     }
 
     /// Records that the sender of the current packet already has the updates in it.
-    pub(crate) fn told_by(&mut self, from: SocketAddr) {
+    pub(crate) fn received_from(&mut self, from: SocketAddr) {
         let knows_all = |knew: &Vec<SocketAddr>| knew.contains(&from);
         if self.spread.is_wanted
             && self.spread.news_input == self.inputs

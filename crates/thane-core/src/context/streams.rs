@@ -16,6 +16,7 @@ use crate::gossip::nonces::Sealed;
 use crate::membership::capabilities::Capabilities;
 use crate::membership::shared_state::SharedMessage;
 use crate::timers::{Timer, TimerKey};
+use crate::util::encoded;
 use crate::util::member_id::MemberId;
 use crate::util::time::Time;
 
@@ -70,7 +71,7 @@ pub(crate) struct Stream {
     /// The timeout of the current stage, for the error message.
     pub(crate) allowed: Duration,
     /// The minimum timeout of every stage, for a stream whose layer detects failures itself.
-    pub(crate) patience: Duration,
+    pub(crate) idle_timeout: Duration,
     pub(crate) begun: Time,
     pub(crate) bytes_received: usize,
     /// The cached message that matches the data received so far, if the sender is a node in the same process, together
@@ -92,15 +93,6 @@ pub(crate) struct Conversation {
 }
 
 impl Stream {
-    pub(crate) fn purpose(&self) -> &Purpose {
-        &self.purpose
-    }
-
-    /// The peer's address.
-    pub(crate) fn peer(&self) -> SocketAddr {
-        self.peer
-    }
-
     /// Returns whether the stream is a conversation of this layer.
     pub(crate) fn talks_of(&self, number: u8) -> bool {
         self.talk.is_some_and(|talk| talk.layer == number)
@@ -110,17 +102,18 @@ impl Stream {
         matches!(self.purpose, Purpose::Compare { .. })
     }
 
-    pub(crate) fn is_connected(&self) -> bool {
-        self.connected
-    }
-
     pub(crate) fn check_invariants(&self) {
         assert!(self.connected || self.purpose != Purpose::Inbound, "an accepted stream is connected");
     }
 }
 
 impl Context {
-    pub(crate) fn dial(
+    pub(crate) fn dial(&mut self, to: SocketAddr, receiver: Receiver<'_>, purpose: Purpose) -> StreamId {
+        self.dial_within(to, receiver, purpose, self.config.tcp_timeout)
+    }
+
+    /// Like [`Self::dial`], with another time limit than the TCP timeout.
+    pub(crate) fn dial_within(
         &mut self,
         to: SocketAddr,
         receiver: Receiver<'_>,
@@ -154,28 +147,25 @@ impl Context {
         let deadline = self.timers.set(self.now + allowed, Timer::StreamDeadline { stream: id });
         let connected = role == Role::Acceptor;
         let decoder = StreamDecoder::new(role);
-        let begun = self.now;
         let talk = match &purpose {
             Purpose::Compare { .. } => Some(Conversation { layer: 0, turns: 0, is_complete: false }),
             Purpose::Talk { layer, .. } => Some(Conversation { layer: *layer, turns: 0, is_complete: true }),
             _ => None,
         };
-        self.streams.insert(
-            id,
-            Stream {
-                peer,
-                purpose,
-                decoder,
-                connected,
-                deadline,
-                allowed,
-                patience: Duration::ZERO,
-                begun,
-                bytes_received: 0,
-                followed: None,
-                talk,
-            },
-        );
+        let stream = Stream {
+            peer,
+            purpose,
+            decoder,
+            connected,
+            deadline,
+            allowed,
+            idle_timeout: Duration::ZERO,
+            begun: self.now,
+            bytes_received: 0,
+            followed: None,
+            talk,
+        };
+        self.streams.insert(id, stream);
         id
     }
 
@@ -196,12 +186,12 @@ impl Context {
 
     /// The number of connections opened by checks, including checks that have ended.
     pub(crate) fn look_streams(&self) -> usize {
-        self.streams.values().filter(|stream| matches!(stream.purpose(), Purpose::Look { .. })).count()
+        self.streams.values().filter(|stream| matches!(stream.purpose, Purpose::Look { .. })).count()
     }
 
     pub(crate) fn rearm(&mut self, id: StreamId, allowed: Duration) {
         if let Some(stream) = self.streams.get_mut(&id) {
-            let allowed = allowed.max(stream.patience);
+            let allowed = allowed.max(stream.idle_timeout);
             self.timers.cancel(stream.deadline);
             stream.deadline = self.timers.set(self.now + allowed, Timer::StreamDeadline { stream: id });
             stream.allowed = allowed;
@@ -248,8 +238,7 @@ impl Context {
     /// Sends a layer's message on a stream.
     pub(crate) fn say_on(&mut self, id: StreamId, layer: u8, message: &[u8]) {
         self.rearm(id, self.config.tcp_timeout);
-        let mut framed = Vec::new();
-        stream::encode_talk(layer, message, &mut framed);
+        let framed = encoded(|out| stream::encode_talk(layer, message, out));
         // The label is sent only at the start of a stream.
         self.write(id, Role::Acceptor, &framed);
     }

@@ -11,7 +11,7 @@ use crate::util::name_index::NameIndex;
 use crate::util::rng::Seed;
 
 /// Maximum number of slots that an empty queue retains.
-const SLOTS_KEPT: usize = 64;
+const SLOTS_RETAINED: usize = 64;
 
 /// Overhead of each part of a compound message, in bytes.
 pub(crate) const PART_BYTES: usize = 2;
@@ -262,7 +262,7 @@ impl BroadcastQueue {
                 self.ours.remove(&entry.number);
             }
         }
-        if self.is_empty() && self.entries.len() > SLOTS_KEPT {
+        if self.is_empty() && self.entries.len() > SLOTS_RETAINED {
             // Release the memory used by a burst of updates.
             (self.entries, self.free, self.order) = (Vec::new(), Vec::new(), BTreeMap::new());
             self.by_name.clear();

@@ -8,7 +8,7 @@ use thiserror::Error;
 
 use super::limits::{KEEPING_MAX, SECTION_BYTES_MAX, SENDS_MAX, TALKS_MAX, TIMERS_MAX};
 use super::registry::{HEADER_BYTES, Layers, frame, has_layer};
-use crate::api::member::{Member, State};
+use crate::api::member::Member;
 use crate::api::output::{Output, StreamId};
 use crate::context::Context;
 use crate::context::packets::Receiver;
@@ -91,20 +91,20 @@ impl LayerContext<'_> {
 
     /// Returns up to `count` random live members that run the same layer, excluding this node.
     pub fn choose(&mut self, count: usize) -> Vec<Arc<str>> {
-        let (own, number) = (self.cx.own, self.number);
-        let chosen = self
-            .cx
-            .choose_with_keys(count, |id, entry| id != own && entry.is_live() && has_layer(entry, number));
+        let chosen = self.cx.choose_with_keys(count, self.is_listener());
         chosen.into_iter().map(|id| self.cx.table[id].name.clone()).collect()
     }
 
     /// Like [`LayerContext::choose`], but prefers nearby members if some are much nearer than others.
     pub fn choose_near(&mut self, count: usize) -> Vec<Arc<str>> {
-        let (own, number) = (self.cx.own, self.number);
-        let is_listener =
-            |id: MemberId, entry: &Entry| id != own && entry.is_live() && has_layer(entry, number);
-        let chosen = self.cx.choose_near(count, is_listener);
+        let chosen = self.cx.choose_near(count, self.is_listener());
         chosen.into_iter().map(|id| self.cx.table[id].name.clone()).collect()
+    }
+
+    /// Returns a test for whether an entry is another live member that runs this layer.
+    fn is_listener(&self) -> impl Fn(MemberId, &Entry) -> bool + use<> {
+        let (own, number) = (self.cx.own, self.number);
+        move |id, entry| id != own && entry.is_live() && has_layer(entry, number)
     }
 
     /// Returns the maximum size of a message that fits in a packet.
@@ -130,12 +130,7 @@ impl LayerContext<'_> {
 
     /// Looks up another live member that runs the same layer.
     fn listener(&self, name: &str) -> Result<MemberId, Refused> {
-        let found = self.cx.table.find(name).filter(|id| {
-            let entry = &self.cx.table[*id];
-            *id != self.cx.own
-                && matches!(entry.state, State::Alive | State::Suspect)
-                && has_layer(entry, self.number)
-        });
+        let found = self.cx.table.find(name).filter(|id| self.is_listener()(*id, &self.cx.table[*id]));
         found.ok_or_else(|| Refused::NotThere { name: name.to_owned() })
     }
 
@@ -156,8 +151,7 @@ impl LayerContext<'_> {
             return Err(Refused::TooMany { what: "packets for one input", limit: SENDS_MAX });
         }
         slot.sends.1 += 1;
-        let (to, checksum) = (self.cx.table[id].reached_at(), self.cx.checksum_for(id));
-        self.cx.send(to, Receiver::Member(id), checksum, &[frame(self.number, message)]);
+        self.cx.send_to_member(id, self.cx.table[id].reached_at(), &[frame(self.number, message)]);
         Ok(())
     }
 
@@ -221,7 +215,7 @@ impl LayerContext<'_> {
             return Err(Refused::TooMany { what: "conversations", limit: TALKS_MAX });
         }
         let purpose = Purpose::Talk { layer: self.number, first: Bytes::copy_from_slice(first) };
-        Ok(self.cx.dial(to, Receiver::Member(id), purpose, self.cx.config.tcp_timeout))
+        Ok(self.cx.dial(to, Receiver::Member(id), purpose))
     }
 
     /// Sends a message on a stream.
@@ -230,8 +224,7 @@ impl LayerContext<'_> {
     /// Fails if the stream is not open or the message is too long.
     pub fn answer(&mut self, stream: StreamId, message: &[u8]) -> Result<(), Refused> {
         is_short(message)?;
-        if !self.cx.streams.get(&stream).is_some_and(|open| open.talks_of(self.number) && open.is_connected())
-        {
+        if !self.cx.streams.get(&stream).is_some_and(|open| open.talks_of(self.number) && open.connected) {
             return Err(Refused::Over);
         }
         self.cx.say_on(stream, self.number, message);

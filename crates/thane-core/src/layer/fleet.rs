@@ -30,21 +30,26 @@ impl LayerContext<'_> {
     /// itself.
     pub(crate) fn open_to(&mut self, addr: SocketAddr, first: &[u8]) -> StreamId {
         let purpose = Purpose::Talk { layer: self.number, first: Bytes::copy_from_slice(first) };
-        self.cx.dial(addr, Receiver::Anyone, purpose, self.cx.config.tcp_timeout)
+        self.cx.dial(addr, Receiver::Anyone, purpose)
     }
 
     /// Like [`LayerContext::open_to`], but the stream times out only after this long without progress.
-    pub(crate) fn open_lasting(&mut self, addr: SocketAddr, first: &[u8], patience: Duration) -> StreamId {
+    pub(crate) fn open_lasting(
+        &mut self,
+        addr: SocketAddr,
+        first: &[u8],
+        idle_timeout: Duration,
+    ) -> StreamId {
         let purpose = Purpose::Talk { layer: self.number, first: Bytes::copy_from_slice(first) };
-        let stream = self.cx.dial(addr, Receiver::Anyone, purpose, patience);
-        self.set_patience(stream, patience);
+        let stream = self.cx.dial_within(addr, Receiver::Anyone, purpose, idle_timeout);
+        self.set_idle_timeout(stream, idle_timeout);
         stream
     }
 
     /// Sets a stream's minimum timeout, which applies from its next message.
-    pub(crate) fn set_patience(&mut self, stream: StreamId, patience: Duration) {
+    pub(crate) fn set_idle_timeout(&mut self, stream: StreamId, idle_timeout: Duration) {
         if let Some(stream) = self.cx.streams.get_mut(&stream) {
-            stream.patience = patience;
+            stream.idle_timeout = idle_timeout;
         }
     }
 
@@ -125,12 +130,6 @@ impl LayerContext<'_> {
 
     pub(crate) fn is_behind_gateways(&self) -> bool {
         self.cx.is_behind_gateways()
-    }
-
-    /// Whether this peer is a live member.
-    pub(crate) fn is_present(&self, peer: &Peer) -> bool {
-        let entry = self.cx.table.find(&peer.name).map(|id| &self.cx.table[id]);
-        entry.is_some_and(Entry::is_live)
     }
 
     /// Whether this peer is a live member with the same address.

@@ -42,21 +42,17 @@ impl LayerContext<'_> {
     /// role.
     pub(crate) fn role_on(&self, stream: StreamId) -> Option<Role> {
         self.cx.identities.as_ref()?;
-        Some(
-            self.cx
-                .stream_state(stream)
-                .and_then(|state| state.peer.as_ref())
-                .map_or(Role::Member, |peer| peer.role),
-        )
+        let peer = self.cx.stream_state(stream).and_then(|state| state.peer.as_ref());
+        Some(peer.map_or(Role::Member, |peer| peer.role))
     }
 
     /// Sends a request to the application, followed by the caller's role if roles are enforced.
     pub(crate) fn tell_with_role(&mut self, request: &impl Wire, role: Option<Role>) {
-        let mut told = wire::encode(request);
+        let mut encoded = wire::encode(request);
         if self.requires_identities() {
-            told.extend(wire::encode(&role.unwrap_or(Role::Member)));
+            encoded.extend(wire::encode(&role.unwrap_or(Role::Member)));
         }
-        self.tell(&told);
+        self.tell(&encoded);
     }
 
     /// Returns the current role of a member whose admission has a valid signature.

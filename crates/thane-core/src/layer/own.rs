@@ -26,14 +26,8 @@ impl LayerContext<'_> {
         self.cx.measure(measure, value);
     }
 
-    pub(crate) fn notice(
-        &mut self,
-        level: Level,
-        subsystem: Subsystem,
-        kind: &'static str,
-        text: impl FnOnce() -> String,
-    ) {
-        self.cx.notice(level, subsystem, kind, None, text);
+    pub(crate) fn notice(&mut self, level: Level, kind: &'static str, text: impl FnOnce() -> String) {
+        self.cx.notice(level, Subsystem::Serf, kind, None, text);
     }
 
     /// Counts and logs an invalid message that is being dropped.
@@ -44,6 +38,11 @@ impl LayerContext<'_> {
     /// This member's current gossip keys.
     pub(crate) fn keyring(&self) -> &Keyring {
         &self.cx.codec.config().keyring
+    }
+
+    /// Returns a random number from 0 to 1.
+    pub(crate) fn random_fraction(&mut self) -> f64 {
+        f64::from(self.random()) / f64::from(u32::MAX)
     }
 
     /// The number of live members.

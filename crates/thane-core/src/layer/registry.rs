@@ -144,16 +144,9 @@ impl Layers {
         }
     }
 
-    pub(crate) fn record_kept(
-        &mut self,
-        cx: &mut Context,
-        number: u8,
-        record: u64,
-        result: Result<(), String>,
-    ) {
-        if self.slot(number).is_some_and(|slot| slot.keeping.remove(&record)) {
-            self.call(cx, number, |layer, cx| layer.on_persisted(cx, record, result));
-        }
+    /// Removes a record from a layer's pending writes, and returns whether it was pending.
+    pub(crate) fn finish_record(&mut self, number: u8, record: u64) -> bool {
+        self.slot(number).is_some_and(|slot| slot.keeping.remove(&record))
     }
 
     pub(crate) fn talk(&mut self, cx: &mut Context, number: u8, stream: StreamId, what: Talk<'_>) {

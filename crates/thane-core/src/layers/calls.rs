@@ -41,7 +41,7 @@ const LOOK: Duration = Duration::from_secs(3);
 const PING_SERVICE: u8 = 0;
 const PING_ID: u64 = u64::MAX;
 /// Maximum number of streams that peers may keep open to this node. Any further stream is closed after one response.
-const KEPT_OPEN_MAX: usize = 64;
+const INBOUND_STREAMS_MAX: usize = 64;
 /// The built-in services, which require a caller that can sign to prove its identity. There is no service 0.
 const OWN_SERVICES: RangeInclusive<u8> = 1..=31;
 
@@ -182,8 +182,8 @@ impl Notification {
     ///
     /// # Errors
     /// Fails if the bytes did not come from the calls layer.
-    pub fn decode(told: &Bytes) -> Result<Self, DecodeError> {
-        wire::decode(told)
+    pub fn decode(encoded: &Bytes) -> Result<Self, DecodeError> {
+        wire::decode(encoded)
     }
 
     /// Like [`Notification::decode`], but also returns the role of the caller in [`Notification::Called`]. There is a
@@ -191,8 +191,8 @@ impl Notification {
     ///
     /// # Errors
     /// Fails if the bytes did not come from the calls layer.
-    pub fn decode_with_role(told: &Bytes) -> Result<(Self, Option<Role>), DecodeError> {
-        Role::after(told)
+    pub fn decode_with_role(encoded: &Bytes) -> Result<(Self, Option<Role>), DecodeError> {
+        Role::after(encoded)
     }
 }
 
@@ -241,9 +241,12 @@ impl Calls {
         stream: StreamId,
         service: u8,
         (by, proof): (&str, &[u8]),
-    ) -> Result<(), String> {
+    ) -> Result<(), crate::Error> {
         if cx.is_impersonation(by) {
-            return Err(format!("{} received a call that falsely claims to be from {by}", cx.own_name()));
+            return Err(crate::Error::denied(format!(
+                "{} received a call that falsely claims to be from {by}",
+                cx.own_name()
+            )));
         }
         let caller = self.heard.entry(stream).or_default();
         if !OWN_SERVICES.contains(&service) || caller.as_deref() == Some(by) {
@@ -290,7 +293,7 @@ impl command::Command for Command {
                 let stream = StreamId(stream);
                 // A caller that has closed the stream retries its request.
                 _ = cx.answer(stream, &wire::encode(&Message::Answer { id, status, body }));
-                if calls.heard.range(..stream).count() >= KEPT_OPEN_MAX {
+                if calls.heard.range(..stream).count() >= INBOUND_STREAMS_MAX {
                     cx.close(stream);
                     calls.heard.remove(&stream);
                 }
@@ -320,7 +323,7 @@ impl Layer for Calls {
             self.reconnects.start(cx, &reconnect);
             return Ok(Bytes::new());
         }
-        execute_encoded::<Command>(self, cx, command)
+        execute_encoded::<Command>(self, cx, command).map_err(|error| error.to_string())
     }
 
     fn timer(&mut self, cx: &mut LayerContext<'_>, _timer: u64) {
@@ -359,7 +362,8 @@ impl Layer for Calls {
         match wire::decode(said).ok().filter(Message::is_possible) {
             Some(Message::Call { id, service, by, body, proof }) => {
                 if let Err(why) = self.check(cx, stream, service, (&by, &proof)) {
-                    let refused = Message::Answer { id, status: Status::NoService, body: why.clone().into() };
+                    let refused =
+                        Message::Answer { id, status: Status::NoService, body: why.to_string().into() };
                     _ = cx.answer(stream, &wire::encode(&refused));
                     // Only the first call on a stream carries a proof, so the caller must open a new stream. Its first
                     // call may have arrived before this member had learned of the caller.
@@ -415,8 +419,8 @@ mod tests {
                 Notification::Ended { id, status, body }
             }
         };
-        let told = hash_of(draw, |notification| wire::encode(notification).into(), Notification::decode);
-        assert_eq!([commands, told], [0xdfe6_1886_ee3d_d1be, 0xeddf_5df0_1d53_37a6]);
+        let encoded = hash_of(draw, |notification| wire::encode(notification).into(), Notification::decode);
+        assert_eq!([commands, encoded], [0xdfe6_1886_ee3d_d1be, 0xeddf_5df0_1d53_37a6]);
     }
 
     #[test]

@@ -179,7 +179,7 @@ fn set_timer(cx: &mut LayerContext<'_>, timer: u64, after: Duration) {
 
 /// Returns a random duration between 0.5 and 1.5 times `span`.
 fn jitter(cx: &mut LayerContext<'_>, span: Duration) -> Duration {
-    span.mul_f64(0.5 + f64::from(cx.random()) / f64::from(u32::MAX))
+    span.mul_f64(0.5 + cx.random_fraction())
 }
 
 impl Layer for Cells {

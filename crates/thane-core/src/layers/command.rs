@@ -40,21 +40,13 @@ pub(crate) fn execute_bytes<C: Command>(
 ) -> Result<Bytes, CommandError> {
     let own: &mut dyn Any = layer;
     match own.downcast_mut() {
-        Some(own) => decode_and_execute::<C>(own, cx, command).map_err(CommandError::Typed),
+        Some(own) => execute_encoded::<C>(own, cx, command).map_err(CommandError::Typed),
         None => layer.command(cx, command).map_err(CommandError::Layer),
     }
 }
 
 /// Implements [`Layer::command`] for the built-in layers.
 pub(crate) fn execute_encoded<C: Command>(
-    layer: &mut C::Layer,
-    cx: &mut LayerContext<'_>,
-    command: &[u8],
-) -> Result<Bytes, String> {
-    decode_and_execute::<C>(layer, cx, command).map_err(|error| error.to_string())
-}
-
-fn decode_and_execute<C: Command>(
     layer: &mut C::Layer,
     cx: &mut LayerContext<'_>,
     command: &[u8],

@@ -10,7 +10,7 @@
 //!   Anti-entropy repairs anything that gossip missed (`anti_entropy`) by comparing hash trees of the keys.
 //! * Writers whose writes were all deleted long ago are forgotten (`retention`), and old contributions to a counter are
 //!   merged (`folding`). Both follow the time for which replicas have run together (`timeline`), not wall clocks.
-//! * A replica knows whether it is loading, current or stale (`freshness`).
+//! * A replica knows whether it is loading, current or stale.
 //! * With storage, replicas survive restarts (`persistence`).
 //!
 //! Applications write with [commands](command), and read through a [`View`].
@@ -21,7 +21,6 @@ mod contents;
 mod entry;
 mod execute;
 mod folding;
-mod freshness;
 #[cfg(test)]
 mod golden;
 mod hash_tree;
@@ -31,7 +30,9 @@ mod messages;
 mod persistence;
 mod replica;
 mod retention;
+mod session;
 mod shared;
+mod steps;
 mod timeline;
 mod version_vector;
 mod view;
@@ -41,6 +42,7 @@ mod write;
 use std::net::SocketAddr;
 
 use bytes::Bytes;
+use thane_wire::Error;
 
 use self::command::KvCommand;
 use self::contents::Contents;
@@ -58,9 +60,8 @@ pub use self::write::{Dot, Kind};
 use crate::api::event::Event;
 use crate::api::output::StreamId;
 use crate::layer::{Heard, Layer, LayerContext, Talk};
-use crate::layers::command::execute_encoded;
 pub use crate::layers::replication::expect_join;
-use crate::layers::replication::{PeerState, handle_expect_join};
+use crate::layers::replication::{PeerState, execute_judged};
 
 /// The layer's number on the wire.
 pub const NUMBER: u8 = 18;
@@ -139,7 +140,7 @@ impl Kv {
         let Replica { seen, identity, latest, .. } = &mut self.replica;
         (*seen, *identity, *latest) = (memory.seen, memory.identity, memory.latest);
         self.replica.timeline = memory.timeline;
-        self.replica.anti_entropy.break_off();
+        self.replica.break_off_sessions();
         self.replica.forget_news();
     }
 
@@ -172,8 +173,8 @@ impl Kv {
         self.replica.correct_counters(cx, contents);
         contents.epoch = self.replica.epoch;
         self.replica.forget_oldest_writers(cx);
-        self.replica.keep(cx, contents);
-        self.replica.review_comparisons(cx);
+        self.replica.persist(cx, contents);
+        self.replica.judge.review_comparisons(cx, self.replica.judged());
         self.view.publish(contents, self.replica.judge.verdict());
         result
     }
@@ -187,7 +188,7 @@ impl Layer for Kv {
     }
 
     fn on_message(&mut self, cx: &mut LayerContext<'_>, _from: SocketAddr, message: &[u8]) -> Heard {
-        self.with(cx, |replica, cx, contents| replica.hear(cx, contents, message))
+        self.with(cx, |replica, cx, contents| replica.on_packet(cx, contents, message))
     }
 
     fn exchange(&mut self, cx: &mut LayerContext<'_>, heard: Option<&[u8]>) -> Option<Vec<u8>> {
@@ -197,7 +198,7 @@ impl Layer for Kv {
     fn timer(&mut self, cx: &mut LayerContext<'_>, timer: u64) {
         self.with(cx, |replica, cx, contents| match timer {
             timer::ROUND => replica.round(cx),
-            timer::DISK => replica.retry_disk(),
+            timer::DISK => replica.persistence.journal.retry(),
             timer::CONFIRMED => replica.persistence.save_confirmed(),
             timer::IDENTITY => replica.ask_for_fingerprints(cx, contents),
             timer::FRESHNESS => replica.freshness_round(cx, contents),
@@ -210,14 +211,11 @@ impl Layer for Kv {
     }
 
     fn command(&mut self, cx: &mut LayerContext<'_>, command: &[u8]) -> Result<Bytes, String> {
-        if handle_expect_join(cx, command) {
-            return Ok(Bytes::new());
-        }
-        execute_encoded::<KvCommand>(self, cx, command)
+        execute_judged::<KvCommand>(self, cx, command).map_err(|error| error.to_string())
     }
 
     fn on_persisted(&mut self, cx: &mut LayerContext<'_>, _record: u64, result: Result<(), String>) {
-        self.with(cx, |replica, cx, _| replica.record_written(cx, result));
+        self.with(cx, |replica, cx, _| replica.on_persisted(cx, result.map_err(Error::internal)));
         self.replica.wake_sessions(cx, &self.view.read());
     }
 
@@ -238,7 +236,7 @@ impl Layer for Kv {
     fn on_stream(&mut self, cx: &mut LayerContext<'_>, stream: StreamId, what: Talk<'_>) {
         self.with(cx, |replica, cx, contents| {
             replica.imports.begin_message(stream);
-            replica.talk(cx, contents, stream, what);
+            replica.on_stream(cx, contents, stream, &what);
             replica.gossip_imports(cx);
         });
     }

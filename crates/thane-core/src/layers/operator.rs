@@ -30,6 +30,7 @@ mod view;
 use std::net::SocketAddr;
 
 use bytes::Bytes;
+use thane_wire::Error;
 
 use self::command::OperatorCommand;
 use self::contents::Source;
@@ -40,8 +41,7 @@ pub use self::view::View;
 use crate::api::event::Event;
 use crate::api::output::StreamId;
 use crate::layer::{Heard, Layer, LayerContext, Talk};
-use crate::layers::command::execute_encoded;
-use crate::layers::replication::handle_expect_join;
+use crate::layers::replication::execute_judged;
 use crate::trust::record::LAYER;
 pub use crate::trust::record::{Record, SigningKey, kind};
 pub use crate::trust::signature::PublicKey;
@@ -98,14 +98,11 @@ impl Layer for Operator {
     }
 
     fn command(&mut self, cx: &mut LayerContext<'_>, command: &[u8]) -> Result<Bytes, String> {
-        if handle_expect_join(cx, command) {
-            return Ok(Bytes::new());
-        }
-        execute_encoded::<OperatorCommand>(self, cx, command)
+        execute_judged::<OperatorCommand>(self, cx, command).map_err(|error| error.to_string())
     }
 
     fn on_persisted(&mut self, cx: &mut LayerContext<'_>, _record: u64, result: Result<(), String>) {
-        self.with(cx, |replica, cx| replica.on_persisted(cx, result));
+        self.with(cx, |replica, cx| replica.on_persisted(cx, result.map_err(Error::internal)));
     }
 
     fn member_changed(&mut self, cx: &mut LayerContext<'_>, event: &Event) {

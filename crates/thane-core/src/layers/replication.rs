@@ -1,22 +1,25 @@
-//! Code shared by the layers with replicated state: topics, the key-value store and the service catalog.
+//! The shell that the replicated layers share: topics, the key-value store, the service catalog and operator records.
 //!
-//! Updates spread by gossip ([`Rumors`]), anti-entropy repairs what gossip missed ([`AntiEntropySchedule`]), and
-//! changes are written to disk ([`Journal`]). Each layer decides what to compare and how to merge it.
+//! Updates spread by gossip ([`Rumors`]), anti-entropy repairs what gossip missed ([`Comparisons`], [`Message`]), a
+//! [`Judge`] decides how fresh a replica is, and changes are written to disk ([`Journal`]). Each layer decides what to
+//! compare and how to merge it.
 
-mod commits;
+mod comparisons;
 mod freshness;
 mod journal;
+mod message;
 mod rumors;
 mod schedule;
 
-pub(crate) use self::commits::Commits;
-pub use self::commits::OnDisk;
+pub(crate) use self::comparisons::{Comparisons, Incoming, respond};
 pub use self::freshness::expect_join;
 pub(crate) use self::freshness::{
-    Behind, Judge, Judged, PeerState, Published, Quorum, Verdict, handle_expect_join,
+    Behind, Judge, Judged, PeerState, Published, Quorum, Verdict, execute_judged,
 };
+pub use self::journal::OnDisk;
 pub(crate) use self::journal::{Journal, Notices, RECORD_BYTES_MAX, VERSION_ROW};
-pub(crate) use self::rumors::{Encoded, HOT_MAX, PATIENCE, ROUND_PACKETS_MAX, Rumor, Rumors};
+pub(crate) use self::message::{Message, MessagePart};
+pub(crate) use self::rumors::{Encoded, HOT_MAX, REQUEST_TIMEOUT, ROUND_PACKETS_MAX, Rumor, Rumors};
 pub(crate) use self::schedule::AntiEntropySchedule;
 
 /// The timers that each of these layers has.

@@ -11,7 +11,7 @@
 //!   then fetched (`replica`). Anti-entropy repairs anything that gossip missed (`anti_entropy`).
 //! * With storage, a member's own records survive restarts (`persistence`). Other members' records are
 //!   fetched from peers again.
-//! * A replica knows whether it is loading, current or stale (`freshness`).
+//! * A replica knows whether it is loading, current or stale.
 //! * Each member independently removes the records of members that have left or have been reaped.
 //!
 //! Applications write with [commands](command), and read through a [`View`].
@@ -20,7 +20,6 @@ mod anti_entropy;
 pub mod command;
 mod contents;
 mod execute;
-mod freshness;
 #[cfg(test)]
 mod golden;
 pub mod limits;
@@ -35,24 +34,31 @@ use std::net::SocketAddr;
 use std::time::Duration;
 
 use bytes::Bytes;
+use thane_wire::Error;
 
 use self::command::ServicesCommand;
 use self::contents::Contents;
-use self::freshness::CATALOG;
 pub(crate) use self::persistence::remove_external_records;
 use self::replica::Replica;
 pub use self::view::{Change, View};
 use crate::api::event::Event;
 use crate::api::output::StreamId;
 use crate::layer::{Heard, Layer, LayerContext, Talk};
-use crate::layers::command::execute_encoded;
-use crate::layers::replication::handle_expect_join;
+use crate::layers::replication::{Judged, execute_judged};
 
 /// The layer's number on the wire.
 pub const NUMBER: u8 = 19;
 
 /// Restoring records takes no time on the node's clock.
 const BEGIN_AFTER: Duration = Duration::from_millis(1);
+
+const CATALOG: Judged = Judged {
+    name: "the service catalog",
+    stale_notice: "services_stale",
+    current_notice: "services_current",
+    timer: timer::FRESHNESS,
+    spans_cells: false,
+};
 
 /// Timers of this layer.
 mod timer {
@@ -131,7 +137,7 @@ impl Services {
         self.replica.begin_life(cx, contents);
         self.replica.judge.has_own_data = !contents.own.is_empty();
         let result = run(&mut self.replica, cx, contents);
-        self.replica.persistence.flush(cx, contents);
+        self.replica.persist(cx, contents);
         self.replica.judge.review_comparisons(cx, CATALOG);
         self.view.publish(contents, self.replica.judge.verdict());
         result
@@ -146,7 +152,7 @@ impl Layer for Services {
     }
 
     fn on_message(&mut self, cx: &mut LayerContext<'_>, _from: SocketAddr, message: &[u8]) -> Heard {
-        self.with(cx, |replica, cx, contents| replica.hear(cx, contents, message))
+        self.with(cx, |replica, cx, contents| replica.on_packet(cx, contents, message))
     }
 
     fn exchange(&mut self, cx: &mut LayerContext<'_>, heard: Option<&[u8]>) -> Option<Vec<u8>> {
@@ -156,7 +162,7 @@ impl Layer for Services {
     fn timer(&mut self, cx: &mut LayerContext<'_>, timer: u64) {
         self.with(cx, |replica, cx, contents| match timer {
             timer::ROUND => replica.round(cx),
-            timer::DISK => replica.persistence.retry(),
+            timer::DISK => replica.journal.retry(),
             timer::PUBLISH => replica.publish_held(cx, contents),
             timer::ANNOUNCE => replica.announce_again(cx, contents),
             timer::REFUTE => replica.renew(cx, contents),
@@ -168,14 +174,11 @@ impl Layer for Services {
     }
 
     fn command(&mut self, cx: &mut LayerContext<'_>, command: &[u8]) -> Result<Bytes, String> {
-        if handle_expect_join(cx, command) {
-            return Ok(Bytes::new());
-        }
-        execute_encoded::<ServicesCommand>(self, cx, command)
+        execute_judged::<ServicesCommand>(self, cx, command).map_err(|error| error.to_string())
     }
 
     fn on_persisted(&mut self, cx: &mut LayerContext<'_>, _record: u64, result: Result<(), String>) {
-        self.with(cx, |replica, cx, _| replica.persistence.written(cx, result));
+        self.with(cx, |replica, cx, _| replica.on_persisted(cx, result.map_err(Error::internal)));
     }
 
     fn member_changed(&mut self, cx: &mut LayerContext<'_>, event: &Event) {
@@ -210,6 +213,6 @@ impl Layer for Services {
     }
 
     fn on_stream(&mut self, cx: &mut LayerContext<'_>, stream: StreamId, what: Talk<'_>) {
-        self.with(cx, |replica, cx, contents| replica.talk(cx, contents, stream, what));
+        self.with(cx, |replica, cx, contents| replica.on_stream(cx, contents, stream, &what));
     }
 }

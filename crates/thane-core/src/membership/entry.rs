@@ -73,14 +73,23 @@ pub(crate) struct Answered {
     /// The last measured round trip, or [`u32::MAX`] if there is none or it took more than an hour.
     rtt_us: u32,
     pub(crate) way: AnswerWay,
+    /// The number of consecutive responses, up to this one, that did not arrive directly.
+    pub(crate) relayed_in_a_row: u8,
 }
 
 const _: () = assert!(size_of::<Option<Answered>>() == 16);
 
 impl Answered {
-    pub(crate) fn new(at: Time, rtt: Option<Duration>, way: AnswerWay) -> Self {
+    pub(crate) fn new(at: Time, rtt: Option<Duration>, way: AnswerWay, before: Option<&Self>) -> Self {
         let rtt_us = rtt.map_or(u32::MAX, |rtt| u32::try_from(rtt.as_micros()).unwrap_or(u32::MAX));
-        Self { at, rtt_us, way }
+        let before = before.map_or(0, |before| before.relayed_in_a_row);
+        let relayed_in_a_row = match way {
+            AnswerWay::Direct => 0,
+            AnswerWay::Relayed => before.saturating_add(1),
+            // TCP proves nothing about the direct path of packets.
+            AnswerWay::Tcp | AnswerWay::TcpOnly => before,
+        };
+        Self { at, rtt_us, way, relayed_in_a_row }
     }
 
     /// The round-trip time of this particular response, if it arrived directly.
@@ -341,13 +350,13 @@ impl Entry {
             return;
         }
         self.spell_out_evidence();
-        let kept = &mut self.rare().evidence;
-        if kept.len() == EVIDENCE_MAX {
-            kept.remove(0);
-        } else if kept.is_empty() {
-            kept.reserve_exact(1);
+        let history = &mut self.rare().evidence;
+        if history.len() == EVIDENCE_MAX {
+            history.remove(0);
+        } else if history.is_empty() {
+            history.reserve_exact(1);
         }
-        kept.push(evidence);
+        history.push(evidence);
     }
 
     /// Expands the first piece of evidence from its compact form.

@@ -9,6 +9,7 @@ use thane_wire::gossip::{digest, ip_bytes};
 use crate::gossip::broadcast_queue::Message;
 use crate::membership::capabilities::{Capabilities, VersionBytes};
 use crate::util::digest::mix;
+use crate::util::encoded;
 
 /// The encoding of an empty tag set.
 const NO_TAGS: &[u8] = &[0xff, 0x80];
@@ -117,11 +118,7 @@ impl Identity {
 
     /// Returns the member's alive record for state exchanges, if it can be cached. `encode` fills the cache.
     pub(crate) fn alive_record(&self, incarnation: u32, encode: impl FnOnce(&mut Vec<u8>)) -> Option<&[u8]> {
-        let record = ready(&self.numbered.as_ref()?.alive_record, incarnation, || {
-            let mut record = Vec::new();
-            encode(&mut record);
-            record.into()
-        });
+        let record = ready(&self.numbered.as_ref()?.alive_record, incarnation, || encoded(encode).into());
         record.map(|record| &**record)
     }
 

@@ -16,7 +16,7 @@ use crate::api::member::{State, Status};
 use crate::membership::identity::Identity;
 
 /// Maximum number of cached lists, and of cached messages.
-const KEPT: usize = 32;
+const CACHED_MAX: usize = 32;
 
 /// A node's full member list, as it appears in state exchanges.
 #[derive(Debug)]
@@ -113,9 +113,9 @@ impl SharedStates {
 }
 
 /// Appends an item, evicting the oldest if the cache is full.
-fn keep<T>(kept: &mut VecDeque<T>, new: T) {
-    if kept.len() == KEPT {
-        kept.pop_front();
+fn keep<T>(cache: &mut VecDeque<T>, new: T) {
+    if cache.len() == CACHED_MAX {
+        cache.pop_front();
     }
-    kept.push_back(new);
+    cache.push_back(new);
 }

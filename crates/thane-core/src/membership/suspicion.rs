@@ -9,14 +9,14 @@ use crate::util::time::Time;
 
 /// Number of accusers remembered even if no confirmations are expected, because an early verdict needs up to three
 /// other accusers.
-const WITNESSES_KEPT: usize = 4;
+const WITNESSES_RETAINED: usize = 4;
 
 /// An active suspicion. (Lifeguard, section 4; memberlist: `suspicion.go`.)
 #[derive(Debug)]
 pub(crate) struct Suspicion {
     /// Distinguishes this suspicion from all others on this node.
     pub(crate) serial: u64,
-    /// The accusers, earliest first. Limited to `k + 1` or [`WITNESSES_KEPT`], whichever is greater.
+    /// The accusers, earliest first. Limited to `k + 1` or [`WITNESSES_RETAINED`], whichever is greater.
     accusers: Vec<Arc<str>>,
     /// The number of independent confirmations expected.
     k: u32,
@@ -73,8 +73,8 @@ impl Suspicion {
     /// Adds an accuser. Returns false if that does not shorten the timeout, because there are already enough accusers
     /// or the accuser is a duplicate.
     pub(crate) fn confirm(&mut self, accuser: &Arc<str>) -> bool {
-        let kept = WITNESSES_KEPT.max(self.k as usize + 1);
-        if self.accusers.len() >= kept || self.accusers.contains(accuser) {
+        let retained = WITNESSES_RETAINED.max(self.k as usize + 1);
+        if self.accusers.len() >= retained || self.accusers.contains(accuser) {
             return false;
         }
         let shortens = self.confirmations() < self.k;

@@ -44,7 +44,7 @@ impl Node {
     /// members see a leave that is immediately followed by a join. An invalid address is logged and ignored.
     pub fn handle_address_changed(&mut self, now: Time, addr: SocketAddr) {
         self.advance(now);
-        if addr != self.cx.config.advertise && !self.detector.said_goodbye {
+        if addr != self.cx.config.advertise && !self.detector.sent_leave {
             self.change_address(addr);
         }
         self.settle();

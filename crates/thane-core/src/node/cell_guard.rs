@@ -149,12 +149,7 @@ impl Node {
             listed.retain(is_of_fleet);
             self.cx.rng.shuffle(&mut listed);
             for member in listed.iter().take(REFERRALS_MAX) {
-                self.cx.dial(
-                    member.addr,
-                    Receiver::Anyone,
-                    Purpose::Survey { joins: false, op: None },
-                    self.cx.config.tcp_timeout,
-                );
+                self.cx.dial(member.addr, Receiver::Anyone, Purpose::Survey { joins: false, op: None });
             }
         }
         Err(veto)
@@ -209,8 +204,8 @@ impl Node {
             return true;
         }
         if entry.is_live() {
-            let goodbye = Dead { incarnation: entry.incarnation, node: member.name, from: member.name };
-            self.detector.dead(&mut self.cx, &goodbye, Cause::SaidGoodbye { via }, via);
+            let leave = Dead { incarnation: entry.incarnation, node: member.name, from: member.name };
+            self.detector.dead(&mut self.cx, &leave, Cause::SaidGoodbye { via }, via);
         } else if entry.status == Some(Status::Failed) {
             self.cx.member_left(id, Cause::SaidGoodbye { via });
         }
@@ -269,7 +264,7 @@ impl Node {
     pub(super) fn run_errands(&mut self) {
         for errand in std::mem::take(&mut self.cx.fleet.errands) {
             match errand {
-                Errand::Exchange => self.push_pull_with_somebody(),
+                Errand::Exchange => self.push_pull_with_random_peer(),
                 Errand::JoinStranger(addr) => {
                     if let Ok(op) = self.start_join(&[addr], Replay::Ignore) {
                         self.cx.fleet.joins.insert(op, Vec::new());

@@ -68,7 +68,7 @@ pub(in crate::node) struct FailureDetector {
     /// When an unknown member last pinged this address under a different name.
     pub(in crate::node) taken_for_another: Option<Time>,
     /// Whether this node has sent its leave message, after which it refutes nothing.
-    pub(in crate::node) said_goodbye: bool,
+    pub(in crate::node) sent_leave: bool,
     /// Whether the state being merged is this node's first and is already known to all other members (see `push_pull`).
     pub(in crate::node) catching_up: bool,
 }
@@ -96,11 +96,11 @@ impl FailureDetector {
     pub(in crate::node) fn check_invariants(&self, own: &Entry) {
         assert_eq!(
             own.state == State::Left,
-            self.said_goodbye,
+            self.sent_leave,
             "the local node is left if and only if it has sent its leave message"
         );
         assert_eq!(own.incarnation, self.own_incarnation, "the table holds the last incarnation issued");
-        if let Some(probe) = self.prober.current() {
+        if let Some(probe) = &self.prober.current {
             probe.check_invariants();
         }
         self.looks.values().for_each(Look::check_invariants);

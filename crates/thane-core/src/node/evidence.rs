@@ -11,6 +11,9 @@ use crate::api::delegate::Candidate;
 use crate::api::event::{Comparison, DroppedPacket, Evidence, LastAnswer};
 use crate::util::time::Time;
 
+/// With 20% packet loss, this many probes in a row need a relay for about one member in 3,500.
+const RELAYED_IN_A_ROW_MIN: u8 = 8;
+
 impl Node {
     /// Returns a member's most recent state changes, oldest first. At most eight are kept.
     pub fn evidence(&self, name: &str) -> Vec<Evidence> {
@@ -21,6 +24,13 @@ impl Node {
     pub fn last_answer(&self, name: &str) -> Option<LastAnswer> {
         let answered = self.cx.table[self.cx.table.find(name)?].answered()?;
         Some(LastAnswer { at: answered.at, rtt: answered.rtt(), way: answered.way })
+    }
+
+    /// Whether a member's recent responses to probes all arrived through other members, or late. Packets between the two
+    /// hosts are then probably dropped in at least one direction.
+    pub fn is_reached_only_indirectly(&self, name: &str) -> bool {
+        let answered = self.cx.table.find(name).and_then(|id| self.cx.table[id].answered());
+        answered.is_some_and(|answered| answered.relayed_in_a_row >= RELAYED_IN_A_ROW_MIN)
     }
 
     /// Returns the address from which a member joined this node, if the member advertises a different address and has never

@@ -49,7 +49,7 @@ impl Node {
                 Dissemination::gossip_round(&mut self.cx, &mut self.layers);
             }
             if held.push_pull {
-                self.push_pull_with_somebody();
+                self.push_pull_with_random_peer();
             }
         }
         self.settle();

@@ -27,7 +27,7 @@ use self::announcements::HeldAnnouncement;
 pub(super) use self::handshake::KEYS_MAX;
 use self::spot_check::SpotChecks;
 use super::Node;
-use crate::api::event::{Cause, Path};
+use crate::api::event::Cause;
 use crate::api::identity::{Mode, PacketFault};
 use crate::api::member::Status;
 use crate::api::notice::{Level, Subsystem};
@@ -141,13 +141,8 @@ impl Node {
     }
 
     fn announce_again(&mut self) {
-        if !self.detector.said_goodbye && !self.detector.is_unannounced() {
-            let incarnation = self.detector.own_incarnation.saturating_add(1);
-            self.detector.announce_ourselves(
-                &mut self.cx,
-                Cause::Announced { incarnation, via: Path::Local },
-                None,
-            );
+        if !self.detector.sent_leave && !self.detector.is_unannounced() {
+            self.detector.announce_update(&mut self.cx, None);
         }
     }
 
@@ -161,7 +156,7 @@ impl Node {
         };
         pair.seen_at = Some(from);
         // A member drops its keys for a peer that it no longer admits.
-        identities.refusals.standing = None;
+        identities.refusals.unresolved = None;
         identities.sender = Some(Sender { peer: pair.peer.clone(), keys: Some(keys) });
         self.cx.counters.packets_received += 1;
         self.cx.counters.packet_bytes_received += (packet.len() + DATAGRAM_OVERHEAD) as u64;
@@ -258,13 +253,10 @@ impl Node {
                 });
             } else if self.cx.table[id].status.is_some_and(|status| status != Status::Left) {
                 self.cx.count_identity(|counters| &mut counters.members_expelled);
-                self.cx.notice(
-                    Level::Warn,
-                    Subsystem::Memberlist,
-                    "member_expelled",
-                    Some(name.clone()),
-                    || format!("removing {name} from the cluster: {reason}"),
-                );
+                let member = Some(name.clone());
+                self.cx.notice(Level::Warn, Subsystem::Memberlist, "member_expelled", member, || {
+                    format!("removing {name} from the cluster: {reason}")
+                });
                 self.detector.expel(&mut self.cx, id, Cause::Revoked);
             }
         }

@@ -40,10 +40,7 @@ impl Node {
         number: u8,
         ask: impl FnOnce(&mut dyn Layer, &mut LayerContext<'_>) -> Result<R, CommandError>,
     ) -> Result<R, CommandError> {
-        self.advance(now);
-        let answer = self.layers.call(&mut self.cx, number, ask);
-        self.settle();
-        match answer {
+        match self.input(now, |node| node.layers.call(&mut node.cx, number, ask)) {
             Some(Err(CommandError::Typed(error))) if !self.has_typed_errors() => {
                 Err(CommandError::Layer(error.to_string()))
             }
@@ -55,7 +52,9 @@ impl Node {
     /// Reports the result of writing the record for [`Output::Keep`](crate::Output::Keep).
     pub fn handle_kept(&mut self, now: Time, layer: u8, record: u64, result: Result<(), String>) {
         self.advance(now);
-        self.layers.record_kept(&mut self.cx, layer, record, result);
+        if self.layers.finish_record(layer, record) {
+            self.layers.call(&mut self.cx, layer, |layer, cx| layer.on_persisted(cx, record, result));
+        }
         self.settle();
     }
 }

@@ -12,7 +12,7 @@ use crate::node::detector::steady::{TRIALS_MAX, WATCHED_MAX};
 use crate::node::detector::ways::{ASKED_ELSEWHERE_MAX, DOUBTED_MAX};
 use crate::node::identities::{HELD_MAX, KEYS_MAX};
 use crate::node::serf::keys::PERSISTING_MAX;
-use crate::node::serf::lost::LOST_ASKED_AT_ONCE;
+use crate::node::serf::lost::LOST_PER_ROUND_MAX;
 use crate::node::serf::queries::{ASKED_MAX, QUERIES_REMEMBERED_MAX, UNANSWERED_MAX};
 use crate::node::serf::user_events::EVENT_BUFFER_BYTES_MAX;
 use crate::node::streams::INBOUND_STREAMS_MAX;
@@ -75,7 +75,7 @@ impl Node {
             ("timers of one layer", timers, TIMERS_MAX),
             ("records of one layer to be written", keeping, KEEPING_MAX),
             ("lost members", lost, LOST_MAX),
-            ("lost members asked", lost_asked, LOST_ASKED_AT_ONCE),
+            ("lost members asked", lost_asked, LOST_PER_ROUND_MAX),
         ]
         .into_iter()
         .chain(of_identities.into_iter().flatten())

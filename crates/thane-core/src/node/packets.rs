@@ -50,7 +50,7 @@ impl Node {
                 self.cx.fleet.withholds_gossip = false;
                 self.detector.heard_from(&mut self.cx, from);
                 self.detector.speaks(&mut self.cx, from);
-                self.cx.told_by(from);
+                self.cx.received_from(from);
             }
             Err(error) => self.cx.packet_dropped(from, &error),
         }

@@ -24,6 +24,7 @@ use crate::api::output::OpId;
 use crate::context::packets::Receiver;
 use crate::context::streams::{Purpose, Requirement};
 use crate::membership::networks;
+use crate::util::encoded;
 
 /// The payload of a TCP ack whose sender remembers the node that sent the ping. Serf ignores it.
 pub(super) const REMEMBERED: &[u8] = &[1];
@@ -57,7 +58,7 @@ impl Node {
         } else {
             Purpose::Inspect { required: self.requirement_for(peer, target), op }
         };
-        self.cx.dial(peer, Receiver::Sender, purpose, self.cx.config.tcp_timeout);
+        self.cx.dial(peer, Receiver::Sender, purpose);
     }
 
     fn requirement_for(&self, peer: SocketAddr, target: &str) -> Requirement {
@@ -86,7 +87,7 @@ impl Node {
         let difference =
             self.difference_from(peer, remote, required).filter(|_| self.objection_to(remote).is_none());
         let Some(difference) = difference else {
-            self.cx.dial(peer, Receiver::Sender, self.cx.join_purpose(op), self.cx.config.tcp_timeout);
+            self.cx.dial(peer, Receiver::Sender, self.cx.join_purpose(op));
             return;
         };
         let reason = format!("it belongs to another cluster: {difference}");
@@ -174,13 +175,9 @@ impl Node {
 /// Encodes the request of an inspection: a state exchange without members. Serf's part distinguishes it from the survey of
 /// a cell, to which a member responds with only its own record.
 pub(super) fn inspection() -> Vec<u8> {
-    let mut message = Vec::new();
-    PushPull::encode(false, 0, &[], &empty_serf_state(), &mut message);
-    message
+    encoded(|out| PushPull::encode(false, 0, &[], &empty_serf_state(), out))
 }
 
 fn empty_serf_state() -> Vec<u8> {
-    let mut state = Vec::new();
-    SerfMessage::PushPull(PushPullState::default()).encode(&mut state);
-    state
+    encoded(|out| SerfMessage::PushPull(PushPullState::default()).encode(out))
 }

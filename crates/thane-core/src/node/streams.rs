@@ -23,6 +23,7 @@ use crate::context::streams::Purpose;
 use crate::context::streams::Stream;
 use crate::layer::Talk;
 use crate::layer::limits::TURNS_MAX;
+use crate::util::encoded;
 
 /// Maximum number of concurrent inbound streams. memberlist rejects the 128th, but the seed of a large cluster that
 /// starts all at once sees more than that, and streams are cheap here.
@@ -35,36 +36,24 @@ impl Node {
             return;
         }
         let purpose = stream.purpose.clone();
+        let is_probe = matches!(purpose, Purpose::Ping { .. } | Purpose::Look { .. });
+        // Connecting does not extend a probe's deadline.
+        if !is_probe && !matches!(purpose, Purpose::HandOver | Purpose::Handshake | Purpose::Inbound) {
+            self.cx.rearm(id, self.cx.config.tcp_timeout);
+        }
         let message = match &purpose {
-            Purpose::PushPull { join, .. } => {
-                self.cx.rearm(id, self.cx.config.tcp_timeout);
-                return self.write_state(id, Role::Dialer, *join);
-            }
-            Purpose::Survey { .. } => {
-                self.cx.rearm(id, self.cx.config.tcp_timeout);
-                let mut message = Vec::new();
-                PushPull::encode(false, 0, &[], &[], &mut message);
-                message
-            }
-            Purpose::Inspect { .. } => {
-                self.cx.rearm(id, self.cx.config.tcp_timeout);
-                reconnect_guard::inspection()
-            }
-            Purpose::Ask { seq, target, .. } => {
-                self.cx.rearm(id, self.cx.config.tcp_timeout);
-                self.cx.encode_ping(*seq, target)
-            }
-            // Connecting does not extend a probe's deadline.
-            Purpose::Ping { seq, target } | Purpose::Look { seq, target } => {
-                self.cx.encode_ping(*seq, target)
-            }
+            Purpose::PushPull { join, .. } => return self.write_state(id, Role::Dialer, *join),
+            Purpose::Survey { .. } => empty_state(),
+            Purpose::Inspect { .. } => reconnect_guard::inspection(),
+            Purpose::Ask { seq, target, .. }
+            | Purpose::Ping { seq, target }
+            | Purpose::Look { seq, target } => self.cx.encode_ping(*seq, target),
             Purpose::HandOver => {
                 self.send_records_first(id);
                 self.detector.name_passed_on(&self.cx)
             }
             Purpose::Handshake => return self.finish_handshake(id),
             Purpose::Compare { target, events } => {
-                self.cx.rearm(id, self.cx.config.tcp_timeout);
                 self.send_records_first(id);
                 let body = self.ask_what_differs(events.clone());
                 let mut sections = self.layers.open_sections(&mut self.cx);
@@ -73,12 +62,7 @@ impl Node {
                 }
                 framed_turn(&Turn { body, sections })
             }
-            Purpose::Talk { layer, first } => {
-                self.cx.rearm(id, self.cx.config.tcp_timeout);
-                let mut message = Vec::new();
-                stream::encode_talk(*layer, first, &mut message);
-                message
-            }
+            Purpose::Talk { layer, first } => encoded(|out| stream::encode_talk(*layer, first, out)),
             Purpose::Inbound => return,
         };
         self.cx.write(id, Role::Dialer, &message);
@@ -222,7 +206,7 @@ impl Node {
     /// Handles the end of a conversation that this node did not end itself.
     fn talk_over(&mut self, id: StreamId, stream: &Stream, result: Result<(), ExchangeError>) {
         match (&stream.talk, result) {
-            (Some(Conversation { layer: 1.., .. }), result) => {
+            (Some(Conversation { layer: layer @ 1.., .. }), result) => {
                 // A layer that dials a member that has just gone simply tries another member. That is not a network
                 // failure.
                 self.cx.counters.streams_failed += u64::from(result.is_err() && stream.connected);
@@ -237,13 +221,8 @@ impl Node {
                     Err(ExchangeError::TimedOut(_)) => self.note_fault(id, StreamFault::Silent),
                     _ => {}
                 }
-                let layer = stream.talk.map_or(0, |talk| talk.layer);
-                self.layers.talk(
-                    &mut self.cx,
-                    layer,
-                    id,
-                    if stream.connected { Talk::Over } else { Talk::Unreached },
-                );
+                let what = if stream.connected { Talk::Over } else { Talk::Unreached };
+                self.layers.talk(&mut self.cx, *layer, id, what);
             }
             (_, result) if stream.compares() => self.exchange_over(stream, None, result),
             (_, Err(error)) => self.exchange_failed(stream.peer, &error),
@@ -312,87 +291,61 @@ impl Node {
                 self.write_state(id, Role::Acceptor, false);
                 self.cx.close(id);
             }
-            (Purpose::Inspect { required, op }, StreamMessage::PushPull(remote)) => {
-                self.cx.close(id);
-                self.inspected(stream.peer, &remote, *required, *op);
-            }
             (Purpose::Inbound, StreamMessage::PushPull(remote))
                 if self.answer_for_cell(id, stream.peer, &remote) => {}
-            (Purpose::Survey { joins, op }, StreamMessage::PushPull(remote)) => {
-                self.cx.close(id);
-                self.survey_over(stream, &remote, *joins, *op);
-            }
             (Purpose::Inbound, StreamMessage::PushPull(remote))
                 if self.is_meant_for_another(stream.peer, &remote) =>
             {
                 // Reply with an empty list, which reveals nothing. An error reply would show up in the peer's log.
-                let mut message = Vec::new();
-                PushPull::encode(false, 0, &[], &[], &mut message);
-                self.cx.write(id, Role::Acceptor, &message);
+                self.cx.write(id, Role::Acceptor, &empty_state());
                 self.cx.close(id);
             }
             (Purpose::Inbound, StreamMessage::PushPull(remote)) => {
                 self.answer_exchange(id, stream.peer, &remote);
             }
             (Purpose::Inbound, StreamMessage::Ping(body)) => self.stream_ping(id, stream.peer, &body),
-            (Purpose::Inbound, StreamMessage::User(payload)) => {
+            (_, message) => {
                 self.cx.close(id);
+                self.last_message(id, stream, message);
+            }
+        }
+    }
+
+    /// Handles a message that needs no reply, after its stream has been closed.
+    fn last_message(&mut self, id: StreamId, stream: &Stream, message: StreamMessage) {
+        match (&stream.purpose, message) {
+            (Purpose::Inbound, StreamMessage::User(payload)) => {
                 if !payload.is_empty() {
                     self.cx.measure(Measure::MessageReceived, payload.len() as f64);
                     self.serf_message(&payload, Path::PushPull(stream.peer));
                 }
             }
+            (Purpose::Inbound, _) => self.exchange_failed(stream.peer, &ExchangeError::Unexpected),
+            (Purpose::Inspect { required, op }, StreamMessage::PushPull(remote)) => {
+                self.inspected(stream.peer, &remote, *required, *op);
+            }
+            (Purpose::Survey { joins, op }, StreamMessage::PushPull(remote)) => {
+                self.survey_over(stream, &remote, *joins, *op);
+            }
             (Purpose::PushPull { op, .. }, StreamMessage::PushPull(remote)) => {
-                self.cx.close(id);
                 let merged = self.merge_reply(stream, &remote);
                 self.exchange_over(stream, *op, merged);
             }
-            (Purpose::PushPull { op, .. }, StreamMessage::Error(text)) => {
-                self.cx.close(id);
-                self.exchange_over(stream, *op, Err(ExchangeError::Remote(text)));
-            }
             (Purpose::Ask { seq, target, op }, StreamMessage::Ack(body)) if is_ack_of(*seq, &body) => {
-                self.cx.close(id);
-                self.cx.notice(
-                    Level::Debug,
-                    Subsystem::Memberlist,
-                    "found_by_name",
-                    Some(target.clone()),
-                    || format!("{target} responds at {}", stream.peer),
-                );
+                let member = Some(target.clone());
+                self.cx.notice(Level::Debug, Subsystem::Memberlist, "found_by_name", member, || {
+                    format!("{target} responds at {}", stream.peer)
+                });
                 let payload = Ack::decode(&body).ok().and_then(|ack| ack.payload);
                 self.found_by_name(stream.peer, target, payload, *op);
             }
-            (Purpose::Ask { op, .. } | Purpose::Survey { op, .. } | Purpose::Inspect { op, .. }, answer) => {
-                self.cx.close(id);
-                let error = match answer {
-                    StreamMessage::Error(text) => ExchangeError::Remote(text),
-                    _ => ExchangeError::Unexpected,
-                };
-                self.exchange_over(stream, *op, Err(error));
-            }
             // Ignore the reply, since the peer's state predates the move.
-            (Purpose::HandOver | Purpose::Handshake, _) => self.cx.close(id),
+            (Purpose::HandOver | Purpose::Handshake, _) => {}
             (Purpose::Ping { seq, .. } | Purpose::Look { seq, .. }, answer) => {
-                self.cx.close(id);
                 self.tcp_ping_over(stream, *seq, &answer);
             }
-            (Purpose::Compare { .. } | Purpose::Talk { .. }, answer) => {
-                self.cx.close(id);
-                let error = match answer {
-                    StreamMessage::Error(text) => ExchangeError::Remote(text),
-                    _ => ExchangeError::Unexpected,
-                };
-                self.talk_over(id, stream, Err(error));
-            }
-            (Purpose::PushPull { op, .. }, _) => {
-                self.cx.close(id);
-                self.exchange_over(stream, *op, Err(ExchangeError::Unexpected));
-            }
-            (Purpose::Inbound, _) => {
-                self.cx.close(id);
-                self.exchange_failed(stream.peer, &ExchangeError::Unexpected);
-            }
+            (_, StreamMessage::Error(text)) => self.stream_over(id, stream, ExchangeError::Remote(text)),
+            _ => self.stream_over(id, stream, ExchangeError::Unexpected),
         }
     }
 
@@ -400,8 +353,7 @@ impl Node {
     fn answer_exchange(&mut self, id: StreamId, peer: SocketAddr, remote: &PushPull) {
         if let Err(veto) = self.admit_exchange(remote, remote.header.join) {
             // Differs from Serf: it replies with its state anyway, so the peer believes that the join succeeded.
-            let mut message = Vec::new();
-            stream::encode_error(veto.reason(), &mut message);
+            let message = encoded(|out| stream::encode_error(veto.reason(), out));
             self.cx.write(id, Role::Acceptor, &message);
             self.cx.close(id);
             return self.exchange_failed(peer, &veto.into());
@@ -421,12 +373,7 @@ impl Node {
         let verdict = self.surveyed(stream.peer, remote, joins).and_then(|()| self.check_contact(remote, op));
         match (verdict, op) {
             (Ok(()), _) if joins => {
-                self.cx.dial(
-                    stream.peer,
-                    Receiver::Sender,
-                    Purpose::PushPull { join: true, op },
-                    self.cx.config.tcp_timeout,
-                );
+                self.cx.dial(stream.peer, Receiver::Sender, Purpose::PushPull { join: true, op });
             }
             // A seed in another cell is not a network failure, so do not count it as one.
             (Err(veto), Some(op)) => self.join_exchange_over(op, stream.peer, Err(veto.into())),
@@ -497,7 +444,7 @@ impl Node {
         self.admit_exchange(remote, *join)?;
         self.merge(stream.peer, remote, *op)?;
         if self.detector.missed_the_move(&self.cx, remote) {
-            self.cx.dial(stream.peer, Receiver::Sender, Purpose::HandOver, self.cx.config.tcp_timeout);
+            self.cx.dial(stream.peer, Receiver::Sender, Purpose::HandOver);
         }
         Ok(())
     }
@@ -512,8 +459,7 @@ impl Node {
             // error.
             let said_nothing = error == StreamError::Ended(0);
             if error.deserves_reply() {
-                let mut message = Vec::new();
-                stream::encode_error(&error.to_string(), &mut message);
+                let message = encoded(|out| stream::encode_error(&error.to_string(), out));
                 self.cx.write(id, Role::Acceptor, &message);
             }
             self.cx.close(id);
@@ -522,7 +468,7 @@ impl Node {
             }
         } else {
             self.cx.close(id);
-            self.outbound_over(id, &stream, error.into());
+            self.stream_over(id, &stream, error.into());
         }
     }
 
@@ -550,11 +496,7 @@ impl Node {
         } else {
             ExchangeError::Dial { addr: stream.peer, error: text }
         };
-        if stream.purpose == Purpose::Inbound {
-            self.talk_over(id, &stream, Err(error));
-        } else {
-            self.outbound_over(id, &stream, error);
-        }
+        self.stream_over(id, &stream, error);
     }
 
     fn note_fault(&mut self, id: StreamId, fault: StreamFault) {
@@ -571,14 +513,11 @@ impl Node {
     pub(super) fn abort_stream(&mut self, id: StreamId, error: ExchangeError) {
         let Some(stream) = self.cx.take_stream(id) else { return };
         self.cx.close(id);
-        if stream.purpose == Purpose::Inbound {
-            self.talk_over(id, &stream, Err(error));
-        } else {
-            self.outbound_over(id, &stream, error);
-        }
+        self.stream_over(id, &stream, error);
     }
 
-    fn outbound_over(&mut self, id: StreamId, stream: &Stream, error: ExchangeError) {
+    /// Reports the failure of a stream to whatever was waiting for it.
+    fn stream_over(&mut self, id: StreamId, stream: &Stream, error: ExchangeError) {
         match &stream.purpose {
             // A member with a different name closes the stream without replying.
             Purpose::Ask { target, op, .. } if error == StreamError::Ended(0).into() => {
@@ -595,9 +534,11 @@ impl Node {
             Purpose::Ping { .. } | Purpose::Look { .. } => self.cx.counters.tcp_pings_failed += 1,
             // Gossip will deliver the move instead.
             Purpose::HandOver => self.cx.counters.streams_failed += 1,
-            Purpose::Compare { .. } | Purpose::Talk { .. } => self.talk_over(id, stream, Err(error)),
+            Purpose::Compare { .. } | Purpose::Talk { .. } | Purpose::Inbound => {
+                self.talk_over(id, stream, Err(error));
+            }
             // The packets that waited are counted as dropped, and a probe acts on the silence.
-            Purpose::Handshake | Purpose::Inbound => {}
+            Purpose::Handshake => {}
         }
     }
 
@@ -643,6 +584,11 @@ impl Node {
 
 fn is_ack_of(seq: u32, body: &Bytes) -> bool {
     Ack::decode(body).is_ok_and(|ack| ack.seq == seq)
+}
+
+/// A state exchange that lists no members.
+fn empty_state() -> Vec<u8> {
+    encoded(|out| PushPull::encode(false, 0, &[], &[], out))
 }
 
 /// Whether the two sides have no key in common, or one of them does not encrypt.

@@ -130,12 +130,7 @@ impl Recorder {
             self.happened = happened;
         }
         if count > 0 {
-            let hash = self.hash.value();
-            self.entry(file, |body| {
-                body.push(OUTPUTS);
-                count.put(body);
-                body.extend(hash.to_le_bytes());
-            });
+            self.outputs_entry(count, self.hash.value(), file);
         }
     }
 
@@ -151,8 +146,8 @@ impl Recorder {
         });
     }
 
-    #[cfg(test)]
-    pub(super) fn entry_for_test(&mut self, count: u64, hash: u64, file: &mut Vec<u8>) {
+    /// Appends the number of outputs since the last input, and the hash of all outputs so far.
+    pub(super) fn outputs_entry(&mut self, count: u64, hash: u64, file: &mut Vec<u8>) {
         self.entry(file, |body| {
             body.push(OUTPUTS);
             count.put(body);

@@ -9,7 +9,7 @@ use std::sync::Arc;
 
 use bytes::Bytes;
 
-use super::values::{Malformed, Reader, Taken, Value, malformed};
+use super::values::{Malformed, Reader, Taken, Value, fields, malformed, variants};
 use crate::api::event::{Cause, Change, Event, Path, ProbeFailure, Relay, TcpProbe};
 use crate::api::member::{Member, State, Status, Versions};
 use crate::api::notice::{Level, Notice};
@@ -95,13 +95,6 @@ pub enum MemberChange {
     Refuted,
 }
 
-const MEMBER: u8 = 1;
-const USER_EVENT: u8 = 2;
-const QUERY: u8 = 3;
-const NOTICE: u8 = 4;
-const DONE: u8 = 5;
-const STOP: u8 = 6;
-
 impl Happening {
     /// Extracts the outcome from an output. Returns `None` for network traffic and similar outputs.
     pub fn of(output: &Output) -> Option<Self> {
@@ -141,71 +134,22 @@ impl Happening {
         let is_ordinary = matches!(output, Output::Notice(notice) if notice.level == Level::Debug);
         if is_ordinary { None } else { Self::of(output) }
     }
+}
 
-    pub(super) fn put(&self, out: &mut Vec<u8>) {
-        match self {
-            Self::Member { what, change: Change { member, cause } } => {
-                out.push(MEMBER);
-                what.put(out);
-                member.put(out);
-                cause.put(out);
-            }
-            Self::UserEvent { name, ltime, payload_bytes } => {
-                out.push(USER_EVENT);
-                name.put(out);
-                ltime.put(out);
-                payload_bytes.put(out);
-            }
-            Self::Query { name, source } => {
-                out.push(QUERY);
-                name.put(out);
-                source.put(out);
-            }
-            Self::Notice { level, kind, member, text } => {
-                out.push(NOTICE);
-                level.put(out);
-                kind.put(out);
-                member.put(out);
-                text.put(out);
-            }
-            Self::Done(text) => {
-                out.push(DONE);
-                text.put(out);
-            }
-            Self::Stop(text) => {
-                out.push(STOP);
-                text.put(out);
-            }
-            // Only the reader creates these.
-            Self::Heard { .. } => {}
-        }
-    }
-
-    /// Decodes an outcome, ignoring trailing fields added by a later release.
-    pub(super) fn get(from: &mut Reader<'_>) -> Taken<Self> {
-        Ok(match from.byte()? {
-            MEMBER => Self::Member {
-                what: Value::get(from)?,
-                change: Change { member: Value::get(from)?, cause: Value::get(from)? },
-            },
-            USER_EVENT => Self::UserEvent {
-                name: Value::get(from)?,
-                ltime: Value::get(from)?,
-                payload_bytes: Value::get(from)?,
-            },
-            QUERY => Self::Query { name: Value::get(from)?, source: Value::get(from)? },
-            NOTICE => Self::Notice {
-                level: Value::get(from)?,
-                kind: Value::get(from)?,
-                member: Value::get(from)?,
-                text: Value::get(from)?,
-            },
-            DONE => Self::Done(Value::get(from)?),
-            STOP => Self::Stop(Value::get(from)?),
-            _ => return malformed("unknown event type"),
-        })
+variants! {
+    Happening, "unknown event type" {
+        1 Member { what, change },
+        2 UserEvent { name, ltime, payload_bytes },
+        3 Query { name, source },
+        4 Notice { level, kind, member, text },
+        5 Done(text),
+        6 Stop(text),
+        else Self::Heard { .. } => skip,
     }
 }
+
+/// Only the reader creates [`Happening::Heard`], so it is never written.
+fn skip(_: &Happening, _: &mut Vec<u8>) {}
 
 /// Describes a command's result.
 fn in_words(outcome: &Outcome) -> String {
@@ -290,79 +234,32 @@ numbered! {
     TcpProbe { NotTried = 1, Refused = 2, NoAnswer = 3 }
 }
 
-impl Value for Path {
-    fn put(&self, out: &mut Vec<u8>) {
-        match self {
-            Self::Local => out.push(1),
-            Self::Packet(from) => {
-                out.push(2);
-                from.put(out);
-            }
-            Self::PushPull(with) => {
-                out.push(3);
-                with.put(out);
-            }
-        }
-    }
-
-    fn get(from: &mut Reader<'_>) -> Taken<Self> {
-        match from.byte()? {
-            1 => Ok(Self::Local),
-            2 => Value::get(from).map(Self::Packet),
-            3 => Value::get(from).map(Self::PushPull),
-            _ => malformed("unknown delivery path"),
-        }
-    }
-}
-
-super::values::fields! {
+fields! {
+    Change { member, cause }
     ProbeFailure { sent, relays, nacks, tcp, health }
     Relay { name, asked_to_nack, nacked }
 }
 
-/// Encodes each cause as a number followed by its fields. One table serves for both writing and reading.
-macro_rules! causes {
-    ($($number:literal => $variant:ident { $($field:ident),* })*) => {
-        impl Value for Cause {
-            fn put(&self, out: &mut Vec<u8>) {
-                match self {
-                    $(Self::$variant { $($field),* } => {
-                        out.push($number);
-                        $($field.put(out);)*
-                    })*
-                    Self::ProbeFailed(failure) => {
-                        out.push(4);
-                        failure.put(out);
-                    }
-                }
-            }
-
-            fn get(from: &mut Reader<'_>) -> Taken<Self> {
-                match from.byte()? {
-                    $($number => Ok(Self::$variant { $($field: Value::get(from)?),* }),)*
-                    4 => Value::get(from).map(Self::ProbeFailed),
-                    _ => malformed("unknown cause of a member change"),
-                }
-            }
-        }
-    };
-}
-causes! {
-    1 => Started {}
-    2 => Announced { incarnation, via }
-    3 => Refuted { by, incarnation, via }
-    5 => Accused { by, incarnation, via }
-    6 => SuspicionExpired { accusers, since, timeout }
-    7 => Refused { refusals, since, accusers }
-    8 => Unsteady { by }
-    9 => Steady { after }
-    10 => Rerouted { silent, to }
-    11 => DeclaredDead { by, incarnation, via }
-    12 => SaidGoodbye { via }
-    13 => LeaveIntent { ltime, via }
-    14 => JoinIntent { ltime, via }
-    15 => Pruned {}
-    16 => TimedOut { after }
-    17 => Missed {}
-    18 => Revoked {}
+variants! {
+    Path, "unknown delivery path" { 1 Local, 2 Packet(from), 3 PushPull(with) }
+    Cause, "unknown cause of a member change" {
+        1 Started,
+        2 Announced { incarnation, via },
+        3 Refuted { by, incarnation, via },
+        4 ProbeFailed(failure),
+        5 Accused { by, incarnation, via },
+        6 SuspicionExpired { accusers, since, timeout },
+        7 Refused { refusals, since, accusers },
+        8 Unsteady { by },
+        9 Steady { after },
+        10 Rerouted { silent, to },
+        11 DeclaredDead { by, incarnation, via },
+        12 SaidGoodbye { via },
+        13 LeaveIntent { ltime, via },
+        14 JoinIntent { ltime, via },
+        15 Pruned,
+        16 TimedOut { after },
+        17 Missed,
+        18 Revoked,
+    }
 }

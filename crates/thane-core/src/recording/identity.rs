@@ -1,58 +1,23 @@
 //! Encoding of the inputs that concern member identities.
 
-use super::values::{Reader, Taken, Value, malformed, put_slice};
+use super::values::{Reader, Taken, Value, malformed, put_slice, variants};
 use crate::api::identity::{Mode, PacketFault};
 use crate::input::IdentityInput;
 use crate::trust::credential::Identity;
-use crate::trust::signature::PublicKey;
 
-/// Encodes each variant as a number followed by its fields. One table serves for both writing and reading.
-macro_rules! variants {
-    ($name:ident: $($number:literal => $variant:ident { $($field:tt: $value:ident),* })*) => {
-        impl Value for $name {
-            fn put(&self, out: &mut Vec<u8>) {
-                match self {
-                    $(Self::$variant { $($field: $value),* } => {
-                        out.push($number);
-                        $($value.put(out);)*
-                    })*
-                }
-            }
-
-            fn get(from: &mut Reader<'_>) -> Taken<Self> {
-                match from.byte()? {
-                    $($number => {
-                        $(let $value = Value::get(from)?;)*
-                        Ok(Self::$variant { $($field: $value),* })
-                    })*
-                    _ => malformed(concat!("unknown ", stringify!($name))),
-                }
-            }
-        }
-    };
-}
-
-variants! { IdentityInput:
-    1 => Start { identity: own, mode: first }
-    2 => SetMode { 0: mode }
-    3 => Accepted { from: addr, key: proven, hello: bytes }
-    4 => Connected { stream: id, key: proven, hello: bytes }
-    5 => NotTls { stream: id }
-    6 => HandshakeFailed { from: addr, error: text }
-    7 => Packet { from: addr, keys: id, packet: bytes }
-    8 => BadPacket { from: addr, fault: reason }
-}
-variants! { Mode: 0 => Off {} 1 => Optional {} 2 => Required {} }
-variants! { PacketFault: 1 => UnknownKey {} 2 => Forged {} 3 => Replayed {} }
-
-impl Value for PublicKey {
-    fn put(&self, out: &mut Vec<u8>) {
-        out.extend(self);
+variants! {
+    IdentityInput, "unknown IdentityInput" {
+        1 Start { identity, mode },
+        2 SetMode(mode),
+        3 Accepted { from, key, hello },
+        4 Connected { stream, key, hello },
+        5 NotTls { stream },
+        6 HandshakeFailed { from, error },
+        7 Packet { from, keys, packet },
+        8 BadPacket { from, fault },
     }
-
-    fn get(from: &mut Reader<'_>) -> Taken<Self> {
-        from.array()
-    }
+    Mode, "unknown Mode" { 0 Off, 1 Optional, 2 Required }
+    PacketFault, "unknown PacketFault" { 1 UnknownKey, 2 Forged, 3 Replayed }
 }
 
 /// A replay signs the same announcements, so it needs the private key.

@@ -6,12 +6,13 @@ use std::net::SocketAddr;
 use std::sync::Arc;
 
 use thane_wire::exchange::{Body, Turn};
-use thane_wire::gossip::{Message, NodeStateKind, ip_from_bytes};
+use thane_wire::gossip::Message;
 use thane_wire::packet::Codec;
 use thane_wire::serf::{SerfMessage, UserEvent};
 use thane_wire::stream::{PushPull, Role, StreamDecoder, StreamMessage};
 
 use super::Happening;
+use crate::api::delegate;
 use crate::api::event::Path;
 use crate::api::member::State;
 use crate::input::Input;
@@ -80,7 +81,7 @@ impl Overheard {
     fn message(&mut self, message: &Message<'_>, via: Path, news: &mut Vec<Happening>) {
         match message {
             Message::Alive(it) => {
-                let addr = self.addr(it.addr, it.port);
+                let addr = delegate::addr(it.addr, it.port, self.port);
                 self.say(it.node, addr, (it.incarnation, State::Alive), None, via, news);
             }
             // Incarnation 0 marks a Thane member's complaint about an unsteady member.
@@ -113,22 +114,11 @@ impl Overheard {
 
     fn state(&mut self, state: &PushPull, news: &mut Vec<Happening>) {
         for record in state.nodes().flatten() {
-            let held = match record.state {
-                NodeStateKind::Alive => State::Alive,
-                NodeStateKind::Suspect => State::Suspect,
-                NodeStateKind::Dead => State::Dead,
-                NodeStateKind::Left => State::Left,
-                _ => continue,
-            };
-            let addr = self.addr(record.addr, record.port);
+            let Some(held) = State::of(record.state) else { continue };
+            let addr = delegate::addr(record.addr, record.port, self.port);
             // A recording does not include a stream's peer.
             self.say(record.name, addr, (record.incarnation, held), None, Path::Local, news);
         }
-    }
-
-    fn addr(&self, ip: &[u8], port: u16) -> Option<SocketAddr> {
-        let port = if port == 0 { self.port } else { port };
-        Some(SocketAddr::new(ip_from_bytes(ip)?.to_canonical(), port))
     }
 
     fn say(

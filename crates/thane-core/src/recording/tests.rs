@@ -248,7 +248,7 @@ fn another_decision_is_found_at_the_input_that_led_to_it() {
         if let Entry::Input { at, input } = entry {
             recorder.input(at, &input, &mut file);
         } else if let Entry::Outputs { count, hash } = entry {
-            recorder.entry_for_test(count, hash, &mut file);
+            recorder.outputs_entry(count, hash, &mut file);
         }
     }
     let mut replay = Replay::new(&file).unwrap();

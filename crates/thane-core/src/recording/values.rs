@@ -10,6 +10,7 @@ use thane_wire::{Key, Keyring};
 
 use crate::api::output::StreamId;
 use crate::api::query::{QueryId, QueryToken};
+use crate::gossip::nonces::Entropy;
 use crate::membership::capabilities::Capabilities;
 use crate::membership::cell::Cell;
 use crate::membership::networks::Network;
@@ -31,9 +32,7 @@ pub(super) struct Reader<'a>(pub(super) &'a [u8]);
 
 impl<'a> Reader<'a> {
     pub(super) fn byte(&mut self) -> Taken<u8> {
-        let Some((first, rest)) = self.0.split_first() else { return malformed("it is truncated") };
-        self.0 = rest;
-        Ok(*first)
+        self.array().map(|[byte]| byte)
     }
 
     pub(super) fn take(&mut self, count: usize) -> Taken<&'a [u8]> {
@@ -115,16 +114,6 @@ macro_rules! narrower {
 }
 narrower!(u8, u16, u32);
 
-impl Value for Capabilities {
-    fn put(&self, out: &mut Vec<u8>) {
-        self.0.put(out);
-    }
-
-    fn get(from: &mut Reader<'_>) -> Taken<Self> {
-        u64::get(from).map(Self)
-    }
-}
-
 impl Value for usize {
     fn put(&self, out: &mut Vec<u8>) {
         (*self as u64).put(out);
@@ -189,6 +178,16 @@ impl Value for Bytes {
     }
 }
 
+impl<const N: usize> Value for [u8; N] {
+    fn put(&self, out: &mut Vec<u8>) {
+        out.extend(self);
+    }
+
+    fn get(from: &mut Reader<'_>) -> Taken<Self> {
+        from.array()
+    }
+}
+
 impl Value for Duration {
     fn put(&self, out: &mut Vec<u8>) {
         self.as_secs().put(out);
@@ -244,13 +243,8 @@ impl<T: Value> Value for Vec<T> {
     }
 
     fn get(from: &mut Reader<'_>) -> Taken<Self> {
-        let count = usize::get(from)?;
-        // Grow as items are decoded, instead of trusting the declared count.
-        let mut items = Self::new();
-        for _ in 0..count {
-            items.push(T::get(from)?);
-        }
-        Ok(items)
+        // The list grows as items are decoded, instead of trusting the declared count.
+        (0..usize::get(from)?).map(|_| T::get(from)).collect()
     }
 }
 
@@ -353,7 +347,46 @@ fields! {
     Restored { marks, alive, failed, lost, seen }
 }
 
-macro_rules! numbers {
+/// Encodes an enum as the number of its variant, followed by that variant's fields. A number must never change, and a
+/// new variant is a compile error until it has one. The string is the error for an unknown number. An `else` row names
+/// the function that encodes the remaining variants, optionally followed by their shared number and its decoder.
+macro_rules! variants {
+    ($($name:ident, $unknown:literal {
+        $($number:literal $variant:ident $({ $($field:ident),+ })? $(($item:ident))?),+
+        $(, else $others:pat => $put:ident $(, $shared:literal => $get:ident)?)? $(,)?
+    })+) => {$(
+        impl Value for $name {
+            fn put(&self, out: &mut Vec<u8>) {
+                match self {
+                    $(Self::$variant $({ $($field),+ })? $(($item))? => {
+                        out.push($number);
+                        $($($field.put(out);)+)?
+                        $($item.put(out);)?
+                    })+
+                    $($others => {
+                        $(out.push($shared);)?
+                        $put(self, out);
+                    })?
+                }
+            }
+
+            fn get(from: &mut Reader<'_>) -> Taken<Self> {
+                match from.byte()? {
+                    $($number => {
+                        $($(let $field = Value::get(from)?;)+)?
+                        $(let $item = Value::get(from)?;)?
+                        Ok(Self::$variant $({ $($field),+ })? $(($item))?)
+                    })+
+                    $($($shared => $get(from),)?)?
+                    _ => malformed($unknown),
+                }
+            }
+        }
+    )+};
+}
+pub(super) use variants;
+
+macro_rules! newtypes {
     ($($name:ident),*) => {$(
         impl Value for $name {
             fn put(&self, out: &mut Vec<u8>) {
@@ -361,9 +394,9 @@ macro_rules! numbers {
             }
 
             fn get(from: &mut Reader<'_>) -> Taken<Self> {
-                u64::get(from).map(Self)
+                Value::get(from).map(Self)
             }
         }
     )*};
 }
-numbers!(StreamId, QueryId, QueryToken);
+newtypes!(Capabilities, Entropy, StreamId, QueryId, QueryToken);

@@ -35,8 +35,8 @@ impl Role {
     }
 
     /// Decodes a layer's message to the application, and the role that may follow it.
-    pub(crate) fn after<T: Wire>(told: &Bytes) -> Result<(T, Option<Self>), DecodeError> {
-        let reader = &mut Reader::of(told);
+    pub(crate) fn after<T: Wire>(encoded: &Bytes) -> Result<(T, Option<Self>), DecodeError> {
+        let reader = &mut Reader::of(encoded);
         Ok((T::read(reader, "notification")?, Last::<Plain>::read(reader, "role")?))
     }
 }

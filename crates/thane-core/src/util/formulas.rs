@@ -7,6 +7,11 @@ pub(crate) fn retransmit_limit(mult: u32, n: usize) -> u32 {
     mult * ceil_log10_of_next(n)
 }
 
+/// The next delay of an exponential backoff. The delay after zero is `min`.
+pub(crate) fn backoff(previous: Duration, min: Duration, max: Duration) -> Duration {
+    (previous * 2).clamp(min, max)
+}
+
 /// The minimum suspicion timeout in a cluster of `n` members. (memberlist: `util.go`, suspicionTimeout.)
 pub(crate) fn suspicion_timeout(mult: u32, n: usize, interval: Duration) -> Duration {
     let scale_thousandths = (1000.0 * (n.max(1) as f64).log10().max(1.0)).floor() as u128;

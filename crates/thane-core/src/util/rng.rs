@@ -1,5 +1,7 @@
 //! The node's only source of randomness, seeded by the driver.
 
+use std::time::Duration;
+
 use rand_chacha::ChaCha12Rng;
 use rand_core::{Rng as _, SeedableRng as _};
 
@@ -52,6 +54,11 @@ impl Rng {
     /// Uniform in `[0, 1)`.
     pub(crate) fn unit(&mut self) -> f64 {
         (self.u64() >> 11) as f64 / (1u64 << 53) as f64
+    }
+
+    /// Varies a delay by up to a quarter, so that nodes started together do not retry together.
+    pub(crate) fn jitter(&mut self, delay: Duration) -> Duration {
+        delay.mul_f64(0.75 + 0.5 * self.unit())
     }
 
     /// The generator's contribution to a nonce; [`crate::gossip::nonces`] completes it.

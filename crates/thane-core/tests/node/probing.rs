@@ -450,6 +450,19 @@ fn a_member_that_loses_only_packets_stays_alive_in_its_cluster() {
     assert!(net.nodes[0].node.counters().probes_answered_by_tcp_only > 0);
 }
 
+#[test]
+fn a_member_that_only_relays_can_reach_is_noticed_until_the_link_works_again() {
+    let mut net = Net::joined(3);
+    let indirect = |net: &Net| ["n1", "n2"].map(|name| net.nodes[0].node.is_reached_only_indirectly(name));
+    net.lost_between = Some((net.addr(0), net.addr(2)));
+    net.run(ms(40_000));
+    assert!(net.all_see(3));
+    assert_eq!(indirect(&net), [false, true]);
+    net.lost_between = None;
+    net.run(ms(5000));
+    assert_eq!(indirect(&net), [false, false]);
+}
+
 // ---- the other side ----
 
 #[test]

@@ -13,12 +13,12 @@ use crate::query::Transport;
 use crate::zone::{Settings, SettingsError, Zone};
 
 /// Long enough to open a link with a round trip of 3 s. A call to an unreachable cell fails sooner.
-const PATIENCE: Duration = Duration::from_secs(10);
+const CALL_TIMEOUT: Duration = Duration::from_secs(10);
 
 /// Forwards the query unchanged, prefixed by a byte for its transport, which determines the maximum response size.
 pub(super) async fn ask(cells: &Cells, cell: &str, question: &[u8], transport: Transport) -> Option<Vec<u8>> {
     let request = [&[u8::from(transport == Transport::Tcp)], question].concat();
-    let answer = cells.call_repeatable(cell, service::DNS, request, PATIENCE).await;
+    let answer = cells.call_repeatable(cell, service::DNS, request, CALL_TIMEOUT).await;
     let answer =
         answer.inspect_err(|error| tracing::debug!(target: "agent.dns", "cannot query cell {cell}: {error}"));
     answer.ok().map(Vec::from)

@@ -16,7 +16,7 @@ use crate::reply::Reply;
 use crate::zone::{Settings, Zone};
 
 /// Maximum time for a failover. Resolvers give up after five seconds.
-const PATIENCE: Duration = Duration::from_secs(4);
+const FAILOVER_TIMEOUT: Duration = Duration::from_secs(4);
 
 /// Returns the address that a resolver has passed on for its client. (RFC 7871.)
 pub(super) fn client_subnet(question: &[u8]) -> Option<IpAddr> {
@@ -34,7 +34,7 @@ pub(super) async fn reply(
     (catalog, zone): (&Catalog, &Zone),
 ) -> (Reply, Zone) {
     let mut options = Options::default();
-    (options.origin, options.patience) = (origin, PATIENCE);
+    (options.origin, options.patience) = (origin, FAILOVER_TIMEOUT);
     let executed = async {
         let prepared = queries.resolve(name).await?;
         let reader = prepared.definition.principal_for(principal)?;

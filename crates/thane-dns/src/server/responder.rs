@@ -159,18 +159,18 @@ impl Responder {
 
     /// Waits for the views that a query needs, and returns whether they have loaded in time.
     async fn load(&self, query: &Query) -> bool {
-        let (patience, begun) = (self.zone.settings.patience, Instant::now());
+        let (limit, begun) = (self.zone.settings.patience, Instant::now());
         if let Some(cells) = &self.cells
             && let Some(cell) = other_datacenter(&query.name, &self.zone)
         {
-            let is_loaded = cells.loaded_within(patience).await.is_ok();
+            let is_loaded = cells.loaded_within(limit).await.is_ok();
             if cells.get(&cell).is_some() {
                 return true;
             } else if !is_loaded {
                 return false;
             }
         }
-        self.catalog.loaded_within(patience.saturating_sub(begun.elapsed())).await.is_ok()
+        self.catalog.loaded_within(limit.saturating_sub(begun.elapsed())).await.is_ok()
     }
 
     pub(super) async fn finish(&self, mut unfinished: Unfinished, origin: Origin) -> Vec<u8> {

@@ -2,8 +2,8 @@
 //! requests get an error that suggests an alternative.
 
 use axum::Router;
-use axum::http::{Method, StatusCode};
-use axum::response::{IntoResponse, Response};
+use axum::http::Method;
+use axum::response::Response;
 use axum::routing::{any, get};
 
 use super::blocking;
@@ -27,17 +27,13 @@ const ABSENT: [(&str, &str); 4] = [
 
 pub(crate) fn routes() -> Router<Api> {
     let routes = Router::new()
-        .route("/v1/agent/monitor", any(async || absent(NO_LOG)))
-        .route("/v1/connect/intentions", get(empty).fallback(async || absent(NO_MESH)))
-        .route("/v1/config", any(async || absent(NO_ENTRIES)))
+        .route("/v1/agent/monitor", any(async || ApiError::not_implemented(NO_LOG)))
+        .route("/v1/connect/intentions", get(empty).fallback(async || ApiError::not_implemented(NO_MESH)))
+        .route("/v1/config", any(async || ApiError::not_implemented(NO_ENTRIES)))
         .route("/v1/config/{*name}", any(entries));
     ABSENT.into_iter().fold(routes, |routes, (path, reason)| {
-        routes.route(&format!("/v1/{path}/{{*rest}}"), any(async move || absent(reason)))
+        routes.route(&format!("/v1/{path}/{{*rest}}"), any(async move || ApiError::not_implemented(reason)))
     })
-}
-
-fn absent(reason: &str) -> ApiError {
-    ApiError::new(StatusCode::NOT_IMPLEMENTED, reason)
 }
 
 async fn empty() -> Result<Response, ApiError> {
@@ -45,9 +41,9 @@ async fn empty() -> Result<Response, ApiError> {
 }
 
 /// Thane has no configuration entries of any kind.
-async fn entries(method: Method, Name(name): Name) -> Response {
+async fn entries(method: Method, Name(name): Name) -> Result<Response, ApiError> {
     let is_list = method == Method::GET && !name.contains('/');
-    if is_list { empty().await.into_response() } else { absent(NO_ENTRIES).into_response() }
+    if is_list { empty().await } else { Err(ApiError::not_implemented(NO_ENTRIES)) }
 }
 
 #[cfg(test)]

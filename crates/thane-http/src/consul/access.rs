@@ -13,6 +13,7 @@ use thane::access::{Principal, TokenId, UNKNOWN_TOKEN};
 
 use super::blocking;
 use super::records::node_id;
+use crate::params::ApiRequest;
 use crate::server::Declaration::{Checked, Constant, Lists, Needs, Open};
 use crate::server::DeclaredRoute;
 use crate::{Api, ApiError};
@@ -113,12 +114,11 @@ async fn unsupported(State(api): State<Api>) -> ApiError {
         return disabled();
     }
     let text = "policies and tokens are signed with the operator's key: manage them with thane acl";
-    ApiError::new(StatusCode::NOT_IMPLEMENTED, text)
+    ApiError::not_implemented(text)
 }
 
 async fn own_token(
-    State(api): State<Api>,
-    principal: Principal,
+    ApiRequest { api, principal, .. }: ApiRequest,
     request: Parts,
 ) -> Result<Response, ApiError> {
     if !api.authorizer().is_enforcing() {

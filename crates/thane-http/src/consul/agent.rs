@@ -12,13 +12,13 @@ use axum::http::{HeaderMap, header};
 use axum::response::{IntoResponse as _, Redirect, Response};
 use axum::routing::{get, put};
 use serde_json::json;
-use thane::access::{Kind, Principal};
+use thane::access::Kind;
 use thane::{Member, Status};
 
 use super::blocking;
 use super::consistent::status;
 use super::records::node_id;
-use crate::params::Name;
+use crate::params::{ApiRequest, Name};
 use crate::{Api, ApiError, KeysFrom, Params};
 
 pub(crate) fn routes() -> Router<Api> {
@@ -156,7 +156,7 @@ async fn version(State(api): State<Api>) -> Result<Response, ApiError> {
     )
 }
 
-async fn members(State(api): State<Api>, principal: Principal, params: Params) -> Result<Response, ApiError> {
+async fn members(ApiRequest { api, principal, params, .. }: ApiRequest) -> Result<Response, ApiError> {
     if params.has("wan") {
         return blocking::json(&wan::members(&api, &principal).await?);
     }

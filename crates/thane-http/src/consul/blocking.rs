@@ -128,11 +128,15 @@ struct Wanted {
 impl Wanted {
     /// Returns `None` if the request does not block.
     fn read(params: &Params) -> Result<Option<Self>, ApiError> {
-        let index = params.get("index").filter(|it| !it.is_empty()).map(str::parse);
-        let index = index.transpose().map_err(|_malformed| ApiError::bad_request("Invalid index"))?;
-        let wait = wait(params)?;
-        Ok(index.filter(|index| *index > 0).map(|index| Self { index, wait }))
+        let (index, wait) = (known_index(params)?, wait(params)?);
+        Ok((index > 0).then_some(Self { index, wait }))
     }
+}
+
+/// Reads the index that the client already has, which is 0 if the request does not block.
+pub(crate) fn known_index(params: &Params) -> Result<u64, ApiError> {
+    let index = params.nonempty("index").map_or(Ok(0), str::parse);
+    index.map_err(|_malformed| ApiError::bad_request("Invalid index"))
 }
 
 /// Reads the maximum wait of a request. As in Consul, zero or less selects the default.
@@ -140,7 +144,7 @@ impl Wanted {
 /// # Errors
 /// If the parameter is malformed.
 pub(crate) fn wait(params: &Params) -> Result<Duration, ApiError> {
-    let Some(text) = params.get("wait").filter(|text| !text.is_empty()) else { return Ok(WAIT_DEFAULT) };
+    let Some(text) = params.nonempty("wait") else { return Ok(WAIT_DEFAULT) };
     let signed =
         || duration::nanoseconds(text).map(|nanos| Duration::from_nanos(nanos.max(0).cast_unsigned()));
     let wait = parse_duration(text).map_or_else(signed, Ok);
@@ -183,7 +187,7 @@ pub(crate) async fn respond(
     }
     // The index may come from a member that learned of this change earlier, or it may belong to the previous change.
     let is_doubtful = time_of(known) < answer.changed;
-    let wait = if is_doubtful { wait.min(DOUBTFUL_WAIT) } else { wait + wait / SPREAD * spread() / 64 };
+    let wait = if is_doubtful { wait.min(DOUBTFUL_WAIT) } else { with_spread(wait) };
     let until = Instant::now() + wait;
     let hash = answer.hash;
     drop(answer);
@@ -238,11 +242,11 @@ pub(crate) fn json(value: &impl Serialize) -> Result<Response, ApiError> {
     Ok(([(header::CONTENT_TYPE, HeaderValue::from_static(JSON))], size::json(value)?).into_response())
 }
 
-/// Returns a number from 0 to 63. Consecutive calls spread evenly over that range.
-pub(crate) fn spread() -> u32 {
+/// Adds jitter to a wait, in 64 steps. Consecutive calls spread evenly over that range.
+pub(crate) fn with_spread(wait: Duration) -> Duration {
     static NEXT: AtomicU32 = AtomicU32::new(0);
     // 39 is close to the golden ratio of 64.
-    NEXT.fetch_add(39, Ordering::Relaxed) % 64
+    wait + wait / SPREAD * (NEXT.fetch_add(39, Ordering::Relaxed) % 64) / 64
 }
 
 /// Milliseconds since 1970.

@@ -1,7 +1,9 @@
 //! Recent responses, so that clients with the same request share one body and the work of building it.
 
 use std::collections::BTreeMap;
-use std::sync::{Mutex, MutexGuard, PoisonError};
+use std::sync::Mutex;
+
+use thane::sync::lock;
 
 use super::blocking::Answer;
 
@@ -14,28 +16,18 @@ const BYTES_MAX: usize = 32 << 20;
 const SHARED_BYTES_MIN: usize = 16 << 10;
 
 /// The latest response to each request, with the version `V` of the data that it was built from.
-#[derive(Debug)]
+#[derive(Debug, Default)]
 pub(crate) struct Cache<V>(Mutex<Entries<V>>);
 
-#[derive(Debug)]
+#[derive(Debug, Default)]
 struct Entries<V> {
     by_request: BTreeMap<Box<str>, (Option<V>, Answer)>,
     bytes: usize,
 }
 
-impl<V> Default for Cache<V> {
-    fn default() -> Self {
-        Self(Mutex::new(Entries { by_request: BTreeMap::new(), bytes: 0 }))
-    }
-}
-
 impl<V: Copy + PartialEq> Cache<V> {
-    fn lock(&self) -> MutexGuard<'_, Entries<V>> {
-        self.0.lock().unwrap_or_else(PoisonError::into_inner)
-    }
-
     pub(crate) fn get(&self, request: &str, version: V) -> Option<Answer> {
-        let entries = self.lock();
+        let entries = lock(&self.0);
         let (cached, answer) = entries.by_request.get(request)?;
         (*cached == Some(version)).then(|| answer.clone())
     }
@@ -47,7 +39,7 @@ impl<V: Copy + PartialEq> Cache<V> {
             return answer;
         }
         let size = |answer: &Answer| request.len() + answer.payload.size();
-        let mut entries = self.lock();
+        let mut entries = lock(&self.0);
         if let Some((former_version, former)) = entries.by_request.remove(request) {
             entries.bytes -= size(&former);
             if former.payload == answer.payload {

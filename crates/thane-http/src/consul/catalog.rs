@@ -16,7 +16,7 @@ use super::fingerprint::Fingerprint;
 use super::reads::{self, Found, Read};
 use super::records::{CatalogEntry, NodeEntry, ServiceEntry};
 use super::selection::{Near, Selection};
-use crate::params::Name;
+use crate::params::{Name, ensure_given};
 use crate::{Api, ApiError};
 
 pub(crate) fn routes() -> Router<Api> {
@@ -60,13 +60,8 @@ async fn services(State(api): State<Api>, read: Read) -> Result<Response, ApiErr
     let find = |index: &Index| {
         let mut names: BTreeMap<&str, Vec<&str>> = BTreeMap::new();
         for instance in index.services().flat_map(|(_, instances)| instances) {
-            let is_wanted = selection.has_with_any_tags(instance)
-                && (filter.is_none()
-                    || reads::fits(
-                        filter.as_ref(),
-                        &CatalogEntry::new(index, instance, &api.settings().datacenter),
-                    )?);
-            if is_wanted {
+            let entry = || CatalogEntry::new(index, instance, &api.settings().datacenter);
+            if selection.has_with_any_tags(instance) && reads::fits(filter.as_ref(), entry)? {
                 let tags = names.entry(&instance.service.name).or_default();
                 tags.extend(instance.service.tags.iter().map(String::as_str));
             }
@@ -85,9 +80,7 @@ async fn services(State(api): State<Api>, read: Read) -> Result<Response, ApiErr
 }
 
 async fn service(State(api): State<Api>, Name(name): Name, mut read: Read) -> Result<Response, ApiError> {
-    if name.is_empty() {
-        return Err(ApiError::bad_request("Missing service name"));
-    }
+    ensure_given(&name, "service name")?;
     let selection = Selection::read(&read.params, &read.principal);
     let filter = reads::filter(&read.params, &fields::CATALOG_SERVICE)?;
     let near = Near::read(&api, &mut read).await;
@@ -95,12 +88,8 @@ async fn service(State(api): State<Api>, Name(name): Name, mut read: Read) -> Re
         let mut found: Vec<_> = index.service(&name).filter(|instance| selection.has(instance)).collect();
         near.sort(&mut found, |it| &it.node);
         let datacenter = &api.settings().datacenter;
-        Found::list(
-            found
-                .into_iter()
-                .map(|instance| (digest(instance), CatalogEntry::new(index, instance, datacenter))),
-            filter.as_ref(),
-        )
+        let entry = |instance| (digest(instance), CatalogEntry::new(index, instance, datacenter));
+        Found::list(found.into_iter().map(entry), filter.as_ref())
     };
     read.respond(&api, &[Subject::service(&name)], find).await
 }
@@ -137,9 +126,7 @@ enum Form {
 }
 
 async fn node(api: Api, name: String, read: Read, form: Form) -> Result<Response, ApiError> {
-    if name.is_empty() {
-        return Err(ApiError::bad_request("Missing node name"));
-    }
+    ensure_given(&name, "node name")?;
     let filter = reads::filter(&read.params, &fields::SERVICE)?;
     let find = |index: &Index| {
         let Some(node) = index.node(&name).filter(|node| read.principal.sees(Kind::Node, &node.name)) else {
@@ -152,7 +139,7 @@ async fn node(api: Api, name: String, read: Read, form: Form) -> Result<Response
         // appears only on servers.
         for instance in index.on_node(node).filter(|instance| !instance.service.is_agent_api()) {
             let entry = ServiceEntry::listed(instance);
-            if read.principal.sees_instance(instance) && reads::fits(filter.as_ref(), &entry)? {
+            if read.principal.sees_instance(instance) && reads::fits(filter.as_ref(), || &entry)? {
                 hash = hash.number(instance.digest);
                 services.insert(&*instance.service.id, entry);
             }

@@ -9,7 +9,6 @@ mod sessions;
 pub(super) mod status;
 mod transactions;
 
-use std::sync::Weak;
 use std::time::Duration;
 
 use axum::Router;
@@ -19,21 +18,16 @@ use thane::Freshness;
 use thane::consistent::{ConsistentError, ConsistentKv, ConsistentStore, Scope, Why};
 use tokio::time::{Instant, sleep_until};
 
-pub(super) use self::sessions::ensure_session_names_node;
-use super::blocking::{self, Answer};
+pub(super) use self::sessions::{ensure_session_names_node, watch_checks};
+use super::blocking::{self, Answer, with_spread};
 use super::payload::{KNOWN_LEADER, LAST_CONTACT, Payload};
-use crate::{Api, ApiError, Params, Parts};
+use crate::{Api, ApiError, Params};
 
 /// The header that reports how current a response is.
 pub(crate) const CONSISTENCY: HeaderName = HeaderName::from_static("x-consul-effective-consistency");
 
 pub(crate) fn routes() -> Router<Api> {
     Router::new().merge(keys::routes()).merge(sessions::routes()).merge(transactions::routes())
-}
-
-/// Invalidates this agent's sessions when one of their checks becomes critical.
-pub(crate) async fn watch_checks(api: Weak<Parts>) {
-    sessions::watch_checks(api).await;
 }
 
 async fn keys_of(api: &Api) -> Result<ConsistentKv, ApiError> {
@@ -68,7 +62,7 @@ enum Mode {
 
 impl Mode {
     fn read(params: &Params) -> Result<Self, ApiError> {
-        let age_max = params.get("max_stale").filter(|it| !it.is_empty()).map(|text| {
+        let age_max = params.nonempty("max_stale").map(|text| {
             let invalid = || ApiError::bad_request(format!("Invalid max_stale value {text:?}"));
             if text == "0" { Ok(Duration::ZERO) } else { blocking::parse_duration(text).ok_or_else(invalid) }
         });
@@ -101,11 +95,7 @@ async fn respond(
     request: Option<&str>,
     read: impl Fn(&ConsistentStore) -> Result<Payload, ApiError> + Send,
 ) -> Result<Response, ApiError> {
-    let known: u64 = match params.get("index").filter(|it| !it.is_empty()).map(str::parse) {
-        None => 0,
-        Some(Ok(index)) => index,
-        Some(Err(_)) => return Err(ApiError::bad_request("Invalid index")),
-    };
+    let known = blocking::known_index(params)?;
     let (mode, until) = (Mode::read(params)?, Instant::now() + with_spread(blocking::wait(params)?));
     let kv = keys_of(api).await?;
     let mut changes = (known > 0).then(|| kv.changes(scope.clone()));
@@ -191,9 +181,4 @@ fn add_freshness(
     let is_leader_known = if kv.leader().is_some() { "true" } else { "false" };
     headers.insert(KNOWN_LEADER, HeaderValue::from_static(is_leader_known));
     headers.insert(LAST_CONTACT, (last_contact.as_millis() as u64).into());
-}
-
-/// Adds jitter, so that clients that started together do not all return together.
-fn with_spread(wait: Duration) -> Duration {
-    wait + wait / 16 * blocking::spread() / 64
 }

@@ -3,7 +3,6 @@
 use std::time::Duration;
 
 use axum::Router;
-use axum::extract::State;
 use axum::response::Response;
 use axum::routing::get;
 use serde::Serialize;
@@ -11,8 +10,8 @@ use thane::Coordinate;
 use thane::access::{Kind, Need, Principal};
 
 use super::blocking;
-use crate::params::Name;
-use crate::{Api, ApiError, Params};
+use crate::params::ApiRequest;
+use crate::{Api, ApiError};
 
 /// Coordinates change with each probe. Consul agents send updates at about this interval.
 const PERIOD: Duration = Duration::from_secs(5);
@@ -59,16 +58,11 @@ async fn places(api: &Api, principal: &Principal) -> Vec<Place> {
     coordinates.filter(|(node, _)| principal.sees(Kind::Node, node)).map(place).collect()
 }
 
-async fn nodes(State(api): State<Api>, principal: Principal, params: Params) -> Result<Response, ApiError> {
+async fn nodes(ApiRequest { api, principal, params, .. }: ApiRequest) -> Result<Response, ApiError> {
     blocking::respond_after(&params, PERIOD, places(&api, &principal)).await
 }
 
-async fn node(
-    State(api): State<Api>,
-    principal: Principal,
-    Name(name): Name,
-    params: Params,
-) -> Result<Response, ApiError> {
+async fn node(ApiRequest { api, principal, name, params }: ApiRequest) -> Result<Response, ApiError> {
     principal.require(Need::read(Kind::Node, &name))?;
     let of_node =
         async || places(&api, &principal).await.into_iter().filter(|it| it.node == name).collect::<Vec<_>>();
@@ -80,7 +74,7 @@ async fn node(
     blocking::respond_after(&params, PERIOD, of_node()).await
 }
 
-async fn datacenters(State(api): State<Api>, principal: Principal) -> Result<Response, ApiError> {
+async fn datacenters(ApiRequest { api, principal, .. }: ApiRequest) -> Result<Response, ApiError> {
     let (datacenter, coordinates) = (api.settings().datacenter.as_str(), places(&api, &principal).await);
     blocking::json(&[Area { datacenter, id: "wan", coordinates }])
 }

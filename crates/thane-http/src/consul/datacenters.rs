@@ -5,12 +5,12 @@ use std::time::Duration;
 use axum::Router;
 use axum::body::{Body, to_bytes};
 use axum::extract::Request;
-use axum::http::StatusCode;
 use axum::http::request::Parts;
 use axum::response::{IntoResponse as _, Response};
 use bytes::Bytes;
 use serde::de::{DeserializeOwned, IgnoredAny};
 use serde::{Deserialize, Serialize};
+use thane::Error;
 use thane::access::{Attempt, ClientService, Principal};
 use thane::cells::{BODY_BYTES_MAX, CallError, Cells, RESPONSE_BYTES_MAX, Serving, service};
 use tower_service::Service as _;
@@ -22,7 +22,7 @@ use crate::{Api, ApiError, KeysFrom, Params};
 
 /// The timeout of a forwarded request, which is longer than any blocking query. An unresponsive cell is still detected
 /// within seconds.
-const PATIENCE: Duration = Duration::from_secs(660);
+const FORWARD_TIMEOUT: Duration = Duration::from_secs(660);
 /// The paths on which Consul ignores `dc`, even if the datacenter does not exist.
 const AGENT_LOCAL: [&str; 4] =
     ["/v1/agent/", "/v1/catalog/datacenters", "/v1/coordinate/datacenters", "/v1/event/list"];
@@ -64,14 +64,15 @@ struct ResponseHead {
 }
 
 /// Encodes a line of JSON, followed by the unmodified body.
-fn encode(head: &impl Serialize, body: &[u8]) -> Result<Bytes, String> {
-    let head = serde_json::to_vec(head).map_err(|error| error.to_string())?;
-    Ok([&head[..], b"\n", body].concat().into())
+fn encode(head: &impl Serialize, body: &[u8]) -> Bytes {
+    // A head consists of strings and numbers, which always have a JSON form.
+    [&serde_json::to_vec(head).unwrap_or_default()[..], b"\n", body].concat().into()
 }
 
-fn decode<H: DeserializeOwned>(message: &Bytes) -> Result<(H, Body), String> {
-    let end = message.iter().position(|byte| *byte == b'\n').ok_or("a forwarded message has no header")?;
-    let head = serde_json::from_slice(&message[..end]).map_err(|error| error.to_string())?;
+fn decode<H: DeserializeOwned>(message: &Bytes) -> Result<(H, Body), Error> {
+    let end = message.iter().position(|byte| *byte == b'\n');
+    let end = end.ok_or_else(|| Error::internal("a forwarded message has no header"))?;
+    let head = serde_json::from_slice(&message[..end]).map_err(|error| Error::internal(error.to_string()))?;
     Ok((head, message.slice(end + 1..).into()))
 }
 
@@ -97,12 +98,11 @@ pub(super) async fn get(
     cells: &Cells,
     cell: &str,
     uri: String,
-    patience: Duration,
-) -> Result<(u16, Body), thane::Error> {
-    let message = encode(&RequestHead { method: "GET".to_owned(), uri, is_fallback: true }, &[])
-        .map_err(thane::Error::internal)?;
-    let response = cells.call_repeatable(cell, service::HTTP, message, patience).await?;
-    let (ResponseHead { status, .. }, body) = decode(&response).map_err(thane::Error::internal)?;
+    timeout: Duration,
+) -> Result<(u16, Body), Error> {
+    let message = encode(&RequestHead { method: "GET".to_owned(), uri, is_fallback: true }, &[]);
+    let response = cells.call_repeatable(cell, service::HTTP, message, timeout).await?;
+    let (ResponseHead { status, .. }, body) = decode(&response)?;
     Ok((status, body))
 }
 
@@ -115,10 +115,14 @@ impl Api {
         Ok([own.clone()].into_iter().chain(others).collect())
     }
 
+    /// The datacenter that a request names, unless it is this agent's own.
+    pub(super) fn named_datacenter<'a>(&self, params: &'a Params) -> Option<&'a str> {
+        params.nonempty("dc").filter(|name| *name != self.settings().datacenter)
+    }
+
     /// Waits for the directory of cells to load, if a request names a datacenter that the directory does not list yet.
     pub(crate) async fn find_datacenter(&self, params: &Params) -> Result<(), ApiError> {
-        let name = params.get("dc").filter(|name| !name.is_empty() && *name != self.settings().datacenter);
-        let Some(name) = name else { return Ok(()) };
+        let Some(name) = self.named_datacenter(params) else { return Ok(()) };
         let cells = self.node().cells();
         if cells.get(name).is_none()
             && let Err(loading) = Box::pin(cells.loaded()).await
@@ -131,8 +135,7 @@ impl Api {
 
     /// The other cell that has to answer a request, if any.
     pub(crate) fn other_datacenter(&self, path: &str, params: &Params) -> Result<Option<String>, ApiError> {
-        let Some(name) = params.get("dc").filter(|it| !it.is_empty() && *it != self.settings().datacenter)
-        else {
+        let Some(name) = self.named_datacenter(params) else {
             return Ok(None);
         };
         if AGENT_LOCAL.iter().any(|prefix| path.starts_with(prefix)) {
@@ -156,10 +159,7 @@ impl Api {
         // A client that this agent would refuse must not gain access through the other cell's anonymous policy.
         principal.require_policy()?;
         let body = to_bytes(body, BODY_BYTES_MAX).await.map_err(|_too_long_or_broken| {
-            ApiError::new(
-                StatusCode::PAYLOAD_TOO_LARGE,
-                "A request to another datacenter is limited to 1 MiB",
-            )
+            ApiError::too_large("A request to another datacenter is limited to 1 MiB")
         })?;
         ensure_session_names_node(request.uri.path(), &body)?;
         // Other cells receive the client's identity, but never its secret token.
@@ -171,15 +171,14 @@ impl Api {
                 uri: uri.clone(),
                 is_fallback: attempt == Attempt::Fallback,
             };
-            // Strings always have a JSON form.
-            encode(&head, &body).unwrap_or_default()
+            encode(&head, &body)
         };
         let cells = self.node().cells();
         let service = ClientService::HTTP
             .repeatable(request.method.is_safe())
             .for_locks(self.is_consistent(request.uri.path()));
         let answer =
-            cells.call_as(principal, cell, service, message, PATIENCE).await.map_err(
+            cells.call_as(principal, cell, service, message, FORWARD_TIMEOUT).await.map_err(
                 |error| match error {
                     CallError::Unreached(reason) => {
                         ApiError::internal(format!("No path to datacenter: {reason}"))
@@ -205,7 +204,8 @@ impl Api {
             move |principal, message| {
                 let (api, routes) = (api.clone(), routes.clone());
                 async move {
-                    let (RequestHead { method, uri, is_fallback }, body) = decode(&message)?;
+                    let (RequestHead { method, uri, is_fallback }, body) =
+                        decode(&message).map_err(|error| error.to_string())?;
                     if is_fallback && api.authorizer().is_enforcing() {
                         return Err(Attempt::FALLBACK_REFUSED.to_owned());
                     }
@@ -231,7 +231,7 @@ impl Api {
                         .filter_map(|(name, it)| Some((name.to_string(), it.to_str().ok()?.to_owned())));
                     let head = ResponseHead { status: parts.status.as_u16(), headers: headers.collect() };
                     // Identical requests share one cached body, so it is not copied.
-                    Ok(vec![encode(&head, &[])?, body])
+                    Ok(vec![encode(&head, &[]), body])
                 }
             },
         )
@@ -245,7 +245,7 @@ impl Api {
     async fn respond_to_cell(
         &self,
         mut routes: Router,
-        principal: Result<Principal, thane::Error>,
+        principal: Result<Principal, Error>,
         mut request: Request,
     ) -> Result<Response, ApiError> {
         let (method, path) = (request.method(), request.uri().path());

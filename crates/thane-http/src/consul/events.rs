@@ -9,12 +9,10 @@ mod tests;
 use std::time::Duration;
 
 use axum::Router;
-use axum::extract::State;
-use axum::http::StatusCode;
 use axum::response::Response;
 use axum::routing::{get, put};
 use serde::Serialize;
-use thane::access::{Kind, Need, Principal};
+use thane::access::{Kind, Need};
 use thane::{Coalesce, CommandError};
 use tokio::time::{Instant, timeout_at};
 
@@ -24,8 +22,8 @@ pub(crate) use self::recent::Recent;
 pub use self::target::event_for;
 use self::target::{Target, fired};
 use super::blocking::{self, Changes};
-use crate::params::{Content, Name};
-use crate::{Api, ApiError, Params};
+use crate::params::{ApiRequest, Content, ensure_given};
+use crate::{Api, ApiError};
 
 /// How long a query waits for the event that its index refers to, if that event has not reached this member. The delay
 /// also keeps a client that alternates between members from spinning.
@@ -56,19 +54,14 @@ struct Fired {
 }
 
 async fn fire(
-    State(api): State<Api>,
-    principal: Principal,
-    Name(name): Name,
-    params: Params,
+    ApiRequest { api, principal, name, params }: ApiRequest,
     Content(payload): Content,
 ) -> Result<Response, ApiError> {
-    if name.is_empty() {
-        return Err(ApiError::bad_request("Missing name"));
-    }
+    ensure_given(&name, "name")?;
     principal.require(Need::send_event(&name))?;
     if name == REMOTE_EXEC {
         let text = "Thane has no remote execution: to run a command on other members, use thane query with an event handler";
-        return Err(ApiError::new(StatusCode::NOT_IMPLEMENTED, text));
+        return Err(ApiError::not_implemented(text));
     }
     let target = Target::read(&params)?;
     let (sent_name, sent) = target.enclose(&name, payload.clone())?;
@@ -76,17 +69,16 @@ async fn fire(
     let ltime = sending.await.map_err(|refused| match refused {
         CommandError::UserEventTooLarge { .. }
         | CommandError::EncodedUserEventTooLarge { .. }
-        | CommandError::NeverFits { .. } => ApiError::new(StatusCode::PAYLOAD_TOO_LARGE, refused.to_string()),
+        | CommandError::NeverFits { .. } => ApiError::too_large(refused.to_string()),
         other => ApiError::internal(other),
     })?;
     blocking::json(&fired(&sent_name, &sent, ltime))
 }
 
 /// Unlike other indexes, an event's index is fixed by its [ID](id), so this query does not use [`blocking::respond`].
-async fn list(State(api): State<Api>, principal: Principal, params: Params) -> Result<Response, ApiError> {
+async fn list(ApiRequest { api, principal, params, .. }: ApiRequest) -> Result<Response, ApiError> {
     let name = params.get("name").unwrap_or_default();
-    let known = params.get("index").filter(|text| !text.is_empty()).map_or(Ok(0), str::parse);
-    let known = known.map_err(|_malformed| ApiError::bad_request("Invalid index"))?;
+    let known = blocking::known_index(&params)?;
     let (start, wait) = (Instant::now(), blocking::wait(&params)?);
     let is_wanted = |event: &str| (name.is_empty() || event == name) && principal.sees(Kind::Event, event);
     let mut changes = api.events().watch();

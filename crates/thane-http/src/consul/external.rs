@@ -267,11 +267,7 @@ pub async fn answer_members(node: thane::Node, registry: Registry) {
 async fn answer(node: &thane::Node, registry: &Registry, call: &Call) -> Result<(), ApiError> {
     let (first, body) = call.body.split_first().unwrap_or((&0, &[]));
     let action = [Action::Register, Action::Deregister].into_iter().find(|action| *action as u8 == *first);
-    let unknown = || {
-        ApiError::new(
-            StatusCode::NOT_IMPLEMENTED,
-            "this node's agent is too old to support the request; upgrade it",
-        )
-    };
+    let unknown =
+        || ApiError::not_implemented("this node's agent is too old to support the request; upgrade it");
     apply(node, registry, action.ok_or_else(unknown)?, request::catalog_change(body)?).await
 }

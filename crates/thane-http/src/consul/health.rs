@@ -12,7 +12,7 @@ use super::fingerprint::Fingerprint;
 use super::reads::{self, Found, Read};
 use super::records::{CheckEntry, HealthEntry};
 use super::selection::{Near, Selection};
-use crate::params::Name;
+use crate::params::{Name, ensure_given};
 use crate::{Api, ApiError};
 
 pub(crate) fn routes() -> Router<Api> {
@@ -38,9 +38,7 @@ pub(crate) fn digest(instance: &Instance) -> u64 {
 }
 
 async fn service(State(api): State<Api>, Name(name): Name, mut read: Read) -> Result<Response, ApiError> {
-    if name.is_empty() {
-        return Err(ApiError::bad_request("Missing service name"));
-    }
+    ensure_given(&name, "service name")?;
     let selection = Selection::read(&read.params, &read.principal);
     let only_passing = read.params.flag("passing")?.unwrap_or(false);
     let filter = reads::filter(&read.params, &fields::INSTANCE)?;
@@ -52,12 +50,8 @@ async fn service(State(api): State<Api>, Name(name): Name, mut read: Read) -> Re
         let mut found: Vec<_> = index.service(&name).filter(is_wanted).collect();
         near.sort(&mut found, |it| &it.node);
         let datacenter = &api.settings().datacenter;
-        Found::list(
-            found
-                .into_iter()
-                .map(|instance| (digest(instance), HealthEntry::new(index, instance, datacenter))),
-            filter.as_ref(),
-        )
+        let entry = |instance| (digest(instance), HealthEntry::new(index, instance, datacenter));
+        Found::list(found.into_iter().map(entry), filter.as_ref())
     };
     read.respond(&api, &[Subject::service(&name)], find).await
 }
@@ -93,9 +87,7 @@ fn of_service<'a>(index: &'a Index, instance: &'a Instance) -> impl Iterator<Ite
 }
 
 async fn checks(State(api): State<Api>, Name(name): Name, mut read: Read) -> Result<Response, ApiError> {
-    if name.is_empty() {
-        return Err(ApiError::bad_request("Missing service name"));
-    }
+    ensure_given(&name, "service name")?;
     let selection = Selection::read(&read.params, &read.principal);
     let filter = reads::filter(&read.params, &fields::CHECK)?;
     let near = Near::read(&api, &mut read).await;
@@ -109,9 +101,7 @@ async fn checks(State(api): State<Api>, Name(name): Name, mut read: Read) -> Res
 }
 
 async fn node(State(api): State<Api>, Name(name): Name, read: Read) -> Result<Response, ApiError> {
-    if name.is_empty() {
-        return Err(ApiError::bad_request("Missing node name"));
-    }
+    ensure_given(&name, "node name")?;
     let filter = reads::filter(&read.params, &fields::CHECK)?;
     let find = |index: &Index| {
         let node = index.node(&name).filter(|node| read.principal.sees(Kind::Node, &node.name));
@@ -129,9 +119,7 @@ async fn node(State(api): State<Api>, Name(name): Name, read: Read) -> Result<Re
 }
 
 async fn state(State(api): State<Api>, Name(state): Name, mut read: Read) -> Result<Response, ApiError> {
-    if state.is_empty() {
-        return Err(ApiError::bad_request("Missing check state"));
-    }
+    ensure_given(&state, "check state")?;
     let health = Health::parse(&state);
     let selection = Selection::read(&read.params, &read.principal);
     let filter = reads::filter(&read.params, &fields::CHECK)?;

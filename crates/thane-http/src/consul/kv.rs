@@ -12,7 +12,6 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
 
 use axum::Router;
-use axum::extract::State;
 use axum::http::StatusCode;
 use axum::response::Response;
 use axum::routing::{any, get, put};
@@ -31,8 +30,7 @@ use super::blocking::{self, Answer};
 use super::cache::Cache;
 use super::fingerprint::Fingerprint;
 use super::reads::with_freshness;
-use crate::params::{Content, Name};
-use crate::server::size::json;
+use crate::params::{ApiRequest, Content, ensure_given};
 use crate::{Api, ApiError, Params};
 
 /// Maximum size of a value that clients may write, as in Consul.
@@ -54,7 +52,7 @@ pub(crate) fn routes() -> Router<Api> {
 }
 
 fn no_locks() -> ApiError {
-    ApiError::new(StatusCode::NOT_IMPLEMENTED, NO_LOCKS)
+    ApiError::not_implemented(NO_LOCKS)
 }
 
 /// The state shared by all key requests.
@@ -83,10 +81,9 @@ impl Keys {
 
 fn refused(error: CommandError) -> ApiError {
     match error {
-        CommandError::NoLayer { .. } => ApiError::new(
-            StatusCode::NOT_IMPLEMENTED,
-            "this agent has no keys: it runs with disable_kv; use another agent",
-        ),
+        CommandError::NoLayer { .. } => {
+            ApiError::not_implemented("this agent has no keys: it runs with disable_kv; use another agent")
+        }
         other => ApiError::internal(other),
     }
 }
@@ -113,7 +110,19 @@ pub(crate) enum Wanted<'a> {
 }
 
 impl<'a> Wanted<'a> {
-    pub(crate) fn read(params: &'a Params) -> Self {
+    /// Parses a read, and checks its permission. Lists are filtered instead of refused.
+    pub(crate) fn authorized(params: &'a Params, key: &str, principal: &Principal) -> Result<Self, ApiError> {
+        let wanted = Self::read(params);
+        if wanted.is_one_key() {
+            ensure_given(key, "key name")?;
+            principal.require(Need::read(access::Kind::Key, key))?;
+        } else {
+            principal.require(Need::list(access::Kind::Key, key))?;
+        }
+        Ok(wanted)
+    }
+
+    fn read(params: &'a Params) -> Self {
         if params.has("keys") {
             Self::Names { separator: params.get("separator").unwrap_or_default() }
         } else if params.has("recurse") {
@@ -130,27 +139,18 @@ impl<'a> Wanted<'a> {
         principal.cache_key(format!("{self:?} {key}"))
     }
 
-    /// The permission for this read. Lists are filtered instead of refused.
-    pub(crate) fn need(self, key: &str) -> Need<'_> {
-        if self.is_one_key() {
-            Need::read(access::Kind::Key, key)
-        } else {
-            Need::list(access::Kind::Key, key)
-        }
-    }
-
     pub(crate) const fn is_one_key(self) -> bool {
         matches!(self, Self::Pair | Self::Raw)
     }
 }
 
-/// The permission to delete a key, or all keys with a prefix.
-pub(crate) fn need_to_delete(key: &str, is_tree: bool) -> Need<'_> {
+/// Checks the permission to delete a key, or all keys with a prefix.
+pub(crate) fn authorize_deletion(key: &str, is_tree: bool, principal: &Principal) -> Result<(), ApiError> {
     if is_tree {
-        Need::prefix(access::Kind::Key, key, Level::Write)
-    } else {
-        Need::write(access::Kind::Key, key)
+        return Ok(principal.require(Need::prefix(access::Kind::Key, key, Level::Write))?);
     }
+    ensure_given(key, "key name")?;
+    Ok(principal.require(Need::write(access::Kind::Key, key))?)
 }
 
 /// Whether a request for key names that finds no visible key returns an empty list instead of a 404, as in Consul.
@@ -158,17 +158,8 @@ pub(crate) fn is_listed_when_empty(prefix: &str, principal: &Principal) -> bool 
     prefix.is_empty() && principal.is_restricted()
 }
 
-async fn read(
-    State(api): State<Api>,
-    principal: Principal,
-    Name(key): Name,
-    params: Params,
-) -> Result<Response, ApiError> {
-    let wanted = Wanted::read(&params);
-    if key.is_empty() && wanted.is_one_key() {
-        return Err(ApiError::bad_request("Missing key name"));
-    }
-    principal.require(wanted.need(&key))?;
+async fn read(ApiRequest { api, principal, name: key, params }: ApiRequest) -> Result<Response, ApiError> {
+    let wanted = Wanted::authorized(&params, &key, &principal)?;
     let keys = api.keys();
     let store = keys.store(&api).await?;
     // Subscribe before the first read, so that no change is missed.
@@ -197,39 +188,26 @@ async fn read(
 
 /// Builds the response to a read. Its timestamp is the time of the latest write that it contains.
 fn find(store: &Kv, principal: &Principal, key: &str, wanted: Wanted<'_>) -> Result<Answer, ApiError> {
-    let Found { body, hash, written } = match wanted {
+    let answer = match wanted {
         Wanted::Pair | Wanted::Raw => one(store, key, wanted)?,
         Wanted::Tree => tree(store, principal, key)?,
         Wanted::Names { separator } => listed(store, principal, key, separator)?,
     };
-    let content_type = if wanted == Wanted::Raw { TEXT } else { crate::JSON };
-    let answer = match body {
-        Some(body) => Answer::new(StatusCode::OK, content_type, body, hash, written),
-        None => Answer::nothing(written),
-    };
     Ok(answer.filtered_by(principal))
-}
-
-/// The contents of a response.
-#[derive(Debug, Default)]
-struct Found {
-    /// `None` if no key matches.
-    body: Option<Bytes>,
-    hash: u64,
-    /// The time of the latest write among the existing keys, in milliseconds since 1970.
-    written: u64,
 }
 
 /// A key-value pair in Consul's format.
 #[derive(Debug, Serialize)]
 #[serde(rename_all = "PascalCase")]
-struct Pair<'a> {
-    lock_index: u64,
-    key: &'a str,
-    flags: u64,
-    value: Option<String>,
-    create_index: u64,
-    modify_index: u64,
+pub(super) struct PairDocument<'a> {
+    pub(super) lock_index: u64,
+    pub(super) key: &'a str,
+    pub(super) flags: u64,
+    pub(super) value: Option<String>,
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub(super) session: Option<String>,
+    pub(super) create_index: u64,
+    pub(super) modify_index: u64,
 }
 
 /// Converts a value to bytes, which are all that Consul clients support. The store's other types become JSON.
@@ -252,10 +230,11 @@ fn digest(key: &str, value: &[u8], flags: u64) -> u64 {
     Fingerprint::new().text(key).number(flags).bytes(value).finish()
 }
 
-fn pair<'a>(entry: &'a Entry, value: &[u8], flags: u64) -> Pair<'a> {
+fn pair<'a>(entry: &'a Entry, value: &[u8], flags: u64) -> PairDocument<'a> {
     let hash = digest(&entry.key, value, flags);
-    Pair {
+    PairDocument {
         lock_index: 0,
+        session: None,
         key: &entry.key,
         flags,
         value: (!value.is_empty()).then(|| STANDARD.encode(value)),
@@ -265,18 +244,17 @@ fn pair<'a>(entry: &'a Entry, value: &[u8], flags: u64) -> Pair<'a> {
     }
 }
 
-fn one(store: &Kv, key: &str, wanted: Wanted<'_>) -> Result<Found, ApiError> {
+fn one(store: &Kv, key: &str, wanted: Wanted<'_>) -> Result<Answer, ApiError> {
     let Some(entry) = store.get(key).filter(|entry| !flags::is_companion(&entry.key)) else {
-        return Ok(Found::default());
+        return Ok(Answer::nothing(0));
     };
     let value = shown(&entry.value)?;
     let flags = Flags::of(store, key).get(key, &value);
     let (hash, written) = (digest(key, &value, flags), entry.time);
-    let body = match wanted {
-        Wanted::Raw => value,
-        _ => json(&[pair(&entry, &value, flags)])?,
-    };
-    Ok(Found { body: Some(body), hash, written })
+    match wanted {
+        Wanted::Raw => Ok(Answer::new(StatusCode::OK, TEXT, value, hash, written)),
+        _ => Answer::json(&[pair(&entry, &value, flags)], hash, written),
+    }
 }
 
 /// Tracks the size of a response.
@@ -286,16 +264,15 @@ struct Size(usize);
 impl Size {
     fn add(&mut self, bytes: usize) -> Result<(), ApiError> {
         self.0 += bytes;
-        if self.0 <= ANSWER_BYTES_MAX {
-            return Ok(());
-        }
-        Err(too_many())
+        if self.0 <= ANSWER_BYTES_MAX { Ok(()) } else { Err(too_many()) }
     }
 }
 
 pub(crate) fn too_many() -> ApiError {
-    let text = format!("the matching keys exceed {} MiB; use a longer prefix", ANSWER_BYTES_MAX >> 20);
-    ApiError::new(StatusCode::PAYLOAD_TOO_LARGE, text)
+    ApiError::too_large(format!(
+        "the matching keys exceed {} MiB; use a longer prefix",
+        ANSWER_BYTES_MAX >> 20
+    ))
 }
 
 /// Truncates sorted keys at the first separator after the prefix, and removes duplicates.
@@ -319,7 +296,7 @@ fn entries(store: &Kv, principal: &Principal, prefix: &str) -> impl Iterator<Ite
         .filter(|entry| !flags::is_companion(&entry.key) && principal.sees(access::Kind::Key, &entry.key))
 }
 
-fn tree(store: &Kv, principal: &Principal, prefix: &str) -> Result<Found, ApiError> {
+fn tree(store: &Kv, principal: &Principal, prefix: &str) -> Result<Answer, ApiError> {
     let flags = Flags::below(store, prefix);
     let (mut size, mut all, mut hash, mut written) = (Size::default(), Vec::new(), Fingerprint::new(), 0);
     for entry in entries(store, principal, prefix) {
@@ -334,14 +311,14 @@ fn tree(store: &Kv, principal: &Principal, prefix: &str) -> Result<Found, ApiErr
         serde_json::to_writer(&mut all, &pair(&entry, &value, flags)).map_err(ApiError::internal)?;
     }
     if all.is_empty() {
-        return Ok(Found::default());
+        return Ok(Answer::nothing(0));
     }
     all.insert(0, b'[');
     all.push(b']');
-    Ok(Found { body: Some(all.into()), hash: hash.finish(), written })
+    Ok(Answer::new(StatusCode::OK, crate::JSON, all.into(), hash.finish(), written))
 }
 
-fn listed(store: &Kv, principal: &Principal, prefix: &str, separator: &str) -> Result<Found, ApiError> {
+fn listed(store: &Kv, principal: &Principal, prefix: &str, separator: &str) -> Result<Answer, ApiError> {
     let (mut size, mut keys, mut written) = (Size::default(), Vec::new(), 0);
     for entry in entries(store, principal, prefix) {
         size.add(entry.key.len())?;
@@ -350,10 +327,10 @@ fn listed(store: &Kv, principal: &Principal, prefix: &str, separator: &str) -> R
     }
     let names = names(keys.iter().map(|it| &**it), prefix, separator);
     if names.is_empty() && !is_listed_when_empty(prefix, principal) {
-        return Ok(Found::default());
+        return Ok(Answer::nothing(0));
     }
     let hash = names.iter().fold(Fingerprint::new(), |hash, name| hash.text(name)).finish();
-    Ok(Found { body: Some(json(&names)?), hash, written })
+    Answer::json(&names, hash, written)
 }
 
 /// Rejects requests that need consensus.
@@ -366,30 +343,21 @@ fn edit(key: impl Into<String>, action: Action) -> Edit {
 }
 
 pub(crate) fn too_long(bytes: usize) -> ApiError {
-    let text = format!("Request body({bytes} bytes) too large, max size: {VALUE_BYTES_MAX} bytes");
-    ApiError::new(StatusCode::PAYLOAD_TOO_LARGE, text)
+    ApiError::too_large(format!("Request body({bytes} bytes) too large, max size: {VALUE_BYTES_MAX} bytes"))
 }
 
 /// Parses the flags of a write.
 pub(crate) fn flags_of(params: &Params) -> Result<u64, ApiError> {
-    match params.get("flags").filter(|it| !it.is_empty()).map(str::parse) {
-        None => Ok(0),
-        Some(Ok(flags)) => Ok(flags),
-        // Consul uses this status too.
-        Some(Err(_)) => Err(ApiError::internal("flags must be a number from 0 to 18446744073709551615")),
-    }
+    let flags = params.nonempty("flags").map_or(Ok(0), str::parse);
+    // Consul uses this status too.
+    flags.map_err(|_malformed| ApiError::internal("flags must be a number from 0 to 18446744073709551615"))
 }
 
 async fn write(
-    State(api): State<Api>,
-    principal: Principal,
-    Name(key): Name,
-    params: Params,
+    ApiRequest { api, principal, name: key, params }: ApiRequest,
     Content(value): Content,
 ) -> Result<Response, ApiError> {
-    if key.is_empty() {
-        return Err(ApiError::bad_request("Missing key name"));
-    }
+    ensure_given(&key, "key name")?;
     principal.require(Need::write(access::Kind::Key, &key))?;
     refuse_locks(&params)?;
     if key.len() > limits::KEY_BYTES_MAX || key.chars().any(char::is_control) {
@@ -415,17 +383,9 @@ async fn write(
     blocking::json(&true)
 }
 
-async fn delete(
-    State(api): State<Api>,
-    principal: Principal,
-    Name(key): Name,
-    params: Params,
-) -> Result<Response, ApiError> {
+async fn delete(ApiRequest { api, principal, name: key, params }: ApiRequest) -> Result<Response, ApiError> {
     let is_tree = params.has("recurse");
-    if key.is_empty() && !is_tree {
-        return Err(ApiError::bad_request("Missing key name"));
-    }
-    principal.require(need_to_delete(&key, is_tree))?;
+    authorize_deletion(&key, is_tree, &principal)?;
     refuse_locks(&params)?;
     let store = api.keys().store(&api).await?;
     if !is_tree {

@@ -5,7 +5,6 @@ mod fallback;
 
 use std::net::IpAddr;
 
-use axum::extract::State;
 use axum::http::HeaderMap;
 use axum::response::Response;
 use axum::routing::get;
@@ -22,7 +21,7 @@ use super::blocking::{self, Answer, Changes};
 use super::fingerprint::Fingerprint;
 use super::reads::with_age;
 use super::records::HealthEntry;
-use crate::params::{Content, Name};
+use crate::params::{ApiRequest, Content};
 use crate::{Api, ApiError, KeysFrom, Params};
 
 /// Requests under this path get the [`ClientIp`] extension.
@@ -61,8 +60,7 @@ fn lookup_error(error: thane::Error) -> ApiError {
 }
 
 async fn create(
-    State(api): State<Api>,
-    principal: Principal,
+    ApiRequest { api, principal, .. }: ApiRequest,
     Content(body): Content,
 ) -> Result<Response, ApiError> {
     let document = QueryDocument::parse(&body)?;
@@ -76,9 +74,7 @@ async fn create(
 }
 
 async fn update(
-    State(api): State<Api>,
-    principal: Principal,
-    Name(id): Name,
+    ApiRequest { api, principal, name: id, .. }: ApiRequest,
     Content(body): Content,
 ) -> Result<(), ApiError> {
     let definition = QueryDocument::parse(&body)?.into_definition(api.settings().keys)?;
@@ -86,7 +82,7 @@ async fn update(
     queries(&api).update(&id, definition).await.map_err(ApiError::internal)
 }
 
-async fn delete(State(api): State<Api>, principal: Principal, Name(id): Name) -> Result<(), ApiError> {
+async fn delete(ApiRequest { api, principal, name: id, .. }: ApiRequest) -> Result<(), ApiError> {
     require_write(&api, &principal, &id, None).await?;
     queries(&api).delete(&id).await.map_err(ApiError::internal)
 }
@@ -111,7 +107,7 @@ async fn require_write(
     Ok(principal.require_all(&needs)?)
 }
 
-async fn list(State(api): State<Api>, principal: Principal, params: Params) -> Result<Response, ApiError> {
+async fn list(ApiRequest { api, principal, params, .. }: ApiRequest) -> Result<Response, ApiError> {
     respond(&api, &params, |mut all| {
         all.retain(|query| principal.sees(Kind::Query, &query.definition.name));
         Ok(all)
@@ -119,12 +115,7 @@ async fn list(State(api): State<Api>, principal: Principal, params: Params) -> R
     .await
 }
 
-async fn read(
-    State(api): State<Api>,
-    principal: Principal,
-    Name(id): Name,
-    params: Params,
-) -> Result<Response, ApiError> {
+async fn read(ApiRequest { api, principal, name: id, params }: ApiRequest) -> Result<Response, ApiError> {
     respond(&api, &params, |mut all| {
         all.retain(|query| query.id.eq_ignore_ascii_case(&id));
         let query = all.first().ok_or_else(|| ApiError::not_found("Query not found"))?;
@@ -166,11 +157,7 @@ impl Changes for QueryChanges {
     }
 }
 
-async fn explain(
-    State(api): State<Api>,
-    principal: Principal,
-    Name(name): Name,
-) -> Result<Response, ApiError> {
+async fn explain(ApiRequest { api, principal, name, .. }: ApiRequest) -> Result<Response, ApiError> {
     let query = queries(&api).resolve(&name).await.map_err(lookup_error)?;
     principal.require(query.definition.need(Level::Read))?;
     unblockable(&api, &json!({ "Query": QueryDocument::of(query) }))
@@ -188,12 +175,9 @@ struct Execution<'a> {
 }
 
 async fn execute(
-    State(api): State<Api>,
-    principal: Principal,
-    Name(name): Name,
+    ApiRequest { api, principal, name, params }: ApiRequest,
     client: Option<Extension<ClientIp>>,
     headers: HeaderMap,
-    params: Params,
 ) -> Result<Response, ApiError> {
     let mut options = Options::default();
     params.get("near").unwrap_or_default().clone_into(&mut options.near);
@@ -226,7 +210,7 @@ async fn execute(
 
 /// As in Consul, zero or less means no limit.
 fn limit(params: &Params) -> Result<Option<usize>, ApiError> {
-    let Some(text) = params.get("limit").filter(|text| !text.is_empty()) else { return Ok(None) };
+    let Some(text) = params.nonempty("limit") else { return Ok(None) };
     let limit = text
         .parse::<i64>()
         .map_err(|_malformed| ApiError::internal(format!("Bad limit: {text:?} is not a number")))?;

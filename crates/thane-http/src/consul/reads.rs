@@ -75,7 +75,7 @@ impl Found {
         let mut hash = 0_u64;
         let mut body = vec![b'['];
         for (digest, element) in elements {
-            if !fits(filter, &element)? {
+            if !fits(filter, || &element)? {
                 continue;
             }
             hash = hash.wrapping_add(digest);
@@ -95,10 +95,13 @@ pub(crate) fn filter(params: &Params, fields: &'static Kind) -> Result<Option<Fi
     if params.has("filter") { Filter::read(params, fields).map(Some) } else { Ok(None) }
 }
 
-/// Returns whether an element matches the filter.
-pub(crate) fn fits(filter: Option<&Filter>, element: &impl Serialize) -> Result<bool, ApiError> {
+/// Returns whether an element matches the filter. Without a filter, the element is not built.
+pub(crate) fn fits<T: Serialize>(
+    filter: Option<&Filter>,
+    element: impl FnOnce() -> T,
+) -> Result<bool, ApiError> {
     match filter {
-        Some(filter) => Ok(filter.fits(&serde_json::to_value(element).map_err(ApiError::internal)?)),
+        Some(filter) => Ok(filter.fits(&serde_json::to_value(element()).map_err(ApiError::internal)?)),
         None => Ok(true),
     }
 }
@@ -111,7 +114,7 @@ pub(crate) async fn nothing(State(api): State<Api>, read: Read) -> Result<Respon
 
 impl Read {
     /// Disables caching, for a response that depends on more than the catalog.
-    pub(crate) fn share_with_nobody(&mut self) {
+    pub(crate) fn disable_caching(&mut self) {
         self.key = None;
     }
 
@@ -174,7 +177,7 @@ impl<C: Changes> Changes for Option<C> {
 }
 
 /// A cached response is valid as long as these times do not change.
-#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Default)]
 pub(crate) struct Version {
     changed: u64,
     outputs_changed: u64,

@@ -5,10 +5,11 @@
 //! task, which wakes them from the server's thread.
 
 use std::collections::BTreeMap;
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::sync::{Arc, Mutex};
 
 use thane::kv::LOADING_WAIT_MAX;
 use thane::services::{Catalog, Subject};
+use thane::sync::lock;
 use tokio::sync::watch;
 
 use super::blocking::Changes;
@@ -24,14 +25,10 @@ pub(crate) struct Relays(Arc<Mutex<BySubjects>>);
 type BySubjects = BTreeMap<Vec<Subject>, watch::Sender<u64>>;
 
 impl Relays {
-    fn lock(&self) -> MutexGuard<'_, BySubjects> {
-        self.0.lock().unwrap_or_else(PoisonError::into_inner)
-    }
-
     /// Subscribes to changes of any of these subjects, from now on.
     pub(crate) fn watch(&self, catalog: &Catalog, subjects: &[Subject]) -> watch::Receiver<u64> {
         assert!(subjects.len() <= SUBJECTS_MAX, "{} subjects for one response", subjects.len());
-        let mut relays = self.lock();
+        let mut relays = lock(&self.0);
         if let Some(queries) = relays.get(subjects) {
             return queries.subscribe();
         }
@@ -57,7 +54,7 @@ impl Relays {
                 () = second.changed() => {}
                 () = third.changed() => {}
                 () = queries.closed() => {
-                    let mut relays = self.lock();
+                    let mut relays = lock(&self.0);
                     // Another query may have subscribed in the meantime.
                     if queries.is_closed() {
                         relays.remove(&subjects);
@@ -87,7 +84,7 @@ mod tests {
         let watch =
             |name: &str| relays.watch(services.catalog(), &[Subject::service("db"), Subject::service(name)]);
         let (mut first, mut second, other) = (watch("web"), watch("web"), watch("mail"));
-        assert_eq!(relays.lock().len(), 2);
+        assert_eq!(lock(&relays.0).len(), 2);
 
         agent.register(Service { id: "web".into(), name: "web".into(), ..Service::default() }).await;
         first.changed().await.unwrap();
@@ -95,7 +92,7 @@ mod tests {
         assert!(!other.has_changed().unwrap());
 
         drop((first, second, other));
-        while !relays.lock().is_empty() {
+        while !lock(&relays.0).is_empty() {
             tokio::task::yield_now().await;
         }
     }

@@ -56,9 +56,9 @@ pub(crate) struct Near(Option<BTreeMap<Arc<str>, Duration>>);
 
 impl Near {
     pub(crate) async fn read(api: &Api, read: &mut Read) -> Self {
-        let Some(from) = read.params.get("near").filter(|it| !it.is_empty()) else { return Self(None) };
+        let Some(from) = read.params.nonempty("near") else { return Self(None) };
         let from = if from == "_agent" { api.node().name() } else { from }.to_owned();
-        read.share_with_nobody();
+        read.disable_caching();
         Self(Some(api.node().round_trips(&from).await))
     }
 

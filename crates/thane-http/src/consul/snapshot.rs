@@ -3,13 +3,13 @@
 
 use axum::Router;
 use axum::body::Body;
-use axum::extract::State;
 use axum::http::header::CONTENT_TYPE;
 use axum::response::{IntoResponse as _, Response};
 use axum::routing::get;
-use thane::access::{Level, Need, Principal};
+use thane::access::{Level, Need};
 
 use super::blocking;
+use crate::params::ApiRequest;
 use crate::{Api, ApiError, Params};
 
 /// A backup of the cluster, for `GET /v1/snapshot`.
@@ -25,7 +25,7 @@ pub(crate) fn routes() -> Router<Api> {
     Router::new().route("/v1/snapshot", get(save).put(restore))
 }
 
-async fn save(State(api): State<Api>, principal: Principal, params: Params) -> Result<Response, ApiError> {
+async fn save(ApiRequest { api, principal, params, .. }: ApiRequest) -> Result<Response, ApiError> {
     require_own_datacenter(&api, &params)?;
     principal.require_all(&Need::backup(Level::Read))?;
     let Snapshot { index, file } = api.control().save_snapshot(params.has("stale")).await?;
@@ -34,12 +34,7 @@ async fn save(State(api): State<Api>, principal: Principal, params: Params) -> R
     Ok(response)
 }
 
-async fn restore(
-    State(api): State<Api>,
-    principal: Principal,
-    params: Params,
-    file: Body,
-) -> Result<(), ApiError> {
+async fn restore(ApiRequest { api, principal, params, .. }: ApiRequest, file: Body) -> Result<(), ApiError> {
     require_own_datacenter(&api, &params)?;
     principal.require_all(&Need::backup(Level::Write))?;
     api.control().restore_snapshot(file).await
@@ -47,7 +42,7 @@ async fn restore(
 
 /// Backups are too large to forward to another cell, and ignoring `dc` would overwrite the wrong cluster.
 fn require_own_datacenter(api: &Api, params: &Params) -> Result<(), ApiError> {
-    match params.get("dc").filter(|name| !name.is_empty() && *name != api.settings().datacenter) {
+    match api.named_datacenter(params) {
         Some(name) => Err(ApiError::bad_request(format!(
             "Snapshots are not forwarded to datacenter {name:?}; send the request to one of its agents"
         ))),

@@ -1,13 +1,14 @@
 //! The progress of the current request on a connection, which hyper does not expose.
 
 use std::pin::Pin;
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::sync::{Arc, Mutex};
 use std::task::{Context, Poll};
 
 use axum::body::{Body, HttpBody};
 use axum::http::{Method, Request, Response, header};
 use bytes::Bytes;
 use hyper::body::{Frame, SizeHint};
+use thane::sync::lock;
 
 use crate::Params;
 
@@ -35,30 +36,26 @@ pub(super) enum Phase {
 pub(super) struct Exchange(Arc<Mutex<Phase>>);
 
 impl Exchange {
-    fn lock(&self) -> MutexGuard<'_, Phase> {
-        self.0.lock().unwrap_or_else(PoisonError::into_inner)
-    }
-
     pub(super) fn phase(&self) -> Phase {
-        *self.lock()
+        *lock(&self.0)
     }
 
     pub(super) fn begin<B>(&self, request: &Request<B>) {
         let waits_to_write = request.method() != Method::GET
             && request.uri().query().is_some_and(|query| Params::parse(query).has("wait"));
-        *self.lock() = if waits_to_write { Phase::WaitingToWrite } else { Phase::Handling };
+        *lock(&self.0) = if waits_to_write { Phase::WaitingToWrite } else { Phase::Handling };
     }
 
     pub(super) fn respond(&self, response: Response<Body>) -> Response<Outgoing> {
         let is_stream = response.body().size_hint().exact().is_none()
             && response.headers().get(header::CONTENT_TYPE).is_some_and(|kind| kind == "text/event-stream");
-        *self.lock() = if is_stream { Phase::Streaming } else { Phase::Sending };
+        *lock(&self.0) = if is_stream { Phase::Streaming } else { Phase::Sending };
         response.map(|body| Outgoing { body, exchange: self.clone() })
     }
 
     /// Records that hyper's buffer is empty, and returns whether that completed a response.
     pub(super) fn flushed(&self) -> bool {
-        let mut phase = self.lock();
+        let mut phase = lock(&self.0);
         let is_complete = *phase == Phase::Flushing;
         if is_complete {
             *phase = Phase::Idle;
@@ -96,6 +93,6 @@ impl HttpBody for Outgoing {
 
 impl Drop for Outgoing {
     fn drop(&mut self) {
-        *self.exchange.lock() = Phase::Flushing;
+        *lock(&self.exchange.0) = Phase::Flushing;
     }
 }

@@ -57,9 +57,9 @@ impl Default for Line {
 
 impl Line {
     fn extend(&mut self, part: &[u8]) {
-        let kept = part.len().min(LINE_BYTES_MAX - self.length);
-        self.bytes[self.length..][..kept].copy_from_slice(&part[..kept]);
-        self.length += kept;
+        let copied = part.len().min(LINE_BYTES_MAX - self.length);
+        self.bytes[self.length..][..copied].copy_from_slice(&part[..copied]);
+        self.length += copied;
     }
 
     fn take(&mut self) -> &[u8] {

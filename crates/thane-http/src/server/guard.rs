@@ -5,13 +5,14 @@
 
 use std::borrow::Cow;
 use std::net::IpAddr;
-use std::sync::{Mutex, PoisonError};
+use std::sync::Mutex;
 
 use axum::http::request::Parts;
 use axum::http::uri::Authority;
 use axum::http::{HeaderMap, HeaderName, HeaderValue, Method, StatusCode, header};
 use thane::ErrorKind;
 use thane::access::{Authorizer, Client, Interface, LastLogin, Origin, Principal};
+use thane::sync::lock;
 
 use super::Declaration;
 use crate::{Api, ApiError, params};
@@ -48,7 +49,7 @@ impl Caller {
     }
 
     fn authenticate(&self, authorizer: &Authorizer, secret: &str) -> Result<Principal, thane::Error> {
-        let mut last_login = self.last_login.lock().unwrap_or_else(PoisonError::into_inner);
+        let mut last_login = lock(&self.last_login);
         last_login.authenticate(authorizer, secret, &self.origin)
     }
 }

@@ -2,9 +2,10 @@
 
 use std::collections::BTreeMap;
 use std::net::IpAddr;
-use std::sync::{Mutex, PoisonError};
+use std::sync::Mutex;
 use std::time::Duration;
 
+use thane::sync::lock;
 use tokio::time::Instant;
 
 /// Minimum time between two log lines for the same reason.
@@ -55,7 +56,7 @@ pub(super) struct RefusalLog(Mutex<BTreeMap<Refusal, (Option<Instant>, u64)>>);
 
 impl RefusalLog {
     pub(super) fn write(&self, refusal: Refusal, client: IpAddr) {
-        let mut reasons = self.0.lock().unwrap_or_else(PoisonError::into_inner);
+        let mut reasons = lock(&self.0);
         let (logged, unlogged) = reasons.entry(refusal).or_default();
         if logged.is_some_and(|logged| logged.elapsed() < LOG_INTERVAL) {
             *unlogged += 1;

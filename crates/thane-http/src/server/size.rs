@@ -2,7 +2,6 @@
 
 use std::io;
 
-use axum::http::StatusCode;
 use bytes::Bytes;
 use serde::Serialize;
 
@@ -31,7 +30,7 @@ fn too_large() -> ApiError {
         "The response would exceed {} MiB. Narrow the request with a filter or a longer prefix.",
         RESPONSE_BYTES_MAX >> 20
     );
-    ApiError::new(StatusCode::PAYLOAD_TOO_LARGE, text)
+    ApiError::too_large(text)
 }
 
 struct Bounded(Vec<u8>);

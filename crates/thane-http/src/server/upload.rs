@@ -5,7 +5,7 @@
 
 use std::io;
 use std::pin::Pin;
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::sync::{Arc, Mutex};
 use std::task::{Context, Poll, ready};
 use std::time::Duration;
 
@@ -16,6 +16,7 @@ use bytes::Bytes;
 use http_body_util::BodyExt as _;
 use hyper::Request;
 use hyper::body::{Frame, Incoming, SizeHint};
+use thane::sync::lock;
 
 use super::stall_budget::StallBudget;
 use crate::ApiError;
@@ -44,10 +45,6 @@ impl Upload {
         Self(Arc::new(Mutex::new(state)))
     }
 
-    fn lock(&self) -> MutexGuard<'_, State> {
-        self.0.lock().unwrap_or_else(PoisonError::into_inner)
-    }
-
     /// Discards the rest of the body, and returns whether its end was reached.
     async fn drain(mut self) -> bool {
         let mut read = 0;
@@ -67,7 +64,7 @@ impl HttpBody for Upload {
     type Error = io::Error;
 
     fn poll_frame(self: Pin<&mut Self>, context: &mut Context<'_>) -> Poll<Option<io::Result<Frame<Bytes>>>> {
-        let mut state = self.lock();
+        let mut state = lock(&self.0);
         let Poll::Ready(frame) = Pin::new(&mut state.body).poll_frame(context).map_err(io::Error::other)?
         else {
             ready!(state.budget.poll_exhausted(context));
@@ -79,11 +76,11 @@ impl HttpBody for Upload {
     }
 
     fn is_end_stream(&self) -> bool {
-        self.lock().body.is_end_stream()
+        lock(&self.0).body.is_end_stream()
     }
 
     fn size_hint(&self) -> SizeHint {
-        self.lock().body.size_hint()
+        lock(&self.0).body.size_hint()
     }
 }
 
@@ -98,7 +95,7 @@ pub(super) async fn respond<F: Future<Output = Response>>(
     let (parts, body) = request.into_parts();
     let upload = Upload::new(body);
     let mut response = route(Request::from_parts(parts, Body::new(upload.clone()))).await;
-    let has_timed_out = upload.lock().has_timed_out;
+    let has_timed_out = lock(&upload.0).has_timed_out;
     if has_timed_out {
         // The route can tell only that the body was incomplete, not that it timed out.
         response = ApiError::body_timeout().into_response();

@@ -5,14 +5,16 @@
 //! configuration, this voter therefore asks the other voters in that configuration about the caller.
 
 use std::collections::{BTreeMap, BTreeSet};
-use std::sync::{Mutex, MutexGuard, PoisonError};
+use std::sync::{Mutex, MutexGuard};
 use std::time::Duration;
 
 use openraft::raft::{AppendEntriesRequest, VoteRequest};
+use thane::sync::lock;
 use thane::topics::authority::{Answer, Question, Reply, Request, VoterStatus, service};
 use tokio::task::JoinSet;
 use tokio::time::Instant;
 
+use super::superseded::is_superseded;
 use super::{RPC_TIMEOUT, RaftGroup};
 use crate::member::{Member, PlantedBug};
 use crate::types::VoterRequest;
@@ -53,7 +55,7 @@ impl Callers {
     }
 
     fn known(&self) -> MutexGuard<'_, BTreeMap<String, (bool, Instant)>> {
-        let mut known = self.0.lock().unwrap_or_else(PoisonError::into_inner);
+        let mut known = lock(&self.0);
         let now = Instant::now();
         known.retain(|_, (_, until)| *until > now);
         known
@@ -66,7 +68,8 @@ impl<M: Member> RaftGroup<M> {
         if self.member.has_bug(PlantedBug::AnswersAnyone) {
             return true;
         }
-        let stored = self.raft.metrics().borrow().membership_config.clone();
+        let metrics = self.raft.metrics();
+        let (stored, term) = (metrics.borrow().membership_config.clone(), metrics.borrow().current_term);
         let configuration = stored.membership();
         let is_other =
             |disk| disk == self.own || configuration.get_node(&disk).is_some_and(|node| node.addr != by);
@@ -77,10 +80,12 @@ impl<M: Member> RaftGroup<M> {
             | VoterRequest::Vote(VoteRequest { vote, .. })
             | VoterRequest::InstallSnapshot { vote, .. }
             | VoterRequest::SnapshotPart { vote, .. }
-                if is_other(vote.leader_id.node_id) =>
+                if is_other(vote.leader_id.node_id) || is_superseded(vote.leader_id.term, term) =>
             {
                 return false;
             }
+            // A leader looks for a recovery only among the voters that it cannot reach.
+            VoterRequest::Heartbeat { term: theirs } if is_superseded(*theirs, term) => return false,
             _ => {}
         }
         let voters =

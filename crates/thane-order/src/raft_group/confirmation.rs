@@ -7,11 +7,11 @@ use std::sync::atomic::{AtomicU64, Ordering};
 use std::sync::{Arc, Mutex};
 use std::time::Duration;
 
+use thane::sync::lock;
 use thane::topics::authority::{Answer, Assurance, Hints, KEYS_TOPIC, Question, service};
 use tokio::time::{Instant, timeout};
 
 use super::RaftGroup;
-use super::consistent_keys::lock;
 use crate::member::{Member, PlantedBug};
 
 /// The timeout of a request to the leader. Members wait longer for this voter, so that they receive its error instead

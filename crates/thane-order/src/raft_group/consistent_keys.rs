@@ -1,10 +1,11 @@
 //! The leader's duties for the consistent keys: starting an epoch, and committing its own commands.
 
 use std::sync::atomic::{AtomicU64, Ordering};
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::sync::{Arc, Mutex};
 use std::time::Duration;
 
 use thane::consistent::Command;
+use thane::sync::lock;
 use thane::topics::authority::Answer;
 use tokio::time::{Instant, timeout};
 
@@ -22,7 +23,7 @@ const REPORTS_DUE: Duration = Duration::from_secs(2);
 const APPLY_TIMEOUT: Duration = Duration::from_secs(5);
 /// How long a leader caches the reason that it cannot start an epoch. It then checks again, because the voter may have
 /// been upgraded.
-const PROBLEM_KEPT: Duration = Duration::from_millis(200);
+const PROBLEM_TTL: Duration = Duration::from_millis(200);
 
 /// The state of the consistent keys that is not replicated.
 #[derive(Debug, Default)]
@@ -34,10 +35,6 @@ pub(super) struct KeysState {
     begins: tokio::sync::Mutex<()>,
     /// The highest revision that any member has reported.
     reported: AtomicU64,
-}
-
-pub(super) fn lock<T>(it: &Mutex<T>) -> MutexGuard<'_, T> {
-    it.lock().unwrap_or_else(PoisonError::into_inner)
 }
 
 impl<M: Member> RaftGroup<M> {
@@ -68,7 +65,7 @@ impl<M: Member> RaftGroup<M> {
             return None;
         }
         if let Some((problem, found)) = &*lock(&self.keys.problem)
-            && found.elapsed() < PROBLEM_KEPT
+            && found.elapsed() < PROBLEM_TTL
         {
             return Some(Answer::Refused(problem.clone()));
         }

@@ -63,6 +63,13 @@ impl<M: Member> RaftGroup<M> {
                 && Instant::now() >= rests_until
                 && self.disk.busy_for() < RPC_TIMEOUT
             {
+                // The check waits for voters that are down, so an ordinary failover skips it.
+                let is_outage = self.network.last_contact.leader_silence() > 5 * ELECTION_TIMEOUT;
+                if is_outage
+                    && self.stops_if_superseded(self.others(&metrics).into_iter().map(|it| it.1)).await
+                {
+                    return;
+                }
                 if self.wins_pre_vote(&metrics).await
                     && self.network.last_contact.leader_silence() > ELECTION_TIMEOUT
                 {

@@ -7,11 +7,11 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use thane::consistent::{Command, Position};
+use thane::sync::lock;
 use thane::topics::authority::{Answer, Assurance, Hints};
 use tokio::time::{Instant, timeout};
 
 use super::RaftGroup;
-use super::consistent_keys::lock;
 use crate::member::Member;
 use crate::network::PART_BYTES;
 
@@ -23,7 +23,7 @@ const CONFIRMATION_AGE_MAX: Duration = Duration::from_secs(3);
 /// Approximate maximum size of a response to a poll. It is small, because members use a short timeout to detect a dead voter.
 const POLL_BYTES: usize = 128 << 10;
 /// How long an encoded snapshot is kept after its last request.
-const SNAPSHOT_KEPT: Duration = Duration::from_secs(30);
+const SNAPSHOT_TTL: Duration = Duration::from_secs(30);
 /// Maximum number of encoded snapshots. A second snapshot lets downloads finish when a newcomer needs a more recent
 /// snapshot.
 const SNAPSHOTS_MAX: usize = 2;
@@ -60,7 +60,7 @@ impl<M: Member> RaftGroup<M> {
         self.member.load_consistent_keys();
         loop {
             tokio::time::sleep(MAINTENANCE_INTERVAL).await;
-            lock(&self.snapshots.0).retain(|snapshot| snapshot.used.elapsed() < SNAPSHOT_KEPT);
+            lock(&self.snapshots.0).retain(|snapshot| snapshot.used.elapsed() < SNAPSHOT_TTL);
         }
     }
 

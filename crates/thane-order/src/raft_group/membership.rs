@@ -31,8 +31,8 @@ const LOG_BYTES_MAX: usize = 16 << 20;
 /// grow by their base value.
 const STATE_BYTES: usize = 16 << 20;
 /// The entries and bytes retained after compaction, so that slightly lagging followers do not need a snapshot.
-const LOG_ENTRIES_KEPT: usize = LOG_ENTRIES_MAX / 8;
-const LOG_BYTES_KEPT: usize = 4 << 20;
+const LOG_ENTRIES_RETAINED: usize = LOG_ENTRIES_MAX / 8;
+const LOG_BYTES_RETAINED: usize = 4 << 20;
 
 impl<M: Member> RaftGroup<M> {
     pub(super) async fn change(&self, change: Change) -> Result<(), Error> {
@@ -337,13 +337,16 @@ impl<M: Member> RaftGroup<M> {
             // If this fails, the next round retries.
             _ = self.write(LogCommand::Key { seed, made: self.member.clock() }).await;
         }
+        let mut unreachable = self.others(metrics);
+        unreachable.retain(|(disk, _)| !self.network.last_contact.is_reached(*disk, REACHABLE_FOR));
+        if self.stops_if_superseded(unreachable.iter().map(|(_, name)| name.clone())).await {
+            return Ok(());
+        }
         let voters = metrics.membership_config.membership().voter_ids().collect();
         self.announce_voters(metrics, &voters).await?;
         self.finish_joint_consensus(metrics).await?;
-        for (disk, name) in self.others(metrics) {
-            if !self.network.last_contact.is_reached(disk, REACHABLE_FOR) {
-                self.replace_lost_disk(disk, &name).await?;
-            }
+        for (disk, name) in unreachable {
+            self.replace_lost_disk(disk, &name).await?;
         }
         Ok(())
     }
@@ -384,8 +387,8 @@ impl<M: Member> RaftGroup<M> {
         let Ok(Reply::Progress(progress)) = self.member.tell_topics(Request::Progress(places)).await else {
             return;
         };
-        let kept = topics.into_iter().zip(progress).map(|(topic, progress)| (topic, progress.kept)).collect();
-        let Some(kept) = self.shared.kept(&kept) else { return };
+        let ends = topics.into_iter().zip(progress).map(|(topic, progress)| (topic, progress.kept)).collect();
+        let Some(persisted) = self.shared.persisted_up_to(&ends) else { return };
         let (entries, bytes) = self.log.size();
         // Each snapshot contains all consistent keys, so large snapshots are written less often.
         let scale = 1 + self.shared.replica.read(ConsistentStore::bytes) / STATE_BYTES;
@@ -393,12 +396,12 @@ impl<M: Member> RaftGroup<M> {
             return;
         }
         let saved = self.metrics().snapshot;
-        let first_kept = self.log.first_to_keep(LOG_ENTRIES_KEPT, LOG_BYTES_KEPT);
+        let first_retained = self.log.first_to_keep(LOG_ENTRIES_RETAINED, LOG_BYTES_RETAINED);
         if let Some(saved) = saved {
             // Under load, a snapshot is always a bit older than the entries to keep.
-            _ = self.raft.trigger().purge_log(saved.index.min(first_kept.saturating_sub(1))).await;
+            _ = self.raft.trigger().purge_log(saved.index.min(first_retained.saturating_sub(1))).await;
         }
-        if saved.is_none_or(|saved| saved.index + 1 < first_kept.min(kept.index)) {
+        if saved.is_none_or(|saved| saved.index + 1 < first_retained.min(persisted.index)) {
             _ = self.raft.trigger().snapshot().await;
         }
     }

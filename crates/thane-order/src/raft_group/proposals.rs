@@ -3,14 +3,13 @@
 use std::collections::btree_map::Entry;
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::atomic::Ordering;
-use std::sync::{Arc, MutexGuard, PoisonError};
-use std::time::Duration;
+use std::sync::{Arc, MutexGuard};
 
+use thane::sync::lock;
 use thane::topics::Sender;
 use thane::topics::authority::Answer;
 use thane::topics::limits::{MESSAGE_BYTES_MAX, POST_MESSAGES_MAX};
 use tokio::sync::{OwnedSemaphorePermit, Semaphore, mpsc};
-use tokio::time::Instant;
 
 use super::client_write::NotCommitted;
 use super::{ELECTION_TIMEOUT, RaftGroup, Respond};
@@ -20,18 +19,10 @@ use crate::types::{LogCommand, Proposal};
 
 /// Maximum number of batches replicated concurrently (pipelining). Later proposals accumulate in the next batch.
 const BATCHES_MAX: usize = 2;
-/// If the last batch had at least this many messages, the next one waits for more. It waits up to [`LINGERS_MAX`] times
-/// [`LINGER`], while any member that published within [`RECENT`] has not proposed yet.
-const BUSY_BATCH: usize = 8;
-const LINGER: Duration = Duration::from_millis(1);
-const LINGERS_MAX: usize = 2;
-const RECENT: Duration = Duration::from_millis(100);
 /// Maximum total size of the messages in one batch. A single proposal may exceed it.
 const ENTRY_BYTES: usize = MESSAGE_BYTES_MAX / 2;
 /// Maximum number of callers waiting for one proposal. Members retry when a response is late.
 const RETRIES_MAX: usize = 8;
-/// A delay that exceeds a member's timeout for a response.
-pub(super) const NO_ANSWER: Duration = Duration::from_secs(5);
 /// Above this size, the log accepts no proposals until this member's topics layer has persisted messages and the log
 /// can be compacted.
 const LOG_BYTES_FULL: usize = 256 << 20;
@@ -57,7 +48,7 @@ impl<M: Member> RaftGroup<M> {
     }
 
     fn waiting_callers(&self) -> MutexGuard<'_, BTreeMap<(Sender, u64), Vec<Respond>>> {
-        self.waiting_callers.lock().unwrap_or_else(PoisonError::into_inner)
+        lock(&self.waiting_callers)
     }
 
     /// Queues a proposal. A retry joins the original attempt if that is still in progress, because a second copy would
@@ -70,9 +61,9 @@ impl<M: Member> RaftGroup<M> {
         let mut waiting_callers = self.waiting_callers();
         match waiting_callers.entry(key) {
             Entry::Occupied(it) if it.get().len() >= RETRIES_MAX => back(Answer::Busy.encode()),
-            Entry::Occupied(mut it) => it.get_mut().push(back),
+            Entry::Occupied(mut it) => it.get_mut().push(self.in_doubt_if_dropped(back)),
             Entry::Vacant(it) => match self.proposals.try_send(proposal) {
-                Ok(()) => _ = it.insert(vec![back]),
+                Ok(()) => _ = it.insert(vec![self.in_doubt_if_dropped(back)]),
                 Err(_full) => back(Answer::Busy.encode()),
             },
         }
@@ -120,8 +111,6 @@ impl<M: Member> RaftGroup<M> {
     pub(super) async fn order(self: Arc<Self>, mut waiting: mpsc::Receiver<Proposal>) {
         let open = Arc::new(Semaphore::new(BATCHES_MAX));
         let mut next = None;
-        let mut last = 0;
-        let mut askers = BTreeMap::new();
         loop {
             let Ok(permit) = Arc::clone(&open).acquire_owned().await else { return };
             let first = match next.take() {
@@ -129,15 +118,8 @@ impl<M: Member> RaftGroup<M> {
                 None => waiting.recv().await,
             };
             let Some(first) = first else { return };
-            // Busy publishers send their next proposal immediately, and one shared entry is far cheaper than an entry
-            // per publisher.
-            askers.retain(|_, at: &mut Instant| at.elapsed() < RECENT);
-            for _ in 0..LINGERS_MAX {
-                if last < BUSY_BATCH || waiting.len() + 1 >= askers.len() {
-                    break;
-                }
-                tokio::time::sleep(LINGER).await;
-            }
+            // Proposals that arrive during a sync share the next one. If the disk has failed, the write reports that.
+            _ = self.log.synced(u64::MAX).await;
             let (mut messages, mut bytes) = (first.messages(), first.bytes());
             let mut together = vec![first];
             while let Ok(another) = waiting.try_recv() {
@@ -149,8 +131,6 @@ impl<M: Member> RaftGroup<M> {
                 }
                 together.push(another);
             }
-            last = messages;
-            askers.extend(together.iter().map(|proposal| (proposal.sender.clone(), Instant::now())));
             tokio::spawn(Box::pin(Arc::clone(&self).propose(together, permit)));
         }
     }
@@ -175,14 +155,7 @@ impl<M: Member> RaftGroup<M> {
             Err(NotCommitted::NotLeader(leader)) if !was_leader => {
                 answer_all(asked.into_iter().flatten(), &Answer::Led(leader));
             }
-            Err(NotCommitted::NotLeader(_) | NotCommitted::Unknown) => {
-                // Dropping the callback would send a busy response, which promises that the proposal was not accepted.
-                // The proposal may still be committed, so the call has to time out.
-                tokio::spawn(async move {
-                    tokio::time::sleep(NO_ANSWER).await;
-                    drop(asked);
-                });
-            }
+            Err(NotCommitted::NotLeader(_) | NotCommitted::Unknown) => drop(asked),
         }
     }
 }

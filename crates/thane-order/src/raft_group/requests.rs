@@ -11,16 +11,45 @@ use thane_wire::wire;
 use tokio::task::JoinSet;
 use tokio::time::timeout;
 
-use super::proposals::{IsFor, NO_ANSWER};
+use super::proposals::IsFor;
 use super::{RaftGroup, Respond};
-use crate::member::{IncomingCall, Member};
+use crate::member::{IncomingCall, Member, PlantedBug};
 use crate::roles;
 use crate::types::Proposal;
 
 /// The timeout of a linearizable read, which needs a round of heartbeats.
 const READ_TIMEOUT: Duration = Duration::from_secs(2);
+/// The timeout of a relayed request, which exceeds the member's own timeout.
+const RELAY_TIMEOUT: Duration = Duration::from_secs(5);
+
+/// A caller whose write may be in the log.
+struct Undecided(Option<Respond>);
+
+impl Undecided {
+    fn respond(&mut self, response: Bytes) {
+        if let Some(respond) = self.0.take() {
+            respond(response);
+        }
+    }
+}
+
+impl Drop for Undecided {
+    fn drop(&mut self) {
+        self.respond(Answer::UNKNOWN);
+    }
+}
 
 impl<M: Member> RaftGroup<M> {
+    /// Makes a caller learn that the outcome is unknown if it gets no other response, for example because this voter's
+    /// disk has failed. A dropped call would otherwise get a busy response, which promises that nothing was accepted.
+    pub(super) fn in_doubt_if_dropped(&self, respond: Respond) -> Respond {
+        if self.member.has_bug(PlantedBug::RejectsAppended) {
+            return respond;
+        }
+        let mut caller = Undecided(Some(respond));
+        Box::new(move |response| caller.respond(response))
+    }
+
     pub(super) async fn serve_members(self: Arc<Self>) {
         let mut calls = self.member.serve(service(self.group));
         let mut tasks = JoinSet::new();
@@ -57,12 +86,19 @@ impl<M: Member> RaftGroup<M> {
                 body
             };
             self.note_reported(hints.highest_revision);
+            if matches!(question, Question::Follow { .. }) && by == self.member.name() {
+                self.network.last_contact.polled_by_own_replica();
+            }
             if let Some(response) = self.check_first_use(&question).await {
                 answer(response.encode());
                 continue;
             }
             if let Some(leader) = self.relay_target(&question, &hints).filter(|_| original.is_none()) {
-                tasks.spawn(Box::pin(Arc::clone(&self).relay(leader, body, answer)));
+                tasks.spawn(Box::pin(Arc::clone(&self).relay(
+                    leader,
+                    body,
+                    self.in_doubt_if_dropped(answer),
+                )));
                 continue;
             }
             match question {
@@ -78,6 +114,8 @@ impl<M: Member> RaftGroup<M> {
                     }
                 }
                 question => {
+                    let is_write = matches!(question, Question::Change(_));
+                    let answer = if is_write { self.in_doubt_if_dropped(answer) } else { answer };
                     let raft_group = Arc::clone(&self);
                     tasks.spawn(Box::pin(async move {
                         answer(raft_group.respond(question, &hints).await.unwrap_or_else(|it| it.encode()));
@@ -104,7 +142,7 @@ impl<M: Member> RaftGroup<M> {
     }
 
     async fn relay(self: Arc<Self>, leader: String, question: Bytes, respond: Respond) {
-        match self.member.call(&leader, service(self.group), relay(&question), NO_ANSWER).await {
+        match self.member.call(&leader, service(self.group), relay(&question), RELAY_TIMEOUT).await {
             // A leader on an earlier release rejects the relay envelope. Any other rejection recurs when the member
             // contacts the leader directly.
             Ok(response) if matches!(Answer::decode(&response), Ok(Answer::Refused(_))) => {
@@ -112,9 +150,7 @@ impl<M: Member> RaftGroup<M> {
             }
             Ok(response) => respond(response),
             Err(error) if error.is_certain() => respond(Answer::Led(None).encode()),
-            // The outcome is unknown, but any response would state whether the proposal was accepted. Let the member
-            // time out instead.
-            Err(_unknown) => tokio::time::sleep(NO_ANSWER).await,
+            Err(_unknown) => respond(Answer::UNKNOWN),
         }
     }
 

@@ -7,10 +7,10 @@ use std::sync::{Arc, Mutex};
 use std::time::Duration;
 
 use thane::consistent::Command;
+use thane::sync::lock;
 use thane::topics::authority::Answer;
 use tokio::time::Instant;
 
-use super::consistent_keys::lock;
 use super::proposals::IsFor;
 use super::{RaftGroup, Respond};
 use crate::member::Member;
@@ -19,7 +19,7 @@ use crate::types::{LARGE_TRANSACTIONS, Proposal, VoterRequest, VoterResponse};
 /// How long a voter may take to report its version.
 const HELLO_TIMEOUT: Duration = Duration::from_secs(1);
 /// How long a leader admits large transactions before it checks the voters again.
-const ADMISSION_KEPT: Duration = Duration::from_secs(30);
+const ADMISSION_TTL: Duration = Duration::from_secs(30);
 
 /// Whether the other voters can read a version of the log.
 #[derive(Debug)]
@@ -56,7 +56,7 @@ impl<M: Member> RaftGroup<M> {
         if let Some(answer) = self.cannot_lead() {
             return respond(answer.encode());
         }
-        if lock(&self.admission.0).is_none_or(|checked| checked.elapsed() >= ADMISSION_KEPT) {
+        if lock(&self.admission.0).is_none_or(|checked| checked.elapsed() >= ADMISSION_TTL) {
             match self.support_for(LARGE_TRANSACTIONS).await {
                 Support::Complete => *lock(&self.admission.0) = Some(Instant::now()),
                 Support::MissingOn(_) => return self.offer(proposal, IsFor::Keys, respond),

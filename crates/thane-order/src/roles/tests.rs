@@ -17,7 +17,7 @@ use super::*;
 use crate::types::{ANY_DISK, VoterRequest, VoterResponse};
 use crate::{Order, network};
 
-const PATIENCE: Duration = Duration::from_secs(60);
+const TIMEOUT: Duration = Duration::from_secs(60);
 
 /// The only voter, and one other member.
 struct Pair {
@@ -50,7 +50,7 @@ impl Pair {
         let (voter, first) = start("voter", role.map(|_| (Mode::Required, Role::Voter))).await;
         let (member, second) = start("member", role.map(|role| (Mode::Optional, role))).await;
         member.join(voter.local_addr()).await.unwrap();
-        let until = Instant::now() + PATIENCE;
+        let until = Instant::now() + TIMEOUT;
         while voter.consistent_kv().await.is_err() || member.authority().await.unwrap().is_none() {
             assert!(Instant::now() < until, "the voter does not lead");
             tokio::time::sleep(Duration::from_millis(20)).await;
@@ -61,7 +61,7 @@ impl Pair {
 
     /// Returns whether the voter refuses a request because of the member's role.
     async fn refuses(&self, request: impl Into<Bytes>) -> bool {
-        let response = self.member.call("voter", service(0), request, PATIENCE).await.unwrap();
+        let response = self.member.call("voter", service(0), request, TIMEOUT).await.unwrap();
         matches!(Answer::decode(&response), Ok(Answer::Refused(reason)) if reason.contains("requires the role"))
     }
 }
@@ -118,7 +118,7 @@ async fn only_the_role_voter_can_change_the_voters_or_become_one() {
     for (role, is_refused) in [(None, false), (Some(Role::Voter), false), (Some(Role::Locks), true)] {
         let pair = Pair::start("voters", role).await;
         let invitation = VoterRequest::Hello { joins: true, groups: 1 }.encode(ANY_DISK);
-        let response = pair.member.call("voter", network::service(0), invitation, PATIENCE).await.unwrap();
+        let response = pair.member.call("voter", network::service(0), invitation, TIMEOUT).await.unwrap();
         assert_eq!(
             matches!(VoterResponse::decode(&response), Ok(VoterResponse::Failed(_))),
             is_refused,
@@ -148,7 +148,7 @@ async fn a_member_that_poses_as_a_voter_is_never_asked() {
         for service in [service(0), network::service(3)] {
             let mut calls = pair.member.answer_calls(service);
             tokio::spawn(async move { calls.next().await.unwrap().answer(Answer::Done.encode()) });
-            let response = pair.voter.call("member", service, Question::Status.encode(), PATIENCE).await;
+            let response = pair.voter.call("member", service, Question::Status.encode(), TIMEOUT).await;
             assert_eq!(response.is_ok(), is_asked, "{role:?}: {response:?}");
         }
     }

@@ -1,13 +1,15 @@
 //! Simulated disks, which can be slow or full, and lose unflushed writes on a power failure.
 
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::sync::{Arc, Mutex, MutexGuard};
 use std::time::Duration;
 
 use openraft::entry::EntryPayload;
+use thane::sync::lock;
 use thane_sim::SimRng;
 
 use super::hosts::Bug;
 use crate::disk::{Content, Store, Write};
+use crate::disk_error::DiskError;
 use crate::forms::{decode, encode};
 use crate::log::PURGED;
 use crate::state_machine::SNAPSHOT;
@@ -45,7 +47,7 @@ impl SimDisk {
     }
 
     fn state(&self) -> MutexGuard<'_, State> {
-        self.state.lock().unwrap_or_else(PoisonError::into_inner)
+        lock(&self.state)
     }
 
     pub(super) fn slow(&self, extra: Duration) {
@@ -80,6 +82,11 @@ impl SimDisk {
 
     pub(super) fn entries(&self) -> usize {
         self.state().content.log.len()
+    }
+
+    pub(super) fn has_message(&self, text: &str) -> bool {
+        let contains = |entry: &bytes::Bytes| entry.windows(text.len()).any(|part| part == text.as_bytes());
+        self.state().content.log.values().any(contains)
     }
 
     /// Purges the log without writing the snapshot, as a crash of an earlier version could.
@@ -127,18 +134,19 @@ impl SimDisk {
 }
 
 impl Store for Writer {
-    fn commit(&mut self, writes: &[Write]) -> Result<(), String> {
+    fn commit(&mut self, writes: &[Write]) -> Result<(), DiskError> {
+        let failed = |why: &str| Err(redb::Error::Io(std::io::Error::other(why)).into());
         let mut state = self.disk.state();
         if state.life != self.life {
-            return Err("the power is off".to_owned());
+            return failed("the power is off");
         }
         match &mut state.fuse {
-            Some(0) => return Err("the power has failed".to_owned()),
+            Some(0) => return failed("the power has failed"),
             Some(writes) => *writes -= 1,
             None => {}
         }
         if state.is_full {
-            return Err("no space left on device".to_owned());
+            return failed("no space left on device");
         }
         if self.disk.bug == Bug::NoFlush {
             // The operating system flushes occasionally.

@@ -2,21 +2,21 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::atomic::{AtomicBool, Ordering};
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::sync::{Arc, Mutex, MutexGuard};
 use std::time::Duration;
 
 use bytes::Bytes;
 use openraft::raft::{VoteRequest, VoteResponse};
 use thane::calls::CallError;
+use thane::sync::lock;
 use thane::topics::Sender;
-use thane::topics::authority::{Batch, Card, Past, Progress, Reply, Request};
+use thane::topics::authority::{Batch, Card, Past, Progress, Question, Reply, Request, relayed};
 use thane_sim::SimRng;
 use thane_sim::check::order::Heard;
 use tokio::sync::{mpsc, oneshot};
 use tokio::task::JoinHandle;
 use tokio::time::Instant;
 
-use super::VOTERS;
 use super::disks::SimDisk;
 use super::views::Views;
 use crate::disk::{Content, Disk};
@@ -32,6 +32,8 @@ const LONG_BYTES: usize = 16 << 10;
 /// The delay before a voter with a failed disk retries.
 const REST: Duration = Duration::from_secs(1);
 
+pub(super) type Names = &'static [&'static str];
+
 /// A planted bug, to prove that the checker finds it.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(super) enum Bug {
@@ -42,6 +44,8 @@ pub(super) enum Bug {
     TwoVotes,
     /// A retry counts as a new proposal.
     RepeatsCount,
+    /// A member lets only its last attempt decide whether a write is in doubt.
+    ForgetsDoubt,
     /// Voters with empty disks start a new log, though other members remember one.
     ForgetsThePast,
     /// A voter starts although its disk is missing the snapshot that replaces purged entries.
@@ -62,7 +66,10 @@ pub(super) struct World {
     pub(super) seed: u64,
     pub(super) began: Instant,
     pub(super) views: Views,
-    tells: bool,
+    /// All members that can become voters.
+    pub(super) members: Names,
+    first_voters: Names,
+    prints_events: bool,
     state: Mutex<State>,
     publishing_has_ended: AtomicBool,
 }
@@ -92,7 +99,7 @@ struct HostState {
     services: BTreeMap<u8, mpsc::Sender<IncomingCall>>,
     running: Option<JoinHandle<()>>,
     /// The messages that its topics have received, and when.
-    told: BTreeMap<u64, (Instant, Heard)>,
+    delivered: BTreeMap<u64, (Instant, Heard)>,
     /// How far its clock is ahead, in milliseconds.
     clock: u64,
 }
@@ -106,7 +113,7 @@ pub(super) struct Host {
 }
 
 impl World {
-    pub(super) fn new(seed: u64, bug: Bug, names: &[&str]) -> Arc<Self> {
+    pub(super) fn new(seed: u64, bug: Bug, first_voters: Names, members: Names) -> Arc<Self> {
         let mut rng = SimRng::new(seed, "network", 0);
         let host = |name: &&str| {
             let state = HostState {
@@ -115,12 +122,12 @@ impl World {
                 is_up: false,
                 services: BTreeMap::new(),
                 running: None,
-                told: BTreeMap::new(),
+                delivered: BTreeMap::new(),
                 clock: rng.between(0, 5000) as u64,
             };
             ((*name).to_owned(), state)
         };
-        let hosts = names.iter().map(host).collect();
+        let hosts = members.iter().map(host).collect();
         let state = Mutex::new(State {
             rng,
             hosts,
@@ -132,23 +139,33 @@ impl World {
             busy: BTreeMap::new(),
         });
         let (began, publishing_has_ended) = (Instant::now(), AtomicBool::new(false));
-        let tells = std::env::var("THANE_SEEDS").is_ok_and(|seeds| seeds.starts_with("1@"));
-        Arc::new(Self { bug, seed, began, views: Views::default(), tells, state, publishing_has_ended })
+        let prints_events = std::env::var("THANE_SEEDS").is_ok_and(|seeds| seeds.starts_with("1@"));
+        Arc::new(Self {
+            bug,
+            seed,
+            began,
+            views: Views::default(),
+            members,
+            first_voters,
+            prints_events,
+            state,
+            publishing_has_ended,
+        })
     }
 
     fn state(&self) -> MutexGuard<'_, State> {
-        self.state.lock().unwrap_or_else(PoisonError::into_inner)
+        lock(&self.state)
     }
 
     /// Prints an event if only one seed runs.
     pub(super) fn note(&self, what: &dyn Fn() -> String) {
-        if self.tells {
+        if self.prints_events {
             println!("{:?} {}", self.began.elapsed(), what());
         }
     }
 
-    pub(super) fn members(&self) -> Vec<String> {
-        self.state().hosts.keys().cloned().collect()
+    pub(super) fn serves(&self, name: &str, service: u8) -> bool {
+        self.service(name, service).is_some_and(|calls| !calls.is_closed())
     }
 
     pub(super) fn now(&self) -> u64 {
@@ -212,7 +229,7 @@ impl World {
         host.life += 1;
         host.services.clear();
         // Topics lose what they have not persisted. The state machine passes it to them again.
-        host.told.retain(|_, (at, _)| at.elapsed() >= TOPICS_DELAY);
+        host.delivered.retain(|_, (at, _)| at.elapsed() >= TOPICS_DELAY);
         if let Some(running) = host.running.take() {
             running.abort();
         }
@@ -232,9 +249,9 @@ impl World {
     }
 
     /// The messages of each member's topics.
-    pub(super) fn told(&self) -> BTreeMap<String, Vec<Heard>> {
+    pub(super) fn delivered(&self) -> BTreeMap<String, Vec<Heard>> {
         let state = self.state();
-        let heard = |host: &HostState| host.told.values().map(|(_, heard)| heard.clone()).collect();
+        let heard = |host: &HostState| host.delivered.values().map(|(_, heard)| heard.clone()).collect();
         state.hosts.iter().map(|(name, host)| (name.clone(), heard(host))).collect()
     }
 
@@ -282,11 +299,13 @@ impl World {
         to: &str,
         service: u8,
         question: Bytes,
-        patience: Duration,
+        time_limit: Duration,
     ) -> Result<Bytes, CallError> {
         let (back, answer) = oneshot::channel::<Option<Bytes>>();
-        let (world, names, is_doubled) =
-            (Arc::clone(self), (from.to_owned(), to.to_owned()), self.state().rng.chance(0.02));
+        // A rejection promises that a proposal was not accepted, which relies on TCP delivering it only once.
+        let is_proposal = Question::author(relayed(&question).as_ref().unwrap_or(&question)).is_some();
+        let is_doubled = self.state().rng.chance(0.02) && !is_proposal;
+        let (world, names) = (Arc::clone(self), (from.to_owned(), to.to_owned()));
         let deliver = async move {
             let (from, to) = names;
             let way = world.way(&from, &to, question.len())?;
@@ -315,7 +334,7 @@ impl World {
         };
         // The request arrives even if the caller gives up.
         tokio::spawn(deliver);
-        match tokio::time::timeout(patience, answer).await {
+        match tokio::time::timeout(time_limit, answer).await {
             Ok(Ok(Some(answer))) => Ok(answer),
             Ok(Ok(None)) => Err(CallError::Busy(to.to_owned())),
             _ => Err(CallError::NoAnswer(to.to_owned())),
@@ -336,7 +355,7 @@ fn yes_to_all(said: &Bytes, answer: Bytes) -> Bytes {
 
 /// Runs a voter, and restarts it when its disk fails.
 async fn live(member: Host, disk: SimDisk, mut rng: SimRng) {
-    let voters = VOTERS.map(str::to_owned).to_vec();
+    let voters: Vec<_> = member.world.first_voters.iter().map(|name| (*name).to_owned()).collect();
     loop {
         let mut setup = Setup { voters: voters.clone(), groups: 1 };
         let (mut content, mut store) = disk.open(member.life);
@@ -386,12 +405,12 @@ impl Host {
             for (number, payload) in (first..).zip(payloads) {
                 let heard = Heard { number, time, text: String::from_utf8_lossy(&payload).into_owned() };
                 // If two messages have the same number, the checker must see both.
-                let place = match host.told.get(&number) {
+                let place = match host.delivered.get(&number) {
                     Some((_, before)) if *before != heard => u64::MAX - number,
                     Some(_) => continue,
                     None => number,
                 };
-                host.told.insert(place, (Instant::now(), heard));
+                host.delivered.insert(place, (Instant::now(), heard));
             }
         }
     }
@@ -407,12 +426,12 @@ impl Member for Host {
         member: &str,
         service: u8,
         question: Bytes,
-        patience: Duration,
+        time_limit: Duration,
     ) -> Result<Bytes, CallError> {
         if self.is_over() {
             return std::future::pending().await;
         }
-        self.world.ask(&self.name, member, service, question, patience).await
+        self.world.ask(&self.name, member, service, question, time_limit).await
     }
 
     fn serve(&self, service: u8) -> mpsc::Receiver<IncomingCall> {
@@ -436,16 +455,16 @@ impl Member for Host {
             }
             Request::Progress(places) => {
                 let state = self.world.state();
-                let told = &state.hosts[&self.name].told;
-                let unpersisted = told.iter().find(|(_, (at, _))| at.elapsed() < TOPICS_DELAY);
-                let end = told.last_key_value().map_or(1, |(number, _)| number + 1);
+                let delivered = &state.hosts[&self.name].delivered;
+                let unpersisted = delivered.iter().find(|(_, (at, _))| at.elapsed() < TOPICS_DELAY);
+                let end = delivered.last_key_value().map_or(1, |(number, _)| number + 1);
                 let kept = unpersisted.map_or(end, |(number, _)| *number);
                 Reply::Progress(vec![Progress { told: kept, kept }; places.len()])
             }
             Request::Past(_) => {
                 let state = self.world.state();
                 let highest =
-                    state.hosts.values().filter_map(|host| Some(*host.told.last_key_value()?.0)).max();
+                    state.hosts.values().filter_map(|host| Some(*host.delivered.last_key_value()?.0)).max();
                 let has_begun = highest.is_some() && self.world.bug != Bug::ForgetsThePast;
                 let highest = highest.unwrap_or_default();
                 Reply::Past(Past { is_certain: true, has_begun, highest, is_doubted: false })

@@ -8,7 +8,6 @@ use openraft::raft::{AppendEntriesRequest, VoteRequest};
 use openraft::{LeaderId, LogId, Vote};
 use thane_sim::SimRng;
 
-use super::MEMBERS;
 use super::hosts::World;
 use crate::network::service;
 use crate::sequencer::Sequencer;
@@ -17,7 +16,7 @@ use crate::types::{ANY_DISK, DiskId, Entry, SnapshotMeta, VoterRequest, VoterRes
 pub(super) const INTRUDER: &str = "intruder";
 /// A disk that no voter has.
 pub(super) const INTRUDER_DISK: DiskId = 1;
-const PATIENCE: Duration = Duration::from_secs(1);
+const TIMEOUT: Duration = Duration::from_secs(1);
 
 /// Sends a request to a voter. Returns `None` if there was no response.
 pub(super) async fn send(
@@ -27,7 +26,7 @@ pub(super) async fn send(
     request: &VoterRequest,
 ) -> Option<VoterResponse> {
     let question = request.encode(ANY_DISK);
-    let answer = world.ask(from, to, service(0), question, PATIENCE).await.ok()?;
+    let answer = world.ask(from, to, service(0), question, TIMEOUT).await.ok()?;
     Some(VoterResponse::decode(&answer).expect("the voter's response can be decoded"))
 }
 
@@ -67,7 +66,7 @@ pub(super) async fn intrude(world: Arc<World>) {
     let mut rng = SimRng::new(world.seed, "intruder", 0);
     while world.publishes() {
         tokio::time::sleep(Duration::from_millis(rng.between(100, 2000) as u64)).await;
-        let [to, other] = [(); 2].map(|()| MEMBERS[rng.below(MEMBERS.len())]);
+        let [to, other] = [(); 2].map(|()| world.members[rng.below(world.members.len())]);
         let disk = if rng.chance(0.5) { disk_of(&world, other).await } else { None };
         let request = requests(rng.between(1, 100) as u64, disk.unwrap_or(INTRUDER_DISK));
         let request = &request[rng.below(request.len())];

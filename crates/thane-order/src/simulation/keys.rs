@@ -7,21 +7,22 @@ use bytes::Bytes;
 use thane::consistent::{
     Command, ConsistentStore, OnEnd, Outcome, RestoreReply, RestoreStep, Session, SessionId, Step,
 };
-use thane::topics::Sender;
-use thane::topics::authority::{Answer, Hints, Item, KEYS_TOPIC, Question, service};
+use thane::topics::Authority;
+use thane::topics::authority::{KEYS_TOPIC, service};
+use thane::topics::proposer::RETRY_DELAY;
 use thane_sim::SimRng;
 use thane_sim::check::linearizability::{Action, Operation};
 use thane_wire::wire;
 use tokio::time::timeout;
 
+use super::VOTERS;
 use super::hosts::{Bug, World};
+use super::proposers::{Verdict, Writes};
 use super::views::NON_VOTERS;
-use super::{MEMBERS, VOTERS};
 
-/// How long a command is retried, and how long its outcome is awaited.
-const PATIENCE: Duration = Duration::from_secs(5);
-const CALL_PATIENCE: Duration = Duration::from_millis(800);
-const PAUSE: Duration = Duration::from_millis(25);
+/// How long a step of a restore is retried, and how long the outcome of a command is awaited.
+const TIMEOUT: Duration = Duration::from_secs(5);
+const CALL_TIMEOUT: Duration = Duration::from_millis(800);
 /// The key that all clients write, and the lock that they compete for.
 pub(super) const REGISTER: &str = "register";
 const LOCK: &str = "lock";
@@ -69,49 +70,25 @@ impl Seen {
 pub(super) struct Client {
     world: Arc<World>,
     home: &'static str,
-    sender: Sender,
-    number: u64,
+    writes: Writes,
+    /// Whether the last command was rejected, and therefore must have no effect.
+    was_rejected: bool,
 }
 
 impl Client {
     pub(super) fn new(world: &Arc<World>, home: &'static str, name: &str) -> Self {
-        let sender = Sender { member: name.into(), life: 1 };
-        Self { world: Arc::clone(world), home, sender, number: 0 }
+        Self { world: Arc::clone(world), home, writes: Writes::new(world, home, name), was_rejected: false }
     }
 
-    /// Submits a command to the leader, and waits for its outcome on the client's member. Returns `None` if the outcome
-    /// is unknown.
+    /// Submits a command to the leader, and waits for its outcome on the client's member. Returns `None` if the command
+    /// was rejected, or its outcome is unknown.
     async fn decide(&mut self, command: &Command) -> Option<Outcome> {
-        self.number += 1;
-        let item = Item { topic: KEYS_TOPIC, ahead: 0, payloads: vec![command.encode()] };
-        let (mut is_again, mut leader) = (false, None);
-        let highest_revision = self.world.views.get(self.home).map_or(0, |view| view.highest_revision());
-        let mut hints = Hints { highest_revision, ..Hints::default() };
-        let decided = timeout(PATIENCE, async {
-            for next in 0_usize.. {
-                let (sender, number) = (self.sender.clone(), self.number);
-                let question = Question::Decide { sender, number, is_again, items: vec![item.clone()] };
-                let to = leader.take().unwrap_or_else(|| MEMBERS[next % MEMBERS.len()].to_owned());
-                let answer =
-                    self.world.ask(self.home, &to, service(0), hints.after(&question), CALL_PATIENCE).await;
-                match answer.map(|bytes| Answer::decode(&bytes)) {
-                    Ok(Ok(Answer::Published { firsts, .. })) => return firsts.first().copied(),
-                    Ok(Ok(Answer::Forgotten)) => return None,
-                    Ok(Ok(Answer::Led(other))) => leader = other,
-                    Ok(_) => {}
-                    Err(error) => {
-                        is_again |= !error.is_certain();
-                        hints.unreachable = Some(to);
-                    }
-                }
-                tokio::time::sleep(PAUSE).await;
-            }
-            None
-        });
-        let revision = decided.await.ok()??;
+        let verdict = self.writes.submit(KEYS_TOPIC, command.encode(), Authority::Required).await;
+        self.was_rejected = verdict == Verdict::Rejected;
+        let Verdict::Committed(revision) = verdict else { return None };
         self.world.views.acknowledge(revision);
         let view = self.world.views.get(self.home)?;
-        timeout(PATIENCE, view.reaches(revision)).await.ok()?;
+        timeout(TIMEOUT, view.reaches(revision)).await.ok()?;
         view.replica().outcome(revision)
     }
 
@@ -125,7 +102,7 @@ impl Client {
     /// A linearizable read.
     pub(super) async fn read(&self) -> Option<Option<u64>> {
         let view = self.world.views.get(self.home)?;
-        timeout(PATIENCE, view.catch_up()).await.ok()?.ok()?;
+        timeout(TIMEOUT, view.catch_up()).await.ok()?.ok()?;
         Some(view.replica().read(|store| store.get(REGISTER).and_then(|pair| number_in(&pair.value))))
     }
 }
@@ -176,11 +153,11 @@ pub(super) async fn restore_backups(world: Arc<World>) -> Seen {
 /// Retries a step of a restore until the leader has accepted or rejected it. `None`: the outcome is unknown.
 async fn send_step(world: &Arc<World>, home: &str, step: &RestoreStep) -> Option<RestoreReply> {
     let request = Bytes::from(wire::encode(step));
-    let reply = timeout(PATIENCE, async {
-        for voter in MEMBERS.into_iter().cycle() {
-            let response = world.ask(home, voter, service(0), request.clone(), CALL_PATIENCE).await;
+    let reply = timeout(TIMEOUT, async {
+        for voter in world.members.iter().cycle() {
+            let response = world.ask(home, voter, service(0), request.clone(), CALL_TIMEOUT).await;
             match response.ok().and_then(|response| wire::decode(&response).ok()) {
-                None | Some(RestoreReply::General(_)) => tokio::time::sleep(PAUSE).await,
+                None | Some(RestoreReply::General(_)) => tokio::time::sleep(RETRY_DELAY).await,
                 reply => return reply,
             }
         }
@@ -226,8 +203,9 @@ pub(super) async fn use_keys(world: Arc<World>, client: u32) -> Seen {
             }
             _ => (it.read().await.map(Action::Read), true),
         };
-        // A read without a response provides no information.
-        if let Some(action) = action {
+        // A read without a response provides no information. A rejected write is left out, so that reading it is a
+        // violation.
+        if let Some(action) = action.filter(|_| is_known || !it.was_rejected) {
             let returned = is_known.then(|| world.now());
             seen.history.push(Operation { called, returned, action });
         }

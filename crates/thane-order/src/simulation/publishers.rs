@@ -1,84 +1,79 @@
-//! Simulated publishers. Each publishes messages in sequence, and retries until it knows the result.
+//! Simulated publishers, which record what they were told about each message.
 
 use std::sync::Arc;
 use std::time::Duration;
 
-use bytes::Bytes;
-use thane::calls::CallError;
-use thane::topics::Sender;
-use thane::topics::authority::{Answer, Item, Question, service};
+use thane::topics::Authority;
 use thane_sim::SimRng;
 use thane_sim::check::order::Wanted;
 use tokio::time::Instant;
 
-use super::hosts::{Bug, TOPIC, World};
-
-/// How long a message is retried.
-const PATIENCE: Duration = Duration::from_secs(10);
-const CALL_PATIENCE: Duration = Duration::from_millis(800);
-const PAUSE: Duration = Duration::from_millis(25);
+use super::LEADS_WITHIN;
+use super::hosts::{TOPIC, World};
+use super::proposers::{Verdict, Writes};
 
 pub(super) struct Publisher {
     world: Arc<World>,
-    member: String,
-    life: u32,
-    number: u64,
-    /// The voter to try first.
-    pub(super) leader: Option<String>,
-    next: usize,
+    writes: Writes,
+    /// The messages that were not rejected. The checker reports any other message that is delivered.
+    pub(super) wanted: Vec<Wanted>,
 }
 
 impl Publisher {
-    pub(super) fn new(world: &Arc<World>, name: &str, next: usize) -> Self {
-        Self { world: Arc::clone(world), member: name.to_owned(), life: 1, number: 0, leader: None, next }
+    pub(super) fn new(world: &Arc<World>, name: &str) -> Self {
+        Self { world: Arc::clone(world), writes: Writes::new(world, name, name), wanted: Vec::new() }
     }
 
-    pub(super) async fn publish(&mut self, text: String) -> Wanted {
-        self.number += 1;
-        let (since, begun) = (self.world.now(), Instant::now());
-        let (mut acknowledged, mut is_again) = (None, false);
-        while begun.elapsed() < PATIENCE {
-            let sender = Sender { member: self.member.as_str().into(), life: self.life };
-            let item = Item { topic: TOPIC, ahead: 0, payloads: vec![Bytes::from(text.clone())] };
-            let question = Question::Publish { sender, number: self.number, is_again, items: vec![item] };
-            let voter = self.leader.take().unwrap_or_else(|| {
-                self.next += 1;
-                self.world.members().swap_remove(self.next % self.world.members().len())
-            });
-            let question = question.encode();
-            let patience = CALL_PATIENCE + Duration::from_micros(2 * question.len() as u64);
-            let answer = self.world.ask(&self.member, &voter, service(0), question, patience).await;
-            match answer.as_ref().map(|answer| Answer::decode(answer)) {
-                Ok(Ok(Answer::Published { firsts, .. })) => {
-                    acknowledged = firsts.first().map(|first| (self.world.now(), *first));
-                    self.leader = Some(voter);
-                    break;
-                }
-                Ok(Ok(Answer::Led(other))) => self.leader = other,
-                Ok(Ok(Answer::Forgotten)) => break,
-                Ok(_) => {}
-                Err(error) => is_again |= !CallError::is_certain(error),
+    /// Publishes these messages in one batch. Returns whether all were acknowledged.
+    pub(super) async fn publish(&mut self, messages: Vec<(String, Authority)>) -> bool {
+        let since = self.world.now();
+        let submit = |(text, authority): (String, _)| {
+            (self.writes.submit(TOPIC, text.clone().into(), authority), text)
+        };
+        let mut are_acknowledged = true;
+        for (verdict, text) in messages.into_iter().map(submit).collect::<Vec<_>>() {
+            let verdict = verdict.await;
+            let acknowledged = if let Verdict::Committed(number) = verdict {
+                Some((self.world.now(), number))
+            } else {
+                None
+            };
+            are_acknowledged &= acknowledged.is_some();
+            if verdict != Verdict::Rejected {
+                self.wanted.push(Wanted { text, since, acknowledged });
             }
-            if self.world.bug == Bug::RepeatsCount && is_again {
-                (self.life, is_again) = (self.life + 1, false);
-            }
-            tokio::time::sleep(PAUSE).await;
         }
-        Wanted { text, since, acknowledged }
+        are_acknowledged
+    }
+
+    /// Publishes new messages with this prefix until one is acknowledged. Returns false if that takes too long.
+    pub(super) async fn commits(&mut self, prefix: &str) -> bool {
+        let began = Instant::now();
+        while began.elapsed() < LEADS_WITHIN {
+            let text = format!("{prefix} {}", self.world.now());
+            if self.publish(vec![(text, Authority::Required)]).await {
+                return true;
+            }
+            tokio::time::sleep(Duration::from_millis(100)).await;
+        }
+        false
     }
 }
 
 /// Publishes until the simulation ends.
-pub(super) async fn publish(world: Arc<World>, publisher: u32) -> Vec<Wanted> {
-    let mut rng = SimRng::new(world.seed, "publisher", publisher.into());
-    let mut it = Publisher::new(&world, &format!("publisher {publisher}"), publisher as usize);
-    let mut wanted = Vec::new();
-    for number in 1_u64.. {
-        if !world.publishes() {
-            break;
-        }
-        wanted.push(it.publish(format!("{publisher}.{number}")).await);
-        tokio::time::sleep(Duration::from_millis(rng.below(80) as u64)).await;
+pub(super) async fn publish(world: Arc<World>, index: u32) -> Vec<Wanted> {
+    let mut rng = SimRng::new(world.seed, "publisher", index.into());
+    let mut publisher = Publisher::new(&world, &format!("publisher {index}"));
+    let mut number = 0;
+    while world.publishes() {
+        let count = if rng.chance(0.2) { 3 } else { 1 };
+        let message = |_| {
+            number += 1;
+            let authority = if rng.chance(0.3) { Authority::Preferred } else { Authority::Required };
+            (format!("{index}.{number}"), authority)
+        };
+        publisher.publish((0..count).map(message).collect()).await;
+        tokio::time::sleep(Duration::from_millis(1 + rng.below(80) as u64)).await;
     }
-    wanted
+    publisher.wanted
 }

@@ -1,13 +1,14 @@
 //! The members' views of the consistent keys, which run the code of a real node, and the checkers that watch them.
 
 use std::collections::{BTreeMap, BTreeSet};
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::sync::{Arc, Mutex, MutexGuard};
 use std::time::Duration;
 
 use bytes::Bytes;
 use thane::Freshness;
 use thane::calls::CallError;
 use thane::consistent::{Lane, Link, Scope, View};
+use thane::sync::lock;
 use thane::topics::authority::service;
 use tokio::task::JoinSet;
 use tokio::time::Instant;
@@ -54,7 +55,7 @@ impl Link for SimLink {
 
 impl Views {
     fn state(&self) -> MutexGuard<'_, State> {
-        self.0.lock().unwrap_or_else(PoisonError::into_inner)
+        lock(&self.0)
     }
 
     pub(super) fn start(&self, world: &Arc<World>, name: &str) {

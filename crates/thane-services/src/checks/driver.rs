@@ -134,11 +134,11 @@ impl Shared {
             // A report may have arrived in the meantime.
             for check in checks.iter().filter(|check| draft.schedule().is_expired(check)).collect::<Vec<_>>()
             {
-                let said = draft.output(check).unwrap_or_default();
-                let output = match said {
+                let previous = draft.output(check).unwrap_or_default();
+                let output = match previous {
                     "" => EXPIRED.to_owned(),
-                    said if said.starts_with(EXPIRED) => said.to_owned(),
-                    said => format!("{EXPIRED} (last output before timeout follows): {said}"),
+                    previous if previous.starts_with(EXPIRED) => previous.to_owned(),
+                    previous => format!("{EXPIRED} (last output before timeout follows): {previous}"),
                 };
                 draft.set_result(check, Health::Critical, super::shortened(output));
             }

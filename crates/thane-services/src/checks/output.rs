@@ -33,10 +33,10 @@ impl Tail {
 
     /// Returns the output. If it was truncated, it starts with the same notice as in Consul.
     pub(super) fn text(&mut self) -> String {
-        let kept = self.bytes.len();
+        let captured = self.bytes.len();
         let text = String::from_utf8_lossy(self.bytes.make_contiguous());
-        if self.total > kept as u64 {
-            return format!("Captured {kept} of {} bytes\n...\n{text}", self.total);
+        if self.total > captured as u64 {
+            return format!("Captured {captured} of {} bytes\n...\n{text}", self.total);
         }
         text.into_owned()
     }

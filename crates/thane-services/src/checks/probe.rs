@@ -18,6 +18,7 @@ use tokio::time::Instant;
 use self::connect::Problem;
 use super::output::shortened;
 use super::slots::{Pace, Slots};
+use crate::definition::check::{SCRIPT_TIMEOUT, TIMEOUT};
 use crate::definition::{CheckSpec, Probe, Protocol};
 
 /// Maximum number of concurrent network probes. Additional probes wait.
@@ -26,10 +27,6 @@ const CONNECTIONS_MAX: usize = 512;
 const SCRIPTS_MAX: usize = 32;
 /// The reason for [`Outcome::Starved`].
 pub(super) const STARVED: &str = "too many other checks are running";
-/// The timeout of a check that does not set one, as in Consul.
-const TIMEOUT: Duration = Duration::from_secs(10);
-/// The default timeout of a script.
-const SCRIPT_TIMEOUT: Duration = Duration::from_secs(30);
 /// Servers are often configured to leave requests with this user agent out of their logs.
 const USER_AGENT: &str = "Consul Health Check";
 

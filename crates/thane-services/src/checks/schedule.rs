@@ -13,11 +13,10 @@ use super::output::shortened;
 use super::probe::{Outcome, STARVED};
 use super::slots::Pace;
 use super::state::{CheckState, Due, NotRun};
+use crate::definition::check::INTERVAL_MIN;
 use crate::definition::{CheckSpec, Probe};
 use crate::registry::Defined;
 
-/// Minimum interval of a check, as in Consul.
-const INTERVAL_MIN: Duration = Duration::from_secs(1);
 /// A new check first runs within this time, so that a service becomes discoverable soon after it is registered or the agent restarts.
 const SOON: Duration = Duration::from_secs(1);
 /// The delay before a probe that could not run is retried.

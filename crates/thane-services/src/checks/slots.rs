@@ -14,7 +14,7 @@ const QUICK_TIME_MAX: Duration = Duration::from_secs(1);
 /// Maximum time that a probe waits for a slot.
 const QUEUE_TIME_MAX: Duration = Duration::from_secs(30);
 /// How often a slow probe in a borrowed slot checks whether it must release the slot.
-const GIVE_WAY_INTERVAL: Duration = Duration::from_millis(100);
+const PREEMPTION_INTERVAL: Duration = Duration::from_millis(100);
 /// The minimum number of slots that can be split into shares.
 const SLOTS_MIN: usize = 4;
 
@@ -83,7 +83,7 @@ impl Slots {
     /// Waits until no slot is free.
     async fn exhausted(&self) {
         while self.all.available_permits() > 0 {
-            sleep(GIVE_WAY_INTERVAL).await;
+            sleep(PREEMPTION_INTERVAL).await;
         }
     }
 }

@@ -5,10 +5,8 @@ use std::time::Duration;
 use thane::Time;
 use thane::services::Health;
 
+use crate::definition::check::DEREGISTER_AFTER_MIN;
 use crate::definition::{CheckDefinition, CheckSpec, Probe};
-
-/// Minimum time for which a service is critical before it is deregistered, as in Consul.
-const DEREGISTER_AFTER_MIN: Duration = Duration::from_secs(60);
 
 /// Maximum number of consecutive probes that may fail to run without counting as failures. A brief shortage in the agent should not take
 /// every service out of rotation, but an unconfirmed state must not last.

@@ -3,21 +3,22 @@
 use std::collections::BTreeMap;
 use std::time::Duration;
 
+use thane::Error;
 use thane::services::Health;
 
-use super::decoder::{Decoder, Field, Source, either, field, ignored, shown, underscored};
+use super::decoder::{Decoder, Field, Source, either, field, ignored, shown, stores, underscored};
 use super::service::only_default;
 use super::{CheckDefinition, CheckOptions, CheckSpec, Probe, Protocol};
 use crate::document::Tree;
 
-/// Minimum time between two probes.
-const INTERVAL_MIN: Duration = Duration::from_secs(1);
-/// The default timeout of a probe.
-const TIMEOUT: Duration = Duration::from_secs(10);
+/// Minimum time between two probes, as in Consul.
+pub(crate) const INTERVAL_MIN: Duration = Duration::from_secs(1);
+/// The timeout of a check that does not set one, as in Consul.
+pub(crate) const TIMEOUT: Duration = Duration::from_secs(10);
 /// The default timeout of a script.
-const SCRIPT_TIMEOUT: Duration = Duration::from_secs(30);
-/// Minimum time for which a service is critical before it is removed.
-const DEREGISTER_AFTER_MIN: Duration = Duration::from_secs(60);
+pub(crate) const SCRIPT_TIMEOUT: Duration = Duration::from_secs(30);
+/// Minimum time for which a service is critical before it is deregistered, as in Consul.
+pub(crate) const DEREGISTER_AFTER_MIN: Duration = Duration::from_secs(60);
 
 /// The owner of a check.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -64,59 +65,41 @@ struct Draft {
 
 /// The keys of a check.
 const FIELDS: &[Field<Draft>] = &[
-    field("id", "ID", |check, tree, from| from.id(tree, &mut check.id)),
-    either(field("check_id", "CheckID", |check, tree, from| from.id(tree, &mut check.id))),
-    field("name", "Name", |check, tree, from| from.id(tree, &mut check.name)),
-    field("notes", "Notes", |check, tree, from| from.text(tree, &mut check.notes)),
-    either(field("service_id", "ServiceID", |check, tree, from| from.id(tree, &mut check.service_id))),
+    field("id", "ID", stores!(id => id)),
+    either(field("check_id", "CheckID", stores!(id => id))),
+    field("name", "Name", stores!(id => name)),
+    field("notes", "Notes", stores!(text => notes)),
+    either(field("service_id", "ServiceID", stores!(id => service_id))),
     field("status", "Status", |check, tree, from| health(tree, from, &mut check.initial)),
-    field("args", "Args", |check, tree, from| from.texts(tree, &mut check.args)),
-    either(field("script_args", "ScriptArgs", |check, tree, from| from.texts(tree, &mut check.args))),
-    field("http", "HTTP", |check, tree, from| from.text(tree, &mut check.http)),
-    field("method", "Method", |check, tree, from| from.text(tree, &mut check.method)),
-    field("header", "Header", |check, tree, from| from.map(tree, &mut check.header, Decoder::texts)),
-    field("body", "Body", |check, tree, from| from.text(tree, &mut check.body)),
-    underscored(field("disable_redirects", "DisableRedirects", |check, tree, from| {
-        from.bool(tree, &mut check.disable_redirects);
-    })),
-    either(field("tls_server_name", "TLSServerName", |check, tree, from| {
-        from.id(tree, &mut check.tls_server_name);
-    })),
-    either(field("tls_skip_verify", "TLSSkipVerify", |check, tree, from| {
-        from.bool(tree, &mut check.tls_skip_verify);
-    })),
-    field("tcp", "TCP", |check, tree, from| from.text(tree, &mut check.tcp)),
-    underscored(field("tcp_use_tls", "TCPUseTLS", |check, tree, from| {
-        from.bool(tree, &mut check.tcp_use_tls);
-    })),
-    field("udp", "UDP", |check, tree, from| from.text(tree, &mut check.udp)),
-    field("h2ping", "H2PING", |check, tree, from| from.text(tree, &mut check.h2ping)),
+    field("args", "Args", stores!(texts => args)),
+    either(field("script_args", "ScriptArgs", stores!(texts => args))),
+    field("http", "HTTP", stores!(text => http)),
+    field("method", "Method", stores!(text => method)),
+    field("header", "Header", stores!(map(texts) => header)),
+    field("body", "Body", stores!(text => body)),
+    underscored(field("disable_redirects", "DisableRedirects", stores!(bool => disable_redirects))),
+    either(field("tls_server_name", "TLSServerName", stores!(id => tls_server_name))),
+    either(field("tls_skip_verify", "TLSSkipVerify", stores!(bool => tls_skip_verify))),
+    field("tcp", "TCP", stores!(text => tcp)),
+    underscored(field("tcp_use_tls", "TCPUseTLS", stores!(bool => tcp_use_tls))),
+    field("udp", "UDP", stores!(text => udp)),
+    field("h2ping", "H2PING", stores!(text => h2ping)),
     underscored(field("h2ping_use_tls", "H2PingUseTLS", |check, tree, from| {
         from.bool(tree, check.h2ping_use_tls.insert(true));
     })),
-    field("grpc", "GRPC", |check, tree, from| from.text(tree, &mut check.grpc)),
-    underscored(field("grpc_use_tls", "GRPCUseTLS", |check, tree, from| {
-        from.bool(tree, &mut check.grpc_use_tls);
-    })),
-    field("ttl", "TTL", |check, tree, from| from.duration(tree, &mut check.ttl)),
-    field("alias_service", "AliasService", |check, tree, from| from.id(tree, &mut check.alias_service)),
-    field("interval", "Interval", |check, tree, from| from.duration(tree, &mut check.interval)),
-    field("timeout", "Timeout", |check, tree, from| from.duration(tree, &mut check.timeout)),
-    field("success_before_passing", "SuccessBeforePassing", |check, tree, from| {
-        from.count(tree, &mut check.success_before_passing);
-    }),
-    field("failures_before_warning", "FailuresBeforeWarning", |check, tree, from| {
-        from.count(tree, &mut check.failures_before_warning);
-    }),
-    field("failures_before_critical", "FailuresBeforeCritical", |check, tree, from| {
-        from.count(tree, &mut check.failures_before_critical);
-    }),
+    field("grpc", "GRPC", stores!(text => grpc)),
+    underscored(field("grpc_use_tls", "GRPCUseTLS", stores!(bool => grpc_use_tls))),
+    field("ttl", "TTL", stores!(duration => ttl)),
+    field("alias_service", "AliasService", stores!(id => alias_service)),
+    field("interval", "Interval", stores!(duration => interval)),
+    field("timeout", "Timeout", stores!(duration => timeout)),
+    field("success_before_passing", "SuccessBeforePassing", stores!(count => success_before_passing)),
+    field("failures_before_warning", "FailuresBeforeWarning", stores!(count => failures_before_warning)),
+    field("failures_before_critical", "FailuresBeforeCritical", stores!(count => failures_before_critical)),
     either(field(
         "deregister_critical_service_after",
         "DeregisterCriticalServiceAfter",
-        |check, tree, from| {
-            from.duration(tree, &mut check.deregister_after);
-        },
+        stores!(duration => deregister_after),
     )),
     field("script", "Script", |_, tree, from| {
         unsupported(
@@ -185,8 +168,8 @@ pub(super) fn read(from: &mut Decoder, tree: &Tree, owner: Owner) -> Option<Chec
         }
         draft.name.clone_from(&draft.id);
     }
-    let options = draft.options().map_err(|problem| from.fault(tree.at, problem)).ok();
-    let probe = draft.probe().map_err(|problem| from.fault(tree.at, problem)).ok();
+    let options = draft.options().map_err(|problem| from.fault(tree.at, problem.message())).ok();
+    let probe = draft.probe().map_err(|problem| from.fault(tree.at, problem.message())).ok();
     let is_script = matches!(probe, Some(Probe::Script { .. }));
     if is_script && from.source == Source::Request {
         from.forbidden(
@@ -212,12 +195,12 @@ pub(super) fn read(from: &mut Decoder, tree: &Tree, owner: Owner) -> Option<Chec
 }
 
 impl Draft {
-    fn options(&self) -> Result<CheckOptions, String> {
+    fn options(&self) -> Result<CheckOptions, Error> {
         let (warning, critical) = (self.failures_before_warning, self.failures_before_critical);
         if critical != 0 && warning > critical {
-            return Err(format!(
+            return Err(Error::invalid(format!(
                 "failures_before_warning ({warning}) is greater than failures_before_critical ({critical}): lower it"
-            ));
+            )));
         }
         let skip_verify = self.tls_skip_verify;
         let protocol = if !self.udp.is_empty() {
@@ -238,7 +221,7 @@ impl Draft {
     }
 
     /// Builds the probe. A check must have exactly one.
-    fn probe(&mut self) -> Result<Probe, String> {
+    fn probe(&mut self) -> Result<Probe, Error> {
         let kinds = [
             ("args", !self.args.is_empty()),
             ("http", !self.http.is_empty()),
@@ -253,19 +236,23 @@ impl Draft {
         let kind = match given[..] {
             [kind] => kind,
             [] => {
-                return Err(
-                    "the check has no type: set args, http, tcp, udp, grpc, h2ping, ttl or alias_service"
-                        .to_owned(),
-                );
+                return Err(Error::invalid(
+                    "the check has no type: set args, http, tcp, udp, grpc, h2ping, ttl or alias_service",
+                ));
             }
-            _ => return Err(format!("a check can have only one type: keep one of {}", given.join(", "))),
+            _ => {
+                return Err(Error::invalid(format!(
+                    "a check can have only one type: keep one of {}",
+                    given.join(", ")
+                )));
+            }
         };
         match (kind, self.interval) {
             ("ttl", Some(_)) => {
-                return Err("a check cannot have both interval and ttl: remove one of them".to_owned());
+                return Err(Error::invalid("a check cannot have both interval and ttl: remove one of them"));
             }
             ("args" | "http" | "tcp" | "udp" | "h2ping" | "grpc", None) => {
-                return Err("the interval is missing or zero: set one, such as \"10s\"".to_owned());
+                return Err(Error::invalid("the interval is missing or zero: set one, such as \"10s\""));
             }
             _ => {}
         }
@@ -273,12 +260,15 @@ impl Draft {
             self.http.get(..scheme.len()).is_some_and(|start| start.eq_ignore_ascii_case(scheme))
         };
         if kind == "http" && !["http://", "https://"].into_iter().any(is_url) {
-            return Err(format!("{} is not a URL: write http://HOST:PORT/PATH", shown(&self.http)));
+            return Err(Error::invalid(format!(
+                "{} is not a URL: write http://HOST:PORT/PATH",
+                shown(&self.http)
+            )));
         }
         let address = [&self.tcp, &self.udp, &self.h2ping].into_iter().find(|address| !address.is_empty());
         if let Some(address) = address {
             if address.rsplit_once(':').is_none_or(|(_, port)| port.is_empty() || port.ends_with(']')) {
-                return Err(format!("{} has no port: write HOST:PORT", shown(address)));
+                return Err(Error::invalid(format!("{} has no port: write HOST:PORT", shown(address))));
             }
             return Ok(Probe::Tcp { address: address.clone() });
         }

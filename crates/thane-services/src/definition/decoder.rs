@@ -52,6 +52,14 @@ pub(super) const fn field<T>(
     Field { in_files, in_requests, spelling: Spelling::Own, read }
 }
 
+/// The reader of a key whose value one method of the [`Decoder`] stores in one field, as in `stores!(text => check.name)`.
+macro_rules! stores {
+    ($method:ident $(($element:ident))? => $($field:ident).+) => {
+        |into, tree, from| from.$method(tree, &mut into.$($field).+ $(, Decoder::$element)?)
+    };
+}
+pub(super) use stores;
+
 /// Defines a key that is accepted and ignored.
 pub(super) const fn ignored<T>(in_files: &'static str, in_requests: &'static str) -> Field<T> {
     field(in_files, in_requests, |_, _, _| {})

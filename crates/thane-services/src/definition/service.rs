@@ -6,7 +6,7 @@ use std::net::{IpAddr, Ipv4Addr, Ipv6Addr};
 use thane::services::{Locality, Service, ServiceAddress, Weights};
 
 use super::check::{self, Owner};
-use super::decoder::{Decoder, Field, Source, field, ignored, shown, underscored};
+use super::decoder::{Decoder, Field, Source, field, ignored, shown, stores, underscored};
 use super::{CheckSpec, ServiceSpec};
 use crate::document::{Tree, Value};
 
@@ -32,12 +32,12 @@ struct Draft {
 
 /// The keys of a service.
 const FIELDS: &[Field<Draft>] = &[
-    field("id", "ID", |draft, tree, from| from.id(tree, &mut draft.service.id)),
-    field("name", "Name", |draft, tree, from| from.id(tree, &mut draft.service.name)),
-    field("port", "Port", |draft, tree, from| from.whole(tree, &mut draft.service.port)),
-    field("address", "Address", |draft, tree, from| from.address(tree, &mut draft.service.address)),
-    field("tags", "Tags", |draft, tree, from| from.texts(tree, &mut draft.service.tags)),
-    field("meta", "Meta", |draft, tree, from| from.map(tree, &mut draft.service.meta, Decoder::text)),
+    field("id", "ID", stores!(id => service.id)),
+    field("name", "Name", stores!(id => service.name)),
+    field("port", "Port", stores!(whole => service.port)),
+    field("address", "Address", stores!(address => service.address)),
+    field("tags", "Tags", stores!(texts => service.tags)),
+    field("meta", "Meta", stores!(map(text) => service.meta)),
     underscored(field("tagged_addresses", "TaggedAddresses", |draft, tree, from| {
         let mut addresses = BTreeMap::new();
         from.map(tree, &mut addresses, |from, tree, address| from.fields(&[ADDRESS], tree, address));
@@ -59,10 +59,12 @@ const FIELDS: &[Field<Draft>] = &[
     field("weights", "Weights", |draft, tree, from| {
         from.fields(&[WEIGHTS], tree, &mut draft.service.weights);
     }),
-    underscored(field("enable_tag_override", "EnableTagOverride", |draft, tree, from| {
-        from.bool(tree, &mut draft.service.enable_tag_override);
-    })),
-    field("kind", "Kind", |draft, tree, from| from.text(tree, &mut draft.service.kind)),
+    underscored(field(
+        "enable_tag_override",
+        "EnableTagOverride",
+        stores!(bool => service.enable_tag_override),
+    )),
+    field("kind", "Kind", stores!(text => service.kind)),
     field("check", "Check", |draft, tree, from| {
         from.one(tree, |from, tree| {
             // Clients send an empty value to mean none.
@@ -83,7 +85,7 @@ const FIELDS: &[Field<Draft>] = &[
 
 /// Additional keys that the catalog returns for a service. A client may send them back.
 const IN_CATALOG: &[Field<Draft>] = &[
-    field("service", "Service", |draft, tree, from| from.id(tree, &mut draft.service.name)),
+    field("service", "Service", stores!(id => service.name)),
     ignored("locally_registered_as_sidecar", "LocallyRegisteredAsSidecar"),
     ignored("content_hash", "ContentHash"),
     ignored("datacenter", "Datacenter"),
@@ -93,13 +95,13 @@ const IN_CATALOG: &[Field<Draft>] = &[
 ];
 
 const ADDRESS: &[Field<ServiceAddress>] = &[
-    field("address", "Address", |tagged, tree, from| from.address(tree, &mut tagged.address)),
-    field("port", "Port", |tagged, tree, from| from.whole(tree, &mut tagged.port)),
+    field("address", "Address", stores!(address => address)),
+    field("port", "Port", stores!(whole => port)),
 ];
 
 const WEIGHTS: &[Field<Weights>] = &[
-    field("passing", "Passing", |weights, tree, from| from.whole(tree, &mut weights.passing)),
-    field("warning", "Warning", |weights, tree, from| from.whole(tree, &mut weights.warning)),
+    field("passing", "Passing", stores!(whole => passing)),
+    field("warning", "Warning", stores!(whole => warning)),
 ];
 
 const LOCALITY: &[Field<(String, String)>] = &[

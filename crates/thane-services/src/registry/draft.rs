@@ -95,8 +95,8 @@ impl<'a> Draft<'a> {
         let record = RecordId::service(&id);
         if existing == ExistingChecks::Replace {
             let former = self.entry(&record).map(Entry::checks).unwrap_or_default();
-            let kept: BTreeSet<_> = ids.iter().collect();
-            let gone = former.iter().filter(|check| !is_maintenance(check) && !kept.contains(&check.id));
+            let retained: BTreeSet<_> = ids.iter().collect();
+            let gone = former.iter().filter(|check| !is_maintenance(check) && !retained.contains(&check.id));
             for check in gone.map(|it| it.id.clone()).collect::<Vec<_>>() {
                 self.remove_check(&check);
             }

@@ -35,14 +35,14 @@ impl Outputs {
             Some(Record::Output(_)) | None => return write,
         };
         for check in checks {
-            let kept = match self {
+            let length = match self {
                 Self::Full => check.output.len(),
                 Self::Brief if check.health != Health::Passing => {
                     prefix(&check.output, BRIEF_BYTES_MAX).len()
                 }
                 Self::Brief | Self::Omitted => 0,
             };
-            check.output.truncate(kept);
+            check.output.truncate(length);
         }
         write
     }

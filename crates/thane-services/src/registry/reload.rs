@@ -7,7 +7,7 @@ use thane::services::{Record, Write};
 
 use super::draft::{Draft, write};
 use super::outputs::Outputs;
-use super::{ExistingChecks, Registry, RegistryError, Source, State};
+use super::{Disk, ExistingChecks, Registry, RegistryError, Source, State};
 use crate::definition::{
     CheckDefinition, CheckSpec, Located, Problem, ServiceDefinition, ServiceSpec, Specs,
 };
@@ -21,7 +21,7 @@ impl Registry {
     pub async fn load(&self, specs: Specs) -> Result<(), RegistryError> {
         let services = specs.services.into_iter().map(|service| service.definition).collect();
         let checks = specs.checks.into_iter().map(|check| check.definition).collect();
-        self.0.shared.change(|draft| draft.reload::<ServiceSpec>(services, checks)).await
+        self.0.shared.change(Disk::Awaited, |draft| draft.reload::<ServiceSpec>(services, checks)).await
     }
 
     /// Like [`Registry::load`], but for plain definitions.
@@ -33,10 +33,8 @@ impl Registry {
         services: Vec<ServiceDefinition>,
         checks: Vec<CheckDefinition>,
     ) -> Result<(), RegistryError> {
-        self.0
-            .shared
-            .change(|draft| draft.reload(services, checks.into_iter().map(Into::into).collect()))
-            .await
+        let checks = checks.into_iter().map(Into::into).collect();
+        self.0.shared.change(Disk::Awaited, |draft| draft.reload(services, checks)).await
     }
 
     /// Returns the reasons for which [`Registry::load`] would reject these definitions on a member that has no other registrations.
@@ -103,9 +101,7 @@ impl Draft<'_> {
     ) -> Result<(), RegistryError> {
         let mut present = BTreeSet::new();
         for definition in services.into_iter().map(Into::into) {
-            let service = &definition.service;
-            let id = if service.id.is_empty() { &service.name } else { &service.id };
-            let id = id.clone();
+            let id = ServiceSpec::id(&definition).to_owned();
             if !present.insert(id.clone()) {
                 return Err(RegistryError::Invalid(format!(
                     "two services have the ID {id:?}; give one of them another \"id\""

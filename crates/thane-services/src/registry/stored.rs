@@ -104,7 +104,7 @@ impl Entry {
             Some(Record::Node(node)) => About::Node(Arc::new(node)),
             Some(Record::Output(_)) | None => return Ok(None),
         };
-        let stored = read(&private).map_err(|reason| unreadable(&id, reason))?;
+        let stored = read(&id, &private)?;
         let mut entry = Self::new(about, source(stored.is_from_file));
         entry.checks_mut().sort_by(|a, b| a.id.cmp(&b.id));
         entry.registered_tags = stored.registered_tags;
@@ -123,14 +123,17 @@ impl Entry {
     }
 }
 
-fn read(private: &[u8]) -> Result<Stored, String> {
+fn read(id: &RecordId, private: &[u8]) -> Result<Stored, RegistryError> {
     match private.split_first() {
         // The record was written by an application that does not use a registry.
         None => Ok(Stored::default()),
-        Some((&VERSION, json)) => serde_json::from_slice(json).map_err(|error| error.to_string()),
-        Some((version, _)) => {
-            Err(format!("it has format {version}, but this release supports format {VERSION}"))
+        Some((&VERSION, json)) => {
+            serde_json::from_slice(json).map_err(|error| unreadable(id, error.to_string()))
         }
+        Some((version, _)) => Err(unreadable(
+            id,
+            format!("it has format {version}, but this release supports format {VERSION}"),
+        )),
     }
 }
 

@@ -25,7 +25,7 @@ pub struct Heard {
 }
 
 /// Maximum number of violations in a report. A single fault can cause many.
-const TOLD_MAX: usize = 20;
+const REPORTED_MAX: usize = 20;
 
 /// Compares the members' copies of one topic with the messages that were published. Returns the violations as
 /// sentences.
@@ -81,7 +81,7 @@ pub fn one_order(wanted: &[Wanted], members: &BTreeMap<String, Vec<Heard>>) -> V
         wrong.push(format!("{text:?} was delivered, but never published"));
     }
     wrong.extend(overtaken(&mut acknowledged));
-    wrong.truncate(TOLD_MAX);
+    wrong.truncate(REPORTED_MAX);
     wrong
 }
 

@@ -44,7 +44,7 @@ pub struct QueriesEnd {
     asked: BTreeMap<(ProcessId, QueryId), OpenQuery>,
 }
 
-#[derive(Debug)]
+#[derive(Debug, Default)]
 struct OpenQuery {
     until: Time,
     acks: BTreeSet<String>,
@@ -55,19 +55,20 @@ struct OpenQuery {
 }
 
 impl OpenQuery {
-    fn replied(&mut self, reply: &QueryReply) -> Result<(), String> {
+    /// Records a reply, and describes it if it breaks the rule.
+    fn replied(&mut self, reply: &QueryReply) -> Option<String> {
         if self.is_over {
-            return Err(format!("{reply:?} arrived after the query ended"));
+            return Some(format!("{reply:?} arrived after the query ended"));
         }
         let (from, heard, what) = match reply {
             QueryReply::Ack { from } => (from, &mut self.acks, "acknowledgement"),
             QueryReply::Response { from, .. } => (from, &mut self.answers, "answer"),
             QueryReply::Done => {
                 self.is_over = true;
-                return Ok(());
+                return None;
             }
         };
-        if heard.insert(from.to_string()) { Ok(()) } else { Err(format!("a second {what} from {from}")) }
+        (!heard.insert(from.to_string())).then(|| format!("a second {what} from {from}"))
     }
 }
 
@@ -94,21 +95,14 @@ impl Checker for QueriesEnd {
     fn see(&mut self, at: Time, process: ProcessId, seen: &Observation) -> Result<(), String> {
         match seen {
             Observation::Asked { query, until } => {
-                let asked = OpenQuery {
-                    until: *until,
-                    acks: BTreeSet::new(),
-                    answers: BTreeSet::new(),
-                    is_over: false,
-                    late_since: None,
-                };
-                self.asked.insert((process, *query), asked);
+                self.asked.insert((process, *query), OpenQuery { until: *until, ..OpenQuery::default() });
                 Ok(())
             }
             // Ignore queries that the simulated application did not send.
-            Observation::Replied { query, reply } => match self.asked.get_mut(&(process, *query)) {
-                Some(asked) => asked.replied(reply).map_err(|what| format!("query {}: {what}", query.0)),
-                None => Ok(()),
-            },
+            Observation::Replied { query, reply } => {
+                let broken = self.asked.get_mut(&(process, *query)).and_then(|asked| asked.replied(reply));
+                broken.map_or(Ok(()), |what| Err(format!("query {}: {what}", query.0)))
+            }
             Observation::State { .. } => self.overdue(at, process).map_or(Ok(()), Err),
             Observation::Stopped(_) => {
                 self.asked.retain(|(asker, _), _| *asker != process);

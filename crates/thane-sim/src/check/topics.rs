@@ -24,13 +24,13 @@ pub struct Published {
 pub fn topic_kept_its_promises(
     order: Order,
     published: &[Published],
-    told: &BTreeMap<String, Vec<Delivery>>,
+    delivered: &BTreeMap<String, Vec<Delivery>>,
     complete: bool,
 ) -> Vec<String> {
     let sent: BTreeMap<&MessageId, &Published> =
         published.iter().map(|message: &Published| (&message.id, message)).collect();
     let mut wrong: Vec<String> = Vec::new();
-    for (member, items) in told {
+    for (member, items) in delivered {
         let mut before: BTreeSet<MessageId> = BTreeSet::new();
         let has_gap: bool = items.iter().any(|item: &Delivery| matches!(item, Delivery::Gap { .. }));
         for item in items {
@@ -82,7 +82,7 @@ pub fn topic_outlives_others_of_its_name(
         {
             wrong.push(format!("{member} has a different topic definition: {setting} is no longer {value}"));
         }
-        let told = |message: &&Published| {
+        let delivered = |message: &&Published| {
             items.iter().any(|item| match item {
                 Delivery::Message { sender, number, .. } => {
                     (sender, *number) == (&message.id.0, message.id.1)
@@ -90,7 +90,7 @@ pub fn topic_outlives_others_of_its_name(
                 Delivery::Gap { .. } => false,
             })
         };
-        let lost = published.iter().filter(|message| !told(message)).count();
+        let lost = published.iter().filter(|message| !delivered(message)).count();
         if lost > 0 {
             wrong.push(format!("{member} has lost {lost} messages of the topic"));
         }

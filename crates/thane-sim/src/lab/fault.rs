@@ -3,6 +3,7 @@
 use std::fmt;
 use std::time::Duration;
 
+use super::setup::SetupError;
 use super::values::{share, time, time_over_zero};
 use crate::byzantine::Lie;
 use crate::span;
@@ -81,13 +82,15 @@ const LIES: [(Lie, &str); 4] = [
 
 impl Lies {
     /// Parses one kind, such as `forged`, or several, such as `forged+replayed`.
-    fn parse(text: &str) -> Result<Self, String> {
+    fn parse(text: &str) -> Result<Self, SetupError> {
         let mut lies = Self([false; 4]);
         for word in text.split('+') {
             let known = LIES.iter().position(|(_, known)| *known == word);
             let index = known.ok_or_else(|| {
                 let all = LIES.map(|(_, word)| word).join(", ");
-                format!("unknown byzantine behavior '{word}'; the choices are {all}; combine several with +")
+                SetupError(format!(
+                    "unknown byzantine behavior '{word}'; the choices are {all}; combine several with +"
+                ))
             })?;
             lies.0[index] = true;
         }
@@ -96,14 +99,14 @@ impl Lies {
 
     /// Iterates over the kinds in the set.
     pub fn kinds(self) -> impl Iterator<Item = Lie> {
-        LIES.into_iter().zip(self.0).filter(|(_, told)| *told).map(|((lie, _), _)| lie)
+        LIES.into_iter().zip(self.0).filter(|(_, is_chosen)| *is_chosen).map(|((lie, _), _)| lie)
     }
 }
 
 impl fmt::Display for Lies {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        let told = LIES.iter().zip(self.0).filter(|(_, told)| *told);
-        let words: Vec<&str> = told.map(|((_, word), _)| *word).collect();
+        let is_chosen = LIES.iter().zip(self.0).filter(|(_, is_chosen)| *is_chosen);
+        let words: Vec<&str> = is_chosen.map(|((_, word), _)| *word).collect();
         f.write_str(&words.join("+"))
     }
 }
@@ -124,37 +127,27 @@ pub enum Target {
 /// Maximum number of byzantine peers in a run.
 const LIARS_MAX: usize = 101;
 
-/// The syntax of a fault kind.
-struct Words {
-    word: &'static str,
-    /// Whether the fault requires `for`.
-    needs_span: bool,
-    /// Whether the fault requires `every`.
-    needs_beat: bool,
-}
-
 impl FaultKind {
-    /// The fault's keyword and required parameters.
-    fn words(self) -> Words {
-        let words = |word, needs_span, needs_beat| Words { word, needs_span, needs_beat };
+    /// The word with which a fault of this kind begins.
+    fn word(self) -> &'static str {
         match self {
-            Self::Crash => words("crash", false, false),
-            Self::PowerLoss => words("power-loss", false, false),
-            Self::Leave => words("leave", false, false),
-            Self::Pause => words("pause", true, false),
-            Self::RollingRestart => words("rolling-restart", true, true),
-            Self::Partition => words("partition", false, false),
-            Self::Flapping => words("flapping", true, true),
-            Self::Deaf => words("deaf", false, false),
-            Self::Mute => words("mute", false, false),
-            Self::Loss(_) => words("loss", false, false),
-            Self::Delay(_) => words("delay", false, false),
-            Self::Slow(_) => words("slow", false, false),
-            Self::Block => words("block", true, false),
-            Self::DiskFull => words("disk-full", false, false),
-            Self::DiskFailing => words("disk-failing", false, false),
-            Self::Join => words("join", false, false),
-            Self::Byzantine { .. } => words("byzantine", false, false),
+            Self::Crash => "crash",
+            Self::PowerLoss => "power-loss",
+            Self::Leave => "leave",
+            Self::Pause => "pause",
+            Self::RollingRestart => "rolling-restart",
+            Self::Partition => "partition",
+            Self::Flapping => "flapping",
+            Self::Deaf => "deaf",
+            Self::Mute => "mute",
+            Self::Loss(_) => "loss",
+            Self::Delay(_) => "delay",
+            Self::Slow(_) => "slow",
+            Self::Block => "block",
+            Self::DiskFull => "disk-full",
+            Self::DiskFailing => "disk-failing",
+            Self::Join => "join",
+            Self::Byzantine { .. } => "byzantine",
         }
     }
 
@@ -213,12 +206,15 @@ impl Fault {
     /// # Errors
     /// Returns a sentence that describes the problem.
     pub fn parse(text: &str) -> Result<Self, String> {
-        let wrong = |what: String| {
+        Self::read(text).map_err(|problem| {
             let examples: Vec<&str> = FAULT_KINDS.iter().map(|(example, _)| *example).collect();
-            format!("{text:?}: {what}. Examples: {}", examples.join("; "))
-        };
+            format!("{text:?}: {problem}. Examples: {}", examples.join("; "))
+        })
+    }
+
+    fn read(text: &str) -> Result<Self, SetupError> {
         let mut words = text.split_whitespace();
-        let word = words.next().ok_or_else(|| wrong("the fault is empty".to_owned()))?;
+        let word = words.next().ok_or_else(|| SetupError("the fault is empty".to_owned()))?;
         let kind = match word {
             "crash" => FaultKind::Crash,
             "power-loss" => FaultKind::PowerLoss,
@@ -235,71 +231,71 @@ impl Fault {
             "disk-failing" => FaultKind::DiskFailing,
             "loss" | "delay" | "slow" | "byzantine" => {
                 let what = if word == "byzantine" { "a behavior" } else { "an amount" };
-                let amount = words.next().ok_or_else(|| wrong(format!("'{word}' needs {what}")))?;
+                let amount = words.next().ok_or_else(|| SetupError(format!("'{word}' needs {what}")))?;
                 if words.next() != Some("of") {
-                    return Err(wrong(format!("expected 'of' and a target after '{word} {amount}'")));
+                    return Err(SetupError(format!("expected 'of' and a target after '{word} {amount}'")));
                 }
                 match word {
-                    "loss" => FaultKind::Loss(share(amount).map_err(wrong)?),
-                    "slow" => FaultKind::Slow(time_over_zero(amount).map_err(wrong)?),
-                    "byzantine" => {
-                        FaultKind::Byzantine { lies: Lies::parse(amount).map_err(wrong)?, has_key: true }
-                    }
-                    _ => FaultKind::Delay(time_over_zero(amount).map_err(wrong)?),
+                    "loss" => FaultKind::Loss(share(amount)?),
+                    "slow" => FaultKind::Slow(time_over_zero(amount)?),
+                    "byzantine" => FaultKind::Byzantine { lies: Lies::parse(amount)?, has_key: true },
+                    _ => FaultKind::Delay(time_over_zero(amount)?),
                 }
             }
-            other => return Err(wrong(format!("unknown fault '{other}'"))),
+            other => return Err(SetupError(format!("unknown fault '{other}'"))),
         };
-        let whom = words.next().ok_or_else(|| wrong(format!("'{word}' needs a target")))?;
+        let whom = words.next().ok_or_else(|| SetupError(format!("'{word}' needs a target")))?;
         let mut fault = Self {
             kind,
-            target: Target::parse(whom).map_err(wrong)?,
+            target: Target::parse(whom)?,
             at: Duration::from_secs(10),
             lasting: None,
             every: None,
         };
         while let Some(when) = words.next() {
             let Some(span) = words.next() else {
-                return Err(wrong(format!("'{when}' needs a time after it")));
+                return Err(SetupError(format!("'{when}' needs a time after it")));
             };
             if let ("without", "key", FaultKind::Byzantine { has_key, .. }) = (when, span, &mut fault.kind) {
                 *has_key = false;
                 continue;
             }
             match when {
-                "at" => fault.at = time(span).map_err(wrong)?,
-                "for" => fault.lasting = Some(time_over_zero(span).map_err(wrong)?),
-                "every" => fault.every = Some(time_over_zero(span).map_err(wrong)?),
-                other => return Err(wrong(format!("expected at, for or every, found '{other}'"))),
+                "at" => fault.at = time(span)?,
+                "for" => fault.lasting = Some(time_over_zero(span)?),
+                "every" => fault.every = Some(time_over_zero(span)?),
+                other => return Err(SetupError(format!("expected at, for or every, found '{other}'"))),
             }
         }
-        fault.check().map_err(wrong)?;
+        fault.check()?;
         Ok(fault)
     }
 
-    fn check(&self) -> Result<(), String> {
-        let Words { word, needs_span, needs_beat } = self.kind.words();
+    fn check(&self) -> Result<(), SetupError> {
+        let word = self.kind.word();
+        let needs_beat = matches!(self.kind, FaultKind::RollingRestart | FaultKind::Flapping);
+        let needs_span = needs_beat || matches!(self.kind, FaultKind::Pause | FaultKind::Block);
         if needs_span && self.lasting.is_none() {
-            return Err(format!("'{word}' needs 'for TIME'"));
+            return Err(SetupError(format!("'{word}' needs 'for TIME'")));
         }
         if needs_beat && self.every.is_none() {
-            return Err(format!("'{word}' needs 'every TIME'"));
+            return Err(SetupError(format!("'{word}' needs 'every TIME'")));
         }
         if self.every.is_some_and(|every| every < Duration::from_millis(10)) {
-            return Err("the minimum interval for 'every' is 10 ms".to_owned());
+            return Err(SetupError("the minimum interval for 'every' is 10 ms".to_owned()));
         }
         if self.kind.brings_hosts() && !matches!(self.target, Target::Count(_)) {
             let whose = if self.kind == FaultKind::Join { "members" } else { "peers" };
-            return Err(format!("'{word}' needs the number of new {whose}"));
+            return Err(SetupError(format!("'{word}' needs the number of new {whose}")));
         }
         if let (FaultKind::Byzantine { .. }, Target::Count(LIARS_MAX..)) = (self.kind, &self.target) {
-            return Err(format!("there must be fewer than {LIARS_MAX} byzantine peers"));
+            return Err(SetupError(format!("there must be fewer than {LIARS_MAX} byzantine peers")));
         }
         if self.kind == FaultKind::Join && self.lasting.is_some() {
-            return Err("'join' takes no duration; use 'leave' to remove members".to_owned());
+            return Err(SetupError("'join' takes no duration; use 'leave' to remove members".to_owned()));
         }
         if self.kind == FaultKind::Partition && self.target == Target::All {
-            return Err("'partition all' leaves no members on the other side".to_owned());
+            return Err(SetupError("'partition all' leaves no members on the other side".to_owned()));
         }
         Ok(())
     }
@@ -317,7 +313,7 @@ impl Fault {
 
     /// Describes the fault without its timing.
     pub fn title(&self) -> String {
-        let word = self.kind.words().word;
+        let word = self.kind.word();
         match self.kind {
             FaultKind::Byzantine { lies, has_key } => {
                 let without = if has_key { "" } else { " without key" };
@@ -346,16 +342,19 @@ impl fmt::Display for Fault {
 }
 
 impl Target {
-    fn parse(text: &str) -> Result<Self, String> {
-        let wrong =
-            || format!("invalid target '{text}'; use a count (10), a share (5%), a name (node-3), or all");
+    fn parse(text: &str) -> Result<Self, SetupError> {
+        let wrong = || {
+            SetupError(format!(
+                "invalid target '{text}'; use a count (10), a share (5%), a name (node-3), or all"
+            ))
+        };
         if text == "all" {
             return Ok(Self::All);
         }
         if text.ends_with('%') {
             return match share(text)? {
                 share if share > 0.0 => Ok(Self::Share(share)),
-                _nobody => Err(wrong()),
+                _zero => Err(wrong()),
             };
         }
         if let Some(number) = text.strip_prefix("node-") {

@@ -35,21 +35,21 @@ impl Setup {
         let mut setup = self;
         let mut lines: BTreeMap<String, usize> = BTreeMap::new();
         for Entry { group, key, value, at } in entries {
-            let told = |wrong: SetupError| SetupError(format!("line {}: {wrong}", line(at)));
+            let at_line = |wrong: SetupError| SetupError(format!("line {}: {wrong}", line(at)));
             let name = match group.as_deref() {
                 None => key.clone(),
                 Some("other") => format!("{OTHER}{key}"),
-                Some(group) => keys::in_group(group, &key).map(|()| key.clone()).map_err(told)?,
+                Some(group) => keys::in_group(group, &key).map(|()| key.clone()).map_err(at_line)?,
             };
-            let values = value.map_err(|wrong| told(SetupError(format!("{key} {wrong}"))))?;
+            let values = value.map_err(at_line)?;
             if !FAULTS.contains(&&*name)
                 && let Some(before) = lines.insert(name.clone(), line(at))
             {
-                return Err(told(SetupError(format!("{key} is already set in line {before}"))));
+                return Err(at_line(SetupError(format!("{key} is already set in line {before}"))));
             }
             for value in values {
                 let is_path = name == FILE_KEY && crate::network::Matrix::built_in(&value).is_none();
-                setup = setup.with(&name, &if is_path { path(&value) } else { value }).map_err(told)?;
+                setup = setup.with(&name, &if is_path { path(&value) } else { value }).map_err(at_line)?;
             }
         }
         Ok(setup)
@@ -61,12 +61,13 @@ struct Entry {
     group: Option<String>,
     key: String,
     /// One value, or a list for a key that takes several.
-    value: Result<Vec<String>, String>,
+    value: Result<Vec<String>, SetupError>,
     at: usize,
 }
 
 fn collect(table: &DeTable<'_>, group: Option<&str>, entries: &mut Vec<Entry>) {
     for (key, value) in table {
+        let invalid = |problem| SetupError(format!("{} {problem}", key.get_ref()));
         let value = match value.get_ref() {
             DeValue::Table(inner) if group.is_none() => {
                 collect(inner, Some(key.get_ref()), entries);
@@ -75,14 +76,14 @@ fn collect(table: &DeTable<'_>, group: Option<&str>, entries: &mut Vec<Entry>) {
             DeValue::Array(items) if FAULTS.contains(&&**key.get_ref()) => {
                 let texts = items.iter().map(|item| scalar(item.get_ref()));
                 let texts =
-                    texts.collect::<Option<Vec<_>>>().ok_or_else(|| "takes a list of strings".to_owned());
+                    texts.collect::<Option<Vec<_>>>().ok_or_else(|| invalid("takes a list of strings"));
                 // An empty list means that there are no faults.
                 texts.map(|texts| if texts.is_empty() { vec!["none".to_owned()] } else { texts })
             }
             DeValue::Array(_) => {
-                Err("takes one value, not a list; use 'thane sim compare' to try several".to_owned())
+                Err(invalid("takes one value, not a list; use 'thane sim compare' to try several"))
             }
-            other => scalar(other).map(|text| vec![text]).ok_or_else(|| "has an unsupported type".to_owned()),
+            other => scalar(other).map(|text| vec![text]).ok_or_else(|| invalid("has an unsupported type")),
         };
         let (group, key, at) = (group.map(str::to_owned), key.get_ref().to_string(), key.span().start);
         entries.push(Entry { group, key, value, at });

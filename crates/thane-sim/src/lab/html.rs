@@ -33,7 +33,7 @@ struct Drawings {
 pub fn page(study: &Study, command: &str) -> String {
     let mut body = String::new();
     heading(&mut body, "Simulation report", &[("", study)], command);
-    told(&mut body, &[("", study)]);
+    write_summaries(&mut body, &[("", study)]);
     tiles(&mut body, study);
     let drawings = Drawings {
         charts: charts(&[("", study)]),
@@ -50,7 +50,7 @@ pub fn comparison_page(both: &Comparison, command: &str) -> String {
     let studies = [("A", &both.a), ("B", &both.b)];
     let mut body = String::new();
     heading(&mut body, "Comparison of two configurations", &studies, command);
-    told(&mut body, &studies);
+    write_summaries(&mut body, &studies);
     compared(&mut body, both);
     let first = |study: &Study| study.reports.first().and_then(lanes);
     let lanes = studies.iter().filter_map(|(name, study)| Some(first(study)?.titled(name))).collect();
@@ -80,12 +80,8 @@ fn plain(text: &str) -> String {
     text.replace('&', "&amp;").replace('<', "&lt;").replace('>', "&gt;").replace('"', "&quot;")
 }
 
-fn push(page: &mut String, text: &str) {
-    writeln!(page, "{text}").expect("invariant: writing to a String cannot fail");
-}
-
 fn heading(page: &mut String, title: &str, studies: &[(&str, &Study)], command: &str) {
-    push(page, &format!("<header>\n<p class=\"brand\">thane sim</p>\n<h1>{title}</h1>"));
+    _ = writeln!(page, "<header>\n<p class=\"brand\">thane sim</p>\n<h1>{title}</h1>");
     for (name, study) in studies {
         let badge = badge(name);
         let setup = plain(&study.setup.title());
@@ -95,17 +91,16 @@ fn heading(page: &mut String, title: &str, studies: &[(&str, &Study)], command: 
             1 => format!("seed {}", first.seed),
             count => format!("{count} seeds from {}", first.seed),
         };
-        push(
+        _ = writeln!(
             page,
-            &format!(
-                "<p class=\"setup\">{badge}<b>{} nodes</b>, {setup}<br><span>{time} of virtual time, {seeds}</span></p>",
-                study.setup.nodes
-            ),
+            "<p class=\"setup\">{badge}<b>{} nodes</b>, {setup}<br><span>{time} of virtual time, {seeds}</span></p>",
+            study.setup.nodes
         );
     }
-    push(
+    _ = writeln!(
         page,
-        &format!("<p class=\"command\">To run it again: <code>{}</code></p>\n</header>", plain(command)),
+        "<p class=\"command\">To run it again: <code>{}</code></p>\n</header>",
+        plain(command)
     );
 }
 
@@ -113,14 +108,14 @@ fn badge(name: &str) -> String {
     if name.is_empty() { String::new() } else { format!("<b class=\"badge {name}\">{name}</b> ") }
 }
 
-fn told(page: &mut String, studies: &[(&str, &Study)]) {
-    push(page, "<ul class=\"findings\">");
+fn write_summaries(page: &mut String, studies: &[(&str, &Study)]) {
+    _ = writeln!(page, "<ul class=\"findings\">");
     for (name, study) in studies {
         for finding in findings(study) {
-            push(page, &format!("<li>{}{}</li>", badge(name), plain(&finding)));
+            _ = writeln!(page, "<li>{}{}</li>", badge(name), plain(&finding));
         }
     }
-    push(page, "</ul>");
+    _ = writeln!(page, "</ul>");
 }
 
 /// Renders the headline figures.
@@ -137,46 +132,42 @@ fn tiles(page: &mut String, study: &Study) {
         "views_wrong_at_end",
         "packet_bytes",
     ];
-    push(page, "<div class=\"tiles\">");
+    _ = writeln!(page, "<div class=\"tiles\">");
     for measure in FIRST.iter().filter_map(|key| MEASURES.iter().find(|measure| measure.key == *key)) {
         if let Some(summary) = study.summary(measure) {
             let (value, title) = (measure.unit.show(summary.median), plain(measure.title));
             let group = plain(measure.group);
-            push(
-                page,
-                &format!("<div class=\"tile\"><b>{value}</b><span>{title}</span><i>{group}</i></div>"),
-            );
+            _ = writeln!(page, "<div class=\"tile\"><b>{value}</b><span>{title}</span><i>{group}</i></div>");
         }
     }
-    push(page, "</div>");
+    _ = writeln!(page, "</div>");
 }
 
 /// Renders the placeholders that the script draws into.
 fn places(page: &mut String, drawings: &Drawings) {
     for chart in &drawings.charts {
-        push(
+        _ = writeln!(
             page,
-            &format!(
-                "<figure>\n<h2>{}</h2>\n<p>{}</p>\n<div class=\"chart\" data-chart=\"{}\"></div>\n</figure>",
-                plain(&chart.title),
-                plain(&chart.about),
-                chart.id
-            ),
+            "<figure>\n<h2>{}</h2>\n<p>{}</p>\n<div class=\"chart\" data-chart=\"{}\"></div>\n</figure>",
+            plain(&chart.title),
+            plain(&chart.about),
+            chart.id
         );
     }
     for (number, lanes) in drawings.lanes.iter().enumerate() {
         let about = "One row for each member involved, in order of involvement; the first row is the suspected \
              member. Point at a bar to see the reason.";
-        push(
+        _ = writeln!(
             page,
-            &format!(
-                "<figure>\n<h2>{}</h2>\n<p>{about}</p>\n<div class=\"chart\" data-lanes=\"{number}\"></div>\n{}</figure>",
-                plain(&lanes.title),
-                entries(lanes)
-            ),
+            "<figure>\n<h2>{}</h2>\n<p>{about}</p>\n<div class=\"chart\" data-lanes=\"{number}\"></div>\n{}</figure>",
+            plain(&lanes.title),
+            entries(lanes)
         );
     }
-    push(page, "<noscript><p>The charts need JavaScript; all numbers are in the tables.</p></noscript>");
+    _ = writeln!(
+        page,
+        "<noscript><p>The charts need JavaScript; all numbers are in the tables.</p></noscript>"
+    );
 }
 
 /// Renders the timeline as a table.
@@ -185,10 +176,7 @@ fn entries(lanes: &Lanes) -> String {
     for entry in lanes.entries.iter().take(ROWS_MAX) {
         let (at, by, word, why) =
             (format!("{:.3} s", entry.at), plain(&entry.seen_by), entry.kind.word(), plain(&entry.why));
-        push(
-            &mut rows,
-            &format!("<tr><td class=\"n\">{at}</td><td>{by}</td><td>{word}</td><td>{why}</td></tr>"),
-        );
+        _ = writeln!(rows, "<tr><td class=\"n\">{at}</td><td>{by}</td><td>{word}</td><td>{why}</td></tr>");
     }
     format!(
         "<details><summary>Show as a table</summary>\n<div class=\"wide\"><table>\n<tr><th \
@@ -198,7 +186,7 @@ fn entries(lanes: &Lanes) -> String {
 
 fn measures(page: &mut String, study: &Study) {
     let several = study.reports.len() > 1;
-    push(page, "<section>\n<h2>All measures</h2>\n<div class=\"wide\"><table>");
+    _ = writeln!(page, "<section>\n<h2>All measures</h2>\n<div class=\"wide\"><table>");
     let columns = if several {
         "<th class=\"n\">median</th><th class=\"n\">least</th><th class=\"n\">most</th>"
     } else {
@@ -209,11 +197,14 @@ fn measures(page: &mut String, study: &Study) {
         let cell = |value| format!("<td class=\"n\">{}</td>", measure.unit.show(value));
         Some(if several { format!("{}{}{}", cell(median), cell(min), cell(max)) } else { cell(median) })
     });
-    push(page, "</table></div>\n</section>");
+    _ = writeln!(page, "</table></div>\n</section>");
 }
 
 fn compared(page: &mut String, both: &Comparison) {
-    push(page, "<section>\n<h2>Measures</h2>\n<p>Medians over the seeds.</p>\n<div class=\"wide\"><table>");
+    _ = writeln!(
+        page,
+        "<section>\n<h2>Measures</h2>\n<p>Medians over the seeds.</p>\n<div class=\"wide\"><table>"
+    );
     let columns = "<th class=\"n\">A</th><th class=\"n\">B</th><th>B compared with A</th>";
     grouped(page, columns, |measure| {
         let (a, b) = (both.a.summary(measure), both.b.summary(measure));
@@ -235,7 +226,7 @@ fn compared(page: &mut String, both: &Comparison) {
             show(b)
         ))
     });
-    push(page, "</table></div>\n</section>");
+    _ = writeln!(page, "</table></div>\n</section>");
 }
 
 /// Renders one row per metric, under the heading of its group.
@@ -245,9 +236,9 @@ fn grouped(page: &mut String, columns: &str, cells: impl Fn(&Measure) -> Option<
         let Some(cells) = cells(measure) else { continue };
         if measure.group != group {
             group = measure.group;
-            push(page, &format!("<tr><th>{}</th>{columns}</tr>", plain(group)));
+            _ = writeln!(page, "<tr><th>{}</th>{columns}</tr>", plain(group));
         }
-        push(page, &format!("<tr><td>{}</td>{cells}</tr>", plain(measure.title)));
+        _ = writeln!(page, "<tr><td>{}</td>{cells}</tr>", plain(measure.title));
     }
 }
 
@@ -258,52 +249,49 @@ fn tables(page: &mut String, studies: &[(&str, &Study)]) {
         let of = if study.reports.len() > 1 { format!(" (seed {})", report.seed) } else { String::new() };
         let time = |value: Option<f64>| value.map_or_else(|| "never".to_owned(), seconds);
         if !report.crashes.is_empty() {
-            push(
+            _ = writeln!(
                 page,
-                &format!("<section>\n<h2>{}Each crash{of}</h2>\n<div class=\"wide\"><table>", badge(name)),
+                "<section>\n<h2>{}Each crash{of}</h2>\n<div class=\"wide\"><table>",
+                badge(name)
             );
-            push(
+            _ = writeln!(
                 page,
                 "<tr><th>member</th><th class=\"n\">at</th><th class=\"n\">suspected after</th><th class=\"n\">first \
                  detection</th><th class=\"n\">detected by half</th><th class=\"n\">detected by all</th><th class=\"n\">never detected \
-                 by</th></tr>",
+                 by</th></tr>"
             );
             for crash in report.crashes.iter().take(ROWS_MAX) {
                 let cells = [crash.suspected, crash.first, crash.half, crash.last]
                     .map(|value| format!("<td class=\"n\">{}</td>", time(value)));
                 let (at, unaware) = (seconds(crash.at), crash.unaware);
-                push(
+                _ = writeln!(
                     page,
-                    &format!(
-                        "<tr><td>{}</td><td class=\"n\">{at}</td>{}<td class=\"n\">{unaware}</td></tr>",
-                        crash.member,
-                        cells.concat()
-                    ),
+                    "<tr><td>{}</td><td class=\"n\">{at}</td>{}<td class=\"n\">{unaware}</td></tr>",
+                    crash.member,
+                    cells.concat()
                 );
             }
-            push(page, "</table></div>\n</section>");
+            _ = writeln!(page, "</table></div>\n</section>");
         }
         if !report.agreements.is_empty() {
-            push(
+            _ = writeln!(
                 page,
-                &format!(
-                    "<section>\n<h2>{}Convergence time{of}</h2>\n<div class=\"wide\"><table>",
-                    badge(name)
-                ),
+                "<section>\n<h2>{}Convergence time{of}</h2>\n<div class=\"wide\"><table>",
+                badge(name)
             );
-            push(
+            _ = writeln!(
                 page,
-                "<tr><th>what changed</th><th class=\"n\">at</th><th class=\"n\">converged after</th></tr>",
+                "<tr><th>what changed</th><th class=\"n\">at</th><th class=\"n\">converged after</th></tr>"
             );
             for agreement in report.agreements.iter().take(ROWS_MAX) {
                 let (what, at, after) =
                     (plain(&agreement.what), seconds(agreement.at), time(agreement.after));
-                push(
+                _ = writeln!(
                     page,
-                    &format!("<tr><td>{what}</td><td class=\"n\">{at}</td><td class=\"n\">{after}</td></tr>"),
+                    "<tr><td>{what}</td><td class=\"n\">{at}</td><td class=\"n\">{after}</td></tr>"
                 );
             }
-            push(page, "</table></div>\n</section>");
+            _ = writeln!(page, "</table></div>\n</section>");
         }
     }
 }

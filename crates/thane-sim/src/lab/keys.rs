@@ -10,7 +10,6 @@ use thane_core::{Config, Keyring, UnknownDetector};
 use super::setup::{End, NODES_MAX, Setup, SetupError, Start};
 use super::values::{bytes_per_second, rate, share, switch, time, time_over_zero, whole};
 use crate::network::{Bandwidth, Bursts, Latency, Loss, Matrix, Topology, Zone, Zones};
-use crate::span;
 
 /// The prefix for settings of the second group of members, whose size is `other_share`.
 pub(super) const OTHER: &str = "other.";
@@ -36,8 +35,8 @@ pub struct Key {
 
 #[derive(Debug, Clone, Copy)]
 enum Set {
-    Setup(fn(&mut Setup, &str) -> Result<(), String>),
-    Config(fn(&mut Config, &str) -> Result<(), String>),
+    Setup(fn(&mut Setup, &str) -> Result<(), SetupError>),
+    Config(fn(&mut Config, &str) -> Result<(), SetupError>),
 }
 
 impl Key {
@@ -46,11 +45,13 @@ impl Key {
         matches!(self.set, Set::Config(_))
     }
 
-    pub(super) fn set(&self, setup: &mut Setup, value: &str) -> Result<(), String> {
-        match self.set {
+    /// Sets the key in `setup`. An error begins with the name of the key.
+    pub(super) fn apply(&self, setup: &mut Setup, value: &str) -> Result<(), SetupError> {
+        let result = match self.set {
             Set::Setup(set) => set(setup, value),
             Set::Config(set) => set(&mut setup.config, value),
-        }
+        };
+        result.map_err(|wrong| SetupError(format!("{}: {wrong}", self.name)))
     }
 }
 
@@ -58,7 +59,7 @@ const fn key(
     group: &'static str,
     name: &'static str,
     help: &'static str,
-    set: fn(&mut Setup, &str) -> Result<(), String>,
+    set: fn(&mut Setup, &str) -> Result<(), SetupError>,
 ) -> Key {
     Key { name, group, help, has_flag: false, set: Set::Setup(set) }
 }
@@ -67,12 +68,19 @@ const fn flag(
     group: &'static str,
     name: &'static str,
     help: &'static str,
-    set: fn(&mut Setup, &str) -> Result<(), String>,
+    set: fn(&mut Setup, &str) -> Result<(), SetupError>,
 ) -> Key {
     Key { has_flag: true, ..key(group, name, help, set) }
 }
 
-/// Defines the key for a field of [`Config`], with a parser from [`super::values`].
+/// Sets one field, with a parser from [`super::values`].
+macro_rules! set {
+    ($($field:ident).+, $read:expr) => {
+        |target, text| $read(text).map(|value| target.$($field).+ = value)
+    };
+}
+
+/// Defines the key for a field of [`Config`].
 macro_rules! setting {
     ($field:ident, $read:expr, $help:expr) => {
         Key {
@@ -80,10 +88,7 @@ macro_rules! setting {
             group: "settings",
             help: $help,
             has_flag: false,
-            set: Set::Config(|config, text| {
-                config.$field = $read(text)?;
-                Ok(())
-            }),
+            set: Set::Config(set!($field, $read)),
         }
     };
 }
@@ -98,14 +103,11 @@ pub const KEYS: &[Key] = &[
             "lan" => Config::lan(name, addr),
             "wan" => Config::wan(name, addr),
             "local" => Config::local(name, addr),
-            other => return Err(format!("unknown profile '{other}'; the choices are lan, wan and local")),
+            other => return Err(unknown("profile", other, "lan, wan and local")),
         };
         Ok(())
     }),
-    flag("cluster", "nodes", "Number of members.", |setup, text| {
-        setup.nodes = whole(text, 1, NODES_MAX)?;
-        Ok(())
-    }),
+    flag("cluster", "nodes", "Number of members.", set!(nodes, |text| whole(text, 1, NODES_MAX))),
     key(
         "cluster",
         "start",
@@ -115,11 +117,7 @@ pub const KEYS: &[Key] = &[
                 "formed" => Start::Formed,
                 "together" => Start::Together,
                 "one-by-one" => Start::OneByOne(Duration::from_millis(100)),
-                other => {
-                    return Err(format!(
-                        "unknown start '{other}'; the choices are formed, together and one-by-one"
-                    ));
-                }
+                other => return Err(unknown("start", other, "formed, together and one-by-one")),
             };
             Ok(())
         },
@@ -128,10 +126,7 @@ pub const KEYS: &[Key] = &[
         "cluster",
         "age",
         "With start=formed: the age of the cluster at time zero. Members gradually learn which peers are nearby.",
-        |setup, text| {
-            setup.age = time(text)?;
-            Ok(())
-        },
+        set!(age, time),
     ),
     key("cluster", "start_every", "With start=one-by-one: the interval between starts.", |setup, text| {
         let every = time_over_zero(text)?;
@@ -146,10 +141,7 @@ pub const KEYS: &[Key] = &[
         "Share of members that use different settings, given as other.KEY.",
         |_, text| share(text).map(|_checked| ()),
     ),
-    flag("cluster", "duration", "Length of the run, in virtual time.", |setup, text| {
-        setup.duration = time_over_zero(text)?;
-        Ok(())
-    }),
+    flag("cluster", "duration", "Length of the run, in virtual time.", set!(duration, time_over_zero)),
     key(
         "cluster",
         "end",
@@ -158,7 +150,7 @@ pub const KEYS: &[Key] = &[
             setup.end = match text {
                 "time" => End::Time,
                 "agreed" => End::Agreed,
-                other => return Err(format!("unknown end '{other}'; the choices are time and agreed")),
+                other => return Err(unknown("end", other, "time and agreed")),
             };
             Ok(())
         },
@@ -167,24 +159,18 @@ pub const KEYS: &[Key] = &[
         "cluster",
         "snapshots",
         "true: members keep a snapshot, and rejoin the members listed in it after a restart.",
-        |setup, text| {
-            setup.snapshots = switch(text)?;
-            Ok(())
-        },
+        set!(snapshots, switch),
     ),
     key("cluster", "encrypted", "true: members encrypt their traffic with a gossip key.", |setup, text| {
         let key = switch(text)?.then(|| thane_core::Key::new(&[7; 32])).transpose();
-        setup.config.keyring = Keyring::new(key.map_err(|wrong| wrong.to_string())?);
+        setup.config.keyring = Keyring::new(key.map_err(|wrong| SetupError(wrong.to_string()))?);
         Ok(())
     }),
     key(
         "cluster",
         "rules",
         "true: check the protocol's invariants at every step, as thane sim sweep does; slow in large clusters.",
-        |setup, text| {
-            setup.rules = switch(text)?;
-            Ok(())
-        },
+        set!(rules, switch),
     ),
     key(
         "cluster",
@@ -193,7 +179,7 @@ pub const KEYS: &[Key] = &[
         |setup, text| {
             setup.clock_drift = share(text)?;
             if setup.clock_drift > DRIFT_MAX {
-                return Err(format!("clock drift {text:?} is too large; the maximum is 50%"));
+                return Err(SetupError(format!("clock drift {text:?} is too large; the maximum is 50%")));
             }
             Ok(())
         },
@@ -212,10 +198,7 @@ pub const KEYS: &[Key] = &[
         "network",
         "latency",
         "One-way packet latency: 20ms, 10ms..30ms, normal 20ms 5ms, lognormal 20ms 0.5, pareto 10ms 2.",
-        |setup, text| {
-            setup.quality.latency = latency(text)?;
-            Ok(())
-        },
+        set!(quality.latency, latency),
     ),
     flag("network", "jitter", "Maximum random delay added to a fixed latency.", |setup, text| {
         let jitter = time(text)?;
@@ -234,9 +217,9 @@ pub const KEYS: &[Key] = &[
         "Bursts of loss between each pair of hosts, such as 1s every 20s. Between bursts, loss applies.",
         |setup, text| {
             let Some((lasting, every)) = text.split_once(" every ") else {
-                return Err(format!(
+                return Err(SetupError(format!(
                     "invalid burst {text:?}; give a duration and an interval, such as 1s every 20s"
-                ));
+                )));
             };
             let between = setup.quality.loss.mean();
             let (lasting, every) = (time_over_zero(lasting)?, time_over_zero(every)?);
@@ -244,10 +227,7 @@ pub const KEYS: &[Key] = &[
             Ok(())
         },
     ),
-    key("network", "duplication", "Share of packets that arrive twice.", |setup, text| {
-        setup.quality.duplication = share(text)?;
-        Ok(())
-    }),
+    key("network", "duplication", "Share of packets that arrive twice.", set!(quality.duplication, share)),
     key("network", "reordering", "Share of packets that are held back.", |setup, text| {
         setup.quality.reordering = share(text)?;
         if setup.quality.reordering_delay.is_zero() {
@@ -255,14 +235,18 @@ pub const KEYS: &[Key] = &[
         }
         Ok(())
     }),
-    key("network", "reordering_delay", "Maximum time for which a packet is held back.", |setup, text| {
-        setup.quality.reordering_delay = time(text)?;
-        Ok(())
-    }),
-    key("network", "stream_breaks", "Share of TCP writes that break the connection.", |setup, text| {
-        setup.quality.stream_breaks = share(text)?;
-        Ok(())
-    }),
+    key(
+        "network",
+        "reordering_delay",
+        "Maximum time for which a packet is held back.",
+        set!(quality.reordering_delay, time),
+    ),
+    key(
+        "network",
+        "stream_breaks",
+        "Share of TCP writes that break the connection.",
+        set!(quality.stream_breaks, share),
+    ),
     key("network", "mtu", "Maximum IP packet size in bytes; larger packets are lost.", |setup, text| {
         setup.quality.mtu = Some(whole(text, 576, 65_535)?);
         Ok(())
@@ -308,9 +292,10 @@ pub const KEYS: &[Key] = &[
             let rtt = if let Some(known) = known {
                 known
             } else {
-                let csv =
-                    (setup.read)(text).map_err(|why| format!("the file {text} cannot be read: {why}"))?;
-                let matrix = Matrix::from_csv(&csv).map_err(|wrong| format!("{text}: {wrong}"))?;
+                let csv = (setup.read)(text)
+                    .map_err(|why| SetupError(format!("the file {text} cannot be read: {why}")))?;
+                let matrix =
+                    Matrix::from_csv(&csv).map_err(|wrong| SetupError(format!("{text}: {wrong}")))?;
                 setup.matrices.insert(text.to_owned(), matrix.clone());
                 matrix
             };
@@ -325,28 +310,29 @@ pub const KEYS: &[Key] = &[
         |setup, text| {
             // `complete` rejects this key if there is no matrix.
             if let Topology::Matrix { rtt, .. } = &mut setup.topology {
-                *rtt = rtt.only(text)?;
+                *rtt = rtt.only(text).map_err(SetupError)?;
             }
             Ok(())
         },
     ),
-    key("load", "events", "User events per second, across the cluster.", |setup, text| {
-        setup.load.events = rate(text)?;
-        Ok(())
-    }),
-    key("load", "event_bytes", "Payload size of each event, in bytes.", |setup, text| {
-        setup.load.event_bytes = whole(text, 0, 400)?;
-        Ok(())
-    }),
+    key("load", "events", "User events per second, across the cluster.", set!(load.events, rate)),
+    key(
+        "load",
+        "event_bytes",
+        "Payload size of each event, in bytes.",
+        set!(load.event_bytes, |text| whole(text, 0, 400)),
+    ),
     key("load", "messages", "Topic messages per second, across the cluster.", |setup, text| {
         setup.load.messages = rate(text)?;
         setup.config.topics = setup.load.messages > 0.0;
         Ok(())
     }),
-    key("load", "message_bytes", "Size of each message, in bytes.", |setup, text| {
-        setup.load.message_bytes = whole(text, 8, 1 << 20)?;
-        Ok(())
-    }),
+    key(
+        "load",
+        "message_bytes",
+        "Size of each message, in bytes.",
+        set!(load.message_bytes, |text| whole(text, 8, 1 << 20)),
+    ),
     key(
         "load",
         "stop",
@@ -356,35 +342,21 @@ pub const KEYS: &[Key] = &[
             let names = || stop::RULES.iter().map(|rule| rule.name()).chain([AUTO]);
             let known = names().find(|name| *name == text);
             setup.load.stop = known.ok_or_else(|| {
-                format!(
-                    "unknown stop rule {text:?}; the choices are {}",
-                    names().collect::<Vec<_>>().join(", ")
-                )
+                let choices = names().collect::<Vec<_>>().join(", ");
+                SetupError(format!("unknown stop rule {text:?}; the choices are {choices}"))
             })?;
             Ok(())
         },
     ),
-    key("load", "tag_updates", "Tag updates per second.", |setup, text| {
-        setup.load.tags = rate(text)?;
-        Ok(())
-    }),
-    key("load", "queries", "Queries per second; all members acknowledge them.", |setup, text| {
-        setup.load.queries = rate(text)?;
-        Ok(())
-    }),
+    key("load", "tag_updates", "Tag updates per second.", set!(load.tags, rate)),
+    key("load", "queries", "Queries per second; all members acknowledge them.", set!(load.queries, rate)),
     key(
         "load",
         "churn",
         "Members per second that alternately crash or leave, and later return.",
-        |setup, text| {
-            setup.load.churn = rate(text)?;
-            Ok(())
-        },
+        set!(load.churn, rate),
     ),
-    key("load", "away", "How long a churned member stays away.", |setup, text| {
-        setup.load.away = time_over_zero(text)?;
-        Ok(())
-    }),
+    key("load", "away", "How long a churned member stays away.", set!(load.away, time_over_zero)),
     Key {
         name: "detector",
         group: "settings",
@@ -392,7 +364,8 @@ pub const KEYS: &[Key] = &[
              respond only intermittently), serf (same as lifeguard), swim, lha-probe, lha-suspicion, buddy.",
         has_flag: true,
         set: Set::Config(|config, text| {
-            config.detector = text.parse().map_err(|unknown: UnknownDetector| unknown.to_string())?;
+            config.detector =
+                text.parse().map_err(|unknown: UnknownDetector| SetupError(unknown.to_string()))?;
             Ok(())
         }),
     },
@@ -455,7 +428,7 @@ pub(super) fn in_group(group: &str, name: &str) -> Result<(), SetupError> {
         let near = nearest_lenient(group, groups.iter().copied());
         let meant = near.map(|near| format!("; did you mean '{near}'?")).unwrap_or_default();
         let groups = groups.join(", ");
-        return Err(SetupError(format!("unknown table '{group}'; the choices are {groups}{meant}")));
+        return Err(unknown("table", group, &format!("{groups}{meant}")));
     }
     if name == "scenario" || FAULTS.contains(&name) {
         return Err(SetupError(format!("'{name}' belongs before the first table, not in '{group}'")));
@@ -468,39 +441,41 @@ pub(super) fn in_group(group: &str, name: &str) -> Result<(), SetupError> {
     }
 }
 
+fn unknown(what: &str, name: &str, choices: &str) -> SetupError {
+    SetupError(format!("unknown {what} '{name}'; the choices are {choices}"))
+}
+
 /// Whether the text is a constant latency, to which jitter can be added.
 pub(super) fn is_single_latency(text: &str) -> bool {
     latency(text).is_ok_and(|parsed| matches!(parsed, Latency::Constant(_)))
 }
 
-fn latency(text: &str) -> Result<Latency, String> {
+fn latency(text: &str) -> Result<Latency, SetupError> {
     let number = |text: &str| match text.parse::<f64>() {
         Ok(number) if number > 0.0 && number <= 100.0 => Ok(number),
-        _ => Err(format!("{text:?} is not a positive number")),
+        _ => Err(SetupError(format!("{text:?} is not a positive number"))),
     };
     let words: Vec<&str> = text.split_whitespace().collect();
     match words[..] {
-        ["normal", mean, deviation] => {
-            Ok(Latency::Normal { mean: span::parse(mean)?, deviation: span::parse(deviation)? })
-        }
+        ["normal", mean, deviation] => Ok(Latency::Normal { mean: time(mean)?, deviation: time(deviation)? }),
         ["lognormal", median, sigma] => {
-            Ok(Latency::Lognormal { median: span::parse(median)?, sigma: number(sigma)? })
+            Ok(Latency::Lognormal { median: time(median)?, sigma: number(sigma)? })
         }
-        ["pareto", least, shape] => Ok(Latency::Pareto { least: span::parse(least)?, shape: number(shape)? }),
+        ["pareto", least, shape] => Ok(Latency::Pareto { least: time(least)?, shape: number(shape)? }),
         // Three dots are a common spelling. Do not read the third as a decimal point.
         [single] => match single.split_once("...").or_else(|| single.split_once("..")) {
             Some((from, to)) => {
-                let (from, to) = (span::parse(from)?, span::parse(to)?);
+                let (from, to) = (time(from)?, time(to)?);
                 if from <= to {
                     Ok(Latency::Uniform { from, to })
                 } else {
-                    Err(format!("{text:?} ends before it begins"))
+                    Err(SetupError(format!("{text:?} ends before it begins")))
                 }
             }
-            None => span::parse(single).map(Latency::Constant),
+            None => time(single).map(Latency::Constant),
         },
-        _ => Err(format!(
+        _ => Err(SetupError(format!(
             "invalid latency {text:?}; use 20ms, 10ms..30ms, normal 20ms 5ms, lognormal 20ms 0.5 or pareto 10ms 2"
-        )),
+        ))),
     }
 }

@@ -106,26 +106,18 @@ fn at_quantile_or_never(times: impl Iterator<Item = Option<f64>>, share: f64) ->
     at_quantile(times.map(|time| Some(time.unwrap_or(f64::INFINITY))), share).filter(|time| time.is_finite())
 }
 
-fn of_crashes(report: &Report, of: fn(&Crash) -> Option<f64>) -> Option<f64> {
-    at_quantile_or_never(report.crashes.iter().map(of), 0.5)
+fn median_or_never<T>(all: &[T], of: fn(&T) -> Option<f64>) -> Option<f64> {
+    at_quantile_or_never(all.iter().map(of), 0.5)
 }
 
 /// A quantile of the detection delays over all crashes and members. Members that never detected a crash sort last.
 fn of_all_who_should_know(report: &Report, share: f64) -> Option<f64> {
-    let told = |crash: &Crash| crash.delays.iter().map(|delay| Some(f64::from(*delay))).collect::<Vec<_>>();
+    let delays = |crash: &Crash| crash.delays.iter().map(|delay| Some(f64::from(*delay))).collect::<Vec<_>>();
     let all = report
         .crashes
         .iter()
-        .flat_map(|crash| told(crash).into_iter().chain(std::iter::repeat_n(None, crash.unaware)));
+        .flat_map(|crash| delays(crash).into_iter().chain(std::iter::repeat_n(None, crash.unaware)));
     at_quantile_or_never(all, share)
-}
-
-fn of_events(report: &Report, of: fn(&Spread) -> Option<f64>) -> Option<f64> {
-    at_quantile_or_never(report.events.iter().map(of), 0.5)
-}
-
-fn of_messages(report: &Report, of: fn(&Spread) -> Option<f64>) -> Option<f64> {
-    at_quantile_or_never(report.messages.iter().map(of), 0.5)
 }
 
 /// The total number of missed deliveries.
@@ -183,16 +175,16 @@ pub const MEASURES: &[Measure] = &[
         },
     ),
     lower(CRASHES, "crash_suspected", "first suspicion after", Unit::Seconds, |report| {
-        of_crashes(report, |crash| crash.suspected)
+        median_or_never(&report.crashes, |crash| crash.suspected)
     }),
     lower(CRASHES, "crash_first", "first member knows after", Unit::Seconds, |report| {
-        of_crashes(report, |crash| crash.first)
+        median_or_never(&report.crashes, |crash| crash.first)
     }),
     lower(CRASHES, "crash_half", "half of the members know after", Unit::Seconds, |report| {
-        of_crashes(report, |crash| crash.half)
+        median_or_never(&report.crashes, |crash| crash.half)
     }),
     lower(CRASHES, "crash_last", "the last member knows after", Unit::Seconds, |report| {
-        of_crashes(report, |crash| crash.last)
+        median_or_never(&report.crashes, |crash| crash.last)
     }),
     lower(CRASHES, "crash_known_p90", "90 % of all members know within", Unit::Seconds, |report| {
         of_all_who_should_know(report, 0.9)
@@ -245,13 +237,13 @@ pub const MEASURES: &[Measure] = &[
         Some(report.alarms.suspicions_of_the_living as f64)
     }),
     lower(SPREAD, "event_half", "time to reach half of the members", Unit::Seconds, |report| {
-        of_events(report, |event| event.half)
+        median_or_never(&report.events, |event| event.half)
     }),
     lower(SPREAD, "event_nearly_all", "time to reach 99 % of the members", Unit::Seconds, |report| {
-        of_events(report, |event| event.nearly_all)
+        median_or_never(&report.events, |event| event.nearly_all)
     }),
     lower(SPREAD, "event_all", "time to reach every member", Unit::Seconds, |report| {
-        of_events(report, |event| event.all)
+        median_or_never(&report.events, |event| event.all)
     }),
     lower(SPREAD, "event_slowest", "slowest delivery", Unit::Seconds, |report| {
         let last = |event: &Spread| event.delays.last().map(|delay| f64::from(*delay));
@@ -271,13 +263,13 @@ pub const MEASURES: &[Measure] = &[
         report.queries.last_ack_median
     }),
     lower(TOPICS, "message_half", "time to reach half of the members", Unit::Seconds, |report| {
-        of_messages(report, |message| message.half)
+        median_or_never(&report.messages, |message| message.half)
     }),
     lower(TOPICS, "message_nearly_all", "time to reach 99 % of the members", Unit::Seconds, |report| {
-        of_messages(report, |message| message.nearly_all)
+        median_or_never(&report.messages, |message| message.nearly_all)
     }),
     lower(TOPICS, "message_all", "time to reach every member", Unit::Seconds, |report| {
-        of_messages(report, |message| message.all)
+        median_or_never(&report.messages, |message| message.all)
     }),
     lower(TOPICS, "message_missed", "missed deliveries", Unit::Count, |report| {
         missing(&report.messages, report.seconds)

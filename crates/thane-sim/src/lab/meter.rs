@@ -86,6 +86,15 @@ pub(super) struct MessageRecord {
     reached: Box<[u64]>,
 }
 
+impl MessageRecord {
+    fn deliver(&mut self, at: Time, member: usize) {
+        self.delays.push(at.since(self.at).as_secs_f32());
+        if let Some(word) = self.reached.get_mut(member / 64) {
+            *word |= 1 << (member % 64);
+        }
+    }
+}
+
 /// A query and its replies.
 #[derive(Debug)]
 pub(super) struct QueryRecord {
@@ -141,7 +150,7 @@ pub(super) struct Crossed {
 }
 
 /// The observer of a run.
-#[derive(Debug)]
+#[derive(Debug, Default)]
 pub(super) struct Meter {
     words: usize,
     /// The number of members, including those that join later.
@@ -209,38 +218,11 @@ impl Meter {
             words,
             members,
             seats: std::iter::repeat_with(Seat::default).take(members).collect(),
-            false_names: BTreeMap::new(),
-            false_events: 0,
-            stopped: 0,
             lists: vec![vec![0; words].into(); members],
-            up: 0,
-            exact: 0,
-            right: 0,
-            wrong: 0,
-            crashes: Vec::new(),
-            events: Vec::new(),
-            sent: 0,
-            messages: Vec::new(),
-            messages_sent: 0,
-            queries: Vec::new(),
-            running_queries: BTreeMap::new(),
-            beginning: None,
-            agreements: Vec::new(),
-            open_agreements: 0,
-            doubtful: Vec::new(),
-            wronged: BTreeMap::new(),
-            wronged_members: BTreeSet::new(),
-            back_after: Vec::new(),
-            right_alarms: 0,
-            suspicions_of_the_living: 0,
-            suspicions_of_the_dead: 0,
             logs: Logs::new(watch),
             rules: setup.rules.then(Watch::default),
             regions: (0..members + setup.liars()).map_while(region_of).collect(),
-            between: Crossed::default(),
-            bytes: 0,
-            since: Sample::default(),
-            watched: None,
+            ..Self::default()
         }
     }
 
@@ -372,12 +354,6 @@ impl Meter {
         self.exact == self.up
     }
 
-    /// Whether a member's list is correct.
-    fn is_exact(&self, member: usize) -> bool {
-        let seat = &self.seats[member];
-        seat.right == self.up && seat.wrong == 0
-    }
-
     /// The number of members that are up.
     pub(super) fn up(&self) -> usize {
         self.up as usize
@@ -467,8 +443,10 @@ impl Meter {
         }
     }
 
+    /// Whether a member is running, and its list is correct.
     fn counts_as_exact(&self, member: u32) -> bool {
-        self.seats[member as usize].is_up && self.is_exact(member as usize)
+        let seat = &self.seats[member as usize];
+        seat.is_up && seat.right == self.up && seat.wrong == 0
     }
 
     /// Marks a member as up or down. Every list that was right about the member becomes wrong, and vice versa.
@@ -560,7 +538,7 @@ impl Meter {
         self.set_listed(by, number, listed);
     }
 
-    fn told(&mut self, at: Time, by: u32, event: &Event) {
+    fn on_event(&mut self, at: Time, by: u32, event: &Event) {
         match event {
             Event::Joined(change) => match self.member(&change.member.name) {
                 Some(about) => self.joined(at, by, about, change),
@@ -589,10 +567,7 @@ impl Meter {
                 self.false_events += u64::from(number.is_none_or(|number| number >= self.sent));
                 let record = number.and_then(|number| self.events.get_mut(number));
                 if let Some(record) = record.filter(|_| self.seats[by as usize].is_up) {
-                    record.delays.push(at.since(record.at).as_secs_f32());
-                    if let Some(word) = record.reached.get_mut(by as usize / 64) {
-                        *word |= 1 << (by % 64);
-                    }
+                    record.deliver(at, by as usize);
                 }
             }
             _ => {}
@@ -701,7 +676,7 @@ impl Observer for Meter {
                 self.bytes += bytes.len() as u64;
                 self.since.stream_bytes += bytes.len() as u64;
             }
-            Output::Event(event) => self.told(at, index as u32, event),
+            Output::Event(event) => self.on_event(at, index as u32, event),
             Output::Reply { query, reply: QueryReply::Ack { .. } } => {
                 let record = self.running_queries.get(&(index as u32, *query));
                 if let Some(record) = record.and_then(|number| self.queries.get_mut(*number)) {
@@ -741,10 +716,7 @@ impl Observer for Meter {
             let record: Option<&mut MessageRecord> = number.and_then(|number| self.messages.get_mut(number));
             // Members that join later get the topic's history.
             let Some(record) = record.filter(|sent| seat.is_up && seat.up_since <= sent.at) else { continue };
-            record.delays.push(at.since(record.at).as_secs_f32());
-            if let Some(word) = record.reached.get_mut(by / 64) {
-                *word |= 1 << (by % 64);
-            }
+            record.deliver(at, by);
         }
     }
 

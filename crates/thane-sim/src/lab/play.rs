@@ -75,7 +75,7 @@ enum Step {
     /// A fault begins.
     Fault(usize),
     /// A fault that affects some members or their links ends.
-    Mend {
+    Repair {
         fault: usize,
         hosts: Vec<HostId>,
         link: Option<FaultId>,
@@ -214,12 +214,7 @@ impl Play<'_> {
         let sample = self.meter().sample(now, zero);
         self.samples.push(sample);
         if self.samples.len() >= SAMPLES_MAX {
-            let pairs = self.samples.chunks(2).map(|pair| {
-                let mut both = pair[0];
-                pair[1..].iter().for_each(|next| both.absorb(next));
-                both
-            });
-            self.samples = pairs.collect();
+            self.samples = Sample::merged(&self.samples, SAMPLES_MAX / 2);
             self.pitch *= 2;
         }
         self.next_sample = now + self.pitch;
@@ -258,14 +253,14 @@ impl Play<'_> {
         let now = self.world.now();
         match step {
             Step::Fault(fault) => self.begin(fault),
-            Step::Mend { fault, hosts, link } => {
+            Step::Repair { fault, hosts, link } => {
                 if let Some(link) = link {
                     self.world.end_fault(link);
                 }
                 for host in hosts.iter().filter(|host| self.liars.contains(host)) {
                     self.world.end_byzantine_on(*host);
                 }
-                self.mended(self.setup.faults[fault].kind, &hosts, now);
+                self.repaired(self.setup.faults[fault].kind, &hosts, now);
                 let title = self.setup.faults[fault].title();
                 self.meter().changed(format!("end of {title}"), now);
             }
@@ -305,7 +300,7 @@ impl Play<'_> {
     }
 
     /// Updates the members' link state when a fault on `hosts` ends.
-    fn mended(&mut self, kind: FaultKind, hosts: &[HostId], now: Time) {
+    fn repaired(&mut self, kind: FaultKind, hosts: &[HostId], now: Time) {
         if matches!(kind, FaultKind::Byzantine { .. }) {
             // The members and their links were not affected.
             return;

@@ -279,20 +279,20 @@ pub struct Sample {
 }
 
 impl Sample {
-    /// Merges the following sample into this sample.
-    pub(super) fn absorb(&mut self, next: &Self) {
-        let (packets, packet_bytes) = (self.packets + next.packets, self.packet_bytes + next.packet_bytes);
-        *self = Self {
-            packets,
-            packet_bytes,
-            stream_bytes: self.stream_bytes + next.stream_bytes,
-            wrong_alarms: self.wrong_alarms + next.wrong_alarms,
-            suspicions: self.suspicions + next.suspicions,
-            differing: self.differing.max(next.differing),
-            wrong_entries: self.wrong_entries.max(next.wrong_entries),
-            at: next.at,
-            up: next.up,
+    /// Merges consecutive samples until at most `most` remain. Counts are added, and the worst disagreement is kept.
+    pub(super) fn merged(samples: &[Self], most: usize) -> Vec<Self> {
+        let merge = |earlier: Self, next: &Self| Self {
+            packets: earlier.packets + next.packets,
+            packet_bytes: earlier.packet_bytes + next.packet_bytes,
+            stream_bytes: earlier.stream_bytes + next.stream_bytes,
+            wrong_alarms: earlier.wrong_alarms + next.wrong_alarms,
+            suspicions: earlier.suspicions + next.suspicions,
+            differing: earlier.differing.max(next.differing),
+            wrong_entries: earlier.wrong_entries.max(next.wrong_entries),
+            ..*next
         };
+        let bins = samples.chunks(samples.len().div_ceil(most).max(1));
+        bins.map(|bin| bin[1..].iter().fold(bin[0], merge)).collect()
     }
 }
 

@@ -1,16 +1,16 @@
 //! The description of a simulation: its cluster, network, load, faults and duration.
 
 use std::collections::BTreeMap;
-use std::fmt;
 use std::net::{Ipv4Addr, SocketAddr};
 use std::time::Duration;
 
 use thane_core::Config;
 use thane_core::topics::settings::AUTO;
+use thiserror::Error;
 
 use super::fault::{Fault, FaultKind, Target};
 use super::gallery;
-use super::keys::{self, FAULTS, KEYS, Key, OTHER};
+use super::keys::{self, FAULTS, KEYS, OTHER};
 use crate::byzantine::can_forge;
 use crate::network::{Matrix, Quality, Topology};
 use crate::span;
@@ -123,16 +123,9 @@ pub struct Setup {
 pub type ReadFile = fn(&str) -> Result<String, String>;
 
 /// An invalid setup. The message gives the location, the problem and what would be valid.
-#[derive(Debug, Clone, PartialEq, Eq)]
+#[derive(Debug, Clone, PartialEq, Eq, Error)]
+#[error("{0}")]
 pub struct SetupError(pub(super) String);
-
-impl fmt::Display for SetupError {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        f.write_str(&self.0)
-    }
-}
-
-impl std::error::Error for SetupError {}
 
 impl Default for Setup {
     fn default() -> Self {
@@ -255,28 +248,28 @@ impl Setup {
                 "{name} applies to a share of the members; set that share, such as other_share=50%"
             )));
         }
-        if self.says("start_every") && !matches!(self.start, Start::OneByOne(_)) {
+        if self.is_set("start_every") && !matches!(self.start, Start::OneByOne(_)) {
             return wrong("start_every requires start=one-by-one");
         }
-        if self.says("jitter") && !self.value("latency").is_none_or(keys::is_single_latency) {
+        if self.is_set("jitter") && !self.value("latency").is_none_or(keys::is_single_latency) {
             return wrong("jitter requires a fixed latency, but the latency is already a distribution");
         }
-        if self.says("reordering_delay") && !self.says("reordering") {
+        if self.is_set("reordering_delay") && !self.is_set("reordering") {
             return wrong(
                 "reordering_delay does nothing without reordering; also set reordering to the share of \
                  packets to delay",
             );
         }
-        if self.says("zones") && self.says("matrix") {
+        if self.is_set("zones") && self.is_set("matrix") {
             return wrong("zones and matrix both set the distances between members; use only one of them");
         }
-        if self.says("zone_latency") && !self.says("zones") {
+        if self.is_set("zone_latency") && !self.is_set("zones") {
             return wrong("zone_latency: there are no zones; set zones as well");
         }
-        if self.says("regions") && !matches!(self.topology, Topology::Matrix { .. }) {
+        if self.is_set("regions") && !matches!(self.topology, Topology::Matrix { .. }) {
             return wrong("regions requires a matrix; set matrix as well, such as matrix=azure");
         }
-        if self.says("age") && self.start != Start::Formed {
+        if self.is_set("age") && self.start != Start::Formed {
             return wrong("age requires start=formed; otherwise the cluster starts at time zero");
         }
         self.check_settings()?;
@@ -295,7 +288,7 @@ impl Setup {
         self.given.get(name).map(String::as_str).or_else(of_base)
     }
 
-    fn says(&self, name: &str) -> bool {
+    fn is_set(&self, name: &str) -> bool {
         self.value(name).is_some()
     }
 
@@ -327,7 +320,7 @@ impl Setup {
             given_faults: self.given_faults.clone(),
             ..setup
         };
-        Ok(if setup.says("duration") { setup } else { setup.with_duration() })
+        Ok(if setup.is_set("duration") { setup } else { setup.with_duration() })
     }
 
     /// Builds the second group's configuration by applying its overrides to the common configuration.
@@ -358,8 +351,9 @@ impl Setup {
             std::iter::once(("", &self.config)).chain(self.other.iter().map(|other| (OTHER, &other.config)))
         {
             if let Err(problems) = config.validate() {
-                let told: Vec<String> = problems.iter().map(|problem| format!("{whose}{problem}")).collect();
-                return Err(SetupError(told.join("; ")));
+                let messages: Vec<String> =
+                    problems.iter().map(|problem| format!("{whose}{problem}")).collect();
+                return Err(SetupError(messages.join("; ")));
             }
         }
         Ok(())
@@ -367,11 +361,10 @@ impl Setup {
 
     fn check_sizes(&self) -> Result<(), SetupError> {
         let wrong = |what: String| Err(SetupError(what));
-        if self.duration > DURATION_MAX {
-            return wrong(format!("duration is {}; the maximum is 31 days", span::text(self.duration)));
-        }
-        if self.age > DURATION_MAX {
-            return wrong(format!("age is {}; the maximum is 31 days", span::text(self.age)));
+        for (name, time) in [("duration", self.duration), ("age", self.age)] {
+            if time > DURATION_MAX {
+                return wrong(format!("{name} is {}; the maximum is 31 days", span::text(time)));
+            }
         }
         let joining = self.joining();
         if self.nodes + joining > NODES_MAX {
@@ -511,11 +504,4 @@ pub(super) fn name_of(index: usize) -> String {
 /// The index of the member with this name.
 pub(super) fn index_of(name: &str) -> Option<usize> {
     name.strip_prefix("node-")?.parse::<usize>().ok()?.checked_sub(1)
-}
-
-impl Key {
-    /// Applies a value to the setup, and adds the key's name to any error.
-    fn apply(&self, setup: &mut Setup, value: &str) -> Result<(), SetupError> {
-        self.set(setup, value).map_err(|wrong| SetupError(format!("{}: {wrong}", self.name)))
-    }
 }

@@ -1,8 +1,7 @@
 //! Runs over several seeds, and comparisons of two setups.
 
 use std::num::NonZeroUsize;
-use std::sync::atomic::{AtomicBool, AtomicUsize, Ordering};
-use std::sync::{Mutex, PoisonError};
+use std::sync::atomic::{AtomicBool, Ordering};
 
 use serde::Serialize;
 
@@ -11,6 +10,7 @@ use super::play::{Progress, run};
 use super::report::Report;
 use super::setup::{Setup, SetupError};
 use super::statistics::Summary;
+use crate::papers::for_each;
 
 /// A setup and its results, in seed order.
 #[derive(Debug, Clone)]
@@ -42,33 +42,22 @@ pub fn study(
     threads: NonZeroUsize,
     progress: &(dyn Fn(usize, &Progress) -> bool + Sync),
 ) -> Result<Study, SetupError> {
-    let (next, stopped) = (AtomicUsize::new(0), AtomicBool::new(false));
-    let results = Mutex::new(Vec::new());
-    std::thread::scope(|scope| {
-        for _ in 0..threads.get().min(seeds.len()) {
-            scope.spawn(|| {
-                loop {
-                    let place = next.fetch_add(1, Ordering::Relaxed);
-                    let Some(seed) = seeds.get(place) else { return };
-                    if stopped.load(Ordering::Relaxed) {
-                        return;
-                    }
-                    let result = run(setup, *seed, &mut |how_far| {
-                        let go_on = progress(place, how_far) && !stopped.load(Ordering::Relaxed);
-                        if !go_on {
-                            stopped.store(true, Ordering::Relaxed);
-                        }
-                        go_on
-                    });
-                    stopped.fetch_or(result.is_err(), Ordering::Relaxed);
-                    results.lock().unwrap_or_else(PoisonError::into_inner).push((place, result));
-                }
-            });
+    let stopped = AtomicBool::new(false);
+    let run_unless_stopped = |&(place, seed): &(usize, u64)| {
+        if stopped.load(Ordering::Relaxed) {
+            return None;
         }
-    });
-    let mut results = results.into_inner().unwrap_or_else(PoisonError::into_inner);
-    results.sort_by_key(|(place, _)| *place);
-    let mut reports = results.into_iter().map(|(_, result)| result).collect::<Result<Vec<_>, _>>()?;
+        let result = run(setup, seed, &mut |how_far| {
+            let go_on = progress(place, how_far) && !stopped.load(Ordering::Relaxed);
+            stopped.fetch_or(!go_on, Ordering::Relaxed);
+            go_on
+        });
+        stopped.fetch_or(result.is_err(), Ordering::Relaxed);
+        Some(result)
+    };
+    let runs: Vec<_> = seeds.iter().copied().enumerate().collect();
+    let results = for_each(&runs, threads.get().min(seeds.len()), run_unless_stopped, |_| {});
+    let mut reports = results.into_iter().flatten().collect::<Result<Vec<_>, _>>()?;
     // A run that was stopped while its cluster formed has no measurements.
     reports.retain(|report| !report.interrupted || report.seconds > 0.0);
     Ok(Study { setup: setup.clone(), reports })

@@ -8,13 +8,13 @@ use super::study::{Comparison, Study};
 /// The findings of a study in a few sentences, the most important first.
 pub fn findings(study: &Study) -> Vec<String> {
     let reports = &study.reports;
-    let mut told: Vec<String> = of_starts(study).into_iter().collect();
+    let mut sentences: Vec<String> = of_starts(study).into_iter().collect();
     let crashes: Vec<_> = reports.iter().flat_map(|report| &report.crashes).collect();
     if !crashes.is_empty() {
         let unaware: usize = crashes.iter().map(|crash| crash.unaware).sum();
         let last = crashes.iter().filter_map(|crash| crash.delays.last()).copied().fold(0.0, f32::max);
         let number = counted(crashes.len() as u64, "crash", "crashes");
-        told.push(if unaware == 0 {
+        sentences.push(if unaware == 0 {
             format!("Every member knew of {number} within {}.", seconds(f64::from(last)))
         } else {
             let pairs = counted(unaware as u64, "case", "cases");
@@ -22,7 +22,7 @@ pub fn findings(study: &Study) -> Vec<String> {
         });
     }
     let wrong: u64 = reports.iter().map(|report| report.alarms.wrong).sum();
-    told.push(if wrong == 0 {
+    sentences.push(if wrong == 0 {
         "No healthy member was declared failed.".to_owned()
     } else {
         let members: u64 = reports.iter().map(|report| report.alarms.wronged_members).sum();
@@ -34,12 +34,12 @@ pub fn findings(study: &Study) -> Vec<String> {
     });
     let ends =
         reports.iter().flat_map(|report| report.events.iter().map(move |event| event.end(report.seconds)));
-    told.extend(of_events(&ends.collect::<Vec<SpreadEnd>>()));
-    told.extend(of_lies(reports));
+    sentences.extend(of_events(&ends.collect::<Vec<SpreadEnd>>()));
+    sentences.extend(of_lies(reports));
     if study.setup.rules {
         let mut broken =
             reports.iter().filter_map(|report| Some((report.seed, report.broken_rule.as_ref()?)));
-        told.push(match broken.next() {
+        sentences.push(match broken.next() {
             None if study.setup.is_forged() => {
                 "No protocol invariant that applies with byzantine peers was violated.".to_owned()
             }
@@ -58,28 +58,31 @@ pub fn findings(study: &Study) -> Vec<String> {
     never.dedup();
     if !never.is_empty() {
         never.truncate(5);
-        told.push(format!("The member lists did not converge after: {}.", never.join("; ")));
+        sentences.push(format!("The member lists did not converge after: {}.", never.join("; ")));
     }
     if reports.iter().any(|report| report.interrupted) {
-        told.push("The run was interrupted.".to_owned());
+        sentences.push("The run was interrupted.".to_owned());
     }
-    told
+    sentences
 }
 
 /// The sentence about user events.
 fn of_events(ends: &[SpreadEnd]) -> Option<String> {
     let count = |wanted| ends.iter().filter(|end| **end == wanted).count() as u64;
-    let (all, missed, under_way) = (ends.len() as u64, count(SpreadEnd::Missed), count(SpreadEnd::UnderWay));
+    let (all, missed, in_progress) =
+        (ends.len() as u64, count(SpreadEnd::Missed), count(SpreadEnd::UnderWay));
     let number = counted(all, "user event", "user events");
-    let reached = match (all, missed, under_way) {
+    let reached = match (all, missed, in_progress) {
         (0, ..) => return None,
         (_, 0, 0) => return Some(format!("{number} reached every member.")),
-        (_, 0, _) => format!("{} of {number} reached every member", all - under_way),
+        (_, 0, _) => format!("{} of {number} reached every member", all - in_progress),
         _ => format!("Of {number}, {missed} did not reach every running member"),
     };
-    Some(match under_way {
+    Some(match in_progress {
         0 => format!("{reached}."),
-        _ => format!("{reached}; {} still in flight when the run ended.", counted(under_way, "was", "were")),
+        _ => {
+            format!("{reached}; {} still in flight when the run ended.", counted(in_progress, "was", "were"))
+        }
     })
 }
 
@@ -142,65 +145,42 @@ fn counted(number: u64, one: &str, more: &str) -> String {
 /// Formats the metrics of a study as a table.
 pub fn table(study: &Study) -> String {
     let several = study.reports.len() > 1;
-    let mut lines = Vec::new();
-    for (index, (measure, summary)) in there(study).into_iter().enumerate() {
-        heading(&mut lines, measure, index == 0, &|| {
-            if several { format!("{:>13}{:>13}{:>13}", "median", "least", "most") } else { String::new() }
-        });
-        let show = |value| measure.unit.show(value);
-        let values = if several {
-            let Summary { median, min, max, .. } = summary;
-            format!("{:>13}{:>13}{:>13}", show(median), show(min), show(max))
-        } else {
-            format!("{:>13}", show(summary.median))
-        };
-        lines.push(format!("  {:<WIDTH$}{values}", measure.title));
-    }
-    lines.join("\n")
+    let columns =
+        if several { format!("{:>13}{:>13}{:>13}", "median", "least", "most") } else { String::new() };
+    grouped(&columns, |measure| {
+        let Summary { median, min, max, .. } = study.summary(measure)?;
+        let cell = |value| format!("{:>13}", measure.unit.show(value));
+        Some(if several { [median, min, max].map(cell).concat() } else { cell(median) })
+    })
 }
 
 /// The width of the title column.
 const WIDTH: usize = 40;
 
-fn there(study: &Study) -> Vec<(&'static Measure, Summary)> {
-    MEASURES.iter().filter_map(|measure| Some((measure, study.summary(measure)?))).collect()
-}
-
-/// Adds the heading of a metric's group, unless it has been added already.
-fn heading(lines: &mut Vec<String>, measure: &Measure, is_first: bool, columns: &dyn Fn() -> String) {
-    let position = MEASURES.iter().position(|other| other.key == measure.key).unwrap_or(0);
-    let is_said = MEASURES[..position]
-        .iter()
-        .any(|other| other.group == measure.group && lines.iter().any(|line| line.starts_with(other.group)));
-    if is_said {
-        return;
+/// A line for each measure that has `cells`, under a heading for each group.
+fn grouped(columns: &str, cells: impl Fn(&Measure) -> Option<String>) -> String {
+    let (mut lines, mut group) = (Vec::new(), "");
+    for measure in MEASURES {
+        let Some(cells) = cells(measure) else { continue };
+        if measure.group != group {
+            group = measure.group;
+            lines.extend((!lines.is_empty()).then(String::new));
+            lines.push(format!("{group:<width$}{columns}", width = WIDTH + 2).trim_end().to_owned());
+        }
+        lines.push(format!("  {:<WIDTH$}{cells}", measure.title).trim_end().to_owned());
     }
-    if !is_first {
-        lines.push(String::new());
-    }
-    lines.push(format!("{:<width$}{}", measure.group, columns(), width = WIDTH + 2).trim_end().to_owned());
+    lines.join("\n")
 }
 
 /// Formats two studies as a table of each metric's median over all seeds, and of how B compares with A.
 pub fn comparison(both: &Comparison) -> String {
-    let mut lines = Vec::new();
-    for measure in MEASURES {
+    grouped(&format!("{:>13}{:>13}  B compared with A", "A", "B"), |measure| {
         let (a, b) = (both.a.summary(measure), both.b.summary(measure));
-        if a.is_none() && b.is_none() {
-            continue;
-        }
-        let is_first = lines.is_empty();
-        heading(&mut lines, measure, is_first, &|| {
-            format!("{:>13}{:>13}  {}", "A", "B", "B compared with A")
-        });
         let show = |summary: Option<Summary>| {
             summary.map_or_else(|| "-".to_owned(), |summary| measure.unit.show(summary.median))
         };
-        let verdict = verdict(measure, both);
-        let line = format!("  {:<WIDTH$}{:>13}{:>13}  {verdict}", measure.title, show(a), show(b));
-        lines.push(line.trim_end().to_owned());
-    }
-    lines.join("\n")
+        a.or(b).map(|_| format!("{:>13}{:>13}  {}", show(a), show(b), verdict(measure, both)))
+    })
 }
 
 /// Describes how B differs from A. A setup is called better only if every run has the metric, and its worst

@@ -109,9 +109,6 @@ impl Hosts {
             Self::AllBut(some) => !some.contains(&host),
         }
     }
-}
-
-impl Hosts {
     fn named(&mut self) -> &mut [HostId] {
         match self {
             Self::All => &mut [],

@@ -10,9 +10,10 @@ use std::time::Duration;
 
 use serde::{Deserialize, Deserializer, Serialize, Serializer};
 use thane_config::suggest::nearest_lenient;
+use thane_core::Error;
 
 use self::number::{Decimal, decimal_of, milliseconds};
-use self::shape::Shape;
+use self::shape::{Shape, wrong_size};
 use self::table::Table;
 
 /// Maximum number of places, since the whole matrix is kept in memory.
@@ -76,7 +77,7 @@ impl Matrix {
         for separator in table::separators(text) {
             match Self::of(&Table::read(text, separator)) {
                 Ok(matrix) => return Ok(matrix),
-                Err(why) => _ = wrong.get_or_insert(why),
+                Err(why) => _ = wrong.get_or_insert(why.to_string()),
             }
         }
         Err(wrong.unwrap_or_else(|| {
@@ -86,11 +87,11 @@ impl Matrix {
         }))
     }
 
-    fn of(table: &Table<'_>) -> Result<Self, String> {
+    fn of(table: &Table<'_>) -> Result<Self, Error> {
         let shape = Shape::of(table)?;
         let places = shape.columns.len();
         if !(2..=PLACES_MAX).contains(&places) {
-            return Err(format!("a matrix must have 2 to {PLACES_MAX} rows, but this one has {places}"));
+            return Err(wrong_size(places));
         }
         check_lengths(table, &shape)?;
         let decimal = decimal(table, &shape)?;
@@ -99,8 +100,9 @@ impl Matrix {
             let from = &table.rows[shape.first_row + row];
             for (to, column) in shape.columns.iter().enumerate() {
                 let Some(column) = *column else { continue };
-                cells[row * places + to] = rtt(from.cell(column), row == to, decimal)
-                    .map_err(|wrong| format!("{}: {wrong}", table.place(shape.first_row + row, column)))?;
+                cells[row * places + to] = rtt(from.cell(column), row == to, decimal).map_err(|wrong| {
+                    Error::invalid(format!("{}: {wrong}", table.place(shape.first_row + row, column)))
+                })?;
             }
         }
         if !shape.is_named {
@@ -155,7 +157,11 @@ impl Matrix {
                     self.places
                 ));
             }
-            Err(_) => which.split('+').map(|name| self.find(name.trim())).collect::<Result<_, _>>()?,
+            Err(_) => {
+                let found =
+                    which.split('+').map(|name| self.find(name.trim()).map_err(|error| error.to_string()));
+                found.collect::<Result<_, _>>()?
+            }
         };
         if let Some(twice) = chosen.iter().enumerate().find(|(at, place)| chosen[..*at].contains(place)) {
             return Err(format!("{:?} appears twice", self.names[*twice.1]));
@@ -171,9 +177,11 @@ impl Matrix {
         Ok(Self { name: None, places: chosen.len(), names: names.collect(), rtts: rows.collect() })
     }
 
-    fn find(&self, name: &str) -> Result<usize, String> {
+    fn find(&self, name: &str) -> Result<usize, Error> {
         if self.names.is_empty() {
-            return Err(format!("{name:?} is not a number, and the locations of this matrix have no names"));
+            return Err(Error::invalid(format!(
+                "{name:?} is not a number, and the locations of this matrix have no names"
+            )));
         }
         let same = |known: &&String| known.to_lowercase() == name.to_lowercase();
         self.names.iter().position(|known| same(&known)).ok_or_else(|| {
@@ -182,7 +190,7 @@ impl Matrix {
                 || format!("its first location is {:?}", self.names[0]),
                 |near| format!("did you mean {near:?}?"),
             );
-            format!("the matrix has no location {name:?}; {hint}")
+            Error::invalid(format!("the matrix has no location {name:?}; {hint}"))
         })
     }
 
@@ -209,7 +217,7 @@ impl Matrix {
 }
 
 /// Rejects truncated rows. A triangular matrix, in which each row ends at the diagonal, is allowed.
-fn check_lengths(table: &Table<'_>, shape: &Shape) -> Result<(), String> {
+fn check_lengths(table: &Table<'_>, shape: &Shape) -> Result<(), Error> {
     let (first, places) = (shape.first_row, shape.columns.len());
     let last = shape.columns.iter().flatten().max().map_or(0, |last| last + 1);
     let Some(short) = (first..first + places).find(|row| table.rows[*row].len() < last) else {
@@ -225,15 +233,15 @@ fn check_lengths(table: &Table<'_>, shape: &Shape) -> Result<(), String> {
     if is_triangle {
         return Ok(());
     }
-    Err(format!(
+    Err(Error::invalid(format!(
         "line {} has {} cells, but other lines have {last}; a missing time still needs its separator",
         table.line(short),
         table.rows[short].len()
-    ))
+    )))
 }
 
 /// Determines the decimal separator that the table uses.
-fn decimal(table: &Table<'_>, shape: &Shape) -> Result<Decimal, String> {
+fn decimal(table: &Table<'_>, shape: &Shape) -> Result<Decimal, Error> {
     let rows = shape.first_row..shape.first_row + shape.columns.len();
     let times = || {
         let columns = || shape.columns.iter().flatten().copied();
@@ -244,15 +252,15 @@ fn decimal(table: &Table<'_>, shape: &Shape) -> Result<Decimal, String> {
     times().find_map(|at| decimal_of(cell(at))).ok_or_else(|| {
         let place = table.place(with_comma.0, with_comma.1);
         let text = cell(with_comma);
-        format!(
+        Error::invalid(format!(
             "{place}: the comma in {text:?} could be a decimal or a thousands separator; use a decimal \
              point, or remove the comma"
-        )
+        ))
     })
 }
 
 /// Rejects an unlabeled table that looks like a list of other measurements rather than times between places.
-fn check_diagonal(cells: &[f32], places: usize) -> Result<(), String> {
+fn check_diagonal(cells: &[f32], places: usize) -> Result<(), Error> {
     let is_far = |place: &usize| {
         let row = &cells[place * places..(place + 1) * places];
         let others = row.iter().enumerate().filter(|(to, ms)| to != place && ms.is_finite());
@@ -261,11 +269,13 @@ fn check_diagonal(cells: &[f32], places: usize) -> Result<(), String> {
     if (0..places).filter(is_far).count() * 2 < places {
         return Ok(());
     }
-    Err("most locations are further from themselves than from another location; the diagonal of a matrix must be 0 or empty".into())
+    Err(Error::invalid(
+        "most locations are further from themselves than from another location; the diagonal of a matrix must be 0 or empty",
+    ))
 }
 
 /// Parses one cell. Returns NaN if it has no value.
-fn rtt(cell: &str, on_diagonal: bool, decimal: Decimal) -> Result<f32, String> {
+fn rtt(cell: &str, on_diagonal: bool, decimal: Decimal) -> Result<f32, Error> {
     // Any placeholder is allowed on the diagonal.
     if number::is_missing(cell) || (on_diagonal && !cell.contains(char::is_numeric)) {
         return Ok(f32::NAN);
@@ -273,23 +283,23 @@ fn rtt(cell: &str, on_diagonal: bool, decimal: Decimal) -> Result<f32, String> {
     match milliseconds(cell, decimal) {
         Some(0.0) if !on_diagonal => Ok(f32::NAN),
         Some(ms) if (0.0..=RTT_MS_MAX).contains(&ms) => Ok(ms as f32),
-        _ if decimal == Decimal::Comma && cell.contains('.') => Err(format!(
+        _ if decimal == Decimal::Comma && cell.contains('.') => Err(Error::invalid(format!(
             "{cell:?} has a decimal point, but other times have a decimal comma; use one format throughout"
-        )),
-        _ => {
-            Err(format!("{cell:?} is not a valid round-trip time; it must be 0 to {RTT_MS_MAX} milliseconds"))
-        }
+        ))),
+        _ => Err(Error::invalid(format!(
+            "{cell:?} is not a valid round-trip time; it must be 0 to {RTT_MS_MAX} milliseconds"
+        ))),
     }
 }
 
 /// Fills in the missing times.
-fn fill(cells: &mut [f32], places: usize) -> Result<(), String> {
+fn fill(cells: &mut [f32], places: usize) -> Result<(), Error> {
     let mut known: Vec<f32> = (0..cells.len())
         .filter(|index| index / places != index % places && cells[*index].is_finite())
         .map(|index| cells[index])
         .collect();
     if known.is_empty() {
-        return Err("the matrix contains no round-trip time between two different locations".into());
+        return Err(Error::invalid("the matrix contains no round-trip time between two different locations"));
     }
     known.sort_by(f32::total_cmp);
     let median = known[known.len() / 2];

@@ -129,7 +129,7 @@ fn run(variant: Variant, k: u32, seed: u64) -> Run {
             if !is_pull && !matches!(site, Site::Spreading(_)) {
                 continue;
             }
-            let called: usize = other(&mut chance, caller);
+            let called: usize = chance.other_than(caller, SITES);
             let (from, to): (usize, usize) = if is_pull { (called, caller) } else { (caller, called) };
             if !matches!(before[from], Site::Spreading(_)) {
                 continue;
@@ -157,12 +157,6 @@ fn run(variant: Variant, k: u32, seed: u64) -> Run {
     }
     let all: f64 = SITES as f64;
     Run { residue: 1.0 - reached as f64 / all, traffic: sent as f64 / all, last: f64::from(last) }
-}
-
-/// Another site, uniformly at random.
-fn other(chance: &mut SimRng, site: usize) -> usize {
-    let drawn: usize = chance.below(SITES - 1);
-    if drawn < site { drawn } else { drawn + 1 }
 }
 
 /// The means of a row: residue, traffic and last cycle.

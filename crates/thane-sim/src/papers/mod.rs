@@ -251,6 +251,35 @@ pub fn for_each<T: Sync, R: Send>(
     results.into_iter().map(|(_, result)| result).collect()
 }
 
+/// Runs the batches of one experiment, and reports their progress as a single count.
+struct Runner<'a> {
+    threads: usize,
+    progress: &'a Progress<'a>,
+    done: usize,
+    total: usize,
+}
+
+impl<'a> Runner<'a> {
+    fn new(options: &Options, progress: &'a Progress<'a>, total: usize) -> Self {
+        Self { threads: options.threads, progress, done: 0, total }
+    }
+
+    /// Runs every case with every seed, and returns the results of each case in the order of the seeds.
+    fn run<T: Sync, R: Send>(
+        &mut self,
+        cases: &[T],
+        seeds: &[u64],
+        each: impl Fn(&T, u64) -> R + Sync,
+    ) -> Vec<Vec<R>> {
+        let runs: Vec<_> =
+            cases.iter().flat_map(|case| seeds.iter().map(move |seed| (case, *seed))).collect();
+        let report = |done| (self.progress)(self.done + done, self.total);
+        let mut results = for_each(&runs, self.threads, |(case, seed)| each(case, *seed), report).into_iter();
+        self.done += runs.len();
+        cases.iter().map(|_| results.by_ref().take(seeds.len()).collect()).collect()
+    }
+}
+
 /// A quantile (0 to 1) of the values, or `None` if there are none.
 pub(crate) fn quantile(values: &[f64], share: f64) -> Option<f64> {
     let mut sorted = values.to_vec();
@@ -261,6 +290,11 @@ pub(crate) fn quantile(values: &[f64], share: f64) -> Option<f64> {
 /// The mean, or `None` if there are no values.
 pub(crate) fn mean(values: &[f64]) -> Option<f64> {
     (!values.is_empty()).then(|| values.iter().sum::<f64>() / values.len() as f64)
+}
+
+/// Members are named by their numbers.
+fn number(name: &str) -> Option<usize> {
+    name.strip_prefix("m-")?.parse().ok()
 }
 
 #[cfg(test)]

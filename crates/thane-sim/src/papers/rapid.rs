@@ -16,7 +16,7 @@ use std::time::Duration;
 
 use thane_core::{Config, Detector, Event, Output, Replay, Time};
 
-use super::{Cell, Options, PaperTable, Progress, Row, for_each, mean, quantile};
+use super::{Cell, Options, PaperTable, Progress, Row, Runner, mean, quantile};
 use crate::network::{Effect, Hosts, LinkFault, Loss, Quality};
 use crate::world::{Crash, HostId, Observer, ProcessId, World};
 
@@ -217,17 +217,12 @@ impl Observer for Watch {
 }
 
 fn add_hosts(world: &mut World<Watch>, detector: Detector, members: usize) -> Vec<HostId> {
-    (0..members)
-        .map(|number| {
-            // Compression does not affect the result, and would take a fifth of the run time.
-            let config = Config {
-                detector,
-                compression: false,
-                ..Config::lan(format!("m{number}"), world.next_addr())
-            };
-            world.add_host(config)
-        })
-        .collect()
+    world.add_hosts(members, |number, addr| Config {
+        detector,
+        // Compression does not affect the result, and would take a fifth of the run time.
+        compression: false,
+        ..Config::lan(format!("m{number}"), addr)
+    })
 }
 
 /// When a run ends.
@@ -318,67 +313,40 @@ pub fn tables(options: &Options, progress: &Progress<'_>) -> Vec<PaperTable> {
     let repeats = options.repeats * if options.full { 3 } else { 1 };
     let seeds = crate::sweep::seeds(options.base, repeats);
     let sizes = &STARTS[..if options.full { STARTS.len() } else { 1 }];
-    let mut faults = Vec::new();
-    for (rules, _, detector) in RULES {
-        faults.extend(Scenario::ALL.map(|scenario| (scenario, rules, detector)));
-    }
-    faults.sort_by_key(|(scenario, ..)| Scenario::ALL.iter().position(|other| other == scenario));
-    let with_seeds = |count: usize| (0..count).flat_map(|at| seeds.iter().map(move |seed| (at, *seed)));
-    let fault_runs: Vec<(usize, u64)> = with_seeds(faults.len()).collect();
-    let start_runs: Vec<(usize, u64)> = with_seeds(sizes.len()).collect();
-    let total = fault_runs.len() + start_runs.len();
-    let removals = for_each(
-        &fault_runs,
-        options.threads,
-        |(at, seed)| removal(faults[*at].0, faults[*at].2, MEMBERS, *seed, Until::TheEnd),
-        |done| progress(done, total),
-    );
-    let started = for_each(
-        &start_runs,
-        options.threads,
-        |(at, seed)| bootstrap(Detector::thane(), sizes[*at].0, *seed),
-        |done| progress(fault_runs.len() + done, total),
-    );
-    let fault_rows = removals
-        .chunks(repeats)
-        .zip(&faults)
-        .map(|(of_row, (scenario, rules, _))| fault_row(*scenario, rules, of_row));
-    let start_rows =
-        started.chunks(repeats).zip(sizes).flat_map(|(of_size, (members, memberlist, rapid))| {
-            let beside = [("memberlist", memberlist), ("Rapid", rapid)];
-            beside.map(|(system, paper)| start_row(&format!("{members}, beside {system}"), of_size, *paper))
-        });
+    let faults = Scenario::ALL.map(|scenario| RULES.map(|rules| (scenario, rules))).concat();
+    let mut runner = Runner::new(options, progress, (faults.len() + sizes.len()) * repeats);
+    let removals = runner.run(&faults, &seeds, |(scenario, (.., detector)), seed| {
+        removal(*scenario, *detector, MEMBERS, seed, Until::TheEnd)
+    });
+    let started =
+        runner.run(sizes, &seeds, |(members, ..), seed| bootstrap(Detector::thane(), *members, seed));
+
+    let fault_rows = faults.iter().zip(&removals);
+    let fault_rows = fault_rows.map(|((scenario, (rules, ..)), of_row)| fault_row(*scenario, rules, of_row));
+    let start_rows = started.iter().zip(sizes).flat_map(|(of_size, (members, memberlist, rapid))| {
+        let beside = [("memberlist", memberlist), ("Rapid", rapid)];
+        beside.map(|(system, paper)| start_row(&format!("{members}, beside {system}"), of_size, *paper))
+    });
     vec![fault_table(repeats, fault_rows.collect()), start_table(start_rows.collect())]
 }
 
 /// Runs the failure scenarios with only [`Detector::steady`] over many seeds, and counts the exact runs.
 pub fn exact(options: &Options, progress: &Progress<'_>) -> Vec<PaperTable> {
     let seeds = crate::sweep::seeds(options.base, options.repeats);
-    let runs: Vec<(Scenario, u64)> =
-        Scenario::ALL.iter().flat_map(|scenario| seeds.iter().map(move |seed| (*scenario, *seed))).collect();
-    let removals = for_each(
-        &runs,
-        options.threads,
-        |(scenario, seed)| removal(*scenario, Detector::steady(), MEMBERS, *seed, Until::Settled),
-        |done| progress(done, runs.len()),
-    );
-    let of_scenario = |scenario: Scenario| {
-        runs.iter()
-            .zip(&removals)
-            .filter(move |((other, _), _)| *other == scenario)
-            .map(|(_, removal)| removal)
-    };
-    let rows = Scenario::ALL
-        .iter()
-        .map(|scenario| exact_row(*scenario, &of_scenario(*scenario).collect::<Vec<_>>()))
-        .collect();
+    let mut runner = Runner::new(options, progress, Scenario::ALL.len() * seeds.len());
+    let removals = runner.run(&Scenario::ALL, &seeds, |scenario, seed| {
+        (*scenario, seed, removal(*scenario, Detector::steady(), MEMBERS, seed, Until::Settled))
+    });
+    let rows = Scenario::ALL.iter().zip(&removals).map(|(scenario, runs)| {
+        exact_row(*scenario, &runs.iter().map(|(.., removal)| removal).collect::<Vec<_>>())
+    });
     let mut notes = vec![
         "`exact`: runs that meet two conditions. At some point within 30 s, all healthy members have \
          removed all faulty members; and healthy members never remove each other. `not in time` and \
          `healthy gone`: runs that fail the first or the second condition."
             .to_owned(),
     ];
-    for ((scenario, seed), removal) in runs.iter().zip(&removals).filter(|(_, removal)| !removal.is_exact()) {
+    for (scenario, seed, removal) in removals.iter().flatten().filter(|(.., removal)| !removal.is_exact()) {
         notes.push(format!(
             "Not exact: {}, seed {seed}: all faulty members removed after {}, {} removals of healthy \
              members.",
@@ -395,7 +363,7 @@ pub fn exact(options: &Options, progress: &Progress<'_>) -> Vec<PaperTable> {
                 .to_owned(),
         key: "what happens",
         columns: columns.map(str::to_owned).to_vec(),
-        rows,
+        rows: rows.collect(),
         notes,
     }]
 }

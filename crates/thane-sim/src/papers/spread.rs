@@ -13,9 +13,9 @@ use std::time::Duration;
 
 use thane_core::{Config, Event, Output, Time};
 
-use super::{Cell, Options, PaperTable, Progress, Row, for_each, mean, quantile};
+use super::{Cell, Options, PaperTable, Progress, Row, Runner, mean, quantile};
 use crate::network::{Latency, Loss, Quality};
-use crate::world::{HostId, Observer, ProcessId, World};
+use crate::world::{Observer, ProcessId, World};
 
 /// The number of gossip targets per interval.
 const FANOUT: f64 = 3.0;
@@ -77,14 +77,14 @@ impl Spread {
 /// Records when each host delivers the event, and counts packets.
 #[derive(Debug, Default)]
 struct Watch {
-    told: Vec<Time>,
+    deliveries: Vec<Time>,
     packets: u64,
 }
 
 impl Observer for Watch {
     fn output(&mut self, at: Time, _process: ProcessId, output: &Output) {
         match output {
-            Output::Event(Event::User(user)) if &*user.name == EVENT => self.told.push(at),
+            Output::Event(Event::User(user)) if &*user.name == EVENT => self.deliveries.push(at),
             Output::Send { .. } => self.packets += 1,
             _ => {}
         }
@@ -99,17 +99,15 @@ pub fn spread(members: usize, loss: f64, seed: u64) -> Spread {
         ..Quality::good()
     };
     let mut world = World::observed(seed, quality, Watch::default());
-    let hosts: Vec<HostId> = (0..members)
-        .map(|number| {
-            let mut config = Config::lan(format!("m{number}"), world.next_addr());
-            config.probe_interval = Duration::ZERO;
-            config.probe_timeout = Duration::ZERO;
-            config.push_pull_interval = Duration::ZERO;
-            config.coordinates = false;
-            config.detector.spread_at_once = false;
-            world.add_host(config)
-        })
-        .collect();
+    let hosts = world.add_hosts(members, |number, addr| {
+        let mut config = Config::lan(format!("m{number}"), addr);
+        config.probe_interval = Duration::ZERO;
+        config.probe_timeout = Duration::ZERO;
+        config.push_pull_interval = Duration::ZERO;
+        config.coordinates = false;
+        config.detector.spread_at_once = false;
+        config
+    });
     let interval = Config::lan("m", world.next_addr()).gossip_interval.as_secs_f64();
     world.start_as_cluster(&hosts);
     // Wait for the initial membership gossip to die down.
@@ -119,7 +117,8 @@ pub fn spread(members: usize, loss: f64, seed: u64) -> Spread {
     world.command(hosts[0], |node, now| node.user_event(now, EVENT, &[b'x'; 64], false));
     world.run_for(OVER);
     let watch = world.observer();
-    let mut times: Vec<f64> = watch.told.iter().map(|at| at.since(since).as_secs_f64() / interval).collect();
+    let mut times: Vec<f64> =
+        watch.deliveries.iter().map(|at| at.since(since).as_secs_f64() / interval).collect();
     times.sort_unstable_by(f64::total_cmp);
     Spread { times, copies: watch.packets as f64 / members as f64, members }
 }
@@ -136,34 +135,20 @@ pub fn tables(options: &Options, progress: &Progress<'_>) -> Vec<PaperTable> {
         REFERENCE.iter().filter(|line| options.full || line.members <= 1000).collect();
     let repeats = options.repeats * 10;
     let seeds = crate::sweep::seeds(options.base, repeats);
-    let mut runs = Vec::new();
-    for (line, reference) in lines.iter().enumerate() {
-        // Large clusters take long to build, and need fewer runs.
-        let count = if reference.members > 1000 { options.repeats } else { repeats };
-        runs.extend(seeds[..count].iter().map(|seed| (line, *seed)));
-    }
     // Run the large clusters last and one at a time, because each needs gigabytes of memory.
-    let (small, large) = runs.split_at(runs.partition_point(|(line, _)| lines[*line].members <= 1000));
-    let run = |(line, seed): &(usize, u64)| spread(lines[*line].members, lines[*line].loss, *seed);
-    let mut spreads = for_each(small, options.threads, run, |done| progress(done, runs.len()));
-    spreads.extend(for_each(large, 1, run, |done| progress(small.len() + done, runs.len())));
-    let mut rows = Vec::new();
-    for (at, line) in lines.iter().enumerate() {
-        let of_line: Vec<&Spread> = runs
-            .iter()
-            .zip(&spreads)
-            .filter(|((line, _), _)| *line == at)
-            .map(|(_, spread)| spread)
-            .collect();
-        rows.push(row(line, &of_line));
-    }
+    let (small, large) = lines.split_at(lines.partition_point(|line| line.members <= 1000));
+    // Large clusters take long to build, and need fewer runs.
+    let runs = small.len() * repeats + large.len() * options.repeats;
+    let run = |line: &&Reference, seed| spread(line.members, line.loss, seed);
+    let mut runner = Runner::new(options, progress, runs);
+    let mut spreads = runner.run(small, &seeds, run);
+    runner.threads = 1;
+    spreads.extend(runner.run(large, &seeds[..options.repeats], run));
+    let rows = lines.iter().zip(&spreads).map(|(line, spreads)| row(line, spreads)).collect();
     let columns = ["half", "90 %", "99 %", "last", "copies", "all reached", "half, Serf's page"];
     vec![PaperTable {
         title: "Gossip intervals (200 ms) until a user event reaches a given share of the members".to_owned(),
-        source: format!(
-            "Serf's rules, gossip only; {} runs here, and up to 300 in the reference.",
-            runs.len()
-        ),
+        source: format!("Serf's rules, gossip only; {runs} runs here, and up to 300 in the reference."),
         key: "members, loss",
         columns: columns.map(str::to_owned).to_vec(),
         rows,
@@ -175,7 +160,7 @@ pub fn tables(options: &Options, progress: &Progress<'_>) -> Vec<PaperTable> {
     }]
 }
 
-fn row(line: &Reference, spreads: &[&Spread]) -> Row {
+fn row(line: &Reference, spreads: &[Spread]) -> Row {
     let mean_of = |share: f64| {
         let times: Vec<f64> = spreads.iter().filter_map(|spread| spread.reached(share)).collect();
         mean(&times)
@@ -209,7 +194,7 @@ mod tests {
         let reference = &REFERENCE[1];
         let spreads: Vec<Spread> =
             crate::sweep::seeds(4, 20).iter().map(|seed| spread(100, 0.0, *seed)).collect();
-        let row = row(reference, &spreads.iter().collect::<Vec<_>>());
+        let row = row(reference, &spreads);
         for (cell, column) in row.cells.iter().zip(["half", "90 %", "99 %", "last", "copies", "all reached"])
         {
             let (ours, paper) = (

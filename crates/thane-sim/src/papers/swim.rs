@@ -19,7 +19,7 @@ use thane_core::{Capabilities, Cause, Config, Detector, Event, Output, Replay, T
 use thane_wire::gossip::Message;
 use thane_wire::packet::{Codec, CodecConfig};
 
-use super::{Cell, Options, PaperTable, Progress, Row, for_each, mean, quantile};
+use super::{Cell, Options, PaperTable, Progress, Row, Runner, mean, number, quantile};
 use crate::network::{Loss, Quality};
 use crate::rng::SimRng;
 use crate::sweep::seeds;
@@ -31,6 +31,10 @@ const PERIOD: Duration = Duration::from_secs(2);
 pub const FIRST_DETECTION: f64 = 1.581_976_706_869_326_4;
 /// The group sizes to run. The paper used 6 to 56.
 const SIZES: [usize; 5] = [6, 13, 28, 42, 56];
+/// The numbers of relays with which false positives are counted.
+const RELAYS: [usize; 3] = [1, 3, 5];
+/// The shares of lost packets with which Figure 4 is repeated.
+const LOSSES: [f64; 2] = [0.1, 0.3];
 /// Figure 4: the number of processes that join, and how long they are observed.
 const FIGURE_4: (usize, Duration) = (17, Duration::from_secs(175));
 
@@ -98,36 +102,26 @@ impl Observer for Watch {
     }
 }
 
-/// Members are named by their numbers.
-fn number(name: &str) -> Option<usize> {
-    name.strip_prefix("m-")?.parse().ok()
-}
-
 /// Adds members with the paper's settings to a network with this loss rate. Does not start them.
 fn group(seed: u64, members: usize, relays: usize, loss: f64) -> (World<Watch>, Vec<HostId>) {
     let quality = Quality { loss: Loss::Uniform(loss), ..Quality::good() };
     let mut world = World::observed(seed, quality, Watch::new(members));
-    let hosts = (0..members)
-        .map(|number| {
-            let config = Config {
-                detector: Detector::swim(),
-                probe_interval: PERIOD,
-                probe_timeout: PERIOD / 4,
-                indirect_checks: relays,
-                tcp_pings: false,
-                push_pull_interval: Duration::ZERO,
-                // The suspicion timeout and the retransmit limit are both 3 ceil(ln(n + 1)), for the group
-                // sizes in Figure 4.
-                suspicion_mult: 7,
-                retransmit_mult: 5,
-                compression: false,
-                coordinates: false,
-                abilities: Capabilities::NONE,
-                ..Config::lan(format!("m-{number}"), world.next_addr())
-            };
-            world.add_host(config)
-        })
-        .collect();
+    let hosts = world.add_hosts(members, |number, addr| Config {
+        detector: Detector::swim(),
+        probe_interval: PERIOD,
+        probe_timeout: PERIOD / 4,
+        indirect_checks: relays,
+        tcp_pings: false,
+        push_pull_interval: Duration::ZERO,
+        // The suspicion timeout and the retransmit limit are both 3 ceil(ln(n + 1)), for the group
+        // sizes in Figure 4.
+        suspicion_mult: 7,
+        retransmit_mult: 5,
+        compression: false,
+        coordinates: false,
+        abilities: Capabilities::NONE,
+        ..Config::lan(format!("m-{number}"), addr)
+    });
     (world, hosts)
 }
 
@@ -227,60 +221,29 @@ pub fn tables(options: &Options, progress: &Progress<'_>) -> Vec<PaperTable> {
     let repeats = options.repeats.max(1) * if options.full { 1000 } else { 100 };
     let seeds = seeds(options.base, repeats);
     let few = &seeds[..(repeats / 10).max(1)];
-    let detections: Vec<(usize, u64)> =
-        SIZES.iter().flat_map(|size| seeds.iter().map(move |seed| (*size, *seed))).collect();
-    let all = detections.len() + SIZES.len() + 3 * few.len() + 2 * few.len();
-    let found = for_each(
-        &detections,
-        options.threads,
-        |(size, seed)| first_detection(*size, *seed),
-        |done| progress(done, all),
-    );
-    let mut done = detections.len();
-    let quiets = for_each(
-        &SIZES,
-        options.threads,
-        |size| quiet(*size, options.base),
-        |some| progress(done + some, all),
-    );
-    done += SIZES.len();
-    let mut tables = vec![detection_table(repeats, &found, &quiets)];
-    let probes: Vec<(usize, u64)> =
-        [1, 3, 5].iter().flat_map(|k| few.iter().map(move |seed| (*k, *seed))).collect();
-    let failed = for_each(
-        &probes,
-        options.threads,
-        |(relays, seed)| false_positives(0.95, *relays, *seed),
-        |some| progress(done + some, all),
-    );
-    done += probes.len();
-    tables.push(false_positive_table(few.len(), &failed));
-    let groups: Vec<(f64, u64)> =
-        [0.1, 0.3].iter().flat_map(|loss| few.iter().map(move |seed| (*loss, *seed))).collect();
-    let sizes = for_each(
-        &groups,
-        options.threads,
-        |(loss, seed)| lossy_group(*loss, 1, *seed),
-        |some| progress(done + some, all),
-    );
-    tables.push(figure_4_table(few.len(), &sizes));
-    tables
+    let total = SIZES.len() * (repeats + 1) + (RELAYS.len() + LOSSES.len()) * few.len();
+    let mut runner = Runner::new(options, progress, total);
+    let found = runner.run(&SIZES, &seeds, |size, seed| first_detection(*size, seed));
+    let quiets = runner.run(&SIZES, &[options.base], |size, seed| quiet(*size, seed)).concat();
+    let failed = runner.run(&RELAYS, few, |relays, seed| false_positives(0.95, *relays, seed));
+    let sizes = runner.run(&LOSSES, few, |loss, seed| lossy_group(*loss, 1, seed));
+    vec![
+        detection_table(repeats, &found, &quiets),
+        false_positive_table(few.len(), &failed),
+        figure_4_table(few.len(), &sizes),
+    ]
 }
 
-fn detection_table(repeats: usize, found: &[f64], quiets: &[(f64, u64)]) -> PaperTable {
-    let rows = SIZES.iter().enumerate().map(|(at, size)| {
-        let found = &found[at * repeats..(at + 1) * repeats];
-        let (load, gap) = quiets[at];
-        Row {
-            name: size.to_string(),
-            cells: vec![
-                Cell { ours: mean(found), paper: Some(FIRST_DETECTION) },
-                Cell::ours(Some(periods_expected(*size))),
-                Cell::ours(quantile(found, 0.99)),
-                Cell::both(load, 2.0),
-                Cell::both(gap as f64, (2 * size - 1) as f64),
-            ],
-        }
+fn detection_table(repeats: usize, found: &[Vec<f64>], quiets: &[(f64, u64)]) -> PaperTable {
+    let rows = SIZES.iter().zip(found).zip(quiets).map(|((size, found), &(load, gap))| Row {
+        name: size.to_string(),
+        cells: vec![
+            Cell { ours: mean(found), paper: Some(FIRST_DETECTION) },
+            Cell::ours(Some(periods_expected(*size))),
+            Cell::ours(quantile(found, 0.99)),
+            Cell::both(load, 2.0),
+            Cell::both(gap as f64, (2 * size - 1) as f64),
+        ],
     });
     PaperTable {
         title: "SWIM: first detection, load, completeness".to_owned(),
@@ -297,9 +260,8 @@ fn detection_table(repeats: usize, found: &[f64], quiets: &[(f64, u64)]) -> Pape
     }
 }
 
-fn false_positive_table(repeats: usize, failed: &[(u64, u64)]) -> PaperTable {
-    let rows = [1_usize, 3, 5].iter().enumerate().map(|(at, relays)| {
-        let runs = &failed[at * repeats..(at + 1) * repeats];
+fn false_positive_table(repeats: usize, failed: &[Vec<(u64, u64)>]) -> PaperTable {
+    let rows = RELAYS.iter().zip(failed).map(|(relays, runs)| {
         let (all, failed) = runs.iter().fold((0, 0), |sum, run| (sum.0 + run.0, sum.1 + run.1));
         let ours = failed as f64 / all as f64 * FIRST_DETECTION;
         Row {
@@ -323,9 +285,8 @@ fn false_positive_table(repeats: usize, failed: &[(u64, u64)]) -> PaperTable {
     }
 }
 
-fn figure_4_table(repeats: usize, sizes: &[(f64, f64)]) -> PaperTable {
-    let rows = [("10 %", Some(12.0)), ("30 %", None)].into_iter().enumerate().map(|(at, (name, paper))| {
-        let runs = &sizes[at * repeats..(at + 1) * repeats];
+fn figure_4_table(repeats: usize, sizes: &[Vec<(f64, f64)>]) -> PaperTable {
+    let rows = [("10 %", Some(12.0)), ("30 %", None)].into_iter().zip(sizes).map(|((name, paper), runs)| {
         let (stable, smallest): (Vec<f64>, Vec<f64>) = runs.iter().copied().unzip();
         let whole = smallest.iter().filter(|size| **size >= FIGURE_4.0 as f64).count();
         Row {

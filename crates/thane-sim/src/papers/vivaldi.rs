@@ -16,7 +16,7 @@ use std::time::Duration;
 use flate2::read::GzDecoder;
 use thane_core::vivaldi::{LatencyFilter, VivaldiClient, VivaldiConfig, distance, raw_distance};
 
-use super::{Cell, Options, PaperTable, Progress, Row, for_each, mean, quantile};
+use super::{Cell, Options, PaperTable, Progress, Row, Runner, mean, quantile};
 use crate::network::Matrix;
 use crate::rng::SimRng;
 
@@ -100,11 +100,7 @@ pub fn plain_rules() -> VivaldiConfig {
 }
 
 fn clients(config: &VivaldiConfig, count: usize) -> Vec<VivaldiClient> {
-    let client = match VivaldiClient::new(config.clone()) {
-        Ok(client) => client,
-        Err(wrong) => unreachable!("invariant: the experiment's settings are valid: {wrong}"),
-    };
-    vec![client; count]
+    vec![VivaldiClient::new(config.clone()).expect("invariant: the experiment's settings are valid"); count]
 }
 
 /// One member measures the latency to another.
@@ -276,9 +272,7 @@ pub fn seattle() -> Vec<Times> {
 /// Decodes a gzipped file in `data`, which holds the low bytes of 16-bit numbers followed by their high bytes.
 fn unpacked(file: &[u8]) -> Vec<u16> {
     let mut bytes = Vec::new();
-    if let Err(damage) = GzDecoder::new(file).read_to_end(&mut bytes) {
-        unreachable!("invariant: the bundled data is intact: {damage}");
-    }
+    GzDecoder::new(file).read_to_end(&mut bytes).expect("invariant: the bundled data is intact");
     let (low, high) = bytes.split_at(bytes.len() / 2);
     low.iter().zip(high).map(|(low, high)| u16::from_le_bytes([*low, *high])).collect()
 }
@@ -288,31 +282,24 @@ pub fn tables(options: &Options, progress: &Progress<'_>) -> Vec<PaperTable> {
     let (matrices, rules) = (matrices(), rules());
     // Use at least three seeds, like the reference.
     let seeds = crate::sweep::seeds(options.base, options.repeats.max(3));
-    let mut runs = Vec::new();
-    for matrix in 0..matrices.len() {
-        for rule in 0..rules.len() {
-            runs.extend(seeds.iter().map(|seed| (matrix, rule, *seed)));
-        }
-    }
-    let reached = for_each(
-        &runs,
-        options.threads,
-        |(matrix, rule, seed)| accuracy(&matrices[*matrix], &rules[*rule].config, *seed),
-        |done| progress(done, runs.len()),
-    );
+    let cases: Vec<_> =
+        (0..matrices.len()).flat_map(|matrix| rules.iter().map(move |rules| (matrix, rules))).collect();
+    let mut runner = Runner::new(options, progress, cases.len() * seeds.len());
+    let reached =
+        runner.run(&cases, &seeds, |(matrix, rules), seed| accuracy(&matrices[*matrix], &rules.config, seed));
+
     let mut rows = Vec::new();
-    for (at, of_seeds) in reached.chunks(seeds.len()).enumerate() {
-        let (matrix, rule) = (at / rules.len(), at % rules.len());
+    for (&(matrix, rules), of_seeds) in cases.iter().zip(&reached) {
         let mut figures: Vec<f64> =
             (0..CYCLES.len()).map(|index| mean_of(of_seeds, |run| run.medians[index])).collect();
         figures.push(mean_of(of_seeds, |run| run.p90));
         figures.push(mean_of(of_seeds, |run| run.absolute_ms));
         let cells = figures
             .iter()
-            .zip(rules[rule].reference[matrix])
+            .zip(rules.reference[matrix])
             .map(|(ours, paper)| Cell { ours: Some(*ours), paper })
             .collect();
-        rows.push(Row { name: format!("{}: {}", matrices[matrix].name, rules[rule].name), cells });
+        rows.push(Row { name: format!("{}: {}", matrices[matrix].name, rules.name), cells });
     }
     let mut columns: Vec<String> = CYCLES.iter().map(|cycles| format!("{cycles} cycles")).collect();
     columns.extend(["90 %".to_owned(), "error ms".to_owned()]);

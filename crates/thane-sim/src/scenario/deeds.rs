@@ -2,7 +2,7 @@
 
 use std::time::Duration;
 
-use thane_core::{Key, KeyCommand, Node, OpId, QueryParams};
+use thane_core::{Key, KeyCommand, Node, OpId, QueryId, QueryParams};
 
 use super::run::{Joining, Program, Run};
 use super::{Action, FailureCause};
@@ -89,16 +89,25 @@ impl Run<'_> {
     }
 
     fn query(&mut self, host: HostId) {
-        let params =
-            QueryParams { request_ack: true, timeout: Some(QUERY_TIMEOUT), ..QueryParams::default() };
-        let asked = self.world.command(host, |node, now| node.query(now, "who", b"is there", &params));
-        if let (Some(Ok(query)), Some(process)) = (asked, self.world.process(host)) {
+        // Allow extra time for a slow machine or a skewed clock, but the query must still finish.
+        if self.send_query(host, QUERY_TIMEOUT, QUERY_TIMEOUT * 2).is_some() {
             self.asked += 1;
-            let now = self.world.now();
-            // Allow extra time for a slow machine or a skewed clock, but the query must still finish.
-            let until = now + QUERY_TIMEOUT * 2;
-            self.world.observer_mut().see(now, process, Observation::Asked { query, until });
         }
+    }
+
+    /// Sends a query that every member answers, and tells the checkers that it must end `within` a span.
+    pub(super) fn send_query(
+        &mut self,
+        host: HostId,
+        timeout: Duration,
+        within: Duration,
+    ) -> Option<(ProcessId, QueryId)> {
+        let params = QueryParams { request_ack: true, timeout: Some(timeout), ..QueryParams::default() };
+        let query =
+            self.world.command(host, |node, now| node.query(now, "who", b"is there", &params))?.ok()?;
+        let (process, now) = (self.world.process(host)?, self.world.now());
+        self.world.observer_mut().see(now, process, Observation::Asked { query, until: now + within });
+        Some((process, query))
     }
 
     // ---- keys ----

@@ -67,32 +67,37 @@ fn draw_moves(plan: Vec<Planned>, rng: &mut SimRng) -> Vec<Planned> {
 }
 
 /// For one seed in five, a few running members get a new address.
-fn draw_address_changes(parameters: &Parameters, mut plan: Vec<Planned>, rng: &mut SimRng) -> Vec<Planned> {
-    if !rng.chance(0.2) {
-        return plan;
+fn draw_address_changes(parameters: &Parameters, plan: Vec<Planned>, rng: &mut SimRng) -> Vec<Planned> {
+    if rng.chance(0.2) {
+        scatter(parameters, plan, rng.between(1, 4), Action::ChangeAddress, rng)
+    } else {
+        plan
     }
-    let hosts: Vec<HostId> = (0..parameters.hosts as u32).map(HostId).collect();
-    let span = parameters.faults_until.since(parameters.faults_from);
-    for _ in 0..rng.between(1, 4) {
-        let at = parameters.faults_from + rng.span(Duration::ZERO, span);
-        plan.push(Planned { at, action: Action::ChangeAddress(one_of(&hosts, rng)) });
-    }
-    plan.sort_by_key(|planned| planned.at);
-    plan
 }
 
 /// For one seed in three, members publish to a topic.
-fn draw_messages(parameters: &Parameters, mut plan: Vec<Planned>, rng: &mut SimRng) -> Vec<Planned> {
-    if !rng.chance(1.0 / 3.0) {
-        return plan;
+fn draw_messages(parameters: &Parameters, plan: Vec<Planned>, rng: &mut SimRng) -> Vec<Planned> {
+    if rng.chance(1.0 / 3.0) {
+        scatter(parameters, plan, rng.between(5, 60), Action::Publish, rng)
+    } else {
+        plan
     }
-    let hosts: Vec<HostId> = (0..parameters.hosts as u32).map(HostId).collect();
-    let span: Duration = parameters.faults_until.since(parameters.faults_from);
-    for _ in 0..rng.between(5, 60) {
-        let at: Time = parameters.faults_from + rng.span(Duration::ZERO, span);
-        plan.push(Planned { at, action: Action::Publish(one_of(&hosts, rng)) });
+}
+
+/// Adds `count` actions of random hosts, at random times while the faults last.
+fn scatter(
+    parameters: &Parameters,
+    mut plan: Vec<Planned>,
+    count: usize,
+    action: fn(HostId) -> Action,
+    rng: &mut SimRng,
+) -> Vec<Planned> {
+    let span = parameters.faults_until.since(parameters.faults_from);
+    for _ in 0..count {
+        let at = parameters.faults_from + rng.span(Duration::ZERO, span);
+        plan.push(Planned { at, action: action(HostId::numbered(rng.below(parameters.hosts))) });
     }
-    plan.sort_by_key(|planned: &Planned| planned.at);
+    plan.sort_by_key(|planned| planned.at);
     plan
 }
 

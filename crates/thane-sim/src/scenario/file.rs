@@ -2,6 +2,7 @@
 
 use serde::{Deserialize, Serialize};
 use thane_core::{Prune, Replay};
+use thiserror::Error;
 
 use super::{Action, Scenario};
 use crate::world::HostId;
@@ -10,16 +11,9 @@ use crate::world::HostId;
 const HOSTS_MAX: usize = 100_000;
 
 /// The reason why a plan is invalid.
-#[derive(Debug, Clone, PartialEq, Eq)]
+#[derive(Debug, Clone, PartialEq, Eq, Error)]
+#[error("invalid plan: {0}")]
 pub struct PlanError(String);
-
-impl std::fmt::Display for PlanError {
-    fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
-        write!(f, "invalid plan: {}", self.0)
-    }
-}
-
-impl std::error::Error for PlanError {}
 
 impl Scenario {
     /// Serializes the scenario as one line of JSON. Durations are written like `1500ms`, and a point in time is written

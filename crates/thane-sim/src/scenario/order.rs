@@ -3,11 +3,10 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
-use thane_core::{Key, KeyCommand, Keyring, Node, QueryParams};
+use thane_core::{Key, KeyCommand, Keyring, Node};
 
 use super::run::Run;
 use super::{Action, FailureCause, Profile};
-use crate::check::Observation;
 use crate::check::agreement::keyrings_agree;
 use crate::world::{Crash, HostId};
 
@@ -75,17 +74,12 @@ impl Run<'_> {
 
     /// Sends one query, and returns the members that failed to acknowledge it or to respond.
     fn ask(&mut self, asker: HostId) -> Result<BTreeSet<String>, FailureCause> {
-        let params =
-            QueryParams { request_ack: true, timeout: Some(QUERY_TIMEOUT), ..QueryParams::default() };
-        let asked = self.world.command(asker, |node, now| node.query(now, "who", b"is there", &params));
-        let (Some(Ok(query)), Some(process)) = (asked, self.world.process(asker)) else {
+        // A slow clock makes the query take longer.
+        let within = QUERY_TIMEOUT.mul_f64(1.25);
+        let Some((process, query)) = self.send_query(asker, QUERY_TIMEOUT, within) else {
             return Ok(BTreeSet::from([format!("{} could not send the query", self.world.name(asker))]));
         };
-        let now = self.world.now();
-        // A slow clock makes the query take longer.
-        let until = now + QUERY_TIMEOUT.mul_f64(1.25);
-        self.world.observer_mut().see(now, process, Observation::Asked { query, until });
-        self.run_to(until + Duration::from_secs(1))?;
+        self.run_to(self.world.now() + within + Duration::from_secs(1))?;
         let replies = self.world.observer().replies();
         let mut missing = BTreeSet::new();
         for host in self.running() {

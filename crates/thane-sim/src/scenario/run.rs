@@ -112,12 +112,10 @@ impl<'a> Run<'a> {
     fn new(scenario: &'a Scenario) -> Self {
         let parameters = &scenario.parameters;
         let mut world = World::observed(parameters.seed, Quality::good(), Watch::default());
-        let hosts = (0..parameters.hosts)
-            .map(|number| {
-                let config = config(scenario, format!("n{number}"), world.next_addr());
-                world.add_host(Config { detector: parameters.rules.of(number), ..config })
-            })
-            .collect();
+        let hosts = world.add_hosts(parameters.hosts, |number, addr| Config {
+            detector: parameters.rules.of(number),
+            ..config(scenario, format!("n{number}"), addr)
+        });
         Self {
             scenario,
             world,
@@ -214,7 +212,7 @@ impl<'a> Run<'a> {
             // Wait for the last votes on name conflicts.
             self.run_to(self.world.now() + VOTE_TIME)?;
         }
-        while self.hosts.iter().any(|host| self.is_under_way(*host)) {
+        while self.hosts.iter().any(|host| self.is_in_progress(*host)) {
             self.run_to(self.world.now() + TICK)?;
         }
         self.rekey_the_locked_out()?;
@@ -230,7 +228,7 @@ impl<'a> Run<'a> {
     }
 
     /// Whether a host is still paused, or its process is about to leave.
-    fn is_under_way(&self, host: HostId) -> bool {
+    fn is_in_progress(&self, host: HostId) -> bool {
         let leaves = self.world.node(host).is_some_and(|node| node.life_state() != LifeState::Alive);
         leaves || self.world.is_paused(host) || self.world.is_blocked(host)
     }

@@ -56,7 +56,7 @@ impl Run<'_> {
     }
 
     /// The messages that a member has delivered. `None` if it does not know the topic, or is paused.
-    fn told(&mut self, host: HostId) -> Option<Vec<Delivery>> {
+    fn delivered(&mut self, host: HostId) -> Option<Vec<Delivery>> {
         let read: TopicCommand = TopicCommand::Read {
             topic: TOPIC.to_owned(),
             from: StartAt::Oldest,
@@ -76,7 +76,8 @@ impl Run<'_> {
         let settings: Words =
             [("order".to_owned(), order.to_string()), ("token".to_owned(), token.to_string())].into();
         self.ask_topics(host, TopicCommand::Create { name: TOPIC.to_owned(), settings });
-        let seen: Vec<MessageId> = self.told(host).map(|told: Vec<Delivery>| ids(&told)).unwrap_or_default();
+        let seen: Vec<MessageId> =
+            self.delivered(host).map(|delivered: Vec<Delivery>| ids(&delivered)).unwrap_or_default();
         // Some messages are too large for a packet.
         let length: usize = if self.published.len() % 8 == 7 { 3000 } else { 20 };
         let payload: Bytes = format!("{:length$}", self.published.len()).into();
@@ -95,13 +96,13 @@ impl Run<'_> {
         let deadline: Time = self.world.now() + bound;
         loop {
             self.trust_all_keys();
-            let mut told: BTreeMap<String, Vec<Delivery>> = BTreeMap::new();
+            let mut delivered: BTreeMap<String, Vec<Delivery>> = BTreeMap::new();
             for host in self.running() {
-                told.insert(self.world.name(host).to_owned(), self.told(host).unwrap_or_default());
+                delivered.insert(self.world.name(host).to_owned(), self.delivered(host).unwrap_or_default());
             }
             let broken: Vec<String> =
-                topic_kept_its_promises(self.scenario.order(), &self.published, &told, false);
-            let missing: Vec<String> = missing(&told);
+                topic_kept_its_promises(self.scenario.order(), &self.published, &delivered, false);
+            let missing: Vec<String> = missing(&delivered);
             if broken.is_empty() && missing.is_empty() {
                 return Ok(());
             }
@@ -123,10 +124,10 @@ fn ids(items: &[Delivery]) -> Vec<MessageId> {
 }
 
 /// Finds messages that one member has, but that another member is missing without having reported a gap.
-fn missing(told: &BTreeMap<String, Vec<Delivery>>) -> Vec<String> {
-    let all: BTreeSet<MessageId> = told.values().flat_map(|items: &Vec<Delivery>| ids(items)).collect();
+fn missing(delivered: &BTreeMap<String, Vec<Delivery>>) -> Vec<String> {
+    let all: BTreeSet<MessageId> = delivered.values().flat_map(|items: &Vec<Delivery>| ids(items)).collect();
     let mut missing: Vec<String> = Vec::new();
-    for (member, items) in told {
+    for (member, items) in delivered {
         let has_gap: bool = items.iter().any(|item: &Delivery| matches!(item, Delivery::Gap { .. }));
         let own: BTreeSet<MessageId> = ids(items).into_iter().collect();
         for (sender, number) in all.difference(&own).filter(|_| !has_gap) {

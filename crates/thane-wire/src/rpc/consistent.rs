@@ -1,5 +1,6 @@
 //! Thane-only RPC commands for consistent keys, sessions and locks.
 
+use super::named::named;
 use crate::wire::wire;
 
 /// Reads consistent keys.
@@ -55,7 +56,7 @@ pub struct ConsistentKey {
 /// Creates, renews or ends a session, which can hold locks.
 #[derive(Debug, Clone, PartialEq, Eq, Default)]
 pub struct ChangeSession {
-    /// `open`, `renew` or `end`.
+    /// The name of a [`SessionChange`].
     pub change: String,
     /// The ID of the session. Not used for `open`.
     pub id: String,
@@ -63,6 +64,25 @@ pub struct ChangeSession {
     pub name: String,
     /// The session expires unless it is renewed within this many milliseconds.
     pub lease_ms: u64,
+}
+
+named! {
+    /// What [`ChangeSession`] does.
+    enum SessionChange {
+        /// Creates a session.
+        Open = "open",
+        /// Renews its lease.
+        Renew = "renew",
+        /// Ends it.
+        End = "end",
+    }
+}
+
+impl ChangeSession {
+    /// Creates a request without a name or a lease.
+    pub fn new(change: SessionChange, id: &str) -> Self {
+        Self { change: change.into(), id: id.to_owned(), ..Self::default() }
+    }
 }
 
 /// Acquires a lock in a session.

@@ -61,11 +61,7 @@ impl ValueDecoder {
             Err(failure) => return Err(self.failure.insert(failure).clone()),
         };
         if size > RPC_BODY_BYTES_MAX {
-            let failure = DecodeError::TooLarge {
-                what: "an RPC value",
-                found: size as u64,
-                limit: RPC_BODY_BYTES_MAX as u64,
-            };
+            let failure = DecodeError::too_large("an RPC value", size, RPC_BODY_BYTES_MAX);
             return Err(self.failure.insert(failure).clone());
         }
         if !whole {
@@ -158,7 +154,7 @@ pub struct ResponseDecoder {
     expected: VecDeque<(u64, Command)>,
     /// A header that was read, and what follows it.
     header: Option<(ResponseHeader, Follows)>,
-    /// The classification in the latest header that had an error.
+    /// The classification in the latest header.
     class: Class,
 }
 
@@ -192,9 +188,7 @@ impl ResponseDecoder {
         if self.header.is_none() {
             let Some(bytes) = self.values.next_value()? else { return Ok(None) };
             let header = ResponseHeader::decode(bytes)?;
-            if !header.error.is_empty() {
-                self.class = Class::of(bytes);
-            }
+            self.class = Class::of(bytes);
             match self.what_follows(&header) {
                 Some(follows) => self.header = Some((header, follows)),
                 None => return Ok(Some(Incoming::Response(Response::new(header.seq, header.error)))),
@@ -218,6 +212,11 @@ impl ResponseDecoder {
     /// If the agent sent no kind, the error is [classified by its message](crate::legacy_errors).
     pub fn error_of(&self, response: &Response) -> Option<Error> {
         (!response.error.is_empty()).then(|| self.class.error(&response.error))
+    }
+
+    /// How long the replica has been stale from which the response that has just been returned was read.
+    pub fn stale_age(&self) -> Option<std::time::Duration> {
+        self.class.stale_age
     }
 
     /// The expected value after a header: the body of a response, a record, or nothing.

@@ -2,8 +2,9 @@
 
 use std::collections::BTreeMap;
 
+use super::named::named;
 use crate::DecodeError;
-use crate::msgpack::{Reader, Writer};
+use crate::msgpack::{Reader, Writer, fields};
 use crate::wire::{Wire, wire, write_only};
 
 /// Reads keys from the store.
@@ -57,44 +58,27 @@ impl KeyEdit {
 
     /// The action, or `None` if this release does not know it.
     pub fn action(&self) -> Option<EditAction> {
-        EditAction::ALL.into_iter().find(|action| action.name() == self.action)
+        EditAction::from_name(&self.action)
     }
 }
 
-/// The operation of a [`KeyEdit`].
-#[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub enum EditAction {
-    /// Sets the value.
-    Put,
-    /// Deletes the key.
-    Delete,
-    /// Adds to a counter.
-    Count,
-    /// Adds an element to a set.
-    Insert,
-    /// Removes an element from a set.
-    Remove,
-    /// Sets a field of a map.
-    PutField,
-    /// Removes a field from a map.
-    RemoveField,
-}
-
-impl EditAction {
-    const ALL: [Self; 7] =
-        [Self::Put, Self::Delete, Self::Count, Self::Insert, Self::Remove, Self::PutField, Self::RemoveField];
-
-    /// The name in [`KeyEdit`]'s field `action`.
-    pub const fn name(self) -> &'static str {
-        match self {
-            Self::Put => "put",
-            Self::Delete => "delete",
-            Self::Count => "count",
-            Self::Insert => "insert",
-            Self::Remove => "remove",
-            Self::PutField => "put-field",
-            Self::RemoveField => "remove-field",
-        }
+named! {
+    /// The operation of a [`KeyEdit`].
+    enum EditAction {
+        /// Sets the value.
+        Put = "put",
+        /// Deletes the key.
+        Delete = "delete",
+        /// Adds to a counter.
+        Count = "count",
+        /// Adds an element to a set.
+        Insert = "insert",
+        /// Removes an element from a set.
+        Remove = "remove",
+        /// Sets a field of a map.
+        PutField = "put-field",
+        /// Removes a field from a map.
+        RemoveField = "remove-field",
     }
 }
 
@@ -199,14 +183,11 @@ impl Wire for KeyValue {
 
     fn read(r: &mut Reader<'_>, field: &'static str) -> Result<Self, DecodeError> {
         let mut value = Self::default();
-        r.fields(field, &["Value", "Counter", "Set", "Map"], |index, r| {
-            value = match index {
-                0 => Self::Value(Wire::read(r, "Value")?),
-                1 => Self::Counter(Wire::read(r, "Counter")?),
-                2 => Self::Set(Wire::read(r, "Set")?),
-                _ => Self::Map(Wire::read(r, "Map")?),
-            };
-            Ok(())
+        fields!(r, field, |r, key| {
+            "Value" => value = Self::Value(Wire::read(r, key)?),
+            "Counter" => value = Self::Counter(Wire::read(r, key)?),
+            "Set" => value = Self::Set(Wire::read(r, key)?),
+            "Map" => value = Self::Map(Wire::read(r, key)?),
         })?;
         Ok(value)
     }
@@ -225,14 +206,11 @@ impl Wire for KeyUpdate {
 
     fn read(r: &mut Reader<'_>, field: &'static str) -> Result<Self, DecodeError> {
         let mut update = Self::Complete;
-        r.fields(field, &["Is", "Gone", "Complete", "Again"], |index, r| {
-            update = match index {
-                0 => Self::Is(Wire::read(r, "Is")?),
-                1 => Self::Gone(Wire::read(r, "Gone")?),
-                2 => r.bool("Complete").map(|_| Self::Complete)?,
-                _ => r.bool("Again").map(|_| Self::Again)?,
-            };
-            Ok(())
+        fields!(r, field, |r, key| {
+            "Is" => update = Self::Is(Wire::read(r, key)?),
+            "Gone" => update = Self::Gone(Wire::read(r, key)?),
+            "Complete" => update = r.bool(key).map(|_| Self::Complete)?,
+            "Again" => update = r.bool(key).map(|_| Self::Again)?,
         })?;
         Ok(update)
     }

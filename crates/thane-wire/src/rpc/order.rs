@@ -1,5 +1,6 @@
 //! Thane-only RPC commands for the authority: the voters that run Raft.
 
+use super::named::named;
 use crate::wire::wire;
 
 /// Requests the status of the voters.
@@ -22,7 +23,7 @@ pub struct OrderVoter {
     pub group: u64,
     /// The member.
     pub member: String,
-    /// `leads`, `follows`, `learns` (has no vote yet), `rests` (its disk has failed) or `unreachable`.
+    /// The name of a [`VoterState`].
     pub state: String,
     /// The number of entries that the voter knows to be committed.
     pub decided: u64,
@@ -38,6 +39,22 @@ pub struct OrderVoter {
     pub free: u64,
     /// The problem, if there is one.
     pub problem: String,
+}
+
+named! {
+    /// The state of an [`OrderVoter`].
+    enum VoterState {
+        /// It is the leader.
+        Leads = "leads",
+        /// It follows the leader.
+        Follows = "follows",
+        /// It has no vote yet.
+        Learns = "learns",
+        /// It does not participate, because its disk has failed.
+        Rests = "rests",
+        /// It cannot be reached.
+        Unreachable = "unreachable",
+    }
 }
 
 wire! {

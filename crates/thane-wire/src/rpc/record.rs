@@ -2,10 +2,11 @@
 
 use std::fmt;
 
-use super::fields::{bytes, lossy};
+use super::fields::lossy;
 use super::response::{Member, ResponseHeader, read_members, write_members};
 use crate::DecodeError;
-use crate::msgpack::{Kind, Reader, Writer};
+use crate::msgpack::{Kind, Reader, Writer, fields};
+use crate::wire::Wire;
 
 /// A record. Its keys determine its kind.
 #[derive(Debug, Clone, PartialEq, Eq)]
@@ -44,19 +45,21 @@ pub enum EventName {
 }
 
 impl EventName {
-    const NAMES: [(&str, Self); 6] = [
-        ("member-join", Self::MemberJoin),
-        ("member-leave", Self::MemberLeave),
-        ("member-failed", Self::MemberFailed),
-        ("member-update", Self::MemberUpdate),
-        ("member-reap", Self::MemberReap),
-        ("member-suspect", Self::MemberSuspect),
+    const KNOWN: [Self; 6] = [
+        Self::MemberJoin,
+        Self::MemberLeave,
+        Self::MemberFailed,
+        Self::MemberUpdate,
+        Self::MemberReap,
+        Self::MemberSuspect,
     ];
 
     /// Looks up an event by name.
     pub fn from_name(name: &str) -> Self {
-        let known = Self::NAMES.into_iter().find(|(known, _)| *known == name);
-        known.map_or_else(|| Self::Other(name.to_owned()), |(_, event)| event)
+        Self::KNOWN
+            .into_iter()
+            .find(|known| known.name() == name)
+            .unwrap_or_else(|| Self::Other(name.to_owned()))
     }
 
     /// The event's name.
@@ -145,12 +148,8 @@ pub enum QueryRecordKind {
 impl QueryRecordKind {
     /// Looks up a kind by name.
     pub fn from_name(name: &str) -> Self {
-        match name {
-            "ack" => Self::Ack,
-            "response" => Self::Response,
-            "done" => Self::Done,
-            other => Self::Other(other.to_owned()),
-        }
+        let known = [Self::Ack, Self::Response, Self::Done].into_iter().find(|known| known.name() == name);
+        known.unwrap_or_else(|| Self::Other(name.to_owned()))
     }
 
     /// The kind's name.
@@ -228,24 +227,19 @@ struct Keys {
 
 impl Keys {
     fn read(reader: &mut Reader<'_>) -> Result<Self, DecodeError> {
-        let names =
-            ["Event", "Members", "By", "ID", "LTime", "Name", "Payload", "Coalesce", "Log", "Type", "From"];
         let mut keys = Self::default();
-        reader.fields("record", &names, |index, r| {
-            match index {
-                0 => keys.event = Some(lossy(r, "Event")?),
-                1 => keys.members = read_members(r)?,
-                2 => keys.by = Some(lossy(r, "By")?),
-                3 => keys.id = r.u64("ID")?,
-                4 => keys.ltime = r.u64("LTime")?,
-                5 => keys.name = lossy(r, "Name")?,
-                6 => keys.payload = bytes(r, "Payload")?,
-                7 => keys.coalesce = r.bool("Coalesce")?,
-                8 => keys.log = Some(lossy(r, "Log")?),
-                9 => keys.kind = Some(lossy(r, "Type")?),
-                _ => keys.from = lossy(r, "From")?,
-            }
-            Ok(())
+        fields!(reader, "record", |r, key| {
+            "Event" => keys.event = Some(lossy(r, key)?),
+            "Members" => keys.members = read_members(r, key)?,
+            "By" => keys.by = Some(lossy(r, key)?),
+            "ID" => keys.id = r.u64(key)?,
+            "LTime" => keys.ltime = r.u64(key)?,
+            "Name" => keys.name = lossy(r, key)?,
+            "Payload" => keys.payload = Wire::read(r, key)?,
+            "Coalesce" => keys.coalesce = r.bool(key)?,
+            "Log" => keys.log = Some(lossy(r, key)?),
+            "Type" => keys.kind = Some(lossy(r, key)?),
+            "From" => keys.from = lossy(r, key)?,
         })?;
         Ok(keys)
     }

@@ -3,12 +3,13 @@
 use std::collections::BTreeMap;
 
 use super::Command;
-use super::fields::{bytes, map, strict, strict_list, write_list, write_map};
+use super::fields::read_i32;
 use super::kv::{KeyEdit, ReadKeys, WatchKeys};
 use super::thane::ThaneRequest;
 use super::topics::{Publish, ReadTopic};
 use crate::DecodeError;
-use crate::msgpack::{Reader, Writer};
+use crate::msgpack::{Reader, Writer, fields};
+use crate::wire::Wire;
 
 /// The header of a request.
 #[derive(Debug, Clone, PartialEq, Eq)]
@@ -40,12 +41,9 @@ impl RequestHeader {
             *self = Self::default();
             return Ok(());
         }
-        reader.fields("request header", &["Command", "Seq"], |index, r| {
-            match index {
-                0 => self.command = Command::from_name(r.str("Command")?),
-                _ => self.seq = r.u64("Seq")?,
-            }
-            Ok(())
+        fields!(reader, "request header", |r, key| {
+            "Command" => self.command = Command::from_name(r.str(key)?),
+            "Seq" => self.seq = r.u64(key)?,
         })
     }
 
@@ -297,13 +295,11 @@ impl Request {
             }
             Self::ForceLeave { node, prune } => _ = w.map(2).str("Node").str(node).str("Prune").bool(*prune),
             Self::Join { existing, replay } => {
-                w.map(2).str("Existing");
-                write_list(&mut w, existing.as_deref());
+                existing.write(w.map(2).str("Existing"));
                 w.str("Replay").bool(*replay);
             }
             Self::MembersFiltered { tags, status, name } => {
-                w.map(3).str("Name").str(name).str("Status").str(status).str("Tags");
-                write_map(&mut w, tags.as_ref());
+                tags.write(w.map(3).str("Name").str(name).str("Status").str(status).str("Tags"));
             }
             // Match Serf's encoding unless the Thane-only option is set.
             Self::Stream { filter, immediate: false } => _ = w.map(1).str("Type").str(filter),
@@ -316,10 +312,8 @@ impl Request {
                 w.map(1).str("Key").str(key);
             }
             Self::Tags { tags, delete } => {
-                w.map(2).str("DeleteTags");
-                write_list(&mut w, delete.as_deref());
-                w.str("Tags");
-                write_map(&mut w, tags.as_ref());
+                delete.write(w.map(2).str("DeleteTags"));
+                tags.write(w.str("Tags"));
             }
             Self::Query(query) => query.write(&mut w),
             Self::Respond { id, payload } => {
@@ -350,7 +344,7 @@ impl Request {
             Command::Leave => Self::Leave,
             Command::ListKeys => Self::ListKeys,
             Command::Stats => Self::Stats,
-            Command::Handshake => Self::Handshake { version: read_version(r)? },
+            Command::Handshake => Self::Handshake { version: r.only("handshake", "Version", read_i32)? },
             Command::Auth => Self::Auth { key: read_text(r, "AuthKey")? },
             Command::Event => read_event(r)?,
             Command::ForceLeave => read_force_leave(r)?,
@@ -358,7 +352,7 @@ impl Request {
             Command::MembersFiltered => read_members_filtered(r)?,
             Command::Stream => read_stream(r)?,
             Command::Monitor => Self::Monitor { log_level: read_text(r, "LogLevel")? },
-            Command::Stop => read_stop(r)?,
+            Command::Stop => Self::Stop { stop: r.only("stop", "Stop", Reader::u64)? },
             Command::InstallKey => Self::InstallKey { key: read_text(r, "Key")? },
             Command::UseKey => Self::UseKey { key: read_text(r, "Key")? },
             Command::RemoveKey => Self::RemoveKey { key: read_text(r, "Key")? },
@@ -376,115 +370,70 @@ impl Request {
 
 /// Reads a body with a single string field.
 fn read_text(reader: &mut Reader<'_>, field: &'static str) -> Result<String, DecodeError> {
-    let mut text = String::new();
-    reader.fields("body", &[field], |_index, r| {
-        text = strict(r, field)?;
-        Ok(())
-    })?;
-    Ok(text)
+    reader.only("body", field, String::read)
 }
 
 fn read_stream(reader: &mut Reader<'_>) -> Result<Request, DecodeError> {
     let (mut filter, mut immediate) = (String::new(), false);
-    reader.fields("stream", &["Type", "Immediate"], |index, r| {
-        match index {
-            0 => filter = strict(r, "Type")?,
-            _ => immediate = r.bool("Immediate")?,
-        }
-        Ok(())
+    fields!(reader, "stream", |r, key| {
+        "Type" => filter = Wire::read(r, key)?,
+        "Immediate" => immediate = r.bool(key)?,
     })?;
     Ok(Request::Stream { filter, immediate })
 }
 
-fn read_version(reader: &mut Reader<'_>) -> Result<i32, DecodeError> {
-    let mut version = 0;
-    reader.fields("handshake", &["Version"], |_index, r| {
-        let number = r.i64("Version")?;
-        version = i32::try_from(number).map_err(|_too_large| DecodeError::OutOfRange { field: "Version" })?;
-        Ok(())
-    })?;
-    Ok(version)
-}
-
 fn read_event(reader: &mut Reader<'_>) -> Result<Request, DecodeError> {
     let (mut name, mut payload, mut coalesce) = (String::new(), None, false);
-    reader.fields("event", &["Name", "Payload", "Coalesce"], |index, r| {
-        match index {
-            0 => name = strict(r, "Name")?,
-            1 => payload = bytes(r, "Payload")?,
-            _ => coalesce = r.bool("Coalesce")?,
-        }
-        Ok(())
+    fields!(reader, "event", |r, key| {
+        "Name" => name = Wire::read(r, key)?,
+        "Payload" => payload = Wire::read(r, key)?,
+        "Coalesce" => coalesce = r.bool(key)?,
     })?;
     Ok(Request::Event { name, payload, coalesce })
 }
 
 fn read_force_leave(reader: &mut Reader<'_>) -> Result<Request, DecodeError> {
     let (mut node, mut prune) = (String::new(), false);
-    reader.fields("force-leave", &["Node", "Prune"], |index, r| {
-        match index {
-            0 => node = strict(r, "Node")?,
-            _ => prune = r.bool("Prune")?,
-        }
-        Ok(())
+    fields!(reader, "force-leave", |r, key| {
+        "Node" => node = Wire::read(r, key)?,
+        "Prune" => prune = r.bool(key)?,
     })?;
     Ok(Request::ForceLeave { node, prune })
 }
 
 fn read_join(reader: &mut Reader<'_>) -> Result<Request, DecodeError> {
     let (mut existing, mut replay) = (None, false);
-    reader.fields("join", &["Existing", "Replay"], |index, r| {
-        match index {
-            0 => existing = strict_list(r, "Existing")?,
-            _ => replay = r.bool("Replay")?,
-        }
-        Ok(())
+    fields!(reader, "join", |r, key| {
+        "Existing" => existing = Wire::read(r, key)?,
+        "Replay" => replay = r.bool(key)?,
     })?;
     Ok(Request::Join { existing, replay })
 }
 
 fn read_members_filtered(reader: &mut Reader<'_>) -> Result<Request, DecodeError> {
     let (mut tags, mut status, mut name) = (None, String::new(), String::new());
-    reader.fields("members-filtered", &["Tags", "Status", "Name"], |index, r| {
-        match index {
-            0 => tags = map(r, "Tags", strict, strict)?,
-            1 => status = strict(r, "Status")?,
-            _ => name = strict(r, "Name")?,
-        }
-        Ok(())
+    fields!(reader, "members-filtered", |r, key| {
+        "Tags" => tags = Wire::read(r, key)?,
+        "Status" => status = Wire::read(r, key)?,
+        "Name" => name = Wire::read(r, key)?,
     })?;
     Ok(Request::MembersFiltered { tags, status, name })
 }
 
-fn read_stop(reader: &mut Reader<'_>) -> Result<Request, DecodeError> {
-    let mut stop = 0;
-    reader.fields("stop", &["Stop"], |_index, r| {
-        stop = r.u64("Stop")?;
-        Ok(())
-    })?;
-    Ok(Request::Stop { stop })
-}
-
 fn read_tags(reader: &mut Reader<'_>) -> Result<Request, DecodeError> {
     let (mut tags, mut delete) = (None, None);
-    reader.fields("tags", &["Tags", "DeleteTags"], |index, r| {
-        match index {
-            0 => tags = map(r, "Tags", strict, strict)?,
-            _ => delete = strict_list(r, "DeleteTags")?,
-        }
-        Ok(())
+    fields!(reader, "tags", |r, key| {
+        "Tags" => tags = Wire::read(r, key)?,
+        "DeleteTags" => delete = Wire::read(r, key)?,
     })?;
     Ok(Request::Tags { tags, delete })
 }
 
 fn read_respond(reader: &mut Reader<'_>) -> Result<Request, DecodeError> {
     let (mut id, mut payload) = (0, None);
-    reader.fields("respond", &["ID", "Payload"], |index, r| {
-        match index {
-            0 => id = r.u64("ID")?,
-            _ => payload = bytes(r, "Payload")?,
-        }
-        Ok(())
+    fields!(reader, "respond", |r, key| {
+        "ID" => id = r.u64(key)?,
+        "Payload" => payload = Wire::read(r, key)?,
     })?;
     Ok(Request::Respond { id, payload })
 }
@@ -492,29 +441,16 @@ fn read_respond(reader: &mut Reader<'_>) -> Result<Request, DecodeError> {
 impl Query {
     fn read(reader: &mut Reader<'_>) -> Result<Self, DecodeError> {
         // Thane's own field comes last, since a body may also be an array of its values, in Serf's order.
-        let names = [
-            "FilterNodes",
-            "FilterTags",
-            "RequestAck",
-            "RelayFactor",
-            "Timeout",
-            "Name",
-            "Payload",
-            "EndWhenAnswered",
-        ];
         let mut query = Self::default();
-        reader.fields("query", &names, |index, r| {
-            match index {
-                0 => query.filter_nodes = strict_list(r, "FilterNodes")?,
-                1 => query.filter_tags = map(r, "FilterTags", strict, strict)?,
-                2 => query.request_ack = r.bool("RequestAck")?,
-                3 => query.relay_factor = r.u8("RelayFactor")?,
-                4 => query.timeout_ns = r.i64("Timeout")?,
-                5 => query.name = strict(r, "Name")?,
-                6 => query.payload = bytes(r, "Payload")?,
-                _ => query.end_when_answered = r.bool("EndWhenAnswered")?,
-            }
-            Ok(())
+        fields!(reader, "query", |r, key| {
+            "FilterNodes" => query.filter_nodes = Wire::read(r, key)?,
+            "FilterTags" => query.filter_tags = Wire::read(r, key)?,
+            "RequestAck" => query.request_ack = r.bool(key)?,
+            "RelayFactor" => query.relay_factor = r.u8(key)?,
+            "Timeout" => query.timeout_ns = r.i64(key)?,
+            "Name" => query.name = Wire::read(r, key)?,
+            "Payload" => query.payload = Wire::read(r, key)?,
+            "EndWhenAnswered" => query.end_when_answered = r.bool(key)?,
         })?;
         Ok(query)
     }
@@ -525,10 +461,8 @@ impl Query {
         if self.end_when_answered {
             w.str("EndWhenAnswered").bool(true);
         }
-        w.str("FilterNodes");
-        write_list(w, self.filter_nodes.as_deref());
-        w.str("FilterTags");
-        write_map(w, self.filter_tags.as_ref());
+        self.filter_nodes.write(w.str("FilterNodes"));
+        self.filter_tags.write(w.str("FilterTags"));
         w.str("Name").str(&self.name).str("Payload").opt_bytes(self.payload.as_deref());
         w.str("RelayFactor").uint(self.relay_factor).str("RequestAck").bool(self.request_ack);
         w.str("Timeout").int(self.timeout_ns);

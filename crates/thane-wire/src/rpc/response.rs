@@ -4,15 +4,16 @@ use std::collections::BTreeMap;
 
 use super::Command;
 use super::explain::{Diagnose, Explain, Explanation};
-use super::fields::{LIST_ENTRIES_MAX, bytes, lossy, map, write_map};
+use super::fields::{LIST_ENTRIES_MAX, lossy, lossy_map, read_i32};
 use super::kv::{KeyEntry, KeyUpdates, KeysStatus, ReadKeys, WatchKeys, WriteKeys, Written};
 use super::member_keys::{MemberKey, MemberKeys};
+use super::named::named;
 use super::order::{OrderStatus, OrderVoter};
 use super::thane::RpcCommand;
 use super::topics::{ListTopics, Publish, Published, ReadTopic, Topic, TopicPart};
 use crate::DecodeError;
 use crate::coordinate::Coordinate;
-use crate::msgpack::{Reader, Writer};
+use crate::msgpack::{Reader, Writer, fields};
 use crate::serf::list;
 use crate::tags::Tags;
 use crate::wire::Wire;
@@ -33,12 +34,9 @@ impl ResponseHeader {
     /// If the bytes are not a response header.
     pub fn decode(bytes: &[u8]) -> Result<Self, DecodeError> {
         let mut header = Self::default();
-        Reader::new(bytes).fields("response header", &["Seq", "Error"], |index, r| {
-            match index {
-                0 => header.seq = r.u64("Seq")?,
-                _ => header.error = lossy(r, "Error")?,
-            }
-            Ok(())
+        fields!(Reader::new(bytes), "response header", |r, key| {
+            "Seq" => header.seq = r.u64(key)?,
+            "Error" => header.error = lossy(r, key)?,
         })?;
         Ok(header)
     }
@@ -163,12 +161,14 @@ impl ResponseBody {
         let mut r = Reader::new(body);
         let r = &mut r;
         Ok(match command {
-            Command::Join => Self::Join { contacted: read_num(r)? },
-            Command::Members | Command::MembersFiltered => Self::Members(read_member_list(r)?),
+            Command::Join => Self::Join { contacted: r.only("join", "Num", read_i32)? },
+            Command::Members | Command::MembersFiltered => {
+                Self::Members(r.only("members", "Members", read_members)?)
+            }
             Command::InstallKey | Command::UseKey | Command::RemoveKey | Command::ListKeys => {
                 Self::Keys(KeyReply::read(r)?)
             }
-            Command::Stats => Self::Stats(map(r, "stats", lossy, read_section)?.unwrap_or_default()),
+            Command::Stats => Self::Stats(lossy_map(r, "stats", read_texts)?.unwrap_or_default()),
             Command::GetCoordinate => Self::Coordinate(read_coordinate(r)?),
             Command::Explain => Self::Explanation(Box::new(Explain::decode_answer(body)?)),
             Command::Diagnose => Self::Diagnosis(Diagnose::decode_answer(body)?),
@@ -221,45 +221,21 @@ impl ResponseBody {
     }
 }
 
-fn read_num(reader: &mut Reader<'_>) -> Result<i32, DecodeError> {
-    let mut num = 0;
-    reader.fields("join", &["Num"], |_index, r| {
-        num = i32::try_from(r.i64("Num")?).map_err(|_too_large| DecodeError::OutOfRange { field: "Num" })?;
-        Ok(())
-    })?;
-    Ok(num)
-}
-
-fn read_member_list(reader: &mut Reader<'_>) -> Result<Vec<Member>, DecodeError> {
-    let mut members = Vec::new();
-    reader.fields("members", &["Members"], |_index, r| {
-        members = read_members(r)?;
-        Ok(())
-    })?;
-    Ok(members)
-}
-
-fn read_section(
-    reader: &mut Reader<'_>,
-    field: &'static str,
-) -> Result<BTreeMap<String, String>, DecodeError> {
-    Ok(map(reader, field, lossy, lossy)?.unwrap_or_default())
+fn read_texts(reader: &mut Reader<'_>, field: &'static str) -> Result<BTreeMap<String, String>, DecodeError> {
+    Ok(lossy_map(reader, field, lossy)?.unwrap_or_default())
 }
 
 fn read_coordinate(reader: &mut Reader<'_>) -> Result<Option<Coordinate>, DecodeError> {
     let (mut coordinate, mut ok) = (Coordinate::default(), false);
-    reader.fields("get-coordinate", &["Coord", "Ok"], |index, r| {
-        match index {
-            0 => coordinate = Coordinate::read(r)?,
-            _ => ok = r.bool("Ok")?,
-        }
-        Ok(())
+    fields!(reader, "get-coordinate", |r, key| {
+        "Coord" => coordinate = Coordinate::read(r)?,
+        "Ok" => ok = r.bool(key)?,
     })?;
     Ok(ok.then_some(coordinate))
 }
 
-pub(super) fn read_members(reader: &mut Reader<'_>) -> Result<Vec<Member>, DecodeError> {
-    Ok(list(reader, "Members", LIST_ENTRIES_MAX, Member::read)?.unwrap_or_default())
+pub(super) fn read_members(reader: &mut Reader<'_>, field: &'static str) -> Result<Vec<Member>, DecodeError> {
+    Ok(list(reader, field, LIST_ENTRIES_MAX, Member::read)?.unwrap_or_default())
 }
 
 pub(super) fn write_members(w: &mut Writer<'_>, members: &[Member]) {
@@ -271,31 +247,20 @@ pub(super) fn write_members(w: &mut Writer<'_>, members: &[Member]) {
 
 impl Member {
     fn read(reader: &mut Reader<'_>) -> Result<Self, DecodeError> {
-        let names = [
-            "Name",
-            "Addr",
-            "Port",
-            "Tags",
-            "Status",
-            "ProtocolMin",
-            "ProtocolMax",
-            "ProtocolCur",
-            "DelegateMin",
-            "DelegateMax",
-            "DelegateCur",
-        ];
         let mut member = Self::default();
-        reader.fields("member", &names, |index, r| {
-            match index {
-                0 => member.name = lossy(r, "Name")?,
-                1 => member.addr = bytes(r, "Addr")?,
-                2 => member.port = r.u16("Port")?,
-                3 => member.tags = map(r, "Tags", lossy, lossy)?.unwrap_or_default(),
-                4 => member.status = lossy(r, "Status")?,
-                // The names are in the order of the six version bytes.
-                version => member.versions[version - 5] = r.u8("protocol version")?,
-            }
-            Ok(())
+        fields!(reader, "member", |r, key| {
+            "Name" => member.name = lossy(r, key)?,
+            "Addr" => member.addr = Wire::read(r, key)?,
+            "Port" => member.port = r.u16(key)?,
+            "Tags" => member.tags = read_texts(r, key)?,
+            "Status" => member.status = lossy(r, key)?,
+            // The names are in the order of the six version bytes.
+            "ProtocolMin" => member.versions[0] = r.u8("protocol version")?,
+            "ProtocolMax" => member.versions[1] = r.u8("protocol version")?,
+            "ProtocolCur" => member.versions[2] = r.u8("protocol version")?,
+            "DelegateMin" => member.versions[3] = r.u8("protocol version")?,
+            "DelegateMax" => member.versions[4] = r.u8("protocol version")?,
+            "DelegateCur" => member.versions[5] = r.u8("protocol version")?,
         })?;
         Ok(member)
     }
@@ -307,49 +272,42 @@ impl Member {
         w.str("DelegateMax").uint(delegate_max).str("DelegateMin").uint(delegate_min);
         w.str("Name").str(&self.name).str("Port").uint(self.port).str("ProtocolCur").uint(protocol_cur);
         w.str("ProtocolMax").uint(protocol_max).str("ProtocolMin").uint(protocol_min);
-        w.str("Status").str(&self.status).str("Tags");
-        write_map(w, Some(&self.tags));
+        self.tags.write(w.str("Status").str(&self.status).str("Tags"));
     }
 }
 
 impl KeyReply {
     fn read(reader: &mut Reader<'_>) -> Result<Self, DecodeError> {
         let mut reply = Self::default();
-        reader.fields(
-            "key response",
-            &["Messages", "Keys", "NumNodes", "NumErr", "NumResp"],
-            |index, r| {
-                match index {
-                    0 => reply.messages = map(r, "Messages", lossy, lossy)?.unwrap_or_default(),
-                    1 => reply.keys = map(r, "Keys", lossy, Reader::u64)?,
-                    2 => reply.nodes = r.u64("NumNodes")?,
-                    3 => reply.errors = r.u64("NumErr")?,
-                    _ => reply.responses = r.u64("NumResp")?,
-                }
-                Ok(())
-            },
-        )?;
+        fields!(reader, "key response", |r, key| {
+            "Messages" => reply.messages = read_texts(r, key)?,
+            "Keys" => reply.keys = lossy_map(r, key, Reader::u64)?,
+            "NumNodes" => reply.nodes = r.u64(key)?,
+            "NumErr" => reply.errors = r.u64(key)?,
+            "NumResp" => reply.responses = r.u64(key)?,
+        })?;
         Ok(reply)
     }
 
     fn write(&self, w: &mut Writer<'_>) {
-        w.map(5).str("Keys");
-        match &self.keys {
-            None => _ = w.nil(),
-            Some(keys) => {
-                w.map(keys.len());
-                for (key, count) in keys {
-                    w.str(key).uint(*count);
-                }
-            }
-        }
-        w.str("Messages");
-        write_map(w, Some(&self.messages));
-        w.str("NumErr")
-            .uint(self.errors)
-            .str("NumNodes")
-            .uint(self.nodes)
-            .str("NumResp")
-            .uint(self.responses);
+        self.keys.write(w.map(5).str("Keys"));
+        self.messages.write(w.str("Messages"));
+        self.errors.write(w.str("NumErr"));
+        self.nodes.write(w.str("NumNodes"));
+        self.responses.write(w.str("NumResp"));
+    }
+}
+
+named! {
+    /// The status of a [`Member`].
+    enum MemberStatus {
+        /// In the cluster, whether or not it is suspected.
+        Alive = "alive",
+        /// Has announced that it is leaving.
+        Leaving = "leaving",
+        /// Has left.
+        Left = "left",
+        /// Has failed.
+        Failed = "failed",
     }
 }

@@ -17,7 +17,9 @@ use super::consistent::{
 use super::explain::{Diagnose, Explain, Explanation};
 use super::identity::{IdentityList, ListIdentities, ListIdentityRecords};
 use super::kv::{KeyEntry, KeyUpdates, KeysStatus, ReadKeys, WatchKeys, WriteKeys, Written};
-use super::member_keys::{DistrustMemberKey, MemberKey, MemberKeys, RenewMemberKey, TrustMemberKey};
+use super::member_keys::{
+    DistrustMemberKey, ForceKeyChange, MemberKey, MemberKeys, RenewMemberKey, TrustMemberKey,
+};
 use super::migration::{MigratedEntry, ReadMigrated, ReplaceKeys, WriteMigrated};
 use super::operator::{
     ListOperatorRecords, OperatorCoverage, OperatorRecordPage, OperatorSubmission, ReadOperatorCoverage,
@@ -33,7 +35,7 @@ use super::services::{
 use super::topics::{CreateTopic, DeleteTopic, ListTopics, Publish, Published, ReadTopic, Topic, TopicPart};
 use super::{Command, Request, RequestHeader, ResponseHeader, Stats};
 use crate::msgpack::{Reader, Writer};
-use crate::wire::{Wire, read_only, write_only};
+use crate::wire::{Wire, write_only};
 use crate::{DecodeError, Error};
 
 /// How long the agent may take to respond.
@@ -45,6 +47,34 @@ pub enum TimeoutClass {
     Long,
     /// The agent waits for other members, for a time that depends on its configuration. A client sets no deadline.
     Endless,
+}
+
+/// Whether `ask-cells` may forward a request to an agent in another cell. No such request stops a member, changes its
+/// membership, or keeps state in the connection.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub enum Forwarding {
+    /// The request must be sent to an agent in that cell.
+    Never,
+    /// Any member may forward it.
+    Allowed,
+    /// It is about consistent keys, sessions or locks, so the forwarding member needs the role `locks`.
+    NeedsLocks,
+}
+
+impl Request {
+    /// The rule for forwarding this request. Events and member lists reach other cells without being forwarded.
+    pub fn forwarding(&self) -> Forwarding {
+        match self {
+            Self::Query(_) | Self::Stats => Forwarding::Allowed,
+            Self::Thane(ThaneRequest::ExportKeys(export)) if export.space == "consistent" => {
+                Forwarding::NeedsLocks
+            }
+            _ => ROWS
+                .iter()
+                .find(|row| row.name == self.thane_name())
+                .map_or(Forwarding::Never, |row| row.forwarding),
+        }
+    }
 }
 
 /// A Thane-only command, implemented by its request type.
@@ -80,7 +110,7 @@ pub trait RpcCommand: Wire {
     fn decode_answer(body: &[u8]) -> Result<Self::Answer, DecodeError> {
         let mut r = Reader::new(body);
         match Self::ANSWER_KEY {
-            Some(key) => read_only(&mut r, Self::NAME, key),
+            Some(key) => r.only(Self::NAME, key, Wire::read),
             None => Wire::read(&mut r, Self::NAME),
         }
     }
@@ -103,6 +133,7 @@ pub(super) struct Row {
     pub(super) name: &'static str,
     pub(super) has_body: bool,
     pub(super) has_answer: bool,
+    forwarding: Forwarding,
 }
 
 /// Defines the commands:
@@ -112,6 +143,7 @@ pub(super) struct Row {
 ///     "create-topic" CreateTopic -> ();
 ///     "list-topics"  ListTopics  -> Vec<Topic> as "Topics";    // the response is a map with this one field
 ///     "publish"      Publish     -> Published, Long;           // a `TimeoutClass` other than `Short`
+///     "explain"      Explain     -> Explanation => Allowed;    // a `Forwarding` other than `Never`
 /// }
 /// ```
 ///
@@ -119,11 +151,12 @@ pub(super) struct Row {
 /// message or has an empty encoding. An agent must implement [`Service`] or [`Handler`] for every request, or it will
 /// not compile.
 macro_rules! commands {
-    ($($name:literal $command:ident -> $answer:ty $(as $key:literal)? $(, $timeout:ident)?;)+) => {
+    ($($name:literal $command:ident -> $answer:ty $(as $key:literal)? $(, $timeout:ident)? $(=> $forwarding:ident)?;)+) => {
         pub(super) const ROWS: &[Row] = &[$(Row {
             name: $name,
             has_body: size_of::<$command>() > 0,
             has_answer: size_of::<$answer>() > 0,
+            forwarding: [$(Forwarding::$forwarding,)? Forwarding::Never][0],
         }),+];
 
         $(impl RpcCommand for $command {
@@ -175,53 +208,54 @@ macro_rules! commands {
 }
 
 commands! {
-    "explain"             Explain           -> Explanation;
-    "diagnose"            Diagnose          -> Stats, Endless;
-    "create-topic"        CreateTopic       -> ();
-    "delete-topic"        DeleteTopic       -> ();
-    "list-topics"         ListTopics        -> Vec<Topic> as "Topics";
-    "publish"             Publish           -> Published, Long;
+    "explain"             Explain           -> Explanation => Allowed;
+    "diagnose"            Diagnose          -> Stats, Endless => Allowed;
+    "create-topic"        CreateTopic       -> () => Allowed;
+    "delete-topic"        DeleteTopic       -> () => Allowed;
+    "list-topics"         ListTopics        -> Vec<Topic> as "Topics" => Allowed;
+    "publish"             Publish           -> Published, Long => Allowed;
     "read-topic"          ReadTopic         -> TopicPart, Long;
     "member-keys"         MemberKeys        -> Vec<MemberKey> as "Keys";
     "trust-member-key"    TrustMemberKey    -> Vec<MemberKey> as "Keys";
     "distrust-member-key" DistrustMemberKey -> Vec<MemberKey> as "Keys";
     "renew-member-key"    RenewMemberKey    -> Vec<MemberKey> as "Keys";
-    "order-status"        OrderStatus       -> Vec<OrderVoter> as "Voters";
+    "order-status"        OrderStatus       -> Vec<OrderVoter> as "Voters" => Allowed;
     "change-order"        ChangeOrder       -> (), Endless;
-    "kv-read"             ReadKeys          -> Vec<KeyEntry> as "Entries";
-    "kv-write"            WriteKeys         -> Written, Long;
+    "kv-read"             ReadKeys          -> Vec<KeyEntry> as "Entries" => Allowed;
+    "kv-write"            WriteKeys         -> Written, Long => Allowed;
     "kv-watch"            WatchKeys         -> KeyUpdates, Long;
-    "kv-status"           KeysStatus        -> BTreeMap<String, String>;
-    "list-services"       ListServices      -> Vec<ServiceEntry> as "Services";
-    "list-checks"         ListChecks        -> Vec<CheckEntry> as "Checks";
+    "kv-status"           KeysStatus        -> BTreeMap<String, String> => Allowed;
+    "list-services"       ListServices      -> Vec<ServiceEntry> as "Services" => Allowed;
+    "list-checks"         ListChecks        -> Vec<CheckEntry> as "Checks" => Allowed;
     "wait-for-services"   WaitForServices   -> ServicesChanged, Long;
     "register-services"   RegisterServices  -> Vec<String> as "IDs", Long;
     "deregister-service"  DeregisterService -> (), Long;
     "maintain-service"    MaintainService   -> (), Long;
-    "consistent-read"     ReadConsistentKeys  -> Vec<ConsistentKey> as "Keys", Long;
-    "consistent-write"    WriteConsistentKeys -> Vec<ConsistentKey> as "Keys", Long;
-    "change-session"      ChangeSession     -> String as "ID", Long;
-    "take-lock"           TakeLock          -> LockTaken, Long;
-    "list-sessions"       ListSessions      -> Vec<SessionEntry> as "Sessions", Long;
+    "consistent-read"     ReadConsistentKeys  -> Vec<ConsistentKey> as "Keys", Long => NeedsLocks;
+    "consistent-write"    WriteConsistentKeys -> Vec<ConsistentKey> as "Keys", Long => NeedsLocks;
+    "change-session"      ChangeSession     -> String as "ID", Long => NeedsLocks;
+    "take-lock"           TakeLock          -> LockTaken, Long => NeedsLocks;
+    "list-sessions"       ListSessions      -> Vec<SessionEntry> as "Sessions", Long => NeedsLocks;
     "page-address"        PageAddress       -> String as "URL";
     "reload"              Reload            -> Reloaded, Endless;
     "list-cells"          ListCells         -> Vec<CellEntry> as "Cells", Long;
     "ask-cells"           AskCells          -> CellAnswers, Long;
     "remove-cell"         RemoveCell        -> (), Long;
-    "shared-read"         ReadSharedKeys    -> Vec<KeyEntry> as "Entries";
+    "shared-read"         ReadSharedKeys    -> Vec<KeyEntry> as "Entries" => Allowed;
     "shared-write"        WriteSharedKeys   -> Written, Long;
     "shared-watch"        WatchSharedKeys   -> KeyUpdates, Long;
-    "shared-status"       SharedKeysStatus  -> BTreeMap<String, String>;
+    "shared-status"       SharedKeysStatus  -> BTreeMap<String, String> => Allowed;
     "operator-records"    ListOperatorRecords -> OperatorRecordPage, Long;
     "operator-submit"     SubmitOperatorRecords -> OperatorSubmission, Long;
     "operator-coverage"   ReadOperatorCoverage -> OperatorCoverage, Long;
-    "list-identities"     ListIdentities    -> IdentityList, Long;
+    "list-identities"     ListIdentities    -> IdentityList, Long => Allowed;
     "identity-records"    ListIdentityRecords -> OperatorRecordPage, Long;
-    "export-keys"         ExportKeys        -> ExportPage, Long;
-    "consistent-import"   ImportConsistentKeys -> (), Long;
+    "export-keys"         ExportKeys        -> ExportPage, Long => Allowed;
+    "consistent-import"   ImportConsistentKeys -> (), Long => NeedsLocks;
     "replace-keys"        ReplaceKeys       -> (), Long;
     "migration-read"      ReadMigrated      -> Vec<MigratedEntry> as "Entries", Long;
     "migration-write"     WriteMigrated     -> (), Endless;
+    "force-key-change"    ForceKeyChange    -> u64 as "NumNodes", Endless;
     "backup-save"         SaveBackup        -> BackupPart, Endless;
     "backup-upload"       UploadBackup      -> (), Long;
     "backup-restore"      RestoreBackup     -> RestoreStatus, Endless;

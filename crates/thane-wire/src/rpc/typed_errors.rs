@@ -1,15 +1,21 @@
-//! Error kinds in the RPC.
+//! Error kinds and staleness in the RPC's response headers.
 //!
 //! A client opts in by adding `"TypedErrors": true` to its handshake, which Serf agents ignore. The header of each
-//! failed response then has the field `ErrorKind`, and `ErrorCode` if there is a code. Other clients get Serf's header.
+//! failed response then has the field `ErrorKind`, and `ErrorCode` if there is a code. A response from a stale replica has
+//! `StaleMs`. Other clients get Serf's header.
+
+use std::time::Duration;
 
 use super::{Command, RequestHeader, VERSION};
-use crate::msgpack::{Reader, Writer};
+use crate::msgpack::{Reader, Writer, fields};
 use crate::{Error, ErrorCode, ErrorKind};
 
 const OPTION: &str = "TypedErrors";
 const KIND: &str = "ErrorKind";
 const CODE: &str = "ErrorCode";
+const STALE: &str = "StaleMs";
+/// The first byte of Serf's header, a map with two fields.
+const PLAIN_HEADER: u8 = 0x82;
 
 /// Appends a handshake that asks the agent to classify its errors.
 pub fn encode_typed_handshake(seq: u64, out: &mut Vec<u8>) {
@@ -27,15 +33,21 @@ pub fn encode_typed_error(seq: u64, error: &Error, out: &mut Vec<u8>) {
     w.str(KIND).str(error.kind().name()).str("Seq").uint(seq);
 }
 
+/// Adds the age of a stale replica to an encoded response that has Serf's header.
+pub fn mark_stale(response: &mut Vec<u8>, age: Duration) {
+    if response.first() == Some(&PLAIN_HEADER) {
+        let mut start = Vec::new();
+        Writer::rpc(&mut start).map(3).str(STALE).uint(age.as_millis() as u64);
+        response.splice(..1, start);
+    }
+}
+
 /// Whether the body of a handshake has the option. A malformed option counts as absent.
 pub(super) fn is_requested(handshake: &[u8]) -> bool {
     let mut is_requested = false;
-    let read = Reader::new(handshake).fields("handshake", &["Version", OPTION], |index, r| {
-        if index == 0 {
-            return r.skip();
-        }
-        is_requested = r.bool(OPTION)?;
-        Ok(())
+    let read = fields!(Reader::new(handshake), "handshake", |r, key| {
+        "Version" => r.skip()?,
+        OPTION => is_requested = r.bool(key)?,
     });
     read.is_ok() && is_requested
 }
@@ -45,21 +57,23 @@ pub(super) fn is_requested(handshake: &[u8]) -> bool {
 pub(super) struct Class {
     kind: Option<ErrorKind>,
     code: Option<ErrorCode>,
+    pub(super) stale_age: Option<Duration>,
 }
 
 impl Class {
     /// Reads the classification from a header. Names that this release does not know are treated as absent.
     pub(super) fn of(header: &[u8]) -> Self {
         let mut class = Self::default();
-        let read =
-            Reader::new(header).fields("response header", &["Seq", "Error", KIND, CODE], |index, r| {
-                match index {
-                    2 => class.kind = ErrorKind::from_name(r.str(KIND)?),
-                    3 => class.code = ErrorCode::from_name(r.str(CODE)?),
-                    _ => r.skip()?,
-                }
-                Ok(())
-            });
+        if header.first() == Some(&PLAIN_HEADER) {
+            return class;
+        }
+        let read = fields!(Reader::new(header), "response header", |r, key| {
+            "Seq" => r.skip()?,
+            "Error" => r.skip()?,
+            KIND => class.kind = ErrorKind::from_name(r.str(key)?),
+            CODE => class.code = ErrorCode::from_name(r.str(key)?),
+            STALE => class.stale_age = Some(Duration::from_millis(r.u64(key)?)),
+        });
         if read.is_ok() { class } else { Self::default() }
     }
 
@@ -119,6 +133,19 @@ mod tests {
             let mut bytes = Vec::new();
             Response::new(7, message).encode(&mut bytes);
             assert_eq!(received(&mut decoder, &bytes), expected);
+        }
+    }
+
+    #[test]
+    fn a_stale_response_has_its_age_and_the_next_response_does_not() {
+        let mut decoder = ResponseDecoder::new();
+        for age in [Some(Duration::from_secs(31)), None] {
+            let mut bytes = Vec::new();
+            Response::new(7, "").encode(&mut bytes);
+            if let Some(age) = age {
+                mark_stale(&mut bytes, age);
+            }
+            assert_eq!((received(&mut decoder, &bytes), decoder.stale_age()), (None, age));
         }
     }
 

@@ -1,25 +1,23 @@
-//! Reading message bodies. The names given to [`Reader::fields`] are in Go's declaration order, which is the order of
+//! Reading message bodies. The keys of each struct are in Go's declaration order, which is the order of
 //! the values when a struct arrives as an array.
 
-use std::net::{IpAddr, SocketAddr};
+use std::net::SocketAddr;
 
 use super::{
     EVENTS_MAX, Join, KeyRequest, KeyResponse, LIST_ENTRIES_MAX, Leave, MemberRecord, PushPullState, Query,
     QueryResponse, Relay, UserEvent, UserEvents, check_count, list,
 };
 use crate::DecodeError;
-use crate::msgpack::Reader;
+use crate::gossip::ip_from_bytes;
+use crate::msgpack::{Reader, fields};
 
 impl<'a> Leave<'a> {
     pub(super) fn read(reader: &mut Reader<'a>) -> Result<Self, DecodeError> {
         let mut message = Self { ltime: 0, node: "", prune: false };
-        reader.fields("leave", &["LTime", "Node", "Prune"], |index, r| {
-            match index {
-                0 => message.ltime = r.u64("LTime")?,
-                1 => message.node = r.str("Node")?,
-                _ => message.prune = r.bool("Prune")?,
-            }
-            Ok(())
+        fields!(reader, "leave", |r, key| {
+            "LTime" => message.ltime = r.u64(key)?,
+            "Node" => message.node = r.str(key)?,
+            "Prune" => message.prune = r.bool(key)?,
         })?;
         Ok(message)
     }
@@ -28,12 +26,9 @@ impl<'a> Leave<'a> {
 impl<'a> Join<'a> {
     pub(super) fn read(reader: &mut Reader<'a>) -> Result<Self, DecodeError> {
         let mut message = Self { ltime: 0, node: "" };
-        reader.fields("join", &["LTime", "Node"], |index, r| {
-            match index {
-                0 => message.ltime = r.u64("LTime")?,
-                _ => message.node = r.str("Node")?,
-            }
-            Ok(())
+        fields!(reader, "join", |r, key| {
+            "LTime" => message.ltime = r.u64(key)?,
+            "Node" => message.node = r.str(key)?,
         })?;
         Ok(message)
     }
@@ -41,18 +36,14 @@ impl<'a> Join<'a> {
 
 impl<'a> PushPullState<'a> {
     pub(super) fn read(reader: &mut Reader<'a>) -> Result<Self, DecodeError> {
-        let names = ["LTime", "StatusLTimes", "LeftMembers", "EventLTime", "Events", "QueryLTime"];
         let mut state = Self::default();
-        reader.fields("push/pull state", &names, |index, r| {
-            match index {
-                0 => state.ltime = r.u64("LTime")?,
-                1 => state.status_ltimes = read_status_ltimes(r)?,
-                2 => state.left_members = read_left_members(r)?,
-                3 => state.event_ltime = r.u64("EventLTime")?,
-                4 => state.events = read_event_slots(r)?,
-                _ => state.query_ltime = r.u64("QueryLTime")?,
-            }
-            Ok(())
+        fields!(reader, "push/pull state", |r, key| {
+            "LTime" => state.ltime = r.u64(key)?,
+            "StatusLTimes" => state.status_ltimes = read_status_ltimes(r)?,
+            "LeftMembers" => state.left_members = read_left_members(r)?,
+            "EventLTime" => state.event_ltime = r.u64(key)?,
+            "Events" => state.events = read_event_slots(r)?,
+            "QueryLTime" => state.query_ltime = r.u64(key)?,
         })?;
         Ok(state)
     }
@@ -86,12 +77,9 @@ fn read_event_slots<'a>(reader: &mut Reader<'a>) -> Result<Option<Vec<Option<Use
             return Ok(None);
         }
         let mut slot = UserEvents::default();
-        r.fields("user events", &["LTime", "Events"], |index, r| {
-            match index {
-                0 => slot.ltime = r.u64("LTime")?,
-                _ => slot.events = read_events(r, &mut events_left)?,
-            }
-            Ok(())
+        fields!(r, "user events", |r, key| {
+            "LTime" => slot.ltime = r.u64(key)?,
+            "Events" => slot.events = read_events(r, &mut events_left)?,
         })?;
         Ok(Some(slot))
     })
@@ -109,12 +97,9 @@ fn read_events<'a>(
     let mut events = Vec::with_capacity(count);
     for _event in 0..count {
         let (mut name, mut payload) = (&[][..], None);
-        reader.fields("user event", &["Name", "Payload"], |index, r| {
-            match index {
-                0 => name = r.text("Name")?,
-                _ => payload = r.bytes("Payload")?,
-            }
-            Ok(())
+        fields!(reader, "user event", |r, key| {
+            "Name" => name = r.text(key)?,
+            "Payload" => payload = r.bytes(key)?,
         })?;
         if let Ok(name) = std::str::from_utf8(name) {
             events.push((name, payload));
@@ -126,14 +111,11 @@ fn read_events<'a>(
 impl<'a> UserEvent<'a> {
     pub(super) fn read(reader: &mut Reader<'a>) -> Result<Self, DecodeError> {
         let mut message = Self { ltime: 0, name: "", payload: None, coalesce: false };
-        reader.fields("user event", &["LTime", "Name", "Payload", "CC"], |index, r| {
-            match index {
-                0 => message.ltime = r.u64("LTime")?,
-                1 => message.name = r.str("Name")?,
-                2 => message.payload = r.bytes("Payload")?,
-                _ => message.coalesce = r.bool("CC")?,
-            }
-            Ok(())
+        fields!(reader, "user event", |r, key| {
+            "LTime" => message.ltime = r.u64(key)?,
+            "Name" => message.name = r.str(key)?,
+            "Payload" => message.payload = r.bytes(key)?,
+            "CC" => message.coalesce = r.bool(key)?,
         })?;
         Ok(message)
     }
@@ -141,19 +123,6 @@ impl<'a> UserEvent<'a> {
 
 impl<'a> Query<'a> {
     pub(super) fn read(reader: &mut Reader<'a>) -> Result<Self, DecodeError> {
-        let names = [
-            "LTime",
-            "ID",
-            "Addr",
-            "Port",
-            "SourceNode",
-            "Filters",
-            "Flags",
-            "RelayFactor",
-            "Timeout",
-            "Name",
-            "Payload",
-        ];
         let mut message = Self {
             ltime: 0,
             id: 0,
@@ -167,21 +136,18 @@ impl<'a> Query<'a> {
             name: "",
             payload: None,
         };
-        reader.fields("query", &names, |index, r| {
-            match index {
-                0 => message.ltime = r.u64("LTime")?,
-                1 => message.id = r.u32("ID")?,
-                2 => message.addr = r.bytes("Addr")?.unwrap_or_default(),
-                3 => message.port = r.u16("Port")?,
-                4 => message.source_node = r.str("SourceNode")?,
-                5 => message.filters = list(r, "Filters", LIST_ENTRIES_MAX, read_filter)?,
-                6 => message.flags = r.u32("Flags")?,
-                7 => message.relay_factor = r.u8("RelayFactor")?,
-                8 => message.timeout_ns = read_duration_ns(r)?,
-                9 => message.name = r.str("Name")?,
-                _ => message.payload = r.bytes("Payload")?,
-            }
-            Ok(())
+        fields!(reader, "query", |r, key| {
+            "LTime" => message.ltime = r.u64(key)?,
+            "ID" => message.id = r.u32(key)?,
+            "Addr" => message.addr = r.bytes(key)?.unwrap_or_default(),
+            "Port" => message.port = r.u16(key)?,
+            "SourceNode" => message.source_node = r.str(key)?,
+            "Filters" => message.filters = list(r, key, LIST_ENTRIES_MAX, read_filter)?,
+            "Flags" => message.flags = r.u32(key)?,
+            "RelayFactor" => message.relay_factor = r.u8(key)?,
+            "Timeout" => message.timeout_ns = read_duration_ns(r)?,
+            "Name" => message.name = r.str(key)?,
+            "Payload" => message.payload = r.bytes(key)?,
         })?;
         Ok(message)
     }
@@ -207,15 +173,12 @@ fn read_duration_ns(reader: &mut Reader<'_>) -> Result<i64, DecodeError> {
 impl<'a> QueryResponse<'a> {
     pub(super) fn read(reader: &mut Reader<'a>) -> Result<Self, DecodeError> {
         let mut message = Self { ltime: 0, id: 0, from: "", flags: 0, payload: None };
-        reader.fields("query response", &["LTime", "ID", "From", "Flags", "Payload"], |index, r| {
-            match index {
-                0 => message.ltime = r.u64("LTime")?,
-                1 => message.id = r.u32("ID")?,
-                2 => message.from = r.str("From")?,
-                3 => message.flags = r.u32("Flags")?,
-                _ => message.payload = r.bytes("Payload")?,
-            }
-            Ok(())
+        fields!(reader, "query response", |r, key| {
+            "LTime" => message.ltime = r.u64(key)?,
+            "ID" => message.id = r.u32(key)?,
+            "From" => message.from = r.str(key)?,
+            "Flags" => message.flags = r.u32(key)?,
+            "Payload" => message.payload = r.bytes(key)?,
         })?;
         Ok(message)
     }
@@ -223,31 +186,19 @@ impl<'a> QueryResponse<'a> {
 
 impl<'a> MemberRecord<'a> {
     pub(super) fn read(reader: &mut Reader<'a>) -> Result<Self, DecodeError> {
-        let names = [
-            "Name",
-            "Addr",
-            "Port",
-            "Tags",
-            "Status",
-            "ProtocolMin",
-            "ProtocolMax",
-            "ProtocolCur",
-            "DelegateMin",
-            "DelegateMax",
-            "DelegateCur",
-        ];
         let mut member = Self { name: "", addr: &[], port: 0, tags: None, status: 0, versions: [0; 6] };
-        reader.fields("member", &names, |index, r| {
-            match index {
-                0 => member.name = r.str("Name")?,
-                1 => member.addr = r.bytes("Addr")?.unwrap_or_default(),
-                2 => member.port = r.u16("Port")?,
-                3 => member.tags = read_tags(r)?,
-                4 => member.status = r.i64("Status")?,
-                // The names are in the order of the six version bytes.
-                version => member.versions[version - 5] = r.u8("protocol version")?,
-            }
-            Ok(())
+        fields!(reader, "member", |r, key| {
+            "Name" => member.name = r.str(key)?,
+            "Addr" => member.addr = r.bytes(key)?.unwrap_or_default(),
+            "Port" => member.port = r.u16(key)?,
+            "Tags" => member.tags = read_tags(r)?,
+            "Status" => member.status = r.i64(key)?,
+            "ProtocolMin" => member.versions[0] = r.u8("protocol version")?,
+            "ProtocolMax" => member.versions[1] = r.u8("protocol version")?,
+            "ProtocolCur" => member.versions[2] = r.u8("protocol version")?,
+            "DelegateMin" => member.versions[3] = r.u8("protocol version")?,
+            "DelegateMax" => member.versions[4] = r.u8("protocol version")?,
+            "DelegateCur" => member.versions[5] = r.u8("protocol version")?,
         })?;
         Ok(member)
     }
@@ -262,26 +213,18 @@ fn read_tags<'a>(reader: &mut Reader<'a>) -> Result<Option<Vec<(&'a str, &'a str
 
 impl<'a> KeyRequest<'a> {
     pub(super) fn read(reader: &mut Reader<'a>) -> Result<Self, DecodeError> {
-        let mut message = Self { key: &[] };
-        reader.fields("key request", &["Key"], |_index, r| {
-            message.key = r.bytes("Key")?.unwrap_or_default();
-            Ok(())
-        })?;
-        Ok(message)
+        Ok(Self { key: reader.only("key request", "Key", Reader::bytes)?.unwrap_or_default() })
     }
 }
 
 impl<'a> KeyResponse<'a> {
     pub(super) fn read(reader: &mut Reader<'a>) -> Result<Self, DecodeError> {
         let mut message = Self::default();
-        reader.fields("key response", &["Result", "Message", "Keys", "PrimaryKey"], |index, r| {
-            match index {
-                0 => message.result = r.bool("Result")?,
-                1 => message.message = r.str("Message")?,
-                2 => message.keys = list(r, "Keys", LIST_ENTRIES_MAX, |r| r.str("Keys"))?,
-                _ => message.primary_key = r.str("PrimaryKey")?,
-            }
-            Ok(())
+        fields!(reader, "key response", |r, key| {
+            "Result" => message.result = r.bool(key)?,
+            "Message" => message.message = r.str(key)?,
+            "Keys" => message.keys = list(r, key, LIST_ENTRIES_MAX, |r| r.str(key))?,
+            "PrimaryKey" => message.primary_key = r.str(key)?,
         })?;
         Ok(message)
     }
@@ -291,12 +234,9 @@ impl<'a> Relay<'a> {
     /// Reads the header. Everything after it is the inner message.
     pub(super) fn read(reader: &mut Reader<'a>) -> Result<Self, DecodeError> {
         let (mut dest, mut dest_name) = (None, "");
-        reader.fields("relay header", &["DestAddr", "DestName"], |index, r| {
-            match index {
-                0 => dest = read_dest(r)?,
-                _ => dest_name = r.str("DestName")?,
-            }
-            Ok(())
+        fields!(reader, "relay header", |r, key| {
+            "DestAddr" => dest = read_dest(r)?,
+            "DestName" => dest_name = r.str(key)?,
         })?;
         Ok(Self { dest, dest_name, inner: reader.rest() })
     }
@@ -305,22 +245,12 @@ impl<'a> Relay<'a> {
 /// An unusable address is not an error: the message is well-formed, so the receiver decides what to do.
 fn read_dest(reader: &mut Reader<'_>) -> Result<Option<SocketAddr>, DecodeError> {
     let (mut ip, mut port) = (None, 0);
-    reader.fields("DestAddr", &["IP", "Port", "Zone"], |index, r| {
-        match index {
-            0 => ip = r.bytes_cow("IP")?,
-            1 => port = r.i64("Port")?,
-            _ => _ = r.text("Zone")?,
-        }
-        Ok(())
+    fields!(reader, "DestAddr", |r, key| {
+        "IP" => ip = r.bytes_cow(key)?,
+        "Port" => port = r.i64(key)?,
+        "Zone" => _ = r.text(key)?,
     })?;
-    let ip = ip.unwrap_or_default();
-    let ip = if let Ok(v4) = <[u8; 4]>::try_from(&*ip) {
-        IpAddr::from(v4)
-    } else if let Ok(v6) = <[u8; 16]>::try_from(&*ip) {
-        // Go stores IPv4 addresses in either length, but an IPv4 socket can send only to the 4-byte form.
-        IpAddr::from(v6).to_canonical()
-    } else {
-        return Ok(None);
-    };
-    Ok(u16::try_from(port).ok().map(|port| SocketAddr::new(ip, port)))
+    // Go stores IPv4 addresses in either length, but an IPv4 socket can send only to the 4-byte form.
+    let ip = ip_from_bytes(&ip.unwrap_or_default()).map(|ip| ip.to_canonical());
+    Ok(ip.zip(u16::try_from(port).ok()).map(SocketAddr::from))
 }

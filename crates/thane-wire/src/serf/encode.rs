@@ -129,7 +129,11 @@ impl Relay<'_> {
 }
 
 /// Writes a list, `None` as nil.
-fn write_list<T>(w: &mut Writer<'_>, list: Option<&[T]>, mut element: impl FnMut(&mut Writer<'_>, &T)) {
+pub(crate) fn write_list<T>(
+    w: &mut Writer<'_>,
+    list: Option<&[T]>,
+    mut element: impl FnMut(&mut Writer<'_>, &T),
+) {
     let Some(list) = list else {
         w.nil();
         return;

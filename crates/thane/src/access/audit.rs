@@ -3,8 +3,10 @@
 use std::collections::BTreeSet;
 use std::fmt;
 use std::net::IpAddr;
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::sync::{Arc, Mutex};
 use std::time::{Duration, Instant};
+
+use crate::sync::lock;
 
 /// Within this time, each client is logged once for each reason.
 const LOG_INTERVAL: Duration = Duration::from_secs(60);
@@ -120,17 +122,13 @@ struct RefusalLog {
 
 impl Refusals {
     pub(super) fn add(&self, reason: Reason, origin: &Origin, explanation: &dyn fmt::Display) {
-        let Some(suppressed) = self.lock().add(reason, origin, Instant::now()) else { return };
+        let Some(suppressed) = lock(&self.0).add(reason, origin, Instant::now()) else { return };
         let (interface, client) = (origin.interface.name(), &origin.client);
         tracing::warn!(target: "thane::access", kind = "request_refused", suppressed, "refused a request from {client} ({interface}): {explanation}");
     }
 
     pub(super) fn counts(&self) -> RefusalCounts {
-        self.lock().counts
-    }
-
-    fn lock(&self) -> MutexGuard<'_, RefusalLog> {
-        self.0.lock().unwrap_or_else(PoisonError::into_inner)
+        lock(&self.0).counts
     }
 }
 

@@ -5,7 +5,7 @@ use std::sync::Arc;
 
 use thane_core::{Capabilities, Config, Status, calls, kv, operator, services};
 
-use crate::Node;
+use crate::node::Node;
 
 /// How a member that has the cluster's data treats its clients.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -46,9 +46,20 @@ impl Enforcement {
 impl Node {
     /// Returns whether each live member enforces ACLs, including this node. Members that replicate no data are omitted.
     pub async fn acl_enforcement(&self) -> BTreeMap<Arc<str>, Enforcement> {
-        let members = self.read(|core| {
-            let live = core.member_capabilities().filter(|(member, _)| member.status == Status::Alive);
-            live.filter_map(|(member, announced)| Some((member.name, Enforcement::of(announced)?))).collect()
+        self.enforcement_of(|status| status == Status::Alive).await
+    }
+
+    /// Like [`Node::acl_enforcement`], but for the members that are not alive. Returns their last announcements.
+    pub async fn acl_enforcement_of_departed(&self) -> BTreeMap<Arc<str>, Enforcement> {
+        self.enforcement_of(|status| status != Status::Alive).await
+    }
+
+    async fn enforcement_of(&self, is_wanted: fn(Status) -> bool) -> BTreeMap<Arc<str>, Enforcement> {
+        let members = self.read(move |core| {
+            let wanted = core.member_capabilities().filter(|(member, _)| is_wanted(member.status));
+            wanted
+                .filter_map(|(member, announced)| Some((member.name, Enforcement::of(announced)?)))
+                .collect()
         });
         members.await.unwrap_or_default()
     }

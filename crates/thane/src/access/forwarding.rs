@@ -91,14 +91,14 @@ impl Cells {
         cell: &str,
         service: ClientService,
         encode: impl Fn(Attempt) -> Bytes,
-        patience: Duration,
+        timeout: Duration,
     ) -> Result<Bytes, CallError> {
-        let call = |number, body| self.execute(service.execution, cell, number, body, patience);
+        let call = |number, body| self.execute(service.execution, cell, number, body, timeout);
         let body = encode(Attempt::First);
         if !principal.is_under_acl() {
             return call(service.plain, body).await;
         }
-        let request = [&encode_header(principal.credential(), self.member_name())[..], &body].concat();
+        let request = [&encode_header(principal.credential(), self.node.name())[..], &body].concat();
         match call(service.with_principal, request.into()).await {
             Err(CallError::Unreached(_)) if may_do_everything(principal) => {
                 call(service.plain, encode(Attempt::Fallback)).await
@@ -117,12 +117,12 @@ impl Cells {
         cells: impl IntoIterator<Item = impl Into<String>>,
         service: ClientService,
         encode: impl Fn(Attempt) -> Bytes + Send + Sync + 'static,
-        patience: Duration,
+        timeout: Duration,
     ) -> Answers<Bytes> {
         let encode = Arc::new(encode);
         self.for_each(cells, |cells, cell| {
             let (principal, encode) = (principal.clone(), Arc::clone(&encode));
-            async move { cells.call_as(&principal, &cell, service, &*encode, patience).await }
+            async move { cells.call_as(&principal, &cell, service, &*encode, timeout).await }
         })
     }
 

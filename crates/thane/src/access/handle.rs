@@ -1,7 +1,7 @@
 //! The handle to a node's operator records.
 
 use std::collections::BTreeMap;
-use std::sync::{Arc, Mutex, OnceLock, PoisonError, RwLock, Weak};
+use std::sync::{Arc, Mutex, OnceLock, RwLock, Weak};
 
 use bytes::Bytes;
 use thane_core::operator::command::{Notification, OnDisk, OperatorAnswer, OperatorCommand, Tally};
@@ -13,15 +13,16 @@ use tokio::sync::watch;
 use super::keys::OperatorPublicKey;
 use super::snapshot::Snapshot;
 use crate::cells::Serving;
-use crate::driver::LayerHandle;
+use crate::driver::{LayerHandle, Registry};
 use crate::kv::wait_for_disk;
 use crate::loading::{self, LOADING_WAIT_MAX};
 use crate::node::{Inner, Node};
+use crate::sync::{lock, read_lock, write_lock};
 use crate::{Error, Freshness};
 
 /// The state that a node's handles share to access its operator records.
-#[derive(Debug)]
-pub(crate) struct Replica {
+#[derive(Debug, Default)]
+pub(super) struct Replica {
     pub(super) view: View,
     /// The latest snapshot, with a generation number of the view. The snapshot is at least as new as that generation.
     cached: RwLock<Option<(u64, Arc<Snapshot>)>>,
@@ -32,30 +33,23 @@ pub(crate) struct Replica {
     pub(super) serving: OnceLock<Serving>,
 }
 
-impl Replica {
-    pub(crate) fn new(view: View) -> Self {
-        Self {
-            view,
-            cached: RwLock::default(),
-            building: Mutex::default(),
-            changes: watch::Sender::default(),
-            persisted: watch::Sender::default(),
-            serving: OnceLock::new(),
-        }
-    }
+pub(crate) fn register(registry: &mut Registry, view: View) {
+    registry.layer_state(NUMBER, Replica { view, ..Replica::default() });
+}
 
+impl Replica {
     /// Readers build snapshots on demand, so that a burst of changes never delays the driver.
     fn snapshot(&self) -> Arc<Snapshot> {
         let generation = self.view.generation();
         let current = || {
-            let cached = self.cached.read().unwrap_or_else(PoisonError::into_inner);
+            let cached = read_lock(&self.cached);
             cached
                 .as_ref()
                 .filter(|(built_at, _)| *built_at >= generation)
                 .map(|(_, snapshot)| Arc::clone(snapshot))
         };
         current().unwrap_or_else(|| {
-            let _building = self.building.lock().unwrap_or_else(PoisonError::into_inner);
+            let _building = lock(&self.building);
             current().unwrap_or_else(|| self.build_snapshot())
         })
     }
@@ -66,8 +60,7 @@ impl Replica {
         let mut snapshot = Snapshot::new(keys.into_iter().map(OperatorPublicKey).collect(), records);
         snapshot.removals = removals;
         let snapshot = Arc::new(snapshot);
-        *self.cached.write().unwrap_or_else(PoisonError::into_inner) =
-            Some((generation, Arc::clone(&snapshot)));
+        *write_lock(&self.cached) = Some((generation, Arc::clone(&snapshot)));
         snapshot
     }
 }
@@ -139,13 +132,13 @@ impl Submitted {
 impl Node {
     /// The policies and tokens of the cluster, or `None` without [`Builder::operator_keys`](crate::Builder::operator_keys).
     pub fn access(&self) -> Option<Access> {
-        self.inner.operator.clone().map(|replica| Access { node: self.clone(), replica })
+        self.optional_feature().map(|replica| Access { node: self.clone(), replica })
     }
 }
 
 impl Access {
     pub(super) fn upgrade(node: &Weak<Inner>) -> Option<Self> {
-        Node { inner: node.upgrade()? }.access()
+        Node::upgrade(node)?.access()
     }
 
     /// Returns this member's current policies and tokens. It only clones an [`Arc`], except after a change.
@@ -157,7 +150,7 @@ impl Access {
     /// be sure that a token is invalid, call this first and [`Access::snapshot`] second.
     pub fn freshness(&self) -> Freshness {
         let now = self.node.now();
-        self.node.inner.excluded.limit(self.replica.view.freshness(now), now)
+        self.node.inner.admission.limit(self.replica.view.freshness(now), now)
     }
 
     /// Waits until the records are no longer [loading](Access::freshness), for at most [`LOADING_WAIT_MAX`].

@@ -8,6 +8,7 @@ use base64::engine::general_purpose::STANDARD;
 use thane_core::operator::{PublicKey, SigningKey};
 
 use crate::Error;
+use crate::system::random;
 
 /// The prefix of a private key's text form, so that the key cannot be mistaken for a public key or a gossip key.
 const PRIVATE_PREFIX: &str = "thane-operator-private-key-1:";
@@ -94,11 +95,4 @@ impl fmt::Debug for OperatorKey {
 
 fn decode(text: &str) -> Option<[u8; 32]> {
     STANDARD.decode(text.trim()).ok()?.try_into().ok()
-}
-
-pub(crate) fn random() -> Result<[u8; 32], Error> {
-    let mut bytes = [0; 32];
-    getrandom::fill(&mut bytes)
-        .map_err(|error| Error::internal(format!("cannot get random bytes: {error}")))?;
-    Ok(bytes)
 }

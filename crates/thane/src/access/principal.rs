@@ -5,6 +5,7 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::{Duration, SystemTime};
 
+use thane_core::identity::Role;
 use thane_wire::rpc::error_text;
 
 use super::audit::Reason;
@@ -13,9 +14,6 @@ use super::{
     Access, AuditEntry, Authorizer, AuthorizerSettings, Kind, Level, Need, Origin, Rules, Token, TokenId,
 };
 use crate::Error;
-use crate::consistent::{ConsistentError, ConsistentKv, SessionId};
-use crate::identity::Role;
-use crate::services::Instance;
 
 /// Maximum time between two checks of the wall clock while waiting for a token to expire. Timers do not follow a clock
 /// that is set forward.
@@ -189,12 +187,6 @@ impl Principal {
         is_visible
     }
 
-    /// Like [`Principal::sees`], for a service instance. Both the service and its node must be readable.
-    pub fn sees_instance(&self, instance: &Instance) -> bool {
-        !self.is_restricted()
-            || self.sees(Kind::Service, &instance.service.name) && self.sees(Kind::Node, &instance.node.name)
-    }
-
     /// Returns whether [`Principal::sees`] has hidden anything since the last call.
     pub fn take_hidden(&self) -> bool {
         self.client.as_ref().is_some_and(|this| this.has_hidden.swap(false, Ordering::Relaxed))
@@ -240,23 +232,6 @@ impl Principal {
             needs.iter().filter(is_notable).for_each(|need| self.audit(need, true));
         }
         Ok(())
-    }
-
-    /// Checks that this principal may acquire a lock with a session. The lock restricts who can end the session, so this needs the same
-    /// permission as a renewal.
-    ///
-    /// # Errors
-    /// The outer error if the session cannot be looked up, and the inner one if the permission is missing.
-    pub async fn require_session(
-        &self,
-        kv: &ConsistentKv,
-        id: SessionId,
-        own_member: &str,
-    ) -> Result<Result<(), Error>, ConsistentError> {
-        if !self.is_restricted() {
-            return Ok(Ok(()));
-        }
-        Ok(self.require(Box::pin(Need::renew_session(kv, id, own_member)).await?))
     }
 
     fn audit(&self, need: &Need<'_>, allowed: bool) {

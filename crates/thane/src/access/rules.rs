@@ -3,7 +3,6 @@
 use std::fmt;
 use std::sync::OnceLock;
 
-use aws_lc_rs::digest::{SHA256, digest};
 use thane_wire::DecodeError;
 use thane_wire::wire::{Reader, Writer};
 
@@ -255,11 +254,7 @@ impl Rules {
 
     /// Returns a hash that two sets of rules share if and only if they are equal. It is computed only once.
     pub fn digest(&self) -> [u8; 32] {
-        *self.digest.get_or_init(|| {
-            let mut hash = [0; 32];
-            hash.copy_from_slice(digest(&SHA256, &self.encode()).as_ref());
-            hash
-        })
+        *self.digest.get_or_init(|| super::snapshot::sha256(&self.encode()))
     }
 
     /// The digest in hexadecimal, which every cached read appends to its key.
@@ -336,10 +331,10 @@ impl Extend<Rule> for Rules {
     fn extend<I: IntoIterator<Item = Rule>>(&mut self, rules: I) {
         self.sorted.extend(rules);
         self.sorted.sort();
-        self.sorted.dedup_by(|greater, kept| {
-            let is_same = greater.target() == kept.target();
+        self.sorted.dedup_by(|greater, retained| {
+            let is_same = greater.target() == retained.target();
             if is_same {
-                kept.grant = greater.grant;
+                retained.grant = greater.grant;
             }
             is_same
         });

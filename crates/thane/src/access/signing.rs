@@ -8,10 +8,11 @@ use thane_core::operator::checkpoint::{Checkpoint, Plan};
 use thane_core::operator::{Record, kind};
 use thane_wire::wire::{self, Wire};
 
-use super::keys::{OperatorKey, random};
+use super::keys::OperatorKey;
 use super::rules::{BUILT_IN_POLICIES, Rules};
 use super::snapshot::{Snapshot, TokenId, hex};
 use crate::Error;
+use crate::system::{milliseconds, random, unix_ms};
 
 /// Minimum length of a token's secret. Its hash is replicated, so it must be too long to guess.
 pub const SECRET_CHARS_MIN: usize = 32;
@@ -266,14 +267,6 @@ fn validate_name(what: &str, name: &str) -> Result<(), Error> {
     Err(Error::invalid(format!(
         "invalid {what} name {name:?}: use 1 to {NAME_CHARS_MAX} letters, digits and the characters - _ . : @ /"
     )))
-}
-
-pub(crate) fn unix_ms(time: SystemTime) -> u64 {
-    milliseconds(time.duration_since(SystemTime::UNIX_EPOCH).unwrap_or_default())
-}
-
-fn milliseconds(span: Duration) -> u64 {
-    u64::try_from(span.as_millis()).unwrap_or(u64::MAX)
 }
 
 #[cfg(test)]

@@ -14,7 +14,7 @@ use thane_wire::wire;
 
 use super::keys::OperatorPublicKey;
 use super::rules::{BUILT_IN_POLICIES, Rules};
-use super::signing::unix_ms;
+use crate::system::unix_ms;
 
 /// The SHA-256 of a token's secret. The secret itself is stored nowhere.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash)]
@@ -250,7 +250,7 @@ fn read_revocation(record: &Record) -> Option<(TokenId, String)> {
     Some((TokenId::of_record(record)?, name))
 }
 
-fn sha256(bytes: &[u8]) -> [u8; 32] {
+pub(super) fn sha256(bytes: &[u8]) -> [u8; 32] {
     let mut hash = [0; 32];
     hash.copy_from_slice(digest(&SHA256, bytes).as_ref());
     hash

@@ -43,7 +43,10 @@ fn unusable_addresses_to_join_are_explained() {
         ("[fe80::1]:80", "fe80::1 is link-local; add its interface, as in [fe80::1%eth0]:7946"),
     ] {
         let problem = split_join(text, 7946);
-        assert!(problem.as_ref().is_err_and(|problem| problem.contains(part)), "{text:?}: {problem:?}");
+        assert!(
+            problem.as_ref().is_err_and(|problem| problem.message().contains(part)),
+            "{text:?}: {problem:?}"
+        );
     }
 }
 

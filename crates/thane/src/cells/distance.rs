@@ -20,15 +20,15 @@ impl Cells {
     }
 
     /// Lists the other cells by ascending round-trip time. Cells that were not measured within the last minute are
-    /// pinged first, and left out if they do not respond within `patience`.
-    pub async fn nearest(&self, patience: Duration) -> Vec<(String, Duration)> {
+    /// pinged first, and left out if they do not respond within `timeout`.
+    pub async fn nearest(&self, timeout: Duration) -> Vec<(String, Duration)> {
         let (distances, now) = (self.links().await.distances, self.node.now());
         let is_recent = |cell: &String| {
             distances.get(cell).is_some_and(|distance| now.since(distance.measured_at) <= MEASUREMENT_AGE_MAX)
         };
         let others = self.list().into_iter().map(|cell| cell.name).filter(|name| !self.is_own(name));
         let (mut reachable, unknown): (Vec<_>, Vec<_>) = others.partition(is_recent);
-        let mut pongs = self.ping(unknown, patience);
+        let mut pongs = self.ping(unknown, timeout);
         while let Some((cell, pong)) = pongs.next().await {
             reachable.extend(pong.is_ok().then_some(cell));
         }

@@ -6,7 +6,7 @@ use bytes::Bytes;
 use thane_core::cells::Request;
 use thane_wire::wire::{self, wire};
 
-use super::{Answers, Cells, PATIENCE, decode, service};
+use super::{Answers, CALL_TIMEOUT, CallError, Cells, decode, failed, service};
 use crate::node::{Coalesce, Node};
 
 /// Long enough for a cell that has lost all its contacts to choose new ones.
@@ -40,13 +40,13 @@ impl Cells {
             let retry_for =
                 if cells.get(&cell).is_some_and(|it| it.is_silent()) { Duration::ZERO } else { RETRY_FOR };
             let request = Request { cell, service: service::EVENTS, body: body.clone(), retry_for };
-            async move { cells.send(request, PATIENCE).await.map(drop) }
+            async move { cells.send(request, CALL_TIMEOUT).await.map(drop) }
         })
     }
 }
 
-pub(super) async fn execute(node: &Node, request: &Bytes) -> Result<Bytes, String> {
+pub(super) async fn execute(node: &Node, request: &Bytes) -> Result<Bytes, CallError> {
     let UserEvent { name, payload, coalesce } = decode(request)?;
     let sent = node.user_event(&name, payload, if coalesce { Coalesce::Yes } else { Coalesce::No }).await;
-    sent.map(|_ltime| Bytes::new()).map_err(|refused| refused.to_string())
+    sent.map(|_ltime| Bytes::new()).map_err(failed)
 }

@@ -7,7 +7,7 @@ use bytes::Bytes;
 use thane_core::{Key, KeyCommand, KeyError, KeyReport};
 use thane_wire::wire::{self, wire};
 
-use super::{Cells, FleetError, decode, service};
+use super::{CallError, Cells, FleetError, decode, failed, service};
 use crate::node::Node;
 
 enum Request {
@@ -118,15 +118,14 @@ impl Cells {
     }
 }
 
-pub(super) async fn execute(node: &Node, request: &Bytes) -> Result<Bytes, String> {
+pub(super) async fn execute(node: &Node, request: &Bytes) -> Result<Bytes, CallError> {
     let command = match decode(request)? {
         Request::List => Ok(KeyCommand::List),
         Request::Install(key) => Key::new(&key).map(KeyCommand::Install),
         Request::Use(key) => Key::new(&key).map(KeyCommand::Use),
         Request::Remove(key) => Key::new(&key).map(KeyCommand::Remove),
     };
-    let report =
-        node.keys(command.map_err(|error| error.to_string())?, 0).await.map_err(|error| error.to_string())?;
+    let report = node.keys(command.map_err(failed)?, 0).await.map_err(failed)?;
     let narrow = |counts: BTreeMap<String, usize>| {
         counts.into_iter().map(|(key, count)| (key, count as u32)).collect()
     };

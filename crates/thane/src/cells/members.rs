@@ -7,7 +7,7 @@ use bytes::Bytes;
 use thane_core::{Member, State, Status, Time, Versions};
 use thane_wire::wire::{self, Unbounded, wire};
 
-use super::{Answers, CallError, Cells, PATIENCE, decode, service};
+use super::{Answers, CALL_TIMEOUT, CallError, Cells, decode, failed, service};
 use crate::member_filter::MemberFilter;
 use crate::node::Node;
 
@@ -101,8 +101,8 @@ impl Cells {
         let (mut request, mut members) = (PageRequest { filter, after: "".into() }, Vec::new());
         for _ in 0..PAGES_MAX {
             let page =
-                self.call_repeatable(&cell, service::MEMBERS, wire::encode(&request), PATIENCE).await?;
-            let Page { records, is_last } = decode(&page).map_err(CallError::Failed)?;
+                self.call_repeatable(&cell, service::MEMBERS, wire::encode(&request), CALL_TIMEOUT).await?;
+            let Page { records, is_last } = decode(&page)?;
             request.after = records.last().map(|it| Arc::clone(&it.name)).unwrap_or_default();
             members.extend(records.into_iter().filter_map(|it| it.member(self.node.now())));
             if is_last {
@@ -113,16 +113,16 @@ impl Cells {
     }
 }
 
-pub(super) async fn execute(node: &Node, request: &Bytes) -> Result<Bytes, String> {
+pub(super) async fn execute(node: &Node, request: &Bytes) -> Result<Bytes, CallError> {
     let (request, members) = (decode(request)?, node.members().await);
     // A slow pattern from another cell must not block the thread that sends probes.
     let page =
         tokio::task::spawn_blocking(move || page(members, &request).map(|it| wire::encode(&it).into()));
-    page.await.map_err(|error| error.to_string())?
+    page.await.map_err(failed)?
 }
 
-fn page(members: Vec<Member>, PageRequest { filter, after }: &PageRequest) -> Result<Page, String> {
-    let matches = filter.compile()?;
+fn page(members: Vec<Member>, PageRequest { filter, after }: &PageRequest) -> Result<Page, CallError> {
+    let matches = filter.compile().map_err(failed)?;
     let mut rest = members.into_iter().filter(|member| member.name > *after && matches(member));
     let records = rest.by_ref().take(PAGE_MAX).map(Record::of).collect();
     Ok(Page { records, is_last: rest.next().is_none() })

@@ -3,30 +3,34 @@
 use std::collections::BTreeMap;
 use std::fmt;
 use std::pin::Pin;
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError, Weak};
+use std::sync::{Arc, Mutex, MutexGuard, Weak};
 use std::time::Duration;
 
 use bytes::Bytes;
 use thane_core::cells::{CallError, Command, NUMBER, Notification, RESPONSE_BYTES_MAX, Request, Transfer};
+use thane_core::identity::Role;
 use tokio::runtime::Handle;
 use tokio::sync::{Notify, oneshot};
 use tokio::task::{AbortHandle, JoinSet};
 
-use super::{Cells, FleetError, events, keys, members, outage, service};
-use crate::driver::LayerHandle;
-use crate::identity::Role;
+use super::{Cells, FleetError, events, keys, members, service};
+use crate::driver::{LayerHandle, Registry};
 use crate::node::{Inner, Node};
+use crate::sync::lock;
 
 /// Maximum number of response bytes passed to the core at a time. The core copies them between two probes.
 const PART_BYTES: usize = 32 << 10;
+/// The end of the error with which a contact declines a request in [`Cells::confirm_absence`].
+pub(crate) const CUT_OFF: &str =
+    "has recently lost most of its cell, and cannot tell whether the service has instances there";
 
+type BoxFuture<'a, T> = Pin<Box<dyn Future<Output = T> + Send + 'a>>;
 /// A response in consecutive pieces.
 type Parts = Vec<Bytes>;
 /// A request handler. If roles are enforced, it also receives the lowest role among the caller and the relaying
 /// gateways.
-type Execute = Arc<
-    dyn Fn(Bytes, Option<Role>) -> Pin<Box<dyn Future<Output = Result<Parts, String>> + Send>> + Send + Sync,
->;
+pub(super) type Execute =
+    Arc<dyn Fn(Bytes, Option<Role>) -> BoxFuture<'static, Result<Parts, CallError>> + Send + Sync>;
 /// A response and its round-trip time.
 type Timed<T = Bytes> = Result<(T, Duration), CallError>;
 
@@ -44,8 +48,17 @@ impl Execution {
 }
 
 /// The core bounds the number of calls in both directions.
-#[derive(Default)]
-pub(crate) struct Switchboard(Mutex<State>);
+#[derive(Clone, Default)]
+pub(super) struct Switchboard(Arc<Mutex<State>>);
+
+pub(crate) fn register(registry: &mut Registry) {
+    registry.layer_state(NUMBER, Switchboard::default());
+}
+
+/// The handler of [`service::INSTANCES`], which the services feature registers.
+pub(crate) struct InstanceLookup(
+    pub(crate) for<'a> fn(&'a Node, &'a Bytes) -> BoxFuture<'a, Result<Bytes, CallError>>,
+);
 
 #[derive(Default)]
 struct State {
@@ -83,7 +96,7 @@ impl State {
 /// A service that other cells can call: see [`Cells::serve`].
 #[must_use = "the service stops when this is dropped"]
 pub struct Serving {
-    switchboard: Arc<Switchboard>,
+    switchboard: Switchboard,
     service: u8,
     execute: Execute,
 }
@@ -103,12 +116,12 @@ impl Drop for Serving {
 
 impl Switchboard {
     fn state(&self) -> MutexGuard<'_, State> {
-        self.0.lock().unwrap_or_else(PoisonError::into_inner)
+        lock(&self.0)
     }
 
-    pub(super) fn register(self: &Arc<Self>, service: u8, execute: Execute) -> Serving {
+    pub(super) fn register(&self, service: u8, execute: Execute) -> Serving {
         self.state().services.insert(service, (Handle::current(), Arc::clone(&execute)));
-        Serving { switchboard: Arc::clone(self), service, execute }
+        Serving { switchboard: self.clone(), service, execute }
     }
 }
 
@@ -118,7 +131,7 @@ impl LayerHandle for Switchboard {
         if let Ok(transfer) = Transfer::decode(what) {
             return state.transfer(transfer);
         }
-        match (Notification::decode_with_role(what), node.upgrade()) {
+        match (Notification::decode_with_role(what), Node::upgrade(node)) {
             (Ok((Notification::Ended { id, answer, took }, _)), _) => {
                 if let Some(Outgoing { mut parts, reply }) = state.waiting.remove(&id) {
                     _ = reply.send(answer.map(|last| {
@@ -130,15 +143,15 @@ impl LayerHandle for Switchboard {
             (Ok((Notification::Abandoned { stream }, _)), _) => {
                 state.executing.remove(&stream).iter().for_each(|call| call.task.abort());
             }
-            (Ok((Notification::Called { stream, service, body }, role)), Some(inner)) => {
-                let (node, drained) = (Node { inner }, Arc::new(Notify::new()));
+            (Ok((Notification::Called { stream, service, body }, role)), Some(node)) => {
+                let drained = Arc::new(Notify::new());
                 let signal = Arc::clone(&drained);
                 let task = tokio::spawn(Box::pin(async move {
                     let answer = match execute(&node, service, body, role).await {
                         Ok(parts) => send_parts(&node, stream, parts, &signal).await,
                         Err(error) => Err(error),
                     };
-                    node.inner.switchboard.state().executing.remove(&stream);
+                    node.feature::<Switchboard>().state().executing.remove(&stream);
                     // If the node has stopped, the caller sees the stream break.
                     _ = node.command_layer(NUMBER, Command::Answer { stream, answer }.encode()).await;
                 }));
@@ -184,19 +197,28 @@ async fn execute(node: &Node, service: u8, body: Bytes, role: Option<Role>) -> R
         service::EVENTS => events::execute(node, &body).await,
         service::MEMBERS => members::execute(node, &body).await,
         service::KEYS => keys::execute(node, &body).await,
-        service::INSTANCES => return Ok(vec![crate::services::prepared::serve(node, &body).await?]),
+        service::INSTANCES => node.feature::<InstanceLookup>().0(node, &body).await,
         _ => {
-            let found = node.inner.switchboard.state().services.get(&service).cloned();
+            let found = node.feature::<Switchboard>().state().services.get(&service).cloned();
             let (runtime, execute) = found.ok_or_else(|| {
                 CallError::Unreached(format!("{} does not handle this kind of request", node.name()))
             })?;
             let mut task = JoinSet::new();
             task.spawn_on(async move { execute(body, role).await }, &runtime);
-            let executed = task.join_next().await.and_then(Result::ok).ok_or(CallError::Uncertain)?;
-            return executed.map_err(outage::call_error);
+            return task.join_next().await.and_then(Result::ok).ok_or(CallError::Uncertain)?;
         }
     };
-    executed.map(|body| vec![body]).map_err(CallError::Failed)
+    executed.map(|body| vec![body])
+}
+
+/// Whether a contact declined a request because it has lost most of its cell.
+pub(crate) fn is_cut_off(reason: &str) -> bool {
+    reason.ends_with(CUT_OFF)
+}
+
+/// Converts a handler's error. A request that was declined may be sent to another contact.
+pub(super) fn call_error(reason: String) -> CallError {
+    if is_cut_off(&reason) { CallError::Unreached(reason) } else { CallError::Failed(reason) }
 }
 
 /// Cancels a call when its caller stops waiting.
@@ -207,7 +229,7 @@ struct Waiting<'a> {
 
 impl Drop for Waiting<'_> {
     fn drop(&mut self) {
-        if self.node.inner.switchboard.state().waiting.remove(&self.id).is_some() {
+        if self.node.feature::<Switchboard>().state().waiting.remove(&self.id).is_some() {
             let (node, cancel) = (self.node.clone(), Command::Cancel { id: self.id }.encode());
             self.node.inner.runtime.spawn(async move { node.command_layer(NUMBER, cancel).await });
         }
@@ -215,11 +237,11 @@ impl Drop for Waiting<'_> {
 }
 
 impl Cells {
-    pub(super) async fn send(&self, request: Request, patience: Duration) -> Timed {
-        self.send_as(Execution::AT_MOST_ONCE, request, patience).await
+    pub(super) async fn send(&self, request: Request, timeout: Duration) -> Timed {
+        self.send_as(Execution::AT_MOST_ONCE, request, timeout).await
     }
 
-    pub(super) async fn send_as(&self, execution: Execution, request: Request, patience: Duration) -> Timed {
+    pub(super) async fn send_as(&self, execution: Execution, request: Request, timeout: Duration) -> Timed {
         let node = &self.node;
         self.own().ok_or_else(|| CallError::Unreached(FleetError::NoCell.to_string()))?;
         let call = async {
@@ -231,7 +253,7 @@ impl Cells {
             }
             let (reply, answer) = oneshot::channel();
             let waiting = {
-                let mut state = node.inner.switchboard.state();
+                let mut state = node.feature::<Switchboard>().state();
                 state.last_id += 1;
                 let id = state.last_id;
                 state.waiting.insert(id, Outgoing { parts: Vec::new(), reply });
@@ -247,7 +269,7 @@ impl Cells {
             begun.map_err(|refused| CallError::Unreached(refused.to_string()))?;
             answer.await.unwrap_or(Err(CallError::Uncertain))
         };
-        let (parts, took) = node.within(patience, Box::pin(call)).await.ok_or(CallError::Uncertain)??;
+        let (parts, took) = node.within(timeout, Box::pin(call)).await.ok_or(CallError::Uncertain)??;
         Ok((join(parts), took))
     }
 }

@@ -10,7 +10,7 @@ use super::{Changes, ConsistentError, ConsistentKv, Lock, LockOptions, Scope};
 use crate::node::Node;
 
 /// The prefix of election keys.
-const FOLDER: &str = "elections";
+const PREFIX: &str = "elections";
 
 /// The leader of an [`Election`].
 #[derive(Debug, Clone, PartialEq, Eq)]
@@ -50,7 +50,7 @@ impl Election {
     /// # Errors
     /// See [`Node::consistent_kv`].
     pub async fn new(node: &Node, name: &str) -> Result<Self, ConsistentError> {
-        let (kv, key) = (node.consistent_kv().await?, key(FOLDER, name));
+        let (kv, key) = (node.consistent_kv().await?, key(PREFIX, name));
         let changes = kv.changes(Scope::Key(key.to_string()));
         Ok(Self { kv, key, changes })
     }

@@ -1,14 +1,16 @@
 //! Connects a node to its [`View`], which starts on first use.
 
-use std::sync::{Arc, OnceLock, PoisonError, RwLock, Weak};
+use std::sync::{Arc, OnceLock, RwLock, Weak};
 use std::time::Duration;
 
 use bytes::Bytes;
 use thane_core::{CommandError, Error, ErrorKind, Freshness};
 
-use super::{ConsistentError, Lane, Link, PATIENCE, Replica, View};
+use super::{ConsistentError, Lane, Link, REPLICA_TIMEOUT, Replica, View};
 use crate::calls::CallError;
+use crate::driver::Registry;
 use crate::node::{Inner, Node};
+use crate::sync::{read_lock, write_lock};
 use crate::topics::authority::service;
 
 /// Longer than any of the view's timeouts, because the view cancels its own calls.
@@ -19,19 +21,19 @@ const UPGRADE_NOTICED: Duration = Duration::from_secs(2);
 
 /// The consistent keys of one node.
 #[derive(Debug, Default)]
-pub(crate) struct Replicas {
+pub(super) struct Replicas {
     view: OnceLock<View>,
     /// See [`Node::provide_replica`].
     provided: RwLock<Option<Replica>>,
 }
 
+pub(crate) fn register(registry: &mut Registry) {
+    registry.state(Replicas::default());
+}
+
 impl Replicas {
     pub(super) fn provided(&self) -> Option<Replica> {
-        self.provided.read().unwrap_or_else(PoisonError::into_inner).clone()
-    }
-
-    pub(crate) fn highest_revision(&self) -> u64 {
-        self.view.get().map_or(0, View::highest_revision)
+        read_lock(&self.provided).clone()
     }
 }
 
@@ -39,7 +41,7 @@ impl Node {
     /// Makes this node's applications read the given replica instead of the node's own. Pass `None` to switch back.
     #[deprecated(note = "every node keeps its own replica, whose watchers survive a voter's restart")]
     pub fn provide_replica(&self, replica: Option<Replica>) {
-        *self.inner.replicas.provided.write().unwrap_or_else(PoisonError::into_inner) = replica;
+        *write_lock(&self.feature::<Replicas>().provided) = replica;
     }
 
     /// Starts replicating the consistent keys, so that the first request does not have to wait for them to load.
@@ -49,18 +51,20 @@ impl Node {
 
     /// Returns how current this node's replica of the consistent keys is, or `None` if nothing has used them on this node.
     pub fn consistent_freshness(&self) -> Option<Freshness> {
-        self.inner.replicas.view.get().map(View::freshness)
+        self.feature::<Replicas>().view.get().map(View::freshness)
     }
 
     /// Returns the name of the leading voter, or `None` if no leader is known to have a quorum or this node has no
     /// replica.
     pub fn consistent_leader(&self) -> Option<String> {
-        self.inner.replicas.view.get()?.leader()
+        self.feature::<Replicas>().view.get()?.leader()
     }
 
     pub(super) fn view(&self) -> &View {
-        self.inner.replicas.view.get_or_init(|| {
+        self.feature::<Replicas>().view.get_or_init(|| {
             let view = View::new(self.name());
+            let replica = view.clone();
+            self.track_highest_revision(move || replica.highest_revision());
             self.inner.runtime.spawn(view.clone().run(NodeLink(Arc::downgrade(&self.inner))));
             view
         })
@@ -68,7 +72,7 @@ impl Node {
 
     pub(super) fn has_replica(&self) -> bool {
         self.consistent_freshness().is_some_and(Freshness::is_loaded)
-            || self.inner.replicas.provided().is_some()
+            || self.feature::<Replicas>().provided().is_some()
     }
 
     /// Waits until this node's replica may be read.
@@ -79,7 +83,7 @@ impl Node {
         }
         self.ensure_admitted()?;
         self.within(UPGRADE_NOTICED, self.view().loaded()).await;
-        self.within(PATIENCE.saturating_sub(UPGRADE_NOTICED), self.view().loaded_or_refused()).await;
+        self.within(REPLICA_TIMEOUT.saturating_sub(UPGRADE_NOTICED), self.view().loaded_or_refused()).await;
         if self.has_replica() {
             return Ok(());
         }
@@ -108,22 +112,17 @@ impl Node {
 /// A weak reference, so that the view does not keep a dropped node running.
 struct NodeLink(Weak<Inner>);
 
-impl NodeLink {
-    fn node(&self) -> Option<Node> {
-        self.0.upgrade().map(|inner| Node { inner })
-    }
-}
-
 impl Link for NodeLink {
     async fn voters(&self) -> Option<Vec<String>> {
-        match self.node()?.authority().await {
+        match Node::upgrade(&self.0)?.authority().await {
             Err(CommandError::Stopped) => None,
             card => Some(card.ok().flatten().map(|card| card.voters).unwrap_or_default()),
         }
     }
 
     async fn call(&self, lane: Lane, voter: String, request: Bytes) -> Result<Bytes, CallError> {
-        let node = self.node().ok_or_else(|| CallError::NotSent(CommandError::Stopped.to_string()))?;
+        let node =
+            Node::upgrade(&self.0).ok_or_else(|| CallError::NotSent(CommandError::Stopped.to_string()))?;
         match lane {
             Lane::Poll => node.call_apart(&voter, service(0), request, CALL_TIMEOUT).await,
             Lane::Confirm => node.call(&voter, service(0), request, CALL_TIMEOUT).await,
@@ -131,7 +130,7 @@ impl Link for NodeLink {
     }
 
     async fn reconnect(&self, voters: Vec<String>) {
-        if let Some(node) = self.node() {
+        if let Some(node) = Node::upgrade(&self.0) {
             node.reconnect(voters).await;
         }
     }

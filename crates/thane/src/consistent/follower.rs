@@ -24,7 +24,8 @@ use thane_wire::legacy_errors::voter_refusal;
 use tokio::time::Instant;
 
 use self::download::{Download, Progress};
-use super::{PATIENCE, Replica};
+use super::{REPLICA_TIMEOUT, Replica};
+use crate::Backoff;
 use crate::calls::CallError;
 use crate::topics::authority::{Answer, Assurance, Hints, KEYS_TOPIC, Question};
 
@@ -34,8 +35,7 @@ const POLL_WAIT: Duration = Duration::from_millis(1500);
 const POLL_GRACE: Duration = Duration::from_millis(300);
 /// How late a poll may be before it times out, even if the voter is healthy. It doubles with each timeout, so that a
 /// slow link still makes progress.
-const POLL_TIMEOUT: Duration = Duration::from_secs(2);
-const POLL_DOUBLINGS_MAX: u32 = 3;
+const POLL_TIMEOUT: Backoff = Backoff::new(Duration::from_secs(2), Duration::from_secs(16));
 /// The timeout for one part of a snapshot.
 const PART_TIMEOUT: Duration = Duration::from_secs(10);
 /// The confirmation timeouts: initially, and after every voter has failed.
@@ -127,7 +127,7 @@ pub(super) struct Follower {
     problem: Error,
 
     poll: Option<Poll>,
-    poll_timeouts: u32,
+    poll_timeout: Backoff,
     download: Option<Download>,
     /// Whether the source has reported that the replica contains commands that the voters no longer have. Confirmations
     /// are meaningless until a snapshot replaces it.
@@ -167,7 +167,7 @@ impl Follower {
             wants_reconnect: false,
             problem: Error::unavailable("no voter has responded yet"),
             poll: None,
-            poll_timeouts: 0,
+            poll_timeout: POLL_TIMEOUT,
             download: None,
             is_diverged: false,
             wanted_revision: 0,
@@ -368,7 +368,7 @@ impl Follower {
     fn end_poll(&mut self, assurance: Option<Assurance>, now: Instant) {
         let Some(Poll { due, .. }) = self.poll.take() else { return };
         if now <= due + POLL_GRACE {
-            self.poll_timeouts = 0;
+            self.poll_timeout.reset();
         }
         self.is_diverged = false;
         let revision = self.replica.revision();
@@ -390,7 +390,7 @@ impl Follower {
         self.complete_confirmation(now);
     }
 
-    fn advance(&mut self, progress: Progress, now: Instant) -> Result<(), String> {
+    fn advance(&mut self, progress: Progress, now: Instant) -> Result<(), Error> {
         let (store, is_assured) = match progress {
             Progress::Partial(download) => {
                 // Send no other requests during the download, so that an election cannot abort it.
@@ -401,7 +401,7 @@ impl Follower {
         };
         let position = self.replica.read(ConsistentStore::position);
         if !is_assured && store.revision() <= position.revision {
-            return Err("its snapshot is older than the local replica".to_owned());
+            return Err(Error::invalid("its snapshot is older than the local replica"));
         }
         if !store.includes(position) {
             // The voters were restored, so earlier confirmations are about a different history.
@@ -464,8 +464,7 @@ impl Follower {
     }
 
     fn poll_deadline(&self) -> Option<Instant> {
-        let timeout =
-            if self.download.is_some() { PART_TIMEOUT } else { POLL_TIMEOUT * (1 << self.poll_timeouts) };
+        let timeout = if self.download.is_some() { PART_TIMEOUT } else { self.poll_timeout.delay() };
         self.poll.map(|poll| poll.due + timeout)
     }
 
@@ -476,7 +475,7 @@ impl Follower {
 
     fn read_deadline(&self, now: Instant) -> Option<Instant> {
         let is_outage = self.failures.rounds > 0 && matches!(self.freshness(now), Freshness::Stale { .. });
-        self.waiting_since.map(|since| since + if is_outage { OUTAGE_READ_TIMEOUT } else { PATIENCE })
+        self.waiting_since.map(|since| since + if is_outage { OUTAGE_READ_TIMEOUT } else { REPLICA_TIMEOUT })
     }
 
     fn paused_until(&self) -> Option<Instant> {
@@ -492,7 +491,7 @@ impl Follower {
             self.confirm_deadline(),
             self.poll.map(|poll| poll.due + POLL_GRACE),
             self.read_deadline(now),
-            self.stuck_since.map(|since| since + PATIENCE),
+            self.stuck_since.map(|since| since + REPLICA_TIMEOUT),
             self.current_as_of.map(|as_of| as_of + CONFIRM_AFTER),
             self.current_as_of.map(|as_of| as_of + STALE_AFTER),
         ];
@@ -506,12 +505,12 @@ impl Follower {
             self.tickets.failed = self.requested;
             self.waiting_since = None;
         }
-        if self.stuck_since.take_if(|since| now >= *since + PATIENCE).is_some() {
+        if self.stuck_since.take_if(|since| now >= *since + REPLICA_TIMEOUT).is_some() {
             self.abandoned_revision = self.wanted_revision;
         }
         let is_poll_lost = is_past(self.poll_deadline());
         if is_poll_lost {
-            self.poll_timeouts = (self.poll_timeouts + 1).min(POLL_DOUBLINGS_MAX);
+            self.poll_timeout.advance();
         }
         if is_poll_lost || is_past(self.confirm_deadline()) {
             self.fail_unreachable("did not respond", now);

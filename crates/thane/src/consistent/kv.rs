@@ -7,6 +7,7 @@ use bytes::Bytes;
 use thane_core::Freshness;
 use thane_core::consistent::{Command, ConsistentStore, Outcome, Pair, Session, SessionId, Step};
 
+use super::follow::Replicas;
 use super::unchanged::Reduced;
 use super::{Changes, ConsistentError, IdenticalCas, Replica, Scope};
 use crate::node::Node;
@@ -54,7 +55,7 @@ impl ConsistentKv {
     }
 
     fn replica(&self) -> Replica {
-        self.node.inner.replicas.provided().unwrap_or_else(|| self.node.view().replica().clone())
+        self.node.feature::<Replicas>().provided().unwrap_or_else(|| self.node.view().replica().clone())
     }
 
     /// Returns how current this member's replica is. It becomes stale after 5 s without contact with a leader that has a quorum.
@@ -182,6 +183,24 @@ impl ConsistentKv {
         self.decide(&Command::Transact(steps)).await
     }
 
+    /// Like [`ConsistentKv::transact`], but the transaction takes its place in the order before this returns: it precedes
+    /// later writes of this member, although its outcome has not been awaited yet. Many calls can thus share a round
+    /// trip to the voters.
+    ///
+    /// Returns `None`, and changes nothing, if the transaction is very large or would write a current value again, or if the
+    /// queue is full. Await the earlier calls, and then use [`ConsistentKv::transact`].
+    pub fn enqueue(
+        &self,
+        steps: &[Step],
+    ) -> Option<impl Future<Output = Result<Vec<Pair>, ConsistentError>> + Send + use<>> {
+        if self.read(|store| Reduced::of(store, steps, IdenticalCas::Writes)).is_some() {
+            return None;
+        }
+        let (revision, kv) =
+            (self.node.try_decide(Command::Transact(steps.to_vec()).encode())?, self.clone());
+        Some(async move { kv.outcome(revision.await?).await })
+    }
+
     /// Creates a session, which can hold locks until it ends. If it has a lease, the caller must renew it. A
     /// [`Lock`](super::Lock) does that automatically.
     ///
@@ -217,7 +236,10 @@ impl ConsistentKv {
     }
 
     pub(super) async fn decide(&self, command: &Command) -> Result<Vec<Pair>, ConsistentError> {
-        let revision = self.node.decide(command.encode()).await?;
+        self.outcome(self.node.decide(command.encode()).await?).await
+    }
+
+    async fn outcome(&self, revision: u64) -> Result<Vec<Pair>, ConsistentError> {
         let view = self.node.view();
         view.reaches(revision).await;
         match view.replica().outcome(revision) {
@@ -229,6 +251,6 @@ impl ConsistentKv {
 }
 
 /// Builds a key under one of Thane's own prefixes.
-pub(super) fn key(folder: &str, name: &str) -> Arc<str> {
-    format!("{folder}/{name}").into()
+pub(super) fn key(prefix: &str, name: &str) -> Arc<str> {
+    format!("{prefix}/{name}").into()
 }

@@ -80,7 +80,7 @@ pub fn is_queue_entry(pair: &Pair) -> bool {
 }
 
 /// Returns the key of the lock that a queue entry waits for, or else the pair's own key.
-pub(crate) fn protected_key(pair: &Pair) -> &str {
+pub(super) fn protected_key(pair: &Pair) -> &str {
     Entry::of(pair).map_or(&pair.key, |entry| entry.lock)
 }
 

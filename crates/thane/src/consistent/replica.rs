@@ -1,13 +1,14 @@
 //! A replica of the consistent keys on this member.
 
 use std::collections::VecDeque;
-use std::sync::{Arc, PoisonError, RwLock, RwLockReadGuard, RwLockWriteGuard};
+use std::sync::{Arc, RwLock, RwLockReadGuard, RwLockWriteGuard};
 
 use thane_core::consistent::{Applied, ConsistentStore, Outcome, Position};
 use tokio::sync::watch;
 
 use super::deletions::Deletions;
 use super::scopes::{Changes, Scope, Scopes};
+use crate::sync::{read_lock, write_lock};
 use crate::topics::authority::Decided;
 
 /// Maximum number of recent commands retained for followers, along with their outcomes for waiting writers.
@@ -111,11 +112,11 @@ impl Contents {
 
 impl Replica {
     fn contents(&self) -> RwLockReadGuard<'_, Contents> {
-        self.0.contents.read().unwrap_or_else(PoisonError::into_inner)
+        read_lock(&self.0.contents)
     }
 
     fn contents_mut(&self) -> RwLockWriteGuard<'_, Contents> {
-        self.0.contents.write().unwrap_or_else(PoisonError::into_inner)
+        write_lock(&self.0.contents)
     }
 
     /// Applies commands in order, skipping those that were already applied.

@@ -1,9 +1,11 @@
 //! Notifications of changes to keys, prefixes and sessions.
 
 use std::collections::BTreeMap;
-use std::sync::{Mutex, MutexGuard, PoisonError};
+use std::sync::Mutex;
 
 use tokio::sync::watch;
+
+use crate::sync::lock;
 
 /// The keys that a watcher is interested in.
 #[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord)]
@@ -48,12 +50,8 @@ impl Index {
 }
 
 impl Scopes {
-    fn lock(&self) -> MutexGuard<'_, Index> {
-        self.0.lock().unwrap_or_else(PoisonError::into_inner)
-    }
-
     pub(super) fn subscribe(&self, scope: Scope) -> Changes {
-        let mut index = self.lock();
+        let mut index = lock(&self.0);
         if index.until_sweep == 0 {
             index.sweep();
         }
@@ -71,7 +69,7 @@ impl Scopes {
         if keys.is_empty() && !has_new_sessions {
             return;
         }
-        let index = self.lock();
+        let index = lock(&self.0);
         if has_new_sessions {
             index.sessions.send_replace(());
         }
@@ -92,7 +90,7 @@ impl Scopes {
     }
 
     pub(super) fn all_changed(&self) {
-        let index = self.lock();
+        let index = lock(&self.0);
         let watchers = index.prefixes.values().chain([&index.keys]);
         for sender in watchers.flat_map(Watchers::values).chain([&index.sessions]) {
             sender.send_replace(());
@@ -141,7 +139,7 @@ mod tests {
         for n in 0..1000 {
             drop(scopes.subscribe(key(&n.to_string())));
         }
-        assert!(scopes.lock().keys.len() <= 2 + SWEEP_INTERVAL_MIN);
+        assert!(lock(&scopes.0).keys.len() <= 2 + SWEEP_INTERVAL_MIN);
         scopes.changed(&["app/é", "db/1"], false);
         for (changes, scope, is_woken) in watchers {
             assert_eq!(changes.0.has_changed().unwrap(), is_woken, "{scope:?}");

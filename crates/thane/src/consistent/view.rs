@@ -1,7 +1,7 @@
 //! A member's view of the consistent keys: one replica for the life of the process, and the task that keeps it current.
 
 use std::pin::Pin;
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::sync::{Arc, Mutex, MutexGuard};
 use std::time::Duration;
 
 use bytes::Bytes;
@@ -12,6 +12,7 @@ use tokio::time::Instant;
 use super::Replica;
 use super::follower::{Action, Follower, Lane, Tickets};
 use crate::calls::CallError;
+use crate::sync::lock;
 
 /// The network operations that a [`View`] needs. The Raft simulation has its own implementation.
 pub trait Link: Send + Sync {
@@ -79,7 +80,7 @@ impl View {
     }
 
     fn follower(&self) -> MutexGuard<'_, Follower> {
-        self.0.follower.lock().unwrap_or_else(PoisonError::into_inner)
+        lock(&self.0.follower)
     }
 
     /// Returns the replica. It is incomplete while the view is loading.

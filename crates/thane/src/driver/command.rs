@@ -1,20 +1,20 @@
 //! Requests from node handles to the driver, and their responses.
 //!
-//! Any core input can be sent with [`Command::Tell`], so adding an input requires no change here.
+//! Any core input can be sent with [`Command::Submit`], so adding an input requires no change here.
 
 use thane_core::{Answer, CommandError, Input, LifeState, Measurements, Node as Core, OpId, Outcome, Time};
 use tokio::sync::oneshot;
 
+use super::query::{Asker, QueryReplies};
 use super::start::COMMANDS_MAX;
 use super::{Driver, IoCounters};
 use crate::addr::JoinTarget;
-use crate::query::{Asker, QueryReplies};
 use crate::snapshot::SnapshotWriter;
 
 /// A request from a node handle.
 pub(crate) enum Command {
     /// Pass an input to the core, and respond when the command is complete.
-    Tell {
+    Submit {
         input: Input,
         reply: Reply<Response>,
     },
@@ -77,7 +77,7 @@ impl Driver {
     pub(super) fn command(&mut self, command: Command) {
         let now: Time = self.now();
         match command {
-            Command::Tell { input, reply } => self.tell(now, input, reply),
+            Command::Submit { input, reply } => self.submit(now, input, reply),
             Command::SetSeeds { names, reply } => {
                 self.core.handle(now, Input::SeedsChanged { count: names.len() });
                 self.names.seeds = names;
@@ -106,7 +106,7 @@ impl Driver {
         }
     }
 
-    fn tell(&mut self, now: Time, input: Input, reply: Reply<Response>) {
+    fn submit(&mut self, now: Time, input: Input, reply: Reply<Response>) {
         let leaves: bool = matches!(input, Input::Leave);
         match self.core.handle(now, input) {
             Answer::Op(Ok(op)) => {
@@ -121,11 +121,11 @@ impl Driver {
                 self.askers.insert(query, asker);
                 answer(reply, Response::Replies(replies));
             }
-            said @ Answer::Identity(_) => {
-                self.identity.iter().for_each(|own| own.set_mode(self.core.identity_mode()));
-                answer(reply, Response::Answer(said));
+            result @ Answer::Identity(_) => {
+                self.admission.set_mode(self.core.identity_mode());
+                answer(reply, Response::Answer(result));
             }
-            said => answer(reply, Response::Answer(said)),
+            result => answer(reply, Response::Answer(result)),
         }
     }
 

@@ -7,11 +7,9 @@ use thane_core::identity::IdentityInput;
 use thane_core::{Input, QueryId, StreamFailure, StreamId};
 use tokio::net::TcpStream;
 
-use crate::layer::Kept;
-use crate::sockets::{self};
+use crate::sockets;
 use crate::streams::{StreamEvent, What};
 
-use super::outputs::Failure;
 use super::{Driver, EVENTS_AT_ONCE_MAX};
 
 /// Maximum number of packets processed between timer checks.
@@ -22,9 +20,9 @@ const STREAM_EVENTS_AT_ONCE_MAX: usize = 64;
 impl Driver {
     /// Processes pending packets. Returns true if there may be more.
     pub(super) fn receive_packets(&mut self) -> bool {
-        let told = self.told;
+        let published = self.published;
         for _ in 0..PACKETS_AT_ONCE_MAX {
-            if self.told - told >= EVENTS_AT_ONCE_MAX {
+            if self.published - published >= EVENTS_AT_ONCE_MAX {
                 return true;
             }
             if !self.receive_pause.is_over() {
@@ -35,8 +33,7 @@ impl Driver {
                 Ok((_bytes, from)) => {
                     self.receive_pause.clear();
                     let input = self.packet_input(sockets::canonical(from));
-                    self.core.handle(self.now(), input);
-                    self.drain();
+                    self.handle(input);
                 }
                 Err(error) if error.kind() == io::ErrorKind::WouldBlock => return false,
                 Err(error) => self.receive_failed(&error),
@@ -134,7 +131,7 @@ impl Driver {
     pub(super) fn dial_overflowed(&mut self, stream: StreamId, to: SocketAddr) {
         self.overflowed(to);
         let failure = StreamFailure::Other("too many streams are open".to_owned());
-        self.failures.others.push_back(Failure::Stream { stream, failure });
+        self.failures.others.push_back(Input::StreamFailed { stream, failure });
     }
 
     pub(super) fn forget_abandoned_queries(&mut self) {
@@ -146,10 +143,5 @@ impl Driver {
             self.core.handle(now, Input::CancelQuery(query));
         }
         self.drain();
-    }
-
-    /// Passes the result of persisting a record to the core.
-    pub(super) fn kept(&mut self, Kept { layer, record, result }: Kept) {
-        self.core.handle(self.now(), Input::Kept { layer, record, result });
     }
 }

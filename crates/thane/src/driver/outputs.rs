@@ -4,67 +4,50 @@ use std::collections::VecDeque;
 use std::io;
 use std::net::SocketAddr;
 
-use thane_core::{Input, Keyring, Output, QueryId, QueryReply, StreamFailure, StreamId};
+use thane_core::{Error, Input, Keyring, Output, QueryId, QueryReply, StreamFailure};
 use tokio::task::JoinError;
 
-use crate::addr::{self};
-use crate::events::Event;
-use crate::layer::{self, APPLICATIONS, Kept};
-use crate::log;
-use crate::node::Stopped;
-use crate::sockets::{self};
-use crate::streams::{self};
-
-use super::{Driver, Found};
+use super::events::Event;
+use super::{Driver, Found, Stopped};
+use crate::error::describe;
+use crate::layer::{self, APPLICATIONS};
+use crate::{addr, keyring_file, log, sockets};
 
 /// Maximum number of send or write failures reported to the core after one input.
 pub(super) const FAILURES_AT_ONCE_MAX: usize = 64;
-
-pub(super) enum Failure {
-    Send {
-        to: SocketAddr,
-        error: String,
-    },
-    Stream {
-        stream: StreamId,
-        failure: StreamFailure,
-    },
-    Keyring {
-        token: u64,
-        result: Result<(), String>,
-    },
-    /// A record could not be queued for storage.
-    Record(Kept),
-    /// The UDP socket is temporarily full.
-    SendsHeld,
-}
 
 /// Failures that have not been reported to the core yet.
 #[derive(Default)]
 pub(super) struct Failures {
     /// The UDP socket is temporarily full.
     pub(super) sends_held: bool,
-    pub(super) others: VecDeque<Failure>,
+    pub(super) others: VecDeque<Input>,
 }
 
 impl Failures {
-    /// Returns the next failure to report, given that `told` failures were already reported after this input.
+    /// Returns the next failure to report, given that `reported` failures were already reported after this input.
     ///
     /// A full socket is always reported, so that the core learns that it was full before it learns that it is writable
     /// again. Otherwise the core would wait forever. Other failures beyond the limit wait for the next input, because
     /// handling the core's outputs could keep failing indefinitely.
-    pub(super) fn next(&mut self, told: usize) -> Option<Failure> {
+    pub(super) fn next(&mut self, reported: usize) -> Option<Input> {
         if std::mem::take(&mut self.sends_held) {
-            return Some(Failure::SendsHeld);
+            return Some(Input::SendsHeld);
         }
-        if told < FAILURES_AT_ONCE_MAX { self.others.pop_front() } else { None }
+        if reported < FAILURES_AT_ONCE_MAX { self.others.pop_front() } else { None }
     }
 }
 
 impl Driver {
+    /// Passes an input to the core, and handles its outputs.
+    pub(super) fn handle(&mut self, input: Input) {
+        self.core.handle(self.now(), input);
+        self.drain();
+    }
+
     /// Handles all outputs of the core, and reports failures to it.
     pub(super) fn drain(&mut self) {
-        self.excluded.set(self.core.exclusion(), || self.now());
+        self.admission.set_exclusion(self.core.exclusion(), || self.now());
         self.do_outputs();
         if let Some(snapshot) = &mut self.snapshot {
             snapshot.catch_up(&self.core);
@@ -72,30 +55,12 @@ impl Driver {
     }
 
     fn do_outputs(&mut self) {
-        let mut told = 0;
-        loop {
+        for reported in 0.. {
             while let Some(output) = self.core.poll_output() {
                 self.perform(output);
             }
-            let now = self.now();
-            let failure = self.failures.next(told);
-            told += 1;
-            match failure {
-                Some(Failure::Send { to, error }) => {
-                    self.core.handle(now, Input::SendFailed { to, error });
-                }
-                Some(Failure::SendsHeld) => {
-                    self.core.handle(now, Input::SendsHeld);
-                }
-                Some(Failure::Stream { stream, failure }) => {
-                    self.core.handle(now, Input::StreamFailed { stream, failure });
-                }
-                Some(Failure::Keyring { token, result }) => {
-                    self.core.handle(now, Input::KeyringPersisted { token, result });
-                }
-                Some(Failure::Record(kept)) => self.kept(kept),
-                None => return,
-            }
+            let Some(failure) = self.failures.next(reported) else { return };
+            self.core.handle(self.now(), failure);
         }
     }
 
@@ -116,13 +81,13 @@ impl Driver {
                     self.io.streams_overflowed += 1;
                     self.streams.abort(stream);
                     let failure = StreamFailure::Other("too much data is waiting to be written".to_owned());
-                    self.failures.others.push_back(Failure::Stream { stream, failure });
+                    self.failures.others.push_back(Input::StreamFailed { stream, failure });
                 }
             }
             Output::Close { stream } => {
                 self.streams.close(stream);
                 self.failures.others.retain(
-                    |failure| !matches!(failure, Failure::Stream { stream: failed, .. } if *failed == stream),
+                    |failure| !matches!(failure, Input::StreamFailed { stream: failed, .. } if *failed == stream),
                 );
             }
             Output::Event(event) => self.event(event),
@@ -133,18 +98,18 @@ impl Driver {
             Output::Keep { layer, record, bytes } => {
                 let writer = if APPLICATIONS.contains(&layer) { &mut self.writer } else { &mut self.storage };
                 if let Err(refused) = writer.keep(layer, record, bytes) {
-                    self.failures.others.push_back(Failure::Record(refused));
+                    self.failures.others.push_back(refused.into());
                 }
             }
             Output::Told { layer, what } => {
-                if let Some(handle) = self.layers.get(layer) {
+                if let Some(handle) = self.layers.get(&layer) {
                     handle.notify(&what, &self.handles);
                 } else {
-                    self.told += 1;
+                    self.published += 1;
                     self.hub.publish(Event::Told(layer::Notification { layer, what }));
                 }
             }
-            Output::Notice(notice) => log::tell(&notice),
+            Output::Notice(notice) => log::emit(&notice),
             Output::Stop(reason) => self.must_stop = Some(Stopped::NameConflict(reason.to_string())),
             other => {
                 tracing::warn!(target: "thane::driver", kind = "unknown_output", "ignoring an unknown output: {other:?}");
@@ -166,14 +131,14 @@ impl Driver {
             Err(error) => {
                 self.io.send_errors += 1;
                 if self.failures.others.len() < FAILURES_AT_ONCE_MAX {
-                    self.failures.others.push_back(Failure::Send { to, error: streams::describe(&error) });
+                    self.failures.others.push_back(Input::SendFailed { to, error: describe(&error) });
                 }
             }
         }
     }
 
     fn event(&mut self, event: thane_core::Event) {
-        self.told += 1;
+        self.published += 1;
         if let Some(snapshot) = &mut self.snapshot {
             snapshot.event(&event);
         }
@@ -187,7 +152,7 @@ impl Driver {
 
     fn reply(&mut self, query: QueryId, reply: QueryReply) {
         if let Some(asker) = self.askers.get(&query)
-            && !asker.tell(reply)
+            && !asker.forward(reply)
         {
             self.askers.remove(&query);
         }
@@ -215,17 +180,16 @@ impl Driver {
         }
         let addrs = found.targets.iter().map(|target| target.addr).collect();
         self.found = found;
-        self.core.handle(self.now(), Input::SeedsLookedUp { addrs });
-        self.drain();
+        self.handle(Input::SeedsLookedUp { addrs });
     }
 
     fn persist_keyring(&mut self, token: u64, keyring: Keyring) {
-        let begun = match &self.keyring {
+        let queued = match &self.keyring {
             Some(writer) => writer.write(token, keyring),
-            None => Err("the node has no keyring file".to_owned()),
+            None => Err(Error::disabled("the node has no keyring file")),
         };
-        if begun.is_err() {
-            self.failures.others.push_back(Failure::Keyring { token, result: begun });
+        if queued.is_err() {
+            self.failures.others.push_back(keyring_file::persisted(token, queued));
         }
     }
 }

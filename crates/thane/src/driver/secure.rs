@@ -35,8 +35,7 @@ impl Driver {
         match arrival {
             Arrival::Plain(socket) => self.accept_plain(socket, from),
             Arrival::Failed(error) => {
-                self.core.handle(self.now(), Input::Identity(IdentityInput::HandshakeFailed { from, error }));
-                self.drain();
+                self.handle(Input::Identity(IdentityInput::HandshakeFailed { from, error }));
             }
             Arrival::Secure(_) if !self.streams.has_room() => self.overflowed(from),
             Arrival::Secure(secured) => {

@@ -1,70 +1,45 @@
 //! Starts the driver task, and supervises it.
 
 use std::collections::BTreeMap;
-use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::{Arc, OnceLock};
-use std::time::Duration;
 
-use thane_core::cells;
 use thane_core::identity::Mode;
-use thane_core::kv::View;
 use thane_core::{Input, Time};
-use thane_core::{calls, kv, services, topics};
 use tokio::runtime::Handle;
-use tokio::sync::{Notify, mpsc, watch};
+use tokio::sync::{Mutex, Notify, mpsc, watch};
 use tokio::task::JoinSet;
-use tokio::time::Instant;
 
-use super::layer_handles::LayerHandles;
-use crate::access;
-use crate::address_watch::AddressWatch;
-use crate::advertise;
-use crate::calls::PendingCalls;
-use crate::cells::Switchboard;
-use crate::consistent::Replicas;
-use crate::error::StartError;
-use crate::events::{Events, Hub};
-use crate::identity::Excluded;
-use crate::keyring_file::KeyringWriter;
-use crate::kv::Store;
-use crate::layer::{DiskWriter, Keep, Record};
-use crate::node::{Inner, Last, Node, Stopped, Turns};
-use crate::recorded_node::RecordedNode;
-use crate::secure::Secure;
-use crate::services::{Catalog, Directory};
-use crate::snapshot::{self, SnapshotWriter};
-use crate::sockets::Sockets;
-use crate::storage::{self, Begun, Storage};
-use crate::streams::Streams;
-use crate::topics::notifications::Notifier;
-use crate::topics::orderer::Orderer;
-
+use super::events::{Events, Hub};
 use super::outputs::Failures;
-use super::{Driver, Files, Found, IoCounters, Names, Pause};
+use super::{Driver, Files, Found, Inner, IoCounters, Last, Pause, Registry, Stopped, Transport};
+use crate::advertise;
+use crate::disk_writer::{DiskWriter, Keep};
+use crate::error::StartError;
+use crate::keyring_file::KeyringWriter;
+use crate::recorded_node::RecordedNode;
+use crate::secure::{Secure, Tls};
+use crate::snapshot::{self, SnapshotWriter};
+use crate::streams::Streams;
 
 /// Maximum size of a UDP payload.
 const PACKET_BYTES_MAX: usize = 65_535;
 /// Maximum number of commands queued for the driver. Additional callers wait.
 pub(super) const COMMANDS_MAX: usize = 64;
-/// Minimum interval between two writes of topic records.
-const STORAGE_GAP: Duration = Duration::from_millis(10);
 
-/// Starts a node on sockets that are already open.
-pub(crate) fn start(
-    begun: Begun,
-    sockets: Sockets,
-    address_watch: AddressWatch,
+/// Sets up a driver on sockets that are already open. Returns the state for its handles, a subscription to all its
+/// events, and the future that runs it. `storage` receives the records of Thane's own layers.
+pub(crate) fn prepare(
+    mut core: RecordedNode,
+    Transport { sockets, address_watch, names }: Transport,
+    tls: Option<Tls>,
     files: Files,
-    names: Names,
-) -> Result<(Node, Events), StartError> {
-    let start = Instant::now();
-    let Begun { mut core, view, shared, system, services, operator, keep, storage, identity } = begun;
+    storage: Option<Keep>,
+    Registry { start, admission, features, layers }: Registry,
+) -> Result<(Arc<Inner>, Events, impl Future<Output = ()> + Send), StartError> {
     let flush_max = core.config().tcp_timeout;
-    let writer = DiskWriter::start(keep)?;
+    let writer = DiskWriter::start(files.records)?;
     let snapshot = restore_snapshot(&mut core, files.snapshot)?;
-    let mut layers = LayerHandles::default();
-    let topics = layers.register(topics::NUMBER, Notifier::default()).subscribe(storage.is_some());
-    let storage = DiskWriter::start(storage.map(|storage| write_behind(storage, topics.is_awaited.clone())))?;
+    let storage = DiskWriter::start(storage)?;
     warn_of_openness(&core);
     let (commands_in, commands) = mpsc::channel(COMMANDS_MAX);
     let (stop_in, stop) = watch::channel(false);
@@ -72,15 +47,9 @@ pub(crate) fn start(
     let hub = Arc::new(Hub::default());
     let events = hub.subscribe();
     let last = Arc::new(OnceLock::new());
-    let mut store = |number, view: &View| Store {
-        view: view.clone(),
-        kept: layers.replica(number, view.clone(), View::close),
-        is_behind: Arc::clone(&storage.is_behind),
-    };
-    let excluded = Arc::<Excluded>::default();
-    let catalog = Catalog::new(services.clone(), system.clone(), start, Arc::clone(&excluded));
-    let node = Node::new(Inner {
+    let inner = Arc::new(Inner {
         name: core.config().name.clone(),
+        cell: core.config().cell.clone(),
         addresses: address_watch.subscribe(),
         networks: core.config().networks.clone(),
         start,
@@ -94,26 +63,11 @@ pub(crate) fn start(
         last: Arc::clone(&last),
         hub: Arc::clone(&hub),
         resolver: names.resolver.clone(),
-        turns: Turns::default(),
-        cell: core.config().cell.clone(),
-        store: store(kv::NUMBER, &view),
-        shared: store(kv::SHARED_NUMBER, &shared),
-        system: store(kv::SYSTEM_NUMBER, &system),
-        directory: Directory {
-            view: services.clone(),
-            catalog: catalog.clone(),
-            kept: layers.replica(services::NUMBER, services, services::View::close),
-        },
-        operator: operator
-            .map(|view| layers.register(thane_core::operator::NUMBER, access::Replica::new(view))),
-        identity: identity.as_ref().map(|(own, _)| Arc::clone(own)),
-        excluded: Arc::clone(&excluded),
-        prepared_queries: crate::services::prepared::Shared::default(),
-        topics,
-        calls: layers.register(calls::NUMBER, PendingCalls::default()),
-        switchboard: layers.register(cells::NUMBER, Switchboard::default()),
-        orderer: Orderer::default(),
-        replicas: Replicas::default(),
+        user_event_turn: Mutex::default(),
+        query_turn: Mutex::default(),
+        admission: Arc::clone(&admission),
+        is_disk_behind: Arc::clone(&storage.is_behind),
+        features,
         has_typed_errors: core.has_typed_errors(),
     });
     core.handle(Time::ZERO, Input::SeedsChanged { count: names.seeds.len() });
@@ -124,9 +78,8 @@ pub(crate) fn start(
         address_watch,
         packet: Vec::with_capacity(PACKET_BYTES_MAX),
         streams: Streams::new(flush_max),
-        identity: node.inner.identity.clone(),
-        excluded,
-        secure: identity.map(|(_, tls)| Box::new(Secure::new(tls, flush_max))),
+        admission,
+        secure: tls.map(|tls| Box::new(Secure::new(tls, flush_max))),
         commands,
         commands_in,
         stop,
@@ -139,35 +92,21 @@ pub(crate) fn start(
         writer,
         storage,
         layers,
-        handles: Arc::downgrade(&node.inner),
+        handles: Arc::downgrade(&inner),
         names,
         lookups: JoinSet::new(),
         found: Found::default(),
         failures: Failures::default(),
         sends_held: false,
         io: IoCounters::default(),
-        told: 0,
-        told_before_turn: 0,
+        published: 0,
+        published_before_turn: 0,
         measurements: None,
-        receive_pause: Pause::default(),
-        accept_pause: Pause::default(),
+        receive_pause: Pause::NONE,
+        accept_pause: Pause::NONE,
         must_stop: None,
     });
-    start_upkeep(&node, driver.core.config().services.then_some(catalog));
-    tokio::spawn(supervise(driver, Ending { hub, last, stopped: stopped_in }));
-    Ok((node, events))
-}
-
-/// Starts the background work of the node's handles.
-fn start_upkeep(node: &Node, catalog: Option<Catalog>) {
-    if let Some(catalog) = catalog {
-        // A node without seeds counts as loaded from the start, so put the restored records in the catalog now.
-        catalog.refresh();
-        tokio::spawn(catalog.follow());
-    }
-    if let Some(access) = node.access() {
-        access.serve_fleet();
-    }
+    Ok((inner, events, supervise(driver, Ending { hub, last, stopped: stopped_in })))
 }
 
 /// Passes the previous run's snapshot to the core, and starts the snapshot writer.
@@ -179,23 +118,6 @@ fn restore_snapshot(
     let restored = opened.restored(&core.config().name);
     core.handle(Time::ZERO, Input::Restore(restored));
     Ok(Some(opened.start()?))
-}
-
-/// Writes the records of Thane's own layers to the storage.
-fn write_behind(mut storage: Box<dyn Storage>, is_awaited: Arc<AtomicBool>) -> Keep {
-    let mut last = None;
-    Box::new(move |records: &[Record]| {
-        // Batch topic records into the next write, so that a busy topic does not monopolize the disk. Writes that a
-        // caller is waiting for are not delayed, which includes all those of the store and the services.
-        let is_awaited = is_awaited.swap(false, Ordering::Relaxed);
-        if !is_awaited && records.iter().all(|record| record.layer == topics::NUMBER) {
-            let since = last.map(|last: std::time::Instant| last.elapsed());
-            std::thread::sleep(since.map_or(Duration::ZERO, |since| STORAGE_GAP.saturating_sub(since)));
-        }
-        let result = storage::write(&mut *storage, records);
-        last = Some(std::time::Instant::now());
-        result
-    })
 }
 
 /// Warns about a public address without encryption, as Serf does. (memberlist: `memberlist.go`, `setAlive`.)

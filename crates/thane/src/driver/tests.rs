@@ -1,6 +1,6 @@
 use std::sync::atomic::{AtomicUsize, Ordering};
 
-use super::outputs::{FAILURES_AT_ONCE_MAX, Failure};
+use super::outputs::FAILURES_AT_ONCE_MAX;
 use super::start::supervise;
 use super::*;
 use crate::{Coalesce, CommandError, Node, Prune, Tags};
@@ -50,37 +50,38 @@ fn a_node_survives_its_runtime_as_a_stopped_one() {
 
 #[tokio::test(start_paused = true)]
 async fn pauses_grow_up_to_a_second_and_are_forgotten_after_a_success() {
-    let mut pause = Pause::default();
+    let mut pause = Pause::NONE;
     assert!(pause.is_over());
     let mut lengths = Vec::new();
     for _ in 0..10 {
         pause.begin();
         assert!(!pause.is_over());
-        lengths.push(pause.length.as_millis());
-        tokio::time::advance(pause.length).await;
+        let length = pause.until.unwrap() - Instant::now();
+        lengths.push(length.as_millis());
+        tokio::time::advance(length).await;
         assert!(pause.is_over());
     }
     assert_eq!(lengths, [5, 10, 20, 40, 80, 160, 320, 640, 1000, 1000]);
     pause.clear();
     pause.begin();
-    assert_eq!(pause.length, PAUSE_MIN);
+    assert_eq!(pause.until, Some(Instant::now() + Duration::from_millis(5)));
 }
 
 #[test]
 fn a_full_socket_is_reported_before_other_failures() {
     let mut failures = Failures::default();
-    let stream = |_| Failure::Keyring { token: 1, result: Ok(()) };
+    let stream = |_| Input::KeyringPersisted { token: 1, result: Ok(()) };
     failures.others.extend((0..2 * FAILURES_AT_ONCE_MAX).map(stream));
-    for told in 0..FAILURES_AT_ONCE_MAX {
-        assert!(matches!(failures.next(told), Some(Failure::Keyring { .. })));
+    for reported in 0..FAILURES_AT_ONCE_MAX {
+        assert!(matches!(failures.next(reported), Some(Input::KeyringPersisted { .. })));
     }
     assert!(failures.next(FAILURES_AT_ONCE_MAX).is_none(), "the rest waits for the next input");
     // The last reported failure made the core send, and the socket was full.
     failures.sends_held = true;
-    assert!(matches!(failures.next(FAILURES_AT_ONCE_MAX), Some(Failure::SendsHeld)));
+    assert!(matches!(failures.next(FAILURES_AT_ONCE_MAX), Some(Input::SendsHeld)));
     assert!(failures.next(FAILURES_AT_ONCE_MAX + 1).is_none(), "the failure is reported once");
     failures.sends_held = true;
-    assert!(matches!(failures.next(0), Some(Failure::SendsHeld)));
+    assert!(matches!(failures.next(0), Some(Input::SendsHeld)));
 }
 
 #[test]

@@ -1,6 +1,5 @@
 //! Exclusive use of a file: a process claims a file for as long as it runs, and a second process gets an error.
 
-use std::fmt;
 use std::fs::{self, File, OpenOptions, TryLockError};
 use std::io;
 use std::path::{Path, PathBuf};
@@ -9,7 +8,7 @@ use std::time::{Duration, Instant};
 use super::{target, with_suffix};
 
 /// How long to wait for a holder that may be exiting. A stopping node takes at most this long to flush its files.
-const PATIENCE: Duration = Duration::from_secs(5);
+const LOCK_TIMEOUT: Duration = Duration::from_secs(5);
 
 /// The interval between attempts to take the lock.
 const LOOK_INTERVAL: Duration = Duration::from_millis(50);
@@ -25,21 +24,13 @@ pub struct Claim {
 }
 
 /// Another process has claimed the file.
-#[derive(Debug, Clone, PartialEq, Eq)]
+#[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
+#[error("{path} is in use by another agent or node on this machine; give each its own file")]
 #[non_exhaustive]
 pub struct Taken {
     /// The path of the file.
     pub path: PathBuf,
 }
-
-impl fmt::Display for Taken {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        let path = self.path.display();
-        write!(f, "{path} is in use by another agent or node on this machine; give each its own file")
-    }
-}
-
-impl std::error::Error for Taken {}
 
 impl Claim {
     /// Claims a file, which need not exist yet. Blocks for up to five seconds while another process holds the claim.
@@ -58,7 +49,7 @@ impl Claim {
     /// # Ok::<(), thane::files::Taken>(())
     /// ```
     pub fn take(path: &Path) -> Result<Self, Taken> {
-        Self::take_within(path, PATIENCE)
+        Self::take_within(path, LOCK_TIMEOUT)
     }
 
     /// Like [`Claim::take`], but does not wait.
@@ -69,25 +60,25 @@ impl Claim {
         Self::take_within(path, Duration::ZERO)
     }
 
-    fn take_within(path: &Path, patience: Duration) -> Result<Self, Taken> {
-        let beside = with_suffix(&target(path), ".lock");
+    fn take_within(path: &Path, timeout: Duration) -> Result<Self, Taken> {
+        let lock_path = with_suffix(&target(path), ".lock");
         let begun = Instant::now();
         loop {
-            let locked = open(&beside).map_err(TryLockError::Error).and_then(|file| {
+            let locked = open(&lock_path).map_err(TryLockError::Error).and_then(|file| {
                 file.try_lock()?;
                 Ok(file)
             });
             match locked {
                 // The previous holder may have removed the file before we locked it. Such a lock would not exclude
                 // later processes.
-                Ok(file) if !is_at(&file, &beside) => {}
-                Ok(file) => return Ok(Self { lock: Some((beside, file)) }),
-                Err(TryLockError::WouldBlock) if begun.elapsed() >= patience => {
+                Ok(file) if !is_at(&file, &lock_path) => {}
+                Ok(file) => return Ok(Self { lock: Some((lock_path, file)) }),
+                Err(TryLockError::WouldBlock) if begun.elapsed() >= timeout => {
                     return Err(Taken { path: path.to_owned() });
                 }
                 Err(TryLockError::WouldBlock) => std::thread::sleep(LOOK_INTERVAL),
                 Err(TryLockError::Error(error)) => {
-                    tracing::debug!(target: "thane::driver", kind = "no_lock", %error, "cannot lock {}, so cannot check whether another node is using {}", beside.display(), path.display());
+                    tracing::debug!(target: "thane::driver", kind = "no_lock", %error, "cannot lock {}, so cannot check whether another node is using {}", lock_path.display(), path.display());
                     return Ok(Self { lock: None });
                 }
             }

@@ -7,9 +7,9 @@ use std::path::{Path, PathBuf};
 use thane_core::identity::{Identity, Mode, PublicKey};
 
 use super::token::{JoinToken, format_key, read_secret, write_secret};
-use crate::access::random;
 use crate::error::StartError;
 use crate::files;
+use crate::system::random;
 
 /// The prefix of the line that holds the identity. The encoding after the prefix is versioned.
 const PREFIX: &str = "thane-member-identity:";
@@ -63,11 +63,11 @@ impl Settings {
         token: &JoinToken,
         previous: Option<&Identity>,
     ) -> Result<Identity, StartError> {
-        let kept_path = self.set_aside_path(&token.id());
-        let kept = open(&kept_path)?
-            .filter(|kept| kept.credential().name() == name && kept.credential().token() == token.id());
-        let is_restored = kept.is_some();
-        let identity = kept.map_or_else(|| create(name, token), Ok)?;
+        let former_path = self.set_aside_path(&token.id());
+        let former = open(&former_path)?
+            .filter(|former| former.credential().name() == name && former.credential().token() == token.id());
+        let is_restored = former.is_some();
+        let identity = former.map_or_else(|| create(name, token), Ok)?;
         // A copy of another member's data directory must not leave that member's key behind.
         if let Some(previous) = previous.filter(|previous| previous.credential().name() == name) {
             let path = self.set_aside_path(&previous.credential().token());
@@ -85,8 +85,8 @@ impl Settings {
         if is_restored {
             // Delete the set-aside copy. Otherwise, removing the identity file would restore this key instead of
             // creating a new one.
-            fs::remove_file(&kept_path).map_err(|error| StartError::Identity {
-                problem: format!("cannot remove {}: {error}", kept_path.display()),
+            fs::remove_file(&former_path).map_err(|error| StartError::Identity {
+                problem: format!("cannot remove {}: {error}", former_path.display()),
             })?;
         }
         let verb = if is_restored { "restored" } else { "created" };
@@ -109,16 +109,16 @@ fn open(path: &Path) -> Result<Option<Identity>, StartError> {
     })
 }
 
-fn read(path: &Path) -> Result<Option<Identity>, String> {
+fn read(path: &Path) -> io::Result<Option<Identity>> {
     let mut bytes = Vec::new();
     match File::open(path).and_then(|file| file.take(FILE_BYTES_MAX).read_to_end(&mut bytes)) {
         Ok(_) => {}
         Err(error) if error.kind() == io::ErrorKind::NotFound => return Ok(None),
-        Err(error) => return Err(error.to_string()),
+        Err(error) => return Err(error),
     }
     let bytes = read_secret(&String::from_utf8_lossy(&bytes), PREFIX)
-        .ok_or("it is damaged, or is not an identity")?;
-    Identity::decode(&bytes).map(Some).map_err(|error| error.to_string())
+        .ok_or_else(|| io::Error::other("it is damaged, or is not an identity"))?;
+    Identity::decode(&bytes).map(Some).map_err(io::Error::other)
 }
 
 fn write(path: &Path, identity: &Identity) -> Result<(), StartError> {

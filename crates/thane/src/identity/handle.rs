@@ -1,7 +1,6 @@
-//! The handle to a node's identity, and the checks of roles.
+//! The handle to a node's identity.
 
 use std::sync::Arc;
-use std::sync::atomic::{AtomicBool, Ordering};
 
 use thane_core::identity::{
     Admitted, Credential, IdentityCounters, IdentityInput, IdentityReport, Mode, Role,
@@ -12,40 +11,22 @@ use crate::Error;
 use crate::driver::Response;
 use crate::node::Node;
 
-/// The state that a node's handles share about its identity.
-#[derive(Debug)]
-pub(crate) struct Own {
-    credential: Credential,
-    /// A copy of the core's mode, which the driver keeps current.
-    is_required: AtomicBool,
-}
-
-impl Own {
-    pub(crate) fn new(credential: Credential, mode: Mode) -> Self {
-        Self { credential, is_required: AtomicBool::new(mode == Mode::Required) }
-    }
-
-    pub(crate) fn set_mode(&self, mode: Mode) {
-        self.is_required.store(mode == Mode::Required, Ordering::Release);
-    }
-}
-
 /// A handle to the identities of a node and its cluster. Clones are cheap.
 #[derive(Debug, Clone)]
 pub struct Identities {
     node: Node,
-    own: Arc<Own>,
+    credential: Arc<Credential>,
 }
 
 impl Identities {
     /// This member's name, key, token and role.
     pub fn credential(&self) -> &Credential {
-        &self.own.credential
+        &self.credential
     }
 
     /// Returns [`Mode::Optional`] or [`Mode::Required`].
     pub fn mode(&self) -> Mode {
-        if self.own.is_required.load(Ordering::Acquire) { Mode::Required } else { Mode::Optional }
+        if self.node.inner.admission.requires_identities() { Mode::Required } else { Mode::Optional }
     }
 
     /// Switches between [`Mode::Optional`] and [`Mode::Required`].
@@ -53,7 +34,7 @@ impl Identities {
     /// # Errors
     /// For [`Mode::Off`], which requires a restart, or if the node has stopped.
     pub async fn set_mode(&self, mode: Mode) -> Result<(), Error> {
-        match self.node.tell(Input::Identity(IdentityInput::SetMode(mode))).await {
+        match self.node.submit(Input::Identity(IdentityInput::SetMode(mode))).await {
             Some(Response::Answer(Answer::Identity(result))) => result,
             Some(other) => Err(other.unexpected().into()),
             None => Err(CommandError::Stopped.into()),
@@ -83,47 +64,13 @@ impl Identities {
 
     /// Returns a member's role, or `None` unless it has a valid identity.
     pub async fn role_of(&self, member: &str) -> Option<Role> {
-        let member = member.to_owned();
-        self.node.read(move |core| core.role_of(&member)).await.flatten()
+        self.node.read_member(member, Core::role_of).await
     }
 }
 
 impl Node {
     /// The identities of the members, or `None` without [`Builder::identity`](crate::Builder::identity).
     pub fn identities(&self) -> Option<Identities> {
-        self.inner.identity.clone().map(|own| Identities { node: self.clone(), own })
-    }
-
-    /// This member's role, if it requires identities. Otherwise roles are not enforced.
-    pub(crate) fn enforced_role(&self) -> Option<Role> {
-        let own = self.inner.identity.as_ref().filter(|own| own.is_required.load(Ordering::Acquire))?;
-        Some(own.credential.grant().role())
-    }
-
-    /// Checks that this member may use consistent keys. The voters enforce this too, but the local error is immediate
-    /// and clearer.
-    pub(crate) fn ensure_may_lock(&self) -> Result<(), Error> {
-        match self.enforced_role() {
-            Some(role) if role < Role::Locks => Err(Error::denied(format!(
-                "{} has the role {role}, but consistent keys, sessions and locks require a join token with the role locks",
-                self.name()
-            ))),
-            _ => Ok(()),
-        }
-    }
-
-    /// Checks that a member may act as a voter. Every member may, unless this node requires identities.
-    ///
-    /// # Errors
-    /// `Denied` if the member has another role, and `Unreachable` if it is unknown or has no valid identity.
-    pub async fn ensure_may_vote(&self, member: &str) -> Result<(), Error> {
-        let Some(identities) = self.enforced_role().and_then(|_| self.identities()) else { return Ok(()) };
-        match identities.role_of(member).await {
-            Some(Role::Voter) => Ok(()),
-            Some(role) => Err(Error::denied(format!(
-                "{member} has the role {role}, but a voter requires a join token with the role voter"
-            ))),
-            None => Err(Error::unreachable(format!("no member named {member} has a valid identity"))),
-        }
+        Some(Identities { credential: self.inner.admission.credential.clone()?, node: self.clone() })
     }
 }

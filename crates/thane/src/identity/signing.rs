@@ -8,7 +8,8 @@ use thane_core::operator::{Record, kind};
 
 use super::JoinToken;
 use crate::Error;
-use crate::access::{OperatorKey, Snapshot, random, unix_ms};
+use crate::access::{OperatorKey, Snapshot};
+use crate::system::{random, unix_ms};
 
 /// Returns whether a record is about member identities, rather than about the API's policies and tokens.
 pub fn is_identity_record(record: &Record) -> bool {

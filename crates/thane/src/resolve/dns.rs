@@ -105,11 +105,7 @@ async fn either_family(name: &str, v4: impl Future<Output = Ips>, v6: impl Futur
 }
 
 /// Waits for the second address family. `grace` limits the wait if the first family returned addresses.
-async fn other_family(
-    name: &str,
-    grace: Option<Duration>,
-    other: impl Future<Output = Result<Vec<IpAddr>, Problem>>,
-) -> Result<Vec<IpAddr>, Problem> {
+async fn other_family(name: &str, grace: Option<Duration>, other: impl Future<Output = Ips>) -> Ips {
     let limit = grace.unwrap_or(LOOKUP_TIME_MAX);
     timeout(limit, other)
         .await
@@ -212,12 +208,8 @@ fn in_order(targets: &mut [Target], mut draw: impl FnMut(u32) -> u32) {
 }
 
 fn random(max: u32) -> u32 {
-    let mut bytes = [0; 4];
     // Without randomness, the first record is as good as any.
-    match getrandom::fill(&mut bytes) {
-        Ok(()) => ((u64::from(u32::from_le_bytes(bytes)) * (u64::from(max) + 1)) >> 32) as u32,
-        Err(_unavailable) => 0,
-    }
+    getrandom::u32().map_or(0, |drawn| ((u64::from(drawn) * (u64::from(max) + 1)) >> 32) as u32)
 }
 
 /// Tries each fully qualified form of a name, and returns the first response that has records for it. A search domain
@@ -253,7 +245,7 @@ async fn ask_all(
     kind: Kind,
 ) -> Result<(Answer, SocketAddr), Problem> {
     let order = servers.in_order();
-    let mut said: Vec<Option<Result<Answer, Problem>>> = order.iter().map(|_| None).collect();
+    let mut responses: Vec<Option<Result<Answer, Problem>>> = order.iter().map(|_| None).collect();
     let mut waiting = order.iter().copied().enumerate();
     let mut asked = JoinSet::new();
     let mut next_at = Instant::now();
@@ -261,8 +253,8 @@ async fn ask_all(
         if asked.is_empty() || Instant::now() >= next_at {
             match waiting.next() {
                 Some((at, server)) => {
-                    let (patience, question, name) = (servers.patience, question.clone(), name.to_owned());
-                    asked.spawn(async move { (at, ask(server, patience, &question, &name, kind).await) });
+                    let (time_limit, question, name) = (servers.timeout, question.clone(), name.to_owned());
+                    asked.spawn(async move { (at, ask(server, time_limit, &question, &name, kind).await) });
                     next_at = Instant::now() + HEAD_START;
                 }
                 None if asked.is_empty() => break,
@@ -275,40 +267,43 @@ async fn ask_all(
         // Only a bug cancels the task. Treat the server as unresponsive.
         let Ok((at, answer)) = ended else { continue };
         if matches!(answer, Err(Problem::Unanswered { .. })) {
-            servers.kept_waiting(order[at]);
+            servers.mark_slow(order[at]);
         }
         if answer.as_ref().is_err_and(Problem::is_the_servers) {
             next_at = next_at.min(Instant::now());
         }
-        said[at] = Some(answer);
-        if let Some(at) = believed(&said, kind) {
-            for (earlier, _silent) in said.iter().enumerate().take(at).filter(|(_, said)| said.is_none()) {
-                servers.kept_waiting(order[earlier]);
+        responses[at] = Some(answer);
+        if let Some(at) = believed(&responses, kind) {
+            for (earlier, _silent) in
+                responses.iter().enumerate().take(at).filter(|(_, response)| response.is_none())
+            {
+                servers.mark_slow(order[earlier]);
             }
-            return said
+            return responses
                 .swap_remove(at)
                 .unwrap_or_else(|| Ok(Answer::default()))
                 .map(|answer| (answer, order[at]));
         }
     }
-    let last = said.into_iter().flatten().filter_map(Result::err).next_back();
+    let last = responses.into_iter().flatten().filter_map(Result::err).next_back();
     Err(last.unwrap_or_else(|| Problem::SystemSilent { name: name.to_owned() }))
 }
 
 /// The index of the response to accept, among those received so far.
-fn believed(said: &[Option<Result<Answer, Problem>>], kind: Kind) -> Option<usize> {
-    let has = |said: &Option<Result<Answer, Problem>>| matches!(said, Some(Ok(answer)) if answer.has(kind));
-    let failed = |said: &Option<Result<Answer, Problem>>| matches!(said, Some(Err(problem)) if problem.is_the_servers());
-    said.iter().position(has).or_else(|| {
-        let first = said.iter().position(|said| !failed(said))?;
-        said[first].is_some().then_some(first)
+fn believed(responses: &[Option<Result<Answer, Problem>>], kind: Kind) -> Option<usize> {
+    let has =
+        |response: &Option<Result<Answer, Problem>>| matches!(response, Some(Ok(answer)) if answer.has(kind));
+    let failed = |response: &Option<Result<Answer, Problem>>| matches!(response, Some(Err(problem)) if problem.is_the_servers());
+    responses.iter().position(has).or_else(|| {
+        let first = responses.iter().position(|response| !failed(response))?;
+        responses[first].is_some().then_some(first)
     })
 }
 
 /// Queries one server.
 async fn ask(
     server: SocketAddr,
-    patience: Duration,
+    time_limit: Duration,
     question: &Name<Vec<u8>>,
     name: &str,
     kind: Kind,
@@ -317,9 +312,9 @@ async fn ask(
     let unanswered = |reason: String| Problem::Unanswered { name: name.clone(), server, kind, reason };
     let mut size = Some(PACKET_BYTES_MAX);
     let answer = loop {
-        let asked = timeout(patience, exchange(server, patience, question, kind.rtype(), size)).await;
+        let asked = timeout(time_limit, exchange(server, time_limit, question, kind.rtype(), size)).await;
         let answer = asked
-            .map_err(|_elapsed| unanswered(format!("timed out after {patience:?}")))?
+            .map_err(|_elapsed| unanswered(format!("timed out after {time_limit:?}")))?
             .map_err(|error| unanswered(error.to_string()))?;
         // Very old servers do not support EDNS.
         if answer.header().rcode() != Rcode::FORMERR || size.take().is_none() {
@@ -338,7 +333,7 @@ async fn ask(
 /// Sends a query over UDP, and falls back to TCP if the response is too long.
 async fn exchange(
     server: SocketAddr,
-    patience: Duration,
+    time_limit: Duration,
     question: &Name<Vec<u8>>,
     rtype: Rtype,
     size: Option<u16>,
@@ -350,11 +345,11 @@ async fn exchange(
     let request =
         RequestMessage::new(message.into_message()).map_err(|error| io::Error::other(error.to_string()))?;
     let mut packets = dgram::Config::new();
-    packets.set_read_timeout(patience / u32::from(TRIES));
+    packets.set_read_timeout(time_limit / u32::from(TRIES));
     packets.set_max_retries(TRIES - 1);
     packets.set_udp_payload_size(size);
     let mut streams = multi_stream::Config::default();
-    streams.set_response_timeout(patience);
+    streams.set_response_timeout(time_limit);
     let config = dgram_stream::Config::from_parts(packets, streams);
     let (connection, transport) =
         dgram_stream::Connection::with_config(UdpConnect::new(server), TcpConnect::new(server), config);
@@ -442,17 +437,17 @@ mod tests {
         let server = SocketAddr::from(([192, 0, 2, 1], 53));
         let has = || Some(Ok(Answer { ips: vec![server.ip()], ..Answer::default() }));
         let lacks = || Some(Ok(Answer::default()));
-        let nobody = || Some(Err(Problem::no_host("a", Some(server))));
+        let no_host = || Some(Err(Problem::no_host("a", Some(server))));
         let fails = || {
             let (name, reason) = ("a".to_owned(), "none".to_owned());
             Some(Err(Problem::Unanswered { name, server, kind: Kind::A, reason }))
         };
-        for (case, said, expected) in [
+        for (case, responses, expected) in [
             ("nothing yet", vec![None, None], None),
             ("the second server has the name", vec![None, has()], Some(1)),
-            ("the second server does not know the name", vec![None, nobody()], None),
-            ("the first server does not know it either", vec![nobody(), nobody()], Some(0)),
-            ("the first server fails", vec![fails(), nobody()], Some(1)),
+            ("the second server does not know the name", vec![None, no_host()], None),
+            ("the first server does not know it either", vec![no_host(), no_host()], Some(0)),
+            ("the first server fails", vec![fails(), no_host()], Some(1)),
             (
                 "the first server fails, and the third does not know the name",
                 vec![fails(), None, lacks()],
@@ -460,7 +455,7 @@ mod tests {
             ),
             ("all fail", vec![fails(), fails()], None),
         ] {
-            assert_eq!(believed(&said, Kind::A), expected, "{case}");
+            assert_eq!(believed(&responses, Kind::A), expected, "{case}");
         }
     }
 
@@ -490,14 +485,15 @@ mod tests {
 
     /// The result for a host whose addresses of each family arrive after this long; `None` for never.
     async fn found(v4_ms: Option<u64>, v6_ms: Option<u64>) -> Vec<&'static str> {
-        let told = |after_ms: Option<u64>, ip: &'static str| async move {
+        let resolved = |after_ms: Option<u64>, ip: &'static str| async move {
             match after_ms {
                 Some(after) => tokio::time::sleep(Duration::from_millis(after)).await,
                 None => std::future::pending().await,
             }
             Ok(vec![ip.parse::<IpAddr>().unwrap()])
         };
-        let ips = either_family("here.test", told(v4_ms, "192.0.2.1"), told(v6_ms, "2001:db8::1")).await;
+        let ips =
+            either_family("here.test", resolved(v4_ms, "192.0.2.1"), resolved(v6_ms, "2001:db8::1")).await;
         ips.unwrap().iter().map(|ip| if ip.is_ipv4() { "v4" } else { "v6" }).collect()
     }
 

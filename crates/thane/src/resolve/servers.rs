@@ -16,9 +16,9 @@ const SYSTEM_CONFIGURATION: &str = "/etc/resolv.conf";
 const SYSTEM_SERVERS_MAX: usize = 3;
 const SUFFIXES_MAX: usize = 32;
 /// The timeout for a configured server.
-const PATIENCE: Duration = Duration::from_secs(3);
+const SERVER_TIMEOUT: Duration = Duration::from_secs(3);
 /// Maximum timeout for a server, regardless of the system's configuration.
-const PATIENCE_MAX: Duration = Duration::from_secs(10);
+const SERVER_TIMEOUT_MAX: Duration = Duration::from_secs(10);
 
 /// DNS servers and the options for querying them.
 #[derive(Debug, Clone)]
@@ -27,7 +27,7 @@ pub(super) struct Servers {
     /// A bit for each server that was unresponsive during this lookup. Shared by all queries of the lookup.
     late: Arc<AtomicU32>,
     /// The timeout for each server.
-    pub(super) patience: Duration,
+    pub(super) timeout: Duration,
     /// The search domains for short names.
     suffixes: Vec<String>,
     /// A name with at least this many dots is tried as is before the search domains.
@@ -37,7 +37,7 @@ pub(super) struct Servers {
 impl Servers {
     /// Uses the given servers, without search domains.
     pub(super) fn named(addrs: Vec<SocketAddr>) -> Self {
-        Self { addrs, late: Arc::default(), patience: PATIENCE, suffixes: Vec::new(), dots_min: 0 }
+        Self { addrs, late: Arc::default(), timeout: SERVER_TIMEOUT, suffixes: Vec::new(), dots_min: 0 }
     }
 
     /// Uses the servers in the system's current configuration.
@@ -55,7 +55,7 @@ impl Servers {
         Self {
             addrs: conf.servers.iter().map(|server| server.addr).take(SYSTEM_SERVERS_MAX).collect(),
             late: Arc::default(),
-            patience: conf.options.timeout.clamp(Duration::from_secs(1), PATIENCE_MAX),
+            timeout: conf.options.timeout.clamp(Duration::from_secs(1), SERVER_TIMEOUT_MAX),
             suffixes: suffixes.take(SUFFIXES_MAX).map(ToString::to_string).collect(),
             dots_min: conf.options.ndots,
         }
@@ -71,7 +71,7 @@ impl Servers {
     }
 
     /// Marks a server as unresponsive for the rest of this lookup.
-    pub(super) fn kept_waiting(&self, server: SocketAddr) {
+    pub(super) fn mark_slow(&self, server: SocketAddr) {
         if let Some(at) = self.addrs.iter().position(|addr| *addr == server) {
             self.late.fetch_or(1 << at, Ordering::Relaxed);
         }
@@ -116,7 +116,7 @@ mod tests {
         let addrs: Vec<SocketAddr> = [1, 2, 3].map(|last| SocketAddr::from(([192, 0, 2, last], 53))).to_vec();
         let servers = Servers::named(addrs.clone());
         assert_eq!(servers.in_order(), addrs);
-        servers.clone().kept_waiting(addrs[0]);
+        servers.clone().mark_slow(addrs[0]);
         assert_eq!(servers.in_order(), [addrs[1], addrs[2], addrs[0]]);
     }
 
@@ -139,7 +139,7 @@ mod tests {
         conf.finalize();
         let servers = Servers::of(&conf);
         assert_eq!(servers.addrs, ["192.0.2.1:53".parse().unwrap()]);
-        assert_eq!(servers.patience, PATIENCE_MAX);
+        assert_eq!(servers.timeout, SERVER_TIMEOUT_MAX);
         assert_eq!(servers.full_names("_serf"), ["_serf.one.example", "_serf.two.example", "_serf"]);
         assert_eq!(servers.full_names("_a._b.c"), ["_a._b.c", "_a._b.c.one.example", "_a._b.c.two.example"]);
         assert_eq!(servers.full_names("_a._b.c."), ["_a._b.c"]);

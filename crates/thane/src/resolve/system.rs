@@ -7,13 +7,14 @@
 
 use std::collections::BTreeMap;
 use std::net::{SocketAddr, ToSocketAddrs as _};
-use std::sync::{Mutex, MutexGuard, PoisonError};
+use std::sync::{Mutex, MutexGuard};
 use std::thread;
 use std::time::{Duration, Instant};
 
 use tokio::sync::{Semaphore, watch};
 
 use super::{ADDRESSES_MAX, Problem};
+use crate::sync::lock;
 
 /// Maximum number of concurrent lookups in a process, including those that no caller is waiting for anymore.
 const THREADS_MAX: usize = 32;
@@ -31,18 +32,18 @@ type Answer = watch::Receiver<Option<(Instant, Found)>>;
 
 /// Resolves a host to at least one address, with port 0.
 pub(super) async fn look_up(host: &str) -> Found {
-    let begun = lock().get(host).filter(|answer| is_good(answer)).cloned();
+    let begun = lookups().get(host).filter(|answer| is_good(answer)).cloned();
     let mut answer = match begun {
         Some(answer) => answer,
         None => begin(host).await?,
     };
     let found = match answer.wait_for(Option::is_some).await {
-        Ok(told) => told.as_ref().map(|(_at, found)| found.clone()),
+        Ok(completed) => completed.as_ref().map(|(_at, found)| found.clone()),
         Err(_thread_gone) => None,
     };
     // Results are not cached: only concurrent callers share a lookup.
-    let mut lookups = lock();
-    if lookups.get(host).is_some_and(|kept| kept.same_channel(&answer)) {
+    let mut lookups = lookups();
+    if lookups.get(host).is_some_and(|current| current.same_channel(&answer)) {
         lookups.remove(host);
     }
     found.unwrap_or_else(|| {
@@ -61,18 +62,18 @@ fn is_good(answer: &Answer) -> bool {
 async fn begin(host: &str) -> Result<Answer, Problem> {
     let failed = |reason: String| Problem::System { name: host.to_owned(), reason };
     let permit = THREADS.acquire().await.map_err(|closed| failed(closed.to_string()))?;
-    let mut lookups = lock();
+    let mut lookups = lookups();
     // Another caller may have started the lookup in the meantime.
     if let Some(answer) = lookups.get(host).filter(|answer| is_good(answer)) {
         return Ok(answer.clone());
     }
     make_room(&mut lookups);
-    let (tell, answer) = watch::channel(None);
+    let (sender, answer) = watch::channel(None);
     let name = host.to_owned();
     let work = move || {
         let _permit = permit;
         let found = ask(&name);
-        tell.send_replace(Some((Instant::now(), found)));
+        sender.send_replace(Some((Instant::now(), found)));
     };
     thread::Builder::new()
         .name("lookup".to_owned())
@@ -85,9 +86,9 @@ async fn begin(host: &str) -> Result<Answer, Problem> {
 /// Evicts expired late results, and the oldest ones if there are too many.
 fn make_room(lookups: &mut BTreeMap<String, Answer>) {
     lookups.retain(|_host, answer| is_good(answer));
-    let told = |answer: &Answer| answer.borrow().as_ref().map(|(at, _found)| *at);
+    let completed = |answer: &Answer| answer.borrow().as_ref().map(|(at, _found)| *at);
     let mut late: Vec<(Instant, String)> =
-        lookups.iter().filter_map(|(host, answer)| Some((told(answer)?, host.clone()))).collect();
+        lookups.iter().filter_map(|(host, answer)| Some((completed(answer)?, host.clone()))).collect();
     late.sort_unstable();
     let surplus = (late.len() + 1).saturating_sub(LATE_ANSWERS_MAX);
     for (_at, host) in late.into_iter().take(surplus) {
@@ -110,33 +111,33 @@ fn ask(host: &str) -> Found {
 pub(super) async fn in_a_thread<T: Send + 'static>(
     work: impl FnOnce() -> T + Send + 'static,
 ) -> std::io::Result<T> {
-    let (tell, told) = tokio::sync::oneshot::channel();
+    let (sender, completed) = tokio::sync::oneshot::channel();
     // If the caller has stopped waiting, the result is dropped.
-    thread::Builder::new().name("lookup".to_owned()).spawn(move || drop(tell.send(work())))?;
-    told.await.map_err(std::io::Error::other)
+    thread::Builder::new().name("lookup".to_owned()).spawn(move || drop(sender.send(work())))?;
+    completed.await.map_err(std::io::Error::other)
 }
 
-fn lock() -> MutexGuard<'static, BTreeMap<String, Answer>> {
-    LOOKUPS.lock().unwrap_or_else(PoisonError::into_inner)
+fn lookups() -> MutexGuard<'static, BTreeMap<String, Answer>> {
+    lock(&LOOKUPS)
 }
 
 #[cfg(test)]
 mod tests {
     use super::*;
 
-    fn told(at: Instant, found: Found) -> Answer {
+    fn completed(at: Instant, found: Found) -> Answer {
         watch::channel(Some((at, found))).1
     }
 
     #[tokio::test]
     async fn a_late_address_is_taken_once_and_a_late_failure_never() {
         let addr: SocketAddr = "192.0.2.7:0".parse().unwrap();
-        let late = told(Instant::now(), Ok(vec![addr]));
-        lock().insert("late.invalid.".to_owned(), late);
+        let late = completed(Instant::now(), Ok(vec![addr]));
+        lookups().insert("late.invalid.".to_owned(), late);
         assert_eq!(look_up("late.invalid.").await, Ok(vec![addr]));
-        assert!(!lock().contains_key("late.invalid."));
-        let failure = told(Instant::now(), Err(Problem::no_host("localhost", None)));
-        lock().insert("localhost".to_owned(), failure);
+        assert!(!lookups().contains_key("late.invalid."));
+        let failure = completed(Instant::now(), Err(Problem::no_host("localhost", None)));
+        lookups().insert("localhost".to_owned(), failure);
         assert!(look_up("localhost").await.is_ok(), "the name is resolved again");
     }
 
@@ -147,7 +148,7 @@ mod tests {
         let mut lookups = BTreeMap::new();
         for number in 0..200_u64 {
             let at = now.checked_sub(Duration::from_millis(200 - number)).unwrap();
-            lookups.insert(format!("host-{number:03}"), told(at, Ok(vec![addr])));
+            lookups.insert(format!("host-{number:03}"), completed(at, Ok(vec![addr])));
         }
         make_room(&mut lookups);
         assert_eq!(lookups.len(), LATE_ANSWERS_MAX - 1);

@@ -11,7 +11,8 @@ use tokio::task::{AbortHandle, JoinSet};
 
 use super::greeting::{self, Greeting};
 use super::tls::{Tls, TlsSocket};
-use crate::streams::{describe, disable_nagle};
+use crate::error::describe;
+use crate::sockets::disable_nagle;
 
 /// Maximum number of unfinished handshakes. At this limit the oldest is closed, so that idle connections cannot keep
 /// members out.

@@ -8,7 +8,7 @@ mod slots;
 
 use std::collections::BTreeMap;
 use std::sync::atomic::{AtomicU64, Ordering};
-use std::sync::{Arc, Mutex, MutexGuard, OnceLock, PoisonError, RwLockReadGuard};
+use std::sync::{Arc, Mutex, MutexGuard, OnceLock, RwLockReadGuard};
 use std::time::Duration;
 
 use thane_core::services::View;
@@ -19,8 +19,9 @@ use self::feed::Feed;
 use self::index::Applied;
 pub use self::index::{Index, Instance, InstanceEvent, MEMBER_CHECK, Node};
 use self::slots::Slots;
-use crate::identity::Excluded;
-use crate::topics::now;
+use crate::driver::Admission;
+use crate::sync::lock;
+use crate::system::now;
 use crate::{Error, Freshness, Time, loading};
 
 /// Maximum number of events by which a subscriber can fall behind.
@@ -58,7 +59,7 @@ pub struct Catalog(Arc<Shared>);
 struct Shared {
     view: View,
     system: Feed,
-    excluded: Arc<Excluded>,
+    admission: Arc<Admission>,
     upkeep_needed: Notify,
     /// Time zero of the node's clock. `None` for a catalog without a node.
     start: Option<Instant>,
@@ -73,17 +74,17 @@ struct Shared {
 }
 
 impl Catalog {
-    pub(crate) fn new(
+    pub(super) fn new(
         view: View,
         system: thane_core::kv::View,
         start: Instant,
-        excluded: Arc<Excluded>,
+        admission: Arc<Admission>,
     ) -> Self {
         let index = Slots::new(Index::new(now()));
         Self(Arc::new(Shared {
             view,
             system: Feed::new(system),
-            excluded,
+            admission,
             start: Some(start),
             index,
             ..Shared::default()
@@ -93,9 +94,9 @@ impl Catalog {
     /// Returns whether the catalog is loading, current or stale, by the same rules as [`Kv::freshness`](crate::kv::Kv::freshness). This
     /// takes no lock.
     pub fn freshness(&self) -> Freshness {
-        let Shared { view, system, excluded, start, loads_applied, .. } = &*self.0;
+        let Shared { view, system, admission, start, loads_applied, .. } = &*self.0;
         let now = Time::from_start(start.map_or(Duration::ZERO, |start| start.elapsed()));
-        let freshness = excluded.limit(view.freshness(now), now);
+        let freshness = admission.limit(view.freshness(now), now);
         // The index follows the node's replica with a short delay.
         let is_applied = loads_applied.load(Ordering::Acquire) == view.loads();
         if is_applied && system.is_loaded() { freshness } else { Freshness::Loading }
@@ -166,7 +167,7 @@ impl Catalog {
     }
 
     fn waited_for(&self) -> MutexGuard<'_, BTreeMap<Subject, watch::Sender<u64>>> {
-        self.0.waited_for.lock().unwrap_or_else(PoisonError::into_inner)
+        lock(&self.0.waited_for)
     }
 
     /// Applies the node's changes to the index.

@@ -46,7 +46,7 @@ use super::{Check, Service, Services};
 use crate::kv::limits::EDITS_MAX;
 use crate::kv::{Edit, Entry, Value, WriteError};
 use crate::node::Node;
-use crate::topics::now;
+use crate::system::now;
 
 /// The prefix of external nodes, services and checks in the system store.
 pub const PREFIX: &str = "catalog/";
@@ -217,7 +217,7 @@ impl ExternalServices {
         let reaped_after = self.node().read(|core| core.config().reconnect_timeout).await;
         let removal_lease = reaped_after.unwrap_or_default().saturating_add(REMOVAL_MARGIN);
         // Each plan must see the previous plan's edits. We wait for the disk afterward, so that changes can share an fsync.
-        let turn = self.node().inner.turns.external_services.lock().await;
+        let turn = self.services.directory().external_turn.lock().await;
         catalog.refresh();
         let edits = {
             let index = catalog.read();

@@ -37,7 +37,7 @@ mod template;
 #[cfg(test)]
 mod tests;
 
-use std::sync::{Mutex, MutexGuard, OnceLock, PoisonError};
+use std::sync::{Mutex, MutexGuard, OnceLock};
 use std::time::Duration;
 
 pub use self::definition::{Definition, Failover, ServiceQuery, Template};
@@ -48,14 +48,15 @@ pub use self::fuzz::fuzz;
 use self::record::Stored;
 pub use self::remote::Fallback;
 use self::remote::Ranking;
-pub(crate) use self::remote::serve;
+pub(super) use self::remote::serve;
 use self::table::Table;
 use crate::Error;
 use crate::access::{Authorizer, Kind, Level, Need, Principal, TokenId};
 use crate::consistent::{ConsistentKv, Scope, SessionId};
 use crate::kv::{Action, Edit, Watch};
 use crate::node::Node;
-use crate::topics::now;
+use crate::sync::lock;
+use crate::system::now;
 
 /// The prefix of prepared queries in the system store.
 pub const PREFIX: &str = "query/";
@@ -120,7 +121,7 @@ impl Definition {
 
 /// The state that a node's handles share.
 #[derive(Debug, Default)]
-pub(crate) struct Shared {
+pub(super) struct Shared {
     table: Mutex<Table>,
     /// Held from the check for duplicate names until the write is in the store.
     turn: tokio::sync::Mutex<()>,
@@ -333,15 +334,15 @@ impl PreparedQueries {
     }
 
     fn shared(&self) -> &Shared {
-        &self.node.inner.prepared_queries
+        &self.node.feature::<super::Directory>().prepared_queries
     }
 
     /// Returns the table, with every change that the store has.
     fn table(&self) -> Result<MutexGuard<'_, Table>, Error> {
         let system = self.node.system();
         system.ensure_loaded()?;
-        let mut table = self.shared().table.lock().unwrap_or_else(PoisonError::into_inner);
-        table.refresh(&self.node.inner.system.view, now())?;
+        let mut table = lock(&self.shared().table);
+        table.refresh(system.view(), now())?;
         Ok(table)
     }
 }

@@ -208,25 +208,26 @@ async fn unwritten_data_is_kept_until_the_disk_has_space() {
         file: full,
         log: opened.log,
         bytes: 0,
-        trouble: None,
+        backoff: Backoff::new(FLUSH_INTERVAL, RETRY_MAX),
+        retry_at: None,
         compact_after: None,
-        unwritable_told: 0,
+        unwritable_logged: 0,
         measured: Measured::default(),
         _claim: opened.claim,
     };
     writer.log.record(alive("a"));
     writer.flush();
-    assert!(writer.trouble.is_some());
+    assert!(writer.retry_at.is_some());
     assert!(writer.log.is_dirty(), "the unwritten data is kept");
     // There is no retry until the backoff has elapsed.
-    writer.trouble.as_mut().unwrap().retry_at = Instant::now() + Duration::from_secs(3600);
+    writer.retry_at = Some(Instant::now() + Duration::from_secs(3600));
     writer.file = opened.file;
     writer.flush();
     assert_eq!(fs::read_to_string(&path).unwrap(), "");
-    writer.trouble.as_mut().unwrap().retry_at = Instant::now();
+    writer.retry_at = Some(Instant::now());
     writer.log.record(alive("b"));
     writer.flush();
-    assert!(writer.trouble.is_none());
+    assert!(writer.retry_at.is_none());
     drop(writer);
     assert_eq!(names(&path), ["a".into(), "b".into()]);
 }
@@ -472,7 +473,7 @@ mod killed {
     use std::net::SocketAddr;
 
     use super::*;
-    use crate::killed::{Victim, moments, orders, tell};
+    use crate::killed::{Victim, moments, orders, report_step};
 
     /// The number of members, which join, fail and leave in turn.
     const MEMBERS: u64 = 40;
@@ -527,7 +528,7 @@ mod killed {
             hand_over(record_of(step));
             hand_over(Record::Marks(Marks { event: step, ..Marks::default() }));
             if step % 100 == 0 {
-                tell(step);
+                report_step(step);
                 std::thread::sleep(Duration::from_millis(20));
             }
         }
@@ -559,11 +560,11 @@ mod killed {
                 }
                 std::thread::sleep(Duration::from_millis(7));
             }
-            let (said, end) = victim.kill();
-            let told = said.before(end, FLUSH_INTERVAL + SLACK + stall.max(last_look.elapsed()));
+            let (output, end) = victim.kill();
+            let reported = output.before(end, FLUSH_INTERVAL + SLACK + stall.max(last_look.elapsed()));
             let restored = open(path.clone(), false).unwrap().log.restored("");
             let event = restored.marks.event;
-            assert!(event >= seen && event >= told, "saved {event}; seen {seen}, told {told}");
+            assert!(event >= seen && event >= reported, "saved {event}; seen {seen}, told {reported}");
             seen = event;
             // The members may be a few lines ahead of the clock, which is written after them.
             let found: Known = restored

@@ -21,10 +21,11 @@ use thane_wire::{Error, ErrorKind, legacy_errors};
 #[doc(hidden)]
 pub use self::trailers::{Assurance, Hints, relay, relayed};
 use super::{Sender, unexpected};
+use crate::calls;
 use crate::node::Node;
 
 /// The service number of the first group. The other groups are numbered consecutively.
-pub const SERVICE: u8 = 1;
+pub const SERVICE: u8 = calls::AUTHORITY_SERVICE;
 
 /// The service number of a group.
 pub const fn service(group: u32) -> u8 {
@@ -32,12 +33,7 @@ pub const fn service(group: u32) -> u8 {
 }
 
 /// The service number with which the voters of the first group call each other.
-pub const RAFT_SERVICE: u8 = 16;
-
-/// Whether only voters provide this service.
-pub(crate) fn is_voter_service(service: u8) -> bool {
-    [SERVICE, RAFT_SERVICE].iter().any(|first| (*first..first + GROUPS_MAX as u8).contains(&service))
-}
+pub const RAFT_SERVICE: u8 = calls::RAFT_SERVICE;
 
 /// A batch of messages published to one topic.
 #[derive(Debug, Clone, PartialEq, Eq)]
@@ -288,6 +284,11 @@ impl Question {
 }
 
 impl Answer {
+    /// The response of a voter that cannot tell whether a write will be committed. It is not an encoded answer, and
+    /// every release treats a response that it cannot decode like a timeout.
+    #[doc(hidden)]
+    pub const UNKNOWN: Bytes = Bytes::new();
+
     /// Encodes the answer.
     pub fn encode(&self) -> Bytes {
         wire::encode(self).into()

@@ -1,11 +1,14 @@
 //! Generates `docs/reference/cli.md` from the same definitions as the manual pages, and checks that it is current.
 
+use std::cmp::Reverse;
 use std::fs;
 use std::path::Path;
 
+use thane_cli::Command;
+use thane_term::goflags::{FlagInfo, Width};
+
 use super::push;
-use crate::cli::{COMMANDS, Command};
-use crate::goflags::Width;
+use crate::cli::COMMANDS;
 
 const REGENERATE: &str = "THANE_BLESS=1 cargo test -p thane-agent --lib cli::man";
 
@@ -17,17 +20,44 @@ prints it as a manual page. For the agent's configuration files, see [Configurat
 `=`, as in `-coalesce=false`. A flag that is shown with `...` can be repeated.
 ";
 
+/// Minimum number of commands with an identical flag for that flag to be listed only once.
+const COMMON_MIN: usize = 8;
+
 fn reference() -> String {
     let mut page =
         format!("# Command line\n\n<!-- Generated. To update, run: {REGENERATE} -->\n\n{INTRODUCTION}");
     push_index(&mut page, COMMANDS);
+    let common = common_flags();
+    push(
+        &mut page,
+        "\n## Common flags\n\nEach command's section names the common flags that the command accepts.",
+    );
+    push_flags(&mut page, &common);
     for command in COMMANDS {
-        push_command(&mut page, "##", command);
+        push_command(&mut page, "##", command, &common);
         for subcommand in command.subcommands() {
-            push_command(&mut page, "###", subcommand);
+            push_command(&mut page, "###", subcommand, &common);
         }
     }
     page
+}
+
+/// Returns the flags that many commands share, the most frequent first.
+fn common_flags() -> Vec<FlagInfo> {
+    let commands = COMMANDS.iter().chain(COMMANDS.iter().flat_map(Command::subcommands));
+    let mut all: Vec<_> =
+        commands.flat_map(|command| (command.flags)().infos().collect::<Vec<_>>()).collect();
+    all.sort_by_key(|flag| (flag.name, flag.help_and_default.clone()));
+    let mut common: Vec<_> = all.chunk_by(|a, b| a == b).filter(|same| same.len() >= COMMON_MIN).collect();
+    common.sort_by_key(|same| Reverse(same.len()));
+    common.into_iter().map(|same| same[0].clone()).collect()
+}
+
+fn push_flags(page: &mut String, flags: &[FlagInfo]) {
+    push(page, "\n| Flag | Description |\n| --- | --- |");
+    for flag in flags {
+        push(page, &format!("| `{}` | {} |", flag.title, escaped(&flag.help_and_default).replace('\n', " ")));
+    }
 }
 
 /// Appends a table of commands that links to their sections.
@@ -37,30 +67,33 @@ fn push_index(page: &mut String, commands: &[Command]) {
         let name = (command.flags)().command();
         push(
             page,
-            &format!("| [`{name}`](#thane-{}) | {} |", name.replace(' ', "-"), escaped(command.synopsis)),
+            &format!("| [`{name}`](#thane-{}) | {} |", name.replace(' ', "-"), escaped(command.synopsis())),
         );
     }
 }
 
 /// Appends a command's section. `level` is the heading's Markdown prefix.
-fn push_command(page: &mut String, level: &str, command: &Command) {
+fn push_command(page: &mut String, level: &str, command: &Command, common: &[FlagInfo]) {
     let flags = (command.flags)();
     push(
         page,
         &format!("\n{level} thane {}\n\n```text\nthane {}\n```\n", flags.command(), flags.usage_line()),
     );
     page.push_str(&description(flags.about()));
-    for section in flags.sections() {
+    let shared = common.iter().filter(|flag| flags.infos().any(|own| own == **flag));
+    let shared: Vec<_> = shared.map(|flag| format!("`-{}`", flag.name)).collect();
+    if !shared.is_empty() {
+        push(page, &format!("\n[Common flags](#common-flags): {}", shared.join(", ")));
+    }
+    for mut section in flags.sections() {
+        section.flags.retain(|flag| !common.contains(flag));
+        if section.flags.is_empty() {
+            continue;
+        }
         if let Some(heading) = section.heading {
             push(page, &format!("\n{level}# {heading}"));
         }
-        push(page, "\n| Flag | Description |\n| --- | --- |");
-        for flag in section.flags {
-            push(
-                page,
-                &format!("| `{}` | {} |", flag.title, escaped(&flag.help_and_default).replace('\n', " ")),
-            );
-        }
+        push_flags(page, &section.flags);
     }
     if !command.subcommands().is_empty() {
         push_index(page, command.subcommands());

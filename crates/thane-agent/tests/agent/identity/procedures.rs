@@ -39,6 +39,8 @@ fn a_revocation_affects_only_the_revoked_member_and_new_machines_and_tells_both_
     for expected in ["Would revoke", "autoscaling", &stay, "can return: web-3\n", "stay readable: web-4\n"] {
         assert!(plan.contains(expected), "{expected}: {plan}");
     }
+    let plan = site.run(&first, "identity revoke -operator-key=@key -dry-run -keep-token web-2");
+    assert!(plan.contains("any earlier disk"), "{plan}");
     assert!(!site.run(&first, "identity list").contains("closed"));
     assert_eq!(entry(&first, "web-2")["identity"], "valid");
 
@@ -58,6 +60,7 @@ fn a_revocation_affects_only_the_revoked_member_and_new_machines_and_tells_both_
     for line in [
         "publish deploys lost",
         "topics create other",
+        "topics renew-key",
         "kv put color blue",
         "event deploy",
         "query uptime",
@@ -78,6 +81,11 @@ fn a_revocation_affects_only_the_revoked_member_and_new_machines_and_tells_both_
         );
     }
     assert!(site.run(&revoked, "kv status").contains("stale"));
+    for line in ["kv list", "services"] {
+        assert!(site.run(&revoked, line).contains("may be stale"), "{line}");
+    }
+    site.fails(&revoked, "kv get missing", "may be stale");
+    assert!(http(&address, "GET /v1/thane/kv/missing").to_lowercase().contains("x-thane-stale-ms: "));
     let read = http(&address, "GET /v1/kv/color").to_lowercase();
     assert!(read.contains("x-consul-lastcontact: ") && !read.contains("lastcontact: 0"), "{read}");
 }
@@ -95,15 +103,28 @@ fn a_rebuilt_cluster_keeps_its_members_when_the_backup_closes_their_token() {
     };
     let (mut first, mut second) = start();
     site.run(&first, "kv put color blue");
-    site.run(&first, &close);
+    let mut third = site.start("web-3", "web", Some(&first), "");
+    wait_for_member(&first, "web-3", "alive");
+    site.run(&first, "identity revoke -operator-key=@key web-3");
     site.run(&first, "backup save @all.backup");
-    for (agent, name) in [(&mut first, "web-1"), (&mut second, "web-2")] {
+    for (agent, name) in [(&mut first, "web-1"), (&mut second, "web-2"), (&mut third, "web-3")] {
         agent.kill();
         fs::remove_dir_all(site.path(name)).unwrap();
     }
 
-    let (first, second) = start();
+    let (mut first, second) = start();
     stop(second, "web-2", &first);
+    // After a restart, only the agent's own file tells it about the member that is down.
+    let roster = site.path("web-1/recent-members.json");
+    wait_until("a saved roster", || fs::read_to_string(&roster).is_ok_and(|text| text.contains("web-2")));
+    first.kill();
+    let first = site.start("web-1", "web", None, "");
+    let _third = site.start("web-3", "web", Some(&first), "");
+    wait_for_member(&first, "web-3", "alive");
+    site.fails(&first, "backup restore @all.backup", "an old join token: web-3.");
+    let plan = site.run(&first, "identity revoke -operator-key=@key -dry-run web-3");
+    assert!(plan.contains("These members stay: web-1, web-2\n"), "{plan}");
+    site.run(&first, "identity revoke -operator-key=@key -keep-token web-3");
     site.fails(&first, "backup restore @all.backup", "would shut out web-1, web-2");
     assert!(!site.run(&first, "kv list").contains("color"));
     site.run(&first, &close);
@@ -143,15 +164,22 @@ fn a_stolen_operator_key_is_replaced_while_the_cluster_keeps_its_quorum() {
     assert!(!validated.status.success() && String::from_utf8_lossy(&validated.stdout).contains(&old));
 
     trust(&[&old, &new]);
-    for agent in [&db, &web] {
-        site.run(agent, "reload");
-    }
+    site.run(&db, "reload");
+    site.fails(&db, "identity revoke -operator-key=@new.key thief", "would reject the change: web.");
+    site.fails(&db, "operator resign -operator-key=@new.key -ignore-member=web", "the change: thief.");
+    site.run(&web, "reload");
     stop(web, "web", &db);
-    site.run(&db, "identity revoke -operator-key=@new.key thief");
+    let revoked = site.run(&db, "identity revoke -operator-key=@new.key thief");
+    assert!(revoked.contains("another operator key is also in use"), "{revoked}");
     site.run(&db, "operator resign -operator-key=@new.key");
     trust(&[&new]);
     wait_until("a valid configuration", || site.offline("validate @db.json").status.success());
     site.run(&db, "reload");
+    trust(&[&old]);
+    assert!(
+        String::from_utf8_lossy(&site.offline("validate @db.json").stdout).contains("revocations depend on")
+    );
+    trust(&[&new]);
 
     let web = start("web", Some(&db));
     wait_for(&web, "lock job echo held", "held");

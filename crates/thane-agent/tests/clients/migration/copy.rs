@@ -133,12 +133,17 @@ fn a_second_run_catches_up_and_keeps_what_was_written_in_thane() {
         expect(&server.migrate(agent, &[&format!("-prefer={winner}")]), 0, &["Verified"]);
         expect(&server.migrate(agent, &[]), 0, &["keys 0 0 0"]);
         assert_eq!(api.value("both").unwrap(), winner);
-        expect(&server.migrate(agent, &["-overwrite"]), 0, &["the copy matches Consul."]);
+        expect(
+            &server.migrate(agent, &["-overwrite"]),
+            0,
+            &["differs from Consul in 1 item", "alone: \"own/new\"."],
+        );
         assert_eq!(
             ["own/changed", "own/deleted", "own/new"].map(|key| api.value(key).unwrap()),
             ["old", "old", "thane"]
         );
     }
+    a_restore_is_not_a_change_in_thane(&server, &voter, &targets[0].1, &folder);
     locks_do_not_move(&server, &voter, &targets[0].1);
 
     // An empty Consul at the same address must not make the copy look deleted.
@@ -155,6 +160,24 @@ fn a_second_run_catches_up_and_keeps_what_was_written_in_thane() {
     expect(&server.migrate(&voter, &[]), 0, &["keys 0 0 0 0 0 0"]);
     expect(&server.migrate(&voter, &[&format!("-from={}", voter.http())]), 1, &["runs Thane, not Consul"]);
     assert_eq!(targets[0].1.value("changed").unwrap(), "consul");
+}
+
+fn a_restore_is_not_a_change_in_thane(server: &Server, agent: &Agent, api: &Api, folder: &Folder) {
+    let file = folder.path().join("backup").display().to_string();
+    expect(&thane(&["backup", "save", &file], &agent.env()), 0, &[]);
+    server.api.ok("PUT", "kv/later", "consul");
+    expect(&server.migrate(agent, &[]), 0, &["keys 1 0 0"]);
+    expect(&thane(&["backup", "restore", &file], &agent.env()), 0, &[]);
+    expect(
+        &server.migrate(agent, &[]),
+        1,
+        &["\"later\": it differs from Consul's since a backup was restored"],
+    );
+    server.api.ok("DELETE", "kv/new", "");
+    expect(&server.migrate(agent, &["-forget", "-prefer=consul"]), 0, &["keys 1 0 1"]);
+    assert_eq!((api.value("later").as_deref(), api.value("new")), (Some("consul"), None));
+    api.ok("PUT", "kv/later", "thane");
+    expect(&server.migrate(agent, &[]), 0, &["keys 0 0 0"]);
 }
 
 fn locks_do_not_move(server: &Server, agent: &Agent, api: &Api) {

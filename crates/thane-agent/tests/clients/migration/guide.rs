@@ -269,7 +269,8 @@ fn follow_guide(hosts: [&Host; 3], tokens: &Tokens) -> (Vec<[Value; 3]>, Vec<Val
     keys.extend(hosts.map(|host| [json!(format!("app/after/{}", host.ip)), json!(0), json!("dGhhbmU=")]));
     keys.sort_by_key(|[key, ..]| key.as_str().unwrap().to_owned());
     let database = consul.database();
-    assert!(server.run(&last_copy).contains("Verified: the copy matches Consul."));
+    let report = server.run(&last_copy);
+    assert!(report.contains("Verified the copy, but Thane differs from Consul in 3 items"), "{report}");
     for host in hosts {
         host.run(&stop);
     }

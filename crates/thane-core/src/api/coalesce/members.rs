@@ -28,7 +28,7 @@ use crate::api::member::{Member, Status};
 pub(super) const HELD_MAX: usize = 1 << 16;
 /// Maximum number of members whose last delivered event is remembered. An evicted member's event may be delivered
 /// twice.
-pub(super) const TOLD_MAX: usize = 1 << 17;
+pub(super) const DELIVERED_MAX: usize = 1 << 17;
 
 /// Delayed membership events, and the last event delivered for each member.
 #[derive(Debug, Default)]
@@ -86,8 +86,8 @@ impl MemberStage {
         // Delayed events are older than the list.
         self.held.clear();
         let found: BTreeSet<&str> = members.iter().map(|member| &*member.name).collect();
-        let forgotten = self.delivered.values().filter(|told| !found.contains(&*told.member.name));
-        let forgotten: Vec<Member> = forgotten.map(|told| told.member.clone()).collect();
+        let forgotten = self.delivered.values().filter(|reported| !found.contains(&*reported.member.name));
+        let forgotten: Vec<Member> = forgotten.map(|reported| reported.member.clone()).collect();
         for member in forgotten {
             // Report a failure before the reap.
             self.hold(MemberEventKind::Failed, Change { member: member.clone(), cause: Cause::Missed });
@@ -95,17 +95,18 @@ impl MemberStage {
         }
         for member in members {
             let change = |member: &Member| Change { member: member.clone(), cause: Cause::Missed };
-            let told = self.delivered.get(&member.name);
+            let reported = self.delivered.get(&member.name);
             let kind = match member.status {
                 Status::Alive | Status::Leaving => MemberEventKind::Join,
                 // The join was never delivered, so no listener needs the departure.
-                Status::Left | Status::Failed if told.is_none() => continue,
+                Status::Left | Status::Failed if reported.is_none() => continue,
                 Status::Left => MemberEventKind::Leave,
                 Status::Failed => MemberEventKind::Failed,
             };
             // A member can only have moved if it was gone in between.
-            let moved = told.filter(|told| kind == MemberEventKind::Join && told.member.addr != member.addr);
-            if let Some(before) = moved.map(|told| change(&told.member)) {
+            let moved = reported
+                .filter(|reported| kind == MemberEventKind::Join && reported.member.addr != member.addr);
+            if let Some(before) = moved.map(|reported| change(&reported.member)) {
                 self.hold(MemberEventKind::Failed, before);
             }
             self.hold(kind, change(member));
@@ -121,7 +122,7 @@ impl MemberStage {
         for held in std::mem::take(&mut self.held).into_values() {
             self.compare(held, &mut news);
         }
-        while self.delivered.len() > TOLD_MAX {
+        while self.delivered.len() > DELIVERED_MAX {
             self.delivered.pop_first();
         }
         let joins = news.iter().filter(|(kind, _)| *kind == MemberEventKind::Join);
@@ -145,21 +146,22 @@ impl MemberStage {
         let Held { kind, change, went, came } = held;
         let name = change.member.name.clone();
         let before = self.delivered.remove(&name);
-        let was_there = before.as_ref().filter(|told| told.gone.is_none()).map(|told| &told.member);
+        let was_there =
+            before.as_ref().filter(|reported| reported.gone.is_none()).map(|reported| &reported.member);
         // A listener looks for a departed member under the address that was last reported.
-        let as_told = |mut change: Change| {
-            if let Some(told) = was_there {
-                change.member.addr = told.addr;
-                change.member.meta = told.meta.clone();
+        let as_reported = |mut change: Change| {
+            if let Some(reported) = was_there {
+                change.member.addr = reported.addr;
+                change.member.meta = reported.meta.clone();
             }
             change
         };
         let gone = match kind {
             MemberEventKind::Join | MemberEventKind::Update => {
                 let kind = match (was_there, went) {
-                    (Some(told), _) if is_same(told, &change.member) => None,
+                    (Some(reported), _) if is_same(reported, &change.member) => None,
                     (Some(_), Some((kind, went))) => {
-                        news.push((kind, as_told(went)));
+                        news.push((kind, as_reported(went)));
                         Some(MemberEventKind::Join)
                     }
                     (Some(_), None) => Some(MemberEventKind::Update),
@@ -171,18 +173,18 @@ impl MemberStage {
                 None
             }
             MemberEventKind::Leave | MemberEventKind::Failed => {
-                if before.as_ref().and_then(|told| told.gone) != Some(kind) {
-                    news.push((kind, as_told(change.clone())));
+                if before.as_ref().and_then(|reported| reported.gone) != Some(kind) {
+                    news.push((kind, as_reported(change.clone())));
                 }
                 Some(kind)
             }
             MemberEventKind::Reap => {
                 if let (Some(_), Some((kind, went))) = (was_there, went) {
-                    news.push((kind, as_told(went)));
+                    news.push((kind, as_reported(went)));
                 }
                 // A member that joined and was reaped within one window is not reported.
                 if before.is_some() || !came {
-                    news.push((kind, as_told(change)));
+                    news.push((kind, as_reported(change)));
                 }
                 return;
             }
@@ -196,7 +198,7 @@ impl MemberStage {
     }
 }
 
-/// Returns whether a listener that received `told` has an up-to-date view of `now`.
+/// Returns whether a listener that received `reported` has an up-to-date view of `now`.
 fn is_same(delivered: &Member, now: &Member) -> bool {
     delivered.addr == now.addr && delivered.meta == now.meta
 }

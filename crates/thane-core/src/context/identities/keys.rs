@@ -10,7 +10,7 @@ use crate::util::time::Time;
 
 /// Number of key pairs kept for one name. Each side sends with its newest pair, but the two sides may disagree on which
 /// pair is newest.
-const KEPT: usize = 3;
+const PAIRS_RETAINED: usize = 3;
 
 /// The keys from one handshake.
 #[derive(Debug)]
@@ -64,7 +64,7 @@ impl DatagramKeys {
     /// Returns the key pairs for this name that newer pairs have replaced.
     pub(crate) fn surplus(&self, name: &str) -> Vec<StreamId> {
         let confirmed = self.of(name).iter().rev().filter(|pair| pair.is_confirmed);
-        confirmed.skip(KEPT).map(|pair| pair.id).collect()
+        confirmed.skip(PAIRS_RETAINED).map(|pair| pair.id).collect()
     }
 
     pub(crate) fn of(&self, name: &str) -> &[KeyPair] {

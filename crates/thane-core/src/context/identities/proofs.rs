@@ -27,7 +27,7 @@ impl Identities {
 
     /// Checks the credential with which a member signed its announcement. Returns `None` if the announcement is
     /// unsigned.
-    pub(crate) fn standing(&self, name: &str) -> Option<Result<Role, Refusal>> {
+    pub(crate) fn announced_role(&self, name: &str) -> Option<Result<Role, Refusal>> {
         Some(self.directory.role(name, &self.proofs.get(name)?.admission))
     }
 }
@@ -39,7 +39,7 @@ impl Context {
 
     /// The role of a member whose announcement is signed with a valid credential.
     pub(crate) fn role_of(&self, name: &str) -> Option<Role> {
-        self.identities.as_ref()?.standing(name)?.ok()
+        self.identities.as_ref()?.announced_role(name)?.ok()
     }
 
     /// Returns whether a member's entry lacks the signature of the key with which that member authenticates. Digests do

@@ -47,7 +47,7 @@ pub(crate) struct Refusals {
     /// The reason for which this node's own records ban it.
     pub(crate) own_ban: Option<Refusal>,
     /// The latest refusal of this node, unless a member has shown since then that it admits the node.
-    pub(crate) standing: Option<LastRefusal>,
+    pub(crate) unresolved: Option<LastRefusal>,
     /// Oldest first.
     peers: VecDeque<RefusedPeer>,
 }
@@ -62,7 +62,8 @@ impl Refusals {
     /// result of a join to the wrong cluster, so it counts only while it is recent and the node has no live peer.
     pub(crate) fn exclusion(&self, now: Time, live_peers: usize) -> Option<Exclusion> {
         let counts = |it: &LastRefusal| is_ban(it.reason) || live_peers == 0 && now.since(it.at) < MEMORY;
-        let by_peer = self.standing.filter(counts).map(|it| Exclusion { reason: it.reason, by: Some(it.by) });
+        let by_peer =
+            self.unresolved.filter(counts).map(|it| Exclusion { reason: it.reason, by: Some(it.by) });
         self.own_ban.map(|reason| Exclusion { reason, by: None }).or(by_peer)
     }
 
@@ -100,8 +101,8 @@ mod tests {
             (Refusal::UntrustedOperator, soon, 1, false),
             (Refusal::OtherLabel, late, 0, false),
         ] {
-            let standing = Some(LastRefusal { by: PEER, at: Time::ZERO, reason });
-            let exclusion = Refusals { standing, ..Refusals::default() }.exclusion(now, live_peers);
+            let unresolved = Some(LastRefusal { by: PEER, at: Time::ZERO, reason });
+            let exclusion = Refusals { unresolved, ..Refusals::default() }.exclusion(now, live_peers);
             assert_eq!(exclusion.is_some(), expected, "{reason:?} with {live_peers} peers at {now:?}");
         }
     }

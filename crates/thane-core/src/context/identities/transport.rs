@@ -215,7 +215,7 @@ impl Context {
         if waiting.len() >= HANDSHAKES_MAX || waiting.contains_key(&(name.clone(), to)) {
             return;
         }
-        let stream = Some(self.dial(to, Receiver::Named(name), Purpose::Handshake, self.config.tcp_timeout));
+        let stream = Some(self.dial(to, Receiver::Named(name), Purpose::Handshake));
         if let Some(identities) = &mut self.identities {
             identities
                 .waiting

@@ -2,6 +2,7 @@
 //! proves its name with a signature, for which the topics layer holds the keys.
 
 use bytes::Bytes;
+use thane_wire::Error;
 
 use crate::api::output::StreamId;
 use crate::layer::LayerContext;
@@ -30,20 +31,20 @@ pub(super) fn check_caller(
     stream: StreamId,
     by: &str,
     proof: &[u8],
-) -> Result<(), String> {
+) -> Result<(), Error> {
     let own = cx.own_name();
     let Some(id) = cx.cx.table.find(by) else {
-        return Err(format!("{own} does not know the member {by:?} yet"));
+        return Err(Error::denied(format!("{own} does not know the member {by:?} yet")));
     };
     if id == cx.cx.own {
-        return Err(format!("{by:?} is the name of the member that was called"));
+        return Err(Error::denied(format!("{by:?} is the name of the member that was called")));
     }
     let is_authenticated = cx.authenticated_sender() == Some(by);
     if proof.is_empty() {
         // Trust members whose release does not support proofs.
         let can_prove = cx.cx.table[id].abilities.has(Capabilities::SIGNED_CALLS);
         return if can_prove && !is_authenticated {
-            Err(format!("{own} received no proof that the caller is {by}"))
+            Err(Error::denied(format!("{own} received no proof that the caller is {by}")))
         } else {
             Ok(())
         };
@@ -56,11 +57,11 @@ pub(super) fn check_caller(
         // A member that was reinstalled has a new key. Accept the key unless the call comes from another member's
         // address.
         Some(Reply::Caller(Caller::Doubted)) if !is_elsewhere(cx, stream, id) => Ok(()),
-        Some(Reply::Caller(Caller::Doubted)) => Err(format!(
+        Some(Reply::Caller(Caller::Doubted)) => Err(Error::denied(format!(
             "{own} does not trust the key of {by}, and the call came from another member's address; if {by} was \
              reinstalled, run 'thane topics trust {by}' on {own}"
-        )),
-        _ => Err(format!("{own} received a call that falsely claims to be from {by}")),
+        ))),
+        _ => Err(Error::denied(format!("{own} received a call that falsely claims to be from {by}"))),
     }
 }
 
@@ -84,7 +85,7 @@ fn ask_topics(cx: &mut LayerContext<'_>, request: Request) -> Option<Reply> {
 /// Returns whether a stream comes from another member's address instead of the caller's. An unknown address is
 /// acceptable, since a caller behind NAT can come from anywhere.
 fn is_elsewhere(cx: &LayerContext<'_>, stream: StreamId, id: MemberId) -> bool {
-    let peer = cx.cx.streams.get(&stream).map(|open| open.peer().ip().to_canonical());
+    let peer = cx.cx.streams.get(&stream).map(|open| open.peer.ip().to_canonical());
     let Some(from) = peer else { return true };
     let is_at = |entry: &Entry| entry.addr().ip() == from || entry.reached_at().ip() == from;
     // A process on the same machine may call from any of its addresses.

@@ -63,6 +63,6 @@ impl Attempts {
         (self.last, self.count) = (Some(cx.now), self.count.wrapping_add(1));
         // The name is checked first, because the address may belong to a different cluster by now.
         let purpose = Purpose::Ask { seq: cx.next_seq(), target, op: None };
-        cx.dial(to, Receiver::Member(id), purpose, cx.config.tcp_timeout);
+        cx.dial(to, Receiver::Member(id), purpose);
     }
 }

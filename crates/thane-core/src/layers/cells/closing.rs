@@ -5,7 +5,7 @@ use std::time::Duration;
 
 use super::directory::{Directory, Listing};
 use super::{Cells, directory, set_timer, store, timer};
-use crate::api::notice::{Level, Subsystem};
+use crate::api::notice::Level;
 use crate::layer::LayerContext;
 use crate::util::time::Time;
 
@@ -34,7 +34,7 @@ impl Cells {
             store(cx, |kv, cx| kv.delete(cx, &key));
             if self.closing.deadline.is_none() {
                 self.closing.deadline = Some(cx.now() + TIME_MAX);
-                cx.notice(Level::Info, Subsystem::Serf, "cell_closed", || {
+                cx.notice(Level::Info, "cell_closed", || {
                     format!("all members of cell {} have left; removing it from the directory", self.own.name)
                 });
             }

@@ -14,7 +14,7 @@ use super::directory::Summary;
 use super::messages::{Intent, Message};
 use super::placement::heal;
 use super::{Cells, STREAMS_MAX, directory, jitter, set_timer, store, timer};
-use crate::api::notice::{Level, Subsystem};
+use crate::api::notice::Level;
 use crate::api::output::StreamId;
 use crate::layer::LayerContext;
 use crate::layers::kv::{self, Digests};
@@ -160,7 +160,7 @@ impl Cells {
                 store(cx, |kv, cx| kv.caught_up(cx, &cell));
             }
             (_, Some(Message::Refused(reason))) => {
-                cx.notice(Level::Info, Subsystem::Serf, "cell_refuses", || {
+                cx.notice(Level::Info, "cell_refuses", || {
                     format!("a contact in another cell refused to compare shared keys: {reason:.200}")
                 });
             }

@@ -13,7 +13,7 @@ use super::messages::{CallError, Intent, Message, Notification, PING, Pong, Requ
 use super::outbound::{Caller, Delivery};
 use super::quota::{CALLS_MAX, Quota};
 use super::{BODY_BYTES_MAX, Cells, RESPONSE_BYTES_MAX, STREAMS_MAX, directory, set_timer, timer};
-use crate::api::notice::{Level, Subsystem};
+use crate::api::notice::Level;
 use crate::api::output::StreamId;
 use crate::layer::LayerContext;
 use crate::trust::grant::Role;
@@ -96,6 +96,13 @@ impl Inbound {
         self.clients.get_mut(&stream)?.link.as_mut()
     }
 
+    /// A call that awaits its answer, and the link that it arrived on, if any.
+    fn unanswered(&mut self, id: u64) -> Option<(&mut Served, Option<&mut Link>)> {
+        let served = self.calls.get_mut(&id).filter(|served| served.stage != Stage::Answered)?;
+        let link = self.clients.get_mut(&served.stream).and_then(|client| client.link.as_mut());
+        Some((served, link))
+    }
+
     fn remove_call(&mut self, id: u64) -> Option<Served> {
         let served = self.calls.remove(&id)?;
         self.quota.release(served.service);
@@ -148,7 +155,7 @@ fn close_with(cx: &mut LayerContext<'_>, stream: StreamId, last: &Message) {
 
 fn report_refusal(cx: &mut LayerContext<'_>, what: &str, reason: &str) {
     cx.counters().cell_streams_refused += 1;
-    cx.notice(Level::Info, Subsystem::Serf, "cell_stream_refused", || format!("refused {what}: {reason}"));
+    cx.notice(Level::Info, "cell_stream_refused", || format!("refused {what}: {reason}"));
 }
 
 fn shortened(error: CallError) -> CallError {
@@ -229,7 +236,7 @@ impl Cells {
         let links =
             idle.filter_map(|(stream, client)| Some((client.idle_from, *stream, client.link.as_mut()?)));
         let Some((_, stream, link)) = links.min_by_key(|(idle_from, ..)| *idle_from) else { return false };
-        link.send(Frame::Goodbye);
+        link.send(Frame::Shutdown);
         while let Some(message) = link.poll(cx.now(), &mut Vec::new()) {
             _ = cx.answer(stream, &message);
         }
@@ -253,7 +260,7 @@ impl Cells {
             self.inbound.keep_alive_later(cx);
             (None, Message::Ready)
         } else {
-            cx.set_patience(stream, SILENCE_MAX);
+            cx.set_idle_timeout(stream, SILENCE_MAX);
             let first = first_sequence(cx);
             (Some(Link::new(offer, first)), Message::Linked { first })
         };
@@ -419,12 +426,8 @@ impl Cells {
 
     /// Queues a part of a response.
     pub(super) fn answer_part(&mut self, cx: &mut LayerContext<'_>, id: u64, part: Bytes) {
-        let Some(served) = self.inbound.calls.get_mut(&id).filter(|served| served.stage != Stage::Answered)
-        else {
-            return;
-        };
+        let Some((served, link)) = self.inbound.unanswered(id) else { return };
         let (stage, bytes) = (served.stage, part.len());
-        let link = self.inbound.clients.get_mut(&served.stream).and_then(|client| client.link.as_mut());
         served.size += bytes;
         match (check_size(served.size, link.is_some()), link) {
             (Err(too_large), _) => {
@@ -444,13 +447,9 @@ impl Cells {
 
     /// Ends a call with the last part of its response, or with an error.
     pub(super) fn answer(&mut self, cx: &mut LayerContext<'_>, id: u64, answer: Result<Bytes, CallError>) {
-        let Some(served) = self.inbound.calls.get_mut(&id).filter(|served| served.stage != Stage::Answered)
-        else {
-            return;
-        };
+        let Some((served, link)) = self.inbound.unanswered(id) else { return };
         served.stage = Stage::Answered;
         let stream = served.stream;
-        let link = self.inbound.clients.get_mut(&stream).and_then(|client| client.link.as_mut());
         let answer = answer
             .map_err(shortened)
             .and_then(|last| check_size(served.size + last.len(), link.is_some()).map(|()| last));

@@ -38,7 +38,7 @@ const BURST_BYTES_MAX: usize = 128 << 10;
 const BURST_PAUSE: Duration = Duration::from_millis(1);
 
 /// One end of a link.
-#[derive(Debug)]
+#[derive(Debug, Default)]
 pub(super) struct Link {
     /// The sequence numbers of the next message in each direction. Messages are encrypted one by one, so these numbers
     /// are the only way to detect a message that was dropped, reordered or replayed.
@@ -95,17 +95,7 @@ impl Body {
 impl Link {
     /// Each end chooses the first sequence number that it expects, so messages from an earlier link are useless.
     pub(super) fn new(first_sent: u64, first_received: u64) -> Self {
-        Self {
-            next_sent: first_sent,
-            next_received: first_received,
-            urgent: VecDeque::new(),
-            bodies: BTreeMap::new(),
-            ready: Rotation::default(),
-            is_turn_of_newest: false,
-            window: Window::default(),
-            received: 0,
-            acknowledged: 0,
-        }
+        Self { next_sent: first_sent, next_received: first_received, ..Self::default() }
     }
 
     /// Queues a frame ahead of all bodies.

@@ -297,8 +297,8 @@ impl Notification {
     ///
     /// # Errors
     /// Fails if the bytes came from another layer.
-    pub fn decode(told: &Bytes) -> Result<Self, DecodeError> {
-        wire::decode(told)
+    pub fn decode(encoded: &Bytes) -> Result<Self, DecodeError> {
+        wire::decode(encoded)
     }
 
     /// Like [`Notification::decode`], but also returns the lowest role among the caller and its gateway in
@@ -306,8 +306,8 @@ impl Notification {
     ///
     /// # Errors
     /// Fails if the bytes came from another layer.
-    pub fn decode_with_role(told: &Bytes) -> Result<(Self, Option<Role>), DecodeError> {
-        Role::after(told)
+    pub fn decode_with_role(encoded: &Bytes) -> Result<(Self, Option<Role>), DecodeError> {
+        Role::after(encoded)
     }
 }
 
@@ -316,8 +316,8 @@ impl Transfer {
     ///
     /// # Errors
     /// Fails if the bytes are a [`Notification`], or came from another layer.
-    pub fn decode(told: &Bytes) -> Result<Self, DecodeError> {
-        wire::decode(told)
+    pub fn decode(encoded: &Bytes) -> Result<Self, DecodeError> {
+        wire::decode(encoded)
     }
 }
 

@@ -12,9 +12,10 @@ use super::directory::{CONTACTS_MAX, Directory, LEASE, Listing, RENEW_AFTER, Sum
 use super::messages::Intent;
 use super::roster::Roster;
 use super::{CELLS_MAX, Cells, directory, jitter, set_timer, store, timer};
-use crate::api::notice::{Level, Subsystem};
+use crate::api::notice::Level;
 use crate::context::fleet::History;
 use crate::layer::LayerContext;
+use crate::util::formulas::backoff;
 use crate::util::time::Time;
 
 /// Membership changes within this time are reviewed together.
@@ -22,7 +23,7 @@ const REVIEW_DELAY: Duration = Duration::from_millis(400);
 /// Mean time that a newcomer waits for another member to create the cell.
 const FOUNDING_WAIT: Duration = Duration::from_secs(2);
 /// Maximum time that a newcomer waits for the directory, and for unresponsive contacts.
-const PATIENCE: Duration = Duration::from_secs(12);
+const SETTLE_TIMEOUT: Duration = Duration::from_secs(12);
 /// Interval at which a newcomer that is still alone requests its cell's summary again.
 const LOOK_UP_PERIOD: Duration = Duration::from_secs(1);
 /// Backoff between summaries, since each summary is replicated to every member of the fleet.
@@ -102,7 +103,7 @@ impl Placement {
 /// A newcomer skips the events that the cell had before it arrived. A part of the cell that is found later may have
 /// accepted events while the newcomer was running, so that part's events are delivered.
 pub(super) fn heal(cx: &mut LayerContext<'_>, summary: &Summary) {
-    let missing = summary.contacts.iter().filter(|contact| !cx.is_present(contact));
+    let missing = summary.contacts.iter().filter(|contact| !cx.is_live(&contact.name));
     let missing = missing.cloned().collect();
     let history = if cx.fleet().has_looked_up_cell { History::Deliver } else { History::Skip };
     cx.join(missing, history);
@@ -116,7 +117,7 @@ impl Cells {
         if self.placement.is_placed() {
             if directory(cx).len() < 2 {
                 // The seeds responded late. Until their directory arrives, "all cells" would mean only this one.
-                self.placement.stage = Stage::Settling(cx.now() + PATIENCE);
+                self.placement.stage = Stage::Settling(cx.now() + SETTLE_TIMEOUT);
                 cx.fleet().is_placed = false;
                 self.placement.review_soon(cx);
             }
@@ -206,7 +207,7 @@ impl Cells {
                 if let Some(seed) = self.placement.seed {
                     self.compare_with_seed(cx, seed);
                 }
-                Stage::Settling(now + PATIENCE)
+                Stage::Settling(now + SETTLE_TIMEOUT)
             }
             Stage::Settling(until) if now >= until || !is_busy && (has_caught_up || !has_replicas) => {
                 Stage::Placed
@@ -237,12 +238,12 @@ impl Cells {
             // This member's last summary was overwritten by a writer that it cannot reach.
             let is_rivals = *age < since_written
                 && since_written < 2 * YIELD
-                && listed.contacts.iter().all(|contact| !cx.is_present(contact));
+                && listed.contacts.iter().all(|contact| !cx.is_live(&contact.name));
             if is_rivals && listed.live >= summary.live && *age < YIELD {
                 return YIELD.saturating_sub(*age);
             }
         } else if directory(cx).len() >= CELLS_MAX {
-            cx.notice(Level::Error, Subsystem::Serf, "cells_full", || {
+            cx.notice(Level::Error, "cells_full", || {
                 format!(
                     "the fleet already has {CELLS_MAX} cells, so the other cells cannot learn of this cell; \
                     remove the cells that no longer exist with 'thane cells remove'"
@@ -254,7 +255,7 @@ impl Cells {
         if since_written < *gap {
             return gap.saturating_sub(since_written);
         }
-        *gap = if since_written < *gap * 2 { (*gap * 2).min(GAP_MAX) } else { GAP_MIN };
+        *gap = if since_written < *gap * 2 { backoff(*gap, GAP_MIN, GAP_MAX) } else { GAP_MIN };
         let is_first = written.replace(cx.now()).is_none();
         cx.counters().cell_summaries_written += 1;
         let key = Directory::key(&self.own.name);

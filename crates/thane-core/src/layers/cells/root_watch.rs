@@ -46,7 +46,7 @@ impl Cells {
         }
         (watch.roots, watch.listed) = (roots, now);
         if !std::mem::replace(&mut watch.is_running, true) {
-            let phase = period(cx).mul_f64(f64::from(cx.random()) / f64::from(u32::MAX));
+            let phase = period(cx).mul_f64(cx.random_fraction());
             set_timer(cx, timer::ROOT_WATCH, phase);
         }
     }

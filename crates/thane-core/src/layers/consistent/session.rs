@@ -97,17 +97,13 @@ impl FromStr for SessionId {
     type Err = NoSessionId;
 
     fn from_str(text: &str) -> Result<Self, NoSessionId> {
-        let mut bytes = [0; 16];
-        let digits: Vec<u8> = text.bytes().filter(|byte| *byte != b'-').collect();
+        let digits = text.replace('-', "");
         let has_form = text.len() == 36 && [8, 13, 18, 23].iter().all(|at| text.as_bytes()[*at] == b'-');
-        if !has_form || digits.len() != 32 || !digits.iter().all(u8::is_ascii_hexdigit) {
+        if !has_form || digits.len() != 32 || !digits.bytes().all(|digit| digit.is_ascii_hexdigit()) {
             return Err(NoSessionId);
         }
-        for (byte, pair) in bytes.iter_mut().zip(digits.as_chunks::<2>().0) {
-            let digit = |at: usize| char::from(pair[at]).to_digit(16).unwrap_or_default() as u8;
-            *byte = digit(0) << 4 | digit(1);
-        }
-        Ok(Self { bytes })
+        let number = u128::from_str_radix(&digits, 16).map_err(|_malformed| NoSessionId)?;
+        Ok(Self { bytes: number.to_be_bytes() })
     }
 }
 

@@ -5,7 +5,7 @@ use std::sync::Arc;
 use bytes::Bytes;
 
 use super::limits::{BYTES_MAX, KEY_BYTES_MAX, LARGE_STEPS_MAX, PAIR_COST, VALUE_BYTES_MAX};
-use super::{Applied, Check, ConsistentStore, Holder, Outcome, Pair, Refusal, SessionId, Step, Why};
+use super::{Applied, Check, ConsistentStore, Holder, Outcome, Pair, Refusal, Step, Why};
 
 /// A transaction in progress.
 struct Transaction<'a> {
@@ -91,7 +91,7 @@ impl Transaction<'_> {
                 let (count, holder) = match holder {
                     Some(holder) if holder.session == *session => (count, holder),
                     Some(_) => return Err(Why::Held),
-                    None => (count + 1, self.new_holder(*session)),
+                    None => (count + 1, Holder { session: *session, fence: self.revision, since: self.time }),
                 };
                 self.write(&Written { key, value, flags: *flags }, count, Some(holder))
             }
@@ -128,10 +128,6 @@ impl Transaction<'_> {
             }
             Step::Check { key, is } => self.store.check(key, *is),
         }
-    }
-
-    const fn new_holder(&self, session: SessionId) -> Holder {
-        Holder { session, fence: self.revision, since: self.time }
     }
 
     fn write(&mut self, written: &Written<'_>, lock_index: u64, holder: Option<Holder>) -> Result<(), Why> {

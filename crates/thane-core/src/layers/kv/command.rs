@@ -150,7 +150,7 @@ struct Lease;
 
 impl Form<Option<Duration>> for Lease {
     fn write(lasts: &Option<Duration>, w: &mut Writer<'_>) {
-        match lasts.map(|time| u64::try_from(time.as_millis()).unwrap_or(u64::MAX)) {
+        match lasts.map(crate::util::time::milliseconds) {
             Some(0) => _ = w.nil(),
             lasts => _ = w.uint(lasts.unwrap_or_default()),
         }

@@ -5,7 +5,6 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::ops::{Bound, RangeInclusive};
 use std::sync::Arc;
-use std::time::Duration;
 
 use super::entry::Entry;
 use super::hash_tree::{self, HashRange, HashTree};
@@ -15,7 +14,7 @@ use super::watches::Watches;
 use super::write::{Base, Dot, Kind, Payload, Write};
 use crate::util::copy_on_write::CopyOnWrite;
 use crate::util::digest::mix;
-use crate::util::time::Time;
+use crate::util::time::{Time, milliseconds};
 
 #[derive(Debug, Clone, Default)]
 pub(crate) struct Contents {
@@ -45,10 +44,6 @@ pub(crate) struct Contents {
 /// The position of a key in the hash tree.
 pub(crate) fn hash_of(key: &str) -> u64 {
     mix(thane_wire::gossip::digest(key.as_bytes()))
-}
-
-pub(super) fn milliseconds(span: Duration) -> u64 {
-    u64::try_from(span.as_millis()).unwrap_or(u64::MAX)
 }
 
 fn cost(key: &str, write: &Write) -> u64 {
@@ -402,7 +397,7 @@ mod tests {
     #[test]
     fn expired_leases_are_found_on_time() {
         let mut contents = Contents::default();
-        let at = |seconds| Time::from_start(Duration::from_secs(seconds));
+        let at = |seconds| Time::from_start(std::time::Duration::from_secs(seconds));
         for until in [30, 10, 20] {
             contents.add("key", Write { until, ..write(until, Payload::element(&until.to_string())) });
             contents.end_at("key", Dot { writer: 1, number: until }, at(until));

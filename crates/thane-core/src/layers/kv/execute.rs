@@ -6,7 +6,7 @@ use std::time::Duration;
 
 use super::Kv;
 use super::command::{Action, Edit, KvAnswer, KvCommand, Status};
-use super::contents::{Contents, milliseconds};
+use super::contents::Contents;
 use super::entry::version;
 use super::folding::WRITER_PREFIX;
 use super::limits::{COUNTER_PARTS_MAX, EDITS_MAX, KEY_BYTES_MAX, NAME_BYTES_MAX, PARTS_MAX, WRITE_COST};
@@ -20,7 +20,7 @@ use crate::layer::LayerContext;
 use crate::layers::command::Command;
 use crate::layers::replication::Verdict;
 use crate::util::digest::mix;
-use crate::util::time::Time;
+use crate::util::time::{Time, milliseconds};
 
 /// Minimum duration of a lease.
 const LASTS_MIN: Duration = Duration::from_millis(1);
@@ -53,11 +53,11 @@ impl Replica {
             }
             KvCommand::Restore { rows } => {
                 self.judge.has_own_data |= !rows.is_empty();
-                self.restore(cx, contents, &rows).map_err(Error::internal)?;
+                self.restore(cx, contents, &rows)?;
                 KvAnswer::Done
             }
             KvCommand::Keep => {
-                self.enable_persistence();
+                self.persistence.journal.turn_on();
                 Self::schedule_expiry(cx, contents);
                 KvAnswer::Done
             }
@@ -78,9 +78,9 @@ impl Replica {
             watches: contents.watches.len() as u64,
             spreading: self.rumors.len() as u64,
             is_complete: self.anti_entropy.is_complete(cx) && self.judge.verdict() != Verdict::Loading,
-            to_come: self.anti_entropy.to_come(),
+            to_come: self.keys_to_copy(),
             differs: self.anti_entropy.differs(cx.now()).as_secs(),
-            is_kept: self.persistence.is_well(),
+            is_kept: self.persistence.journal.is_healthy(),
         }
     }
 
@@ -113,10 +113,7 @@ impl Replica {
                 has_changed = true;
             }
         }
-        let number = self.persistence.number_of(has_changed);
-        if let Some(failure) = self.persistence.failure() {
-            cx.tell(&failure.encode());
-        }
+        let number = self.persistence.journal.commit_and_report(cx, has_changed);
         Ok(KvAnswer::Written { number, sums })
     }
 
@@ -212,6 +209,20 @@ impl Replica {
         Ok(())
     }
 
+    /// Applies an edit that the layer makes of its own accord.
+    pub(super) fn perform(
+        &mut self,
+        cx: &mut LayerContext<'_>,
+        contents: &mut Contents,
+        key: &str,
+        action: Action,
+        lasts: Option<Duration>,
+    ) {
+        if let Some(change) = self.change(cx, contents, key, action, lasts, &mut Vec::new()) {
+            self.write(cx, contents, change);
+        }
+    }
+
     /// Returns the change that an edit makes to a key, or `None` if it changes nothing.
     pub(super) fn change(
         &mut self,
@@ -227,6 +238,10 @@ impl Replica {
             let same = present.iter().filter(|write: &&Write| write.what.place() == what.place());
             same.map(|write| write.dot).collect()
         };
+        let put_in_place = |what: Payload| {
+            let replaces = at_place(&what);
+            (Some(what), replaces)
+        };
         let all = || present.iter().map(|write| write.dot).collect::<Vec<Dot>>();
         let (what, replaces) = match action {
             Action::Put(value) => (Some(Payload::register(&value)), all()),
@@ -240,17 +255,9 @@ impl Replica {
                 sums.push(others.map(|write| write.what.count()).fold(sum, i64::saturating_add));
                 (Some(Payload::counter(sum)), ours.map(|write| write.dot).into_iter().collect())
             }
-            Action::Insert(text) => {
-                let what = Payload::element(&text);
-                let replaces = at_place(&what);
-                (Some(what), replaces)
-            }
+            Action::Insert(text) => put_in_place(Payload::element(&text)),
             Action::Remove(text) => (None, at_place(&Payload::element(&text))),
-            Action::PutField(name, value) => {
-                let what = Payload::field(&name, &value);
-                let replaces = at_place(&what);
-                (Some(what), replaces)
-            }
+            Action::PutField(name, value) => put_in_place(Payload::field(&name, &value)),
             Action::RemoveField(name) => (None, at_place(&Payload::field(&name, &[]))),
         };
         if what.is_none() && replaces.is_empty() {
@@ -288,8 +295,9 @@ impl Replica {
 fn has_place(present: &[Write], action: &Action, writer: u64) -> bool {
     match action {
         Action::Count(_) => present.iter().any(|write| write.dot.writer == writer),
-        Action::Insert(name) => present.iter().any(|write| write.what.name() == name),
-        Action::PutField(name, _) => present.iter().any(|write| write.what.name() == name),
+        Action::Insert(name) | Action::PutField(name, _) => {
+            present.iter().any(|write| write.what.name() == name)
+        }
         _ => false,
     }
 }

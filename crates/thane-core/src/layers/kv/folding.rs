@@ -12,7 +12,7 @@ use std::ops::Bound;
 use std::sync::Arc;
 
 use super::command::Action;
-use super::contents::{Contents, hash_of, milliseconds};
+use super::contents::{Contents, hash_of};
 use super::limits::RETENTION;
 use super::replica::Replica;
 use super::retention::Retention;
@@ -21,6 +21,7 @@ use super::write::{Base, Dot, Kind, Payload, Write};
 use crate::layer::LayerContext;
 use crate::util::digest::mix;
 use crate::util::interval_set::NUMBER_MAX;
+use crate::util::time::milliseconds;
 
 /// Minimum number of parts on one branch for a first fold.
 const PARTS_MIN: usize = 16;
@@ -121,7 +122,7 @@ impl Replica {
         let left = self.folding.comparisons_left;
         self.folding.comparisons_left = left.saturating_sub(1);
         if left > 1 {
-            self.anti_entropy.compare_again(cx);
+            self.comparisons.schedule.extend(cx);
         }
         if left != 1 || !self.timeline.now().is_dated() {
             return;
@@ -140,7 +141,7 @@ impl Replica {
                 }
                 self.persistence.key_changed(&key);
                 cx.counters().kv_parts_folded += parts.len() as u64;
-                self.anti_entropy.has_news(cx);
+                self.has_news(cx);
             }
         }
     }
@@ -180,11 +181,8 @@ impl Replica {
             return true;
         };
         // The gaps between the numbers of successive folds would accumulate in the version vector.
-        self.mark_all_seen(
-            write.dot.writer,
-            &std::iter::once(1..write.dot.number + 1).collect(),
-            write.stamp,
-        );
+        let numbers = std::iter::once(1..write.dot.number + 1).collect();
+        self.mark_all_seen(write.dot.writer, &numbers, write.stamp);
         let is_rival =
             |other: &&Write| FoldNumber::of(other).is_some_and(|other| other.last.tag() == last.tag());
         let Some(rival) = contents.get(key).iter().find(is_rival).map(|rival| rival.dot) else { return true };
@@ -260,9 +258,7 @@ impl Replica {
             }
             self.persistence.writer_changed(dot.writer);
             let increments = Action::Count(part.what.count().saturating_sub(base.sum));
-            if let Some(change) = self.change(cx, contents, &key, increments, None, &mut Vec::new()) {
-                self.write(cx, contents, change);
-            }
+            self.perform(cx, contents, &key, increments, None);
         }
     }
 }

@@ -5,7 +5,7 @@ use std::time::Duration;
 
 use super::command::{Action, Edit, KvCommand, OnDisk};
 use super::hash_tree::HashRange;
-use super::messages::{Change, ChangeId, Digests, Message, Part, SHORT, WriteRef, read};
+use super::messages::{Change, ChangeId, Digests, Message, Part, SHORT, WriteRef};
 use super::timeline::{Branch, Period, Stamp};
 use super::version_vector::PARTS;
 use super::write::{Dot, Payload, Write};
@@ -115,7 +115,7 @@ fn messages_keep_their_bytes() {
         }
         message.into_bytes().into()
     };
-    let hash = hash_of(draw, write, |bytes| read(bytes).map(|(by, parts)| (by.to_owned(), parts)));
+    let hash = hash_of(draw, write, |bytes| Message::read(bytes).map(|(by, parts)| (by.to_owned(), parts)));
     assert_eq!(hash, 0xd242_f025_ce37_5bbd);
 }
 
@@ -137,7 +137,7 @@ fn stamps_keep_their_bytes() {
         message.push(&part);
         let message = message.into_bytes();
         assert_eq!(message[1..], *bytes, "{part:?}");
-        assert_eq!(read(&message), Ok(("", vec![part])));
+        assert_eq!(Message::read(&message), Ok(("", vec![part])));
     }
 }
 

@@ -15,15 +15,15 @@ use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use std::sync::Arc;
 use std::time::Duration;
 
-use super::anti_entropy::Purpose;
 use super::command::Action;
 use super::contents::{Contents, hash_of};
 use super::messages::{Change, Message, Part, WriteRef};
 use super::replica::Replica;
+use super::session::Purpose;
 use super::timeline::Period;
 use super::timer;
 use super::write::{Base, Dot, Kind, Write};
-use crate::api::notice::{self, Level};
+use crate::api::notice::Level;
 use crate::layer::LayerContext;
 use crate::util::digest::mix;
 
@@ -45,7 +45,7 @@ const WITNESSES: usize = 3;
 /// writer relies on the reports that it has received.
 const ASKED_MAX: u32 = 3;
 /// Time between two rounds.
-const PATIENCE: Duration = Duration::from_secs(1);
+const ROUND_INTERVAL: Duration = Duration::from_secs(1);
 /// The number of replicas that must match before the correction of counters is complete.
 const SAME_MIN: u32 = 3;
 
@@ -452,7 +452,7 @@ impl Replica {
         // Resolve an earlier reuse first, using the information available.
         self.rewrite_reused(cx, contents);
         cx.counters().kv_identities_renewed += 1;
-        cx.notice(Level::Warn, notice::Subsystem::Serf, "kv_identity", || {
+        cx.notice(Level::Warn, "kv_identity", || {
             "other members have store writes from this member that it did not make: its memory was rolled back, or a \
              copy of it is running elsewhere; switching to a new identity and repeating its writes since then".to_owned()
         });
@@ -475,11 +475,10 @@ impl Replica {
         let (writer, witnesses) = (reused.author.writer, cx.choose(WITNESSES));
         reused.asked += u32::from(!witnesses.is_empty());
         for other in &witnesses {
-            let mut first = Message::by(&cx.own_name());
-            first.push(&Part::Fingerprints { writer, prints: Vec::new() });
+            let first = Message::of(cx, &Part::Fingerprints { writer, prints: Vec::new() });
             self.open(cx, contents, other, first, VecDeque::new(), Purpose::Identity);
         }
-        _ = cx.set_timer(timer::IDENTITY, PATIENCE);
+        _ = cx.set_timer(timer::IDENTITY, ROUND_INTERVAL);
     }
 
     /// Handles a member's report of the fingerprints that it knows.
@@ -570,8 +569,8 @@ impl Replica {
             self.write(cx, contents, change);
         }
         // Running sessions have skipped the reused dots.
-        self.anti_entropy.break_off();
-        self.anti_entropy.has_news(cx);
+        self.break_off_sessions();
+        self.has_news(cx);
     }
 
     /// Corrects counters after a writer ID was reused. The subtotal from before the two processes diverged is counted
@@ -589,17 +588,8 @@ impl Replica {
         self.identity.twice = open;
         for (key, (_, sum)) in found {
             // If the counter was deleted meanwhile, there is nothing to correct.
-            if is_by(contents.get(&key), self.identity.author.writer)
-                && let Some(change) = self.change(
-                    cx,
-                    contents,
-                    &key,
-                    Action::Count(sum.saturating_neg()),
-                    None,
-                    &mut Vec::new(),
-                )
-            {
-                self.write(cx, contents, change);
+            if is_by(contents.get(&key), self.identity.author.writer) {
+                self.perform(cx, contents, &key, Action::Count(sum.saturating_neg()), None);
             }
         }
     }

@@ -1,7 +1,4 @@
 //! The wire format of the store: messages in packets, in state exchanges, and in anti-entropy sessions.
-//!
-//! A message consists of the sender's name and a list of parts. Unknown parts are skipped, so later releases can add
-//! new kinds.
 
 use std::sync::Arc;
 
@@ -14,6 +11,7 @@ use super::limits::{KEY_BYTES_MAX, TURN_BYTES_MAX};
 use super::timeline::{Branches, Period, Stamp};
 use super::version_vector;
 use super::write::{Dot, Write};
+use crate::layers::replication::{self, Behind, MessagePart};
 use crate::util::interval_set::IntervalSet;
 
 /// Hashes of ranges are truncated on the wire. The root digest is not.
@@ -82,7 +80,7 @@ pub(crate) enum Part {
     Timeline { now: Stamp, branches: Branches },
     /// The sender has received these writes from their author, and has given them these stamps.
     Receipts(Vec<(Dot, Stamp)>),
-    /// The stamps and periods of the writes in the preceding part. [`read`] moves them into those writes.
+    /// The stamps and periods of the writes in the preceding part. Decoding moves them into those writes.
     Stamps(Vec<(Stamp, Period)>),
     // ---- in sessions ----
     /// Hashes of the parts of the version vector. The reply has the parts that differ.
@@ -152,9 +150,24 @@ impl Part {
             _ => &mut [],
         }
     }
+}
+
+impl From<Behind> for Part {
+    fn from(Behind { has_own_data }: Behind) -> Self {
+        Self::Behind { has_own_data }
+    }
+}
+
+impl MessagePart for Part {
+    const MALFORMED: (&'static str, &'static str) =
+        ("kv_turn", "dropped a malformed store message from a member");
+
+    fn as_behind(&self) -> Option<Behind> {
+        if let Self::Behind { has_own_data } = *self { Some(Behind { has_own_data }) } else { None }
+    }
 
     /// Appends the part, followed by the stamps of its writes.
-    pub(crate) fn encode(&self, bytes: &mut Vec<u8>) {
+    fn encode(&self, bytes: &mut Vec<u8>) {
         wire::write_part(self, bytes);
         let writes = match self {
             Self::Change { change, .. } => change.write.as_slice(),
@@ -162,11 +175,22 @@ impl Part {
             _ => &[],
         };
         if writes.iter().any(|write| write.stamp != Stamp::PINNED) {
-            wire::write_part(
-                &Self::Stamps(writes.iter().map(|write| (write.stamp, write.period)).collect()),
-                bytes,
-            );
+            let stamps = writes.iter().map(|write| (write.stamp, write.period)).collect();
+            wire::write_part(&Self::Stamps(stamps), bytes);
         }
+    }
+
+    /// Moves each list of stamps into the writes that precede it.
+    fn read_all(r: &mut Reader<'_>) -> Result<Vec<Self>, DecodeError> {
+        let mut parts: Vec<Self> = wire::read_parts(r)?;
+        parts.dedup_by(|part, previous| {
+            let Self::Stamps(stamps) = part else { return false };
+            for (write, stamp) in previous.writes_mut().iter_mut().zip(stamps) {
+                (write.stamp, write.period) = *stamp;
+            }
+            true
+        });
+        Ok(parts)
     }
 }
 
@@ -259,58 +283,24 @@ impl<const N: usize> Form<Vec<u64>> for ShortHashes<N> {
     }
 }
 
-/// An encoder for messages.
-#[derive(Debug)]
-pub(crate) struct Message {
-    bytes: Vec<u8>,
-}
+pub(crate) type Message = replication::Message<Part>;
 
 impl Message {
-    pub(crate) fn by(name: &str) -> Self {
-        let mut bytes = Vec::new();
-        Writer::rpc(&mut bytes).str(name);
-        Self { bytes }
-    }
-
-    /// Appends a part, regardless of its size.
-    pub(crate) fn push(&mut self, part: &Part) {
-        part.encode(&mut self.bytes);
-    }
-
     /// Whether the message has reached the size limit for one turn.
     pub(crate) fn is_full(&self) -> bool {
-        self.bytes.len() >= TURN_BYTES_MAX
+        self.len() >= TURN_BYTES_MAX
     }
 
     /// Appends a part if it fits.
     pub(crate) fn try_push(&mut self, part: &Part) -> bool {
-        let before = self.bytes.len();
-        part.encode(&mut self.bytes);
-        let fits = before < BEGINNING || self.bytes.len() <= TURN_BYTES_MAX;
+        let before = self.len();
+        self.push(part);
+        let fits = before < BEGINNING || self.len() <= TURN_BYTES_MAX;
         if !fits {
-            self.bytes.truncate(before);
+            self.truncate(before);
         }
         fits
     }
-
-    pub(crate) fn into_bytes(self) -> Vec<u8> {
-        self.bytes
-    }
-}
-
-/// Decodes a message into its sender and its parts.
-pub(crate) fn read(message: &[u8]) -> Result<(&str, Vec<Part>), DecodeError> {
-    let r = &mut Reader::new(message);
-    let by = r.str("by")?;
-    let mut parts: Vec<Part> = wire::read_parts(r)?;
-    parts.dedup_by(|part, previous| {
-        let Part::Stamps(stamps) = part else { return false };
-        for (write, stamp) in previous.writes_mut().iter_mut().zip(stamps) {
-            (write.stamp, write.period) = *stamp;
-        }
-        true
-    });
-    Ok((by, parts))
 }
 
 /// Whether a string is a valid key.
@@ -368,10 +358,10 @@ mod tests {
         let mut bytes = message.into_bytes();
         // A part from a later release.
         Writer::rpc(&mut bytes).array(2).uint(200_u8).str("news");
-        assert_eq!(read(&bytes), Ok(("ada", parts)));
+        assert_eq!(Message::read(&bytes), Ok(("ada", parts)));
         for cut in 0..bytes.len() {
             // Whole parts may be missing, but a truncated part must not decode.
-            let _may_be_shorter = read(&bytes[..cut]);
+            let _may_be_shorter = Message::read(&bytes[..cut]);
         }
     }
 

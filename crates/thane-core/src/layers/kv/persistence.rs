@@ -4,20 +4,20 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use bytes::Bytes;
-use thane_wire::DecodeError;
 use thane_wire::wire::{Flat, Form, Reader, Wire, Writer};
+use thane_wire::{DecodeError, Error};
 
-use super::command::OnDisk;
 use super::contents::Contents;
 use super::replica::Replica;
 use super::timeline::{Period, Stamp};
 use super::timer;
 use super::write::{Base, Dot, Write};
-use crate::api::notice::{self, Level};
+use crate::api::notice::Level;
 use crate::layer::LayerContext;
 use crate::layer::rows::Changes;
-use crate::layers::replication::{Commits, Journal, Notices, VERSION_ROW};
+use crate::layers::replication::{Journal, Notices, VERSION_ROW};
 use crate::util::interval_set::IntervalSet;
+use crate::util::time::Time;
 
 /// With more unwritten changes than this, anti-entropy waits for the disk, unless the disk has failed.
 const BEHIND: usize = 8192;
@@ -38,7 +38,7 @@ mod row {
 /// so a replica that crashed never mistakes an
 /// unpersisted write for a deleted write.
 #[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord)]
-enum Item {
+pub(super) enum Item {
     /// All writes of this key. Individual writes would pile up in the backlog if a key changes often while the disk
     /// fails.
     Writes(Arc<str>),
@@ -51,8 +51,7 @@ enum Item {
 
 #[derive(Debug, Default)]
 pub(super) struct Persistence {
-    journal: Journal<Item>,
-    commits: Commits,
+    pub(super) journal: Journal<Item>,
     /// Writes whose stamp or base has changed, and that are not in the journal yet.
     confirmed: Vec<(Arc<str>, Dot)>,
 }
@@ -104,24 +103,8 @@ impl Persistence {
         self.journal.changed(|| Item::Seen(writer));
     }
 
-    /// Returns the record number at which a command is durable. A command without changes does not advance it, since no
-    /// record would follow.
-    pub(super) fn number_of(&mut self, has_changed: bool) -> u64 {
-        self.commits.number_of(self.journal.is_on() && has_changed)
-    }
-
-    /// The failure to report until the write is retried, so that callers do not wait for the retry.
-    pub(super) fn failure(&self) -> Option<OnDisk> {
-        Some(self.commits.progress(Some(self.journal.failure()?)))
-    }
-
     pub(super) fn is_behind(&self) -> bool {
         self.journal.is_healthy() && self.journal.backlog() > BEHIND
-    }
-
-    /// Whether the disk accepts writes.
-    pub(super) fn is_well(&self) -> bool {
-        self.journal.is_healthy()
     }
 }
 
@@ -173,15 +156,10 @@ pub(crate) fn persisted_values(rows: &[(Bytes, Bytes)]) -> impl Iterator<Item = 
 }
 
 impl Replica {
-    /// Persists changes from now on.
-    pub(super) fn enable_persistence(&mut self) {
-        self.persistence.journal.turn_on();
-    }
-
     /// Starts the next record, unless one is in flight.
-    pub(super) fn keep(&mut self, cx: &mut LayerContext<'_>, contents: &Contents) {
+    pub(super) fn persist(&mut self, cx: &mut LayerContext<'_>, contents: &Contents) {
         let Self { persistence, seen, timeline, .. } = self;
-        let has_all = persistence.journal.flush(cx, |item, changes| {
+        persistence.journal.flush(cx, |item, changes| {
             match item {
                 Item::Writes(key) => {
                     changes.remove_all(&writes_prefix(key));
@@ -213,24 +191,14 @@ impl Replica {
             }
             true
         });
-        if has_all {
-            persistence.commits.flushed();
-        }
     }
 
     /// Handles the result of writing a record.
-    pub(super) fn record_written(&mut self, cx: &mut LayerContext<'_>, result: Result<(), String>) {
-        let persistence = &mut self.persistence;
-        if persistence.journal.written(cx, result, &NOTICES).is_some() {
-            persistence.commits.written();
-        } else {
+    pub(super) fn on_persisted(&mut self, cx: &mut LayerContext<'_>, result: Result<(), Error>) {
+        if self.persistence.journal.written(cx, result, &NOTICES).is_none() {
             cx.counters().kv_disk_failures += 1;
         }
-        cx.tell(&persistence.commits.progress(persistence.journal.failure()).encode());
-    }
-
-    pub(super) fn retry_disk(&mut self) {
-        self.persistence.journal.retry();
+        cx.tell(&self.persistence.journal.progress().encode());
     }
 
     /// Restores persisted rows.
@@ -239,69 +207,66 @@ impl Replica {
         cx: &mut LayerContext<'_>,
         contents: &mut Contents,
         rows: &[(Bytes, Bytes)],
-    ) -> Result<(), String> {
-        rows.iter().try_for_each(|(key, value)| self.restore_row(cx, contents, key, value))
+    ) -> Result<(), Error> {
+        for (key, value) in rows {
+            let r = &mut Reader::new(value);
+            let restored = match key.split_first() {
+                Some((&VERSION_ROW, _)) => self.persistence.journal.restore_version(value, NOTICES.what)?,
+                Some((&row::BRANCHES, _)) => {
+                    Flat::<2>::read(r, "branches").map(|branches| self.timeline.merge(&branches))
+                }
+                Some((&row::SEEN, writer)) => self.restore_seen(writer, r),
+                Some((&row::WRITE, rest)) => self.restore_write_row(cx.now(), contents, rest, r),
+                // A row from a later release, which this release can ignore.
+                _ => Ok(()),
+            };
+            if let Err(damaged) = restored {
+                let row = String::from_utf8_lossy(key);
+                cx.notice(Level::Warn, "kv_row_damaged", || {
+                    format!("skipped the damaged row {row:?} of the persisted store: {damaged}; other members may still have it")
+                });
+            }
+        }
+        Ok(())
     }
 
-    fn restore_row(
+    fn restore_seen(&mut self, writer: &[u8], r: &mut Reader<'_>) -> Result<(), DecodeError> {
+        let numbers = IntervalSet::read(r, "numbers")?;
+        let writer = writer.try_into().map(u64::from_be_bytes).or(Err(DecodeError::Truncated))?;
+        self.seen.add_all(writer, &numbers);
+        self.seen.set_stamp(writer, Stamp::read(r, "stamp").unwrap_or(Stamp::PINNED));
+        Ok(())
+    }
+
+    fn restore_write_row(
         &mut self,
-        cx: &mut LayerContext<'_>,
+        now: Time,
         contents: &mut Contents,
         key: &[u8],
-        value: &Bytes,
-    ) -> Result<(), String> {
-        let Some((kind, rest)) = key.split_first() else { return Ok(()) };
-        let r = &mut Reader::new(value);
-        let damaged = match *kind {
-            VERSION_ROW => match self.persistence.journal.restore_version(value, NOTICES.what)? {
-                Ok(()) => return Ok(()),
-                Err(damaged) => damaged,
-            },
-            row::BRANCHES => match Flat::<2>::read(r, "branches") {
-                Ok(branches) => {
-                    self.timeline.merge(&branches);
-                    return Ok(());
+        r: &mut Reader<'_>,
+    ) -> Result<(), DecodeError> {
+        match (read_write_key(key), Write::read(r, "write")) {
+            (Some((key, dot)), Ok(write)) if write.dot == dot => {
+                let ends = if r.is_empty() { None } else { r.u64("expiry").ok() };
+                let stamp = Stamp::read(r, "stamp").unwrap_or(Stamp::PINNED);
+                let period = Period::read(r, "period").unwrap_or(Period::NONE);
+                self.restore_write(now, contents, key, Write { stamp, period, ..write }, ends);
+                if let Ok(base) = Base::read(r, "base") {
+                    contents.set_base(dot, base);
                 }
-                Err(damaged) => damaged,
-            },
-            row::SEEN => match (rest.try_into().map(u64::from_be_bytes), IntervalSet::read(r, "numbers")) {
-                (Ok(writer), Ok(numbers)) => {
-                    self.seen.add_all(writer, &numbers);
-                    self.seen.set_stamp(writer, Stamp::read(r, "stamp").unwrap_or(Stamp::PINNED));
-                    return Ok(());
+                Ok(())
+            }
+            (found, write) => {
+                // Forget the write's dot. Otherwise this replica would report the write as deleted, and its peers would
+                // delete it too.
+                match found {
+                    Some((_, Dot { writer, number })) => self.seen.forget(writer, number..number + 1),
+                    None => self.seen.clear(),
                 }
-                (_, numbers) => numbers.err().unwrap_or(DecodeError::Truncated),
-            },
-            row::WRITE => match (read_write_key(rest), Write::read(r, "write")) {
-                (Some((key, dot)), Ok(write)) if write.dot == dot => {
-                    let ends = if r.is_empty() { None } else { r.u64("expiry").ok() };
-                    let stamp = Stamp::read(r, "stamp").unwrap_or(Stamp::PINNED);
-                    let period = Period::read(r, "period").unwrap_or(Period::NONE);
-                    self.restore_write(cx.now(), contents, key, Write { stamp, period, ..write }, ends);
-                    if let Ok(base) = Base::read(r, "base") {
-                        contents.set_base(dot, base);
-                    }
-                    return Ok(());
-                }
-                (found, write) => {
-                    // Forget the write's dot. Otherwise this replica would report the write as deleted, and its peers
-                    // would delete it too.
-                    match found {
-                        Some((_, Dot { writer, number })) => self.seen.forget(writer, number..number + 1),
-                        None => self.seen.clear(),
-                    }
-                    self.timeline.reset();
-                    write.err().unwrap_or(DecodeError::Malformed("its key does not match its row"))
-                }
-            },
-            // A row from a later release, which this release can ignore.
-            _ => return Ok(()),
-        };
-        let row = String::from_utf8_lossy(key).into_owned();
-        cx.notice(Level::Warn, notice::Subsystem::Serf, "kv_row_damaged", || {
-            format!("skipped the damaged row {row:?} of the persisted store: {damaged}; other members may still have it")
-        });
-        Ok(())
+                self.timeline.reset();
+                write.and(Err(DecodeError::Malformed("its key does not match its row")))
+            }
+        }
     }
 }
 
@@ -324,7 +289,7 @@ mod tests {
         let (mut contents, dot) = (Contents::default(), Dot { writer: 1, number: 2 });
         let write = Write::new(dot, 3, 4, super::super::write::Payload::register(b"x"));
         contents.add("key", write.clone());
-        contents.end_at("key", dot, crate::Time::from_start(Duration::from_millis(9)));
+        contents.end_at("key", dot, Time::from_start(Duration::from_millis(9)));
         contents.epoch = 100;
         let mut row = Vec::new();
         write_row(&contents, "key", &write, &mut Writer::rpc(&mut row));

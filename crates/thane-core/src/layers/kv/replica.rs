@@ -3,33 +3,33 @@
 //! A write is applied unless the version vector contains its dot. A write that was seen but is no longer present was
 //! replaced or deleted, and is never applied again.
 
-use std::sync::Arc;
 use std::time::Duration;
 
 use super::anti_entropy::AntiEntropy;
-use super::contents::{Contents, hash_of, milliseconds};
+use super::contents::{Contents, hash_of};
 use super::folding::Folding;
 use super::identity::{Identity, print_of, short};
 use super::limits::WRITERS_MAX;
-use super::messages::{self, Change, ChangeId, Digests, Message, Part};
+use super::messages::{Change, ChangeId, Digests, Message, Part};
 use super::persistence::Persistence;
 use super::retention::Retention;
+use super::session::Session;
 use super::shared::{DIRECTORY_PREFIX, Imports, Scope, Terms};
 use super::timeline::{Stamp, Timeline};
 use super::timer;
 use super::version_vector::VersionVector;
 use super::write::{Dot, TIME_MAX, Write};
-use crate::api::notice::{self, Level};
+use crate::api::notice::Level;
 use crate::layer::{Heard, LayerContext};
-use crate::layers::replication::{Encoded, Judge, PATIENCE, Rumor, Rumors};
+use crate::layers::replication::{Comparisons, Encoded, Judge, MessagePart, REQUEST_TIMEOUT, Rumor, Rumors};
 use crate::layers::stop::{PushOffer, Turn};
 use crate::util::interval_set::{GAPS_MAX, IntervalSet};
-use crate::util::time::Time;
+use crate::util::time::{Time, milliseconds};
 
 /// Maximum size of a change that is gossiped in full. Larger changes are announced, and then fetched.
 const WHOLE_MAX: usize = 1024;
 /// A packet's overhead in addition to the change, in bytes.
-const BESIDE: usize = 24 + crate::config::NAME_BYTES_MAX;
+const PACKET_OVERHEAD: usize = 24 + crate::config::NAME_BYTES_MAX;
 /// Timestamps that are further ahead than this do not advance the clock. In microseconds.
 const AHEAD_MAX: u64 = 3600 * 1_000_000;
 /// Maximum number of leases that expire in one input.
@@ -37,24 +37,10 @@ const ENDED_MAX: usize = 4096;
 
 /// A change that is being gossiped.
 #[derive(Debug)]
-pub(super) struct News {
-    id: ChangeId,
-    hash: u64,
-    /// `None` if the change is too large for gossip.
-    change: Option<Change>,
-    size: usize,
-}
-
-impl Rumor for News {
-    type Id = ChangeId;
-
-    fn id(&self) -> &ChangeId {
-        &self.id
-    }
-
-    fn size(&self) -> usize {
-        self.size
-    }
+pub(super) enum News {
+    Whole(Change),
+    /// The change is too large for gossip, so only the hash of its key is announced.
+    Announced(u64),
 }
 
 #[derive(Debug, Default)]
@@ -67,7 +53,8 @@ pub(super) struct Replica {
     pub(super) latest: u64,
     /// The wall-clock time of time zero, in milliseconds since 1970.
     pub(super) epoch: u64,
-    pub(super) rumors: Rumors<News>,
+    pub(super) rumors: Rumors<ChangeId, News>,
+    pub(super) comparisons: Comparisons<Session>,
     pub(super) anti_entropy: AntiEntropy,
     pub(super) judge: Judge,
     pub(super) persistence: Persistence,
@@ -119,7 +106,8 @@ impl Replica {
     pub(super) fn end(&mut self, cx: &mut LayerContext<'_>, contents: &mut Contents) {
         let ended = contents.ended(cx.now(), ENDED_MAX);
         if !ended.is_empty() {
-            self.anti_entropy.have_ended(cx);
+            // On other members, the same leases may have started later.
+            self.comparisons.schedule.extend(cx);
         }
         for (key, dot) in ended {
             self.remove(contents, &key, dot);
@@ -230,7 +218,7 @@ impl Replica {
         cx.counters().kv_refused += 1;
         let Terms { name, keys_max, bytes_max, .. } = self.scope.terms();
         if !std::mem::replace(&mut self.leaves_out, true) {
-            cx.notice(Level::Error, notice::Subsystem::Serf, "kv_full", || {
+            cx.notice(Level::Error, "kv_full", || {
                 format!(
                     "{name} has reached twice its capacity ({keys_max} keys, {} MiB), so writes from other \
                     members are dropped here; delete some keys",
@@ -294,7 +282,7 @@ impl Replica {
         {
             self.persistence.writer_changed(writer);
             cx.counters().kv_writers_given_up += 1;
-            cx.notice(Level::Warn, notice::Subsystem::Serf, "kv_writers", || {
+            cx.notice(Level::Warn, "kv_writers", || {
                 format!("more than {WRITERS_MAX} member processes have written to the store; deleted values from the \
                     oldest writers may reappear when a member that was offline returns")
             });
@@ -317,7 +305,7 @@ impl Replica {
             let Dot { writer, number } = write.dot;
             if let (Some(print), Some((author, 1))) = (self.identity.print(write.dot), by) {
                 // The author has reused a dot. Once the author learns of the reuse, it repeats the change.
-                send_part(cx, author, &Part::Known { writer, prints: vec![(number, print)] });
+                Message::of(cx, &Part::Known { writer, prints: vec![(number, print)] }).send(cx, author);
             }
             return;
         }
@@ -343,14 +331,14 @@ impl Replica {
         }
         contents.watches.is_first_copy = false;
         let announced = self.rumors.arrived(&id);
-        let teller = by.map(|(name, _)| name);
+        let sender = by.map(|(name, _)| name);
         if !is_news {
-            self.rumors.heard_again(&id, teller);
+            self.rumors.heard_again(&id, sender);
             return;
         }
         cx.counters().kv_changes_taken += 1;
         let hops = announced.or(by.map(|(_, hops)| hops)).unwrap_or_default();
-        self.gossip(cx, change, teller, hops);
+        self.gossip(cx, change, sender, hops);
     }
 
     // ---- gossip ----
@@ -360,16 +348,15 @@ impl Replica {
         &mut self,
         cx: &mut LayerContext<'_>,
         change: &Change,
-        teller: Option<&str>,
+        sender: Option<&str>,
         hops: u32,
     ) {
         let Some(id) = change.id() else { return };
-        let mut whole = Vec::new();
-        Part::Change { hops, change: change.clone() }.encode(&mut whole);
-        let is_short = whole.len() <= WHOLE_MAX.min(cx.room().saturating_sub(BESIDE));
-        let (hash, size) = (hash_of(&change.key), whole.len());
-        self.spread(cx, News { id, hash, change: is_short.then(|| change.clone()), size }, teller, hops);
-        self.anti_entropy.has_news(cx);
+        let size = Part::Change { hops, change: change.clone() }.to_bytes().len();
+        let is_short = size <= WHOLE_MAX.min(cx.room().saturating_sub(PACKET_OVERHEAD));
+        let body = if is_short { News::Whole(change.clone()) } else { News::Announced(hash_of(&change.key)) };
+        self.spread(cx, Rumor { id, body, size }, sender, hops);
+        self.has_news(cx);
     }
 
     /// Drops pending gossip, which belongs to the state from before the machine was rolled back.
@@ -377,12 +364,18 @@ impl Replica {
         self.rumors = Rumors::default();
     }
 
-    fn spread(&mut self, cx: &mut LayerContext<'_>, news: News, by: Option<&str>, hops: u32) {
+    fn spread(
+        &mut self,
+        cx: &mut LayerContext<'_>,
+        rumor: Rumor<ChangeId, News>,
+        by: Option<&str>,
+        hops: u32,
+    ) {
         // Each cell's hourly summary causes traffic on every member of the fleet, even when the fleet is idle.
         let is_summary = self.scope == Scope::Fleet
-            && news.change.as_ref().is_some_and(|change| change.key.starts_with(DIRECTORY_PREFIX));
+            && matches!(&rumor.body, News::Whole(change) if change.key.starts_with(DIRECTORY_PREFIX));
         let rule = if is_summary { &PushOffer::BRIEF } else { &PushOffer::THOROUGH };
-        self.rumors.begin(cx, &Arc::new(news), rule, by, hops);
+        self.rumors.begin(cx, rumor, rule, by, hops);
     }
 
     /// Whether a write was made before this member started. Gossip may still be spreading it.
@@ -399,25 +392,23 @@ impl Replica {
     pub(super) fn was_fetched(&mut self, cx: &mut LayerContext<'_>, hash: u64, dot: Dot, size: usize) {
         let id = ChangeId { dot, deletes: false };
         if let Some(hops) = self.rumors.arrived(&id) {
-            self.spread(cx, News { id, hash, change: None, size }, None, hops);
+            self.spread(cx, Rumor { id, body: News::Announced(hash), size }, None, hops);
         }
     }
 
     /// Runs a round of gossip to a few random members.
     pub(super) fn round(&mut self, cx: &mut LayerContext<'_>) {
         let header = Message::by(&cx.own_name()).into_bytes();
-        let copies = self.rumors.round(cx, header, |news, turn, hops| {
-            let News { id, hash, change, .. } = news;
-            let part = match change {
+        let copies = self.rumors.round(cx, header, |Rumor { id, body, .. }, turn, hops| {
+            let part = match body {
                 // A deletion is as short as its announcement.
-                Some(change) if id.deletes || matches!(turn, Turn::Send(_)) => {
+                News::Whole(change) if id.deletes || matches!(turn, Turn::Send(_)) => {
                     Part::Change { hops, change: change.clone() }
                 }
-                _ => Part::Notice { hops, id: *id, hash: change.is_none().then_some(*hash) },
+                News::Whole(_) => Part::Notice { hops, id: *id, hash: None },
+                News::Announced(hash) => Part::Notice { hops, id: *id, hash: Some(*hash) },
             };
-            let mut bytes = Vec::new();
-            part.encode(&mut bytes);
-            Encoded { bytes, is_whole: matches!(part, Part::Change { .. }), known_by: &[] }
+            Encoded { bytes: part.to_bytes(), is_whole: matches!(part, Part::Change { .. }), known_by: &[] }
         });
         cx.counters().kv_changes_sent += copies;
     }
@@ -427,13 +418,13 @@ impl Replica {
     }
 
     /// Handles a packet.
-    pub(super) fn hear(
+    pub(super) fn on_packet(
         &mut self,
         cx: &mut LayerContext<'_>,
         contents: &mut Contents,
         message: &[u8],
     ) -> Heard {
-        let Ok((by, mut parts)) = cx.check_sender(messages::read(message)) else { return Heard::Malformed };
+        let Ok((by, mut parts)) = cx.check_sender(Message::read(message)) else { return Heard::Malformed };
         self.check_identity(cx, contents, &parts);
         self.read_stamps(cx, contents, by, &mut parts);
         let peer = self.peer(by, &parts);
@@ -446,11 +437,10 @@ impl Replica {
                     self.handle_notice(cx, contents, by, (hops.saturating_add(1), id, hash));
                 }
                 Part::Ask(id) => {
-                    let Some((news, hops)) = self.rumors.get(&id) else { continue };
-                    if let Some(change) = &news.change {
+                    if let Some((News::Whole(change), hops)) = self.rumors.get(&id) {
                         let part = Part::Change { hops, change: change.clone() };
                         cx.counters().kv_changes_sent += 1;
-                        send_part(cx, by, &part);
+                        Message::of(cx, &part).send(cx, by);
                     }
                 }
                 Part::Compare(theirs) => self.handle_compare(cx, contents, &peer, theirs),
@@ -458,7 +448,7 @@ impl Replica {
                 Part::Same => self.is_same(cx, contents, &peer),
                 Part::Fingerprints { writer, prints } => {
                     if let Some(objection) = self.identity.objection(writer, &prints) {
-                        send_part(cx, by, &objection);
+                        Message::of(cx, &objection).send(cx, by);
                     }
                 }
                 Part::Known { .. } | Part::Behind { .. } | Part::Timeline { .. } | Part::Receipts(_) => {}
@@ -488,23 +478,16 @@ impl Replica {
             self.rumors.heard_again(&id, Some(by));
             return;
         }
-        if !self.rumors.request(id, hops, cx.now(), PATIENCE) {
+        if !self.rumors.request(id, hops, cx.now(), REQUEST_TIMEOUT) {
             return;
         }
-        self.anti_entropy.has_requested(cx);
+        // If the request or its response is lost, no later offer may follow.
+        self.comparisons.schedule.extend(cx);
         match hash {
-            None => send_part(cx, by, &Part::Ask(id)),
+            None => Message::of(cx, &Part::Ask(id)).send(cx, by),
             Some(hash) => self.fetch(cx, contents, by, hash, id),
         }
     }
-}
-
-/// Sends one part to one member.
-pub(super) fn send_part(cx: &mut LayerContext<'_>, to: &str, part: &Part) {
-    let mut message = Message::by(&cx.own_name());
-    message.push(part);
-    // The member may be gone, or this input's packet limit may be reached. The request is repeated later.
-    _ = cx.send(to, &message.into_bytes());
 }
 
 #[cfg(test)]

@@ -14,12 +14,12 @@ use thane_wire::stream::CALLS_LAYER;
 use super::contents::Contents;
 use super::limits::RETENTION;
 use super::messages::{Message, Part};
-use super::replica::{Replica, send_part};
+use super::replica::Replica;
 use super::shared::Scope;
 use super::timeline::{Branch, Branches, DAY, Period, Stamp};
 use super::write::Dot;
 use crate::api::event::Event;
-use crate::api::notice::{Level, Subsystem};
+use crate::api::notice::Level;
 use crate::layer::LayerContext;
 use crate::layers::replication::Quorum;
 use crate::membership::capabilities::Capabilities;
@@ -158,7 +158,7 @@ impl Replica {
             }
         }
         if !receipts.is_empty() {
-            send_part(cx, by, &Part::Receipts(receipts));
+            Message::of(cx, &Part::Receipts(receipts)).send(cx, by);
         }
     }
 
@@ -236,7 +236,7 @@ impl Replica {
         let age = theirs.iter().find(|(other, _)| *other == id).map_or(0, |(_, branch)| branch.age);
         let (missed, store) = (age.saturating_sub(ours.age), self.scope.terms().name);
         if ours.complete > 0 && Duration::from_millis(missed) > RETENTION {
-            cx.notice(Level::Warn, Subsystem::Serf, "kv_returned", || {
+            cx.notice(Level::Warn, "kv_returned", || {
                 format!(
                     "this replica of {store} was {} days behind, so it has dropped the old values that other members no \
                      longer have; writes that never left this member were kept",

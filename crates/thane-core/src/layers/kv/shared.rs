@@ -126,13 +126,9 @@ impl Replica {
             let deletion = added.is_empty().then_some(None);
             for write in added.into_iter().map(Some).chain(deletion) {
                 let replaces = std::mem::take(&mut removed);
+                let change = Change { key: Arc::clone(&key), write, replaces, prints: Vec::new() };
                 // With a hop count of zero, receivers would mistake this member for the author.
-                self.gossip(
-                    cx,
-                    &Change { key: Arc::clone(&key), write, replaces, prints: Vec::new() },
-                    None,
-                    1,
-                );
+                self.gossip(cx, &change, None, 1);
             }
         }
     }
@@ -186,20 +182,13 @@ impl Kv {
 
     /// Deletes a directory key.
     pub(crate) fn delete(&mut self, cx: &mut LayerContext<'_>, key: &str) {
-        self.with(cx, |replica, cx, contents| {
-            if let Some(change) = replica.change(cx, contents, key, Action::Delete, None, &mut Vec::new()) {
-                replica.write(cx, contents, change);
-            }
-        });
+        self.with(cx, |replica, cx, contents| replica.perform(cx, contents, key, Action::Delete, None));
     }
 
     /// Writes a directory key, even if the store is full.
     pub(crate) fn put_lease(&mut self, cx: &mut LayerContext<'_>, key: &str, value: Bytes, lasts: Duration) {
         self.with(cx, |replica, cx, contents| {
-            let put = Action::Put(value);
-            if let Some(change) = replica.change(cx, contents, key, put, Some(lasts), &mut Vec::new()) {
-                replica.write(cx, contents, change);
-            }
+            replica.perform(cx, contents, key, Action::Put(value), Some(lasts));
         });
     }
 }

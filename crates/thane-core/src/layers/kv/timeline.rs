@@ -9,10 +9,9 @@ use std::collections::BTreeMap;
 
 use thane_wire::wire::wire;
 
-use super::contents::milliseconds;
 use super::limits::{BRANCHES_MAX, RETENTION};
 use crate::util::digest::mix;
-use crate::util::time::Time;
+use crate::util::time::{Time, milliseconds};
 
 const HOUR: u64 = 3_600_000;
 pub(super) const DAY: u64 = 24 * HOUR;

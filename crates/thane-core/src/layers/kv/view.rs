@@ -2,7 +2,7 @@
 
 use std::collections::VecDeque;
 use std::ops::Bound;
-use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
+use std::sync::atomic::AtomicBool;
 use std::sync::{Arc, PoisonError, RwLock, RwLockReadGuard, RwLockWriteGuard};
 use std::task::{Context, Poll};
 use std::time::Duration;
@@ -16,7 +16,7 @@ use crate::layers::replication::{Published, Verdict};
 use crate::util::time::Time;
 
 /// Maximum number of entries read while holding the lock once.
-const AT_ONCE: usize = 256;
+const BATCH_MAX: usize = 256;
 
 /// Read access to one member's replica. Clones are cheap.
 ///
@@ -25,7 +25,6 @@ const AT_ONCE: usize = 256;
 pub struct View {
     contents: Arc<RwLock<Contents>>,
     freshness: Published,
-    loads: Arc<AtomicU64>,
     /// Whether the shared store's directory lists the whole fleet. The cells layer decides that.
     pub(crate) has_directory: Arc<AtomicBool>,
 }
@@ -47,15 +46,13 @@ impl View {
     /// Returns the number of times that this replica has finished loading. Every [`Watch`] is woken when the
     /// number increases, so a reader with its own copy can tell when that copy is complete.
     pub fn loads(&self) -> u64 {
-        self.loads.load(Ordering::Acquire)
+        self.freshness.loads()
     }
 
     pub(super) fn publish(&self, contents: &mut Contents, verdict: Verdict) {
-        if verdict != Verdict::Loading && !self.freshness(Time::ZERO).is_loaded() {
-            self.loads.fetch_add(1, Ordering::Release);
+        if self.freshness.set(verdict) {
             contents.watches.wake_all();
         }
-        self.freshness.set(verdict);
     }
 
     /// The value of a key.
@@ -99,8 +96,8 @@ impl View {
         let mut is_over = false;
         std::iter::from_fn(move || {
             if read.is_empty() && !is_over {
-                read = view.list(&prefix, after.as_deref(), AT_ONCE).into();
-                is_over = read.len() < AT_ONCE;
+                read = view.list(&prefix, after.as_deref(), BATCH_MAX).into();
+                is_over = read.len() < BATCH_MAX;
                 after = read.back().map(|entry| Arc::clone(&entry.key));
             }
             read.pop_front()
@@ -149,7 +146,7 @@ impl View {
             number,
             prefix,
             read: VecDeque::new(),
-            tells_state: wanted == Wanted::All,
+            is_listing: wanted == Wanted::All,
             after: None,
         })
     }
@@ -182,7 +179,7 @@ pub struct Watch {
     prefix: String,
     read: VecDeque<Update>,
     /// The current entries are still being sent.
-    tells_state: bool,
+    is_listing: bool,
     /// The key of the last current entry that was sent.
     after: Option<Arc<str>>,
 }
@@ -195,20 +192,20 @@ impl Watch {
             if let Some(update) = self.read.pop_front() {
                 return Poll::Ready(Some(update));
             }
-            if self.tells_state {
-                let entries = self.view.list(&self.prefix, self.after.as_deref(), AT_ONCE);
-                self.tells_state = entries.len() == AT_ONCE;
+            if self.is_listing {
+                let entries = self.view.list(&self.prefix, self.after.as_deref(), BATCH_MAX);
+                self.is_listing = entries.len() == BATCH_MAX;
                 self.after = entries.last().map(|entry| Arc::clone(&entry.key));
                 self.read.extend(entries.into_iter().map(Update::Is));
-                if !self.tells_state {
+                if !self.is_listing {
                     self.read.push_back(Update::Complete);
                 }
                 continue;
             }
             let mut contents = self.view.change();
-            match contents.watches.take(self.number, AT_ONCE) {
+            match contents.watches.take(self.number, BATCH_MAX) {
                 Changed::TooMany => {
-                    (self.tells_state, self.after) = (true, None);
+                    (self.is_listing, self.after) = (true, None);
                     return Poll::Ready(Some(Update::Again));
                 }
                 Changed::Keys(keys) if keys.is_empty() => {
@@ -294,7 +291,7 @@ mod tests {
     #[test]
     fn long_lists_come_whole_and_in_order() {
         let view = View::default();
-        let count = 2 * AT_ONCE as u64 + 7;
+        let count = 2 * BATCH_MAX as u64 + 7;
         (1..=count).for_each(|number| put(&view, &format!("key/{number:05}"), number));
         put(&view, "kez", count + 1);
         let keys: Vec<_> = view.all("key/").map(|entry| entry.key).collect();

@@ -137,8 +137,8 @@ impl Notification {
     ///
     /// # Errors
     /// If the message is malformed.
-    pub fn decode(told: &Bytes) -> Result<Self, DecodeError> {
-        wire::decode(told)
+    pub fn decode(encoded: &Bytes) -> Result<Self, DecodeError> {
+        wire::decode(encoded)
     }
 
     pub(super) fn send(&self, cx: &mut LayerContext<'_>) {
@@ -155,12 +155,10 @@ impl Command for OperatorCommand {
             match self {
                 Self::Trust { keys } => replica.trust(cx, keys),
                 Self::Restore { rows } => {
-                    replica
-                        .persistence
-                        .restore(cx, &mut replica.view.write(), &rows)
-                        .map_err(Error::invalid)?;
+                    let restored = replica.persistence.restore(cx, &mut replica.view.write(), &rows);
+                    restored.map_err(|error| Error::invalid(error.message()))?;
                 }
-                Self::Keep => replica.persistence.turn_on(),
+                Self::Keep => replica.persistence.journal.turn_on(),
                 Self::Merge { records } => {
                     let tally = replica.submit(cx, &records, Source::Application);
                     return Ok(OperatorAnswer::Merged { tally, number: replica.persistence.number() });

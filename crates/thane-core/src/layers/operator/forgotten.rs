@@ -2,7 +2,7 @@
 
 use thane_wire::wire;
 
-use crate::api::notice::{Level, Subsystem};
+use crate::api::notice::Level;
 use crate::layer::LayerContext;
 use crate::trust::bodies::TokenBody;
 use crate::trust::checkpoint::is_live;
@@ -39,12 +39,12 @@ impl Forgotten {
     pub(super) fn report(self, cx: &mut LayerContext<'_>) {
         let Self { obsolete, overruled, named } = self;
         if obsolete > 0 {
-            cx.notice(Level::Info, Subsystem::Serf, "operator_forgot", || {
+            cx.notice(Level::Info, "operator_forgot", || {
                 format!("forgot {obsolete} old operator records, which a checkpoint replaces")
             });
         }
         if overruled > 0 {
-            cx.notice(Level::Warn, Subsystem::Serf, "operator_overruled", || {
+            cx.notice(Level::Warn, "operator_overruled", || {
                 format!(
                     "dropped {overruled} policies and tokens that the operator's checkpoint does not list: {}; they \
                      were revoked, changed or deleted while this member was away, or never reached the other members",

@@ -1,12 +1,13 @@
 //! Persists the records, one row per slot.
 
 use bytes::Bytes;
+use thane_wire::Error;
 
 use super::command::Notification;
 use super::contents::Contents;
-use crate::api::notice::{Level, Subsystem};
+use crate::api::notice::Level;
 use crate::layer::LayerContext;
-use crate::layers::replication::{Commits, Journal, Notices, VERSION_ROW};
+use crate::layers::replication::{Journal, Notices, VERSION_ROW};
 use crate::trust::record::Record;
 
 const NOTICES: Notices =
@@ -17,24 +18,15 @@ const RECORD: u8 = b'r';
 #[derive(Debug, Default)]
 pub(super) struct Persistence {
     /// The slots that have changed. A checkpoint sorts before the records that it forgets, so it is written first.
-    journal: Journal<Bytes>,
-    commits: Commits,
+    pub(super) journal: Journal<Bytes>,
     has_restored: bool,
 }
 
 impl Persistence {
-    pub(super) fn turn_on(&mut self) {
-        self.journal.turn_on();
-    }
-
-    pub(super) fn is_healthy(&self) -> bool {
-        self.journal.is_healthy()
-    }
-
     /// Records from peers are numbered too, because a command that submits one of them again must wait for its write.
     pub(super) fn record_changed(&mut self, record: &Record) {
         self.journal.changed(|| record.slot());
-        self.commits.number_of(self.journal.is_on());
+        self.journal.commit(true);
     }
 
     /// Removes a forgotten record's row. A restored row can be one, if a crash or an earlier release left it behind.
@@ -46,12 +38,12 @@ impl Persistence {
 
     /// Returns the number to wait for until all records so far are durable, or `None` without a disk.
     pub(super) fn number(&mut self) -> Option<u64> {
-        self.journal.is_on().then(|| self.commits.number_of(false))
+        self.journal.is_on().then(|| self.journal.commit(false))
     }
 
     /// Starts the next write, unless one is in flight.
     pub(super) fn flush(&mut self, cx: &mut LayerContext<'_>, contents: &Contents) {
-        let has_all = self.journal.flush(cx, |slot, changes| {
+        self.journal.flush(cx, |slot, changes| {
             let key = [&[RECORD], &slot[..]].concat();
             match contents.in_slot(slot) {
                 Some(record) => changes.put(&key, record.as_bytes()),
@@ -59,20 +51,11 @@ impl Persistence {
             }
             true
         });
-        if has_all {
-            self.commits.flushed();
-        }
     }
 
-    pub(super) fn written(&mut self, cx: &mut LayerContext<'_>, result: Result<(), String>) {
-        if self.journal.written(cx, result, &NOTICES).is_some() {
-            self.commits.written();
-        }
-        Notification::Disk(self.commits.progress(self.journal.failure())).send(cx);
-    }
-
-    pub(super) fn retry(&mut self) {
-        self.journal.retry();
+    pub(super) fn written(&mut self, cx: &mut LayerContext<'_>, result: Result<(), Error>) {
+        self.journal.written(cx, result, &NOTICES);
+        Notification::Disk(self.journal.progress()).send(cx);
     }
 
     /// Restores persisted rows. Their signatures were verified before they were written.
@@ -81,7 +64,7 @@ impl Persistence {
         cx: &mut LayerContext<'_>,
         contents: &mut Contents,
         rows: &[(Bytes, Bytes)],
-    ) -> Result<(), String> {
+    ) -> Result<(), Error> {
         self.has_restored = true;
         for (key, value) in rows {
             let restored = match key.first() {
@@ -91,7 +74,7 @@ impl Persistence {
                 _ => Ok(()),
             };
             if let Err(damaged) = restored {
-                cx.notice(Level::Warn, Subsystem::Serf, "operator_row_damaged", || {
+                cx.notice(Level::Warn, "operator_row_damaged", || {
                     format!(
                         "skipped the damaged row \"{}\" of the persisted operator records: {damaged}; it will be \
                          copied from another member",

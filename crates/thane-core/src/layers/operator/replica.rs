@@ -4,8 +4,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use bytes::Bytes;
-use thane_wire::DecodeError;
-use thane_wire::wire;
+use thane_wire::{DecodeError, Error, wire};
 
 use super::command::{Notification, Tally};
 use super::contents::{Merged, Rejection, Source};
@@ -15,7 +14,7 @@ use super::persistence::Persistence;
 use super::session::{self, Session, Step};
 use super::view::View;
 use crate::api::event::Event;
-use crate::api::notice::{Level, Subsystem};
+use crate::api::notice::Level;
 use crate::api::output::StreamId;
 use crate::layer::{Heard, LayerContext, Talk};
 use crate::layers::replication::{AntiEntropySchedule, Behind, Judge, Judged, PeerState, Verdict};
@@ -149,7 +148,7 @@ impl Replica {
     pub(super) fn met_older_peer(&mut self, cx: &mut LayerContext<'_>) {
         if self.view.write().begin_history() {
             _ = cx.set_timer(timer::HISTORY, HISTORY_TIME);
-            cx.notice(Level::Warn, Subsystem::Serf, "operator_older_peer", || {
+            cx.notice(Level::Warn, "operator_older_peer", || {
                 "another member runs a release that ignores checkpoints, so its operator records keep growing; upgrade it"
                     .to_owned()
             });
@@ -221,7 +220,7 @@ impl Replica {
                     }
                 };
                 *count += 1;
-                cx.notice(Level::Warn, Subsystem::Serf, notice, || {
+                cx.notice(Level::Warn, notice, || {
                     format!("rejected an operator record of the kind {:?}: {reason}", record.kind())
                 });
             }
@@ -229,14 +228,14 @@ impl Replica {
         merged
     }
 
-    pub(super) fn on_persisted(&mut self, cx: &mut LayerContext<'_>, result: Result<(), String>) {
+    pub(super) fn on_persisted(&mut self, cx: &mut LayerContext<'_>, result: Result<(), Error>) {
         self.persistence.written(cx, result);
-        self.view.write().status.is_disk_failing = !self.persistence.is_healthy();
+        self.view.write().status.is_disk_failing = !self.persistence.journal.is_healthy();
     }
 
     pub(super) fn on_timer(&mut self, cx: &mut LayerContext<'_>, timer: u64) {
         match timer {
-            timer::DISK => self.persistence.retry(),
+            timer::DISK => self.persistence.journal.retry(),
             timer::COMPARE => {
                 if self.schedule.is_due(cx.now()) {
                     let peers = cx.choose(1);
@@ -248,10 +247,8 @@ impl Replica {
                 self.schedule.schedule(cx);
             }
             timer::FRESHNESS => {
-                if self.judge.begin_round() && self.running.is_none() {
-                    let peers = self.judge.choose_peers(cx);
-                    self.send_summary(cx, &peers, Message::Compare);
-                }
+                let peers = self.judge.begin_round(cx, self.running.is_some());
+                self.send_summary(cx, &peers, Message::Compare);
                 self.review_freshness(cx);
             }
             timer::ANNOUNCE => self.announce(cx),
@@ -500,7 +497,7 @@ impl Replica {
             self.fleet = turn;
             Notification::Reconcile { lot: cx.random() }.send(cx);
         }
-        let share = 0.5 + f64::from(cx.random()) / f64::from(u32::MAX);
+        let share = 0.5 + cx.random_fraction();
         _ = cx.set_timer(timer::RECONCILE, RECONCILE_PERIOD.mul_f64(share));
     }
 

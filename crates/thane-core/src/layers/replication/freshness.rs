@@ -7,8 +7,8 @@
 //! A replica cannot tell whether failed members were switched off or are on the other side of a partition. If the cluster
 //! has voters, the side with a quorum of them is current, however small it is. Otherwise, the larger side is current.
 //!
-//! The store and the service catalog each have a [`Judge`], which decides their freshness. Each layer reports its
-//! comparisons to its judge, and contacts the peers that the judge selects.
+//! The store, the service catalog and the operator records each have a [`Judge`], which decides their freshness. Each
+//! layer reports its comparisons to its judge, and contacts the peers that the judge selects.
 
 use std::collections::BTreeSet;
 use std::sync::Arc;
@@ -16,16 +16,18 @@ use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::Duration;
 
 use bytes::Bytes;
+use thane_wire::Error;
 use thane_wire::stream::CALLS_LAYER;
 use thane_wire::wire::{self, wire};
 
 use crate::api::event::Event;
 use crate::api::freshness::Freshness;
 use crate::api::member::Status;
-use crate::api::notice::{Level, Subsystem};
+use crate::api::notice::Level;
 use crate::context::search::{Attempt, Placing};
 use crate::layer::{Layer, LayerContext};
-use crate::util::time::Time;
+use crate::layers::command::{Command, execute_encoded};
+use crate::util::time::{Time, milliseconds};
 
 /// Maximum number of peers to compare with if all of them are behind.
 const PEERS_MAX: usize = 64;
@@ -47,29 +49,32 @@ const VOTERS_INTERVAL: Duration = Duration::from_secs(5);
 /// commands.
 #[derive(Debug)]
 enum DriverCommand {
-    ExpectJoin { patience_ms: u64 },
+    ExpectJoin { timeout_ms: u64 },
 }
 
 wire! {
-    enum DriverCommand { 64 ExpectJoin { patience_ms } }
+    enum DriverCommand { 64 ExpectJoin { timeout_ms } }
 }
 
 /// Encodes a command that announces that the application is about to join a cluster. The store and the
-/// service catalog are loading until that join has ended or `patience` has passed, as if the node had seeds.
+/// service catalog are loading until that join has ended or `timeout` has passed, as if the node had seeds.
 /// Send it to any one of these layers.
-pub fn expect_join(patience: Duration) -> Bytes {
-    let patience_ms = u64::try_from(patience.as_millis()).unwrap_or(u64::MAX);
-    wire::encode(&DriverCommand::ExpectJoin { patience_ms }).into()
+pub fn expect_join(timeout: Duration) -> Bytes {
+    wire::encode(&DriverCommand::ExpectJoin { timeout_ms: milliseconds(timeout) }).into()
 }
 
-/// Executes `command` if it is the result of [`expect_join`], and returns whether it was.
-pub(crate) fn handle_expect_join(cx: &mut LayerContext<'_>, command: &[u8]) -> bool {
-    let Ok(DriverCommand::ExpectJoin { patience_ms }) = wire::decode(&Bytes::copy_from_slice(command)) else {
-        return false;
+/// Like [`execute_encoded`], but also accepts the result of [`expect_join`].
+pub(crate) fn execute_judged<C: Command>(
+    layer: &mut C::Layer,
+    cx: &mut LayerContext<'_>,
+    command: &[u8],
+) -> Result<Bytes, Error> {
+    let Ok(DriverCommand::ExpectJoin { timeout_ms }) = wire::decode(&Bytes::copy_from_slice(command)) else {
+        return execute_encoded::<C>(layer, cx, command);
     };
-    let deadline = cx.now() + Duration::from_millis(patience_ms);
+    let deadline = cx.now() + Duration::from_millis(timeout_ms);
     cx.cx.search.seeds.begin(deadline);
-    true
+    Ok(Bytes::new())
 }
 
 /// The replica that a [`Judge`] is responsible for.
@@ -97,7 +102,10 @@ pub(crate) enum Verdict {
 
 /// The latest verdict, which any thread can read without a lock.
 #[derive(Debug, Clone, Default)]
-pub(crate) struct Published(Arc<AtomicU64>);
+pub(crate) struct Published {
+    verdict: Arc<AtomicU64>,
+    loads: Arc<AtomicU64>,
+}
 
 impl Published {
     const CURRENT: u64 = 0;
@@ -105,17 +113,28 @@ impl Published {
     /// Values from this one up mean stale, and also encode a time in microseconds.
     const STALE: u64 = 2;
 
-    pub(crate) fn set(&self, verdict: Verdict) {
+    /// Publishes a verdict, and returns whether the replica has just finished loading.
+    pub(crate) fn set(&self, verdict: Verdict) -> bool {
+        let has_loaded = verdict != Verdict::Loading && !self.at(Time::ZERO).is_loaded();
+        if has_loaded {
+            self.loads.fetch_add(1, Ordering::Release);
+        }
         let encoded = match verdict {
             Verdict::Current => Self::CURRENT,
             Verdict::Loading => Self::LOADING,
             Verdict::StaleSince(since) => Self::STALE + since.since_start().as_micros() as u64,
         };
-        self.0.store(encoded, Ordering::Release);
+        self.verdict.store(encoded, Ordering::Release);
+        has_loaded
+    }
+
+    /// The number of times that the replica has finished loading.
+    pub(crate) fn loads(&self) -> u64 {
+        self.loads.load(Ordering::Acquire)
     }
 
     pub(crate) fn at(&self, now: Time) -> Freshness {
-        match self.0.load(Ordering::Acquire) {
+        match self.verdict.load(Ordering::Acquire) {
             Self::CURRENT => Freshness::Current,
             Self::LOADING => Freshness::Loading,
             stale => Freshness::Stale {
@@ -341,13 +360,12 @@ impl Judge {
         }
     }
 
-    /// Handles the timer, and returns whether a round of comparisons is due. Call [`Judge::review`] afterwards.
-    pub(crate) fn begin_round(&mut self) -> bool {
-        self.next_round.take().is_some()
-    }
-
-    /// Returns the peers to compare with in this round.
-    pub(crate) fn choose_peers(&self, cx: &mut LayerContext<'_>) -> Vec<Arc<str>> {
+    /// Handles the timer, and returns the peers to compare with: none if no round is due, or if the replica
+    /// `is_comparing` already. Call [`Judge::review`] afterwards.
+    pub(crate) fn begin_round(&mut self, cx: &mut LayerContext<'_>, is_comparing: bool) -> Vec<Arc<str>> {
+        if self.next_round.take().is_none() || is_comparing {
+            return Vec::new();
+        }
         let candidates = cx.choose(self.exhausted.len() + PEERS_PER_ROUND);
         candidates.into_iter().filter(|peer| !self.exhausted.contains(peer)).take(PEERS_PER_ROUND).collect()
     }
@@ -376,9 +394,9 @@ impl Judge {
             return Reach::Searching;
         }
         let progress = cx.cx.search_progress();
-        let found_nobody =
+        let found_no_member =
             (progress.has_failed || progress.deadline.is_some()) && !cx.cx.detector_has_company();
-        if lost == 0 && (self.has_loaded || !found_nobody) {
+        if lost == 0 && (self.has_loaded || !found_no_member) {
             return Reach::Alone;
         }
         // A node that misses only the members in its snapshot has kept its disk. One that misses its seeds may be empty.
@@ -391,14 +409,12 @@ impl Judge {
         let name = judged.name;
         match (before, self.verdict) {
             (Verdict::Loading | Verdict::Current, Verdict::StaleSince(_)) => {
-                cx.notice(Level::Info, Subsystem::Serf, judged.stale_notice, || {
+                cx.notice(Level::Info, judged.stale_notice, || {
                     format!("{name} is stale: the other replicas are unreachable; serving the local copy")
                 });
             }
             (Verdict::StaleSince(_), Verdict::Current) => {
-                cx.notice(Level::Info, Subsystem::Serf, judged.current_notice, || {
-                    format!("{name} is current again")
-                });
+                cx.notice(Level::Info, judged.current_notice, || format!("{name} is current again"));
             }
             _ => {}
         }

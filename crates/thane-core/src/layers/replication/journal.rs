@@ -8,11 +8,11 @@ use std::collections::BTreeSet;
 use std::time::Duration;
 
 use bytes::Bytes;
-use thane_wire::DecodeError;
-use thane_wire::wire::Reader;
+use thane_wire::wire::{self, Reader, Wire, wire};
+use thane_wire::{DecodeError, Error};
 
 use super::timer;
-use crate::api::notice::{Level, Subsystem};
+use crate::api::notice::Level;
 use crate::layer::LayerContext;
 use crate::layer::rows::Changes;
 
@@ -24,6 +24,35 @@ pub(crate) const VERSION_ROW: u8 = b'0';
 pub(crate) const RECORD_BYTES_MAX: usize = 4 << 20;
 /// Delay before a failed write is retried.
 const RETRY: Duration = Duration::from_secs(10);
+
+/// The progress of disk writes, as reported to the application.
+#[derive(Debug, Clone, PartialEq, Eq, Default)]
+pub struct OnDisk {
+    /// Writes up to this number are durable.
+    pub number: u64,
+    /// Writes up to this number could not be persisted.
+    pub failed: u64,
+    /// The disk's error message.
+    pub reason: String,
+}
+
+wire! {
+    struct OnDisk { number, failed, reason }
+}
+
+impl OnDisk {
+    pub(crate) fn encode(&self) -> Vec<u8> {
+        wire::encode(self)
+    }
+
+    /// Decodes an [`crate::Output::Told`] from the layer.
+    ///
+    /// # Errors
+    /// Fails if the message is malformed.
+    pub fn decode(told: &[u8]) -> Result<Self, DecodeError> {
+        Self::read(&mut Reader::new(told), "told")
+    }
+}
 
 /// Writes changes to disk. An `Item` is a unit of state that can change independently. Items are written in sort order,
 /// so an item that depends on others must sort after them.
@@ -37,6 +66,17 @@ pub(crate) struct Journal<Item> {
     /// The items of the record that is being written.
     in_flight: Option<BTreeSet<Item>>,
     disk: Disk,
+    commits: Commits,
+}
+
+/// The numbers of the application's mutating commands.
+#[derive(Debug, Default)]
+struct Commits {
+    last: u64,
+    /// Commands up to this number are durable.
+    durable: u64,
+    /// Commands up to this number become durable when the record in flight has been written.
+    in_flight: u64,
 }
 
 #[derive(Debug, Default)]
@@ -44,7 +84,7 @@ enum Disk {
     #[default]
     Healthy,
     /// The last write failed for this reason. Retry when the timer fires.
-    Failed(String),
+    Failed(Error),
     Retrying,
 }
 
@@ -64,6 +104,7 @@ impl<Item> Default for Journal<Item> {
             dirty: BTreeSet::new(),
             in_flight: None,
             disk: Disk::default(),
+            commits: Commits::default(),
         }
     }
 }
@@ -83,14 +124,37 @@ impl<Item: Ord + Clone> Journal<Item> {
         matches!(self.disk, Disk::Healthy)
     }
 
-    /// Whether a record is in flight.
-    pub(crate) fn is_writing(&self) -> bool {
-        self.in_flight.is_some()
+    /// Returns the number at which a command is durable, or 0 without a disk. A command without changes does not advance
+    /// the number, since no record would follow.
+    pub(crate) fn commit(&mut self, has_changed: bool) -> u64 {
+        self.commits.last += u64::from(self.is_on && has_changed);
+        self.commits.last
     }
 
-    /// The reason the last write failed, until it is retried.
-    pub(crate) fn failure(&self) -> Option<&str> {
-        if let Disk::Failed(reason) = &self.disk { Some(reason) } else { None }
+    /// Like [`Self::commit`], but also reports a failing disk, so that the caller does not wait for the retry.
+    pub(crate) fn commit_and_report(&mut self, cx: &mut LayerContext<'_>, has_changed: bool) -> u64 {
+        let number = self.commit(has_changed);
+        if matches!(self.disk, Disk::Failed(_)) {
+            cx.tell(&self.progress().encode());
+        }
+        number
+    }
+
+    /// Marks all flushed commands as durable, unless a record is in flight.
+    pub(crate) fn confirm_if_idle(&mut self) {
+        if self.in_flight.is_none() {
+            self.commits.durable = self.commits.in_flight;
+        }
+    }
+
+    /// Returns the progress to report. While the disk is failing, commands fail instead of waiting for the next
+    /// attempt.
+    pub(crate) fn progress(&self) -> OnDisk {
+        let Commits { last, durable: number, .. } = self.commits;
+        match &self.disk {
+            Disk::Failed(error) => OnDisk { number, failed: last, reason: error.to_string() },
+            Disk::Healthy | Disk::Retrying => OnDisk { number, ..OnDisk::default() },
+        }
     }
 
     /// Marks an item as dirty. Without a disk, the item is not even constructed.
@@ -118,7 +182,7 @@ impl<Item: Ord + Clone> Journal<Item> {
         cx: &mut LayerContext<'_>,
         mut write: impl FnMut(&Item, &mut Changes) -> bool,
     ) -> bool {
-        if !self.is_on || self.in_flight.is_some() || self.failure().is_some() {
+        if !self.is_on || self.in_flight.is_some() || matches!(self.disk, Disk::Failed(_)) {
             return false;
         }
         let mut changes = Changes::default();
@@ -139,6 +203,9 @@ impl<Item: Ord + Clone> Journal<Item> {
             // The layer has only one record at a time, which always fits the node's queue.
             self.in_flight = cx.keep(changes.record()).ok().map(|_record| written);
         }
+        if self.dirty.is_empty() {
+            self.commits.in_flight = self.commits.last;
+        }
         self.dirty.is_empty()
     }
 
@@ -147,23 +214,22 @@ impl<Item: Ord + Clone> Journal<Item> {
     pub(crate) fn written(
         &mut self,
         cx: &mut LayerContext<'_>,
-        result: Result<(), String>,
+        result: Result<(), Error>,
         notices: &Notices,
     ) -> Option<BTreeSet<Item>> {
         let items = self.in_flight.take()?;
         let (was_healthy, what) = (self.is_healthy(), notices.what);
         let Err(reason) = result else {
             (self.disk, self.version_is_written) = (Disk::Healthy, true);
+            self.commits.durable = self.commits.in_flight;
             if !was_healthy {
-                cx.notice(Level::Info, Subsystem::Serf, notices.recovered, || {
-                    format!("{what} can be written to disk again")
-                });
+                cx.notice(Level::Info, notices.recovered, || format!("{what} can be written to disk again"));
             }
             return Some(items);
         };
         self.dirty.extend(items);
         if was_healthy {
-            cx.notice(Level::Error, Subsystem::Serf, notices.failed, || {
+            cx.notice(Level::Error, notices.failed, || {
                 format!("{what} cannot be written to disk: {reason}; changes stay in memory, and the write is retried \
                     every {RETRY:?}")
             });
@@ -187,16 +253,16 @@ impl<Item: Ord + Clone> Journal<Item> {
         &mut self,
         value: &Bytes,
         what: &str,
-    ) -> Result<Result<(), DecodeError>, String> {
+    ) -> Result<Result<(), DecodeError>, Error> {
         match Reader::new(value).u32("version") {
             Ok(VERSION) => {
                 self.version_is_written = true;
                 Ok(Ok(()))
             }
-            Ok(later) => Err(format!(
+            Ok(later) => Err(Error::internal(format!(
                 "a later version of thane wrote {what} (format version {later}; this version reads {VERSION}); run \
                  that version, or give this member a different data directory"
-            )),
+            ))),
             Err(damaged) => Ok(Err(damaged)),
         }
     }
@@ -249,7 +315,7 @@ mod tests {
         }
 
         fn on_persisted(&mut self, cx: &mut LayerContext<'_>, _record: u64, result: Result<(), String>) {
-            if let Some(items) = self.journal.written(cx, result, &NOTICES) {
+            if let Some(items) = self.journal.written(cx, result.map_err(Error::internal), &NOTICES) {
                 cx.tell(&items.into_iter().collect::<Vec<_>>());
             }
             self.flush(cx);

@@ -4,7 +4,6 @@
 //! A round packs all rumors into as few packets as possible. Members that a rumor misses catch up by anti-entropy.
 
 use std::collections::BTreeMap;
-use std::fmt;
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -30,23 +29,22 @@ const AWARE_MAX: usize = 32;
 /// Maximum number of outstanding requests.
 const REQUESTS_MAX: usize = 4096;
 /// How long to wait for a requested rumor before requesting it from another member.
-pub(crate) const PATIENCE: Duration = Duration::from_millis(500);
+pub(crate) const REQUEST_TIMEOUT: Duration = Duration::from_millis(500);
 
 /// An update that members forward to each other.
-pub(crate) trait Rumor: fmt::Debug {
-    type Id: Ord + Clone + fmt::Debug;
-
-    fn id(&self) -> &Self::Id;
-
+#[derive(Debug)]
+pub(crate) struct Rumor<Id, Body> {
+    pub(crate) id: Id,
+    pub(crate) body: Body,
     /// The rumor's size in bytes.
-    fn size(&self) -> usize;
+    pub(crate) size: usize,
 }
 
 #[derive(Debug)]
-pub(crate) struct Rumors<R: Rumor> {
+pub(crate) struct Rumors<Id, Body> {
     /// The rumors that this member is spreading, oldest first.
-    hot: BTreeMap<u64, Hot<R>>,
-    by_id: BTreeMap<R::Id, u64>,
+    hot: BTreeMap<u64, Hot<Id, Body>>,
+    by_id: BTreeMap<Id, u64>,
     next: u64,
     /// The count and total bytes of the rumors that originated at this member.
     ours: (usize, usize),
@@ -55,12 +53,12 @@ pub(crate) struct Rumors<R: Rumor> {
     last_round: Option<Time>,
     round_is_set: bool,
     /// Announced rumors that this member has requested, with the time of the request and the hop count.
-    requests: BTreeMap<R::Id, (Time, u32)>,
+    requests: BTreeMap<Id, (Time, u32)>,
 }
 
 #[derive(Debug)]
-struct Hot<R> {
-    rumor: Arc<R>,
+struct Hot<Id, Body> {
+    rumor: Rumor<Id, Body>,
     rule: &'static dyn Rule,
     progress: Progress,
     is_ours: bool,
@@ -76,7 +74,7 @@ pub(crate) struct Encoded<'a> {
     pub(crate) known_by: &'a [String],
 }
 
-impl<R: Rumor> Default for Rumors<R> {
+impl<Id, Body> Default for Rumors<Id, Body> {
     fn default() -> Self {
         Self {
             hot: BTreeMap::new(),
@@ -91,7 +89,7 @@ impl<R: Rumor> Default for Rumors<R> {
     }
 }
 
-impl<R: Rumor> Rumors<R> {
+impl<Id: Ord + Clone, Body> Rumors<Id, Body> {
     pub(crate) fn len(&self) -> usize {
         self.hot.len()
     }
@@ -102,9 +100,9 @@ impl<R: Rumor> Rumors<R> {
     }
 
     /// Returns a rumor that is still spreading, with its hop count.
-    pub(crate) fn get(&self, id: &R::Id) -> Option<(&Arc<R>, u32)> {
+    pub(crate) fn get(&self, id: &Id) -> Option<(&Body, u32)> {
         let Hot { rumor, progress, .. } = self.hot.get(self.by_id.get(id)?)?;
-        Some((rumor, progress.hops))
+        Some((&rumor.body, progress.hops))
     }
 
     /// Starts spreading a rumor that took `hops` hops to get here, the last one from `by`. Zero hops means that it
@@ -112,7 +110,7 @@ impl<R: Rumor> Rumors<R> {
     pub(crate) fn begin(
         &mut self,
         cx: &mut LayerContext<'_>,
-        rumor: &Arc<R>,
+        rumor: Rumor<Id, Body>,
         rule: &'static dyn Rule,
         by: Option<&str>,
         hops: u32,
@@ -124,11 +122,11 @@ impl<R: Rumor> Rumors<R> {
         }
         let is_ours = hops == 0;
         if is_ours {
-            self.ours = (self.ours.0 + 1, self.ours.1 + rumor.size());
+            self.ours = (self.ours.0 + 1, self.ours.1 + rumor.size);
         }
-        self.by_id.insert(rumor.id().clone(), self.next);
+        self.by_id.insert(rumor.id.clone(), self.next);
         let progress = Progress { hops, ..Progress::default() };
-        self.hot.insert(self.next, Hot { rumor: Arc::clone(rumor), rule, progress, is_ours });
+        self.hot.insert(self.next, Hot { rumor, rule, progress, is_ours });
         self.next += 1;
         self.aware.clear();
         self.informed(by.map(Arc::from));
@@ -136,7 +134,7 @@ impl<R: Rumor> Rumors<R> {
     }
 
     /// Stops spreading a rumor that has been superseded.
-    pub(crate) fn replaced(&mut self, id: &R::Id) {
+    pub(crate) fn replaced(&mut self, id: &Id) {
         if let Some(number) = self.by_id.get(id).copied() {
             self.end(number);
         }
@@ -144,14 +142,14 @@ impl<R: Rumor> Rumors<R> {
 
     fn end(&mut self, number: u64) {
         let Some(Hot { rumor, is_ours, .. }) = self.hot.remove(&number) else { return };
-        self.by_id.remove(rumor.id());
+        self.by_id.remove(&rumor.id);
         if is_ours {
-            self.ours = (self.ours.0 - 1, self.ours.1 - rumor.size());
+            self.ours = (self.ours.0 - 1, self.ours.1 - rumor.size);
         }
     }
 
     /// Counts a duplicate of a rumor, which some stopping rules take into account.
-    pub(crate) fn heard_again(&mut self, id: &R::Id, by: Option<&str>) {
+    pub(crate) fn heard_again(&mut self, id: &Id, by: Option<&str>) {
         let Some(number) = self.by_id.get(id).copied() else { return };
         if let Some(hot) = self.hot.get_mut(&number) {
             hot.progress.heard_again += 1;
@@ -171,23 +169,23 @@ impl<R: Rumor> Rumors<R> {
     // ---- requests ----
 
     /// Handles the announcement of a missing rumor. Returns true if the rumor should be requested, and false
-    /// if it was already requested within `patience`.
-    pub(crate) fn request(&mut self, id: R::Id, hops: u32, now: Time, patience: Duration) -> bool {
-        let is_requested = self.requests.get(&id).is_some_and(|(at, _)| now.since(*at) < patience);
+    /// if it was already requested within `timeout`.
+    pub(crate) fn request(&mut self, id: Id, hops: u32, now: Time, timeout: Duration) -> bool {
+        let is_requested = self.requests.get(&id).is_some_and(|(at, _)| now.since(*at) < timeout);
         if is_requested || self.requests.len() >= REQUESTS_MAX {
-            self.requests.retain(|_, (at, _)| now.since(*at) < PATIENCE);
+            self.requests.retain(|_, (at, _)| now.since(*at) < REQUEST_TIMEOUT);
             return false;
         }
         self.requests.insert(id, (now, hops));
         true
     }
 
-    pub(crate) fn is_requested(&self, id: &R::Id) -> bool {
+    pub(crate) fn is_requested(&self, id: &Id) -> bool {
         self.requests.contains_key(id)
     }
 
     /// Notes that a rumor has arrived. If it was requested, returns the hop count of its announcement.
-    pub(crate) fn arrived(&mut self, id: &R::Id) -> Option<u32> {
+    pub(crate) fn arrived(&mut self, id: &Id) -> Option<u32> {
         self.requests.remove(id).map(|(_, hops)| hops)
     }
 
@@ -233,7 +231,7 @@ impl<R: Rumor> Rumors<R> {
         &mut self,
         cx: &mut LayerContext<'_>,
         header: Vec<u8>,
-        mut encode: impl FnMut(&R, Turn, u32) -> Encoded<'a>,
+        mut encode: impl FnMut(&Rumor<Id, Body>, Turn, u32) -> Encoded<'a>,
     ) -> u64 {
         (self.round_is_set, self.last_round) = (false, Some(cx.now()));
         let targets = self.choose_targets(cx);
@@ -244,8 +242,7 @@ impl<R: Rumor> Rumors<R> {
         }
         let members = cx.live();
         let mut packets = Packets::new(targets, header, cx.room());
-        let mut chances: Vec<_> =
-            self.hot.iter().map(|_| f64::from(cx.random()) / f64::from(u32::MAX)).collect();
+        let mut chances: Vec<_> = self.hot.iter().map(|_| cx.random_fraction()).collect();
         let (mut copies, mut ended) = (0, Vec::new());
         for (number, Hot { rumor, rule, progress, .. }) in &mut self.hot {
             let turn = rule.turn(*progress, members, chances.pop().unwrap_or_default());
@@ -323,24 +320,9 @@ mod tests {
     use crate::layers::stop;
     use crate::{Config, Node, Seed};
 
-    #[derive(Debug)]
-    struct News(u8);
-
-    impl Rumor for News {
-        type Id = u8;
-
-        fn id(&self) -> &u8 {
-            &self.0
-        }
-
-        fn size(&self) -> usize {
-            1
-        }
-    }
-
     /// A layer that no peer runs.
     #[derive(Debug, Default)]
-    struct Alone(Rumors<News>);
+    struct Alone(Rumors<u8, ()>);
 
     impl Layer for Alone {
         fn number(&self) -> u8 {
@@ -349,9 +331,9 @@ mod tests {
 
         fn command(&mut self, cx: &mut LayerContext<'_>, _command: &[u8]) -> Result<Bytes, String> {
             let Self(rumors) = self;
-            rumors.begin(cx, &Arc::new(News(1)), stop::RULES[0], None, 0);
-            assert!(rumors.request(2, 5, Time::ZERO, PATIENCE));
-            assert!(!rumors.request(2, 4, Time::ZERO + PATIENCE / 2, PATIENCE));
+            rumors.begin(cx, Rumor { id: 1, body: (), size: 1 }, stop::RULES[0], None, 0);
+            assert!(rumors.request(2, 5, Time::ZERO, REQUEST_TIMEOUT));
+            assert!(!rumors.request(2, 4, Time::ZERO + REQUEST_TIMEOUT / 2, REQUEST_TIMEOUT));
             let copies = rumors.round(cx, Vec::new(), |_, _, _| panic!("there are no peers"));
             assert_eq!((copies, rumors.len(), rumors.ours()), (0, 0, (0, 0)));
             assert_eq!((rumors.arrived(&2), rumors.arrived(&2)), (Some(5), None));

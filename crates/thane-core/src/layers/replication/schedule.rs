@@ -51,7 +51,7 @@ impl AntiEntropySchedule {
     pub(crate) fn schedule(&mut self, cx: &mut LayerContext<'_>) {
         if self.wanted > 0 && !self.is_set {
             // Add jitter, so that members do not compare in lockstep.
-            let share = 0.75 + f64::from(cx.random()) / f64::from(u32::MAX) / 2.0;
+            let share = 0.75 + cx.random_fraction() / 2.0;
             self.is_set = cx.set_timer(timer::COMPARE, PERIOD.mul_f64(share)).is_ok();
         }
     }

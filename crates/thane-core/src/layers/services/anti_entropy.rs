@@ -10,15 +10,14 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use super::contents::Contents;
-use super::freshness::CATALOG;
 use super::limits::TURN_BYTES_MAX;
-use super::messages::{self, Message, Part};
+use super::messages::{Message, Part};
 use super::owner::{Change, Dot, Summary};
-use super::replica::{Replica, send_part};
-use super::timer;
+use super::replica::{ChangeId, Replica};
+use super::{CATALOG, timer};
 use crate::api::output::StreamId;
 use crate::layer::{LayerContext, Talk};
-use crate::layers::replication::{AntiEntropySchedule, PeerState};
+use crate::layers::replication::{Incoming, PeerState, respond};
 
 /// Maximum number of concurrent sessions that fetch a single change.
 const FETCHES_MAX: usize = 16;
@@ -46,11 +45,11 @@ struct Copying {
 }
 
 /// A session that this member has opened.
-#[derive(Debug)]
-struct Session {
+#[derive(Debug, Default)]
+pub(super) struct Session {
     with: Arc<str>,
     /// The change that the session fetches, or `None` if it compares all owners.
-    about: Option<(Arc<str>, Dot)>,
+    about: Option<ChangeId>,
     /// The peer's digest. If the digests still differ after the session, the peer should compare again.
     theirs: Option<u64>,
     copying: BTreeMap<Arc<str>, Copying>,
@@ -65,8 +64,6 @@ struct Session {
 
 #[derive(Debug, Default)]
 pub(super) struct AntiEntropy {
-    schedule: AntiEntropySchedule,
-    sessions: BTreeMap<StreamId, Session>,
     /// Members that have joined, and do not know yet whether there are records.
     newcomers: BTreeSet<Arc<str>>,
     /// The number of members that have joined since this member last checked the cluster size.
@@ -78,24 +75,6 @@ pub(super) struct AntiEntropy {
 }
 
 impl AntiEntropy {
-    pub(super) fn has_news(&mut self, cx: &mut LayerContext<'_>) {
-        self.schedule.restart(cx);
-    }
-
-    /// Records that a change was requested. If the request or its response is lost, no later offer may follow.
-    pub(super) fn has_requested(&mut self, cx: &mut LayerContext<'_>) {
-        self.schedule.extend(cx);
-    }
-
-    /// Returns whether a session that compares all owners is open.
-    pub(super) fn is_comparing(&self) -> bool {
-        self.sessions.values().any(|session| session.about.is_none())
-    }
-
-    pub(super) fn break_off(&mut self) {
-        self.sessions.clear();
-    }
-
     /// A member has joined, or come back.
     pub(super) fn member_joined(&mut self, cx: &mut LayerContext<'_>, name: &Arc<str>) {
         self.joined += 1;
@@ -119,31 +98,36 @@ impl Replica {
     // ---- peers and schedule ----
 
     /// Encodes one step of a comparison with the member `to`.
-    fn comparison(&self, cx: &LayerContext<'_>, contents: &Contents, to: &str, part: &Part) -> Vec<u8> {
-        let mut message = Message::by(&cx.own_name());
-        message.push(part);
+    fn comparison(&self, cx: &LayerContext<'_>, contents: &Contents, to: &str, part: &Part) -> Message {
+        let mut message = Message::of(cx, part);
         if let Some(owner) = contents.owner(to).filter(|owner| owner.len() > 0) {
             message.push(&Part::Known { seen: owner.seen(), digest: owner.digest() });
         }
-        self.report_state(&mut message);
-        message.into_bytes()
+        message.push_state(&self.judge);
+        message
     }
 
-    pub(super) fn send_comparison(
-        &self,
-        cx: &mut LayerContext<'_>,
-        contents: &Contents,
-        to: &str,
-        part: &Part,
-    ) {
-        // If that member is gone, the next round picks a different member.
-        _ = cx.send(to, &self.comparison(cx, contents, to, part));
+    fn send_digest(&self, cx: &mut LayerContext<'_>, contents: &Contents, to: &str) {
+        self.comparison(cx, contents, to, &Part::Compare(contents.digest())).send(cx, to);
+    }
+
+    /// Returns whether a session that compares all owners is open.
+    fn is_comparing(&self) -> bool {
+        self.comparisons.sessions.values().any(|session| session.about.is_none())
+    }
+
+    /// Asks a few more peers to compare, so that the judge can decide how fresh this replica is.
+    pub(super) fn freshness_round(&mut self, cx: &mut LayerContext<'_>, contents: &Contents) {
+        for peer in self.judge.begin_round(cx, self.is_comparing()) {
+            self.send_digest(cx, contents, &peer);
+        }
+        self.judge.review(cx, CATALOG);
     }
 
     /// Records that `peer` has the same digest.
     pub(super) fn is_same(&mut self, contents: &mut Contents, peer: &str, state: PeerState) {
         self.judge.compared(peer, state);
-        self.anti_entropy.schedule.matched();
+        self.comparisons.schedule.matched();
         contents.compared();
     }
 
@@ -161,11 +145,11 @@ impl Replica {
         }
         let newcomers = std::mem::take(&mut self.anti_entropy.newcomers);
         for name in &newcomers {
-            self.send_comparison(cx, contents, name, &Part::Compare(contents.digest()));
+            self.send_digest(cx, contents, name);
         }
         if 10 * joined > others {
             // A partition has healed, or the cluster has just formed.
-            self.anti_entropy.has_news(cx);
+            self.comparisons.schedule.restart(cx);
         }
     }
 
@@ -181,13 +165,13 @@ impl Replica {
 
     /// Sends the digest of this replica to a random member, if a comparison is due.
     pub(super) fn compare(&mut self, cx: &mut LayerContext<'_>, contents: &Contents) {
-        if self.anti_entropy.schedule.is_due(cx.now()) {
+        if self.comparisons.schedule.is_due(cx.now()) {
             match cx.choose(1).first() {
-                Some(to) => self.send_comparison(cx, contents, to, &Part::Compare(contents.digest())),
-                None => self.anti_entropy.schedule.stop(),
+                Some(to) => self.send_digest(cx, contents, to),
+                None => self.comparisons.schedule.stop(),
             }
         }
-        self.anti_entropy.schedule.schedule(cx);
+        self.comparisons.schedule.schedule(cx);
     }
 
     pub(super) fn handle_compare(
@@ -201,14 +185,12 @@ impl Replica {
         if theirs == ours {
             self.is_same(contents, by, state);
             self.judge.review_comparisons(cx, CATALOG);
-            let mut reply = Message::by(&cx.own_name());
-            reply.push(&Part::Same);
-            self.report_state(&mut reply);
-            // The peer asks again if the reply is lost.
-            _ = cx.send(by, &reply.into_bytes());
+            let mut reply = Message::of(cx, &Part::Same);
+            reply.push_state(&self.judge);
+            reply.send(cx, by);
         } else if state == PeerState::Behind {
             // Only the side that opens a session learns that it has caught up.
-            self.send_comparison(cx, contents, by, &Part::Differ(ours));
+            self.comparison(cx, contents, by, &Part::Differ(ours)).send(cx, by);
             if theirs != 0 {
                 self.begin(cx, contents, by, theirs, false);
             }
@@ -229,13 +211,10 @@ impl Replica {
         let ours = contents.digest();
         let Some(heard) = heard else {
             let is_needed = ours != 0 || !contents.is_compared();
-            return is_needed.then(|| self.comparison(cx, contents, "", &Part::Compare(ours)));
+            return is_needed.then(|| self.comparison(cx, contents, "", &Part::Compare(ours)).into_bytes());
         };
-        let Ok((by, parts)) = cx.check_sender(messages::read(heard)) else {
-            drop_malformed(cx);
-            return None;
-        };
-        let state = self.peer_state(by, &parts);
+        let (by, parts) = Message::receive(cx, heard)?;
+        let state = self.judge.sender_state(by, &parts);
         let mut reply = None;
         for part in parts {
             match part {
@@ -251,12 +230,12 @@ impl Replica {
             }
         }
         self.judge.review_comparisons(cx, CATALOG);
-        reply.map(|part| self.comparison(cx, contents, by, &part))
+        reply.map(|part| self.comparison(cx, contents, by, &part).into_bytes())
     }
 
     // ---- the side that opens a session ----
 
-    /// Opens a session that compares all owners, unless one is open. `tells` is whether the peer should compare afterward
+    /// Opens a session that compares all owners, unless one is open. `notifies` is whether the peer should compare afterward
     /// too.
     pub(super) fn begin(
         &mut self,
@@ -264,22 +243,22 @@ impl Replica {
         contents: &Contents,
         with: &str,
         theirs: u64,
-        tells: bool,
+        notifies: bool,
     ) {
-        if self.anti_entropy.is_comparing() {
-            self.anti_entropy.schedule.extend(cx);
+        if self.is_comparing() {
+            self.comparisons.schedule.extend(cx);
             return;
         }
         let first = Part::Groups { after: "".into(), sums: contents.sums().to_vec() };
-        self.open(cx, with, &first, None, tells.then_some(theirs));
+        self.open(cx, with, &first, None, notifies.then_some(theirs));
     }
 
     /// Fetches an announced change, along with all of its owner's earlier changes.
-    pub(super) fn fetch(&mut self, cx: &mut LayerContext<'_>, from: &str, id: (Arc<str>, Dot)) {
-        if self.anti_entropy.sessions.len() < FETCHES_MAX {
+    pub(super) fn fetch(&mut self, cx: &mut LayerContext<'_>, from: &str, id: ChangeId) {
+        if self.comparisons.sessions.len() < FETCHES_MAX {
             self.open(cx, from, &Part::Show(Arc::clone(&id.0)), Some(id), None);
         } else {
-            self.anti_entropy.schedule.extend(cx);
+            self.comparisons.schedule.extend(cx);
         }
     }
 
@@ -288,58 +267,38 @@ impl Replica {
         cx: &mut LayerContext<'_>,
         with: &str,
         first: &Part,
-        about: Option<(Arc<str>, Dot)>,
+        about: Option<ChangeId>,
         theirs: Option<u64>,
     ) {
-        let mut message = Message::by(&cx.own_name());
-        message.push(first);
-        self.report_state(&mut message);
-        let session = Session {
-            with: with.into(),
-            about,
-            theirs,
-            copying: BTreeMap::new(),
-            later: None,
-            turns: 0,
-            peer_state: None,
-            has_unknown_owner: false,
-        };
-        // If the member is gone or has too many sessions, a different member is tried later.
-        if let Ok(stream) = cx.open(with, &message.into_bytes()) {
-            self.anti_entropy.sessions.insert(stream, session);
-        } else {
-            self.anti_entropy.schedule.extend(cx);
-        }
+        let mut message = Message::of(cx, first);
+        message.push_state(&self.judge);
+        let session = Session { with: with.into(), about, theirs, ..Session::default() };
+        self.comparisons.open(cx, with, &message.into_bytes(), session);
     }
 
     /// Handles an event on a session's stream.
-    pub(super) fn talk(
+    pub(super) fn on_stream(
         &mut self,
         cx: &mut LayerContext<'_>,
         contents: &mut Contents,
         stream: StreamId,
-        what: Talk<'_>,
+        what: &Talk<'_>,
     ) {
-        match (self.anti_entropy.sessions.remove(&stream), what) {
-            (None, Talk::Said(said)) => match self.answer(cx, contents, said) {
-                // The other side waits for a response or for the end of the stream.
-                Some(answer) if cx.answer(stream, &answer).is_ok() => {}
-                _ => cx.close(stream),
-            },
-            (Some(mut session), Talk::Said(said)) => {
-                let next = self.handle_reply(cx, contents, &mut session, said);
-                match next {
-                    Some(next) if cx.answer(stream, &next).is_ok() => {
-                        self.anti_entropy.sessions.insert(stream, session);
-                    }
-                    _ => {
-                        cx.close(stream);
-                        self.finish(cx, contents, &session);
-                    }
+        match self.comparisons.receive(cx, stream, what) {
+            Some(Incoming::Request(request)) => {
+                let response = self.handle_request(cx, contents, request);
+                respond(cx, stream, response);
+            }
+            Some(Incoming::Reply(mut session, reply)) => {
+                let next = self.handle_reply(cx, contents, &mut session, reply);
+                if next.is_some_and(|next| cx.answer(stream, &next).is_ok()) {
+                    self.comparisons.sessions.insert(stream, session);
+                } else {
+                    cx.close(stream);
+                    self.finish(cx, contents, &session);
                 }
             }
-            (Some(_), _) => self.anti_entropy.schedule.extend(cx),
-            (None, _) => {}
+            None => {}
         }
     }
 
@@ -349,14 +308,11 @@ impl Replica {
         cx: &mut LayerContext<'_>,
         contents: &mut Contents,
         session: &mut Session,
-        said: &[u8],
+        received: &[u8],
     ) -> Option<Vec<u8>> {
-        let Ok((_, parts)) = cx.check_sender(messages::read(said)) else {
-            drop_malformed(cx);
-            return None;
-        };
+        let (_, parts) = Message::receive(cx, received)?;
         if session.about.is_none() && session.peer_state.is_none() {
-            session.peer_state = Some(self.peer_state(&session.with, &parts));
+            session.peer_state = Some(self.judge.sender_state(&session.with, &parts));
             self.judge.copy_began();
         }
         let mut has_progress = false;
@@ -422,7 +378,7 @@ impl Replica {
             && lacking.is_empty()
             && known.map(|owner| owner.summary().dots) == Some(theirs.dots.clone());
         if is_set_back || differs {
-            send_part(cx, owner, &Part::Known { seen, digest });
+            Message::of(cx, &Part::Known { seen, digest }).send(cx, owner);
         }
         // The other side may have changed since an earlier summary.
         let former = session.copying.remove(owner).map(|copying| copying.arrived).unwrap_or_default();
@@ -450,7 +406,7 @@ impl Replica {
         cx.counters().services_changes_caught_up += arrived.len() as u64;
         contents.merge(owner, &theirs, arrived.into_values().collect());
         if contents.owner(owner).map(super::owner::Owner::digest) != before {
-            self.anti_entropy.has_news(cx);
+            self.comparisons.schedule.restart(cx);
         }
         if let Some((_, dot)) = session.about.take_if(|(about, _)| about == owner) {
             let id = (Arc::clone(owner), dot);
@@ -465,7 +421,7 @@ impl Replica {
     fn finish(&mut self, cx: &mut LayerContext<'_>, contents: &mut Contents, session: &Session) {
         let state = session.peer_state.unwrap_or(PeerState::Behind);
         if !session.copying.is_empty() || session.later.is_some() {
-            self.anti_entropy.schedule.extend(cx);
+            self.comparisons.schedule.extend(cx);
         } else if session.about.is_none() {
             contents.compared();
             let retries = &mut self.anti_entropy.retries_for_members;
@@ -479,7 +435,8 @@ impl Replica {
             Some(theirs) if theirs == contents.digest() => self.is_same(contents, &session.with, state),
             Some(_) => {
                 self.judge.review_comparisons(cx, CATALOG);
-                self.send_comparison(cx, contents, &session.with, &Part::Differ(contents.digest()));
+                self.comparison(cx, contents, &session.with, &Part::Differ(contents.digest()))
+                    .send(cx, &session.with);
             }
             None => {}
         }
@@ -488,12 +445,14 @@ impl Replica {
     // ---- the side that responds ----
 
     /// Returns the reply to a request, or `None` to close the session.
-    fn answer(&mut self, cx: &mut LayerContext<'_>, contents: &Contents, said: &[u8]) -> Option<Vec<u8>> {
-        let Ok((by, parts)) = cx.check_sender(messages::read(said)) else {
-            drop_malformed(cx);
-            return None;
-        };
-        let state = self.peer_state(by, &parts);
+    fn handle_request(
+        &mut self,
+        cx: &mut LayerContext<'_>,
+        contents: &Contents,
+        received: &[u8],
+    ) -> Option<Vec<u8>> {
+        let (by, parts) = Message::receive(cx, received)?;
+        let state = self.judge.sender_state(by, &parts);
         let mut reply = Message::by(&cx.own_name());
         for part in parts {
             answer_part(contents, part, &mut reply);
@@ -502,7 +461,7 @@ impl Replica {
         if reply.is_empty() && state == PeerState::Current {
             return None;
         }
-        self.report_state(&mut reply);
+        reply.push_state(&self.judge);
         Some(reply.into_bytes())
     }
 }
@@ -574,8 +533,4 @@ fn answer_part(contents: &Contents, part: Part, reply: &mut Message) {
         }
         _ => {}
     }
-}
-
-fn drop_malformed(cx: &mut LayerContext<'_>) {
-    cx.drop_message("services_turn", || "dropped a malformed services message from a member".to_owned());
 }

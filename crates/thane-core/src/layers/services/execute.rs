@@ -21,10 +21,10 @@ impl Command for ServicesCommand {
             // This member publishes its records only after these rows are restored.
             Self::Begin { epoch } => layer.replica.set_epoch(epoch),
             Self::Restore { rows } => {
-                layer.replica.restore(cx, &mut layer.view.change(), &rows).map_err(Error::internal)?;
+                layer.replica.restore(cx, &mut layer.view.change(), &rows)?;
             }
             Self::Keep => {
-                layer.replica.persistence.turn_on();
+                layer.replica.journal.turn_on();
                 layer.with(cx, |_, _, _| {});
             }
             Self::Write { records } => {
@@ -37,7 +37,7 @@ impl Command for ServicesCommand {
                         owners: owners as u64,
                         records: records as u64,
                         spreading: replica.rumors.len() as u64,
-                        is_kept: replica.persistence.is_healthy(),
+                        is_kept: replica.journal.is_healthy(),
                     })
                 }));
             }
@@ -67,11 +67,11 @@ impl Replica {
                 None => _ = contents.own.remove(&id),
             }
             has_changed = true;
-            self.persistence.record_changed(&id);
+            self.journal.changed(|| id.clone());
             contents.record_changed(&own_name, &id);
             self.publish(cx, contents, &id);
         }
-        Ok(ServicesAnswer::Written { number: self.persistence.number_of(cx, has_changed) })
+        Ok(ServicesAnswer::Written { number: self.journal.commit_and_report(cx, has_changed) })
     }
 }
 

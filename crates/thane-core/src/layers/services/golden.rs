@@ -2,7 +2,7 @@
 //! recordings depend on it.
 
 use super::command::{OwnRecord, ServicesCommand};
-use super::messages::{Message, Part, read};
+use super::messages::{Message, Part};
 use super::owner::{Change, Dot};
 use crate::util::drawn::{Drawn, hash_of};
 
@@ -53,7 +53,7 @@ fn messages_keep_their_bytes() {
         }
         message.into_bytes().into()
     };
-    let hash = hash_of(draw, write, |bytes| read(bytes).map(|(by, parts)| (by.to_owned(), parts)));
+    let hash = hash_of(draw, write, |bytes| Message::read(bytes).map(|(by, parts)| (by.to_owned(), parts)));
     assert_eq!(hash, 0xb1a2_2775_780d_d2b9);
 }
 

@@ -1,15 +1,14 @@
 //! The wire format of the catalog: messages in packets, in state exchanges, and in anti-entropy sessions.
-//!
-//! A message consists of its sender's name and a list of parts. Unknown kinds of parts are skipped, so later releases can
-//! add new kinds.
 
 use std::sync::Arc;
 
-use thane_wire::DecodeError;
-use thane_wire::wire::{self, Flat, Most, Reader, Writer, wire};
+use thane_wire::wire::{Flat, Most, wire};
 
 use super::contents::GROUPS;
 use super::owner::{Change, Dot};
+use crate::layers::replication::{self, Behind, MessagePart};
+
+pub(crate) type Message = replication::Message<Part>;
 
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub(crate) enum Part {
@@ -72,46 +71,25 @@ wire! {
     }
 }
 
-/// An encoder for messages.
-#[derive(Debug)]
-pub(crate) struct Message {
-    bytes: Vec<u8>,
-    header: usize,
-}
-
-impl Message {
-    pub(crate) fn by(name: &str) -> Self {
-        let mut bytes = Vec::new();
-        Writer::rpc(&mut bytes).str(name);
-        Self { header: bytes.len(), bytes }
-    }
-
-    pub(crate) fn push(&mut self, part: &Part) {
-        wire::write_part(part, &mut self.bytes);
-    }
-
-    pub(crate) fn len(&self) -> usize {
-        self.bytes.len()
-    }
-
-    pub(crate) fn is_empty(&self) -> bool {
-        self.bytes.len() == self.header
-    }
-
-    pub(crate) fn into_bytes(self) -> Vec<u8> {
-        self.bytes
+impl From<Behind> for Part {
+    fn from(Behind { has_own_data }: Behind) -> Self {
+        Self::Behind { has_own_data }
     }
 }
 
-/// Decodes a message into its sender and its parts.
-pub(crate) fn read(message: &[u8]) -> Result<(&str, Vec<Part>), DecodeError> {
-    let r = &mut Reader::new(message);
-    let by = r.str("by")?;
-    Ok((by, wire::read_parts(r)?))
+impl MessagePart for Part {
+    const MALFORMED: (&'static str, &'static str) =
+        ("services_turn", "dropped a malformed services message from a member");
+
+    fn as_behind(&self) -> Option<Behind> {
+        if let Self::Behind { has_own_data } = *self { Some(Behind { has_own_data }) } else { None }
+    }
 }
 
 #[cfg(test)]
 mod tests {
+    use thane_wire::wire::Writer;
+
     use super::*;
 
     #[test]
@@ -144,6 +122,6 @@ mod tests {
         let mut bytes = message.into_bytes();
         // A part from a later release.
         Writer::rpc(&mut bytes).array(2).uint(200_u8).str("news");
-        assert_eq!(read(&bytes), Ok(("ada", parts)));
+        assert_eq!(Message::read(&bytes), Ok(("ada", parts)));
     }
 }

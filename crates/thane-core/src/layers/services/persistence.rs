@@ -3,28 +3,21 @@
 use std::sync::Arc;
 
 use bytes::Bytes;
-use thane_wire::DecodeError;
 use thane_wire::wire::{self, wire};
+use thane_wire::{DecodeError, Error};
 
 use super::contents::{Contents, OwnEntry};
 use super::owner::Dot;
 use super::replica::Replica;
-use crate::api::notice::{Level, Subsystem};
+use crate::api::notice::Level;
 use crate::layer::LayerContext;
 use crate::layer::rows::Changes;
-use crate::layers::replication::{Commits, Journal, Notices, VERSION_ROW};
+use crate::layers::replication::{Notices, VERSION_ROW};
 
 const NOTICES: Notices =
     Notices { what: "services", failed: "services_disk", recovered: "services_disk_again" };
 /// The prefix of a record's row key, which is followed by the record's name.
 const RECORD: u8 = b'r';
-
-#[derive(Debug, Default)]
-pub(super) struct Persistence {
-    /// The names of the records that have changed.
-    journal: Journal<Arc<str>>,
-    commits: Commits,
-}
 
 /// The value of a record's row.
 #[derive(Debug, Clone, PartialEq, Eq)]
@@ -47,31 +40,10 @@ pub(crate) fn remove_external_records() -> Changes {
     changes
 }
 
-impl Persistence {
-    pub(super) fn turn_on(&mut self) {
-        self.journal.turn_on();
-    }
-
-    pub(super) fn is_healthy(&self) -> bool {
-        self.journal.is_healthy()
-    }
-
-    pub(super) fn record_changed(&mut self, id: &Arc<str>) {
-        self.journal.changed(|| Arc::clone(id));
-    }
-
-    /// Returns the record number at which a command is durable.
-    pub(super) fn number_of(&mut self, cx: &mut LayerContext<'_>, has_changed: bool) -> u64 {
-        let number = self.commits.number_of(self.journal.is_on() && has_changed);
-        if let Some(failure) = self.journal.failure() {
-            cx.tell(&self.commits.progress(Some(failure)).encode());
-        }
-        number
-    }
-
+impl Replica {
     /// Starts the next record of the journal, unless one is in flight.
-    pub(super) fn flush(&mut self, cx: &mut LayerContext<'_>, contents: &Contents) {
-        let has_all = self.journal.flush(cx, |id, changes| {
+    pub(super) fn persist(&mut self, cx: &mut LayerContext<'_>, contents: &Contents) {
+        self.journal.flush(cx, |id, changes| {
             let key = [&[RECORD], id.as_bytes()].concat();
             let Some(OwnEntry { record, private }) = contents.own.get(id) else {
                 changes.remove_one(&key);
@@ -83,70 +55,52 @@ impl Persistence {
             changes.put(&key, &wire::encode(&row));
             true
         });
-        if has_all {
-            self.commits.flushed();
-        }
     }
 
-    pub(super) fn written(&mut self, cx: &mut LayerContext<'_>, result: Result<(), String>) {
-        if self.journal.written(cx, result, &NOTICES).is_some() {
-            self.commits.written();
-        } else {
+    pub(super) fn on_persisted(&mut self, cx: &mut LayerContext<'_>, result: Result<(), Error>) {
+        if self.journal.written(cx, result, &NOTICES).is_none() {
             cx.counters().services_disk_failures += 1;
         }
-        cx.tell(&self.commits.progress(self.journal.failure()).encode());
+        cx.tell(&self.journal.progress().encode());
     }
 
-    pub(super) fn retry(&mut self) {
-        self.journal.retry();
-    }
-}
-
-impl Replica {
     /// Restores persisted rows.
     pub(super) fn restore(
         &mut self,
         cx: &mut LayerContext<'_>,
         contents: &mut Contents,
         rows: &[(Bytes, Bytes)],
-    ) -> Result<(), String> {
+    ) -> Result<(), Error> {
         contents.set_own_name(cx.own_name());
-        rows.iter().try_for_each(|(key, value)| self.restore_row(cx, contents, key, value))
-    }
-
-    fn restore_row(
-        &mut self,
-        cx: &mut LayerContext<'_>,
-        contents: &mut Contents,
-        key: &[u8],
-        value: &Bytes,
-    ) -> Result<(), String> {
-        let damaged = match key.split_first() {
-            Some((&VERSION_ROW, _)) => {
-                match self.persistence.journal.restore_version(value, NOTICES.what)? {
-                    Ok(()) => return Ok(()),
-                    Err(damaged) => damaged,
-                }
+        for (key, value) in rows {
+            let restored = match key.split_first() {
+                Some((&VERSION_ROW, _)) => self.journal.restore_version(value, NOTICES.what)?,
+                Some((&RECORD, id)) => restore_record(&cx.own_name(), contents, id, value),
+                // A row from a later release, which this release can ignore.
+                _ => Ok(()),
+            };
+            if let Err(damaged) = restored {
+                let row = String::from_utf8_lossy(key);
+                cx.notice(Level::Warn, "services_row_damaged", || {
+                    format!("skipped the damaged row {row:?} of this member's persisted services: {damaged}; register the service again")
+                });
             }
-            Some((&RECORD, id)) => match (str::from_utf8(id), wire::decode::<Row>(value)) {
-                (Ok(id), Ok(Row { dot, record, private })) => {
-                    let id = Arc::from(id);
-                    if let Some(dot) = dot {
-                        let own = cx.own_name();
-                        contents.change(&own, |owner| owner.restore(&id, dot, record.clone()));
-                    }
-                    contents.own.insert(id, OwnEntry { record, private });
-                    return Ok(());
-                }
-                (_, row) => row.err().unwrap_or(DecodeError::Malformed("its name is not valid UTF-8")),
-            },
-            // A row from a later release, which this release can ignore.
-            _ => return Ok(()),
-        };
-        let row = String::from_utf8_lossy(key).into_owned();
-        cx.notice(Level::Warn, Subsystem::Serf, "services_row_damaged", || {
-            format!("skipped the damaged row {row:?} of this member's persisted services: {damaged}; register the service again")
-        });
+        }
         Ok(())
     }
+}
+
+fn restore_record(
+    own: &Arc<str>,
+    contents: &mut Contents,
+    id: &[u8],
+    value: &Bytes,
+) -> Result<(), DecodeError> {
+    let Row { dot, record, private } = wire::decode(value)?;
+    let id = Arc::from(str::from_utf8(id).or(Err(DecodeError::Malformed("its name is not valid UTF-8")))?);
+    if let Some(dot) = dot {
+        contents.change(own, |owner| owner.restore(&id, dot, record.clone()));
+    }
+    contents.own.insert(id, OwnEntry { record, private });
+    Ok(())
 }

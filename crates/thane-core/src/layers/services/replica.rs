@@ -4,51 +4,33 @@ use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::time::Duration;
 
-use thane_wire::wire;
-
-use super::anti_entropy::AntiEntropy;
+use super::anti_entropy::{AntiEntropy, Session};
 use super::contents::Contents;
 use super::limits::BYTES_MAX;
-use super::messages::{self, Message, Part};
+use super::messages::{Message, Part};
 use super::owner::{Change, Dot};
 use super::pacing::Pacing;
-use super::persistence::Persistence;
 use super::timer;
-use crate::api::notice::{Level, Subsystem};
+use crate::api::notice::Level;
 use crate::layer::{Heard, LayerContext};
-use crate::layers::replication::{Encoded, Judge, PATIENCE, Rumor, Rumors};
-use crate::layers::stop::{self, Turn};
-use crate::util::time::Time;
+use crate::layers::replication::{
+    Comparisons, Encoded, Journal, Judge, MessagePart, REQUEST_TIMEOUT, Rumor, Rumors,
+};
+use crate::layers::stop::{PushOffer, Turn};
+use crate::util::time::{Time, milliseconds};
 
 /// Maximum size of a change that is gossiped in full. Larger changes are announced and then fetched.
 const WHOLE_MAX: usize = 1200;
 /// The overhead of a packet in addition to its change: the sender's name.
-const BESIDE: usize = 8 + crate::config::NAME_BYTES_MAX;
+const PACKET_OVERHEAD: usize = 8 + crate::config::NAME_BYTES_MAX;
 /// Minimum time between refutations, so that two processes with the same name cannot flood the cluster.
 const REFUTE_GAP: Duration = Duration::from_secs(1);
 /// Maximum number of remembered owners that gossip mentioned before they were known as members.
 const EXPECTED_MAX: usize = 1024;
+const RULE: &PushOffer = &PushOffer::THOROUGH;
 
-/// A change that is being gossiped.
-#[derive(Debug)]
-pub(super) struct News {
-    id: (Arc<str>, Dot),
-    /// `None` if the change is too long for gossip, or is the start of a new life.
-    change: Option<Change>,
-    size: usize,
-}
-
-impl Rumor for News {
-    type Id = (Arc<str>, Dot);
-
-    fn id(&self) -> &Self::Id {
-        &self.id
-    }
-
-    fn size(&self) -> usize {
-        self.size
-    }
-}
+/// Identifies a change in gossip: its owner and its dot.
+pub(super) type ChangeId = (Arc<str>, Dot);
 
 #[derive(Debug, Default)]
 pub(super) struct Replica {
@@ -56,10 +38,13 @@ pub(super) struct Replica {
     epoch: u64,
     /// Whether this process has started publishing its records.
     is_alive: bool,
-    pub(super) rumors: Rumors<News>,
+    /// A rumor has no body if the change is too long for gossip, or is the start of a new life.
+    pub(super) rumors: Rumors<ChangeId, Option<Change>>,
+    pub(super) comparisons: Comparisons<Session>,
     pub(super) anti_entropy: AntiEntropy,
     pub(super) judge: Judge,
-    pub(super) persistence: Persistence,
+    /// The names of the records that have changed.
+    pub(super) journal: Journal<Arc<str>>,
     pub(super) pacing: Pacing,
     /// Owners that gossip mentioned before they were known as members, each with the sender.
     expected: BTreeMap<Arc<str>, Arc<str>>,
@@ -82,7 +67,7 @@ impl Replica {
     }
 
     fn clock(&self, now: Time) -> u64 {
-        self.epoch.saturating_add(u64::try_from(now.since_start().as_millis()).unwrap_or(u64::MAX)).max(1)
+        self.epoch.saturating_add(milliseconds(now.since_start())).max(1)
     }
 
     /// Starts a life for this process and publishes its records, once the previous run's records are restored.
@@ -112,7 +97,7 @@ impl Replica {
         let replaced = published.and_then(|owner| owner.dot(id));
         let name = cx.own_name();
         let change = contents.change(&name, |owner| owner.write(id, own));
-        self.persistence.record_changed(id);
+        self.journal.changed(|| Arc::clone(id));
         if let Some(replaced) = replaced {
             self.rumors.replaced(&(Arc::clone(&name), replaced));
         }
@@ -132,7 +117,7 @@ impl Replica {
     pub(super) fn announce(&mut self, cx: &mut LayerContext<'_>, contents: &Contents) {
         let Some(seen) = contents.published().map(super::owner::Owner::seen) else { return };
         self.spread_notice(cx, &cx.own_name(), seen, None, 0);
-        self.anti_entropy.has_news(cx);
+        self.comparisons.schedule.restart(cx);
     }
 
     /// Checks another member's report of its copy of this member's records.
@@ -174,10 +159,10 @@ impl Replica {
         let (own, clock) = (cx.own_name(), self.clock(cx.now()));
         contents.change(&own, |owner| owner.renew(clock, heard));
         for id in contents.own.keys() {
-            self.persistence.record_changed(id);
+            self.journal.changed(|| Arc::clone(id));
         }
         cx.counters().services_refutations += 1;
-        cx.notice(Level::Warn, Subsystem::Serf, "services_refuted", || {
+        cx.notice(Level::Warn, "services_refuted", || {
             "other members list services for this member that it does not have: its memory or disk was rolled back, \
              or a copy of it is running elsewhere; announcing all its services again".to_owned()
         });
@@ -185,11 +170,6 @@ impl Replica {
     }
 
     // ---- gossip ----
-
-    fn spread(&mut self, cx: &mut LayerContext<'_>, news: News, by: Option<&str>, hops: u32) {
-        let rule = stop::named("push-offer").unwrap_or(stop::RULES[0]);
-        self.rumors.begin(cx, &Arc::new(news), rule, by, hops);
-    }
 
     fn spread_change(
         &mut self,
@@ -199,13 +179,11 @@ impl Replica {
         by: Option<&str>,
         hops: u32,
     ) {
-        let mut whole = Vec::new();
         let part = Part::Update { hops, owner: Arc::clone(owner), change: change.clone() };
-        wire::write_part(&part, &mut whole);
-        let (id, size) = ((Arc::clone(owner), change.dot), whole.len());
-        let is_short = size <= WHOLE_MAX.min(cx.room().saturating_sub(BESIDE));
-        self.spread(cx, News { id, change: is_short.then(|| change.clone()), size }, by, hops);
-        self.anti_entropy.has_news(cx);
+        let (id, size) = ((Arc::clone(owner), change.dot), part.to_bytes().len());
+        let is_short = size <= WHOLE_MAX.min(cx.room().saturating_sub(PACKET_OVERHEAD));
+        self.rumors.begin(cx, Rumor { id, body: is_short.then(|| change.clone()), size }, RULE, by, hops);
+        self.comparisons.schedule.restart(cx);
     }
 
     pub(super) fn spread_notice(
@@ -218,16 +196,16 @@ impl Replica {
     ) {
         let id = (Arc::clone(owner), dot);
         if self.rumors.get(&id).is_none() {
-            self.spread(cx, News { id, change: None, size: 0 }, by, hops);
+            self.rumors.begin(cx, Rumor { id, body: None, size: 0 }, RULE, by, hops);
         }
     }
 
     /// Runs a round of gossip to a few random members.
     pub(super) fn round(&mut self, cx: &mut LayerContext<'_>) {
         let header = Message::by(&cx.own_name()).into_bytes();
-        let copies = self.rumors.round(cx, header, |News { id, change, .. }, turn, hops| {
+        let copies = self.rumors.round(cx, header, |Rumor { id, body, .. }, turn, hops| {
             let (owner, dot) = (Arc::clone(&id.0), id.1);
-            let part = match change {
+            let part = match body {
                 // A removal is as short as its offer.
                 Some(change) if change.record.is_none() || matches!(turn, Turn::Send(_)) => {
                     Part::Update { hops, owner, change: change.clone() }
@@ -235,22 +213,20 @@ impl Replica {
                 Some(_) => Part::Offer { hops, owner, dot },
                 None => Part::Notice { hops, owner, dot },
             };
-            let mut bytes = Vec::new();
-            wire::write_part(&part, &mut bytes);
-            Encoded { bytes, is_whole: matches!(part, Part::Update { .. }), known_by: &[] }
+            Encoded { bytes: part.to_bytes(), is_whole: matches!(part, Part::Update { .. }), known_by: &[] }
         });
         cx.counters().services_changes_sent += copies;
     }
 
     /// Handles a packet.
-    pub(super) fn hear(
+    pub(super) fn on_packet(
         &mut self,
         cx: &mut LayerContext<'_>,
         contents: &mut Contents,
         message: &[u8],
     ) -> Heard {
-        let Ok((by, parts)) = cx.check_sender(messages::read(message)) else { return Heard::Malformed };
-        let state = self.peer_state(by, &parts);
+        let Ok((by, parts)) = cx.check_sender(Message::read(message)) else { return Heard::Malformed };
+        let state = self.judge.sender_state(by, &parts);
         for part in parts {
             match part {
                 Part::Update { hops, owner, change } => {
@@ -259,7 +235,7 @@ impl Replica {
                 Part::Offer { hops, owner, dot } => {
                     let id = (owner, dot);
                     if self.wants(cx, contents, by, hops, &id) {
-                        send_part(cx, by, &Part::Ask { owner: id.0, dot });
+                        Message::of(cx, &Part::Ask { owner: id.0, dot }).send(cx, by);
                     }
                 }
                 Part::Notice { hops, owner, dot } => {
@@ -269,10 +245,10 @@ impl Replica {
                     }
                 }
                 Part::Ask { owner, dot } => {
-                    let Some((news, hops)) = self.rumors.get(&(Arc::clone(&owner), dot)) else { continue };
-                    if let Some(change) = news.change.clone() {
+                    let Some((body, hops)) = self.rumors.get(&(Arc::clone(&owner), dot)) else { continue };
+                    if let Some(change) = body.clone() {
                         cx.counters().services_changes_sent += 1;
-                        send_part(cx, by, &Part::Update { hops, owner, change });
+                        Message::of(cx, &Part::Update { hops, owner, change }).send(cx, by);
                     }
                 }
                 Part::Compare(theirs) => self.handle_compare(cx, contents, (by, state), theirs),
@@ -293,7 +269,7 @@ impl Replica {
         contents: &Contents,
         by: &str,
         hops: u32,
-        id: &(Arc<str>, Dot),
+        id: &ChangeId,
     ) -> bool {
         let (owner, dot) = id;
         if owner == contents.own_name() {
@@ -310,8 +286,9 @@ impl Replica {
             self.rumors.heard_again(id, Some(by));
             return false;
         }
-        self.anti_entropy.has_requested(cx);
-        self.rumors.request(id.clone(), hops.saturating_add(1), cx.now(), PATIENCE)
+        // If the request or its response is lost, no later offer may follow.
+        self.comparisons.schedule.extend(cx);
+        self.rumors.request(id.clone(), hops.saturating_add(1), cx.now(), REQUEST_TIMEOUT)
     }
 
     fn handle_update(
@@ -345,7 +322,7 @@ impl Replica {
             if hops == 1 && **owner == *by && known.contradicts(change) {
                 // The owner was rolled back and has reused a dot. Once the owner learns of the reuse, it rewrites its
                 // records.
-                send_part(cx, by, &Part::Known { seen: known.seen(), digest: known.digest() });
+                Message::of(cx, &Part::Known { seen: known.seen(), digest: known.digest() }).send(cx, by);
             }
             return;
         }
@@ -365,7 +342,7 @@ impl Replica {
         let has_room = contents.bytes() <= BYTES_MAX;
         if !has_room {
             cx.counters().services_refused += 1;
-            cx.notice(Level::Error, Subsystem::Serf, "services_full", || {
+            cx.notice(Level::Error, "services_full", || {
                 format!("the catalog exceeds {} MiB, so changes from other members are dropped here; deregister some services", BYTES_MAX >> 20)
             });
         }
@@ -394,15 +371,7 @@ impl Replica {
     /// Discards work in progress, which belongs to the state before the machine was rolled back.
     pub(super) fn break_off(&mut self) {
         self.rumors = Rumors::default();
-        self.anti_entropy.break_off();
+        self.comparisons.sessions.clear();
         self.pacing = Pacing::default();
     }
-}
-
-/// Sends one part to one member.
-pub(super) fn send_part(cx: &mut LayerContext<'_>, to: &str, part: &Part) {
-    let mut message = Message::by(&cx.own_name());
-    message.push(part);
-    // The member may be gone, or this input's packet limit may be reached. Anti-entropy repairs the loss.
-    _ = cx.send(to, &message.into_bytes());
 }

@@ -1,7 +1,6 @@
 //! Lock-based read access to the catalog from any thread.
 
 use std::ops::Bound;
-use std::sync::atomic::{AtomicU64, Ordering};
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::task::{Context, Poll};
 
@@ -19,7 +18,6 @@ use crate::util::time::Time;
 pub struct View {
     contents: Arc<Mutex<Contents>>,
     freshness: Published,
-    loads: Arc<AtomicU64>,
 }
 
 /// A change since the previous call to [`View::take_changes`].
@@ -55,11 +53,9 @@ impl View {
     /// Publishes the freshness. Holding the lock on `contents` keeps the reader from taking changes that the
     /// new value does not cover.
     pub(super) fn publish(&self, contents: &mut Contents, verdict: Verdict) {
-        if verdict != Verdict::Loading && !self.freshness(Time::ZERO).is_loaded() {
-            self.loads.fetch_add(1, Ordering::Release);
+        if self.freshness.set(verdict) {
             contents.notify_reader();
         }
-        self.freshness.set(verdict);
     }
 
     /// Returns whether this replica is loading, current or stale. This takes no lock.
@@ -70,7 +66,7 @@ impl View {
     /// Returns the number of times that this replica has finished loading. After the number increases, a
     /// reader with its own copy must apply one more [`View::take_changes`] to be up to date.
     pub fn loads(&self) -> u64 {
-        self.loads.load(Ordering::Acquire)
+        self.freshness.loads()
     }
 
     /// Returns this member's records with their private data.

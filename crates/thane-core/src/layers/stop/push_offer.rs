@@ -10,14 +10,14 @@ const GROWTH: usize = 1 + TARGETS as usize;
 #[derive(Debug)]
 pub(crate) struct PushOffer {
     /// Number of copies and offers after which a member stops. An update misses a member with a probability of about
-    /// `exp(-told_max)`.
-    told_max: u32,
+    /// `exp(-sent_max)`.
+    sent_max: u32,
 }
 
 impl PushOffer {
-    pub(crate) const THOROUGH: Self = Self { told_max: 12 };
+    pub(crate) const THOROUGH: Self = Self { sent_max: 12 };
     /// For routine updates, where it is cheaper to let anti-entropy reach the last few members a second later.
-    pub(crate) const BRIEF: Self = Self { told_max: 6 };
+    pub(crate) const BRIEF: Self = Self { sent_max: 6 };
 }
 
 impl Rule for PushOffer {
@@ -26,7 +26,7 @@ impl Rule for PushOffer {
     }
 
     fn turn(&self, progress: Progress, members: usize, _chance: f64) -> Turn {
-        if progress.sent >= self.told_max {
+        if progress.sent >= self.sent_max {
             return Turn::End;
         }
         let age = progress.hops.saturating_add(progress.rounds);

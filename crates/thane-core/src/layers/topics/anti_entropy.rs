@@ -21,8 +21,8 @@ use super::limits::{
 use super::log::{KnownMessages, Slice, Stamps};
 use super::messages::{DO_NOT_FORWARD, Digests, Lists, MessageRange, Part, SyncMessage};
 use super::settings::Token;
-use super::{Topic, Topics, say};
-use crate::api::notice::{self, Level};
+use super::{Topic, Topics, send_parts};
+use crate::api::notice::Level;
 use crate::layer::LayerContext;
 use crate::membership::capabilities::Capabilities;
 
@@ -79,7 +79,7 @@ impl Topics {
             self.sweep(cx);
             self.ask_senders(cx);
             match cx.choose(1).first() {
-                Some(other) => say(cx, other, &[Part::Compare(self.digests(cx))]),
+                Some(other) => send_parts(cx, other, &[Part::Compare(self.digests(cx))]),
                 None => self.schedule.stop(),
             }
         }
@@ -96,7 +96,7 @@ impl Topics {
         };
         let missing: Vec<_> = self.shared().flat_map(missing).take(ASKED_SENDERS_MAX).collect();
         for (member, wanted) in missing {
-            say(cx, &member, &[Part::Ask(wanted)]);
+            send_parts(cx, &member, &[Part::Ask(wanted)]);
         }
     }
 
@@ -123,7 +123,7 @@ impl Topics {
             self.send_key_verdict(cx, &by.into());
         }
         if theirs == self.digests(cx) {
-            say(cx, by, &[Part::Same]);
+            send_parts(cx, by, &[Part::Same]);
             self.is_same(cx);
         } else {
             let turn = self.overview(cx, theirs, false);
@@ -154,7 +154,7 @@ impl Topics {
             let name = Arc::clone(&topic.name);
             self.has_delivered(id);
             cx.counters().topic_gaps += 1;
-            cx.notice(Level::Warn, notice::Subsystem::Serf, "topic_messages_lost", || {
+            cx.notice(Level::Warn, "topic_messages_lost", || {
                 format!("messages to topic {name:?} are lost: none of the members contacted has them")
             });
         }
@@ -191,51 +191,52 @@ impl Topics {
     }
 
     /// Responds to an anti-entropy message. Returning `None` ends the conversation.
-    pub(super) fn turn(&mut self, cx: &mut LayerContext<'_>, said: &Bytes) -> Option<SyncMessage> {
-        let Ok(said) = SyncMessage::decode(said) else {
+    pub(super) fn turn(&mut self, cx: &mut LayerContext<'_>, received: &Bytes) -> Option<SyncMessage> {
+        let Ok(received) = SyncMessage::decode(received) else {
             cx.drop_message("topic_turn", || "dropped a malformed topics message from a member".to_owned());
             return None;
         };
-        if said.digests.is_some_and(|theirs| theirs == self.digests(cx)) {
+        if received.digests.is_some_and(|theirs| theirs == self.digests(cx)) {
             self.is_same(cx);
             return None;
         }
-        let mut answer = said
+        let mut answer = received
             .digests
-            .map(|theirs| self.overview(cx, theirs, said.has_more && said.batches.is_empty()))
+            .map(|theirs| self.overview(cx, theirs, received.has_more && received.batches.is_empty()))
             .unwrap_or_default();
-        for definition in &said.definitions {
+        for definition in &received.definitions {
             // An empty topic has digest 0.
             let id = definition.id();
-            let is_used = said.topics.iter().flatten().any(|(topic, digest)| *topic == id && *digest != 0);
+            let is_used =
+                received.topics.iter().flatten().any(|(topic, digest)| *topic == id && *digest != 0);
             if self.define(cx, definition, is_used) {
                 _ = cx.spread(&super::Packet::definition(definition));
             }
         }
         // If the definitions differ, topic digests arrive together with all definitions.
-        let has_drafts = self.registry.has_drafts() && said.topics.is_some();
+        let has_drafts = self.registry.has_drafts() && received.topics.is_some();
         // Any other list of definitions is partial. Responding to it with the rest, as older releases do, repeats without
         // end if the peer does the same.
-        let is_complete = said.topics.is_some() || !forgets(cx);
-        if has_drafts || is_complete && !said.definitions.is_empty() {
-            answer.definitions = self.registry.later_than(&said.definitions);
+        let is_complete = received.topics.is_some() || !forgets(cx);
+        if has_drafts || is_complete && !received.definitions.is_empty() {
+            answer.definitions = self.registry.later_than(&received.definitions);
         }
-        if said.topics.is_some() {
+        if received.topics.is_some() {
             self.release_drafts(cx);
         }
-        for endorsement in &said.trailer.endorsements {
+        for endorsement in &received.trailer.endorsements {
             self.take_endorsement(cx, endorsement);
         }
-        self.compare_keys(cx, &said, &mut answer);
-        let has_advanced = self.accept_fetched(cx, &said);
-        if let Some(theirs) = &said.topics {
+        self.compare_keys(cx, &received, &mut answer);
+        let has_advanced = self.accept_fetched(cx, &received);
+        if let Some(theirs) = &received.topics {
             self.list_differing_topics(cx, theirs, &mut answer);
         }
         let mut batches = Vec::new();
-        for index in 0..said.known.len() {
-            batches.extend(self.compare_topic(cx, &said, index, &mut answer));
+        for index in 0..received.known.len() {
+            batches.extend(self.compare_topic(cx, &received, index, &mut answer));
         }
-        for wanted in &said.wanted {
+        for wanted in &received.wanted {
             batches.extend(self.wanted(wanted));
         }
         let (mut room, mut publishers) = (TURN_BYTES_MAX, Vec::new());
@@ -253,50 +254,50 @@ impl Topics {
         publishers.extend(answer.claims.iter().map(|(_, claim)| claim.member.clone()));
         answer.trailer.endorsements = self.endorsements_for(cx, &publishers);
         // Start another comparison as long as each comparison brings new messages.
-        if said.has_more && has_advanced {
+        if received.has_more && has_advanced {
             answer.digests = Some(self.digests(cx));
         }
         (!answer.is_empty()).then_some(answer)
     }
 
     /// Accepts the batches in an anti-entropy message. Returns whether this member now lacks fewer messages.
-    fn accept_fetched(&mut self, cx: &mut LayerContext<'_>, said: &SyncMessage) -> bool {
+    fn accept_fetched(&mut self, cx: &mut LayerContext<'_>, received: &SyncMessage) -> bool {
         let taken = cx.counters().topic_posts_taken;
         // Copy the bytes, since a slice would keep the whole message in memory.
-        let batches = said.batches.iter().map(|whole| MessageBatch::read(&Bytes::copy_from_slice(whole)));
+        let batches = received.batches.iter().map(|whole| MessageBatch::read(&Bytes::copy_from_slice(whole)));
         let batches: Vec<_> = batches.filter_map(Result::ok).map(Arc::new).collect();
         let proofs = self.accept_all(cx, &batches, None, &vec![DO_NOT_FORWARD; batches.len()]);
         let caught_up = cx.counters().topic_posts_taken - taken;
         cx.counters().topic_posts_caught_up += caught_up;
         // If the list of endorsements is full, the peer may have more.
         let is_conclusive =
-            cx.requires_identities() && said.trailer.endorsements.len() < TURN_ENDORSEMENTS_MAX;
+            cx.requires_identities() && received.trailer.endorsements.len() < TURN_ENDORSEMENTS_MAX;
         let unverified = batches.iter().zip(proofs).filter(|(_, proof)| *proof == Signed::Unknown);
         let has_skipped = is_conclusive && self.skip_unendorsed(cx, unverified.map(|(batch, _)| &**batch));
         caught_up > 0 || has_skipped
     }
 
     /// Merges key claims, and responds with the claims that the peer is missing.
-    fn compare_keys(&mut self, cx: &mut LayerContext<'_>, said: &SyncMessage, answer: &mut SyncMessage) {
+    fn compare_keys(&mut self, cx: &mut LayerContext<'_>, received: &SyncMessage, answer: &mut SyncMessage) {
         // A new member trusts the keys that its peer trusts.
         let own = cx.own_name();
         let is_new = |(is_believed, claim): &(bool, Claim)| {
             let own_key = self.own_key.as_ref().filter(|_| claim.member == own);
             *is_believed && self.members.is_new(&claim.member, own_key)
         };
-        let new: Vec<_> = said.claims.iter().map(is_new).collect();
+        let new: Vec<_> = received.claims.iter().map(is_new).collect();
         let mut has_news = false;
-        for ((_, claim), is_new) in said.claims.iter().zip(new) {
+        for ((_, claim), is_new) in received.claims.iter().zip(new) {
             let claimed = self.take_claim(cx, claim, is_new);
             has_news |= matches!(claimed, Claimed::Believed | Claimed::Doubted);
         }
-        let Some(theirs) = &said.known_claims else { return };
-        let lists = said.trailer.lists.as_ref();
+        let Some(theirs) = &received.known_claims else { return };
+        let lists = received.trailer.lists.as_ref();
         let theirs = theirs.iter().copied().collect();
         answer.claims = self.claims_for(cx, &theirs, lists.is_none());
         let ours: BTreeSet<_> = self.members.digests().into_iter().collect();
         // Do not request claims again that were rejected here, or that the peer keeps to itself.
-        let may_continue = said.claims.is_empty() || has_news;
+        let may_continue = received.claims.is_empty() || has_news;
         let may_request = has_news || may_continue && !lists.is_some_and(|lists| lists.is_second_claims);
         if may_continue && answer.claims.len() == TURN_CLAIMS_MAX || may_request && !theirs.is_subset(&ours) {
             answer.add_known_claims(cx, ours.into_iter().collect(), true);
@@ -352,11 +353,11 @@ impl Topics {
     fn compare_topic(
         &mut self,
         cx: &mut LayerContext<'_>,
-        said: &SyncMessage,
+        received: &SyncMessage,
         index: usize,
         answer: &mut SyncMessage,
     ) -> Vec<Arc<MessageBatch>> {
-        let ((id, theirs), lists) = (&said.known[index], said.trailer.lists.as_ref());
+        let ((id, theirs), lists) = (&received.known[index], received.trailer.lists.as_ref());
         let described = lists.and_then(|lists| lists.topics.get(index));
         let (slice, stamps) =
             described.map_or((Slice::WHOLE, None), |(slice, stamps)| (*slice, Some(stamps)));
@@ -392,13 +393,13 @@ impl Topics {
         let merged = topic.log.merge_stamps(theirs, stamps, now);
         if merged.was_away {
             cx.counters().topic_restarts += 1;
-            cx.notice(Level::Warn, notice::Subsystem::Serf, "topic_started_over", || {
+            cx.notice(Level::Warn, "topic_started_over", || {
                 format!("starting over from other members' copies of topic {:?}: this member was away for so long that \
                     they have forgotten publishers it may have missed; subscribers see a gap", topic.name)
             });
         }
         let missing = topic.log.compare(&merged.current, now);
-        let (has_told, is_new_era) = (topic.log.end() > end, topic.log.era() > era);
+        let (has_advanced, is_new_era) = (topic.log.end() > end, topic.log.era() > era);
         let is_fruitless = topic.log.is_conclusive(slice)
             && !missing.iter().any(|(sender, numbers)| topic.log.is_gap(sender, numbers));
         let expires_in = topic.log.expires_in(now);
@@ -408,7 +409,7 @@ impl Topics {
             numbers,
         }));
         self.persistence.topic_changed(id);
-        if has_told {
+        if has_advanced {
             self.has_delivered(id);
         }
         if is_new_era {

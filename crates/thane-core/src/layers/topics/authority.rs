@@ -20,7 +20,7 @@ use super::limits::BATCH_MESSAGES_MAX;
 use super::messages::{DO_NOT_FORWARD, Part};
 use super::registry::Definition;
 use super::settings::{Authority, Order, Settings, Shard, Start, Token, Words};
-use super::{Topic, Topics, say};
+use super::{Topic, Topics, send_parts};
 use crate::api::member::Member;
 use crate::layer::LayerContext;
 use crate::membership::capabilities::Capabilities;
@@ -399,7 +399,7 @@ impl Topics {
     fn has_asked_callers(&mut self, cx: &mut LayerContext<'_>) -> bool {
         let unconfirmed = self.inquiry.unconfirmed_callers(cx.now());
         for member in unconfirmed.iter().take(ASKED_MAX) {
-            say(cx, member, &[Part::Compare(self.digests(cx))]);
+            send_parts(cx, member, &[Part::Compare(self.digests(cx))]);
         }
         unconfirmed.is_empty()
     }
@@ -409,8 +409,8 @@ impl Topics {
         let (now, own) = (cx.now(), cx.own_name());
         let others: Vec<Member> = cx.members().into_iter().filter(|member| member.name != own).collect();
         if others.is_empty() {
-            let patience = if cx.has_seeds() { SEEKING_TIME } else { ALONE_TIME };
-            return now.since_start() >= patience;
+            let timeout = if cx.has_seeds() { SEEKING_TIME } else { ALONE_TIME };
+            return now.since_start() >= timeout;
         }
         let since = *self.inquiry.since.get_or_insert(now);
         if now.since(since) >= ASKED_TIME {
@@ -419,7 +419,7 @@ impl Topics {
         let open = others.iter().filter(|member| !self.inquiry.same.contains(&*member.name));
         let open: Vec<_> = open.take(ASKED_MAX - self.inquiry.same.len()).map(|it| it.name.clone()).collect();
         for it in &open {
-            say(cx, it, &[Part::Compare(self.digests(cx))]);
+            send_parts(cx, it, &[Part::Compare(self.digests(cx))]);
         }
         open.is_empty()
     }
@@ -505,14 +505,10 @@ impl Topics {
         };
         let own_key = self.authority.get(&group);
         let proof = Proof { token, keyring: cx.keyring(), own_key };
-        let content = Content { payloads: detached(&payloads), origins, ..Content::default() };
-        let batch = MessageBatch::write(
-            BatchId { topic, sender, first },
-            time,
-            Content { previous_digest, ..content },
-            proof,
-        )
-        .ok_or_else(|| Error::unavailable("there is no key for signing ordered messages"))?;
+        let content =
+            Content { payloads: detached(&payloads), origins, previous_digest, ..Content::default() };
+        let batch = MessageBatch::write(BatchId { topic, sender, first }, time, content, proof)
+            .ok_or_else(|| Error::unavailable("there is no key for signing ordered messages"))?;
         let batch = Arc::new(batch);
         if !self.by_id.contains_key(&topic) {
             self.hold_unresolved(cx.now(), &batch, NAME, DO_NOT_FORWARD);
@@ -568,7 +564,7 @@ impl Topics {
         // Nothing needs to be persisted for a deleted topic.
         let Some(topic) = self.by_id.get(&topic) else { return Progress { told: 0, kept: u64::MAX } };
         let sender = Sender::authority(group);
-        let kept = topic.log.kept_until(&sender);
+        let kept = topic.log.persisted_until(&sender);
         Progress {
             told: kept,
             kept: if self.persistence.is_on() && !self.persistence.is_awaited() { 0 } else { kept },

@@ -276,11 +276,9 @@ impl MessageBatch {
         if token != Token::Hmac || keyring.primary().is_none_or(|key| self.has_key(key)) {
             return self;
         }
-        let Self { causal_deps, payloads, previous_digest, origins, .. } = (*self).clone();
+        let Self { id, time, causal_deps, payloads, previous_digest, origins, .. } = (*self).clone();
         let content = Content { causal_deps, payloads, previous_digest, origins };
-        let proof = Proof { token, keyring, own_key: None };
-        let again = Self::write(self.id.clone(), self.time, content, proof);
-        again.map_or(self, Arc::new)
+        Self::write(id, time, content, Proof { token, keyring, own_key: None }).map_or(self, Arc::new)
     }
 
     /// Checks the token.

@@ -138,8 +138,8 @@ pub enum TopicCommand {
 pub(super) const ON_DISK: &[u8] = b" ";
 
 /// Decodes an [`crate::Output::Told`] from the layer. Returns `None` if it announces new messages instead.
-pub fn on_disk(told: &[u8]) -> Option<OnDisk> {
-    OnDisk::decode(told.strip_prefix(ON_DISK)?).ok()
+pub fn on_disk(encoded: &[u8]) -> Option<OnDisk> {
+    OnDisk::decode(encoded.strip_prefix(ON_DISK)?).ok()
 }
 
 /// The reason a cursor is not exact on this member. Unless a variant notes otherwise, every unread message is
@@ -349,7 +349,7 @@ impl fmt::Display for Cursor {
 impl FromStr for Cursor {
     type Err = String;
 
-    fn from_str(text: &str) -> Result<Self, String> {
+    fn from_str(text: &str) -> Result<Self, Self::Err> {
         let wrong = || format!("{text:?} is no cursor: take one that subscribing has shown, as v1.7.3.9");
         let rest = text.strip_prefix(VERSION).ok_or_else(wrong)?;
         let (numbers, history) =

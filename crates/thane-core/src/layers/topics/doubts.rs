@@ -9,8 +9,8 @@ use super::command::TopicAnswer;
 use super::keys::{PublicKey, Trust};
 use super::messages::{KeyVerdict, Part};
 use super::settings::Token;
-use super::{Topics, say};
-use crate::api::notice::{self, Level};
+use super::{Topics, send_parts};
+use crate::api::notice::Level;
 use crate::layer::LayerContext;
 use crate::util::time::Time;
 
@@ -30,7 +30,7 @@ pub(super) struct Doubts {
     /// Members that do not trust this member's key.
     by: BTreeMap<Arc<str>, Time>,
     /// Members that have been notified that their key is not trusted here.
-    told: BTreeMap<Arc<str>, Time>,
+    notified: BTreeMap<Arc<str>, Time>,
     /// When the members in `by` were last queried for an updated verdict.
     asked: Option<Time>,
     /// `None` until the application first lists the members that distrust this key.
@@ -66,19 +66,19 @@ impl Topics {
 
     fn judge(&mut self, cx: &mut LayerContext<'_>, member: &Arc<str>, key: &PublicKey) {
         let now = cx.now();
-        let told = self.doubts.told.get(member).copied();
+        let notified = self.doubts.notified.get(member).copied();
         let is_trusted = self.members.trust_in(member, key) == Some(Trust::Trusted);
-        if if is_trusted { told.is_none() } else { told.is_some_and(|last| now.since(last) < GAP) } {
+        if if is_trusted { notified.is_none() } else { notified.is_some_and(|last| now.since(last) < GAP) } {
             return;
         }
         let verdict = if is_trusted {
-            self.doubts.told.remove(member);
+            self.doubts.notified.remove(member);
             KeyVerdict::Trusted
         } else {
-            note(&mut self.doubts.told, member, now);
+            note(&mut self.doubts.notified, member, now);
             KeyVerdict::Doubted
         };
-        say(cx, member, &[Part::Key { verdict, key: *key }]);
+        send_parts(cx, member, &[Part::Key { verdict, key: *key }]);
     }
 
     /// Handles a peer's verdict on this member's key, or its request for a verdict on its own key.
@@ -92,7 +92,7 @@ impl Topics {
         let by: Arc<str> = by.into();
         if verdict == KeyVerdict::Requested {
             if self.members.knows(&by) {
-                note(&mut self.doubts.told, &by, Time::ZERO);
+                note(&mut self.doubts.notified, &by, Time::ZERO);
                 self.judge(cx, &by, key);
             }
             return;
@@ -109,7 +109,7 @@ impl Topics {
             return;
         }
         if !self.doubts.by.contains_key(&by) {
-            cx.notice(Level::Warn, notice::Subsystem::Serf, "topic_key_doubted_by", || {
+            cx.notice(Level::Warn, "topic_key_doubted_by", || {
                 format!("{by} does not trust this member's key, and drops its messages to topics with token=ed25519; \
                     if this member was reinstalled, run 'thane topics trust' with this member's name on {by}")
             });
@@ -138,7 +138,7 @@ impl Topics {
             for member in &first.awaited {
                 // Send the claim first, since a member can only judge a key that it knows.
                 _ = cx.send(member, &claim);
-                say(cx, member, std::slice::from_ref(&question));
+                send_parts(cx, member, std::slice::from_ref(&question));
             }
         }
         !first.awaited.is_empty()
@@ -160,7 +160,7 @@ impl Topics {
             self.doubts.asked = Some(now);
             let question = [Part::Key { verdict: KeyVerdict::Requested, key: own_key.claim.key }];
             for member in &members {
-                say(cx, member, &question);
+                send_parts(cx, member, &question);
             }
         }
         // `present` includes this member.

@@ -13,7 +13,7 @@ use super::log::{Delivery, GapReason, Log, WITHOUT_HISTORY};
 use super::registry::Definition;
 use super::settings::{Order, Settings, Token, Words};
 use super::version_vector::PortableCursor;
-use super::{Packet, Part, Topic, Topics, say};
+use super::{Packet, Part, Topic, Topics, send_parts};
 use crate::api::measure::Measure;
 use crate::layer::LayerContext;
 use crate::layers::command::Command;
@@ -52,7 +52,7 @@ impl Topics {
             }
             TopicCommand::Restore { rows } => {
                 for (key, value) in &rows {
-                    self.restore(cx, key, value).map_err(Error::internal)?;
+                    self.restore(cx, key, value)?;
                 }
                 TopicAnswer::Done
             }
@@ -60,7 +60,7 @@ impl Topics {
                 self.start_persistence(cx);
                 TopicAnswer::Done
             }
-            TopicCommand::Commit => TopicAnswer::Committing(self.persistence.commit()),
+            TopicCommand::Commit => TopicAnswer::Committing(self.persistence.journal.commit(true)),
             TopicCommand::Key { seed, made, renews } => self.take_key(cx, seed, made, renews)?,
             TopicCommand::Publish { topic, .. } if self.order_of(&topic) == Some(Order::Total) => {
                 TopicAnswer::Ordered
@@ -139,7 +139,7 @@ impl Topics {
             self.define(cx, &definition, false);
             self.registry.is_a_draft(&definition.name);
             for other in &others {
-                say(cx, other, &[Part::Compare(self.digests(cx))]);
+                send_parts(cx, other, &[Part::Compare(self.digests(cx))]);
             }
         }
         if let Some(topic) = self.by_id.get_mut(&definition.id()) {

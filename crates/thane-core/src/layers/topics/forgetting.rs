@@ -12,7 +12,7 @@ use super::Topics;
 use super::authority::is_group_name;
 use super::limits::{IDLE_KEYS_MAX, INHERITED_KEYS_MAX, KEYS_MAX};
 use super::settings::Token;
-use crate::api::notice::{Level, Subsystem};
+use crate::api::notice::Level;
 use crate::layer::LayerContext;
 use crate::membership::capabilities::Capabilities;
 use crate::util::time::Time;
@@ -103,7 +103,7 @@ impl Topics {
         for (id, topic) in self.by_id.iter_mut().filter(|(_, topic)| !topic.is_archived) {
             let is_trimmed = topic.log.limit_publishers();
             if is_trimmed {
-                cx.notice(Level::Info, Subsystem::Serf, "topic_publishers", || {
+                cx.notice(Level::Info, "topic_publishers", || {
                     format!(
                         "trimmed the oldest messages of topic {:?}: it has too many publishers",
                         topic.name

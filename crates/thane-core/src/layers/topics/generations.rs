@@ -81,7 +81,7 @@ impl Generations {
     }
 
     /// Records that the latest generation is still running. Its clock never goes backward.
-    fn runs_at(&mut self, clock: u64) {
+    pub(super) fn runs_at(&mut self, clock: u64) {
         if let Some(generation) = self.all.last_mut() {
             generation.last = generation.last.max(clock);
         }
@@ -165,11 +165,6 @@ impl Generations {
         Ok(())
     }
 
-    /// Records that the latest generation ran at least until this time.
-    pub(super) fn restore_last(&mut self, clock: u64) {
-        self.runs_at(clock);
-    }
-
     /// Records that a generation was running at this time.
     pub(super) fn ran_at(&mut self, ordinal: u32, at: u64) {
         self.next = self.next.max(ordinal.saturating_add(1));
@@ -212,7 +207,7 @@ mod tests {
 
         let mut after = Generations::default();
         after.restore(&mut Reader::new(&bytes)).unwrap();
-        after.restore_last(DAY + 5_000);
+        after.runs_at(DAY + 5_000);
         after.begin(8, 3 * DAY);
         assert_eq!(after.age(0, DAY + 1_000), 4_000);
         // A disk failure starts a generation within one process, whose running time does count.

@@ -78,7 +78,7 @@ impl Drawn {
     }
 
     fn known(&mut self) -> KnownMessages {
-        KnownMessages { sender: self.sender(), numbers: self.intervals(), kept_from: self.number() }
+        KnownMessages { sender: self.sender(), numbers: self.intervals(), retained_from: self.number() }
     }
 
     fn sync_message(&mut self) -> SyncMessage {

@@ -265,8 +265,7 @@ impl KeyDirectory {
     pub(crate) fn take(&mut self, claim: &Claim) -> Claimed {
         let digest = claim.digest();
         let known = self.0.get(&claim.member);
-        let is_known = |keys: &&Keys| keys.claims.iter().any(|claim| claim.digest() == digest);
-        if known.is_some_and(|keys| is_known(&keys)) {
+        if known.is_some_and(|keys| keys.claims.iter().any(|claim| claim.digest() == digest)) {
             return Claimed::Again;
         }
         if !claim.is_true() {
@@ -304,11 +303,11 @@ impl KeyDirectory {
         keys.endorsements.push(endorsement);
         keys.endorsements.sort_by_key(|it| std::cmp::Reverse((it.made, it.key)));
         keys.endorsements.truncate(BELIEVED_MAX);
-        let is_kept = keys.endorsements.iter().any(|it| it.key == key);
-        if is_kept && !keys.refused.contains(&key) {
+        let is_retained = keys.endorsements.iter().any(|it| it.key == key);
+        if is_retained && !keys.refused.contains(&key) {
             keys.believe(key);
         }
-        is_kept
+        is_retained
     }
 
     pub(super) fn endorsements(&self, member: &str) -> &[Endorsement] {
@@ -393,9 +392,7 @@ impl KeyDirectory {
 
     /// Whether a member's latest key is neither trusted nor revoked.
     pub(crate) fn is_doubted(&self, member: &str) -> bool {
-        let keys = self.0.get(member);
-        let latest = keys.and_then(|keys| Some((keys, keys.claims.first()?.key)));
-        latest.is_some_and(|(keys, key)| keys.trust(&key) == Trust::Doubted)
+        self.trust(member) == Some(Trust::Doubted)
     }
 
     /// Checks a member's signature.
@@ -424,22 +421,19 @@ impl KeyDirectory {
     }
 
     pub(crate) fn all(&self) -> Vec<MemberKey> {
-        let of_member = |(member, keys): (&Arc<str>, &Keys)| {
+        let all = self.0.iter().flat_map(|(member, keys)| {
             let named =
                 keys.believed.iter().filter(|key| !keys.claims.iter().any(|claim| claim.key == **key));
-            let named: Vec<_> = named.map(|key| (*key, 0)).collect();
-            let claimed = keys.claims.iter().map(|claim| (claim.key, claim.made));
-            let all: Vec<_> = claimed.chain(named).collect();
-            all.into_iter()
-                .map(|(key, made)| MemberKey {
-                    member: member.to_string(),
-                    key,
-                    made,
-                    trust: keys.trust(&key),
-                })
-                .collect::<Vec<MemberKey>>()
-        };
-        self.0.iter().flat_map(of_member).collect()
+            let all =
+                keys.claims.iter().map(|claim| (claim.key, claim.made)).chain(named.map(|key| (*key, 0)));
+            all.map(|(key, made)| MemberKey {
+                member: member.to_string(),
+                key,
+                made,
+                trust: keys.trust(&key),
+            })
+        });
+        all.collect()
     }
 
     // ---- anti-entropy ----

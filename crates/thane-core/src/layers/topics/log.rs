@@ -25,7 +25,7 @@ use super::batch::{MessageBatch, Sender, ShortId};
 use super::limits::{FRUITLESS_GAP, FRUITLESS_MAX, GAPS_MAX, MESSAGE_COST, WAITING_MAX};
 use super::settings::{Keep, Order, Settings};
 use crate::util::interval_set::IntervalSet;
-use crate::util::time::Time;
+use crate::util::time::{Time, milliseconds};
 
 /// A flag in a position, meaning that the subscriber skips history that this member fetches from peers.
 pub(crate) const WITHOUT_HISTORY: u64 = 1 << 63;
@@ -36,7 +36,7 @@ const LINGER: Duration = Duration::from_secs(10);
 /// Maximum number of ranges of trimmed positions that are remembered as history.
 const HISTORY_MAX: usize = 64;
 
-#[derive(Debug)]
+#[derive(Debug, Default)]
 pub(crate) struct Log {
     order: Order,
     keep: Keep,
@@ -153,14 +153,19 @@ pub(crate) enum Insertion {
 
 impl PublisherState {
     /// The first number that is still in the history.
-    fn kept_from(&self) -> u64 {
+    fn retained_from(&self) -> u64 {
         let first = self.batches.first_key_value().map_or(self.known.end(), |(first, _)| *first);
         self.rejected.ranges().first().map_or(first, |rejected| rejected.start.min(first))
     }
 
+    /// The numbers that have arrived or have been given up.
+    fn accounted_for(&self) -> IntervalSet {
+        self.known.ranges().iter().chain(self.lost.ranges()).cloned().collect()
+    }
+
     /// The first range of missing numbers that is followed by numbers that have arrived.
     fn first_gap(&self) -> Option<Range<u64>> {
-        let all: IntervalSet = self.known.ranges().iter().chain(self.lost.ranges()).cloned().collect();
+        let all = self.accounted_for();
         let first = all.first_missing();
         let next = all.ranges().iter().find(|range| range.start > first)?;
         Some(first..next.start)
@@ -210,31 +215,10 @@ impl Log {
         Self {
             order: settings.order,
             keep: settings.keep,
-            senders: BTreeMap::new(),
-            by_short: BTreeMap::new(),
-            entries: VecDeque::new(),
-            first: 0,
             next: 1,
-            lingering: 0,
-            lingering_bytes: 0,
-            held: (0, 0),
-            trimmed_history: IntervalSet::default(),
-            generation: 0,
-            blocked: BTreeMap::new(),
-            waiting: 0,
-            waiting_bytes: 0,
-            waited: Vec::new(),
-            lost_deps: BTreeSet::new(),
-            causal_frontier: BTreeMap::new(),
-            fruitless: 0,
-            counted: None,
-            has_compared: false,
-            is_restored: false,
-            takes_history: false,
             epoch,
             since: u64::MAX,
-            eras: Eras::default(),
-            disk: Disk::default(),
+            ..Self::default()
         }
     }
 
@@ -297,7 +281,7 @@ impl Log {
     }
 
     fn clock(&self, now: Time) -> u64 {
-        self.epoch + u64::try_from(now.since_start().as_millis()).unwrap_or(u64::MAX / 2)
+        self.epoch + milliseconds(now.since_start())
     }
 
     pub(crate) fn has(&self, sender: &Sender, numbers: &Range<u64>) -> bool {
@@ -335,8 +319,7 @@ impl Log {
         publisher.newest = publisher.newest.max(batch.time);
         publisher.batches.insert(batch.id.first, Arc::clone(batch));
         if publisher.known.ranges().len() > GAPS_MAX {
-            let sender = batch.id.sender.clone();
-            self.give_up_first_gap(&sender, now);
+            self.give_up_first_gap(&batch.id.sender, now);
         }
         let taken = if let Some(missing) = self.missing(batch) {
             self.wait(BlockedBatch { batch: Arc::clone(batch), since: now }, missing);
@@ -369,9 +352,8 @@ impl Log {
         if self.order == Order::None {
             return None;
         }
-        let delivered = self.senders.get(&batch.id.sender).map_or(1, |publisher| publisher.delivered);
         let before = ShortId { sender: batch.id.sender.short(), number: batch.id.first - 1 };
-        if delivered < batch.id.first && !self.lost_deps.contains(&before) {
+        if self.delivered_until(&batch.id.sender) < batch.id.first && !self.lost_deps.contains(&before) {
             return Some(before);
         }
         if self.order != Order::Causal {
@@ -617,7 +599,7 @@ impl Log {
         match &entry.what {
             EntryKind::Batch(batch) | EntryKind::Late(batch) => {
                 let batches = &mut self.senders.get_mut(&batch.id.sender)?.batches;
-                batches.get(&batch.id.first).filter(|kept| Arc::ptr_eq(kept, batch))?;
+                batches.get(&batch.id.first).filter(|retained| Arc::ptr_eq(retained, batch))?;
                 batches.remove(&batch.id.first);
                 if batches.is_empty() {
                     // An emptied map keeps its last node, which is larger than the rest of the publisher's state.
@@ -648,11 +630,11 @@ impl Log {
             self.entries.front()?,
             if self.lingering > 0 { LINGER.as_millis() as i64 } else { i64::MAX - 1 },
         );
-        let kept = self
+        let retained = self
             .entries
             .get(self.lingering)
             .map_or(oldest, |entry| left(entry, self.age().min(i64::MAX - 1)));
-        Some(Duration::from_millis(oldest.min(kept).cast_unsigned()))
+        Some(Duration::from_millis(oldest.min(retained).cast_unsigned()))
     }
 
     // ---- for publishers ----
@@ -676,14 +658,13 @@ impl Log {
     /// Returns different batches with the same sequence numbers, which only a rolled-back publisher can create.
     pub(crate) fn others_than(&self, batch: &Arc<MessageBatch>) -> Vec<Arc<MessageBatch>> {
         // Fast path: it is almost always an exact duplicate.
-        let kept =
+        let retained =
             self.senders.get(&batch.id.sender).and_then(|publisher| publisher.batches.get(&batch.id.first));
-        if kept.is_some_and(|stored| stored.whole == batch.whole) {
+        if retained.is_some_and(|stored| stored.whole == batch.whole) {
             return Vec::new();
         }
-        let same = |other: &Arc<MessageBatch>| other.digest() == batch.digest();
         let mut others = self.batches(&batch.id.sender, &batch.numbers());
-        others.retain(|other| !same(other));
+        others.retain(|other| other.digest() != batch.digest());
         others
     }
 

@@ -95,7 +95,7 @@ wire! {
     }
     enum KeyVerdict { 0 Requested, 1 Doubted, 2 Trusted }
     struct MessageRange { topic, sender, numbers }
-    struct KnownMessages[4] { sender, kept_from, numbers }
+    struct KnownMessages[4] { sender, retained_from, numbers }
     struct SyncMessage[9..] {
         digests: Maybe<Nested<3>>,
         definitions: Most<TOPICS_MAX>,
@@ -116,15 +116,11 @@ wire! {
 
 impl Packet {
     pub(crate) fn definition(it: &Definition) -> Vec<u8> {
-        let mut out = vec![kind::DEFINITION];
-        it.write(&mut Writer::rpc(&mut out));
-        out
+        [vec![kind::DEFINITION], wire::encode(it)].concat()
     }
 
     pub(crate) fn claim(it: &Claim) -> Vec<u8> {
-        let mut out = vec![kind::CLAIM];
-        it.write(&mut Writer::rpc(&mut out));
-        out
+        [vec![kind::CLAIM], wire::encode(it)].concat()
     }
 
     /// Encodes a parcel's header, to which the parts are appended.
@@ -280,8 +276,11 @@ mod tests {
     fn numbers_that_no_message_can_have_are_malformed() {
         for (end, is_good) in [(NUMBER_MAX, true), (NUMBER_MAX + 1, false), (u64::MAX, false)] {
             let numbers = std::iter::once(1..end).collect();
-            let known =
-                KnownMessages { sender: Sender { member: "ada".into(), life: 7 }, numbers, kept_from: end };
+            let known = KnownMessages {
+                sender: Sender { member: "ada".into(), life: 7 },
+                numbers,
+                retained_from: end,
+            };
             let turn = SyncMessage { known: vec![(1, vec![known])], ..SyncMessage::default() };
             assert_eq!(SyncMessage::decode(&turn.encode().into()).is_ok(), is_good, "{end}");
         }
@@ -290,7 +289,8 @@ mod tests {
     #[test]
     fn turns_are_read_as_they_are_written() {
         let numbers = [1..4, 6..9].into_iter().collect();
-        let known = KnownMessages { sender: Sender { member: "ada".into(), life: 7 }, numbers, kept_from: 2 };
+        let known =
+            KnownMessages { sender: Sender { member: "ada".into(), life: 7 }, numbers, retained_from: 2 };
         let turn = SyncMessage {
             digests: Some([1, 2, 3]),
             definitions: vec![definition()],

@@ -12,6 +12,7 @@ use bytes::Bytes;
 
 use super::authority::{Origin, Reply};
 use super::batch::{BatchHeader, BatchId, Content, MessageBatch, Proof, Sender};
+use super::gossip::rumor;
 use super::messages::{DO_NOT_FORWARD, MessageRange};
 use super::settings::{Start, Token};
 use super::{Topic, Topics};
@@ -104,7 +105,7 @@ impl Topics {
         };
         self.early.hold(batch, cx.now());
         if hops != DO_NOT_FORWARD {
-            self.rumors.begin(cx, batch, rule, by, hops);
+            self.rumors.begin(cx, rumor(batch), rule, by, hops);
         }
     }
 

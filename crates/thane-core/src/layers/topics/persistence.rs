@@ -5,8 +5,8 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use bytes::Bytes;
-use thane_wire::DecodeError;
 use thane_wire::wire::{Reader, Wire};
+use thane_wire::{DecodeError, Error};
 
 use super::command::ON_DISK;
 use super::keys::OwnKey;
@@ -15,9 +15,9 @@ use super::log::disk::{self, ENTRY, ERA, NEXT, SENDER};
 use super::registry::Definition;
 use super::settings::Settings;
 use super::{Topic, Topics, archive};
-use crate::api::notice::{self, Level};
+use crate::api::notice::Level;
 use crate::layer::LayerContext;
-use crate::layers::replication::{Commits, Journal, Notices, OnDisk, RECORD_BYTES_MAX, VERSION_ROW};
+use crate::layers::replication::{Journal, Notices, OnDisk, RECORD_BYTES_MAX, VERSION_ROW};
 
 /// Maximum backlog of unwritten changes. Beyond it, deleted topics' rows stay on disk and are skipped on restore.
 const BACKLOG_MAX: usize = 16 * TOPICS_MAX;
@@ -42,7 +42,7 @@ pub(super) mod row {
 }
 
 #[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord)]
-enum Item {
+pub(super) enum Item {
     /// The generations and this member's key pair.
     Own,
     /// A deleted topic. Another topic may have taken its ID since, so this sorts before [`Item::Log`].
@@ -58,10 +58,9 @@ enum Item {
 
 #[derive(Debug, Default)]
 pub(super) struct Persistence {
-    journal: Journal<Item>,
+    pub(super) journal: Journal<Item>,
     /// Topics with a corrupt entry.
     damaged: BTreeSet<u64>,
-    commits: Commits,
     /// The progress that the application last received.
     reported: OnDisk,
 }
@@ -76,14 +75,9 @@ impl Persistence {
         self.journal.is_on() && self.journal.is_healthy()
     }
 
-    /// Returns the number at which all changes so far are durable, or 0 without a disk.
-    pub(super) fn commit(&mut self) -> u64 {
-        self.commits.number_of(self.is_on())
-    }
-
     /// Tells the application which of its commits are durable, if that has changed.
     fn report(&mut self, cx: &mut LayerContext<'_>) {
-        let progress = self.commits.progress(self.journal.failure());
+        let progress = self.journal.progress();
         if (progress.number, progress.failed) != (self.reported.number, self.reported.failed) {
             cx.tell(&[ON_DISK, &progress.encode()].concat());
             self.reported = progress;
@@ -152,7 +146,7 @@ impl Topics {
             self.persistence.topic_is_gone(id);
             self.persistence.topic_changed(id);
             if let Some(topic) = self.by_id.get_mut(&id) {
-                topic.log.write_anew();
+                topic.log.rewrite();
             }
         }
     }
@@ -203,19 +197,15 @@ impl Topics {
             true
         });
         if has_all {
-            persistence.commits.flushed();
-            if !persistence.journal.is_writing() {
-                persistence.commits.written();
-            }
+            persistence.journal.confirm_if_idle();
         }
         persistence.report(cx);
     }
 
     /// Handles the result of writing a record.
-    pub(super) fn persisted(&mut self, cx: &mut LayerContext<'_>, result: Result<(), String>) {
+    pub(super) fn persisted(&mut self, cx: &mut LayerContext<'_>, result: Result<(), Error>) {
         let was_healthy = self.persistence.journal.is_healthy();
         if let Some(items) = self.persistence.journal.written(cx, result, &NOTICES) {
-            self.persistence.commits.written();
             for item in items {
                 if let Item::Log(id) = item
                     && self.by_id.get_mut(&id).is_some_and(|topic| topic.log.written())
@@ -239,10 +229,6 @@ impl Topics {
         }
     }
 
-    pub(super) fn try_disk_again(&mut self) {
-        self.persistence.journal.retry();
-    }
-
     fn restore_archived(&mut self, cx: &mut LayerContext<'_>, definition: Definition) {
         let mut settings = definition.settings.clone();
         settings.remove(archive::WAS);
@@ -259,14 +245,14 @@ impl Topics {
         cx: &mut LayerContext<'_>,
         key: &[u8],
         value: &Bytes,
-    ) -> Result<(), String> {
+    ) -> Result<(), Error> {
         let Some((kind, name)) = key.split_first() else { return Ok(()) };
         let r = &mut Reader::new(value);
         let restored = match *kind {
             VERSION_ROW => self.persistence.journal.restore_version(value, NOTICES.what)?,
             row::PLACES => r.u32("places").map(|places| self.generations.restore_first_form(places)),
             row::LIVES => self.generations.restore(r),
-            row::CLOCK => r.u64("clock").map(|clock| self.generations.restore_last(clock)),
+            row::CLOCK => r.u64("clock").map(|clock| self.generations.runs_at(clock)),
             row::ARCHIVED => {
                 Definition::read(r, "definition").map(|definition| self.restore_archived(cx, definition))
             }
@@ -301,13 +287,13 @@ impl Topics {
         let Err(error) = restored else { return Ok(()) };
         let row = String::from_utf8_lossy(key).into_owned();
         if matches!(*kind, VERSION_ROW | row::OWN_KEY) {
-            return Err(format!(
+            return Err(Error::internal(format!(
                 "the row {row:?} is damaged ({error}); move the data away to start this member with a new key and \
                  without its history"
-            ));
+            )));
         }
         // This need not prevent startup, since other members have the same data.
-        cx.notice(Level::Warn, notice::Subsystem::Serf, "topic_row_damaged", || {
+        cx.notice(Level::Warn, "topic_row_damaged", || {
             format!("skipped the damaged row {row:?} of the persisted topics: {error}")
         });
         Ok(())

@@ -8,9 +8,9 @@
 use std::cmp::Reverse;
 use std::collections::{BTreeMap, BTreeSet};
 
-use thane_wire::DecodeError;
 use thane_wire::gossip::digest;
 use thane_wire::wire::{Reader, Wire, Writer};
+use thane_wire::{DecodeError, wire};
 
 use super::batch::is_topic_name;
 use super::limits::{DEFINITION_BYTES_MAX, TOPICS_MAX};
@@ -54,9 +54,7 @@ impl Definition {
 
     /// The ordering that older releases use: by version, then by hash.
     fn rank(&self) -> (u32, u64) {
-        let mut bytes = Vec::new();
-        self.write(&mut Writer::rpc(&mut bytes));
-        (self.version, digest(&bytes))
+        (self.version, digest(&wire::encode(self)))
     }
 
     /// The settings in normal form, including all defaults. Settings that this release cannot parse are returned
@@ -106,9 +104,7 @@ impl Definition {
 
     /// Returns whether the encoding is short enough for other members to accept.
     pub(crate) fn is_short(&self) -> bool {
-        let mut bytes = Vec::new();
-        self.write(&mut Writer::rpc(&mut bytes));
-        bytes.len() <= DEFINITION_BYTES_MAX
+        wire::encode(self).len() <= DEFINITION_BYTES_MAX
     }
 }
 

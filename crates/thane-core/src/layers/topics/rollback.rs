@@ -12,8 +12,8 @@ use bytes::Bytes;
 use super::batch::{MessageBatch, Sender};
 use super::keys::Signed;
 use super::messages::{DO_NOT_FORWARD, MessageRange, Part, SyncMessage};
-use super::{PACKET_BESIDE, Topics, say};
-use crate::api::notice::{self, Level};
+use super::{PACKET_OVERHEAD, Topics, send_parts};
+use crate::api::notice::Level;
 use crate::layer::LayerContext;
 
 /// How many of its most recent messages a publisher compares with other members' copies.
@@ -43,7 +43,7 @@ impl Topics {
         if !self.is_own_publisher(cx, sender) {
             return None;
         }
-        cx.notice(Level::Warn, notice::Subsystem::Serf, "topic_reverted", || {
+        cx.notice(Level::Warn, "topic_reverted", || {
             "other members have messages from this member that it does not remember: it was rolled back, for example \
              to a virtual machine snapshot; continuing with new message numbers".to_owned()
         });
@@ -96,8 +96,8 @@ impl Topics {
 
 /// Sends a batch to one member.
 fn show(cx: &mut LayerContext<'_>, to: &str, batch: &Arc<MessageBatch>) {
-    if batch.whole.len() + PACKET_BESIDE <= cx.room() {
-        say(cx, to, &[Part::Batch { hops: DO_NOT_FORWARD, whole: batch.whole.clone() }]);
+    if batch.whole.len() + PACKET_OVERHEAD <= cx.room() {
+        send_parts(cx, to, &[Part::Batch { hops: DO_NOT_FORWARD, whole: batch.whole.clone() }]);
     } else {
         // If too many streams are open, another duplicate will come soon.
         _ = cx

@@ -136,8 +136,9 @@ impl Settings {
                     Ok(())
                 }
                 "stop" => stop::named(value).map(|rule| settings.stop = Some(rule)).ok_or_else(|| {
-                    let names: Vec<_> = stop::RULES.iter().map(|rule| rule.name()).collect();
-                    format!("{AUTO}, {}", names.join(", "))
+                    Expected::OneOf(
+                        [AUTO].into_iter().chain(stop::RULES.iter().map(|rule| rule.name())).collect(),
+                    )
                 }),
                 "keep" => number(value, u64::MAX).map(|messages| settings.keep.messages = messages),
                 "keep-bytes" => number(value, KEEP_BYTES_MAX).map(|bytes| settings.keep.bytes = bytes),
@@ -196,25 +197,30 @@ const SHARDS: [(&str, Shard); 3] = [("topic", Shard::Topic), ("sender", Shard::S
 const TOKENS: [(&str, Token); 4] =
     [("none", Token::None), ("hash", Token::Hash), ("hmac", Token::Hmac), ("ed25519", Token::Ed25519)];
 
+/// The values that a setting accepts.
+#[derive(Debug, thiserror::Error)]
+enum Expected {
+    #[error("{}", .0.join(", "))]
+    OneOf(Vec<&'static str>),
+    #[error("a number of at least 1")]
+    Positive,
+    #[error("a number from 1 to {0}")]
+    UpTo(u64),
+}
+
 /// Looks up a value by name. The error lists all valid names.
-fn one_of<T: Copy>(name: &str, all: &[(&str, T)]) -> Result<T, String> {
+fn one_of<T: Copy>(name: &str, all: &[(&'static str, T)]) -> Result<T, Expected> {
     let found = all.iter().find(|(known, _)| *known == name);
-    found.map(|(_, value)| *value).ok_or_else(|| {
-        let names: Vec<_> = all.iter().map(|(name, _)| *name).collect();
-        names.join(", ")
-    })
+    found.map(|(_, value)| *value).ok_or_else(|| Expected::OneOf(all.iter().map(|(name, _)| *name).collect()))
 }
 
 fn name_of<T: PartialEq>(value: &T, all: &[(&'static str, T)]) -> &'static str {
     all.iter().find(|(_, other)| other == value).map_or("", |(name, _)| name)
 }
 
-fn number(text: &str, most: u64) -> Result<u64, String> {
-    let number = text.parse().ok().filter(|number| (1..=most).contains(number));
-    number.ok_or_else(|| match most {
-        u64::MAX => "a number of at least 1".to_owned(),
-        most => format!("a number from 1 to {most}"),
-    })
+fn number(text: &str, max: u64) -> Result<u64, Expected> {
+    let number = text.parse().ok().filter(|number| (1..=max).contains(number));
+    number.ok_or(if max == u64::MAX { Expected::Positive } else { Expected::UpTo(max) })
 }
 
 impl fmt::Display for Order {

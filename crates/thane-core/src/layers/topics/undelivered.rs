@@ -5,7 +5,7 @@ use std::time::Duration;
 
 use super::batch::{BatchId, MessageBatch};
 use super::{Topic, Topics};
-use crate::api::notice::{Level, Subsystem};
+use crate::api::notice::Level;
 use crate::layer::LayerContext;
 use crate::util::time::Time;
 
@@ -69,7 +69,7 @@ impl Topics {
             Obstacle::TooManyPublishers => "the topic has too many publishers",
         };
         cx.counters().topic_posts_undelivered += 1;
-        cx.notice(Level::Warn, Subsystem::Serf, "topic_undelivered", || {
+        cx.notice(Level::Warn, "topic_undelivered", || {
             format!("cannot deliver messages from {publisher} to topic {:?}: {reason}", topic.name)
         });
     }

@@ -17,14 +17,14 @@ use super::batch::{MessageBatch, Sender};
 use super::limits::{FRUITLESS_GAP, SENDERS_MAX};
 use super::messages::MessageRange;
 use super::settings::Token;
-use crate::api::notice::{Level, Subsystem};
+use crate::api::notice::Level;
 use crate::layer::LayerContext;
 use crate::util::time::Time;
 
 /// Minimum number of attempts, and minimum time since the first, before a member gives up. The time is shorter than the
 /// wait for lost messages, so that a message that depends on a skipped one does not report a second gap.
 const ATTEMPTS_MIN: u32 = 3;
-const PATIENCE: Duration = Duration::from_secs(5);
+const GIVE_UP_AFTER: Duration = Duration::from_secs(5);
 /// Time without an attempt after which the count starts over. Attempts are rare if few members have the messages.
 const FORGOTTEN_AFTER: Duration = Duration::from_secs(3600);
 
@@ -65,7 +65,7 @@ impl Unendorsed {
             return Step::Wait;
         }
         (attempts.count, attempts.last) = (attempts.count + 1, now);
-        attempts.has_given_up = attempts.count >= ATTEMPTS_MIN && now.since(attempts.first) >= PATIENCE;
+        attempts.has_given_up = attempts.count >= ATTEMPTS_MIN && now.since(attempts.first) >= GIVE_UP_AFTER;
         if attempts.has_given_up { Step::GiveUp { is_first: true } } else { Step::Retry { is_first: false } }
     }
 
@@ -102,7 +102,7 @@ impl Topics {
                 Step::Retry { is_first } => {
                     let publisher = &sender.member;
                     if is_first {
-                        cx.notice(Level::Info, Subsystem::Serf, "topic_key_unendorsed", || {
+                        cx.notice(Level::Info, "topic_key_unendorsed", || {
                             format!("cannot verify messages from {publisher} yet: no valid identity is known to have signed its key")
                         });
                     }
@@ -131,7 +131,7 @@ impl Topics {
         if is_first {
             let (name, publisher) = (&topic.name, &sender.member);
             cx.counters().topic_gaps += 1;
-            cx.notice(Level::Warn, Subsystem::Serf, "topic_messages_lost", || {
+            cx.notice(Level::Warn, "topic_messages_lost", || {
                 format!("skipped messages from {publisher} to topic {name:?}: no valid identity has signed its key, \
                     as when a member is revoked; subscribers see a gap")
             });
@@ -154,7 +154,7 @@ mod tests {
     #[test]
     fn a_member_gives_up_only_after_enough_attempts_and_enough_time() {
         let (mut unendorsed, mut now) = (Unendorsed::default(), Time::ZERO);
-        while now.since_start() < PATIENCE {
+        while now.since_start() < GIVE_UP_AFTER {
             assert_eq!(unendorsed.count(key("ada"), now), Step::Retry { is_first: now == Time::ZERO });
             assert_eq!(unendorsed.count(key("ada"), now + FRUITLESS_GAP / 2), Step::Wait);
             now += FRUITLESS_GAP;
@@ -164,6 +164,6 @@ mod tests {
         assert_eq!(unendorsed.count(key("ben"), now), Step::Retry { is_first: true });
         unendorsed.forget("ada");
         assert_eq!(unendorsed.count(key("ada"), now), Step::Retry { is_first: true });
-        assert_eq!(unendorsed.count(key("ben"), now + PATIENCE), Step::Retry { is_first: false });
+        assert_eq!(unendorsed.count(key("ben"), now + GIVE_UP_AFTER), Step::Retry { is_first: false });
     }
 }

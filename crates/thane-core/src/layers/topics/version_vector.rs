@@ -223,10 +223,8 @@ impl Wire for PortableCursor {
 
     fn read(r: &mut Reader<'_>, _field: &'static str) -> Result<Self, DecodeError> {
         let cursor = Cursor::read(r, "cursor")?;
-        Ok(Self {
-            cursor,
-            read: if r.bool("vector")? { Some(VersionVector::read(r, "vector")?) } else { None },
-        })
+        let read = r.bool("vector")?.then(|| VersionVector::read(r, "vector")).transpose()?;
+        Ok(Self { cursor, read })
     }
 }
 
@@ -265,7 +263,7 @@ impl fmt::Display for PortableCursor {
 impl FromStr for PortableCursor {
     type Err = String;
 
-    fn from_str(text: &str) -> Result<Self, String> {
+    fn from_str(text: &str) -> Result<Self, Self::Err> {
         let Some(rest) = text.strip_prefix(VERSION).or(text.strip_prefix(VERSION_WITH_ERA)) else {
             return text.parse().map(|cursor: Cursor| cursor.into());
         };

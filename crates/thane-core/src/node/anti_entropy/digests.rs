@@ -15,7 +15,7 @@ use std::ops::Range;
 use bytes::Bytes;
 use thane_wire::exchange::{Body, Digest, MemberDigest};
 use thane_wire::gossip::short_name;
-use thane_wire::serf::{PushPullState, SerfMessage, UserEvents};
+use thane_wire::serf::{PushPullState, SerfMessage};
 use thane_wire::stream::PushPull;
 
 use crate::api::event::Comparison;
@@ -30,6 +30,7 @@ use crate::membership::entry::Entry;
 use crate::node::Node;
 use crate::node::anti_entropy::push_pull::encode_record;
 use crate::util::digest::mix;
+use crate::util::encoded;
 use crate::util::member_id::MemberId;
 
 /// The core's next step in an exchange.
@@ -55,8 +56,12 @@ impl Node {
     /// all members; for a command, which may need to know which members were found; and for a leave, which has special
     /// rules.
     pub(in crate::node) fn may_compare(&self) -> bool {
-        self.cx.config.abilities.has(Capabilities::DIGESTS)
-            && self.cx.config.delegate.is_none()
+        self.cx.config.abilities.has(Capabilities::DIGESTS) && self.merges_plainly()
+    }
+
+    /// Whether merging a record that this node already holds has no effect.
+    pub(super) fn merges_plainly(&self) -> bool {
+        self.cx.config.delegate.is_none()
             && self.ops.is_empty()
             && self.cx.life == LifeState::Alive
             && self.cx.table[self.cx.own].status == Some(Status::Alive)
@@ -121,13 +126,9 @@ impl Node {
             Body::Differ { state, wanted, events } => {
                 // Build the reply first, so that it shows the table as it was before the merge, as in memberlist.
                 let wanted: BTreeSet<u32> = wanted.into_iter().collect();
-                let members: Vec<MemberId> = self
-                    .cx
-                    .table
-                    .iter()
-                    .filter(|(_, entry)| wanted.contains(&short_name(&entry.name)))
-                    .map(|(id, _)| id)
-                    .collect();
+                let entries =
+                    self.cx.table.iter().filter(|(_, entry)| wanted.contains(&short_name(&entry.name)));
+                let members: Vec<_> = entries.map(|(id, _)| id).collect();
                 let answer = self.part_of_state(&members, &events);
                 self.merge(peer, &state, None)?;
                 Ok(Move::Last(Body::State(answer)))
@@ -187,12 +188,7 @@ impl Node {
                 Ok(Move::Over)
             }
             Body::Whole => {
-                self.cx.dial(
-                    peer,
-                    Receiver::Sender,
-                    Purpose::PushPull { join: false, op: None },
-                    self.cx.config.tcp_timeout,
-                );
+                self.cx.dial(peer, Receiver::Sender, Purpose::PushPull { join: false, op: None });
                 Ok(Move::Over)
             }
             Body::Nothing => Ok(Move::Over),
@@ -208,8 +204,7 @@ impl Node {
     fn merge_clocks(&mut self, peer: SocketAddr, theirs: &Digest) -> Result<(), ExchangeError> {
         let [ltime, event_ltime, query_ltime] = theirs.clocks;
         let state = PushPullState { ltime, event_ltime, query_ltime, ..PushPullState::default() };
-        let mut user_state = Vec::new();
-        SerfMessage::PushPull(state).encode(&mut user_state);
+        let user_state = encoded(|out| SerfMessage::PushPull(state).encode(out));
         self.merge(peer, &PushPull::new(false, 0, Bytes::new(), user_state.into()), None)
     }
 
@@ -218,31 +213,13 @@ impl Node {
         let entries = || members.iter().map(|id| &self.cx.table[*id]);
         let mut records = Vec::new();
         for entry in entries() {
-            encode_record(
-                entry.identity(),
-                self.cx.proof_of(&entry.name),
-                entry.incarnation,
-                entry.state,
-                &mut records,
-            );
+            let proof = self.cx.proof_of(&entry.name);
+            encode_record(entry.identity(), proof, entry.incarnation, entry.state, &mut records);
         }
         let known = entries().filter(|entry| entry.status.is_some());
+        let status_ltimes = known.map(|entry| (&*entry.name, entry.status_ltime)).collect();
         let left = entries().filter(|entry| entry.status == Some(Status::Left));
-        let slots = self.serf.user_events.buffer().slots().filter(|(ltime, _)| events.contains(ltime));
-        let events = slots.map(|(ltime, events)| {
-            let events = events.iter().map(|(name, payload)| (&**name, Some(&payload[..]))).collect();
-            Some(UserEvents { ltime, events })
-        });
-        let state = PushPullState {
-            ltime: self.serf.clock.time(),
-            status_ltimes: known.map(|entry| (&*entry.name, entry.status_ltime)).collect(),
-            left_members: Some(left.map(|entry| &*entry.name).collect()),
-            event_ltime: self.serf.user_events.time(),
-            events: Some(events.collect()),
-            query_ltime: self.serf.queries.time(),
-        };
-        let mut user_state = Vec::new();
-        SerfMessage::PushPull(state).encode(&mut user_state);
+        let user_state = self.user_state_of(status_ltimes, left.map(|entry| &*entry.name).collect(), events);
         let count = entries().filter(|entry| entry.state != State::Forgotten).count();
         PushPull::new(false, count, records.into(), user_state.into())
     }

@@ -47,7 +47,7 @@ const QUICK_IN_CROWD: u32 = 5;
 const BACKOFF: u32 = 3;
 
 /// Members that have joined since the last state exchange.
-#[derive(Debug)]
+#[derive(Debug, Default)]
 pub(in crate::node) struct Newcomers {
     /// The number announced by gossip.
     heard: usize,
@@ -55,18 +55,12 @@ pub(in crate::node) struct Newcomers {
     brought: usize,
     /// Whether an extra exchange is scheduled.
     due: bool,
-    /// The number of extra exchanges still allowed before the next scheduled exchange.
-    left: u32,
+    /// The number of extra exchanges since the last scheduled exchange, up to [`EXTRA_MAX`].
+    used: u32,
     /// The target of the last extra exchange that began with a digest.
     asked: Option<SocketAddr>,
     /// The earliest time for the next exchange in a crowd.
     paused_until: Time,
-}
-
-impl Default for Newcomers {
-    fn default() -> Self {
-        Self { heard: 0, brought: 0, due: false, left: EXTRA_MAX, asked: None, paused_until: Time::ZERO }
-    }
 }
 
 impl Node {
@@ -95,13 +89,13 @@ impl Node {
             self.exchange_soon_in_crowd();
         }
         let has_brought = std::mem::take(&mut self.anti_entropy.newcomers.brought) > 0;
-        if has_brought || was_catching_up && self.somebody_to_compare_with().is_some() {
+        if has_brought || was_catching_up && self.next_comparison_peer().is_some() {
             self.exchange_soon();
         }
     }
 
     /// A random live member that supports digests, if this node may use them.
-    pub(in crate::node) fn somebody_to_compare_with(&mut self) -> Option<MemberId> {
+    pub(in crate::node) fn next_comparison_peer(&mut self) -> Option<MemberId> {
         if !self.may_compare() {
             return None;
         }
@@ -113,15 +107,15 @@ impl Node {
     }
 
     pub(in crate::node) fn exchange_soon(&mut self) {
-        let Newcomers { due, left, .. } = self.anti_entropy.newcomers;
-        if due || left == 0 || self.cx.config.push_pull_interval.is_zero() {
+        let Newcomers { due, used, .. } = self.anti_entropy.newcomers;
+        if due || used == EXTRA_MAX || self.cx.config.push_pull_interval.is_zero() {
             return;
         }
-        let quick = if self.somebody_to_compare_with().is_some() { QUICK } else { 1 };
+        let quick = if self.next_comparison_peer().is_some() { QUICK } else { 1 };
         if quick == 1 && self.cx.table.known() <= SMALL {
             return;
         }
-        self.anti_entropy.newcomers.left -= 1;
+        self.anti_entropy.newcomers.used += 1;
         self.schedule_extra(self.base_gap() / quick);
     }
 
@@ -158,12 +152,12 @@ impl Node {
             // Assume the longest pause until the exchange is over.
             self.pause_after_exchange(Duration::MAX);
             self.cx.counters.extra_push_pulls += 1;
-            match self.somebody_to_compare_with() {
+            match self.next_comparison_peer() {
                 Some(id) => {
                     self.anti_entropy.newcomers.asked = Some(self.cx.table[id].reached_at());
                     self.exchange_state_with(id);
                 }
-                None => self.push_pull_with_somebody(),
+                None => self.push_pull_with_random_peer(),
             }
         }
         self.exchange_soon_in_crowd();
@@ -179,6 +173,6 @@ impl Node {
 
     /// Resets the budget of extra exchanges when a scheduled exchange is due.
     pub(in crate::node) fn allow_extra_push_pulls(&mut self) {
-        self.anti_entropy.newcomers.left = EXTRA_MAX;
+        self.anti_entropy.newcomers.used = 0;
     }
 }

@@ -4,6 +4,7 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::net::SocketAddr;
+use std::ops::RangeBounds;
 use std::sync::Arc;
 
 use bytes::Bytes;
@@ -16,7 +17,6 @@ use crate::api::event::{Cause, Path};
 use crate::api::member::{State, Status};
 use crate::api::notice::{Level, Subsystem};
 use crate::api::output::{ExchangeError, OpId};
-use crate::context::LifeState;
 use crate::context::packets::Receiver;
 use crate::context::streams::{Purpose, Stream};
 use crate::gossip::nonces::Sealed;
@@ -28,6 +28,7 @@ use crate::node::anti_entropy::own_roll::SHARED_MEMBERS_MIN;
 use crate::node::detector::FailureDetector;
 use crate::timers::Timer;
 use crate::trust::announcement::Proof;
+use crate::util::encoded;
 use crate::util::formulas::push_pull_scale;
 use crate::util::member_id::MemberId;
 use crate::util::rng::Drawn;
@@ -46,7 +47,7 @@ impl Node {
         }
     }
 
-    pub(in crate::node) fn push_pull_with_somebody(&mut self) {
+    pub(in crate::node) fn push_pull_with_random_peer(&mut self) {
         if let Some(id) = self.choose_partner() {
             self.exchange_state_with(id);
         }
@@ -60,7 +61,7 @@ impl Node {
     pub(in crate::node) fn exchange_state_with(&mut self, id: MemberId) {
         let (to, may_compare) = (self.cx.table[id].reached_at(), self.may_compare());
         let purpose = self.cx.exchange_with(id, may_compare);
-        self.cx.dial(to, Receiver::Member(id), purpose, self.cx.config.tcp_timeout);
+        self.cx.dial(to, Receiver::Member(id), purpose);
     }
 
     // ---- encoding ----
@@ -132,11 +133,7 @@ impl Node {
     /// since a known announcement, death or status time changes nothing.
     pub(in crate::node) fn news_of(&self, message: &SharedMessage) -> Option<PushPull> {
         // A delegate must see all members, a command may need to know which were found, and a leave has special rules.
-        let plain = self.cx.config.delegate.is_none()
-            && self.ops.is_empty()
-            && self.cx.life == LifeState::Alive
-            && self.cx.table[self.cx.own].status == Some(Status::Alive);
-        if !plain {
+        if !self.merges_plainly() {
             return None;
         }
         let news = self.anti_entropy.own_roll.news_in(&self.cx.table, message);
@@ -176,8 +173,18 @@ impl Node {
     /// sends a slot for each of its 512 Lamport times, even if the slot is empty.
     fn encode_user_state(&self, status_ltimes: Vec<(&str, u64)>, with_left: bool) -> Vec<u8> {
         let left = if with_left { self.cx.table.left() } else { &[] };
-        let left = left.iter().map(|id| &*self.cx.table[*id].name).collect();
-        let events = self.serf.user_events.buffer().slots().map(|(ltime, events)| {
+        self.user_state_of(status_ltimes, left.iter().map(|id| &*self.cx.table[*id].name).collect(), &..)
+    }
+
+    /// Encodes Serf's half of an exchange with these members, and the user events of these Lamport times.
+    pub(super) fn user_state_of(
+        &self,
+        status_ltimes: Vec<(&str, u64)>,
+        left: Vec<&str>,
+        times: &impl RangeBounds<u64>,
+    ) -> Vec<u8> {
+        let slots = self.serf.user_events.buffer().slots().filter(|(ltime, _)| times.contains(ltime));
+        let events = slots.map(|(ltime, events)| {
             let events = events.iter().map(|(name, payload)| (&**name, Some(&payload[..]))).collect();
             Some(UserEvents { ltime, events })
         });
@@ -262,7 +269,7 @@ impl Node {
     /// Differs from Serf: there, a member that joins a cluster of n members gossips all n again, to members that
     /// already know them.
     fn is_news_to_us_alone(&self) -> bool {
-        let exchanging = |stream: &Stream| !matches!(stream.purpose(), Purpose::Ping { .. });
+        let exchanging = |stream: &Stream| !matches!(stream.purpose, Purpose::Ping { .. });
         !self.cx.has_cluster && self.cx.table.len() == 1 && !self.cx.streams.values().any(exchanging)
     }
 
@@ -354,19 +361,13 @@ impl Node {
     fn merge_user_state(&mut self, peer: SocketAddr, remote: &PushPull, is_history: bool) {
         let state = match SerfMessage::decode(&remote.user_state) {
             Ok(SerfMessage::PushPull(state)) => state,
-            Ok(_) => {
-                self.cx.drop_message(Subsystem::Serf, "user_state_dropped", || {
-                    format!(
+            other => {
+                return self.cx.drop_message(Subsystem::Serf, "user_state_dropped", || match other {
+                    Ok(_) => format!(
                         "the state exchange with {peer} carries an unexpected message instead of Serf's state"
-                    )
+                    ),
+                    Err(error) => format!("dropped Serf's half of a state exchange with {peer}: {error}"),
                 });
-                return;
-            }
-            Err(error) => {
-                self.cx.drop_message(Subsystem::Serf, "user_state_dropped", || {
-                    format!("dropped Serf's half of a state exchange with {peer}: {error}")
-                });
-                return;
             }
         };
         if !self.witness_peers_clocks(&state) {
@@ -484,8 +485,7 @@ fn exchange_of<'a>(join: bool, members: &[&'a Listed], mut of_serf: PushPullStat
     }
     of_serf.left_members = Some(left);
     let count = members.iter().filter(|held| held.state != State::Forgotten).count();
-    let mut user_state = Vec::new();
-    SerfMessage::PushPull(of_serf).encode(&mut user_state);
+    let user_state = encoded(|out| SerfMessage::PushPull(of_serf).encode(out));
     PushPull::new(join, count, records.into(), user_state.into())
 }
 

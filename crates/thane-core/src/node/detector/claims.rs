@@ -13,9 +13,7 @@ use std::net::SocketAddr;
 use std::time::Duration;
 
 use bytes::Bytes;
-use thane_wire::gossip::{
-    Alive, Dead, IndirectPing, NodeState, NodeStateKind, Ping, ip_bytes, ip_from_bytes,
-};
+use thane_wire::gossip::{Dead, NodeState, NodeStateKind, Ping, ip_bytes, ip_from_bytes};
 use thane_wire::packet::Checksum;
 use thane_wire::stream::PushPull;
 
@@ -30,13 +28,14 @@ use crate::gossip::broadcast_queue::Message;
 use crate::membership::identity::Announced;
 use crate::node::detector::FailureDetector;
 use crate::timers::{Timer, TimerKey};
+use crate::util::encoded;
 use crate::util::member_id::MemberId;
 use crate::util::time::Time;
 
 /// Minimum silence before the old address is considered unused, unless its host refuses connections.
 const SILENCE_MIN: Duration = Duration::from_secs(2);
 /// Maximum number of members notified directly that the name has moved. The rest learn of it by gossip.
-const TOLD_MAX: usize = 16;
+const NOTIFIED_MAX: usize = 16;
 /// Maximum number of times a name is taken from the same address without a vote.
 const TIMES_MAX: u32 = 2;
 /// Minimum time between repeated announcements for members that missed the first.
@@ -47,7 +46,7 @@ const REPEAT_MIN: Duration = Duration::from_secs(1);
 pub(in crate::node) struct Claims {
     inquiry: Option<Inquiry>,
     taken: Option<Taken>,
-    farewell: Option<Farewell>,
+    leave: Option<PendingLeave>,
     /// Whether this node is holding back its announcement, because the first member it met listed a different node
     /// under this node's name.
     is_unannounced: bool,
@@ -91,14 +90,14 @@ struct Inquiry {
 struct Taken {
     from: Holder,
     /// When the move was last announced to the cluster.
-    told: Time,
+    notified: Time,
     /// The number of times the name was taken from this address.
     times: u32,
 }
 
 /// A leave message received in the current input. An announcement in the same input takes over the name.
 #[derive(Debug, Clone, Copy)]
-struct Farewell {
+struct PendingLeave {
     member: MemberId,
     incarnation: u32,
     input: u64,
@@ -110,7 +109,7 @@ impl FailureDetector {
     /// Handles a report that this node's name is held at a different address. Returns whether that address is being
     /// checked.
     pub(in crate::node) fn name_is_held(&mut self, cx: &mut Context, holder: Holder) -> bool {
-        if !cx.config.name_conflict_resolution || self.said_goodbye {
+        if !cx.config.name_conflict_resolution || self.sent_leave {
             return false;
         }
         if self.claims.is_voting {
@@ -133,7 +132,7 @@ impl FailureDetector {
                 }
             }
             Some(taken) if taken.from.addr == holder.addr => {
-                if cx.now.since(taken.told) >= REPEAT_MIN {
+                if cx.now.since(taken.notified) >= REPEAT_MIN {
                     self.tell_that_name_moved(cx);
                 }
             }
@@ -196,17 +195,11 @@ impl FailureDetector {
         }
         let seq = cx.next_seq();
         let timer = cx.timers.set(cx.now + cx.config.probe_timeout / 2, Timer::ClaimStep);
-        let stream = cx.dial(
-            addr,
-            Receiver::Member(cx.own),
-            Purpose::Look { seq, target: name },
-            cx.config.tcp_timeout,
-        );
-        let begun = cx.now;
+        let stream = cx.dial(addr, Receiver::Member(cx.own), Purpose::Look { seq, target: name });
         self.claims.inquiry = Some(Inquiry {
             holder,
             seq,
-            begun,
+            begun: cx.now,
             timer,
             stream,
             others_asked: false,
@@ -226,27 +219,12 @@ impl FailureDetector {
     fn ask_others_for_holder(&mut self, cx: &mut Context) {
         let Some(Inquiry { holder, seq, .. }) = &self.claims.inquiry else { return };
         let (addr, seq, own) = (holder.addr, *seq, cx.own);
-        let (target, target_len) = ip_bytes(addr.ip());
-        let (source, source_port) = cx.source();
-        let name = cx.own_name();
-        let request = IndirectPing {
-            seq,
-            target: &target[..target_len],
-            port: addr.port(),
-            node: &name,
-            nack: false,
-            source_addr: source.as_slice(),
-            source_port,
-            source_node: &name,
-        };
-        let mut message = Vec::new();
-        request.encode(&mut message);
+        let message = cx.encode_indirect_ping(seq, &cx.own_name(), addr, false);
         let relays = cx.table.choose(&mut cx.rng, cx.config.indirect_checks, |id, entry| {
             id != own && entry.state == State::Alive && entry.addr() != addr
         });
         for relay in relays {
-            let (to, checksum) = (cx.table[relay].reached_at(), cx.checksum_for(relay));
-            cx.send(to, Receiver::Member(relay), checksum, &[&message]);
+            cx.send_to_member(relay, cx.table[relay].reached_at(), &[&message]);
         }
     }
 
@@ -254,7 +232,7 @@ impl FailureDetector {
     pub(in crate::node) fn claim_step(&mut self, cx: &mut Context) {
         let timeout = cx.config.probe_timeout;
         let Some(inquiry) = &mut self.claims.inquiry else {
-            if self.claims.taken.is_some() && !self.said_goodbye {
+            if self.claims.taken.is_some() && !self.sent_leave {
                 self.tell_that_name_moved(cx);
             }
             return;
@@ -356,13 +334,13 @@ impl FailureDetector {
         cx.sign_announcement();
         let times =
             self.claims.taken.as_ref().filter(|taken| taken.from.addr == from).map_or(0, |it| it.times);
-        self.claims.taken = Some(Taken { from: holder, told: cx.now, times: times + 1 });
+        self.claims.taken = Some(Taken { from: holder, notified: cx.now, times: times + 1 });
         let own = cx.own;
-        let told =
-            cx.table.choose(&mut cx.rng, TOLD_MAX, |id, entry| id != own && entry.state == State::Alive);
-        for id in told {
+        let notified =
+            cx.table.choose(&mut cx.rng, NOTIFIED_MAX, |id, entry| id != own && entry.state == State::Alive);
+        for id in notified {
             let to = cx.table[id].reached_at();
-            cx.dial(to, Receiver::Member(id), Purpose::HandOver, cx.config.tcp_timeout);
+            cx.dial(to, Receiver::Member(id), Purpose::HandOver);
         }
         cx.timers.set(cx.now + cx.config.probe_timeout / 4, Timer::ClaimStep);
     }
@@ -379,12 +357,12 @@ impl FailureDetector {
 
     fn tell_that_name_moved(&mut self, cx: &mut Context) {
         let Some(taken) = &mut self.claims.taken else { return };
-        taken.told = cx.now;
+        taken.notified = cx.now;
         self.claims.is_unannounced = false;
         let incarnation = taken.from.incarnation.saturating_sub(1);
         let (own, versions) = (cx.own, cx.announced_versions(cx.own));
         Self::broadcast_alive(cx, own, &versions, None);
-        Self::escort_with_farewell(cx, own, incarnation);
+        Self::attach_leave(cx, own, incarnation);
         cx.spread_at_once();
     }
 
@@ -409,9 +387,7 @@ impl FailureDetector {
         }
         let meta = (!own.meta.is_empty()).then_some(&own.meta[..]);
         list(own.addr(), own.incarnation, NodeStateKind::Alive, meta, &cx.announced_versions(cx.own));
-        let mut message = Vec::new();
-        PushPull::encode(false, count, &records, &[], &mut message);
-        message
+        encoded(|out| PushPull::encode(false, count, &records, &[], out))
     }
 
     /// Whether a peer still lists this node at its former address.
@@ -441,34 +417,26 @@ impl FailureDetector {
         }
         let known = cx.table.find(last.name).map(|id| cx.table[id].addr());
         let ip = ip_from_bytes(last.addr).map(|ip| ip.to_canonical());
-        let is_told = known.is_some_and(|at| Some(at.ip()) == ip && at.port() == cx.port_of(last.port));
+        let is_announced = known.is_some_and(|at| Some(at.ip()) == ip && at.port() == cx.port_of(last.port));
         // A receiver that already knows the new address would apply the leave message to that address.
-        if is_told { 2 } else { 1 }
+        if is_announced { 2 } else { 1 }
     }
 
     /// Records a member's leave message, whatever its state on this node.
-    pub(in crate::node) fn heard_farewell(&mut self, cx: &mut Context, member: MemberId, incarnation: u32) {
-        self.claims.farewell = Some(Farewell { member, incarnation, input: cx.inputs });
+    pub(in crate::node) fn note_leave(&mut self, cx: &mut Context, member: MemberId, incarnation: u32) {
+        self.claims.leave = Some(PendingLeave { member, incarnation, input: cx.inputs });
     }
 
     /// Returns the incarnation of the member's leave message, if one arrived in the current input.
-    pub(in crate::node) fn farewell_of(&self, cx: &Context, id: MemberId) -> Option<u32> {
-        let farewell =
-            self.claims.farewell.filter(|farewell| farewell.member == id && farewell.input == cx.inputs);
-        farewell.map(|farewell| farewell.incarnation)
+    pub(in crate::node) fn pending_leave(&self, cx: &Context, id: MemberId) -> Option<u32> {
+        let leave = self.claims.leave.filter(|leave| leave.member == id && leave.input == cx.inputs);
+        leave.map(|leave| leave.incarnation)
     }
 
     /// Attaches the leave message that frees a name to the queued announcement for that name.
-    pub(in crate::node) fn escort_with_farewell(cx: &mut Context, id: MemberId, incarnation: u32) {
+    pub(in crate::node) fn attach_leave(cx: &mut Context, id: MemberId, incarnation: u32) {
         let name = cx.table[id].name.clone();
-        let mut message = Vec::new();
-        Dead { incarnation, node: &name, from: &name }.encode(&mut message);
+        let message = encoded(|out| Dead { incarnation, node: &name, from: &name }.encode(out));
         cx.statements.escort(&name, Message::new(None, &message));
-    }
-}
-
-impl From<(SocketAddr, &Alive<'_>)> for Holder {
-    fn from((addr, alive): (SocketAddr, &Alive<'_>)) -> Self {
-        Self::new(addr, alive.incarnation, alive.meta)
     }
 }

@@ -13,6 +13,7 @@ use crate::context::coordinates::payload_of;
 use crate::context::packets::Receiver;
 use crate::node::Node;
 use crate::node::detector::FailureDetector;
+use crate::util::encoded;
 
 impl Node {
     /// Returns this node's network coordinate, or `None` if coordinates are disabled.
@@ -57,9 +58,8 @@ impl FailureDetector {
             });
             return;
         }
-        let payload = cx.told_coordinate().filter(|payload| fingerprint(payload) != ping.coordinate);
-        let mut message = Vec::new();
-        ShortAck { seq: ping.seq, payload: payload.as_deref() }.encode(&mut message);
+        let payload = cx.advertised_coordinate().filter(|payload| fingerprint(payload) != ping.coordinate);
+        let message = encoded(|out| ShortAck { seq: ping.seq, payload: payload.as_deref() }.encode(out));
         cx.send_with_gossip(from, Receiver::Sender, Checksum::Omit, message);
     }
 }

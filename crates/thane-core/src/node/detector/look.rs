@@ -31,6 +31,7 @@ use crate::membership::entry::Answered;
 use crate::node::detector::FailureDetector;
 use crate::node::detector::probe::TCP_PING_PROTOCOL_MIN;
 use crate::timers::{Timer, TimerKey};
+use crate::util::encoded;
 use crate::util::member_id::MemberId;
 use crate::util::time::Time;
 
@@ -177,8 +178,7 @@ impl FailureDetector {
         if cx.config.detector.look_for_yourself && Self::speaks_from(cx, accuser, from) {
             let (name, incarnation) = (cx.table[id].name.clone(), cx.table[id].incarnation);
             let own = cx.own_name();
-            let mut message = Vec::new();
-            Dead { incarnation, node: &name, from: &own }.encode(&mut message);
+            let message = encoded(|out| Dead { incarnation, node: &name, from: &own }.encode(out));
             let checksum = cx.checksum_by_name(accuser);
             cx.send(from, Receiver::Sender, checksum, &[message]);
         }
@@ -304,23 +304,21 @@ impl FailureDetector {
         look.asked = cx.now;
         let (addr, target) = (look.addr, look.target.clone());
         let ping = Bytes::from(cx.encode_ping(seq, &target));
-        let checksum = cx.checksum_for(id);
         let entry = &cx.table[id];
         if let Some(suspicion) = entry.suspicion() {
             let (incarnation, from) = (entry.incarnation, &suspicion.accusers()[0]);
-            let mut accusation = Vec::new();
-            Suspect { incarnation, node: &target, from }.encode(&mut accusation);
+            let accusation = encoded(|out| Suspect { incarnation, node: &target, from }.encode(out));
             // Put the accusation first, so that the ack to the ping can carry the refutation.
-            cx.send(addr, Receiver::Member(id), checksum, &[accusation.into(), ping]);
+            cx.send_to_member(id, addr, &[accusation.into(), ping]);
         } else {
-            cx.send(addr, Receiver::Member(id), checksum, &[ping]);
+            cx.send_to_member(id, addr, &[ping]);
         }
         if cx.config.detector.silent_witnesses {
             self.ask_relays(cx, seq, id);
         }
         self.ask_elsewhere(cx, id);
         let stream = if cx.look_streams() < LOOK_STREAMS_MAX {
-            Some(cx.dial(addr, Receiver::Member(id), Purpose::Look { seq, target }, cx.config.tcp_timeout))
+            Some(cx.dial(addr, Receiver::Member(id), Purpose::Look { seq, target }))
         } else {
             cx.counters.looks_over_limit += 1;
             None
@@ -354,9 +352,9 @@ impl FailureDetector {
             // With `silent_witnesses`, also request nacks. They confirm that this node is reachable and that the target
             // is silent.
             let nack = cx.config.detector.silent_witnesses && Self::sends_nacks(cx, *relay);
-            let message = Self::encode_indirect_ping(cx, seq, id, nack);
-            let (to, checksum) = (cx.table[*relay].reached_at(), cx.checksum_for(*relay));
-            cx.send(to, Receiver::Member(*relay), checksum, &[message]);
+            let target = &cx.table[id];
+            let message = cx.encode_indirect_ping(seq, &target.name, (target.ip, target.port).into(), nack);
+            cx.send_to_member(*relay, cx.table[*relay].reached_at(), &[message]);
             named.push(Relay { name: cx.table[*relay].name.clone(), asked_to_nack: nack, nacked: false });
         }
         if let Some(look) = self.looks.get_mut(&seq) {
@@ -483,19 +481,16 @@ impl FailureDetector {
         }
         let alive =
             |other: &MemberId| *other != own && *other != id && cx.table[*other].state == State::Alive;
-        let mut told: Vec<MemberId> =
+        let mut notified: Vec<MemberId> =
             suspicion.accusers().iter().filter_map(|name| cx.table.find(name)).filter(alive).collect();
-        told.truncate(WITNESSES);
-        let more = cx.choose_with_keys(WITNESSES - told.len(), |other, entry| {
-            other != own && other != id && entry.state == State::Alive && !told.contains(&other)
+        notified.truncate(WITNESSES);
+        let more = cx.choose_with_keys(WITNESSES - notified.len(), |other, entry| {
+            other != own && other != id && entry.state == State::Alive && !notified.contains(&other)
         });
-        told.extend(more);
-        let mut message = Vec::new();
-        accusation.encode(&mut message);
-        let message = Bytes::from(message);
-        for witness in told {
-            let (to, checksum) = (cx.table[witness].reached_at(), cx.checksum_for(witness));
-            cx.send(to, Receiver::Member(witness), checksum, std::slice::from_ref(&message));
+        notified.extend(more);
+        let message = encoded(|out| accusation.encode(out));
+        for witness in notified {
+            cx.send_to_member(witness, cx.table[witness].reached_at(), &[&message]);
         }
     }
 

@@ -27,6 +27,7 @@ use crate::node::detector::FailureDetector;
 use crate::node::detector::claims::Holder;
 use crate::timers::Timer;
 use crate::trust::announcement::Proof;
+use crate::util::encoded;
 use crate::util::member_id::{MEMBERS_MAX, MemberId};
 
 /// Maximum number of members notified of an accusation per probe interval (see `remind`).
@@ -149,7 +150,7 @@ impl FailureDetector {
 
     /// Checks that an announcement has a name, a usable address and compatible versions. Returns the address.
     fn admissible(&mut self, cx: &mut Context, alive: &Alive<'_>, known: Option<MemberId>) -> Option<IpAddr> {
-        if self.said_goodbye && known == Some(cx.own) {
+        if self.sent_leave && known == Some(cx.own) {
             return None;
         }
         let ip = ip_from_bytes(alive.addr);
@@ -215,7 +216,7 @@ impl FailureDetector {
         // still lists the dead member.
         let is_free = !reclaim.is_zero() && dead_for > reclaim
             || dead_for > cx.config.gossip_to_the_dead_time.mul_f64(NEARLY_FORGOTTEN)
-            || self.farewell_of(cx, id).is_some();
+            || self.pending_leave(cx, id).is_some();
         matches!(entry.state, State::Left | State::Forgotten) || entry.state == State::Dead && is_free
     }
 
@@ -233,7 +234,7 @@ impl FailureDetector {
         let port = cx.port_of(alive.port);
         let meta = alive.meta.unwrap_or_default();
         let before = cx.table[id].state;
-        let farewell = self.farewell_of(cx, id).filter(|_| Self::has_moved(cx, id, ip, alive.port));
+        let leave = self.pending_leave(cx, id).filter(|_| Self::has_moved(cx, id, ip, alive.port));
         let entry = &cx.table[id];
         // Differs from Serf: there, only new metadata counts as an update, so the application keeps seeing the old
         // versions until the tags change.
@@ -250,8 +251,8 @@ impl FailureDetector {
             // Bytes after a signature are not signed, and could make the announcement too long to gossip.
             let signed = proof.map(|proof| proof.behind(alive.versions));
             Self::broadcast_alive(cx, id, signed.as_deref().unwrap_or(alive.versions), None);
-            if let Some(incarnation) = farewell {
-                Self::escort_with_farewell(cx, id, incarnation);
+            if let Some(incarnation) = leave {
+                Self::attach_leave(cx, id, incarnation);
             }
             cx.spread_at_once();
         }
@@ -288,17 +289,11 @@ impl FailureDetector {
             networks::route(&cx.config.networks, &entry.meta).filter(|(_name, addr)| !entry.avoids(*addr));
         if entry.reach_at(found.map(|(_name, addr)| addr)) {
             let (name, to) = (entry.name.clone(), entry.reached_at());
-            let network = found.map(|(name, _addr)| name.to_owned());
-            cx.notice(
-                Level::Info,
-                Subsystem::Memberlist,
-                "member_route",
-                Some(name.clone()),
-                || match network {
-                    Some(network) => format!("reaching {name} at {to}, on network {network}"),
-                    None => format!("reaching {name} at {to}, its advertised address"),
-                },
-            );
+            let way = found
+                .map_or("its advertised address".to_owned(), |(network, _)| format!("on network {network}"));
+            cx.notice(Level::Info, Subsystem::Memberlist, "member_route", Some(name.clone()), || {
+                format!("reaching {name} at {to}, {way}")
+            });
         }
     }
 
@@ -353,7 +348,7 @@ impl FailureDetector {
             delegate.name_conflict(&cx.table[id].view(), &claimant);
         }
         if id == cx.own {
-            self.name_is_held(cx, Holder::from((theirs, alive)));
+            self.name_is_held(cx, Holder::new(theirs, alive.incarnation, alive.meta));
             return;
         }
         let (name, ours) = (cx.table[id].name.clone(), cx.table[id].addr());
@@ -370,11 +365,7 @@ impl FailureDetector {
     /// state. The member is notified directly at its announced address, so that it can refute. Otherwise this node
     /// would list a restarted member as failed until the next state exchange with it.
     fn remind(&mut self, cx: &mut Context, id: MemberId, ip: IpAddr, port: u16) {
-        let state = cx.table[id].state;
-        if state == State::Alive {
-            return;
-        }
-        if !self.may_remind(cx, id) {
+        if cx.table[id].state == State::Alive || !self.may_remind(cx, id) {
             return;
         }
         let announced = SocketAddr::new(ip.to_canonical(), cx.port_of(port));
@@ -384,11 +375,8 @@ impl FailureDetector {
             // State exchanges no longer list the member, and it may be unreachable from here. If it is alive, other
             // members forward the accusation to it.
             let (name, from) = (entry.name.clone(), cx.own_name());
-            Self::gossip_suspect(
-                cx,
-                id,
-                &Suspect { incarnation: entry.incarnation, node: &name, from: &from },
-            );
+            let suspect = Suspect { incarnation: entry.incarnation, node: &name, from: &from };
+            Self::gossip_suspect(cx, id, &suspect);
         }
         Self::say_what_is_held(cx, id, to);
     }
@@ -403,8 +391,7 @@ impl FailureDetector {
         } else {
             Dead { incarnation, node, from }.encode(&mut message);
         }
-        let checksum = cx.checksum_for(id);
-        cx.send(to, Receiver::Member(id), checksum, &[message]);
+        cx.send_to_member(id, to, &[message]);
     }
 
     /// Rate-limits work that peers can trigger at will: once per member per interval, for a bounded number of members.
@@ -457,16 +444,9 @@ impl FailureDetector {
             return;
         }
         if id == cx.own {
-            if self.is_unannounced() {
-                return;
+            if !self.is_unannounced() {
+                self.refute(cx, suspect.incarnation, "a suspicion", Some(suspect.from), via);
             }
-            self.refute(
-                cx,
-                suspect.incarnation,
-                &format!("a suspicion by {}", suspect.from),
-                Some(suspect.from),
-                via,
-            );
             return;
         }
         cx.counters.suspect_accepted += 1;
@@ -527,20 +507,25 @@ impl FailureDetector {
             self.judge(cx, id);
             return;
         }
+        Self::reschedule_suspicion(cx, id);
+        cx.record(id, cause);
+        Self::gossip_suspect(cx, id, suspect);
+        self.judge(cx, id);
+    }
+
+    /// Moves the timer of a suspicion whose end has changed.
+    fn reschedule_suspicion(cx: &mut Context, id: MemberId) {
+        let Some(suspicion) = cx.table[id].suspicion() else { return };
         let (ends, timer, serial) = (suspicion.ends(), suspicion.timer, suspicion.serial);
         cx.timers.cancel(timer);
         let timer = cx.timers.set(ends.max(cx.now), Timer::SuspicionEnd { member: id, serial });
         if let Some(suspicion) = cx.table[id].suspicion_mut() {
             suspicion.timer = timer;
         }
-        cx.record(id, cause);
-        Self::gossip_suspect(cx, id, suspect);
-        self.judge(cx, id);
     }
 
     fn gossip_suspect(cx: &mut Context, id: MemberId, suspect: &Suspect<'_>) {
-        let mut message = Vec::new();
-        suspect.encode(&mut message);
+        let message = encoded(|out| suspect.encode(out));
         let message = cx.shared(Some(&cx.table[id].name), &message);
         cx.queue_statement(message, None, None);
     }
@@ -577,7 +562,7 @@ impl FailureDetector {
             timeout: suspicion.total(),
         };
         let (name, incarnation) = (cx.table[id].name.clone(), cx.table[id].incarnation);
-        let confirmations = cx.table[id].suspicion().map_or(0, Suspicion::confirmations);
+        let confirmations = suspicion.confirmations();
         cx.notice(Level::Info, Subsystem::Memberlist, "suspicion_expired", Some(name.clone()), || {
             format!(
                 "declaring {name} failed: it did not refute the suspicion in time ({confirmations} confirmations)"
@@ -600,12 +585,7 @@ impl FailureDetector {
     fn excuse_suspect(cx: &mut Context, id: MemberId, span: Duration) {
         let Some(suspicion) = cx.table[id].suspicion_mut() else { return };
         suspicion.excuse(span);
-        let (ends, timer, serial) = (suspicion.ends(), suspicion.timer, suspicion.serial);
-        cx.timers.cancel(timer);
-        let timer = cx.timers.set(ends.max(cx.now), Timer::SuspicionEnd { member: id, serial });
-        if let Some(suspicion) = cx.table[id].suspicion_mut() {
-            suspicion.timer = timer;
-        }
+        Self::reschedule_suspicion(cx, id);
     }
 
     // ---- dead ----
@@ -626,7 +606,7 @@ impl FailureDetector {
             return Self::ignore_accusation(cx, dead.node, dead.incarnation);
         };
         if dead.node == dead.from && id != cx.own {
-            self.heard_farewell(cx, id, dead.incarnation);
+            self.note_leave(cx, id, dead.incarnation);
         }
         let entry = &cx.table[id];
         if matches!(entry.state, State::Dead | State::Left)
@@ -635,14 +615,8 @@ impl FailureDetector {
             return;
         }
         if id == cx.own {
-            if !self.said_goodbye && !self.is_unannounced() {
-                self.refute(
-                    cx,
-                    dead.incarnation,
-                    &format!("a death notice by {}", dead.from),
-                    Some(dead.from),
-                    via,
-                );
+            if !self.sent_leave && !self.is_unannounced() {
+                self.refute(cx, dead.incarnation, "a death notice", Some(dead.from), via);
             }
             return;
         }
@@ -653,8 +627,8 @@ impl FailureDetector {
     }
 
     /// Announces this node's leave, in the same steps as for any member. The command waits for the broadcast.
-    pub(in crate::node) fn say_goodbye(&mut self, cx: &mut Context, op: OpId) {
-        self.said_goodbye = true;
+    pub(in crate::node) fn send_leave(&mut self, cx: &mut Context, op: OpId) {
+        self.sent_leave = true;
         let name = cx.own_name();
         let incarnation = cx.table[cx.own].incarnation;
         let dead = Dead { incarnation, node: &name, from: &name };
@@ -669,8 +643,7 @@ impl FailureDetector {
     /// Differs from Serf: it gossips the two separately. In a small cluster, the intent may reach its transmit limit
     /// before every member has it, and a member that receives only the leave message reports a failure.
     fn gossip_dead(cx: &mut Context, id: MemberId, dead: &Dead<'_>, op: Option<OpId>) {
-        let mut message = Vec::new();
-        dead.encode(&mut message);
+        let message = encoded(|out| dead.encode(out));
         let escort =
             if cx.table[id].status == Some(Status::Leaving) { cx.leave_intent_held(id) } else { None };
         let message = cx.shared(Some(&cx.table[id].name), &message);
@@ -730,8 +703,15 @@ impl FailureDetector {
         }
     }
 
+    /// Announces the local node again, with the next incarnation.
+    pub(in crate::node) fn announce_update(&mut self, cx: &mut Context, op: Option<OpId>) {
+        let incarnation = self.own_incarnation.saturating_add(1);
+        self.announce_ourselves(cx, Cause::Announced { incarnation, via: Path::Local }, op);
+    }
+
     /// Refutes a false claim about this node by announcing a higher incarnation.
     fn refute(&mut self, cx: &mut Context, accused: u32, what: &str, by: Option<&str>, via: Path) {
+        let what = by.map_or_else(|| what.to_owned(), |by| format!("{what} by {by}"));
         cx.counters.refutations += 1;
         let before = self.own_incarnation;
         self.own_incarnation = before.max(accused).saturating_add(1);
@@ -773,7 +753,7 @@ impl FailureDetector {
     /// A member that has restarted cannot decrypt packets until its next handshake, so it can miss every copy of an
     /// announcement. It would then declare this node failed, and learn better only from a state exchange.
     fn correct_outdated_accusation(&self, cx: &mut Context, accused: MemberId, via: Path) {
-        let is_running = !self.said_goodbye && !self.is_unannounced();
+        let is_running = !self.sent_leave && !self.is_unannounced();
         if let Path::Packet(from) = via
             && accused == cx.own
             && is_running

@@ -12,6 +12,7 @@ use crate::context::Context;
 use crate::context::packets::Receiver;
 use crate::node::detector::FailureDetector;
 use crate::timers::Timer;
+use crate::util::encoded;
 
 /// Maximum number of pings relayed concurrently for other members.
 pub(in crate::node) const RELAYED_PINGS_MAX: usize = 4096;
@@ -121,8 +122,7 @@ impl FailureDetector {
         let rest = cx.config.probe_timeout.saturating_sub(Self::nack_after(cx));
         cx.timers.set(cx.now + rest, Timer::RelayExpired { seq });
         if relayed.wants_nack {
-            let mut message = Vec::new();
-            Nack { seq: relayed.seq }.encode(&mut message);
+            let message = encoded(|out| Nack { seq: relayed.seq }.encode(out));
             relayed.reply(cx, message);
         }
     }
@@ -145,8 +145,7 @@ impl FailureDetector {
     /// Forwards an ack to the requester. Returns whether the ack belongs to a relayed ping.
     pub(in crate::node) fn relay_answered(&mut self, cx: &mut Context, seq: u32) -> bool {
         let Some(relayed) = self.relayed_pings.remove(&seq) else { return false };
-        let mut message = Vec::new();
-        Ack { seq: relayed.seq, payload: None }.encode(&mut message);
+        let message = encoded(|out| Ack { seq: relayed.seq, payload: None }.encode(out));
         relayed.reply(cx, message);
         true
     }

@@ -8,7 +8,7 @@
 use std::net::SocketAddr;
 use std::sync::Arc;
 
-use thane_wire::gossip::{Ack, IndirectPing, Suspect, ip_bytes};
+use thane_wire::gossip::{Ack, Suspect};
 
 use crate::api::event::{AnswerWay, Cause, Path, ProbeFailure, Relay, TcpProbe};
 use crate::api::measure::Measure;
@@ -20,6 +20,7 @@ use crate::context::streams::Purpose;
 use crate::membership::capabilities::Capabilities;
 use crate::node::detector::FailureDetector;
 use crate::timers::{Timer, TimerKey};
+use crate::util::encoded;
 use crate::util::member_id::MemberId;
 use crate::util::time::Time;
 
@@ -34,13 +35,7 @@ pub(in crate::node) struct Prober {
     ring_at: usize,
     /// Whether a tick came due during the current probe. At most one tick is remembered.
     tick_pending: bool,
-    current: Option<Probe>,
-}
-
-impl Prober {
-    pub(in crate::node) fn current(&self) -> Option<&Probe> {
-        self.current.as_ref()
-    }
+    pub(in crate::node) current: Option<Probe>,
 }
 
 /// A probe in progress.
@@ -160,8 +155,7 @@ impl FailureDetector {
         if state == State::Suspect && cx.config.detector.buddy {
             // Lifeguard's Buddy System: send the accusation with the ping, so that the suspect can refute immediately.
             let own = cx.own_name();
-            let mut accusation = Vec::new();
-            Suspect { incarnation, node: &name, from: &own }.encode(&mut accusation);
+            let accusation = encoded(|out| Suspect { incarnation, node: &name, from: &own }.encode(out));
             cx.send(addr, Receiver::Member(id), checksum, &[ping, accusation]);
         } else {
             cx.send_with_gossip(addr, Receiver::Member(id), checksum, ping);
@@ -233,7 +227,7 @@ impl FailureDetector {
             if cx.now < probe.deadline {
                 let (addr, seq, target) = (probe.addr, probe.seq, probe.target.clone());
                 let allowed = probe.deadline.since(cx.now);
-                cx.dial(addr, Receiver::Member(id), Purpose::Ping { seq, target }, allowed);
+                cx.dial_within(addr, Receiver::Member(id), Purpose::Ping { seq, target }, allowed);
             }
         }
     }
@@ -249,13 +243,12 @@ impl FailureDetector {
         for relay in &relays {
             let nack = cx.config.detector.lha_probe && Self::sends_nacks(cx, *relay);
             nacks_expected += u32::from(nack);
-            let message = Self::encode_indirect_ping(cx, seq, target_id, nack);
+            let target = &cx.table[target_id];
+            let message = cx.encode_indirect_ping(seq, &target.name, (target.ip, target.port).into(), nack);
             let (to, checksum) = (cx.table[*relay].reached_at(), cx.checksum_for(*relay));
             cx.send_with_gossip(to, Receiver::Member(*relay), checksum, message);
-            asked.push((
-                to,
-                Relay { name: cx.table[*relay].name.clone(), asked_to_nack: nack, nacked: false },
-            ));
+            let name = cx.table[*relay].name.clone();
+            asked.push((to, Relay { name, asked_to_nack: nack, nacked: false }));
         }
         if let Some(probe) = &mut self.prober.current {
             probe.relays = asked;
@@ -272,30 +265,6 @@ impl FailureDetector {
     /// Whether this member can send nacks as a relay.
     pub(in crate::node) fn sends_nacks(cx: &Context, relay: MemberId) -> bool {
         cx.table[relay].protocol_max() >= NACK_PROTOCOL_MIN
-    }
-
-    pub(in crate::node) fn encode_indirect_ping(
-        cx: &Context,
-        seq: u32,
-        target: MemberId,
-        nack: bool,
-    ) -> Vec<u8> {
-        let (own, target) = (&cx.table[cx.own], &cx.table[target]);
-        let (own_addr, source_port) = cx.source();
-        let (target_addr, target_len) = ip_bytes(target.ip);
-        let request = IndirectPing {
-            seq,
-            target: &target_addr[..target_len],
-            port: target.port,
-            node: &target.name,
-            nack,
-            source_addr: own_addr.as_slice(),
-            source_port,
-            source_node: &own.name,
-        };
-        let mut message = Vec::new();
-        request.encode(&mut message);
-        message
     }
 
     /// The target of the current probe.

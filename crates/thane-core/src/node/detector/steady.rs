@@ -39,7 +39,6 @@ use crate::api::event::{Cause, Event, Path};
 use crate::api::member::{State, Status};
 use crate::api::notice::{Level, Subsystem};
 use crate::context::Context;
-use crate::context::packets::Receiver;
 use crate::node::detector::FailureDetector;
 use crate::timers::Timer;
 use crate::util::member_id::MemberId;
@@ -48,7 +47,7 @@ use crate::util::time::Time;
 /// Number of pings in a trial.
 const PINGS: usize = 5;
 /// Number of probe intervals to wait for late acks after the last ping, so that a slow member is not penalized.
-const PATIENCE: u32 = 2;
+const LATE_ACK_INTERVALS: u32 = 2;
 /// Number of lost pings that triggers a complaint.
 const LOST: usize = 4;
 /// Number of distinct members that must complain.
@@ -93,7 +92,7 @@ pub(in crate::node) const TRIALS_MAX: usize = 16;
 /// Maximum number of watched members.
 pub(in crate::node) const WATCHED_MAX: usize = 256;
 /// Maximum number of complaints kept per member.
-const KEPT_MAX: usize = 32;
+const COMPLAINTS_PER_MEMBER_MAX: usize = 32;
 /// Maximum number of complaints forwarded per probe interval.
 const PASSED_ON_MAX: u32 = 64;
 /// Maximum number of complaints queued for gossip, in addition to one statement per member. More would only pile up
@@ -104,7 +103,7 @@ const WAITING_MAX: usize = 64;
 const AT_A_GLANCE: usize = 256;
 
 /// Members under observation, running trials, and the packet loss of this node itself.
-#[derive(Debug)]
+#[derive(Debug, Default)]
 pub(in crate::node) struct Steadiness {
     /// Indexed by the keyed hash of the name, since they are looked up for every packet and most messages.
     watched: BTreeMap<u64, Watched>,
@@ -114,25 +113,11 @@ pub(in crate::node) struct Steadiness {
     /// times.
     counted: Vec<(u64, Time)>,
     trials: BTreeMap<u32, Trial>,
-    /// One bit for each of this node's last ten direct pings, set if the ping was acknowledged.
-    own: u16,
+    /// One bit for each of this node's last ten direct pings, set if the ping was not acknowledged.
+    own_lost: u16,
     ticking: bool,
     /// The number of complaints forwarded since the last tick.
     passed_on: u32,
-}
-
-impl Default for Steadiness {
-    fn default() -> Self {
-        Self {
-            watched: BTreeMap::new(),
-            speakers: BTreeMap::new(),
-            counted: Vec::new(),
-            trials: BTreeMap::new(),
-            own: OWN_PINGS,
-            ticking: false,
-            passed_on: 0,
-        }
-    }
 }
 
 /// A mask for the last ten pings.
@@ -221,7 +206,11 @@ impl Steadiness {
     }
 
     fn own_ping(&mut self, answered: bool) {
-        self.own = (self.own << 1 | u16::from(answered)) & OWN_PINGS;
+        self.own_lost = (self.own_lost << 1 | u16::from(!answered)) & OWN_PINGS;
+    }
+
+    fn own_answers(&self) -> u32 {
+        (OWN_PINGS & !self.own_lost).count_ones()
     }
 
     /// Returns whether a complaint has already been counted.
@@ -380,7 +369,7 @@ impl FailureDetector {
         watched
             .complaints
             .retain(|complaint| complaint.hash != hash && now.since(complaint.at) < window * BACK_AFTER);
-        if watched.complaints.len() >= KEPT_MAX {
+        if watched.complaints.len() >= COMPLAINTS_PER_MEMBER_MAX {
             watched.complaints.remove(0);
         }
         let enough = watched.says_enough(now, window);
@@ -476,7 +465,7 @@ impl FailureDetector {
         cx.table[id].is_live()
             && cx.held.is_none()
             && self.steadiness.trials.len() < TRIALS_MAX
-            && self.steadiness.own.count_ones() >= OWN_ANSWERS
+            && self.steadiness.own_answers() >= OWN_ANSWERS
             && !self.steadiness.trials.values().any(|trial| trial.target == *name)
     }
 
@@ -504,14 +493,15 @@ impl FailureDetector {
             return;
         }
         let seq = cx.next_seq();
-        let ping = cx.encode_ping(seq, &target);
-        let checksum = cx.checksum_for(id);
-        cx.send(addr, Receiver::Member(id), checksum, &[ping]);
+        cx.send_to_member(id, addr, &[cx.encode_ping(seq, &target)]);
         if let Some(trial) = self.steadiness.trials.get_mut(&number) {
             trial.pings.push(seq);
         }
-        let wait =
-            if sent + 1 == PINGS { cx.config.probe_interval * PATIENCE } else { cx.config.probe_timeout / 2 };
+        let wait = if sent + 1 == PINGS {
+            cx.config.probe_interval * LATE_ACK_INTERVALS
+        } else {
+            cx.config.probe_timeout / 2
+        };
         cx.timers.set(cx.now + wait, Timer::TrialStep { number });
     }
 
@@ -543,7 +533,7 @@ impl FailureDetector {
         watched.found = Some((now, lost));
         watched.checked = Some(now + rest);
         let lives = watched.lived.is_some_and(|at| at + early >= trial.begun);
-        let hears = self.steadiness.own.count_ones() >= OWN_ANSWERS;
+        let hears = self.steadiness.own_answers() >= OWN_ANSWERS;
         if lost >= LOST && lives && hears && self.has_news(cx, &trial.target) {
             let own = cx.own_name();
             self.complaint(cx, id, &own);

@@ -16,7 +16,6 @@ use crate::api::event::Cause;
 use crate::api::member::State;
 use crate::api::notice::{Level, Subsystem};
 use crate::context::Context;
-use crate::context::packets::Receiver;
 use crate::membership::networks;
 use crate::node::detector::FailureDetector;
 use crate::util::member_id::MemberId;
@@ -66,13 +65,13 @@ impl FailureDetector {
     /// Pings a member at its other address, because it is silent at the address in use.
     pub(in crate::node) fn ask_elsewhere(&mut self, cx: &mut Context, id: MemberId) {
         let Some(to) = Self::other_way(cx, id) else { return };
-        let (name, checksum, seq) = (cx.table[id].name.clone(), cx.checksum_for(id), cx.next_seq());
+        let (name, seq) = (cx.table[id].name.clone(), cx.next_seq());
         let ping = cx.encode_ping(seq, &name);
         if self.ways.asked.len() >= ASKED_ELSEWHERE_MAX {
             self.ways.asked.pop_first();
         }
         self.ways.asked.insert(seq, (name, to));
-        cx.send(to, Receiver::Member(id), checksum, &[ping]);
+        cx.send_to_member(id, to, &[ping]);
     }
 
     /// Returns whether an ack belongs to a ping to a member's other address. If so, the member is alive regardless of

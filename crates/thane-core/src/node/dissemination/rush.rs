@@ -20,9 +20,7 @@ use thane_wire::limits::COMPOUND_PARTS_MAX;
 
 use crate::api::member::State;
 use crate::context::Context;
-use crate::context::packets::Receiver;
-use crate::context::queues::CALM_MAX;
-use crate::context::queues::Queue;
+use crate::context::queues::{CALM_MAX, Queue, parts};
 use crate::context::send_rate::RUSH_GAP;
 use crate::gossip::broadcast_queue::Whose;
 use crate::node::dissemination::Dissemination;
@@ -36,7 +34,7 @@ const PACKETS_MAX: usize = 8;
 const SENDS_MAX: usize = 64;
 /// Maximum number of members to which this node sends its own messages directly. In larger clusters, those members
 /// forward them.
-const TOLD_BY_US_MAX: usize = 32;
+const OWN_RECEIVERS_MAX: usize = 32;
 
 /// The rush schedule.
 #[derive(Debug, Default)]
@@ -74,7 +72,7 @@ impl Dissemination {
         cx.counters.rushes += 1;
         let limit = retransmit_limit(cx.config.retransmit_mult, cx.table.with_status()) as usize;
         for queue in [Queue::Queries, Queue::Events] {
-            let sent = Self::send_oldest(cx, queue, Whose::Ours, TOLD_BY_US_MAX.max(limit), SENDS_MAX);
+            let sent = Self::send_oldest(cx, queue, Whose::Ours, OWN_RECEIVERS_MAX.max(limit), SENDS_MAX);
             Self::send_oldest(cx, queue, Whose::Anybodys, limit, SENDS_MAX - sent);
         }
     }
@@ -98,13 +96,7 @@ impl Dissemination {
             }
             sends += to.len();
             for id in to {
-                let (to, checksum) = (cx.table[id].reached_at(), cx.checksum_for(id));
-                cx.send(
-                    to,
-                    Receiver::Member(id),
-                    checksum,
-                    &messages.iter().map(|message| &***message).collect::<Vec<_>>(),
-                );
+                cx.send_to_member(id, cx.table[id].reached_at(), &parts(&messages));
                 cx.measure_sent(&messages);
             }
         }

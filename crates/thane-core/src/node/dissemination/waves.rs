@@ -65,8 +65,8 @@ impl Dissemination {
         });
         cx.spread.knowing = knowing;
         layers.add_listeners(cx, &mut receivers);
-        let told = receivers.iter().map(|id: &MemberId| cx.table[*id].reached_at());
-        cx.spread.knowing.extend(told);
+        let reached = receivers.iter().map(|id: &MemberId| cx.table[*id].reached_at());
+        cx.spread.knowing.extend(reached);
         Self::gossip_to(cx, layers, &receivers);
     }
 

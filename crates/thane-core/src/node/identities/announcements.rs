@@ -43,10 +43,10 @@ impl Node {
             return self.heeds_own_name(alive).then(Vouched::default);
         }
         let is_required = identities.is_required;
-        let standing = known.and_then(|_| identities.standing(alive.node));
+        let known_role = known.and_then(|_| identities.announced_role(alive.node));
         // Gossip delivers most announcements several times, and a repeat changes nothing.
         let is_repeat = known.is_some_and(|id| alive.incarnation <= self.cx.table[id].incarnation);
-        if is_repeat && matches!(standing, Some(Ok(_))) && !self.is_elsewhere(alive) {
+        if is_repeat && matches!(known_role, Some(Ok(_))) && !self.is_elsewhere(alive) {
             return Some(Vouched::default());
         }
         let Some(proof) = identities.verify(alive) else {
@@ -57,7 +57,7 @@ impl Node {
         };
         match identities.directory.role(alive.node, &proof.admission) {
             Ok(_) => {
-                let overrides = match standing {
+                let overrides = match known_role {
                     Some(Ok(_)) => false,
                     Some(Err(Refusal::Revoked | Refusal::TokenClosed)) => true,
                     _ => is_required,

@@ -20,6 +20,7 @@ use crate::trust::credential::{Admission, TokenRecord};
 use crate::trust::limits::PAGE_RECORDS_MAX;
 use crate::trust::record::Record;
 use crate::trust::signature::PublicKey;
+use crate::util::encoded;
 
 /// Maximum number of datagram key pairs. Only the holder of a token for many names can reach it.
 pub(in crate::node) const KEYS_MAX: usize = 1 << 18;
@@ -195,7 +196,7 @@ impl Node {
             ExchangeError::Untrusted(reason)
         })?;
         if let Some(identities) = &mut self.cx.identities {
-            (identities.last_refusal, identities.refusals.standing) = (None, None);
+            (identities.last_refusal, identities.refusals.unresolved) = (None, None);
         }
         if let Some(name) = self.cx.stream_state(id).and_then(|state| state.expected.clone()) {
             // A layer chooses a member by its announced role, and a token with a lower role may cover the same name.
@@ -216,7 +217,7 @@ impl Node {
         identities.last_refusal = Some(LastRefusal { by, at: self.cx.now, reason });
         // A layer may have called another cell, whose settings say nothing about this node's own cell.
         if is_ban(reason) || !is_layer {
-            identities.refusals.standing = identities.last_refusal;
+            identities.refusals.unresolved = identities.last_refusal;
         }
         self.cx.notice(Level::Error, Subsystem::Memberlist, "identity_refused", None, || {
             format!("{by} refused this node's identity: {reason}")
@@ -275,8 +276,7 @@ impl Node {
 
     fn refuse_plain_stream(&mut self, id: StreamId, start: &[u8]) {
         let Some(from) = self.cx.take_stream(id).map(|stream| stream.peer) else { return };
-        let mut reply = Vec::new();
-        secure::encode_identities_required(&mut reply);
+        let reply = encoded(secure::encode_identities_required);
         // The peer can read the reason only if the reply is encrypted, or unencrypted, like the peer's own request.
         if self.cx.codec.seals() && secure::uses_gossip_key(start) {
             self.cx.write(id, Role::Acceptor, &reply);

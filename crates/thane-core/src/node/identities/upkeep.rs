@@ -19,7 +19,7 @@ use crate::util::member_id::MEMBERS_MAX;
 /// Time between two background handshakes.
 const GREETING_GAP: Duration = Duration::from_millis(20);
 /// Maximum number of recent handshakes in progress at which the next one starts. Slow peers thus slow down the rest.
-const GREETINGS_AT_ONCE: usize = 2;
+const CONCURRENT_GREETINGS_MAX: usize = 2;
 /// The number of probe intervals after another member's join during which only one handshake starts per interval.
 const QUIET_INTERVALS: u32 = 2;
 /// The number of probe intervals after a crowd without background handshakes, since other members may still be
@@ -95,7 +95,7 @@ impl Node {
         let may_greet = self.cx.identities.as_ref().is_some_and(|identities| {
             // An older handshake is probably with a host that is down.
             let recent = identities.handshakes().filter(|since| now.since(*since) < interval);
-            recent.count() < GREETINGS_AT_ONCE && identities.handshakes().count() < HANDSHAKES_MAX / 2
+            recent.count() < CONCURRENT_GREETINGS_MAX && identities.handshakes().count() < HANDSHAKES_MAX / 2
         });
         if may_greet && !is_paused {
             while self.gatekeeper.to_greet.pop_front().is_some_and(|name| !self.greet(&name)) {}
@@ -137,12 +137,7 @@ impl Node {
         if may_repair && cx.is_proof_outdated(id) {
             // The member sends its signature, or refutes an announcement that it made with a previous key.
             self.gatekeeper.last_repair = Some(cx.now);
-            cx.dial(
-                to,
-                Receiver::Member(id),
-                Purpose::PushPull { join: false, op: None },
-                cx.config.tcp_timeout,
-            );
+            cx.dial(to, Receiver::Member(id), Purpose::PushPull { join: false, op: None });
         } else if cx.keys_for(name, to).is_none_or(|(_, age)| age >= KEYS_RENEWED) {
             cx.shake_hands(name, to);
         } else {

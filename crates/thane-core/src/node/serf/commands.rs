@@ -12,7 +12,7 @@ use thane_wire::serf::{Leave, SerfMessage};
 use thane_wire::stream::PushPull;
 use thane_wire::tags::Tags;
 
-use crate::api::event::{Cause, Path};
+use crate::api::event::Path;
 use crate::api::member::Status;
 use crate::api::notice::{Level, Subsystem};
 use crate::api::output::{BroadcastTimeout, CommandError, ExchangeError, JoinFailure, OpId, Outcome, Output};
@@ -26,6 +26,7 @@ use crate::membership::networks;
 use crate::node::{Node, Prune, Replay};
 use crate::snapshot::Peer;
 use crate::timers::{Timer, TimerKey};
+use crate::util::encoded;
 
 /// Maximum number of addresses that one join tries concurrently.
 const JOIN_PARALLEL_MAX: usize = 8;
@@ -48,7 +49,7 @@ enum Stage {
     /// Waiting for the leave intent to spread.
     LeaveIntent,
     /// Waiting for the leave message to spread.
-    Goodbye,
+    LeaveMessage,
     /// The final stage of a leave, in which the node still acknowledges probes.
     Lingering,
     /// Waiting for a force-leave's intent to spread.
@@ -126,11 +127,6 @@ impl Node {
         self.new_op(Stage::Keys)
     }
 
-    /// Removes a command that could not be started.
-    pub(in crate::node) fn drop_op(&mut self, id: OpId) {
-        self.ops.remove(&id);
-    }
-
     pub(in crate::node) fn finish(&mut self, id: OpId, outcome: Outcome) {
         if let Some(op) = self.ops.remove(&id) {
             if let Some(timer) = op.timer {
@@ -152,7 +148,7 @@ impl Node {
     pub(in crate::node) fn op_broadcast_finished(&mut self, id: OpId) {
         match self.ops.get(&id).map(|op| &op.stage) {
             Some(Stage::LeaveIntent) => self.leave_the_detector(id),
-            Some(Stage::Goodbye) => self.linger(id),
+            Some(Stage::LeaveMessage) => self.linger(id),
             Some(Stage::ForceLeave) => self.finish(id, Outcome::ForceLeave(Ok(()))),
             Some(Stage::SetTags) => self.finish(id, Outcome::SetTags(Ok(()))),
             Some(Stage::Joining(_) | Stage::Lingering | Stage::Keys) | None => {}
@@ -182,7 +178,7 @@ impl Node {
                 self.leave_late("intent");
                 self.leave_the_detector(id);
             }
-            Some(Stage::Goodbye) => {
+            Some(Stage::LeaveMessage) => {
                 self.leave_late("goodbye");
                 self.linger(id);
             }
@@ -206,10 +202,8 @@ impl Node {
         addrs: &[SocketAddr],
         replay: Replay,
     ) -> Result<OpId, CommandError> {
-        self.begin_join(
-            addrs.iter().map(|addr| Target { addr: *addr, expected: Expected::Anyone }).collect(),
-            replay,
-        )
+        let targets = addrs.iter().map(|addr| Target { addr: *addr, expected: Expected::Anyone });
+        self.begin_join(targets.collect(), replay)
     }
 
     /// Joins the peers that are still at their known addresses, and delivers the events missed in the meantime.
@@ -282,7 +276,7 @@ impl Node {
                         Purpose::Ask { seq: self.cx.next_seq(), target: name.clone(), op },
                     ),
                 };
-                self.cx.dial(addr, receiver, purpose, self.cx.config.tcp_timeout);
+                self.cx.dial(addr, receiver, purpose);
                 continue;
             }
             if joining.open > 0 {
@@ -295,9 +289,9 @@ impl Node {
             self.finish(id, Outcome::Join { contacted, failed });
             if contacted > 0 && !self.layers.is_empty() {
                 // Only an exchange that begins with a digest includes the layers.
-                match self.somebody_to_compare_with() {
+                match self.next_comparison_peer() {
                     Some(id) => self.exchange_state_with(id),
-                    None => self.push_pull_with_somebody(),
+                    None => self.push_pull_with_random_peer(),
                 }
             }
             return;
@@ -341,12 +335,12 @@ impl Node {
         if is_ourselves || self.is_owed_events() {
             return false;
         }
-        let nobody = BTreeSet::new();
+        let no_members = BTreeSet::new();
         self.ops.iter().any(|(id, op)| match &op.stage {
             Stage::Joining(Joining { past: Past::Declined { .. }, contacted: 1.., .. })
                 if part_of != Some(*id) =>
             {
-                !self.shares_member(remote, &nobody)
+                !self.shares_member(remote, &no_members)
             }
             Stage::Joining(Joining { past: Past::Declined { has_cluster, met }, .. }) => {
                 !(*has_cluster && self.shares_member(remote, met))
@@ -403,7 +397,7 @@ impl Node {
             return;
         }
         let (Path::Packet(from) | Path::PushPull(from)) = via else { return };
-        let knew_introducer = self.knew_somebody_at(from);
+        let knew_introducer = self.knew_member_at(from);
         // The newcomer is already in the table, and may have introduced itself.
         let is_introducer =
             |entry: &Entry| *entry.name != *name && entry.is_live() && entry.reached_at() == from;
@@ -454,14 +448,12 @@ impl Node {
         let leave = Leave { ltime: self.serf.clock.time(), node, prune };
         self.serf.clock.increment();
         self.serf.leave_intent(&mut self.cx, &leave, Path::Local);
-        let mut message = Vec::new();
-        SerfMessage::Leave(leave).encode(&mut message);
-        message
+        encoded(|out| SerfMessage::Leave(leave).encode(out))
     }
 
     fn leave_the_detector(&mut self, id: OpId) {
-        self.enter_stage(id, Stage::Goodbye, Some(self.cx.config.broadcast_timeout));
-        self.detector.say_goodbye(&mut self.cx, id);
+        self.enter_stage(id, Stage::LeaveMessage, Some(self.cx.config.broadcast_timeout));
+        self.detector.send_leave(&mut self.cx, id);
         if !self.cx.detector_has_company() {
             self.linger(id);
         }
@@ -503,7 +495,7 @@ impl Node {
     }
 
     pub(in crate::node) fn start_set_tags(&mut self, tags: Tags) -> Result<OpId, CommandError> {
-        if self.detector.said_goodbye {
+        if self.detector.sent_leave {
             return Err(CommandError::Stopped);
         }
         let meta = self.cx.config.encode_meta(&tags);
@@ -513,12 +505,7 @@ impl Node {
         self.cx.config.tags = tags;
         self.detector.own_meta = Bytes::from(meta);
         let id = self.new_op(Stage::SetTags);
-        let incarnation = self.detector.own_incarnation.saturating_add(1);
-        self.detector.announce_ourselves(
-            &mut self.cx,
-            Cause::Announced { incarnation, via: Path::Local },
-            Some(id),
-        );
+        self.detector.announce_update(&mut self.cx, Some(id));
         if self.cx.detector_has_company() {
             self.enter_stage(id, Stage::SetTags, Some(self.cx.config.broadcast_timeout));
         } else {

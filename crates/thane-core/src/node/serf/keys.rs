@@ -16,6 +16,7 @@ use crate::node::serf::Serf;
 use crate::node::serf::queries::{Question, ReplyTo};
 use crate::node::serf::questions::{Matter, QUERY_PROTOCOL_MIN};
 use crate::node::{Node, OpId};
+use crate::util::encoded;
 
 /// Minimum size of a base64-encoded key in a list, in bytes. (Serf: `internal_query.go`, minEncodedKeyLength.)
 const KEY_TEXT_BYTES_MIN: usize = 25;
@@ -49,17 +50,11 @@ enum Ring {
     /// The base64-encoded keys, possibly truncated, and the primary key.
     Listed { keys: Vec<String>, primary: String, is_cut: bool },
     /// The reason the member could not report its keys.
-    Untold(String),
+    Unreported(String),
 }
 
-/// A change that has been applied and is waiting to be persisted.
-#[derive(Debug)]
-pub(in crate::node) struct Persisting {
-    reply_to: ReplyTo,
-}
-
-/// Changes waiting to be persisted, by the token that the driver passes back.
-pub(in crate::node) type PersistingTable = BTreeMap<u64, Persisting>;
+/// Where to reply for each change that has been applied and is waiting to be persisted, by the token that the driver passes back.
+pub(in crate::node) type PersistingTable = BTreeMap<u64, ReplyTo>;
 
 impl KeyRound {
     /// Counts one member's response.
@@ -71,7 +66,7 @@ impl KeyRound {
                 "cannot decode the member's response; check its version with 'thane members -detailed'";
             self.report.messages.insert(from.to_string(), remark.into());
             if self.is_check {
-                self.rings.insert(from.clone(), Ring::Untold(remark.into()));
+                self.rings.insert(from.clone(), Ring::Unreported(remark.into()));
             }
             return;
         };
@@ -89,7 +84,7 @@ impl KeyRound {
             *self.report.primary_keys.entry(response.primary_key.to_owned()).or_default() += 1;
         }
         if self.is_check {
-            self.rings.insert(from.clone(), Ring::told_by(&response));
+            self.rings.insert(from.clone(), Ring::from_response(&response));
         }
     }
 
@@ -124,9 +119,9 @@ impl KeyRound {
 }
 
 impl Ring {
-    fn told_by(response: &KeyResponse<'_>) -> Self {
+    fn from_response(response: &KeyResponse<'_>) -> Self {
         if !response.result {
-            return Self::Untold(response.message.to_owned());
+            return Self::Unreported(response.message.to_owned());
         }
         let keys: Vec<String> = response.keys.iter().flatten().map(|key| (*key).to_owned()).collect();
         // Older Serf releases do not name the primary key, but every release lists it first.
@@ -140,7 +135,7 @@ impl Ring {
     /// Returns the reason the change is unsafe for this member, if any.
     fn complaint(&self, command: &KeyCommand) -> Option<String> {
         let (keys, primary, is_cut) = match self {
-            Self::Untold(reason) => return Some(reason.clone()),
+            Self::Unreported(reason) => return Some(reason.clone()),
             Self::Listed { keys, primary, is_cut } => (keys, primary, *is_cut),
         };
         match command {
@@ -171,13 +166,9 @@ impl Node {
         }
         let op = self.new_keys_op();
         let is_check = matches!(command, KeyCommand::Use(_) | KeyCommand::Remove(_));
-        match self.ask_keys(op, command, relay_factor, is_check) {
-            Ok(()) => Ok(op),
-            Err(error) => {
-                self.drop_op(op);
-                Err(error)
-            }
-        }
+        self.ask_keys(op, command, relay_factor, is_check)
+            .inspect_err(|_not_asked| _ = self.ops.remove(&op))?;
+        Ok(op)
     }
 
     fn ask_keys(
@@ -194,8 +185,7 @@ impl Node {
             KeyCommand::Remove(key) => ("_serf_remove-key", key.as_bytes()),
             KeyCommand::List => ("_serf_list-keys", &[]),
         };
-        let mut payload = Vec::new();
-        SerfMessage::KeyRequest(KeyRequest { key }).encode(&mut payload);
+        let payload = encoded(|out| SerfMessage::KeyRequest(KeyRequest { key }).encode(out));
         let params = QueryParams { relay_factor, end: QueryEnd::WhenAnswered, ..QueryParams::default() };
         let report = KeyReport { nodes: self.cx.table.live(), ..KeyReport::default() };
         let round = KeyRound {
@@ -261,9 +251,7 @@ fn fit_key_list(
             keys: Some(keys[..shown].iter().map(String::as_str).collect()),
             primary_key: primary,
         };
-        let mut payload = Vec::new();
-        SerfMessage::KeyResponse(response).encode(&mut payload);
-        payload
+        encoded(|out| SerfMessage::KeyResponse(response).encode(out))
     };
     let fits = |payload: &[u8]| {
         let whole = QueryResponse {
@@ -273,8 +261,7 @@ fn fit_key_list(
             flags: 0,
             payload: Some(payload),
         };
-        let mut message = Vec::new();
-        SerfMessage::QueryResponse(whole).encode(&mut message);
+        let message = encoded(|out| SerfMessage::QueryResponse(whole).encode(out));
         message.len() <= limit
     };
     let all = encode(keys.len());
@@ -320,13 +307,13 @@ impl Serf {
             }
         }
         // Without a keyring file, a restart reverts to the old keys, as if the member had been down during a rotation.
-        let kept = if cx.config.persist_keyring {
+        let durability = if cx.config.persist_keyring {
             ""
         } else {
             "; there is no keyring file, so a restart reverts to the old keys"
         };
         cx.notice(Level::Info, Subsystem::Serf, "keyring_changed", None, || {
-            format!("the keyring was changed at a member's request: {what}{kept}")
+            format!("the keyring was changed at a member's request: {what}{durability}")
         });
         Ok(())
     }
@@ -340,7 +327,7 @@ impl Serf {
         }
         let token = self.next_persist;
         self.next_persist += 1;
-        self.persisting.insert(token, Persisting { reply_to: ReplyTo::new(query) });
+        self.persisting.insert(token, ReplyTo::new(query));
         let keyring = cx.codec.config().keyring.clone();
         cx.outputs.push_back(Output::PersistKeyring { token, keyring });
     }
@@ -349,19 +336,18 @@ impl Serf {
         &mut self,
         cx: &mut Context,
         token: u64,
-        result: Result<(), String>,
+        result: Result<(), crate::Error>,
     ) {
-        if let Some(waiting) = self.persisting.remove(&token) {
+        if let Some(reply_to) = self.persisting.remove(&token) {
             let result = result.map_err(|error| format!("Failed to write keyring file: {error}"));
-            self.answer_key_change(cx, &waiting.reply_to, result.as_ref().copied().map_err(String::as_str));
+            self.answer_key_change(cx, &reply_to, result.as_ref().copied().map_err(String::as_str));
         }
     }
 
     fn answer_key_change(&mut self, cx: &mut Context, reply_to: &ReplyTo, result: Result<(), &str>) {
         let message = result.err().unwrap_or_default();
         let response = KeyResponse { result: result.is_ok(), message, ..KeyResponse::default() };
-        let mut payload = Vec::new();
-        SerfMessage::KeyResponse(response).encode(&mut payload);
+        let payload = encoded(|out| SerfMessage::KeyResponse(response).encode(out));
         self.queries.reply(cx, reply_to, 0, Some(&payload));
     }
 

@@ -25,7 +25,7 @@ const LONG_LOST_TIME: Duration = Duration::from_secs(30 * 24 * 3600);
 /// The additional factor by which retries slow down for a long-lost member.
 const LONG_LOST_RARITY: usize = 16;
 /// Maximum number of lost members that a node pings per tick.
-pub(in crate::node) const LOST_ASKED_AT_ONCE: usize = 8;
+pub(in crate::node) const LOST_PER_ROUND_MAX: usize = 8;
 
 /// A member that failed and was reaped.
 #[derive(Debug)]
@@ -110,9 +110,9 @@ impl LostMembers {
             return;
         }
         let share = lost as f64 / cx.table.status_alive().max(1) as f64;
-        let certain = (share as usize).min(LOST_ASKED_AT_ONCE);
+        let certain = (share as usize).min(LOST_PER_ROUND_MAX);
         let one_more = cx.rng.unit() < share.fract();
-        for _ in 0..(certain + usize::from(one_more)).min(LOST_ASKED_AT_ONCE) {
+        for _ in 0..(certain + usize::from(one_more)).min(LOST_PER_ROUND_MAX) {
             let at = cx.rng.below(lost);
             self.ask(cx, at);
         }
@@ -123,11 +123,9 @@ impl LostMembers {
     fn drop_found(&mut self, cx: &mut Context) {
         let live = cx.table.iter().filter(|(_, entry)| entry.is_live());
         let taken: BTreeSet<SocketAddr> = live.map(|(_, entry)| entry.reached_at()).collect();
-        let table = &cx.table;
-        let known = |name: &str| table.find(name).is_some_and(|id| table[id].status.is_some());
         let (before, mut found) = (self.members.len(), 0);
         self.members.retain(|name, lost| {
-            let is_known = known(name);
+            let is_known = cx.is_listed(name);
             found += usize::from(is_known);
             !is_known && !taken.contains(&lost.addr)
         });
@@ -162,7 +160,7 @@ impl LostMembers {
             } else {
                 cx.join_purpose(None)
             };
-            cx.dial(to, Receiver::Named(&name), purpose, cx.config.tcp_timeout);
+            cx.dial(to, Receiver::Named(&name), purpose);
         }
         true
     }

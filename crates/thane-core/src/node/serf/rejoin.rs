@@ -7,7 +7,6 @@ use std::net::SocketAddr;
 use std::sync::Arc;
 use std::time::Duration;
 
-use crate::api::event::{Cause, Path};
 use crate::api::member::Status;
 use crate::api::notice::{Level, Subsystem};
 use crate::api::output::{OpId, Outcome};
@@ -17,10 +16,11 @@ use crate::gossip::lamport::LAMPORT_JUMP_MAX;
 use crate::node::Node;
 use crate::snapshot::{Marks, Peer, Restored, SeenEvent};
 use crate::timers::Timer;
+use crate::util::formulas::backoff;
 use crate::util::time::Time;
 
 /// Number of members that are tried concurrently.
-const TRIED_AT_ONCE: usize = 4;
+const PEERS_PER_ATTEMPT: usize = 4;
 /// Initial and maximum backoff after every member has been tried without success.
 const PAUSE_MIN: Duration = Duration::from_secs(1);
 const PAUSE_MAX: Duration = Duration::from_secs(120);
@@ -126,7 +126,7 @@ impl Node {
     }
 
     /// Returns whether the previous run knew any member at this address.
-    pub(in crate::node) fn knew_somebody_at(&self, addr: SocketAddr) -> bool {
+    pub(in crate::node) fn knew_member_at(&self, addr: SocketAddr) -> bool {
         self.rejoin.earlier.values().any(|at| *at == addr)
     }
 
@@ -150,12 +150,7 @@ impl Node {
             // The new incarnation overrides every statement about the previous run, so no member keeps treating this
             // node as dead.
             self.detector.own_incarnation = incarnation;
-            let next = incarnation.saturating_add(1);
-            self.detector.announce_ourselves(
-                &mut self.cx,
-                Cause::Announced { incarnation: next, via: Path::Local },
-                None,
-            );
+            self.detector.announce_update(&mut self.cx, None);
         }
     }
 
@@ -193,7 +188,7 @@ impl Node {
             return;
         }
         let some: Vec<Peer> =
-            self.rejoin.known.iter().skip(self.rejoin.next).take(TRIED_AT_ONCE).cloned().collect();
+            self.rejoin.known.iter().skip(self.rejoin.next).take(PEERS_PER_ATTEMPT).cloned().collect();
         if some.is_empty() {
             self.rejoin_pause();
             return;
@@ -236,9 +231,8 @@ impl Node {
         self.cx.search.rejoin.fail();
         self.rejoin.next = 0;
         self.shuffle_known();
-        self.rejoin.pause = (self.rejoin.pause * 2).clamp(PAUSE_MIN, PAUSE_MAX);
-        // Add jitter, so that nodes started together do not retry together.
-        let pause = self.rejoin.pause.mul_f64(0.75 + 0.5 * self.cx.rng.unit());
+        self.rejoin.pause = backoff(self.rejoin.pause, PAUSE_MIN, PAUSE_MAX);
+        let pause = self.cx.rng.jitter(self.rejoin.pause);
         self.cx.notice(Level::Warn, Subsystem::Serf, "rejoin_failed", None, || {
             format!(
                 "Failed to re-join any previously known node; the next attempt is in {} s",
@@ -267,13 +261,9 @@ impl Node {
                 self.cx.search.rejoin.succeed();
                 let has_failed = |peer: &Peer| failed.iter().any(|failure| failure.addr == peer.addr);
                 if let Some(peer) = tried.into_iter().find(|peer| !has_failed(peer)) {
-                    self.cx.notice(
-                        Level::Info,
-                        Subsystem::Serf,
-                        "rejoined",
-                        Some(Arc::clone(&peer.name)),
-                        || format!("Re-joined to previously known node: {}: {}", peer.name, peer.addr),
-                    );
+                    self.cx.notice(Level::Info, Subsystem::Serf, "rejoined", Some(peer.name.clone()), || {
+                        format!("Re-joined to previously known node: {}: {}", peer.name, peer.addr)
+                    });
                 }
             }
             _ => self.rejoin_step(),

@@ -18,6 +18,7 @@ use crate::membership::capabilities::Capabilities;
 use crate::membership::entry::Entry;
 use crate::node::{Node, Replay};
 use crate::timers::{Timer, TimerKey};
+use crate::util::formulas::backoff;
 use crate::util::member_id::MemberId;
 use crate::util::time::Time;
 
@@ -293,15 +294,15 @@ impl Node {
 
     fn seeds_pause(&mut self, reason: &str) {
         // Log repeated failures at debug level, so that a node whose seeds are permanently gone does not fill its log.
-        let is_told =
+        let is_logged =
             if self.seeds.is_astray { self.seeds.pause.is_zero() } else { self.seeds.pause < PAUSE_MAX };
-        let level = match (is_told, self.seeds.is_astray) {
+        let level = match (is_logged, self.seeds.is_astray) {
             (false, _) => Level::Debug,
             // It is normal for seeds to leave while the rest of the cluster remains.
             (true, true) => Level::Info,
             (true, false) => Level::Warn,
         };
-        self.seeds.pause = (self.seeds.pause * 2).clamp(PAUSE_MIN, PAUSE_MAX);
+        self.seeds.pause = backoff(self.seeds.pause, PAUSE_MIN, PAUSE_MAX);
         let turn = if self.seeds.is_astray { self.seeds_turn() } else { Duration::ZERO };
         let pause = self.seeds_wait(self.seeds.pause.max(turn));
         self.cx.notice(level, Subsystem::Serf, "seeds_failed", None, || {
@@ -314,7 +315,7 @@ impl Node {
 
     /// Waits for roughly this long. The jitter keeps nodes that were cut off together from retrying together.
     fn seeds_wait(&mut self, about: Duration) -> Duration {
-        let pause = about.mul_f64(0.75 + 0.5 * self.cx.rng.unit());
+        let pause = self.cx.rng.jitter(about);
         self.seeds_wait_until(self.cx.now + pause);
         pause
     }
@@ -373,12 +374,12 @@ impl Node {
                 format!("A seed did not lead to a cell of this fleet: {failure}")
             });
         }
-        self.cell_seeds_wait((self.seeds.pause * 2).clamp(PAUSE_MIN, CELL_PERIOD));
+        self.cell_seeds_wait(backoff(self.seeds.pause, PAUSE_MIN, CELL_PERIOD));
     }
 
     fn cell_seeds_wait(&mut self, pause: Duration) {
         self.seeds.pause = pause;
-        let next = self.cx.now + pause.mul_f64(0.75 + 0.5 * self.cx.rng.unit());
+        let next = self.cx.now + self.cx.rng.jitter(pause);
         self.seeds.step = Step::Waiting(self.cx.timers.set(next, Timer::SeedsTick));
     }
 }

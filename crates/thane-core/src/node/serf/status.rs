@@ -24,11 +24,12 @@ use crate::node::detector::FailureDetector;
 use crate::node::detector::probe::TCP_PING_PROTOCOL_MIN;
 use crate::node::serf::Serf;
 use crate::timers::Timer;
+use crate::util::encoded;
 use crate::util::formulas::reconnect_chance;
 use crate::util::member_id::MemberId;
 
 /// Maximum number of members notified per reaper pass that they are listed as leaving.
-const ASKED_AT_ONCE_MAX: usize = 64;
+const QUERIED_MAX: usize = 64;
 
 impl Node {
     // ---- messages ----
@@ -240,8 +241,7 @@ impl Serf {
         let ltime = self.clock.time();
         let own = cx.own_name();
         self.join_intent(cx, ltime, &own, Path::Local);
-        let mut message = Vec::new();
-        SerfMessage::Join(Join { ltime, node: &own }).encode(&mut message);
+        let message = encoded(|out| SerfMessage::Join(Join { ltime, node: &own }).encode(out));
         cx.queue_serf(Queue::Intents, &message, None);
     }
 
@@ -328,7 +328,7 @@ impl Serf {
                 && entry.is_live()
                 && now.since(entry.gone_since()) > enough
         });
-        let overdue: Vec<MemberId> = overdue.map(|(id, _)| id).take(ASKED_AT_ONCE_MAX).collect();
+        let overdue: Vec<MemberId> = overdue.map(|(id, _)| id).take(QUERIED_MAX).collect();
         for id in overdue {
             let (name, ltime, to) =
                 (cx.table[id].name.clone(), cx.table[id].status_ltime, cx.table[id].reached_at());
@@ -371,7 +371,7 @@ impl Serf {
         } else {
             cx.join_purpose(None)
         };
-        cx.dial(to, Receiver::Member(failed), purpose, cx.config.tcp_timeout);
+        cx.dial(to, Receiver::Member(failed), purpose);
     }
 }
 

@@ -359,6 +359,6 @@ fn compare(
         _ => return false,
     };
     cx.counters.missing_events_asked_for += 1;
-    cx.dial(cx.table[*id].reached_at(), Receiver::Member(*id), purpose, cx.config.tcp_timeout);
+    cx.dial(cx.table[*id].reached_at(), Receiver::Member(*id), purpose);
     true
 }

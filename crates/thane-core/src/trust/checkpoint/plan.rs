@@ -18,7 +18,7 @@ use crate::trust::signature::PublicKey;
 pub const RETENTION: Duration = Duration::from_secs(7 * 24 * 3600);
 /// The horizon never passes this many of the newest records. A replica that has been isolated therefore cannot pass
 /// judgment on the time that it has missed, and a clock that has just jumped ahead cannot expire tokens.
-const NEWEST_KEPT: usize = 64;
+const NEWEST_RETAINED: usize = 64;
 /// A checkpoint is due when it forgets this fraction of its scope, within the following bounds.
 const DUE_DIVISOR: usize = 20;
 const DUE_MIN: usize = 32;
@@ -123,7 +123,7 @@ fn horizon(records: &[Record], cutoff_ms: u64) -> u64 {
     let changes = records.iter().filter(|record| record.kind() != kind::CHECKPOINT);
     let mut serials: Vec<_> = changes.map(Record::serial).collect();
     serials.sort_unstable();
-    serials.into_iter().nth_back(NEWEST_KEPT).unwrap_or(0).min(cutoff_ms)
+    serials.into_iter().nth_back(NEWEST_RETAINED).unwrap_or(0).min(cutoff_ms)
 }
 
 /// Returns the join tokens and closed tokens that stay, and the members that those tokens admit.

@@ -1,7 +1,6 @@
 //! The checks of this agent.
 
 use axum::Router;
-use axum::extract::State;
 use axum::response::Response;
 use axum::routing::{get, put};
 use thane::access::{Kind, Level, Need, Principal};
@@ -13,12 +12,12 @@ use super::by_id;
 use crate::consul::filter::fields;
 use crate::consul::reads;
 use crate::consul::records::CheckEntry;
-use crate::params::{Content, Name};
-use crate::{Api, ApiError, Params};
+use crate::params::{ApiRequest, Content};
+use crate::{Api, ApiError};
 
 pub(super) fn routes() -> Router<Api> {
     let set = |health: Health| {
-        put(async move |State(api): State<Api>, principal: Principal, Name(id): Name, params: Params| {
+        put(async move |ApiRequest { api, principal, name: id, params }| {
             let note = params.get("note").unwrap_or_default().to_owned();
             report(&api, &principal, &id, health, note).await
         })
@@ -34,7 +33,7 @@ pub(super) fn routes() -> Router<Api> {
         .route("/v1/agent/check/update/{*id}", put(update))
 }
 
-async fn checks(State(api): State<Api>, principal: Principal, params: Params) -> Result<Response, ApiError> {
+async fn checks(ApiRequest { api, principal, params, .. }: ApiRequest) -> Result<Response, ApiError> {
     let filter = reads::filter(&params, &fields::CHECK)?;
     let (mut checks, node) = (api.registry().checks(), api.node().name());
     checks.retain(|own| match &own.service {
@@ -49,8 +48,7 @@ async fn checks(State(api): State<Api>, principal: Principal, params: Params) ->
 }
 
 async fn register(
-    State(api): State<Api>,
-    principal: Principal,
+    ApiRequest { api, principal, .. }: ApiRequest,
     Content(body): Content,
 ) -> Result<(), ApiError> {
     let definition = request::check_spec(&body)?;
@@ -65,7 +63,7 @@ async fn register(
     })
 }
 
-async fn deregister(State(api): State<Api>, principal: Principal, Name(id): Name) -> Result<(), ApiError> {
+async fn deregister(ApiRequest { api, principal, name: id, .. }: ApiRequest) -> Result<(), ApiError> {
     if id.is_empty() {
         return Err(ApiError::internal("CheckID missing"));
     }
@@ -74,9 +72,7 @@ async fn deregister(State(api): State<Api>, principal: Principal, Name(id): Name
 }
 
 async fn update(
-    State(api): State<Api>,
-    principal: Principal,
-    Name(id): Name,
+    ApiRequest { api, principal, name: id, .. }: ApiRequest,
     Content(body): Content,
 ) -> Result<(), ApiError> {
     let request::Report { health, output } = request::report(&body)?;

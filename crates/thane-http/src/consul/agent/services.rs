@@ -8,7 +8,7 @@ use axum::http::{HeaderMap, HeaderValue, StatusCode, header};
 use axum::response::{IntoResponse, Response};
 use axum::routing::{get, put};
 use serde::Serialize;
-use thane::access::{Kind, Need, Principal};
+use thane::access::{Kind, Need};
 use thane::services::{Health, Service};
 use thane_services::definition::request;
 use thane_services::{ExistingChecks, OwnCheck, Source};
@@ -19,7 +19,7 @@ use crate::consul::filter::fields;
 use crate::consul::fingerprint::Fingerprint;
 use crate::consul::records::{CheckEntry, ServiceEntry};
 use crate::consul::{blocking, reads};
-use crate::params::{Content, Name};
+use crate::params::{ApiRequest, Content, ensure_given};
 use crate::{Api, ApiError, Params};
 
 pub(super) fn routes() -> Router<Api> {
@@ -36,11 +36,7 @@ pub(super) fn routes() -> Router<Api> {
         .route("/v1/agent/health/service/name/{*name}", get(health_by_name))
 }
 
-async fn services(
-    State(api): State<Api>,
-    principal: Principal,
-    params: Params,
-) -> Result<Response, ApiError> {
+async fn services(ApiRequest { api, principal, params, .. }: ApiRequest) -> Result<Response, ApiError> {
     let filter = reads::filter(&params, &fields::SERVICE)?;
     let mut services = api.registry().services();
     services.retain(|service| principal.sees(Kind::Service, &service.name));
@@ -48,9 +44,7 @@ async fn services(
 }
 
 async fn register(
-    State(api): State<Api>,
-    principal: Principal,
-    params: Params,
+    ApiRequest { api, principal, params, .. }: ApiRequest,
     Content(body): Content,
 ) -> Result<(), ApiError> {
     let definition = request::service_spec(&body)?;
@@ -62,7 +56,7 @@ async fn register(
     Ok(api.registry().register_service(definition, existing, Source::Program).await?)
 }
 
-async fn deregister(State(api): State<Api>, principal: Principal, Name(id): Name) -> Result<(), ApiError> {
+async fn deregister(ApiRequest { api, principal, name: id, .. }: ApiRequest) -> Result<(), ApiError> {
     if id.is_empty() {
         return Err(ApiError::internal("ServiceID missing"));
     }
@@ -80,14 +74,9 @@ fn maintenance(params: &Params) -> Result<Option<String>, ApiError> {
 }
 
 async fn maintain_service(
-    State(api): State<Api>,
-    principal: Principal,
-    Name(id): Name,
-    params: Params,
+    ApiRequest { api, principal, name: id, params }: ApiRequest,
 ) -> Result<(), ApiError> {
-    if id.is_empty() {
-        return Err(ApiError::bad_request("Missing service ID"));
-    }
+    ensure_given(&id, "service ID")?;
     principal.require(api.registry().need_to_change_service(&id))?;
     Ok(api.registry().maintain_service(&id, maintenance(&params)?).await?)
 }
@@ -110,13 +99,8 @@ fn need_to_read<'a>(service: Option<&'a Service>, id: &'a str) -> Need<'a> {
     Need::read(Kind::Service, service.map_or(id, |service| &service.name))
 }
 
-async fn service(
-    State(api): State<Api>,
-    principal: Principal,
-    Name(id): Name,
-    params: Params,
-) -> Result<Response, ApiError> {
-    let known = params.get("hash").filter(|it| !it.is_empty());
+async fn service(ApiRequest { api, principal, name: id, params }: ApiRequest) -> Result<Response, ApiError> {
+    let known = params.nonempty("hash");
     let until = Instant::now() + blocking::wait(&params)?;
     // Watch the registry, because the catalog reports a change before the registry has applied it.
     let mut changes = api.registry().changes();
@@ -203,10 +187,7 @@ fn health_response(
 }
 
 async fn health_by_id(
-    State(api): State<Api>,
-    principal: Principal,
-    Name(id): Name,
-    params: Params,
+    ApiRequest { api, principal, name: id, params }: ApiRequest,
     headers: HeaderMap,
 ) -> Result<Response, ApiError> {
     let (service, checks) = (api.registry().service(&id), api.registry().checks());
@@ -221,10 +202,7 @@ async fn health_by_id(
 }
 
 async fn health_by_name(
-    State(api): State<Api>,
-    principal: Principal,
-    Name(name): Name,
-    params: Params,
+    ApiRequest { api, principal, name, params }: ApiRequest,
     headers: HeaderMap,
 ) -> Result<Response, ApiError> {
     principal.require(Need::read(Kind::Service, &name))?;

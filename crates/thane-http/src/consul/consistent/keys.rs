@@ -1,40 +1,24 @@
 //! `/v1/kv` backed by consistent keys, which support locks.
 
 use axum::Router;
-use axum::extract::State;
 use axum::http::StatusCode;
 use axum::response::Response;
 use axum::routing::get;
 use base64::Engine as _;
 use base64::engine::general_purpose::STANDARD;
 use bytes::Bytes;
-use serde::Serialize;
 use thane::access::{Kind, Need, Principal};
 use thane::consistent::{ConsistentStore, IdenticalCas, Pair, Scope, SessionId, Step, Why, limits};
 
 use super::{Payload, keys_of, respond, undecided};
 use crate::consul::blocking;
-use crate::consul::kv::{self, ANSWER_BYTES_MAX, TEXT, Wanted};
-use crate::params::{Content, Name};
+use crate::consul::kv::{self, ANSWER_BYTES_MAX, PairDocument, TEXT, Wanted};
+use crate::params::{ApiRequest, Content, ensure_given};
 use crate::{Api, ApiError, Params};
 
 pub(super) fn routes() -> Router<Api> {
     let keys = || get(read).put(write).delete(delete);
     Router::new().route("/v1/kv/", keys()).route("/v1/kv/{*key}", keys())
-}
-
-/// A key-value pair in Consul's format.
-#[derive(Debug, Serialize)]
-#[serde(rename_all = "PascalCase")]
-pub(super) struct PairDocument<'a> {
-    lock_index: u64,
-    key: &'a str,
-    flags: u64,
-    value: Option<String>,
-    #[serde(skip_serializing_if = "Option::is_none")]
-    session: Option<String>,
-    create_index: u64,
-    modify_index: u64,
 }
 
 impl<'a> PairDocument<'a> {
@@ -52,17 +36,8 @@ impl<'a> PairDocument<'a> {
     }
 }
 
-async fn read(
-    State(api): State<Api>,
-    principal: Principal,
-    Name(key): Name,
-    params: Params,
-) -> Result<Response, ApiError> {
-    let wanted = Wanted::read(&params);
-    if key.is_empty() && wanted.is_one_key() {
-        return Err(ApiError::bad_request("Missing key name"));
-    }
-    principal.require(wanted.need(&key))?;
+async fn read(ApiRequest { api, principal, name: key, params }: ApiRequest) -> Result<Response, ApiError> {
+    let wanted = Wanted::authorized(&params, &key, &principal)?;
     let scope = if wanted.is_one_key() { Scope::Key(key.clone()) } else { Scope::Prefix(key.clone()) };
     let request = wanted.identify(&key, &principal);
     respond(&api, &params, scope, Some(&request), |store| {
@@ -137,15 +112,10 @@ impl Condition {
 }
 
 async fn write(
-    State(api): State<Api>,
-    principal: Principal,
-    Name(key): Name,
-    params: Params,
+    ApiRequest { api, principal, name: key, params }: ApiRequest,
     Content(value): Content,
 ) -> Result<Response, ApiError> {
-    if key.is_empty() {
-        return Err(ApiError::bad_request("Missing key name"));
-    }
+    ensure_given(&key, "key name")?;
     principal.require(Need::write(Kind::Key, &key))?;
     let condition = Condition::read(&params)?;
     if key.len() > limits::KEY_BYTES_MAX {
@@ -176,17 +146,9 @@ async fn write(
     .await
 }
 
-async fn delete(
-    State(api): State<Api>,
-    principal: Principal,
-    Name(key): Name,
-    params: Params,
-) -> Result<Response, ApiError> {
+async fn delete(ApiRequest { api, principal, name: key, params }: ApiRequest) -> Result<Response, ApiError> {
     let is_tree = params.has("recurse");
-    if key.is_empty() && !is_tree {
-        return Err(ApiError::bad_request("Missing key name"));
-    }
-    principal.require(kv::need_to_delete(&key, is_tree))?;
+    kv::authorize_deletion(&key, is_tree, &principal)?;
     let expects = match Condition::read(&params)? {
         Condition::None => None,
         Condition::Cas(_) if is_tree => {

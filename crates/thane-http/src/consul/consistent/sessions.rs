@@ -5,7 +5,6 @@ mod checks;
 use std::time::Duration;
 
 use axum::Router;
-use axum::extract::State;
 use axum::response::Response;
 use axum::routing::{get, put};
 use serde::Serialize;
@@ -15,11 +14,11 @@ use thane::consistent::{OnEnd, Scope, Session, SessionId, Why};
 use thane_config::duration;
 
 use self::checks::failed_check;
-pub(super) use self::checks::watch_checks;
+pub(in crate::consul) use self::checks::watch_checks;
 use super::{Payload, keys_of, respond, undecided};
 use crate::consul::blocking::{self, parse_duration};
-use crate::params::{Content, Name};
-use crate::{Api, ApiError, Params};
+use crate::params::{ApiRequest, Content};
+use crate::{Api, ApiError};
 
 const CREATE: &str = "/v1/session/create";
 /// The check that represents the member's health.
@@ -42,26 +41,19 @@ pub(super) fn routes() -> Router<Api> {
 
 /// A session in Consul's format.
 #[derive(Debug, Serialize)]
+#[serde(rename_all = "PascalCase")]
 struct SessionDocument<'a> {
     #[serde(rename = "ID")]
     id: String,
-    #[serde(rename = "Name")]
     name: &'a str,
-    #[serde(rename = "Node")]
     node: &'a str,
-    #[serde(rename = "LockDelay")]
     lock_delay: u64,
-    #[serde(rename = "Behavior")]
     behavior: &'static str,
     #[serde(rename = "TTL")]
     ttl: String,
-    #[serde(rename = "NodeChecks")]
     node_checks: &'a [String],
-    #[serde(rename = "ServiceChecks")]
     service_checks: Option<()>,
-    #[serde(rename = "CreateIndex")]
     create_index: u64,
-    #[serde(rename = "ModifyIndex")]
     modify_index: u64,
 }
 
@@ -157,8 +149,7 @@ pub(in crate::consul) fn ensure_session_names_node(path: &str, body: &[u8]) -> R
 }
 
 async fn create(
-    State(api): State<Api>,
-    principal: Principal,
+    ApiRequest { api, principal, .. }: ApiRequest,
     Content(body): Content,
 ) -> Result<Response, ApiError> {
     let session = requested(&api, &principal, &Fields::read(&body)?).await?;
@@ -219,7 +210,7 @@ async fn requested(api: &Api, principal: &Principal, fields: &Fields) -> Result<
     })
 }
 
-async fn destroy(State(api): State<Api>, principal: Principal, Name(id): Name) -> Result<Response, ApiError> {
+async fn destroy(ApiRequest { api, principal, name: id, .. }: ApiRequest) -> Result<Response, ApiError> {
     let Ok(id) = id.parse() else { return blocking::json(&true) };
     let kv = keys_of(&api).await?;
     if principal.is_checked() {
@@ -231,7 +222,7 @@ async fn destroy(State(api): State<Api>, principal: Principal, Name(id): Name) -
     }
 }
 
-async fn renew(State(api): State<Api>, principal: Principal, Name(name): Name) -> Result<Response, ApiError> {
+async fn renew(ApiRequest { api, principal, name, .. }: ApiRequest) -> Result<Response, ApiError> {
     let not_found = || ApiError::not_found(format!("Session id '{name}' not found"));
     let id: SessionId = name.parse().map_err(|_malformed| not_found())?;
     let kv = keys_of(&api).await?;
@@ -250,33 +241,21 @@ async fn renew(State(api): State<Api>, principal: Principal, Name(name): Name) -
     }
 }
 
-async fn info(
-    State(api): State<Api>,
-    principal: Principal,
-    Name(id): Name,
-    params: Params,
-) -> Result<Response, ApiError> {
-    let id = id.parse().ok();
-    sessions(&api, &principal, &params, |it, _| Some(it) == id).await
+async fn info(request: ApiRequest) -> Result<Response, ApiError> {
+    let id = request.name.parse().ok();
+    sessions(&request, |it, _| Some(it) == id).await
 }
 
-async fn list(State(api): State<Api>, principal: Principal, params: Params) -> Result<Response, ApiError> {
-    sessions(&api, &principal, &params, |_, _| true).await
+async fn list(request: ApiRequest) -> Result<Response, ApiError> {
+    sessions(&request, |_, _| true).await
 }
 
-async fn of_node(
-    State(api): State<Api>,
-    principal: Principal,
-    Name(name): Name,
-    params: Params,
-) -> Result<Response, ApiError> {
-    sessions(&api, &principal, &params, |_, session| session.member == name).await
+async fn of_node(request: ApiRequest) -> Result<Response, ApiError> {
+    sessions(&request, |_, session| session.member == request.name).await
 }
 
 async fn sessions(
-    api: &Api,
-    principal: &Principal,
-    params: &Params,
+    ApiRequest { api, principal, params, .. }: &ApiRequest,
     is_meant: impl Fn(SessionId, &Session) -> bool + Send + Sync,
 ) -> Result<Response, ApiError> {
     respond(api, params, Scope::Sessions, None, |store| {

@@ -9,7 +9,6 @@ mod plan;
 use std::time::Duration;
 
 use axum::Router;
-use axum::extract::State;
 use axum::http::StatusCode;
 use axum::response::Response;
 use axum::routing::put;
@@ -21,12 +20,11 @@ use thane::consistent::{
 
 use self::operation::{Failure, KeyRequest, Operation, empty_pair, without_value};
 use self::plan::Plan;
-use super::keys::PairDocument;
 use super::{Mode, add_freshness, keys_of, undecided};
 use crate::consul::blocking;
-use crate::consul::kv::ANSWER_BYTES_MAX;
-use crate::params::Content;
-use crate::{Api, ApiError, Params};
+use crate::consul::kv::{ANSWER_BYTES_MAX, PairDocument};
+use crate::params::{ApiRequest, Content};
+use crate::{Api, ApiError};
 
 /// Maximum size of a request, as in Consul.
 const BODY_BYTES_MAX: usize = 512 << 10;
@@ -41,9 +39,7 @@ pub(super) fn routes() -> Router<Api> {
 type Outcome = Result<Vec<Pair>, Vec<Failure>>;
 
 async fn transact(
-    State(api): State<Api>,
-    principal: Principal,
-    params: Params,
+    ApiRequest { api, principal, params, .. }: ApiRequest,
     Content(body): Content,
 ) -> Result<Response, ApiError> {
     let requests = parse(&body)?;
@@ -52,7 +48,7 @@ async fn transact(
     for (op_index, request) in requests.iter().enumerate() {
         match request.parse() {
             Ok(operation) => operations.push(operation),
-            Err(what) => failures.push(Failure { op_index, what }),
+            Err(invalid) => failures.push(Failure { op_index, what: invalid.to_string() }),
         }
     }
     if failures.is_empty() && principal.is_checked() {
@@ -109,7 +105,7 @@ fn visible(principal: &Principal, mut outcome: Outcome) -> Outcome {
 fn parse(body: &[u8]) -> Result<Vec<KeyRequest>, ApiError> {
     if body.len() > BODY_BYTES_MAX {
         let text = format!("Request body({} bytes) too large, max size: {BODY_BYTES_MAX} bytes", body.len());
-        return Err(ApiError::new(StatusCode::PAYLOAD_TOO_LARGE, text));
+        return Err(ApiError::too_large(text));
     }
     let requests = operation::decode(body)?;
     if requests.len() > limits::LARGE_STEPS_MAX {
@@ -119,8 +115,7 @@ fn parse(body: &[u8]) -> Result<Vec<KeyRequest>, ApiError> {
 }
 
 fn too_many_operations(count: usize, limit: usize, advice: &str) -> ApiError {
-    let text = format!("Transaction contains too many operations ({count} > {limit}){advice}");
-    ApiError::new(StatusCode::PAYLOAD_TOO_LARGE, text)
+    ApiError::too_large(format!("Transaction contains too many operations ({count} > {limit}){advice}"))
 }
 
 fn reads<'a>(operations: &'a [Operation], store: &'a ConsistentStore) -> impl Iterator<Item = &'a Pair> {
@@ -138,7 +133,7 @@ fn ensure_fits<'a>(pairs: impl IntoIterator<Item = &'a Pair>, mut bytes: usize) 
         "The results exceed the maximum of {} MiB; read fewer keys per transaction",
         ANSWER_BYTES_MAX >> 20
     );
-    Err(ApiError::new(StatusCode::PAYLOAD_TOO_LARGE, text))
+    Err(ApiError::too_large(text))
 }
 
 /// Evaluates a transaction that only reads.

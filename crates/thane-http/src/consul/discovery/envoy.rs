@@ -4,16 +4,15 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::net::IpAddr;
 
-use axum::extract::State;
 use axum::response::Response;
 use serde::{Deserialize, Serialize};
 use thane::access::Principal;
 use thane::services::{Health, Index, Instance};
 
+use crate::ApiError;
 use crate::consul::fingerprint::Fingerprint;
 use crate::consul::{blocking, reads};
-use crate::params::Content;
-use crate::{Api, ApiError};
+use crate::params::{ApiRequest, Content};
 
 const ASSIGNMENT: &str = "type.googleapis.com/envoy.config.endpoint.v3.ClusterLoadAssignment";
 /// Maximum number of clusters in one request.
@@ -84,8 +83,7 @@ struct SocketAddress {
 }
 
 pub(super) async fn endpoints(
-    State(api): State<Api>,
-    principal: Principal,
+    ApiRequest { api, principal, .. }: ApiRequest,
     Content(body): Content,
 ) -> Result<Response, ApiError> {
     let request: Request = serde_json::from_slice(&body).map_err(|error| {

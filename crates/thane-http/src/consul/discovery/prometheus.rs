@@ -4,18 +4,16 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::net::IpAddr;
 
-use axum::extract::State;
 use axum::response::Response;
 use serde::Serialize;
-use thane::access::Principal;
 use thane::services::{Health, Index, Instance};
 
-use crate::consul::filter::Filter;
 use crate::consul::filter::fields::INSTANCE;
 use crate::consul::records::{HealthEntry, tagged_addresses_of};
 use crate::consul::selection::Selection;
 use crate::consul::{blocking, reads};
-use crate::{Api, ApiError, Params};
+use crate::params::ApiRequest;
+use crate::{ApiError, Params};
 
 #[derive(Debug, Serialize)]
 struct Target {
@@ -25,9 +23,7 @@ struct Target {
 
 /// The parameters `service` (repeatable), `tag`, `node-meta`, `passing` and `filter` select the instances.
 pub(super) async fn targets(
-    State(api): State<Api>,
-    principal: Principal,
-    params: Params,
+    ApiRequest { api, principal, params, .. }: ApiRequest,
 ) -> Result<Response, ApiError> {
     let selection = Selection::read(&params, &principal);
     let is_passing = params.flag("passing")?.unwrap_or_default();
@@ -39,7 +35,7 @@ pub(super) async fn targets(
     let mut targets = Vec::new();
     for instance in wanted(&index, &params) {
         let is_wanted = selection.has(instance) && (!is_passing || instance.health() == Health::Passing);
-        if is_wanted && fits(filter.as_ref(), &index, instance, datacenter)? {
+        if is_wanted && reads::fits(filter.as_ref(), || HealthEntry::new(&index, instance, datacenter))? {
             targets.push(target(&index, instance, datacenter));
         }
     }
@@ -59,19 +55,6 @@ fn wanted<'a>(index: &'a Index, params: &'a Params) -> Box<dyn Iterator<Item = &
                 .flat_map(|(_, instances)| instances)
                 .filter(|instance| !instance.service.is_agent_api()),
         )
-    }
-}
-
-fn fits(
-    filter: Option<&Filter>,
-    index: &Index,
-    instance: &Instance,
-    datacenter: &str,
-) -> Result<bool, ApiError> {
-    if filter.is_none() {
-        Ok(true)
-    } else {
-        reads::fits(filter, &HealthEntry::new(index, instance, datacenter))
     }
 }
 

@@ -1,8 +1,9 @@
 //! The most recent events, and which of them are new to a client.
 
 use std::collections::VecDeque;
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::sync::{Arc, Mutex};
 
+use thane::sync::lock;
 use thane::{Event, UserEvent};
 use tokio::sync::watch;
 
@@ -119,19 +120,15 @@ impl Recent {
         recent
     }
 
-    fn log(&self) -> MutexGuard<'_, Log> {
-        self.0.log.lock().unwrap_or_else(PoisonError::into_inner)
-    }
-
     fn add(&self, UserEvent { name, payload, ltime, .. }: &UserEvent) {
         let Some(event) = fired(name, payload, *ltime) else { return };
-        let index = self.log().add(event);
+        let index = lock(&self.0.log).add(event);
         self.0.changed.send_replace(index);
     }
 
     /// Lists the events whose names satisfy `is_wanted`, for a client whose last index is `known`.
     pub(super) fn list(&self, is_wanted: impl Fn(&str) -> bool, known: u64) -> Listing {
-        self.log().list(is_wanted, known)
+        lock(&self.0.log).list(is_wanted, known)
     }
 
     pub(super) fn watch(&self) -> watch::Receiver<u64> {

@@ -2,7 +2,9 @@
 //! with the previous response.
 
 use std::collections::BTreeMap;
-use std::sync::{Mutex, PoisonError};
+use std::sync::Mutex;
+
+use thane::sync::lock;
 
 use crate::consul::blocking;
 
@@ -37,7 +39,7 @@ impl Indexes {
     /// `written` is the time of the latest write in the response. The result never decreases, even if the written key
     /// is deleted.
     pub(super) fn changed(&self, question: String, hash: u64, written: u64) -> u64 {
-        let mut known = self.0.lock().unwrap_or_else(PoisonError::into_inner);
+        let mut known = lock(&self.0);
         let changed = match known.answers.get(&question) {
             Some((before, changed)) if *before == hash => return *changed,
             Some((_, changed)) => written.max(changed + 1),

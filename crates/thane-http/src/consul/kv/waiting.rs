@@ -2,9 +2,10 @@
 //! limit on watches.
 
 use std::collections::BTreeMap;
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError, Weak};
+use std::sync::{Arc, Mutex, Weak};
 
 use thane::kv::{Kv, Update, Watch};
+use thane::sync::lock;
 use tokio::sync::watch;
 
 use super::flags;
@@ -27,7 +28,7 @@ struct Places {
 impl Waiting {
     /// Subscribes to future changes of keys with this prefix.
     pub(super) fn watch(self: &Arc<Self>, store: &Kv, prefix: &str) -> Result<Place, ApiError> {
-        let mut places = self.lock();
+        let mut places = lock(&self.0);
         if !places.is_followed {
             let changes = store.watch("").map_err(ApiError::internal)?;
             tokio::spawn(follow(Arc::downgrade(self), changes));
@@ -41,15 +42,11 @@ impl Waiting {
 
     /// Returns the version of a watched prefix. The version changes shortly after any key with that prefix changes.
     pub(super) fn version(&self, prefix: &str) -> Option<u64> {
-        self.lock().prefixes.get(prefix).map(|changes| *changes.borrow())
-    }
-
-    fn lock(&self) -> MutexGuard<'_, Places> {
-        self.0.lock().unwrap_or_else(PoisonError::into_inner)
+        lock(&self.0).prefixes.get(prefix).map(|changes| *changes.borrow())
     }
 
     fn changed(&self, key: &str) {
-        let mut places = self.lock();
+        let mut places = lock(&self.0);
         places.changes += 1;
         if places.prefixes.is_empty() {
             return;
@@ -62,7 +59,7 @@ impl Waiting {
     }
 
     fn all_changed(&self) {
-        let mut places = self.lock();
+        let mut places = lock(&self.0);
         places.changes += 1;
         for changes in places.prefixes.values() {
             changes.send_replace(places.changes);
@@ -102,7 +99,7 @@ impl Changes for Place {
 
 impl Drop for Place {
     fn drop(&mut self) {
-        let mut places = self.waiting.lock();
+        let mut places = lock(&self.waiting.0);
         // This subscription's own receiver is still counted.
         if places.prefixes.get(&self.prefix).is_some_and(|sender| sender.receiver_count() <= 1) {
             places.prefixes.remove(&self.prefix);

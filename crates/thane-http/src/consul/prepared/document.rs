@@ -4,11 +4,11 @@ use std::collections::BTreeMap;
 
 use aws_lc_rs::digest::{SHA256, digest};
 use serde::{Deserialize, Serialize};
-use serde_json::Value;
 use thane::services::prepared::{Definition, PreparedQuery, Template};
 use thane_config::duration;
 
 use crate::consul::blocking::index;
+use crate::params::parse_like_go;
 use crate::{ApiError, KeysFrom};
 
 /// The only type of template.
@@ -18,7 +18,7 @@ const HIDDEN: &str = "<hidden>";
 /// The fields whose keys are chosen by users, in lowercase.
 const MAPS: [&str; 2] = ["nodemeta", "servicemeta"];
 
-/// Requests are decoded after [`normalize`], so their fields are lowercase.
+/// Requests are decoded by [`parse_like_go`], so their fields are lowercase.
 #[derive(Debug, Default, Serialize, Deserialize)]
 #[serde(default, deny_unknown_fields, rename_all(serialize = "PascalCase", deserialize = "camelCase"))]
 pub(super) struct QueryDocument {
@@ -111,9 +111,8 @@ impl DnsDocument {
 
 impl QueryDocument {
     pub(super) fn parse(body: &[u8]) -> Result<Self, ApiError> {
-        let document =
-            serde_json::from_slice(body).and_then(|value| serde_json::from_value(normalize(value)));
-        document.map_err(|error| ApiError::bad_request(format!("Request decode failed: {error}")))
+        parse_like_go(body, &MAPS)
+            .map_err(|error| ApiError::bad_request(format!("Request decode failed: {error}")))
     }
 
     pub(super) fn of(query: PreparedQuery) -> Self {
@@ -242,22 +241,4 @@ fn invalid(reason: &str) -> ApiError {
 /// Go encodes an empty list or map as `null`.
 fn unless_empty<T: Default + PartialEq>(collection: T) -> Option<T> {
     (collection != T::default()).then_some(collection)
-}
-
-/// Converts field names to lowercase and drops null fields, because Go's decoder ignores both case and nulls. The JSON
-/// parser has already limited the nesting depth.
-fn normalize(value: Value) -> Value {
-    match value {
-        Value::Array(elements) => elements.into_iter().map(normalize).collect(),
-        Value::Object(fields) => fields
-            .into_iter()
-            .filter(|(_, value)| !value.is_null())
-            .map(|(name, value)| {
-                let name = name.to_ascii_lowercase();
-                let value = if MAPS.contains(&name.as_str()) { value } else { normalize(value) };
-                (name, value)
-            })
-            .collect(),
-        scalar => scalar,
-    }
 }

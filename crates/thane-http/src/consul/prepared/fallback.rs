@@ -83,7 +83,7 @@ pub(in crate::consul) fn instances_in(
     cells: Cells,
     cell: String,
     service: String,
-    patience: Duration,
+    timeout: Duration,
 ) -> BoxFuture<'static, Result<Vec<Match>, Error>> {
     Box::pin(async move {
         if service.is_empty() {
@@ -94,7 +94,7 @@ pub(in crate::consul) fn instances_in(
             _ = write!(uri, "%{byte:02X}");
             uri
         });
-        let (status, body) = datacenters::get(&cells, &cell, uri, patience).await?;
+        let (status, body) = datacenters::get(&cells, &cell, uri, timeout).await?;
         // The call to the other cell has already limited the size.
         let body = to_bytes(body, usize::MAX).await.map_err(|error| Error::internal(error.to_string()))?;
         if status != 200 {

@@ -35,7 +35,17 @@ pub(super) enum Problem {
     Agent(String),
 }
 
+impl From<h2::Error> for Problem {
+    fn from(error: h2::Error) -> Self {
+        Self::service(error.to_string())
+    }
+}
+
 impl Problem {
+    pub(super) fn service(reason: impl Into<String>) -> Self {
+        Self::Service(reason.into())
+    }
+
     /// Classifies an error of the operating system that occurred during `action`.
     pub(super) fn of_io(action: &str, error: &io::Error) -> Self {
         let text = format!("{action}: {}", reason(error));
@@ -50,7 +60,7 @@ impl Problem {
     }
 
     /// Picks the problem to report for a host with several addresses: the first one that concerns the service rather than the agent.
-    pub(super) fn most_telling(problems: Vec<Self>) -> Self {
+    pub(super) fn most_relevant(problems: Vec<Self>) -> Self {
         let first = problems.into_iter().min_by_key(|problem| matches!(problem, Self::Agent(_)));
         first.unwrap_or_else(|| Self::Service("no such host".to_owned()))
     }
@@ -133,7 +143,7 @@ pub(super) async fn connect(host: &str, port: u16, deadline: Instant) -> Result<
             Err(_elapsed) => Problem::Service(format!("dial tcp {address}: i/o timeout")),
         });
     }
-    Err(Problem::most_telling(problems))
+    Err(Problem::most_relevant(problems))
 }
 
 /// Returns the addresses of a host. A failed lookup fails the check, as in Consul: clients could not resolve the name either.

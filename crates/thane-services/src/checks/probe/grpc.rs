@@ -25,9 +25,7 @@ pub(super) async fn run(
     let result = async {
         let stream = open(address, tls, &[http2::ALPN], deadline).await?;
         let called = timeout_at(deadline, call(scheme, address, service, stream)).await;
-        called
-            .unwrap_or_else(|_elapsed| Err("context deadline exceeded".to_owned()))
-            .map_err(Problem::Service)
+        called.unwrap_or_else(|_elapsed| Err(Problem::service("context deadline exceeded")))
     };
     match result.await {
         Ok(()) => Ok(format!("gRPC check {target}: success")),
@@ -35,61 +33,59 @@ pub(super) async fn run(
     }
 }
 
-async fn call(scheme: &str, address: &str, service: &str, stream: Stream) -> Result<(), String> {
+async fn call(scheme: &str, address: &str, service: &str, stream: Stream) -> Result<(), Problem> {
     let host = if address.starts_with(':') { "localhost" } else { "" };
-    let words = |error: h2::Error| error.to_string();
     let request = Request::post(format!("{scheme}://{host}{address}/grpc.health.v1.Health/Check"))
         .header("content-type", "application/grpc")
         .header("te", "trailers")
         .header("user-agent", super::USER_AGENT)
         .body(())
-        .map_err(|error| error.to_string())?;
-    let (sender, connection) = client::handshake(stream).await.map_err(words)?;
+        .map_err(|error| Problem::service(error.to_string()))?;
+    let (sender, connection) = client::handshake(stream).await?;
     let talk = async {
-        let mut sender = sender.ready().await.map_err(words)?;
-        let (response, mut body) = sender.send_request(request, false).map_err(words)?;
-        body.send_data(message(service), true).map_err(words)?;
-        let response = response.await.map_err(words)?;
+        let mut sender = sender.ready().await?;
+        let (response, mut body) = sender.send_request(request, false)?;
+        body.send_data(message(service), true)?;
+        let response = response.await?;
         if !response.status().is_success() {
-            return Err(format!(
-                "the server responded with {}, so it is not a gRPC server",
-                response.status()
-            ));
+            let reason =
+                format!("the server responded with {}, so it is not a gRPC server", response.status());
+            return Err(Problem::Service(reason));
         }
         check_status(response.headers())?;
         let mut body = response.into_body();
         let mut answer = BytesMut::new();
         while let Some(bytes) = body.data().await {
-            let bytes = bytes.map_err(words)?;
+            let bytes = bytes?;
             // The server may only send more once this capacity is released.
-            body.flow_control().release_capacity(bytes.len()).map_err(words)?;
+            body.flow_control().release_capacity(bytes.len())?;
             if answer.len() + bytes.len() > ANSWER_BYTES_MAX {
-                return Err("the response is too long to be a gRPC health response".to_owned());
+                return Err(Problem::service("the response is too long to be a gRPC health response"));
             }
             answer.extend_from_slice(&bytes);
         }
-        if let Some(trailers) = body.trailers().await.map_err(words)? {
+        if let Some(trailers) = body.trailers().await? {
             check_status(&trailers)?;
         }
         match status(&answer) {
             Some(SERVING) => Ok(()),
-            Some(0) => Err("the service reported status UNKNOWN".to_owned()),
-            Some(2) => Err("the service reported status NOT_SERVING".to_owned()),
-            Some(3) => Err("the service reported status SERVICE_UNKNOWN".to_owned()),
-            _ => Err("the response is malformed".to_owned()),
+            Some(0) => Err(Problem::service("the service reported status UNKNOWN")),
+            Some(2) => Err(Problem::service("the service reported status NOT_SERVING")),
+            Some(3) => Err(Problem::service("the service reported status SERVICE_UNKNOWN")),
+            _ => Err(Problem::service("the response is malformed")),
         }
     };
     http2::drive(connection, talk).await
 }
 
 /// gRPC reports errors in a header or a trailer.
-fn check_status(headers: &HeaderMap) -> Result<(), String> {
+fn check_status(headers: &HeaderMap) -> Result<(), Problem> {
     let text = |name: &str| headers.get(name).map(|value| String::from_utf8_lossy(value.as_bytes()));
     match text("grpc-status") {
         Some(code) if code != "0" => {
             let why = text("grpc-message").unwrap_or_default();
             let hint = if code == "12" { " (the server has no health service)" } else { "" };
-            Err(format!("rpc error: code = {code} desc = {why}{hint}"))
+            Err(Problem::service(format!("rpc error: code = {code} desc = {why}{hint}")))
         }
         _ => Ok(()),
     }

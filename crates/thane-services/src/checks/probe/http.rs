@@ -47,7 +47,7 @@ pub(super) async fn run(
     let url = redacted(call.url);
     let failed =
         |url: &str, problem: Problem| problem.map(|reason| format!("{} {url}: {reason}", title_case(method)));
-    let mut request = Request::new(call, method).map_err(|reason| failed(&url, Problem::Service(reason)))?;
+    let mut request = Request::new(call, method).map_err(|problem| failed(&url, problem))?;
     let response = follow(&mut request, call.follows_redirects, tls, deadline).await;
     let Response { status, reason, body, .. } =
         response.map_err(|problem| failed(&request.url.to_string(), problem))?;
@@ -71,7 +71,7 @@ async fn follow(
         if !follows_redirects || !matches!(response.status, 301..=303 | 307 | 308) {
             return Ok(response);
         }
-        request.redirect(&response).map_err(Problem::Service)?;
+        request.redirect(&response)?;
     }
     Err(Problem::Service(format!("stopped after {REDIRECTS_MAX} redirects")))
 }
@@ -90,15 +90,16 @@ struct Request<'a> {
 }
 
 impl<'a> Request<'a> {
-    fn new(call: &Call<'a>, method: &str) -> Result<Self, String> {
+    fn new(call: &Call<'a>, method: &str) -> Result<Self, Problem> {
         let url = Url::parse(call.url)?;
-        let method = method.parse().map_err(|_invalid| format!("net/http: invalid method {method:?}"))?;
+        let invalid = |_malformed| Problem::service(format!("net/http: invalid method {method:?}"));
+        let method = method.parse().map_err(invalid)?;
         let mut request =
             Self { url, method, host: None, headers: Vec::new(), referer: None, body: call.body };
         for (name, values) in call.header {
             for value in values.iter().map(|value| value.trim()) {
                 if HeaderName::try_from(name).is_err() || HeaderValue::try_from(value).is_err() {
-                    return Err(format!("net/http: invalid header field {name:?}"));
+                    return Err(Problem::service(format!("net/http: invalid header field {name:?}")));
                 }
                 if name.eq_ignore_ascii_case("Host") {
                     request.host = request.host.or((!value.is_empty()).then_some(value));
@@ -140,13 +141,12 @@ impl<'a> Request<'a> {
     }
 
     /// Updates this request to follow a redirect. (Go: `client.go`, `Client.do`.)
-    fn redirect(&mut self, response: &Response) -> Result<(), String> {
+    fn redirect(&mut self, response: &Response) -> Result<(), Problem> {
         let Response { status, location, .. } = response;
-        let location =
-            location.as_deref().ok_or_else(|| format!("{status} response missing Location header"))?;
-        let next = self.url.join(location);
-        let next =
-            next.map_err(|reason| format!("failed to parse Location header {location:?}: {reason}"))?;
+        let missing = || Problem::service(format!("{status} response missing Location header"));
+        let location = location.as_deref().ok_or_else(missing)?;
+        let unparsable = |reason| format!("failed to parse Location header {location:?}: {reason}");
+        let next = self.url.join(location).map_err(|problem| problem.map(unparsable))?;
         if url::is_absolute(location) {
             self.host = None;
         }

@@ -41,7 +41,7 @@ pub(super) async fn udp(address: &str, deadline: Instant) -> Result<String, Prob
             Ok(Ok(())) | Err(_) => return Ok(format!("UDP connect {address}: Success")),
         }
     }
-    Err(Problem::most_telling(problems))
+    Err(Problem::most_relevant(problems))
 }
 
 async fn exchange(peer: SocketAddr) -> io::Result<()> {

@@ -450,9 +450,9 @@ fn a_refused_connection_outweighs_an_address_family_that_is_missing() {
     let problem = |errno: rustix::io::Errno| Problem::of_io("dial", &errno.into());
     let (refused, no_ipv6) =
         (problem(rustix::io::Errno::CONNREFUSED), problem(rustix::io::Errno::ADDRNOTAVAIL));
-    assert!(matches!(Problem::most_telling(vec![no_ipv6.clone()]), Problem::Agent(_)));
+    assert!(matches!(Problem::most_relevant(vec![no_ipv6.clone()]), Problem::Agent(_)));
     for problems in [vec![refused.clone(), no_ipv6.clone()], vec![no_ipv6, refused]] {
-        assert_eq!(Problem::most_telling(problems), Problem::Service("dial: connection refused".to_owned()));
+        assert_eq!(Problem::most_relevant(problems), Problem::Service("dial: connection refused".to_owned()));
     }
 }
 

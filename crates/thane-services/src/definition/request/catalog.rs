@@ -9,7 +9,7 @@ use thane::services::{Check, Service};
 
 use super::{RequestError, read};
 use crate::definition::check::health;
-use crate::definition::decoder::{Decoder, Field, field, ignored, underscored};
+use crate::definition::decoder::{Decoder, Field, field, ignored, stores, underscored};
 use crate::definition::duration;
 use crate::definition::service::{self, only_default};
 use crate::document::{Tree, Value};
@@ -158,21 +158,13 @@ fn is_uuid(id: &str) -> bool {
 }
 
 const CHANGE: &[Field<CatalogChange>] = &[
-    field("datacenter", "Datacenter", |change, tree, from| from.text(tree, &mut change.datacenter)),
-    field("id", "ID", |change, tree, from| from.id(tree, &mut change.registration.node.id)),
-    field("node", "Node", |change, tree, from| from.id(tree, &mut change.registration.node.name)),
-    field("address", "Address", |change, tree, from| {
-        from.address(tree, &mut change.registration.node.address);
-    }),
-    field("tagged_addresses", "TaggedAddresses", |change, tree, from| {
-        from.map(tree, &mut change.registration.node.tagged_addresses, Decoder::address);
-    }),
-    field("node_meta", "NodeMeta", |change, tree, from| {
-        from.map(tree, &mut change.registration.node.meta, Decoder::text);
-    }),
-    field("locality", "Locality", |change, tree, from| {
-        from.map(tree, &mut change.registration.node.locality, Decoder::text);
-    }),
+    field("datacenter", "Datacenter", stores!(text => datacenter)),
+    field("id", "ID", stores!(id => registration.node.id)),
+    field("node", "Node", stores!(id => registration.node.name)),
+    field("address", "Address", stores!(address => registration.node.address)),
+    field("tagged_addresses", "TaggedAddresses", stores!(map(address) => registration.node.tagged_addresses)),
+    field("node_meta", "NodeMeta", stores!(map(text) => registration.node.meta)),
+    field("locality", "Locality", stores!(map(text) => registration.node.locality)),
     field("service", "Service", |change, tree, from| {
         change.registration.service = Some(service::read_entry(from, tree));
     }),
@@ -182,11 +174,9 @@ const CHANGE: &[Field<CatalogChange>] = &[
     field("checks", "Checks", |change, tree, from| {
         from.several(tree, |from, tree| change.registration.checks.push(read_check(from, tree)));
     }),
-    underscored(field("service_id", "ServiceID", |change, tree, from| from.id(tree, &mut change.service_id))),
-    field("check_id", "CheckID", |change, tree, from| from.id(tree, &mut change.check_id)),
-    field("skip_node_update", "SkipNodeUpdate", |change, tree, from| {
-        from.bool(tree, &mut change.registration.keeps_node);
-    }),
+    underscored(field("service_id", "ServiceID", stores!(id => service_id))),
+    field("check_id", "CheckID", stores!(id => check_id)),
+    field("skip_node_update", "SkipNodeUpdate", stores!(bool => registration.keeps_node)),
     ignored("peer_name", "PeerName"),
     ignored("write_request", "WriteRequest"),
     ignored("token", "Token"),
@@ -196,10 +186,10 @@ const CHANGE: &[Field<CatalogChange>] = &[
 
 /// The keys of a check. Clients often send back what they have read, which repeats fields of the node and the service.
 const CHECK: &[Field<external::ExternalCheck>] = &[
-    field("check_id", "CheckID", |read, tree, from| from.id(tree, &mut read.check.id)),
-    field("name", "Name", |read, tree, from| from.id(tree, &mut read.check.name)),
-    field("notes", "Notes", |read, tree, from| from.text(tree, &mut read.check.notes)),
-    field("output", "Output", |read, tree, from| from.text(tree, &mut read.check.output)),
+    field("check_id", "CheckID", stores!(id => check.id)),
+    field("name", "Name", stores!(id => check.name)),
+    field("notes", "Notes", stores!(text => check.notes)),
+    field("output", "Output", stores!(text => check.output)),
     field("status", "Status", |read, tree, from| health(tree, from, &mut read.check.health)),
     field("type", "Type", |read, tree, from| {
         // An empty type must not replace the type derived from the definition.
@@ -207,7 +197,7 @@ const CHECK: &[Field<external::ExternalCheck>] = &[
             from.text(tree, &mut read.check.kind);
         }
     }),
-    underscored(field("service_id", "ServiceID", |read, tree, from| from.id(tree, &mut read.service_id))),
+    underscored(field("service_id", "ServiceID", stores!(id => service_id))),
     field("definition", "Definition", |read, tree, from| {
         let definition = read_definition(from, tree);
         if read.check.kind.is_empty() {

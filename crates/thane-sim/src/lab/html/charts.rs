@@ -10,6 +10,8 @@ use crate::lab::study::Study;
 const POINTS_MAX: usize = 240;
 /// Maximum number of faults shaded on a chart.
 const MARKS_MAX: usize = 60;
+/// Maximum number of intervals in a chart of counts or rates. Wide intervals make the counts large enough to compare.
+const BINS_MAX: usize = 60;
 
 /// A chart.
 #[derive(Debug, Serialize)]
@@ -212,8 +214,10 @@ fn views(studies: &[(&str, &Study)]) -> Chart {
         "The number of members that list an absent member or omit a running one.",
         Axis { label: "members", unit: "count", max: None },
         |report| {
-            let curve: Vec<[f64; 2]> =
-                binned(&report.samples).iter().map(|sample| [sample.at, sample.differing as f64]).collect();
+            let curve: Vec<[f64; 2]> = Sample::merged(&report.samples, POINTS_MAX)
+                .iter()
+                .map(|sample| [sample.at, sample.differing as f64])
+                .collect();
             vec![("members with an incorrect list", "step", curve)]
         },
     )
@@ -228,7 +232,7 @@ fn alarms(studies: &[(&str, &Study)]) -> Chart {
          was declared failed.",
         Axis { label: "number", unit: "count", max: None },
         |report| {
-            let bins = coarse(&report.samples);
+            let bins = Sample::merged(&report.samples, BINS_MAX);
             let curve = |of: fn(&Sample) -> u64| bins.iter().map(|bin| [bin.at, of(bin) as f64]).collect();
             vec![
                 ("suspicions", "bars", curve(|bin| bin.suspicions)),
@@ -250,7 +254,7 @@ fn traffic(studies: &[(&str, &Study)]) -> Chart {
         "Average bytes per second sent by a member, excluding UDP, TCP and IP headers.",
         Axis { label: "per member per second", unit: "bytes", max: None },
         |report| {
-            let bins = coarse(&report.samples);
+            let bins = Sample::merged(&report.samples, BINS_MAX);
             let mut before = 0.0;
             let mut spans: Vec<f64> = Vec::new();
             for bin in &bins {
@@ -270,26 +274,6 @@ fn traffic(studies: &[(&str, &Study)]) -> Chart {
     )
 }
 
-/// Merges samples until there are no more than can be displayed.
-fn binned(samples: &[Sample]) -> Vec<Sample> {
-    merged(samples, POINTS_MAX)
-}
-
-/// Merges samples into wider bins, so that per-interval counts are large enough to compare.
-fn coarse(samples: &[Sample]) -> Vec<Sample> {
-    merged(samples, 60)
-}
-
-fn merged(samples: &[Sample], most: usize) -> Vec<Sample> {
-    let step = samples.len().div_ceil(most).max(1);
-    let bins = samples.chunks(step).map(|chunk| {
-        let mut bin = chunk[0];
-        chunk[1..].iter().for_each(|next| bin.absorb(next));
-        bin
-    });
-    bins.collect()
-}
-
 #[cfg(test)]
 mod tests {
     use super::*;
@@ -304,7 +288,7 @@ mod tests {
                 ..Sample::default()
             })
             .collect();
-        let bins = coarse(&samples);
+        let bins = Sample::merged(&samples, BINS_MAX);
         assert!(bins.len() <= 60, "{}", bins.len());
         assert_eq!(bins.iter().map(|bin| bin.packets).sum::<u64>(), 1000);
         assert_eq!(bins.last().map(|bin| bin.at), Some(1000.0));

@@ -1,7 +1,9 @@
 //! The page that compares gossip stop rules.
 
+use std::fmt::Write;
+
 use super::charts::{Axis, Chart, Series};
-use super::{Drawings, places, plain, push, whole};
+use super::{Drawings, places, plain, whole};
 use crate::rumour::{Compared, Costs};
 
 /// Renders the page for a comparison of rules. `command` is the command that reproduces it.
@@ -9,18 +11,17 @@ pub fn rules_page(compared: &Compared, command: &str) -> String {
     const TITLE: &str = "Comparison of gossip stop rules";
     let mut body: String = String::new();
     let Compared { nodes, bytes, runs, .. } = compared;
-    push(&mut body, &format!("<header>\n<p class=\"brand\">thane sim</p>\n<h1>{TITLE}</h1>"));
+    _ = writeln!(body, "<header>\n<p class=\"brand\">thane sim</p>\n<h1>{TITLE}</h1>");
     let loss: f64 = compared.lost_percent();
-    push(
-        &mut body,
-        &format!(
-            "<p class=\"setup\"><b>{nodes} nodes</b>, {loss} % of packets lost, a message of {bytes} bytes<br>\
+    _ = writeln!(
+        body,
+        "<p class=\"setup\"><b>{nodes} nodes</b>, {loss} % of packets lost, a message of {bytes} bytes<br>\
              <span>{runs} runs of each rule</span></p>"
-        ),
     );
-    push(
-        &mut body,
-        &format!("<p class=\"command\">To run it again: <code>{}</code></p>\n</header>", plain(command)),
+    _ = writeln!(
+        body,
+        "<p class=\"command\">To run it again: <code>{}</code></p>\n</header>",
+        plain(command)
     );
     table(&mut body, compared);
     let drawings: Drawings = Drawings { charts: vec![chart(compared)], lanes: Vec::new() };
@@ -29,20 +30,20 @@ pub fn rules_page(compared: &Compared, command: &str) -> String {
 }
 
 fn table(page: &mut String, compared: &Compared) {
-    push(page, "<section>\n<div class=\"wide\"><table>");
+    _ = writeln!(page, "<section>\n<div class=\"wide\"><table>");
     let [first, others @ ..] = Compared::COLUMNS;
     let heads: String = others.map(|head: &str| format!("<th class=\"n\">{head}</th>")).concat();
-    push(page, &format!("<tr><th>{first}</th>{heads}</tr>"));
+    _ = writeln!(page, "<tr><th>{first}</th>{heads}</tr>");
     for costs in &compared.rules {
         let [rule, others @ ..] = costs.cells();
         let cells: String = others.map(|cell: String| format!("<td class=\"n\">{cell}</td>")).concat();
-        push(page, &format!("<tr><td>{rule}</td>{cells}</tr>"));
+        _ = writeln!(page, "<tr><td>{rule}</td>{cells}</tr>");
     }
-    push(page, "</table></div>\n<ul>");
+    _ = writeln!(page, "</table></div>\n<ul>");
     for note in Compared::NOTES {
-        push(page, &format!("<li>{}</li>", plain(note)));
+        _ = writeln!(page, "<li>{}</li>", plain(note));
     }
-    push(page, "</ul>\n</section>");
+    _ = writeln!(page, "</ul>\n</section>");
 }
 
 fn chart(compared: &Compared) -> Chart {

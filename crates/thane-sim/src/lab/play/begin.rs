@@ -225,7 +225,7 @@ impl<'a> Play<'a> {
             self.liars.push(host);
             hosts.push(host);
         }
-        self.mend_later(number, hosts, None);
+        self.repair_later(number, hosts, None);
     }
 
     /// Starts a fault on the links to and from these hosts.
@@ -255,7 +255,7 @@ impl<'a> Play<'a> {
             self.meter().seats[host.index()].impairments += 1;
         }
         let link = self.world.begin_fault(link);
-        self.mend_later(number, impaired, Some(link));
+        self.repair_later(number, impaired, Some(link));
     }
 
     /// Starts a fault on these machines.
@@ -276,14 +276,14 @@ impl<'a> Play<'a> {
         for host in &impaired {
             self.meter().seats[host.index()].impairments += 1;
         }
-        self.mend_later(number, impaired, None);
+        self.repair_later(number, impaired, None);
     }
 
-    fn mend_later(&mut self, number: usize, hosts: Vec<HostId>, link: Option<FaultId>) {
+    fn repair_later(&mut self, number: usize, hosts: Vec<HostId>, link: Option<FaultId>) {
         match self.setup.faults[number].lasting {
             Some(lasting) => {
                 let at = self.world.now() + lasting;
-                self.plan(at, Step::Mend { fault: number, hosts, link });
+                self.plan(at, Step::Repair { fault: number, hosts, link });
             }
             None => self.for_good = true,
         }

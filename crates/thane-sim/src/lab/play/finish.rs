@@ -159,7 +159,7 @@ impl Play<'_> {
 
 fn crashes(meter: &mut Meter, zero: Time) -> Vec<Crash> {
     let records = std::mem::take(&mut meter.crashes);
-    let told = records.into_iter().map(|record| {
+    let entries = records.into_iter().map(|record| {
         let CrashRecord { member, at, silent, suspected, mut delays, unaware } = record;
         delays.sort_by(f32::total_cmp);
         let unaware = unaware.unwrap_or_else(|| meter.listed(member));
@@ -180,7 +180,7 @@ fn crashes(meter: &mut Meter, zero: Time) -> Vec<Crash> {
             delays,
         }
     });
-    told.collect()
+    entries.collect()
 }
 
 fn spread(at: f64, members: usize, delays: Vec<f32>) -> Spread {

@@ -6,6 +6,7 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use thane_config::suggest::edit_distance;
+use thane_core::Error;
 
 use super::number::{is_name, is_time};
 use super::table::Table;
@@ -30,11 +31,11 @@ pub(super) struct Shape {
 
 impl Shape {
     /// Detects the layout of a table, which may have names and may be preceded by titles.
-    pub(super) fn of(table: &Table<'_>) -> Result<Self, String> {
+    pub(super) fn of(table: &Table<'_>) -> Result<Self, Error> {
         let mut titles = 0;
         let mut found = Self::below(table, 0);
         while found.is_err() && is_title(table, titles) {
-            says_other_unit(table, titles)?;
+            check_unit(table, titles)?;
             titles += 1;
             match Self::below(table, titles) {
                 // Without a header, the first data row could be mistaken for a title.
@@ -49,10 +50,10 @@ impl Shape {
     }
 
     /// Detects the layout of the rows from `top` onward, and whether the first of them is a header.
-    fn below(table: &Table<'_>, top: usize) -> Result<(Self, bool), String> {
+    fn below(table: &Table<'_>, top: usize) -> Result<(Self, bool), Error> {
         let (rows, width) = (table.rows.len() - top, table.width);
         if rows < 2 || width < 2 {
-            return Err(too_few(rows.min(width)));
+            return Err(wrong_size(rows.min(width)));
         }
         let corner = table.rows[top].cell(0);
         let heading: Vec<&str> = (1..width).map(|column| table.rows[top].cell(column)).collect();
@@ -105,7 +106,7 @@ fn is_title(table: &Table<'_>, row: usize) -> bool {
 }
 
 /// Rejects a table whose title mentions a unit other than milliseconds.
-fn says_other_unit(table: &Table<'_>, row: usize) -> Result<(), String> {
+fn check_unit(table: &Table<'_>, row: usize) -> Result<(), Error> {
     const OTHERS: [&str; 6] = ["seconds", "second", "sec", "microseconds", "\u{b5}s", "minutes"];
     let title = table.rows[row].filled().collect::<Vec<_>>().join(" ").to_lowercase();
     let mut words = title.split(|letter: char| !letter.is_alphabetic());
@@ -114,10 +115,10 @@ fn says_other_unit(table: &Table<'_>, row: usize) -> Result<(), String> {
     }
     match words.find(|word| OTHERS.contains(word)) {
         None => Ok(()),
-        Some(unit) => Err(format!(
+        Some(unit) => Err(Error::invalid(format!(
             "line {}: the title mentions {unit}; times must be in milliseconds or have a unit, such as 0.25s",
             table.line(row)
-        )),
+        ))),
     }
 }
 
@@ -136,7 +137,7 @@ fn is_count(cells: &[&str]) -> bool {
 }
 
 /// Whether the first row and the first column are numeric place names.
-fn are_numbered(table: &Table<'_>, top: usize, heading: &[&str], names: &[&str]) -> Result<bool, String> {
+fn are_numbered(table: &Table<'_>, top: usize, heading: &[&str], names: &[&str]) -> Result<bool, Error> {
     let corner = table.rows[top].cell(0);
     if is_name(corner) {
         // Numeric names are integers, whereas times rarely all are. One typo must not turn a row of times into a
@@ -148,10 +149,10 @@ fn are_numbered(table: &Table<'_>, top: usize, heading: &[&str], names: &[&str])
         return match is_mark(table, top) {
             true => Ok(false),
             false if are_whole && !corner.contains(char::is_numeric) => Ok(true),
-            false => Err(format!(
+            false => Err(Error::invalid(format!(
                 "{}: {corner:?} is neither a time nor the header of a column of names",
                 table.place(top, 0)
-            )),
+            ))),
         };
     }
     if !table.is_missing(top, 0) || heading != names {
@@ -170,16 +171,16 @@ fn are_numbered(table: &Table<'_>, top: usize, heading: &[&str], names: &[&str])
         return Ok(true);
     }
     let line = table.line(top);
-    Err(format!(
+    Err(Error::invalid(format!(
         "line {line} could be times or location names; put 0 in its first cell for times, or a word for names"
-    ))
+    )))
 }
 
 /// Matches columns to rows by name, in any order.
-fn by_name(table: &Table<'_>, top: usize, heading: &[&str], names: &[&str]) -> Result<Shape, String> {
+fn by_name(table: &Table<'_>, top: usize, heading: &[&str], names: &[&str]) -> Result<Shape, Error> {
     let first_row = top + 1;
     if names.len() < 2 {
-        return Err(too_few(names.len()));
+        return Err(wrong_size(names.len()));
     }
     if heading == names {
         let columns = (1..=names.len()).map(Some).collect();
@@ -192,23 +193,26 @@ fn by_name(table: &Table<'_>, top: usize, heading: &[&str], names: &[&str]) -> R
     let mut places: BTreeMap<String, usize> = BTreeMap::new();
     for (index, name) in heading.iter().enumerate().filter(|(_, name)| !name.is_empty()) {
         if places.insert(key(name), index + 1).is_some() {
-            return Err(format!("{}: {name:?} appears twice", table.place(top, index + 1)));
+            return Err(Error::invalid(format!("{}: {name:?} appears twice", table.place(top, index + 1))));
         }
     }
     let mut rows: BTreeMap<String, usize> = BTreeMap::new();
     for (index, name) in names.iter().enumerate() {
         if rows.insert(key(name), index).is_some() {
-            return Err(format!("{}: {name:?} appears twice", table.place(first_row + index, 0)));
+            return Err(Error::invalid(format!(
+                "{}: {name:?} appears twice",
+                table.place(first_row + index, 0)
+            )));
         }
     }
     let columns: Vec<Option<usize>> = names.iter().map(|name| places.get(&key(name)).copied()).collect();
     if columns.iter().flatten().count() < 2 {
-        return Err(format!(
+        return Err(Error::invalid(format!(
             "the column names in the first line do not match the row names; both must name the locations (line \
              {} begins with {:?})",
             table.line(first_row),
             names[0]
-        ));
+        )));
     }
     // Ignore columns that contain only comments.
     let has_times =
@@ -224,9 +228,9 @@ fn by_name(table: &Table<'_>, top: usize, heading: &[&str], names: &[&str]) -> R
     for (index, name) in &strangers {
         if let Some((_, near)) = lost.iter().find(|(_, lost)| is_slip(name, lost)) {
             let place = table.place(first_row + index, 0);
-            return Err(format!(
+            return Err(Error::invalid(format!(
                 "{place}: there is no column {name:?}, but there is {near:?}; spell both the same, including accents"
-            ));
+            )));
         }
     }
     // An occasional place may be measured in only one direction. If many places are, the row and column names do not
@@ -234,7 +238,9 @@ fn by_name(table: &Table<'_>, top: usize, heading: &[&str], names: &[&str]) -> R
     let bearable = lost.len().min(names.len() / STRANGERS_ONE_IN);
     if let Some((index, name)) = strangers.get(bearable) {
         let place = table.place(first_row + index, 0);
-        return Err(format!("{place}: there is no column {name:?}; each location needs a row and a column"));
+        return Err(Error::invalid(format!(
+            "{place}: there is no column {name:?}; each location needs a row and a column"
+        )));
     }
     // Columns without a row are ignored, unless they suggest that the file's last rows were cut off.
     let last = columns.iter().flatten().max().copied().unwrap_or(0);
@@ -243,10 +249,10 @@ fn by_name(table: &Table<'_>, top: usize, heading: &[&str], names: &[&str]) -> R
         && columns.is_sorted()
     {
         let line = table.line(table.rows.len() - 1);
-        return Err(format!(
+        return Err(Error::invalid(format!(
             "the file ends after line {line}, and {name:?} has a column but no row; a matrix must have as many \
              rows as columns"
-        ));
+        )));
     }
     Ok(Shape { first_row, columns, is_named: true })
 }
@@ -263,14 +269,14 @@ fn is_slip(one: &str, other: &str) -> bool {
     one == other || (!has_digits && one.chars().count() > 4 && edit_distance(&one, &other) < 2)
 }
 
-fn too_few(places: usize) -> String {
-    format!("a matrix must have 2 to {} rows, but this one has {places}", super::PLACES_MAX)
+pub(super) fn wrong_size(places: usize) -> Error {
+    Error::invalid(format!("a matrix must have 2 to {} rows, but this one has {places}", super::PLACES_MAX))
 }
 
-fn not_square(table: &Table<'_>, rows: usize, columns: usize) -> String {
+fn not_square(table: &Table<'_>, rows: usize, columns: usize) -> Error {
     let line = table.line(table.rows.len() - 1);
-    format!(
+    Error::invalid(format!(
         "a matrix must have as many rows as columns, but this one has {rows} rows and {columns} columns of \
          times; the last row is line {line}"
-    )
+    ))
 }

@@ -147,8 +147,10 @@ impl Collected {
         quantile(&self.all(|outcome| &outcome.first), share)
     }
 
-    fn full(&self, share: f64) -> Option<f64> {
-        quantile(&self.all(|outcome| &outcome.full), share)
+    /// The median, p99 and p99.9 of the time to the first detection, and then of the time until every healthy member knows.
+    fn latencies(&self) -> impl Iterator<Item = Option<f64>> {
+        let times = [self.all(|outcome| &outcome.first), self.all(|outcome| &outcome.full)];
+        times.into_iter().flat_map(|times| [0.5, 0.99, 0.999].map(|share| quantile(&times, share)))
     }
 
     /// A quantile of [`Outcome::back`] over all runs, in seconds.
@@ -331,17 +333,11 @@ fn by_members_table(collected: &[Collected], runs: &str) -> PaperTable {
 }
 
 fn latency_table(collected: &[Collected], runs: usize) -> PaperTable {
-    const SHARES: [f64; 3] = [0.5, 0.99, 0.999];
     let cells = |results: &Collected, paper: Option<&figures::Published>| {
-        let first = SHARES
-            .iter()
-            .enumerate()
-            .map(|(at, share)| Cell { ours: results.first(*share), paper: paper.map(|row| row.first[at]) });
-        let full = SHARES
-            .iter()
-            .enumerate()
-            .map(|(at, share)| Cell { ours: results.full(*share), paper: paper.map(|row| row.full[at]) });
-        first.chain(full).chain([Cell::ours(results.back(0.5)), Cell::ours(results.back(0.99))]).collect()
+        let paper = paper.map(|row| [row.first, row.full].concat());
+        let latencies = results.latencies().enumerate();
+        let cells = latencies.map(|(at, ours)| Cell { ours, paper: paper.as_ref().map(|row| row[at]) });
+        cells.chain([Cell::ours(results.back(0.5)), Cell::ours(results.back(0.99))]).collect()
     };
     let found = collected[0].all(|outcome| &outcome.first).len();
     PaperTable {
@@ -414,17 +410,8 @@ fn tuning_tables(grid: &Grid, options: &Options, progress: &Progress<'_>) -> Vec
     let collected = collect(&rules, grid, options, progress);
     let (swim, others) = (&collected[0], collected.iter().zip(&rules).skip(1));
     let values = |results: &Collected| {
-        let latencies = [
-            results.first(0.5),
-            results.first(0.99),
-            results.first(0.999),
-            results.full(0.5),
-            results.full(0.99),
-            results.full(0.999),
-        ];
-        let mut values = latencies.to_vec();
-        values.extend([Some(results.false_positives(None)), Some(results.false_positives_healthy(None))]);
-        values
+        let false_positives = [results.false_positives(None), results.false_positives_healthy(None)];
+        results.latencies().chain(false_positives.map(Some)).collect::<Vec<_>>()
     };
     let of_swim = values(swim);
     let rows = others.enumerate().map(|(at, (results, rules))| {

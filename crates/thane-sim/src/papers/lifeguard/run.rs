@@ -5,6 +5,7 @@ use std::time::Duration;
 use thane_core::{Config, Detector, Event, Output, Time};
 
 use crate::network::{Latency, Quality};
+use crate::papers::number;
 use crate::rng::SimRng;
 use crate::world::{HostId, Observer, ProcessId, World};
 
@@ -81,15 +82,10 @@ struct Watch {
     failed: Vec<Vec<Option<Time>>>,
     first: Vec<Option<Time>>,
     /// For each anomalous member, which healthy members have ever raised a failure event about it.
-    told: Vec<Vec<bool>>,
+    has_detected: Vec<Vec<bool>>,
     full: Vec<Option<Time>>,
     /// When the last observer saw each member return.
     back: Vec<Option<Time>>,
-}
-
-/// Members are named by their numbers.
-fn number(name: &str) -> Option<usize> {
-    name.strip_prefix("m-")?.parse().ok()
 }
 
 impl Watch {
@@ -100,7 +96,7 @@ impl Watch {
             outcome: Outcome::default(),
             failed: vec![vec![None; members]; members],
             first: vec![None; members],
-            told: vec![vec![false; members]; members],
+            has_detected: vec![vec![false; members]; members],
             full: vec![None; members],
             back: vec![None; members],
         }
@@ -114,8 +110,9 @@ impl Watch {
             return;
         }
         self.first[member].get_or_insert(at);
-        self.told[member][observer] = true;
-        let everybody = (0..self.anomalous.len()).all(|host| self.anomalous[host] || self.told[member][host]);
+        self.has_detected[member][observer] = true;
+        let everybody =
+            (0..self.anomalous.len()).all(|host| self.anomalous[host] || self.has_detected[member][host]);
         if everybody {
             self.full[member].get_or_insert(at);
         }
@@ -133,6 +130,11 @@ impl Watch {
     fn everybody_back(&self) -> bool {
         self.failed.iter().flatten().all(Option::is_none)
     }
+
+    fn sent(&mut self, message: &[u8]) {
+        self.outcome.messages += 1;
+        self.outcome.bytes += message.len() as u64;
+    }
 }
 
 impl Observer for Watch {
@@ -142,14 +144,8 @@ impl Observer for Watch {
         }
         let observer = process.host.index();
         match output {
-            Output::Send { packet, .. } => {
-                self.outcome.messages += 1;
-                self.outcome.bytes += packet.len() as u64;
-            }
-            Output::Write { bytes, .. } => {
-                self.outcome.messages += 1;
-                self.outcome.bytes += bytes.len() as u64;
-            }
+            Output::Send { packet, .. } => self.sent(packet),
+            Output::Write { bytes, .. } => self.sent(bytes),
             Output::Event(Event::Failed(change)) => {
                 if let Some(member) = number(&change.member.name) {
                     self.failed(at, observer, member);
@@ -177,18 +173,13 @@ fn loopback() -> Quality {
 /// Runs one cell of a grid once.
 pub(super) fn run(rules: &Rules, fault: &Fault, seed: u64) -> Outcome {
     let mut world = World::observed(seed, loopback(), Watch::new(MEMBERS));
-    let hosts: Vec<HostId> = (0..MEMBERS)
-        .map(|number| {
-            let config = Config {
-                detector: rules.detector,
-                suspicion_mult: rules.alpha,
-                suspicion_max_timeout_mult: rules.beta,
-                compression: false,
-                ..Config::lan(format!("m-{number}"), world.next_addr())
-            };
-            world.add_host(config)
-        })
-        .collect();
+    let hosts = world.add_hosts(MEMBERS, |number, addr| Config {
+        detector: rules.detector,
+        suspicion_mult: rules.alpha,
+        suspicion_max_timeout_mult: rules.beta,
+        compression: false,
+        ..Config::lan(format!("m-{number}"), addr)
+    });
     for host in &hosts {
         world.start(*host);
         world.run_for(STARTED_WITHIN / MEMBERS as u32);

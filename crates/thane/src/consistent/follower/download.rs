@@ -4,6 +4,7 @@ use std::fmt;
 
 use thane_core::consistent::{ConsistentStore, limits};
 
+use crate::Error;
 use crate::topics::authority::{Assurance, Question};
 
 /// Maximum size of a snapshot. A full store is smaller.
@@ -32,23 +33,26 @@ impl Download {
         (revision, offset, size): (u64, u64, u64),
         part: &[u8],
         assurance: Option<&Assurance>,
-    ) -> Result<Progress, String> {
+    ) -> Result<Progress, Error> {
         if size > SNAPSHOT_BYTES_MAX {
-            return Err(format!("its snapshot has {size} bytes, and the maximum is {SNAPSHOT_BYTES_MAX}"));
+            return Err(Error::invalid(format!(
+                "its snapshot has {size} bytes, and the maximum is {SNAPSHOT_BYTES_MAX}"
+            )));
         }
         let mut download = match download {
             _ if offset == 0 => Self { revision, size, bytes: Vec::new(), is_assured: assurance.is_some() },
             Some(it) if (it.revision, it.bytes.len() as u64, it.size) == (revision, offset, size) => it,
-            _ => return Err("it sent a part of a different snapshot".to_owned()),
+            _ => return Err(Error::invalid("it sent a part of a different snapshot")),
         };
         if part.is_empty() {
-            return Err("it sent an empty part of a snapshot".to_owned());
+            return Err(Error::invalid("it sent an empty part of a snapshot"));
         }
         download.bytes.extend_from_slice(part);
         if (download.bytes.len() as u64) < size {
             return Ok(Progress::Partial(download));
         }
-        let store = ConsistentStore::decode(&download.bytes).map_err(|error| error.to_string())?;
+        let store =
+            ConsistentStore::decode(&download.bytes).map_err(|error| Error::invalid(error.to_string()))?;
         Ok(Progress::Complete { store, is_assured: download.is_assured })
     }
 

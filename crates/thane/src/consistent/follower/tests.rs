@@ -127,9 +127,9 @@ fn a_write_stops_waiting_for_a_revision_that_never_arrives() {
     let mut script = Script::loaded(3);
     script.follower.expect(5, script.now);
     script.respond(Lane::Poll, assured(&Answer::Commands(history(4)), 4));
-    script.after(PATIENCE / 2);
+    script.after(REPLICA_TIMEOUT / 2);
     assert_eq!(script.follower.abandoned_revision(), 0);
-    script.after(PATIENCE / 2);
+    script.after(REPLICA_TIMEOUT / 2);
     assert_eq!(script.follower.abandoned_revision(), 5);
 }
 

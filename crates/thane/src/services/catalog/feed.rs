@@ -1,13 +1,14 @@
 //! The catalog's subscription to the system store.
 
 use std::sync::atomic::{AtomicU64, Ordering};
-use std::sync::{Arc, Mutex, PoisonError};
+use std::sync::{Arc, Mutex};
 use std::task::{Context, Poll, Wake, Waker};
 
 use thane_core::kv::{Update, View, Watch};
 use tokio::sync::Notify;
 
 use crate::Time;
+use crate::sync::lock;
 
 /// Any thread may take the updates, but only the task that follows the node waits for them.
 #[derive(Debug, Default)]
@@ -37,7 +38,7 @@ impl Feed {
     pub(super) fn take(&self) -> (Vec<Update>, u64) {
         let (loads, mut updates) = (self.view.loads(), Vec::new());
         let waker = Waker::from(Arc::clone(&self.signal));
-        if let Some(watch) = &mut *self.watch.lock().unwrap_or_else(PoisonError::into_inner) {
+        if let Some(watch) = &mut *lock(&self.watch) {
             while let Poll::Ready(Some(update)) = watch.poll(&mut Context::from_waker(&waker)) {
                 updates.push(update);
             }

@@ -151,10 +151,8 @@ impl Index {
 
     /// Returns the node with this name. A member takes precedence over a machine without an agent.
     pub fn node(&self, name: &str) -> Option<&Arc<Node>> {
-        let name: Arc<str> = name.into();
-        let member = self.nodes.get(&(Arc::clone(&name), Arc::clone(&name)));
-        let others = || self.nodes.range((Arc::clone(&name), "".into())..).next();
-        member.or_else(|| others().filter(|((found, _), _)| *found == name).map(|(_, node)| node))
+        let member: Arc<str> = name.into();
+        self.nodes.get(&(Arc::clone(&member), member)).or_else(|| self.nodes_named(name).next())
     }
 
     /// All nodes with this name. There can be several if members announce external nodes themselves, as earlier releases do.
@@ -288,23 +286,19 @@ impl Index {
         if self.changed.len() < 2 * (self.names.len() + self.nodes.len()) + GONE_MAX {
             return;
         }
-        let (names, nodes) = (&self.names, &self.nodes);
-        let mut forgotten = self.forgotten;
-        self.changed.retain(|subject, at| {
+        let mut changed = std::mem::take(&mut self.changed);
+        changed.retain(|subject, at| {
             let is_there = match subject {
-                Subject::Service(name) => names.contains_key(name),
-                Subject::Node(name) => nodes
-                    .range((Arc::clone(name), "".into())..)
-                    .next()
-                    .is_some_and(|((node, _), _)| node == name),
+                Subject::Service(name) => self.names.contains_key(name),
+                Subject::Node(name) => self.nodes_named(name).next().is_some(),
                 Subject::Any | Subject::Names | Subject::Nodes | Subject::Checks => true,
             };
             if !is_there {
-                forgotten = forgotten.max(*at);
+                self.forgotten = self.forgotten.max(*at);
             }
             is_there
         });
-        self.forgotten = forgotten;
+        self.changed = changed;
     }
 
     fn member_changed(&mut self, member: &Member, touched: &mut Touched) {

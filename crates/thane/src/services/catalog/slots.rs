@@ -5,9 +5,11 @@
 //! the writer continues with a copy in the other slot, and new readers follow it there.
 
 use std::sync::atomic::{AtomicUsize, Ordering};
-use std::sync::{Mutex, MutexGuard, PoisonError, RwLock, RwLockReadGuard, RwLockWriteGuard, TryLockError};
+use std::sync::{Mutex, MutexGuard, RwLock, RwLockReadGuard, RwLockWriteGuard, TryLockError};
 use std::thread;
 use std::time::Duration;
+
+use crate::sync::{lock, read_lock};
 
 /// The pause between attempts to lock a slot.
 const RETRY_INTERVAL: Duration = Duration::from_micros(100);
@@ -36,7 +38,7 @@ impl<T: Clone + Default> Slots<T> {
     pub(super) fn read(&self) -> RwLockReadGuard<'_, T> {
         loop {
             let slot = self.current.load(Ordering::Acquire);
-            let value = self.copies[slot].read().unwrap_or_else(PoisonError::into_inner);
+            let value = read_lock(&self.copies[slot]);
             if self.current.load(Ordering::Acquire) == slot {
                 return value;
             }
@@ -44,7 +46,7 @@ impl<T: Clone + Default> Slots<T> {
     }
 
     pub(super) fn writer(&self) -> Writer<'_, T> {
-        Writer { of: self, _exclusive: self.writing.lock().unwrap_or_else(PoisonError::into_inner) }
+        Writer { of: self, _exclusive: lock(&self.writing) }
     }
 
     fn try_write(&self, slot: usize) -> Option<RwLockWriteGuard<'_, T>> {

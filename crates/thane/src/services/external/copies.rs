@@ -69,7 +69,7 @@ impl Holder {
     /// Returns the changes that bring this member's copies up to date, grouped by node.
     pub(super) fn review(&mut self, index: &Index, own: &str, peers: &Peers, now: Time) -> Vec<Changes> {
         let all_copies = index.external().copies();
-        let patience = TURN.saturating_mul(u32::try_from(peers.rank).unwrap_or(u32::MAX));
+        let delay = TURN.saturating_mul(u32::try_from(peers.rank).unwrap_or(u32::MAX));
         let was_vacant = std::mem::take(&mut self.vacant);
         self.is_waiting = false;
 
@@ -83,8 +83,8 @@ impl Holder {
             } else {
                 let since = was_vacant.get(&node.name).copied().unwrap_or(now);
                 self.vacant.insert(Arc::clone(&node.name), since);
-                self.is_waiting |= now.since(since) < patience;
-                now.since(since) >= patience
+                self.is_waiting |= now.since(since) < delay;
+                now.since(since) >= delay
             };
             if is_ours {
                 let abandoned =

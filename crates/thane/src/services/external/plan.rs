@@ -47,8 +47,8 @@ impl<'a> Plan<'a> {
             }
         }
         let present = records.get(&name, &Part::Node);
-        let kept = present.filter(|_| keeps_node);
-        if kept.is_none()
+        let unchanged = present.filter(|_| keeps_node);
+        if unchanged.is_none()
             && node.address.is_empty()
             && service.as_ref().is_none_or(|service| service.address.is_empty())
         {
@@ -78,10 +78,10 @@ impl<'a> Plan<'a> {
         parents.extend(repeated.filter_map(|id| records.get(&name, &item::parent(id)).cloned()));
         parents.extend(service.map(|service| self.stamped(Item::Service { node: name.clone(), service })));
 
-        if let Some(kept) = kept {
+        if let Some(unchanged) = unchanged {
             // Likewise, rewrite the node so that it continues to exist for its new parts.
             if !parents.is_empty() || !extended.is_empty() {
-                self.put_parent(kept.clone(), &checks);
+                self.put_parent(unchanged.clone(), &checks);
             }
         } else {
             // As in Consul, a known ID under a new name replaces the old node.

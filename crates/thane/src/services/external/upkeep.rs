@@ -112,7 +112,7 @@ impl ExternalServices {
 
     /// Returns the write number to wait on for the copies to be durable.
     async fn write_copies(&self, changes: Changes) -> Result<u64, WriteError> {
-        let view = &self.node().inner.directory.view;
+        let view = &self.services.directory().view;
         let own = |id, record| OwnRecord { id, record, private: Bytes::new() };
         let mut records = Vec::new();
         for (id, copy) in changes {

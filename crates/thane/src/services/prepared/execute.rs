@@ -3,7 +3,7 @@
 use std::collections::BTreeMap;
 use std::hash::{BuildHasher as _, RandomState};
 use std::net::IpAddr;
-use std::sync::{Mutex, PoisonError};
+use std::sync::Mutex;
 use std::time::Duration;
 
 use tokio::task::JoinSet;
@@ -14,6 +14,7 @@ use super::{PreparedQueries, PreparedQuery, ServiceQuery};
 use crate::Error;
 use crate::services::external::ExternalNode;
 use crate::services::{Index, Instance};
+use crate::sync::lock;
 
 /// The options of one execution.
 #[derive(Debug, Clone, PartialEq, Eq)]
@@ -113,7 +114,7 @@ impl PreparedQueries {
         is_visible: impl Fn(&Instance) -> bool + Sync,
     ) -> Result<Outcome, Error> {
         let result = self.search(&query.definition.service, options, is_visible).await;
-        let mut tally = self.shared().tally.lock().unwrap_or_else(PoisonError::into_inner);
+        let mut tally = lock(&self.shared().tally);
         match &result {
             Ok(outcome) if outcome.matches.is_empty() => tally.empty += 1,
             Ok(Outcome { cell: None, .. }) => tally.local += 1,
@@ -125,7 +126,7 @@ impl PreparedQueries {
 
     /// Returns the numbers of executions since this member started.
     pub fn counters(&self) -> Counters {
-        *self.shared().tally.lock().unwrap_or_else(PoisonError::into_inner)
+        *lock(&self.shared().tally)
     }
 
     async fn search(
@@ -179,18 +180,18 @@ impl PreparedQueries {
     async fn fail_over(
         &self,
         query: &ServiceQuery,
-        patience: Duration,
+        timeout: Duration,
         is_visible: &(impl Fn(&Instance) -> bool + Sync),
     ) -> Result<Outcome, Error> {
         let started = Instant::now();
-        let mut cells = self.failover_order(&query.failover, patience).await?;
-        let (mut search, mut lookups) = (Search::new(cells.len(), patience), JoinSet::new());
+        let mut cells = self.failover_order(&query.failover, timeout).await?;
+        let (mut search, mut lookups) = (Search::new(cells.len(), timeout), JoinSet::new());
         let mut responses: BTreeMap<usize, Result<Vec<Match>, Error>> = BTreeMap::new();
         loop {
             match search.next(started.elapsed()) {
                 Step::Query(position) => {
                     let (queries, cell, query) = (self.clone(), cells[position].clone(), query.clone());
-                    let lookup = async move { (position, queries.select_in(&cell, &query, patience).await) };
+                    let lookup = async move { (position, queries.select_in(&cell, &query, timeout).await) };
                     lookups.spawn_on(lookup, &self.node.inner.runtime);
                 }
                 Step::Wait(until) => {

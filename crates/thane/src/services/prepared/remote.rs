@@ -155,16 +155,16 @@ impl PreparedQueries {
         &self,
         cell: &str,
         query: &ServiceQuery,
-        patience: Duration,
+        timeout: Duration,
     ) -> Result<Vec<Match>, Error> {
         let cells = self.node.cells();
-        let result = cells.call_repeatable(cell, service::INSTANCES, wire::encode(query), patience).await;
+        let result = cells.call_repeatable(cell, service::INSTANCES, wire::encode(query), timeout).await;
         // Skip the fallback if the contact is cut off from its cell. It would only return the same instances, marked as
         // failed.
         if let (Err(CallError::Unreached(reason)), Some(fallback)) = (&result, self.shared().fallback.get())
             && !is_cut_off(reason)
         {
-            let mut matches = fallback(cells, cell.to_owned(), query.name.clone(), patience).await?;
+            let mut matches = fallback(cells, cell.to_owned(), query.name.clone(), timeout).await?;
             matches.retain(|found| query.matches(&found.instance));
             return Ok(matches);
         }
@@ -175,13 +175,13 @@ impl PreparedQueries {
     pub(super) async fn failover_order(
         &self,
         failover: &Failover,
-        patience: Duration,
+        timeout: Duration,
     ) -> Result<Vec<String>, Error> {
         let cells = self.node.cells();
         let Some(own) = cells.own().filter(|_| *failover != Failover::default()) else {
             return Ok(Vec::new());
         };
-        let mut known = self.node.within(patience, cells.all()).await.unwrap_or(Err(FleetError::NotFound))?;
+        let mut known = self.node.within(timeout, cells.all()).await.unwrap_or(Err(FleetError::NotFound))?;
         known.retain(|cell| *cell != own.name);
         let nearest = if failover.nearest > 0 { self.ranking().await } else { Vec::new() };
         Ok(order(failover, &known, &nearest))
@@ -206,8 +206,8 @@ impl PreparedQueries {
         ranking.insert(measured).cells.clone()
     }
 
-    async fn measure(&self, patience: Duration) -> Measured {
-        let cells = self.node.cells().nearest(patience).await.into_iter().map(|(cell, _)| cell).collect();
+    async fn measure(&self, timeout: Duration) -> Measured {
+        let cells = self.node.cells().nearest(timeout).await.into_iter().map(|(cell, _)| cell).collect();
         Measured { at: Instant::now(), refresh_at: Instant::now() + RANKING_AGE, cells }
     }
 }

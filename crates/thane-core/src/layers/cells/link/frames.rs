@@ -42,7 +42,7 @@ pub(in crate::layers::cells) enum Frame {
     Ping,
     Pong,
     /// The contact is closing the link, and has executed none of the calls that are still open.
-    Goodbye,
+    Shutdown,
     /// A gateway's round-trip time to a cell.
     Distance {
         cell: String,
@@ -90,7 +90,7 @@ wire! {
         5 Ack { total },
         6 Ping,
         7 Pong,
-        8 Goodbye,
+        8 Shutdown,
         9 Distance { cell, round_trip: Microseconds }
     }
     struct Opening { request, members, is_repeatable, credit, role: Last, needs_locks_role: Last }

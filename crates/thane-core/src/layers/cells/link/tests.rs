@@ -48,7 +48,7 @@ fn the_bytes_of_a_link_stay_as_they_are() {
         (frames(Frame::Ack { total: 4 }), b"\x15\x09\x91\x05\x04"),
         (frames(Frame::Ping), b"\x15\x09\x91\x06"),
         (frames(Frame::Pong), b"\x15\x09\x91\x07"),
-        (frames(Frame::Goodbye), b"\x15\x09\x91\x08"),
+        (frames(Frame::Shutdown), b"\x15\x09\x91\x08"),
         (frames(Frame::Distance { cell: "b".into(), round_trip }), b"\x15\x09\x91\x09\xa1b\x05"),
     ];
     for (message, bytes) in cases {

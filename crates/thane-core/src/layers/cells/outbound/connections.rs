@@ -9,7 +9,7 @@ use thane_wire::wire;
 
 use super::session::{Session, Step};
 use super::{Call, Caller, Contact, Delivery, Due, HEDGE, Obstacle, Outbound, Placed, Round};
-use crate::api::notice::{Level, Subsystem};
+use crate::api::notice::Level;
 use crate::api::output::StreamId;
 use crate::context::fleet::StreamFault;
 use crate::layer::LayerContext;
@@ -226,7 +226,7 @@ impl Cells {
     /// Gives the stream to one of the waiting calls. Each of the other calls opens a separate stream.
     fn single_is_ready(&mut self, cx: &mut LayerContext<'_>, stream: StreamId, contact: &Contact) {
         let outbound = &mut self.outbound;
-        cx.set_patience(stream, Duration::ZERO);
+        cx.set_idle_timeout(stream, Duration::ZERO);
         outbound.agenda.remove(Due::Connection(stream));
         outbound.unshare(stream, contact);
         if outbound.without_links.len() >= CELLS_MAX * HEDGE {
@@ -396,7 +396,7 @@ impl Cells {
                     let round_trip = round_trip.min(GREETING_MAX) + session.round_trip.smoothed();
                     self.outbound.measured(now, &cell, round_trip);
                 }
-                Frame::Goodbye => self.disconnect(cx, stream, &Ending::Orderly),
+                Frame::Shutdown => self.disconnect(cx, stream, &Ending::Orderly),
                 _ => return Err(Violation("the contact sent an invalid frame")),
             }
         }
@@ -546,7 +546,7 @@ impl Cells {
 fn report_broken(cx: &mut LayerContext<'_>, Contact { cell, addr }: &Contact, calls: usize) {
     cx.counters().cell_links_broken += 1;
     let level = if calls == 0 { Level::Debug } else { Level::Info };
-    cx.notice(level, Subsystem::Serf, "cell_link_broken", || {
+    cx.notice(level, "cell_link_broken", || {
         format!("lost the link to {addr} in cell {cell} with {calls} calls in progress")
     });
 }

@@ -18,7 +18,7 @@ pub(crate) struct KnownMessages {
     pub(crate) sender: Sender,
     pub(crate) numbers: IntervalSet,
     /// The first number that is still in the history.
-    pub(crate) kept_from: u64,
+    pub(crate) retained_from: u64,
 }
 
 impl KnownMessages {
@@ -78,7 +78,7 @@ impl Log {
         let known = |(sender, publisher): (&Sender, &PublisherState)| KnownMessages {
             sender: sender.clone(),
             numbers: publisher.known.clone(),
-            kept_from: publisher.kept_from(),
+            retained_from: publisher.retained_from(),
         };
         self.shared().filter(|(sender, _)| slice.has(sender)).take(SENDERS_MAX).map(known).collect()
     }
@@ -90,16 +90,16 @@ impl Log {
             self.confirm(|sender| theirs.get(sender).map_or(1, |numbers| numbers.first_missing()));
         }
         let mut wanted = Vec::new();
-        for KnownMessages { sender, numbers, kept_from } in theirs {
+        for KnownMessages { sender, numbers, retained_from } in theirs {
             let ours = self.senders.get(sender).map(|publisher| publisher.known.clone()).unwrap_or_default();
             for range in numbers.without(&ours) {
-                let gone = range.start..range.end.min(*kept_from);
+                let gone = range.start..range.end.min(*retained_from);
                 if !gone.is_empty() {
                     self.give_up(sender, gone, GapReason::Trimmed, now);
                 }
-                let kept = range.start.max(*kept_from)..range.end;
-                if !kept.is_empty() {
-                    wanted.push((sender.clone(), kept));
+                let retained = range.start.max(*retained_from)..range.end;
+                if !retained.is_empty() {
+                    wanted.push((sender.clone(), retained));
                 }
             }
         }
@@ -168,7 +168,11 @@ impl Log {
         let theirs = by_sender(theirs);
         self.shared().filter(|(sender, _)| slice.has(sender)).any(|(sender, publisher)| {
             let known = theirs.get(sender).copied().unwrap_or(const { &IntervalSet::NONE });
-            publisher.known.without(known).first().is_some_and(|range| range.start < publisher.kept_from())
+            publisher
+                .known
+                .without(known)
+                .first()
+                .is_some_and(|range| range.start < publisher.retained_from())
         })
     }
 

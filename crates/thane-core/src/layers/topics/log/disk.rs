@@ -91,12 +91,8 @@ impl Entry {
         let mut w = Writer::rpc(&mut out);
         let mut head = |kind: u8| _ = w.array(6).uint(kind).uint(self.position).uint(self.at);
         match &self.what {
-            EntryKind::Batch(batch) => {
-                head(kind::BATCH);
-                w.bytes(&batch.whole).nil();
-            }
-            EntryKind::Late(batch) => {
-                head(kind::LATE);
+            EntryKind::Batch(batch) | EntryKind::Late(batch) => {
+                head(if matches!(self.what, EntryKind::Late(_)) { kind::LATE } else { kind::BATCH });
                 w.bytes(&batch.whole).nil();
             }
             EntryKind::Gap { sender, count, why } => {
@@ -132,11 +128,8 @@ impl Entry {
                     None | Some(0) => None,
                     Some(_) => Some(Sender::read(r, "sender")?),
                 };
-                EntryKind::Gap {
-                    sender,
-                    count,
-                    why: if kind == kind::LOST { GapReason::Lost } else { GapReason::Trimmed },
-                }
+                let why = if kind == kind::LOST { GapReason::Lost } else { GapReason::Trimmed };
+                EntryKind::Gap { sender, count, why }
             }
             _ => return Err(DecodeError::Malformed("unknown topic entry type")),
         };
@@ -150,11 +143,11 @@ impl PublisherState {
     /// Encodes the state. Waiting batches are omitted, and are fetched again after a restart. `unshared` is the
     /// first of this member's own messages that no peer is known to have.
     pub(super) fn write(&self, order: Order, log_era: u32, unshared: Option<u64>) -> Vec<u8> {
-        let told = if order == Order::None {
+        let visible = if order == Order::None {
             self.known.clone()
         } else {
-            let told = self.known.ranges().iter().map(|range| range.start..range.end.min(self.delivered));
-            told.filter(|range| !range.is_empty()).collect()
+            let visible = self.known.ranges().iter().map(|range| range.start..range.end.min(self.delivered));
+            visible.filter(|range| !range.is_empty()).collect()
         };
         let mut out = Vec::new();
         let mut w = Writer::rpc(&mut out);
@@ -163,7 +156,7 @@ impl PublisherState {
         w.array(4 + usize::from(has_rejected) + 2 * usize::from(has_era))
             .uint(self.delivered)
             .uint(self.newest);
-        told.write(&mut w);
+        visible.write(&mut w);
         self.lost.write(&mut w);
         if has_rejected {
             self.rejected.write(&mut w);
@@ -182,7 +175,7 @@ impl Log {
     }
 
     /// Marks the whole log to be rewritten.
-    pub(in crate::layers::topics) fn write_anew(&mut self) {
+    pub(in crate::layers::topics) fn rewrite(&mut self) {
         let Self { disk, senders, first, .. } = self;
         (disk.has, disk.given, disk.removed) = (*first, *first, *first);
         disk.is_era_changed = true;
@@ -205,11 +198,11 @@ impl Log {
 
     /// The number of entries that subscribers may read.
     pub(super) fn readable(&self) -> usize {
-        if self.disk.is_awaited { self.kept() } else { self.entries.len() }
+        if self.disk.is_awaited { self.persisted() } else { self.entries.len() }
     }
 
     /// The number of entries on disk.
-    fn kept(&self) -> usize {
+    fn persisted(&self) -> usize {
         usize::try_from(self.disk.has.saturating_sub(self.first))
             .unwrap_or(usize::MAX)
             .min(self.entries.len())
@@ -228,9 +221,7 @@ impl Log {
         }
         self.disk.given = self.disk.given.max(self.first);
         if self.entries.is_empty() {
-            let mut next = Vec::new();
-            Writer::rpc(&mut next).uint(self.next);
-            changes.put(&topic_key(NEXT, topic), &next);
+            changes.put_with(&topic_key(NEXT, topic), |w| _ = w.uint(self.next));
         }
         let start = (self.disk.given - self.first) as usize;
         for entry in self.entries.range(start..) {
@@ -256,10 +247,10 @@ impl Log {
     }
 
     /// Returns the sequence number below which all of a publisher's messages are delivered and persisted.
-    pub(in crate::layers::topics) fn kept_until(&self, sender: &Sender) -> u64 {
+    pub(in crate::layers::topics) fn persisted_until(&self, sender: &Sender) -> u64 {
         // While the disk is failing, subscribers do not wait for it, but the authority must still wait.
-        let kept = if self.disk.is_there { self.kept() } else { self.entries.len() };
-        let unread = self.entries.range(kept..);
+        let persisted = if self.disk.is_there { self.persisted() } else { self.entries.len() };
+        let unread = self.entries.range(persisted..);
         let first = unread.filter_map(|entry| match &entry.what {
             EntryKind::Batch(batch) if batch.id.sender == *sender => Some(batch.id.first),
             _ => None,
@@ -365,7 +356,7 @@ impl Log {
         if fields < 4 {
             return Err(DecodeError::Malformed("a sender of a topic has too few fields"));
         }
-        let (told, newest) = (r.u64("told")?, r.u64("newest")?);
+        let (visible, newest) = (r.u64("told")?, r.u64("newest")?);
         let [known, lost] = [IntervalSet::read(r, "known")?, IntervalSet::read(r, "lost")?];
         let rejected = if fields > 4 { IntervalSet::read(r, "rejected")? } else { IntervalSet::NONE };
         // After era 0, only an older release writes a row without a stamp.
@@ -378,7 +369,7 @@ impl Log {
         known.ranges().iter().for_each(|range| publisher.known.add(range.clone()));
         lost.ranges().iter().for_each(|range| publisher.lost.add(range.clone()));
         (publisher.delivered, publisher.newest) =
-            (publisher.delivered.max(told), publisher.newest.max(newest));
+            (publisher.delivered.max(visible), publisher.newest.max(newest));
         Ok(())
     }
 }

@@ -156,7 +156,7 @@ impl Log {
                 Some(stamps) => stamps.of(index),
                 // An older release forgets nothing, so a publisher without messages is probably one that was forgotten
                 // here. It is adopted so that the digests match, unless the peer's table is full and they cannot.
-                None if horizon == 0 || known.kept_from < known.numbers.end() => era,
+                None if horizon == 0 || known.retained_from < known.numbers.end() => era,
                 None if theirs.len() < SENDERS_MAX => horizon,
                 None => 0,
             };
@@ -175,13 +175,13 @@ impl Log {
 
     /// Adds a publisher whose first messages the peer has trimmed. Any other publisher is added with its first message.
     fn adopt(&mut self, known: &KnownMessages, stamp: u32, era_before: u32) {
-        if known.numbers.ranges().first().is_none_or(|first| first.start >= known.kept_from) {
+        if known.numbers.ranges().first().is_none_or(|first| first.start >= known.retained_from) {
             return;
         }
         let publisher = self.sender(&known.sender);
         publisher.era = stamp;
         // It ended while this member was present, so subscribers have not missed anything.
-        if publisher.is_idle_in(era_before) && known.kept_from >= known.numbers.end() {
+        if publisher.is_idle_in(era_before) && known.retained_from >= known.numbers.end() {
             publisher.known = known.numbers.clone();
             publisher.skip_given_up();
         }

@@ -293,14 +293,7 @@ impl Log {
                 (next > 1).then_some(1..next).into_iter().collect()
             } else {
                 // Lost messages count as read, since the subscriber received them as a gap.
-                let known = publisher
-                    .known
-                    .ranges()
-                    .iter()
-                    .chain(publisher.lost.ranges())
-                    .cloned()
-                    .collect::<IntervalSet>();
-                known.without(unread).into_iter().collect()
+                publisher.accounted_for().without(unread).into_iter().collect()
             };
             (sender, publisher.newest, read)
         });
@@ -354,7 +347,7 @@ impl Log {
             if is_settled(read, sender, publisher) {
                 return 0;
             }
-            let end = publisher.kept_from();
+            let end = publisher.retained_from();
             let gone = publisher.known.ranges().iter().map(|range| range.start..range.end.min(end));
             read.skip(sender, &gone.filter(|range| !range.is_empty()).collect())
         });

@@ -51,7 +51,7 @@ fn rejected_messages_count_as_retained_until_their_gap_expires() {
     log.insert(&batch_of("a", 4, &["a4"], &[]), after(0));
     assert!(log.reject(&sender("a"), 1..4, after(0)) && !log.reject(&sender("a"), 1..4, after(0)));
     assert_eq!(told(&log), ["-3 Lost", "a4"]);
-    assert_eq!(log.known(Slice::WHOLE)[0].kept_from, 1);
+    assert_eq!(log.known(Slice::WHOLE)[0].retained_from, 1);
 
     // These bytes were written by the first code that stored rejected numbers.
     let row = Bytes::from_static(b"\x95\x05\xcd\x0f\xa0\x92\x01\x05\x92\x01\x04\x92\x01\x04");
@@ -61,7 +61,7 @@ fn rejected_messages_count_as_retained_until_their_gap_expires() {
     assert_eq!(restored.known(Slice::WHOLE), log.known(Slice::WHOLE));
 
     log.trim(Time::ZERO + log.keep.age * 2);
-    assert_eq!(log.known(Slice::WHOLE)[0].kept_from, 5);
+    assert_eq!(log.known(Slice::WHOLE)[0].retained_from, 5);
 }
 
 #[test]
@@ -189,13 +189,13 @@ fn unpersisted_messages_are_readable_while_the_disk_fails_but_not_durable() {
     log.write(1, &mut Changes::default(), usize::MAX);
     log.written();
     log.insert(&batch_of("a", 2, &["a2"], &[]), Time::ZERO);
-    assert_eq!(log.kept_until(&sender("a")), 2);
+    assert_eq!(log.persisted_until(&sender("a")), 2);
     log.not_written();
     assert_eq!(told(&log), ["a1", "a2"]);
-    assert_eq!(log.kept_until(&sender("a")), 2);
+    assert_eq!(log.persisted_until(&sender("a")), 2);
     log.write(1, &mut Changes::default(), usize::MAX);
     log.written();
-    assert_eq!(log.kept_until(&sender("a")), 3);
+    assert_eq!(log.persisted_until(&sender("a")), 3);
 }
 
 #[test]

@@ -16,6 +16,7 @@ use crate::api::notice::{Level, Subsystem};
 use crate::api::output::Output;
 use crate::api::query::{QueryEvent, QueryToken, RespondError};
 use crate::context::Context;
+use crate::util::encoded;
 use crate::util::time::Time;
 
 /// Maximum number of delivered queries awaiting the application's response. The oldest is evicted first.
@@ -151,8 +152,7 @@ fn send_answer(cx: &mut Context, reply_to: &ReplyTo, to: SocketAddr, message: &[
         return;
     }
     let relay = Relay { dest: Some(to), dest_name: &reply_to.name, inner: message };
-    let mut message = Vec::new();
-    SerfMessage::Relay(relay).encode(&mut message);
+    let message = encoded(|out| SerfMessage::Relay(relay).encode(out));
     if message.len() > cx.config.query_response_size_limit {
         return;
     }
@@ -171,7 +171,5 @@ fn send_answer(cx: &mut Context, reply_to: &ReplyTo, to: SocketAddr, message: &[
 
 fn encode(reply_to: &ReplyTo, own: &str, flags: u32, payload: Option<&[u8]>) -> Vec<u8> {
     let response = QueryResponse { ltime: reply_to.ltime, id: reply_to.id, from: own, flags, payload };
-    let mut message = Vec::new();
-    SerfMessage::QueryResponse(response).encode(&mut message);
-    message
+    encoded(|out| SerfMessage::QueryResponse(response).encode(out))
 }

@@ -18,6 +18,7 @@ use crate::context::Context;
 use crate::context::queues::Queue;
 use crate::gossip::broadcast_queue::PART_BYTES;
 use crate::timers::{Timer, TimerKey};
+use crate::util::encoded;
 use crate::util::formulas::query_timeout;
 
 /// Maximum number of concurrent outgoing queries.
@@ -115,8 +116,7 @@ impl Queries {
             name: question.name,
             payload: question.payload,
         };
-        let mut message = Vec::new();
-        SerfMessage::Query(query.clone()).encode(&mut message);
+        let message = encoded(|out| SerfMessage::Query(query.clone()).encode(out));
         let limit = cx.config.query_size_limit;
         if message.len() > limit {
             return Err(CommandError::QueryTooLarge { limit });
@@ -249,11 +249,7 @@ fn default_timeout(cx: &Context) -> Duration {
 /// Encodes the name filter first, followed by one filter per tag.
 fn encode_filters(params: &QueryParams) -> Vec<Vec<u8>> {
     let mut filters = Vec::new();
-    let mut add = |filter: &Filter<'_>| {
-        let mut bytes = Vec::new();
-        filter.encode(&mut bytes);
-        filters.push(bytes);
-    };
+    let mut add = |filter: &Filter<'_>| filters.push(encoded(|out| filter.encode(out)));
     if !params.filter_nodes.is_empty() {
         add(&Filter::Nodes(params.filter_nodes.iter().map(String::as_str).collect()));
     }

@@ -22,7 +22,7 @@ const EVENT_COST: usize = 64;
 type NameAndPayload = (Arc<str>, Bytes);
 
 /// Recent user events, by Lamport time.
-#[derive(Debug)]
+#[derive(Debug, Default)]
 pub(crate) struct EventBuffer {
     slots: BTreeMap<u64, Vec<NameAndPayload>>,
     /// The number of Lamport times that are remembered.
@@ -53,16 +53,7 @@ pub(crate) enum Verdict {
 
 impl EventBuffer {
     pub(crate) fn new(size: u64) -> Self {
-        Self {
-            slots: BTreeMap::new(),
-            size,
-            bytes: 0,
-            min_time: 0,
-            given_up_before: 0,
-            newest: 0,
-            before: BTreeSet::new(),
-            times_given_up: 0,
-        }
+        Self { size, ..Self::default() }
     }
 
     /// Treats events before this time on a peer's clock as history.

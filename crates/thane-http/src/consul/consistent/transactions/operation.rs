@@ -7,35 +7,22 @@ use base64::engine::general_purpose::STANDARD;
 use bytes::Bytes;
 use serde::de::IgnoredAny;
 use serde::{Deserialize, Serialize};
-use serde_json::Value;
+use thane::Error;
 use thane::access::{Kind, Level, Need};
 use thane::consistent::{Check, ConsistentStore, Pair, SessionId, Step, Why, limits};
 
 use crate::ApiError;
+use crate::params::parse_like_go;
 
 /// Decodes the body of a request.
 pub(super) fn decode(body: &[u8]) -> Result<Vec<KeyRequest>, ApiError> {
-    let requests =
-        serde_json::from_slice(body).map(normalize).and_then(serde_json::from_value::<Option<Vec<Request>>>);
-    let requests =
-        requests.map_err(|error| ApiError::bad_request(format!("Failed to parse body: {error}")))?;
+    let requests: Option<Vec<Request>> = parse_like_go(body, &[])
+        .map_err(|error| ApiError::bad_request(format!("Failed to parse body: {error}")))?;
     let on_key = |request| match request {
         Request { kv: Some(kv), node: None, service: None, check: None } => Ok(kv),
         _ => Err(ApiError::bad_request("A transaction supports only operations on keys (KV)")),
     };
     requests.into_iter().flatten().map(on_key).collect()
-}
-
-/// Converts field names to lowercase and drops null fields, because Go's decoder ignores both case and nulls.
-fn normalize(value: Value) -> Value {
-    match value {
-        Value::Array(elements) => elements.into_iter().map(normalize).collect(),
-        Value::Object(fields) => {
-            let fields = fields.into_iter().filter(|(_, value)| !value.is_null());
-            fields.map(|(name, value)| (name.to_ascii_lowercase(), normalize(value))).collect()
-        }
-        other => other,
-    }
 }
 
 #[derive(Debug, Deserialize)]
@@ -81,29 +68,29 @@ impl KeyRequest {
     }
 
     /// Returns the operation, or the reason why it is invalid.
-    pub(super) fn parse(&self) -> Result<Operation, String> {
+    pub(super) fn parse(&self) -> Result<Operation, Error> {
         if ["set", "cas", "lock"].contains(&&*self.verb) {
             match self.key.len() {
-                0 => return Err("Must provide key".to_owned()),
+                0 => return Err(Error::invalid("Must provide key")),
                 1..=limits::KEY_BYTES_MAX => {}
                 bytes => {
-                    return Err(format!(
+                    return Err(Error::invalid(format!(
                         "the key has {bytes} bytes, and the maximum is {}",
                         limits::KEY_BYTES_MAX
-                    ));
+                    )));
                 }
             }
         }
         let key = self.key.as_str().into();
         let value = || {
             let value = STANDARD.decode(self.value.as_deref().unwrap_or_default());
-            value
-                .map(Bytes::from)
-                .map_err(|error| format!("the value of {:?} is not base64: {error}", self.key))
+            value.map(Bytes::from).map_err(|error| {
+                Error::invalid(format!("the value of {:?} is not base64: {error}", self.key))
+            })
         };
         let session = || {
             let id = self.session.as_deref().unwrap_or_default();
-            id.parse::<SessionId>().map_err(|_malformed| format!("invalid session {id:?}"))
+            id.parse::<SessionId>().map_err(|_malformed| Error::invalid(format!("invalid session {id:?}")))
         };
         let (flags, index) = (self.flags, self.index);
         Ok(Operation::Step(match self.verb.as_str() {
@@ -120,26 +107,36 @@ impl KeyRequest {
             "delete" => Step::Delete { key, expects: None },
             "delete-cas" => Step::Delete { key, expects: Some(index) },
             "delete-tree" => Step::DeleteTree(key),
-            verb => return Err(format!("unknown KV verb {verb:?}")),
+            verb => return Err(Error::invalid(format!("unknown KV verb {verb:?}"))),
         }))
     }
 }
 
 impl Operation {
     pub(super) fn need(&self) -> Need<'_> {
+        let key = self.key();
         match self {
-            Self::GetOrEmpty(key) | Self::Step(Step::Get(key) | Step::Check { key, .. }) => {
-                Need::read(Kind::Key, &**key)
-            }
-            Self::Step(Step::GetTree(prefix)) => Need::list(Kind::Key, &**prefix),
-            Self::Step(Step::DeleteTree(prefix)) => Need::prefix(Kind::Key, &**prefix, Level::Write),
-            Self::Step(
-                Step::Put { key, .. }
-                | Step::Acquire { key, .. }
-                | Step::Release { key, .. }
-                | Step::Delete { key, .. },
-            ) => Need::write(Kind::Key, &**key),
+            Self::GetOrEmpty(_) | Self::Step(Step::Get(_) | Step::Check { .. }) => Need::read(Kind::Key, key),
+            Self::Step(Step::GetTree(_)) => Need::list(Kind::Key, key),
+            Self::Step(Step::DeleteTree(_)) => Need::prefix(Kind::Key, key, Level::Write),
+            Self::Step(_) => Need::write(Kind::Key, key),
         }
+    }
+
+    /// The key or prefix that the operation names.
+    fn key(&self) -> &str {
+        let (Self::GetOrEmpty(key)
+        | Self::Step(
+            Step::Put { key, .. }
+            | Step::Acquire { key, .. }
+            | Step::Release { key, .. }
+            | Step::Delete { key, .. }
+            | Step::DeleteTree(key)
+            | Step::Get(key)
+            | Step::GetTree(key)
+            | Step::Check { key, .. },
+        )) = self;
+        key
     }
 
     /// The pairs of a store that this operation reads.
@@ -162,17 +159,7 @@ impl Operation {
 
     /// Describes a rejection with Consul's wording.
     pub(super) fn failure(&self, op_index: usize, why: Why) -> Failure {
-        let (Self::GetOrEmpty(key)
-        | Self::Step(
-            Step::Put { key, .. }
-            | Step::Acquire { key, .. }
-            | Step::Release { key, .. }
-            | Step::Delete { key, .. }
-            | Step::DeleteTree(key)
-            | Step::Get(key)
-            | Step::GetTree(key)
-            | Step::Check { key, .. },
-        )) = self;
+        let key = self.key();
         let is_check = self.checked_key().is_some();
         let what = match why {
             Why::Missing => format!("key {key:?} doesn't exist"),

@@ -19,7 +19,7 @@ pub(super) async fn send(
     tls: tls::Client<'_>,
     deadline: Instant,
 ) -> Result<Response, Problem> {
-    let (host, port) = request.url.host_and_port().map_err(Problem::Service)?;
+    let (host, port) = request.url.host_and_port()?;
     let stream = connect(host, port, deadline).await?;
     let (stream, is_http2) = if request.url.is_https() {
         let stream = tls.connect(host, stream, &[http2::ALPN, b"http/1.1"], deadline).await?;

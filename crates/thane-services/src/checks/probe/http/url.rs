@@ -7,7 +7,7 @@ use std::ops::Range;
 
 use percent_encoding::{AsciiSet, CONTROLS, percent_decode_str, utf8_percent_encode};
 
-use crate::checks::probe::connect::host_and_port;
+use crate::checks::probe::connect::{Problem, host_and_port};
 
 /// Characters that would break the request line. Others in a query are sent unescaped.
 const UNSAFE_IN_QUERY: &AsciiSet = &CONTROLS.add(b' ');
@@ -35,32 +35,37 @@ pub(super) struct Url {
 }
 
 impl Url {
-    pub(super) fn parse(text: &str) -> Result<Self, String> {
+    pub(super) fn parse(text: &str) -> Result<Self, Problem> {
         if unescaped_password(text).is_some() {
-            return Err("invalid port, or a password in which / ? and # are not percent-encoded".to_owned());
+            return Err(Problem::service(
+                "invalid port, or a password in which / ? and # are not percent-encoded",
+            ));
         }
         Self::resolve(None, &Reference::split(text))
     }
 
     /// Resolves a redirect target relative to this URL. (RFC 3986, section 5.2.)
-    pub(super) fn join(&self, location: &str) -> Result<Self, String> {
+    pub(super) fn join(&self, location: &str) -> Result<Self, Problem> {
         let url = Self::resolve(Some(self), &Reference::split(location))?;
         Ok(Self { path: without_dot_segments(&url.path), ..url })
     }
 
-    fn resolve(base: Option<&Self>, reference: &Reference<'_>) -> Result<Self, String> {
+    fn resolve(base: Option<&Self>, reference: &Reference<'_>) -> Result<Self, Problem> {
         let is_https = match (reference.scheme, base) {
             (Some(scheme), _) if scheme.eq_ignore_ascii_case("http") => false,
             (Some(scheme), _) if scheme.eq_ignore_ascii_case("https") => true,
             (None, Some(base)) => base.is_https,
             (scheme, _) => {
-                return Err(format!("unsupported protocol scheme {:?}", scheme.unwrap_or_default()));
+                return Err(Problem::service(format!(
+                    "unsupported protocol scheme {:?}",
+                    scheme.unwrap_or_default()
+                )));
             }
         };
         let (path, query) = (reference.path.to_owned(), reference.query.map(str::to_owned));
         match (reference.authority, base) {
             (Some(authority), _) if authority.contains(|c: char| c.is_control() || c == ' ') => {
-                Err("invalid character in host name".to_owned())
+                Err(Problem::service("invalid character in host name"))
             }
             (Some(authority), _) if !authority.is_empty() => {
                 let userinfo = reference.userinfo.map(str::to_owned);
@@ -74,7 +79,7 @@ impl Url {
                     Self { path: format!("{directory}/{relative}"), query, ..base.clone() }
                 }
             }),
-            _ => Err("http: no Host in request URL".to_owned()),
+            _ => Err(Problem::service("http: no Host in request URL")),
         }
     }
 
@@ -82,9 +87,9 @@ impl Url {
         self.is_https
     }
 
-    pub(super) fn host_and_port(&self) -> Result<(&str, u16), String> {
+    pub(super) fn host_and_port(&self) -> Result<(&str, u16), Problem> {
         host_and_port(&self.authority, Some(if self.is_https { 443 } else { 80 }))
-            .ok_or_else(|| format!("invalid port in {:?}", self.authority))
+            .ok_or_else(|| Problem::service(format!("invalid port in {:?}", self.authority)))
     }
 
     /// The value of the `Host` header. It omits the brackets that some clients put around an IPv4 address.
@@ -201,18 +206,18 @@ fn is_scheme(text: &str) -> bool {
 }
 
 fn without_dot_segments(path: &str) -> String {
-    let mut kept = Vec::new();
+    let mut segments = Vec::new();
     for segment in path.split('/').skip(1) {
         match segment {
             "." => {}
-            ".." => _ = kept.pop(),
-            segment => kept.push(segment),
+            ".." => _ = segments.pop(),
+            segment => segments.push(segment),
         }
     }
     if path.ends_with("/.") || path.ends_with("/..") {
-        kept.push("");
+        segments.push("");
     }
-    format!("/{}", kept.join("/"))
+    format!("/{}", segments.join("/"))
 }
 
 #[cfg(test)]
@@ -240,7 +245,7 @@ mod tests {
         ] {
             assert_eq!(base.join(location).unwrap().to_string(), expected, "{location}");
         }
-        assert_eq!(base.join("ftp://a/"), Err("unsupported protocol scheme \"ftp\"".to_owned()));
+        assert_eq!(base.join("ftp://a/"), Err(Problem::service("unsupported protocol scheme \"ftp\"")));
     }
 
     #[test]
@@ -248,7 +253,7 @@ mod tests {
         for password in ["tanger/ine", "tanger?ine", "tanger#ine", "/tangerine", "tan:ger/ine"] {
             let text = format!("http://me:{password}@a:80/x");
             assert_eq!(redacted(&text), "http://me:***@a:80/x");
-            assert!(!Url::parse(&text).unwrap_err().contains("tan"), "{text}");
+            assert!(!format!("{:?}", Url::parse(&text).unwrap_err()).contains("tan"), "{text}");
         }
         assert_eq!(redacted("http://a:80/x@y"), "http://a:80/x@y");
     }

@@ -1,0 +1,44 @@
+//! Key rotations that must not lock members out.
+
+use crate::harness::Agent;
+use crate::topics::agent;
+use crate::voters::{Folders, said, wait_until_said};
+
+const OLD: &str = "cg8StVXbQJ0gPvMd9o7yrg==";
+const NEW: &str = "MDEyMzQ1Njc4OWFiY2RlZg==";
+
+fn refused(agent: &Agent, words: &[&str], reason: &str) {
+    let (succeeded, text) = said(agent, words);
+    assert!(!succeeded && text.contains(reason), "{words:?}: {text}");
+}
+
+#[test]
+fn a_rotation_waits_for_a_member_that_has_left_and_survives_a_restart() {
+    let folders = Folders::new("rotation");
+    let (key, data) = (format!("-encrypt={OLD}"), format!("-data-dir={}", folders.of("a")));
+    let a = agent("a", None, &[&key, &data]);
+    let b = agent("b", Some(&a), &[&key]);
+    wait_until_said(&b, &["members", "-name=a"], "alive");
+    b.signal("INT");
+    wait_until_said(&a, &["members", "-name=b"], "left");
+    wait_until_said(&a, &["keys", "-install", NEW], "Successfully");
+    for step in [["keys", "-use", NEW], ["keys", "-remove", OLD]] {
+        refused(&a, &step, "b (left)");
+        wait_until_said(&a, &[&step[..], &["-force"]].concat(), "Successfully");
+    }
+    drop(a);
+    let (_, keys) = wait_until_said(&agent("a", None, &[&key, &data]), &["keys", "-list"], "[1/1]");
+    assert!(keys.contains(NEW) && !keys.contains(OLD), "{keys}");
+}
+
+#[test]
+fn an_agent_that_has_not_reached_its_seeds_changes_no_keys() {
+    let seed = agent("seed", None, &[]);
+    let (key, join) = (format!("-encrypt={OLD}"), format!("-retry-join={}", seed.address("Bind addr")));
+    for store in ["-disable-kv=false", "-disable-kv"] {
+        // The seed has no key, so it rejects the join.
+        let a = agent("a", None, &[&key, &join, store]);
+        a.wait_for("Join failed");
+        refused(&a, &["keys", "-install", NEW], "has not reached its cluster");
+    }
+}

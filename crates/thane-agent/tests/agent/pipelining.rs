@@ -1,0 +1,101 @@
+//! RPC clients that send writes without waiting for the responses, to a real voter.
+
+use serde_json::Value;
+use thane_wire::rpc::{ConsistentEdit, Publish, ReadConsistentKeys, RpcCommand, WriteConsistentKeys};
+
+use crate::harness::{Agent, Client};
+use crate::topics::agent;
+use crate::voters::{Folders, said, wait_until_said};
+
+fn voter(folders: &Folders) -> Agent {
+    let voter = agent("a", None, &["-order-voters=a", &format!("-data-dir={}", folders.of("a"))]);
+    wait_until_said(&voter, &["order", "status"], "leads");
+    voter
+}
+
+/// Requests that are sent in one write to the socket.
+#[derive(Default)]
+struct Burst {
+    bytes: Vec<u8>,
+    count: u64,
+}
+
+impl Burst {
+    fn add(&mut self, request: &impl RpcCommand) {
+        request.encode(self.count, &mut self.bytes);
+        self.count += 1;
+    }
+
+    fn put(&mut self, key: &str, value: &str, expects: Option<u64>) {
+        let (key, action, value) = (key.to_owned(), "put".to_owned(), value.into());
+        let edit = ConsistentEdit { key, action, value, expects, ..ConsistentEdit::default() };
+        self.add(&WriteConsistentKeys { edits: vec![edit] });
+    }
+
+    fn publish(&mut self, topic: &str, message: Vec<u8>) {
+        self.add(&Publish { topic: topic.to_owned(), messages: vec![message], ..Publish::default() });
+    }
+
+    /// Returns the body of each response, or `None` for an error, and checks that the responses arrive in order.
+    fn send(self, client: &mut Client) -> Vec<Option<Value>> {
+        client.send(&self.bytes);
+        let response = |seq| {
+            let header = client.take(1).remove(0);
+            assert_eq!(header["Seq"], seq, "{header}");
+            (header["Error"] == "").then(|| client.take(1).remove(0))
+        };
+        (0..self.count).map(response).collect()
+    }
+}
+
+#[test]
+fn pipelined_keys_are_written_in_order_and_a_read_sees_them() {
+    let folders = Folders::new("pipelined-keys");
+    let a = voter(&folders);
+    assert!(said(&a, &["kv", "-consistent", "put", "color", "blue"]).0);
+    let mut burst = Burst::default();
+    for number in 0..1500 {
+        burst.put(&format!("key/{number}"), "value", None);
+    }
+    burst.put("key/0", "again", Some(0));
+    burst.put("color", "red", None);
+    // The replica still has this value when the request arrives, so the write looks unnecessary.
+    burst.put("color", "blue", None);
+    burst.put("last", "value", None);
+    burst.add(&ReadConsistentKeys { prefix: "color".to_owned(), is_stale: true, ..Default::default() });
+
+    let mut responses = burst.send(&mut a.client());
+    assert_eq!(responses.remove(1500), None, "the key exists");
+    let version = |body: Option<Value>| body.unwrap()["Keys"][0]["Version"].as_u64().unwrap();
+    let mut versions: Vec<_> = responses.into_iter().map(version).collect();
+    assert_eq!(versions.pop(), Some(versions[1501]), "the read returns the last color");
+    assert!(versions.is_sorted_by(|earlier, later| earlier < later), "{versions:?}");
+}
+
+#[test]
+fn pipelined_messages_keep_their_order_and_share_log_entries() {
+    let folders = Folders::new("pipelined-messages");
+    let a = voter(&folders);
+    assert!(said(&a, &["topics", "create", "ledger", "-order=total"]).0);
+    let mut burst = Burst::default();
+    for number in 0..600 {
+        match number {
+            200 => burst.publish("missing", b"lost".into()),
+            // Too large to share a batch.
+            400 => burst.publish("ledger", vec![b'm'; 700_000]),
+            _ => burst.publish("ledger", number.to_string().into()),
+        }
+    }
+
+    let mut client = a.client();
+    let mut responses = burst.send(&mut client);
+    assert_eq!(responses.remove(200), None, "the topic does not exist");
+    let numbers: Vec<_> =
+        responses.into_iter().map(|body| body.unwrap()["First"].as_u64().unwrap()).collect();
+    assert_eq!(numbers, (1..600).collect::<Vec<_>>());
+
+    let mut status = Burst::default();
+    status.add(&thane_wire::rpc::OrderStatus);
+    let voter = status.send(&mut client).remove(0).unwrap()["Voters"][0].take();
+    assert!(voter["Decided"].as_u64().unwrap() < 300, "{voter}");
+}

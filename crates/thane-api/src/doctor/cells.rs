@@ -1,0 +1,123 @@
+//! Checks for cells that are unreachable, silent or too large, and for members that are in the wrong cell or in none.
+
+use std::time::Duration;
+
+use thane::cells::CELL_TAG;
+use thane_term::format::span;
+use thane_wire::rpc::MemberStatus;
+
+use super::finding::{Finding, Severity};
+use super::view::View;
+
+/// Beyond this size, churn in a cell is a burden for all its members.
+const MEMBERS_MAX: u64 = 5000;
+const NAMED_MAX: usize = 8;
+
+pub(super) fn of_fleet(view: &View) -> Vec<Finding> {
+    let silent = view.diagnosis.cells_silent.iter().map(|(cell, &seconds)| {
+        let what = format!("no update received for {}", span(Duration::from_secs(seconds)));
+        let remedy = format!(
+            "Check the cell's members and the network. If the cell is permanently gone, run 'thane \
+            cells remove {cell}'."
+        );
+        Finding::new(Severity::Warning, "cell-silent", format!("cell {cell}"), what, remedy)
+    });
+    let large =
+        view.diagnosis.cells_live.iter().filter(|(_, live)| **live > MEMBERS_MAX).map(|(cell, live)| {
+            let remedy = format!(
+                "Split it into cells of about 1,000 members with -cell={cell}/{}.",
+                live.div_ceil(1000)
+            );
+            Finding::new(
+                Severity::Warning,
+                "cell-large",
+                format!("cell {cell}"),
+                format!("has {live} members"),
+                remedy,
+            )
+        });
+    unreachable(view)
+        .chain(silent)
+        .chain(large)
+        .chain(mixing(view))
+        .chain(without_cell(view))
+        .chain(not_found(view))
+        .collect()
+}
+
+fn unreachable(view: &View) -> impl Iterator<Item = Finding> {
+    view.diagnosis.cells_unreachable.iter().map(|(cell, reason)| {
+        // An error states the problem and, after a semicolon, the fix.
+        let (problem, fix) = reason.split_once("; ").unwrap_or((reason, "run 'thane doctor' in that cell"));
+        let (what, remedy) = (format!("cannot be reached: {problem}"), format!("To fix this, {fix}."));
+        Finding::new(Severity::Warning, "cell-unreachable", format!("cell {cell}"), what, remedy)
+    })
+}
+
+fn mixing(view: &View) -> Option<Finding> {
+    let refused = view.recent.cell_merges_refused;
+    (refused > 0).then(|| {
+        let what =
+            format!("members of other cells were rejected {refused} times in the last {}", span(view.window()));
+        let remedy = "The agent's log names them. Check for a wrong join address, or a member that changed cells \
+            without leaving first.";
+        Finding::new(Severity::Warning, "cells-mixing", view.name(), what, remedy)
+    })
+}
+
+fn not_found(view: &View) -> Option<Finding> {
+    (view.diagnosis.cell.has_fleet == Some(false)).then(|| {
+        let remedy =
+            "See the agent's log for the reason. A seed must be reachable, use the same -fleet, and share a gossip \
+             key with this agent.";
+        Finding::new(
+            Severity::Warning,
+            "fleet-not-found",
+            view.name(),
+            "could not find its fleet through any seed",
+            remedy,
+        )
+    })
+}
+
+fn without_cell(view: &View) -> Option<Finding> {
+    let live = view.members.iter().filter(|it| it.status == MemberStatus::Alive);
+    let (with, without): (Vec<_>, Vec<_>) = live.partition(|it| it.tags.contains_key(CELL_TAG));
+    let tag = &with.first().filter(|_| !without.is_empty())?.tags[CELL_TAG];
+    let names: Vec<_> = without.iter().take(NAMED_MAX).map(|it| it.name.as_str()).collect();
+    let more = if without.len() > NAMED_MAX {
+        format!(" and {} more", without.len() - NAMED_MAX)
+    } else {
+        String::new()
+    };
+    let remedy = format!(
+        "Any cell will admit these members. Start Thane agents with -cell, and give Serf agents the tag {CELL_TAG}={tag}."
+    );
+    Some(Finding::new(
+        Severity::Note,
+        "no-cell",
+        "cluster",
+        format!("members without a cell: {}{more}", names.join(", ")),
+        remedy,
+    ))
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::doctor::WireForm;
+    use crate::doctor::diagnosis::Diagnosis;
+
+    #[test]
+    fn silent_and_large_cells_and_attempts_to_mix_are_found() {
+        let found = |section: &str, key: &str, value: &str| {
+            let diagnosis = [(section.to_owned(), [(key.to_owned(), value.to_owned())].into())].into();
+            format!("{:?}", of_fleet(&View::new("", Diagnosis::from_wire(diagnosis), Vec::new())))
+        };
+        assert!(found("cells_silent", "us", "7200").contains("cells remove us"));
+        assert!(found("cells_unreachable", "us", "it is closed; open it").contains("To fix this, open it."));
+        assert!(found("cells_live", "us", "5001").contains("-cell=us/6"));
+        assert_eq!(found("cells_live", "us", "5000"), "[]");
+        assert!(found("recent", "cell_merges_refused", "2").contains("cells-mixing"));
+    }
+}

@@ -1,0 +1,125 @@
+//! The result of a check.
+
+use serde::Serialize;
+
+/// Maximum number of members that one finding names.
+pub(super) const NAMED_MAX: usize = 5;
+
+/// Lists the first few names.
+pub(super) fn some_of(names: &[&str]) -> String {
+    let shown = names.iter().take(NAMED_MAX).copied().collect::<Vec<_>>().join(", ");
+    if names.len() > NAMED_MAX { format!("{shown}, ...") } else { shown }
+}
+
+/// The severity of a finding.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Serialize)]
+#[serde(rename_all = "lowercase")]
+pub enum Severity {
+    /// Something does not work.
+    Error,
+    /// Something works badly, or will not work for long.
+    Warning,
+    /// Informational only.
+    Note,
+}
+
+impl Severity {
+    pub fn name(self) -> &'static str {
+        match self {
+            Self::Error => "error",
+            Self::Warning => "warning",
+            Self::Note => "note",
+        }
+    }
+}
+
+/// A problem with its remedy.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize)]
+pub(super) struct Finding {
+    pub(super) severity: Severity,
+    /// An identifier from a fixed set, for scripts: `member-failed`, `views-differ`, ...
+    pub(super) kind: &'static str,
+    /// The member, agent or key that the finding is about.
+    pub(super) subject: String,
+    /// The problem.
+    pub(super) what: String,
+    /// The remedy.
+    pub(super) remedy: String,
+    #[serde(skip)]
+    headline: Option<Headline>,
+}
+
+/// A shorter form of a finding, for the web UI.
+#[derive(Debug, Clone, PartialEq, Eq)]
+struct Headline {
+    /// The name of the member, service or location.
+    subject: String,
+    /// A sentence that includes the subject.
+    what: String,
+    remedy: String,
+    /// When the problem began, as Unix time in milliseconds.
+    since: Option<u64>,
+}
+
+impl Finding {
+    pub(super) fn new(
+        severity: Severity,
+        kind: &'static str,
+        subject: impl Into<String>,
+        what: impl Into<String>,
+        remedy: impl Into<String>,
+    ) -> Self {
+        let (subject, what, remedy) = (subject.into(), what.into(), remedy.into());
+        Self { severity, kind, subject, what, remedy, headline: None }
+    }
+
+    /// Adds a headline. `subject` is just the name.
+    pub(super) fn in_short(
+        mut self,
+        subject: &str,
+        what: impl Into<String>,
+        remedy: impl Into<String>,
+        since: Option<u64>,
+    ) -> Self {
+        let (subject, what, remedy) = (subject.to_owned(), what.into(), remedy.into());
+        self.headline = Some(Headline { subject, what, remedy, since });
+        self
+    }
+
+    /// Converts the finding for the web UI.
+    pub(super) fn entry(&self) -> FindingEntry {
+        let (severity, kind) = (self.severity.name(), self.kind);
+        match &self.headline {
+            Some(Headline { subject, what, remedy, since }) => FindingEntry {
+                severity,
+                kind,
+                subject: subject.clone(),
+                what: what.clone(),
+                remedy: remedy.clone(),
+                since: *since,
+            },
+            None => FindingEntry {
+                severity,
+                kind,
+                subject: self.subject.clone(),
+                what: format!("{}: {}", self.subject, self.what),
+                remedy: self.remedy.clone(),
+                since: None,
+            },
+        }
+    }
+}
+
+/// A finding as sent to the web UI.
+#[derive(Debug, Serialize)]
+pub struct FindingEntry {
+    pub severity: &'static str,
+    pub kind: &'static str,
+    /// The member, service or location that the finding is about.
+    pub subject: String,
+    pub what: String,
+    pub remedy: String,
+    /// When the problem began, as Unix time in milliseconds.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub since: Option<u64>,
+}

@@ -1,0 +1,234 @@
+//! Checks of the voters.
+
+use std::collections::BTreeMap;
+
+use thane_wire::rpc::{Member, MemberStatus, OrderVoter, VoterState};
+
+use super::finding::{Finding, Severity};
+use super::view::View;
+use crate::quorum::{NEW_DISK, Outlook};
+
+/// Maximum acceptable disk write latency in microseconds. A slower disk delays all publishers.
+const SLOW: u64 = 50_000;
+/// Maximum acceptable lag in entries. A voter that is further behind needs a while to catch up.
+const BEHIND: i64 = 1000;
+/// Minimum free disk space. With less, a voter may soon have to stop participating.
+const FREE_MIN: u64 = 1 << 30;
+
+/// Reports problems with the voters, if the cluster has any.
+pub(super) fn check(voters: &[OrderVoter], members: &[Member]) -> Vec<Finding> {
+    let outlook = Outlook::of(voters);
+    let mut findings: Vec<Finding> = Vec::new();
+    // Groups have the same voters, so a problem in several groups is reported once.
+    let mut worst_last: Vec<_> = voters.iter().collect();
+    worst_last.sort_by_key(|voter| (voter.state == VoterState::Unreachable, !voter.problem.is_empty()));
+    let by_name: BTreeMap<_, _> =
+        worst_last.into_iter().map(|voter| (voter.member.as_str(), voter)).collect();
+    match outlook {
+        Outlook { works: true, .. } | Outlook { voters: 0, .. } => {}
+        Outlook { there, needed, .. } if there >= needed => findings.push(Finding::new(
+            Severity::Error,
+            "order-stopped",
+            "order",
+            "there is no leader, so locks, consistent keys and topics with order=total are unavailable",
+            "A quorum of voters is available and should elect a leader within seconds, so check again. If this \
+             agent cannot reach a voter, that voter may be the leader: run 'thane doctor' on another agent. Otherwise, \
+             check the voters' logs.",
+        )),
+        Outlook { there, needed, .. } => findings.push(Finding::new(
+            Severity::Error,
+            "order-stopped",
+            "order",
+            format!(
+                "no quorum ({there} of the {needed} required voters available), so locks, consistent keys and topics \
+                 with order=total are unavailable"
+            ),
+            "Restart the other voters with their -data-dir. Voters cannot be added or removed without a quorum. If \
+             the others are permanently lost, recover from one remaining voter: see 'thane order recover -h'.",
+        )),
+    }
+    let votes: usize = by_name.values().filter(|voter| voter.state != VoterState::Learns).count();
+    if votes > 0 && votes.is_multiple_of(2) {
+        findings.push(Finding::new(
+            Severity::Warning,
+            "order-even",
+            "order",
+            format!("{votes} voters tolerate no more failures than {} would", votes - 1),
+            "Use an odd number of voters: add one with 'thane order add', or remove one with 'thane order remove'.",
+        ));
+    }
+    for (name, voter) in &by_name {
+        let is_alive = members.iter().any(|it| it.name == *name && it.status == MemberStatus::Alive);
+        findings.extend(one(name, voter, &outlook, is_alive));
+    }
+    findings.extend(together(&by_name, members));
+    findings
+}
+
+/// Reports the problems that the agent itself has noticed with the voters' startup, and with members that publish
+/// through the voters.
+pub(super) fn beginnings(own: &View, has_voters: bool) -> Vec<Finding> {
+    let mut findings = Vec::new();
+    if let Some(missing) = &own.diagnosis.order.missing {
+        findings.push(Finding::new(
+            Severity::Error,
+            "order-not-begun",
+            "order",
+            format!("locks, consistent keys and topics with order=total are unavailable: {missing}"),
+            if super::identity::is_required(own) {
+                "Start each voter with a join token that has -role=voter. If a name is wrong, set the same -order-voters on \
+                 all agents and restart them."
+            } else {
+                "Start the missing voters. If a name is wrong, set the same -order-voters on all agents and restart them."
+            },
+        ));
+    }
+    let unproven: Vec<&str> = own.diagnosis.unproven.iter().map(String::as_str).collect();
+    if has_voters && !unproven.is_empty() {
+        findings.push(Finding::new(
+            Severity::Note,
+            "caller-unproven",
+            unproven.join(", "),
+            "cannot authenticate its requests to the voters, which accept them anyway, so other members could publish \
+             under its name",
+            "It runs an older release. Upgrade it.",
+        ));
+    }
+    findings
+}
+
+fn one(name: &str, voter: &OrderVoter, outlook: &Outlook, is_alive: bool) -> Vec<Finding> {
+    let OrderVoter { state, behind, slowest, sync, free, problem, .. } = voter;
+    let warning = |kind: &'static str, what: String, remedy: &str| {
+        Finding::new(Severity::Warning, kind, name, what, remedy)
+    };
+    let mut findings: Vec<Finding> = Vec::new();
+    match VoterState::from_name(state) {
+        Some(VoterState::Follows | VoterState::Unreachable) if !problem.is_empty() => findings.push(warning(
+            "order-link",
+            format!("is a voter, and {problem}, so the cluster tolerates fewer failures"),
+            "Every voter must be able to open TCP connections to the gossip port of every other voter. Check the \
+             firewalls and routes between these hosts, in both directions.",
+        )),
+        Some(VoterState::Unreachable) => findings.push(warning(
+            "order-voter",
+            "is a voter, but cannot be reached".to_owned(),
+            if is_alive {
+                "It is still listed as alive. Unless its agent has just stopped, check the firewalls and routes between \
+                 this host and the voter, in both directions."
+            } else if outlook.works {
+                // Only a majority can change the voters.
+                "Restart its agent. If the host is permanently gone, remove the voter with 'thane order remove' and \
+                 add another with 'thane order add'."
+            } else {
+                "Restart its agent."
+            },
+        )),
+        Some(VoterState::Rests) => findings.push(warning(
+            "order-voter",
+            format!("is a voter, but is not participating: {problem}"),
+            if problem == NEW_DISK {
+                "While the other voters have a quorum, it copies the log and regains its vote automatically. Do not stop \
+                 another voter until then."
+            } else {
+                "Free space on its disk, or fix the reported error. The voter retries every ten seconds."
+            },
+        )),
+        _ => {}
+    }
+    if *sync > SLOW {
+        findings.push(warning(
+            "order-disk-slow",
+            format!("disk writes take {} ms, and up to {} ms at worst", sync / 1000, slowest / 1000),
+            "Every write waits for the disks of a quorum. Give the voters fast disks, and keep other write-heavy \
+             workloads off them.",
+        ));
+    }
+    if *behind > BEHIND {
+        findings.push(warning(
+            "order-behind",
+            format!("is {behind} entries behind the other voters"),
+            "It will catch up automatically, unless its disk or network is too slow for the write rate.",
+        ));
+    }
+    if (1..FREE_MIN).contains(free) {
+        findings.push(warning(
+            "order-disk-full",
+            format!("has only {} MiB free on the disk that holds its -data-dir", free >> 20),
+            "Free disk space. A voter with a full disk stops participating.",
+        ));
+    }
+    findings
+}
+
+/// Reports voters that share a machine, and so would fail together.
+fn together(voters: &BTreeMap<&str, &OrderVoter>, members: &[Member]) -> Option<Finding> {
+    let mut machines: BTreeMap<&[u8], Vec<&str>> = BTreeMap::new();
+    for member in members.iter().filter(|member: &&Member| voters.contains_key(member.name.as_str())) {
+        machines.entry(member.addr.as_deref()?).or_default().push(&member.name);
+    }
+    let names: &Vec<&str> = machines.values().find(|names: &&Vec<&str>| names.len() > 1)?;
+    Some(Finding::new(
+        Severity::Warning,
+        "order-one-machine",
+        names.join(", "),
+        "are voters on the same host, so they would fail together",
+        "Run voters on separate hosts, ideally in separate racks. Move them with 'thane order add' and 'thane order \
+         remove'.",
+    ))
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    fn voter(member: &str, state: &str) -> OrderVoter {
+        OrderVoter { member: member.into(), state: state.into(), ..OrderVoter::default() }
+    }
+
+    #[test]
+    fn each_fault_of_the_voters_is_found() {
+        let document: &str = include_str!("../../../../docs/reference/json.md");
+        let good: [OrderVoter; 3] = [voter("a", "leads"), voter("b", "follows"), voter("c", "follows")];
+        let kinds = |voters: &[OrderVoter], members: &[Member]| {
+            let findings: Vec<Finding> = check(voters, members);
+            assert!(
+                findings.iter().all(|finding: &Finding| document.contains(&format!("`{}`", finding.kind))),
+                "{findings:?}"
+            );
+            findings.iter().map(|it: &Finding| it.kind).collect::<Vec<&str>>()
+        };
+        let member = |name: &str, last: u8| Member {
+            name: name.into(),
+            addr: Some(vec![10, 0, 0, last]),
+            ..Member::default()
+        };
+        assert_eq!(kinds(&good, &[member("a", 1), member("b", 2), member("d", 2)]), [""; 0]);
+        assert_eq!(kinds(&[], &[]), [""; 0]);
+        assert_eq!(kinds(&good, &[member("a", 1), member("b", 1)]), ["order-one-machine"]);
+        assert_eq!(kinds(&good[..2], &[]), ["order-even"]);
+        assert_eq!(kinds(&good[1..], &[]), ["order-stopped", "order-even"]);
+        let alone = [voter("a", "leads"), voter("b", "unreachable"), voter("c", "unreachable")];
+        assert_eq!(kinds(&alone, &[]), ["order-stopped", "order-voter", "order-voter"]);
+        assert!(
+            check(&alone, &[]).iter().all(|finding| !finding.remedy.contains("thane order remove")),
+            "that fails"
+        );
+        let cut = [good[0].clone(), good[1].clone(), voter("c", "unreachable")];
+        let alive = Member { status: MemberStatus::Alive.into(), ..member("c", 3) };
+        assert!(check(&cut, &[alive])[0].remedy.contains("firewalls"));
+        for (bad, kind) in [
+            (voter("c", "unreachable"), "order-voter"),
+            (voter("c", "rests"), "order-voter"),
+            (
+                OrderVoter { problem: "it has no working connection to b".into(), ..good[2].clone() },
+                "order-link",
+            ),
+            (OrderVoter { sync: 60_000, ..good[2].clone() }, "order-disk-slow"),
+            (OrderVoter { behind: 2000, ..good[2].clone() }, "order-behind"),
+            (OrderVoter { free: 1 << 20, ..good[2].clone() }, "order-disk-full"),
+        ] {
+            assert_eq!(kinds(&[good[0].clone(), good[1].clone(), bad], &[]), [kind]);
+        }
+    }
+}

@@ -1,0 +1,511 @@
+//! Checks of the agent itself, based on its counters.
+
+use std::time::Duration;
+
+use thane_term::format::span;
+use thane_wire::rpc::MemberStatus;
+
+use super::counters::{Counter, Counters};
+use super::diagnosis::{DroppedPacket, HandlerFailure, Health};
+use super::finding::{Finding, Severity};
+use super::services;
+use super::view::View;
+
+/// The queue depth at which we warn, the same as Serf's agent. (Serf: `config.go`, `QueueDepthWarning`.)
+const QUEUE_MAX: u64 = 128;
+
+/// The packet size that crosses almost every network without fragmentation.
+const PACKET_BYTES: u64 = 1400;
+
+/// Minimum number of failed streams that suggests a blocked port. Occasional failures have many causes, such as a
+/// restart or a port scan.
+const STREAMS_FAILED_MIN: u64 = 3;
+
+/// How long topics or the store may differ between members. Members compare them every second until they match, so a
+/// difference that lasts this long will not resolve itself.
+const DIFFERS: Duration = Duration::from_secs(60);
+
+/// A counter that should not increase.
+struct Watched {
+    counter: Counter,
+    severity: Severity,
+    kind: &'static str,
+    /// Describes what is counted.
+    what: &'static str,
+    remedy: &'static str,
+}
+
+const WATCHED: &[Watched] = &[
+    Watched {
+        counter: |count| count.agent_audit_lines_dropped,
+        severity: Severity::Warning,
+        kind: "audit-lines-dropped",
+        what: "lines are missing from the audit log",
+        remedy: "Check that the disk of audit_log has free space and keeps up. The agent's log has the error of a \
+            failed write.",
+    },
+    Watched {
+        counter: |count| count.packets_undecryptable,
+        severity: Severity::Error,
+        kind: "undecryptable",
+        what: "packets were unencrypted or could not be decrypted with this agent's keys",
+        remedy: "The sender uses a different gossip key, or none. Compare 'thane keys -list' with the sender's \
+            keyring file. If it was down during a key rotation, add the new key to that file.",
+    },
+    Watched {
+        counter: |count| count.streams_undecryptable,
+        severity: Severity::Error,
+        kind: "undecryptable",
+        what: "connections with members failed because there was no common key",
+        remedy: "On the agent that cannot join, put the cluster's primary key first in the keyring file and restart. \
+            That agent was probably down during a key rotation. A few failures are expected right after this agent \
+            has turned its identity off.",
+    },
+    Watched {
+        counter: |count| count.packets_mislabeled,
+        severity: Severity::Warning,
+        kind: "wrong-label",
+        what: "packets had a missing or different cluster label",
+        remedy: "Either the sender belongs to another cluster, or one side has the wrong label. Remove this agent's \
+            address from the sender's join list, or give both the same label.",
+    },
+    Watched {
+        counter: |count| count.reconnects_refused,
+        severity: Severity::Warning,
+        kind: "other-cluster",
+        what: "reconnections were abandoned, because another cluster now has the address of a former member or a seed",
+        remedy: "The clusters have stayed separate, and the agent's log has the address. Give each cluster its own gossip \
+            key or -label. If they should be one cluster, run 'thane join' with that address.",
+    },
+    Watched {
+        counter: Counters::packets_unreadable,
+        severity: Severity::Warning,
+        kind: "unreadable",
+        what: "packets could not be decoded",
+        remedy: "Either something other than an agent is sending to the gossip port, or the sender uses encryption \
+            and this agent has no key.",
+    },
+    Watched {
+        counter: |count| count.name_conflicts,
+        severity: Severity::Error,
+        kind: "name-conflict",
+        what: "announcements claimed a name already in use at another address",
+        remedy: "Two agents have the same name; the agent's log shows both addresses. Give one of them a different \
+            -node name. If a member has only moved to a new address, the conflict resolves itself.",
+    },
+    Watched {
+        counter: |count| count.pauses,
+        severity: Severity::Warning,
+        kind: "paused",
+        what: "times this agent stalled for longer than its probe interval",
+        remedy: "The process was stopped, swapped out or starved of CPU, or its virtual machine was paused. Other \
+            members suspect it during a stall. Give it more CPU and memory.",
+    },
+    Watched {
+        counter: |count| count.refutations,
+        severity: Severity::Warning,
+        kind: "accused",
+        what: "times this agent had to refute an accusation",
+        remedy: "Its probe responses are late or lost. Check this host's load and network. Run 'thane explain' with \
+            this agent's name to see which members accused it.",
+    },
+    Watched {
+        counter: |count| count.lamport_jumps_refused,
+        severity: Severity::Warning,
+        kind: "clock-jump",
+        what: "messages were rejected because their Lamport time was implausibly far ahead",
+        remedy: "A member is sending corrupt or forged Lamport times. The agent's log names the sender.",
+    },
+    Watched {
+        counter: |count| count.member_flaps,
+        severity: Severity::Warning,
+        kind: "flapping",
+        what: "members failed or left and quickly came back",
+        remedy: "This is expected when members are restarted. Otherwise, check for agents in a restart loop and for \
+            packet loss.",
+    },
+    Watched {
+        counter: |count| count.members_refused,
+        severity: Severity::Warning,
+        kind: "members-refused",
+        what: "members were rejected for an unusable address or incompatible protocol versions",
+        remedy: "The agent's log names each rejected member and the reason.",
+    },
+    Watched {
+        counter: |count| count.broadcasts_pruned,
+        severity: Severity::Warning,
+        kind: "broadcasts-lost",
+        what: "messages were dropped because a queue was full",
+        remedy: "Messages are being sent faster than gossip can spread them. Send fewer or smaller events, or raise \
+            the queue limits.",
+    },
+    Watched {
+        counter: |count| count.topic_posts_refused,
+        severity: Severity::Error,
+        kind: "topic-token",
+        what: "topic messages were dropped because their token was invalid",
+        remedy: "Either a member without the cluster's keys published them, or they were altered in transit. The \
+            agent's log names the publisher.",
+    },
+    Watched {
+        counter: |count| count.topic_gaps,
+        severity: Severity::Warning,
+        kind: "topic-messages-lost",
+        what: "times topic messages were skipped because they were lost or could not be verified",
+        remedy: "The publisher stopped before any other member received them, or its identity is no longer valid. The \
+            agent's log names the topic and the cause.",
+    },
+    Watched {
+        counter: |count| count.topic_posts_undelivered,
+        severity: Severity::Error,
+        kind: "topic-undelivered",
+        what: "times this agent could not accept a topic or its messages, so its subscribers are missing messages",
+        remedy: "The agent's log names the topic and the cause. If a signing key is missing, restart the publisher, or \
+            a voter for a topic with order=total. If the key is not trusted, see 'thane topics keys'. If the topic \
+            requires a newer version, upgrade this agent.",
+    },
+    Watched {
+        counter: |count| count.topic_restarts,
+        severity: Severity::Warning,
+        kind: "topic-started-over",
+        what: "times this agent started a topic over from other members after a long absence",
+        remedy: "No action is needed, but subscribers on this agent have missed messages that expired in the meantime. \
+            The agent's log names the topic.",
+    },
+    Watched {
+        counter: |count| count.topic_writes_failed,
+        severity: Severity::Error,
+        kind: "topic-disk",
+        what: "times topics could not be written to disk",
+        remedy: "Free space in -data-dir, or make it writable by the agent; the agent's log shows the error. Until \
+            then, publishing reports an error, and a restart loses the unwritten messages.",
+    },
+    Watched {
+        counter: |count| count.kv_refused,
+        severity: Severity::Error,
+        kind: "kv-full",
+        what: "keys from other members were rejected because the store is at twice its size limit",
+        remedy: "Delete unused keys. Run 'thane kv status' to see how full the store is.",
+    },
+    Watched {
+        counter: |count| count.kv_disk_failures,
+        severity: Severity::Error,
+        kind: "kv-disk",
+        what: "times the store could not be written to disk",
+        remedy: "Free space in -data-dir, or make it writable by the agent; the agent's log shows the error. Until \
+            then, writes fail, and after a restart the agent fetches the unwritten changes from other members.",
+    },
+    Watched {
+        counter: |count| count.streams_refused,
+        severity: Severity::Warning,
+        kind: "streams-refused",
+        what: "incoming TCP connections were rejected because too many were open",
+        remedy: "A client is holding connections open. Check what is connected to the gossip port.",
+    },
+    Watched {
+        counter: |count| count.io_packets_unsent,
+        severity: Severity::Warning,
+        kind: "packets-unsent",
+        what: "packets were dropped because the send buffer was full",
+        remedy: "The network interface or socket buffer is overloaded. Check this host's traffic and net.core.wmem_max.",
+    },
+    Watched {
+        counter: |count| count.io_send_errors,
+        severity: Severity::Warning,
+        kind: "send-errors",
+        what: "outgoing packets were rejected by the operating system",
+        remedy: "Check this host's firewall and routes. The agent's log shows the destination address.",
+    },
+    Watched {
+        counter: |count| count.io_accept_errors,
+        severity: Severity::Warning,
+        kind: "accept-errors",
+        what: "connections could not be accepted",
+        remedy: "The usual cause is running out of file descriptors. Raise the limit (ulimit -n, LimitNOFILE).",
+    },
+    Watched {
+        counter: |count| count.agent_handler_events_dropped,
+        severity: Severity::Warning,
+        kind: "handler-drops",
+        what: "events were dropped because an event handler was too slow",
+        remedy: "Speed up the handler, or have it run slow work in the background. The agent's log names the handler.",
+    },
+    Watched {
+        counter: |count| count.agent_rpc_records_dropped,
+        severity: Severity::Warning,
+        kind: "rpc-drops",
+        what: "records were dropped because an RPC client was not reading them",
+        remedy: "The client is reading too slowly, or is hung. Search the agent's log for 'Dropping' to identify it.",
+    },
+];
+
+/// Returns all findings about the agent with this view.
+pub(super) fn checks(view: &View) -> Vec<Finding> {
+    let mut findings: Vec<Finding> = WATCHED.iter().filter_map(|watched| counted(view, watched)).collect();
+    findings.extend(health(view));
+    findings.extend(queues(view));
+    findings.extend(packet_size(view));
+    findings.extend(streams(view));
+    findings.extend(topics(view));
+    findings.extend(store(view));
+    findings.extend(services::checks(view));
+    findings.extend(restart(view));
+    findings.extend(files(view));
+    findings.extend(handlers(view));
+    findings
+}
+
+/// Reports an agent that has recently restarted after being declared gone.
+fn restart(view: &View) -> Option<Finding> {
+    if view.refuted_at_start == 0 || view.uptime() > view.window() {
+        return None;
+    }
+    let uptime = view.uptime().max(Duration::from_secs(1));
+    let what =
+        format!("started {} ago, after other members had marked its previous run as gone", span(uptime));
+    let remedy = "No action is needed if the restart was intended. Otherwise, check the previous run's log to see why \
+        it stopped.";
+    Some(Finding::new(Severity::Note, "restarted", view.name(), what, remedy))
+}
+
+/// Reports files that the agent cannot write. Their unsaved contents would be lost on a restart.
+fn files(view: &View) -> impl Iterator<Item = Finding> {
+    view.diagnosis.files_failed.iter().map(move |(file, log)| {
+        // The rest of the line describes how the node reacts.
+        let what = log.split("; ").next().unwrap_or_default();
+        let (severity, remedy) = match file.as_str() {
+            "key ring" => (
+                Severity::Error,
+                "Free disk space, or make the file and its directory writable; the agent keeps retrying. If it \
+                 restarts before the write succeeds, it will load its old keys and be unable to rejoin.",
+            ),
+            "snapshot" => (
+                Severity::Error,
+                "Free disk space, or make the file and its directory writable; the agent keeps retrying. If it \
+                 restarts before the write succeeds, it may not find its cluster.",
+            ),
+            _ => (Severity::Warning, "Recording has stopped, because a recording cannot have gaps. Free disk space \
+                and restart the agent."),
+        };
+        Finding::new(severity, "file-unwritable", view.name(), what, remedy)
+    })
+}
+
+/// A handler failure older than this is only a note, not a warning.
+const LONG_AGO: Duration = Duration::from_secs(600);
+
+/// Reports event handlers whose script fails.
+fn handlers(view: &View) -> impl Iterator<Item = Finding> {
+    view.diagnosis.handler_failed.iter().map(|failure| {
+        let HandlerFailure { script, failures, seconds_ago, ended, output, is_over } = failure;
+        let ago = span(Duration::from_secs(*seconds_ago));
+        let times = match failures {
+            1 => "once".to_owned(),
+            failures => format!("{failures} times"),
+        };
+        let mut what = format!("failed {times}, most recently {ago} ago: {ended}");
+        if !output.is_empty() {
+            what = format!("{what}; output: {output}");
+        }
+        let (severity, remedy) = if *is_over {
+            (
+                Severity::Note,
+                "The handler has succeeded since. The events that it failed on are not redelivered.",
+            )
+        } else if *seconds_ago > LONG_AGO.as_secs() {
+            // The event may be rare, so a lasting warning would break health checks that use this report.
+            (Severity::Note, "Test the handler by running it as the agent's user before its next event.")
+        } else {
+            (
+                Severity::Warning,
+                "Test the handler by running it as the agent's user. Run 'thane monitor \
+                -log-level=debug' to see its full output at the next event.",
+            )
+        };
+        Finding::new(severity, "handler-failed", format!("handler '{script}'"), what, remedy)
+    })
+}
+
+/// Reports a store that does not converge with the other members' stores.
+fn store(view: &View) -> Option<Finding> {
+    let since: Duration = Duration::from_secs(view.diagnosis.kv.as_ref()?.differs);
+    let what = || {
+        let since = span(since);
+        format!("has differed from other members' stores for {since}, with no new writes")
+    };
+    let remedy = "Members synchronize their stores over TCP. Check for refused connections, and search the agents' \
+        logs for 'kv'.";
+    (since >= DIFFERS).then(|| Finding::new(Severity::Warning, "kv-differs", "the store", what(), remedy))
+}
+
+/// Reports topics that do not converge, and members whose messages are rejected.
+fn topics(view: &View) -> Vec<Finding> {
+    let differ = view.diagnosis.topics_differ.iter().filter_map(|(topic, seconds)| {
+        let since: Duration = Duration::from_secs(*seconds);
+        (since >= DIFFERS).then(|| {
+            let since = span(since);
+            Finding::new(
+                Severity::Warning,
+                "topic-differs",
+                format!("topic {topic}"),
+                format!("has differed from other members' copies for {since}, with no new messages"),
+                "One side is rejecting the other's messages. Check the agents' logs for rejected messages, and \
+                 compare 'thane topics keys' and 'thane keys -list' on both sides.",
+            )
+        })
+    });
+    // With identities, nobody can vouch for the key of a member that is gone, so there is nothing to repair.
+    let can_be_repaired = |name: &&String| {
+        !super::identity::is_required(view)
+            || view.members.iter().any(|member| member.name == **name && member.status != MemberStatus::Left)
+    };
+    let doubted = view.diagnosis.keys_doubted.keys().filter(can_be_repaired).map(|member: &String| {
+        Finding::new(
+            Severity::Warning,
+            "member-key",
+            member,
+            "has a signing key that this agent does not trust, so the agent drops its messages on topics with \
+             token=ed25519",
+            if super::identity::is_required(view) {
+                format!("The key is trusted once the identity of {member} has signed it. If that does not happen, restart {member}.")
+            } else {
+                format!(
+                    "If {member} was reinstalled, run \"thane topics trust '{member}'\", and give it a -data-dir so that \
+                     it keeps its key. Otherwise, another host may be impersonating it."
+                )
+            },
+        )
+    });
+    let aside = view.diagnosis.topics_set_aside.iter().map(|(topic, was)| {
+        Finding::new(
+            Severity::Warning,
+            "topic-set-aside",
+            format!("topic {topic}"),
+            format!(
+                "holds the messages of a conflicting topic named {was}, which was created separately from the one \
+                 that the cluster now uses"
+            ),
+            format!(
+                "Read them with 'thane subscribe {topic} -from=oldest', and republish any that other members need. \
+                 Then run 'thane topics delete {topic}' to delete them from this agent."
+            ),
+        )
+    });
+    let doubters: Vec<&str> = view.diagnosis.key_doubted_by.iter().map(String::as_str).collect();
+    let distrusted = (!doubters.is_empty()).then(|| {
+        let (name, doubters) = (view.name(), doubters.join(", "));
+        Finding::new(
+            Severity::Error,
+            "own-key",
+            name,
+            format!(
+                "has a signing key that other members do not trust ({doubters}), so they drop its messages on topics \
+                 with token=ed25519"
+            ),
+            format!(
+                "If this member was reinstalled, run \"thane topics trust '{name}'\" on each of those members; they \
+                 will then also accept its earlier messages. Give it a -data-dir so that it keeps its key."
+            ),
+        )
+    });
+    differ.chain(doubted).chain(aside).chain(distrusted).collect()
+}
+
+/// Reports a watched counter: with its full severity if it grew recently, and otherwise as a note.
+fn counted(view: &View, watched: &Watched) -> Option<Finding> {
+    let (mut recent, total) = ((watched.counter)(&view.recent), (watched.counter)(&view.total));
+    if watched.kind == "accused" {
+        // Refutations that concern the previous run have a separate finding.
+        recent = recent.saturating_sub(view.refuted_at_start);
+        if total <= view.refuted_at_start {
+            return None;
+        }
+    }
+    // Only "times" needs a singular. The other phrases read well enough with any number.
+    let counted = |count: u64| match watched.what.strip_prefix("times ") {
+        Some(rest) if count == 1 => format!("1 time {rest}"),
+        _ => format!("{count} {}", watched.what),
+    };
+    let (severity, mut what) = match (recent, total) {
+        (_, 0) => return None,
+        (0, total) => {
+            let uptime = span(view.uptime());
+            (Severity::Note, format!("{} since it started {uptime} ago, but none recently", counted(total)))
+        }
+        (recent, _) => (watched.severity, format!("{} in the last {}", counted(recent), span(view.window()))),
+    };
+    if matches!(watched.kind, "undecryptable" | "wrong-label" | "unreadable")
+        && watched.what.starts_with("packets")
+        && let Some(DroppedPacket { from, seconds_ago, error }) = &view.diagnosis.dropped
+    {
+        let ago = span(Duration::from_secs(*seconds_ago));
+        what = format!("{what}; the last dropped packet arrived {ago} ago from {from}: {error}");
+    }
+    Some(Finding::new(severity, watched.kind, view.name(), what, watched.remedy))
+}
+
+fn health(view: &View) -> Option<Finding> {
+    let score = view.diagnosis.health.health_score;
+    // Each refutation raises the health score for a while, and a restarted node usually has accusations to refute.
+    let is_explained = restart(view).is_some() && score <= view.refuted_at_start;
+    if score == 0 || is_explained {
+        return None;
+    }
+    let what = format!("its health score is {score} (0 is healthy): it is missing expected probe responses");
+    let remedy = "The agent now waits longer for responses, so it detects failures more slowly. If the score stays \
+        high, check this host's load and network: the problem may be here even though no member has declared it \
+        failed.";
+    Some(Finding::new(Severity::Warning, "unhealthy", view.name(), what, remedy))
+}
+
+fn queues(view: &View) -> Vec<Finding> {
+    let Health { membership_queue, intent_queue, event_queue, query_queue, .. } = view.diagnosis.health;
+    let depths = [membership_queue, intent_queue, event_queue, query_queue];
+    let queues = ["membership", "intent", "event", "query"].into_iter().zip(depths);
+    queues.filter(|(_, depth)| *depth > QUEUE_MAX)
+        .map(|(queue, depth)| {
+            let what = format!("{depth} messages are waiting in its {queue} queue");
+            let remedy = "A backlog after a large join or a burst of events clears in seconds. If it persists, \
+                messages are being sent faster than gossip can spread them.";
+            Finding::new(Severity::Warning, "queue-depth", view.name(), what, remedy)
+        })
+        .collect()
+}
+
+/// Reports failing TCP streams, which state exchanges and joins need. Pings use UDP, so a blocked TCP port makes no
+/// member fail and shows up only here. (Pings over TCP are counted separately, because a paused member misses them even
+/// though its port is open.)
+fn streams(view: &View) -> Option<Finding> {
+    // Streams that fail for lack of a common key have a separate finding.
+    let count = view.recent.streams_failed.saturating_sub(view.recent.streams_undecryptable);
+    if count < STREAMS_FAILED_MIN {
+        return None;
+    }
+    let mut what = format!("{count} TCP connections with members failed in the last {}", span(view.window()));
+    let failed = view.members.iter().filter(|member| member.status == MemberStatus::Failed).count();
+    if failed > 0 {
+        // Failed members are retried repeatedly.
+        what = format!("{what}; failed members ({failed}) may be the cause");
+        let remedy =
+            "Fix the failed members first. If connections still fail, the gossip port is blocked for TCP.";
+        return Some(Finding::new(Severity::Note, "streams-failed", view.name(), what, remedy));
+    }
+    let remedy = "No member has failed, so UDP works, and the gossip port (7946 by default) is probably blocked for \
+        TCP. Joins and state exchanges need TCP: open the port between all hosts, in both directions. The agent's \
+        log shows the address and error for each failure. An address that is not a member's is a health check or a \
+        port scan.";
+    Some(Finding::new(Severity::Warning, "streams-failed", view.name(), what, remedy))
+}
+
+fn packet_size(view: &View) -> Option<Finding> {
+    let size = view.diagnosis.settings.udp_buffer_size;
+    if size <= PACKET_BYTES {
+        return None;
+    }
+    let is_failing = view.recent.io_send_errors > 0 || view.recent.probes_answered_by_tcp_only > 0;
+    let severity = if is_failing { Severity::Warning } else { Severity::Note };
+    let what = format!("sends packets of up to {size} bytes, which most networks will fragment");
+    let remedy = "If healthy members suspect each other, set udp_buffer_size to 1400 on all agents. Fragmented \
+        packets are lost more often, and some networks drop them all.";
+    Some(Finding::new(severity, "packet-size", view.name(), what, remedy))
+}

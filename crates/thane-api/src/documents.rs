@@ -1,0 +1,19 @@
+//! The JSON forms of requests and results, which HTTP and `-format=json` share. Clients rely on their keys and on the
+//! order of those keys.
+
+pub mod agent;
+pub mod backup;
+pub mod cells;
+pub mod consistent;
+pub mod deletions;
+pub mod events;
+pub mod explain;
+pub mod identity;
+pub mod keyring;
+pub mod locks;
+pub mod members;
+pub mod operator;
+pub mod order;
+pub mod queries;
+pub mod store;
+pub mod topics;

@@ -1,0 +1,42 @@
+//! The result of a restore in JSON.
+
+use serde::Serialize;
+use thane_wire::rpc::RestoreReport;
+
+/// A number is omitted if its section was not restored.
+#[derive(Debug, Serialize)]
+pub struct RestoreDocument {
+    #[serde(skip_serializing_if = "Option::is_none")]
+    consistent_keys: Option<u64>,
+    #[serde(skip_serializing_if = "Option::is_none")]
+    revision: Option<u64>,
+    #[serde(skip_serializing_if = "Option::is_none")]
+    store_keys: Option<u64>,
+    #[serde(skip_serializing_if = "Option::is_none")]
+    catalog_entries: Option<u64>,
+    #[serde(skip_serializing_if = "Option::is_none")]
+    prepared_queries: Option<u64>,
+    #[serde(skip_serializing_if = "Option::is_none")]
+    operator_records: Option<u64>,
+    #[serde(skip_serializing_if = "Option::is_none")]
+    topics: Option<u64>,
+    #[serde(skip_serializing_if = "Option::is_none")]
+    messages: Option<u64>,
+    kept_topics: Vec<String>,
+}
+
+impl RestoreDocument {
+    pub fn of(report: RestoreReport) -> Self {
+        Self {
+            consistent_keys: report.consistent_keys,
+            revision: report.revision,
+            store_keys: report.store_keys,
+            catalog_entries: report.catalog_entries,
+            prepared_queries: report.prepared_queries,
+            operator_records: report.operator_records,
+            topics: report.topics,
+            messages: report.messages,
+            kept_topics: report.kept_topics,
+        }
+    }
+}

@@ -1,0 +1,112 @@
+//! Policies, tokens and the result of a change in JSON.
+
+use std::collections::BTreeMap;
+use std::time::SystemTime;
+
+use aws_lc_rs::digest::{SHA256, digest};
+use jiff::Timestamp;
+use serde::Serialize;
+use thane::access::{BUILT_IN_POLICIES, Record, Rule, Rules, Scope, Snapshot, Token};
+use thane_wire::rpc::OperatorSubmission;
+
+/// Returns the SHA-256 of these records in hexadecimal. Their order does not matter.
+pub fn digest_of(records: &[&Record]) -> String {
+    let mut encoded: Vec<_> = records.iter().map(|record| &record.as_bytes()[..]).collect();
+    encoded.sort_unstable();
+    let sum = digest(&SHA256, &encoded.concat());
+    sum.as_ref().try_into().map(|sum| thane::identity::format_key(&sum)).unwrap_or_default()
+}
+
+/// All policies and tokens, each sorted by name.
+#[derive(Debug, Serialize)]
+pub struct AclDocument<'a> {
+    pub policies: Vec<PolicyEntry<'a>>,
+    pub tokens: Vec<TokenEntry<'a>>,
+}
+
+#[derive(Debug, Serialize)]
+pub struct PolicyEntry<'a> {
+    pub name: &'a str,
+    pub built_in: bool,
+    pub rules: Vec<RuleEntry<'a>>,
+}
+
+#[derive(Debug, Serialize)]
+pub struct RuleEntry<'a> {
+    kind: &'static str,
+    name: &'a str,
+    prefix: bool,
+    policy: &'static str,
+}
+
+#[derive(Debug, Serialize)]
+pub struct TokenEntry<'a> {
+    pub name: &'a str,
+    pub accessor_id: String,
+    /// `valid`, `expired` or `revoked`.
+    pub status: &'static str,
+    pub policies: &'a [String],
+    pub expires: Option<String>,
+}
+
+impl<'a> AclDocument<'a> {
+    pub fn of(snapshot: &'a Snapshot, now: SystemTime) -> Self {
+        let revoked = snapshot.revoked().map(|(id, name)| TokenEntry {
+            name,
+            accessor_id: id.accessor_id(),
+            status: "revoked",
+            policies: &[],
+            expires: None,
+        });
+        let mut tokens: Vec<_> =
+            snapshot.tokens().map(|token| TokenEntry::of(token, now)).chain(revoked).collect();
+        tokens.sort_unstable_by(|left, right| {
+            (left.name, &left.accessor_id).cmp(&(right.name, &right.accessor_id))
+        });
+        Self {
+            policies: snapshot.policies().map(|(name, rules)| PolicyEntry::of(name, rules)).collect(),
+            tokens,
+        }
+    }
+}
+
+impl<'a> PolicyEntry<'a> {
+    fn of(name: &'a str, rules: &'a Rules) -> Self {
+        let entry = |rule: &'a Rule| RuleEntry {
+            kind: rule.kind.word(),
+            name: &rule.name,
+            prefix: rule.scope == Scope::Prefix,
+            policy: rule.grant.word(),
+        };
+        Self { name, built_in: BUILT_IN_POLICIES.contains(&name), rules: rules.iter().map(entry).collect() }
+    }
+}
+
+impl<'a> TokenEntry<'a> {
+    fn of(token: &'a Token, now: SystemTime) -> Self {
+        let expires = token.expires.map(|time| Timestamp::try_from(time).unwrap_or(Timestamp::MAX));
+        Self {
+            name: &token.name,
+            accessor_id: token.id.accessor_id(),
+            status: if token.is_expired(now) { "expired" } else { "valid" },
+            policies: &token.policies,
+            expires: expires.map(|time| format!("{time:.0}")),
+        }
+    }
+}
+
+#[derive(Debug, Serialize)]
+pub struct SubmissionDocument {
+    new: u64,
+    outdated: u64,
+    durable: bool,
+    failed_members: Vec<String>,
+    missed_cells: BTreeMap<String, String>,
+}
+
+impl SubmissionDocument {
+    pub fn of(submission: OperatorSubmission) -> Self {
+        let OperatorSubmission { new, outdated, is_durable, failed_members, missed_cells } = submission;
+        Self { new, outdated, durable: is_durable, failed_members, missed_cells }
+    }
+}

@@ -1,0 +1,195 @@
+//! The voters, and whether messages can be ordered.
+
+use std::time::Duration;
+
+use serde::Serialize;
+use thane_term::format::span;
+use thane_wire::rpc::{Explanation, OrderVoter, SessionEntry, VoterState};
+
+use crate::documents::locks::SessionDocument;
+use crate::quorum::Outlook;
+
+/// The status of the voters.
+#[derive(Serialize)]
+pub struct OrderDocument<'a> {
+    /// Whether messages can be ordered.
+    works: bool,
+    /// The number of additional voter failures that can be tolerated.
+    may_fail: usize,
+    /// The number of voters in a quorum.
+    needed: usize,
+    /// The missing voters, if nothing can be ordered.
+    missing: &'a [MissingVoter],
+    voters: Vec<VoterEntry<'a>>,
+    /// Sessions, which can hold locks.
+    sessions: Vec<SessionDocument<'a>>,
+    /// Why the sessions are unknown. The list above is then empty.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    sessions_error: Option<&'a str>,
+}
+
+impl<'a> OrderDocument<'a> {
+    pub fn of(
+        voters: &'a [OrderVoter],
+        outlook: &Outlook,
+        missing: &'a [MissingVoter],
+        sessions: &'a Result<Vec<SessionEntry>, thane::Error>,
+    ) -> Self {
+        let Outlook { works, may_fail, needed, .. } = *outlook;
+        let voters = voters.iter().map(VoterEntry::of).collect();
+        let sessions_error = sessions.as_ref().err().map(thane::Error::message);
+        let sessions = sessions.iter().flatten().map(SessionDocument::of).collect();
+        Self { works, may_fail, needed, missing, voters, sessions, sessions_error }
+    }
+}
+
+#[derive(Serialize)]
+struct VoterEntry<'a> {
+    group: u64,
+    member: &'a str,
+    state: &'a str,
+    decided: u64,
+    #[serde(skip_serializing_if = "Option::is_none")]
+    behind: Option<u64>,
+    write_us: u64,
+    slowest_write_us: u64,
+    disk_used: u64,
+    disk_free: u64,
+    #[serde(skip_serializing_if = "str::is_empty")]
+    problem: &'a str,
+}
+
+impl<'a> VoterEntry<'a> {
+    fn of(voter: &'a OrderVoter) -> Self {
+        Self {
+            group: voter.group,
+            member: &voter.member,
+            state: &voter.state,
+            decided: voter.decided,
+            behind: u64::try_from(voter.behind).ok(),
+            write_us: voter.sync,
+            slowest_write_us: voter.slowest,
+            disk_used: voter.used,
+            disk_free: voter.free,
+            problem: &voter.problem,
+        }
+    }
+}
+
+/// A voter that is needed but is not participating.
+#[derive(Debug, Serialize, PartialEq, Eq)]
+pub struct MissingVoter {
+    member: String,
+    /// How long the voter has been gone, according to the queried agent.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    seconds: Option<u64>,
+    #[serde(skip_serializing_if = "String::is_empty")]
+    problem: String,
+}
+
+impl MissingVoter {
+    /// `why` is the agent's explanation of the member's state, or `None` if the agent has forgotten the member.
+    pub fn of(voter: &OrderVoter, why: Option<&Explanation>) -> Self {
+        let why =
+            why.filter(|explanation| voter.state == VoterState::Unreachable && explanation.state != "alive");
+        let nanos = why.map(|explanation| {
+            u64::try_from(explanation.now_ns.saturating_sub(explanation.since_ns)).unwrap_or(0)
+        });
+        let seconds = nanos.map(|nanos| Duration::from_nanos(nanos).as_secs());
+        Self { member: voter.member.clone(), seconds, problem: voter.problem.clone() }
+    }
+
+    pub fn sentence(&self) -> String {
+        let Self { member, seconds, problem } = self;
+        match seconds {
+            _ if !problem.is_empty() => format!("{member} is not participating: {problem}"),
+            Some(0) => format!("{member} just became unreachable."),
+            Some(seconds) => {
+                format!("{member} has been unreachable for {}.", span(Duration::from_secs(*seconds)))
+            }
+            None => format!("{member} is unreachable."),
+        }
+    }
+}
+
+impl Outlook {
+    pub fn sentence(&self) -> String {
+        match self {
+            Self { works: false, needed, there, voters, .. } if there < needed => format!(
+                "Nothing can be ordered: {there} of {voters} voters are available, and a quorum requires {needed}."
+            ),
+            Self { works: false, .. } => {
+                "There is no leader: nothing can be ordered until one is elected.".to_owned()
+            }
+            Self { voters: 1, .. } => {
+                "There is only one voter. If it fails, nothing can be ordered.".to_owned()
+            }
+            Self { may_fail: 0, there, needed, .. } if there > needed => {
+                "Some voters cannot reach each other. If the leader fails, they may not elect a new one."
+                    .to_owned()
+            }
+            Self { may_fail: 0, .. } => "If one more voter fails, nothing can be ordered.".to_owned(),
+            Self { may_fail: 1, .. } => "The cluster can tolerate one more voter failure.".to_owned(),
+            Self { may_fail, .. } => format!("The cluster can tolerate {may_fail} more voter failures."),
+        }
+    }
+
+    /// The voters that are missing, if nothing can be ordered.
+    pub fn missing<'a>(&self, voters: &'a [OrderVoter]) -> impl Iterator<Item = &'a OrderVoter> {
+        let Self { works, group, .. } = *self;
+        let is_missing = move |voter: &&OrderVoter| {
+            !works
+                && voter.group == group
+                && (voter.state == VoterState::Unreachable || voter.state == VoterState::Rests)
+        };
+        voters.iter().filter(is_missing)
+    }
+
+    /// Returns advice for when nothing can be ordered.
+    pub fn remedy(&self, missing: &[MissingVoter]) -> String {
+        if self.there >= self.needed || missing.is_empty() {
+            return "An election takes a second or two. Check again shortly.".to_owned();
+        }
+        if missing.iter().all(|it| !it.problem.is_empty()) {
+            return "Fix the problems that these voters report. If a majority of the voters is permanently lost, see \
+                 'thane order recover -h'."
+                .to_owned();
+        }
+        let gone: Vec<_> =
+            missing.iter().filter(|it| it.problem.is_empty()).map(|it| it.member.as_str()).collect();
+        format!(
+            "Restart {} with the same -data-dir. If the data is permanently lost, one voter can continue alone: see \
+             'thane order recover -h'.",
+            gone.join(", ")
+        )
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn the_missing_voters_are_named_without_a_quorum() {
+        let voter = |member: &str, state: &str| OrderVoter {
+            member: member.into(),
+            state: state.into(),
+            ..OrderVoter::default()
+        };
+        let outlook =
+            Outlook::of(&[voter("a", "follows"), voter("b", "unreachable"), voter("c", "unreachable")]);
+        assert_eq!(
+            outlook.sentence(),
+            "Nothing can be ordered: 1 of 3 voters are available, and a quorum requires 2."
+        );
+        let missing = |seconds: Option<u64>, problem: &str| MissingVoter {
+            member: "b".to_owned(),
+            seconds,
+            problem: problem.to_owned(),
+        };
+        assert_eq!(missing(Some(90), "").sentence(), "b has been unreachable for 90s.");
+        assert_eq!(missing(None, "").sentence(), "b is unreachable.");
+        assert_eq!(missing(None, "disk full").sentence(), "b is not participating: disk full");
+        assert!(outlook.remedy(&[missing(None, "")]).starts_with("Restart b with the same -data-dir"));
+    }
+}

@@ -1,0 +1,68 @@
+//! The two key spaces, and the limits of their keys.
+
+use thane::Error;
+use thane::consistent::limits::{KEY_BYTES_MAX, VALUE_BYTES_MAX};
+use thane::kv::limits;
+use thane_http::FLAGS_PREFIX;
+
+/// A key space that can be served at `/v1/kv`.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub enum KeySpace {
+    Store,
+    Consistent,
+}
+
+impl KeySpace {
+    /// The name in requests.
+    pub const fn name(self) -> &'static str {
+        match self {
+            Self::Store => "store",
+            Self::Consistent => "consistent",
+        }
+    }
+
+    pub fn named(name: &str) -> Option<Self> {
+        [Self::Store, Self::Consistent].into_iter().find(|space| space.name() == name)
+    }
+
+    /// Checks that this space can hold a key.
+    pub fn admit(self, key: &str, value: &[u8], flags: u64) -> Result<(), Error> {
+        if self == Self::Consistent {
+            return check_size(key, value);
+        }
+        let key_max = limits::KEY_BYTES_MAX - if flags > 0 { FLAGS_PREFIX.len() } else { 0 };
+        let problem = if !(1..=key_max).contains(&key.len()) {
+            format!("invalid key length of {} bytes: it must be between 1 and {key_max}", key.len())
+        } else if key.contains(char::is_control) {
+            "a key in the store cannot contain control characters".to_owned()
+        } else if key.starts_with(FLAGS_PREFIX) {
+            format!("the prefix {FLAGS_PREFIX} is reserved for storing the flags of other keys")
+        } else if value.len() > limits::VALUE_BYTES_MAX {
+            format!(
+                "the value of {key:?} has {} bytes, and the maximum is {}",
+                value.len(),
+                limits::VALUE_BYTES_MAX
+            )
+        } else {
+            return Ok(());
+        };
+        Err(Error::invalid(problem))
+    }
+}
+
+/// The voters enforce these limits too, but their error does not say which limit was exceeded.
+pub fn check_size(key: &str, value: &[u8]) -> Result<(), Error> {
+    if !(1..=KEY_BYTES_MAX).contains(&key.len()) {
+        return Err(Error::invalid(format!(
+            "invalid key length of {} bytes: it must be between 1 and {KEY_BYTES_MAX}",
+            key.len()
+        )));
+    }
+    if value.len() > VALUE_BYTES_MAX {
+        let size = value.len();
+        return Err(Error::invalid(format!(
+            "the value of {key:?} has {size} bytes, and the maximum is {VALUE_BYTES_MAX}"
+        )));
+    }
+    Ok(())
+}

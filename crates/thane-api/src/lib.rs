@@ -1,0 +1,17 @@
+//! What agents and their clients share: the RPC client, JSON documents, diagnoses, and the formats of backups and policies.
+//!
+//! This crate is internal to the `thane` binary, and has no stable interface.
+
+#![allow(missing_docs, missing_debug_implementations, unnameable_types, reason = "an internal crate")]
+#![allow(clippy::missing_errors_doc, clippy::missing_panics_doc, reason = "an internal crate")]
+#![allow(clippy::return_self_not_must_use, reason = "an internal crate")]
+
+pub mod backup;
+pub mod client;
+pub mod distance;
+pub mod doctor;
+pub mod documents;
+pub mod exposure;
+pub mod key_space;
+pub mod policy_file;
+pub mod quorum;

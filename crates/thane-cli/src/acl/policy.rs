@@ -1,0 +1,98 @@
+//! `thane acl policy`.
+
+use std::time::SystemTime;
+
+use thane::access::{Rules, Snapshot, Token};
+use thane_api::policy_file::{self, PolicyFile};
+use thane_term::goflags::{FlagSet, Parsed};
+use thane_term::output::{Failure, Output};
+
+use crate::connection::connect;
+use crate::operator::checkpoint::sign_if_due;
+use crate::signed_change::{SignedChange, fetch, read_text, warn, with_operator_key};
+
+pub(super) fn flags() -> FlagSet {
+    with_operator_key(FlagSet::new(
+        "acl policy set|show|delete [flags] NAME [FILE|-]", "Set, show or delete a policy",
+        "'set' creates or replaces the policy NAME from a Consul policy file, in HCL or JSON. The change applies to all of\n\
+         its tokens. 'show' prints a policy's rules as HCL, and needs no operator key. 'delete' removes a policy; its\n\
+         tokens keep what their other policies grant. The policies admin, dashboard and discovery are built in.",
+    ))
+    .bool("force", false, "Delete the policy even if tokens gain access because its restrictions end.")
+    .example("thane acl policy set -operator-key=operator.key vault vault.hcl")
+    .example("thane acl policy show dashboard")
+    .example("thane acl policy delete -operator-key=operator.key vault")
+}
+
+pub(super) fn run(parsed: &Parsed, output: &mut Output) -> Result<(), Failure> {
+    let words: Vec<_> = parsed.args().iter().map(String::as_str).collect();
+    match words[..] {
+        ["set", name, file] => set(parsed, name, file, output),
+        ["show", name] => show(parsed, name, output),
+        ["delete", name] => delete(parsed, name, output),
+        _ => Err(Failure::Usage("Specify 'set NAME FILE', 'show NAME' or 'delete NAME'.")),
+    }
+}
+
+fn set(parsed: &Parsed, name: &str, file: &str, output: &mut Output) -> Result<(), Failure> {
+    let PolicyFile { rules, warnings, .. } =
+        policy_file::parse(file, &read_text(file)?).map_err(|errors| Failure::new(errors.join("\n")))?;
+    for warning in &warnings {
+        warn(warning);
+    }
+    if rules.iter().len() == 0 {
+        warn(&format!("'{file}' has no rules, so the policy grants nothing"));
+    }
+    let mut change = SignedChange::begin_edit(parsed, "setting the policy")?;
+    let done = if change.known.policy(name).is_some() { "Updated" } else { "Created" };
+    let signed = change.key.set_policy(&change.known, name, &rules, SystemTime::now());
+    if signed.is_ok() {
+        sign_if_due(parsed, &mut change)?;
+    }
+    change.submit(signed.map(|record| vec![record]))?;
+    Ok(output.line(&format!("{done} policy '{name}'."))?)
+}
+
+fn show(parsed: &Parsed, name: &str, output: &mut Output) -> Result<(), Failure> {
+    let known = fetch(&mut connect(parsed)?, "reading the policy")?;
+    let rules = known.policy(name).ok_or_else(|| {
+        Failure::with_hint(format!("There is no policy named '{name}'."), "'thane acl list' lists the names.")
+    })?;
+    Ok(output.line(policy_file::render(rules).trim_end())?)
+}
+
+fn delete(parsed: &Parsed, name: &str, output: &mut Output) -> Result<(), Failure> {
+    let (change, now) = (SignedChange::begin_edit(parsed, "deleting the policy")?, SystemTime::now());
+    let valid = change.known.tokens().filter(|token| !token.is_expired(now));
+    let users: Vec<_> = valid.filter(|token| token.policies.iter().any(|policy| policy == name)).collect();
+    let mut gains: Vec<_> = users.iter().filter_map(|token| gain(&change.known, token, name)).collect();
+    let (users, signed) = (users.len(), change.key.delete_policy(&change.known, name, now));
+    if signed.is_ok() && !gains.is_empty() && !parsed.bool("force") {
+        gains.sort_unstable();
+        return Err(Failure::with_hint(
+            format!(
+                "Nothing was changed, because deleting '{name}' would give tokens more access: {}.",
+                gains.join("; ")
+            ),
+            "Revoke these tokens or narrow their other policies first. If they should have that access, add -force.",
+        ));
+    }
+    change.submit(signed.map(|record| vec![record]))?;
+    if users > 0 {
+        warn(&format!(
+            "{users} of the tokens used this policy; its rules, including any that deny, no longer apply to them"
+        ));
+    }
+    Ok(output.line(&format!("Deleted policy '{name}'."))?)
+}
+
+/// Describes the restrictions that would end for a token if one of its policies were deleted.
+fn gain(known: &Snapshot, token: &Token, deleted: &str) -> Option<String> {
+    let merged = |skipped: Option<&str>| -> Rules {
+        let names = token.policies.iter().filter(|name| Some(name.as_str()) != skipped);
+        names.filter_map(|name| known.policy(name)).flat_map(|rules| rules.iter().cloned()).collect()
+    };
+    let lifted: Rules = merged(None).lifted_by(&merged(Some(deleted))).cloned().collect();
+    let rules = policy_file::render(&lifted).lines().collect::<Vec<_>>().join(", ");
+    (!rules.is_empty()).then(|| format!("'{}' would no longer be limited by {rules}", token.name))
+}

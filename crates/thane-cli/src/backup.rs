@@ -1,0 +1,226 @@
+//! `thane backup`: saves, inspects and restores the data of a cluster.
+
+mod report;
+mod target;
+
+use std::fs::File;
+use std::io::{self, BufRead, BufReader, IsTerminal as _, Read as _};
+use std::path::Path;
+
+use thane_api::backup::Summary;
+use thane_api::client::{Client, RpcError};
+use thane_api::documents::backup::RestoreDocument;
+use thane_api::documents::deletions::Deletions;
+use thane_term::goflags::{FlagSet, Parsed};
+use thane_term::output::{Failure, Output};
+use thane_wire::rpc::{RestoreBackup, SaveBackup, UploadBackup};
+
+use self::target::Target;
+use super::connection::{connect, failed, with_connection};
+use super::encoding::{Format, as_json, with_format};
+use super::progress::Progress;
+use super::{Command, Run, remedy};
+
+/// The size of one part of an upload.
+const PART_BYTES: u64 = 1 << 20;
+/// The file name that means standard input or output.
+const STANDARD: &str = "-";
+
+/// The subcommands, sorted by name.
+pub const COMMANDS: &[Command] = &[
+    Command { flags: inspect_flags, run: Run::Parsed(inspect) },
+    Command { flags: restore_flags, run: Run::Parsed(restore) },
+    Command { flags: save_flags, run: Run::Parsed(save) },
+];
+
+pub fn flags() -> FlagSet {
+    with_format(with_connection(FlagSet::new(
+        "backup [flags] COMMAND", "Save, inspect and restore backups of a cluster",
+        "A backup is one file with a cluster's consistent keys, its store, its topics, its external services, its prepared queries, and its policies and tokens.",
+    )))
+    .example("thane backup save nightly.backup")
+}
+
+pub fn run(_parsed: &Parsed, _output: &mut Output) -> Result<(), Failure> {
+    Err(Failure::NothingToDo)
+}
+
+fn file_name(parsed: &Parsed) -> Result<&str, Failure> {
+    match parsed.args() {
+        [name] if !name.is_empty() => Ok(name),
+        _ => Err(Failure::Usage("Specify exactly one file.")),
+    }
+}
+
+fn save_flags() -> FlagSet {
+    with_format(with_connection(FlagSet::new(
+        "backup save [flags] FILE|-", "Write a backup to a file",
+        "Saves the consistent keys at a single revision, the store, the topics with their history, and the external\n\
+         services. The cluster keeps running. FILE is replaced only after the new backup has been verified, and only its\n\
+         owner can read it. With -, the backup goes to standard output.",
+    )))
+    .mixed()
+    .bool("stale", false, "Save the data that this agent has, even if it is cut off or the voters have no quorum.")
+    .bool("force", false, "Replace FILE even if the new backup seems to be of an empty or different cluster.")
+    .example("thane backup save nightly.backup")
+}
+
+fn save(parsed: &Parsed, output: &mut Output) -> Result<(), Failure> {
+    let (name, format) = (file_name(parsed)?, Format::of(parsed)?);
+    if name == STANDARD {
+        if io::stdout().is_terminal() {
+            return Err(Failure::with_hint(
+                "A backup is binary data.",
+                "Redirect the output, or name a file.",
+            ));
+        }
+        let closed = |error| Failure::new(format!("Cannot write the backup to standard output: {error}"));
+        return download(parsed, |data| output.bytes(data).map_err(closed));
+    }
+    let unwritable = |error| Failure::new(format!("Cannot write '{name}': {error}"));
+    let mut target = Target::create(Path::new(name)).map_err(unwritable)?;
+    download(parsed, |data| target.append(data).map_err(unwritable))?;
+    let summary = verify(name, target.read_back().map_err(unwritable)?)?;
+    // A missing or damaged file has nothing to lose.
+    if !parsed.bool("force")
+        && let Ok(earlier) = open(name).and_then(|file| verify(name, file))
+        && let Some(reason) = summary.discontinuity(&earlier)
+    {
+        return Err(Failure::with_hint(
+            format!("'{name}' was not replaced, because the new backup {reason}."),
+            "Check that the agent has joined the right cluster. To save its data anyway, name another file or add -force.",
+        ));
+    }
+    target.commit().map_err(unwritable)?;
+    if format == Format::Text {
+        output.line(&format!("Saved and verified '{name}'."))?;
+    }
+    report::summary(&summary, format, output)
+}
+
+fn download(parsed: &Parsed, mut write: impl FnMut(&[u8]) -> Result<(), Failure>) -> Result<(), Failure> {
+    let mut client = connect(parsed)?;
+    let (request, progress) =
+        (SaveBackup { is_stale: parsed.bool("stale") }, Progress::start("Taking a backup"));
+    loop {
+        let part = client.call(&request).map_err(|error| failed("saving the backup", &error))?;
+        write(&part.data)?;
+        if part.is_last {
+            return Ok(());
+        }
+        progress.note(&format!("Saving: {}%", part.percent));
+    }
+}
+
+fn inspect_flags() -> FlagSet {
+    with_format(FlagSet::new(
+        "backup inspect [flags] FILE|-", "Verify a backup and summarize its contents",
+        "Verifies the checksums of a backup, and shows what it contains. It needs no agent, and exits with status 1 if the\n\
+         file is damaged.",
+    ))
+    .mixed()
+    .example("thane backup inspect nightly.backup")
+}
+
+fn inspect(parsed: &Parsed, output: &mut Output) -> Result<(), Failure> {
+    let (name, format) = (file_name(parsed)?, Format::of(parsed)?);
+    report::summary(&verify(name, open(name)?)?, format, output)
+}
+
+fn open(name: &str) -> Result<Box<dyn BufRead>, Failure> {
+    if name == STANDARD {
+        return Ok(Box::new(io::stdin().lock()));
+    }
+    Ok(Box::new(BufReader::new(File::open(name).map_err(|error| unreadable(name, &error))?)))
+}
+
+fn unreadable(name: &str, error: &io::Error) -> Failure {
+    Failure::new(format!("Cannot read '{name}': {error}"))
+}
+
+fn verify(name: &str, file: impl BufRead) -> Result<Summary, Failure> {
+    let _progress = Progress::start("Verifying the backup");
+    Summary::read(file).map_err(|error| Failure::new(format!("Error verifying '{name}': {error}")))
+}
+
+fn restore_flags() -> FlagSet {
+    with_format(with_connection(FlagSet::new(
+        "backup restore [flags] FILE|-", "Load a backup into a running cluster",
+        "Returns the consistent keys, the store and the external services to their state in a backup. Later changes are lost.\n\
+         Locks that are held stay with their holders, and fencing tokens keep increasing. Missing topics are created, and\n\
+         their messages are published again. A damaged file is rejected before anything changes.",
+    )))
+    .mixed()
+    .list("only", "Restore only this section: consistent, store, topics, catalog, queries or operator. Can be repeated.")
+    .int("above", 0, "Continue revisions and fencing tokens above this number.")
+    .example("thane backup restore nightly.backup")
+    .example("thane backup restore -only=consistent nightly.backup")
+}
+
+fn restore(parsed: &Parsed, output: &mut Output) -> Result<(), Failure> {
+    let (name, format) = (file_name(parsed)?, Format::of(parsed)?);
+    let request = RestoreBackup {
+        only: parsed.list("only").iter().flat_map(|names| names.split(',')).map(str::to_owned).collect(),
+        above: parsed
+            .int("above")
+            .try_into()
+            .map_err(|_negative| Failure::Usage("-above must not be negative."))?,
+    };
+    let (file, mut client) = (open(name)?, connect(parsed)?);
+    let progress = Progress::start("Uploading the backup");
+    upload(name, file, &mut client, &progress)?;
+    progress.note("Verifying the backup");
+    let (report, activity) = loop {
+        let status = client.call(&request).map_err(|error| restore_failed(name, &error))?;
+        match status.report {
+            Some(report) => break (report, status.activity),
+            None => progress.note(&status.activity),
+        }
+    };
+    drop(progress);
+    match format {
+        Format::Json => Ok(output.line(&as_json(&RestoreDocument::of(report))?)?),
+        Format::Text => {
+            report::restored(&report, output)?;
+            if Deletions::is_summary(&activity) {
+                output.line(&activity)?;
+            }
+            Ok(())
+        }
+    }
+}
+
+fn upload(
+    name: &str,
+    mut file: impl BufRead,
+    client: &mut Client,
+    progress: &Progress,
+) -> Result<(), Failure> {
+    let mut offset = 0;
+    loop {
+        let mut data = Vec::new();
+        let size =
+            (&mut file).take(PART_BYTES).read_to_end(&mut data).map_err(|error| unreadable(name, &error))?
+                as u64;
+        client
+            .call(&UploadBackup { offset, data })
+            .map_err(|error| failed("uploading the backup", &error))?;
+        if size < PART_BYTES {
+            return Ok(());
+        }
+        offset += size;
+        progress.note(&format!("Uploading the backup: {} MiB", offset >> 20));
+    }
+}
+
+fn restore_failed(name: &str, error: &RpcError) -> Failure {
+    let message = format!("Error restoring '{name}': {error}");
+    if error.is_in_doubt() {
+        Failure::with_hint(
+            message,
+            "The cluster may be partly restored. Run the same command again to finish.",
+        )
+    } else {
+        remedy::failure(format!("{message}. Nothing was changed."), error)
+    }
+}

@@ -1,0 +1,126 @@
+//! Connecting to an agent, for all commands that need one, and advice on connection errors.
+
+use std::sync::Once;
+
+use thane::ErrorKind;
+use thane::access::UNKNOWN_TOKEN;
+use thane_api::client::{Client, ConnectError, RpcError};
+use thane_term::goflags::{FlagSet, Parsed};
+use thane_term::output::{Failure, complain};
+use thane_wire::rpc::RpcCommand;
+
+use super::remedy;
+
+/// The default address of an agent.
+const DEFAULT_ADDRESS: &str = "127.0.0.1:7373";
+
+/// The environment variable that provides the default for `-rpc-addr`.
+const ADDRESS_VARIABLE: &str = "SERF_RPC_ADDR";
+
+/// The environment variable with the agent's token, which keeps the token out of the process list.
+const TOKEN_VARIABLE: &str = "SERF_RPC_AUTH";
+
+/// Adds the flags that select the agent. A flag overrides the environment.
+pub(super) fn with_connection(flags: FlagSet) -> FlagSet {
+    let variable = |name: &str| std::env::var(name).ok().filter(|value| !value.is_empty());
+    let address = variable(ADDRESS_VARIABLE).unwrap_or_else(|| DEFAULT_ADDRESS.to_owned());
+    flags
+        .string("rpc-addr", &address, "RPC address of the agent. Can also be set with $SERF_RPC_ADDR.")
+        // The default is filled in later, so that the help does not reveal a token from the environment.
+        .string("rpc-auth", "", "RPC token of the agent. Can also be set with $SERF_RPC_AUTH.")
+}
+
+/// Connects to the agent selected by the flags.
+pub fn connect(parsed: &Parsed) -> Result<Client, Failure> {
+    try_connect(parsed).map_err(|error| unconnected(parsed.string("rpc-addr"), &error))
+}
+
+/// Like [`connect`], for a caller that acts on the cause of a failure.
+pub(super) fn try_connect(parsed: &Parsed) -> Result<Client, ConnectError> {
+    Ok(Client::connect(parsed.string("rpc-addr"), &token(parsed))?.in_cell(cell(parsed).map(str::to_owned)))
+}
+
+/// Returns the value of `-cell`. An empty name is passed on as an invalid name, so that an unset variable in a script
+/// does not select the local cell.
+pub(super) fn cell(parsed: &Parsed) -> Option<&str> {
+    parsed.optional_string("cell").filter(|_| parsed.is_set("cell"))
+}
+
+/// Connects to the agent at `address`, using the token from the flags.
+pub(super) fn connect_to(address: &str, parsed: &Parsed) -> Result<Client, Failure> {
+    Client::connect(address, &token(parsed)).map_err(|error| unconnected(address, &error))
+}
+
+/// Builds the failure for a connection that could not be opened.
+pub(super) fn unconnected(address: &str, error: &ConnectError) -> Failure {
+    Failure::with_hint(format!("Error connecting to Serf agent: {error}"), hint(address, error))
+}
+
+/// Returns the token from the flags or the environment, or an empty string if there is none.
+pub fn token(parsed: &Parsed) -> String {
+    if parsed.is_set("rpc-auth") {
+        parsed.string("rpc-auth").to_owned()
+    } else {
+        std::env::var(TOKEN_VARIABLE).unwrap_or_default()
+    }
+}
+
+/// Sends a command to the agent selected by the flags. `what` describes the action for error messages.
+pub(super) fn call<C: RpcCommand>(parsed: &Parsed, what: &str, request: &C) -> Result<C::Answer, Failure> {
+    let mut client = connect(parsed)?;
+    let answer = client.call(request).map_err(|error| failed(what, &error))?;
+    warn_if_stale(&client);
+    Ok(answer)
+}
+
+/// Warns if the last response came from a stale replica. A command that reads many pages warns only once.
+pub(super) fn warn_if_stale(client: &Client) {
+    static WARNING: Once = Once::new();
+    if let Some(age) = client.stale_age() {
+        WARNING.call_once(|| {
+            complain(&format!(
+                "Warning: this result may be stale, because the agent has been cut off from other members for {} s. \
+                 Run 'thane doctor' to see why.\n",
+                age.as_secs()
+            ));
+        });
+    }
+}
+
+/// Builds the failure for a request. `what` describes the action that failed.
+pub fn failed(what: &str, error: &RpcError) -> Failure {
+    remedy::failure(format!("Error {what}: {error}"), error)
+}
+
+/// Returns advice for a failed connection.
+fn hint(address: &str, error: &ConnectError) -> String {
+    match error {
+        ConnectError::Dial(_) => format!(
+            "Check that an agent is running and that '{address}' is the 'RPC addr' that it prints at startup. To use a \
+             different address, set -rpc-addr or {ADDRESS_VARIABLE}."
+        ),
+        ConnectError::Refused(error) if error.kind() == ErrorKind::Unavailable => {
+            format!(
+                "The agent at '{address}' is starting. If this error persists, check that it can reach its cluster."
+            )
+        }
+        ConnectError::Refused(error) if error.message() == UNKNOWN_TOKEN => {
+            "The token is unknown, has expired or was revoked. 'thane acl list' shows the valid tokens."
+                .to_owned()
+        }
+        ConnectError::Refused(_) => format!(
+            "The agent at '{address}' denied access. Set -rpc-auth or {TOKEN_VARIABLE} to its 'rpc_auth' token, or \
+             leave both empty if it has none."
+        ),
+        ConnectError::Lost(RpcError::Silent(_)) => format!(
+            "'{address}' accepts connections but does not respond: the agent is stalled, or this is not an agent. To \
+             use a different address, set -rpc-addr."
+        ),
+        ConnectError::Lost(_) => {
+            format!(
+                "The server at '{address}' does not speak the agent's RPC protocol. To use a different address, set \
+                 -rpc-addr."
+            )
+        }
+    }
+}

@@ -1,0 +1,92 @@
+//! `thane doctor`.
+
+use thane_api::client::{Client, RpcError};
+use thane_api::doctor::diagnosis::Diagnosis;
+use thane_api::doctor::{Report, Severity, SilentPeer, View, WireForm};
+use thane_term::goflags::{FlagSet, Parsed};
+use thane_term::output::{Failure, Output};
+use thane_term::terminal::Style;
+use thane_wire::rpc::{Diagnose, Explain, OrderStatus};
+
+use super::connection::{connect, connect_to, failed, with_connection};
+use super::encoding::{Format, as_json, with_format};
+use super::explain::width;
+use super::fan_out::with_cells;
+use super::progress::Progress;
+
+pub fn flags() -> FlagSet {
+    with_format(with_cells(with_connection(FlagSet::new(
+        "doctor [flags]", "Diagnose problems with an agent or its cluster",
+        "Checks an agent and its cluster for common problems: failed or stuck members, ports blocked in one direction,\n\
+         undecodable packets, mismatched keys, duplicate names, stalled hosts, growing queues, and more. Each finding\n\
+         includes a remedy. An agent knows only its own view of the cluster; use -peer-rpc to compare it with others.\n\n\
+         Exits with status 0 if there are no errors or warnings, and 1 if there are any or the agent cannot be queried.",
+    ))))
+    .list("peer-rpc", "RPC address of another agent in the cluster, whose view to compare. May be repeated.")
+    .example("thane doctor")
+    .example("thane doctor -peer-rpc=10.0.0.2:7373 -peer-rpc=10.0.0.3:7373")
+}
+
+pub fn run(parsed: &Parsed, output: &mut Output) -> Result<(), Failure> {
+    let format = Format::of(parsed)?;
+    let progress = Progress::start("querying the agent...");
+    let mut client = connect(parsed)?;
+    let own = view(parsed.string("rpc-addr"), &mut client)?;
+    let mut troubled = Vec::new();
+    for name in own.troubled_members() {
+        match client.call(&Explain { node: name.to_owned() }) {
+            Ok(why) => troubled.push(why),
+            // The member was forgotten in the meantime.
+            Err(RpcError::Agent(_)) => {}
+            Err(error) => return Err(failed("explaining members", &error)),
+        }
+    }
+    // Most clusters have no voters, and older agents do not support them.
+    let voters = client.call(&OrderStatus).unwrap_or_default();
+    let (mut peers, mut silent) = (Vec::new(), Vec::new());
+    for address in parsed.list("peer-rpc") {
+        progress.note(&format!("querying {address}..."));
+        match connect_to(address, parsed).and_then(|mut client| view(address, &mut client)) {
+            Ok(peer) => peers.push(peer),
+            Err(failure) => silent.push(SilentPeer { rpc_addr: address.clone(), reason: reason(failure) }),
+        }
+    }
+    drop(progress);
+    let report = Report::of(&own, &troubled, &voters, &peers, &silent);
+    match format {
+        Format::Text => output.styled_lines(&report.as_text(width()), severity_colour)?,
+        Format::Json => output.line(&as_json(&report.document())?)?,
+    }
+    match report.count(Severity::Error) + report.count(Severity::Warning) {
+        0 => Ok(()),
+        _ => Err(Failure::Aside(format!("{}.", report.summary()))),
+    }
+}
+
+/// Returns the style for the severity that starts a finding. A finding's other lines are indented, so they never match.
+fn severity_colour(line: &str) -> Option<(usize, Style)> {
+    let colours =
+        [(Severity::Error, Style::Bad), (Severity::Warning, Style::Doubtful), (Severity::Note, Style::Dim)];
+    let found =
+        colours.into_iter().find(|(severity, _)| line.starts_with(&format!("{:<7}  ", severity.name())));
+    found.map(|(severity, style)| (severity.name().len(), style))
+}
+
+/// Fetches an agent's view.
+fn view(address: &str, client: &mut Client) -> Result<View, Failure> {
+    let asked = |error: RpcError| failed("requesting a diagnosis", &error);
+    let diagnosis = Diagnosis::from_wire(client.call(&Diagnose).map_err(asked)?);
+    let mut view = View::new(address, diagnosis, client.members().map_err(asked)?);
+    // Read the wall clock again, because the first request may have taken seconds.
+    if let Ok(own) = client.call(&Explain { node: view.name().to_owned() }) {
+        view.add_own(&own);
+    }
+    Ok(view)
+}
+
+fn reason(failure: Failure) -> String {
+    match failure {
+        Failure::Message { message, .. } => message,
+        _ => "the agent could not be queried".to_owned(),
+    }
+}

@@ -1,0 +1,159 @@
+//! `thane explain`.
+
+use std::time::Duration;
+
+use jiff::Timestamp;
+use jiff::tz::TimeZone;
+use thane_api::documents::explain::ExplanationDocument;
+use thane_term::format::{span, wrap};
+use thane_term::goflags::{FlagSet, Parsed};
+use thane_term::local_time;
+use thane_term::output::{Failure, Output};
+use thane_term::terminal::{self, Style};
+use thane_wire::rpc::{EvidenceRecord, Explain, Explanation};
+
+use super::connection::{call, with_connection};
+use super::encoding::{Format, as_json, with_format};
+
+/// The width of text, unless the terminal or `COLUMNS` is narrower.
+const WIDTH: usize = 100;
+/// Below this width, wrapping does not help.
+const WIDTH_MIN: usize = 40;
+
+/// Times older than this are shown with their date.
+const DATED_NS: i64 = 20 * 3600 * 1_000_000_000;
+
+pub fn flags() -> FlagSet {
+    with_format(with_connection(FlagSet::new(
+        "explain [flags] NAME", "Explain a member's current status",
+        "Explains a member's current state. Shows its recent state changes (up to eight), which members accused it and\n\
+         how the accusations arrived, the results of this agent's probes, this agent's health score at the time, and\n\
+         what to check next. Agents can see a member differently; use -rpc-addr to query another agent.",
+    )))
+    .example("thane explain web-3")
+    .example("thane explain -rpc-addr=10.0.0.2:7373 web-3")
+}
+
+pub fn run(parsed: &Parsed, output: &mut Output) -> Result<(), Failure> {
+    let [name] = parsed.args() else {
+        return Err(Failure::Usage("Specify exactly one member name."));
+    };
+    let explanation = call(parsed, &format!("explaining '{name}'"), &Explain { node: name.clone() })?;
+    match Format::of(parsed)? {
+        Format::Text => print(&explanation, output)?,
+        Format::Json => output.line(&as_json(&ExplanationDocument::of(&explanation))?)?,
+    }
+    Ok(())
+}
+
+/// Prints an explanation in the text format.
+pub fn print(explanation: &Explanation, output: &mut Output) -> Result<(), Failure> {
+    let text = as_text(explanation, &local_time::zone(), width());
+    output.styled_lines(&text, |line| {
+        line.starts_with("What to check:").then_some((line.len(), Style::Bold))
+    })?;
+    Ok(())
+}
+
+/// Returns the width at which to wrap text.
+pub fn width() -> usize {
+    let columns = terminal::stdout_columns().or_else(terminal::columns_variable);
+    columns.map_or(WIDTH, |columns| columns.clamp(WIDTH_MIN, WIDTH))
+}
+
+fn as_text(why: &Explanation, zone: &TimeZone, width: usize) -> String {
+    let clock = |at_ns: i64| clock_text(at_ns, why.now_ns, zone);
+    let state = match (why.status.as_str(), why.state.as_str()) {
+        ("alive", "suspect") => "suspect",
+        (status, _) => status,
+    };
+    let (name, addr, agent) = (&why.name, &why.addr, &why.agent);
+    let since = format!("since {} ({} ago)", clock(why.since_ns), ago(why.since_ns, why.now_ns));
+    let mut lines = vec![wrap(&format!("{name} ({addr}): {state} {since}, according to {agent}."), width, 0)];
+    if !why.network.is_empty() {
+        let (at, network) = (&why.reached_at, &why.network);
+        lines.push(wrap(&format!("{agent} reaches it at {at}, on network {network}."), width, 0));
+    }
+    if let Some(verdict) = why.verdict_ns {
+        let left = ago(why.now_ns, verdict);
+        lines.push(wrap(
+            &format!("It will be declared failed within {left} unless it refutes the suspicion."),
+            width,
+            0,
+        ));
+    }
+    lines.extend(last_answer(why, &clock).map(|text| wrap(&text, width, 0)));
+    lines.push(String::new());
+    if why.evidence.is_empty() {
+        lines.push(format!("{agent} has recorded no state changes for {name}."));
+    }
+    let times: Vec<[String; 2]> = why
+        .evidence
+        .iter()
+        .map(|record| [clock(record.at_ns), format!("{} ago", ago(record.at_ns, why.now_ns))])
+        .collect();
+    let longest = |column: usize| times.iter().map(|row| row[column].len()).max().unwrap_or(0);
+    let (at_width, ago_width) = (longest(0), longest(1));
+    for (record, [at, ago]) in why.evidence.iter().zip(&times) {
+        let head = format!("{at:>at_width$}  {ago:>ago_width$}  {:<7}  ", record.state);
+        lines.push(wrap(&format!("{head}{}.", sentence(record)), width, head.chars().count()));
+    }
+    if !why.advice.is_empty() {
+        lines.push(String::new());
+        lines.push("What to check:".to_owned());
+        lines.extend(why.advice.iter().map(|advice| wrap(&format!("- {advice}"), width, 2)));
+    }
+    lines.join("\n")
+}
+
+/// Returns the record's sentence, adding this node's health score unless it is 0 or already mentioned.
+pub fn sentence(record: &EvidenceRecord) -> String {
+    let text = &record.text;
+    match record.health {
+        0 => text.clone(),
+        _ if record.kind == "probe-failed" => text.clone(),
+        score => format!("{text} (this agent's own health score was {score})"),
+    }
+}
+
+fn last_answer(why: &Explanation, clock: &impl Fn(i64) -> String) -> Option<String> {
+    if why.name == why.agent {
+        return None;
+    }
+    let agent = &why.agent;
+    Some(match &why.answered {
+        None => format!("It has never responded to a probe from {agent}."),
+        Some(answered) => {
+            let how = match (answered.way.as_str(), answered.rtt_ns) {
+                (_, Some(rtt)) => format!("round trip {}", span(duration(rtt))),
+                ("tcp", _) => "over TCP (tried in parallel with UDP)".to_owned(),
+                ("tcp-only", _) => "over TCP only (no response over UDP)".to_owned(),
+                _ => "late or through a relay".to_owned(),
+            };
+            let at = answered.at_ns;
+            format!(
+                "It last responded to a probe from {agent} at {} ({} ago), {how}.",
+                clock(at),
+                ago(at, why.now_ns)
+            )
+        }
+    })
+}
+
+fn duration(ns: i64) -> Duration {
+    Duration::from_nanos(u64::try_from(ns).unwrap_or(0))
+}
+
+fn ago(at_ns: i64, now_ns: i64) -> String {
+    span(duration(now_ns.saturating_sub(at_ns)))
+}
+
+/// Formats the local time of day, with the date unless the time is recent.
+fn clock_text(at_ns: i64, now_ns: i64, zone: &TimeZone) -> String {
+    let Ok(at) = Timestamp::from_nanosecond(at_ns.into()) else { return "?".to_owned() };
+    let form = if now_ns.saturating_sub(at_ns) > DATED_NS { "%Y-%m-%d %H:%M:%S" } else { "%H:%M:%S" };
+    at.to_zoned(zone.clone()).strftime(form).to_string()
+}
+
+#[cfg(test)]
+mod tests;

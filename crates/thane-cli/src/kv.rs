@@ -1,0 +1,482 @@
+//! `thane kv`: the replicated key-value store.
+
+pub mod consistent;
+mod export;
+mod import;
+
+use std::io::{self, Read as _};
+use std::time::Duration;
+
+use thane::ErrorKind;
+use thane_api::client::{Client, RpcError};
+use thane_api::documents::store::{KeyDocument, StoreStatus, shown};
+use thane_api::key_space::KeySpace;
+use thane_term::exit::Exit;
+use thane_term::goflags::{FlagSet, Parsed};
+use thane_term::output::{Failure, Output, complain};
+use thane_wire::rpc::{
+    EditAction, ExportKeys, KeyEdit, KeyEntry, KeyUpdate, KeyUpdates, KeyValue, KeysStatus, ReadKeys,
+    RpcCommand, Shared, WatchKeys, WriteKeys,
+};
+
+pub use self::import::consul_value;
+use super::connection::{self, failed, with_connection};
+use super::encoding::{Format, as_json, as_json_line, with_format};
+use super::fan_out::{self, with_cells};
+use super::interrupt::when_interrupted;
+use super::{Command, Run};
+
+/// The timeout of a long poll for updates.
+const WAIT: Duration = Duration::from_secs(20);
+
+/// The subcommands, sorted by name.
+pub const COMMANDS: &[Command] = &[
+    Command { flags: count_flags, run: Run::PerCell(count) },
+    Command { flags: delete_flags, run: Run::PerCell(delete) },
+    Command { flags: export::flags, run: Run::Parsed(export::run) },
+    Command { flags: get_flags, run: Run::PerCell(get) },
+    Command { flags: import::flags, run: Run::Parsed(import::run) },
+    Command { flags: list_flags, run: Run::PerCell(list) },
+    Command { flags: put_flags, run: Run::PerCell(put) },
+    Command { flags: status_flags, run: Run::PerCell(status) },
+    Command { flags: watch_flags, run: Run::Parsed(watch) },
+];
+
+pub fn flags() -> FlagSet {
+    with_format(with_cells(with_shared(with_connection(FlagSet::new(
+        "kv [flags] [COMMAND]", "Read and write the key-value store",
+        "Reads and writes the key-value store, which is replicated to all Thane members. Every member can read and \
+         write at any time, even during a partition. Without a command, shows the store's status.",
+    )))))
+    .example("thane kv put config/color blue")
+}
+
+pub fn run(parsed: &Parsed, output: &mut Output) -> Result<(), Failure> {
+    if parsed.args().is_empty() { fan_out::each(parsed, output, status) } else { Err(Failure::NothingToDo) }
+}
+
+fn with_shared(flags: FlagSet) -> FlagSet {
+    flags.bool("shared", false, "Use the small store that all cells share.")
+}
+
+/// Connects to the agent, after checking that the flags do not select two stores.
+fn connect(parsed: &Parsed) -> Result<Client, Failure> {
+    if parsed.bool("shared") && parsed.is_on("consistent") {
+        return Err(Failure::Usage("-shared and -consistent cannot be used together."));
+    }
+    connection::connect(parsed)
+}
+
+/// Sends a command to the store selected by the flags.
+fn ask<C: RpcCommand>(parsed: &Parsed, client: &mut Client, command: C) -> Result<C::Answer, RpcError>
+where
+    Shared<C>: RpcCommand<Answer = C::Answer>,
+{
+    if parsed.bool("shared") { client.call(&Shared(command)) } else { client.call(&command) }
+}
+
+/// Returns the key space that the agent serves at `/v1/kv`, or `None` if it serves no HTTP. The caller must be allowed to read the keys
+/// that start with `prefix`.
+pub fn consul_space(client: &mut Client, prefix: &str) -> Result<Option<KeySpace>, RpcError> {
+    // Every page of an export names the key space, even a page without keys.
+    let mut probe = |space: KeySpace| {
+        let prefix = format!("{prefix}{}", char::MAX);
+        client.call(&ExportKeys { space: space.name().to_owned(), prefix, ..ExportKeys::default() })
+    };
+    let page = match probe(KeySpace::Store) {
+        Err(RpcError::Agent(error)) if error.kind() == ErrorKind::Disabled && error.code().is_none() => {
+            probe(KeySpace::Consistent)
+        }
+        page => page,
+    };
+    Ok(KeySpace::named(&page?.consul_space))
+}
+
+/// Adds `-consistent`.
+fn with_consistent(flags: FlagSet) -> FlagSet {
+    flags.bool(
+        "consistent",
+        false,
+        "Use the strongly consistent keys, which the voters replicate with Raft, instead of the store.",
+    )
+}
+
+/// Adds `-consistent` and `-stale`.
+fn with_consistent_reads(flags: FlagSet) -> FlagSet {
+    with_consistent(flags).bool(
+        "stale",
+        false,
+        "With -consistent: read this agent's local copy immediately, even without a quorum.",
+    )
+}
+
+/// Adds `-field` and `-element`.
+fn with_part(flags: FlagSet) -> FlagSet {
+    flags.string("field", "", "Treat the key as a map, and operate on this field.").string(
+        "element",
+        "",
+        "Treat the key as a set, and operate on this element.",
+    )
+}
+
+// ---- get ----
+
+fn get_flags() -> FlagSet {
+    with_consistent_reads(with_format(with_cells(with_shared(with_connection(FlagSet::new(
+        "kv get [flags] KEY", "Print the value of a key",
+        "Prints the value of a key, and nothing else. A set is printed as one element per line, and a map as one \
+         FIELD=VALUE per line. If the key does not exist, prints a message on standard error and exits with status 1.",
+    ))))))
+    .mixed()
+    .string("field", "", "Treat the key as a map, and print only this field.")
+    .bool("all", false, "Print all concurrently written values, newest first.")
+    .bool("raw", false, "Print the exact bytes of the value, without a trailing newline.")
+    .example("thane kv get config/color")
+}
+
+fn get(parsed: &Parsed, output: &mut Output) -> Result<(), Failure> {
+    let (key, format) = (the_key(parsed)?, Format::of(parsed)?);
+    let read = ReadKeys { prefix: key.to_owned(), is_whole: true, ..ReadKeys::default() };
+    let found = consistent::read(parsed, &mut connect(parsed)?, read)
+        .map_err(|error| failed("reading the key", &error))?;
+    let Some(entry) = found.first() else { return Err(Failure::Aside(format!("There is no key '{key}'."))) };
+    if format == Format::Json {
+        return Ok(output.line(&as_json(&KeyDocument::of(entry))?)?);
+    }
+    let field = parsed.string("field");
+    let text = |value: &KeyValue| match value {
+        KeyValue::Map(fields) if !field.is_empty() => fields.get(field).cloned(),
+        _ if !field.is_empty() => None,
+        value => Some(shown(value)),
+    };
+    let others: &[KeyValue] = if parsed.bool("all") { &entry.others } else { &[] };
+    let mut values = std::iter::once(&entry.value).chain(others).filter_map(text).peekable();
+    if values.peek().is_none() {
+        return Err(Failure::Aside(format!("'{key}' has no field '{field}'.")));
+    }
+    for value in values {
+        if parsed.bool("raw") {
+            output.bytes(&value)?;
+        } else {
+            output.line_with_bytes("", &value)?;
+        }
+    }
+    Ok(())
+}
+
+// ---- put, count, delete ----
+
+fn put_flags() -> FlagSet {
+    with_consistent(with_part(with_cells(with_shared(with_connection(FlagSet::new(
+        "kv put [flags] KEY [VALUE|-] [flags]", "Set the value of a key",
+        "Sets the value of a key on all members. If the value is -, it is read verbatim from standard input. The \
+         argument after the key is the value, even if it looks like a flag.",
+    ))))))
+    .with_payload()
+    .string(
+        "cas",
+        "",
+        "Write only if the key still has this version, as shown by 'get -format=json'; 0 means that the key must not \
+         exist. Without -consistent, only this agent checks the version, so other members can still write concurrently.",
+    )
+    .duration("ttl", "Expire the value after this duration. The minimum is 1ms.")
+    .example("thane kv put config/color blue")
+    .example("thane kv put -ttl=30s leases/backup web-1")
+    .example("thane kv put -element=web-1 hosts")
+    .example("thane kv put config/nginx.conf - < nginx.conf")
+}
+
+fn put(parsed: &Parsed, _output: &mut Output) -> Result<(), Failure> {
+    let [key, rest @ ..] = parsed.args() else { return Err(Failure::Usage("Expected a key and a value.")) };
+    let (field, element) = (parsed.string("field"), parsed.string("element"));
+    let value = match rest {
+        [] if element.is_empty() => return Err(Failure::Usage("Expected a key and a value.")),
+        [] => Vec::new(),
+        [_] if !element.is_empty() => {
+            return Err(Failure::Usage("-element cannot be combined with a value."));
+        }
+        [value] if value == "-" => {
+            let mut bytes = Vec::new();
+            io::stdin()
+                .read_to_end(&mut bytes)
+                .map_err(|error| Failure::new(format!("Error reading standard input: {error}")))?;
+            bytes
+        }
+        [_] => parsed.arg_bytes(1).to_vec(),
+        _ => {
+            return Err(Failure::Usage(
+                "Expected one key and one value; quote a value that contains spaces.",
+            ));
+        }
+    };
+    let (action, name) = part(field, element, [EditAction::Put, EditAction::PutField, EditAction::Insert])?;
+    let expects = match parsed.string("cas") {
+        "" => None,
+        text => Some(text.parse().map_err(|_error| {
+            Failure::with_hint(
+                format!("'{text}' is not a valid key version."),
+                "Run 'thane kv get -format=json' to see the current version.",
+            )
+        })?),
+    };
+    let lasts = parsed.duration("ttl").to_std().unwrap_or_default();
+    if parsed.is_set("ttl") && lasts < Duration::from_millis(1) {
+        return Err(Failure::with_hint(
+            format!(
+                "With -ttl={}, '{key}' would expire immediately; nothing was written.",
+                parsed.duration("ttl")
+            ),
+            "Use a -ttl of at least 1ms, or omit it to keep the key indefinitely.",
+        ));
+    }
+    let edit = KeyEdit {
+        name: name.to_owned(),
+        value,
+        expects,
+        lasts_ms: u64::try_from(lasts.as_millis()).unwrap_or(u64::MAX),
+        ..KeyEdit::new(key, action)
+    };
+    write(parsed, edit).map(drop)
+}
+
+/// Selects the action for the whole key, a field or an element, and returns it with the name of the field or element.
+fn part<'a>(
+    field: &'a str,
+    element: &'a str,
+    [whole, of_field, of_element]: [EditAction; 3],
+) -> Result<(EditAction, &'a str), Failure> {
+    match (field, element) {
+        ("", "") => Ok((whole, "")),
+        (field, "") => Ok((of_field, field)),
+        ("", element) => Ok((of_element, element)),
+        _ => Err(Failure::Usage("-field (for maps) and -element (for sets) cannot be used together.")),
+    }
+}
+
+fn write(parsed: &Parsed, edit: KeyEdit) -> Result<Vec<i64>, Failure> {
+    // `kv count` has no `-consistent` flag.
+    if edit.action() != Some(EditAction::Count) && parsed.bool("consistent") {
+        return consistent::write(parsed, edit).map(|()| Vec::new());
+    }
+    let written = ask(parsed, &mut connect(parsed)?, WriteKeys { edits: vec![edit] });
+    Ok(written.map_err(|error| failed("writing the key", &error))?.sums)
+}
+
+fn count_flags() -> FlagSet {
+    with_cells(with_shared(with_connection(FlagSet::new(
+        "kv count [flags] KEY", "Add to a counter",
+        "Adds to a counter and prints its new value. Concurrent additions from different members are never lost.",
+    ))))
+    .mixed()
+    .int("by", 1, "Amount to add, which may be negative.")
+    .example("thane kv count deploys")
+}
+
+fn count(parsed: &Parsed, output: &mut Output) -> Result<(), Failure> {
+    let key = the_key(parsed)?.to_owned();
+    let edit = KeyEdit { by: parsed.int("by"), ..KeyEdit::new(key, EditAction::Count) };
+    let sums = write(parsed, edit)?;
+    Ok(output.line(&sums.first().copied().unwrap_or_default().to_string())?)
+}
+
+fn delete_flags() -> FlagSet {
+    with_consistent(with_part(with_cells(with_shared(with_connection(FlagSet::new(
+        "kv delete [flags] KEY", "Delete a key, or one of its fields or elements",
+        "Deletes a key, or one of its fields or elements, on all members. Deleting a key that does not exist is not an error.",
+    ))))))
+    .mixed()
+    .example("thane kv delete config/color")
+    .example("thane kv delete hosts -element=web-1")
+}
+
+fn delete(parsed: &Parsed, _output: &mut Output) -> Result<(), Failure> {
+    let key = the_key(parsed)?.to_owned();
+    let (field, element) = (parsed.string("field"), parsed.string("element"));
+    let (action, name) =
+        part(field, element, [EditAction::Delete, EditAction::RemoveField, EditAction::Remove])?;
+    let edit = KeyEdit { name: name.to_owned(), ..KeyEdit::new(key, action) };
+    write(parsed, edit).map(drop)
+}
+
+// ---- list ----
+
+fn list_flags() -> FlagSet {
+    with_consistent_reads(with_format(with_cells(with_shared(with_connection(FlagSet::new(
+        "kv list [flags] [PREFIX]",
+        "List keys",
+        "Lists all keys, or the keys with a prefix, one per line.",
+    ))))))
+    .mixed()
+    .bool("values", false, "Print a table that includes the values.")
+    .example("thane kv list config/")
+}
+
+fn list(parsed: &Parsed, output: &mut Output) -> Result<(), Failure> {
+    let (prefix, format) = (the_prefix(parsed)?, Format::of(parsed)?);
+    let mut client = connect(parsed)?;
+    let mut rows = Vec::new();
+    let mut documents = Vec::new();
+    for_each_page(parsed, &mut client, prefix, |entries: &[KeyEntry]| {
+        match format {
+            Format::Json => documents.extend(entries.iter().map(KeyDocument::of)),
+            Format::Text if parsed.bool("values") => rows.extend(entries.iter().map(|entry| {
+                let value = String::from_utf8_lossy(&shown(&entry.value)).into_owned();
+                [entry.key.clone(), value.replace('\n', " ")]
+            })),
+            Format::Text => {
+                let keys: Vec<&str> = entries.iter().map(|entry: &KeyEntry| entry.key.as_str()).collect();
+                output.line(&keys.join("\n"))?;
+            }
+        }
+        Ok(())
+    })?;
+    if format == Format::Json {
+        output.line(&as_json(&documents)?)?;
+    } else if !rows.is_empty() {
+        output.table(&rows, 1, |_column, _cell| None)?;
+    }
+    Ok(())
+}
+
+/// Reads all keys with this prefix, page by page.
+fn for_each_page(
+    parsed: &Parsed,
+    client: &mut Client,
+    prefix: &str,
+    mut take: impl FnMut(&[KeyEntry]) -> Result<(), Failure>,
+) -> Result<(), Failure> {
+    let mut after = String::new();
+    loop {
+        let read = ReadKeys { prefix: prefix.to_owned(), after: after.clone(), ..ReadKeys::default() };
+        let entries =
+            consistent::read(parsed, client, read).map_err(|error| failed("reading keys", &error))?;
+        let Some(last) = entries.last() else { return Ok(()) };
+        after.clone_from(&last.key);
+        take(&entries)?;
+    }
+}
+
+// ---- watch ----
+
+fn watch_flags() -> FlagSet {
+    with_shared(with_connection(FlagSet::new(
+        "kv watch [flags] [PREFIX]", "Print keys, then follow their changes",
+        "Prints all keys, or the keys with a prefix, and then each change to them until it is interrupted. If a key \
+         changes rapidly, intermediate values may be skipped.",
+    )))
+    .mixed()
+    .bool("only-changes", false, "Print only changes, not the existing keys.")
+    .string("format", "text", "Output format: text, or json (one document per line).")
+    .example("thane kv watch config/")
+}
+
+fn watch(parsed: &Parsed, output: &mut Output) -> Result<(), Failure> {
+    let (prefix, format) = (the_prefix(parsed)?, Format::of(parsed)?);
+    let mut client = connect(parsed)?;
+    when_interrupted(Exit::Success, None);
+    let (mut number, mut is_shown) = (0, !parsed.bool("only-changes"));
+    loop {
+        let asked = WatchKeys { prefix: prefix.to_owned(), watch: number, wait_ns: WAIT.as_nanos() as u64 };
+        let KeyUpdates { watch, updates } =
+            ask(parsed, &mut client, asked).map_err(|error| failed("watching keys", &error))?;
+        number = watch;
+        let mut lines = Vec::new();
+        for update in &updates {
+            if is_shown {
+                lines.extend(line(update, format)?);
+            }
+            is_shown |= *update == KeyUpdate::Complete;
+        }
+        if !lines.is_empty() {
+            output.line_with_bytes("", &lines.join(&b'\n'))?;
+        }
+    }
+}
+
+/// Formats an update as a line. The end of the initial entries is shown only in JSON.
+fn line(update: &KeyUpdate, format: Format) -> Result<Option<Vec<u8>>, Failure> {
+    let document = |document| as_json_line(document).map(|line| Some(line.into_bytes()));
+    match (update, format) {
+        (KeyUpdate::Is(entry), Format::Json) => document(&KeyDocument::of(entry)),
+        (KeyUpdate::Gone(key), Format::Json) => document(&KeyDocument::gone(key)),
+        (KeyUpdate::Complete, Format::Json) => Ok(Some(br#"{"complete":true}"#.to_vec())),
+        (KeyUpdate::Again, Format::Json) => Ok(Some(br#"{"again":true}"#.to_vec())),
+        (KeyUpdate::Is(entry), Format::Text) => {
+            let value: Vec<u8> = shown(&entry.value)
+                .into_iter()
+                .map(|byte: u8| if byte == b'\n' { b' ' } else { byte })
+                .collect();
+            Ok(Some([entry.key.as_bytes(), b" = ", &value].concat()))
+        }
+        (KeyUpdate::Gone(key), Format::Text) => Ok(Some(format!("{key} is gone").into_bytes())),
+        (KeyUpdate::Complete, Format::Text) => Ok(None),
+        (KeyUpdate::Again, Format::Text) => {
+            complain(
+                "The watch fell too far behind. All current keys follow; any key that is not listed has been deleted.\n",
+            );
+            Ok(None)
+        }
+    }
+}
+
+// ---- status ----
+
+fn status_flags() -> FlagSet {
+    with_format(with_cells(with_shared(with_connection(FlagSet::new(
+        "kv status [flags]",
+        "Show the store's size and replication state",
+        "Shows the size of the agent's store, and whether it is in sync with the other members.",
+    )))))
+}
+
+fn status(parsed: &Parsed, output: &mut Output) -> Result<(), Failure> {
+    let format = Format::of(parsed)?;
+    let found = ask(parsed, &mut connect(parsed)?, KeysStatus)
+        .map_err(|error| failed("getting the store's status", &error))?;
+    let number = |name: &str| found.get(name).and_then(|text| text.parse::<u64>().ok()).unwrap_or_default();
+    if format == Format::Json {
+        return Ok(output.line(&as_json(&StoreStatus::of(&found))?)?);
+    }
+    let state = match (number("complete"), number("to_come"), number("differs")) {
+        _ if found.contains_key("stale_seconds") => {
+            format!("stale for {} s: the other members are unreachable", number("stale_seconds"))
+        }
+        (0, 0, _) => "not yet synchronized with another member".to_owned(),
+        (0, to_come, _) => format!("loading; about {to_come} keys remaining"),
+        (_, _, 0 | 1) => "complete".to_owned(),
+        (.., seconds) => format!("out of sync with other members for {seconds} s"),
+    };
+    let memory = match number("bytes") {
+        small @ ..0x10_0000 => format!("{} KiB", small.div_ceil(1 << 10)),
+        bytes => format!("{:.1} MiB", bytes as f64 / f64::from(1 << 20)),
+    };
+    let mut rows: Vec<[String; 2]> = [
+        ["keys", &number("keys").to_string()],
+        ["memory", &memory],
+        ["state", &state],
+        ["conflicts", &number("conflicts").to_string()],
+        ["watches", &number("watches").to_string()],
+    ]
+    .map(|row: [&str; 2]| row.map(str::to_owned))
+    .into();
+    if number("kept") == 0 {
+        rows.push(["disk".to_owned(), "writes are failing; see the agent's log".to_owned()]);
+    }
+    Ok(output.table(&rows, 1, |_column, _cell| None)?)
+}
+
+/// Returns the sole argument of a command that takes one key.
+fn the_key(parsed: &Parsed) -> Result<&str, Failure> {
+    match parsed.args() {
+        [key] => Ok(key),
+        _ => Err(Failure::Usage("Expected one key.")),
+    }
+}
+
+fn the_prefix(parsed: &Parsed) -> Result<&str, Failure> {
+    match parsed.args() {
+        [] => Ok(""),
+        [prefix] => Ok(prefix),
+        _ => Err(Failure::Usage("Expected at most one key prefix.")),
+    }
+}

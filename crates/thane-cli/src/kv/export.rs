@@ -1,0 +1,108 @@
+//! `thane kv export`: writes one line of JSON for each key.
+
+use thane::cells::DIRECTORY_PREFIX;
+use thane::{ErrorCode, ErrorKind};
+use thane_api::client::RpcError;
+use thane_api::documents::store::KeyDocument;
+use thane_term::goflags::{FlagSet, Parsed};
+use thane_term::output::{Failure, Output, complain};
+use thane_wire::rpc::{ExportKeys, ExportPage, ExportedKey, KeyEntry};
+
+use super::{connect, for_each_page, the_prefix, with_consistent_reads, with_shared};
+use crate::connection::{cell, failed, with_connection};
+use crate::encoding::as_json_line;
+use crate::fan_out::with_cell;
+
+const NOT_ATOMIC: &str =
+    "Warning: this export was read in pages while clients could write, so it is not atomic.";
+
+pub(super) fn flags() -> FlagSet {
+    with_consistent_reads(with_cell(with_shared(with_connection(FlagSet::new(
+        "kv export [flags] [PREFIX]", "Export keys as JSON lines",
+        "Writes all keys, or those with a prefix, as one JSON document per line for 'thane kv import'. The keys are read\n\
+         at a single moment, and keep their Consul flags. Of conflicting values, only the newest is written.\n\n\
+         An export covers one key space. To save all of a cluster's data, use 'thane backup save'.",
+    )))))
+    .mixed()
+    .example("thane kv export > store.jsonl")
+}
+
+pub(super) fn run(parsed: &Parsed, output: &mut Output) -> Result<(), Failure> {
+    let space = ["consistent", "shared"].into_iter().find(|flag| parsed.bool(flag)).unwrap_or("store");
+    let mut request = ExportKeys {
+        space: space.to_owned(),
+        prefix: the_prefix(parsed)?.to_owned(),
+        after: String::new(),
+        is_stale: parsed.bool("stale"),
+    };
+    let mut client = connect(parsed)?;
+    let mut page = match client.call(&request) {
+        Err(error) if is_unsupported(parsed, &error) => return export_from_earlier_release(parsed, output),
+        first => first.map_err(|error| failed("reading keys", &error))?,
+    };
+    // Another cell keeps no state between requests, so its pages may come from different moments.
+    let (first_revision, mut is_atomic) = (page.revision, true);
+    loop {
+        write(parsed, page.keys.iter().map(|ExportedKey { entry, flags }| (entry, *flags)), output)?;
+        let Some(last) = page.keys.last().filter(|_| !page.is_last) else { break };
+        request.after.clone_from(&last.entry.key);
+        page = client.call(&request).map_err(|error| failed("reading keys", &error))?;
+        is_atomic &= cell(parsed).is_none() || space == "consistent" && page.revision == first_revision;
+    }
+    if !is_atomic {
+        complain(&format!("{NOT_ATOMIC} For an atomic export, connect to an agent of that cell.\n"));
+    }
+    if page.is_stale {
+        complain(
+            "Warning: the agent is cut off from other members, so this export may be missing recent changes.\n",
+        );
+    }
+    if let Some(note) = omission(space, &page) {
+        complain(note);
+    }
+    Ok(())
+}
+
+/// When another cell receives an unknown command, it rejects it without a specific error code.
+pub(super) fn is_unsupported(parsed: &Parsed, error: &RpcError) -> bool {
+    let is_invalid = matches!(error, RpcError::Agent(error) if error.kind() == ErrorKind::Invalid);
+    error.code() == Some(ErrorCode::UnsupportedCommand) || is_invalid && cell(parsed).is_some()
+}
+
+/// The warning for exporting a different key space from the one that Consul clients use.
+fn omission(space: &str, page: &ExportPage) -> Option<&'static str> {
+    match (space, page.consul_space.as_str()) {
+        ("store", "consistent") => Some(
+            "Warning: this export omits the keys behind /v1/kv, which are consistent keys (-http-kv=order). \
+             Export them with 'thane kv -consistent export', or save everything with 'thane backup save FILE'.\n",
+        ),
+        ("consistent", "store") => Some(
+            "Warning: this export omits the keys behind /v1/kv, which are in the store (-http-kv=store). \
+             Export them with 'thane kv export', or save everything with 'thane backup save FILE'.\n",
+        ),
+        _ => None,
+    }
+}
+
+fn export_from_earlier_release(parsed: &Parsed, output: &mut Output) -> Result<(), Failure> {
+    // An agent closes the connection after a command that it does not know.
+    for_each_page(parsed, &mut connect(parsed)?, the_prefix(parsed)?, |entries| {
+        write(parsed, entries.iter().map(|entry| (entry, 0)), output)
+    })?;
+    complain(&format!(
+        "{NOT_ATOMIC} It may also omit flags and the keys behind /v1/kv. Upgrade the agent for complete exports.\n"
+    ));
+    Ok(())
+}
+
+fn write<'a>(
+    parsed: &Parsed,
+    keys: impl Iterator<Item = (&'a KeyEntry, u64)>,
+    output: &mut Output,
+) -> Result<(), Failure> {
+    // Skip the directory entries that each cell writes about itself, because an import would reject them.
+    let keys = keys.filter(|(entry, _)| !(parsed.bool("shared") && entry.key.starts_with(DIRECTORY_PREFIX)));
+    let lines = keys.map(|(entry, flags)| as_json_line(&KeyDocument::exported(entry).with_flags(flags)));
+    let lines: Vec<String> = lines.collect::<Result<_, Failure>>()?;
+    if lines.is_empty() { Ok(()) } else { Ok(output.line(&lines.join("\n"))?) }
+}

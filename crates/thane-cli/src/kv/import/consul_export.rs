@@ -1,0 +1,78 @@
+//! The output of `consul kv export`: one JSON array, with values in base64.
+
+use std::collections::BTreeMap;
+use std::io;
+
+use anyhow::bail;
+use base64::Engine as _;
+use base64::engine::general_purpose::STANDARD;
+use serde::de::Error as _;
+use serde::{Deserialize, Deserializer};
+use thane_term::output::Failure;
+
+use super::{NOTHING_IMPORTED, unreadable};
+
+/// A key. Like `consul kv import`, this also reads the response of `GET /v1/kv/?recurse`, whose fields are capitalized.
+#[derive(Debug, PartialEq, Eq, Deserialize)]
+pub(super) struct ConsulKey {
+    #[serde(alias = "Key")]
+    pub(super) key: String,
+    /// Required, so that an array of Thane's own documents is not mistaken for base64.
+    #[serde(alias = "Flags")]
+    pub(super) flags: u64,
+    #[serde(alias = "Value", deserialize_with = "consul_value")]
+    pub(super) value: Vec<u8>,
+}
+
+/// Decodes a value as Go encodes it: in base64, or as `null` if it is empty.
+pub fn consul_value<'de, D: Deserializer<'de>>(from: D) -> Result<Vec<u8>, D::Error> {
+    let text = Option::<String>::deserialize(from)?.unwrap_or_default();
+    STANDARD.decode(text).map_err(|_invalid| D::Error::custom("the value is not valid base64"))
+}
+
+/// Whether a line looks like an entry that was taken out of the array, as by `jq -c '.[]'`. Thane's exports omit flags of 0.
+pub(super) fn resembles_entry(line: &str) -> bool {
+    serde_json::from_str::<ConsulKey>(line).is_ok_and(|entry| entry.flags == 0 && !entry.value.is_empty())
+}
+
+/// Parses the file `name`, given its first line that is not blank, and the numbered lines after it.
+pub(super) fn parse(
+    name: &str,
+    (first_number, first_line): (u64, &str),
+    rest: impl Iterator<Item = (u64, io::Result<String>)>,
+) -> Result<Vec<ConsulKey>, Failure> {
+    let invalid = |reason: String| Failure::new(format!("{name}: {reason}. {NOTHING_IMPORTED}"));
+    // The blank lines keep the line numbers in errors correct.
+    let mut text = "\n".repeat(first_number as usize - 1) + first_line;
+    for (number, line) in rest {
+        text.push('\n');
+        text.push_str(&line.map_err(|error| invalid(unreadable(number, &error)))?);
+    }
+    let keys: Vec<ConsulKey> = serde_json::from_str(&text).map_err(|error| {
+        invalid(format!("This JSON array is not the output of 'consul kv export': {error}"))
+    })?;
+    check_names(&keys).map_err(|error| invalid(error.to_string()))?;
+    Ok(keys)
+}
+
+/// Checks that no key would be imported under a different name, or overwrite another key from the same file.
+fn check_names(keys: &[ConsulKey]) -> anyhow::Result<()> {
+    let mut seen = BTreeMap::new();
+    for (number, entry) in (1_u64..).zip(keys) {
+        let key = &entry.key;
+        // Consul's JSON replaces the bytes that are not UTF-8, so the real name is unknown.
+        if key.contains(char::REPLACEMENT_CHARACTER) {
+            bail!(
+                "entry {number}, {key:?}, has a name that is not valid UTF-8 in Consul; rename or remove it"
+            );
+        }
+        if let Some((earlier, other)) = seen.insert(key, (number, entry))
+            && other != entry
+        {
+            bail!(
+                "entries {earlier} and {number} give the key {key:?} different contents; rename or remove one"
+            );
+        }
+    }
+    Ok(())
+}

@@ -1,0 +1,44 @@
+//! `thane leave`.
+
+use thane_api::documents::agent::Left;
+use thane_term::goflags::{FlagSet, Parsed};
+use thane_term::output::{Failure, Output};
+
+use super::connection::{connect, failed, with_connection};
+use super::encoding::{Format, as_json, with_format};
+use super::progress::Progress;
+
+pub fn flags() -> FlagSet {
+    with_format(with_connection(FlagSet::new(
+        "leave [flags]", "Make an agent leave its cluster and stop",
+        "Makes the agent at -rpc-addr leave the cluster gracefully and exit. Other members mark it as left, not failed. \
+         This command does not take a member's name; to remove a failed member, use 'thane force-leave'.",
+    )))
+    .example("thane leave -rpc-addr=10.0.0.7:7373")
+}
+
+pub fn run(parsed: &Parsed, output: &mut Output) -> Result<(), Failure> {
+    // Differs from Serf, which ignores the name and makes the contacted agent leave.
+    if let Some(name) = parsed.args().first() {
+        let asked = parsed.string("rpc-addr");
+        return Err(Failure::with_hint(
+            format!(
+                "No member has left: 'thane leave' takes no name, and would stop the agent at {asked}, not '{name}'"
+            ),
+            format!(
+                "If the member is running, use its agent: thane leave -rpc-addr=HOST:7373. If it has failed, run: thane \
+                 force-leave {name}."
+            ),
+        ));
+    }
+    let format = Format::of(parsed)?;
+    let mut client = connect(parsed)?;
+    let progress = Progress::start("waiting for the broadcast");
+    client.leave().map_err(|error| failed("leaving", &error))?;
+    drop(progress);
+    let text = match format {
+        Format::Text => "Graceful leave complete".to_owned(),
+        Format::Json => as_json(&Left { left: true })?,
+    };
+    Ok(output.line(&text)?)
+}

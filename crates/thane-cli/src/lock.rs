@@ -1,0 +1,242 @@
+//! `thane lock`: runs a command while it holds a cluster-wide lock.
+//!
+//! The main thread only waits for [`Event`]s and timers. Requests run on other threads, so an agent that hangs delays neither a signal nor a deadline.
+
+mod claim;
+mod job;
+mod process_tree;
+mod requests;
+mod signals;
+mod watchdog;
+
+use std::ffi::OsStr;
+use std::io;
+use std::os::unix::ffi::OsStrExt as _;
+use std::os::unix::process::ExitStatusExt as _;
+use std::process::{self, Command, ExitStatus};
+use std::sync::mpsc::{self, Receiver};
+use std::time::{Duration, Instant};
+
+use thane_api::documents::locks::{LEASE_DEFAULT, LEASE_MIN};
+use thane_term::format::for_terminal;
+use thane_term::goflags::{FlagSet, Parsed};
+use thane_term::host;
+use thane_term::output::{Failure, Output, complain};
+
+use self::claim::{Claim, Outcome, Request, Response};
+use self::job::{Background, Job};
+use self::requests::Requests;
+use self::signals::Received;
+use super::connection::{failed, with_connection};
+use super::fan_out::with_cell;
+
+/// The exit status if the lock was not free in time: `EX_TEMPFAIL` of `sysexits`.
+const NOT_FREE: i32 = 75;
+/// The exit statuses that shells use for a command that cannot be run, or does not exist.
+const NOT_RUN: i32 = 126;
+const NOT_FOUND: i32 = 127;
+/// Maximum time to wait for the release of the lock. If that fails, the lease expires.
+const RELEASE_MAX: Duration = Duration::from_secs(5);
+/// Maximum time to wait when ending a session that does not hold the lock.
+const WITHDRAW_MAX: Duration = Duration::from_secs(1);
+
+pub fn flags() -> FlagSet {
+    with_cell(with_connection(FlagSet::new(
+        "lock [flags] NAME COMMAND [ARGUMENT...]", "Run a command while holding a cluster-wide lock",
+        "Runs a command while holding the named lock, so that only one such command runs in the cluster at a time. Waiters\n\
+         get the lock in order of arrival. Locks require a majority of the voters (-order-voters).\n\n\
+         The command receives the lock's name in THANE_LOCK, and a fencing token in THANE_FENCE that is higher for each later\n\
+         holder. Storage that rejects lower tokens is safe even from a holder that was paused while its lock expired.\n\n\
+         Signals are forwarded to the command. The lock is released once the command and all processes that it started have\n\
+         exited. If the lock is lost, they get SIGTERM, and SIGKILL a quarter of the lease later.\n\n\
+         Exit code: the command's, or 128 plus the number of the signal that ended it. 75: the lock was not free within\n\
+         -wait. 126 and 127: the command cannot be run, or does not exist. 1: the voters could not decide.",
+    )))
+    .with_command()
+    .duration("wait", "Maximum time to wait for the lock; 0 waits indefinitely.")
+    .duration("lease", "Time after the last renewal at which the lock passes to the next waiter; 15s by default.")
+    .bool("ignore-background", false, "Release the lock when the command exits, and leave its background processes running.")
+    .example("thane lock backup ./backup.sh")
+    .example("thane lock -wait=30s deploy make deploy")
+}
+
+pub fn run(parsed: &Parsed, _output: &mut Output) -> Result<(), Failure> {
+    if watchdog::run_if_requested() {
+        return Ok(());
+    }
+    let [name, program, ..] = parsed.args() else {
+        return Err(Failure::Usage("Expected a lock name and a command."));
+    };
+    let lease = match parsed.duration("lease").to_std() {
+        Some(Duration::ZERO) => LEASE_DEFAULT,
+        Some(lease) if lease >= LEASE_MIN => lease,
+        _ => {
+            return Err(Failure::with_hint(
+                format!("-lease={} is too short.", parsed.duration("lease")),
+                "The minimum lease is 2s, so that it survives a short outage.",
+            ));
+        }
+    };
+    let wait = parsed.duration("wait").to_std().ok_or(Failure::Usage("-wait must not be negative."))?;
+    let claim = Claim::new(lease, Some(wait).filter(|wait| !wait.is_zero()), Instant::now());
+    let holder = format!("{program} (process {} on {})", process::id(), host::name());
+    let (sender, events) = mpsc::channel();
+    signals::listen(sender.clone())
+        .map_err(|error| Failure::new(format!("Cannot handle signals: {error}.")))?;
+    let requests = Requests::new(parsed, name, holder, sender);
+    let mut lock = Lock { name, claim, requests, events };
+
+    let fence = lock.acquire(parsed)?;
+    let mut command = Command::new(OsStr::from_bytes(parsed.arg_bytes(1)));
+    command.args((2..parsed.args().len()).map(|at| OsStr::from_bytes(parsed.arg_bytes(at))));
+    let background = if parsed.bool("ignore-background") { Background::Ignored } else { Background::Awaited };
+    let limit = lock.claim.last_safe_moment().unwrap_or_else(Instant::now);
+    let code = match Job::start(command, name, fence, background, lock.claim.kill_grace(), limit) {
+        Ok(job) => {
+            let status = lock.supervise(job);
+            status.code().unwrap_or_else(|| 128 + status.signal().unwrap_or_default())
+        }
+        Err(error) => {
+            complain(&format!("Cannot run '{}': {error}.\n", for_terminal(program)));
+            if error.kind() == io::ErrorKind::NotFound { NOT_FOUND } else { NOT_RUN }
+        }
+    };
+    lock.end_session(if lock.claim.is_lost(Instant::now()) { WITHDRAW_MAX } else { RELEASE_MAX });
+    process::exit(code);
+}
+
+/// A notification from another thread to the main thread.
+enum Event {
+    Response(Response),
+    /// No connection to the agent could be opened for the first request.
+    Unreachable(Failure),
+    Signal(Received),
+    ChildExited,
+}
+
+/// Performs the I/O for a [`Claim`].
+struct Lock<'a> {
+    name: &'a str,
+    claim: Claim,
+    requests: Requests,
+    events: Receiver<Event>,
+}
+
+impl Lock<'_> {
+    /// Waits for the lock, and returns its fencing token. On a timeout or a signal, the process exits.
+    fn acquire(&mut self, parsed: &Parsed) -> Result<u64, Failure> {
+        let (name, mut is_outage_reported) = (for_terminal(self.name), false);
+        let outcome = loop {
+            if let Some(outcome) = self.claim.poll_outcome(Instant::now()) {
+                break outcome;
+            }
+            if let Some(error) = self.claim.problem().filter(|_| !is_outage_reported) {
+                report(&format!("Still waiting for the lock '{name}' after an error: {error}\n"));
+                is_outage_reported = true;
+            }
+            match self.next_event(self.claim.give_up_at()) {
+                Some(Event::Unreachable(failure)) => return Err(failure),
+                Some(Event::Signal(received)) => {
+                    self.end_session(WITHDRAW_MAX);
+                    signals::die_of(received.signal);
+                }
+                _ => {}
+            }
+        };
+        let wait = parsed.duration("wait");
+        let failure = match outcome {
+            Outcome::Acquired(fence) => return Ok(fence),
+            Outcome::NotFree(holder) => {
+                let holder = String::from_utf8_lossy(&holder).into_owned();
+                let holder = if holder.is_empty() { "another session".into() } else { for_terminal(&holder) };
+                complain(&format!("The lock '{name}' was not free within {wait}: {holder} holds it.\n"));
+                self.end_session(WITHDRAW_MAX);
+                process::exit(NOT_FREE);
+            }
+            Outcome::Failed(error) => failed("taking the lock", &error),
+            Outcome::Undecided => Failure::with_hint(
+                format!("Error taking the lock: the request was not decided within {wait}."),
+                "Run 'thane order status' to check that the agent responds and the voters have a quorum.",
+            ),
+        };
+        self.end_session(WITHDRAW_MAX);
+        Err(failure)
+    }
+
+    /// Keeps the lock until the job has ended, and stops the job if the lock is lost.
+    fn supervise(&mut self, mut job: Job) -> ExitStatus {
+        let (mut is_lost, mut limit) = (false, None);
+        loop {
+            let now = Instant::now();
+            if let Some(until) =
+                self.claim.last_safe_moment().filter(|until| limit.replace(*until) != Some(*until))
+            {
+                job.limit(until);
+            }
+            if !is_lost && self.claim.is_lost(now) {
+                job.terminate(self.claim.kill_at(now));
+                report(&format!("The lock '{}' is lost; stopping the command.\n", for_terminal(self.name)));
+                is_lost = true;
+            }
+            if let Some(status) = job.poll(now) {
+                return status;
+            }
+            let lost_at = self.claim.lost_at().filter(|_| !is_lost);
+            if let Some(Event::Signal(received)) = self.next_event(earliest([lost_at, job.poll_timeout(now)]))
+            {
+                job.forward(received);
+            }
+        }
+    }
+
+    /// Sends the requests that are due, and waits for an event until `until`. Responses go to the claim.
+    fn next_event(&mut self, until: Option<Instant>) -> Option<Event> {
+        while let Some(request) = self.claim.poll_request(Instant::now()) {
+            self.requests.send(request);
+        }
+        match self.receive(earliest([until, self.claim.poll_timeout()]))? {
+            Event::Response(response) => {
+                self.claim.handle(response, Instant::now());
+                None
+            }
+            event => Some(event),
+        }
+    }
+
+    fn receive(&self, until: Option<Instant>) -> Option<Event> {
+        match until {
+            Some(until) => self.events.recv_timeout(until.saturating_duration_since(Instant::now())).ok(),
+            None => self.events.recv().ok(),
+        }
+    }
+
+    /// Ends the session, which releases the lock or leaves its queue.
+    fn end_session(&mut self, timeout: Duration) {
+        let Some(session) = self.claim.session() else { return };
+        self.requests.send(Request::End(session.to_owned()));
+        let until = Instant::now() + timeout;
+        while let Some(event) = self.receive(Some(until)) {
+            if matches!(event, Event::Response(Response { request: Request::End(_), .. })) {
+                return;
+            }
+        }
+    }
+}
+
+/// Prints to standard error without blocking. The caller has to stop the job in time even if standard error is a full
+/// pipe or a paused terminal.
+fn report(text: &str) {
+    const WAIT_MAX: Duration = Duration::from_millis(50);
+    let (text, (done, printed)) = (text.to_owned(), mpsc::channel());
+    let print = move || {
+        complain(&text);
+        _ = done.send(());
+    };
+    if std::thread::Builder::new().spawn(print).is_ok() {
+        _ = printed.recv_timeout(WAIT_MAX);
+    }
+}
+
+fn earliest<const N: usize>(moments: [Option<Instant>; N]) -> Option<Instant> {
+    moments.into_iter().flatten().min()
+}

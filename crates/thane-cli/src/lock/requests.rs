@@ -1,0 +1,111 @@
+//! Sends the requests of a [`Claim`](super::Claim) to the agent, each on its own thread. The agent may restart at any time.
+
+use std::sync::mpsc::Sender;
+use std::sync::{Arc, Mutex};
+use std::thread;
+use std::time::Instant;
+
+use thane::consistent::lock_key;
+use thane::sync::lock;
+use thane_api::client::{Client, ConnectError, RpcError};
+use thane_api::documents::locks::WAIT_MAX;
+use thane_term::goflags::Parsed;
+use thane_wire::rpc::{ChangeSession, ReadConsistentKeys, SessionChange, TakeLock};
+
+use super::Event;
+use super::claim::{Reply, Request, Response};
+use crate::connection::{try_connect, unconnected};
+
+pub(super) struct Requests {
+    shared: Arc<Shared>,
+    is_first: bool,
+}
+
+struct Shared {
+    parsed: Parsed,
+    name: String,
+    /// Describes this process. The description is stored with the lock.
+    holder: String,
+    idle: Mutex<Vec<Client>>,
+    events: Sender<Event>,
+}
+
+impl Requests {
+    pub(super) fn new(parsed: &Parsed, name: &str, holder: String, events: Sender<Event>) -> Self {
+        let shared =
+            Shared { parsed: parsed.clone(), name: name.to_owned(), holder, idle: Mutex::default(), events };
+        Self { shared: Arc::new(shared), is_first: true }
+    }
+
+    /// Starts a request. Its response arrives as an event.
+    pub(super) fn send(&mut self, request: Request) {
+        let (shared, is_first) = (Arc::clone(&self.shared), std::mem::take(&mut self.is_first));
+        let (unsent, sent) = (request.clone(), Instant::now());
+        let started = thread::Builder::new().spawn(move || {
+            let open = lock(&shared.idle).pop().filter(Client::is_open);
+            let address = shared.parsed.string("rpc-addr");
+            let result = match open.map_or_else(|| try_connect(&shared.parsed), Ok) {
+                Ok(client) => shared.execute(client, &request),
+                // A wrong address or token should not look like an outage.
+                Err(error) if is_first => {
+                    return shared.report(Event::Unreachable(unconnected(address, &error)));
+                }
+                Err(ConnectError::Refused(error)) => Err(RpcError::Agent(error)),
+                Err(_) => Err(RpcError::Io("cannot connect to the agent".to_owned())),
+            };
+            shared.report(Event::Response(Response { request, sent, result }));
+        });
+        if let Err(error) = started {
+            let result = Err(RpcError::Io(format!("cannot start a thread: {error}")));
+            self.shared.report(Event::Response(Response { request: unsent, sent, result }));
+        }
+    }
+}
+
+impl Shared {
+    fn report(&self, event: Event) {
+        // The receiver is gone only if the process is exiting.
+        _ = self.events.send(event);
+    }
+
+    fn execute(&self, mut client: Client, request: &Request) -> Result<Reply, RpcError> {
+        let result = match request {
+            Request::Open { lease } => {
+                // Session names have a lower length limit than keys.
+                let (name, lease_ms) = (format!("thane lock {:.120}", self.name), lease.as_millis() as u64);
+                client
+                    .call(&ChangeSession { name, lease_ms, ..ChangeSession::new(SessionChange::Open, "") })
+                    .map(Reply::Session)
+            }
+            Request::Renew(id) => {
+                client.call(&ChangeSession::new(SessionChange::Renew, id)).map(|_id| Reply::Done)
+            }
+            Request::End(id) => {
+                client.call(&ChangeSession::new(SessionChange::End, id)).map(|_id| Reply::Done)
+            }
+            Request::Take { session, wait } => {
+                let (name, session, value) = (self.name.clone(), session.clone(), self.holder.clone().into());
+                let wait_ns = WAIT_MAX.min(*wait).as_nanos() as u64;
+                client.call(&TakeLock { name, session, value, wait_ns }).map(Reply::Lock)
+            }
+            Request::Verify(id) => self.verify(&mut client, id),
+        };
+        if matches!(result, Ok(_) | Err(RpcError::Agent(_))) {
+            lock(&self.idle).push(client);
+        }
+        result
+    }
+
+    /// Checks the agent's replica, which costs the voters nothing. The replica may be behind, so a loss is confirmed
+    /// with the voters.
+    fn verify(&self, client: &mut Client, session: &str) -> Result<Reply, RpcError> {
+        for is_stale in [true, false] {
+            let prefix = lock_key(&self.name).to_string();
+            let read = ReadConsistentKeys { prefix, is_whole: true, after: String::new(), is_stale };
+            if client.call(&read)?.iter().any(|key| key.session == session) {
+                return Ok(Reply::Done);
+            }
+        }
+        Ok(Reply::NotHeld)
+    }
+}

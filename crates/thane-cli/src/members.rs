@@ -1,0 +1,135 @@
+//! `thane members`.
+
+use std::collections::BTreeMap;
+
+use thane::MemberFilter;
+use thane_api::documents::members::{Members, Protocol, address, protocol};
+use thane_term::goflags::{FlagSet, Parsed};
+use thane_term::output::{Failure, Output, complain};
+use thane_term::terminal::Style;
+use thane_wire::rpc::{Member, Request, ResponseBody};
+
+use super::connection::{connect, failed, with_connection};
+use super::encoding::{Format, as_json, with_format};
+use super::fan_out::{self, with_cells};
+use super::tags::tag_map;
+
+const ROLE_WARNING: &str = "Deprecation warning: 'Role' has been replaced with 'Tags'";
+
+pub fn flags() -> FlagSet {
+    with_format(with_cells(with_connection(FlagSet::new(
+        "members [flags]", "List the members of the cluster",
+        "Lists the members of the cluster as the agent sees them, with their name, address, status and tags. The status \
+         is alive, leaving, left or failed. A filter is a regular expression that must match the whole value; put \
+         alternatives in parentheses.",
+    ))))
+    .bool("detailed", false, "Also show each member's protocol versions.")
+    .string("name", "", "List only members whose name matches.")
+    .string("status", "", "List only members whose status matches.")
+    .string("role", "", "List only members whose 'role' tag matches. Equivalent to -tag role=REGEXP.")
+    .list("tag", "List only members whose tag matches, as key=regexp.")
+    .example("thane members -status=alive -tag role=web")
+    .example("thane members -status='(left|failed)'")
+    .example("thane members -format=json")
+}
+
+pub fn run(parsed: &Parsed, output: &mut Output) -> Result<(), Failure> {
+    let wants_json = parsed.string("format") == "json";
+    let mut tags = tag_map(parsed, "tag")?;
+    let role = parsed.string("role");
+    if !role.is_empty() {
+        // Differs from Serf, which prints the warning before the JSON and so breaks parsers.
+        if wants_json {
+            complain(&format!("{ROLE_WARNING}\n"));
+        } else {
+            output.line(ROLE_WARNING)?;
+        }
+        tags.insert("role".to_owned(), role.to_owned());
+    }
+    let filter = MemberFilter {
+        tags,
+        status: parsed.string("status").to_owned(),
+        name: parsed.string("name").to_owned(),
+    };
+    if fan_out::is_wanted(parsed)? {
+        return of_cells(parsed, filter, output);
+    }
+    let mut members =
+        connect(parsed)?.members_filtered(&filter).map_err(|error| failed("retrieving members", &error))?;
+    // Serf lists members in the order of its internal table, so no script can rely on the order.
+    members.sort_by(|a, b| a.name.cmp(&b.name));
+    match Format::of(parsed)? {
+        Format::Text if parsed.bool("detailed") => output.table(&detailed_rows(&members), TAGS, colour)?,
+        Format::Text => output.table(&members.iter().map(columns).collect::<Vec<_>>(), TAGS, colour)?,
+        Format::Json => output.line(&as_json(&Members::of(&members))?)?,
+    }
+    Ok(())
+}
+
+/// Lists the members of all selected cells. Cells that respond late are printed as they arrive.
+fn of_cells(
+    parsed: &Parsed,
+    MemberFilter { name, status, tags }: MemberFilter,
+    output: &mut Output,
+) -> Result<(), Failure> {
+    let (format, request) =
+        (Format::of(parsed)?, Request::MembersFiltered { tags: Some(tags), status, name });
+    let mut cells = BTreeMap::new();
+    let report = fan_out::gather(parsed, "retrieving members", &request, |responses, _| {
+        for (cell, answer) in responses {
+            if let Some(ResponseBody::Members(members)) = answer.response.body {
+                cells.insert(cell, members);
+            }
+        }
+        match format {
+            Format::Text => print_cells(parsed, &std::mem::take(&mut cells), output),
+            Format::Json => Ok(()),
+        }
+    })?;
+    if format == Format::Json {
+        output.line(&as_json(&Members::of_cells(&cells))?)?;
+    }
+    report.verdict(parsed)
+}
+
+fn print_cells(
+    parsed: &Parsed,
+    cells: &BTreeMap<String, Vec<Member>>,
+    output: &mut Output,
+) -> Result<(), Failure> {
+    let rows = cells.iter().flat_map(|(cell, members)| {
+        detailed_rows(members).into_iter().map(|[a, b, c, d, e, f]| [cell.clone(), a, b, c, d, e, f])
+    });
+    let colour = |column: usize, text: &str| colour(column.checked_sub(1)?, text);
+    if cells.values().all(Vec::is_empty) {
+        Ok(())
+    } else if parsed.bool("detailed") {
+        Ok(output.table(&rows.collect::<Vec<_>>(), TAGS + 1, colour)?)
+    } else {
+        Ok(output.table(&rows.map(|[brief @ .., _, _]| brief).collect::<Vec<_>>(), TAGS + 1, colour)?)
+    }
+}
+
+/// The indexes of the status column and of the tags column, which may be long.
+const STATUS: usize = 2;
+const TAGS: usize = 3;
+
+fn columns(member: &Member) -> [String; 4] {
+    let tags: Vec<String> = member.tags.iter().map(|(key, value)| format!("{key}={value}")).collect();
+    [member.name.clone(), address(member), member.status.clone(), tags.join(",")]
+}
+
+fn detailed_rows(members: &[Member]) -> Vec<[String; 6]> {
+    let row = |member: &Member| {
+        let [name, address, status, tags] = columns(member);
+        let Protocol { max, min, version } = protocol(member);
+        let version = format!("Protocol Version: {version}");
+        let range = format!("Available Protocol Range: [{min}, {max}]");
+        [name, address, status, tags, version, range]
+    };
+    members.iter().map(row).collect()
+}
+
+fn colour(column: usize, cell: &str) -> Option<Style> {
+    if column == STATUS { Style::of_status(cell) } else { None }
+}

@@ -1,0 +1,274 @@
+//! The steps that `thane acl`, `thane identity` and `thane operator` share: fetch the agent's records, sign a change, and submit it.
+
+use std::collections::BTreeMap;
+use std::io::{self, ErrorKind, Read as _};
+use std::path::Path;
+
+use thane::Error;
+use thane::access::{OperatorKey, OperatorPublicKey, Record, Snapshot};
+use thane_api::client::{Client, Remote, RpcError};
+use thane_api::doctor::WireForm as _;
+use thane_api::doctor::diagnosis::Diagnosis;
+use thane_config::document::folder::{FILE_BYTES_MAX, contents};
+use thane_term::format::for_terminal;
+use thane_term::goflags::{FlagSet, Parsed};
+use thane_term::hostport::error_text;
+use thane_term::output::{Failure, complain};
+use thane_term::secret_files::is_readable_by_others;
+use thane_wire::rpc::{
+    Diagnose, ListIdentityRecords, ListOperatorRecords, OperatorRecordPage, OperatorSubmission, Request,
+    ResponseBody, RpcCommand, Stats, SubmitOperatorRecords,
+};
+
+use super::connection::{connect, failed, with_connection};
+
+/// Adds the flags that select the agent and the operator key.
+pub fn with_operator_key(flags: FlagSet) -> FlagSet {
+    with_key_file(with_connection(flags)).list(
+        "ignore-member",
+        "Name of a member that may miss the change because it does not trust the operator key.",
+    )
+}
+
+pub(super) fn with_key_file(flags: FlagSet) -> FlagSet {
+    flags.string("operator-key", "", "File with the private key from 'thane operator keygen'.")
+}
+
+/// A change that is being prepared.
+pub struct SignedChange {
+    pub key: OperatorKey,
+    /// The agent's records before the change.
+    pub known: Snapshot,
+    pub client: Client,
+    /// Whether changes are signed, but not submitted.
+    pub is_dry_run: bool,
+    /// Describes the change in error messages.
+    what: &'static str,
+    /// The warnings of the previous step, which the next step does not repeat.
+    warned: Vec<String>,
+    /// The cells that the previous step did not reach. `*` stands for all other cells.
+    missed_cells: Vec<String>,
+}
+
+impl SignedChange {
+    pub fn begin(parsed: &Parsed, what: &'static str) -> Result<Self, Failure> {
+        let key = read_key(parsed)?;
+        let mut client = connect(parsed)?;
+        let known = fetch(&mut client, what)?;
+        Ok(Self { key, known, client, is_dry_run: false, what, warned: Vec::new(), missed_cells: Vec::new() })
+    }
+
+    /// Like [`Self::begin`], but fetches only the records about identities, which need no `acl` permission. The
+    /// command must have the flag `-dry-run`.
+    pub(super) fn begin_identities(parsed: &Parsed, what: &'static str) -> Result<Self, Failure> {
+        let key = read_key(parsed)?;
+        let mut client = connect(parsed)?;
+        let known = fetch_pages(&mut client, what, |from| ListIdentityRecords { from })?;
+        let is_dry_run = parsed.bool("dry-run");
+        let change =
+            Self { key, known, client, is_dry_run, what, warned: Vec::new(), missed_cells: Vec::new() };
+        change.warn_of_other_key();
+        Ok(change)
+    }
+
+    /// Like [`Self::begin`], for a change to one policy or token.
+    pub fn begin_edit(parsed: &Parsed, what: &'static str) -> Result<Self, Failure> {
+        let change = Self::begin(parsed, what)?;
+        change.ensure_key_is_deployed(parsed, None)?;
+        change.warn_of_other_key();
+        Ok(change)
+    }
+
+    /// Warns if the operator key may be about to be replaced.
+    fn warn_of_other_key(&self) {
+        let (known, own) = (&self.known, self.key.public_key());
+        let is_of_other_key =
+            |record: &Record| known.trusts(record) && OperatorPublicKey(*record.signer()) != own;
+        if known.keys().contains(&own) && known.records().iter().any(is_of_other_key) {
+            warn(
+                "another operator key is also in use; if it replaces this one, run 'thane operator resign' with it \
+                 after this change, and before you remove this key",
+            );
+        }
+    }
+
+    /// While the operator key is being replaced, fails if a live member other than `revoked` would reject the change.
+    pub(super) fn ensure_key_is_deployed(
+        &self,
+        parsed: &Parsed,
+        revoked: Option<&str>,
+    ) -> Result<(), Failure> {
+        let own = self.key.public_key();
+        if self.known.keys().len() < 2 || !self.known.keys().contains(&own) {
+            return Ok(());
+        }
+        let (own, ignored, mut lagging) = (own.to_string(), parsed.list("ignore-member"), Vec::new());
+        for diagnosis in diagnoses(&mut connect(parsed)?) {
+            let Diagnosis { operator_keys, survey, .. } = match diagnosis {
+                Ok(stats) => Diagnosis::from_wire(stats),
+                Err(error) => {
+                    warn(&format!("cannot check that all members trust this operator key: {error}"));
+                    continue;
+                }
+            };
+            if survey.skipped > 0 {
+                warn(&format!("{} live members were not checked for this operator key", survey.skipped));
+            }
+            let without =
+                operator_keys.into_iter().filter(|(_, keys)| !keys.is_empty() && !keys.contains(&own));
+            lagging.extend(without.map(|(name, _)| name));
+        }
+        lagging.retain(|name| Some(name.as_str()) != revoked && !ignored.contains(name));
+        if lagging.is_empty() {
+            return Ok(());
+        }
+        Err(Failure::with_hint(
+            format!(
+                "Nothing was changed, because these members do not trust this operator key, and would reject the change: {}.",
+                lagging.join(", ")
+            ),
+            "Add the key to their operator_public_keys, and reload them. To proceed without one, add -ignore-member=NAME.",
+        ))
+    }
+
+    /// Submits the result of signing, and warns about the members and cells that the change has not reached.
+    pub fn submit(mut self, signed: Result<Vec<Record>, Error>) -> Result<(), Failure> {
+        self.submit_part(signed)
+    }
+
+    /// Like [`Self::submit`], for a change with several steps.
+    pub(super) fn submit_part(&mut self, signed: Result<Vec<Record>, Error>) -> Result<(), Failure> {
+        let what = self.what;
+        let records = signed.map_err(|error| Failure::new(format!("Error {what}: {error}")))?;
+        if self.is_dry_run {
+            return Ok(());
+        }
+        let mut total = OperatorSubmission { is_durable: true, ..OperatorSubmission::default() };
+        for page in Record::pages(&records) {
+            let records = page.iter().map(|record| record.as_bytes().to_vec()).collect();
+            let done =
+                self.client.call(&SubmitOperatorRecords { records }).map_err(|error| failed(what, &error))?;
+            total.outdated += done.outdated;
+            total.missed_cells.extend(done.missed_cells);
+            (total.is_durable, total.failed_members) = (done.is_durable, done.failed_members);
+        }
+        if total.outdated > 0 {
+            return Err(Failure::with_hint(
+                format!("Error {what}: a concurrent change has replaced {} of the records", total.outdated),
+                "Check the result with 'thane acl list' or 'thane identity list', and repeat the command if necessary.",
+            ));
+        }
+        let gaps = gaps(&total);
+        gaps.iter().filter(|gap| !self.warned.contains(gap)).for_each(|gap| warn(gap));
+        self.warned = gaps;
+        self.missed_cells = total.missed_cells.into_keys().collect();
+        Ok(())
+    }
+
+    /// Returns whether the previous step may not have reached this other cell.
+    pub(super) fn has_missed(&self, cell: &str) -> bool {
+        self.missed_cells.iter().any(|missed| missed == cell || missed == "*")
+    }
+}
+
+/// Returns the diagnosis of the agent, or of one agent in each cell.
+fn diagnoses(client: &mut Client) -> Vec<Result<Stats, RpcError>> {
+    let own = client.call(&Diagnose);
+    if !own.as_ref().is_ok_and(|stats| Diagnosis::from_wire(stats.clone()).cell.has_fleet == Some(true)) {
+        return vec![own];
+    }
+    let decode = |remote: Remote| match remote.response.body {
+        Some(ResponseBody::Diagnosis(stats)) => Ok(stats),
+        _ => Err(RpcError::Unexpected),
+    };
+    let (request, mut all) = (Request::Diagnose, Vec::new());
+    match client.ask_cells(&request, |_cell, remote| all.push(remote.and_then(decode))) {
+        Ok(()) => all,
+        Err(error) => vec![own, Err(error)],
+    }
+}
+
+/// Fetches all of an agent's operator records.
+pub fn fetch(client: &mut Client, what: &str) -> Result<Snapshot, Failure> {
+    fetch_pages(client, what, |from| ListOperatorRecords { from })
+}
+
+fn fetch_pages<C: RpcCommand<Answer = OperatorRecordPage>>(
+    client: &mut Client,
+    what: &str,
+    request: fn(u64) -> C,
+) -> Result<Snapshot, Failure> {
+    let invalid = |reason: &dyn std::fmt::Display| {
+        Failure::new(format!("Error {what}: the agent sent an invalid operator record or key: {reason}"))
+    };
+    let (mut records, mut from) = (BTreeMap::new(), 0);
+    loop {
+        let page = client.call(&request(from)).map_err(|error| failed(what, &error))?;
+        for encoded in &page.records {
+            let record = Record::decode(encoded).map_err(|error| invalid(&error))?;
+            records.insert((record.kind().to_owned(), record.id().clone()), record);
+        }
+        if let Some(next) = page.next.filter(|next| *next > from) {
+            from = next;
+            continue;
+        }
+        if page.is_stale {
+            warn("the agent is cut off from other members, and may be missing changes");
+        }
+        let keys: Result<_, Error> = page.keys.iter().map(|key| key.parse()).collect();
+        return Ok(Snapshot::new(keys.map_err(|error| invalid(&error))?, records.into_values().collect()));
+    }
+}
+
+pub(super) fn read_key(parsed: &Parsed) -> Result<OperatorKey, Failure> {
+    let file = parsed.string("operator-key");
+    if file.is_empty() {
+        return Err(Failure::Usage("This command requires -operator-key."));
+    }
+    let key =
+        read_text(file)?.parse().map_err(|error| Failure::new(format!("Cannot use '{file}': {error}")))?;
+    if is_readable_by_others(Path::new(file)) {
+        warn(&format!("every user of this machine can read the operator key; run: chmod 600 {file}"));
+    }
+    Ok(key)
+}
+
+/// Reads a text file, or standard input if `file` is `-`.
+pub fn read_text(file: &str) -> Result<String, Failure> {
+    let unreadable = |reason: String| Failure::new(format!("Cannot read '{file}': {reason}"));
+    let bytes = if file == "-" { read_stdin() } else { contents(Path::new(file), FILE_BYTES_MAX) };
+    let bytes = bytes.map_err(|error| unreadable(error_text(&error)))?;
+    Ok(thane_wire::text::decode(&bytes).map_err(|error| unreadable(error.to_string()))?.into_owned())
+}
+
+fn read_stdin() -> io::Result<Vec<u8>> {
+    let mut bytes = Vec::new();
+    let read = io::stdin().take(FILE_BYTES_MAX + 1).read_to_end(&mut bytes)?;
+    if read as u64 > FILE_BYTES_MAX { Err(ErrorKind::FileTooLarge.into()) } else { Ok(bytes) }
+}
+
+/// Describes where a change has not arrived yet.
+fn gaps(submission: &OperatorSubmission) -> Vec<String> {
+    let mut gaps = Vec::new();
+    if !submission.is_durable {
+        gaps.push(
+            "the agent has no data directory, so the change is lost unless a member that has one receives it"
+                .to_owned(),
+        );
+    }
+    if !submission.failed_members.is_empty() {
+        let members = submission.failed_members.join(", ");
+        gaps.push(format!(
+            "these members have failed, and apply the change only when they return: {members}"
+        ));
+    }
+    let cells = submission.missed_cells.iter();
+    gaps.extend(
+        cells.map(|(cell, reason)| format!("the cell '{cell}' does not have the change yet: {reason}")),
+    );
+    gaps
+}
+
+pub fn warn(text: &str) {
+    complain(&format!("Warning: {}\n", for_terminal(text)));
+}

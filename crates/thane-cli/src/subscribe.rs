@@ -1,0 +1,231 @@
+//! `thane subscribe`: prints the messages of a topic.
+
+use std::fs;
+use std::io::ErrorKind;
+use std::path::{Path, PathBuf};
+use std::time::{Duration, Instant};
+
+use thane::ErrorCode;
+use thane::files::Claim;
+use thane::topics::PortableCursor;
+use thane_api::client::Client;
+use thane_api::documents::topics::MessageDocument;
+use thane_term::exit::Exit;
+use thane_term::goflags::{FlagSet, Parsed};
+use thane_term::output::{Failure, Output, complain};
+use thane_wire::rpc::{Message, ReadTopic};
+
+use super::connection::{connect, failed, with_connection};
+use super::encoding::{Format, as_json_line};
+use super::interrupt::when_interrupted;
+
+/// How long one request waits for a message.
+const WAIT: Duration = Duration::from_secs(5);
+
+pub fn flags() -> FlagSet {
+    with_connection(FlagSet::new(
+        "subscribe [flags] TOPIC", "Print a topic's messages as they arrive",
+        "Prints a topic's messages as they arrive, one per line, until it is interrupted. Missed messages are reported \
+         on standard error.",
+    ))
+    .mixed()
+    .string("from", "now", "Where to start: now, oldest, or a cursor from the output of -format=json.")
+    .string("cursor-file", "", "Save the position in this file, and resume from it on the next run.")
+    .bool("portable", false, "With -format=json: print longer cursors that are also exact on other agents. Release 6973862 cannot read \
+         them.")
+    .int("count", 0, "Exit after this many messages; 0 means no limit.")
+    .bool("until-now", false, "Exit after printing all messages that were published before the command started.")
+    .duration("timeout", "Fail if no message arrives for this long. By default, wait indefinitely.")
+    .string("format", "text", "Output format: text, or json (one document per line).")
+    .example("thane subscribe deploys")
+    .example("thane subscribe deploys -from=oldest -count=1 -timeout=10s")
+    .example("thane subscribe deploys -cursor-file=/var/lib/app/deploys | ./deploy.sh")
+}
+
+pub fn run(parsed: &Parsed, output: &mut Output) -> Result<(), Failure> {
+    let [topic] = parsed.args() else { return Err(Failure::Usage("Expected one topic name.")) };
+    let format = Format::of(parsed)?;
+    let count = u64::try_from(parsed.int("count")).ok().filter(|count| *count > 0);
+    let timeout = parsed.duration("timeout").to_std().filter(|time| !time.is_zero());
+    let file = Some(parsed.string("cursor-file")).filter(|path| !path.is_empty()).map(Path::new);
+    // Two commands that shared a cursor would each miss what the other printed.
+    let _claim = file.map(claim).transpose()?;
+    let saved_cursor = file.map(saved_cursor).transpose()?.flatten();
+    let mut is_saved = saved_cursor.is_some();
+    let mut from = saved_cursor.unwrap_or_else(|| parsed.string("from").to_owned());
+    let mut client = connect(parsed)?;
+    when_interrupted(Exit::Success, None);
+    let (mut shown, mut last) = (0, Instant::now());
+    let shows_portable = parsed.bool("portable");
+    let is_portable = shows_portable || file.is_some();
+    let ends = parsed.bool("until-now");
+    let end = if ends { Some(latest(&mut client, topic)?) } else { None };
+    loop {
+        let left = match timeout {
+            _ if ends => Duration::ZERO,
+            Some(timeout) => timeout.saturating_sub(last.elapsed()).min(WAIT),
+            None => WAIT,
+        };
+        let read = ReadTopic {
+            topic: topic.clone(),
+            from: from.clone(),
+            count: count.map_or(0, |count| count - shown),
+            wait_ns: left.as_nanos() as u64,
+            catches_up: false,
+            portable: is_portable,
+        };
+        let mut part = match client.call(&read) {
+            Ok(part) => part,
+            Err(error) if error.code() == Some(ErrorCode::InvalidCursor) && has_vector(&from) => {
+                // Agents from earlier releases use only the time in the cursor.
+                from = without_vector(&from);
+                continue;
+            }
+            Err(error) => return Err(failed("reading the topic", &error)),
+        };
+        if !part.note.is_empty() {
+            complain(&format!("Note: {}.\n", part.note));
+        }
+        let mut lines: Vec<u8> = Vec::new();
+        for message in &mut part.messages {
+            if format == Format::Json && !shows_portable {
+                message.cursor = without_vector(&message.cursor);
+            }
+            show(topic, message, format, &mut lines)?;
+            shown += u64::from(message.payload.is_some());
+        }
+        // Write all lines in one call. On a busy topic, a write per line would dominate the cost.
+        if lines.pop().is_some() {
+            output.line_with_bytes("", &lines)?;
+        }
+        // Only printed messages count as read. The first cursor is stored even if no messages arrived.
+        if let Some(file) = file.filter(|_| !part.messages.is_empty() || !is_saved) {
+            keep(file, &part.cursor)?;
+            is_saved = true;
+        }
+        from = part.cursor;
+        // If others keep publishing, we may never get an empty response.
+        let is_at_end = end.as_ref().is_some_and(|end| part.messages.is_empty() || is_reached(end, &from));
+        if count == Some(shown) || is_at_end {
+            return Ok(());
+        }
+        if part.messages.is_empty() && output.is_closed() {
+            return Err(Failure::OutputClosed);
+        }
+        if !part.messages.is_empty() {
+            last = Instant::now();
+        } else if timeout.is_some_and(|timeout| last.elapsed() >= timeout) {
+            return Err(Failure::Aside(format!(
+                "No message arrived on '{topic}' for {}.",
+                parsed.duration("timeout")
+            )));
+        }
+    }
+}
+
+/// Returns the cursor just past the last message that the cluster currently has.
+fn latest(client: &mut Client, topic: &str) -> Result<String, Failure> {
+    let read = ReadTopic {
+        topic: topic.to_owned(),
+        from: "now".to_owned(),
+        catches_up: true,
+        ..ReadTopic::default()
+    };
+    client.call(&read).map(|part| part.cursor).map_err(|error| failed("reading the topic", &error))
+}
+
+/// Whether everything before `end` has been read, as far as the two cursors can be compared.
+fn is_reached(end: &str, read: &str) -> bool {
+    let place = |cursor: &str| {
+        let cursor = cursor.parse::<PortableCursor>().ok()?.cursor;
+        // The highest bit is not part of the position.
+        Some((cursor.log, cursor.position << 1))
+    };
+    place(end).zip(place(read)).is_some_and(|(end, read)| end.0 == read.0 && end.1 <= read.1)
+}
+
+/// Locks the cursor file, waiting briefly in case another command is just exiting.
+fn claim(file: &Path) -> Result<Claim, Failure> {
+    Claim::take(file).map_err(|_taken| {
+        Failure::with_hint(
+            format!("The cursor file '{}' is in use by another command.", file.display()),
+            "Give each command a separate -cursor-file. Commands that shared a file would each miss the messages that \
+             the other printed.",
+        )
+    })
+}
+
+/// Reads the cursor from a file, or returns `None` if there is none yet.
+fn saved_cursor(file: &Path) -> Result<Option<String>, Failure> {
+    let cursor = match fs::read_to_string(file) {
+        Ok(text) => text.trim_start_matches('\u{feff}').trim().to_owned(),
+        Err(error) if error.kind() == ErrorKind::NotFound => return Ok(None),
+        Err(error) => {
+            return Err(Failure::new(format!("Cannot read the cursor in '{}': {error}", file.display())));
+        }
+    };
+    // The file with the version vector is optional. If its position differs from the cursor's, an earlier release has
+    // advanced the cursor without updating that file.
+    let portable = fs::read_to_string(vector_file(file)).map(|text| text.trim().to_owned());
+    let portable =
+        portable.ok().filter(|candidate| has_vector(candidate) && without_vector(candidate) == cursor);
+    Ok(Some(portable.unwrap_or(cursor)).filter(|text| !text.is_empty()))
+}
+
+/// Stores the cursor. The version vector goes into a separate file, so that release 6973862 can still read the
+/// cursor.
+fn keep(file: &Path, cursor: &str) -> Result<(), Failure> {
+    let replace = |file: &Path, cursor: &str| {
+        thane::files::replace(file, format!("{cursor}\n").as_bytes())
+            .map_err(|error| Failure::new(format!("Cannot save the cursor in '{}': {error}", file.display())))
+    };
+    if has_vector(cursor) {
+        // The cursor is valid without the vector.
+        _ = replace(&vector_file(file), cursor);
+    }
+    replace(file, &without_vector(cursor))
+}
+
+fn vector_file(file: &Path) -> PathBuf {
+    let mut name = file.as_os_str().to_owned();
+    name.push(".read");
+    name.into()
+}
+
+fn has_vector(cursor: &str) -> bool {
+    cursor.parse::<PortableCursor>().is_ok_and(|it| it.read.is_some())
+}
+
+/// Converts a cursor to the form that all releases can read.
+fn without_vector(cursor: &str) -> String {
+    cursor.parse::<PortableCursor>().map_or_else(|_| cursor.to_owned(), |it| it.cursor.to_string())
+}
+
+/// Appends a message as a line. Gaps go to standard error, or into the JSON.
+fn show(topic: &str, message: &Message, format: Format, lines: &mut Vec<u8>) -> Result<(), Failure> {
+    match (&message.payload, format) {
+        (_, Format::Json) => {
+            lines.extend_from_slice(as_json_line(&MessageDocument::of(topic, message))?.as_bytes());
+        }
+        (Some(payload), Format::Text) => lines.extend_from_slice(payload),
+        (None, Format::Text) => {
+            complain(&missing(message));
+            return Ok(());
+        }
+    }
+    lines.push(b'\n');
+    Ok(())
+}
+
+/// Describes a gap.
+fn missing(message: &Message) -> String {
+    let (count, of) = match message.member.as_str() {
+        "" => (message.missing, String::new()),
+        member => (message.missing, format!(" of {member}")),
+    };
+    let why = match message.why.as_str() {
+        "trimmed" => "they are older than the topic's retention limit",
+        _ => "no member has them anymore, or their publisher's identity is no longer valid",
+    };
+    format!("Missing: {count} messages{of}; {why}.\n")
+}

@@ -1,0 +1,252 @@
+//! The template functions that read members, services and keys.
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::fs;
+use std::path::Path;
+use std::sync::{Arc, Mutex};
+
+use anyhow::anyhow;
+use minijinja::value::Kwargs;
+use minijinja::{Environment, Error, ErrorKind, Value, context};
+use serde::Serialize;
+use thane::sync::lock;
+use thane_api::client::{Client, RpcError};
+use thane_api::documents::members::ip_of;
+use thane_api::documents::store::shown;
+use thane_services::definition::validate_address;
+use thane_term::goflags::Parsed;
+use thane_term::output::Failure;
+use thane_wire::rpc::{KeyEntry, ListServices, ReadKeys, ServiceEntry, WaitForServices};
+
+use super::jinja;
+use crate::connection::connect;
+
+/// A template environment whose functions query the agent. They fail while the agent is loading, so incomplete data is never rendered.
+pub(super) struct Data {
+    environment: Environment<'static>,
+    shared: Arc<Mutex<Session>>,
+}
+
+/// A rendered template.
+#[derive(Debug)]
+pub(super) struct Rendered {
+    pub(super) text: String,
+    /// One line for each instance that was omitted.
+    pub(super) warnings: BTreeSet<String>,
+}
+
+/// The state that all functions share.
+struct Session {
+    client: Client,
+    warnings: BTreeSet<String>,
+}
+
+/// Converts a failed request to a template error.
+fn answered<T>(answer: Result<T, RpcError>) -> Result<T, Error> {
+    answer.map_err(|reason| Error::new(ErrorKind::InvalidOperation, reason.to_string()))
+}
+
+/// Whether the error means that the agent supports the request, but cannot serve it yet.
+pub(super) fn is_unavailable(error: &RpcError) -> bool {
+    matches!(error, RpcError::Agent(error) if error.kind() == thane::ErrorKind::Unavailable)
+}
+
+/// A member, as templates see it.
+#[derive(Serialize)]
+struct MemberData {
+    name: String,
+    address: String,
+    /// The address in a form that a port can be appended to.
+    host: String,
+    port: u16,
+    status: String,
+    tags: BTreeMap<String, String>,
+}
+
+/// An instance of a service, as templates see it.
+#[derive(Debug, Serialize)]
+struct ServiceData {
+    name: String,
+    id: String,
+    node: String,
+    address: String,
+    /// The address if it is an IP address, and empty for a hostname.
+    ip: String,
+    /// The address in a form that a port can be appended to.
+    host: String,
+    port: i64,
+    /// `host:port`.
+    endpoint: String,
+    health: String,
+    tags: Vec<String>,
+    meta: BTreeMap<String, String>,
+}
+
+impl TryFrom<ServiceEntry> for ServiceData {
+    type Error = anyhow::Error;
+
+    /// Agents from earlier releases accept any string as an address, which could inject directives into the rendered file.
+    fn try_from(entry: ServiceEntry) -> anyhow::Result<Self> {
+        let ServiceEntry { name, id, node, address, port, health, tags, meta } = entry;
+        validate_address(&address)
+            .map_err(|invalid| anyhow!("omitted the instance {id:?} on {node:?}: {invalid}"))?;
+        let host = host(&address);
+        let ip = address.trim_matches(['[', ']']).parse::<std::net::IpAddr>();
+        let ip = ip.map(|ip| ip.to_string()).unwrap_or_default();
+        let endpoint = format!("{host}:{port}");
+        Ok(Self { name, id, node, address, ip, host, port, endpoint, health, tags, meta })
+    }
+}
+
+/// Puts an IPv6 address in brackets, and returns any other address unchanged.
+fn host(address: &str) -> String {
+    let (ip, _zone) = address.split_once('%').unwrap_or((address, ""));
+    if ip.parse::<std::net::Ipv6Addr>().is_ok() { format!("[{address}]") } else { address.to_owned() }
+}
+
+fn text_of(entry: &KeyEntry) -> String {
+    String::from_utf8_lossy(&shown(&entry.value)).into_owned()
+}
+
+impl Data {
+    pub(super) fn connect(parsed: &Parsed) -> Result<Self, Failure> {
+        let session = Session { client: connect(parsed)?, warnings: BTreeSet::new() };
+        let shared = Arc::new(Mutex::new(session));
+        let mut environment = jinja::environment();
+        let session = Arc::clone(&shared);
+        environment.add_function("members", move || members(&mut lock(&session).client));
+        let session = Arc::clone(&shared);
+        environment.add_function("service", move |name: &str, options: Kwargs| {
+            service(&mut lock(&session), name, &options)
+        });
+        let session = Arc::clone(&shared);
+        environment.add_function("services", move || services(&mut lock(&session).client));
+        let session = Arc::clone(&shared);
+        environment.add_function("key", move |name: &str| key(&mut lock(&session).client, name));
+        let session = Arc::clone(&shared);
+        environment.add_function("keys", move |prefix: &str| keys(&mut lock(&session).client, prefix));
+        Ok(Self { environment, shared })
+    }
+
+    /// Renders a template with the agent's current data.
+    pub(super) fn render(&self, template: &Path) -> anyhow::Result<Rendered> {
+        let name = template.display().to_string();
+        let source = fs::read_to_string(template).map_err(|error| anyhow!("cannot read {name}: {error}"))?;
+        let text =
+            self.environment.render_named_str(&name, jinja::without_byte_order_mark(&source), context! {});
+        let warnings = std::mem::take(&mut lock(&self.shared).warnings);
+        Ok(Rendered { text: text?, warnings })
+    }
+}
+
+/// Waits while the agent is still joining its cluster. The member list does not report its freshness, but it is
+/// complete once the catalog or the store has loaded.
+fn wait_for_cluster(client: &mut Client) -> Result<(), RpcError> {
+    // A Serf agent would close the connection on these commands.
+    if !client.is_thane() {
+        return Ok(());
+    }
+    let loaded = match client.call(&WaitForServices { after: 0, wait_ns: 0 }) {
+        Err(error) if !is_unavailable(&error) => {
+            client.call(&ReadKeys { is_whole: true, ..ReadKeys::default() }).map(drop)
+        }
+        catalog => catalog.map(drop),
+    };
+    loaded.or_else(|error| if is_unavailable(&error) { Err(error) } else { Ok(()) })
+}
+
+fn members(client: &mut Client) -> Result<Value, Error> {
+    answered(wait_for_cluster(client))?;
+    let mut members = answered(client.members())?;
+    members.sort_by(|a, b| a.name.cmp(&b.name));
+    let members = members.into_iter().map(|member| {
+        let address = ip_of(&member).map(|ip| ip.to_string()).unwrap_or_default();
+        let (name, port, status, tags) = (member.name, member.port, member.status, member.tags);
+        MemberData { name, host: host(&address), address, port, status, tags }
+    });
+    Ok(Value::from_serialize(members.collect::<Vec<_>>()))
+}
+
+/// Returns the instances of a service: the passing ones, unless `health` selects others.
+fn service(session: &mut Session, name: &str, options: &Kwargs) -> Result<Value, Error> {
+    let tag: Option<String> = options.get("tag")?;
+    let health: Option<String> = options.get("health")?;
+    options.assert_all_used()?;
+    let health = health.unwrap_or_else(|| "passing".to_owned());
+    if !["any", "passing", "warning", "critical"].contains(&health.as_str()) {
+        let problem = format!("invalid health '{health}': use any, passing, warning or critical");
+        return Err(Error::new(ErrorKind::InvalidOperation, problem));
+    }
+    let entries = answered(session.client.call(&ListServices { name: name.to_owned() }))?;
+    let is_wanted = |entry: &ServiceEntry| {
+        (health == "any" || entry.health == health) && tag.as_ref().is_none_or(|tag| entry.tags.contains(tag))
+    };
+    let mut instances = Vec::new();
+    for entry in entries.into_iter().filter(is_wanted) {
+        match ServiceData::try_from(entry) {
+            Ok(instance) => instances.push(instance),
+            Err(warning) => _ = session.warnings.insert(warning.to_string()),
+        }
+    }
+    Ok(Value::from_serialize(instances))
+}
+
+fn services(client: &mut Client) -> Result<Value, Error> {
+    let entries = answered(client.call(&ListServices::default()))?;
+    let names: BTreeSet<_> = entries.into_iter().map(|entry| entry.name).collect();
+    Ok(Value::from_serialize(names))
+}
+
+/// Returns the value of a key. A missing key is undefined, so that the `default` filter works.
+fn key(client: &mut Client, name: &str) -> Result<Value, Error> {
+    let request = ReadKeys { prefix: name.to_owned(), is_whole: true, ..ReadKeys::default() };
+    let entries = answered(client.call(&request))?;
+    Ok(entries.first().map_or(Value::UNDEFINED, |entry| text_of(entry).into()))
+}
+
+/// Returns the keys with this prefix, and their values.
+fn keys(client: &mut Client, prefix: &str) -> Result<Value, Error> {
+    let mut all = BTreeMap::new();
+    let mut after = String::new();
+    loop {
+        let request = ReadKeys { prefix: prefix.to_owned(), after: after.clone(), ..ReadKeys::default() };
+        let entries = answered(client.call(&request))?;
+        let Some(last) = entries.last() else { return Ok(Value::from_serialize(all)) };
+        after.clone_from(&last.key);
+        all.extend(entries.iter().map(|entry| (entry.key.clone(), text_of(entry))));
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    fn instance(address: &str) -> anyhow::Result<ServiceData> {
+        ServiceEntry { address: address.to_owned(), port: 80, ..ServiceEntry::default() }.try_into()
+    }
+
+    #[test]
+    fn an_endpoint_has_brackets_only_around_an_ipv6_address() {
+        for (address, endpoint) in [
+            ("10.0.0.1", "10.0.0.1:80"),
+            ("db.example.com", "db.example.com:80"),
+            ("fd00::5", "[fd00::5]:80"),
+            ("[fd00::5]", "[fd00::5]:80"),
+        ] {
+            assert_eq!(instance(address).unwrap().endpoint, endpoint);
+        }
+    }
+
+    #[test]
+    fn only_an_ip_address_is_an_ip() {
+        let ips = ["10.0.0.1", "[fd00::5]", "db.example.com", "10.0.0.256"]
+            .map(|address| instance(address).unwrap().ip);
+        assert_eq!(ips, ["10.0.0.1", "fd00::5", "", ""]);
+    }
+
+    #[test]
+    fn an_address_that_is_more_than_an_address_is_omitted() {
+        let warning = instance("10.0.0.2;\n}\nupstream other {").unwrap_err().to_string();
+        assert!(warning.starts_with("omitted") && !warning.contains('\n'), "{warning}");
+    }
+}

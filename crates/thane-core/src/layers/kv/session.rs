@@ -1,0 +1,498 @@
+//! Anti-entropy sessions, in which two replicas descend a hash tree to the key ranges that differ.
+//!
+//! One rule applies to each write that only one side has: **if the other side has seen it, it was deleted; otherwise
+//! the other side receives it.**
+//!
+//! Only the side that opened the session keeps state. When the session ends, that side has every write that its peer
+//! had at the start, so it can safely merge the peer's version vector from that time.
+
+use std::collections::{BTreeMap, BTreeSet, VecDeque};
+use std::sync::Arc;
+use std::time::Duration;
+
+use super::contents::{Contents, hash_of};
+use super::hash_tree::HashRange;
+use super::limits::{FETCHES_MAX, LISTED_MAX};
+use super::messages::{ChangeId, Message, Part, WriteRef};
+use super::replica::Replica;
+use super::retention::reported_branches;
+use super::steps::{DOTS_MAX, STEPS_MAX, Step, copy, descend, find, refs, write_steps};
+use super::timeline::{Branches, Stamp};
+use super::write::{Dot, Write};
+use crate::api::notice::Level;
+use crate::api::output::StreamId;
+use crate::layer::{LayerContext, Talk};
+use crate::layers::replication::{Incoming, PeerState, respond};
+use crate::util::interval_set::IntervalSet;
+
+/// If a range has more keys than this and the peer has few of them, both sides descend further in the hash tree first.
+const GIVEN_MAX: usize = 4 * LISTED_MAX;
+/// Maximum number of version vector entries in one reply.
+const WRITERS_PER_REPLY: usize = 1 << 14;
+/// Maximum number of replies without progress before the session is abandoned.
+const FRUITLESS_MAX: u32 = 4;
+/// Leases from another cell are gossiped up to this age.
+const FRESH: Duration = Duration::from_secs(10);
+
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Default)]
+pub(super) enum Purpose {
+    /// A full comparison of two replicas.
+    #[default]
+    All,
+    /// Fetching one change that is too large for gossip.
+    OneKey,
+    /// Asking a peer which of this member's writes it has seen.
+    Identity,
+}
+
+/// A session that this member has opened.
+#[derive(Debug, Default)]
+pub(super) struct Session {
+    with: Arc<str>,
+    about: Purpose,
+    todo: VecDeque<Step>,
+    /// Requested writes that have not arrived.
+    wanted: BTreeSet<WriteRef>,
+    /// The peer's version vector at the start of the session, if it was requested.
+    seen: Option<BTreeMap<u64, IntervalSet>>,
+    /// The stamps of the entries in `seen`.
+    writer_stamps: Vec<Stamp>,
+    /// The peer's branches at its first reply.
+    branches: Branches,
+    /// The number of keys left to copy.
+    to_come: u64,
+    fruitless: u32,
+    /// Paused until the disk has caught up.
+    is_paused: bool,
+    /// The peer's state at its first reply.
+    peer_state: Option<PeerState>,
+}
+
+impl Replica {
+    // ---- the side that opens a session ----
+
+    /// Whether a full comparison with a member of this cluster is in progress.
+    pub(super) fn is_comparing(&self) -> bool {
+        let mut sessions = self.comparisons.sessions.iter();
+        sessions.any(|(stream, session)| {
+            session.about == Purpose::All && !self.imports.is_from_other_cell(*stream)
+        })
+    }
+
+    /// Opens a session for a full comparison on a stream to another cell.
+    pub(super) fn begin_on(
+        &mut self,
+        cx: &mut LayerContext<'_>,
+        contents: &Contents,
+        stream: StreamId,
+        cell: &str,
+    ) {
+        let (with, todo) = (format!("cell {cell:.64}").into(), [Step::Look(HashRange::ALL)].into());
+        let mut session = Session { with, about: Purpose::All, todo, ..Session::default() };
+        let mut first = Message::of(cx, &Part::VersionVectorHashes(self.seen.short_sums()));
+        session.write_next(contents, &mut first);
+        if self.comparisons.sessions.len() < FETCHES_MAX && cx.answer(stream, &first.into_bytes()).is_ok() {
+            self.comparisons.sessions.insert(stream, session);
+        } else {
+            cx.close(stream);
+        }
+    }
+
+    /// Fetches a change that is too large for gossip.
+    pub(super) fn fetch(
+        &mut self,
+        cx: &mut LayerContext<'_>,
+        contents: &Contents,
+        from: &str,
+        hash: u64,
+        id: ChangeId,
+    ) {
+        // Descending to the key finds the writes that this write replaces.
+        let mut todo: VecDeque<Step> = [Step::Look(HashRange::around(hash))].into();
+        if !id.deletes {
+            todo.push_back(Step::Want(WriteRef { hash, dot: id.dot }));
+        }
+        let first = Message::by(&cx.own_name());
+        if self.comparisons.sessions.len() < FETCHES_MAX {
+            self.open(cx, contents, from, first, todo, Purpose::OneKey);
+        }
+    }
+
+    pub(super) fn open(
+        &mut self,
+        cx: &mut LayerContext<'_>,
+        contents: &Contents,
+        with: &str,
+        mut first: Message,
+        todo: VecDeque<Step>,
+        about: Purpose,
+    ) {
+        let mut session = Session { with: with.into(), about, todo, ..Session::default() };
+        session.write_next(contents, &mut first);
+        self.report_state(&mut first);
+        self.comparisons.open(cx, with, &first.into_bytes(), session);
+    }
+
+    /// Prevents running sessions from merging version vectors, after the replica was rolled back.
+    pub(super) fn break_off_sessions(&mut self) {
+        for session in self.comparisons.sessions.values_mut() {
+            (session.about, session.seen) = (Purpose::OneKey, None);
+        }
+    }
+
+    /// The number of keys that the longest session has left to copy.
+    pub(super) fn keys_to_copy(&self) -> u64 {
+        self.comparisons.sessions.values().map(|session| session.to_come).max().unwrap_or_default()
+    }
+
+    /// Handles an event on a session's stream.
+    pub(super) fn on_stream(
+        &mut self,
+        cx: &mut LayerContext<'_>,
+        contents: &mut Contents,
+        stream: StreamId,
+        what: &Talk<'_>,
+    ) {
+        match self.comparisons.receive(cx, stream, what) {
+            Some(Incoming::Request(request)) => {
+                let response = self.handle_request(cx, contents, request);
+                respond(cx, stream, response);
+            }
+            Some(Incoming::Reply(session, reply)) => {
+                let is_finished = self.handle_reply(cx, contents, stream, session, reply).is_none();
+                if is_finished {
+                    cx.close(stream);
+                }
+            }
+            None => {}
+        }
+    }
+
+    /// Handles a reply. Returns `None` if the session is finished.
+    fn handle_reply(
+        &mut self,
+        cx: &mut LayerContext<'_>,
+        contents: &mut Contents,
+        stream: StreamId,
+        mut session: Session,
+        received: &[u8],
+    ) -> Option<()> {
+        let (_, parts) = self.receive(cx, contents, received)?;
+        if session.about == Purpose::Identity {
+            self.handle_fingerprints(cx, contents, &session.with, &parts);
+            return None;
+        }
+        if session.about == Purpose::All && session.peer_state.is_none() {
+            session.peer_state = Some(self.judge.sender_state(&session.with, &parts));
+            session.branches = reported_branches(&parts);
+            self.judge.copy_began();
+        }
+        let (before, left) = (contents.digest(), session.wanted.len() + session.todo.len());
+        for part in parts {
+            match part {
+                Part::VersionVector(seen) => session.seen = Some(seen.into_iter().collect()),
+                Part::WriterStamps(stamps) => session.writer_stamps = stamps,
+                Part::Later(span) => session.todo.push_back(Step::Look(span)),
+                Part::Left { from, until, keys } => {
+                    session.todo.push_back(Step::Copy { from, until });
+                    session.to_come = keys;
+                }
+                Part::Hashes { span, sums } if !span.is_smallest() => {
+                    descend(contents, span, &sums, &mut session.todo);
+                }
+                Part::Writes { key, writes, left } => {
+                    let hash = hash_of(&key);
+                    for (write, left) in with_left(writes, left) {
+                        let it = WriteRef { hash, dot: write.dot };
+                        session.wanted.remove(&it);
+                        let is_covered = session.has_seen(write.dot);
+                        self.take_compared(cx, contents, (&key, write, left), is_covered, |step| {
+                            session.todo.push_back(step);
+                        });
+                    }
+                }
+                Part::Dead(refs) => {
+                    for it in refs {
+                        if session.wanted.remove(&it) && !self.identity.is_reused(it.dot) {
+                            self.mark_seen(it.dot, self.stamp());
+                        }
+                        self.accept_deletion(cx, contents, it);
+                    }
+                }
+                // The peer has nothing in this range, and can later request any writes that are not sent now. A replica
+                // that is catching up must send everything now, because only the peer's reply shows whether a write was
+                // deleted.
+                Part::Copy { from, until } if from <= until => {
+                    let most = if self.judge.is_settled() { GIVEN_MAX } else { usize::MAX };
+                    let writes = contents.within(from..=until).take(most);
+                    session.todo.extend(writes.flat_map(|(hash, _, writes)| {
+                        writes.iter().map(move |write| Step::Give(WriteRef { hash, dot: write.dot }))
+                    }));
+                }
+                other => self.consider(contents, &other, &mut session.todo),
+            }
+        }
+        // Repeat the request for the writes that did not fit in the reply.
+        let wanted = std::mem::take(&mut session.wanted);
+        session.todo.extend(wanted.into_iter().map(Step::Want));
+        if session.todo.is_empty() {
+            self.finish(cx, contents, session);
+            return None;
+        }
+        let is_further = contents.digest() != before || session.todo.len() < left;
+        session.fruitless = if is_further { 0 } else { session.fruitless + 1 };
+        if session.fruitless > FRUITLESS_MAX + u32::from(session.about == Purpose::All) * 10 {
+            self.comparisons.schedule.extend(cx);
+            return None;
+        }
+        session.is_paused = self.persistence.is_behind();
+        if !session.is_paused {
+            let mut message = Message::by(&cx.own_name());
+            session.write_next(contents, &mut message);
+            cx.answer(stream, &message.into_bytes()).ok()?;
+        }
+        self.comparisons.sessions.insert(stream, session);
+        Some(())
+    }
+
+    /// Resumes sessions that were paused for the disk.
+    pub(super) fn wake_sessions(&mut self, cx: &mut LayerContext<'_>, contents: &Contents) {
+        if self.persistence.is_behind() {
+            return;
+        }
+        for (stream, session) in &mut self.comparisons.sessions {
+            if std::mem::take(&mut session.is_paused) {
+                let mut message = Message::by(&cx.own_name());
+                session.write_next(contents, &mut message);
+                // If the stream is closed, an event follows.
+                _ = cx.answer(*stream, &message.into_bytes());
+            }
+        }
+    }
+
+    /// Merges the peer's version vector from the start of the session, since this replica now has all of those writes.
+    fn finish(&mut self, cx: &mut LayerContext<'_>, contents: &mut Contents, session: Session) {
+        if session.about != Purpose::All {
+            return;
+        }
+        self.judge.compared(&session.with, session.peer_state.unwrap_or(PeerState::Behind));
+        let has_all = !self.leaves_out;
+        // The dropped writes may belong to a session that is still running.
+        self.leaves_out &= self.comparisons.sessions.values().any(|other| other.about == Purpose::All);
+        if has_all {
+            let stamps = session.writer_stamps.into_iter().chain(std::iter::repeat(Stamp::PINNED));
+            for ((writer, numbers), stamp) in session.seen.into_iter().flatten().zip(stamps) {
+                let is_forgotten =
+                    self.seen.of(writer).is_none() && self.is_obsolete(contents, writer, stamp);
+                if !is_forgotten && !self.identity.is_reused_writer(writer) {
+                    self.mark_all_seen(writer, &numbers, stamp);
+                }
+            }
+            self.advance(cx, contents, &session.branches);
+        }
+        if !std::mem::replace(&mut self.anti_entropy.is_complete, true) {
+            let (store, keys, with) = (self.scope.terms().name, contents.len(), &session.with);
+            cx.notice(Level::Info, "kv_complete", || {
+                format!("{store} is complete: {keys} keys, compared with {with}")
+            });
+        }
+        self.comparisons.schedule.extend(cx);
+    }
+
+    // ---- the side that replies ----
+
+    /// Replies to a request. Returns `None` if the request is malformed.
+    fn handle_request(
+        &mut self,
+        cx: &mut LayerContext<'_>,
+        contents: &mut Contents,
+        received: &[u8],
+    ) -> Option<Vec<u8>> {
+        let (by, parts) = self.receive(cx, contents, received)?;
+        self.judge.sender_state(by, &parts);
+        let mut message = Message::by(&cx.own_name());
+        let mut steps = VecDeque::new();
+        for part in parts {
+            match part {
+                // The version vector is read before the contents, so that the contents sent later are at least as new
+                // as the vector.
+                Part::VersionVectorHashes(sums) => {
+                    let entries = self.seen.others(&sums, WRITERS_PER_REPLY);
+                    let stamps: Vec<_> =
+                        entries.iter().filter_map(|(writer, _)| self.seen.stamp(*writer)).collect();
+                    message.push(&Part::VersionVector(entries));
+                    if stamps.iter().any(|stamp| *stamp != Stamp::PINNED) {
+                        message.push(&Part::WriterStamps(stamps));
+                    }
+                }
+                Part::Fingerprints { writer, .. } => {
+                    let highest = self.seen.of(writer).map_or(0, |seen| seen.end() - 1);
+                    message.push(&self.identity.known(writer, highest));
+                }
+                Part::Hashes { span, .. } | Part::Dots { span, .. }
+                    if steps.len() > STEPS_MAX || message.is_full() =>
+                {
+                    message.push(&Part::Later(span));
+                }
+                Part::Hashes { span, sums } if !span.is_smallest() => {
+                    descend(contents, span, &sums, &mut steps);
+                }
+                Part::Copy { from, until } => copy(contents, from, until, &mut message, &mut steps),
+                Part::Writes { key, writes, left } => {
+                    for (write, left) in with_left(writes, left) {
+                        self.take_compared(cx, contents, (&key, write, left), false, |step| {
+                            steps.push_back(step);
+                        });
+                    }
+                }
+                Part::Dead(refs) => {
+                    for write in refs {
+                        self.accept_deletion(cx, contents, write);
+                    }
+                }
+                other => self.consider(contents, &other, &mut steps),
+            }
+        }
+        write_steps(contents, &mut steps, &mut message, |_| ());
+        // List the writes that did not fit, so that the peer can request them. Deletions are never left out, because
+        // the peer would end the session without them.
+        let (mut offered, mut dead) = (Vec::new(), Vec::new());
+        for step in steps {
+            match step {
+                Step::Look(span) => message.push(&Part::Later(span)),
+                Step::Give(it) | Step::Offer(it) => offered.push(it),
+                Step::Dead(it) => dead.push(it),
+                _ => {}
+            }
+        }
+        if !dead.is_empty() {
+            message.push(&Part::Dead(dead));
+        }
+        if !offered.is_empty() {
+            message.push(&Part::Offer(offered));
+        }
+        self.report_state(&mut message);
+        Some(message.into_bytes())
+    }
+
+    // ---- both sides ----
+
+    /// Derives the next steps from the writes that the peer has or wants.
+    fn consider(&mut self, contents: &Contents, part: &Part, steps: &mut VecDeque<Step>) {
+        match part {
+            Part::Dots { span, refs: theirs } => {
+                let count = contents.within(span.hashes()).take(GIVEN_MAX + 1).count();
+                let lacks_most = count > GIVEN_MAX && theirs.len() <= LISTED_MAX;
+                let is_long = refs(contents, *span).take(DOTS_MAX + 1).count() > DOTS_MAX;
+                if (lacks_most || is_long) && !span.is_smallest() {
+                    steps.push_back(Step::Look(*span));
+                    return;
+                }
+                let ours: BTreeSet<_> = refs(contents, *span).collect();
+                let theirs = theirs.iter().copied().collect();
+                steps.extend(ours.difference(&theirs).copied().map(Step::Give));
+                steps.extend(theirs.difference(&ours).filter_map(|write| self.want(*write)));
+            }
+            Part::Offer(theirs) => {
+                let new = theirs.iter().filter(|write| find(contents, **write).is_none());
+                steps.extend(new.filter_map(|write| self.want(*write)));
+            }
+            Part::Want(refs) => {
+                // A write that was offered before this machine was rolled back may be neither present nor deleted.
+                let is_gone =
+                    |write: &WriteRef| self.seen.has(write.dot) && !self.identity.is_reused(write.dot);
+                let answer = |write: &WriteRef| match find(contents, *write) {
+                    Some(_) => Some(Step::Send(*write)),
+                    None => is_gone(write).then_some(Step::Dead(*write)),
+                };
+                steps.extend(refs.iter().filter_map(answer));
+            }
+            _ => {}
+        }
+    }
+
+    /// Decides how to handle a write that only the peer has: request it, or report that it was deleted. Returns `None`
+    /// if the write's dot was reused and is still ambiguous.
+    fn want(&self, it: WriteRef) -> Option<Step> {
+        if self.identity.is_reused(it.dot) {
+            return None;
+        }
+        let is_gone = self.seen.has(it.dot) && !self.identity.may_be_another(it.dot);
+        Some(if is_gone { Step::Dead(it) } else { Step::Want(it) })
+    }
+
+    /// Adds a write that only the peer had, or reports to the peer that the write was deleted.
+    fn take_compared(
+        &mut self,
+        cx: &mut LayerContext<'_>,
+        contents: &mut Contents,
+        (key, write, left): (&Arc<str>, Write, Option<Duration>),
+        is_covered: bool,
+        mut report: impl FnMut(Step),
+    ) {
+        let (dot, size) = (write.dot, write.what.len());
+        let is_outdated = self.timeline.is_behind_horizon(write.stamp);
+        contents.watches.is_first_copy =
+            !self.anti_entropy.is_complete && (self.is_older(&write) || !self.is_asked_for(dot));
+        let is_news = self.add(cx, contents, key, write.clone(), is_covered, left);
+        contents.watches.is_first_copy = false;
+        if is_news {
+            cx.counters().kv_changes_caught_up += 1;
+            // Gossip does not carry the age of a lease, so receivers would restart an old lease.
+            let is_fresh = left.is_none_or(|left| self.lasts(cx.now(), &write).saturating_sub(left) < FRESH);
+            if let Some(import) = self.imports.of(key) {
+                if is_fresh {
+                    import.added.push(write);
+                } else {
+                    import.is_withheld = true;
+                }
+            }
+            self.was_fetched(cx, hash_of(key), dot, size);
+            self.has_news(cx);
+        } else if (is_outdated || self.seen.has(dot))
+            && !contents.has(key, dot)
+            && !self.identity.is_reused(dot)
+        {
+            report(Step::Dead(WriteRef { hash: hash_of(key), dot }));
+        }
+    }
+
+    /// Handles another replica's report that a write was deleted.
+    fn accept_deletion(&mut self, cx: &mut LayerContext<'_>, contents: &mut Contents, it: WriteRef) {
+        if self.identity.is_reused(it.dot) || !self.identity.accepts_end_of(it.dot) {
+            return;
+        }
+        contents.watches.is_first_copy = !self.anti_entropy.is_complete;
+        // If the write is not present, its dot may belong to a different write.
+        if let Some(key) = find(contents, it).map(|(key, _)| Arc::clone(key))
+            && let Some(removed) = self.discard(contents, &key, it.dot)
+        {
+            // The replica that deleted the write decides how long its writer is retained.
+            self.forget_if_expired(cx, contents, it.dot.writer);
+            self.note_removed(&removed);
+            if let Some(import) = self.imports.of(&key) {
+                import.removed.push(it.dot);
+            }
+        }
+        contents.watches.is_first_copy = false;
+    }
+}
+
+/// Pairs writes with the remaining time of their leases, if the sender has given it.
+fn with_left(writes: Vec<Write>, left: Vec<u64>) -> impl Iterator<Item = (Write, Option<Duration>)> {
+    let left = left.into_iter().map(|left| (left > 0).then(|| Duration::from_millis(left)));
+    writes.into_iter().zip(left.chain(std::iter::repeat(None)))
+}
+
+impl Session {
+    fn has_seen(&self, dot: Dot) -> bool {
+        let numbers = self.seen.as_ref().and_then(|seen| seen.get(&dot.writer));
+        numbers.is_some_and(|numbers| numbers.has_all(&(dot.number..dot.number + 1)))
+    }
+
+    /// Writes as many pending steps as fit in one message.
+    fn write_next(&mut self, contents: &Contents, message: &mut Message) {
+        let wanted = &mut self.wanted;
+        write_steps(contents, &mut self.todo, message, |write| _ = wanted.insert(write));
+    }
+}

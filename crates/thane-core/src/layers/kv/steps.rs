@@ -1,0 +1,148 @@
+//! The steps of an anti-entropy session, and how they are packed into messages.
+
+use std::collections::VecDeque;
+use std::sync::Arc;
+
+use super::contents::Contents;
+use super::hash_tree::HashRange;
+use super::limits::{LISTED_MAX, TURN_BYTES_MAX};
+use super::messages::{Message, Part, SHORT, WriteRef};
+use super::write::Write;
+
+/// Larger values are offered before they are sent, since the peer may already have seen them.
+const OFFERED_FROM: usize = 16 << 10;
+/// Maximum number of writes in one list. A key may have thousands, so even a few keys can overflow a message.
+pub(super) const DOTS_MAX: usize = 4096;
+/// Maximum size of a write in bytes, excluding its value.
+const WRITE_BYTES: usize = 64;
+/// Maximum number of steps that one reply may leave pending.
+pub(super) const STEPS_MAX: usize = 8192;
+
+/// A pending step of a session.
+#[derive(Debug, Clone, Copy)]
+pub(super) enum Step {
+    /// Descend into a range that differs.
+    Look(HashRange),
+    /// Copy all keys between these hashes.
+    Copy {
+        from: u64,
+        until: u64,
+    },
+    Want(WriteRef),
+    /// Send the write, or offer it if it is large.
+    Give(WriteRef),
+    Send(WriteRef),
+    Offer(WriteRef),
+    Dead(WriteRef),
+}
+
+pub(super) fn refs(contents: &Contents, span: HashRange) -> impl Iterator<Item = WriteRef> {
+    let keys = contents.within(span.hashes());
+    keys.flat_map(|(hash, _, writes)| writes.iter().map(move |write| WriteRef { hash, dot: write.dot }))
+}
+
+pub(super) fn find(contents: &Contents, WriteRef { hash, dot }: WriteRef) -> Option<(&Arc<str>, &Write)> {
+    let mut keys = contents.within(hash..=hash);
+    keys.find_map(|(_, key, writes)| Some((key, writes.iter().find(|write| write.dot == dot)?)))
+}
+
+/// Descends into the parts of a range whose hashes differ from the peer's.
+pub(super) fn descend(contents: &Contents, span: HashRange, theirs: &[u64], steps: &mut VecDeque<Step>) {
+    let ours = contents.sums(span);
+    let differs = |at: &usize| ours[*at] & SHORT != theirs[*at];
+    steps.extend((0..theirs.len()).filter(differs).map(|at| Step::Look(span.part(at))));
+}
+
+/// Writes steps into a message until it is full. `wants` is called for each requested write.
+pub(super) fn write_steps(
+    contents: &Contents,
+    steps: &mut VecDeque<Step>,
+    message: &mut Message,
+    mut wants: impl FnMut(WriteRef),
+) {
+    let [mut wanted, mut offered, mut dead]: [Vec<WriteRef>; 3] = Default::default();
+    while let Some(step) = steps.pop_front() {
+        let part = match step {
+            Step::Want(it) => {
+                wants(it);
+                wanted.push(it);
+                continue;
+            }
+            Step::Offer(it) => {
+                offered.push(it);
+                continue;
+            }
+            Step::Dead(it) => {
+                dead.push(it);
+                continue;
+            }
+            Step::Give(it) | Step::Send(it) => match find(contents, it) {
+                Some((_, write)) if matches!(step, Step::Give(_)) && write.what.len() > OFFERED_FROM => {
+                    offered.push(it);
+                    continue;
+                }
+                Some((key, write)) => {
+                    let (key, writes) = (Arc::clone(key), vec![write.clone()]);
+                    Part::Writes { left: contents.left(&key, &writes), key, writes }
+                }
+                None => continue,
+            },
+            Step::Copy { from, until } => Part::Copy { from, until },
+            Step::Look(span) => {
+                let sizes = contents.within(span.hashes()).map(|(_, _, writes)| writes.len());
+                let (keys, dots) =
+                    sizes.take(LISTED_MAX + 1).fold((0, 0), |(keys, dots), size| (keys + 1, dots + size));
+                match keys {
+                    0 => Part::Copy { from: *span.hashes().start(), until: *span.hashes().end() },
+                    _ if keys <= LISTED_MAX && dots <= DOTS_MAX || span.is_smallest() => {
+                        Part::Dots { span, refs: refs(contents, span).collect() }
+                    }
+                    _ => Part::Hashes {
+                        span,
+                        sums: contents.sums(span).iter().map(|sum| sum & SHORT).collect(),
+                    },
+                }
+            }
+        };
+        if wanted.len() + offered.len() + dead.len() > STEPS_MAX || !message.try_push(&part) {
+            steps.push_front(step);
+            break;
+        }
+    }
+    for (refs, part) in
+        [(wanted, Part::Want as fn(Vec<WriteRef>) -> Part), (offered, Part::Offer), (dead, Part::Dead)]
+    {
+        if !refs.is_empty() {
+            message.push(&part(refs));
+        }
+    }
+}
+
+/// Writes the keys between two hashes into a message. If not all of them fit, records where to continue.
+pub(super) fn copy(
+    contents: &Contents,
+    from: u64,
+    until: u64,
+    message: &mut Message,
+    steps: &mut VecDeque<Step>,
+) {
+    if from > until {
+        return;
+    }
+    for (hash, key, writes) in contents.within(from..=until) {
+        // Many small writes can add up to more than the limit.
+        let size = writes.iter().map(|write| write.what.len() + WRITE_BYTES).sum::<usize>();
+        let is_long = size > TURN_BYTES_MAX;
+        let (long, short): (Vec<&Write>, Vec<&Write>) =
+            writes.iter().partition(|write| is_long || write.what.len() > OFFERED_FROM);
+        let (key, writes) = (Arc::clone(key), short.into_iter().cloned().collect::<Vec<_>>());
+        let short = Part::Writes { left: contents.left(&key, &writes), key, writes };
+        if message.is_full() || steps.len() > STEPS_MAX || !message.try_push(&short) {
+            let share = (until - hash) as f64 / u64::MAX as f64;
+            let keys = (contents.len() as f64 * share).ceil() as u64;
+            message.push(&Part::Left { from: hash, until, keys });
+            return;
+        }
+        steps.extend(long.into_iter().map(|write| Step::Offer(WriteRef { hash, dot: write.dot })));
+    }
+}

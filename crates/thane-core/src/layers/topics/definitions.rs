@@ -1,0 +1,218 @@
+//! Applies topic definitions: creating, redefining, deleting and archiving topics.
+
+use bytes::Bytes;
+
+use super::log::Log;
+use super::messages::Packet;
+use super::registry::{Change, Definition, Used};
+use super::settings::Settings;
+use super::{Topic, Topics, authority};
+use crate::api::notice::Level;
+use crate::layer::LayerContext;
+
+impl Topics {
+    /// Merges a definition into the registry. `is_used` means that its topic has messages elsewhere. Returns whether
+    /// the definition should be spread.
+    pub(super) fn define(
+        &mut self,
+        cx: &mut LayerContext<'_>,
+        definition: &Definition,
+        is_used: bool,
+    ) -> bool {
+        let name = &definition.name;
+        if self.registry.find(name) == Some(definition) {
+            return false;
+        }
+        let before = self.registry.find(name).cloned();
+        let is_draft = self.registry.is_draft(name);
+        if let Some(draft) =
+            before.as_ref().filter(|known| is_draft && definition.is_deleted && !known.is_deleted)
+        {
+            // The draft was created without knowledge of the deleted topic, so give it the next version.
+            let version = draft.version.max(definition.version + 1);
+            let recreated = Definition { version, ..draft.clone() };
+            if self.define(cx, &recreated, false) {
+                _ = cx.spread(&Packet::definition(&recreated));
+            }
+            return false;
+        }
+        let ours = before
+            .as_ref()
+            .and_then(|previous| self.by_id.get(&previous.id()))
+            .is_some_and(|it| it.log.is_used());
+        let change = self.registry.take(definition, Used { ours, theirs: is_used });
+        if let Some(forgotten) = self.registry.prune() {
+            self.persistence.definition_changed(&forgotten);
+        }
+        if change == Change::None {
+            if !definition.is_deleted && self.registry.find(name).is_none() {
+                cx.counters().topic_posts_undelivered += 1;
+                cx.notice(Level::Warn, "topic_undelivered", || {
+                    format!("cannot deliver topic {name:?}: this member has the maximum number of topics")
+                });
+            }
+            return false;
+        }
+        self.persistence.definition_changed(name);
+        self.has_news(cx);
+        if name == authority::NAME {
+            // This definition names the authority. If there are two, the authority itself resolves the conflict.
+            return true;
+        }
+        let Some(counts) = self.registry.find(name).cloned() else { return false };
+        if change == Change::Stays {
+            cx.notice(Level::Warn, "topic_defined_twice", || {
+                let (by, others) = (&counts.by, &definition.by);
+                format!("topic {name:?} was also defined by {others}, with different settings; keeping the settings \
+                    from {by} because the topic has messages")
+            });
+        } else {
+            if let Change::Instead(other) = &change {
+                cx.notice(Level::Warn, "topic_defined_twice", || {
+                    let (by, others) = (&counts.by, &other.by);
+                    format!("topic {name:?} was defined concurrently by {by} and {others}, with different settings; \
+                        using the settings from {by}")
+                });
+            }
+            let archives = is_draft || matches!(change, Change::Instead(_));
+            self.apply(cx, &counts, before.as_ref(), archives);
+            self.retry_unresolved(cx);
+        }
+        if counts == *definition {
+            return true;
+        }
+        // The winner's version was raised to beat another definition, which other members have or will
+        // receive.
+        _ = cx.spread(&Packet::definition(&counts));
+        false
+    }
+
+    /// Applies a new definition. `archives` means that the old topic was not deleted, so its messages are archived.
+    fn apply(
+        &mut self,
+        cx: &mut LayerContext<'_>,
+        new: &Definition,
+        before: Option<&Definition>,
+        archives: bool,
+    ) {
+        let (name, id) = (&new.name, new.id());
+        let old = before.and_then(|previous| Some((previous, self.by_id.remove(&previous.id())?)));
+        if let Some(before) = before.filter(|previous| previous.id() != id) {
+            self.persistence.topic_is_gone(before.id());
+        }
+        let settings = if new.is_deleted { None } else { Some(Settings::from_words(&new.settings)) };
+        let same = |topic: &Topic, settings: &Settings| {
+            before.is_some_and(|previous| previous.id() == id) && topic.settings.token == settings.token
+        };
+        match (settings, old) {
+            (Some(Ok(settings)), Some((_, mut topic)))
+                if same(&topic, &settings) && topic.settings.order == settings.order =>
+            {
+                topic.log.keeps(settings.keep);
+                self.by_id.insert(id, Topic { settings, ..topic });
+            }
+            (Some(Ok(settings)), old) => {
+                // The disk may hold its messages in a different order.
+                self.persistence.topic_is_gone(id);
+                if old.as_ref().is_some_and(|(_, old)| same(old, &settings)) {
+                    // The messages get new positions, which invalidates all cursors.
+                    self.generations.forget();
+                    self.begin_generation(cx);
+                }
+                let mut topic = self.new_topic(cx, name, settings);
+                match old {
+                    Some((_, old)) if same(&old, &settings) => {
+                        (topic.next, topic.last) = (old.next, old.last);
+                        for batch in old.log.into_batches() {
+                            topic.log.insert(&batch, cx.now());
+                        }
+                        self.persistence.topic_changed(id);
+                    }
+                    Some((before, old)) if archives => self.archive_topic(cx, before, old),
+                    _ => {}
+                }
+                self.by_id.insert(id, topic);
+                self.has_delivered(id);
+                self.claim_key(cx);
+            }
+            (settings, old) => {
+                self.persistence.topic_is_gone(id);
+                if let Some((before, old)) = old.filter(|_| archives && !new.is_deleted) {
+                    self.archive_topic(cx, before, old);
+                }
+                if let Some(Err(problem)) = settings {
+                    cx.counters().topic_posts_undelivered += 1;
+                    cx.notice(Level::Warn, "topic_not_understood", || {
+                        format!("topic {name:?} requires a newer version: {problem}")
+                    });
+                }
+                // Wake any subscribers that are waiting for messages.
+                cx.tell(name.as_bytes());
+            }
+        }
+    }
+
+    /// Archives a topic that has lost a name conflict. Its messages stay readable under a new name until it
+    /// is deleted.
+    fn archive_topic(&mut self, cx: &mut LayerContext<'_>, definition: &Definition, mut topic: Topic) {
+        topic.log.close(cx.now());
+        let (messages, name) = (topic.log.held().0, &definition.name);
+        if messages == 0 {
+            return;
+        }
+        let Some(aside) = self.archive.add(definition, |name| self.registry.find(name).is_some()) else {
+            cx.counters().topic_gaps += 1;
+            cx.notice(Level::Error, "topic_messages_lost", || {
+                format!("{messages} messages of a conflicting topic {name:?} were lost: too many topics are already \
+                    archived after name conflicts; read the archived topics, then delete them")
+            });
+            return;
+        };
+        let (id, under) = (aside.id(), aside.name.clone());
+        cx.notice(Level::Warn, "topic_set_aside", || {
+            format!("{messages} messages of a conflicting topic {name:?} were archived here as {under:?}, because \
+                another member's topic has that name; read them with 'thane subscribe {under} -from=oldest', and \
+                delete them with 'thane topics delete {under}'")
+        });
+        if self.persistence.is_on() {
+            topic.log.rewrite();
+        }
+        self.by_id.insert(id, Topic { name: under.as_str().into(), is_archived: true, ..topic });
+        self.persistence.topic_changed(id);
+        self.persistence.definition_changed(&under);
+    }
+
+    /// Publishes the drafts: topics that were created before this member knew the cluster's topics. A peer
+    /// has now sent all its definitions, so a draft can no longer shadow an existing topic.
+    pub(super) fn release_drafts(&mut self, cx: &mut LayerContext<'_>) {
+        self.knows_others = true;
+        for name in self.registry.release_drafts() {
+            self.persistence.definition_changed(&name);
+            if let Some(definition) = self.registry.find(&name) {
+                // If the definition does not fit in a packet, anti-entropy spreads it.
+                _ = cx.spread(&Packet::definition(definition));
+            }
+        }
+    }
+
+    pub(super) fn new_topic(&self, cx: &LayerContext<'_>, name: &str, settings: Settings) -> Topic {
+        let mut log = Log::new(&settings, self.epoch);
+        log.is_known_since(cx.now());
+        log.is_written_in(self.generations.ordinal().unwrap_or_default());
+        if self.persistence.is_on() {
+            log.keep_on_disk(self.persistence.is_awaited());
+        }
+        let (next, last, news) = (1, Bytes::new(), cx.now());
+        Topic {
+            name: name.into(),
+            settings,
+            log,
+            next,
+            last,
+            differs: None,
+            news,
+            is_archived: false,
+            stall: None,
+        }
+    }
+}

@@ -1,0 +1,343 @@
+//! The gossip of batches: accepting them, forwarding them in rounds, and handling offers and requests.
+
+use std::sync::Arc;
+
+use bytes::Bytes;
+use thane_wire::{DecodeError, wire};
+
+use super::batch::{BatchId, MessageBatch, ShortId, proofs};
+use super::keys::Signed;
+use super::limits::{OURS_BYTES_MAX, OURS_MAX, UNRESOLVED_MAX, UNRESOLVED_TIME};
+use super::log::Insertion;
+use super::messages::{DO_NOT_FORWARD, MessageRange, Packet, Part};
+use super::settings::Token;
+use super::undelivered::Obstacle;
+use super::{PACKET_OVERHEAD, Topics, anti_entropy, send_parts};
+use crate::api::measure::Measure;
+use crate::api::notice::Level;
+use crate::layer::LayerContext;
+use crate::layers::replication::{Encoded, REQUEST_TIMEOUT, ROUND_PACKETS_MAX, Rumor};
+use crate::layers::stop::Turn;
+use crate::util::encoded;
+use crate::util::time::Time;
+
+/// A small batch that was requested but has not arrived is requested from another member after this fraction
+/// (1/n) of the gossip interval. The wait is short, so that other members are still offering the batch.
+const SHORT_TIMEOUT_DIVISOR: u32 = 4;
+
+impl Topics {
+    // ---- batches ----
+
+    /// Verifies a batch against its topic's token. The result is unknown if the topic or the publisher's key has not
+    /// arrived.
+    pub(super) fn proof(&self, cx: &LayerContext<'_>, batch: &MessageBatch) -> Signed {
+        match self.token_of(&batch.id) {
+            Some(Token::Ed25519) if cx.requires_identities() => {
+                self.is_signed_by_endorsed(cx, &batch.id.sender.member, |key| batch.is_signed_by(key))
+            }
+            Some(token) => batch.is_proven(token, cx.keyring(), &self.members),
+            None => Signed::Unknown,
+        }
+    }
+
+    /// Accepts batches, each with its hop count. Returns the result of verifying each, which is unknown for duplicates.
+    pub(super) fn accept_all(
+        &mut self,
+        cx: &mut LayerContext<'_>,
+        batches: &[Arc<MessageBatch>],
+        by: Option<&str>,
+        hops: &[u32],
+    ) -> Vec<Signed> {
+        let is_here = |batch: &MessageBatch| {
+            let topic = self.by_id.get(&batch.id.topic);
+            topic.is_some_and(|topic| topic.log.has(&batch.id.sender, &batch.numbers()))
+                || self.has_early(&batch.id)
+        };
+        // Duplicates are not verified again.
+        let proofs =
+            proofs(batches, |batch| if is_here(batch) { Signed::Unknown } else { self.proof(cx, batch) });
+        for ((batch, hops), proof) in batches.iter().zip(hops).zip(&proofs) {
+            self.accept(cx, batch, by, *hops, *proof);
+        }
+        proofs
+    }
+
+    /// Accepts one batch: checks it, inserts it into the log, and forwards it.
+    pub(super) fn accept(
+        &mut self,
+        cx: &mut LayerContext<'_>,
+        batch: &Arc<MessageBatch>,
+        by: Option<&str>,
+        hops: u32,
+        proof: Signed,
+    ) {
+        let (now, id) = (cx.now(), &batch.id);
+        let announced = self.rumors.arrived(id);
+        let topic = self.by_id.get_mut(&id.topic);
+        if topic.as_ref().is_some_and(|topic| topic.log.has(&id.sender, &batch.numbers())) {
+            cx.counters().topic_posts_again += 1;
+            self.rumors.heard_again(id, by);
+            self.compare_duplicate(cx, batch, by);
+            return;
+        }
+        if self.has_early(id) || proof == Signed::Yes && self.optimistic_topic(id).is_some() {
+            return self.accept_early(cx, batch, by, announced.unwrap_or(hops));
+        }
+        let topic = self.by_id.get_mut(&id.topic).filter(|it| !it.is_archived);
+        let is_known = topic.is_some();
+        let Some(topic) = topic.filter(|_| proof != Signed::Unknown) else {
+            if let Some(by) = by {
+                self.hold_unresolved(now, batch, by, hops);
+            }
+            if is_known {
+                self.cannot_accept(cx, batch, Obstacle::UnknownKey);
+            }
+            if is_known && cx.requires_identities() {
+                cx.counters().topic_posts_doubted += 1;
+                // If a gossiped batch is genuine, anti-entropy fetches it again along with its endorsement.
+                if by.is_some() {
+                    self.has_news(cx);
+                }
+            }
+            return;
+        };
+        if proof == Signed::Doubted {
+            cx.counters().topic_posts_doubted += 1;
+            self.send_key_verdict(cx, &id.sender.member);
+            return self.cannot_accept(cx, batch, Obstacle::UntrustedKey);
+        }
+        // Only this member's own batches have made no hop, and the application expects them to be accepted.
+        if hops > 0 && !topic.log.has_room_for(&id.sender) {
+            return self.cannot_accept(cx, batch, Obstacle::TooManyPublishers);
+        }
+        if proof == Signed::No {
+            let (name, token) = (Arc::clone(&topic.name), topic.settings.token);
+            cx.counters().topic_posts_refused += 1;
+            cx.notice(Level::Warn, "topic_token", || {
+                let (member, by) = (&id.sender.member, by.unwrap_or("somebody"));
+                format!("dropped a message to topic {name:?} from {member}, forwarded by {by}: its token ({token}) does not match")
+            });
+            return;
+        }
+        if let Some(wanted) = self.detect_rollback(cx, id.topic, &id.sender, batch.numbers().end)
+            && let Some(by) = by
+        {
+            send_parts(cx, by, &[Part::Ask(wanted)]);
+        }
+        let Some(topic) = self.by_id.get_mut(&id.topic) else { return };
+        topic.news = now;
+        self.persistence.topic_changed(id.topic);
+        topic.log.takes_history(by.is_none() && hops == DO_NOT_FORWARD);
+        let taken = topic.log.insert(batch, now);
+        let expires_in = topic.log.expires_in(now);
+        for waited in topic.log.take_waited() {
+            cx.measure(Measure::TopicWait, waited.as_secs_f64());
+        }
+        self.trim_in(cx, expires_in);
+        match taken {
+            Insertion::Duplicate => {
+                cx.counters().topic_posts_again += 1;
+                self.rumors.heard_again(id, by);
+                return;
+            }
+            Insertion::TooEarly => return self.has_news(cx),
+            Insertion::Delivered => self.has_delivered(id.topic),
+            Insertion::Blocked(missing) => {
+                if let Some(by) = by {
+                    self.ask_for_missing(cx, id, missing, by);
+                }
+            }
+        }
+        cx.counters().topic_posts_taken += 1;
+        let hops = announced.unwrap_or(hops);
+        if hops != DO_NOT_FORWARD
+            && let Some(topic) = self.by_id.get(&id.topic)
+        {
+            self.rumors.begin(cx, rumor(batch), topic.rule(batch.whole.len()), by, hops);
+        }
+        self.has_news(cx);
+    }
+
+    /// Briefly holds a batch whose topic or publisher key may still be in flight.
+    pub(super) fn hold_unresolved(&mut self, now: Time, batch: &Arc<MessageBatch>, by: &str, hops: u32) {
+        self.unresolved.push_back((now, Arc::clone(batch), by.to_owned(), hops));
+        if self.unresolved.len() > UNRESOLVED_MAX {
+            self.unresolved.pop_front();
+        }
+    }
+
+    /// Notifies subscribers of new messages, either immediately or once they are on disk.
+    pub(super) fn has_delivered(&mut self, id: u64) {
+        self.persistence.topic_changed(id);
+        if !self.persistence.is_awaited() {
+            self.to_notify.insert(id);
+        }
+    }
+
+    /// Fetches a missing dependency from the member that sent the batch. If this request or its response is lost too,
+    /// anti-entropy repairs it.
+    fn ask_for_missing(&mut self, cx: &mut LayerContext<'_>, id: &BatchId, missing: ShortId, by: &str) {
+        let last = missing.number;
+        let known = match self.by_id.get(&id.topic) {
+            Some(topic) if missing.sender == id.sender.short() => topic.log.delivered_until(&id.sender),
+            _ => last,
+        };
+        let numbers = known.min(last)..last + 1;
+        send_parts(cx, by, &[Part::Ask(MessageRange { topic: id.topic, sender: missing.sender, numbers })]);
+    }
+
+    pub(super) fn parcel(
+        &mut self,
+        cx: &mut LayerContext<'_>,
+        by: &str,
+        parts: Vec<Part>,
+    ) -> Result<(), DecodeError> {
+        let (mut batches, mut all_hops) = (Vec::new(), Vec::new());
+        for part in parts {
+            match part {
+                Part::Batch { hops, whole } => {
+                    // Copy the bytes, since a slice would keep the whole packet in memory.
+                    batches.push(Arc::new(MessageBatch::read(&Bytes::copy_from_slice(&whole))?));
+                    all_hops.push(if hops >= DO_NOT_FORWARD { DO_NOT_FORWARD } else { hops + 1 });
+                }
+                Part::Offer { hops, id, count, size } => {
+                    self.offered(cx, by, hops, id, count, size as usize);
+                }
+                Part::Release { hops, header } => {
+                    let (id, count, size) = (header.id.clone(), header.count(), header.size);
+                    match self.complete(header) {
+                        Some(batch) => {
+                            batches.push(Arc::new(batch));
+                            all_hops.push(if hops >= DO_NOT_FORWARD { DO_NOT_FORWARD } else { hops + 1 });
+                        }
+                        None => self.offered(cx, by, hops, id, count, size as usize),
+                    }
+                }
+                Part::Ask(wanted) => self.asked_for(cx, by, &wanted),
+                Part::Compare(theirs) => self.asked_to_compare(cx, by, theirs),
+                Part::Same => {
+                    self.inquiry.is_same(by);
+                    self.is_same(cx);
+                }
+                Part::Key { verdict, key } => self.receive_key_verdict(cx, by, verdict, &key),
+            }
+        }
+        self.accept_all(cx, &batches, Some(by), &all_hops);
+        Ok(())
+    }
+
+    /// Fetches a batch that a member offers, unless this node already has it or has requested it.
+    fn offered(
+        &mut self,
+        cx: &mut LayerContext<'_>,
+        by: &str,
+        hops: u32,
+        id: BatchId,
+        count: u32,
+        size: usize,
+    ) {
+        let numbers = id.first..id.first.saturating_add(count.max(1).into());
+        let topic = self.by_id.get(&id.topic);
+        if topic.is_none() && self.optimistic_topic(&id).is_none() {
+            return;
+        }
+        if self.has_early(&id) || topic.is_some_and(|topic| topic.log.has(&id.sender, &numbers)) {
+            self.rumors.heard_again(&id, Some(by));
+            return;
+        }
+        let is_short = size < cx.room() / 2;
+        let timeout =
+            if is_short { cx.config().gossip_interval / SHORT_TIMEOUT_DIVISOR } else { REQUEST_TIMEOUT };
+        let wanted = MessageRange { topic: id.topic, sender: id.sender.short(), numbers };
+        if !self.rumors.request(id, hops.saturating_add(1).min(DO_NOT_FORWARD), cx.now(), timeout) {
+            return;
+        }
+        if is_short {
+            send_parts(cx, by, &[Part::Ask(wanted)]);
+        } else {
+            anti_entropy::fetch(cx, by, wanted);
+        }
+    }
+
+    /// Sends the batches that a member has requested. A batch that does not fit in a packet is offered instead.
+    fn asked_for(&mut self, cx: &mut LayerContext<'_>, by: &str, wanted: &MessageRange) {
+        let room = cx.room();
+        for batch in self.wanted(wanted).into_iter().take(ROUND_PACKETS_MAX) {
+            let token = self.token_of(&batch.id).unwrap_or(Token::None);
+            let batch = batch.vouched(token, cx.keyring());
+            let hops = self.rumors.get(&batch.id).map_or(DO_NOT_FORWARD, |(_, hops)| hops);
+            let part = part_of(&batch, hops, room);
+            cx.counters().topic_posts_sent += u64::from(matches!(part, Part::Batch { .. }));
+            send_parts(cx, by, &[part]);
+        }
+    }
+
+    /// Retries batches whose topic or key was unknown.
+    pub(super) fn retry_unresolved(&mut self, cx: &mut LayerContext<'_>) {
+        let now = cx.now();
+        for (since, batch, by, hops) in std::mem::take(&mut self.unresolved) {
+            if self.proof(cx, &batch) != Signed::Unknown {
+                self.accept_all(cx, &[batch], Some(&by), &[hops]);
+            } else if now.since(since) < UNRESOLVED_TIME {
+                self.unresolved.push_back((since, batch, by, hops));
+            }
+        }
+    }
+
+    // ---- rounds ----
+
+    /// Returns whether this member's own batches fill the gossip queue, so that publishing must wait.
+    pub(super) fn is_congested(&self) -> bool {
+        let (batches, bytes) = self.rumors.ours();
+        batches >= OURS_MAX || bytes >= OURS_BYTES_MAX
+    }
+
+    /// Runs a gossip round, which sends new batches to a few members.
+    pub(super) fn round(&mut self, cx: &mut LayerContext<'_>) {
+        let room = cx.room();
+        // Voters already have the batches that the authority has sequenced.
+        let voters = self.card().map(|card| card.voters).unwrap_or_default();
+        let header = Packet::parcel(&cx.own_name());
+        let copies = self.rumors.round(cx, header, |Rumor { body: batch, .. }, turn, hops| {
+            let part = match turn {
+                _ if let Some(header) = header_part(batch, hops, room) => header,
+                Turn::Offer(_) => offer(batch, hops),
+                _ => part_of(batch, hops, room),
+            };
+            let bytes = encoded(|out| wire::write_part(&part, out));
+            let known_by = if batch.id.sender.group().is_some() { &voters[..] } else { &[] };
+            Encoded { bytes, is_whole: matches!(part, Part::Batch { .. }), known_by }
+        });
+        cx.counters().topic_posts_sent += copies;
+    }
+}
+
+pub(super) fn rumor(batch: &Arc<MessageBatch>) -> Rumor<BatchId, Arc<MessageBatch>> {
+    Rumor { id: batch.id.clone(), body: Arc::clone(batch), size: batch.whole.len() }
+}
+
+/// Returns a batch as a packet part, or an offer if it does not fit.
+fn part_of(batch: &MessageBatch, hops: u32, room: usize) -> Part {
+    if batch.whole.len() + PACKET_OVERHEAD <= room {
+        Part::Batch { hops, whole: batch.whole.clone() }
+    } else {
+        offer(batch, hops)
+    }
+}
+
+/// Returns just the header of a batch whose messages were already sent ahead of their ordering, if it fits in
+/// a packet.
+fn header_part(batch: &MessageBatch, hops: u32, room: usize) -> Option<Part> {
+    let header = Part::Release { hops, header: batch.header()? };
+    let bytes = encoded(|out| wire::write_part(&header, out));
+    (bytes.len() + PACKET_OVERHEAD <= room).then_some(header)
+}
+
+fn offer(batch: &MessageBatch, hops: u32) -> Part {
+    Part::Offer {
+        hops,
+        id: batch.id.clone(),
+        count: batch.payloads.len() as u32,
+        size: batch.whole.len() as u32,
+    }
+}

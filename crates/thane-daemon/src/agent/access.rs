@@ -1,0 +1,138 @@
+//! The settings of access control, and how a start and a reload apply them.
+
+use std::path::PathBuf;
+use std::sync::Arc;
+use std::time::Duration;
+
+use anyhow::{anyhow, bail};
+use thane::Node;
+use thane::access::{Authorizer, AuthorizerSettings, Enforcement};
+use tokio::task::spawn_blocking;
+use tokio::time::timeout;
+
+use super::config::Layer;
+use crate::audit_log::AuditLog;
+
+/// Maximum time to open the audit log, and to write its last lines at exit.
+const DISK_TIMEOUT: Duration = Duration::from_secs(2);
+
+/// The settings of access control, apart from `rpc_auth`.
+#[derive(Debug, Clone, PartialEq)]
+pub(super) struct AccessSettings {
+    is_enforced: bool,
+    anonymous_policy: Option<String>,
+    dns_policy: Option<String>,
+    pub(super) audit_log: Option<PathBuf>,
+}
+
+impl AccessSettings {
+    /// Reads the settings from the configuration.
+    ///
+    /// # Errors
+    /// If `acl` is set without the settings that it requires.
+    pub(super) fn read(config: &Layer) -> anyhow::Result<Self> {
+        let is_enforced = config.bool("acl");
+        let required = [
+            ("operator_public_keys", !config.list("operator_public_keys").is_empty()),
+            ("data_dir", config.text("data_dir").is_some()),
+            ("rpc_auth", config.text("rpc_auth").is_some()),
+        ];
+        let missing: Vec<_> =
+            required.into_iter().filter(|(_, is_set)| !is_set).map(|(key, _)| key).collect();
+        if is_enforced && !missing.is_empty() {
+            bail!(
+                "Error: acl requires operator_public_keys, data_dir and rpc_auth; set {}",
+                missing.join(" and ")
+            );
+        }
+        Ok(Self {
+            is_enforced,
+            anonymous_policy: config.text("acl_anonymous_policy").map(str::to_owned),
+            dns_policy: config.text("acl_dns_policy").map(str::to_owned),
+            audit_log: config.text("audit_log").map(PathBuf::from),
+        })
+    }
+
+    pub(super) const fn enforcement(&self) -> Enforcement {
+        if self.is_enforced { Enforcement::Enforced } else { Enforcement::Open }
+    }
+
+    async fn open_audit_log(&self) -> anyhow::Result<Option<Arc<AuditLog>>> {
+        let Some(path) = self.audit_log.clone() else { return Ok(None) };
+        let failed = format!("Error opening the audit log {}", path.display());
+        match timeout(DISK_TIMEOUT, spawn_blocking(move || AuditLog::open(&path))).await {
+            Ok(Ok(Ok(log))) => Ok(Some(Arc::new(log))),
+            Ok(Ok(Err(error))) => Err(anyhow!("{failed}: {error}; check audit_log")),
+            _ => Err(anyhow!("{failed}: the disk is not responding")),
+        }
+    }
+
+    fn for_authorizer(
+        &self,
+        root_token: Option<&str>,
+        audit_log: Option<Arc<AuditLog>>,
+    ) -> AuthorizerSettings {
+        let mut settings = AuthorizerSettings::with_root_token(root_token);
+        settings.anonymous_policy.clone_from(&self.anonymous_policy);
+        settings.dns_policy.clone_from(&self.dns_policy);
+        settings.audit = audit_log.map(|log| log as _);
+        settings
+    }
+}
+
+/// The access control of a running agent.
+#[derive(Debug)]
+pub(super) struct AccessControl {
+    pub(super) authorizer: Authorizer,
+    audit_log: Option<Arc<AuditLog>>,
+}
+
+impl AccessControl {
+    /// # Errors
+    /// If the audit log cannot be opened.
+    pub(super) async fn start(
+        settings: &AccessSettings,
+        root_token: Option<&str>,
+        node: &Node,
+    ) -> anyhow::Result<Self> {
+        let access = settings
+            .is_enforced
+            .then(|| node.access().ok_or_else(|| anyhow!("Error: acl requires operator_public_keys")));
+        let audit_log = settings.open_audit_log().await?;
+        let authorizer =
+            Authorizer::new(access.transpose()?, settings.for_authorizer(root_token, audit_log.clone()));
+        node.services().prepared_queries().set_authorizer(&authorizer);
+        Ok(Self { authorizer, audit_log })
+    }
+
+    /// Applies new settings and reopens the audit log. Returns a message for each setting that keeps its old value.
+    pub(super) async fn reload(
+        &mut self,
+        settings: &AccessSettings,
+        root_token: Option<&str>,
+    ) -> Vec<String> {
+        let mut warnings = Vec::new();
+        match settings.open_audit_log().await {
+            Ok(audit_log) => self.audit_log = audit_log,
+            Err(reason) => warnings.push(format!("{reason}. The audit log is unchanged")),
+        }
+        // The listeners were allowed to start only because a token protects them. Keep the old token, so that a missing
+        // configuration file cannot open them to everyone.
+        let current = self.authorizer.settings();
+        if root_token.is_none() && current.root_token.is_some() {
+            warnings.push(
+                "Warning: rpc_auth is no longer set; the old token stays in use until a restart".to_owned(),
+            );
+        }
+        let root_token = root_token.or(current.root_token.as_deref());
+        self.authorizer.reconfigure(settings.for_authorizer(root_token, self.audit_log.clone()));
+        warnings
+    }
+
+    /// Writes the last lines of the audit log.
+    pub(super) async fn stop(self) {
+        if let Some(audit_log) = self.audit_log {
+            audit_log.flush(DISK_TIMEOUT).await;
+        }
+    }
+}

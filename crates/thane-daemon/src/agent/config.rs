@@ -1,0 +1,216 @@
+//! The agent's configuration, from flags and files.
+//!
+//! [`keys::KEYS`] defines each key, with its flag, type, merge rule, default and help text. Each source (the defaults,
+//! a file, the flags) becomes a [`Layer`]. [`read`] merges the layers: defaults, then files in the given order, then
+//! flags. [`super::settings`] interprets the result.
+
+pub(super) mod consul;
+mod decode;
+mod files;
+mod keys;
+mod layer;
+mod meant;
+#[cfg(test)]
+mod reference;
+
+use std::collections::BTreeMap;
+
+use anyhow::{anyhow, bail};
+pub(super) use files::{file_errors, understand};
+use keys::{ENCRYPTION, Form, KEYS, Kind};
+pub(super) use layer::Layer;
+use layer::Setting;
+pub(super) use meant::flag_remedy;
+pub(super) use thane_config::document::folder::contents;
+use thane_config::document::{Value, hint, json, position};
+use thane_services::definition::Specs;
+use thane_term::goflags::{FlagSet, Parsed, parse_duration};
+use thane_term::host;
+use thane_wire::text;
+
+use super::dev;
+
+/// The flag that collects both files and directories, in order.
+pub(super) const FILES_FLAG: &str = "config-file";
+
+/// Adds the flags for configuration keys, and the flags that name configuration files.
+pub(super) fn add_flags(set: FlagSet) -> FlagSet {
+    let set = set
+        .section("Configuration files")
+        .list(FILES_FLAG, "Configuration file, read as JSON or TOML according to its extension. A directory is read like -config-dir.")
+        .list_into(
+            "config-dir",
+            FILES_FLAG,
+            "Directory of configuration files. Its *.json, *.toml and *.hcl files are read in order of name.",
+        )
+        .bool(
+            dev::FLAG,
+            false,
+            "Start from settings for development: loopback only, HTTP and the web UI on port 8500, DNS on port 8600, this \
+             agent as the only voter, and a temporary data directory. Thane only.",
+        );
+    let mut flags: Vec<_> = KEYS.iter().filter_map(|key| Some((key, key.flag?))).collect();
+    flags.sort_by_key(|(_, flag)| flag.topic);
+    flags.into_iter().fold(set, |set, (key, flag)| {
+        let set = set.section(flag.topic.heading());
+        match (key.kind, flag.form) {
+            (Kind::List, _) | (Kind::Map, Form::Pairs) => set.list(flag.name, key.help),
+            (Kind::Bool, _) | (Kind::Switch, Form::Opposite) => set.bool(flag.name, false, key.help),
+            (Kind::Int | Kind::PositiveInt, _) => set.int(flag.name, 0, key.help),
+            _ => set.string(flag.name, key.default, key.help),
+        }
+    })
+}
+
+/// Reads the settings and the service and check definitions from the flags and the files that they name.
+///
+/// # Errors
+/// The first problem, formatted for display.
+pub(super) fn read(given: &Parsed) -> anyhow::Result<(Layer, Specs)> {
+    let flags = from_flags(given)?;
+    let mut config = Layer::defaults();
+    let is_dev = given.bool(dev::FLAG);
+    if is_dev {
+        config.merge(dev_defaults());
+    }
+    let (files, definitions) = files::read(given.list(FILES_FLAG))?;
+    for file in files {
+        config.merge(file);
+    }
+    config.merge(flags);
+    if is_dev && config.list("order_voters").is_empty() {
+        let name = config.text("node_name").map_or_else(host::name, str::to_owned);
+        config.set("order_voters", Setting::List(vec![name]));
+    }
+    Ok((config, definitions))
+}
+
+/// Like [`read`], but without flags, and for files that are already in memory, given by name and contents.
+///
+/// # Errors
+/// The first problem, formatted for display.
+pub(super) fn read_contents(files: &[(String, Vec<u8>)]) -> anyhow::Result<(Layer, Specs)> {
+    let (files, definitions) = files::read_contents(files)?;
+    let mut config = Layer::defaults();
+    for file in files {
+        config.merge(file);
+    }
+    Ok((config, definitions))
+}
+
+fn dev_defaults() -> Layer {
+    let mut layer = Layer::default();
+    for (name, value) in dev::DEFAULTS {
+        layer.set(name, Setting::Text(value.to_owned()));
+    }
+    layer.set("data_dir", Setting::Text(dev::DATA_DIR.display().to_string()));
+    layer.set("leave_on_terminate", Setting::Bool(true));
+    layer
+}
+
+/// Builds a layer from the flags that were given.
+fn from_flags(given: &Parsed) -> anyhow::Result<Layer> {
+    let mut layer = Layer::default();
+    for (key, flag) in KEYS.iter().filter_map(|key| Some((key, key.flag?))) {
+        if !given.is_set(flag.name) {
+            continue;
+        }
+        // `-encrypt="$(cat FILE)"` yields an empty value if the file is missing.
+        if ENCRYPTION.contains(&key.name) && given.string(flag.name).trim().is_empty() {
+            layer.asked_in_vain.push(format!("-{}", flag.name));
+            continue;
+        }
+        let setting = match (key.kind, flag.form) {
+            (Kind::List, _) => Setting::List(given.list(flag.name).to_vec()),
+            (Kind::Map, _) => Setting::Map(pairs(given, flag.name)?),
+            (Kind::Bool | Kind::Switch | Kind::Ignored, form) => {
+                Setting::Bool(given.bool(flag.name) != (form == Form::Opposite))
+            }
+            (Kind::Int | Kind::PositiveInt, _) => Setting::Int(given.int(flag.name)),
+            (Kind::Duration, _) => match given.string(flag.name) {
+                "" => continue,
+                text => Setting::Duration(parse_duration(text).map_err(|reason| {
+                    anyhow!("Error: {reason}; write -{} with a unit, such as 30s or 1m30s", flag.name)
+                })?),
+            },
+            (Kind::Text | Kind::Addresses | Kind::Secret, _) => {
+                Setting::Text(given.string(flag.name).to_owned())
+            }
+        };
+        layer.set(key.name, setting);
+    }
+    Ok(layer)
+}
+
+fn pairs(given: &Parsed, flag: &str) -> anyhow::Result<BTreeMap<String, String>> {
+    let pairs = given.tags(flag).map_err(|invalid| anyhow!("{invalid}; write KEY=VALUE"))?;
+    for (name, value) in &pairs {
+        if let Some(secret) = decode::secret_tag(name, &Value::Text(value.clone())) {
+            let own_flag = keys::key(secret).flag.map_or(secret.to_owned(), |flag| format!("-{}", flag.name));
+            bail!("Error: -{flag} {name}=... sets a tag, which is visible to all members; write {own_flag}");
+        }
+    }
+    Ok(pairs)
+}
+
+/// Parses a JSON file that contains a map of strings, such as a tags file.
+///
+/// # Errors
+/// Go's message for invalid JSON or a wrong type.
+pub(super) fn text_map(file: &[u8]) -> anyhow::Result<BTreeMap<String, String>> {
+    match only_value(file)? {
+        Value::Null => Ok(BTreeMap::new()),
+        Value::Map(entries) => {
+            entries.into_iter().map(|entry| Ok((entry.name, text_of(entry.tree.value)?))).collect()
+        }
+        other => Err(cannot_be(&other, "map[string]string")),
+    }
+}
+
+/// Parses a JSON file that contains a list of strings, such as a keyring file.
+///
+/// # Errors
+/// Go's message for invalid JSON or a wrong type.
+pub(super) fn text_list(file: &[u8]) -> anyhow::Result<Vec<String>> {
+    match only_value(file)? {
+        Value::Null => Ok(Vec::new()),
+        Value::List(elements) => elements.into_iter().map(|element| text_of(element.value)).collect(),
+        other => Err(cannot_be(&other, "[]string")),
+    }
+}
+
+/// Parses the single JSON value in a file. Errors do not quote the line, because it may contain a secret key.
+fn only_value(file: &[u8]) -> anyhow::Result<Value> {
+    let text = &*text::decode(file)?;
+    match json::only_value(text.as_bytes()) {
+        Ok(tree) => Ok(tree.value),
+        Err(json::Fault::End { .. }) => Err(anyhow!("unexpected end of JSON input")),
+        Err(json::Fault::Syntax { message, at }) => {
+            let (line, column) = position(text.as_bytes(), at);
+            let remedy = hint::remedy(text, at, &message).map(|remedy| format!(": {remedy}"));
+            Err(anyhow!("{message}; at line {line}, column {column}{}", remedy.unwrap_or_default()))
+        }
+    }
+}
+
+/// Extracts a string, treating `null` as empty.
+fn text_of(value: Value) -> anyhow::Result<String> {
+    match value {
+        Value::Text(text) => Ok(text),
+        Value::Null => Ok(String::new()),
+        other => Err(cannot_be(&other, "string")),
+    }
+}
+
+fn cannot_be(value: &Value, wanted: &str) -> anyhow::Error {
+    let found = match value {
+        Value::Float(_) | Value::Integer(_) => "number",
+        Value::List(_) => "array",
+        Value::Map(_) => "object",
+        other => other.type_name(),
+    };
+    anyhow!("json: cannot unmarshal {found} into Go value of type {wanted}")
+}
+
+#[cfg(test)]
+mod tests;

@@ -1,0 +1,236 @@
+//! The values from one configuration source, and the merging of sources. (Serf: `config.go`, `MergeConfig`.)
+
+use std::collections::BTreeMap;
+use std::path::{Path, PathBuf};
+
+use thane_term::goflags::{GoDuration, parse_duration};
+
+use super::consul::{Ignored, Protection};
+use super::keys::{ENCRYPTION, KEYS, Key, Kind, key};
+
+/// The value of a key. The variant follows from the key's kind.
+#[derive(Debug, Clone, PartialEq)]
+pub(super) enum Setting {
+    Text(String),
+    Bool(bool),
+    Int(i64),
+    Duration(GoDuration),
+    List(Vec<String>),
+    Map(BTreeMap<String, String>),
+}
+
+impl Setting {
+    /// Whether the value counts as absent when merging.
+    fn is_empty(&self, kind: Kind) -> bool {
+        match self {
+            Self::Text(text) => text.is_empty(),
+            Self::Bool(on) => !on && kind == Kind::Bool,
+            Self::Int(number) => *number == 0 || (*number < 0 && kind == Kind::PositiveInt),
+            Self::Duration(duration) => *duration == GoDuration::ZERO,
+            Self::List(elements) => elements.is_empty(),
+            Self::Map(pairs) => pairs.is_empty(),
+        }
+    }
+}
+
+/// Keys and their values, from one source or merged from several. The getters panic if the key is unknown or has a
+/// different kind.
+#[derive(Debug, Clone, PartialEq, Default)]
+pub(in crate::agent) struct Layer {
+    settings: BTreeMap<&'static str, Setting>,
+    /// Warnings for the operator, formatted for display.
+    pub(in crate::agent) warnings: Vec<String>,
+    /// The places where encryption was requested with an empty key.
+    pub(super) asked_in_vain: Vec<String>,
+    /// The files that have set a secret.
+    pub(in crate::agent) secret_files: Vec<PathBuf>,
+    /// The protective Consul settings in definition files.
+    pub(super) ignored: Vec<Ignored>,
+}
+
+impl Layer {
+    /// The default values.
+    pub(super) fn defaults() -> Self {
+        let settings = KEYS.iter().filter(|key| !key.default.is_empty()).map(|key| {
+            let text = key.default;
+            let setting = match key.kind {
+                Kind::Text => Setting::Text(text.to_owned()),
+                Kind::Switch => Setting::Bool(text == "true"),
+                Kind::Duration => Setting::Duration(
+                    parse_duration(text).unwrap_or_else(|error| panic!("default of {}: {error}", key.name)),
+                ),
+                other => panic!("key {} of kind {other:?} cannot have a default", key.name),
+            };
+            (key.name, setting)
+        });
+        Self { settings: settings.collect(), ..Self::default() }
+    }
+
+    /// Sets a key that this source has not set yet.
+    pub(super) fn set(&mut self, name: &'static str, setting: Setting) {
+        self.settings.insert(name, setting);
+    }
+
+    /// Describes the Consul security settings that Thane ignores, except those for which an equivalent Thane setting is
+    /// set.
+    pub(in crate::agent) fn lost_protections(&self) -> Vec<String> {
+        let is_lost = |ignored: &&Ignored| match ignored.protection {
+            Protection::Encryption => ENCRYPTION.iter().all(|name| self.text(name).is_none()),
+            Protection::AccessControl => self.text("rpc_auth").is_none(),
+        };
+        self.ignored.iter().filter(is_lost).map(|ignored| ignored.what.clone()).collect()
+    }
+
+    /// Records the path of this source's file, if the file contains a secret.
+    pub(super) fn set_file(&mut self, file: &Path) {
+        if KEYS.iter().any(|key| key.kind == Kind::Secret && self.text(key.name).is_some()) {
+            self.secret_files.push(file.to_owned());
+        }
+    }
+
+    /// Merges a later source into this one.
+    pub(super) fn merge(&mut self, later: Self) {
+        self.warnings.extend(later.warnings);
+        self.asked_in_vain.extend(later.asked_in_vain);
+        self.secret_files.extend(later.secret_files);
+        self.ignored.extend(later.ignored);
+        for (name, setting) in later.settings {
+            let Key { kind, zero_counts, .. } = *key(name);
+            if (setting.is_empty(kind) && !zero_counts) || kind == Kind::Ignored {
+                continue;
+            }
+            match (self.settings.get_mut(name), setting) {
+                (Some(Setting::List(elements)), Setting::List(more)) => elements.extend(more),
+                (Some(Setting::Map(pairs)), Setting::Map(more)) => pairs.extend(more),
+                (_, setting) => {
+                    self.settings.insert(name, setting);
+                }
+            }
+        }
+    }
+
+    /// Returns the place where encryption was requested with an empty key, unless another source supplies a key.
+    pub(in crate::agent) fn missing_key(&self) -> Option<&str> {
+        let has_key = ENCRYPTION.iter().any(|name| self.text(name).is_some());
+        self.asked_in_vain.first().map(String::as_str).filter(|_place| !has_key)
+    }
+
+    /// Returns the keys that differ in `new` but only take effect after a restart.
+    pub(in crate::agent) fn changed_for_later(&self, new: &Self) -> Vec<&'static str> {
+        let keys = KEYS.iter().filter(|key| !key.reloads);
+        keys.filter(|key| self.settings.get(key.name) != new.settings.get(key.name))
+            .map(|key| key.name)
+            .collect()
+    }
+
+    /// Returns a string, or `None` if it is empty.
+    pub(in crate::agent) fn text(&self, name: &str) -> Option<&str> {
+        match self.get(name, &[Kind::Text, Kind::Addresses, Kind::Secret]) {
+            Some(Setting::Text(text)) if !text.is_empty() => Some(text),
+            _ => None,
+        }
+    }
+
+    pub(in crate::agent) fn bool(&self, name: &str) -> bool {
+        matches!(self.get(name, &[Kind::Bool, Kind::Switch]), Some(Setting::Bool(true)))
+    }
+
+    /// Returns an integer, or 0 if it is not set.
+    pub(in crate::agent) fn int(&self, name: &str) -> i64 {
+        match self.get(name, &[Kind::Int, Kind::PositiveInt]) {
+            Some(Setting::Int(number)) => *number,
+            _ => 0,
+        }
+    }
+
+    pub(in crate::agent) fn duration(&self, name: &str) -> Option<GoDuration> {
+        match self.get(name, &[Kind::Duration]) {
+            Some(Setting::Duration(duration)) => Some(*duration),
+            _ => None,
+        }
+    }
+
+    pub(in crate::agent) fn list(&self, name: &str) -> &[String] {
+        match self.get(name, &[Kind::List]) {
+            Some(Setting::List(elements)) => elements,
+            _ => &[],
+        }
+    }
+
+    pub(in crate::agent) fn map(&self, name: &str) -> BTreeMap<String, String> {
+        match self.get(name, &[Kind::Map]) {
+            Some(Setting::Map(pairs)) => pairs.clone(),
+            _ => BTreeMap::new(),
+        }
+    }
+
+    fn get(&self, name: &str, kinds: &[Kind]) -> Option<&Setting> {
+        let key = key(name);
+        assert!(kinds.contains(&key.kind), "key {name} does not have the requested kind: {:?}", key.kind);
+        self.settings.get(key.name)
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    fn layer(settings: &[(&'static str, Setting)]) -> Layer {
+        Layer { settings: settings.iter().cloned().collect(), ..Layer::default() }
+    }
+
+    fn texts(list: &[&str]) -> Setting {
+        Setting::List(list.iter().copied().map(String::from).collect())
+    }
+
+    fn pairs(list: &[(&str, &str)]) -> Setting {
+        Setting::Map(list.iter().map(|(name, value)| ((*name).to_owned(), (*value).to_owned())).collect())
+    }
+
+    /// Checks each merge rule with an earlier value, a later value, and the expected result.
+    #[test]
+    fn each_kind_merges_by_its_rule() {
+        let (text, int) = (|text: &str| Setting::Text(text.to_owned()), Setting::Int);
+        let duration = |nanos| Setting::Duration(GoDuration::from_nanos(nanos));
+        for (name, earlier, later, expected) in [
+            ("node_name", text("a"), text("b"), text("b")),
+            ("node_name", text("a"), text(""), text("a")),
+            ("replay_on_join", Setting::Bool(true), Setting::Bool(false), Setting::Bool(true)),
+            ("replay_on_join", Setting::Bool(false), Setting::Bool(true), Setting::Bool(true)),
+            ("enable_compression", Setting::Bool(true), Setting::Bool(false), Setting::Bool(false)),
+            ("enable_compression", Setting::Bool(false), Setting::Bool(true), Setting::Bool(true)),
+            ("protocol", int(4), int(-3), int(4)),
+            ("protocol", int(4), int(2), int(2)),
+            ("retry_max_attempts", int(4), int(0), int(4)),
+            ("retry_max_attempts", int(4), int(-1), int(-1)),
+            ("retry_interval", duration(5), duration(0), duration(5)),
+            ("retry_interval", duration(5), duration(-1), duration(-1)),
+            ("dead_node_reclaim_time", duration(5), duration(0), duration(0)),
+            ("start_join", texts(&["a"]), texts(&["b", "a"]), texts(&["a", "b", "a"])),
+            (
+                "tags",
+                pairs(&[("a", "1"), ("b", "1")]),
+                pairs(&[("b", "2")]),
+                pairs(&[("a", "1"), ("b", "2")]),
+            ),
+        ] {
+            let mut merged = layer(&[(name, earlier)]);
+            merged.merge(layer(&[(name, later)]));
+            assert_eq!(merged, layer(&[(name, expected)]), "{name}");
+        }
+    }
+
+    #[test]
+    fn defaults_apply_unless_overridden() {
+        let mut config = Layer::defaults();
+        assert_eq!((config.text("bind"), config.text("log_level")), (Some("0.0.0.0"), Some("INFO")));
+        assert_eq!(
+            config.duration("retry_interval").map(|interval| interval.to_string()),
+            Some("30s".to_owned())
+        );
+        assert!(config.bool("enable_compression") && !config.bool("enable_syslog"));
+        config.merge(layer(&[("bind", Setting::Text("127.0.0.1".to_owned()))]));
+        assert_eq!(config.text("bind"), Some("127.0.0.1"));
+        assert_eq!((config.int("protocol"), config.list("start_join").len()), (0, 0));
+    }
+}

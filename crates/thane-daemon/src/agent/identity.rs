@@ -1,0 +1,202 @@
+//! The settings of member identities, and how a start and a reload apply them.
+
+use std::io::ErrorKind;
+use std::path::{Path, PathBuf};
+
+use anyhow::{anyhow, bail};
+use thane::access::OperatorPublicKey;
+use thane::identity::{JoinToken, Mode, Refusal, Role, Standing};
+use thane::{Builder, Node};
+use thane_config::document::folder::{FILE_BYTES_MAX, contents};
+use thane_term::format::some_of;
+use thane_term::hostport::error_text;
+use tracing::info;
+
+use super::config::Layer;
+use super::home;
+use super::operator_keys::{NAMED_MAX, RESIGN_FIRST, read_token_record};
+use super::settings::Settings;
+
+/// The name of the identity file in the data directory.
+const FILE: &str = "identity";
+/// The name of the file with a copy of the join token's current record.
+const TOKEN_RECORD_FILE: &str = "join-token.record";
+
+#[derive(Debug, Clone, PartialEq, Default)]
+pub(super) struct IdentitySettings {
+    mode: Mode,
+    file: PathBuf,
+    token_file: Option<PathBuf>,
+}
+
+impl IdentitySettings {
+    /// Reads the settings from the configuration.
+    ///
+    /// # Errors
+    /// If `identity` is invalid, or is on without the settings that it requires.
+    pub(super) fn read(
+        config: &Layer,
+        data_dir: Option<&Path>,
+        warnings: &mut Vec<String>,
+    ) -> anyhow::Result<Self> {
+        let mode = config.text("identity").map_or(Ok(Mode::Off), str::parse);
+        let mode = mode.map_err(|reason| anyhow!("Invalid identity: {reason}"))?;
+        let token_file = config.text("join_token_file").map(home::expand).transpose()?;
+        if mode == Mode::Off {
+            warnings.extend(
+                token_file.map(|_| "Warning: join_token_file has no effect while identity is off".to_owned()),
+            );
+            return Ok(Self::default());
+        }
+        let missing = match data_dir {
+            _ if config.list("operator_public_keys").is_empty() => "set operator_public_keys",
+            Some(directory) => return Ok(Self { mode, file: directory.join(FILE), token_file }),
+            None if config.text("data_dir").is_some() => "remove disable_topics, which turns data_dir off",
+            None => "set data_dir",
+        };
+        Err(anyhow!("Error: identity requires operator_public_keys and data_dir; {missing}"))
+    }
+
+    /// The files that contain private keys.
+    pub(super) fn secret_files(&self) -> impl Iterator<Item = &Path> {
+        (self.mode != Mode::Off).then_some(self.file.as_path()).into_iter().chain(self.token_file.as_deref())
+    }
+
+    /// Applies the settings to `builder`.
+    ///
+    /// # Errors
+    /// If the token file is unusable. The file may be missing once the agent has an identity.
+    pub(super) fn apply(&self, builder: Builder) -> anyhow::Result<Builder> {
+        let builder = builder.identity(self.mode, &self.file);
+        Ok(match self.token()? {
+            Some(token) => builder.join_token(token),
+            None => builder,
+        })
+    }
+
+    /// Checks that an agent with this name has an identity, or can create one.
+    pub(super) fn check(&self, name: &str) -> anyhow::Result<()> {
+        match self.token()? {
+            Some(token) if !token.grant().covers(name) => Err(anyhow!(
+                "the join token covers {:?}, but this agent is named {name:?}",
+                token.grant().names()
+            )),
+            None if self.mode != Mode::Off && !self.file.exists() => {
+                Err(anyhow!("there is no identity in {} yet; set join_token_file", self.file.display()))
+            }
+            _ => Ok(()),
+        }
+    }
+
+    pub(super) fn token_record_file(&self) -> Option<PathBuf> {
+        (self.mode != Mode::Off).then(|| self.file.with_file_name(TOKEN_RECORD_FILE))
+    }
+
+    /// Checks that one of these operator keys has signed the agent's join token.
+    pub(super) fn check_signer(
+        &self,
+        keys: &[OperatorPublicKey],
+        warnings: &mut Vec<String>,
+        errors: &mut Vec<String>,
+    ) {
+        let token = self.token().ok().flatten();
+        let record = self.token_record_file().and_then(|path| read_token_record(&path));
+        // With another token, the agent would create a new identity.
+        let record = record.filter(|record| token.as_ref().is_none_or(|token| record.id()[..] == token.id()));
+        match (record.map(|record| OperatorPublicKey(*record.signer())), token.map(|token| token.signer())) {
+            (Some(key), _) if !keys.contains(&key) => errors.push(format!(
+                "Error: this agent's identity depends on the operator key {key}, which is not in operator_public_keys. \
+                 {RESIGN_FIRST}"
+            )),
+            (None, Some(key)) if !keys.contains(&key) => warnings.push(format!(
+                "Warning: the join token was created with the operator key {key}, which is not in operator_public_keys; \
+                 it is refused unless 'thane operator resign' has signed it again"
+            )),
+            _ => {}
+        }
+    }
+
+    fn token(&self) -> anyhow::Result<Option<JoinToken>> {
+        let Some(path) = &self.token_file else { return Ok(None) };
+        let unusable =
+            |reason: String| anyhow!("cannot use the join token file {}: {reason}", path.display());
+        let bytes = match contents(path, FILE_BYTES_MAX) {
+            Err(error) if error.kind() == ErrorKind::NotFound && self.file.exists() => return Ok(None),
+            read => read.map_err(|error| unusable(error_text(&error)))?,
+        };
+        let text = thane_wire::text::decode(&bytes).map_err(|error| unusable(error.to_string()))?;
+        text.parse::<JoinToken>().map(Some).map_err(|error| unusable(error.to_string()))
+    }
+
+    /// Fails if switching a node that was started with `running` to this mode would admit strangers or shut members out.
+    pub(super) async fn check_reload(&self, node: &Node, running: &Settings) -> anyhow::Result<()> {
+        let Some(identities) = node.identities().filter(|it| it.mode() != self.mode) else { return Ok(()) };
+        if self.mode == Mode::Optional && !running.is_encrypted() {
+            bail!(
+                "Error: this agent runs without a gossip key, so identity = \"optional\" would let any host join the \
+                 cluster, and read and change its data. Nothing was changed. First restart every agent with a gossip \
+                 key. To open the cluster regardless, restart the agent"
+            );
+        }
+        if self.mode != Mode::Required {
+            return Ok(());
+        }
+        let voters = node.authority().await.ok().flatten().map(|card| card.voters).unwrap_or_default();
+        let (mut shut_out, mut demoted) = (Vec::new(), Vec::new());
+        for member in identities.report().await?.members {
+            let name = member.name.to_string();
+            match member.standing {
+                Standing::Valid { role, .. } if role < Role::Voter && voters.contains(&name) => {
+                    demoted.push(name);
+                }
+                Standing::Missing => shut_out.push(name),
+                Standing::Refused { reason, .. }
+                    if !matches!(reason, Refusal::Revoked | Refusal::TokenClosed) =>
+                {
+                    shut_out.push(name);
+                }
+                _ => {}
+            }
+        }
+        let (effect, remedy) = if !shut_out.is_empty() {
+            let names = some_of(&shut_out, NAMED_MAX);
+            (
+                format!("shut out these members, which have no valid identity: {names}"),
+                "Restart each with a join token, or run 'thane force-leave -prune' for any that is permanently gone",
+            )
+        } else if !demoted.is_empty() {
+            let names = some_of(&demoted, NAMED_MAX);
+            (
+                format!("stop these voters, which do not have the role voter: {names}"),
+                "Restart each with a join token that has -role=voter",
+            )
+        } else {
+            return Ok(());
+        };
+        bail!(
+            "Error: identity = \"required\" would {effect}. Nothing was changed. {remedy}. To require identities \
+             regardless, restart the agent"
+        )
+    }
+
+    /// Switches a running node to this mode. Returns the setting's name if the change requires a restart. Turning
+    /// identities on or off requires one.
+    pub(super) async fn reload(&self, node: &Node) -> Option<&'static str> {
+        let identities = node.identities();
+        if identities.as_ref().map_or(Mode::Off, thane::identity::Identities::mode) == self.mode {
+            return None;
+        }
+        match identities {
+            Some(identities) if identities.set_mode(self.mode).await.is_ok() => {
+                info!(target: "agent", "identities are now {}", self.mode);
+                None
+            }
+            _ => Some("identity"),
+        }
+    }
+}
+
+/// Whether the node accepts only authenticated, encrypted traffic.
+pub(super) fn is_required(node: &Node) -> bool {
+    node.identities().is_some_and(|identities| identities.mode() == Mode::Required)
+}

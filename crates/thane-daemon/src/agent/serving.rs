@@ -1,0 +1,347 @@
+//! Starts the service registry, and the HTTP and DNS servers through which clients discover services.
+
+use std::net::{IpAddr, SocketAddr};
+use std::path::{Path, PathBuf};
+use std::sync::Arc;
+use std::sync::atomic::Ordering;
+use std::time::Duration;
+
+use anyhow::{anyhow, bail};
+use thane::kv::WriteError;
+use thane_api::exposure::is_loopback;
+use thane_http::{Api, KeysFrom, Site, Tls};
+use thane_services::Registry;
+use thane_services::definition::Specs;
+use tokio::task::JoinSet;
+use tracing::warn;
+
+use super::config::Layer;
+use super::dns_thread::DnsThread;
+use super::file_limit::FileLimit;
+use super::listeners::{self, HttpAddress, HttpListener, Reach};
+use super::settings::Settings;
+use crate::http::{self, ConsulControl};
+use crate::operations::{Agent, Backend, doctor};
+use crate::page::Page;
+use crate::page::agent::AgentSource;
+use crate::unix_listener::SocketFile;
+
+/// Maximum time that a DNS query waits while the catalog is loading. Most resolvers give up after 5 s.
+const DNS_LOADING_WAIT_MAX: Duration = Duration::from_secs(2);
+
+/// Settings of services, HTTP and DNS.
+#[derive(Debug, Clone, PartialEq)]
+pub(super) struct ServingSettings {
+    is_enabled: bool,
+    pub(super) http_addrs: Vec<HttpAddress>,
+    is_network_trusted: bool,
+    http_hosts: Vec<String>,
+    keys: KeysFrom,
+    /// Certificate and private key for HTTPS.
+    tls: Option<(PathBuf, PathBuf)>,
+    pub(super) dns_addrs: Vec<String>,
+    domain: String,
+    datacenter: String,
+    dns_ttl: Duration,
+    dns_only_passing: bool,
+    recursors: Vec<SocketAddr>,
+}
+
+impl ServingSettings {
+    /// Reads the settings from the configuration.
+    ///
+    /// # Errors
+    /// If the settings conflict.
+    pub(super) fn read(config: &Layer) -> anyhow::Result<Self> {
+        let text = |key: &str| config.text(key).filter(|text| !text.is_empty()).map(str::to_owned);
+        let tls = match (text("http_cert_file"), text("http_key_file")) {
+            (Some(cert), Some(key)) => Some((cert.into(), key.into())),
+            (None, None) => None,
+            _ => bail!("HTTPS needs both http_cert_file and http_key_file"),
+        };
+        let keys = match config.text("http_kv").unwrap_or_default() {
+            "" | "store" => KeysFrom::Store,
+            "order" => KeysFrom::Order,
+            other => bail!("Invalid http_kv: '{other}' is neither store nor order"),
+        };
+        let dns_ttl = config.duration("dns_ttl").unwrap_or_default();
+        let dns_ttl = dns_ttl
+            .to_std()
+            .ok_or_else(|| anyhow!("Invalid dns_ttl: the value is negative; use a duration such as 10s"))?;
+        let recursors =
+            config.list("recursors").iter().map(|text| recursor(text)).collect::<Result<_, _>>()?;
+        Ok(Self {
+            is_enabled: config.bool("enable_services"),
+            http_addrs: HttpAddress::parse_all(config.text("http_addr").unwrap_or_default(), tls.is_some())?,
+            is_network_trusted: config.bool("http_trusted_network"),
+            http_hosts: config.list("http_hosts").to_vec(),
+            keys,
+            tls,
+            dns_addrs: listeners::split("dns_addr", config.text("dns_addr").unwrap_or_default())?,
+            domain: text("domain").unwrap_or_default(),
+            datacenter: text("datacenter").unwrap_or_default(),
+            dns_ttl,
+            dns_only_passing: config.bool("dns_only_passing"),
+            recursors,
+        })
+    }
+
+    /// The name and address of each server, for the banner.
+    pub(super) fn addresses(&self) -> impl Iterator<Item = (&'static str, &str)> {
+        let http = self.http_addrs.iter().map(|http| ("HTTP addr", http.address.as_str()));
+        http.chain(self.dns_addrs.iter().map(|address| ("DNS addr", address.as_str())))
+    }
+
+    /// Consul clients see a cell as a datacenter.
+    fn datacenter(&self, agent: &Agent) -> String {
+        agent.node.cells().own().map_or(&self.datacenter, |cell| &cell.name).clone()
+    }
+
+    fn dns(&self, agent: &Agent) -> thane_dns::Settings {
+        thane_dns::Settings { datacenter: self.datacenter(agent), ..self.dns_of(agent.node.name()) }
+    }
+
+    /// The settings of the DNS server for a node that is not in a cell.
+    pub(super) fn dns_of(&self, node: &str) -> thane_dns::Settings {
+        thane_dns::Settings {
+            node: node.to_owned(),
+            domain: self.domain.clone(),
+            datacenter: self.datacenter.clone(),
+            ttl: self.dns_ttl,
+            only_passing: self.dns_only_passing,
+            recursors: self.recursors.clone(),
+            patience: DNS_LOADING_WAIT_MAX,
+        }
+    }
+
+    /// Returns where HTTP may be served, given the agent's token.
+    pub(super) fn reach(&self, token: Option<&str>) -> Reach {
+        if token.is_some() || self.is_network_trusted { Reach::Anywhere } else { Reach::Loopback }
+    }
+
+    /// Opens the sockets of the HTTP server. Clients can connect, and wait until the server starts.
+    ///
+    /// # Errors
+    /// A message for the user.
+    pub(super) async fn bind_http(&self, token: Option<&str>) -> anyhow::Result<Vec<HttpListener>> {
+        let mut listeners = Vec::new();
+        for address in &self.http_addrs {
+            listeners.push(address.bind(self.reach(token)).await?);
+        }
+        Ok(listeners)
+    }
+
+    /// Reads the certificate and the key for HTTPS, if the agent serves it.
+    ///
+    /// # Errors
+    /// A message for the user.
+    pub(super) fn read_tls(&self) -> anyhow::Result<Option<Tls>> {
+        let files = self.tls.as_ref().filter(|_| self.serves_http());
+        let tls = files.map(|(certificate, key)| Tls::read(certificate, key));
+        tls.transpose().map_err(|reason| anyhow!("Error loading the HTTPS certificate: {reason}"))
+    }
+
+    /// The file with the private key for HTTPS, if the agent serves it.
+    pub(super) fn tls_key_file(&self) -> Option<&Path> {
+        self.tls.as_ref().filter(|_| self.serves_http()).map(|(_certificate, key)| key.as_path())
+    }
+
+    /// Whether the settings enable services.
+    pub(super) fn is_on(&self) -> bool {
+        self.is_enabled || self.serves_http() || !self.dns_addrs.is_empty()
+    }
+
+    fn serves_http(&self) -> bool {
+        !self.http_addrs.is_empty()
+    }
+}
+
+/// The running servers. Dropping this stops them.
+#[derive(Debug, Default)]
+pub(super) struct Serving {
+    _servers: JoinSet<()>,
+    _dns: Option<DnsThread>,
+    /// Serves the HTTP requests and DNS queries that other cells forward.
+    _for_cells: Vec<thane::cells::Serving>,
+    _socket_files: Vec<SocketFile>,
+    /// The TCP addresses of the HTTP server.
+    pub(super) http_addrs: Vec<SocketAddr>,
+    /// The certificate in use, which a reload replaces.
+    pub(super) tls: Option<Tls>,
+}
+
+impl Serving {
+    /// Starts the registry and whichever servers are configured. `bound` has the HTTP sockets if they are already open.
+    ///
+    /// # Errors
+    /// A message for the user.
+    pub(super) async fn start(
+        settings: &Settings,
+        agent: &Arc<Agent>,
+        backend: &Arc<Backend>,
+        files: FileLimit,
+        bound: Option<Vec<HttpListener>>,
+    ) -> anyhow::Result<Self> {
+        let (serving, token) = (&settings.serving, settings.rpc_auth.as_deref());
+        let mut servers = JoinSet::new();
+        let has_cell = agent.node.cells().own().is_some();
+        let serves_http = settings.has_services() && (has_cell || serving.serves_http());
+        if serves_http {
+            // This is the only place that sets the value, so it cannot fail.
+            _ = agent.http_kv.set(serving.keys);
+        }
+        // Only agents that serve HTTP or have a data directory (as every voter does) have anything to report in a
+        // survey.
+        if serves_http || settings.data_dir.is_some() {
+            servers.spawn(doctor::respond_to_surveys(Arc::clone(agent)));
+        }
+        if !agent.authorizer.is_enforcing() {
+            servers.spawn(doctor::warn_if_open(agent.node.clone()));
+        }
+        if let Some((identities, directory)) = agent.node.identities().zip(settings.data_dir.as_ref()) {
+            servers.spawn(agent.roster.open(identities, directory.join("recent-members.json")));
+        }
+        if let Some(directory) = &settings.data_dir {
+            servers.spawn(super::operator_keys::keep_signers(agent.node.clone(), directory.clone()));
+        }
+        if let Some(path) = settings.identity.token_record_file() {
+            servers.spawn(super::operator_keys::keep_token_record(agent.node.clone(), path));
+        }
+        if !settings.has_services() {
+            return Ok(Self { _servers: servers, ..Self::default() });
+        }
+        let registry = Registry::start(&agent.node).await;
+        let registry = registry.map_err(|reason| anyhow!("Error restoring services: {reason}"))?;
+        register(&registry, settings.definitions.clone()).await?;
+        agent.set_registry(registry.clone());
+        servers.spawn(thane_http::answer_members(agent.node.clone(), registry.clone()));
+        if settings.data_dir.is_none() {
+            let (registry, agent) = (registry.clone(), Arc::clone(agent));
+            servers.spawn(async move {
+                registry.registered_by_program().await;
+                agent.loses_services.store(true, Ordering::Relaxed);
+                warn!(target: "agent", "services registered by clients will be lost when this agent exits; set -data-dir to \
+                    persist them");
+            });
+        }
+        let dns = start_dns(serving, agent).await?;
+        let http = thane_http::Settings {
+            datacenter: serving.datacenter(agent),
+            domain: serving.domain.clone(),
+            dns_addr: dns.as_ref().map(|dns| dns.addr),
+            hosts: serving.http_hosts.clone(),
+            page: Some("/ui/"),
+            keys: serving.keys,
+            ..thane_http::Settings::default()
+        };
+        if let Some(metrics) = &agent.metrics {
+            metrics.report_services(&registry, dns.as_ref().map(|dns| dns.counts.clone()));
+        }
+        let (control, authorizer) = (Arc::new(ConsulControl::new(backend)), &agent.authorizer);
+        let api = serves_http
+            .then(|| Api::with_authorizer(agent.node.clone(), registry, control, http, authorizer.clone()));
+        let mut for_cells = Vec::new();
+        if let Some(api) = api.as_ref().filter(|_| has_cell) {
+            let dns = thane_dns::answer_cells_with(&agent.node, serving.dns(agent), authorizer.clone());
+            for_cells =
+                vec![api.answer_cells(), dns.map_err(|reason| anyhow!("Error starting DNS: {reason}"))?];
+        }
+        let tls = serving.read_tls()?;
+        let listeners = match bound {
+            Some(listeners) => listeners,
+            None => serving.bind_http(token).await?,
+        };
+        let http_addrs = listeners.iter().filter_map(|http| http.listener.tcp_addr()).collect();
+        let urls = urls(&listeners, agent);
+        if let Some((scheme, addr)) = urls.first() {
+            // This is the only place that sets the value, so it cannot fail.
+            _ = agent.http.set(format!("{scheme}://{addr}"));
+        }
+        servers.spawn(announce_api(agent.node.clone(), urls));
+        let (mut sockets, mut socket_files) = (Vec::new(), Vec::new());
+        for HttpListener { listener, uses_tls, socket_file } in listeners {
+            sockets.push((listener, tls.clone().filter(|_| uses_tls)));
+            socket_files.extend(socket_file);
+        }
+        if let Some(api) = api.filter(|_| !sockets.is_empty()) {
+            let site = site(&api, agent, backend, &mut servers);
+            servers.spawn(thane_http::serve_all(sockets, site, files.http_limits()));
+        }
+        Ok(Self {
+            _servers: servers,
+            _dns: dns,
+            _for_cells: for_cells,
+            _socket_files: socket_files,
+            http_addrs,
+            tls,
+        })
+    }
+}
+
+/// Combines Consul's API, Thane's API and the web UI, and starts the task that feeds the web UI.
+fn site(api: &Api, agent: &Agent, backend: &Arc<Backend>, tasks: &mut JoinSet<()>) -> Site {
+    let (source, follows) = AgentSource::new(backend, &agent.node);
+    tasks.spawn(follows);
+    let page = Page::new(Arc::new(source), Arc::clone(&backend.places));
+    let routes = http::routes(backend).merge(page.routes());
+    let site =
+        api.guard(api.router_with(http::openapi::describe).merge(routes)).declaring(http::DECLARATIONS);
+    match &agent.metrics {
+        Some(metrics) => site.observed_by(metrics.http_observer()),
+        None => site,
+    }
+}
+
+/// Returns the scheme and the address at which clients reach each TCP listener.
+fn urls(listeners: &[HttpListener], agent: &Agent) -> Vec<(&'static str, SocketAddr)> {
+    let url = |http: &HttpListener| {
+        let mut addr = http.listener.tcp_addr()?;
+        if addr.ip().is_unspecified() {
+            addr.set_ip(agent.node.advertise_addr().ip());
+        }
+        Some((if http.uses_tls { "https" } else { "http" }, addr))
+    };
+    listeners.iter().filter_map(url).collect()
+}
+
+async fn start_dns(serving: &ServingSettings, agent: &Agent) -> anyhow::Result<Option<DnsThread>> {
+    let Some((first, rest)) = serving.dns_addrs.split_first() else { return Ok(None) };
+    let (addr, mut others) = (listeners::resolve_dns(first).await?, Vec::new());
+    for address in rest {
+        others.push(listeners::resolve_dns(address).await?);
+    }
+    let (node, authorizer) = (agent.node.clone(), agent.authorizer.clone());
+    let started = DnsThread::start(addr, others, serving.dns(agent), node, authorizer).await;
+    started
+        .map(Some)
+        .map_err(|reason| anyhow!("Error starting DNS on {}: {reason}", serving.dns_addrs.join(",")))
+}
+
+/// Announces the HTTP API as the service `consul`, or withdraws the announcement of a previous run.
+async fn announce_api(node: thane::Node, urls: Vec<(&'static str, SocketAddr)>) {
+    // Given a loopback address, a client on another machine would connect to its own machine.
+    let is_local_cluster = is_loopback(node.advertise_addr().ip());
+    let reachable = urls.into_iter().find(|(_, addr)| is_local_cluster || !is_loopback(addr.ip()));
+    // The API is announced again on every start, so the announcement need not reach the disk.
+    if let Err(WriteError::Refused(error)) = node.services().announce_api(reachable).await {
+        warn!(target: "agent", "cannot announce the HTTP API as the service 'consul': {error}");
+    }
+}
+
+/// Parses `ADDR` or `ADDR:PORT`.
+fn recursor(text: &str) -> anyhow::Result<SocketAddr> {
+    const PORT: u16 = 53;
+    let plain = text.parse::<IpAddr>().map(|ip| SocketAddr::new(ip, PORT));
+    plain.or_else(|_with_port| text.parse()).map_err(|_neither| {
+        anyhow!("Invalid recursor: '{text}' is not a valid DNS server address; write -recursor=ADDR:PORT")
+    })
+}
+
+/// Updates the file-based services and checks to match the definition files.
+///
+/// # Errors
+/// A message for the user. Nothing has changed in that case.
+pub(super) async fn register(registry: &Registry, definitions: Specs) -> anyhow::Result<()> {
+    let registered = registry.load(definitions).await;
+    registered.map_err(|reason| anyhow!("Error registering services from definition files: {reason}"))
+}

@@ -1,0 +1,516 @@
+//! Starts an agent from its settings, in the same order as Serf.
+
+use std::io;
+use std::net::SocketAddr;
+use std::sync::Arc;
+use std::time::Duration;
+
+use anyhow::{anyhow, bail};
+use thane::files::Claim;
+use thane::{Events, Key, Node, StartError, Tags};
+use thane_order::Order;
+use thane_storage::{DataDir, OpenError};
+use thane_term::{host, hostport};
+use tokio::task::{JoinSet, spawn_blocking};
+use tracing::{info, warn};
+
+use super::access::AccessControl;
+use super::banner::{self, Row};
+use super::file_limit::FileLimit;
+use super::serving::Serving;
+use super::settings::{Place, Settings};
+use super::{address, dev, identity, keyring_file};
+use crate::events::deliver_events;
+use crate::events::hub::Timing;
+use crate::events::kv::Watched;
+use crate::events::topics::Followed;
+use crate::handlers::{HandlerSpec, Handlers, reap_orphans};
+use crate::logging::{Console, Log};
+use crate::mdns::{self, MdnsConfig, MdnsHandle};
+use crate::metrics::Metrics;
+use crate::operations::Backend;
+use crate::operations::agent::{Agent, PROTOCOL_MAX, PersistTags, check_tags};
+use crate::rpc_server::RpcServer;
+
+/// Slack added to the time that the node itself may need to leave.
+const LEAVE_MARGIN: Duration = Duration::from_secs(2);
+/// Maximum time that the store and the catalog wait for the first attempt to join, before they serve their local copies.
+const JOIN_TIMEOUT: Duration = Duration::from_secs(15);
+/// The equivalent limit for multicast DNS, where silence is the only sign that there is no other agent.
+const DISCOVERY_TIMEOUT: Duration = Duration::from_secs(1);
+/// The name of the snapshot in the data directory, which is used unless `-snapshot` is given.
+const SNAPSHOT_IN_DATA_DIR: &str = "members.snapshot";
+
+/// A running agent and its background tasks.
+pub(super) struct Running {
+    pub(super) agent: Arc<Agent>,
+    pub(super) access: AccessControl,
+    /// Maximum time that a leave can legitimately take.
+    pub(super) leave_limit: Duration,
+    /// The RPC server and its connections. Stops when dropped.
+    pub(super) server: JoinSet<()>,
+    /// Discovery by multicast DNS. Stops when dropped.
+    pub(super) discovery: Option<MdnsHandle>,
+    /// Event delivery. Finishes once the node has stopped.
+    pub(super) events: JoinSet<()>,
+    /// The running handlers; replaced on a reload.
+    pub(super) handlers: Arc<Handlers>,
+    /// The tasks that run the handlers' event queues (lanes). They finish once event delivery has stopped and the
+    /// handlers are dropped.
+    pub(super) lanes: JoinSet<()>,
+    /// The local voter, if any. Stops when dropped.
+    pub(super) order: Option<Order>,
+    /// The topic subscriptions that feed handlers. Stops when dropped.
+    pub(super) followed: Followed,
+    /// The key watches that feed handlers. Stops when dropped.
+    pub(super) watched: Watched,
+    /// The HTTP and DNS servers. They stop when dropped.
+    pub(super) serving: Serving,
+    /// The RPC's address, unless it is a Unix socket.
+    pub(super) rpc_addr: Option<SocketAddr>,
+    /// An exclusive claim on the tags file, so that no other agent writes it.
+    _tags_claim: Option<Claim>,
+}
+
+/// Starts the node and the RPC server, and prints the banner.
+///
+/// # Errors
+/// A message formatted for display. Nothing is left running after an error.
+pub(super) async fn start(
+    console: &Console,
+    log: &Log,
+    metrics: &Metrics,
+    settings: &Settings,
+    place: &Place,
+) -> anyhow::Result<Running> {
+    console.output("Starting Serf agent...");
+    let files = FileLimit::raise();
+    let protocol = checked_protocol(settings.protocol);
+    let (tags, tags_claim) =
+        set_up(settings).map_err(|reason| anyhow!("Failed to setup the Serf agent: {reason}"))?;
+    // A script may start a client at the same time as a `-dev` agent. Listen early, so that the client's first request
+    // waits instead of being refused.
+    let token = settings.rpc_auth.as_deref();
+    let bound = if settings.is_dev { Some(settings.serving.bind_http(token).await?) } else { None };
+    info!(target: "agent", "Serf agent starting");
+    let failed = |reason| anyhow!("Failed to start the Serf agent: {reason}");
+    let (node, events) = start_node(settings, place, tags).await.map_err(failed)?;
+    let access = or_shut_down(&node, AccessControl::start(&settings.access, token, &node).await).await?;
+    let order = start_order(settings, &node).map_err(failed);
+    let order = or_shut_down(&node, order).await?;
+    metrics.report_access(&access.authorizer);
+    let mut agent = Agent::new(node, log.clone(), HandlerSpec::list(&settings.handlers));
+    agent.protocol = protocol.ok().flatten().unwrap_or(PROTOCOL_MAX);
+    agent.persist_tags = settings.tags_file.clone().map(|file| PersistTags::new(move |tags| file.save(tags)));
+    agent.metrics = Some(metrics.clone());
+    agent.authorizer = access.authorizer.clone();
+    let agent = Arc::new(agent);
+    let backend = Arc::new(Backend::new(Arc::clone(&agent)));
+    let listening = async {
+        let discovery =
+            discover(settings, &agent).map_err(|reason| anyhow!("Error starting mDNS listener: {reason}"))?;
+        let server = RpcServer::bind(&settings.rpc_addr).await;
+        let server = server.map_err(|reason| anyhow!("Error starting RPC listener: {reason}"))?;
+        if settings.is_dev && settings.order.0 == [agent.node.name()] {
+            dev::wait_for_leader(&agent.node).await;
+        }
+        Ok((discovery, server, Serving::start(settings, &agent, &backend, files, bound).await?))
+    };
+    let (discovery, server, serving) = or_shut_down(&agent.node, listening.await).await?;
+    console.output("Starting Serf agent RPC...");
+    let mut lanes = JoinSet::new();
+    let handlers =
+        Arc::new(Handlers::start(&settings.handlers, settings.handler_timeout, &agent, &mut lanes));
+    agent.hub.subscribe(Timing::Immediate, Arc::new(metrics.clone()));
+    agent.hub.subscribe(Timing::Coalesced, Arc::clone(&handlers) as _);
+    let mut followed = Followed::default();
+    followed.follow(&HandlerSpec::topics(&settings.handlers), &agent.node, &agent.hub);
+    let mut watched = Watched::new(settings.data_dir.as_deref());
+    watched.watch(&HandlerSpec::keys(&settings.handlers), &agent.node, &agent.hub);
+    let mut delivery = JoinSet::new();
+    let (own_name, catalog) = (agent.node.name().to_owned(), agent.node.services().catalog().clone());
+    delivery.spawn(deliver_events(events, Arc::clone(&agent.hub), own_name, catalog));
+    tokio::spawn(reap_orphans());
+    let (rpc_addr, shown_rpc_addr) = (server.local_addr(), shown_rpc_addr(&settings.rpc_addr, &server));
+    let mut clients = JoinSet::new();
+    clients.spawn(server.run(backend));
+    console.output("Serf agent running!");
+    banner::show(console, &rows(settings, &agent, shown_rpc_addr));
+    notify_service_manager();
+    if let Some(warning) = &place.warning {
+        warn!(target: "agent", "{warning}");
+    }
+    let leave_limit = leave_limit(settings, place);
+    Ok(Running {
+        agent,
+        access,
+        leave_limit,
+        server: clients,
+        discovery,
+        events: delivery,
+        handlers,
+        lanes,
+        order,
+        followed,
+        watched,
+        serving,
+        rpc_addr,
+        _tags_claim: tags_claim,
+    })
+}
+
+/// Stops the node if a step of the startup has failed.
+async fn or_shut_down<T>(node: &Node, result: anyhow::Result<T>) -> anyhow::Result<T> {
+    if result.is_err() {
+        node.shutdown().await;
+    }
+    result
+}
+
+/// Starts the total order layer, if this agent is a voter or can become one.
+fn start_order(settings: &Settings, node: &Node) -> anyhow::Result<Option<Order>> {
+    let (voters, groups): &(Vec<String>, u32) = &settings.order;
+    if settings.tuning.disable_topics {
+        return if voters.is_empty() {
+            Ok(None)
+        } else {
+            Err(anyhow!("-order-voters needs topics, but disable_topics is set"))
+        };
+    }
+    if !voters.is_empty() {
+        node.expect_voters(voters);
+        tokio::spawn(watch_beginning(node.clone()));
+    }
+    let mut order: thane_order::Settings = Order::voters(voters).groups(*groups);
+    if let Some(folder) = &settings.data_dir {
+        order = order.folder(folder);
+    }
+    order.start(node).map(Some).map_err(Into::into)
+}
+
+/// Until the voters can order messages, logs the reason why they cannot.
+async fn watch_beginning(node: Node) {
+    /// Voters that have just started need a moment to find each other.
+    const POLL_INTERVAL: Duration = Duration::from_secs(5);
+    let mut last_logged = None;
+    while tokio::time::timeout(POLL_INTERVAL, node.stopped()).await.is_err() {
+        let missing = node.missing_authority().await;
+        let Some(why) = &missing else { return };
+        if last_logged != missing {
+            warn!(target: "agent", "total order is not available yet: {why}");
+            last_logged = missing;
+        }
+    }
+}
+
+/// Notifies systemd that the agent is listening. Joining can take a long time, and should not hold up the unit's start.
+fn notify_service_manager() {
+    #[cfg(target_os = "linux")]
+    if let Err(reason) = sd_notify::notify(&[sd_notify::NotifyState::Ready]) {
+        warn!(target: "agent", "cannot notify the service manager that the agent is ready: {reason}");
+    }
+}
+
+/// Starts discovery by multicast DNS, if it is enabled.
+pub(super) fn discover(settings: &Settings, agent: &Arc<Agent>) -> anyhow::Result<Option<MdnsHandle>> {
+    let Some(wanted) = settings.discovery.clone() else { return Ok(None) };
+    if let Some(interface) = &wanted.interface {
+        info!(target: "agent", "Starting mDNS listener on interface {interface}");
+    }
+    let config = MdnsConfig {
+        cluster: wanted.cluster,
+        node: agent.node.name().to_owned(),
+        host: host::name(),
+        advertise: agent.node.advertise_addr(),
+        interface: wanted.interface,
+        disable_ipv4: wanted.disable_ipv4,
+        disable_ipv6: wanted.disable_ipv6,
+    };
+    let (agent, replay) = (Arc::clone(agent), settings.replay_on_join);
+    let join = move |addresses: Vec<String>| {
+        let agent = Arc::clone(&agent);
+        async move { agent.join_seeds(&addresses, replay).await }
+    };
+    mdns::start(config, join).map(Some).map_err(Into::into)
+}
+
+/// Reads the tags file and validates the keyring file. Returns the initial tags and the claim on the tags file.
+fn set_up(settings: &Settings) -> anyhow::Result<(Tags, Option<Claim>)> {
+    check_conflicts(settings)?;
+    let mut tags = settings.tags.clone();
+    let mut claim = None;
+    if let Some(file) = &settings.tags_file {
+        let claimed = Claim::take(file.path());
+        claim = Some(claimed.map_err(|taken| anyhow!("Failed to read tags file: {taken}"))?);
+        if let Some(restored) = file.load()? {
+            info!(target: "agent", "Restored {} tag(s) from {}", restored.len(), file.path().display());
+            tags = restored;
+        }
+    }
+    if let Some(file) = &settings.keyring_file {
+        let keys = keyring_file::count(file)?;
+        info!(target: "agent", "Restored keyring with {keys} keys from {}", file.display());
+    }
+    Ok((tags, claim))
+}
+
+/// Rejects tags and keys that are given both directly and in a file.
+pub(super) fn check_conflicts(settings: &Settings) -> anyhow::Result<()> {
+    if settings.tags_file.is_some() && !settings.tags.is_empty() {
+        bail!(
+            "Tags config not allowed while using tag files; remove either -tags-file, or -tag, -role and the tags in \
+             configuration files"
+        );
+    }
+    if settings.keyring_file.is_some() && settings.encrypt_key.is_some() {
+        bail!("Encryption key not allowed while using a keyring; remove either -encrypt or -keyring-file");
+    }
+    Ok(())
+}
+
+async fn start_node(settings: &Settings, place: &Place, tags: Tags) -> anyhow::Result<(Node, Events)> {
+    let protocol = checked_protocol(settings.protocol)?;
+    check_tags(protocol.unwrap_or(PROTOCOL_MAX), &tags, &[]).map_err(|reason| {
+        anyhow!(
+            "Error creating Serf: {reason}; the limit covers all tags together, so shorten or remove some -tag values"
+        )
+    })?;
+    settings.tuning.check().map_err(|reason| anyhow!("Error creating Serf: {reason}"))?;
+    // A dedicated thread keeps gossip running however busy clients and scripts keep the agent.
+    let mut builder = Node::builder()
+        .own_thread()
+        .typed_errors(true)
+        .rejoin_after_leave(settings.rejoin_after_leave)
+        .tags(tags)
+        .profile(place.profile)
+        .compression(settings.compression)
+        .operator_keys(settings.operator_keys.iter().copied())
+        .dns_servers(&settings.dns_servers);
+    if let Some(name) = &settings.node_name {
+        builder = builder.name(name);
+    }
+    builder = match &place.interface {
+        Some(interface) => builder.interface(interface).bind(format!("0.0.0.0:{}", place.bind.port())),
+        None => builder.bind(address::for_node(&settings.bind, place.bind)),
+    };
+    if let Some((text, resolved)) = settings.advertise.as_deref().zip(place.advertise) {
+        builder = builder.advertise(address::for_node(text, resolved));
+    }
+    for (name, addr) in &settings.networks {
+        builder = builder.network(name, addr.clone());
+    }
+    if let Some(protocol) = protocol {
+        builder = builder.protocol(protocol);
+    }
+    if let Some(file) = &settings.keyring_file {
+        builder = builder.keyring_file(file);
+    }
+    if let Some(path) = &settings.snapshot_path {
+        builder = builder.snapshot_path(path);
+    }
+    if let Some(folder) = settings.data_dir.clone() {
+        let snapshot = folder.join(SNAPSHOT_IN_DATA_DIR);
+        // Open the directory on a blocking thread, because it may need a repair after a power failure.
+        let opened: Result<DataDir, OpenError> = spawn_blocking(move || DataDir::open(folder)).await?;
+        builder = builder.storage(opened?).fallback_snapshot_path(&snapshot);
+        if settings.snapshot_path.is_none() {
+            super::renamed::forget_members(&snapshot, &super::validation::node_name(settings));
+        }
+    }
+    if !settings.operator_keys.is_empty() {
+        let enforcement = settings.access.enforcement();
+        builder = builder.configure(move |config| enforcement.announce(config));
+    }
+    builder = settings.identity.apply(builder)?;
+    if let Some((path, limit)) = &settings.record {
+        builder = builder.record(path);
+        if let Some(limit) = limit {
+            builder = builder.record_limit(*limit);
+        }
+    }
+    if let Some(bytes) = &place.encrypt_key {
+        let key = Key::new(bytes).map_err(|reason| {
+            let found = bytes.len();
+            anyhow!(
+                "Error creating Serf: Failed to create memberlist: {reason}; the -encrypt key is {found} bytes long: \
+                 generate a key with 'thane keygen'"
+            )
+        })?;
+        builder = match settings
+            .data_dir
+            .as_deref()
+            .map(|directory| keyring_file::in_data_dir(directory, &key))
+        {
+            Some(Ok(file)) => builder.keyring_file(file),
+            Some(Err(reason)) => {
+                warn!(target: "agent", "cannot keep the keyring in the data directory: {reason}; using encrypt_key");
+                builder.key(key)
+            }
+            None => builder.key(key),
+        };
+    }
+    if settings.has_cell() && !settings.replay_on_join {
+        // Set the seeds from the start, so that an early command to all cells waits for the fleet.
+        builder = builder.seeds(settings.start_join.fixed.iter().chain(&settings.retry_join.fixed));
+    }
+    if !(settings.start_join.is_empty() && settings.retry_join.is_empty()) {
+        builder = builder.expect_join(JOIN_TIMEOUT);
+    } else if settings.discovery.is_some() {
+        builder = builder.expect_join(DISCOVERY_TIMEOUT);
+    }
+    let broadcast_timeout = settings.broadcast_timeout;
+    let tuning = settings.tuning.clone();
+    builder = settings.with_cell(builder).cell_voters(&settings.order.0).services(settings.has_services());
+    builder = builder.configure(move |config| {
+        config.broadcast_timeout = broadcast_timeout;
+        tuning.apply(config);
+    });
+    let started = builder.start_with_events().await;
+    started.map_err(|failure| anyhow!("Error creating Serf: {}", describe(&failure)))
+}
+
+/// Explains why the node failed to start, using Serf's message where there is one and naming the flag to change.
+fn describe(failure: &StartError) -> String {
+    match failure {
+        StartError::Listen { addr, protocol, error } => {
+            let (ip, port) = (addr.ip(), addr.port());
+            let remedy = match error.kind() {
+                io::ErrorKind::AddrInUse => {
+                    "is another agent running? choose another port with -bind=HOST:PORT".to_owned()
+                }
+                io::ErrorKind::AddrNotAvailable => {
+                    format!("{ip} is not an address of this machine; choose one with -bind")
+                }
+                io::ErrorKind::PermissionDenied => {
+                    "choose a port from 1024 up with -bind=HOST:PORT".to_owned()
+                }
+                _ => "choose another address with -bind".to_owned(),
+            };
+            format!(
+                "Failed to create memberlist: Could not set up network transport: failed to obtain an address: \
+                 Failed to start {protocol} listener on \"{ip}\" port {port}: listen {} {addr}: bind: {}; {remedy}",
+                protocol.to_lowercase(),
+                hostport::error_text(error)
+            )
+        }
+        StartError::NoAdvertiseAddress { bind, problem } => format!(
+            "Failed to create memberlist: Failed to get final advertise address: {problem}; the agent listens on \
+             {bind}, so set -advertise to an address that other members can reach, or -bind to a single address"
+        ),
+        StartError::Address { field: "DNS server", value, problem } => {
+            format!("Invalid DNS server '{value}': {problem}; write -dns-server=ADDR:PORT")
+        }
+        StartError::NoName { problem } => {
+            format!("cannot determine this machine's hostname ({problem}); name the node with -node")
+        }
+        StartError::NoJoinToken { .. } => {
+            format!("{failure}; create one with 'thane identity token', and pass it with -join-token-file")
+        }
+        StartError::Recording { problem, .. } => format!("{problem} (-record)"),
+        other => other.to_string(),
+    }
+}
+
+/// Zero or a negative number selects the default, as in Serf.
+pub(super) fn checked_protocol(given: i64) -> anyhow::Result<Option<u8>> {
+    let refused = |word: &str| {
+        Err(anyhow!("Error creating Serf: Protocol version '{given}' too {word}. Must be in range: [2, 5]"))
+    };
+    match given {
+        ..=0 => Ok(None),
+        1 => refused("low"),
+        2..=5 => Ok(Some(given as u8)),
+        6.. => refused("high"),
+    }
+}
+
+/// Returns the address as given, with port 0 replaced by the port that was actually bound.
+fn shown_rpc_addr(given: &str, server: &RpcServer) -> String {
+    match (given.strip_suffix(":0"), server.local_addr()) {
+        (Some(host), Some(found)) => format!("{host}:{}", found.port()),
+        _ => given.to_owned(),
+    }
+}
+
+fn rows(settings: &Settings, agent: &Agent, rpc_addr: String) -> Vec<Row> {
+    let node = &agent.node;
+    let mut rows = vec![Row::quoted("Node name", node.name()), Row::quoted("Bind addr", node.local_addr())];
+    if settings.advertise.is_some() {
+        rows.push(Row::quoted("Advertise addr", node.advertise_addr()));
+    }
+    if let Some(cell) = node.cells().own() {
+        rows.push(Row::quoted("Cell", &cell.name));
+        rows.extend((!cell.fleet.is_empty()).then(|| Row::quoted("Fleet", &cell.fleet)));
+    }
+    if !node.networks().is_empty() {
+        let networks = node.networks().iter().map(|network| format!("{}={}", network.name, network.addr));
+        rows.push(Row::new("Networks", networks.collect::<Vec<_>>().join(", ")));
+    }
+    rows.extend([
+        Row::quoted("RPC addr", rpc_addr),
+        Row::new("Encrypted", (settings.is_encrypted() || identity::is_required(node)).to_string()),
+        Row::new("Snapshot", settings.snapshot_path.is_some().to_string()),
+        Row::new("Profile", &settings.profile),
+    ]);
+    if let Some(identities) = node.identities() {
+        let role = identities.credential().grant().role();
+        rows.push(Row::new("Identity", format!("{}, with the role {role}", identities.mode())));
+    }
+    rows.extend(settings.serving.addresses().map(|(name, address)| Row::quoted(name, address)));
+    if settings.is_dev {
+        rows.extend(agent.http.get().map(|url| Row::new("Web UI", format!("{url}/ui/"))));
+        rows.extend(settings.data_dir.as_ref().map(|path| Row::quoted("Data dir", path.display())));
+    }
+    if let Some(detector) = settings.other_detector() {
+        rows.push(Row::new("Detector", detector));
+    }
+    rows.extend([Row::new("Message Compression Enabled", settings.compression.to_string())]);
+    if let Some(discovery) = &settings.discovery {
+        rows.push(Row::new("mDNS cluster", &discovery.cluster));
+    }
+    rows
+}
+
+/// Returns the time limit for a leave: two broadcasts plus the time they need to propagate. Differs from Serf, which
+/// gives up after 3 s, before its own broadcasts time out.
+fn leave_limit(settings: &Settings, place: &Place) -> Duration {
+    // Only the propagation delay is needed, so the address is irrelevant.
+    let config = thane::Config::lan("", place.bind);
+    2 * settings.broadcast_timeout + config.leave_propagate_delay + LEAVE_MARGIN
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::agent::settings::flags;
+
+    #[test]
+    fn protocols_out_of_range_are_refused_in_serfs_words() {
+        for (given, expected) in [
+            (-1, Ok(None)),
+            (0, Ok(None)),
+            (1, Err("Error creating Serf: Protocol version '1' too low. Must be in range: [2, 5]")),
+            (2, Ok(Some(2))),
+            (5, Ok(Some(5))),
+            (6, Err("Error creating Serf: Protocol version '6' too high. Must be in range: [2, 5]")),
+        ] {
+            assert_eq!(
+                checked_protocol(given).map_err(|error| error.to_string()),
+                expected.map_err(str::to_owned),
+                "{given}"
+            );
+        }
+    }
+
+    #[tokio::test]
+    async fn a_leave_is_given_two_broadcasts_the_time_to_spread_and_a_margin() {
+        // The propagation delay is 1 s, and the margin is 2 s.
+        for (argument, seconds) in [("", 13), ("-broadcast-timeout=1s", 5), ("-broadcast-timeout=1m", 123)] {
+            let arguments: Vec<String> =
+                [argument].map(String::from).into_iter().filter(|a| !a.is_empty()).collect();
+            let settings = Settings::read(&flags().parse(&arguments).unwrap()).unwrap();
+            let place = settings.place().await.unwrap();
+            assert_eq!(leave_limit(&settings, &place), Duration::from_secs(seconds), "{argument}");
+        }
+    }
+}

@@ -1,0 +1,546 @@
+//! The agent's life cycle: start, wait for a reason to exit, and stop. (Serf: `command.go`, Run and handleSignals.)
+
+use std::sync::Arc;
+use std::time::Duration;
+
+use anyhow::{anyhow, bail};
+use thane::Stopped;
+use thane_api::exposure::{Exposure, Surface};
+use thane_term::exit::Exit;
+use thane_term::format::for_terminal;
+use thane_term::goflags::Parsed;
+use thane_term::output::complain;
+use thane_wire::rpc::Reloaded;
+use tokio::sync::{Semaphore, oneshot};
+use tokio::task::{JoinSet, spawn_blocking};
+use tokio::time::{sleep, timeout};
+use tracing::{error, info, warn};
+
+use super::dev::TemporaryDirectory;
+use super::joining::{join, stay_joined};
+use super::settings::Settings;
+use super::signals::{self, Caught, Held, Signals};
+use super::start::{Running, discover, start};
+use super::{operator_keys, serving, validation};
+use crate::handlers::HandlerSpec;
+use crate::logging::{Console, Log, LogLevel, SyslogSink};
+use crate::metrics::Metrics;
+use crate::operations::agent::Leaving;
+use crate::systemd;
+
+/// Maximum time for pending handlers to finish after the node has stopped. The node's own leave is an event too, which
+/// scripts use to remove a service from a load balancer. Without this wait, events that the snapshot marks as delivered
+/// would be lost.
+const LAST_EVENTS_LIMIT: Duration = Duration::from_secs(2);
+
+/// Maximum time to wait for the node's state on SIGQUIT, since the node itself may be hung.
+const QUIT_STATS_LIMIT: Duration = Duration::from_secs(1);
+/// Maximum time to wait for files to be written on SIGQUIT.
+const QUIT_SHUTDOWN_LIMIT: Duration = Duration::from_secs(1);
+
+/// Maximum time that a reload may spend reading files. Signals are not handled in the meantime.
+const RELOAD_LIMIT: Duration = Duration::from_secs(10);
+
+/// Advice for a name conflict. Containers and cloned machines often share a host name.
+const NAME_TAKEN: &str = "Another member already has this name. Start this agent with a unique name: -node=NAME, or 'docker run \
+     --hostname=NAME' (in compose.yaml: hostname).";
+
+/// Advice for a failed join.
+const UNREACHABLE: &str = "Check that an agent is running there with the same -encrypt key, and that the address is its 'Bind addr', not its \
+     'RPC addr'. Use -retry-join to keep trying.";
+
+/// Runs an agent with these flags.
+pub(super) async fn run(console: &Console, flags: &Parsed) -> Exit {
+    start_and_supervise(console, flags).await.unwrap_or_else(|reason| {
+        console.output(&reason.to_string());
+        Exit::Failure
+    })
+}
+
+/// Fails only if the agent cannot start.
+async fn start_and_supervise(console: &Console, flags: &Parsed) -> anyhow::Result<Exit> {
+    let settings = Settings::read(flags)?;
+    for warning in &settings.warnings {
+        console.output(warning);
+    }
+    // Only warn about ignored Consul security settings. Earlier releases accept files that contain them, so rejecting
+    // such a file could stop a whole cluster during an upgrade.
+    for lost in settings.config.lost_protections() {
+        console.output(&format!("WARNING: {lost}. {}", Exposure::CONSUL_REMEDY));
+    }
+    if systemd::is_supervising() {
+        for directory in settings.written_directories().into_iter().filter(|path| systemd::is_read_only(path))
+        {
+            let remedy = systemd::write_remedy(directory);
+            console
+                .output(&format!("WARNING: {} is read-only for this service. {remedy}", directory.display()));
+        }
+    }
+    let hold = if settings.is_dev { Held::all } else { Held::reload };
+    let held = signals::ignore_usr2()
+        .and_then(|()| hold())
+        .map_err(|reason| anyhow!("Error catching signals: {reason}"))?;
+    let level = LogLevel::parse(&settings.log_level)?;
+    let log = Log::new(level, console.clone());
+    if let Some(facility) = &settings.syslog {
+        let syslog = SyslogSink::open(facility)?;
+        if let Some(warning) = syslog.warning() {
+            console.output(&warning);
+        }
+        log.also_to(syslog);
+    }
+    let mut sinks = JoinSet::new();
+    let metrics = Metrics::start(&settings.metrics, &mut sinks).await?;
+    let place = settings.place().await?;
+    if let Some(interface) = &place.interface {
+        console.output(&format!("Using interface '{interface}' address '{}'", place.bind.ip()));
+    }
+    log.install().map_err(|reason| anyhow!("Error setting up the log: {reason}"))?;
+    let dev_data_dir = settings.data_dir.as_deref().filter(|_| settings.is_dev);
+    let _temporary = dev_data_dir.map(TemporaryDirectory::create_if_used).transpose()?;
+    // Boxed, so that the memory for starting every optional feature is freed once the agent runs.
+    let started = Box::pin(start(console, &log, &metrics, &settings, &place)).await;
+    // Differs from Serf, which drops the lines logged before the failure.
+    let running = started.inspect_err(|_| log.open_gate())?;
+    metrics.watch(&running.agent.node, &mut sinks);
+    let latest = settings.clone();
+    let supervisor = Supervisor {
+        console,
+        log: &log,
+        flags,
+        settings: &settings,
+        latest,
+        start_seeds: Vec::new(),
+        running,
+    };
+    Ok(supervisor.run(held).await)
+}
+
+/// Rereads flags and files on a separate thread, so that a hung disk cannot block the agent.
+async fn read_again(flags: &Parsed) -> anyhow::Result<Settings> {
+    static READING: Semaphore = Semaphore::const_new(1);
+    let permit =
+        READING.try_acquire().map_err(|_busy| anyhow!("the previous reload is still reading its files"))?;
+    let (flags, (sender, receiver)) = (flags.clone(), oneshot::channel());
+    let reading = move || {
+        let _permit = permit;
+        // If the caller has stopped waiting, the result is dropped.
+        drop(sender.send(Settings::read(&flags)));
+    };
+    std::thread::Builder::new().name("reload".to_owned()).spawn(reading)?;
+    match timeout(RELOAD_LIMIT, receiver).await {
+        Ok(read) => read?,
+        Err(_elapsed) => Err(anyhow!(
+            "reading the files timed out after {RELOAD_LIMIT:?}; check that their disk is responding"
+        )),
+    }
+}
+
+struct Supervisor<'a> {
+    console: &'a Console,
+    log: &'a Log,
+    flags: &'a Parsed,
+    /// The settings at startup.
+    settings: &'a Settings,
+    /// The settings from the latest reload. Only some of them are in effect.
+    latest: Settings,
+    /// The addresses that the join at startup used.
+    start_seeds: Vec<String>,
+    running: Running,
+}
+
+/// How the agent exits.
+enum End {
+    /// The agent has left the cluster, as requested.
+    Orderly,
+    /// A signal has stopped the agent before it left the cluster.
+    Signaled,
+    /// The agent has failed.
+    Abrupt,
+    /// The agent received SIGQUIT, and stops immediately.
+    Quit,
+}
+
+impl Supervisor<'_> {
+    async fn run(mut self, held: Held) -> Exit {
+        self.warn_of_exposure().await;
+        let end = match held.release() {
+            Ok(mut signals) => match self.start_join(&mut signals).await {
+                None => self.wait(&mut signals).await,
+                Some(end) => end,
+            },
+            Err(reason) => {
+                self.console.output(&format!("Error catching signals: {reason}"));
+                End::Abrupt
+            }
+        };
+        // Print the buffered log lines on every exit path.
+        self.log.open_gate();
+        if matches!(end, End::Quit) {
+            // Operators often quit an agent in order to get its recording, so try to flush it.
+            _ = timeout(QUIT_SHUTDOWN_LIMIT, self.running.agent.node.shutdown()).await;
+            return Exit::Quit;
+        }
+        self.stop().await;
+        match end {
+            End::Orderly => Exit::Success,
+            // Differs from Serf: systemd would record status 1 after its own stop request as a failure.
+            End::Signaled if systemd::is_supervising() => Exit::Success,
+            End::Signaled | End::Abrupt => Exit::Failure,
+            End::Quit => Exit::Quit,
+        }
+    }
+
+    /// Joins the members given by `-join`. Returns `None` if the agent should keep running.
+    async fn start_join(&mut self, signals: &mut Signals) -> Option<End> {
+        let (console, settings) = (self.console, self.settings);
+        if settings.start_join.is_empty() {
+            return None;
+        }
+        console.output(&format!("Joining cluster...(replay: {})", settings.replay_on_join));
+        let agent = Arc::clone(&self.running.agent);
+        let join = join(&agent, &settings.start_join, settings.replay_on_join);
+        tokio::pin!(join);
+        loop {
+            let joined = tokio::select! {
+                joined = &mut join => joined,
+                caught = signals.next() => match self.react(caught, signals).await {
+                    None => continue,
+                    end => return end,
+                },
+            };
+            return match joined {
+                Ok((contacted, addresses)) => {
+                    console.info(&format!("Join completed. Synced with {contacted} initial agents"));
+                    self.start_seeds = addresses;
+                    None
+                }
+                Err(reason) => {
+                    self.log.open_gate();
+                    console.output(reason.message());
+                    console.output(UNREACHABLE);
+                    Some(End::Abrupt)
+                }
+            };
+        }
+    }
+
+    /// Runs until there is a reason to exit.
+    async fn wait(&mut self, signals: &mut Signals) -> End {
+        self.console.blank();
+        self.console.output("Log data will now stream in as it occurs:");
+        self.console.blank();
+        self.log.open_gate();
+        let agent = Arc::clone(&self.running.agent);
+        let stay_joined = stay_joined(&agent, self.settings, std::mem::take(&mut self.start_seeds));
+        tokio::pin!(stay_joined);
+        let mut advertised = agent.node.advertise_addr();
+        loop {
+            tokio::select! {
+                caught = signals.next() => if let Some(end) = self.react(caught, signals).await {
+                    return end;
+                },
+                () = agent.shutdown_requested() => return End::Orderly,
+                // The requester may have stopped waiting.
+                reply = agent.next_reload() => drop(reply.send(self.reload().await)),
+                reason = agent.node.stopped() => return self.node_stopped(&reason),
+                Some(addr) = agent.node.advertise_addr_changed(advertised) => {
+                    advertised = addr;
+                    self.restart_discovery();
+                }
+                () = &mut stay_joined => {
+                    error!(target: "agent", "maximum retry join attempts made, exiting; could not join any -retry-join \
+                        address");
+                    return End::Abrupt;
+                }
+            }
+        }
+    }
+
+    /// Restarts multicast DNS, whose responses contain the advertised address.
+    fn restart_discovery(&mut self) {
+        match discover(self.settings, &self.running.agent) {
+            Ok(discovery) => self.running.discovery = discovery,
+            Err(reason) => {
+                error!(target: "agent", "mDNS still announces the old address: {reason}; restart the agent");
+            }
+        }
+    }
+
+    /// Handles a node that stopped by itself. The exit code tells the service manager that this is a failure.
+    fn node_stopped(&self, reason: &Stopped) -> End {
+        match reason {
+            Stopped::NameConflict(outcome) => {
+                warn!(target: "thane::serf", "{outcome}");
+                self.console.output(NAME_TAKEN);
+            }
+            Stopped::Failed(reason) => error!(target: "thane::serf", "the node has failed: {reason}"),
+            _ => {}
+        }
+        warn!(target: "agent", "Serf shutdown detected, quitting");
+        End::Abrupt
+    }
+
+    /// Handles a signal. Returns `None` if the agent should keep running.
+    async fn react(&mut self, caught: Caught, signals: &mut Signals) -> Option<End> {
+        if caught == Caught::Quit {
+            return Some(self.quit().await);
+        }
+        self.console.output(&format!("Caught signal: {caught}"));
+        match caught {
+            Caught::Interrupt if self.latest.skip_leave_on_interrupt => Some(End::Signaled),
+            Caught::Terminated if !self.latest.leave_on_terminate => Some(End::Signaled),
+            Caught::Interrupt | Caught::Terminated => Some(self.leave(signals).await),
+            Caught::Hangup => {
+                // `reload` has already reported any error.
+                _ = self.reload().await;
+                None
+            }
+            Caught::Quit => Some(End::Quit),
+        }
+    }
+
+    /// Leaves the cluster before exiting. A second signal or the time limit cuts the leave short.
+    async fn leave(&self, signals: &mut Signals) -> End {
+        let Running { agent, leave_limit, .. } = &self.running;
+        self.console.output("Gracefully shutting down agent...");
+        // Start the leave even if a second signal is already pending, so that other members learn of it.
+        tokio::select! {
+            biased;
+            left = agent.leave_or_wait() => match left {
+                Ok(()) => End::Orderly,
+                Err(reason) => {
+                    self.console.output(&format!("Error: {reason}"));
+                    End::Abrupt
+                }
+            },
+            second = signals.next() => match second {
+                Caught::Quit => self.quit().await,
+                _ => End::Signaled,
+            },
+            () = sleep(*leave_limit) => {
+                let limit = leave_limit.as_secs();
+                self.console.output(&format!("Leaving the cluster timed out after {limit}s; stopping anyway"));
+                End::Abrupt
+            }
+        }
+    }
+
+    /// Prints the state on standard error, where Go's runtime prints its goroutines.
+    async fn quit(&self) -> End {
+        complain("SIGQUIT: quit\n");
+        match timeout(QUIT_STATS_LIMIT, self.running.agent.stats()).await {
+            Ok(stats) => {
+                for (name, section) in stats {
+                    complain(&format!("{name}:\n"));
+                    for (key, value) in section {
+                        complain(&for_terminal(&format!("\t{key} = {value}\n")));
+                    }
+                }
+            }
+            Err(_elapsed) => complain("the node is not responding\n"),
+        }
+        End::Quit
+    }
+
+    /// Rereads flags and files, and applies the settings that can change at runtime. If reading fails, nothing changes.
+    async fn reload(&mut self) -> anyhow::Result<Reloaded> {
+        self.console.output("Reloading configuration...");
+        let report = |reason: &anyhow::Error| {
+            self.console.output(&reason.to_string());
+            self.console.output("Failed to reload configs");
+        };
+        let new = read_again(self.flags).await.inspect_err(report)?;
+        if let Some(reason) = operator_keys::objection(&self.running.agent.node, &new.operator_keys).await {
+            return Err(anyhow!(reason)).inspect_err(report);
+        }
+        let checked = new.identity.check_reload(&self.running.agent.node, self.settings).await;
+        checked.inspect_err(report)?;
+        self.register_services(&new).await.inspect_err(report)?;
+        let (mut warnings, mut errors) = (new.warnings.clone(), Vec::new());
+        match LogLevel::parse(&new.log_level) {
+            Ok(level) => self.log.set_level(level),
+            Err(unknown) => errors.push(unknown.to_string()),
+        }
+        warnings.extend(self.running.access.reload(&new.access, new.rpc_auth.as_deref()).await);
+        self.replace_handlers(&new);
+        errors.extend(
+            self.replace_tags(&new).await.err().map(|reason| format!("Failed to update tags: {reason}")),
+        );
+        let mut later = self.settings.config.changed_for_later(&new.config);
+        later.extend(self.replace_operator_keys(&new, &mut warnings, &mut errors).await);
+        later.extend(new.identity.reload(&self.running.agent.node).await);
+        let fatal = validation::restart_errors(&new).into_iter();
+        errors.extend(fatal.map(|reason| format!("A restart would fail: {reason}")));
+        for message in warnings.iter().chain(&errors) {
+            self.console.output(message);
+        }
+        let certificate = self.replace_certificate(&new).await;
+        later.extend(certificate.iter().flatten());
+        if later.is_empty() {
+            info!(target: "agent", "configuration reloaded");
+        } else {
+            info!(target: "agent", "configuration reloaded; restart the agent to apply changes to {}", later.join(", "));
+        }
+        self.latest = new;
+        self.warn_of_exposure().await;
+        certificate.inspect_err(|reason| error!(target: "agent", "{reason}"))?;
+        let lost = self.latest.config.lost_protections().into_iter();
+        warnings.extend(lost.map(|lost| format!("Warning: {lost}. {}", Exposure::CONSUL_REMEDY)));
+        Ok(Reloaded { errors, warnings, restart_required: later.into_iter().map(str::to_owned).collect() })
+    }
+
+    /// Reads the certificate and its key again. Returns the setting's name if the change requires a restart. Turning
+    /// HTTPS on or off requires one.
+    async fn replace_certificate(&self, new: &Settings) -> anyhow::Result<Option<&'static str>> {
+        let (in_use, serving) = match (&self.running.serving.tls, new.serving.tls_key_file()) {
+            (Some(in_use), Some(_)) => (in_use, new.serving.clone()),
+            (None, None) => return Ok(None),
+            _ => return Ok(Some("http_cert_file")),
+        };
+        let read = match timeout(RELOAD_LIMIT, spawn_blocking(move || serving.read_tls())).await {
+            Ok(Ok(read)) => read,
+            _ => Err(anyhow!("Error loading the HTTPS certificate: its disk is not responding")),
+        };
+        if let Some(renewed) =
+            read.map_err(|reason| anyhow!("{reason}; the previous certificate stays in use"))?
+        {
+            in_use.replace(&renewed);
+        }
+        Ok(None)
+    }
+
+    /// Logs how the current settings expose the agent, and records those settings for `doctor`.
+    async fn warn_of_exposure(&self) {
+        let Running { agent, rpc_addr, serving, .. } = &self.running;
+        agent.surface.send_replace(Surface {
+            rpc_addr: *rpc_addr,
+            http_addrs: serving.http_addrs.clone(),
+            // A reload never removes the token.
+            has_token: agent.authorizer.has_tokens(),
+            unencrypted_addr: (!self.settings.is_encrypted() && !super::identity::is_required(&agent.node))
+                .then(|| agent.node.local_addr()),
+            has_handlers: !self.latest.handlers.is_empty(),
+            secret_files: self.latest.secret_files(),
+            lost_protections: self.latest.config.lost_protections(),
+        });
+        for Exposure { kind, what, remedy } in agent.exposures().await {
+            // Plaintext is the normal way to use Serf's RPC remotely, so only `doctor` mentions that exposure.
+            if kind != Exposure::RPC_PLAINTEXT {
+                warn!(target: "agent", "{what}. {remedy}");
+            }
+        }
+    }
+
+    async fn register_services(&self, new: &Settings) -> anyhow::Result<()> {
+        match self.running.agent.registry() {
+            Ok(registry) => serving::register(registry, new.definitions.clone()).await,
+            Err(_off) if !new.has_services() => Ok(()),
+            Err(_off) => Err(anyhow!(
+                "the configuration files now define services; restart this agent to enable services"
+            )),
+        }
+    }
+
+    /// Replaces the trusted operator keys. Returns the setting's name if the change requires a restart. Adding the
+    /// first key or removing the last key requires one.
+    async fn replace_operator_keys(
+        &self,
+        new: &Settings,
+        warnings: &mut Vec<String>,
+        errors: &mut Vec<String>,
+    ) -> Option<&'static str> {
+        match (self.running.agent.node.access(), &new.operator_keys[..]) {
+            (None, []) => {}
+            (None, _) | (Some(_), []) => return Some("operator_public_keys"),
+            (Some(access), keys) => {
+                if let Err(reason) = access.trust(keys).await {
+                    errors.push(format!("Failed to update operator_public_keys: {reason}"));
+                }
+                let (count, snapshot) = (access.status().untrusted, access.snapshot());
+                if count > 0 {
+                    let examples = snapshot.untrusted().take(10).collect::<Vec<_>>().join(", ");
+                    let problem = format!(
+                        "{count} operator records are signed by a key that is no longer trusted, including {examples}; \
+                         run 'thane doctor' for advice"
+                    );
+                    warn!(target: "agent", "{problem}");
+                    warnings.push(format!("Warning: {problem}"));
+                }
+            }
+        }
+        None
+    }
+
+    /// Routes future events to the new handlers. Events already queued for the old handlers still run, and run first.
+    fn replace_handlers(&mut self, new: &Settings) {
+        let unchanged = new.handlers == self.latest.handlers;
+        if unchanged && new.handler_timeout == self.latest.handler_timeout {
+            return;
+        }
+        let Running { agent, handlers, lanes, followed, watched, .. } = &mut self.running;
+        let successor = Arc::new(handlers.replace(&new.handlers, new.handler_timeout, agent, lanes));
+        let former = std::mem::replace(handlers, Arc::clone(&successor));
+        agent.hub.succeed(former, successor);
+        agent.list_handlers(HandlerSpec::list(&new.handlers));
+        followed.follow(&HandlerSpec::topics(&new.handlers), &agent.node, &agent.hub);
+        watched.watch(&HandlerSpec::keys(&new.handlers), &agent.node, &agent.hub);
+    }
+
+    /// Resets the tags to the configured values, discarding changes made by clients, as in Serf. With a tags file there
+    /// are no configured tags, so the current tags are kept. (Serf clears both the tags and the file.)
+    async fn replace_tags(&self, new: &Settings) -> anyhow::Result<()> {
+        if self.settings.tags_file.is_some() {
+            if !new.tags.is_empty() {
+                bail!("Tags config not allowed while using tag files; the tags are unchanged");
+            }
+            return Ok(());
+        }
+        let agent = &self.running.agent;
+        if agent.node.tags().await == new.tags {
+            return Ok(());
+        }
+        Ok(agent.set_tags(new.tags.clone()).await?)
+    }
+
+    async fn stop(self) {
+        let Running {
+            agent,
+            access,
+            mut server,
+            mut events,
+            discovery,
+            handlers,
+            mut lanes,
+            order,
+            followed,
+            watched,
+            ..
+        } = self.running;
+        // Stop joining, and stop passing events to handlers.
+        drop((discovery, handlers, followed));
+        info!(target: "agent", "requesting serf shutdown");
+        if agent.leaving() != Leaving::Done {
+            warn!(target: "thane::serf", "Shutdown without a Leave");
+        }
+        agent.node.shutdown().await;
+        if let Some(order) = order {
+            order.stop().await;
+        }
+        server.shutdown().await;
+        access.stop().await;
+        // These tasks finish promptly, and the log should include the node's last events.
+        while events.join_next().await.is_some() {}
+        // If the leave was cut short, exit immediately.
+        if agent.leaving() != Leaving::UnderWay {
+            let last_events = async { while lanes.join_next().await.is_some() {} };
+            if timeout(LAST_EVENTS_LIMIT, last_events).await.is_err() {
+                warn!(target: "agent", "Handlers are still running; exiting without waiting for them");
+            }
+        }
+        watched.stop().await;
+        // This kills scripts that have a timeout. Other scripts outlive the agent, as in Serf.
+        lanes.shutdown().await;
+        info!(target: "agent", "shutdown complete");
+    }
+}

@@ -1,0 +1,299 @@
+//! A dry run of the agent's startup, for `thane validate`. It uses the same validation code as a real startup.
+
+use std::net::{IpAddr, Ipv4Addr, SocketAddr};
+
+use thane::Key;
+use thane_api::exposure::Exposure;
+use thane_dns::Zone;
+use thane_order::{Order, StartError};
+use thane_services::Registry;
+use thane_term::{host, hostport, unix_socket};
+
+use super::listeners::{Reach, host_and_port};
+use super::settings::{Settings, flags};
+use super::start::{check_conflicts, checked_protocol};
+use super::{address, config, keyring_file, operator_keys};
+use crate::logging::{LogLevel, SyslogSink};
+use crate::operations::agent::{PROTOCOL_MAX, check_tags};
+
+/// The messages that an agent would print about its configuration files.
+#[derive(Debug, Default)]
+pub struct Findings {
+    /// The warnings that the agent would print at startup.
+    pub warnings: Vec<String>,
+    /// The errors that would prevent the agent from starting, or leave it unprotected.
+    pub errors: Vec<String>,
+}
+
+/// The part of an agent's configuration that the files are expected to contain.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub enum Scope {
+    /// The whole configuration, so a missing setting is an error.
+    Whole,
+    /// Only the services and checks. A flag may supply a missing setting, so that is only a warning.
+    Definitions,
+}
+
+/// Checks files and directories as one configuration, as if each were given with `-config-dir`. No address is resolved or bound,
+/// and the data directory is not opened.
+pub fn validate(paths: &[String], scope: Scope) -> Findings {
+    // The agent stops at the first invalid file, but someone who is fixing them wants to see all of them.
+    let errors = config::file_errors(paths);
+    if !errors.is_empty() {
+        return Findings { errors, ..Findings::default() };
+    }
+    let arguments: Vec<_> = paths.iter().map(|path| format!("-{}={path}", config::FILES_FLAG)).collect();
+    let parsed = flags().parse(&arguments).map_err(Into::into);
+    examine(parsed.and_then(|parsed| Settings::read(&parsed)), scope)
+}
+
+/// Like [`validate`], but for a whole configuration that has not been written yet. Each file is given by name and contents.
+pub fn validate_contents(files: &[(String, Vec<u8>)]) -> Findings {
+    let settings = config::read_contents(files)
+        .and_then(|(config, definitions)| Settings::interpret(&flags().parse(&[])?, config, definitions));
+    examine(settings, Scope::Whole)
+}
+
+fn examine(settings: anyhow::Result<Settings>, scope: Scope) -> Findings {
+    let settings = match settings {
+        Ok(settings) => settings,
+        Err(error) => return Findings { errors: vec![error.to_string()], ..Findings::default() },
+    };
+    let (mut warnings, mut errors) = (settings.warnings.clone(), restart_errors(&settings));
+    errors.extend(message(LogLevel::parse(&settings.log_level)));
+    errors.extend(message(settings.serving.read_tls()));
+    let protocol = checked_protocol(settings.protocol).ok().flatten().unwrap_or(PROTOCOL_MAX);
+    if let Err(reason) = check_tags(protocol, &settings.tags, &[]) {
+        errors.push(format!("Invalid tags: {reason}; shorten or remove some of them"));
+    }
+    let incomplete = omissions(&settings).into_iter();
+    if scope == Scope::Whole {
+        errors.extend(incomplete.map(|omission| format!("Error: {omission}")));
+        errors.extend(message(check_conflicts(&settings)));
+        errors.extend(settings.identity.check(&node_name(&settings)).err().map(|it| format!("Error: {it}")));
+        settings.identity.check_signer(&settings.operator_keys, &mut warnings, &mut errors);
+        if let Some(directory) = &settings.data_dir {
+            errors.extend(operator_keys::missing_signers(directory, &settings.operator_keys));
+        }
+        errors.extend(settings.tags_file.as_ref().and_then(|file| message(file.load())));
+        let data_dir = settings.data_dir.as_deref().filter(|path| path.exists() && !path.is_dir());
+        errors
+            .extend(data_dir.map(|path| format!("Invalid data_dir: {} is not a directory", path.display())));
+        errors.extend(settings.keyring_file.as_deref().and_then(|file| message(keyring_file::count(file))));
+    } else {
+        warnings.extend(incomplete.map(|omission| format!("Warning: {omission}")));
+        if settings.definitions.services.is_empty() && settings.definitions.checks.is_empty() {
+            warnings.push("Warning: these files define no service and no check".to_owned());
+        }
+    }
+    errors.extend(Registry::validate(settings.definitions).iter().map(ToString::to_string));
+    Findings { warnings, errors }
+}
+
+fn message<T>(result: Result<T, impl ToString>) -> Option<String> {
+    result.err().map(|error| error.to_string())
+}
+
+/// Checks the values that an agent uses only when it starts.
+pub(super) fn restart_errors(settings: &Settings) -> Vec<String> {
+    let mut errors = Vec::from_iter(message(checked_protocol(settings.protocol)));
+    match settings.key_and_profile() {
+        Ok((key, _profile)) => {
+            errors.extend(key.and_then(|key| Key::new(&key).err()).map(|reason| {
+                format!("Invalid encryption key: {reason}; generate a key with 'thane keygen'")
+            }));
+        }
+        Err(error) => errors.push(error.to_string()),
+    }
+    errors.extend(message(settings.tuning.check()));
+    errors.extend(settings.syslog.as_deref().and_then(|name| message(SyslogSink::facility(name))));
+    for (flag, address) in settings.gossip_addresses() {
+        let port = hostport::split(address).and_then(|(_host, port)| port.map(hostport::port).transpose());
+        errors.extend(port.err().map(|reason| format!("Invalid {flag} address: {reason}")));
+    }
+    let http = settings.serving.http_addrs.iter().map(|http| ("http-addr", &http.address));
+    let sockets =
+        http.chain([("rpc-addr", &settings.rpc_addr)]).filter(|(_, it)| unix_socket::path(it).is_none());
+    let dns = settings.serving.dns_addrs.iter().map(|address| ("dns-addr", address));
+    let mut listeners = Vec::from_iter(gossip_listener(settings).map(|address| ("bind", address)));
+    for (flag, address) in
+        sockets.chain(dns).chain(settings.metrics.metrics_addr.iter().map(|it| ("metrics-addr", it)))
+    {
+        match host_and_port(flag, address) {
+            Ok((host, port)) => listeners.extend(literal(host, port).map(|address| (flag, address))),
+            Err(reason) => errors.push(format!("Invalid {flag}: {reason}")),
+        }
+    }
+    errors.extend(overlaps(&listeners));
+    if !settings.serving.dns_addrs.is_empty() && !settings.has_cell() {
+        let zone = Zone::new(settings.serving.dns_of(&node_name(settings)));
+        errors.extend(zone.err().map(|reason| format!("Invalid DNS settings: {reason}")));
+    }
+    match check_voters(settings) {
+        Ok(()) | Err(StartError::NoFolder { .. }) => {}
+        Err(error) => errors.push(error.to_string()),
+    }
+    errors
+}
+
+/// Returns the gossip address, unless it depends on the machine.
+fn gossip_listener(settings: &Settings) -> Option<SocketAddr> {
+    let (host, port) = hostport::split(&settings.bind).ok().filter(|_| settings.interface.is_none())?;
+    literal(host, port.map_or(Ok(address::DEFAULT_PORT), hostport::port).ok()?)
+}
+
+/// Returns a listen address, unless it needs a lookup or the system chooses its port.
+fn literal(host: &str, port: u16) -> Option<SocketAddr> {
+    let ip: IpAddr = if host.is_empty() { Ipv4Addr::UNSPECIFIED.into() } else { host.parse().ok()? };
+    (port != 0).then_some(SocketAddr::new(ip, port))
+}
+
+/// Describes each listener whose port conflicts with an earlier listener in the list. All listeners use TCP.
+fn overlaps(listeners: &[(&str, SocketAddr)]) -> impl Iterator<Item = String> {
+    listeners.iter().enumerate().filter_map(move |(index, (flag, address))| {
+        let (other_flag, other) = listeners[..index].iter().find(|(_flag, other)| {
+            let has_wildcard = address.ip().is_unspecified() || other.ip().is_unspecified();
+            let shares_ip =
+                address.ip() == other.ip() || has_wildcard && address.is_ipv4() == other.is_ipv4();
+            shares_ip && address.port() == other.port()
+        })?;
+        Some(format!(
+            "Invalid {flag}: {address} overlaps with {other_flag} {other}; remove one, or change its port"
+        ))
+    })
+}
+
+/// Lists the settings that the files lack, and that a flag could supply.
+fn omissions(settings: &Settings) -> Vec<String> {
+    let mut omissions = Vec::new();
+    if settings.serving.reach(settings.rpc_auth.as_deref()) == Reach::Loopback
+        && let Some(http) = settings.serving.http_addrs.iter().find(|http| http.is_exposed())
+    {
+        omissions.push(format!(
+            "http_addr {} is not a loopback address, so the agent will not start unless it has a token or trusts the network; \
+             these files set neither rpc_auth nor http_trusted_network",
+            http.address
+        ));
+    }
+    if let Err(StartError::NoFolder { name }) = check_voters(settings) {
+        omissions.push(format!(
+            "{name} is one of the voters, so the agent will not start unless it is given -data-dir; these files do not set \
+             data_dir"
+        ));
+    }
+    let lost = settings.config.lost_protections().into_iter();
+    omissions.extend(lost.map(|lost| format!("{lost}. {}", Exposure::CONSUL_REMEDY)));
+    omissions
+}
+
+pub(super) fn node_name(settings: &Settings) -> String {
+    settings.node_name.clone().unwrap_or_else(host::name)
+}
+
+fn check_voters(settings: &Settings) -> Result<(), StartError> {
+    let (voters, groups) = &settings.order;
+    if voters.is_empty() {
+        return Ok(());
+    }
+    let mut order = Order::voters(voters).groups(*groups);
+    if let Some(folder) = &settings.data_dir {
+        order = order.folder(folder);
+    }
+    order.check(&node_name(settings))
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::agent::test_directory::TestDirectory;
+
+    fn errors(files: &[(&str, &str)]) -> Vec<String> {
+        let directory = TestDirectory::new("validation");
+        for (name, text) in files {
+            std::fs::write(directory.path(name), text).unwrap();
+        }
+        let path = directory.path("").display().to_string();
+        validate(std::slice::from_ref(&path), Scope::Definitions)
+            .errors
+            .iter()
+            .map(|error| error.replace(&path, ""))
+            .collect()
+    }
+
+    #[test]
+    fn every_startup_failure_is_an_error() {
+        let web = ("a.json", r#"{"service": {"name": "web"}}"#);
+        let check =
+            |service| format!(r#"{{"check": {{"name": "c", "service_id": "{service}", "ttl": "1m"}}}}"#);
+        let huge = format!(r#"{{"service": {{"name": "db", "tags": ["{}"]}}}}"#, "x".repeat(70_000));
+        for (text, expected) in [
+            (&*check("webb"), "b.json:1:11: Unknown service ID \"webb\""),
+            (&huge, "b.json:1:13: the size of the definition in bytes is 700"),
+            (r#"{"servcie": {"name": "db"}}"#, "servcie"),
+            (r#"{"log_level": "loud"}"#, "Invalid log level"),
+            (r#"{"encrypt_key": "?"}"#, "Invalid encryption key"),
+            (r#"{"encrypt_key": "YWJj"}"#, "Invalid encryption key"),
+            (r#"{"bind": "::1"}"#, "Invalid bind address"),
+            (r#"{"dns_addr": "127.0.0.1:53,127.0.0.2"}"#, "127.0.0.2: missing port"),
+            (r#"{"dns_addr": ":53", "datacenter": "a.b"}"#, "Invalid DNS settings"),
+            (r#"{"retry_join": ["provider=aws"]}"#, "exec=COMMAND"),
+            (r#"{"server": true, "bind_addr": "::"}"#, "thane migrate consul-config"),
+            (r#"{"enable_syslog": true, "syslog_facility": "x"}"#, "invalid syslog facility: x"),
+            (r#"{"dns_addr": "127.0.0.1:53,:53"}"#, "0.0.0.0:53 overlaps with dns-addr 127.0.0.1:53"),
+            (r#"{"http_addr": "127.0.0.1:7373"}"#, "overlaps with http-addr"),
+            (r#"{"metrics_addr": "127.0.0.1:7946"}"#, "overlaps with bind"),
+            (r#"{"http_kv": "disk"}"#, "Invalid http_kv"),
+            (r#"{"http_addr": "127.0.0.1:1", "http_cert_file": "/none", "http_key_file": "/none"}"#, "HTTPS"),
+            (r#"{"order_voters": ["a", "a"]}"#, "appears twice"),
+        ] {
+            let errors = errors(&[web, ("b.json", text)]);
+            assert!(matches!(&errors[..], [error] if error.contains(expected)), "{expected}: {errors:?}");
+        }
+        assert_eq!(errors(&[web, ("b.json", &check("web")), ("c.toml", "node_name = \"a\"")]), [""; 0]);
+    }
+
+    #[test]
+    fn a_missing_setting_is_an_error_only_in_a_whole_configuration() {
+        let directory = TestDirectory::new("validation-flags");
+        let file = directory.path("a.json");
+        for (text, expected) in [
+            (r#"{"http_addr": "0.0.0.0:8500"}"#, true),
+            (r#"{"http_addr": "0.0.0.0:8500", "rpc_auth": "secret"}"#, false),
+            (r#"{"http_addr": "127.0.0.1:8500"}"#, false),
+            (r#"{"http_addr": ["127.0.0.1:8500", "10.0.0.1:8500"]}"#, true),
+            (r#"{"http_addr": "0.0.0.0:8500", "http_trusted_network": true}"#, false),
+            (r#"{"node_name": "a", "order_voters": ["a"]}"#, true),
+            (r#"{"node_name": "b", "order_voters": ["a"]}"#, false),
+            (r#"{"dns_addr": "127.0.0.1:53,127.0.0.2:53,[::]:53,:0,:0"}"#, false),
+        ] {
+            std::fs::write(&file, text).unwrap();
+            let Findings { warnings, errors } = validate(&[file.display().to_string()], Scope::Definitions);
+            let warns = warnings.iter().any(|warning| warning.contains("will not start unless"));
+            assert_eq!((warns, errors), (expected, vec![]), "{text}");
+            let whole = validate(&[file.display().to_string()], Scope::Whole);
+            assert_eq!(whole.errors.len(), usize::from(expected), "{text}: {whole:?}");
+        }
+    }
+
+    #[test]
+    fn an_unusable_tags_file_or_data_directory_is_an_error() {
+        let directory = TestDirectory::new("validation-paths");
+        let (file, other) = (directory.path("a.toml"), directory.path("other"));
+        std::fs::write(&other, "text").unwrap();
+        for (key, expected) in
+            [("tags_file", "Failed to decode tags file"), ("data_dir", "is not a directory")]
+        {
+            std::fs::write(&file, format!("{key} = \"{}\"", other.display())).unwrap();
+            let Findings { errors, .. } = validate(&[file.display().to_string()], Scope::Whole);
+            assert!(matches!(&errors[..], [error] if error.contains(expected)), "{key}: {errors:?}");
+        }
+    }
+
+    #[test]
+    fn every_problem_of_every_file_is_listed() {
+        let errors =
+            errors(&[("a.hcl", "service {\nnaem = \"a\"\nprot = 1\n}"), ("b.hcl", "check {\nx = 1\n}")]);
+        let places: Vec<_> = errors.iter().filter_map(|error| error.split(": ").next()).collect();
+        assert_eq!(places, ["a.hcl:2:1", "a.hcl:3:1", "b.hcl:2:1"]);
+    }
+}

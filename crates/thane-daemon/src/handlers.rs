@@ -1,0 +1,236 @@
+//! Event handlers: shell commands that run when events happen. (Serf: `event_handler.go` and `invoke.go`.)
+//!
+//! Scripts run in lanes. A lane handles one event at a time, running its scripts sequentially in configuration order.
+//! All handlers for membership events share one lane, as in Serf: if one script handles joins, another handles leaves,
+//! and both write the same file, the file reflects the last event.
+//!
+//! Differs from Serf, where all scripts share one lane and block the delivery of other events. Here each handler that
+//! takes only user events or queries gets a separate lane, and so does each handler with `own-lane` among its filters.
+//! RPC streams do not wait for scripts.
+//!
+//! A hung script blocks its lane, whose queue is bounded, and is logged once a minute. `event_handler_timeout` kills
+//! it. Without that key, scripts can run indefinitely and outlive the agent, as in Serf.
+
+mod children;
+mod group;
+mod invoke;
+mod lane;
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::sync::Arc;
+use std::time::Duration;
+
+pub(crate) use children::reap_orphans;
+pub(crate) use group::Group;
+use invoke::Payload;
+use lane::{Lane, Mark};
+use tokio::sync::watch;
+use tokio::task::JoinSet;
+
+use crate::events::event::AgentEvent;
+use crate::events::filter::EventFilter;
+use crate::events::hub::{News, Subscriber};
+use crate::faults;
+use crate::operations::Agent;
+
+/// A pseudo-filter that gives a handler a separate lane, so that it waits for no other handler.
+const OWN_LANE: &str = "own-lane";
+/// A pseudo-filter that passes the exact payload or value on standard input.
+const RAW_INPUT: &str = "raw-input";
+
+/// A handler as configured: `FILTER[,FILTER...]=SCRIPT` or `SCRIPT`.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub(crate) struct HandlerSpec {
+    filters: Vec<EventFilter>,
+    script: Arc<str>,
+    own_lane: bool,
+    payload: Payload,
+}
+
+/// The error for a handler with an invalid filter.
+#[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
+#[error(
+    "Invalid event script: Event '{filter}' invoking '{script}'; valid events are {}; add {OWN_LANE} to run the script \
+     without waiting for other scripts, or {RAW_INPUT} to pass it payloads without a trailing newline",
+    EventFilter::SYNTAX
+)]
+pub(crate) struct InvalidHandler {
+    filter: String,
+    script: String,
+}
+
+impl HandlerSpec {
+    /// Parses a handler. The first `=` ends the filters. Without one, the whole text is a script that runs for every
+    /// event.
+    ///
+    /// # Errors
+    /// The first invalid filter.
+    pub(crate) fn parse(text: &str) -> Result<Self, InvalidHandler> {
+        let (filters, script) = text.split_once('=').unwrap_or(("", text));
+        let own_lane = filters.split(',').any(|part| part == OWN_LANE);
+        let is_raw = filters.split(',').any(|part| part == RAW_INPUT);
+        let payload = if is_raw { Payload::Exact } else { Payload::WithNewline };
+        let events: Vec<&str> =
+            filters.split(',').filter(|part| ![OWN_LANE, RAW_INPUT].contains(part)).collect();
+        let filters = EventFilter::parse_list(&events.join(","))
+            .map_err(|filter| InvalidHandler { filter: filter.to_owned(), script: script.to_owned() })?;
+        Ok(Self { filters, script: script.into(), own_lane, payload })
+    }
+
+    /// Returns `TYPE:NAME` and the script for each filter, as `stats` lists them.
+    fn listing(&self) -> impl Iterator<Item = (String, String)> {
+        self.filters.iter().map(|filter| (filter.listing(), self.script.to_string()))
+    }
+
+    /// Returns the topics that these handlers subscribe to.
+    pub(crate) fn topics(specs: &[Self]) -> BTreeSet<String> {
+        let filters = specs.iter().flat_map(|spec: &Self| &spec.filters);
+        filters.filter_map(|filter: &EventFilter| filter.topic().map(str::to_owned)).collect()
+    }
+
+    /// Returns the key patterns that these handlers watch.
+    pub(crate) fn keys(specs: &[Self]) -> BTreeSet<String> {
+        let filters = specs.iter().flat_map(|spec: &Self| &spec.filters);
+        filters.filter_map(|filter: &EventFilter| filter.keys().map(str::to_owned)).collect()
+    }
+
+    /// Lists these handlers for `stats`.
+    pub(crate) fn list(specs: &[Self]) -> BTreeMap<String, String> {
+        specs.iter().flat_map(Self::listing).collect()
+    }
+
+    fn wants(&self, event: &AgentEvent) -> bool {
+        self.filters.iter().any(|filter| event.passes(filter))
+    }
+
+    /// Whether the handler runs in the shared lane.
+    fn shares_lane(&self) -> bool {
+        !self.own_lane && self.filters.iter().any(EventFilter::wants_members)
+    }
+}
+
+/// The running handlers and their lanes.
+#[derive(Debug, Clone)]
+pub(crate) struct Handlers {
+    lanes: Arc<[Lane]>,
+    /// The active lanes: the current ones, and any from earlier configurations that have not finished.
+    marks: Vec<Mark>,
+    /// Maximum run time of a script.
+    limit: Arc<watch::Sender<Option<Duration>>>,
+}
+
+impl Handlers {
+    /// Starts the lanes. A script that runs longer than `limit` is killed. The tasks finish once this value and all its
+    /// clones are dropped and the lanes are empty. A script with a limit gets SIGTERM when its task is dropped.
+    pub(crate) fn start(
+        specs: &[HandlerSpec],
+        limit: Option<Duration>,
+        agent: &Agent,
+        tasks: &mut JoinSet<()>,
+    ) -> Self {
+        let none =
+            Self { lanes: Arc::new([]), marks: Vec::new(), limit: Arc::new(watch::Sender::new(limit)) };
+        none.replace(specs, limit, agent, tasks)
+    }
+
+    /// Starts the lanes for a new configuration. Events queued in the current lanes run first wherever the order would
+    /// be observable. The new limit applies to old and new lanes.
+    pub(crate) fn replace(
+        &self,
+        specs: &[HandlerSpec],
+        limit: Option<Duration>,
+        agent: &Agent,
+        tasks: &mut JoinSet<()>,
+    ) -> Self {
+        self.limit.send_replace(limit);
+        faults::keep_scripts(|script| specs.iter().any(|spec| &*spec.script == script));
+        let (shared, alone): (Vec<_>, Vec<_>) = specs.iter().cloned().partition(HandlerSpec::shares_lane);
+        let mut marks: Vec<Mark> = self.marks.iter().filter(|mark| mark.is_at_work()).cloned().collect();
+        let earlier = marks.clone();
+        let mut lanes = Vec::new();
+        for specs in std::iter::once(shared).chain(alone.into_iter().map(|spec| vec![spec])) {
+            if !specs.is_empty() {
+                let (lane, mark) = Lane::start(specs, &earlier, self.limit.subscribe(), agent, tasks);
+                lanes.push(lane);
+                marks.push(mark);
+            }
+        }
+        Self { lanes: lanes.into(), marks, limit: Arc::clone(&self.limit) }
+    }
+}
+
+/// Queues an event in each lane that has a handler for it.
+impl Subscriber for Handlers {
+    fn take(&self, news: &News) {
+        for lane in &*self.lanes {
+            lane.deliver(&news.event);
+        }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn the_first_equals_sign_ends_the_filters() {
+        for (text, filters, script) in [
+            ("./x.sh", "*", "./x.sh"),
+            ("=x.sh", "*", "x.sh"),
+            ("user=X=1; echo $X", "user", "X=1; echo $X"),
+            ("member-join,user:deploy=a b", "member-join,user:deploy", "a b"),
+            ("*=FOO=1 ./x.sh", "*", "FOO=1 ./x.sh"),
+            ("user=", "user", ""),
+            ("", "*", ""),
+        ] {
+            let spec = HandlerSpec::parse(text).unwrap();
+            assert_eq!(spec.filters, EventFilter::parse_list(filters).unwrap(), "{text}");
+            assert_eq!(&*spec.script, script, "{text}");
+        }
+    }
+
+    #[test]
+    fn handlers_of_members_share_a_lane_unless_they_ask_for_their_own() {
+        for (text, filters, shares) in [
+            ("x", "*", true),
+            ("*=x", "*", true),
+            ("member-reap=x", "member-reap", true),
+            ("user:deploy,member-leave=x", "user:deploy,member-leave", true),
+            ("user,query=x", "user,query", false),
+            // Suspicions are delivered immediately, ahead of earlier events.
+            ("member-suspect=x", "member-suspect", false),
+            ("own-lane,member-failed=x", "member-failed", false),
+            ("member-failed,own-lane=x", "member-failed", false),
+            ("own-lane=x", "*", false),
+        ] {
+            let spec = HandlerSpec::parse(text).unwrap();
+            assert_eq!(spec.filters, EventFilter::parse_list(filters).unwrap(), "{text}");
+            assert_eq!(spec.shares_lane(), shares, "{text}");
+        }
+        assert!(HandlerSpec::parse("own-lane,=x").is_ok(), "an empty list is all events");
+        assert_eq!(HandlerSpec::parse("own-lane,Own-Lane=x").unwrap_err().filter, "Own-Lane");
+    }
+
+    #[test]
+    fn bad_filters_are_named_with_their_script() {
+        for (text, message) in [
+            ("bogus=x.sh", "Invalid event script: Event 'bogus' invoking 'x.sh'"),
+            ("member-join:x=y.sh", "Invalid event script: Event 'member-join:x' invoking 'y.sh'"),
+            ("FOO=1 ./x.sh", "Invalid event script: Event 'FOO' invoking '1 ./x.sh'"),
+            ("user, query=x", "Invalid event script: Event ' query' invoking 'x'"),
+        ] {
+            let found = HandlerSpec::parse(text).unwrap_err().to_string();
+            assert!(
+                found.starts_with(message) && found.contains("; valid events are *, member-join,"),
+                "{found}"
+            );
+        }
+    }
+
+    #[test]
+    fn stats_list_each_filter() {
+        let spec = HandlerSpec::parse("user,user:deploy=x").unwrap();
+        let listing: Vec<_> = spec.listing().collect();
+        assert_eq!(listing, [("user:".into(), "x".into()), ("user:deploy".into(), "x".into())]);
+    }
+}

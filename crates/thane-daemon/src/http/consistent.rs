@@ -1,0 +1,173 @@
+//! Consistent keys.
+
+use axum::body::Body;
+use axum::extract::Path;
+use axum::http::header::CONTENT_TYPE;
+use axum::response::IntoResponse;
+use futures_util::stream;
+use thane::Error;
+use thane_api::documents::consistent::{ConsistentEditDocument, ConsistentKeyDocument, WrittenKey};
+use thane_api::documents::store::KeyDocument;
+use thane_http::openapi::schema::{
+    Schema, any, base64, boolean, integer, list, named, object, one_of, string,
+};
+use thane_http::openapi::{Document, Operation};
+use thane_term::format::json_line;
+use thane_wire::rpc::{ConsistentEdit, EditAction, ReadConsistentKeys, WriteConsistentKeys};
+
+use super::openapi::{BYTES, TEXT, common};
+use super::request::Request;
+use super::response::{Reply, document, done, raw};
+use super::routes::{Route, Routes};
+use super::store::{CAS, key_in_body, replace};
+use crate::operations::Caller;
+use crate::operations::consistent::{self, ListConsistentKeys};
+
+pub(super) fn routes(api: &mut Routes) {
+    api.group("thane-consistent", "Strongly consistent keys, which the Raft voters replicate.", defaults);
+    let key = "/consistent/{*key}";
+    api.get("/consistent", "List keys at a single revision", list_keys)
+        .rpc("consistent-read export-keys")
+        .query("prefix", string(), "Return only keys with this prefix.")
+        .with(reads)
+        .returns(list(named("ConsistentKey")));
+    api.post("/consistent", "Apply up to 64 edits as one transaction", transact)
+        .rpc("consistent-write")
+        .takes(list(named("ConsistentEdit")))
+        .required_body()
+        .returns(list(named("WrittenKey")))
+        .errors("not-found conflict in-doubt");
+    let replaced = object()
+        .field("key", string(), "")
+        .field("cas", string(), CAS)
+        .optional("value", string(), "The new value, as text.")
+        .optional("base64", base64(), "The new value, if it is not text.")
+        .optional("delete", boolean(), "Delete the key instead.")
+        .optional("flags", string(), "The number that Consul clients store alongside the value.");
+    api.post("/replace-keys", "Write or delete keys together with their Consul flags", replace)
+        .rpc("replace-keys")
+        .details("Either all keys change, or none does. The request also works on the store.")
+        .takes(object().field("space", string(), "`consistent` or `store`.").field(
+            "keys",
+            list(replaced),
+            "",
+        ))
+        .required_body()
+        .no_content()
+        .errors("conflict in-doubt");
+    api.get(key, "Read a key", read)
+        .rpc("consistent-read")
+        .query("raw", boolean(), "Return the value itself instead of JSON.")
+        .with(reads)
+        .returns(named("ConsistentKey"))
+        .returns_as(TEXT, string())
+        .returns_as(BYTES, any())
+        .errors("not-found");
+    api.put(key, "Write a key", write)
+        .rpc("consistent-write")
+        .details("A JSON body is a `KeyInput`. To store JSON itself, use `Content-Type: text/plain`.")
+        .query("cas", integer(), CAS)
+        .takes_as(BYTES, any())
+        .takes(named("KeyInput"))
+        .returns(named("WrittenKey"))
+        .errors("conflict too-large in-doubt");
+    api.delete(key, "Delete a key", remove)
+        .rpc("consistent-write")
+        .details("Deleting a key that does not exist succeeds, even with `cas`.")
+        .query("cas", integer(), "Proceed only if the key has this `version`.")
+        .no_content()
+        .errors("conflict in-doubt");
+    api.schemas(schemas);
+}
+
+pub(super) fn defaults(operation: &mut Operation) {
+    operation.with(common).errors("disabled overloaded");
+}
+
+pub(super) fn reads(route: &mut Route) {
+    route.query(
+        "stale",
+        boolean(),
+        "Read this agent's replica, which needs no quorum but may be behind. By default, reads are linearizable.",
+    );
+}
+
+/// Lists keys at a single revision. Each key is encoded only when the client is ready for it.
+async fn list_keys(mut caller: Caller, request: Request) -> Reply {
+    let list = ListConsistentKeys { prefix: request.text("prefix"), consistency: request.consistency()? };
+    let lines = caller.call(list).await?.into_iter().enumerate().map(|(index, pair)| {
+        let line = json_line(&ConsistentKeyDocument::of(consistent::key(&pair)))?;
+        Ok::<_, serde_json::Error>(if index == 0 { line } else { format!(",\n{line}") })
+    });
+    let parts = [Ok("[".to_owned())].into_iter().chain(lines).chain([Ok("]\n".to_owned())]);
+    Ok(([(CONTENT_TYPE, "application/json")], Body::from_stream(stream::iter(parts))).into_response())
+}
+
+async fn read(mut caller: Caller, Path(key): Path<String>, request: Request) -> Reply {
+    let (is_raw, is_stale) = (request.flag("raw")?, request.flag("stale")?);
+    let read = ReadConsistentKeys { prefix: key.clone(), is_whole: true, after: String::new(), is_stale };
+    let found = caller.call(read).await?.pop();
+    let found = found.ok_or_else(|| Error::not_found(format!("There is no key '{key}'.")))?;
+    if is_raw { Ok(raw(found.value)) } else { document(&ConsistentKeyDocument::of(found)) }
+}
+
+async fn write(mut caller: Caller, Path(key): Path<String>, request: Request) -> Reply {
+    let value = if request.is_json() {
+        key_in_body(&request, &key, KeyDocument::plain)?.1
+    } else {
+        request.payload()?
+    };
+    let edits = vec![ConsistentEdit { value, ..edit(&request, key, EditAction::Put)? }];
+    let written = caller.call(WriteConsistentKeys { edits }).await?;
+    let written = written.first().ok_or_else(|| Error::internal("The voters' response contains no key."))?;
+    document(&WrittenKey::of(written))
+}
+
+async fn remove(mut caller: Caller, Path(key): Path<String>, request: Request) -> Reply {
+    caller.call(WriteConsistentKeys { edits: vec![edit(&request, key, EditAction::Delete)?] }).await?;
+    done()
+}
+
+fn edit(request: &Request, key: String, action: EditAction) -> Result<ConsistentEdit, Error> {
+    let (action, expects) = (action.name().to_owned(), request.expected_version()?);
+    Ok(ConsistentEdit { key, action, expects, ..ConsistentEdit::default() })
+}
+
+/// Applies several edits as one transaction.
+async fn transact(mut caller: Caller, request: Request) -> Reply {
+    let documents: Vec<ConsistentEditDocument> =
+        request.json(r#"a list of edits, [{"key": "a", "action": "put", "value": "1"}]"#)?;
+    let edits = documents.into_iter().map(ConsistentEditDocument::edit).collect::<Result<_, _>>()?;
+    let written = caller.call(WriteConsistentKeys { edits }).await?;
+    document(&written.iter().map(WrittenKey::of).collect::<Vec<_>>())
+}
+
+fn schemas(api: &mut Document) {
+    api.schema("WrittenKey", versioned_key());
+    api.schema(
+        "ConsistentKey",
+        versioned_key().optional("value", string(), "A value that is valid UTF-8.").optional(
+            "base64",
+            base64(),
+            "A value that is not valid UTF-8.",
+        ),
+    );
+    api.schema(
+        "ConsistentEdit",
+        object()
+            .field("key", string(), "")
+            .field("action", one_of("put delete acquire release"), "")
+            .optional("value", string(), "")
+            .optional("base64", base64(), "A binary value. Takes precedence over `value`.")
+            .optional("session", string(), "For `acquire` and `release`.")
+            .optional("cas", string(), "For `put` and `delete`: the `version` that the key must have."),
+    );
+}
+
+fn versioned_key() -> Schema {
+    object()
+        .field("key", string(), "")
+        .field("version", string(), "Pass this as `cas`.")
+        .optional("session", string(), "The session that holds the key as a lock.")
+        .optional("fence", integer(), "The holder's fencing token.")
+}

@@ -1,0 +1,46 @@
+//! The running agent: its process, the operations that it offers, and the servers that translate requests into them.
+//!
+//! This crate is internal to the `thane` binary, and has no stable interface.
+
+#![allow(missing_docs, missing_debug_implementations, unnameable_types, reason = "an internal crate")]
+#![allow(clippy::missing_errors_doc, clippy::missing_panics_doc, reason = "an internal crate")]
+
+pub mod agent;
+mod audit_log;
+pub mod base64_key;
+pub mod cloud_join;
+mod connection_limiter;
+mod drop_counters;
+pub mod events;
+mod faults;
+mod handlers;
+mod http;
+pub mod interface;
+mod listen;
+mod logging;
+pub mod mdns;
+mod metrics;
+pub mod operations;
+pub mod page;
+mod places;
+mod replicas;
+mod rpc_server;
+pub mod systemd;
+mod unix_listener;
+
+#[cfg(all(test, target_os = "linux"))]
+#[path = "../../thane/tests/nodes/dns_server.rs"]
+#[allow(
+    dead_code,
+    clippy::unwrap_used,
+    reason = "shared with the library's tests, which use more of the module"
+)]
+mod dns_server;
+#[cfg(all(test, target_os = "linux"))]
+#[path = "../../thane/tests/nodes/own_network.rs"]
+#[allow(
+    dead_code,
+    clippy::unwrap_used,
+    reason = "shared with the library's tests, which use more of the module"
+)]
+mod own_network;

@@ -1,0 +1,189 @@
+//! The agent's standard output, in the three styles that Serf's agent uses.
+
+use std::io::{self, Write};
+use std::sync::Arc;
+use std::sync::atomic::{AtomicU64, AtomicUsize, Ordering};
+use std::sync::mpsc::{Receiver, Sender, SyncSender, channel, sync_channel};
+use std::thread;
+use std::time::Duration;
+
+/// Maximum number of lines waiting to be written. Any more are dropped and counted.
+const QUEUE_LINES_MAX: usize = 1024;
+
+/// The writer's stack size in bytes. It can be small, since the thread does little more than call `write`.
+const STACK_BYTES: usize = 64 * 1024;
+
+/// Writes lines to standard output from a dedicated thread.
+///
+/// A paused terminal or an unread pipe blocks writes. The agent must keep responding to probes, so only this thread
+/// blocks. Lines that overflow the queue in the meantime are dropped and counted.
+///
+/// Differs from Serf, which dies of SIGPIPE without leaving the cluster if the reader of standard output goes away. We
+/// keep running without output.
+#[derive(Clone, Debug)]
+pub(crate) struct Console {
+    /// Bounded by [`Lines::queued`]. A bounded channel would initialize all its slots up front, although the queue is
+    /// almost always empty.
+    queue: Sender<Job>,
+    lines: Arc<Lines>,
+}
+
+/// Line counts that the senders share with the writer.
+#[derive(Debug, Default)]
+struct Lines {
+    /// Lines in the queue, at most [`QUEUE_LINES_MAX`].
+    queued: AtomicUsize,
+    /// Lines dropped since the writer last reported a loss.
+    dropped: AtomicU64,
+}
+
+enum Job {
+    Line { prefix: &'static str, text: Arc<str> },
+    Flush { done: SyncSender<()> },
+}
+
+impl Console {
+    /// Creates a console that writes to standard output.
+    ///
+    /// # Errors
+    /// If the thread cannot be started.
+    pub(crate) fn stdout() -> io::Result<Self> {
+        Self::start(io::stdout())
+    }
+
+    /// Creates a console that writes to `out`.
+    pub(super) fn start(mut out: impl Write + Send + 'static) -> io::Result<Self> {
+        let (queue, jobs) = channel();
+        let lines = Arc::new(Lines::default());
+        let counts = Arc::clone(&lines);
+        thread::Builder::new()
+            .name("stdout".to_owned())
+            .stack_size(STACK_BYTES)
+            .spawn(move || run(&jobs, &counts, &mut out))?;
+        Ok(Self { queue, lines })
+    }
+
+    /// Prints a status line, prefixed with `==> `.
+    pub(crate) fn output(&self, text: &str) {
+        self.send("==> ", text.into());
+    }
+
+    /// Prints an indented line of information.
+    pub(crate) fn info(&self, text: &str) {
+        self.send("    ", text.into());
+    }
+
+    /// Prints an empty line.
+    pub(crate) fn blank(&self) {
+        self.send("", "".into());
+    }
+
+    /// Prints an indented log line.
+    pub(super) fn log_line(&self, line: &Arc<str>) {
+        self.send("    ", Arc::clone(line));
+    }
+
+    fn send(&self, prefix: &'static str, text: Arc<str>) {
+        let one_more = |queued: usize| (queued < QUEUE_LINES_MAX).then_some(queued + 1);
+        let fits = self.lines.queued.fetch_update(Ordering::Relaxed, Ordering::Relaxed, one_more).is_ok();
+        if !fits || self.queue.send(Job::Line { prefix, text }).is_err() {
+            self.lines.dropped.fetch_add(1, Ordering::Relaxed);
+        }
+    }
+
+    /// Waits up to `limit` for all queued lines to be written.
+    pub(crate) fn flush(&self, limit: Duration) {
+        let (done, is_done) = sync_channel(1);
+        if self.queue.send(Job::Flush { done }).is_ok() {
+            // There is nothing more to do if this times out.
+            _ = is_done.recv_timeout(limit);
+        }
+    }
+}
+
+fn run(jobs: &Receiver<Job>, lines: &Lines, out: &mut impl Write) {
+    let mut buffer = Vec::new();
+    let mut has_reader = true;
+    while let Ok(job) = jobs.recv() {
+        match job {
+            Job::Line { prefix, text } => {
+                lines.queued.fetch_sub(1, Ordering::Relaxed);
+                buffer.clear();
+                // Only the first line of a multi-line message gets the prefix, as in Serf.
+                for part in [prefix, &text, "\n"] {
+                    buffer.extend_from_slice(part.as_bytes());
+                }
+                let lost = lines.dropped.swap(0, Ordering::Relaxed);
+                if lost > 0 {
+                    let notice = format!("    ({lost} lines dropped: standard output cannot keep up)\n");
+                    buffer.extend_from_slice(notice.as_bytes());
+                }
+                has_reader = has_reader && out.write_all(&buffer).and_then(|()| out.flush()).is_ok();
+                buffer.shrink_to(BUFFER_RETAINED_BYTES_MAX);
+            }
+            // The caller may have given up waiting.
+            Job::Flush { done } => _ = done.send(()),
+        }
+    }
+}
+
+/// Maximum buffer capacity kept between lines. Longer lines are still written.
+const BUFFER_RETAINED_BYTES_MAX: usize = 4096;
+
+#[cfg(test)]
+mod tests {
+    use std::sync::Mutex;
+
+    use super::*;
+
+    /// A writer that blocks until the test releases it, and then writes to a shared buffer.
+    struct Paused {
+        go: Option<Receiver<()>>,
+        written: Arc<Mutex<Vec<u8>>>,
+    }
+
+    impl Write for Paused {
+        fn write(&mut self, bytes: &[u8]) -> io::Result<usize> {
+            if let Some(go) = self.go.take() {
+                go.recv().unwrap();
+            }
+            self.written.lock().unwrap().extend_from_slice(bytes);
+            Ok(bytes.len())
+        }
+
+        fn flush(&mut self) -> io::Result<()> {
+            Ok(())
+        }
+    }
+
+    #[test]
+    fn the_three_styles_match_serf() {
+        let written = Arc::new(Mutex::new(Vec::new()));
+        let console = Console::start(Paused { go: None, written: Arc::clone(&written) }).unwrap();
+        console.output("Starting");
+        console.info("first\nsecond");
+        console.blank();
+        console.flush(Duration::from_secs(10));
+        assert_eq!(String::from_utf8_lossy(&written.lock().unwrap()), "==> Starting\n    first\nsecond\n\n");
+    }
+
+    #[test]
+    fn a_blocked_reader_costs_lines_but_never_blocks_the_agent() {
+        let (permit, go) = channel();
+        let written = Arc::new(Mutex::new(Vec::new()));
+        let console = Console::start(Paused { go: Some(go), written: Arc::clone(&written) }).unwrap();
+        for number in 0..3 * QUEUE_LINES_MAX {
+            console.info(&number.to_string());
+        }
+        permit.send(()).unwrap();
+        console.flush(Duration::from_secs(10));
+        let text = String::from_utf8(written.lock().unwrap().clone()).unwrap();
+        let lines = text.lines().count();
+        assert!((QUEUE_LINES_MAX..2 * QUEUE_LINES_MAX).contains(&lines), "{lines} lines");
+        assert!(text.starts_with("    0\n"), "the oldest lines are kept");
+        assert!(text.contains("lines dropped: standard output cannot keep up"), "{}", &text[..200]);
+        console.info("later");
+        console.flush(Duration::from_secs(10));
+        assert!(written.lock().unwrap().ends_with(b"    later\n"), "a drained queue accepts lines again");
+    }
+}

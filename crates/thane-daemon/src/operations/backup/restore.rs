@@ -1,0 +1,351 @@
+//! Restoring a backup. Nothing changes until the file has been verified and the cluster is known to accept every section.
+
+use std::collections::BTreeSet;
+use std::time::Duration;
+
+use thane::access::{Access, Level, Need, Record};
+use thane::consistent::{ConsistentKv, KeysBackup};
+use thane::kv::Kv;
+use thane::services::{external, prepared};
+use thane::{Error, ErrorKind, Node};
+use thane_api::backup::{self, Backup, StoreKey, TopicHistory};
+use thane_api::documents::deletions::Deletions;
+use thane_wire::rpc::{RestoreBackup, RestoreReport, RestoreStatus};
+use tokio::sync::{OwnedSemaphorePermit, watch};
+use tokio::task::JoinHandle;
+use tokio::time::timeout;
+use tracing::{error, info};
+
+use super::operator::{self, OpenOperatorRecords};
+use super::{
+    OpenCatalog, OpenConsistentKeys, OpenNode, OpenTopics, Reserve, has_voters, in_background, store, topics,
+};
+use crate::operations::store::InspectStore;
+use crate::operations::{Caller, Consistency, migration};
+
+const SECTIONS: [&str; 6] = ["consistent", "store", "topics", "catalog", "queries", "operator"];
+/// Maximum size of a file. Compression adds a little to data that it cannot shrink.
+const FILE_BYTES_MAX: u64 = backup::BYTES_MAX + backup::BYTES_MAX / 16;
+
+/// A backup file that a client is sending.
+#[derive(Debug)]
+pub(crate) struct Upload {
+    file: Vec<u8>,
+    _slot: OwnedSemaphorePermit,
+}
+
+impl Upload {
+    pub(crate) fn size(&self) -> u64 {
+        self.file.len() as u64
+    }
+
+    pub(crate) fn append(&mut self, data: &[u8]) -> Result<(), Error> {
+        if self.size() + data.len() as u64 > FILE_BYTES_MAX {
+            return Err(Error::invalid(format!(
+                "the file exceeds the maximum of {} MiB",
+                FILE_BYTES_MAX >> 20
+            )));
+        }
+        self.file.extend_from_slice(data);
+        Ok(())
+    }
+}
+
+/// A restore in progress. It continues even if this handle is dropped, so a client that disconnects cannot leave it half done.
+#[derive(Debug)]
+pub(crate) struct Restore {
+    activity: watch::Receiver<String>,
+    task: JoinHandle<Result<RestoreReport, Error>>,
+}
+
+impl Restore {
+    /// Waits for the result.
+    pub(crate) async fn finished(&mut self) -> Result<RestoreReport, Error> {
+        (&mut self.task)
+            .await
+            .map_err(|error| Error::in_doubt(format!("the restore was interrupted: {error}")))?
+    }
+
+    /// Waits for the result, but reports the current activity once `wait` has passed.
+    pub(crate) async fn status(&mut self, wait: Duration) -> Result<RestoreStatus, Error> {
+        let report = timeout(wait, self.finished()).await.ok().transpose()?;
+        Ok(RestoreStatus { activity: self.activity.borrow().clone(), report })
+    }
+}
+
+/// The sections to restore, each with the handle to write it through.
+#[derive(Default)]
+struct Plan {
+    consistent: Option<(ConsistentKv, KeysBackup)>,
+    above: u64,
+    /// The system store, if the restore rolls back data that may have been copied from Consul.
+    migrated: Option<Kv>,
+    store: Option<(Kv, Vec<StoreKey>)>,
+    catalog: Option<(Kv, Vec<StoreKey>)>,
+    queries: Option<(Kv, Vec<StoreKey>)>,
+    operator: Option<(Access, Vec<Record>)>,
+    topics: Option<(Node, Vec<TopicHistory>)>,
+}
+
+impl Caller {
+    pub(crate) async fn begin_upload(&mut self) -> Result<Upload, Error> {
+        // Mark these checks as routine, because the audit log records the restore that follows the upload.
+        let needs: Vec<_> = Need::backup(Level::Write).into_iter().map(Need::routine).collect();
+        let slot = self.authorize_steps(&needs)?.call(Reserve::Transfer).await?;
+        Ok(Upload { file: Vec::new(), _slot: slot })
+    }
+
+    /// Starts to restore an uploaded file. If this fails, nothing has changed.
+    pub(crate) async fn restore_backup(
+        &mut self,
+        upload: Upload,
+        options: RestoreBackup,
+    ) -> Result<Restore, Error> {
+        self.authorize_steps(&Need::backup(Level::Write))?.begin_restore(upload, options).await
+    }
+
+    async fn begin_restore(&mut self, upload: Upload, options: RestoreBackup) -> Result<Restore, Error> {
+        let slot = self.call(Reserve::Restore).await?;
+        let mut backup = in_background(move || Backup::read(&upload.file[..])).await??;
+        select(&mut backup, &options.only)?;
+        if options.only.is_empty() {
+            ensure_same_cell(&self.call(OpenNode).await?, &backup)?;
+        }
+        let origin =
+            format!("the backup that {:?} took at {:?}", backup.manifest.member, backup.manifest.created);
+        let plan = Plan { above: options.above, ..self.plan(backup).await? };
+        if options.only.is_empty() {
+            plan.ensure_same_cluster()?;
+        }
+
+        let (show, activity) = watch::channel(String::new());
+        let task = tokio::spawn(async move {
+            info!(target: "agent", "restoring {origin}");
+            let result = Box::pin(plan.execute(&|text| _ = show.send_replace(text))).await;
+            match &result {
+                Ok(_) => info!(target: "agent", "restored {origin}"),
+                Err(reason) => error!(target: "agent", "failed to restore {origin}: {reason}"),
+            }
+            drop(slot);
+            result
+        });
+        Ok(Restore { activity, task })
+    }
+
+    /// If the cluster does not have a section's feature, the section is skipped if it is empty, and is an error otherwise.
+    async fn plan(&mut self, backup: Backup) -> Result<Plan, Error> {
+        let mut plan = Plan::default();
+        if let Some(keys) = backup.store {
+            match self.call_if_enabled(InspectStore(Kv::clone)).await? {
+                Some(kv) => plan.store = Some((connected(kv)?, keys)),
+                None if keys.is_empty() => {}
+                None => return Err(unsupported("keys of the store", "this agent runs with disable_kv")),
+            }
+        }
+        if let Some(keys) = backup.catalog {
+            match self.call_if_enabled(OpenCatalog).await? {
+                Some(system) => plan.catalog = Some((connected(system)?, keys)),
+                None if keys.is_empty() => {}
+                None => return Err(unsupported("external services", "this agent runs without services")),
+            }
+        }
+        if let Some(keys) = backup.queries {
+            match self.call_if_enabled(OpenCatalog).await? {
+                Some(system) => plan.queries = Some((connected(system)?, keys)),
+                None if keys.is_empty() => {}
+                None => return Err(unsupported("prepared queries", "this agent runs without services")),
+            }
+        }
+        if let Some(records) = backup.operator {
+            match self.call_if_enabled(OpenOperatorRecords).await? {
+                Some(access) => {
+                    let (node, records) =
+                        (self.call(OpenNode).await?, operator::restorable(&access, records)?);
+                    node.ensure_admitted()?;
+                    Box::pin(self.ensure_members_stay(&node, &access.snapshot(), &records)).await?;
+                    plan.operator = Some((access, records));
+                }
+                None if records.is_empty() => {}
+                None => {
+                    return Err(unsupported("policies or tokens", "this agent has no operator_public_keys"));
+                }
+            }
+        }
+        let node = self.call_if_enabled(OpenTopics).await?;
+        let has_voters = if let Some(node) = &node { has_voters(node).await? } else { false };
+        if let Some(keys) = backup.consistent {
+            if has_voters {
+                plan.consistent =
+                    Some((self.call(OpenConsistentKeys(Consistency::Linearizable)).await?, keys));
+            } else if !keys.pairs.is_empty() {
+                return Err(unsupported("consistent keys", "this agent knows of no voters (-order-voters)"));
+            }
+        }
+        if plan.consistent.is_some()
+            || plan.store.is_some()
+            || plan.catalog.is_some()
+            || plan.queries.is_some()
+        {
+            plan.migrated = self.call_if_enabled(OpenCatalog).await?;
+        }
+        match (backup.topics, node) {
+            (Some(saved), Some(node)) => {
+                topics::check(&node, &saved).await?;
+                plan.topics = Some((node, saved));
+            }
+            (Some(saved), None) if !saved.is_empty() => {
+                return Err(unsupported("topics", "this agent runs with disable_topics"));
+            }
+            _ => {}
+        }
+        Ok(plan)
+    }
+}
+
+/// Rejects the backup of another cell, which is more often a mix-up of files or addresses than a migration.
+fn ensure_same_cell(node: &Node, backup: &Backup) -> Result<(), Error> {
+    match (&backup.manifest.cell, node.cells().own()) {
+        (Some(saved), Some(own)) if *saved != own.name => Err(Error::conflict(format!(
+            "the backup is of cell {saved}, and would replace the data of cell {}; to confirm, name the sections to replace with -only",
+            own.name
+        ))),
+        _ => Ok(()),
+    }
+}
+
+/// Rejects a stale store, because the restore could not delete the keys that only other members have.
+fn connected(kv: Kv) -> Result<Kv, Error> {
+    if matches!(kv.freshness(), thane::Freshness::Stale { .. }) {
+        return Err(Error::unavailable(
+            "this agent is cut off from other members, so the restore would be incomplete; use another agent, or remove members that are gone permanently with 'thane force-leave'",
+        ));
+    }
+    Ok(kv)
+}
+
+pub(super) fn unsupported(contents: &str, reason: &str) -> Error {
+    Error::conflict(format!(
+        "the backup contains {contents}, but {reason}; fix that, or restore the other sections with -only"
+    ))
+}
+
+/// Drops the sections that were not requested.
+fn select(backup: &mut Backup, only: &[String]) -> Result<(), Error> {
+    let present = [
+        backup.consistent.is_some(),
+        backup.store.is_some(),
+        backup.topics.is_some(),
+        backup.catalog.is_some(),
+        backup.queries.is_some(),
+        backup.operator.is_some(),
+    ];
+    for name in only {
+        match SECTIONS.iter().position(|section| section == name) {
+            Some(at) if present[at] => {}
+            Some(_) => return Err(Error::invalid(format!("the backup has no section {name:?}"))),
+            None => {
+                return Err(Error::invalid(format!("unknown section {name:?}; use {}", SECTIONS.join(", "))));
+            }
+        }
+    }
+    let [consistent, store, topics, catalog, queries, operator] =
+        SECTIONS.map(|section| only.is_empty() || only.iter().any(|name| name == section));
+    backup.consistent.take_if(|_| !consistent);
+    backup.store.take_if(|_| !store);
+    backup.topics.take_if(|_| !topics);
+    backup.catalog.take_if(|_| !catalog);
+    backup.queries.take_if(|_| !queries);
+    backup.operator.take_if(|_| !operator);
+    Ok(())
+}
+
+impl Plan {
+    /// Rejects a backup that would delete every key of the cluster, unless the voters recognize it as their own. Clusters
+    /// have no ID, so this is the sign of a mix-up.
+    fn ensure_same_cluster(&self) -> Result<(), Error> {
+        let (mut present, mut saved) = (Vec::new(), BTreeSet::new());
+        if let Some((kv, keys)) = &self.consistent {
+            if keys.position.epoch != 0 && kv.read(|store| store.includes(keys.position)) {
+                return Ok(());
+            }
+            present.extend(kv.backup().pairs.into_iter().map(|pair| pair.key));
+            saved.extend(keys.pairs.iter().map(|pair| &*pair.key));
+        }
+        if let Some((kv, keys)) = &self.store {
+            let lasting =
+                kv.list("").filter(|entry| entry.ends.is_none() && &*entry.key != backup::RESTORE_MARKER);
+            present.extend(lasting.map(|entry| entry.key));
+            saved.extend(keys.iter().map(|key| &*key.key));
+        }
+        match present.first() {
+            Some(example) if !present.iter().any(|key| saved.contains(&**key)) => {
+                Err(Error::conflict(format!(
+                    "the backup may be of another cluster: it would delete every key of this one ({} in all, such as \
+                 {example:?}); to confirm, name the sections to replace with -only",
+                    present.len()
+                )))
+            }
+            _ => Ok(()),
+        }
+    }
+
+    /// Restores the consistent keys first, so that nothing has changed if the voters reject them.
+    async fn execute(mut self, show: &(dyn Fn(String) + Sync)) -> Result<RestoreReport, Error> {
+        let mut report = RestoreReport::default();
+        if let Some((kv, keys)) = self.consistent.take() {
+            let progress = |percent| show(format!("Restoring consistent keys: {percent}%"));
+            report.revision = Some(kv.restore(&keys, self.above, progress).await?);
+            report.consistent_keys = Some(keys.pairs.len() as u64);
+        }
+        self.execute_gradual_sections(&mut report, show).await.map_err(|error| {
+            Error::new(
+                ErrorKind::InDoubt,
+                format!("the restore is incomplete: {error}; run it again to finish it"),
+            )
+        })?;
+        Ok(report)
+    }
+
+    /// Restores the sections that cannot be replaced atomically.
+    async fn execute_gradual_sections(
+        self,
+        report: &mut RestoreReport,
+        show: &(dyn Fn(String) + Sync),
+    ) -> Result<(), Error> {
+        let mut deletions = Deletions::default();
+        if let Some(system) = &self.migrated {
+            migration::record_restore(system).await?;
+        }
+        if let Some((kv, keys)) = &self.store {
+            store::mark_incomplete(kv).await?;
+            let progress = |percent| show(format!("Restoring the store: {percent}%"));
+            let tally = store::restore(kv, "", keys, progress).await?;
+            (report.store_keys, deletions.keys) = (Some(tally.restored), tally.deleted);
+        }
+        if let Some((system, keys)) = &self.catalog {
+            let progress = |percent| show(format!("Restoring external services: {percent}%"));
+            let tally = store::restore(system, external::PREFIX, keys, progress).await?;
+            (report.catalog_entries, deletions.external_records) = (Some(tally.restored), tally.deleted);
+        }
+        if let Some((system, keys)) = &self.queries {
+            let progress = |percent| show(format!("Restoring prepared queries: {percent}%"));
+            let tally = store::restore(system, prepared::PREFIX, keys, progress).await?;
+            (report.prepared_queries, deletions.prepared_queries) = (Some(tally.restored), tally.deleted);
+        }
+        if let Some((access, records)) = &self.operator {
+            show("Restoring policies and tokens".to_owned());
+            report.operator_records = Some(access.submit(records).await?.ensure_accepted()?.tally.new.into());
+        }
+        if let Some((node, saved)) = &self.topics {
+            topics::restore(node, saved, report, show).await?;
+        }
+        if let Some((kv, _)) = &self.store {
+            store::mark_complete(kv).await?;
+        }
+        if let Some(summary) = deletions.summary() {
+            info!(target: "agent", "{summary}");
+            show(summary);
+        }
+        Ok(())
+    }
+}

@@ -1,0 +1,103 @@
+//! Taking a backup.
+
+use thane::access::{Access, Level, Need};
+use thane::kv::Kv;
+use thane::services::{external, prepared};
+use thane::{Error, Freshness};
+use thane_api::backup::{Backup, BackupFile, Manifest};
+use thane_wire::rpc::BackupPart;
+use tokio::sync::OwnedSemaphorePermit;
+
+use super::operator::{self, OpenOperatorRecords};
+use super::{
+    OpenCatalog, OpenConsistentKeys, OpenNode, OpenTopics, Reserve, has_voters, in_background, store, topics,
+};
+use crate::operations::export::ReadAtOneMoment;
+use crate::operations::store::InspectStore;
+use crate::operations::{Caller, Consistency};
+
+/// The size of one part of a download.
+const PART_BYTES: usize = 1 << 20;
+
+/// A backup that has been taken, and is being sent to a client.
+#[derive(Debug)]
+pub(crate) struct Download {
+    /// The revision of the consistent keys, or 0 if the backup has none.
+    pub(crate) revision: u64,
+    file: Box<BackupFile>,
+    _slot: OwnedSemaphorePermit,
+}
+
+impl Caller {
+    /// Takes a backup of everything that the cluster replicates. Fails if any part cannot be read, rather than omitting that part.
+    pub(crate) async fn save_backup(&mut self, consistency: Consistency) -> Result<Download, Error> {
+        self.authorize_steps(&Need::backup(Level::Read))?.take_backup(consistency).await
+    }
+
+    async fn take_backup(&mut self, consistency: Consistency) -> Result<Download, Error> {
+        let slot = self.call(Reserve::Transfer).await?;
+        let own = self.call(OpenNode).await?;
+        if consistency == Consistency::Linearizable {
+            own.ensure_admitted()?;
+        }
+        let manifest = Manifest { stale: consistency == Consistency::Local, ..Manifest::now(&own) };
+        let mut backup = Backup { manifest, ..Backup::default() };
+
+        let node = self.call_if_enabled(OpenTopics).await?;
+        let kv = self.call_if_enabled(InspectStore(Kv::clone)).await?;
+        let system = self.call_if_enabled(OpenCatalog).await?;
+        let access = self.call_if_enabled(OpenOperatorRecords).await?;
+        let freshness =
+            kv.iter().chain(&system).map(Kv::freshness).chain(access.as_ref().map(Access::freshness));
+        let is_stale = freshness.into_iter().any(|freshness| matches!(freshness, Freshness::Stale { .. }));
+        if consistency == Consistency::Linearizable && is_stale {
+            return Err(Error::unavailable(
+                "this agent is cut off from other members, so its data may be incomplete; use another agent, remove members that are gone permanently with 'thane force-leave', or save what it has with -stale",
+            ));
+        }
+        if let Some(kv) = &kv {
+            store::wait_for_restore(kv).await?;
+        }
+        if let Some(node) = &node
+            && has_voters(node).await?
+        {
+            backup.consistent =
+                self.call_if_enabled(OpenConsistentKeys(consistency)).await?.map(|kv| kv.backup());
+        }
+        if let Some(entries) = self.call_if_enabled(ReadAtOneMoment(vec![String::new()])).await? {
+            backup.store = Some(store::saved(entries)?);
+        }
+        if let Some(node) = &node {
+            backup.topics = Some(topics::saved(node, consistency).await?);
+        }
+        if let Some(system) = &system {
+            let mut entries = ReadAtOneMoment(vec![external::PREFIX.to_owned()]).read(system).await?;
+            entries.values_mut().for_each(external::resolve_conflict);
+            backup.catalog = Some(store::saved(entries)?);
+            let entries = ReadAtOneMoment(vec![prepared::PREFIX.to_owned()]).read(system).await?;
+            backup.queries = Some(store::saved(entries)?);
+        }
+        backup.operator = access.as_ref().map(operator::saved);
+        if backup.store.is_none() && backup.topics.is_none() && backup.catalog.is_none() && access.is_none() {
+            return Err(Error::disabled(
+                "this agent has no data to back up: it runs with disable_kv and disable_topics",
+            ));
+        }
+
+        let revision = backup.revision();
+        let file = in_background(|| backup.into_file().map(Box::new)).await??;
+        Ok(Download { revision, file, _slot: slot })
+    }
+}
+
+impl Download {
+    /// Returns the next part, and the rest of the download unless that part is the last.
+    pub(crate) async fn next_part(mut self) -> Result<(BackupPart, Option<Self>), Error> {
+        in_background(|| {
+            let data = self.file.next_part(PART_BYTES).map_err(|error| Error::internal(error.to_string()))?;
+            let is_last = data.len() < PART_BYTES;
+            Ok((BackupPart { data, percent: self.file.percent(), is_last }, (!is_last).then_some(self)))
+        })
+        .await?
+    }
+}

@@ -1,0 +1,168 @@
+//! The topics' section of a backup.
+//!
+//! A message is numbered and signed by its publisher, so only that process could restore it unchanged. A restore therefore republishes
+//! the payloads in their original order. Deliveries cannot be undone, so a restore never removes or repeats a message.
+
+use bytes::Bytes;
+use thane::topics::{Delivery, Order, Settings, Summary, Topic};
+use thane::{Error, ErrorCode, Node};
+use thane_api::backup::{Message, TopicHistory};
+use thane_term::local_time::unix_ms;
+use thane_wire::rpc::RestoreReport;
+
+use super::has_voters;
+use super::restore::unsupported;
+use crate::operations::Consistency;
+
+/// Maximum number of messages that are published together, and their approximate maximum size.
+const BATCH_MESSAGES_MAX: usize = 1024;
+const BATCH_BYTES: usize = 256 << 10;
+
+pub(super) async fn saved(node: &Node, consistency: Consistency) -> Result<Vec<TopicHistory>, Error> {
+    let mut saved = Vec::new();
+    for Summary { name, settings, .. } in node.topics().await? {
+        match history(node, &name, consistency).await {
+            Ok(messages) => saved.push(TopicHistory { name, settings, messages }),
+            // The topic was deleted after it was listed.
+            Err(error) if error.code() == Some(ErrorCode::UnknownTopic) => {}
+            Err(error) => return Err(error),
+        }
+    }
+    Ok(saved)
+}
+
+async fn history(node: &Node, name: &str, consistency: Consistency) -> Result<Vec<Message>, Error> {
+    let topic = node.topic(name);
+    if consistency == Consistency::Linearizable && has_voters(node).await? {
+        topic.catch_up().await?;
+    }
+    let count = summary(node, name).await?.map_or(0, |summary| summary.messages);
+    let message = |delivery| match delivery {
+        Delivery::Message { sender, number, time, payload, .. } => {
+            Some(Message { publisher: sender.member, number, time, payload })
+        }
+        Delivery::Gap { .. } => None,
+    };
+    Ok(topic.history(count as usize).await?.into_iter().filter_map(message).collect())
+}
+
+async fn summary(node: &Node, name: &str) -> Result<Option<Summary>, Error> {
+    Ok(node.topics().await?.into_iter().find(|summary| summary.name == name))
+}
+
+fn settings(topic: &TopicHistory) -> Result<Settings, Error> {
+    Settings::from_words(&topic.settings)
+        .map_err(|reason| unsupported(&format!("the topic {:?}", topic.name), &reason))
+}
+
+/// Fails if this cluster does not support one of the topics.
+pub(super) async fn check(node: &Node, topics: &[TopicHistory]) -> Result<(), Error> {
+    for topic in topics {
+        if settings(topic)?.order == Order::Total && !topic.messages.is_empty() && !has_voters(node).await? {
+            let contents = format!("the totally ordered topic {:?}", topic.name);
+            return Err(unsupported(&contents, "this agent knows of no voters (-order-voters)"));
+        }
+    }
+    Ok(())
+}
+
+pub(super) async fn restore(
+    node: &Node,
+    topics: &[TopicHistory],
+    report: &mut RestoreReport,
+    show: &(dyn Fn(String) + Sync),
+) -> Result<(), Error> {
+    let (mut restored, mut published) = (0, 0);
+    for (number, topic) in (1..).zip(topics) {
+        show(format!("Restoring topic {number} of {}", topics.len()));
+        let missing = match summary(node, &topic.name).await? {
+            None => {
+                node.create_topic(&topic.name, topic.settings.clone()).await?;
+                Some(&topic.messages[..])
+            }
+            Some(existing) if existing.settings == topic.settings => {
+                let present = history(node, &topic.name, Consistency::Linearizable).await?;
+                let expired_before = unix_ms().saturating_sub(settings(topic)?.keep.age.as_millis() as u64);
+                missing_messages(&topic.messages, &present, expired_before)
+            }
+            Some(_) => None,
+        };
+        if let Some(missing) = missing {
+            publish(&node.topic(&topic.name), missing).await?;
+            restored += 1;
+            published += missing.len() as u64;
+        } else {
+            report.kept_topics.push(topic.name.clone());
+        }
+    }
+    (report.topics, report.messages) = (Some(restored), Some(published));
+    Ok(())
+}
+
+/// Returns the saved messages to append to an existing topic, or `None` if the topic has changed since the backup.
+fn missing_messages<'a>(
+    saved: &'a [Message],
+    present: &[Message],
+    expired_before: u64,
+) -> Option<&'a [Message]> {
+    // The topic may be empty because the saved messages were already delivered and have since expired.
+    if present.is_empty() && !saved.is_empty() && saved.iter().all(|message| message.time < expired_before) {
+        return None;
+    }
+    let (start, rest) = saved.split_at_checked(present.len())?;
+    // Without a total order, each member interleaves the publishers differently.
+    let sorted = |messages: &[Message]| {
+        let mut payloads: Vec<_> = messages.iter().map(|message| message.payload.clone()).collect();
+        payloads.sort_unstable();
+        payloads
+    };
+    (sorted(start) == sorted(present)).then_some(rest)
+}
+
+async fn publish(topic: &Topic, messages: &[Message]) -> Result<(), Error> {
+    let mut messages = messages.iter().peekable();
+    while messages.peek().is_some() {
+        let (mut batch, mut bytes) = (Vec::<Bytes>::new(), 0);
+        while let Some(message) =
+            messages.next_if(|_| batch.len() < BATCH_MESSAGES_MAX && bytes < BATCH_BYTES)
+        {
+            bytes += message.payload.len();
+            batch.push(message.payload.clone());
+        }
+        topic.publish_all(batch).await?;
+    }
+    Ok(())
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    fn messages(payloads: &str) -> Vec<Message> {
+        let message =
+            |byte| Message { publisher: "a".into(), number: 1, time: 100, payload: vec![byte].into() };
+        payloads.bytes().map(message).collect()
+    }
+
+    #[test]
+    fn an_existing_topic_gets_only_the_messages_that_it_never_had() {
+        for (name, present, expired_before, missing) in [
+            ("created again", "", 0, Some("abc")),
+            ("an interrupted restore", "a", 0, Some("bc")),
+            ("an interrupted restore of an old backup", "a", 200, Some("bc")),
+            ("unchanged", "abc", 0, Some("")),
+            ("another member's interleaving", "bac", 0, Some("")),
+            ("has newer messages", "abcd", 0, None),
+            ("has other messages", "x", 0, None),
+            ("partly expired", "bc", 0, None),
+            ("expired", "", 200, None),
+        ] {
+            let (saved, missing) = (messages("abc"), missing.map(messages));
+            assert_eq!(
+                missing_messages(&saved, &messages(present), expired_before),
+                missing.as_deref(),
+                "{name}"
+            );
+        }
+    }
+}

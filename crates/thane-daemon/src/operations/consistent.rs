@@ -1,0 +1,163 @@
+//! Consistent keys: reads from the local replica, and transactions that the voters commit.
+
+mod overview;
+
+use thane::access::{Kind, Need};
+use thane::consistent::limits::STEPS_MAX;
+use thane::consistent::{Pair, SessionId, Step};
+use thane::{Error, Node};
+use thane_api::key_space::check_size;
+use thane_wire::rpc::{ConsistentEdit, ConsistentKey, ReadConsistentKeys, WriteConsistentKeys};
+
+pub(crate) use self::overview::{InspectConsistentKeys, Inspected};
+use super::store::need_to_read;
+use super::{Agent, Consistency, Context, Operation, Pipelined, Started, View, doubtful_if_stopped};
+
+/// Maximum number of keys in one page.
+const PAGE_KEYS_MAX: usize = 1024;
+/// Approximate maximum size of a page. A larger key is returned alone.
+const PAGE_BYTES: usize = 1 << 20;
+
+/// Waits until this agent's replica has every write that was acknowledged before the call.
+pub(super) async fn catch_up(node: &Node) -> Result<(), Error> {
+    Ok(node.consistent_kv().await?.catch_up().await?)
+}
+
+/// Reads one key, or one page of the keys with a prefix.
+impl Operation for ReadConsistentKeys {
+    type Output = Vec<ConsistentKey>;
+    const VIEW: View = View::ConsistentKeys;
+
+    fn consistency(&self) -> Consistency {
+        Consistency::unless_stale(self.is_stale)
+    }
+
+    fn needs(&self, _agent: &Agent) -> Vec<Need<'_>> {
+        vec![need_to_read(&self.prefix, self.is_whole)]
+    }
+
+    async fn run(self, cx: Context<'_>) -> Result<Self::Output, Error> {
+        let kv = cx.node().consistent_kv().await?;
+        if self.is_whole {
+            return Ok(kv.get(&self.prefix).iter().map(key).collect());
+        }
+        let after = Some(self.after.as_str()).filter(|after| !after.is_empty());
+        let mut room = PAGE_BYTES;
+        Ok(kv.read(|store| {
+            let fits = |pair: &&Pair| {
+                let has_room = room > 0;
+                room = room.saturating_sub(pair.key.len() + pair.value.len() + 1);
+                has_room
+            };
+            let visible =
+                store.list(&self.prefix, after).filter(|pair| cx.principal.sees(Kind::Key, &pair.key));
+            visible.take(PAGE_KEYS_MAX).take_while(fits).map(key).collect()
+        }))
+    }
+}
+
+/// Reads all keys with a prefix at a single revision. The pairs share their memory with the replica.
+#[derive(Debug)]
+pub(crate) struct ListConsistentKeys<'a> {
+    pub(crate) prefix: &'a str,
+    pub(crate) consistency: Consistency,
+}
+
+impl Operation for ListConsistentKeys<'_> {
+    type Output = Vec<Pair>;
+    const VIEW: View = View::ConsistentKeys;
+
+    fn consistency(&self) -> Consistency {
+        self.consistency
+    }
+
+    fn needs(&self, _agent: &Agent) -> Vec<Need<'_>> {
+        vec![Need::list(Kind::Key, self.prefix)]
+    }
+
+    async fn run(self, cx: Context<'_>) -> Result<Vec<Pair>, Error> {
+        let mut pairs = cx.node().consistent_kv().await?.list(self.prefix);
+        pairs.retain(|pair| cx.principal.sees(Kind::Key, &pair.key));
+        Ok(pairs)
+    }
+}
+
+/// Applies the edits atomically. The output lists the keys that were written, without their values.
+impl Operation for WriteConsistentKeys {
+    type Output = Vec<ConsistentKey>;
+    const VIEW: View = View::ConsistentKeys;
+
+    fn needs(&self, _agent: &Agent) -> Vec<Need<'_>> {
+        self.edits.iter().map(|edit| Need::write(Kind::Key, &edit.key)).collect()
+    }
+
+    async fn run(self, cx: Context<'_>) -> Result<Self::Output, Error> {
+        self.start(cx).await?.outcome.await
+    }
+}
+
+impl Pipelined for WriteConsistentKeys {
+    fn topic(&self) -> Option<&str> {
+        None
+    }
+
+    fn bytes(&self) -> usize {
+        self.edits.iter().map(|edit| size_of::<Step>() + edit.key.len() + edit.value.len()).sum()
+    }
+
+    async fn start(self, cx: Context<'_>) -> Result<Started<Self::Output>, Error> {
+        if self.edits.len() > STEPS_MAX {
+            let count = self.edits.len();
+            return Err(Error::invalid(format!(
+                "the transaction has {count} edits, and the maximum is {STEPS_MAX}"
+            )));
+        }
+        let steps: Vec<_> = self.edits.into_iter().map(step).collect::<Result<_, _>>()?;
+        let kv = cx.node().consistent_kv().await?;
+        for step in &steps {
+            if let Step::Acquire { session, .. } = step {
+                cx.principal.require_session(&kv, *session, cx.node().name()).await??;
+            }
+        }
+        let keys =
+            |pairs: Result<Vec<Pair>, _>| Ok(pairs.map_err(doubtful_if_stopped)?.iter().map(key).collect());
+        Ok(match kv.enqueue(&steps) {
+            Some(queued) => Started::queued(async move { keys(queued.await) }),
+            None => Started::deferred(async move { keys(kv.transact(steps).await) }),
+        })
+    }
+}
+
+pub(super) async fn transact(node: &Node, steps: Vec<Step>) -> Result<Vec<Pair>, Error> {
+    node.consistent_kv().await?.transact(steps).await.map_err(doubtful_if_stopped)
+}
+
+fn step(ConsistentEdit { key, action, value, session, expects }: ConsistentEdit) -> Result<Step, Error> {
+    if action != "delete" {
+        check_size(&key, &value)?;
+    }
+    let (key, value) = (key.into(), value.into());
+    match action.as_str() {
+        "put" => Ok(Step::Put { key, value, flags: 0, expects }),
+        "delete" => Ok(Step::Delete { key, expects }),
+        "acquire" => Ok(Step::Acquire { key, value, flags: 0, session: session_id(&session)? }),
+        "release" => Ok(Step::Release { key, value, flags: 0, session: session_id(&session)? }),
+        other => Err(Error::invalid(format!(
+            "unknown action {other:?} for consistent keys: expected put, delete, acquire or release"
+        ))),
+    }
+}
+
+pub(crate) fn session_id(text: &str) -> Result<SessionId, Error> {
+    text.parse().map_err(|error| Error::invalid(format!("{text:?}: {error}")))
+}
+
+pub(crate) fn key(pair: &Pair) -> ConsistentKey {
+    ConsistentKey {
+        key: pair.key.to_string(),
+        value: pair.value.to_vec(),
+        version: pair.modified,
+        session: pair.holder.map(|holder| holder.session.to_string()).unwrap_or_default(),
+        fence: pair.holder.map_or(0, |holder| holder.fence),
+    }
+}

@@ -1,0 +1,43 @@
+//! The locks and consistent keys for the web UI: the current contents of the local replica, and its freshness.
+
+use std::time::Duration;
+
+use thane::access::{Kind, Level, Principal};
+use thane::consistent::ConsistentStore;
+use thane::{Error, Freshness};
+use tokio::time::timeout;
+
+use crate::operations::{Context, Operation, View, order};
+
+/// Maximum time to wait for the replica. A small replica loads within this time, so that the page does not flicker.
+const LOADING_WAIT: Duration = Duration::from_millis(300);
+
+/// Reads the replica at a single revision, and starts following the voters if this agent is not doing so yet. The function must hide
+/// the keys that its principal may not read.
+#[derive(Debug)]
+pub(crate) struct InspectConsistentKeys<F>(pub(crate) F);
+
+/// The result of [`InspectConsistentKeys`].
+#[derive(Debug)]
+pub(crate) struct Inspected<T> {
+    pub(crate) freshness: Freshness,
+    /// `None` while the replica is loading.
+    pub(crate) contents: Option<T>,
+}
+
+impl<T: Send, F: FnOnce(&ConsistentStore, &Principal) -> T + Send> Operation for InspectConsistentKeys<F> {
+    type Output = Inspected<T>;
+    /// The freshness is part of the result, so the gate must not reject a replica that is loading or stale.
+    const VIEW: View = View::Topics;
+    const PERMISSION: Option<(Kind, Level)> = Some((Kind::Operator, Level::Read));
+
+    async fn run(self, cx: Context<'_>) -> Result<Self::Output, Error> {
+        let node = cx.node();
+        order::card(node).await?;
+        let kv = timeout(LOADING_WAIT, node.consistent_kv()).await.ok().and_then(Result::ok);
+        let freshness = node.consistent_freshness().filter(|_| kv.is_some()).unwrap_or(Freshness::Loading);
+        let contents =
+            kv.filter(|_| freshness.is_loaded()).map(|kv| kv.read(|store| self.0(store, cx.principal)));
+        Ok(Inspected { freshness, contents })
+    }
+}

@@ -1,0 +1,62 @@
+//! The sections of a diagnosis that describe the agent's replicas.
+
+use thane::Freshness;
+use thane::consistent::limits::{BYTES_MAX, SESSIONS_MAX};
+use thane::kv::limits::{SYSTEM_BYTES_MAX, SYSTEM_KEYS_MAX};
+use thane_api::backup::RESTORE_MARKER;
+use thane_api::doctor::diagnosis::{Diagnosis, Replica};
+
+use super::survey::{self, Survey};
+use crate::events::kv::Store;
+use crate::operations::Agent;
+use crate::replicas::Replicas;
+
+pub(super) async fn add(agent: &Agent, survey: &Survey, diagnosis: &mut Diagnosis) {
+    let replicas = Replicas::read(&agent.node).await;
+    for (replica, freshness) in [
+        (&mut diagnosis.replica_consistent, replicas.consistent),
+        (&mut diagnosis.replica_catalog, replicas.catalog),
+        (&mut diagnosis.replica_operator, replicas.operator),
+        (&mut diagnosis.replica_cells, replicas.cells),
+    ] {
+        *replica = freshness.map(with_freshness).unwrap_or_default();
+    }
+    for store in &replicas.stores {
+        let mut replica = with_freshness(store.freshness);
+        (replica.keys, replica.keys_max) = usage(store.status.keys, store.keys_max());
+        (replica.bytes, replica.bytes_max) = usage(store.status.bytes, store.bytes_max());
+        match store.store {
+            Store::Own => diagnosis.replica_store = replica,
+            Store::Shared => diagnosis.replica_shared = replica,
+        }
+    }
+    diagnosis.replica_store.restore = agent.node.kv().get(RESTORE_MARKER).map(|_| "incomplete".to_owned());
+    // External services are the only part of the catalog with a cluster-wide limit.
+    if let Ok(system) = agent.node.system().status().await {
+        let replica = &mut diagnosis.replica_catalog;
+        (replica.keys, replica.keys_max) = usage(system.keys, SYSTEM_KEYS_MAX);
+        (replica.bytes, replica.bytes_max) = usage(system.bytes, SYSTEM_BYTES_MAX);
+    }
+    let queries =
+        agent.registry().ok().and_then(|_| agent.node.services().prepared_queries().snapshot().ok());
+    for query in queries.into_iter().flat_map(|(queries, _)| queries).filter(|query| query.is_shadowed) {
+        diagnosis.replica_shadowed_queries.insert(query.id.clone(), query.definition.name.clone());
+    }
+    if let Some(used) = replicas.consistent_usage.or(survey.consistent) {
+        let replica = &mut diagnosis.replica_consistent;
+        (replica.bytes, replica.bytes_max) = usage(used.bytes, BYTES_MAX);
+        (replica.sessions, replica.sessions_max) = usage(used.sessions, SESSIONS_MAX);
+    }
+    diagnosis.http_kv = survey::http_kv_settings(agent, survey);
+    diagnosis.survey.skipped = survey.skipped as u64;
+}
+
+fn with_freshness(freshness: Freshness) -> Replica {
+    let age_ms = Some(freshness.age().as_millis() as u64);
+    Replica { freshness: Some(freshness.name().to_owned()), age_ms, ..Replica::default() }
+}
+
+/// Converts an amount in use and its limit.
+pub(super) fn usage(used: impl TryInto<u64>, max: impl TryInto<u64>) -> (Option<u64>, Option<u64>) {
+    (used.try_into().ok(), max.try_into().ok())
+}

@@ -1,0 +1,298 @@
+//! Queries other agents for facts that only they know: their `-http-kv`, `-acl` and `-identity` settings, and the usage of the consistent keys.
+//!
+//! A tag could spread these settings to every member, but tags belong to the user. A survey is sent only for a
+//! diagnosis, a checkpoint or to close a join token, so it costs an idle agent nothing. Earlier releases reject the request without
+//! logging it, and Serf members never receive it.
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::hash::{BuildHasher as _, RandomState};
+use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::time::{Duration, Instant};
+
+use futures_util::future::join_all;
+use serde::{Deserialize, Serialize};
+use thane::access::Enforcement;
+use thane::calls::CallError;
+use thane::identity::{Identities, IdentityReport, PublicKey, Standing};
+use thane::{Freshness, Node, State, Status};
+use thane_http::KeysFrom;
+use thane_term::local_time::unix_ms;
+
+use super::AskForKeys;
+use super::refused::RefusedHost;
+use crate::operations::Agent;
+use crate::replicas::ConsistentUsage;
+
+/// The call service for surveys. The request is empty or a join token's ID, and the response is a [`Response`] in JSON.
+const SERVICE: u8 = 31;
+/// Maximum number of members in one survey. Each takes one of the node's connections for a few seconds, and Raft needs some too.
+const MEMBERS_MAX: usize = 32;
+/// Maximum number of members that have left, and of publishers, in one response, so that the response fits in a call.
+const FORMER_MAX: usize = 1024;
+/// Maximum time that a paused member can delay a diagnosis.
+const TIMEOUT: Duration = Duration::from_secs(2);
+/// Maximum age of the survey that the web UI uses for its findings.
+const AGE_MAX: Duration = Duration::from_secs(30);
+
+/// One agent's response. Unknown fields are ignored, so that later releases can add more.
+#[derive(Debug, Default, Serialize, Deserialize)]
+#[serde(default)]
+struct Response {
+    /// `None` if the agent does not serve `/v1/kv`.
+    http_kv: Option<String>,
+    /// `None` unless the agent has a current replica.
+    consistent: Option<ConsistentUsage>,
+    enforces_acl: bool,
+    is_identity_optional: bool,
+    /// The trusted operator keys, separated by spaces.
+    operator_keys: String,
+    /// The agent's wall clock, in milliseconds since 1970.
+    clock_ms: Option<u64>,
+    /// The members that joined with the token in the request.
+    #[serde(flatten)]
+    absent: Absent,
+    refused_hosts: Vec<RefusedHost>,
+}
+
+/// The names and keys of one join token's members that are not running.
+#[derive(Debug, Default, Serialize, Deserialize)]
+#[serde(default)]
+pub(crate) struct Absent {
+    pub(crate) failed_members: BTreeSet<(String, PublicKey)>,
+    pub(crate) left_members: BTreeSet<(String, PublicKey)>,
+    /// The identities that signed messages depend on, whatever has become of their members.
+    pub(crate) publishers: BTreeSet<(String, PublicKey)>,
+}
+
+/// The combined responses of other agents.
+#[derive(Debug, Clone, Default)]
+pub(super) struct Survey {
+    /// The `-http-kv` setting of each member that serves `/v1/kv`.
+    pub(super) http_kv: BTreeMap<String, String>,
+    /// The usage that the most advanced replica reported.
+    pub(super) consistent: Option<ConsistentUsage>,
+    /// The number of live members that were not queried or did not respond.
+    pub(super) skipped: usize,
+    /// Whether each member that responded enforces ACLs.
+    pub(super) acl: BTreeMap<String, Enforcement>,
+    /// The members that are known to have `identity = "optional"`.
+    pub(super) identity_optional: Vec<String>,
+    /// The operator keys that each member trusts.
+    pub(super) operator_keys: BTreeMap<String, String>,
+    /// The hosts that the other agents have recently refused.
+    pub(super) refused_hosts: Vec<RefusedHost>,
+}
+
+/// The latest survey, and when it was started.
+#[derive(Debug, Clone, Default)]
+pub(super) struct Surveys(Arc<Mutex<(Option<Instant>, Survey)>>);
+
+impl Surveys {
+    /// Returns a new survey, or the latest one if the caller cannot wait.
+    pub(super) async fn get(&self, agent: &Agent, ask: AskForKeys) -> Survey {
+        let node = &agent.node;
+        // Without voters, every working agent serves the store.
+        let has_voters = matches!(node.authority().await, Ok(Some(_)));
+        let may_have_acls = node.acl_enforcement().await.into_values().any(|it| it != Enforcement::Open);
+        let is_guarded = may_have_acls || node.identities().is_some();
+        if !has_voters && agent.http_kv.get() != Some(&KeysFrom::Order) && !is_guarded {
+            return Survey::default();
+        }
+        if ask == AskForKeys::Now {
+            return Survey::take(node).await;
+        }
+        let (started, survey) = &mut *self.lock();
+        if started.is_none_or(|started| started.elapsed() >= AGE_MAX) {
+            *started = Some(Instant::now());
+            let (node, surveys) = (node.clone(), self.clone());
+            tokio::spawn(async move {
+                let survey = Survey::take(&node).await;
+                surveys.lock().1 = survey;
+            });
+        }
+        survey.clone()
+    }
+
+    fn lock(&self) -> MutexGuard<'_, (Option<Instant>, Survey)> {
+        self.0.lock().unwrap_or_else(PoisonError::into_inner)
+    }
+}
+
+impl Survey {
+    pub(super) async fn take(node: &Node) -> Self {
+        let voters = node.authority().await.ok().flatten().map(|card| card.voters).unwrap_or_default();
+        let others = live_peers(node).await;
+        let others: Vec<&str> = others.iter().map(String::as_str).collect();
+        let mut survey = Self { skipped: others.len(), ..Self::default() };
+        let asked = sample(others, &voters);
+        let responses =
+            join_all(asked.iter().map(|name| node.call(name, SERVICE, Vec::new(), TIMEOUT))).await;
+        for (name, response) in asked.into_iter().zip(responses) {
+            match response.map(|body| serde_json::from_slice(&body)) {
+                Ok(Ok(response)) => survey.add(name, response),
+                // This member does not respond to surveys, so it has no ACLs: ACLs require a data directory, and every
+                // agent with one responds.
+                Err(CallError::NoService(_)) => _ = survey.acl.insert(name.to_owned(), Enforcement::Open),
+                _ => {}
+            }
+        }
+        survey
+    }
+
+    fn add(&mut self, name: &str, response: Response) {
+        let Response { http_kv, consistent, enforces_acl, is_identity_optional, .. } = response;
+        self.identity_optional.extend(is_identity_optional.then(|| name.to_owned()));
+        self.acl
+            .insert(name.to_owned(), if enforces_acl { Enforcement::Enforced } else { Enforcement::Open });
+        self.refused_hosts.extend(response.refused_hosts);
+        self.operator_keys.insert(name.to_owned(), response.operator_keys);
+        self.skipped -= 1;
+        self.http_kv.extend(http_kv.map(|setting| (name.to_owned(), setting)));
+        self.consistent = self.consistent.into_iter().chain(consistent).max_by_key(|usage| usage.revision);
+    }
+}
+
+async fn live_peers(node: &Node) -> Vec<String> {
+    let members = node.members().await;
+    let others = members.iter().filter(|member| member.state == State::Alive && *member.name != *node.name());
+    others.map(|member| member.name.to_string()).collect()
+}
+
+/// Asks other agents for the absent members that joined with a token. An agent that starts after a member has failed or
+/// left never learns of that member.
+pub(crate) async fn absent_elsewhere(node: &Node, token: PublicKey) -> Absent {
+    let mut all = Absent::default();
+    for Response { absent, .. } in ask_some(node, &token).await {
+        all.failed_members.extend(absent.failed_members);
+        all.left_members.extend(absent.left_members);
+        all.publishers.extend(absent.publishers);
+    }
+    all
+}
+
+/// Returns the median of this agent's clock and those of other agents, in milliseconds since 1970. Of two clocks, the
+/// earlier one counts.
+pub(crate) async fn cluster_clock_ms(node: &Node) -> u64 {
+    let others = ask_some(node, &[]).await.into_iter().filter_map(|response| response.clock_ms);
+    let mut clocks: Vec<_> = others.chain([unix_ms()]).collect();
+    clocks.sort_unstable();
+    clocks[(clocks.len() - 1) / 2]
+}
+
+async fn ask_some(node: &Node, request: &[u8]) -> Vec<Response> {
+    let others = live_peers(node).await;
+    let asked = sample(others.iter().map(String::as_str).collect(), &[]);
+    let bodies = join_all(asked.iter().map(|name| node.call(name, SERVICE, request.to_vec(), TIMEOUT))).await;
+    bodies.into_iter().filter_map(|body| serde_json::from_slice(&body.ok()?).ok()).collect()
+}
+
+async fn absent_here(
+    agent: &Agent,
+    identities: &Identities,
+    report: &IdentityReport,
+    wanted: &[u8],
+) -> Absent {
+    if wanted.is_empty() {
+        return Absent::default();
+    }
+    let with_status = |status| {
+        report.members.iter().filter_map(move |member| match member.standing {
+            Standing::Valid { key, token, .. } if member.status == status && token == wanted => {
+                Some((member.name.to_string(), key))
+            }
+            _ => None,
+        })
+    };
+    let publishers = identities.publishers().await.unwrap_or_default().into_iter();
+    let publishers = publishers.filter(|it| it.token == wanted).map(|it| (it.name, it.key));
+    let remembered = agent.roster.unlisted().into_iter().filter(|(.., token)| token == wanted);
+    let remembered = remembered.map(|(name, key, _)| (name, key));
+    Absent {
+        failed_members: with_status(Status::Failed).collect(),
+        left_members: with_status(Status::Left).chain(remembered).take(FORMER_MAX).collect(),
+        publishers: publishers.take(FORMER_MAX).collect(),
+    }
+}
+
+/// Picks the voters plus a random sample of other members, so that a disagreement with the voters is always detected.
+fn sample<'a>(mut members: Vec<&'a str>, voters: &[String]) -> Vec<&'a str> {
+    let random = RandomState::new();
+    members.sort_by_cached_key(|name| (!voters.iter().any(|voter| voter == name), random.hash_one(name)));
+    members.truncate(MEMBERS_MAX);
+    members
+}
+
+/// Returns the agent's `-http-kv` setting as the flag spells it, or `None` if the agent does not serve `/v1/kv`.
+fn http_kv(agent: &Agent) -> Option<String> {
+    let setting = match agent.http_kv.get()? {
+        KeysFrom::Store => "store",
+        KeysFrom::Order => "order",
+    };
+    Some(setting.to_owned())
+}
+
+/// Responds to the surveys of other agents until the node stops.
+pub(crate) async fn respond_to_surveys(agent: Arc<Agent>) {
+    let node = &agent.node;
+    let mut calls = node.answer_calls(SERVICE);
+    while let Some(call) = calls.next().await {
+        let is_current = node.consistent_freshness() == Some(Freshness::Current);
+        let consistent = ConsistentUsage::read(node).filter(|_| is_current);
+        let enforces_acl = agent.authorizer.is_enforcing();
+        let is_identity_optional = super::identity::is_optional(&agent);
+        let (mut absent, mut refused_hosts) = Default::default();
+        if let Some(identities) = node.identities()
+            && let Ok(report) = identities.report().await
+        {
+            absent = absent_here(&agent, &identities, &report, &call.body).await;
+            refused_hosts = RefusedHost::all_in(&report);
+        }
+        let response = Response {
+            http_kv: http_kv(&agent),
+            consistent,
+            enforces_acl,
+            is_identity_optional,
+            operator_keys: super::operator::trusted_keys(node),
+            clock_ms: Some(unix_ms()),
+            absent,
+            refused_hosts,
+        };
+        if let Ok(body) = serde_json::to_vec(&response) {
+            call.answer(body);
+        }
+    }
+}
+
+/// The `-http-kv` setting of this agent and of each surveyed member.
+pub(super) fn http_kv_settings(agent: &Agent, survey: &Survey) -> BTreeMap<String, String> {
+    let own = http_kv(agent).map(|setting| (agent.node.name().to_owned(), setting));
+    survey.http_kv.clone().into_iter().chain(own).collect()
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_large_cluster_is_sampled_and_the_voters_are_always_asked() {
+        let names: Vec<String> = (0..1000).map(|number| format!("node-{number}")).collect();
+        let voters = [7, 500, 999].map(|number| names[number].clone());
+        let asked = sample(names.iter().map(String::as_str).collect(), &voters);
+        assert_eq!(asked.len(), MEMBERS_MAX);
+        assert!(voters.iter().all(|voter| asked.contains(&voter.as_str())), "{asked:?}");
+    }
+
+    #[test]
+    fn responses_of_later_releases_are_understood_and_the_newest_replica_counts() {
+        let mut survey = Survey { skipped: 4, ..Survey::default() };
+        for (name, response) in [
+            ("a", r#"{"http_kv":"order","consistent":{"revision":9,"bytes":90,"new":1},"new":[]}"#),
+            ("b", r#"{"http_kv":"store","consistent":{"revision":8,"bytes":800}}"#),
+            ("c", "{}"),
+        ] {
+            survey.add(name, serde_json::from_str(response).unwrap());
+        }
+        assert_eq!(survey.http_kv, [("a".into(), "order".into()), ("b".into(), "store".into())].into());
+        assert_eq!((survey.consistent.map(|usage| usage.bytes), survey.skipped), (Some(90), 1));
+    }
+}

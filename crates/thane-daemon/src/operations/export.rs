@@ -1,0 +1,295 @@
+//! Exports of one key space at a single moment, and imports that keep Consul's flags.
+
+use std::collections::BTreeMap;
+use std::sync::Arc;
+use std::time::Duration;
+use std::vec;
+
+use futures_util::FutureExt as _;
+use thane::access::{Kind, Level, Need};
+use thane::consistent::{Pair, Step};
+use thane::kv::{Entry, Kv, Update, Value, Watch};
+use thane::{CommandError, Error, Freshness};
+use thane_api::key_space::check_size;
+use thane_http::{FLAGS_PREFIX, KeysFrom, stored_flags};
+use thane_wire::rpc::{
+    ExportKeys, ExportPage, ExportedKey, ImportConsistentKeys, ImportedKey, KeyEntry, KeyValue,
+};
+use tokio::sync::OwnedSemaphorePermit;
+use tokio::task::yield_now;
+use tokio::time::timeout;
+
+use super::backup::{OpenConsistentKeys, OpenNode, Reserve};
+use super::store::{InspectStore, StoreOperation};
+use super::{Agent, Caller, Consistency, Context, Operation, View, consistent};
+use crate::events::kv::{Store, entry, size};
+
+/// Maximum number of keys in one page, and its approximate maximum size.
+const PAGE_KEYS_MAX: usize = 1024;
+const PAGE_BYTES: usize = 256 << 10;
+/// The number of updates to read before yielding to other clients.
+const UPDATES_PER_TURN: usize = 1024;
+/// How long a reader tries to catch up with the store's writers.
+const CATCH_UP_TIMEOUT: Duration = Duration::from_secs(45);
+
+/// Reads the store's keys with any of these prefixes, as they were at one moment on this agent.
+///
+/// Holding the store's lock for the whole read would stall the node. Instead, this reads through watches, and applies the changes that they
+/// report until none is pending. The result is the state at that instant.
+#[derive(Debug)]
+pub(super) struct ReadAtOneMoment(pub(super) Vec<String>);
+
+impl StoreOperation for ReadAtOneMoment {
+    type Output = BTreeMap<Arc<str>, Entry>;
+
+    async fn apply(self, kv: Kv, _cx: Context<'_>) -> Result<Self::Output, Error> {
+        self.read(&kv).await
+    }
+}
+
+impl ReadAtOneMoment {
+    pub(super) async fn read(self, kv: &Kv) -> Result<BTreeMap<Arc<str>, Entry>, Error> {
+        let follow = |prefix: String| Ok(Follower { watch: kv.watch(&prefix)?, prefix, is_complete: false });
+        let mut followers = self.0.into_iter().map(follow).collect::<Result<Vec<_>, Error>>()?;
+        let mut entries = BTreeMap::new();
+        let catch_up = async {
+            let mut since_turn = 0;
+            loop {
+                let before = since_turn;
+                for follower in &mut followers {
+                    since_turn += usize::from(follower.advance(&mut entries).await?);
+                }
+                if since_turn == before {
+                    return Ok::<(), Error>(());
+                }
+                if since_turn >= UPDATES_PER_TURN {
+                    since_turn = 0;
+                    yield_now().await;
+                }
+            }
+        };
+        timeout(CATCH_UP_TIMEOUT, catch_up).await.map_err(|_elapsed| {
+            Error::overloaded("the store changes faster than it can be read; try again when it is less busy")
+        })??;
+        Ok(entries)
+    }
+}
+
+struct Follower {
+    prefix: String,
+    watch: Watch,
+    /// Whether the watch has delivered the initial state.
+    is_complete: bool,
+}
+
+impl Follower {
+    /// Applies the next update. Returns false if the entries with this prefix are current.
+    async fn advance(&mut self, entries: &mut BTreeMap<Arc<str>, Entry>) -> Result<bool, Error> {
+        let next = self.watch.next();
+        let Some(update) = (if self.is_complete { next.now_or_never() } else { Some(next.await) }) else {
+            return Ok(false);
+        };
+        match update.ok_or(CommandError::Stopped)? {
+            Update::Is(entry) => _ = entries.insert(Arc::clone(&entry.key), entry),
+            Update::Gone(key) => _ = entries.remove(&key),
+            Update::Complete => self.is_complete = true,
+            Update::Again => {
+                self.is_complete = false;
+                entries.retain(|key, _| !key.starts_with(&self.prefix));
+            }
+        }
+        Ok(true)
+    }
+}
+
+/// A paginated export that a client has not finished reading.
+#[derive(Debug)]
+pub(crate) struct Export {
+    /// The request for the next page.
+    next: ExportKeys,
+    revision: u64,
+    is_stale: bool,
+    keys: vec::IntoIter<Key>,
+    _slot: OwnedSemaphorePermit,
+}
+
+#[derive(Debug)]
+enum Key {
+    Consistent(Pair),
+    Store { entry: Entry, flags: u64 },
+}
+
+impl Key {
+    fn exported(self) -> ExportedKey {
+        match self {
+            Self::Store { entry: stored, flags } => ExportedKey { entry: entry(&stored), flags },
+            Self::Consistent(Pair { key, value, flags, modified, .. }) => {
+                let (key, value) = (key.to_string(), KeyValue::Value(value.to_vec()));
+                ExportedKey {
+                    entry: KeyEntry { key, value, version: modified, ..KeyEntry::default() },
+                    flags,
+                }
+            }
+        }
+    }
+}
+
+impl Caller {
+    /// Reads a page. Uses the export in `current` if the request asks for its next page, and otherwise starts a new export.
+    pub(crate) async fn export_page(
+        &mut self,
+        current: &mut Option<Export>,
+        request: ExportKeys,
+    ) -> Result<ExportPage, Error> {
+        // Require access to the whole prefix, because an export with keys filtered out would look complete.
+        let mut steps = self.authorize_steps(&[Need::prefix(Kind::Key, &request.prefix, Level::Read)])?;
+        let consul_space = steps.call(ConsulSpace).await?.to_owned();
+        let mut export = match current.take().filter(|export| export.next == request) {
+            Some(export) => export,
+            None => steps.begin_export(request).await?,
+        };
+        let (mut keys, mut bytes) = (Vec::new(), 0);
+        while keys.len() < PAGE_KEYS_MAX
+            && bytes < PAGE_BYTES
+            && let Some(key) = export.keys.next().map(Key::exported)
+        {
+            bytes += size(&key.entry);
+            export.next.after.clone_from(&key.entry.key);
+            keys.push(key);
+        }
+        let (is_last, revision, is_stale) = (export.keys.len() == 0, export.revision, export.is_stale);
+        *current = (!is_last).then_some(export);
+        Ok(ExportPage { keys, is_last, revision, consul_space, is_stale })
+    }
+
+    async fn begin_export(&mut self, request: ExportKeys) -> Result<Export, Error> {
+        let slot = self.call(Reserve::Export).await?;
+        let store = match request.space.as_str() {
+            "store" => Some(Store::Own),
+            "shared" => Some(Store::Shared),
+            "consistent" => None,
+            other => {
+                return Err(Error::invalid(format!(
+                    "unknown key space {other:?}; use store, shared or consistent"
+                )));
+            }
+        };
+        let (revision, keys, freshness) = if let Some(store) = store {
+            let keys = self.store_keys(store, &request).await?;
+            (0, keys, Some(self.call_on(store, InspectStore(Kv::freshness)).await?))
+        } else {
+            let kv = self.call(OpenConsistentKeys(Consistency::unless_stale(request.is_stale))).await?;
+            let freshness = self.call(OpenNode).await?.consistent_freshness();
+            kv.read(|store| {
+                let pairs = store.list(&request.prefix, Some(&request.after));
+                (store.revision(), pairs.cloned().map(Key::Consistent).collect(), freshness)
+            })
+        };
+        let is_stale = matches!(freshness, Some(Freshness::Stale { .. }));
+        Ok(Export { next: request, revision, is_stale, keys: keys.into_iter(), _slot: slot })
+    }
+
+    /// The store keeps flags in companion keys. An export attaches the flags to the keys that they describe, so that
+    /// they are preserved when only a prefix is exported, or when the keys are imported as consistent keys.
+    async fn store_keys(&mut self, store: Store, request: &ExportKeys) -> Result<Vec<Key>, Error> {
+        let ExportKeys { prefix, after, .. } = request;
+        let companion = |key: &str| format!("{FLAGS_PREFIX}{key}");
+        let mut prefixes = vec![prefix.clone(), companion(prefix)];
+        prefixes.dedup_by(|longer, shorter| longer.starts_with(&*shorter));
+        let entries = self.call_on(store, ReadAtOneMoment(prefixes)).await?;
+
+        let hides_companions = store == Store::Own && !prefix.starts_with(FLAGS_PREFIX);
+        let is_hidden = |key: &str| hides_companions && key.starts_with(FLAGS_PREFIX);
+        let is_wanted = |key: &str| key.starts_with(prefix) && key > after.as_str() && !is_hidden(key);
+        let with_flags = |entry: &Entry| {
+            let flags = match (&entry.value, entries.get(companion(&entry.key).as_str())) {
+                (Value::Register(value), Some(companion)) if hides_companions => {
+                    stored_flags(companion, value)
+                }
+                _ => 0,
+            };
+            Key::Store { entry: entry.clone(), flags }
+        };
+        Ok(entries.values().filter(|entry| is_wanted(&entry.key)).map(with_flags).collect())
+    }
+}
+
+/// Returns the key space that this agent serves at `/v1/kv`, or an empty string.
+pub(crate) struct ConsulSpace;
+
+impl Operation for ConsulSpace {
+    type Output = &'static str;
+    const VIEW: View = View::Cluster;
+
+    async fn run(self, cx: Context<'_>) -> Result<&'static str, Error> {
+        Ok(match cx.agent().http_kv.get() {
+            Some(KeysFrom::Store) => "store",
+            Some(KeysFrom::Order) => "consistent",
+            None => "",
+        })
+    }
+}
+
+impl Operation for ImportConsistentKeys {
+    type Output = ();
+    const VIEW: View = View::ConsistentKeys;
+
+    fn needs(&self, _agent: &Agent) -> Vec<Need<'_>> {
+        self.keys.iter().map(|imported| Need::write(Kind::Key, &imported.key)).collect()
+    }
+
+    async fn run(self, cx: Context<'_>) -> Result<(), Error> {
+        let step = |ImportedKey { key, value, flags }| {
+            check_size(&key, &value)?;
+            Ok(Step::Put { key: key.into(), value: value.into(), flags, expects: None })
+        };
+        let steps = self.keys.into_iter().map(step).collect::<Result<_, Error>>()?;
+        consistent::transact(cx.node(), steps).await.map(drop)
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use thane::Node;
+    use thane::access::Principal;
+    use thane::kv::{Action, Edit};
+
+    use super::super::store::InspectStore;
+    use super::super::testing::backend;
+    use super::*;
+
+    fn put(key: &str, value: usize) -> Edit {
+        Edit {
+            key: key.to_owned(),
+            action: Action::Put(value.to_string().into()),
+            expects: None,
+            lasts: None,
+        }
+    }
+
+    #[tokio::test]
+    async fn an_export_of_the_store_never_contains_half_of_a_write() {
+        let mut caller = Caller::new(&backend(Node::builder().kv(true)).await, Principal::internal());
+        let kv = caller.call(InspectStore(Kv::clone)).await.unwrap();
+        kv.write((0..2 * UPDATES_PER_TURN).map(|number| put(&format!("m/{number}"), 0)).collect())
+            .await
+            .unwrap();
+        kv.write(vec![put("a", 0), put("z", 0)]).await.unwrap();
+        let writer = tokio::spawn(async move {
+            for round in 1.. {
+                kv.write(vec![put("a", round), put("z", round)]).await.unwrap();
+            }
+        });
+
+        let (mut current, mut keys) = (None, Vec::<ExportedKey>::new());
+        while keys.is_empty() || current.is_some() {
+            let after = keys.last().map(|key| key.entry.key.clone()).unwrap_or_default();
+            let request = ExportKeys { space: "store".to_owned(), after, ..ExportKeys::default() };
+            keys.extend(caller.export_page(&mut current, request).await.unwrap().keys);
+            yield_now().await;
+        }
+        writer.abort();
+        assert_eq!(keys.len(), 2 * UPDATES_PER_TURN + 2);
+        assert_eq!(keys[0].entry.value, keys[keys.len() - 1].entry.value);
+    }
+}

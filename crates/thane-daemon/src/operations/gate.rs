@@ -1,0 +1,356 @@
+//! The checks that every operation passes before it runs: who is calling, and whether the data can be served.
+
+use std::sync::Arc;
+use std::time::Duration;
+
+use thane::access::{Kind, Level, Need, Origin, Principal};
+use thane::{CommandError, Error, ErrorCode, Freshness, Node};
+use thane_wire::rpc::error_text;
+
+use super::store::Watches;
+use super::{Agent, Backend, consistent};
+use crate::events::kv::Store;
+
+/// A request to the agent. It declares what it needs, and [`Caller::call`] checks that before it runs.
+pub(crate) trait Operation: Send + Sized {
+    /// The result of a success.
+    type Output: Send;
+
+    /// The data that the operation reads or changes.
+    const VIEW: View;
+
+    /// Whether the operation may wait for a long time. Such an operation is canceled as soon as the caller loses the
+    /// permissions for it.
+    const WAITS: bool = false;
+
+    /// The only permission that the operation needs, if that does not depend on the request. Otherwise, implement
+    /// [`Operation::needs`].
+    const PERMISSION: Option<(Kind, Level)> = None;
+
+    /// The permissions that the operation needs. An operation that declares none is for root only. Permissions that
+    /// depend on the data are checked in [`Operation::run`], which also filters lists.
+    fn needs(&self, _agent: &Agent) -> Vec<Need<'_>> {
+        Self::PERMISSION.map_or_else(root_only::<Self>, |(kind, level)| vec![Need::new(kind, "", level)])
+    }
+
+    /// How current the operation's data has to be.
+    fn consistency(&self) -> Consistency {
+        Consistency::Local
+    }
+
+    /// Runs the operation.
+    fn run(self, cx: Context<'_>) -> impl Future<Output = Result<Self::Output, Error>> + Send;
+}
+
+/// The permissions required for an operation that declares none.
+pub(super) fn root_only<O>() -> Vec<Need<'static>> {
+    vec![Need::root(std::any::type_name::<O>())]
+}
+
+/// A body of data that an agent serves.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub(crate) enum View {
+    /// The agent itself, the members of its cluster, and their events and queries. Every agent has it.
+    Cluster,
+    /// Topics, the members' signing keys, and the voters.
+    Topics,
+    /// The keys of a store.
+    Store(Store),
+    /// The status of a store, which is available while its keys are loading.
+    StoreStatus(Store),
+    /// Consistent keys, sessions and locks.
+    ConsistentKeys,
+    /// The services and checks of the whole cluster.
+    Catalog,
+    /// This agent's own services and checks, which can be changed while the catalog is loading.
+    Registry,
+    /// Policies and tokens.
+    OperatorRecords,
+    /// The identities of the members.
+    Identities,
+    /// The directory of cells.
+    Cells,
+}
+
+/// How current a read has to be.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub(crate) enum Consistency {
+    /// This agent's copy is enough.
+    Local,
+    /// The read must see every write that was acknowledged before it began. Only consistent keys offer this.
+    Linearizable,
+}
+
+impl Consistency {
+    /// The consistency of a read that has an option to accept stale data.
+    pub(crate) fn unless_stale(is_stale: bool) -> Self {
+        if is_stale { Self::Local } else { Self::Linearizable }
+    }
+}
+
+/// One client of the agent: an RPC connection, an HTTP request, or a call from another cell.
+#[derive(Debug)]
+pub(crate) struct Caller {
+    backend: Arc<Backend>,
+    identity: Identity,
+    watches: Watches,
+    /// The view of the last operation that passed the checks.
+    last_view: View,
+}
+
+#[derive(Debug)]
+enum Identity {
+    /// A connection that has not presented a token or made a request yet.
+    Unknown(Origin),
+    Known(Principal),
+}
+
+impl Caller {
+    /// Creates the caller for a request that its front end has authenticated.
+    pub(crate) fn new(backend: &Arc<Backend>, principal: Principal) -> Self {
+        Self {
+            backend: Arc::clone(backend),
+            identity: Identity::Known(principal),
+            watches: Watches::default(),
+            last_view: View::Cluster,
+        }
+    }
+
+    /// Creates the caller for a connection, which is anonymous until it [authenticates](Self::authenticate).
+    pub(crate) fn connected(backend: &Arc<Backend>, origin: Origin) -> Self {
+        Self {
+            backend: Arc::clone(backend),
+            identity: Identity::Unknown(origin),
+            watches: Watches::default(),
+            last_view: View::Cluster,
+        }
+    }
+
+    /// Checks an operation, and runs it.
+    pub(crate) async fn call<O: Operation>(&mut self, operation: O) -> Result<O::Output, Error> {
+        let principal = self.principal()?;
+        // Even root can lose its access, when a reload replaces its token.
+        let mut lasting_needs = (O::WAITS && self.backend.authorizer().has_tokens()).then(Vec::new);
+        if principal.is_checked() {
+            let needs = operation.needs(&self.backend.agent);
+            principal.require_all(&needs)?;
+            if O::WAITS && principal.is_restricted() {
+                lasting_needs = Some(needs.into_iter().map(Need::into_owned).collect::<Vec<_>>());
+            }
+        }
+        if O::VIEW == View::ConsistentKeys {
+            principal.require_locks_role()?;
+        }
+        self.backend.require(O::VIEW, operation.consistency()).await?;
+        self.last_view = O::VIEW;
+        let cx = Context { backend: &self.backend, principal: &principal, watches: &mut self.watches };
+        match lasting_needs {
+            None => operation.run(cx).await,
+            // Boxed, so that the futures of all other calls stay small.
+            Some(needs) => Box::pin(while_allowed(principal.clone(), needs, operation.run(cx))).await,
+        }
+    }
+
+    /// Checks the permissions for a request that consists of several operations, and returns a caller that runs them
+    /// without further checks.
+    pub(super) fn authorize_steps(&mut self, needs: &[Need<'_>]) -> Result<Self, Error> {
+        let principal = self.principal()?;
+        principal.require_all(needs)?;
+        Ok(Self::new(&self.backend, principal.for_steps()))
+    }
+
+    /// Returns the caller's current principal.
+    ///
+    /// # Errors
+    /// If the caller may not use the agent at all.
+    pub(crate) fn principal(&mut self) -> Result<Principal, Error> {
+        let principal = match &mut self.identity {
+            Identity::Known(principal) => principal.refresh().map(|()| principal.clone())?,
+            Identity::Unknown(origin) => {
+                let anonymous = self.backend.authorizer().authenticate("", origin)?;
+                self.identity = Identity::Known(anonymous.clone());
+                anonymous
+            }
+        };
+        principal.require_policy()?;
+        Ok(principal)
+    }
+
+    /// Presents a token. A caller that has already authenticated keeps its access if it then presents a wrong token.
+    pub(crate) fn authenticate(&mut self, token: &str, origin: &Origin) -> Result<(), Error> {
+        let principal = self.backend.authorizer().authenticate(token, origin).map_err(|error| {
+            // Serf treats an empty token like any other wrong one.
+            if error.code() == Some(ErrorCode::AuthRequired) {
+                Error::denied(error_text::INVALID_AUTH_TOKEN)
+            } else {
+                error
+            }
+        })?;
+        self.identity = Identity::Known(principal);
+        Ok(())
+    }
+
+    /// If the last operation used a replica that answers while it is stale, returns how long it has been stale.
+    pub(crate) fn stale_age(&self) -> Option<Duration> {
+        let node = &self.backend.agent.node;
+        let freshness = match self.last_view {
+            View::Store(store) => store.of(node).freshness(),
+            View::Catalog => node.services().catalog().freshness(),
+            _ => return None,
+        };
+        if let Freshness::Stale { age } = freshness { Some(age) } else { None }
+    }
+
+    /// Whether this agent enforces ACLs.
+    pub(crate) fn is_under_acl(&self) -> bool {
+        self.backend.authorizer().is_enforcing()
+    }
+}
+
+/// Runs an operation until its caller loses one of these permissions.
+async fn while_allowed<T>(
+    mut principal: Principal,
+    needs: Vec<Need<'static>>,
+    operation: impl Future<Output = Result<T, Error>>,
+) -> Result<T, Error> {
+    let withdrawn = async {
+        loop {
+            principal.changed().await;
+            principal.refresh()?;
+            principal.require_policy()?;
+            if let Some(lost) = needs.iter().find(|need| !principal.meets(need)) {
+                principal.require(lost.clone())?;
+            }
+        }
+    };
+    tokio::select! {
+        biased;
+        error = withdrawn => error,
+        result = operation => result,
+    }
+}
+
+/// The resources available to a running operation. Only [`Caller::call`] creates this, so no entry point can skip the
+/// checks.
+#[derive(Debug)]
+pub(crate) struct Context<'a> {
+    pub(super) backend: &'a Backend,
+    /// The caller, whose rules filter the result.
+    pub(super) principal: &'a Principal,
+    pub(super) watches: &'a mut Watches,
+}
+
+impl<'a> Context<'a> {
+    pub(super) fn agent(&self) -> &'a Arc<Agent> {
+        &self.backend.agent
+    }
+
+    pub(super) fn node(&self) -> &'a Node {
+        &self.backend.agent.node
+    }
+}
+
+/// The optional layers that the node runs. They are fixed at its start.
+#[derive(Debug, Clone, Copy)]
+pub(super) struct Layers {
+    has_topics: bool,
+    has_store: bool,
+}
+
+impl Backend {
+    /// Fails unless the view can be served. A view that is turned off would otherwise look empty.
+    pub(super) async fn require(&self, view: View, consistency: Consistency) -> Result<(), Error> {
+        let node = &self.agent.node;
+        let has_cell = node.cells().own().is_some();
+        let reason = match view {
+            View::Topics if !self.layers().await?.has_topics => {
+                "topics are disabled on this agent: it runs with disable_topics"
+            }
+            View::ConsistentKeys if !self.layers().await?.has_topics => {
+                "this agent has no consistent keys: it runs with disable_topics"
+            }
+            View::Store(Store::Own) | View::StoreStatus(Store::Own) if !self.layers().await?.has_store => {
+                "this agent has no store: it runs with disable_kv"
+            }
+            View::Store(Store::Shared) | View::StoreStatus(Store::Shared) if !has_cell => {
+                "this member has no cell, so it has no shared keys"
+            }
+            View::Store(store) => return store.of(node).loaded().await,
+            View::Cells if !has_cell => "this agent has no cell: start it with -cell",
+            View::Catalog => {
+                self.agent.registry()?;
+                return node.services().loaded().await;
+            }
+            View::OperatorRecords => return super::operator::access(node)?.loaded().await,
+            View::Identities => {
+                super::identity::identities(node)?;
+                return super::operator::access(node)?.loaded().await;
+            }
+            View::Registry => return self.agent.registry().map(drop),
+            View::ConsistentKeys if consistency == Consistency::Linearizable => {
+                // Boxed, so that the futures of all other operations stay small.
+                return Box::pin(consistent::catch_up(node)).await;
+            }
+            View::Cluster | View::Topics | View::StoreStatus(_) | View::ConsistentKeys | View::Cells => {
+                return Ok(());
+            }
+        };
+        Err(Error::disabled(reason))
+    }
+
+    async fn layers(&self) -> Result<Layers, Error> {
+        if let Some(layers) = self.layers.get() {
+            return Ok(*layers);
+        }
+        let config = self.agent.node.config().await.ok_or(CommandError::Stopped)?;
+        Ok(*self.layers.get_or_init(|| Layers { has_topics: config.topics, has_store: config.kv }))
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use thane::ErrorKind;
+    use thane::access::{AuthorizerSettings, Client, Interface};
+    use thane_wire::rpc::{ListCells, ListServices, ListSessions, ListTopics, ReadKeys, Shared};
+
+    use super::super::agent::ReadStats;
+    use super::super::testing::backend;
+    use super::*;
+
+    #[tokio::test]
+    async fn an_anonymous_caller_may_do_nothing_until_it_presents_the_token() {
+        let backend = backend(Node::builder()).await;
+        backend.authorizer().reconfigure(AuthorizerSettings::with_root_token(Some("sesame")));
+        let origin = Origin { interface: Interface::Rpc, client: Client::Unknown };
+        let mut caller = Caller::connected(&backend, origin.clone());
+        assert_eq!(caller.call(ReadStats).await.unwrap_err().code(), Some(ErrorCode::AuthRequired));
+        assert_eq!(caller.authenticate("sesam", &origin).unwrap_err().kind(), ErrorKind::Denied);
+        assert!(caller.call(ReadStats).await.is_err());
+        caller.authenticate("sesame", &origin).unwrap();
+        assert!(caller.authenticate("sesamf", &origin).is_err());
+        assert!(caller.call(ReadStats).await.is_ok());
+
+        backend.authorizer().reconfigure(AuthorizerSettings::with_root_token(Some("another")));
+        assert_eq!(caller.call(ReadStats).await.unwrap_err().kind(), ErrorKind::Denied);
+    }
+
+    #[tokio::test]
+    async fn a_view_that_is_turned_off_is_an_error_and_never_an_empty_list() {
+        let mut caller = Caller::new(&backend(Node::builder()).await, Principal::internal());
+        for (error, remedy) in [
+            (caller.call(ListTopics).await.unwrap_err(), "disable_topics"),
+            (caller.call(ListSessions).await.unwrap_err(), "disable_topics"),
+            (caller.call(ReadKeys::default()).await.unwrap_err(), "disable_kv"),
+            (caller.call(Shared(ReadKeys::default())).await.unwrap_err(), "no cell"),
+            (caller.call(ListCells::default()).await.unwrap_err(), "-cell"),
+            (caller.call(ListServices::default()).await.unwrap_err(), "-services"),
+        ] {
+            assert_eq!(error.kind(), ErrorKind::Disabled, "{error}");
+            assert!(error.message().contains(remedy), "{error}");
+        }
+        let mut caller =
+            Caller::new(&backend(Node::builder().topics(true).kv(true)).await, Principal::internal());
+        assert_eq!(caller.call(ListTopics).await, Ok(Vec::new()));
+        assert_eq!(caller.call(ReadKeys::default()).await, Ok(Vec::new()));
+    }
+}

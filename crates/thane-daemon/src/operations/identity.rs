@@ -1,0 +1,155 @@
+//! The identities of the members. Changes are signed records, which [`super::operator`] accepts.
+
+mod roster;
+
+use std::collections::BTreeSet;
+
+use thane::access::{Kind, Level, Record, kind};
+use thane::identity::{
+    self, Identities, IdentityReport, Standing, format_key, is_identity_record, is_listed, parse_key,
+};
+use thane::{Error, Freshness, Node, Status};
+use thane_api::documents::identity::{PUBLISHER, UNSIGNED, VALID};
+use thane_wire::rpc::{
+    IdentityList, JoinTokenEntry, ListIdentities, ListIdentityRecords, MemberIdentity, OperatorRecordPage,
+    RevokedMember,
+};
+
+pub(crate) use self::roster::Roster;
+use super::doctor::absent_elsewhere;
+use super::operator::{access, page};
+use super::{Agent, Context, Operation, View};
+
+pub(super) fn identities(node: &Node) -> Result<Identities, Error> {
+    node.identities().ok_or_else(|| {
+        Error::disabled("this agent has no identity: start it with -identity=optional or required")
+    })
+}
+
+impl Operation for ListIdentities {
+    type Output = IdentityList;
+    const VIEW: View = View::Identities;
+    const PERMISSION: Option<(Kind, Level)> = Some((Kind::Operator, Level::Read));
+
+    async fn run(self, cx: Context<'_>) -> Result<IdentityList, Error> {
+        let node = cx.node();
+        let is_stale = matches!(access(node)?.freshness(), Freshness::Stale { .. });
+        let report = identities(node)?.report().await?;
+        let is_wanted = |entry: &MemberIdentity| {
+            (self.member.is_empty()
+                || self.member == entry.name
+                || self.member.eq_ignore_ascii_case(&entry.key))
+                && (self.token.is_empty()
+                    || self.token.eq_ignore_ascii_case(&entry.token)
+                    || entry.identity == UNSIGNED)
+        };
+        let mut members: Vec<_> = report.members.iter().map(entry).collect();
+        if self != Self::default() {
+            add_unlisted(&mut members, cx.agent(), &report, &self.token).await?;
+        }
+        members.retain(is_wanted);
+        members.sort_by(|one, other| one.name.cmp(&other.name));
+        let token = |token: &identity::TokenInfo| JoinTokenEntry {
+            id: format_key(&token.id),
+            names: token.grant.as_ref().map(|grant| grant.names().to_owned()).unwrap_or_default(),
+            role: token.grant.as_ref().map(|grant| grant.role().to_string()).unwrap_or_default(),
+            is_closed: token.is_closed,
+        };
+        let revoked = |revoked: &identity::Revocation| RevokedMember {
+            name: revoked.name.clone(),
+            key: format_key(&revoked.key),
+        };
+        Ok(IdentityList {
+            agent: node.name().to_owned(),
+            mode: report.mode.to_string(),
+            cell: node.cells().own().map(|cell| cell.name.clone()).unwrap_or_default(),
+            members,
+            tokens: report.tokens.iter().map(token).collect(),
+            revoked: report.revoked.iter().map(revoked).collect(),
+            is_stale,
+        })
+    }
+}
+
+/// Adds the former publishers, the members from before a restart, and the absent members of this token that only other
+/// agents know. If the token were closed without listing them, the members could not rejoin, and new members would skip
+/// the publishers' messages.
+async fn add_unlisted(
+    members: &mut Vec<MemberIdentity>,
+    agent: &Agent,
+    report: &IdentityReport,
+    token: &str,
+) -> Result<(), Error> {
+    let node = &agent.node;
+    let remembered = agent.roster.unlisted().into_iter();
+    let mut unlisted: Vec<_> =
+        remembered.map(|(name, key, id)| (name, key, id, Status::Left, VALID)).collect();
+    let known = parse_key(token).and_then(|id| report.tokens.iter().find(|known| known.id == id));
+    if let Some(identity::TokenInfo { id, grant: Some(grant), .. }) = known {
+        let absent = absent_elsewhere(node, *id).await;
+        for (found, status, identity) in [
+            (absent.failed_members, Status::Failed, VALID),
+            (absent.left_members, Status::Left, VALID),
+            (absent.publishers, Status::Left, PUBLISHER),
+        ] {
+            let covered = found.into_iter().filter(|(name, _)| grant.covers(name));
+            unlisted.extend(covered.map(|(name, key)| (name, key, *id, status, identity)));
+        }
+    }
+    // Former members stay in the roster after their token has been closed without them.
+    let known = access(node)?.snapshot();
+    unlisted.retain(|(name, key, token, _, identity)| {
+        let closes = |it: &&Record| it.kind() == kind::CLOSED_TOKEN && it.id()[..] == token[..];
+        *identity != VALID || known.records().iter().find(closes).is_none_or(|it| is_listed(it, name, key))
+    });
+    let publishers = identities(node)?.publishers().await?.into_iter();
+    unlisted.extend(publishers.map(|it| (it.name, it.key, it.token, Status::Left, PUBLISHER)));
+
+    let identified = members.iter().filter(|member| !member.key.is_empty());
+    let mut keys: BTreeSet<_> = report.revoked.iter().map(|revoked| revoked.key).collect();
+    keys.extend(identified.clone().filter(|it| it.identity == VALID).filter_map(|it| parse_key(&it.key)));
+    let names: BTreeSet<_> = identified.map(|member| member.name.clone()).collect();
+    for (name, key, token, status, identity) in unlisted {
+        // Another agent may still list a key that its member has since replaced.
+        if (identity == PUBLISHER || !names.contains(&name)) && keys.insert(key) {
+            let grant = report.tokens.iter().find(|it| it.id == token).and_then(|it| it.grant.as_ref());
+            members.push(MemberIdentity {
+                name,
+                status: status.to_string(),
+                identity: identity.to_owned(),
+                role: grant.filter(|_| identity == VALID).map(|it| it.role().to_string()).unwrap_or_default(),
+                key: format_key(&key),
+                token: format_key(&token),
+            });
+        }
+    }
+    Ok(())
+}
+
+fn entry(member: &identity::MemberIdentity) -> MemberIdentity {
+    let (identity, keys, role) = match &member.standing {
+        Standing::Valid { key, token, role } => (VALID, Some((key, token)), role.as_str()),
+        Standing::Refused { key, token, .. } => ("refused", Some((key, token)), ""),
+        Standing::Missing => ("missing", None, ""),
+        _ => (UNSIGNED, None, ""),
+    };
+    let (key, token) = keys.map(|(key, token)| (format_key(key), format_key(token))).unwrap_or_default();
+    MemberIdentity {
+        name: member.name.to_string(),
+        status: member.status.to_string(),
+        identity: identity.to_owned(),
+        role: role.to_owned(),
+        key,
+        token,
+    }
+}
+
+impl Operation for ListIdentityRecords {
+    type Output = OperatorRecordPage;
+    const VIEW: View = View::Identities;
+    const PERMISSION: Option<(Kind, Level)> = Some((Kind::Operator, Level::Read));
+
+    async fn run(self, cx: Context<'_>) -> Result<OperatorRecordPage, Error> {
+        Ok(page(&access(cx.node())?, self.from, is_identity_record))
+    }
+}

@@ -1,0 +1,225 @@
+//! The gossip keys of all members. (Serf: `agent.go`, `InstallKey` and related functions, and `keymanager.go`.)
+
+use std::collections::BTreeMap;
+use std::sync::atomic::Ordering;
+
+use thane::access::{Kind, Level, Need};
+use thane::{Error, ErrorCode, Freshness, Key, KeyCommand, KeyReport, Node, Status};
+use thane_wire::legacy_errors::is_empty_keyring;
+use thane_wire::rpc::{ForceKeyChange, KeyReply};
+use tracing::info;
+
+use super::{Agent, Context, Operation, View, members};
+use crate::base64_key;
+
+/// The response to a key change from a member that has encryption disabled.
+const NOTHING_TO_CHANGE: &str = "No keyring to modify (encryption not enabled)";
+/// Maximum number of absent members that an error names.
+const ABSENT_NAMED_MAX: usize = 20;
+
+/// A client's request. Keys are in base64.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub(crate) enum KeyRequest<'a> {
+    Install(&'a str),
+    Use(&'a str),
+    Remove(&'a str),
+    List,
+}
+
+impl KeyRequest<'_> {
+    /// Returns the log line for this request, which never includes the key.
+    fn log_line(&self) -> &'static str {
+        match self {
+            Self::Install(_) => "Initiating key installation",
+            Self::Use(_) => "Initiating primary key change",
+            Self::Remove(_) => "Initiating key removal",
+            Self::List => "Initiating key listing",
+        }
+    }
+
+    /// Builds the query for the members, or returns the key's length if that is invalid.
+    fn command(&self) -> Result<Result<KeyCommand, usize>, Error> {
+        let (text, command): (_, fn(Key) -> KeyCommand) = match self {
+            Self::List => return Ok(Ok(KeyCommand::List)),
+            Self::Install(text) => (text, KeyCommand::Install),
+            Self::Use(text) => (text, KeyCommand::Use),
+            Self::Remove(text) => (text, KeyCommand::Remove),
+        };
+        let bytes = base64_key::decode(text)
+            .map_err(|reason| Error::coded(ErrorCode::InvalidGossipKey, reason.to_string()))?;
+        Ok(Key::new(&bytes).map(command).map_err(|_length| bytes.len()))
+    }
+
+    async fn send(self, node: &Node) -> Result<KeyOutcome, Error> {
+        info!(target: "agent", "{}", self.log_line());
+        if self != Self::List {
+            node.ensure_admitted()?;
+        }
+        let command = self.command()?;
+        let has_valid_length = command.is_ok();
+        let report = match command {
+            Err(_length) => refuse_for_all(node, self).await,
+            Ok(command) if node.cells().own().is_some() => node.cells().keys(&command).await?,
+            Ok(command) => node.keys(command, 0).await?,
+        };
+        let error = match report.result() {
+            Ok(()) => None,
+            Err(message) if !node.stats().await.encrypted => Some(Error::disabled(message)),
+            Err(message) if !has_valid_length => Some(Error::coded(ErrorCode::InvalidGossipKey, message)),
+            Err(message) if report.errors == 0 => Some(Error::coded(ErrorCode::KeyringIncomplete, message)),
+            Err(message) => Some(Error::conflict(message)),
+        };
+        Ok(KeyOutcome { reply: to_reply(report, self), error })
+    }
+}
+
+/// The members' responses to a [`KeyRequest`].
+#[derive(Debug)]
+pub(crate) struct KeyOutcome {
+    pub(crate) reply: KeyReply,
+    /// Set unless the request succeeded on every live member.
+    pub(crate) error: Option<Error>,
+}
+
+impl KeyOutcome {
+    /// Returns the reply, or an error that includes the members' messages.
+    pub(crate) fn into_result(self) -> Result<KeyReply, Error> {
+        let Some(error) = self.error else { return Ok(self.reply) };
+        let details = self.reply.messages.iter().map(|(member, message)| format!("; {member}: {message}"));
+        let message = format!("{error}{}", details.collect::<String>());
+        Err(error.with_message(message))
+    }
+}
+
+impl Operation for ForceKeyChange {
+    type Output = u64;
+    const VIEW: View = View::Cluster;
+    const PERMISSION: Option<(Kind, Level)> = Some((Kind::Keyring, Level::Write));
+
+    async fn run(self, cx: Context<'_>) -> Result<u64, Error> {
+        let request =
+            if self.is_removal { KeyRequest::Remove(&self.key) } else { KeyRequest::Use(&self.key) };
+        ensure_connected(cx.agent()).await?;
+        Ok(request.send(cx.node()).await?.into_result()?.nodes)
+    }
+}
+
+impl Operation for KeyRequest<'_> {
+    type Output = KeyOutcome;
+    const VIEW: View = View::Cluster;
+
+    fn needs(&self, _agent: &Agent) -> Vec<Need<'_>> {
+        vec![Need::new(Kind::Keyring, "", if *self == Self::List { Level::Read } else { Level::Write })]
+    }
+
+    async fn run(self, cx: Context<'_>) -> Result<KeyOutcome, Error> {
+        let node = cx.node();
+        if self != Self::List && self.command()?.is_ok() && node.stats().await.encrypted {
+            ensure_connected(cx.agent()).await?;
+            if !matches!(self, Self::Install(_)) {
+                ensure_none_absent(&cx).await?;
+            }
+        }
+        self.send(node).await
+    }
+}
+
+/// Fails if the agent has not found its cluster, or has lost most of it. A change would then succeed on all members that
+/// the agent can see, and separate them from the rest.
+async fn ensure_connected(agent: &Agent) -> Result<(), Error> {
+    let node = &agent.node;
+    node.ensure_admitted()?;
+    let stats = node.stats().await;
+    let live = stats.members.saturating_sub(stats.failed + stats.left);
+    if live > stats.failed.max(1) {
+        return Ok(());
+    }
+    // The store knows whether other members are expected. Without it, only the progress of the join is known.
+    let is_connected = if node.config().await.is_some_and(|config| config.kv) {
+        node.kv().loaded().await.is_ok() && node.kv().freshness() == Freshness::Current
+    } else {
+        !agent.is_joining.load(Ordering::Relaxed)
+    };
+    if is_connected {
+        return Ok(());
+    }
+    Err(Error::unavailable(
+        "this agent has not reached its cluster or is cut off from it, so the change would lock it out; nothing was \
+         changed. Use another agent, or remove members that are gone permanently with 'thane force-leave -prune'",
+    ))
+}
+
+/// Fails if members are down that may return, because they would miss the change.
+async fn ensure_none_absent(cx: &Context<'_>) -> Result<(), Error> {
+    let (node, cells) = (cx.node(), cx.node().cells());
+    let describe = |member: &thane::Member| {
+        let name =
+            if cx.principal.may(Kind::Node, &member.name, Level::Read) { &*member.name } else { "a member" };
+        format!("{name} ({})", member.status)
+    };
+    let mut absent: Vec<_> = members::absent(node).await.iter().map(describe).collect();
+    for cell in cells.list().iter().filter(|cell| cells.own().is_some_and(|own| own.name != cell.name)) {
+        if cell.is_silent() {
+            absent.push(format!("cell {} (silent)", cell.name));
+        } else if cell.summary.failed > 0 {
+            absent.push(format!("{} in cell {} (failed)", cell.summary.failed, cell.name));
+        }
+    }
+    if absent.is_empty() {
+        return Ok(());
+    }
+    if let more @ 1.. = absent.len().saturating_sub(ABSENT_NAMED_MAX) {
+        absent.truncate(ABSENT_NAMED_MAX);
+        absent.push(format!("and {more} more"));
+    }
+    let message = format!(
+        "these members are down, and could be locked out when they return: {}; nothing was changed. Start them, or \
+         remove them with 'thane force-leave -prune'",
+        absent.join(", ")
+    );
+    Err(Error::coded(ErrorCode::MembersAbsent, message))
+}
+
+/// Synthesizes the members' responses to a key of invalid length. The core cannot represent such a key, so no query is
+/// sent.
+async fn refuse_for_all(node: &Node, request: KeyRequest<'_>) -> KeyReport {
+    let is_encrypted = node.stats().await.encrypted;
+    let complaint = match request {
+        _ if !is_encrypted => Some(NOTHING_TO_CHANGE),
+        KeyRequest::Install(_) => Some("key size must be 16, 24 or 32 bytes"),
+        KeyRequest::Use(_) => Some("requested key is not in the keyring"),
+        // No member has the key, so the removal trivially succeeds.
+        KeyRequest::Remove(_) | KeyRequest::List => None,
+    };
+    let live: Vec<String> = node
+        .members()
+        .await
+        .into_iter()
+        .filter(|member| matches!(member.status, Status::Alive | Status::Leaving))
+        .map(|member| member.name.to_string())
+        .collect();
+    let nodes = live.len();
+    let messages: BTreeMap<String, String> = complaint
+        .iter()
+        .flat_map(|text| live.iter().map(|name| (name.clone(), (*text).to_owned())))
+        .collect();
+    KeyReport { nodes, responses: nodes, errors: messages.len(), messages, ..KeyReport::default() }
+}
+
+fn to_reply(mut report: KeyReport, request: KeyRequest<'_>) -> KeyReply {
+    if request != KeyRequest::List {
+        // A change starts by listing keys, so members without encryption have responded to the listing instead.
+        for message in report.messages.values_mut().filter(|message| is_empty_keyring(message)) {
+            NOTHING_TO_CHANGE.clone_into(message);
+        }
+    }
+    let count = |count: usize| count as u64;
+    let keys = report.keys.iter().map(|(key, holders)| (key.clone(), count(*holders))).collect();
+    KeyReply {
+        keys: (request == KeyRequest::List).then_some(keys),
+        messages: report.messages,
+        nodes: count(report.nodes),
+        responses: count(report.responses),
+        errors: count(report.errors),
+    }
+}

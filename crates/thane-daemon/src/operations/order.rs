@@ -1,0 +1,158 @@
+//! The voters: their state, and changes to them.
+
+mod status;
+
+use std::collections::BTreeMap;
+use std::time::Duration;
+
+use thane::access::{Kind, Level};
+use thane::topics::authority::{Answer, Card, Change, Question};
+use thane::{Error, ErrorCode, ErrorKind, Node};
+use thane_wire::rpc::{ChangeOrder, OrderStatus, OrderVoter, VoterState};
+use tokio::task::JoinSet;
+use tokio::time::Instant;
+
+use self::status::status_of;
+use super::{Context, Operation, View};
+
+/// Maximum time for a leadership transfer, including retries if a different voter wins the election.
+const TRANSFER_TIMEOUT: Duration = Duration::from_secs(10);
+/// The interval at which to poll for the current leader.
+const POLL_INTERVAL: Duration = Duration::from_millis(100);
+
+pub(super) async fn card(node: &Node) -> Result<Card, Error> {
+    if let Some(card) = node.authority().await? {
+        return Ok(card);
+    }
+    Err(match node.missing_authority().await {
+        Some(why) => Error::unavailable(format!("total order is unavailable: {why}")),
+        None => Error::disabled(
+            "this cluster has no voters; to use this command, start three agents with -order-voters and -data-dir",
+        ),
+    })
+}
+
+impl Operation for OrderStatus {
+    type Output = Vec<OrderVoter>;
+    const VIEW: View = View::Topics;
+    const PERMISSION: Option<(Kind, Level)> = Some((Kind::Operator, Level::Read));
+
+    async fn run(self, cx: Context<'_>) -> Result<Self::Output, Error> {
+        voters(cx.node()).await
+    }
+}
+
+/// Collects the status that each voter of each group reports.
+pub(super) async fn voters(node: &Node) -> Result<Vec<OrderVoter>, Error> {
+    let card = card(node).await?;
+    let mut groups = JoinSet::new();
+    for group in 0..card.groups {
+        let (node, card) = (node.clone(), card.clone());
+        groups.spawn(async move { (group, status_of(&node, &card, group).await) });
+    }
+    let groups: BTreeMap<_, _> = groups.join_all().await.into_iter().collect();
+    Ok(groups.into_values().flatten().collect())
+}
+
+/// Adds or removes a voter, or transfers the leadership, in all groups.
+#[derive(Debug)]
+pub(crate) struct ChangeVoters(pub(crate) Change);
+
+impl Operation for ChangeVoters {
+    type Output = ();
+    const VIEW: View = View::Topics;
+    const PERMISSION: Option<(Kind, Level)> = Some((Kind::Operator, Level::Write));
+
+    async fn run(self, cx: Context<'_>) -> Result<(), Error> {
+        let node = cx.node();
+        let card = card(node).await?;
+        for group in 0..card.groups {
+            match &self.0 {
+                Change::Lead(member) => lead(node, &card, group, member).await?,
+                change @ Change::Add(member) => {
+                    if let Err(error) = ask(node, group, change).await {
+                        return Err(explain_failed_add(node, member, error).await);
+                    }
+                }
+                change @ Change::Remove(_) => ask(node, group, change).await?,
+            }
+        }
+        Ok(())
+    }
+}
+
+/// The RPC's form of [`ChangeVoters`].
+impl Operation for ChangeOrder {
+    type Output = ();
+    const VIEW: View = View::Topics;
+    const PERMISSION: Option<(Kind, Level)> = Some((Kind::Operator, Level::Write));
+
+    async fn run(self, cx: Context<'_>) -> Result<(), Error> {
+        let change = match self.change.as_str() {
+            "add" => Change::Add(self.member),
+            "remove" => Change::Remove(self.member),
+            "lead" => Change::Lead(self.member),
+            other => {
+                return Err(Error::invalid(format!(
+                    "unknown voter change {other:?}: expected add, remove or lead"
+                )));
+            }
+        };
+        ChangeVoters(change).run(cx).await
+    }
+}
+
+/// The leader cannot distinguish an unresponsive member from a name that does not exist.
+async fn explain_failed_add(node: &Node, name: &str, error: Error) -> Error {
+    if error.kind() == ErrorKind::Unreachable
+        && node.members().await.iter().all(|member| *member.name != *name)
+    {
+        Error::coded(ErrorCode::UnknownMember, error.message())
+    } else {
+        error
+    }
+}
+
+async fn ask(node: &Node, group: u32, change: &Change) -> Result<(), Error> {
+    let answer = node.ask_authority(group, &Question::Change(change.clone())).await;
+    match answer? {
+        Answer::Done => Ok(()),
+        Answer::Busy => Err(Error::overloaded("the voters are too busy to apply the change; try again")),
+        other => Err(Error::internal(format!(
+            "unexpected response from the voters: {other:?}; this is a bug in Thane, please report it"
+        ))),
+    }
+}
+
+/// Makes a voter the leader. A leader can only step down: another voter may be elected first, and is then asked to
+/// step down in turn.
+async fn lead(node: &Node, card: &Card, group: u32, member: &str) -> Result<(), Error> {
+    let until = Instant::now() + TRANSFER_TIMEOUT;
+    loop {
+        let asked = ask(node, group, &Change::Lead(member.to_owned())).await;
+        let voters = loop {
+            let voters = status_of(node, card, group).await;
+            if voters.iter().any(|voter| voter.state == VoterState::Leads) || Instant::now() > until {
+                break voters;
+            }
+            tokio::time::sleep(POLL_INTERVAL).await;
+        };
+        let Some(leader) =
+            voters.iter().find(|voter| voter.state == VoterState::Leads).map(|it| it.member.as_str())
+        else {
+            return Err(Error::in_doubt(format!(
+                "{member} did not become the leader, and there is currently no leader; see 'thane order status'"
+            )));
+        };
+        if leader == member {
+            return Ok(());
+        }
+        let can_lead =
+            voters.iter().any(|voter| voter.member == member && voter.state == VoterState::Follows);
+        if !can_lead || Instant::now() > until {
+            let why = asked.err().unwrap_or_else(|| Error::unavailable(format!("{member} was not elected")));
+            let message = format!("the leader is {leader}, not {member}: {why}");
+            return Err(why.with_message(message));
+        }
+    }
+}

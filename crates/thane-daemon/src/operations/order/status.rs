@@ -1,0 +1,260 @@
+//! Combines the voters' reports into one list, in which a voter counts only if it could vote now.
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::time::Duration;
+
+use futures_util::future::join_all;
+use thane::Node;
+use thane::topics::authority::{Answer, Card, Question, Voter, VoterStatus, service};
+use thane_api::quorum::{NEW_DISK, distinct_voters};
+use thane_wire::rpc::{OrderVoter, VoterState};
+use tokio::time::{Instant, sleep_until};
+
+/// Maximum time to wait for a voter's status.
+const STATUS_TIMEOUT: Duration = Duration::from_secs(1);
+/// The time that voters need to notice that another voter has stopped or started.
+const NOTICING: Duration = Duration::from_millis(1300);
+
+pub(super) async fn status_of(node: &Node, card: &Card, group: u32) -> Vec<OrderVoter> {
+    let began = Instant::now();
+    let mut reports = Reports::collect(node, card, group).await;
+    if reports.disagree() {
+        sleep_until(began + NOTICING).await;
+        reports = Reports::collect(node, card, group).await;
+    }
+    reports.describe(group)
+}
+
+/// The status that each voter has reported, or `None` if it did not respond.
+struct Reports(BTreeMap<String, Option<VoterStatus>>);
+
+impl Reports {
+    async fn collect(node: &Node, card: &Card, group: u32) -> Self {
+        let request = async |name: &String| {
+            let response = node.call(name, service(group), Question::Status.encode(), STATUS_TIMEOUT).await;
+            let status = match response.map(|response| Answer::decode(&response)) {
+                Ok(Ok(Answer::Status(status))) => Some(*status),
+                _ => None,
+            };
+            (name.clone(), status)
+        };
+        Self(join_all(card.voters.iter().map(request)).await.into_iter().collect())
+    }
+
+    fn of(&self, name: &str) -> Option<&VoterStatus> {
+        self.0.get(name)?.as_ref()
+    }
+
+    fn all(&self) -> impl Iterator<Item = (&str, &VoterStatus)> {
+        self.0.iter().filter_map(|(name, status)| Some((name.as_str(), status.as_ref()?)))
+    }
+
+    /// The leader that can reach a majority. A partitioned leader may not know yet that it has been replaced.
+    fn leader(&self) -> Option<(&str, &VoterStatus)> {
+        let leads = |(name, status): &(&str, &VoterStatus)| {
+            let votes = || status.voters.iter().filter(|it| it.has_vote);
+            let reached = votes().filter(|it| it.is_reached).count();
+            status.leader.as_deref() == Some(name)
+                && status.problem.is_none()
+                && reached > votes().count() / 2
+        };
+        self.all().filter(leads).max_by_key(|(_, status)| status.term)
+    }
+
+    /// Whether a voter seems to be up from one side and down from another. That is a broken connection, unless the
+    /// voter has only just stopped or started.
+    fn disagree(&self) -> bool {
+        let Some((_, leader)) = self.leader() else { return false };
+        let is_disputed = |voter: &Voter| match self.of(&voter.name) {
+            None => voter.is_reached,
+            Some(status) => !voter.is_reached && problem(&voter.name, status).is_none(),
+        };
+        leader.voters.iter().filter(|it| it.has_vote).any(is_disputed) || !self.cut_links().is_empty()
+    }
+
+    /// The pairs of working followers that cannot reach each other, in one direction or in both.
+    fn cut_links(&self) -> BTreeSet<[&str; 2]> {
+        let Some((leader, list)) = self.leader() else { return BTreeSet::new() };
+        let works = |name: &str| {
+            name != leader
+                && reaches(list, name)
+                && self.of(name).is_none_or(|status| problem(name, status).is_none())
+        };
+        // The followers of earlier releases do not contact any other voter, not even the leader.
+        let probing = self.all().filter(|(name, status)| works(name) && reaches(status, leader));
+        let links = probing.flat_map(|(name, status)| {
+            let missed = status.voters.iter().filter(|it| it.has_vote && !reaches(status, &it.name));
+            missed.map(move |other| [name.min(&other.name), name.max(&other.name)])
+        });
+        links.filter(|pair| pair.iter().all(|name| works(name))).collect()
+    }
+
+    /// Assigns each cut link to one of its ends, choosing few voters. The remaining voters all reach each other.
+    fn cut_voters(&self) -> BTreeMap<&str, Vec<&str>> {
+        let (mut links, mut voters) = (self.cut_links(), BTreeMap::new());
+        let count = |links: &BTreeSet<[&str; 2]>, name| links.iter().filter(|it| it.contains(&name)).count();
+        while let Some(name) = links.iter().flatten().copied().max_by_key(|name| count(&links, *name)) {
+            let others = links.iter().filter(|pair| pair.contains(&name)).flatten().copied();
+            voters.insert(name, others.filter(|other| *other != name).collect());
+            links.retain(|pair| !pair.contains(&name));
+        }
+        voters
+    }
+
+    fn describe(&self, group: u32) -> Vec<OrderVoter> {
+        let leader = self.leader();
+        // Without a leader, the voter with the longest log has the latest list of voters.
+        let latest = self.all().filter(|(_, it)| !it.voters.is_empty()).max_by_key(|(_, it)| it.decided);
+        let unknown = |name: &String| Voter { name: name.clone(), has_vote: true, ..Voter::default() };
+        let disks = match leader.or(latest) {
+            Some((_, status)) => status.voters.clone(),
+            None => self.0.keys().map(unknown).collect(),
+        };
+        let (leader, cut) = (leader.map(|(name, _)| name), self.cut_voters());
+        let row = |Voter { name, has_vote, is_reached, behind }: &Voter| {
+            let status = self.of(name);
+            let (state, problem) = match (status.and_then(|status| problem(name, status)), leader) {
+                _ if leader == Some(name) => {
+                    (VoterState::Leads, (!has_vote).then(|| "it is being removed".to_owned()))
+                }
+                _ if status.is_none() && !is_reached => (VoterState::Unreachable, None),
+                (Some(NEW_DISK), _) if !has_vote => (VoterState::Learns, None),
+                (Some(problem), _) => (VoterState::Rests, Some(problem.to_owned())),
+                _ if !has_vote => (VoterState::Learns, None),
+                (None, Some(leader)) if !is_reached => (
+                    VoterState::Unreachable,
+                    Some(format!("it is running, but has no working connection to the leader {leader}")),
+                ),
+                _ => {
+                    let others = cut.get(name.as_str());
+                    (
+                        VoterState::Follows,
+                        others.map(|names| format!("it has no working connection to {}", names.join(", "))),
+                    )
+                }
+            };
+            // The leader's figure is that of the lost disk.
+            let behind = behind.filter(|_| problem.as_deref() != Some(NEW_DISK));
+            let of = |number: fn(&VoterStatus) -> u64| status.map(number).unwrap_or_default();
+            OrderVoter {
+                group: group.into(),
+                member: name.clone(),
+                state: state.into(),
+                decided: of(|it| it.decided),
+                behind: behind.map_or(-1, |entries| i64::try_from(entries).unwrap_or(i64::MAX)),
+                sync: of(|it| it.sync.0),
+                slowest: of(|it| it.sync.1),
+                used: of(|it| it.disk.0),
+                free: of(|it| it.disk.1),
+                problem: problem.unwrap_or_default(),
+            }
+        };
+        distinct_voters(&disks).map(row).collect()
+    }
+}
+
+/// Whether a voter has a vote and is reachable, according to this status.
+fn reaches(status: &VoterStatus, name: &str) -> bool {
+    distinct_voters(&status.voters).any(|it| it.name == name && it.has_vote && it.is_reached)
+}
+
+/// Why a voter could not vote now, according to its own status. Of the disks with its name, it reaches only its own.
+fn problem<'a>(name: &str, status: &'a VoterStatus) -> Option<&'a str> {
+    let own = distinct_voters(&status.voters).find(|it| it.name == name);
+    status.problem.as_deref().or(own.is_none_or(|disk| !disk.is_reached).then_some(NEW_DISK))
+}
+
+#[cfg(test)]
+mod tests {
+    use thane_api::quorum::Outlook;
+
+    use super::*;
+
+    /// Each disk is a name, followed by `!` if it is unreachable and by `?` if it has no vote.
+    fn status(leader: &str, term: u64, disks: &str) -> VoterStatus {
+        let voter = |disk: &str| Voter {
+            name: disk[..1].to_owned(),
+            has_vote: !disk.contains('?'),
+            is_reached: !disk.contains('!'),
+            behind: Some(0),
+        };
+        let voters = disks.split_whitespace().map(voter).collect();
+        VoterStatus { leader: Some(leader.to_owned()), term, voters, ..VoterStatus::default() }
+    }
+
+    /// The reports of `a`, `b` and so on, while `a` leads. A voter with `-` does not respond.
+    fn reports(lists: &[&str]) -> Reports {
+        let statuses = lists.iter().map(|disks| (*disks != "-").then(|| status("a", 1, disks)));
+        Reports(('a'..).map(String::from).zip(statuses).collect())
+    }
+
+    fn summary(reports: &Reports) -> (String, usize) {
+        let voters = reports.describe(0);
+        let states: Vec<_> = voters.iter().map(|it| it.state.as_str()).collect();
+        (states.join(" "), Outlook::of(&voters).may_fail)
+    }
+
+    #[test]
+    fn a_leader_without_a_majority_does_not_lead() {
+        assert_eq!(summary(&reports(&["a b c"; 3])), ("leads follows follows".into(), 1));
+        assert_eq!(summary(&reports(&["a b! c!", "-", "-"])), ("follows unreachable unreachable".into(), 0));
+        assert_eq!(summary(&reports(&["a b! c!", "", ""])), ("follows rests rests".into(), 0));
+        // The old leader was partitioned, and does not know about the new leader yet.
+        let mut partitioned = reports(&["a b! c!"]);
+        partitioned.0.extend(["b", "c"].map(|name| (name.to_owned(), Some(status("b", 2, "a! b c")))));
+        assert_eq!(summary(&partitioned), ("unreachable leads follows".into(), 0));
+    }
+
+    #[test]
+    fn a_voter_with_a_new_disk_is_listed_once_and_does_not_count_until_it_has_the_vote() {
+        for (step, leader, own) in [
+            ("the leader has not noticed", "a b c", ""),
+            ("the old disk is unreachable", "a b c!", ""),
+            ("the new disk is catching up", "a b c! c?", "a! b! c!"),
+            ("the new disk is a learner", "a b c! c?", "a! b! c! c?"),
+            ("an earlier release is in joint consensus", "a b c c!", "a! b! c c!"),
+            ("only the leader has the final configuration", "a b c", "a! b! c c!"),
+        ] {
+            let reports = reports(&[leader, "a b c!", own]);
+            assert_eq!(summary(&reports), ("leads follows rests".into(), 0), "{step}");
+            assert_eq!(reports.describe(0)[2].behind, -1, "{step}");
+            assert!(!reports.disagree(), "{step}");
+        }
+    }
+
+    #[test]
+    fn a_leader_that_is_being_removed_does_not_count() {
+        assert_eq!(summary(&reports(&["a? b c", "a b c", "a b c"])), ("leads follows follows".into(), 0));
+    }
+
+    #[test]
+    fn a_voter_that_only_the_leader_reaches_is_checked_again() {
+        assert!(reports(&["a b c", "a b c", "-"]).disagree());
+        assert!(!reports(&["a b c!", "a b c!", "-"]).disagree());
+        assert!(!reports(&["a b c"; 3]).disagree());
+    }
+
+    #[test]
+    fn a_cut_between_voters_names_the_pair_and_lowers_the_tolerance() {
+        let problems = |reports: &Reports| {
+            let voters = reports.describe(0).into_iter().filter(|it| !it.problem.is_empty());
+            voters.map(|it| format!("{}: {}", it.member, it.problem)).collect::<Vec<_>>()
+        };
+        for lists in [["a b c", "a b c!", "a b c"], ["a b c", "a b c!", "a b! c"], ["a b c", "a b c!", "-"]] {
+            let reports = reports(&lists);
+            assert_eq!(summary(&reports), ("leads follows follows".into(), 0));
+            assert_eq!(problems(&reports), ["c: it has no working connection to b"]);
+        }
+        let all = "a b c d e";
+        let five = reports(&[all, "a b c! d! e!", all, all, all]);
+        assert_eq!(problems(&five), ["b: it has no working connection to c, d, e"]);
+        assert_eq!(summary(&five).1, 1);
+
+        let from_leader = reports(&["a b c!", "a b c", "a! b c"]);
+        assert_eq!(summary(&from_leader), ("leads follows unreachable".into(), 0));
+        assert!(problems(&from_leader)[0].ends_with("to the leader a"));
+
+        let earlier_release = reports(&["a b c", "a! b c!", "a! b! c"]);
+        assert_eq!(summary(&earlier_release).1, 1);
+    }
+}

@@ -1,0 +1,114 @@
+//! Compare-and-set on keys together with their Consul flags, in either key space.
+
+use serde::Deserialize;
+use thane::access::{Kind, Need};
+use thane::consistent::Step;
+use thane::consistent::limits::STEPS_MAX;
+use thane::kv::{Action, Edit, Kv};
+use thane::{Error, Node};
+use thane_api::documents::store::{decoded, version};
+use thane_api::key_space::KeySpace;
+use thane_http::flags_entry;
+use thane_wire::rpc::{ReplaceKeys, ReplacedKey};
+
+use super::{Agent, Consistency, Context, Operation, View, consistent, doubtful_if_stopped};
+use crate::events::kv::Store;
+
+impl Operation for ReplaceKeys {
+    type Output = ();
+    /// The view depends on the request, so `run` asks the gate for it.
+    const VIEW: View = View::Cluster;
+
+    fn needs(&self, _agent: &Agent) -> Vec<Need<'_>> {
+        self.keys.iter().map(|replaced| Need::write(Kind::Key, &replaced.key)).collect()
+    }
+
+    async fn run(self, cx: Context<'_>) -> Result<(), Error> {
+        let space = KeySpace::named(&self.space).ok_or_else(|| {
+            Error::invalid(format!("unknown key space {:?}; use store or consistent", self.space))
+        })?;
+        for ReplacedKey { key, value, flags, .. } in &self.keys {
+            value.as_ref().map_or(Ok(()), |value| space.admit(key, value, *flags))?;
+        }
+        match space {
+            KeySpace::Store => {
+                cx.backend.require(View::Store(Store::Own), Consistency::Local).await?;
+                replace_in_store(&cx.node().kv(), self.keys).await
+            }
+            KeySpace::Consistent => {
+                cx.backend.require(View::ConsistentKeys, Consistency::Local).await?;
+                replace_consistent(cx.node(), self.keys).await
+            }
+        }
+    }
+}
+
+async fn replace_in_store(kv: &Kv, keys: Vec<ReplacedKey>) -> Result<(), Error> {
+    let mut edits = Vec::new();
+    for ReplacedKey { key, value, flags, expects } in keys {
+        let (companion, entry) = flags_entry(&key, value.as_deref().unwrap_or_default(), flags);
+        let for_flags = if value.is_some() && flags > 0 {
+            Some(Action::Put(entry.into()))
+        } else {
+            kv.get(&companion).map(|_| Action::Delete)
+        };
+        let action = value.map_or(Action::Delete, |value| Action::Put(value.into()));
+        edits.push(Edit { key, action, expects: Some(expects), lasts: None });
+        edits.extend(for_flags.map(|action| Edit { key: companion, action, expects: None, lasts: None }));
+    }
+    kv.write(edits).await.map(drop).map_err(doubtful_if_stopped)
+}
+
+async fn replace_consistent(node: &Node, keys: Vec<ReplacedKey>) -> Result<(), Error> {
+    if keys.len() > STEPS_MAX {
+        let count = keys.len();
+        return Err(Error::invalid(format!("the request has {count} keys, and the maximum is {STEPS_MAX}")));
+    }
+    let step = |ReplacedKey { key, value, flags, expects }| match value {
+        Some(value) => Step::Put { key: key.into(), value: value.into(), flags, expects: Some(expects) },
+        None => Step::Delete { key: key.into(), expects: Some(expects) },
+    };
+    consistent::transact(node, keys.into_iter().map(step).collect()).await.map(drop)
+}
+
+/// The JSON form of [`ReplaceKeys`].
+#[derive(Debug, Deserialize)]
+#[serde(deny_unknown_fields)]
+pub(crate) struct ReplaceDocument {
+    space: String,
+    keys: Vec<ReplacedDocument>,
+}
+
+/// Versions and flags are strings, because they exceed JavaScript's integer range.
+#[derive(Debug, Deserialize)]
+#[serde(deny_unknown_fields)]
+struct ReplacedDocument {
+    key: String,
+    cas: String,
+    value: Option<String>,
+    base64: Option<String>,
+    #[serde(default)]
+    delete: bool,
+    flags: Option<String>,
+}
+
+impl ReplaceDocument {
+    pub(crate) fn request(self) -> Result<ReplaceKeys, Error> {
+        let keys = self.keys.into_iter().map(ReplacedDocument::key).collect::<Result<_, _>>()?;
+        Ok(ReplaceKeys { space: self.space, keys })
+    }
+}
+
+impl ReplacedDocument {
+    fn key(self) -> Result<ReplacedKey, Error> {
+        let value = match (self.value, self.base64, self.delete) {
+            (Some(text), None, false) => Some(text.into_bytes()),
+            (None, Some(base64), false) => Some(decoded(&base64)?),
+            (None, None, true) => None,
+            _ => return Err(Error::invalid(r#"each key must have one of "value", "base64" and "delete""#)),
+        };
+        let flags = self.flags.as_deref().map_or(Ok(0), str::parse);
+        let flags = flags.map_err(|error| Error::invalid(format!(r#""flags" must be a number: {error}"#)))?;
+        Ok(ReplacedKey { key: self.key, value, flags, expects: version(&self.cas)? })
+    }
+}

@@ -1,0 +1,486 @@
+//! The state of a connection, and the translation of Serf's commands into operations.
+
+use std::collections::BTreeMap;
+use std::net::SocketAddr;
+use std::sync::Arc;
+
+use bytes::Bytes;
+use thane::access::{Client, Interface, Origin, Principal};
+use thane::{Error, ErrorCode, MemberFilter};
+use thane_wire::rpc::{
+    self, Command, Diagnose, KeyReply, Request, Response, ResponseBody, ResponseHeader, RpcCommand as _,
+    ThaneRequest, VERSION, encode_typed_error, error_text, mark_stale,
+};
+use tokio::task::JoinSet;
+use tracing::{error, info, warn};
+
+use super::Shared;
+use super::dispatch::Dispatcher;
+use super::monitor::MonitorSink;
+use super::outbox::{Outbox, Source};
+use super::pipeline::Pipeline;
+use super::queries::{self, QUERIES_MAX};
+use super::streams::EventStream;
+use crate::events::filter::EventFilter;
+use crate::events::hub::{Hub, Timing};
+use crate::logging::{LogLevel, LogSink};
+use crate::operations::agent::{ChangeTags, Join, Leave, ReadStats, ReadStatsAfterJoin};
+use crate::operations::events::{OpenEvents, OpenLog, SendEvent};
+use crate::operations::keyring::KeyRequest;
+use crate::operations::members::{FindMembers, ForceLeave, ListAllMembers, ListMembers, ReadCoordinate};
+use crate::operations::queries::{PendingQueries, Respond};
+use crate::operations::{Caller, Operation};
+
+/// Maximum number of event streams per client.
+const STREAMS_MAX: usize = 64;
+
+/// The state of a connection.
+#[allow(clippy::struct_excessive_bools, reason = "each flag records an independent request of the client")]
+pub(super) struct Session {
+    shared: Arc<Shared>,
+    dispatcher: Dispatcher,
+    pipeline: Pipeline,
+    outbox: Arc<Outbox>,
+    has_shaken_hands: bool,
+    /// Whether the client requested error kinds in its handshake.
+    has_typed_errors: bool,
+    /// Keyed by the sequence number of the request that started the stream.
+    streams: BTreeMap<u64, Arc<EventStream>>,
+    /// The hub that feeds the streams. It is set when the first stream starts.
+    hub: Option<Arc<Hub>>,
+    monitor: Option<Arc<MonitorSink>>,
+    /// Incoming queries that the client may respond to.
+    pending: Arc<PendingQueries>,
+    /// The queries that this client started. They are canceled when the connection closes.
+    queries: JoinSet<()>,
+    /// Tasks that close the connection when the principal of a stream or the monitor changes. Each is keyed by the
+    /// sequence number of its stream or monitor.
+    watchdogs: BTreeMap<u64, JoinSet<()>>,
+    /// Whether the previous request was a diagnosis, which `thane doctor` follows with a request for the members.
+    is_diagnosing: bool,
+    /// Whether this client has requested a join, which `thane join` follows with requests for the statistics.
+    has_joined: bool,
+    sources: u64,
+}
+
+/// What to do with the connection after a request.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub(super) enum Next {
+    Continue,
+    Close,
+}
+
+impl Session {
+    pub(super) fn new(shared: Arc<Shared>, outbox: Arc<Outbox>) -> Self {
+        Self {
+            dispatcher: Dispatcher::new(Caller::connected(&shared.backend, origin(&outbox))),
+            pipeline: Pipeline::default(),
+            shared,
+            outbox,
+            has_shaken_hands: false,
+            has_typed_errors: false,
+            streams: BTreeMap::new(),
+            hub: None,
+            monitor: None,
+            pending: Arc::default(),
+            queries: JoinSet::new(),
+            watchdogs: BTreeMap::new(),
+            is_diagnosing: false,
+            has_joined: false,
+            sources: 0,
+        }
+    }
+
+    pub(super) fn client(&self) -> SocketAddr {
+        self.outbox.client
+    }
+
+    /// Whether the command must be rejected because the handshake has not happened yet.
+    pub(super) fn turns_away(&self, command: &Command) -> bool {
+        !self.has_shaken_hands && *command != Command::Handshake
+    }
+
+    pub(super) fn use_typed_errors(&mut self, on: bool) {
+        // A second handshake is an error, and changes nothing.
+        if !self.has_shaken_hands {
+            self.has_typed_errors = on;
+        }
+    }
+
+    /// Responds to a request that precedes the handshake. The connection is closed afterwards.
+    pub(super) fn refuse_without_handshake(&self, seq: u64, command: &Command) {
+        self.refuse_and_close(seq, &Error::invalid(error_text::HANDSHAKE_REQUIRED), command);
+    }
+
+    fn refuse_and_close(&self, seq: u64, error: &Error, command: &Command) {
+        error!(target: "agent.ipc", "Failed to evaluate request: {error} (command '{command}')");
+        self.refuse(seq, error, None);
+    }
+
+    /// Whether the client should read some responses before we handle more of its requests.
+    pub(super) fn is_filling(&self) -> bool {
+        self.outbox.is_filling()
+    }
+
+    /// Waits until all responses have been written, which applies backpressure to the client.
+    pub(super) fn responses_written(&self) -> impl Future<Output = ()> {
+        self.outbox.responses_written()
+    }
+
+    /// Stops the connection's streams and monitor.
+    pub(super) fn end(&mut self) {
+        for stream in self.streams.values() {
+            stream.stop();
+        }
+        self.forget_stopped_streams();
+        if let Some(monitor) = self.monitor.take() {
+            monitor.stop();
+        }
+    }
+
+    /// Whether any write is waiting for its response.
+    pub(super) fn has_writes(&self) -> bool {
+        !self.pipeline.is_empty()
+    }
+
+    /// Waits for the oldest write, and responds to it and to the next writes that have finished too. Cancel-safe.
+    pub(super) async fn finish_writes(&mut self) {
+        let mut finished = self.pipeline.next().await;
+        while let Some((seq, response)) = finished {
+            match response {
+                Ok(response) => self.outbox.respond([response.into()]),
+                Err(error) => self.refuse(seq, &error, None),
+            }
+            finished = self.pipeline.try_next();
+        }
+    }
+
+    /// Whether this request has to wait for a write that was sent before it.
+    pub(super) fn is_held_back(&self, request: &Request) -> bool {
+        self.has_writes() && !self.pipeline.admits(request)
+    }
+
+    /// Responds to a request that is not [held back](Self::is_held_back), or starts it if it is a write.
+    pub(super) async fn handle(&mut self, seq: u64, request: Request) -> Next {
+        let command = request.command();
+        if let Some(metrics) = self.shared.backend.metrics() {
+            metrics.ipc_command();
+        }
+        if self.turns_away(&command) {
+            self.refuse_without_handshake(seq, &command);
+            return Next::Close;
+        }
+        // Serf's protocol rejects even unknown commands this way, and sends no body with the error. A write that
+        // follows others is checked as it starts, so that its error does not overtake their responses.
+        if !matches!(command, Command::Handshake | Command::Auth)
+            && !self.has_writes()
+            && let Err(error) = self.dispatcher.caller.principal()
+        {
+            if error.code() == Some(ErrorCode::AuthRequired) {
+                warn!(target: "agent.ipc", "Client sending commands before auth");
+            }
+            let body = empty_body(&command).filter(|_| error.code() != Some(ErrorCode::AuthRequired));
+            self.refuse(seq, &error, body);
+            return Next::Continue;
+        }
+        if matches!(request, Request::Unknown { .. }) {
+            let error = Error::coded(ErrorCode::UnsupportedCommand, error_text::UNSUPPORTED_COMMAND);
+            self.refuse_and_close(seq, &error, &command);
+            return Next::Close;
+        }
+        let responded = match ThaneRequest::try_from(request) {
+            Ok(ThaneRequest::Publish(write)) => {
+                self.pipeline.start(&mut self.dispatcher.caller, seq, write).await;
+                Ok(())
+            }
+            Ok(ThaneRequest::WriteConsistentKeys(write)) => {
+                self.pipeline.start(&mut self.dispatcher.caller, seq, write).await;
+                Ok(())
+            }
+            Ok(request) => {
+                let response = request.serve(seq, &mut self.dispatcher).await;
+                response.map(|mut response| {
+                    if let Some(age) = self.dispatcher.caller.stale_age().filter(|_| self.has_typed_errors) {
+                        mark_stale(&mut response, age);
+                    }
+                    self.outbox.respond([response.into()]);
+                })
+            }
+            Err(request) => self.serf_command(seq, request).await,
+        };
+        self.is_diagnosing = responded.is_ok() && command.name() == Diagnose::NAME;
+        if let Err(error) = responded {
+            self.refuse(seq, &error, empty_body(&command));
+        }
+        Next::Continue
+    }
+
+    /// Executes one of Serf's commands, and responds unless it fails.
+    async fn serf_command(&mut self, seq: u64, request: Request) -> Result<(), Error> {
+        let body = match request {
+            Request::Stream { filter, immediate } => {
+                return self
+                    .stream(seq, &filter, if immediate { Timing::Immediate } else { Timing::Coalesced })
+                    .await;
+            }
+            Request::Monitor { log_level } => return self.monitor(seq, &log_level).await,
+            Request::Query(query) => return self.query(seq, query).await,
+            Request::Leave => return self.leave(seq).await,
+            Request::Members => return self.members(seq).await,
+            Request::InstallKey { key } => return self.keys(seq, KeyRequest::Install(&key)).await,
+            Request::UseKey { key } => return self.keys(seq, KeyRequest::Use(&key)).await,
+            Request::RemoveKey { key } => return self.keys(seq, KeyRequest::Remove(&key)).await,
+            Request::ListKeys => return self.keys(seq, KeyRequest::List).await,
+            Request::Join { existing, replay } => {
+                let contacted = self.call(Join { addresses: &existing.unwrap_or_default(), replay }).await?;
+                self.has_joined = true;
+                Some(ResponseBody::Join { contacted: i32::try_from(contacted).unwrap_or(i32::MAX) })
+            }
+            // Differs from Serf, which closes the connection without a response if an expression is invalid.
+            Request::MembersFiltered { tags, status, name } => {
+                let found = self
+                    .call(FindMembers(MemberFilter { name, status, tags: tags.unwrap_or_default() }))
+                    .await;
+                let found = found
+                    .inspect_err(|error| error!(target: "agent.ipc", "Failed to evaluate request: {error}"));
+                Some(ResponseBody::Members(found?))
+            }
+            Request::GetCoordinate { node } => {
+                Some(ResponseBody::Coordinate(self.call(ReadCoordinate(&node)).await?))
+            }
+            Request::Stats if self.has_joined && self.has_typed_errors => {
+                Some(ResponseBody::Stats(self.call(ReadStatsAfterJoin).await?))
+            }
+            Request::Stats => Some(ResponseBody::Stats(self.call(ReadStats).await?)),
+            request => self.command_without_body(request).await.map(|()| None)?,
+        };
+        self.respond(seq, body);
+        Ok(())
+    }
+
+    async fn command_without_body(&mut self, request: Request) -> Result<(), Error> {
+        match request {
+            Request::Handshake { version } => self.handshake(version),
+            Request::Auth { key } => self.dispatcher.caller.authenticate(&key, &origin(&self.outbox)),
+            Request::Stop { stop } => {
+                self.stop(stop);
+                Ok(())
+            }
+            Request::Event { name, payload, coalesce } => {
+                self.call(SendEvent { name: &name, payload: payload.unwrap_or_default(), coalesce }).await
+            }
+            Request::ForceLeave { node, prune } => self.call(ForceLeave { name: &node, prune }).await,
+            Request::Tags { tags, delete } => {
+                self.call(ChangeTags { set: tags.unwrap_or_default(), delete: &delete.unwrap_or_default() })
+                    .await
+            }
+            Request::Respond { id, payload } => {
+                let respond = Respond { pending: &self.pending, id, payload: payload.unwrap_or_default() };
+                self.dispatcher.caller.call(respond).await
+            }
+            other => unreachable!("invariant: {} is handled elsewhere", other.command()),
+        }
+    }
+
+    async fn call<O: Operation>(&mut self, operation: O) -> Result<O::Output, Error> {
+        self.dispatcher.caller.call(operation).await
+    }
+
+    fn handshake(&mut self, version: i32) -> Result<(), Error> {
+        if version != VERSION {
+            return Err(Error::invalid(error_text::UNSUPPORTED_VERSION));
+        }
+        if self.has_shaken_hands {
+            return Err(Error::conflict(error_text::DUPLICATE_HANDSHAKE));
+        }
+        self.has_shaken_hands = true;
+        Ok(())
+    }
+
+    /// Lists the members. This is the most frequent request, so all clients share one encoded body.
+    async fn members(&mut self, seq: u64) -> Result<(), Error> {
+        let listed = if self.is_diagnosing {
+            self.call(ListAllMembers).await?
+        } else {
+            self.call(ListMembers).await?
+        };
+        self.outbox.respond([encoded(&Response::new(seq, "")), listed.body()]);
+        Ok(())
+    }
+
+    async fn keys(&mut self, seq: u64, request: KeyRequest<'_>) -> Result<(), Error> {
+        let outcome = self.call(request).await?;
+        let body = Some(ResponseBody::Keys(outcome.reply));
+        match outcome.error {
+            Some(error) => self.refuse(seq, &error, body),
+            None => self.respond(seq, body),
+        }
+        Ok(())
+    }
+
+    /// Starts a query, whose replies follow as records.
+    async fn query(&mut self, seq: u64, query: rpc::Query) -> Result<(), Error> {
+        while self.queries.try_join_next().is_some() {}
+        if self.queries.len() >= QUERIES_MAX {
+            return Err(Error::overloaded(format!(
+                "This connection has {QUERIES_MAX} queries in progress; wait for some of them to finish"
+            )));
+        }
+        let principal = self.dispatcher.caller.principal()?;
+        let replies = self.call(query).await?;
+        self.respond(seq, None);
+        let source = self.next_source();
+        let forward = queries::forward(replies, seq, source, Arc::clone(&self.outbox));
+        let watchdog = watchdog(principal, Arc::clone(&self.outbox));
+        self.queries.spawn(async move {
+            tokio::select! {
+                () = forward => {}
+                () = watchdog => {}
+            }
+        });
+        Ok(())
+    }
+
+    async fn stream(&mut self, seq: u64, filter: &str, timing: Timing) -> Result<(), Error> {
+        let filters =
+            EventFilter::parse_list(filter).map_err(|_part| Error::invalid(error_text::INVALID_FILTER))?;
+        if filters.iter().any(|filter| filter.topic().is_some()) {
+            return Err(Error::invalid("Topic messages are not events; read them with 'read-topic'"));
+        }
+        if filters.iter().any(|filter| filter.keys().is_some()) {
+            return Err(Error::invalid("Key changes are not events; watch them with 'kv-watch'"));
+        }
+        if self.streams.contains_key(&seq) {
+            return Err(Error::conflict(error_text::STREAM_EXISTS));
+        }
+        if self.streams.len() >= STREAMS_MAX {
+            return Err(Error::overloaded(format!(
+                "This connection has reached the limit of {STREAMS_MAX} streams; stop one or open another connection"
+            )));
+        }
+        let principal = self.dispatcher.caller.principal()?;
+        let hub = self.call(OpenEvents).await?;
+        self.watch(seq, principal.clone());
+        self.respond(seq, None);
+        let (outbox, pending) = (Arc::clone(&self.outbox), Arc::clone(&self.pending));
+        let stream = Arc::new(EventStream::new(filters, principal, seq, self.next_source(), outbox, pending));
+        self.streams.insert(seq, Arc::clone(&stream));
+        self.hub.insert(hub).subscribe(timing, stream);
+        Ok(())
+    }
+
+    async fn monitor(&mut self, seq: u64, log_level: &str) -> Result<(), Error> {
+        let level = LogLevel::parse(log_level).map_err(|unknown| {
+            Error::coded(ErrorCode::InvalidLogLevel, format!("Unknown log level: {}", unknown.name))
+        })?;
+        if self.monitor.is_some() {
+            return Err(Error::conflict(error_text::MONITOR_EXISTS));
+        }
+        let principal = self.dispatcher.caller.principal()?;
+        let log = self.call(OpenLog).await?;
+        self.watch(seq, principal);
+        self.respond(seq, None);
+        let sink = Arc::new(MonitorSink::new(Arc::clone(&self.outbox), seq, self.next_source()));
+        self.monitor = Some(Arc::clone(&sink));
+        log.monitor(level, sink as Arc<dyn LogSink>);
+        Ok(())
+    }
+
+    fn watch(&mut self, seq: u64, principal: Principal) {
+        self.watchdogs.entry(seq).or_default().spawn(watchdog(principal, Arc::clone(&self.outbox)));
+    }
+
+    /// Stops the stream or monitor with this sequence number, if there is one.
+    fn stop(&mut self, seq: u64) {
+        self.watchdogs.remove(&seq);
+        if let Some(stream) = self.streams.remove(&seq) {
+            stream.stop();
+            self.forget_stopped_streams();
+        }
+        if let Some(monitor) = self.monitor.take_if(|monitor| monitor.seq() == seq) {
+            monitor.stop();
+        }
+    }
+
+    fn forget_stopped_streams(&self) {
+        if let Some(hub) = &self.hub {
+            hub.forget_gone();
+        }
+    }
+
+    /// Leaves, responds, and stops the agent once the response is written.
+    async fn leave(&mut self, seq: u64) -> Result<(), Error> {
+        info!(target: "agent.ipc", "Graceful leave triggered");
+        let left = self.call(Leave).await;
+        let _shutdown = left.inspect_err(|error| error!(target: "agent.ipc", "leave failed: {error}"))?;
+        self.respond(seq, None);
+        self.outbox.wake_writer();
+        self.outbox.responses_written().await;
+        Ok(())
+    }
+
+    fn next_source(&mut self) -> Source {
+        self.sources += 1;
+        Source(self.sources)
+    }
+
+    fn respond(&self, seq: u64, body: Option<ResponseBody>) {
+        self.outbox.respond([encoded(&Response { seq, error: String::new(), body })]);
+    }
+
+    fn refuse(&self, seq: u64, error: &Error, body: Option<ResponseBody>) {
+        let mut bytes = Vec::new();
+        if self.has_typed_errors {
+            encode_typed_error(seq, error, &mut bytes);
+        } else {
+            ResponseHeader { seq, error: error.to_string() }.encode(&mut bytes);
+        }
+        if let Some(body) = body {
+            body.encode(&mut bytes);
+        }
+        self.outbox.respond([bytes.into()]);
+    }
+}
+
+fn origin(outbox: &Outbox) -> Origin {
+    Origin { interface: Interface::Rpc, client: Client::Address(outbox.client.ip()) }
+}
+
+/// Closes the connection when a principal changes, because Serf's protocol has no way to end a single stream.
+async fn watchdog(principal: Principal, outbox: Arc<Outbox>) {
+    principal.changed().await;
+    info!(target: "agent.ipc", "Closing the connection of client {}: its token or its rules have changed", outbox.client);
+    outbox.end();
+}
+
+fn encoded(response: &Response) -> Bytes {
+    let mut bytes = Vec::new();
+    response.encode(&mut bytes);
+    bytes.into()
+}
+
+/// Returns the body that follows an error. Serf's clients read a body whether or not the command failed.
+fn empty_body(command: &Command) -> Option<ResponseBody> {
+    Some(match command {
+        Command::Join => ResponseBody::Join { contacted: 0 },
+        Command::Members | Command::MembersFiltered => ResponseBody::Members(Vec::new()),
+        Command::InstallKey | Command::UseKey | Command::RemoveKey | Command::ListKeys => {
+            ResponseBody::Keys(KeyReply::default())
+        }
+        Command::Stats => ResponseBody::Stats(rpc::Stats::new()),
+        Command::GetCoordinate => ResponseBody::Coordinate(None),
+        _ => return None,
+    })
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn an_error_has_a_body_exactly_when_clients_expect_one() {
+        for command in Command::known() {
+            assert_eq!(empty_body(&command).is_some(), command.has_response_body("failed"), "{command}");
+        }
+    }
+}

@@ -1,0 +1,46 @@
+//! Dispatches Thane-specific commands to the API layer.
+
+use thane::Error;
+use thane_wire::rpc::{AskCells, CellAnswers, RpcCommand, Service};
+
+use super::backup::Transfers;
+use super::cells::FanOut;
+use crate::operations::{Caller, Operation};
+
+/// The state that a connection keeps between commands.
+#[derive(Debug)]
+pub(super) struct Dispatcher {
+    pub(super) caller: Caller,
+    /// The `ask-cells` command whose responses are still arriving.
+    fan_out: Option<FanOut>,
+    pub(super) transfers: Option<Box<Transfers>>,
+}
+
+impl Dispatcher {
+    pub(super) fn new(caller: Caller) -> Self {
+        Self { caller, fan_out: None, transfers: None }
+    }
+}
+
+impl<C: RpcCommand + Operation<Output = C::Answer>> Service<C> for Dispatcher {
+    fn call(&mut self, request: C) -> impl Future<Output = Result<C::Answer, Error>> + Send {
+        self.caller.call(request)
+    }
+}
+
+/// This command wraps another RPC request, so it is translated here and is not an operation itself.
+impl Service<AskCells> for Dispatcher {
+    async fn call(&mut self, request: AskCells) -> Result<CellAnswers, Error> {
+        let mut fan_out = match self.fan_out.take() {
+            _ if !request.command.is_empty() => Box::pin(FanOut::begin(&mut self.caller, request)).await?,
+            begun => begun.ok_or_else(|| {
+                Error::invalid(
+                    "this connection has no request to other cells in progress; set Command to start one",
+                )
+            })?,
+        };
+        let answers = fan_out.poll().await;
+        self.fan_out = (!answers.is_done).then_some(fan_out);
+        Ok(answers)
+    }
+}

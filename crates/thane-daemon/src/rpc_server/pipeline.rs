@@ -1,0 +1,89 @@
+//! The writes of one connection that wait for the voters, so that a client that does not wait for each response gets
+//! them committed in one batch.
+//!
+//! Only writes to the same destination are in flight together, because different destinations may belong to different
+//! Raft groups. Every other request waits until the pipeline is empty. Requests therefore take effect, and are answered,
+//! in the order in which they were sent.
+
+use std::collections::VecDeque;
+
+use futures_util::FutureExt as _;
+use thane::Error;
+use thane_wire::rpc::{Request, ResponseHeader, RpcCommand, ThaneRequest};
+
+use crate::operations::{Caller, Outcome, Pipelined, Start, Started};
+
+/// Maximum number of writes in flight, and their maximum size. At either limit, the connection is not read.
+const WRITES_MAX: usize = 1024;
+const BYTES_MAX: usize = 4 << 20;
+
+#[derive(Default)]
+pub(super) struct Pipeline {
+    writes: VecDeque<Write>,
+    bytes: usize,
+    /// The topic of the writes, or `None` for the consistent keys.
+    topic: Option<String>,
+    /// Whether the last write runs only when it is awaited, so that a later write would overtake it.
+    is_blocked: bool,
+}
+
+struct Write {
+    seq: u64,
+    bytes: usize,
+    response: Outcome<Vec<u8>>,
+}
+
+impl Pipeline {
+    pub(super) fn is_empty(&self) -> bool {
+        self.writes.is_empty()
+    }
+
+    /// Whether this request may start before the writes in flight have finished.
+    pub(super) fn admits(&self, request: &Request) -> bool {
+        let topic = match request {
+            Request::Publish(publish) => Some(&publish.topic),
+            Request::Thane(ThaneRequest::WriteConsistentKeys(_)) => None,
+            _ => return false,
+        };
+        topic == self.topic.as_ref()
+            && !self.is_blocked
+            && self.writes.len() < WRITES_MAX
+            && self.bytes < BYTES_MAX
+    }
+
+    /// Starts a write. The pipeline must be empty, or [admit](Self::admits) it.
+    pub(super) async fn start<C>(&mut self, caller: &mut Caller, seq: u64, request: C)
+    where
+        C: RpcCommand<Answer: Send> + Pipelined<Output = C::Answer> + 'static,
+    {
+        if self.is_empty() {
+            self.topic = request.topic().map(str::to_owned);
+        }
+        let bytes = request.bytes();
+        let started = caller.call(Start(request)).await;
+        let Started { outcome, is_queued } =
+            started.unwrap_or_else(|error| Started::deferred(std::future::ready(Err(error))));
+        let response = Box::pin(async move {
+            let (answer, mut response) = (outcome.await?, Vec::new());
+            ResponseHeader { seq, error: String::new() }.encode(&mut response);
+            C::encode_answer(&answer, &mut response);
+            Ok(response)
+        });
+        self.writes.push_back(Write { seq, bytes, response });
+        self.bytes += bytes;
+        self.is_blocked = !is_queued;
+    }
+
+    /// Waits for the oldest write, and returns its sequence number and response. Cancel-safe.
+    pub(super) async fn next(&mut self) -> Option<(u64, Result<Vec<u8>, Error>)> {
+        let response = self.writes.front_mut()?.response.as_mut().await;
+        let Write { seq, bytes, .. } = self.writes.pop_front()?;
+        self.bytes -= bytes;
+        Some((seq, response))
+    }
+
+    /// Like [`Self::next`], but returns `None` instead of waiting.
+    pub(super) fn try_next(&mut self) -> Option<(u64, Result<Vec<u8>, Error>)> {
+        self.next().now_or_never()?
+    }
+}

@@ -1,0 +1,61 @@
+//! Scenarios in which the leader loses power after it has sent an entry, but before it has synced its own copy.
+
+use std::sync::Arc;
+use std::time::Duration;
+
+use thane::topics::authority::Change;
+use thane_sim::check::order::one_order;
+use tokio::time::sleep;
+
+use super::hosts::{Bug, World};
+use super::publishers::Publisher;
+use super::{PEACE, VOTERS, change, in_virtual_time, leader, three_voters};
+use crate::member::PlantedBug;
+
+/// Lets `a` send an entry while its disk hangs, calls `before_restart`, restarts `a` without the entry, and publishes
+/// another message. Returns the checker's findings.
+async fn lose_power(bug: Bug, down: &[&str], before_restart: impl FnOnce(&Arc<World>)) -> Vec<String> {
+    let (world, mut publisher) = three_voters(bug).await;
+    change(&world, Change::Lead("a".to_owned())).await;
+    let mut other = Publisher::new(&world, "other");
+    assert!(publisher.commits("second").await && other.commits("third").await);
+    assert_eq!(leader(&world).await.map(|it| it.0).as_deref(), Some("a"));
+    for name in down {
+        world.crash(name);
+    }
+    world.disk("a").slow(Duration::from_secs(3));
+    let restart = async {
+        sleep(Duration::from_millis(100)).await;
+        assert!(world.disk("b").has_message("unsynced") && !world.disk("a").has_message("unsynced"));
+        world.crash("a");
+        before_restart(&world);
+        world.disk("a").slow(Duration::ZERO);
+        world.start("a");
+        other.commits("after the restart").await
+    };
+    assert_eq!(tokio::join!(publisher.commits("unsynced"), restart), (true, true));
+    for name in VOTERS {
+        world.start(name);
+    }
+    sleep(PEACE).await;
+    publisher.wanted.append(&mut other.wanted);
+    one_order(&publisher.wanted, &world.delivered())
+}
+
+#[test]
+fn an_entry_that_only_one_follower_has_synced_is_not_acknowledged() {
+    let swap_followers = |world: &Arc<World>| {
+        world.crash("b");
+        world.start("c");
+    };
+    let findings = |bug| in_virtual_time(lose_power(bug, &["c"], swap_followers));
+    assert_eq!(findings(Bug::None), [""; 0]);
+    assert_ne!(findings(Bug::InVoters(PlantedBug::CountsUnsynced)), [""; 0]);
+}
+
+#[test]
+fn a_leader_that_restarts_does_not_reuse_the_id_of_an_entry_that_it_lost() {
+    let findings = |bug| in_virtual_time(lose_power(bug, &[], |_| ()));
+    assert_eq!(findings(Bug::None), [""; 0]);
+    assert_ne!(findings(Bug::InVoters(PlantedBug::ResumesTerm)), [""; 0]);
+}

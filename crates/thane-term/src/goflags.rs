@@ -1,0 +1,601 @@
+//! Command-line flags that follow the rules and messages of Go's `flag` package, which Serf's users and scripts expect.
+//!
+//! `-name value`, `-name=value`, `--name value` and `--name=value` are equivalent. Parsing stops at the first argument
+//! that is not a flag, at a lone `-`, and after `--`. The remaining arguments are positional, even if they look like
+//! flags. A boolean takes a value only after `=`. Repeating a flag replaces its value, or appends to it if it is a
+//! list.
+//!
+//! We do not use a common argument parser because these rules conflict with all of them: flags after arguments, a
+//! single dash for long names, `-flag value` where the value starts with a dash, and the wording of errors. Behind a
+//! translation layer, such a parser would do nothing but lay out the help text.
+//!
+//! Commands that Serf does not have can relax these rules: [`FlagSet::mixed`] allows flags anywhere, and
+//! [`FlagSet::with_payload`] treats the second positional argument as data, whatever it looks like.
+//!
+//! A flag is defined once, with its default and its help; [`FlagSet::help`] prints what [`FlagSet::parse`] accepts.
+//!
+//! ```text
+//! let flags = FlagSet::new("greet [flags] NAME", "Greet", "Prints a greeting.").int("times", 1, "How often.");
+//! let parsed = flags.parse(&args)?;
+//! for _ in 0..parsed.int("times") { .. parsed.args() .. }
+//! ```
+
+mod duration;
+mod value;
+mod width;
+
+use std::collections::BTreeMap;
+use std::ffi::OsString;
+
+use anyhow::anyhow;
+pub use duration::{GoDuration, parse_duration};
+pub use thane_config::suggest::nearest;
+use thiserror::Error;
+use value::Value;
+pub use width::Width;
+
+use crate::format::go_quote;
+
+/// An error while parsing arguments. Except for [`FlagError::Help`], `Display` gives Go's message, which goes to
+/// standard error.
+#[derive(Debug, Clone, PartialEq, Eq, Error)]
+pub enum FlagError {
+    /// `-h` or `-help` was given: print the help and succeed.
+    #[error("flag: help requested")]
+    Help,
+    /// `-v` or `--version` was given: print the version and succeed.
+    #[error("flag: version requested")]
+    Version,
+    /// The flag with this name does not exist.
+    #[error("flag provided but not defined: -{0}")]
+    Undefined(String),
+    /// The flag with this name requires a value, but none followed.
+    #[error("flag needs an argument: -{0}")]
+    MissingValue(String),
+    /// An invalid value for a boolean flag.
+    #[error("invalid boolean value {} for -{name}: {reason}", go_quote(.value))]
+    InvalidBool {
+        /// The flag's name.
+        name: String,
+        /// The given value.
+        value: String,
+        /// `parse error`.
+        reason: &'static str,
+    },
+    /// An invalid value for the flag's type.
+    #[error("invalid value {} for flag -{name}: {reason}", go_quote(.value))]
+    InvalidValue {
+        /// The flag's name.
+        name: String,
+        /// The given value.
+        value: String,
+        /// `parse error` or `value out of range`.
+        reason: &'static str,
+    },
+    /// This argument has three dashes, or a dash without a name.
+    #[error("bad flag syntax: {0}")]
+    Syntax(String),
+}
+
+/// The definition of one flag.
+#[derive(Debug, Clone)]
+struct Flag {
+    name: &'static str,
+    help: &'static str,
+    default: Value,
+    /// The flag that stores this flag's value: itself, unless it was defined with [`FlagSet::list_into`].
+    target: &'static str,
+    /// The heading that the help lists the flag under.
+    section: Option<&'static str>,
+}
+
+/// The description of a flag for help, completion and manual pages.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub struct FlagInfo {
+    /// The name, without a dash.
+    pub name: &'static str,
+    /// `-name=KIND`.
+    pub title: String,
+    /// The help text.
+    pub help: &'static str,
+    /// The help text, followed by the default if there is a meaningful one.
+    pub help_and_default: String,
+    /// Whether the flag is used without a value.
+    pub is_switch: bool,
+}
+
+/// Flags that the help lists together.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub struct Section {
+    /// The heading, or `None` for flags that were defined before any [`FlagSet::section`].
+    pub heading: Option<&'static str>,
+    pub flags: Vec<FlagInfo>,
+}
+
+/// The flags of one command, with its help.
+#[derive(Debug, Clone)]
+pub struct FlagSet {
+    usage_line: &'static str,
+    synopsis: &'static str,
+    about: &'static str,
+    examples: Vec<&'static str>,
+    flags: Vec<Flag>,
+    /// The heading for the flags that are added next.
+    section: Option<&'static str>,
+    placement: Placement,
+}
+
+/// Where a command's flags may appear.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+enum Placement {
+    /// Before all positional arguments, as in Go.
+    First,
+    /// Anywhere up to a `--`.
+    Anywhere,
+    /// Before the first positional argument, or after the second, which is data.
+    AroundPayload,
+    /// Before the first positional argument. The arguments after it are a command with its own flags.
+    BeforeCommand,
+}
+
+impl FlagSet {
+    /// Creates an empty flag set. `usage_line` follows `Usage: thane `, and its leading lowercase words name the
+    /// command. `about` describes the command in one or more paragraphs, which the help [reflows](Width::prose).
+    pub fn new(usage_line: &'static str, synopsis: &'static str, about: &'static str) -> Self {
+        Self {
+            usage_line,
+            synopsis,
+            about,
+            examples: Vec::new(),
+            flags: Vec::new(),
+            section: None,
+            placement: Placement::First,
+        }
+    }
+
+    /// Also allows flags after positional arguments, up to a `--`. Serf's commands do not allow this.
+    pub fn mixed(mut self) -> Self {
+        if self.placement == Placement::First {
+            self.placement = Placement::Anywhere;
+        }
+        self
+    }
+
+    /// Treats the argument after the first positional one as data, even if it is `-h` or looks like a flag. Flags go
+    /// before the first positional argument or after the data.
+    pub fn with_payload(mut self) -> Self {
+        self.placement = Placement::AroundPayload;
+        self
+    }
+
+    /// Leaves everything after the first positional argument unparsed, since it is a command with its own arguments.
+    pub fn with_command(mut self) -> Self {
+        self.placement = Placement::BeforeCommand;
+        self
+    }
+
+    /// Adds an example to the help.
+    pub fn example(mut self, line: &'static str) -> Self {
+        self.examples.push(line);
+        self
+    }
+
+    /// Lists the flags that are added after this call under `heading`.
+    pub fn section(mut self, heading: &'static str) -> Self {
+        self.section = Some(heading);
+        self
+    }
+
+    /// Adds a string flag.
+    pub fn string(self, name: &'static str, default: &str, help: &'static str) -> Self {
+        self.flag(name, Value::Text(default.to_owned()), help)
+    }
+
+    /// Adds a switch, which takes a value only as `-name=VALUE`.
+    pub fn bool(self, name: &'static str, default: bool, help: &'static str) -> Self {
+        self.flag(name, Value::Bool(default), help)
+    }
+
+    /// Adds a flag that may be given more than once; its values keep their order. Empty by default.
+    pub fn list(self, name: &'static str, help: &'static str) -> Self {
+        self.flag(name, Value::List(Vec::new()), help)
+    }
+
+    /// Adds a flag that appends to another flag's list, which preserves the relative order of their values.
+    pub fn list_into(mut self, name: &'static str, target: &'static str, help: &'static str) -> Self {
+        self = self.list(name, help);
+        if let Some(flag) = self.flags.last_mut() {
+            flag.target = target;
+        }
+        self
+    }
+
+    /// Adds an integer flag.
+    pub fn int(self, name: &'static str, default: i64, help: &'static str) -> Self {
+        self.flag(name, Value::Int(default), help)
+    }
+
+    /// Adds a duration flag in Go's syntax. Zero by default.
+    pub fn duration(self, name: &'static str, help: &'static str) -> Self {
+        self.flag(name, Value::Duration(GoDuration::ZERO), help)
+    }
+
+    fn flag(mut self, name: &'static str, default: Value, help: &'static str) -> Self {
+        assert!(
+            self.flags.iter().all(|flag| flag.name != name),
+            "flag -{name} of {} is defined twice",
+            self.command()
+        );
+        self.flags.push(Flag { name, help, default, target: name, section: self.section });
+        self
+    }
+
+    /// Parses `arguments`, which excludes the command name.
+    ///
+    /// # Errors
+    ///
+    /// The first invalid argument, reported as Go's package would.
+    pub fn parse(&self, arguments: &[String]) -> Result<Parsed, FlagError> {
+        let mut entries: Vec<Entry> = self
+            .flags
+            .iter()
+            .map(|flag| Entry { name: flag.name, value: flag.default.clone(), is_set: false })
+            .collect();
+        let (mut at, mut places) = (0, Vec::new());
+        let mut has_doubtful_payload = false;
+        while let Some(argument) = arguments.get(at) {
+            if self.placement == Placement::AroundPayload && places.len() == 1 {
+                if argument == "--" && at + 1 < arguments.len() {
+                    places.extend(at + 1..arguments.len());
+                    break;
+                }
+                has_doubtful_payload = at + 1 == arguments.len() && self.knows(argument);
+                places.push(at);
+                at += 1;
+                continue;
+            }
+            let Some(dashed) = argument.strip_prefix('-').filter(|name| !name.is_empty()) else {
+                if matches!(self.placement, Placement::First | Placement::BeforeCommand) {
+                    places.extend(at..arguments.len());
+                    break;
+                }
+                places.push(at);
+                at += 1;
+                continue;
+            };
+            at += 1;
+            if dashed == "-" {
+                places.extend(at..arguments.len());
+                break;
+            }
+            let body = dashed.strip_prefix('-').unwrap_or(dashed);
+            if body.starts_with(['-', '=']) {
+                return Err(FlagError::Syntax(argument.clone()));
+            }
+            let (name, attached) = match body.split_once('=') {
+                Some((name, value)) => (name, Some(value)),
+                None => (body, None),
+            };
+            let target = self.flags.iter().find(|flag| flag.name == name).map(|flag| flag.target);
+            let Some(entry) = entries.iter_mut().find(|entry| Some(entry.name) == target) else {
+                return Err(match name {
+                    "h" | "help" => FlagError::Help,
+                    _ if asks_for_version(argument) => FlagError::Version,
+                    _ => FlagError::Undefined(name.to_owned()),
+                });
+            };
+            let value = match (attached, &entry.value) {
+                (Some(value), _) => value,
+                (None, Value::Bool(_)) => "true",
+                (None, _) => {
+                    let value = arguments.get(at).ok_or_else(|| FlagError::MissingValue(name.to_owned()))?;
+                    at += 1;
+                    value
+                }
+            };
+            entry.set(value)?;
+        }
+        let words = places.iter().map(|place| arguments[*place].clone()).collect();
+        Ok(Parsed { entries, arguments: words, places, raw_arguments: Vec::new(), has_doubtful_payload })
+    }
+
+    /// Returns the definition of the flag that an argument names, if any.
+    fn named_by(&self, argument: &str) -> Option<&Flag> {
+        let name = argument.strip_prefix('-')?;
+        let name = name.strip_prefix('-').unwrap_or(name);
+        let name = name.split_once('=').map_or(name, |(name, _value)| name);
+        self.flags.iter().find(|flag| flag.name == name)
+    }
+
+    /// Whether an argument would be valid in a flag position.
+    fn knows(&self, argument: &str) -> bool {
+        asks_for_version(argument) || asks_for_help(argument) || self.named_by(argument).is_some()
+    }
+
+    /// Whether the flag that an argument names takes the next argument as its value. Returns `None` if it names no flag
+    /// in this set.
+    pub fn continues(&self, argument: &str) -> Option<bool> {
+        let flag = self.named_by(argument)?;
+        Some(!matches!(flag.default, Value::Bool(_)) && !argument.contains('='))
+    }
+
+    /// Returns a hint to print after the help, if the help alone is not enough to fix the mistake.
+    pub fn hint(&self, mistake: &FlagError) -> Option<String> {
+        match mistake {
+            FlagError::Help | FlagError::Version => None,
+            FlagError::Undefined(name) => {
+                let names = self.flags.iter().map(|flag| flag.name);
+                nearest(name, names).map(|near| format!("Unknown flag -{name}; did you mean -{near}?"))
+            }
+            FlagError::MissingValue(name) => Some(format!("Write -{name}=VALUE or -{name} VALUE.")),
+            FlagError::InvalidBool { name, .. } | FlagError::InvalidValue { name, .. } => {
+                let flag = self.flags.iter().find(|flag| flag.name == name)?;
+                Some(flag.default.rule(name))
+            }
+            FlagError::Syntax(_) => Some("Write -name=VALUE or --name=VALUE.".to_owned()),
+        }
+    }
+
+    /// Describes the flags, in the order of their definition.
+    pub fn infos(&self) -> impl Iterator<Item = FlagInfo> {
+        self.flags.iter().map(Flag::info)
+    }
+
+    /// The command's name, including its group.
+    pub fn command(&self) -> &'static str {
+        let is_name = |word: &&str| word.bytes().all(|letter| letter.is_ascii_lowercase() || letter == b'-');
+        let words = self.usage_line.split(' ').take_while(|word| !word.starts_with('-')).take_while(is_name);
+        &self.usage_line[..words.map(|word| word.len() + 1).sum::<usize>().saturating_sub(1)]
+    }
+
+    /// The one-line description for lists of commands.
+    pub fn synopsis(&self) -> &'static str {
+        self.synopsis
+    }
+
+    /// The text after `Usage: thane `.
+    pub fn usage_line(&self) -> &'static str {
+        self.usage_line
+    }
+
+    /// Whether the command takes positional arguments, according to its usage line.
+    pub fn takes_words(&self) -> bool {
+        let rest = &self.usage_line[self.command().len()..];
+        !matches!(rest.trim(), "" | "[flags]")
+    }
+
+    /// The description of the command.
+    pub fn about(&self) -> &'static str {
+        self.about
+    }
+
+    /// The examples, one line each.
+    pub fn examples(&self) -> &[&'static str] {
+        &self.examples
+    }
+
+    /// Groups the flags by section, in the order of their definition.
+    pub fn sections(&self) -> impl Iterator<Item = Section> {
+        self.flags
+            .chunk_by(|a, b| a.section == b.section)
+            .map(|flags| Section { heading: flags[0].section, flags: flags.iter().map(Flag::info).collect() })
+    }
+
+    /// Returns the help text: usage, description, flags and examples. It ends with a newline.
+    ///
+    /// The usage line and the examples are never wrapped, so that they can be copied.
+    pub fn help(&self, width: Width) -> String {
+        let mut help = format!("Usage: thane {}\n\n{}", self.usage_line, width.prose("  ", self.about));
+        let title_columns = self.flags.iter().map(|flag| flag.title().chars().count()).max().unwrap_or(0);
+        for Section { heading, flags } in self.sections() {
+            help.extend(["\n", heading.unwrap_or("Flags"), ":\n\n"]);
+            for FlagInfo { title, help_and_default, .. } in flags {
+                help.push_str(&width.entry(&format!("  {title:<title_columns$}  "), &help_and_default));
+            }
+        }
+        if !self.examples.is_empty() {
+            help.push_str("\nExamples:\n\n");
+            help.extend(self.examples.iter().flat_map(|example| ["  ", example, "\n"]));
+        }
+        help
+    }
+}
+
+impl Flag {
+    fn info(&self) -> FlagInfo {
+        FlagInfo {
+            name: self.name,
+            title: self.title(),
+            help: self.help,
+            help_and_default: format!("{}{}", self.help, self.default.describe_default()),
+            is_switch: matches!(self.default, Value::Bool(_)),
+        }
+    }
+
+    /// Formats the flag for the first column of the help: `-name=KIND`.
+    fn title(&self) -> String {
+        format!("-{}{}", self.name, self.default.placeholder())
+    }
+}
+
+#[derive(Debug, Clone, PartialEq)]
+struct Entry {
+    name: &'static str,
+    value: Value,
+    is_set: bool,
+}
+
+impl Entry {
+    fn set(&mut self, text: &str) -> Result<(), FlagError> {
+        let is_bool = matches!(self.value, Value::Bool(_));
+        self.is_set = true;
+        self.value.set(text).map_err(|reason| {
+            let (name, value) = (self.name.to_owned(), text.to_owned());
+            if is_bool {
+                FlagError::InvalidBool { name, value, reason }
+            } else {
+                FlagError::InvalidValue { name, value, reason }
+            }
+        })
+    }
+}
+
+/// The parsed arguments. The getters take the name of a flag that the [`FlagSet`] defines with that type. Any other
+/// name is a bug, and panics.
+#[derive(Debug, Clone, PartialEq)]
+pub struct Parsed {
+    entries: Vec<Entry>,
+    arguments: Vec<String>,
+    /// The index of each positional argument among all arguments.
+    places: Vec<usize>,
+    /// The positional arguments as raw bytes, if they are known.
+    raw_arguments: Vec<OsString>,
+    has_doubtful_payload: bool,
+}
+
+impl Parsed {
+    /// Attaches the raw form of the positional arguments. `arguments` is the full list that was parsed.
+    pub fn with_raw(mut self, arguments: &[OsString]) -> Self {
+        self.raw_arguments = self.places.iter().map(|place| arguments[*place].clone()).collect();
+        self
+    }
+
+    /// Returns the payload if it may have been meant as a flag: it matches one of the command's flags, and nothing
+    /// follows it.
+    pub fn doubtful_payload(&self) -> Option<&str> {
+        self.has_doubtful_payload.then(|| self.arguments[1].as_str())
+    }
+
+    /// The value of a string flag.
+    pub fn string(&self, name: &str) -> &str {
+        match self.value(name) {
+            Value::Text(text) => text,
+            other => wrong_type(name, other),
+        }
+    }
+
+    /// The value of a string flag, or `None` if the command does not define it.
+    pub fn optional_string(&self, name: &str) -> Option<&str> {
+        self.entries.iter().any(|entry| entry.name == name).then(|| self.string(name))
+    }
+
+    /// The value of a switch.
+    pub fn bool(&self, name: &str) -> bool {
+        match self.value(name) {
+            Value::Bool(on) => *on,
+            other => wrong_type(name, other),
+        }
+    }
+
+    /// The values of a list flag, in the order given.
+    pub fn list(&self, name: &str) -> &[String] {
+        match self.value(name) {
+            Value::List(values) => values,
+            other => wrong_type(name, other),
+        }
+    }
+
+    /// Parses a list flag as tags, splitting each at its first `=`. If a key is repeated, the last value wins.
+    ///
+    /// # Errors
+    /// Serf's message for the first value that is not `KEY=VALUE` with a nonempty key.
+    pub fn tags(&self, name: &str) -> anyhow::Result<BTreeMap<String, String>> {
+        let pairs = self.list(name).iter().map(|text| match text.split_once('=') {
+            Some((key, value)) if !key.is_empty() => Ok((key.to_owned(), value.to_owned())),
+            _ => Err(anyhow!("Error: Invalid tag: '{text}'")),
+        });
+        pairs.collect()
+    }
+
+    /// The value of an integer flag.
+    pub fn int(&self, name: &str) -> i64 {
+        match self.value(name) {
+            Value::Int(number) => *number,
+            other => wrong_type(name, other),
+        }
+    }
+
+    /// The value of a duration flag.
+    pub fn duration(&self, name: &str) -> GoDuration {
+        match self.value(name) {
+            Value::Duration(span) => *span,
+            other => wrong_type(name, other),
+        }
+    }
+
+    /// Whether the command has this switch, and it is on.
+    pub fn is_on(&self, name: &str) -> bool {
+        self.entries.iter().any(|entry| entry.name == name) && self.bool(name)
+    }
+
+    /// Returns a copy in which this flag is set to `value`.
+    pub fn with_string(&self, name: &str, value: &str) -> Self {
+        let mut parsed = self.clone();
+        for entry in parsed.entries.iter_mut().filter(|entry| entry.name == name) {
+            (entry.value, entry.is_set) = (Value::Text(value.to_owned()), true);
+        }
+        parsed
+    }
+
+    /// Whether the flag was given, even if its value equals the default.
+    pub fn is_set(&self, name: &str) -> bool {
+        self.entry(name).is_set
+    }
+
+    /// Whether there were no flags and no arguments.
+    pub fn is_empty(&self) -> bool {
+        self.arguments.is_empty() && self.entries.iter().all(|entry| !entry.is_set)
+    }
+
+    /// Returns a copy without the positional arguments.
+    pub fn without_args(&self) -> Self {
+        Self {
+            arguments: Vec::new(),
+            places: Vec::new(),
+            raw_arguments: Vec::new(),
+            has_doubtful_payload: false,
+            ..self.clone()
+        }
+    }
+
+    /// The positional arguments.
+    pub fn args(&self) -> &[String] {
+        &self.arguments
+    }
+
+    /// The raw bytes of a positional argument, which need not be UTF-8.
+    pub fn arg_bytes(&self, index: usize) -> &[u8] {
+        match self.raw_arguments.get(index) {
+            Some(raw) => raw.as_encoded_bytes(),
+            None => self.arguments[index].as_bytes(),
+        }
+    }
+
+    fn value(&self, name: &str) -> &Value {
+        &self.entry(name).value
+    }
+
+    fn entry(&self, name: &str) -> &Entry {
+        self.entries
+            .iter()
+            .find(|entry| entry.name == name)
+            .unwrap_or_else(|| panic!("no flag -{name} is defined"))
+    }
+}
+
+/// Whether an argument requests the version, by Serf's rules.
+pub fn asks_for_version(argument: &str) -> bool {
+    matches!(argument, "-v" | "--version")
+}
+
+/// Whether an argument requests help, by Serf's rules.
+pub fn asks_for_help(argument: &str) -> bool {
+    matches!(argument, "-h" | "-help" | "--help")
+}
+
+fn wrong_type(name: &str, value: &Value) -> ! {
+    panic!("flag -{name} does not have the requested type: {value:?}")
+}
+
+#[cfg(test)]
+mod tests;

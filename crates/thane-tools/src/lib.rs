@@ -1,0 +1,14 @@
+//! The commands that build on both the command line and the daemon: `thane sim`, `thane demo` and `thane migrate`.
+//!
+//! This crate is internal to the `thane` binary, and has no stable interface.
+
+#![allow(missing_docs, missing_debug_implementations, unnameable_types, reason = "an internal crate")]
+#![allow(clippy::missing_errors_doc, clippy::missing_panics_doc, reason = "an internal crate")]
+
+mod consul_config;
+pub mod demo;
+pub mod migrate;
+pub mod sim;
+#[cfg(test)]
+#[path = "../../thane-daemon/src/agent/test_directory.rs"]
+mod test_directory;

@@ -1,0 +1,27 @@
+//! `thane migrate`: moves a Consul installation to Thane.
+
+mod consul_config;
+mod consul_data;
+
+use thane_cli::{Command, Run};
+use thane_term::goflags::{FlagSet, Parsed};
+use thane_term::output::{Failure, Output};
+
+/// The subcommands, sorted by name.
+pub const COMMANDS: &[Command] = &[
+    Command { flags: consul_config::flags, run: Run::Parsed(consul_config::run) },
+    Command { flags: consul_data::flags, run: Run::Parsed(consul_data::run) },
+];
+
+pub fn flags() -> FlagSet {
+    FlagSet::new(
+        "migrate [flags] COMMAND", "Move configuration and data from Consul",
+        "Moves a Consul installation to Thane: first the configuration of each agent, and then the cluster's data.",
+    )
+    .example("thane migrate consul-config -out=/etc/thane.d /etc/consul.d")
+    .example("thane migrate consul-data -from=127.0.0.1:8500")
+}
+
+pub fn run(_parsed: &Parsed, _output: &mut Output) -> Result<(), Failure> {
+    Err(Failure::NothingToDo)
+}

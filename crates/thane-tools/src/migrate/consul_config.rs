@@ -1,0 +1,184 @@
+//! `thane migrate consul-config`.
+
+use std::fmt::Write as _;
+use std::path::PathBuf;
+
+use serde::Serialize;
+use thane_cli::encoding::{Format, as_json, with_format};
+use thane_config::document::folder::{self, FILE_BYTES_MAX};
+use thane_daemon::agent::home;
+use thane_term::format::wrap;
+use thane_term::goflags::{FlagSet, Parsed};
+use thane_term::hostport::error_text;
+use thane_term::output::{Failure, Output};
+use thane_term::terminal;
+use thane_wire::text;
+
+use crate::consul_config::{Destination, Migration, Options, Outcome, Report, translate};
+
+pub(super) fn flags() -> FlagSet {
+    with_format(FlagSet::new(
+        "migrate consul-config -out=DIR [flags] PATH...", "Translate a Consul agent's configuration",
+        "Translates a Consul agent's files and directories, in JSON or HCL, into a directory for 'thane agent -config-dir'. Run \
+         it on each host, with the paths in the order in which Consul gets them. It reports every setting as translated, not \
+         needed or unsupported. If the result would be less protected than the original, or the files lack something, it \
+         names the flag to pass and writes nothing. It never overwrites a file.",
+    ))
+    .string("out", "", "Directory to write to. It is created if necessary.")
+    .bool("dry-run", false, "Print the report, and write nothing.")
+    .list("accept", "Consul setting whose protection may be lost, as named in the report.")
+    .section("Cluster")
+    .list("voters", "Node names of all Consul servers, as a,b,c. They become the Raft voters.")
+    .string("data-dir", "", "Thane's data directory. Defaults to a directory next to Consul's.")
+    .list("retry-join", "Seed to use in place of Consul's seeds, as an address or exec=COMMAND.")
+    .section("Addresses")
+    .int("gossip-port", 0, "Gossip port, if not Consul's. Set it to run Thane and Consul side by side.")
+    .string("bind", "", "IP address, interface or network for gossip, in place of bind_addr.")
+    .string("advertise", "", "IP address, interface or network to advertise, in place of advertise_addr.")
+    .string("client-addr", "", "Addresses for HTTP and DNS, separated by spaces, in place of client_addr and addresses.")
+    .section("Security")
+    .string("encrypt-file", "", "File with the gossip key, in place of Consul's.")
+    .string("token-file", "", "File with the agent's root token, rpc_auth.")
+    .string("cert-file", "", "Certificate for HTTPS, in place of Consul's.")
+    .string("key-file", "", "Private key for HTTPS, in place of Consul's.")
+    .string("join-token-file", "", "This host's token from 'thane identity token', in place of Consul's agent certificate.")
+    .bool("acl", false, "Whether Consul's servers enforce ACLs. A client whose files do not show that needs -acl or -acl=false.")
+    .list("operator-public-key", "Public key from 'thane operator keygen'. ACLs and join tokens require one.")
+    .string("acl-anonymous-policy", "", "Policy for requests without a token, in place of Consul's default token.")
+    .string("acl-dns-policy", "", "Policy that decides what DNS serves. 'discovery' serves everything.")
+    .example("thane migrate consul-config -out=/etc/thane.d /etc/consul.d")
+    .example("thane migrate consul-config -dry-run -voters=s1,s2,s3 -gossip-port=7946 /etc/consul.d")
+}
+
+/// The JSON form of the result.
+#[derive(Serialize)]
+struct Document<'a> {
+    #[serde(flatten)]
+    report: &'a Report,
+    written: &'a [String],
+}
+
+pub(super) fn run(parsed: &Parsed, output: &mut Output) -> Result<(), Failure> {
+    let (format, is_dry_run) = (Format::of(parsed)?, parsed.bool("dry-run"));
+    if parsed.args().is_empty() {
+        return Err(Failure::Usage("Specify at least one of Consul's files or directories."));
+    }
+    let paths = parsed.args().iter().map(|path| expand(path)).collect::<Result<Vec<_>, _>>()?;
+    let destination = match parsed.string("out") {
+        "" if is_dry_run => Destination::none(),
+        "" => return Err(Failure::Usage("Specify the directory to write to with -out, or pass -dry-run.")),
+        out => Destination::open(expand(out)?)
+            .map_err(|error| Failure::new(format!("Cannot use -out={out}: {}", error_text(&error))))?,
+    };
+    let Migration { files, report } = translate(&paths, &options(parsed)?, &destination)
+        .map_err(|invalid| Failure::with_hint(invalid, "Nothing was written."))?;
+    let mut written = Vec::new();
+    if report.problems.is_empty() && !is_dry_run {
+        destination.write(&files).map_err(|reason| Failure::with_hint(reason, "Nothing was written."))?;
+        written.extend(files.iter().map(|file| destination.path_of(file).display().to_string()));
+    }
+    output.line(&match format {
+        Format::Text => as_text(&report, &written),
+        Format::Json => as_json(&Document { report: &report, written: &written })?,
+    })?;
+    match report.problems.len() {
+        0 => Ok(()),
+        1 => Err(Failure::Aside("1 problem: nothing was written.".to_owned())),
+        count => Err(Failure::Aside(format!("{count} problems: nothing was written."))),
+    }
+}
+
+fn options(parsed: &Parsed) -> Result<Options, Failure> {
+    let text = |flag: &str| Some(parsed.string(flag).to_owned()).filter(|text| !text.is_empty());
+    let names = |flag: &str| {
+        let names = parsed.list(flag).iter().flat_map(|names| names.split(','));
+        names.map(str::trim).filter(|name| !name.is_empty()).map(str::to_owned).collect()
+    };
+    let port = u16::try_from(parsed.int("gossip-port")).ok().filter(|port| *port > 0);
+    if parsed.is_set("gossip-port") && port.is_none() {
+        return Err(Failure::Usage("-gossip-port must be from 1 to 65535."));
+    }
+    Ok(Options {
+        voters: names("voters"),
+        data_dir: absolute(parsed, "data-dir")?,
+        bind: text("bind"),
+        advertise: text("advertise"),
+        client_addr: text("client-addr"),
+        gossip_port: port,
+        retry_join: parsed.list("retry-join").to_vec(),
+        gossip_key: secret(parsed, "encrypt-file")?,
+        root_token: secret(parsed, "token-file")?,
+        cert_file: absolute(parsed, "cert-file")?,
+        key_file: absolute(parsed, "key-file")?,
+        join_token_file: absolute(parsed, "join-token-file")?,
+        acl: parsed.is_set("acl").then(|| parsed.bool("acl")),
+        operator_public_keys: names("operator-public-key"),
+        acl_anonymous_policy: text("acl-anonymous-policy"),
+        acl_dns_policy: text("acl-dns-policy"),
+        accept: names("accept"),
+    })
+}
+
+fn expand(path: &str) -> Result<PathBuf, Failure> {
+    home::expand(path).map_err(Failure::new)
+}
+
+/// Returns a flag's value as an absolute path, so that it does not depend on the agent's working directory.
+fn absolute(parsed: &Parsed, flag: &str) -> Result<Option<String>, Failure> {
+    if !parsed.is_set(flag) {
+        return Ok(None);
+    }
+    let path = std::path::absolute(expand(parsed.string(flag))?);
+    path.map(|path| Some(path.display().to_string()))
+        .map_err(|error| Failure::new(format!("Invalid -{flag}: {error}")))
+}
+
+/// Reads the file that a flag names. An empty file is an error, because it would silently turn the protection off.
+fn secret(parsed: &Parsed, flag: &str) -> Result<Option<String>, Failure> {
+    if !parsed.is_set(flag) {
+        return Ok(None);
+    }
+    let path = parsed.string(flag);
+    let unusable = |reason: String| Failure::new(format!("Cannot use -{flag}={path}: {reason}"));
+    let bytes =
+        folder::contents(&expand(path)?, FILE_BYTES_MAX).map_err(|error| unusable(error_text(&error)))?;
+    match text::decode(&bytes).map_err(|error| unusable(error.to_string()))?.trim() {
+        "" => Err(unusable("the file is empty".to_owned())),
+        secret if secret.contains('\n') => Err(unusable("the file has more than one line".to_owned())),
+        secret => Ok(Some(secret.to_owned())),
+    }
+}
+
+fn as_text(report: &Report, written: &[String]) -> String {
+    /// Maximum width of the name column. A longer name shifts only its own note to the right.
+    const NAME_COLUMNS_MAX: usize = 36;
+    let width = terminal::stdout_columns().unwrap_or(usize::MAX);
+    let mut text = String::new();
+    let names = report.settings.iter().map(|row| row.setting.len()).max().unwrap_or(0).min(NAME_COLUMNS_MAX);
+    for rows in report.settings.chunk_by(|a, b| a.outcome == b.outcome) {
+        text.push_str(match rows[0].outcome {
+            Outcome::Translated => "Translated:\n",
+            Outcome::NotNeeded => "Not needed:\n",
+            Outcome::Unsupported => "Unsupported:\n",
+        });
+        for row in rows {
+            let line = format!("  {:names$}  {}", row.setting, row.note);
+            // Writing to a string cannot fail.
+            _ = writeln!(text, "{}", wrap(&line, width, names + 4));
+        }
+        text.push('\n');
+    }
+    for (heading, messages) in [("Warnings:\n", &report.warnings), ("Problems:\n", &report.problems)] {
+        if !messages.is_empty() {
+            text.push_str(heading);
+            text.extend(messages.iter().map(|message| wrap(&format!("  * {message}"), width, 4) + "\n"));
+            text.push('\n');
+        }
+    }
+    if !written.is_empty() {
+        _ = write!(text, "Wrote {}.", written.join(", "));
+    } else if report.problems.is_empty() {
+        text.push_str("This was a dry run, so nothing was written.");
+    }
+    text.trim_end().to_owned()
+}

@@ -1,0 +1,58 @@
+//! `thane sim`: answers questions about a cluster by simulating it.
+//!
+//! The simulation runs the same core as the agent. The simulator crate does the work, and this module provides the
+//! command line. Each subcommand has one file here and one entry in [`COMMANDS`].
+
+mod age;
+mod asked;
+mod compare;
+mod files;
+mod fleet;
+mod gallery;
+mod heal;
+mod page;
+mod paper;
+mod replay;
+mod room;
+mod rules;
+mod run;
+mod sweep;
+mod ui;
+
+use thane_cli::{Command, Run};
+use thane_term::goflags::{FlagSet, Parsed};
+use thane_term::output::{Failure, Output};
+
+/// The subcommands, sorted by name.
+pub const COMMANDS: &[Command] = &[
+    Command { flags: age::flags, run: Run::Parsed(age::run) },
+    Command { flags: compare::flags, run: Run::Parsed(compare::run) },
+    Command { flags: fleet::flags, run: Run::Parsed(fleet::run) },
+    Command { flags: heal::flags, run: Run::Parsed(heal::run) },
+    Command { flags: gallery::keys_flags, run: Run::Parsed(gallery::keys) },
+    Command { flags: gallery::list_flags, run: Run::Parsed(gallery::list) },
+    Command { flags: paper::flags, run: Run::Parsed(paper::run) },
+    Command { flags: replay::flags, run: Run::Parsed(replay::run) },
+    Command { flags: rules::flags, run: Run::Parsed(rules::run) },
+    Command { flags: run::flags, run: Run::Parsed(run::run) },
+    Command { flags: sweep::flags, run: Run::Parsed(sweep::run) },
+];
+
+pub fn flags() -> FlagSet {
+    run::with_runs(run::with_setup(FlagSet::new(
+        "sim [COMMAND] [flags] [SCENARIO|FILE.toml|KEY=VALUE]...", "Simulate a cluster in virtual time",
+        "Simulates how a cluster behaves with your settings, network conditions and faults. It runs the same code as an agent,\n\
+         on a virtual network and in virtual time, so minutes pass in seconds. All randomness comes from one seed, and the\n\
+         same seed reproduces the same run. The default command is 'thane sim run'.",
+    )))
+    .example("thane sim crash")
+    .example("thane sim -nodes 1000 -loss 0.05 -crash 10 -html report.html")
+    .example("thane sim -nodes 50 -fault 'partition 30% at 10s for 60s' -seeds 10")
+    .example("thane sim -profile wan -set suspicion_mult=4 -set zones=3 lossy")
+    .example("thane sim my-cluster.toml")
+}
+
+/// Simulates the given setup when there is no subcommand. With no arguments at all, there is nothing to do.
+pub fn run(parsed: &Parsed, output: &mut Output) -> Result<(), Failure> {
+    if parsed.is_empty() { Err(Failure::NothingToDo) } else { run::run(parsed, output) }
+}

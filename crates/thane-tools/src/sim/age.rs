@@ -1,0 +1,85 @@
+//! `thane sim age`: runs a cluster through years of member churn, and checks that its cost stays flat.
+
+use std::fs;
+
+use thane_cli::progress::Progress;
+use thane_sim::age::{Aging, MONTH_DAYS, Setup, Violation, WARM_UP_MONTHS, spread};
+use thane_term::goflags::{FlagSet, Parsed};
+use thane_term::output::{Failure, Output};
+
+use super::asked::{count, count_up_to, no_arguments, number};
+
+/// Maximum deviation of a figure from its mean, in percent.
+const FLAT: f64 = 10.0;
+/// The additional months that resident memory needs to settle, because the allocator keeps the pages of earlier peaks.
+const MEMORY_SETTLING_MONTHS: usize = 3;
+const MEMBERS_PER_DAY_MAX: usize = 5000;
+const FIGURES: [&str; 4] = ["memory", "disk", "idle traffic", "join"];
+
+pub(super) fn flags() -> FlagSet {
+    FlagSet::new(
+        "sim age [flags]", "Simulate years of member churn, and check that costs stay flat",
+        "Simulates years of churn in a cluster with four permanent members. Short-lived members publish, count, write,\n\
+         register a service and get a token, and some return after months. For each month, the command prints the memory\n\
+         of the whole simulation, the disk use and idle traffic of a member, and the bytes that a new member receives,\n\
+         without compression. It fails if acknowledged data is lost, deleted data returns, or a figure varies by more than\n\
+         10% after three months (memory: six).",
+    )
+    .int("months", 36, "Number of months of 30 days.")
+    .int("members", 200, "Number of short-lived members per day.")
+    .int("seed", 1, "Random seed. The same seed reproduces the same run.")
+    .example("thane sim age")
+    .example("thane sim age -months=6 -members=1000")
+}
+
+fn violated(violation: &Violation) -> Failure {
+    Failure::Aside(format!("A guarantee was violated: {violation}."))
+}
+
+pub(super) fn run(parsed: &Parsed, output: &mut Output) -> Result<(), Failure> {
+    no_arguments(parsed)?;
+    let (seed, months) = (number(parsed, "seed")?, count(parsed, "months")?);
+    let members = count_up_to(parsed, "members", MEMBERS_PER_DAY_MAX)?;
+    let mut aging = Aging::new(Setup::new(seed, members as u32)).map_err(|violation| violated(&violation))?;
+    output.line("month   members   memory kB   disk kB   idle B/s   join kB")?;
+    let progress = Progress::start("starting");
+    let mut figures = FIGURES.map(|_| Vec::new());
+    for number in 1..=months {
+        let month = aging
+            .run_month(|day| {
+                progress.note(&format!("day {day} of {}", months as u64 * u64::from(MONTH_DAYS)));
+            })
+            .map_err(|violation| violated(&violation))?;
+        let memory = memory_kilobytes();
+        let (disk, idle, join) = (month.disk_bytes / 1000, month.idle_bytes / 60, month.join_bytes / 1000);
+        let shown = memory.map_or_else(|| "-".to_owned(), |memory| memory.to_string());
+        progress.clear();
+        output
+            .line(&format!("{number:>5} {:>9} {shown:>11} {disk:>9} {idle:>10} {join:>9}", month.members))?;
+        let memory = memory.filter(|_| number > MEMORY_SETTLING_MONTHS);
+        let values = [memory, Some(month.disk_bytes), Some(month.idle_bytes), Some(month.join_bytes)];
+        figures.iter_mut().zip(values).for_each(|(figure, value)| figure.extend(value));
+    }
+    output.line("Nothing acknowledged was lost, and nothing deleted or revoked came back.")?;
+    let spreads =
+        FIGURES.into_iter().zip(figures).filter_map(|(name, monthly)| Some((name, spread(&monthly)?)));
+    let spreads: Vec<_> = spreads.collect();
+    if spreads.is_empty() {
+        return Ok(output.line(&format!(
+            "Run at least {} months to see whether the figures stay flat.",
+            WARM_UP_MONTHS + 2
+        ))?);
+    }
+    let shown: Vec<_> = spreads.iter().map(|(name, percent)| format!("{name} {percent:.1}%")).collect();
+    output.line(&format!("Largest deviation from the mean after the warm-up: {}.", shown.join(", ")))?;
+    match spreads.iter().find(|(_, percent)| *percent > FLAT) {
+        Some((name, _)) => Err(Failure::Aside(format!("The figure for {name} varies by more than {FLAT}%."))),
+        None => Ok(()),
+    }
+}
+
+/// The private memory of this process, where the operating system reports it.
+fn memory_kilobytes() -> Option<u64> {
+    let status = fs::read_to_string("/proc/self/status").ok()?;
+    status.lines().find_map(|line| line.strip_prefix("RssAnon:"))?.split_whitespace().next()?.parse().ok()
+}

@@ -1,0 +1,131 @@
+//! `thane sim heal`: measures how long a cluster takes to recover from partitions of any length.
+
+use std::num::NonZeroUsize;
+use std::thread::available_parallelism;
+use std::time::Duration;
+
+use thane_cli::progress::Progress;
+use thane_sim::healing::{Division, Healed, heal_all};
+use thane_sim::lab::Setup;
+use thane_sim::sweep::seeds;
+use thane_term::goflags::{FlagSet, Parsed};
+use thane_term::output::{Failure, Output};
+
+use super::asked::{CASES_MAX, count, count_up_to, invalid, no_arguments, none_of, number};
+use super::room;
+
+pub(super) fn flags() -> FlagSet {
+    FlagSet::new(
+        "sim heal [flags]", "Partition clusters and measure how long they take to heal",
+        "Partitions clusters, restores the network, and compares the time they take to merge again with the maximum that their\n\
+         settings allow. By default it generates random cases: 2 to 500 members, partitions of 1 s to 72 h, seed members that\n\
+         survive or die, and up to 30 % packet loss. Use -nodes to specify a single partition instead.",
+    )
+    .int("cases", 20, "Number of random cases.")
+    .int("base", 0, "Base number from which the cases are generated. Change it to get different cases.")
+    .int("seed", 0, "Run only the case generated from this seed. With -nodes, the seed for that partition.")
+    .int(
+        "inputs",
+        3_000_000,
+        "Budget per case, in messages and timers. Larger clusters and longer partitions run at a slower pace to fit.",
+    )
+    .int("nodes", 0, "Simulate one partition of a cluster of this size, instead of random cases.")
+    .int("here", 1, "With -nodes: number of members on the first member's side.")
+    .int("seconds", 3600, "With -nodes: duration of the partition, in seconds.")
+    .int("loss", 0, "With -nodes: percentage of packets lost throughout the run.")
+    .int("dead-seeds", 0, "With -nodes: number of members, starting with the first, that die when the partition begins.")
+    .int("pace", 1, "With -nodes: factor by which probing and gossip are slower than in the LAN profile.")
+    .example("thane sim heal -cases 100 -base 7")
+    .example("thane sim heal -nodes 50 -here 25 -seconds 259200 -loss 10 -pace 100")
+}
+
+pub(super) fn run(parsed: &Parsed, output: &mut Output) -> Result<(), Failure> {
+    no_arguments(parsed)?;
+    let is_given = parsed.is_set("nodes");
+    let divisions = if is_given {
+        none_of(parsed, &["cases", "base", "inputs"], "with -nodes")?;
+        vec![given(parsed)?]
+    } else {
+        none_of(parsed, &["here", "seconds", "loss", "dead-seeds", "pace"], "without -nodes")?;
+        drawn(parsed, output)?
+    };
+    let count = divisions.len();
+    let threads = available_parallelism().map_or(1, NonZeroUsize::get);
+    let progress = Progress::start(&format!("0 of {count} partitions"));
+    let results =
+        heal_all(&divisions, threads, |done| progress.note(&format!("{done} of {count} partitions")));
+    drop(progress);
+    let mut failed = 0;
+    for (division, result) in divisions.iter().zip(results) {
+        match result {
+            Ok(Healed { took, bound, .. }) => {
+                let (took, bound) = (took.as_secs(), bound.as_secs());
+                output.line(&format!("{division}: healed after {took} s, limit {bound} s"))?;
+            }
+            Err(unhealed) => {
+                failed += 1;
+                output.line(&format!("NOT HEALED: {unhealed}"))?;
+                if !is_given {
+                    let (seed, inputs) = (division.seed, parsed.int("inputs"));
+                    output.line(&format!("  again: thane sim heal -seed {seed} -inputs {inputs}"))?;
+                }
+            }
+        }
+    }
+    match failed {
+        0 => Ok(()),
+        failed => Err(Failure::Aside(format!("{failed} of {count} clusters did not heal in time."))),
+    }
+}
+
+fn drawn(parsed: &Parsed, output: &mut Output) -> Result<Vec<Division>, Failure> {
+    let inputs = count(parsed, "inputs")? as u64;
+    if parsed.is_set("seed") {
+        none_of(parsed, &["cases", "base"], "with -seed")?;
+        return Ok(vec![Division::draw(number(parsed, "seed")?, inputs)]);
+    }
+    let (cases, base) = (count_up_to(parsed, "cases", CASES_MAX)?, number(parsed, "base")?);
+    output.line(&format!(
+        "{cases} cases from base {base}: thane sim heal -cases {cases} -base {base} -inputs {inputs}"
+    ))?;
+    Ok(seeds(base, cases).into_iter().map(|seed| Division::draw(seed, inputs)).collect())
+}
+
+fn given(parsed: &Parsed) -> Result<Division, Failure> {
+    let loss = number(parsed, "loss")?;
+    if loss >= 100 {
+        let rule = "a percentage between 0 and 99; a cluster that loses every packet cannot heal";
+        return Err(invalid("loss", loss, rule));
+    }
+    let division = Division {
+        seed: number(parsed, "seed")?,
+        hosts: number(parsed, "nodes")? as usize,
+        here: number(parsed, "here")? as usize,
+        lasting: Duration::from_secs(number(parsed, "seconds")?),
+        loss: loss as f64 / 100.0,
+        dead_seeds: number(parsed, "dead-seeds")? as usize,
+        pace: u32::try_from(number(parsed, "pace")?).unwrap_or(u32::MAX),
+    };
+    let (hosts, here, dead) = (division.hosts, division.here, division.dead_seeds);
+    if here == 0
+        || here >= hosts
+        || dead >= here
+        || hosts > 100_000
+        || !(1..=100_000).contains(&division.pace)
+    {
+        return Err(Failure::with_hint(
+            format!(
+                "Invalid partition: -nodes {hosts} -here {here} -dead-seeds {dead} -pace {}",
+                division.pace
+            ),
+            "-here must be at least 1 and less than -nodes, -dead-seeds less than -here, and -pace at least 1.",
+        ));
+    }
+    // Estimate the cost from a setup of the same size and duration.
+    let mut like = Setup::default();
+    (like.nodes, like.duration) = (hosts, division.lasting);
+    like.config.probe_interval *= division.pace;
+    room::runs_at_once(&like, NonZeroUsize::MIN)?;
+    room::check_run_time(like.work(), "fewer -nodes, fewer -seconds, or a slower -pace")?;
+    Ok(division)
+}

@@ -1,0 +1,56 @@
+//! The checks of this member's admission, and of the members' roles.
+
+use thane_core::identity::{Exclusion, Role};
+use thane_core::{CommandError, Error, Node as Core};
+
+use super::Node;
+
+impl Node {
+    /// Checks that this member's changes can reach its cluster. Methods that publish, write or send do this first.
+    ///
+    /// # Errors
+    /// An error of the kind `Denied` if this member is revoked, or other members refuse its identity.
+    pub fn ensure_admitted(&self) -> Result<(), CommandError> {
+        let Some(Exclusion { reason, by, .. }) = self.inner.admission.exclusion() else { return Ok(()) };
+        let source = by.map(|peer| format!(", according to {peer}")).unwrap_or_default();
+        Err(CommandError::Typed(Error::denied(format!(
+            "{} is shut out of its cluster{source}, so the request would reach no other member: {reason}",
+            self.name()
+        ))))
+    }
+
+    /// This member's role, if it requires identities. Otherwise roles are not enforced.
+    pub(crate) fn enforced_role(&self) -> Option<Role> {
+        let admission = &self.inner.admission;
+        Some(admission.credential.as_ref().filter(|_| admission.requires_identities())?.grant().role())
+    }
+
+    /// Checks that this member may use consistent keys. The voters enforce this too, but the local error is immediate
+    /// and clearer.
+    pub(crate) fn ensure_may_lock(&self) -> Result<(), Error> {
+        match self.enforced_role() {
+            Some(role) if role < Role::Locks => Err(Error::denied(format!(
+                "{} has the role {role}, but consistent keys, sessions and locks require a join token with the role locks",
+                self.name()
+            ))),
+            _ => Ok(()),
+        }
+    }
+
+    /// Checks that a member may act as a voter. Every member may, unless this node requires identities.
+    ///
+    /// # Errors
+    /// `Denied` if the member has another role, and `Unreachable` if it is unknown or has no valid identity.
+    pub async fn ensure_may_vote(&self, member: &str) -> Result<(), Error> {
+        if self.enforced_role().is_none() {
+            return Ok(());
+        }
+        match self.read_member(member, Core::role_of).await {
+            Some(Role::Voter) => Ok(()),
+            Some(role) => Err(Error::denied(format!(
+                "{member} has the role {role}, but a voter requires a join token with the role voter"
+            ))),
+            None => Err(Error::unreachable(format!("no member named {member} has a valid identity"))),
+        }
+    }
+}

@@ -1,0 +1,214 @@
+//! Drives a [`Proposer`] for one Raft group, and checks that this member will deliver the messages that it committed.
+
+use std::collections::BTreeMap;
+use std::sync::Weak;
+use std::time::{Duration, SystemTime};
+
+use bytes::Bytes;
+use thane_core::topics::limits::BATCH_MESSAGES_MAX;
+use thane_core::{CommandError, Error};
+use tokio::sync::mpsc;
+use tokio::time::Instant;
+
+use super::proposer::{Action, CALL_TIMEOUT, OUTAGE_TIMEOUT, Proposal, Proposer, RETRY_DELAY};
+use super::{BATCH_BYTES_MAX, POLL_INTERVAL, Waiting};
+use crate::node::{Inner, Node};
+use crate::topics::authority::{Card, KEYS_TOPIC, Past, Reply, Request, name, service};
+use crate::topics::{Published, Sender};
+
+/// How long the result of a check for a distrusted key or for reused numbers is valid.
+const CHECK_INTERVAL: Duration = Duration::from_secs(1);
+
+/// A proposal, with the publisher identity and the voters at the time of its submission.
+pub(super) type Routed = (Sender, Card, Proposal<Waiting>);
+
+/// Sends batches to one group, one at a time.
+pub(super) async fn order_all(node: Weak<Inner>, group: u32, mut waiting: mpsc::Receiver<Routed>) {
+    let size = |proposal: &Proposal<Waiting>| proposal.item.payloads.iter().map(Bytes::len).sum::<usize>();
+    let is_command = |proposal: &Proposal<Waiting>| proposal.item.topic == KEYS_TOPIC;
+    let (mut client, mut next) = (None, None);
+    loop {
+        if next.is_none() {
+            next = waiting.recv().await;
+        }
+        let Some((sender, card, first)) = next.take() else { return };
+        let (mut bytes, mut messages) = (size(&first), first.item.payloads.len());
+        let mut batch = vec![first];
+        while let Ok((sender, card, proposal)) = waiting.try_recv() {
+            bytes += size(&proposal);
+            messages += proposal.item.payloads.len();
+            // Voters on earlier versions reject commands, so do not batch ordinary messages with them.
+            let differs = is_command(&proposal) != is_command(&batch[0]);
+            if bytes > BATCH_BYTES_MAX || messages > BATCH_MESSAGES_MAX || differs {
+                next = Some((sender, card, proposal));
+                break;
+            }
+            batch.push(proposal);
+        }
+        let Some(inner) = node.upgrade() else { return };
+        let client = client.get_or_insert_with(|| Client::new(group, sender.clone()));
+        client.order(&Node { inner }, sender, card, batch).await;
+    }
+}
+
+/// This member's publishing state for one group.
+#[derive(Debug)]
+struct Client {
+    group: u32,
+    proposer: Proposer<Waiting>,
+    /// When this member last checked whether it distrusts the group's key, and the result.
+    distrust: Option<(Instant, bool)>,
+    /// The topics whose sequence numbers were recently checked for reuse, and when.
+    checked: BTreeMap<u64, Instant>,
+}
+
+impl Client {
+    fn new(group: u32, sender: Sender) -> Self {
+        Self { group, proposer: Proposer::new(sender), distrust: None, checked: BTreeMap::new() }
+    }
+
+    /// Gets messages sequenced, and responds to their publishers.
+    async fn order(&mut self, node: &Node, sender: Sender, card: Card, batch: Vec<Proposal<Waiting>>) {
+        let known_ends = if self.is_reuse_check_due(&batch) || self.distrusts_key(node).await {
+            self.ends(node, batch.iter().map(|it| it.item.topic).collect()).await
+        } else {
+            BTreeMap::new()
+        };
+        self.proposer.propose(sender, card.voters, batch);
+        while let Some(action) = self.proposer.poll(Instant::now(), node.highest_revision(), entropy) {
+            match action {
+                Action::Call(voter, request) => {
+                    let response = node.call(&voter, service(self.group), request, CALL_TIMEOUT).await;
+                    self.proposer.receive(Instant::now(), voter, response);
+                }
+                Action::ReplaceSender(sender) => {
+                    let replaced = replace_sender(node, &sender).await;
+                    self.proposer.continue_as(Instant::now(), replaced.map_err(Error::from));
+                }
+                Action::Reconnect(voters) => node.reconnect(voters).await,
+                Action::Pause => {
+                    node.pause(RETRY_DELAY).await;
+                    if let Ok(Some(card)) = node.authority().await {
+                        self.proposer.set_voters(card.voters);
+                    }
+                }
+                Action::Commit(sender, numbered) => {
+                    self.acknowledge(node, &sender, &known_ends, numbered).await;
+                }
+                Action::PublishUnordered(proposals) => {
+                    for proposal in proposals {
+                        proposal.caller.publish_unordered(node).await;
+                    }
+                }
+                Action::Fail(proposals, error) => {
+                    let error = node.layer_error(error);
+                    for proposal in proposals {
+                        proposal.caller.end(Err(error.clone()));
+                    }
+                }
+            }
+        }
+    }
+
+    /// Responds to publishers with the sequence numbers of their messages, unless subscribers will not receive them.
+    async fn acknowledge(
+        &mut self,
+        node: &Node,
+        sender: &Sender,
+        known_ends: &BTreeMap<u64, u64>,
+        numbered: Vec<(Proposal<Waiting>, u64)>,
+    ) {
+        let distrusts_key = self.distrusts_key(node).await;
+        let until = Instant::now() + OUTAGE_TIMEOUT;
+        for (Proposal { item, caller, .. }, first) in numbered {
+            let end = first + item.payloads.len() as u64;
+            let problem = if known_ends.get(&item.topic).is_some_and(|end| first < *end) {
+                // A voter was recovered without the last messages, or reinstalled voters used a new log before meeting
+                // any member that remembers the old one.
+                self.checked.clear();
+                format!(
+                    "the voters assigned number {first}, which an earlier message already has: their log has lost \
+                     messages that this member has, so subscribers will not receive this one; publish it again, and \
+                     if all voters lost their disks, run 'thane order recover -above' first"
+                )
+            } else if distrusts_key
+                && item.topic != KEYS_TOPIC
+                && !self.delivers(node, item.topic, end, until).await
+            {
+                format!(
+                    "the voters ordered the message, but this member does not trust their new key and rejects their \
+                     messages; if the voters were re-created, run 'thane topics trust \"{}\"' on each member",
+                    name(self.group)
+                )
+            } else {
+                caller.end(Ok(Published { sender: sender.clone(), first, group: Some(self.group) }));
+                continue;
+            };
+            caller.end(Err(node.layer_error(Error::in_doubt(problem))));
+        }
+    }
+
+    /// Whether to check that these messages get unused numbers. A busy topic is checked only periodically, because
+    /// reuse starts after an outage.
+    fn is_reuse_check_due(&mut self, batch: &[Proposal<Waiting>]) -> bool {
+        let now = Instant::now();
+        self.checked.retain(|_, at| now - *at < CHECK_INTERVAL);
+        let before = self.checked.len();
+        for topic in batch.iter().map(|it| it.item.topic).filter(|topic| *topic != KEYS_TOPIC) {
+            self.checked.entry(topic).or_insert(now);
+        }
+        self.checked.len() > before
+    }
+
+    /// Whether this member drops messages signed by the group. Reinstalled voters have a new key, which an operator has
+    /// to confirm.
+    async fn distrusts_key(&mut self, node: &Node) -> bool {
+        match self.distrust {
+            Some((at, distrusts)) if at.elapsed() < CHECK_INTERVAL => distrusts,
+            _ => {
+                let past = node.tell_from_authority(Request::Past(self.group)).await;
+                let distrusts = matches!(past, Ok(Reply::Past(Past { is_doubted: true, .. })));
+                self.distrust = Some((Instant::now(), distrusts));
+                distrusts
+            }
+        }
+    }
+
+    /// For each of these topics, returns the sequence number that follows the last message that this member has.
+    async fn ends(&self, node: &Node, topics: Vec<u64>) -> BTreeMap<u64, u64> {
+        let request = Request::Progress(topics.iter().map(|topic| (self.group, *topic)).collect());
+        match node.tell_from_authority(request).await {
+            Ok(Reply::Progress(progress)) => {
+                topics.into_iter().zip(progress.iter().map(|it| it.told)).collect()
+            }
+            _ => BTreeMap::new(),
+        }
+    }
+
+    /// Waits until this member has all of the topic's messages before this number. Returns false on timeout.
+    async fn delivers(&self, node: &Node, topic: u64, end: u64, until: Instant) -> bool {
+        while self.ends(node, vec![topic]).await.get(&topic).is_some_and(|known| *known < end) {
+            if Instant::now() > until {
+                return false;
+            }
+            node.pause(POLL_INTERVAL).await;
+        }
+        true
+    }
+}
+
+/// A random value that a process does not repeat after its memory was rolled back.
+fn entropy() -> u32 {
+    let mut random = [0; 8];
+    // If this fails, the clock is the only source of randomness.
+    _ = getrandom::fill(&mut random);
+    let now = SystemTime::UNIX_EPOCH.elapsed().unwrap_or_default().as_nanos().to_le_bytes();
+    (thane_wire::gossip::digest(&[&random[..], &now[..]].concat()) >> 32) as u32
+}
+
+/// Switches to a new publisher identity.
+async fn replace_sender(node: &Node, before: &Sender) -> Result<Sender, CommandError> {
+    // 0 means that there is no publisher yet.
+    node.tell_from_authority(Request::Renew { before: before.life, life: entropy().max(1) }).await?;
+    Ok(node.routes(Vec::new()).await?.0)
+}

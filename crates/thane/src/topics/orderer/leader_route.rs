@@ -1,0 +1,157 @@
+//! The state machine that finds the leader of a group, and routes around voters that do not respond.
+
+use std::time::Duration;
+
+use bytes::Bytes;
+use thane_core::Error;
+use tokio::time::Instant;
+
+use crate::calls::CallError;
+use crate::topics::authority::{Answer, Hints, Question};
+
+/// How long an unreachable voter is avoided. If it is the leader, another voter relays this member's requests meanwhile.
+const AVOID_FOR: Duration = Duration::from_secs(30);
+
+/// One member's route to the leader of a group. It has one request in flight at a time.
+#[derive(Debug, Clone, Default)]
+pub(super) struct LeaderRoute {
+    /// The voter that last handled a request, or that another voter named as the leader.
+    leader: Option<String>,
+    /// The position of the last voter that was tried without a hint.
+    rotation: usize,
+    /// The last voter that did not respond, and when.
+    unreachable: Option<(String, Instant)>,
+    /// The last report that there is no quorum, and the number of voters that were tried since the first.
+    no_quorum: Option<(Answer, usize)>,
+}
+
+/// Why a request to a voter failed.
+#[derive(Debug)]
+pub(super) enum Failed {
+    Refused(Error),
+    /// No usable response arrived.
+    Silent {
+        problem: String,
+        may_have_arrived: bool,
+    },
+}
+
+impl LeaderRoute {
+    /// Returns the leader, or a voter that may know it, and the request to send there.
+    pub(super) fn request(
+        &mut self,
+        now: Instant,
+        voters: &[String],
+        question: &Question,
+        highest_revision: u64,
+    ) -> (String, Bytes) {
+        let voter = self.choose(voters, now);
+        let unreachable = self.unreachable.as_ref().map(|(name, _)| name.clone());
+        (voter, Hints { highest_revision, unreachable, ..Hints::default() }.after(question))
+    }
+
+    /// Interprets the response to the last request. Returns `None` if the question must be sent again immediately.
+    ///
+    /// A voter without a quorum may be the only one that is cut off, or may have been removed while it was down. That
+    /// response is therefore accepted only after all other voters have been tried.
+    pub(super) fn receive(
+        &mut self,
+        now: Instant,
+        voters: &[String],
+        voter: String,
+        response: Result<Bytes, CallError>,
+    ) -> Option<Result<Answer, Failed>> {
+        let (result, tried) = match (self.decode(now, voter, response), self.no_quorum.take()) {
+            (Err(Failed::Silent { may_have_arrived: false, .. }), Some((report, tried))) => {
+                (Ok(report), tried + 1)
+            }
+            (result, earlier) => (result, earlier.map_or(1, |(_, tried)| tried + 1)),
+        };
+        match result {
+            Ok(report @ Answer::NoQuorum { .. }) if tried < voters.len() => {
+                self.no_quorum = Some((report, tried));
+                None
+            }
+            result => Some(result),
+        }
+    }
+
+    fn decode(
+        &mut self,
+        now: Instant,
+        voter: String,
+        response: Result<Bytes, CallError>,
+    ) -> Result<Answer, Failed> {
+        let unknown = |problem| Failed::Silent { problem, may_have_arrived: true };
+        let answer = match response {
+            Ok(bytes) if bytes == Answer::UNKNOWN => {
+                return Err(unknown(format!("{voter} does not know whether the request was committed")));
+            }
+            Ok(bytes) => {
+                Answer::decode_or_refusal(&bytes).map_err(|error| unknown(format!("{voter}: {error}")))?
+            }
+            Err(CallError::Busy(_)) => return Ok(Answer::Busy),
+            Err(error) => {
+                self.unreachable = Some((voter, now));
+                return Err(Failed::Silent {
+                    problem: error.to_string(),
+                    may_have_arrived: !error.is_certain(),
+                });
+            }
+        };
+        self.responded(voter, answer.as_ref().ok());
+        answer.map_err(Failed::Refused)
+    }
+
+    fn choose(&mut self, voters: &[String], now: Instant) -> String {
+        self.unreachable.take_if(|(_, since)| now.saturating_duration_since(*since) > AVOID_FOR);
+        self.leader.take().unwrap_or_else(|| {
+            self.rotation += 1;
+            let is_avoided =
+                |voter: &String| self.unreachable.as_ref().is_some_and(|(name, _)| name == voter);
+            // If the avoided voter is the leader and has recovered, the others relay to it or name it.
+            self.rotation += usize::from(is_avoided(&voters[self.rotation % voters.len()]));
+            voters[self.rotation % voters.len()].clone()
+        })
+    }
+
+    fn responded(&mut self, voter: String, answer: Option<&Answer>) {
+        self.unreachable.take_if(|(name, _)| *name == voter);
+        match answer {
+            Some(Answer::Led(leader)) => self.leader.clone_from(leader),
+            Some(Answer::NoQuorum { .. }) => {}
+            _ => self.leader = Some(voter),
+        }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_voter_that_hangs_is_only_tried_again_after_a_hint_or_a_while() {
+        let (voters, now) = (["a", "b", "c"].map(str::to_owned), Instant::now());
+        let mut route = LeaderRoute { unreachable: Some(("b".into(), now)), ..LeaderRoute::default() };
+        assert_eq!([(); 4].map(|()| route.choose(&voters, now)), ["c", "a", "c", "a"]);
+        route.responded("a".into(), Some(&Answer::Led(Some("b".into()))));
+        assert_eq!(route.choose(&voters, now), "b");
+        assert_eq!(route.choose(&voters, now + 2 * AVOID_FOR), "b");
+        route.unreachable = Some(("a".into(), now));
+        assert_eq!(route.choose(&voters[..1], now), "a", "a single voter has no substitute");
+    }
+
+    #[test]
+    fn a_lost_quorum_is_reported_only_after_every_voter_was_tried() {
+        let (voters, now) = (["a", "b", "c"].map(str::to_owned), Instant::now());
+        let mut route = LeaderRoute::default();
+        let mut receive = |response| route.receive(now, &voters, "a".into(), response);
+        let no_quorum = || Ok(Answer::NoQuorum { reached: 1, voters: 3 }.encode());
+        let down = || Err(CallError::NotSent("down".into()));
+        assert!(receive(no_quorum()).is_none() && receive(down()).is_none());
+        assert!(matches!(receive(down()), Some(Ok(Answer::NoQuorum { .. }))));
+        assert!(receive(no_quorum()).is_none());
+        let timeout = receive(Err(CallError::NoAnswer("b".into())));
+        assert!(matches!(timeout, Some(Err(Failed::Silent { may_have_arrived: true, .. }))));
+    }
+}

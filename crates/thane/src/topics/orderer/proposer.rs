@@ -1,0 +1,308 @@
+//! The state machine that gets a member's writes committed: it chooses a voter, retries, and decides whether a failed
+//! write is in doubt.
+//!
+//! It owns no socket, clock or source of randomness. Agents and the Raft simulation run the same code.
+//!
+//! One batch is in flight at a time, so a retry after a lost response or a leader change never overtakes an earlier
+//! request. Request numbers make requests idempotent. A virtual machine that is rolled back to a memory snapshot would
+//! reuse them, and its messages would be mistaken for duplicates. Each number is therefore a random step above the
+//! previous one. After a rollback, the authority has already seen a higher number, and this member continues as a new
+//! publisher.
+
+use std::collections::VecDeque;
+use std::mem;
+use std::time::Duration;
+
+use bytes::Bytes;
+use thane_core::topics::settings::Authority;
+use thane_core::{Error, ErrorKind};
+use tokio::time::Instant;
+
+use super::leader_route::{Failed, LeaderRoute};
+use crate::calls::CallError;
+use crate::topics::Sender;
+use crate::topics::authority::{Answer, Item, KEYS_TOPIC, Question};
+
+/// How long a proposal is retried.
+pub(super) const TIMEOUT: Duration = Duration::from_secs(10);
+/// How long a proposal is retried without a quorum. An election takes less time, so messages are sent unordered only
+/// during a real outage.
+pub(super) const OUTAGE_TIMEOUT: Duration = Duration::from_secs(3);
+/// The timeout for a call to one voter.
+pub const CALL_TIMEOUT: Duration = Duration::from_secs(2);
+/// The delay before a retry.
+pub const RETRY_DELAY: Duration = Duration::from_millis(25);
+/// Maximum number of consecutive redirects to a different leader.
+const REDIRECTS_MAX: u32 = 3;
+
+pub(super) const NO_LEADER: &str = "the voters have no leader at the moment";
+
+pub(super) fn no_quorum(reached: u32, voters: u32) -> Error {
+    Error::unavailable(format!("no quorum: {reached} of {voters} voters reachable"))
+}
+
+/// Marks an error as in doubt if an earlier attempt at the same request may have been executed.
+pub(super) fn in_doubt_if(is_in_doubt: bool, error: Error) -> Error {
+    if is_in_doubt { error.with_kind(ErrorKind::InDoubt) } else { error }
+}
+
+/// The messages of one caller, or its command for the consistent keys.
+#[derive(Debug, Clone)]
+pub struct Proposal<T> {
+    /// The messages and their topic.
+    pub item: Item,
+    /// Whether the messages may be sent unordered during an outage.
+    pub authority: Authority,
+    /// When the caller submitted them.
+    pub since: Instant,
+    /// The driver's handle for the caller.
+    pub caller: T,
+}
+
+/// The driver's next action.
+#[derive(Debug, Clone)]
+pub enum Action<T> {
+    /// Send this request to this voter, and pass the result to [`Proposer::receive`] within [`CALL_TIMEOUT`].
+    Call(String, Bytes),
+    /// Replace this publisher identity, and pass the result to [`Proposer::continue_as`].
+    ReplaceSender(Sender),
+    /// Rejoin these voters. After a restart they may not know this member.
+    Reconnect(Vec<String>),
+    /// Wait for [`RETRY_DELAY`], and then pass the current voters to [`Proposer::set_voters`].
+    Pause,
+    /// These proposals of this publisher were committed, each starting at this sequence number.
+    Commit(Sender, Vec<(Proposal<T>, u64)>),
+    /// Publish these messages unordered. The authority has not accepted them, and never will.
+    PublishUnordered(Vec<Proposal<T>>),
+    /// These proposals failed. Unless the error's kind is [`ErrorKind::InDoubt`], they are never committed.
+    Fail(Vec<Proposal<T>>, Error),
+}
+
+/// One member's client of one Raft group.
+#[derive(Debug, Clone)]
+pub struct Proposer<T> {
+    route: LeaderRoute,
+    voters: Vec<String>,
+    sender: Sender,
+    /// Whether the authority has committed a request from `sender`.
+    is_registered: bool,
+    /// The number of the last request, and whether the next request needs a new one.
+    number: u64,
+    needs_number: bool,
+    /// When an outage started, and when it was last observed.
+    outage: Option<[Instant; 2]>,
+    batch: Vec<Proposal<T>>,
+    attempts: Attempts,
+    actions: VecDeque<Action<T>>,
+    forgets_doubt: bool,
+}
+
+/// The history of the current batch.
+#[derive(Debug, Clone, Default)]
+struct Attempts {
+    /// When the oldest proposal was submitted.
+    since: Option<Instant>,
+    /// Whether any attempt may have reached the log. Only the batch's commit removes this doubt: a voter that rejects a
+    /// retry does not know whether a deposed leader has appended the original.
+    is_in_doubt: bool,
+    /// The number of calls without a response.
+    failures: usize,
+    redirects: u32,
+}
+
+impl<T> Proposer<T> {
+    /// Creates a client that has sent nothing yet.
+    pub fn new(sender: Sender) -> Self {
+        Self {
+            route: LeaderRoute::default(),
+            voters: Vec::new(),
+            sender,
+            is_registered: false,
+            number: 0,
+            needs_number: true,
+            outage: None,
+            batch: Vec::new(),
+            attempts: Attempts::default(),
+            actions: VecDeque::new(),
+            forgets_doubt: false,
+        }
+    }
+
+    /// Plants a bug for the simulation: only the last attempt decides whether a write is in doubt.
+    pub fn forget_doubt(&mut self) {
+        self.forgets_doubt = true;
+    }
+
+    /// Starts a batch. `voters` must not be empty.
+    ///
+    /// # Panics
+    /// If a proposal of the previous batch has no outcome yet.
+    pub fn propose(&mut self, sender: Sender, voters: Vec<String>, batch: Vec<Proposal<T>>) {
+        assert!(self.batch.is_empty(), "a batch is still in progress");
+        self.set_sender(sender);
+        self.attempts = Attempts { since: batch.iter().map(|it| it.since).min(), ..Attempts::default() };
+        (self.voters, self.batch) = (voters, batch);
+    }
+
+    /// Replaces the voters for the remaining attempts.
+    pub fn set_voters(&mut self, voters: Vec<String>) {
+        self.voters = voters;
+    }
+
+    fn set_sender(&mut self, sender: Sender) {
+        self.is_registered &= sender == self.sender;
+        (self.sender, self.needs_number) = (sender, true);
+    }
+
+    /// Returns the next action, or `None` once every proposal has an outcome.
+    ///
+    /// `highest_revision` is the highest that this member has seen. `entropy` must return a value that is different
+    /// after a rollback of the process's memory.
+    pub fn poll(
+        &mut self,
+        now: Instant,
+        highest_revision: u64,
+        entropy: impl FnOnce() -> u32,
+    ) -> Option<Action<T>> {
+        if !self.actions.is_empty() || self.batch.is_empty() {
+            return self.actions.pop_front();
+        }
+        if mem::take(&mut self.needs_number) {
+            self.number = self.number.wrapping_add(1 + u64::from(entropy()));
+        }
+        // A publisher's first request has no messages, so nothing is lost if its request number was used before.
+        let proposals = if self.is_registered { &self.batch[..] } else { &[] };
+        let items: Vec<Item> = proposals.iter().map(|it| it.item.clone()).collect();
+        let (sender, number, is_again) = (self.sender.clone(), self.number, self.attempts.is_in_doubt);
+        let question = if items.iter().any(|item| item.topic == KEYS_TOPIC) {
+            Question::Decide { sender, number, is_again, items }
+        } else {
+            Question::Publish { sender, number, is_again, items }
+        };
+        let (voter, request) = self.route.request(now, &self.voters, &question, highest_revision);
+        Some(Action::Call(voter, request))
+    }
+
+    /// Handles the result of [`Action::Call`].
+    pub fn receive(&mut self, now: Instant, voter: String, response: Result<Bytes, CallError>) {
+        let Some(result) = self.route.receive(now, &self.voters, voter, response) else { return };
+        self.attempts.is_in_doubt &= !self.forgets_doubt;
+        match result {
+            Ok(Answer::Published { .. }) if !self.is_registered => {
+                (self.is_registered, self.needs_number) = (true, true);
+            }
+            Ok(Answer::Published { firsts, .. }) if firsts.len() == self.batch.len() => {
+                self.outage = None;
+                let numbered = self.batch.drain(..).zip(firsts).collect();
+                self.actions.push_back(Action::Commit(self.sender.clone(), numbered));
+            }
+            Ok(Answer::Forgotten) if self.attempts.is_in_doubt => self.fail(Error::in_doubt(
+                "nobody knows any more whether the messages were published; check the topic before you send them again",
+            )),
+            // The authority has seen later requests, which this member sent before its memory was rolled back.
+            Ok(Answer::Forgotten) => self.actions.push_back(Action::ReplaceSender(self.sender.clone())),
+            Ok(Answer::NoQuorum { reached, voters }) => self.retry_in_outage(now, &no_quorum(reached, voters)),
+            Ok(Answer::Led(Some(_))) if self.attempts.redirects < REDIRECTS_MAX => self.attempts.redirects += 1,
+            Ok(Answer::Busy) => {
+                self.retry(now, &Error::overloaded("busy: the voters have too many messages to order"));
+            }
+            Ok(_) => self.retry(now, &Error::unavailable(NO_LEADER)),
+            Err(Failed::Refused(error)) if error.kind() == ErrorKind::Disabled => self.fail(error.with_message(
+                "the voters run a version of thane without locks and consistent keys; upgrade them",
+            )),
+            Err(Failed::Refused(error)) => self.fail(error),
+            Err(Failed::Silent { problem, may_have_arrived }) => {
+                self.attempts.is_in_doubt |= may_have_arrived && self.is_registered;
+                self.attempts.failures += 1;
+                let error = Error::unavailable(format!("no voter can be reached; last error: {problem}"));
+                if self.has_every_voter_failed() {
+                    self.retry_in_outage(now, &error);
+                } else {
+                    self.retry(now, &error);
+                }
+            }
+        }
+    }
+
+    /// Handles the result of [`Action::ReplaceSender`].
+    pub fn continue_as(&mut self, now: Instant, sender: Result<Sender, Error>) {
+        match sender {
+            Ok(sender) => {
+                self.set_sender(sender);
+                self.retry(now, &Error::unavailable("this member has switched to a new publisher identity"));
+            }
+            Err(error) => self.fail(error),
+        }
+    }
+
+    fn has_every_voter_failed(&self) -> bool {
+        self.attempts.failures >= self.voters.len()
+    }
+
+    fn waited(&self, now: Instant) -> Duration {
+        self.attempts.since.map_or(Duration::ZERO, |since| now - since)
+    }
+
+    fn fail(&mut self, error: Error) {
+        let error = in_doubt_if(self.attempts.is_in_doubt, error);
+        self.actions.push_back(Action::Fail(mem::take(&mut self.batch), error));
+    }
+
+    /// Like [`Proposer::retry`], after an attempt that found no quorum or no voter.
+    fn retry_in_outage(&mut self, now: Instant, error: &Error) {
+        let began = match self.outage {
+            // An outage that was last observed long ago may have ended in between.
+            Some([began, last]) if now - last < OUTAGE_TIMEOUT => began,
+            _ => now,
+        };
+        self.outage = Some([began, now]);
+        if now - began >= OUTAGE_TIMEOUT {
+            self.fall_back();
+        }
+        if self.waited(now) > OUTAGE_TIMEOUT {
+            // Messages that can be sent unordered wait until it is certain that this is not just an election.
+            let is_in_doubt = self.attempts.is_in_doubt;
+            self.expire(|it| is_in_doubt || it.authority != Authority::Preferred, error);
+        }
+        self.retry(now, error);
+    }
+
+    /// Schedules the next attempt, or fails the batch with this error if its time is up.
+    fn retry(&mut self, now: Instant, error: &Error) {
+        if self.waited(now) > TIMEOUT {
+            self.fall_back();
+            self.expire(|_| true, error);
+        }
+        if self.batch.is_empty() {
+            return;
+        }
+        if self.has_every_voter_failed() {
+            self.actions.push_back(Action::Reconnect(self.voters.clone()));
+        }
+        self.attempts.redirects = 0;
+        self.actions.push_back(Action::Pause);
+    }
+
+    /// Gives up on the order of the messages whose topic allows that, unless they might then be delivered twice.
+    fn fall_back(&mut self) {
+        let is_in_doubt = self.attempts.is_in_doubt;
+        let unordered: Vec<_> =
+            self.batch.extract_if(.., |it| !is_in_doubt && it.authority == Authority::Preferred).collect();
+        if !unordered.is_empty() {
+            self.actions.push_back(Action::PublishUnordered(unordered));
+        }
+    }
+
+    fn expire(&mut self, is_late: impl Fn(&Proposal<T>) -> bool, error: &Error) {
+        let late: Vec<_> = self.batch.extract_if(.., |it| is_late(it)).collect();
+        if late.is_empty() {
+            return;
+        }
+        let error = if self.attempts.is_in_doubt {
+            Error::in_doubt(format!("{error}; the messages may be published all the same"))
+        } else {
+            error.clone()
+        };
+        self.actions.push_back(Action::Fail(late, error));
+    }
+}
