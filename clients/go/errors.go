@@ -1,0 +1,103 @@
+package thane
+
+import (
+	"errors"
+	"io"
+	"net/http"
+	"strings"
+)
+
+// The classes of errors, for use with [errors.Is].
+var (
+	// ErrInDoubt means that the write may or may not have taken effect. Check the result before you repeat it.
+	ErrInDoubt = errors.New("thane: the write may have taken effect")
+	// ErrUnavailable means that the agent is unreachable or overloaded, or that the voters have no quorum. It is safe to retry.
+	ErrUnavailable = errors.New("thane: unavailable")
+	// ErrConflict means that a key has changed, or that a topic exists with other settings.
+	ErrConflict = errors.New("thane: conflict")
+	// ErrDenied means that the token is missing or invalid, or does not allow the request.
+	ErrDenied = errors.New("thane: denied")
+	// ErrNotFound means that the key or topic does not exist.
+	ErrNotFound = errors.New("thane: not found")
+	// ErrLockLost means that a lock is no longer held.
+	ErrLockLost = errors.New("thane: the lock is no longer held")
+)
+
+var classes = map[string]error{
+	"conflict":    ErrConflict,
+	"denied":      ErrDenied,
+	"not-found":   ErrNotFound,
+	"overloaded":  ErrUnavailable,
+	"unavailable": ErrUnavailable,
+	"unreachable": ErrUnavailable,
+}
+
+// Error is a failed request. It had no effect, unless the error matches [ErrInDoubt].
+type Error struct {
+	// Kind and Code are the stable names in docs/reference/errors.md. Code is empty if the error has none.
+	Kind, Code string
+	Message    string
+
+	class error
+	cause error
+}
+
+func (e *Error) Error() string { return "thane: " + e.Message }
+
+// Is reports whether the error belongs to a class, such as [ErrInDoubt].
+func (e *Error) Is(target error) bool { return target == e.class }
+
+// Unwrap returns the error of the network or the context, if there is one.
+func (e *Error) Unwrap() error { return e.cause }
+
+func unavailable(message string, cause error) *Error {
+	return &Error{Kind: "unavailable", Message: message + ": " + cause.Error(), class: ErrUnavailable, cause: cause}
+}
+
+// undecided returns the error for a request whose outcome is unknown, which matters only for a write.
+func undecided(method string, cause error) *Error {
+	err := unavailable("no complete response from the agent", cause)
+	if method != http.MethodGet {
+		err.Kind, err.class = "in-doubt", ErrInDoubt
+	}
+	return err
+}
+
+func responseError(method string, response *http.Response) *Error {
+	// The headers classify the error, so a truncated message is acceptable.
+	text, _ := io.ReadAll(io.LimitReader(response.Body, 64<<10))
+	err := &Error{
+		Kind:    firstSet(response.Header.Get("X-Thane-Error"), kindOfStatus(response.StatusCode)),
+		Code:    response.Header.Get("X-Thane-Error-Code"),
+		Message: firstSet(strings.TrimSpace(string(text)), response.Status),
+	}
+	switch {
+	case err.Kind != "in-doubt" && err.Kind != "internal":
+		err.class = classes[err.Kind]
+	case method == http.MethodGet:
+		err.class = ErrUnavailable
+	default:
+		err.class = ErrInDoubt
+	}
+	return err
+}
+
+// kindOfStatus classifies a response without a kind, which comes from the server's guard or from a proxy.
+func kindOfStatus(status int) string {
+	switch {
+	case status == http.StatusForbidden:
+		return "denied"
+	case status == http.StatusRequestTimeout:
+		return "unavailable"
+	case status == http.StatusTooManyRequests:
+		return "overloaded"
+	case status >= 500:
+		return "in-doubt"
+	default:
+		return "invalid"
+	}
+}
+
+func isTransient(err error) bool {
+	return errors.Is(err, ErrUnavailable) || errors.Is(err, ErrInDoubt)
+}

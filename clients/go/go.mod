@@ -1,0 +1,3 @@
+module thane
+
+go 1.19

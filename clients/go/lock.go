@@ -1,0 +1,112 @@
+package thane
+
+import (
+	"context"
+	"errors"
+	"fmt"
+	"net/http"
+	"net/url"
+	"os"
+	"time"
+)
+
+// LockOptions holds the optional settings of a lock.
+type LockOptions struct {
+	// Lease is how long the lock stays taken if this process dies: 2 s to 48 h. It defaults to 15 s.
+	Lease time.Duration
+}
+
+// Lock is a lock that this process has acquired. It renews itself until it is released or lost.
+type Lock struct {
+	Name string
+	// Fence is the fencing token. Every later holder has a higher one.
+	Fence uint64
+
+	session *session
+}
+
+// Lock waits in the queue for a lock, and acquires it. The context limits only the wait: the caller must release the lock.
+// If the context ends first, Lock takes up to 5 s more to leave the queue.
+func (c *Client) Lock(ctx context.Context, name string, options LockOptions) (*Lock, error) {
+	if options.Lease == 0 {
+		options.Lease = 15 * time.Second
+	}
+	// A waiter keeps its place for 2 s between requests.
+	retry := &backoff{client: c, activity: fmt.Sprintf("the request for the lock %q", name), maximum: time.Second}
+	for {
+		s, err := c.openSession(ctx, name, options.Lease)
+		if err == nil {
+			if err = s.acquire(ctx, retry); err == nil {
+				return &Lock{Name: name, Fence: s.heldFence(), session: s}, nil
+			}
+			// An interrupted request may have acquired the lock. If the session cannot be ended, it expires.
+			_ = s.close(context.Background())
+		}
+		if !isTransient(err) {
+			return nil, err
+		}
+		if err := retry.wait(ctx, err); err != nil {
+			return nil, err
+		}
+	}
+}
+
+// Context returns a context that is canceled when the lock is lost or released. If renewal fails, a third of the lease
+// remains to stop work.
+func (l *Lock) Context() context.Context { return l.session.ctx }
+
+// Err returns nil while the lock is held. Afterward, it returns an error that matches [ErrLockLost] and gives the reason.
+func (l *Lock) Err() error {
+	if reason := l.session.lost(); reason != nil {
+		return fmt.Errorf("%w: %v", ErrLockLost, reason)
+	}
+	return nil
+}
+
+// Release releases the lock, and returns [ErrLockLost] if it was no longer held. It retries for up to 5 s. After any other
+// error, the voters release the lock when its lease expires. Do not pass the lock's own context, which Release cancels.
+func (l *Lock) Release(ctx context.Context) error {
+	lost := l.Err()
+	if err := l.session.close(ctx); lost == nil {
+		return err
+	}
+	return lost
+}
+
+type holder struct {
+	Session string
+	Fence   uint64
+}
+
+func lockPath(name string) string { return "locks/" + url.PathEscape(name) }
+
+// acquire waits until the session holds its lock. A transient error means that the caller needs a new session.
+func (s *session) acquire(ctx context.Context, retry *backoff) error {
+	// The name only helps operators to find the holder.
+	host, _ := os.Hostname()
+	take := request{
+		method:  http.MethodPut,
+		path:    lockPath(s.lock),
+		query:   url.Values{"session": {s.id}, "wait": {formatDuration(longPoll)}},
+		body:    []byte(fmt.Sprintf("process %d on %s", os.Getpid(), host)),
+		timeout: silenceMax,
+	}
+	for {
+		var granted holder
+		switch err := s.client.call(ctx, take, &granted); {
+		case s.lost() != nil || errors.Is(err, ErrNotFound):
+			return unavailable("the session ended during the wait", errExpired)
+		case err == nil:
+			s.hold(granted.Fence)
+			return nil
+		case errors.Is(err, ErrConflict):
+			retry.reset()
+		case isTransient(err):
+			if err := retry.wait(ctx, err); err != nil {
+				return err
+			}
+		default:
+			return err
+		}
+	}
+}
