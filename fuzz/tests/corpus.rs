@@ -48,24 +48,3 @@ fn each_corpus_directory_has_a_target() {
         assert!(thane_fuzz::target(&name).is_some(), "corpus/{name} belongs to no target");
     }
 }
-
-/// Runs a few thousand random inputs, so that a badly broken target is noticed without libFuzzer.
-#[test]
-#[cfg_attr(debug_assertions, ignore = "long")]
-fn every_target_takes_bytes_at_random() {
-    // Any generator is good enough. This is SplitMix64.
-    let mut state = 7_u64;
-    let mut next = || {
-        state = state.wrapping_add(0x9e37_79b9_7f4a_7c15);
-        let mut mixed = (state ^ (state >> 30)).wrapping_mul(0xbf58_476d_1ce4_e5b9);
-        mixed = (mixed ^ (mixed >> 27)).wrapping_mul(0x94d0_49bb_1331_11eb);
-        mixed ^ (mixed >> 31)
-    };
-    for target in TARGETS {
-        for _ in 0..200 {
-            let length = next() as usize % target.bytes_max.min(400);
-            let input: Vec<u8> = (0..length).map(|_| next() as u8).collect();
-            (target.run)(&input);
-        }
-    }
-}

@@ -154,20 +154,19 @@ fn build_and_test(options: &Options, runner: &Runner) {
             )]);
         }
 
-        let chaos = chaos_job(options, runner);
-
         println!("\n==> running {} tests", tests.len());
         let in_lane = |lane| tests.iter().filter(move |test| test.lane(options.tier) == lane);
         let jobs = |lane| in_lane(lane).map(|test| test_job(options, test, test.binary)).collect();
         runner.show_progress(|| {
             thread::scope(|scope| {
+                scope.spawn(|| runner.run_all(jobs(Lane::Deterministic), options.cores));
+                let chaos = chaos_job(options, runner);
                 scope.spawn(|| {
                     runner.run_all(jobs(Lane::RealTime), options.jobs);
                     installer.join().expect("the installer does not panic");
                     let jobs = chaos.into_iter().chain(client_jobs(options, in_lane(Lane::Clients)));
                     runner.run_all(jobs.collect(), options.cores + 1);
                 });
-                scope.spawn(|| runner.run_all(jobs(Lane::Deterministic), options.cores));
                 run_cargo_commands(options, runner, &in_lane(Lane::Optimized).collect::<Vec<_>>());
             });
             runner.retry_failures();

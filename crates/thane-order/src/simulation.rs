@@ -13,9 +13,9 @@ mod publishers;
 mod unsynced;
 mod views;
 
-use std::collections::BTreeMap;
-use std::sync::atomic::{AtomicU64, AtomicUsize, Ordering};
-use std::sync::{Arc, Mutex};
+use std::ops::Range;
+use std::sync::{Arc, mpsc};
+use std::thread;
 use std::time::Duration;
 
 use thane::topics::Authority;
@@ -339,7 +339,7 @@ fn in_virtual_time<T>(story: impl Future<Output = T>) -> T {
 
 /// The seeds to run, random by default. `THANE_SEEDS=1000` sets their number, and `THANE_SEEDS=1@12345` runs a single
 /// seed and prints its events.
-fn seeds(default: u64) -> std::ops::Range<u64> {
+fn seeds(default: u64) -> Range<u64> {
     let given = std::env::var("THANE_SEEDS").unwrap_or_default();
     let (count, base) =
         given.split_once('@').map_or((given.as_str(), None), |(count, base)| (count, Some(base)));
@@ -349,49 +349,35 @@ fn seeds(default: u64) -> std::ops::Range<u64> {
     base..base + count.parse().unwrap_or(default)
 }
 
-/// Runs all seeds on all CPUs, until `looks` finds a problem in one of them.
-fn simulate_all<T: Send>(
-    seeds: std::ops::Range<u64>,
-    bug: Bug,
-    looks: impl Fn(Run) -> Option<T> + Sync,
-) -> BTreeMap<u64, T> {
-    let next = AtomicU64::new(seeds.start);
-    let found: Mutex<BTreeMap<u64, T>> = Mutex::default();
-    let work = || {
-        loop {
-            let seed = next.fetch_add(1, Ordering::Relaxed);
-            if seed >= seeds.end {
-                return;
-            }
-            if let Some(it) = looks(simulate(seed, bug)) {
-                found.lock().expect("the lock is not poisoned").insert(seed, it);
-                next.store(seeds.end, Ordering::Relaxed);
-            }
-        }
-    };
-    let threads = std::thread::available_parallelism().map_or(1, usize::from);
-    std::thread::scope(|scope| (0..threads).for_each(|_| _ = scope.spawn(work)));
-    found.into_inner().expect("the lock is not poisoned")
+/// Runs the seeds on all CPUs, and yields each run as it finishes.
+///
+/// The threads are detached, because a planted bug can corrupt a run so badly that it never finishes. That must not
+/// delay a caller that has found what it was looking for in another run.
+fn simulate_all(seeds: Range<u64>, bug: Bug) -> impl Iterator<Item = (u64, Run)> {
+    let threads = thread::available_parallelism().map_or(1, usize::from).max(2);
+    let (finished, runs) = mpsc::channel();
+    for offset in 0..threads {
+        let (mut share, finished) = (seeds.clone().skip(offset).step_by(threads), finished.clone());
+        thread::spawn(move || share.try_for_each(|seed| finished.send((seed, simulate(seed, bug)))));
+    }
+    // Expecting one result per seed makes a panic in a thread fail the test.
+    seeds.map(move |_| runs.recv().expect("no run panics"))
 }
 
 #[test]
 #[cfg_attr(debug_assertions, ignore = "long")]
 fn total_order_holds_and_no_acknowledged_message_is_lost_under_any_fault() {
-    let [acknowledged, operations, restores] = [0; 3].map(AtomicUsize::new);
+    let (mut acknowledged, mut operations, mut restores) = (0, 0, 0);
     let seeds = seeds(200);
-    let wrong = simulate_all(seeds.clone(), Bug::None, |run| {
-        operations.fetch_add(run.operations, Ordering::Relaxed);
-        restores.fetch_add(run.restores, Ordering::Relaxed);
-        acknowledged.fetch_add(run.acknowledged, Ordering::Relaxed);
-        (!run.wrong.is_empty()).then(|| run.wrong.join("\n"))
-    });
-    if let Some((seed, wrong)) = wrong.first_key_value() {
-        panic!("THANE_SEEDS=1@{seed}: {wrong}");
+    for (seed, run) in simulate_all(seeds.clone(), Bug::None) {
+        assert!(run.wrong.is_empty(), "THANE_SEEDS=1@{seed}: {}", run.wrong.join("\n"));
+        acknowledged += run.acknowledged;
+        operations += run.operations;
+        restores += run.restores;
     }
-    let (count, acknowledged) = (seeds.end - seeds.start, acknowledged.into_inner());
-    let operations = operations.into_inner();
+    let count = seeds.end - seeds.start;
     println!("{acknowledged} messages and {operations} operations in {count} runs from {}", seeds.start);
-    assert!(restores.into_inner() as u64 >= count / 2, "too few restores succeeded");
+    assert!(restores as u64 >= count / 2, "too few restores succeeded");
     assert!(operations as u64 > 100 * count, "{operations} operations on keys are too few for a test");
     assert!(
         acknowledged as u64 > 100 * count,
@@ -441,15 +427,14 @@ fn planted_bugs_are_caught() {
         (Bug::ForgetsDoubt, "never published"),
         (Bug::LocksTwice, "has the lock"),
         (Bug::InVoters(PlantedBug::AnswersAnyone), ""),
-        (Bug::InVoters(PlantedBug::LeavesChangesHalfDone), "half done"),
         (Bug::InVoters(PlantedBug::ReadsWithoutQuorum), "fit no order"),
         (Bug::InVoters(PlantedBug::EndsSessionsByClock), "has the lock"),
         (Bug::ServesWhileLoading, "went back in time"),
         (Bug::IsNeverStale, "claims to be current"),
     ] {
         let seeds = seeds(2000);
-        let has_trace = |run: Run| run.wrong.iter().any(|violation| violation.contains(trace)).then_some(());
-        let caught = simulate_all(seeds.clone(), bug, has_trace).into_keys().next();
+        let has_trace = |run: &Run| run.wrong.iter().any(|violation| violation.contains(trace));
+        let caught = simulate_all(seeds.clone(), bug).find_map(|(seed, run)| has_trace(&run).then_some(seed));
         println!("{bug:?}: {caught:?} of {seeds:?}");
         assert!(caught.is_some(), "{bug:?} was not caught from seed {} on", seeds.start);
     }
@@ -540,6 +525,32 @@ fn a_leader_that_removed_itself_and_failed_gives_the_others_its_vote() {
     };
     assert!(in_virtual_time(goes_on(Bug::None)));
     assert!(!in_virtual_time(goes_on(Bug::InVoters(PlantedBug::KeepsItsVote))));
+}
+
+/// Random faults reach this state in fewer than one of 200 runs.
+#[test]
+fn a_new_leader_completes_a_change_that_its_predecessor_left_half_done() {
+    let findings = async |bug| {
+        let (world, _) = three_voters(bug).await;
+        change(&world, Change::Lead("a".to_owned())).await;
+        // The change cannot proceed until `b` has synced its first entry.
+        world.disk("b").slow(Duration::from_millis(300));
+        let operator = Arc::clone(&world);
+        let removal = tokio::spawn(async move { change(&operator, Change::Remove("c".to_owned())).await });
+        while world.disk("a").voter_sets() != 2 {
+            tokio::time::sleep(Duration::from_millis(1)).await;
+        }
+        tokio::time::sleep(Duration::from_millis(50)).await;
+        removal.abort();
+        world.crash("a");
+        world.disk("b").slow(Duration::ZERO);
+        world.start("a");
+        tokio::time::sleep(PEACE).await;
+        recovers(&world).await.1
+    };
+    assert_eq!(in_virtual_time(findings(Bug::None)), [""; 0]);
+    let planted = in_virtual_time(findings(Bug::InVoters(PlantedBug::LeavesChangesHalfDone)));
+    assert!(planted.iter().any(|finding| finding.contains("half done")), "{planted:?}");
 }
 
 #[test]
