@@ -60,11 +60,13 @@ impl TestBinary {
     }
 }
 
-/// Builds all tests and lists them.
-pub(crate) fn build() -> Result<Vec<TestBinary>> {
+/// Builds all tests with these additional Cargo arguments, and lists them.
+pub(crate) fn build(arguments: &[&str]) -> Result<Vec<TestBinary>> {
     let mut command = cargo();
     // Show the compiler's diagnostics and progress to the user.
-    command.args(["test", "--workspace", "--no-run", "--message-format=json-render-diagnostics"]);
+    command
+        .args(["test", "--workspace", "--no-run", "--message-format=json-render-diagnostics"])
+        .args(arguments);
     let output = command.stderr(Stdio::inherit()).output().context("cannot start cargo")?;
     if !output.status.success() {
         bail!("`{}` failed: the tests do not build", line_of(&command));
@@ -80,7 +82,7 @@ pub(crate) fn build() -> Result<Vec<TestBinary>> {
 }
 
 /// The test binaries in Cargo's JSON messages. Their tests are not listed yet.
-pub(crate) fn artifacts(messages: &str) -> Vec<TestBinary> {
+fn artifacts(messages: &str) -> Vec<TestBinary> {
     messages.lines().filter_map(artifact).collect()
 }
 

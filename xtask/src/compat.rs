@@ -27,7 +27,7 @@ pub(crate) fn run(mut arguments: Arguments) -> Result<Outcome> {
     if !["text", "json"].contains(&format.as_str()) {
         bail!("--format must be `text` or `json`, not `{format}`");
     }
-    let binaries = binaries::build()?;
+    let binaries = binaries::build(&[])?;
     let (areas, mut complaints) = topics::check(is_test_of(&binaries))?;
     let mut sets = Vec::new();
     // Listing should not have to wait for the tests.

@@ -221,9 +221,8 @@ fn exec_lab() -> Result<Outcome> {
     let mut lab = process::cargo();
     lab.args(["run", "--package=xtask-lab", process::OPTIMIZED]);
     // The load generator, and its client for etcd.
-    lab.args(
-        ["xtask-lab", "h2", "http"].map(|name| format!("--config=profile.dev.package.{name}.opt-level=2")),
-    );
+    let hot = ["xtask-lab", "h2", "http"];
+    lab.args(hot.map(|name| format!("--config=profile.dev.package.{name}.opt-level=2")));
     lab.arg("--").args(env::args_os().skip(1));
     Err(lab.exec()).context("cannot start cargo")
 }

@@ -5,8 +5,8 @@
 //!
 //! * Real-time tests, which mostly wait for timers. Several run per core, at normal priority.
 //! * Deterministic tests, which only need CPU time. They run at low priority, so that they never delay the first kind.
-//! * Cargo commands, one at a time because they lock the target directory: doc tests, the optimized build for the long
-//!   simulations, clippy and rustdoc. All but the doc tests run at low priority.
+//! * Cargo commands, one at a time because they lock the target directory: doc tests, clippy and rustdoc. All but the
+//!   doc tests run at low priority.
 
 mod job;
 mod plan;
@@ -15,16 +15,16 @@ mod tally;
 
 use self::{
     job::{Job, Kind, Verdict},
-    plan::{Lane, OPTIMIZED_TARGETS, Test, Tier},
+    plan::{Lane, Test, Tier},
     runner::Runner,
 };
 use crate::{
     Outcome,
     arguments::Arguments,
-    binaries::{self, TestBinary},
+    binaries,
     clients::{self, WITHOUT_CLIENTS},
     compat,
-    process::{OPTIMIZED, cargo, succeeds, target_folder},
+    process::{cargo, succeeds, target_folder},
     serf, story, tidy,
 };
 use anyhow::{Result, ensure};
@@ -110,7 +110,7 @@ pub(crate) fn run(mut arguments: Arguments) -> Result<Outcome> {
 }
 
 fn list(options: &Options) -> Result<Outcome> {
-    let binaries = binaries::build()?;
+    let binaries = binaries::build(&[])?;
     for test in plan::tests(&binaries).filter(|test| options.selects(&test.full_name())) {
         println!("{:<26} {}", test.tier().command(), test.full_name());
     }
@@ -135,7 +135,7 @@ fn build_and_test(options: &Options, runner: &Runner) {
         // Installing mostly waits for the network, so it overlaps with the build.
         let installer = scope.spawn(|| install(options, runner));
         println!("\n==> building the tests");
-        let binaries = match binaries::build() {
+        let binaries = match binaries::build(options.tier.build_arguments()) {
             Ok(binaries) => binaries,
             Err(error) => return runner.record_check("build", Err(error)),
         };
@@ -155,8 +155,8 @@ fn build_and_test(options: &Options, runner: &Runner) {
         }
 
         println!("\n==> running {} tests", tests.len());
-        let in_lane = |lane| tests.iter().filter(move |test| test.lane(options.tier) == lane);
-        let jobs = |lane| in_lane(lane).map(|test| test_job(options, test, test.binary)).collect();
+        let in_lane = |lane| tests.iter().filter(move |test| test.lane() == lane);
+        let jobs = |lane| in_lane(lane).map(|test| test_job(options, test)).collect();
         runner.show_progress(|| {
             thread::scope(|scope| {
                 scope.spawn(|| runner.run_all(jobs(Lane::Deterministic), options.cores));
@@ -167,7 +167,7 @@ fn build_and_test(options: &Options, runner: &Runner) {
                     let jobs = chaos.into_iter().chain(client_jobs(options, in_lane(Lane::Clients)));
                     runner.run_all(jobs.collect(), options.cores + 1);
                 });
-                run_cargo_commands(options, runner, &in_lane(Lane::Optimized).collect::<Vec<_>>());
+                run_cargo_commands(options, runner);
             });
             runner.retry_failures();
         });
@@ -188,16 +188,16 @@ fn install(options: &Options, runner: &Runner) {
     }
 }
 
-/// The job that runs one test with this binary.
-fn test_job(options: &Options, test: &Test<'_>, binary: &TestBinary) -> Job {
-    let mut command = binary.command();
+/// The job that runs one test.
+fn test_job(options: &Options, test: &Test<'_>) -> Job {
+    let mut command = test.binary.command();
     command.args(["--exact", test.name, "--include-ignored"]).env(EXAMPLES_BUILT, "1");
     if options.peers == Peers::Skip {
         command.env(WITHOUT_PEERS, "1");
     }
     let mut job = Job::new(&test.full_name(), Kind::Test, command);
     job.may_retry = test.depends_on_timing();
-    job.is_background = matches!(test.lane(options.tier), Lane::Deterministic | Lane::Optimized);
+    job.is_background = test.lane() == Lane::Deterministic;
     if options.peers == Peers::Skip && test.needs_serf() {
         job.skip_reason = Some("needs `serf`".to_owned());
     }
@@ -210,7 +210,9 @@ fn chaos_job(options: &Options, runner: &Runner) -> Option<Job> {
         return None;
     }
     // `cargo xtask chaos` would build optimized dependencies. Selecting the workspace reuses those of the tests.
-    let build = runner.run(cargo_job("build of xtask-lab", Kind::Check, "build --workspace --bin xtask-lab"));
+    let mut build = cargo_job("build of xtask-lab", Kind::Check, "build --workspace --bin xtask-lab");
+    build.command.args(options.tier.build_arguments());
+    let build = runner.run(build);
     let mut command = Command::new(target_folder().join("debug/xtask-lab"));
     command.args(["chaos", "order", "--short", "--program"]).arg(story::built_by_tests());
     (build.verdict == Verdict::Passed)
@@ -234,7 +236,7 @@ fn client_jobs<'a>(options: &Options, tests: impl Iterator<Item = &'a Test<'a>>)
     let missing = clients::missing();
     let names: Vec<_> = missing.iter().map(|missing| missing.client).collect();
     for test in tests {
-        let mut job = test_job(options, test, test.binary);
+        let mut job = test_job(options, test);
         job.command.env(WITHOUT_CLIENTS, names.join(","));
         if let Some(missing) = missing.iter().find(|missing| missing.test == test.name) {
             job.skip_reason = Some(format!("the client `{}` could not be installed", missing.client));
@@ -244,40 +246,26 @@ fn client_jobs<'a>(options: &Options, tests: impl Iterator<Item = &'a Test<'a>>)
     jobs
 }
 
-/// Runs the Cargo commands in turn, and starts the tests of each optimized binary as soon as it is built.
-fn run_cargo_commands(options: &Options, runner: &Runner, optimized: &[&Test<'_>]) {
+/// Runs the Cargo commands in turn.
+fn run_cargo_commands(options: &Options, runner: &Runner) {
     if options.selects("doc tests") {
         let mut job = cargo_job("doc tests", Kind::DocTests, "test --workspace --doc --no-fail-fast");
+        job.command.args(options.tier.build_arguments());
         // Some examples start real nodes.
         (job.is_background, job.may_retry) = (false, true);
         runner.run(job);
     }
-    thread::scope(|scope| {
-        for (name, selection) in OPTIMIZED_TARGETS {
-            let tests: Vec<_> = optimized.iter().filter(|test| test.binary.name() == name).collect();
-            if !tests.is_empty()
-                && let Some(binary) = build_optimized(runner, name, selection)
-            {
-                let jobs = tests.iter().map(|test| test_job(options, test, &binary)).collect();
-                scope.spawn(|| runner.run_all(jobs, options.cores));
+    for (name, arguments) in CARGO_CHECKS {
+        if options.tier == Tier::All && options.selects(name) {
+            let mut job = cargo_job(name, Kind::Check, arguments);
+            job.command.env("RUSTDOCFLAGS", "-D warnings");
+            // The tests of `thane` reuse the libraries that are already built.
+            if arguments.starts_with("test ") {
+                job.command.args(options.tier.build_arguments());
             }
+            runner.run(job);
         }
-        for (name, arguments) in CARGO_CHECKS {
-            if options.tier == Tier::All && options.selects(name) {
-                let mut job = cargo_job(name, Kind::Check, arguments);
-                job.command.env("RUSTDOCFLAGS", "-D warnings");
-                runner.run(job);
-            }
-        }
-    });
-}
-
-/// Builds one test binary with optimizations. If that fails, the summary reports its tests as never run.
-fn build_optimized(runner: &Runner, name: &str, selection: &str) -> Option<TestBinary> {
-    let arguments = format!("test --no-run --message-format=json-render-diagnostics {OPTIMIZED} {selection}");
-    let finished = runner.run(cargo_job(&format!("optimized build of {name}"), Kind::Check, &arguments));
-    let binaries = (finished.verdict == Verdict::Passed).then(|| binaries::artifacts(&finished.output))?;
-    binaries.into_iter().find(|binary| binary.name() == name)
+    }
 }
 
 fn cargo_job(name: &str, kind: Kind, arguments: &str) -> Job {

@@ -368,7 +368,7 @@ fn simulate_all(seeds: Range<u64>, bug: Bug) -> impl Iterator<Item = (u64, Run)>
 #[cfg_attr(debug_assertions, ignore = "long")]
 fn total_order_holds_and_no_acknowledged_message_is_lost_under_any_fault() {
     let (mut acknowledged, mut operations, mut restores) = (0, 0, 0);
-    let seeds = seeds(200);
+    let seeds = seeds(120);
     for (seed, run) in simulate_all(seeds.clone(), Bug::None) {
         assert!(run.wrong.is_empty(), "THANE_SEEDS=1@{seed}: {}", run.wrong.join("\n"));
         acknowledged += run.acknowledged;

@@ -2,14 +2,8 @@
 //!
 //! The input is what the test binaries list, and every test gets exactly one tier, so a new test cannot be forgotten.
 
-use crate::binaries::TestBinary;
+use crate::{binaries::TestBinary, process::OPTIMIZED};
 use std::collections::BTreeMap;
-
-/// The test binaries that `--all` rebuilds with optimizations, and the Cargo arguments that select them.
-pub(super) const OPTIMIZED_TARGETS: [(&str, &str); 2] = [
-    ("thane-order/lib", "--package=thane-order --lib"),
-    ("thane-sim/worlds", "--package=thane-sim --test=worlds"),
-];
 
 /// Prefixes of the test binaries that use no sockets and no real clock.
 const DETERMINISTIC: [&str; 4] = ["thane-wire/", "thane-core/", "thane-sim/", "thane-order/lib"];
@@ -30,6 +24,11 @@ pub(super) enum Tier {
 }
 
 impl Tier {
+    /// The Cargo arguments with which this tier's tests are built.
+    pub(super) fn build_arguments(self) -> &'static [&'static str] {
+        if self == Self::Quick { &[] } else { &[OPTIMIZED] }
+    }
+
     pub(super) fn command(self) -> &'static str {
         match self {
             Self::Quick => "cargo xtask test",
@@ -44,8 +43,6 @@ impl Tier {
 pub(super) enum Lane {
     RealTime,
     Deterministic,
-    /// Deterministic, and run with an optimized binary.
-    Optimized,
     /// Real time, once the third-party clients are installed.
     Clients,
 }
@@ -77,13 +74,9 @@ impl Test<'_> {
         }
     }
 
-    /// The test's lane in a run of this tier.
-    pub(super) fn lane(&self, tier: Tier) -> Lane {
-        let binary = self.binary.name();
-        if binary == CLIENTS {
+    pub(super) fn lane(&self) -> Lane {
+        if self.binary.name() == CLIENTS {
             Lane::Clients
-        } else if tier == Tier::All && OPTIMIZED_TARGETS.iter().any(|(name, _)| *name == binary) {
-            Lane::Optimized
         } else if self.is_in(&DETERMINISTIC) {
             Lane::Deterministic
         } else {
@@ -148,16 +141,16 @@ mod tests {
 
     #[test]
     fn tests_with_random_seeds_are_never_retried() {
-        for (name, lanes, is_retried) in [
-            ("thane-core/node", [Lane::Deterministic, Lane::Deterministic], false),
-            ("thane-sim/worlds", [Lane::Deterministic, Lane::Optimized], false),
-            ("thane-order/lib", [Lane::Deterministic, Lane::Optimized], false),
-            ("fuzz/corpus", [Lane::RealTime, Lane::RealTime], false),
-            ("thane-order/cluster", [Lane::RealTime, Lane::RealTime], true),
-            (CLIENTS, [Lane::Clients, Lane::Clients], true),
+        for (name, lane, is_retried) in [
+            ("thane-core/node", Lane::Deterministic, false),
+            ("thane-sim/worlds", Lane::Deterministic, false),
+            ("thane-order/lib", Lane::Deterministic, false),
+            ("fuzz/corpus", Lane::RealTime, false),
+            ("thane-order/cluster", Lane::RealTime, true),
+            (CLIENTS, Lane::Clients, true),
         ] {
             let test = Test { binary: &binary(name), name: "plain" };
-            assert_eq!([Tier::Quick, Tier::All].map(|tier| test.lane(tier)), lanes, "{name}");
+            assert_eq!(test.lane(), lane, "{name}");
             assert_eq!(test.depends_on_timing(), is_retried, "{name}");
         }
     }
