@@ -196,6 +196,7 @@ fn recover_flags() -> FlagSet {
     )
     .mixed()
     .string("node", "", "Node name of the agent that uses the directory.")
+    .bool("rename", false, "Accept a -node name that differs from the name that the voter had.")
     .bool("look", false, "Show the last entry, and change nothing.")
     .int("above", 0, "Start a new log above this number. Use it only if all voters have lost their disks.")
     .example("thane order recover -look /var/lib/thane/data")
@@ -219,6 +220,15 @@ fn recover(parsed: &Parsed, output: &mut Output) -> Result<(), Failure> {
             "'{name}' will begin a new log above {taken} when its agent starts. It has a new signing key. Unless \
              identities are required, run this on each member:\n    thane topics trust \"(order)\"\nThen add the other voters: thane order add MEMBER"
         ))?);
+    }
+    if !only_looks
+        && !parsed.bool("rename")
+        && let Some(known) = thane_order::voter_name(Path::new(folder)).filter(|known| known != name)
+    {
+        return Err(Failure::new(format!(
+            "Cannot recover: {folder} belongs to voter '{known}', not '{name}'. Use -node={known}, or add -rename if \
+             the agent will run as '{name}' from now on."
+        )));
     }
     let thane_order::Recovered { last, .. } = thane_order::recover(Path::new(folder), name, only_looks)
         .map_err(|problem| Failure::new(format!("Cannot recover: {problem}")))?;

@@ -14,7 +14,7 @@ use crate::service::VERSION;
 /// It can be cloned, because all writes that share a flush get the same result.
 #[derive(Debug, Clone, Error)]
 pub(crate) enum DiskError {
-    #[error("{} is in use by another member; give each member its own data directory", .0.display())]
+    #[error("{} is in use by another member; stop that agent, or give each member its own data directory", .0.display())]
     InUse(PathBuf),
     #[error(
         "{} cannot be read: {}; move it aside, and the other voters will re-add this member as a new voter",

@@ -81,7 +81,7 @@ use tokio::sync::oneshot;
 
 pub use self::disaster_recovery::begin_anew;
 use self::group_state::GroupState;
-pub use self::recovery::{Recovered, recover};
+pub use self::recovery::{Recovered, recover, voter_name};
 use self::service::OpenDisk;
 use self::types::{Setup, VoterRequest, VoterResponse};
 

@@ -65,6 +65,24 @@ pub fn recover(folder: &Path, name: &str, only_look: bool) -> Result<Recovered, 
     Ok(Recovered { last })
 }
 
+/// Returns the name under which the Raft log in this data directory lists its own voter. Returns `None` if the log does
+/// not list it, or cannot be read; [`recover`] reports why.
+pub fn voter_name(folder: &Path) -> Option<String> {
+    // Opening a missing file would create it.
+    let content = folder.join(crate::disk::FILE).exists().then(|| File::open(folder))?.ok()?.read().ok()?;
+    let (own, _) = identity(&content).ok()??;
+    let name_in = |members: &Membership<DiskId, BasicNode>| Some(members.get_node(&own)?.addr.clone());
+    let in_log = content.log.values().rev().find_map(|entry| match decode::<Entry>(entry).ok()?.payload {
+        EntryPayload::Membership(members) => name_in(&members),
+        _ => None,
+    });
+    in_log.or_else(|| {
+        // A snapshot starts with its metadata.
+        let meta: SnapshotMeta = decode(content.state.get(&(0, SNAPSHOT.to_owned()))?).ok()?;
+        name_in(meta.last_membership.membership())
+    })
+}
+
 /// Whether entries were purged without the snapshot that replaces them. This can happen after a crash of an earlier
 /// release, which did not purge and save the snapshot in one transaction.
 fn lacks_snapshot(content: &Content, groups: u32) -> Result<bool, DecodeError> {

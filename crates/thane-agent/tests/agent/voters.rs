@@ -279,3 +279,23 @@ fn losing_the_only_voters_disk_needs_an_operator_and_numbers_keep_increasing() {
         "total order is available now"
     );
 }
+
+#[test]
+fn a_recovery_under_another_name_must_be_deliberate() {
+    let folders = Folders::new("renamed");
+    let folder = folders.of("a");
+    let mut a = agent("a", None, &["-order-voters=a", &format!("-data-dir={folder}")]);
+    let b = agent("b", Some(&a), &["-order-voters=a"]);
+    wait_for(&a, |status| status["works"] == true);
+    let recover = |flags: &[&str]| said(&b, &[&["order", "recover", &folder], flags].concat());
+    assert!(recover(&["-look"]).1.contains("stop that agent"));
+    a.kill();
+
+    let before = recover(&["-look"]);
+    let (is_done, all) = recover(&["-node=aa"]);
+    assert!(!is_done && all.contains("belongs to voter 'a', not 'aa'"), "{all}");
+    assert_eq!(recover(&["-look"]), before, "the log is unchanged");
+    assert!(recover(&["-node=a"]).0);
+    assert!(recover(&["-node=aa", "-rename"]).0);
+    assert!(recover(&["-node=a"]).1.contains("belongs to voter 'aa'"));
+}
