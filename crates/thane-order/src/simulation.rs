@@ -351,7 +351,7 @@ fn seeds(default: u64) -> Range<u64> {
 
 /// Runs the seeds on all CPUs, and yields each run as it finishes.
 ///
-/// The threads are detached, because a planted bug can corrupt a run so badly that it never finishes. That must not
+/// The threads are detached, because nothing guarantees that a run with a planted bug finishes. Such a run must not
 /// delay a caller that has found what it was looking for in another run.
 fn simulate_all(seeds: Range<u64>, bug: Bug) -> impl Iterator<Item = (u64, Run)> {
     let threads = thread::available_parallelism().map_or(1, usize::from).max(2);
@@ -527,7 +527,7 @@ fn a_leader_that_removed_itself_and_failed_gives_the_others_its_vote() {
     assert!(!in_virtual_time(goes_on(Bug::InVoters(PlantedBug::KeepsItsVote))));
 }
 
-/// Random faults reach this state in fewer than one of 200 runs.
+/// Random faults can take hundreds of runs to reach this state.
 #[test]
 fn a_new_leader_completes_a_change_that_its_predecessor_left_half_done() {
     let findings = async |bug| {
@@ -537,14 +537,17 @@ fn a_new_leader_completes_a_change_that_its_predecessor_left_half_done() {
         world.disk("b").slow(Duration::from_millis(300));
         let operator = Arc::clone(&world);
         let removal = tokio::spawn(async move { change(&operator, Change::Remove("c".to_owned())).await });
+        // Poll in virtual time until the leader has stored the joint configuration.
         while world.disk("a").voter_sets() != 2 {
             tokio::time::sleep(Duration::from_millis(1)).await;
         }
+        // Long enough for the entry to reach the followers, but shorter than `b`'s sync.
         tokio::time::sleep(Duration::from_millis(50)).await;
         removal.abort();
         world.crash("a");
         world.disk("b").slow(Duration::ZERO);
         world.start("a");
+        // The same time to recover as after random faults.
         tokio::time::sleep(PEACE).await;
         recovers(&world).await.1
     };
