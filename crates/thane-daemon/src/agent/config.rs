@@ -82,6 +82,9 @@ pub(super) fn read(given: &Parsed) -> anyhow::Result<(Layer, Specs)> {
         let name = config.text("node_name").map_or_else(host::name, str::to_owned);
         config.set("order_voters", Setting::List(vec![name]));
     }
+    if is_dev && config.text("kv").or(config.text("http_kv")).is_none() {
+        config.set("http_kv", Setting::Text("order".to_owned()));
+    }
     Ok((config, definitions))
 }
 

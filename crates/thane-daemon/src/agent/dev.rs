@@ -13,12 +13,8 @@ use tracing::warn;
 pub(super) const FLAG: &str = "dev";
 
 /// The defaults that `-dev` changes. Files and flags still override them.
-pub(super) const DEFAULTS: [(&str, &str); 4] = [
-    ("bind", "127.0.0.1"),
-    ("http_addr", "127.0.0.1:8500"),
-    ("dns_addr", "127.0.0.1:8600"),
-    ("http_kv", "order"),
-];
+pub(super) const DEFAULTS: [(&str, &str); 3] =
+    [("bind", "127.0.0.1"), ("http_addr", "127.0.0.1:8500"), ("dns_addr", "127.0.0.1:8600")];
 
 /// The default data directory. It is the same at every reload, and other users cannot predict its name.
 pub(super) static DATA_DIR: LazyLock<PathBuf> = LazyLock::new(|| {

@@ -9,6 +9,7 @@ use std::time::Duration;
 use anyhow::{anyhow, bail};
 use thane::kv::WriteError;
 use thane_api::exposure::is_loopback;
+use thane_api::key_space::KeySpace;
 use thane_http::{Api, KeysFrom, Site, Tls};
 use thane_services::Registry;
 use thane_services::definition::Specs;
@@ -36,6 +37,9 @@ pub(super) struct ServingSettings {
     pub(super) http_addrs: Vec<HttpAddress>,
     is_network_trusted: bool,
     http_hosts: Vec<String>,
+    /// The `kv` setting.
+    pub(super) key_space: Option<KeySpace>,
+    /// The backend of `/v1/kv`.
     keys: KeysFrom,
     /// Certificate and private key for HTTPS.
     tls: Option<(PathBuf, PathBuf)>,
@@ -59,11 +63,7 @@ impl ServingSettings {
             (None, None) => None,
             _ => bail!("HTTPS needs both http_cert_file and http_key_file"),
         };
-        let keys = match config.text("http_kv").unwrap_or_default() {
-            "" | "store" => KeysFrom::Store,
-            "order" => KeysFrom::Order,
-            other => bail!("Invalid http_kv: '{other}' is neither store nor order"),
-        };
+        let (key_space, keys) = key_spaces(config)?;
         let dns_ttl = config.duration("dns_ttl").unwrap_or_default();
         let dns_ttl = dns_ttl
             .to_std()
@@ -75,6 +75,7 @@ impl ServingSettings {
             http_addrs: HttpAddress::parse_all(config.text("http_addr").unwrap_or_default(), tls.is_some())?,
             is_network_trusted: config.bool("http_trusted_network"),
             http_hosts: config.list("http_hosts").to_vec(),
+            key_space,
             keys,
             tls,
             dns_addrs: listeners::split("dns_addr", config.text("dns_addr").unwrap_or_default())?,
@@ -153,6 +154,35 @@ impl ServingSettings {
 
     fn serves_http(&self) -> bool {
         !self.http_addrs.is_empty()
+    }
+}
+
+/// Returns the `kv` setting, and the backend of `/v1/kv`, which follows that setting.
+fn key_spaces(config: &Layer) -> anyhow::Result<(Option<KeySpace>, KeysFrom)> {
+    let chosen = config.text("kv").map(|name| {
+        KeySpace::named(name).ok_or_else(|| anyhow!("Invalid kv: '{name}' is neither consistent nor store"))
+    });
+    let chosen = chosen.transpose()?;
+    let served = match config.text("http_kv") {
+        None => chosen.unwrap_or(KeySpace::Store),
+        Some("store") => KeySpace::Store,
+        Some("order") => KeySpace::Consistent,
+        Some(other) => bail!("Invalid http_kv: '{other}' is neither store nor order"),
+    };
+    let (keys, opposite) = match served {
+        KeySpace::Store => (KeysFrom::Store, "disable_kv"),
+        KeySpace::Consistent => (KeysFrom::Order, "disable_topics"),
+    };
+    match chosen.map(KeySpace::name) {
+        Some(name) if chosen != Some(served) => {
+            bail!(
+                "Invalid http_kv: it contradicts kv = \"{name}\", which also applies to /v1/kv; remove http_kv"
+            )
+        }
+        Some(name) if config.bool(opposite) => {
+            bail!("Invalid kv: {opposite} turns off the key space '{name}'; remove one of the two settings")
+        }
+        _ => Ok((chosen, keys)),
     }
 }
 

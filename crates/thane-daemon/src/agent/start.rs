@@ -102,6 +102,7 @@ pub(super) async fn start(
     let mut agent = Agent::new(node, log.clone(), HandlerSpec::list(&settings.handlers));
     agent.protocol = protocol.ok().flatten().unwrap_or(PROTOCOL_MAX);
     agent.persist_tags = settings.tags_file.clone().map(|file| PersistTags::new(move |tags| file.save(tags)));
+    agent.key_space = settings.serving.key_space;
     agent.metrics = Some(metrics.clone());
     agent.authorizer = access.authorizer.clone();
     let agent = Arc::new(agent);

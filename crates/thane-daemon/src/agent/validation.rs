@@ -243,6 +243,9 @@ mod tests {
             (r#"{"http_addr": "127.0.0.1:7373"}"#, "overlaps with http-addr"),
             (r#"{"metrics_addr": "127.0.0.1:7946"}"#, "overlaps with bind"),
             (r#"{"http_kv": "disk"}"#, "Invalid http_kv"),
+            (r#"{"kv": "order"}"#, "neither consistent nor store"),
+            (r#"{"kv": "consistent", "http_kv": "store"}"#, "remove http_kv"),
+            (r#"{"kv": "store", "disable_kv": true}"#, "disable_kv turns off"),
             (r#"{"http_addr": "127.0.0.1:1", "http_cert_file": "/none", "http_key_file": "/none"}"#, "HTTPS"),
             (r#"{"order_voters": ["a", "a"]}"#, "appears twice"),
         ] {

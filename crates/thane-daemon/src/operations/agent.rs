@@ -12,6 +12,7 @@ use thane::access::Authorizer;
 use thane::sync::lock;
 use thane::{Error, ErrorCode, LeaveError, Network, Replay, SetTagsError, Tags, announced_tags};
 use thane_api::exposure::{Exposure, Surface};
+use thane_api::key_space::KeySpace;
 use thane_services::Registry;
 use thane_wire::rpc;
 use tokio::sync::{mpsc, oneshot, watch};
@@ -86,6 +87,8 @@ pub(crate) struct Agent {
     pub(crate) http: OnceLock<String>,
     /// The backend of `/v1/kv`, if the agent serves that route to clients or to other cells.
     pub(crate) http_kv: OnceLock<thane_http::KeysFrom>,
+    /// The `kv` setting: the key space of clients that do not choose one.
+    pub(crate) key_space: Option<KeySpace>,
     pub(crate) roster: super::identity::Roster,
     /// The settings that decide who can reach this agent. A reload replaces them.
     pub(crate) surface: watch::Sender<Surface>,
@@ -124,6 +127,7 @@ impl Agent {
             is_joining: AtomicBool::new(false),
             http: OnceLock::new(),
             http_kv: OnceLock::new(),
+            key_space: None,
             roster: super::identity::Roster::default(),
             surface: watch::Sender::default(),
         }

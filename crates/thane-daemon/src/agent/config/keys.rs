@@ -397,12 +397,18 @@ pub(super) const KEYS: &[Key] = &[
     )
     .flag(Topic::Apis, "http-trusted-network"),
     Key::new(
+        "kv",
+        Kind::Text,
+        "Key space of 'thane kv', /v1/kv, templates, key handlers and the web UI: 'consistent' (needs voters; required for \
+         Consul's locks) or 'store' (eventually consistent). Thane only.",
+    )
+    .flag(Topic::Storage, "kv"),
+    Key::new(
         "http_kv",
         Kind::Text,
-        "Backend for /v1/kv: 'store' (eventually consistent) or 'order' (Raft; required for locks). Thane only.",
+        "Key space of /v1/kv alone: 'store' (the default) or 'order' (consistent keys). Prefer -kv. Thane only.",
     )
-    .flag(Topic::Apis, "http-kv")
-    .default("store"),
+    .flag(Topic::Apis, "http-kv"),
     Key::new("http_hosts", Kind::List, "Additional hostname that clients may use to reach the HTTP address. Thane only.")
         .flag(Topic::Apis, "http-host"),
     Key::new("http_cert_file", Kind::Text, "PEM file with the HTTPS certificate and its chain. Thane only.").reloads(),
