@@ -13,5 +13,6 @@ pub mod doctor;
 pub mod documents;
 pub mod exposure;
 pub mod key_space;
+pub mod places;
 pub mod policy_file;
 pub mod quorum;

@@ -22,7 +22,6 @@ pub mod mdns;
 mod metrics;
 pub mod operations;
 pub mod page;
-mod places;
 mod replicas;
 mod rpc_server;
 pub mod systemd;

@@ -44,7 +44,7 @@ use self::gate::{Context, Layers, View};
 use self::members::MemberList;
 pub(crate) use self::pipelined::{Outcome, Pipelined, Start, Started};
 use crate::metrics::Metrics;
-use crate::places::Places;
+use thane_api::places::Places;
 
 /// The agent, with the state that all its clients share.
 #[derive(Debug)]

@@ -44,7 +44,7 @@ pub(crate) use self::snapshot::Snapshot;
 pub(crate) use self::store::{KeyList, StoredKey};
 pub(crate) use self::summary::Summary;
 use crate::http::Reply;
-use crate::places::Places;
+use thane_api::places::Places;
 
 /// Maximum number of concurrent viewers.
 const STREAMS_MAX: usize = 256;

@@ -27,7 +27,7 @@ use crate::operations::explain::Clock;
 use crate::operations::export::ConsulSpace;
 use crate::operations::store::InspectStore;
 use crate::operations::{Backend, Caller, Operation};
-use crate::places::Measured;
+use thane_api::places::Measured;
 use crate::replicas::catalog_freshness;
 
 /// At most one key change is logged per interval. The others show only in the store's statistics.

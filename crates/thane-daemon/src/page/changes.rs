@@ -9,7 +9,7 @@ use thane::access::{self, Principal};
 use thane::sync::lock;
 use tokio::sync::watch;
 
-use crate::places::{Place, Spot};
+use thane_api::places::{Place, Spot};
 
 /// Maximum number of changes kept.
 const CHANGES_MAX: usize = 5000;

@@ -9,7 +9,7 @@ use thane::{Cause, Change, Event, Member, State, Status};
 
 use super::changes::{Batch, ChangeLog, Kind, MemberEntry, What};
 use crate::operations::explain::Clock;
-use crate::places::Spot;
+use thane_api::places::Spot;
 
 /// Returns the state that the page shows for a member.
 pub(super) fn state(member: &Member) -> &'static str {

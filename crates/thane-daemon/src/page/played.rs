@@ -21,7 +21,7 @@ use super::{About, Page, Snapshot, Source, Summary};
 use crate::events::event::rpc_member;
 use crate::operations::doctor::add_silences;
 use crate::operations::explain::{Clock, Known};
-use crate::places::{Measured, Places};
+use thane_api::places::{Measured, Places};
 
 /// A view of the members at one moment.
 pub trait View {

@@ -9,7 +9,7 @@ use super::members::{entry, millis};
 use super::services::ServiceEntry;
 use super::{Page, SharedTags};
 use crate::operations::explain::Clock;
-use crate::places::{Measured, Place};
+use thane_api::places::{Measured, Place};
 
 /// Maximum number of changes that a new page receives as history.
 const HISTORY_MAX: usize = 400;

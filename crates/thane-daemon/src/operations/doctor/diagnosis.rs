@@ -22,7 +22,7 @@ use super::{access, identity, operator, replicas};
 use crate::operations::cells::PING_MAX;
 use crate::operations::explain::Clock;
 use crate::operations::{Agent, Backend, store};
-use crate::places::{Measured, Silence};
+use thane_api::places::{Measured, Silence};
 use crate::{drop_counters, faults};
 
 /// Maximum number of unhealthy services reported.

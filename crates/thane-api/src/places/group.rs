@@ -3,8 +3,8 @@
 use std::collections::BTreeMap;
 use std::sync::Arc;
 
+use crate::distance::round_trip_ms;
 use thane::{Coordinate, Member, Tags};
-use thane_api::distance::round_trip_ms;
 
 /// Tags that describe a machine's location. The first one that distinguishes members is used to name the locations.
 const TAGS: [&str; 7] = ["dc", "datacenter", "region", "site", "zone", "az", "rack"];

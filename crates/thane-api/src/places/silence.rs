@@ -17,17 +17,17 @@ const TOGETHER: Duration = Duration::from_secs(60);
 
 /// A location whose members failed together.
 #[derive(Debug)]
-pub(crate) struct Silence {
-    pub(crate) place: String,
-    pub(crate) failed: Vec<Arc<str>>,
+pub struct Silence {
+    pub place: String,
+    pub failed: Vec<Arc<str>>,
     /// The total number of members in the location.
-    pub(crate) members: usize,
-    pub(crate) since: Time,
+    pub members: usize,
+    pub since: Time,
 }
 
 impl Places {
     /// Returns the locations whose members failed together.
-    pub(crate) fn silent(&self, members: &[Member]) -> Vec<Silence> {
+    pub fn silent(&self, members: &[Member]) -> Vec<Silence> {
         let mut by_place: BTreeMap<usize, Vec<&Member>> = BTreeMap::new();
         for member in members.iter().filter(|member| member.status != Status::Left) {
             if let Some(place) = self.spot(&member.name).place {

@@ -1,7 +1,7 @@
 //! Locations ("places" in the code): groups of nearby members, defined by tags or else derived from network
 //! coordinates.
 //!
-//! The map in the [web UI](crate::page) shows locations, and `thane doctor` uses them to detect that a whole site has
+//! The map in the web UI shows locations, and `thane doctor` uses them to detect that a whole site has
 //! failed.
 
 mod group;
@@ -11,11 +11,11 @@ mod silence;
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
+use crate::distance::round_trip_ms;
 use group::{Group, groups};
 use serde::Serialize;
-pub(crate) use silence::Silence;
+pub use silence::Silence;
 use thane::{Coordinate, LastAnswer, Member};
-use thane_api::distance::round_trip_ms;
 
 /// Maximum relative error of a usable coordinate.
 const ERROR_MAX: f64 = 0.6;
@@ -26,8 +26,8 @@ const SAME_SHARE: f64 = 0.25;
 
 /// A location on the map.
 #[derive(Debug, Clone, PartialEq, Serialize)]
-pub(crate) struct Place {
-    pub(crate) name: String,
+pub struct Place {
+    pub name: String,
     /// The position on a flat map, in milliseconds of round-trip time.
     x: f64,
     y: f64,
@@ -39,19 +39,19 @@ pub(crate) struct Place {
 
 /// A member's position.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Serialize)]
-pub(crate) struct Spot {
+pub struct Spot {
     /// The index of its location, or `None` if it has neither a location tag nor a coordinate.
     #[serde(skip_serializing_if = "Option::is_none")]
-    pub(crate) place: Option<usize>,
+    pub place: Option<usize>,
     /// The round-trip time from the local member.
     #[serde(skip_serializing_if = "Option::is_none")]
-    pub(crate) ms: Option<f64>,
+    pub ms: Option<f64>,
 }
 
 /// The locations in a cluster. Their indexes are stable, and so are their positions as long as round-trip times stay
 /// about the same.
 #[derive(Debug, Default)]
-pub(crate) struct Places {
+pub struct Places {
     list: Vec<Place>,
     spots: BTreeMap<Arc<str>, Spot>,
     /// The members around which locations were clustered by coordinates.
@@ -63,9 +63,9 @@ pub(crate) struct Places {
 /// A member's measurements of its distance to the others.
 #[derive(Debug, Default)]
 pub struct Measured {
-    pub(crate) coordinates: BTreeMap<Arc<str>, Coordinate>,
+    pub coordinates: BTreeMap<Arc<str>, Coordinate>,
     /// The round-trip times of its own probes.
-    pub(crate) answers: BTreeMap<Arc<str>, LastAnswer>,
+    pub answers: BTreeMap<Arc<str>, LastAnswer>,
 }
 
 impl Measured {
@@ -84,26 +84,26 @@ impl Measured {
 
 /// The changes that updates have made.
 #[derive(Debug, Default)]
-pub(crate) struct Moved {
+pub struct Moved {
     /// Members whose position has changed.
-    pub(crate) members: BTreeSet<Arc<str>>,
+    pub members: BTreeSet<Arc<str>>,
     /// Whether the list of locations has changed.
-    pub(crate) has_new_places: bool,
+    pub has_new_places: bool,
 }
 
 impl Places {
     /// Returns all locations. Some may no longer have members.
-    pub(crate) fn all(&self) -> &[Place] {
+    pub fn all(&self) -> &[Place] {
         &self.list
     }
 
     /// Returns a member's position, as far as it is known.
-    pub(crate) fn spot(&self, name: &str) -> Spot {
+    pub fn spot(&self, name: &str) -> Spot {
         self.spots.get(name).copied().unwrap_or_default()
     }
 
     /// Recomputes the position of every member. `own` is the member whose view this is.
-    pub(crate) fn update(&mut self, own: &str, members: &[Member], measured: &Measured) {
+    pub fn update(&mut self, own: &str, members: &[Member], measured: &Measured) {
         let coordinates = &measured.settled();
         let groups = groups(members, coordinates, &mut self.centres);
         let numbers = self.number(&groups);
@@ -134,7 +134,7 @@ impl Places {
     }
 
     /// Returns the changes since the last call.
-    pub(crate) fn take_moved(&mut self) -> Moved {
+    pub fn take_moved(&mut self) -> Moved {
         std::mem::take(&mut self.moved)
     }
 
