@@ -9,7 +9,7 @@ import (
 	"time"
 )
 
-// pollInterval is the time between two listings of the consistent keys, which the agent cannot stream.
+// pollInterval is the time between two listings of the consistent keys, which older agents cannot stream.
 const pollInterval = time.Second
 
 // Change is the new state of a watched key. If the key was deleted, the entry has no value and no version.

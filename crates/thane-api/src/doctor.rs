@@ -8,6 +8,7 @@ mod counters;
 pub mod diagnosis;
 mod exposure;
 mod finding;
+pub mod hidden_keys;
 mod identity;
 mod operator;
 mod order;

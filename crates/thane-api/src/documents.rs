@@ -15,5 +15,6 @@ pub mod members;
 pub mod operator;
 pub mod order;
 pub mod queries;
+pub mod replace;
 pub mod store;
 pub mod topics;

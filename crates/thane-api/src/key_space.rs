@@ -5,6 +5,8 @@ use thane::consistent::limits::{KEY_BYTES_MAX, VALUE_BYTES_MAX};
 use thane::kv::limits;
 use thane_http::FLAGS_PREFIX;
 
+use crate::backup::RESTORE_MARKER;
+
 /// A key space that can be served at `/v1/kv`.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum KeySpace {
@@ -23,6 +25,28 @@ impl KeySpace {
 
     pub fn named(name: &str) -> Option<Self> {
         [Self::Store, Self::Consistent].into_iter().find(|space| space.name() == name)
+    }
+
+    /// Like [`KeySpace::named`], for the name in a request.
+    pub fn parse(name: &str) -> Result<Self, Error> {
+        Self::named(name)
+            .ok_or_else(|| Error::invalid(format!("unknown key space {name:?}; use store or consistent")))
+    }
+
+    /// The name in sentences.
+    pub const fn noun(self) -> &'static str {
+        match self {
+            Self::Store => "the store",
+            Self::Consistent => "the consistent keys",
+        }
+    }
+
+    #[must_use]
+    pub const fn other(self) -> Self {
+        match self {
+            Self::Store => Self::Consistent,
+            Self::Consistent => Self::Store,
+        }
     }
 
     /// Checks that this space can hold a key.
@@ -48,6 +72,11 @@ impl KeySpace {
         };
         Err(Error::invalid(problem))
     }
+}
+
+/// Whether Thane keeps this key in the store for its own purposes.
+pub fn is_internal(key: &str) -> bool {
+    key.starts_with(FLAGS_PREFIX) || key == RESTORE_MARKER
 }
 
 /// The voters enforce these limits too, but their error does not say which limit was exceeded.

@@ -1,10 +1,13 @@
-//! `thane kv`: the replicated key-value store.
+//! `thane kv`: the keys of the store, and the consistent keys.
 
 pub mod consistent;
 mod export;
 mod import;
+pub(crate) mod space;
+mod transfer;
 
 use std::io::{self, Read as _};
+use std::path::Path;
 use std::time::Duration;
 
 use thane::ErrorKind;
@@ -15,19 +18,17 @@ use thane_term::exit::Exit;
 use thane_term::goflags::{FlagSet, Parsed};
 use thane_term::output::{Failure, Output, complain};
 use thane_wire::rpc::{
-    EditAction, ExportKeys, KeyEdit, KeyEntry, KeyUpdate, KeyUpdates, KeyValue, KeysStatus, ReadKeys,
-    RpcCommand, Shared, WatchKeys, WriteKeys,
+    ConsistentKeysStatus, DELETE_TREE, EditAction, ExportKeys, KeyEdit, KeyEntry, KeyUpdate, KeyUpdates,
+    KeyValue, KeysStatus,
 };
 
 pub use self::import::consul_value;
-use super::connection::{self, failed, with_connection};
+use self::space::{Keys, with_spaces};
+use super::connection::{failed, warn_if_stale, with_connection};
 use super::encoding::{Format, as_json, as_json_line, with_format};
 use super::fan_out::{self, with_cells};
 use super::interrupt::when_interrupted;
 use super::{Command, Run};
-
-/// The timeout of a long poll for updates.
-const WAIT: Duration = Duration::from_secs(20);
 
 /// The subcommands, sorted by name.
 pub const COMMANDS: &[Command] = &[
@@ -37,16 +38,18 @@ pub const COMMANDS: &[Command] = &[
     Command { flags: get_flags, run: Run::PerCell(get) },
     Command { flags: import::flags, run: Run::Parsed(import::run) },
     Command { flags: list_flags, run: Run::PerCell(list) },
+    Command { flags: transfer::flags, run: Run::Parsed(transfer::run) },
     Command { flags: put_flags, run: Run::PerCell(put) },
     Command { flags: status_flags, run: Run::PerCell(status) },
     Command { flags: watch_flags, run: Run::Parsed(watch) },
 ];
 
 pub fn flags() -> FlagSet {
-    with_format(with_cells(with_shared(with_connection(FlagSet::new(
+    with_format(with_cells(with_space(with_connection(FlagSet::new(
         "kv [flags] [COMMAND]", "Read and write the key-value store",
-        "Reads and writes the key-value store, which is replicated to all Thane members. Every member can read and \
-         write at any time, even during a partition. Without a command, shows the store's status.",
+        "Reads and writes keys. The agent's kv setting selects the key space: the store, which every member can write even \
+         during a partition, or the consistent keys, which the voters replicate. The default is the store. Without a \
+         command, shows the status.",
     )))))
     .example("thane kv put config/color blue")
 }
@@ -55,24 +58,9 @@ pub fn run(parsed: &Parsed, output: &mut Output) -> Result<(), Failure> {
     if parsed.args().is_empty() { fan_out::each(parsed, output, status) } else { Err(Failure::NothingToDo) }
 }
 
-fn with_shared(flags: FlagSet) -> FlagSet {
-    flags.bool("shared", false, "Use the small store that all cells share.")
-}
-
-/// Connects to the agent, after checking that the flags do not select two stores.
-fn connect(parsed: &Parsed) -> Result<Client, Failure> {
-    if parsed.bool("shared") && parsed.is_on("consistent") {
-        return Err(Failure::Usage("-shared and -consistent cannot be used together."));
-    }
-    connection::connect(parsed)
-}
-
-/// Sends a command to the store selected by the flags.
-fn ask<C: RpcCommand>(parsed: &Parsed, client: &mut Client, command: C) -> Result<C::Answer, RpcError>
-where
-    Shared<C>: RpcCommand<Answer = C::Answer>,
-{
-    if parsed.bool("shared") { client.call(&Shared(command)) } else { client.call(&command) }
+/// Adds the flags that select a key space.
+fn with_space(flags: FlagSet) -> FlagSet {
+    with_spaces(flags).bool("shared", false, "Use the small store that all cells share.")
 }
 
 /// Returns the key space that the agent serves at `/v1/kv`, or `None` if it serves no HTTP. The caller must be allowed to read the keys
@@ -92,22 +80,8 @@ pub fn consul_space(client: &mut Client, prefix: &str) -> Result<Option<KeySpace
     Ok(KeySpace::named(&page?.consul_space))
 }
 
-/// Adds `-consistent`.
-fn with_consistent(flags: FlagSet) -> FlagSet {
-    flags.bool(
-        "consistent",
-        false,
-        "Use the strongly consistent keys, which the voters replicate with Raft, instead of the store.",
-    )
-}
-
-/// Adds `-consistent` and `-stale`.
-fn with_consistent_reads(flags: FlagSet) -> FlagSet {
-    with_consistent(flags).bool(
-        "stale",
-        false,
-        "With -consistent: read this agent's local copy immediately, even without a quorum.",
-    )
+fn with_stale(flags: FlagSet) -> FlagSet {
+    flags.bool("stale", false, "For consistent keys: use this agent's local copy, even without a quorum.")
 }
 
 /// Adds `-field` and `-element`.
@@ -122,7 +96,7 @@ fn with_part(flags: FlagSet) -> FlagSet {
 // ---- get ----
 
 fn get_flags() -> FlagSet {
-    with_consistent_reads(with_format(with_cells(with_shared(with_connection(FlagSet::new(
+    with_stale(with_format(with_cells(with_space(with_connection(FlagSet::new(
         "kv get [flags] KEY", "Print the value of a key",
         "Prints the value of a key, and nothing else. A set is printed as one element per line, and a map as one \
          FIELD=VALUE per line. If the key does not exist, prints a message on standard error and exits with status 1.",
@@ -136,10 +110,13 @@ fn get_flags() -> FlagSet {
 
 fn get(parsed: &Parsed, output: &mut Output) -> Result<(), Failure> {
     let (key, format) = (the_key(parsed)?, Format::of(parsed)?);
-    let read = ReadKeys { prefix: key.to_owned(), is_whole: true, ..ReadKeys::default() };
-    let found = consistent::read(parsed, &mut connect(parsed)?, read)
-        .map_err(|error| failed("reading the key", &error))?;
-    let Some(entry) = found.first() else { return Err(Failure::Aside(format!("There is no key '{key}'."))) };
+    let mut keys = Keys::connect(parsed, "reading the key")?;
+    let found = keys.get(key).map_err(|error| failed("reading the key", &error))?;
+    warn_if_stale(&keys.client);
+    let Some(entry) = &found else {
+        let hint = keys.hint(key, true).map(|hint| format!("\n{hint}")).unwrap_or_default();
+        return Err(Failure::Aside(format!("There is no key '{key}'.{hint}")));
+    };
     if format == Format::Json {
         return Ok(output.line(&as_json(&KeyDocument::of(entry))?)?);
     }
@@ -167,29 +144,37 @@ fn get(parsed: &Parsed, output: &mut Output) -> Result<(), Failure> {
 // ---- put, count, delete ----
 
 fn put_flags() -> FlagSet {
-    with_consistent(with_part(with_cells(with_shared(with_connection(FlagSet::new(
+    with_part(with_cells(with_space(with_connection(FlagSet::new(
         "kv put [flags] KEY [VALUE|-] [flags]", "Set the value of a key",
         "Sets the value of a key on all members. If the value is -, it is read verbatim from standard input. The \
          argument after the key is the value, even if it looks like a flag.",
-    ))))))
+    )))))
     .with_payload()
     .string(
         "cas",
         "",
         "Write only if the key still has this version, as shown by 'get -format=json'; 0 means that the key must not \
-         exist. Without -consistent, only this agent checks the version, so other members can still write concurrently.",
+         exist. In the store, only this agent checks the version, so other members can still write concurrently.",
     )
+    .string("file", "", "Read the value from this file.")
     .duration("ttl", "Expire the value after this duration. The minimum is 1ms.")
     .example("thane kv put config/color blue")
     .example("thane kv put -ttl=30s leases/backup web-1")
     .example("thane kv put -element=web-1 hosts")
-    .example("thane kv put config/nginx.conf - < nginx.conf")
+    .example("thane kv put -file=nginx.conf config/nginx.conf")
 }
 
 fn put(parsed: &Parsed, _output: &mut Output) -> Result<(), Failure> {
     let [key, rest @ ..] = parsed.args() else { return Err(Failure::Usage("Expected a key and a value.")) };
     let (field, element) = (parsed.string("field"), parsed.string("element"));
+    let file = parsed.string("file");
     let value = match rest {
+        [] if parsed.is_set("file") && element.is_empty() => {
+            std::fs::read(file).map_err(|error| Failure::new(format!("Cannot read '{file}': {error}")))?
+        }
+        _ if parsed.is_set("file") => {
+            return Err(Failure::Usage("-file cannot be combined with a value or -element."));
+        }
         [] if element.is_empty() => return Err(Failure::Usage("Expected a key and a value.")),
         [] => Vec::new(),
         [_] if !element.is_empty() => {
@@ -202,7 +187,15 @@ fn put(parsed: &Parsed, _output: &mut Output) -> Result<(), Failure> {
                 .map_err(|error| Failure::new(format!("Error reading standard input: {error}")))?;
             bytes
         }
-        [_] => parsed.arg_bytes(1).to_vec(),
+        [value] => {
+            // Consul reads such a file, but here the argument has always been the value itself.
+            if let Some(file) = value.strip_prefix('@').filter(|file| Path::new(file).is_file()) {
+                complain(&format!(
+                    "Warning: the value is the text '{value}'. To store the file's contents, use -file={file}.\n"
+                ));
+            }
+            parsed.arg_bytes(1).to_vec()
+        }
         _ => {
             return Err(Failure::Usage(
                 "Expected one key and one value; quote a value that contains spaces.",
@@ -253,17 +246,23 @@ fn part<'a>(
     }
 }
 
-fn write(parsed: &Parsed, edit: KeyEdit) -> Result<Vec<i64>, Failure> {
-    // `kv count` has no `-consistent` flag.
-    if edit.action() != Some(EditAction::Count) && parsed.bool("consistent") {
-        return consistent::write(parsed, edit).map(|()| Vec::new());
+/// Applies an edit, and returns the connection and the counter's total.
+fn write(parsed: &Parsed, edit: KeyEdit) -> Result<(Keys, Option<i64>), Failure> {
+    let mut keys = Keys::connect(parsed, "writing the key")?;
+    let is_plain =
+        matches!(edit.action(), Some(EditAction::Put | EditAction::Delete) | None) && edit.lasts_ms == 0;
+    if keys.is_consistent() && !is_plain {
+        return Err(Failure::with_hint(
+            "A consistent key holds a single value and cannot expire.",
+            "Counters, sets, maps and -ttl are available only in the store; select it with -store.",
+        ));
     }
-    let written = ask(parsed, &mut connect(parsed)?, WriteKeys { edits: vec![edit] });
-    Ok(written.map_err(|error| failed("writing the key", &error))?.sums)
+    let sums = keys.write(vec![edit]).map_err(|error| failed("writing the key", &error))?;
+    Ok((keys, sums.first().copied()))
 }
 
 fn count_flags() -> FlagSet {
-    with_cells(with_shared(with_connection(FlagSet::new(
+    with_cells(with_space(with_connection(FlagSet::new(
         "kv count [flags] KEY", "Add to a counter",
         "Adds to a counter and prints its new value. Concurrent additions from different members are never lost.",
     ))))
@@ -275,17 +274,20 @@ fn count_flags() -> FlagSet {
 fn count(parsed: &Parsed, output: &mut Output) -> Result<(), Failure> {
     let key = the_key(parsed)?.to_owned();
     let edit = KeyEdit { by: parsed.int("by"), ..KeyEdit::new(key, EditAction::Count) };
-    let sums = write(parsed, edit)?;
-    Ok(output.line(&sums.first().copied().unwrap_or_default().to_string())?)
+    let (_, sum) = write(parsed, edit)?;
+    Ok(output.line(&sum.unwrap_or_default().to_string())?)
 }
 
 fn delete_flags() -> FlagSet {
-    with_consistent(with_part(with_cells(with_shared(with_connection(FlagSet::new(
+    with_part(with_cells(with_space(with_connection(FlagSet::new(
         "kv delete [flags] KEY", "Delete a key, or one of its fields or elements",
         "Deletes a key, or one of its fields or elements, on all members. Deleting a key that does not exist is not an error.",
-    ))))))
+    )))))
     .mixed()
+    .bool("recurse", false, "Delete all keys that start with KEY. Consistent keys are deleted atomically.")
+    .bool("force", false, "Allow -recurse with an empty KEY, which deletes every key.")
     .example("thane kv delete config/color")
+    .example("thane kv delete -recurse config/")
     .example("thane kv delete hosts -element=web-1")
 }
 
@@ -294,14 +296,33 @@ fn delete(parsed: &Parsed, _output: &mut Output) -> Result<(), Failure> {
     let (field, element) = (parsed.string("field"), parsed.string("element"));
     let (action, name) =
         part(field, element, [EditAction::Delete, EditAction::RemoveField, EditAction::Remove])?;
-    let edit = KeyEdit { name: name.to_owned(), ..KeyEdit::new(key, action) };
-    write(parsed, edit).map(drop)
+    let mut edit = KeyEdit { name: name.to_owned(), ..KeyEdit::new(&key, action) };
+    let is_tree = parsed.bool("recurse");
+    if is_tree {
+        if action != EditAction::Delete {
+            return Err(Failure::Usage("-recurse cannot be combined with -field or -element."));
+        }
+        // An empty prefix is most often an unset variable.
+        if key.is_empty() && !parsed.bool("force") {
+            return Err(Failure::with_hint(
+                "An empty prefix matches every key; nothing was deleted.",
+                "To delete all keys, add -force.",
+            ));
+        }
+        DELETE_TREE.clone_into(&mut edit.action);
+    }
+    let (mut keys, _) = write(parsed, edit)?;
+    // A user who names the key space already knows that there are two.
+    if space::chosen(parsed)?.is_none() {
+        keys.print_hint(&key, !is_tree);
+    }
+    Ok(())
 }
 
 // ---- list ----
 
 fn list_flags() -> FlagSet {
-    with_consistent_reads(with_format(with_cells(with_shared(with_connection(FlagSet::new(
+    with_stale(with_format(with_cells(with_space(with_connection(FlagSet::new(
         "kv list [flags] [PREFIX]",
         "List keys",
         "Lists all keys, or the keys with a prefix, one per line.",
@@ -313,10 +334,9 @@ fn list_flags() -> FlagSet {
 
 fn list(parsed: &Parsed, output: &mut Output) -> Result<(), Failure> {
     let (prefix, format) = (the_prefix(parsed)?, Format::of(parsed)?);
-    let mut client = connect(parsed)?;
     let mut rows = Vec::new();
     let mut documents = Vec::new();
-    for_each_page(parsed, &mut client, prefix, |entries: &[KeyEntry]| {
+    for_each_page(&mut Keys::connect(parsed, "reading keys")?, prefix, |entries: &[KeyEntry]| {
         match format {
             Format::Json => documents.extend(entries.iter().map(KeyDocument::of)),
             Format::Text if parsed.bool("values") => rows.extend(entries.iter().map(|entry| {
@@ -338,19 +358,22 @@ fn list(parsed: &Parsed, output: &mut Output) -> Result<(), Failure> {
     Ok(())
 }
 
-/// Reads all keys with this prefix, page by page.
+/// Reads all keys with this prefix, page by page. If there are none, reports any in the other key space.
 fn for_each_page(
-    parsed: &Parsed,
-    client: &mut Client,
+    keys: &mut Keys,
     prefix: &str,
     mut take: impl FnMut(&[KeyEntry]) -> Result<(), Failure>,
 ) -> Result<(), Failure> {
     let mut after = String::new();
     loop {
-        let read = ReadKeys { prefix: prefix.to_owned(), after: after.clone(), ..ReadKeys::default() };
-        let entries =
-            consistent::read(parsed, client, read).map_err(|error| failed("reading keys", &error))?;
-        let Some(last) = entries.last() else { return Ok(()) };
+        let entries = keys.page(prefix, &after).map_err(|error| failed("reading keys", &error))?;
+        warn_if_stale(&keys.client);
+        let Some(last) = entries.last() else {
+            if after.is_empty() {
+                keys.print_hint(prefix, false);
+            }
+            return Ok(());
+        };
         after.clone_from(&last.key);
         take(&entries)?;
     }
@@ -359,11 +382,11 @@ fn for_each_page(
 // ---- watch ----
 
 fn watch_flags() -> FlagSet {
-    with_shared(with_connection(FlagSet::new(
+    with_stale(with_space(with_connection(FlagSet::new(
         "kv watch [flags] [PREFIX]", "Print keys, then follow their changes",
         "Prints all keys, or the keys with a prefix, and then each change to them until it is interrupted. If a key \
-         changes rapidly, intermediate values may be skipped.",
-    )))
+         changes rapidly, intermediate values may be skipped. A watch on consistent keys fails if the agent loses the leader.",
+    ))))
     .mixed()
     .bool("only-changes", false, "Print only changes, not the existing keys.")
     .string("format", "text", "Output format: text, or json (one document per line).")
@@ -372,14 +395,18 @@ fn watch_flags() -> FlagSet {
 
 fn watch(parsed: &Parsed, output: &mut Output) -> Result<(), Failure> {
     let (prefix, format) = (the_prefix(parsed)?, Format::of(parsed)?);
-    let mut client = connect(parsed)?;
+    let mut keys = Keys::connect(parsed, "watching keys")?;
     when_interrupted(Exit::Success, None);
     let (mut number, mut is_shown) = (0, !parsed.bool("only-changes"));
     loop {
-        let asked = WatchKeys { prefix: prefix.to_owned(), watch: number, wait_ns: WAIT.as_nanos() as u64 };
         let KeyUpdates { watch, updates } =
-            ask(parsed, &mut client, asked).map_err(|error| failed("watching keys", &error))?;
-        number = watch;
+            keys.watch(prefix, number).map_err(|error| failed("watching keys", &error))?;
+        if std::mem::replace(&mut number, watch) == 0 && updates.first() == Some(&KeyUpdate::Complete) {
+            // The search has its own connection, so that it neither delays the watch nor ends it.
+            let mut search = Keys::in_space(parsed, keys.space)?;
+            let prefix = prefix.to_owned();
+            std::thread::spawn(move || search.print_hint(&prefix, false));
+        }
         let mut lines = Vec::new();
         for update in &updates {
             if is_shown {
@@ -422,17 +449,23 @@ fn line(update: &KeyUpdate, format: Format) -> Result<Option<Vec<u8>>, Failure> 
 // ---- status ----
 
 fn status_flags() -> FlagSet {
-    with_format(with_cells(with_shared(with_connection(FlagSet::new(
+    with_format(with_cells(with_space(with_connection(FlagSet::new(
         "kv status [flags]",
-        "Show the store's size and replication state",
-        "Shows the size of the agent's store, and whether it is in sync with the other members.",
+        "Show the key space's size and replication state",
+        "Shows the size of the agent's copy of the keys, and whether it is in sync with the other members.",
     )))))
 }
 
 fn status(parsed: &Parsed, output: &mut Output) -> Result<(), Failure> {
     let format = Format::of(parsed)?;
-    let found = ask(parsed, &mut connect(parsed)?, KeysStatus)
-        .map_err(|error| failed("getting the store's status", &error))?;
+    let what = "getting the store's status";
+    let mut keys = Keys::connect(parsed, what)?;
+    let found = if keys.is_consistent() {
+        keys.client.call(&ConsistentKeysStatus)
+    } else {
+        keys.ask_store(KeysStatus)
+    };
+    let found = found.map_err(|error| failed(what, &error))?;
     let number = |name: &str| found.get(name).and_then(|text| text.parse::<u64>().ok()).unwrap_or_default();
     if format == Format::Json {
         return Ok(output.line(&as_json(&StoreStatus::of(&found))?)?);
@@ -459,6 +492,10 @@ fn status(parsed: &Parsed, output: &mut Output) -> Result<(), Failure> {
     ]
     .map(|row: [&str; 2]| row.map(str::to_owned))
     .into();
+    if keys.is_consistent() {
+        // Only the store has conflicts, and counts its watches.
+        rows.truncate(3);
+    }
     if number("kept") == 0 {
         rows.push(["disk".to_owned(), "writes are failing; see the agent's log".to_owned()]);
     }

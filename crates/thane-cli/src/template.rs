@@ -17,6 +17,7 @@ use self::job::{Job, Progress};
 use self::target::Target;
 use self::watch::Watch;
 use super::connection::with_connection;
+use super::kv::space::with_spaces;
 
 /// The delay before a failed update is retried, unless the data changes first.
 const RETRY_DELAY: Duration = Duration::from_secs(10);
@@ -26,14 +27,14 @@ const QUIET_DEFAULT: Duration = Duration::from_millis(200);
 const TIMEOUT_DEFAULT: Duration = Duration::from_secs(30);
 
 pub fn flags() -> FlagSet {
-    with_connection(FlagSet::new(
+    with_spaces(with_connection(FlagSet::new(
         "template [flags] IN:OUT[:COMMAND]...", "Render files from members, services and keys",
         "Renders each template IN to the file OUT, and again whenever members, services or keys change. OUT is only\n\
          written if its contents differ, and then COMMAND runs. Templates use Jinja's syntax:\n\n\
          \x20 {% for instance in service('web') %}server {{ instance.endpoint }};\n\
          \x20 {% endfor %}\n\n\
          service(NAME, tag=TAG, health='any'), services(), members(), key(NAME), keys(PREFIX)",
-    ))
+    )))
     .mixed()
     .string("check", "", "Command that must succeed before a file is replaced; {} is the path of the new file.")
     .duration("quiet", "How long the data must be stable before files are written. Default 200ms.")

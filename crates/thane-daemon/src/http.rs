@@ -25,6 +25,7 @@ mod stream;
 #[cfg(test)]
 mod tests;
 mod topics;
+mod watch;
 
 use std::sync::Arc;
 

@@ -17,6 +17,7 @@ pub mod explain;
 pub(crate) mod export;
 mod gate;
 pub(crate) mod identity;
+mod key_spaces;
 pub(crate) mod keyring;
 pub(crate) mod locks;
 pub(crate) mod members;
@@ -25,16 +26,18 @@ pub(crate) mod operator;
 pub(crate) mod order;
 mod pipelined;
 pub(crate) mod queries;
-pub(crate) mod replace;
+mod replace;
 pub(crate) mod services;
 pub(crate) mod store;
 pub(crate) mod topics;
+mod watches;
 
 use std::convert::Infallible;
 use std::sync::{Arc, Mutex, OnceLock};
 
 use thane::access::Authorizer;
 use thane::{Error, ErrorCode, ErrorKind};
+use thane_api::places::Places;
 use tokio::time::{MissedTickBehavior, interval};
 
 pub(crate) use self::agent::Agent;
@@ -44,7 +47,6 @@ use self::gate::{Context, Layers, View};
 use self::members::MemberList;
 pub(crate) use self::pipelined::{Outcome, Pipelined, Start, Started};
 use crate::metrics::Metrics;
-use thane_api::places::Places;
 
 /// The agent, with the state that all its clients share.
 #[derive(Debug)]
@@ -54,6 +56,7 @@ pub(crate) struct Backend {
     diagnostics: Diagnostics,
     members: MemberList,
     backups: backup::Slots,
+    pub(crate) acquired: locks::AcquiredLocks,
     /// The members' positions, for diagnoses and for the web UI.
     pub(crate) places: Arc<Mutex<Places>>,
 }
@@ -66,6 +69,7 @@ impl Backend {
             diagnostics: Diagnostics::default(),
             members: MemberList::default(),
             backups: backup::Slots::default(),
+            acquired: locks::AcquiredLocks::default(),
             places: Arc::default(),
         }
     }
@@ -96,6 +100,7 @@ impl Backend {
             ticks.tick().await;
             self.diagnostics.sample(&self.agent.node).await;
             self.members.tidy();
+            self.acquired.tidy(&self.agent.node);
         }
     }
 }

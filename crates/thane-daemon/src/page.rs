@@ -31,6 +31,7 @@ use thane::access::Principal;
 use thane::sync::lock;
 use thane_api::documents::explain::ExplanationDocument;
 use thane_api::documents::identity::MemberEntry;
+use thane_api::places::Places;
 use thane_http::{BoxFuture, Params};
 use thane_term::format::json_line;
 use thane_wire::rpc::{Explanation, MemberIdentity};
@@ -44,7 +45,6 @@ pub(crate) use self::snapshot::Snapshot;
 pub(crate) use self::store::{KeyList, StoredKey};
 pub(crate) use self::summary::Summary;
 use crate::http::Reply;
-use thane_api::places::Places;
 
 /// Maximum number of concurrent viewers.
 const STREAMS_MAX: usize = 256;

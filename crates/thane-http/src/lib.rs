@@ -36,8 +36,8 @@ pub use self::consul::{
 pub use self::error::ApiError;
 pub use self::params::Params;
 pub use self::server::{
-    Declaration, DeclaredRoute, Limits, Listener, Observer, Refusal, Responded, Site, Socket, Tls, serve,
-    serve_all,
+    Declaration, DeclaredRoute, EVENT_STREAM, Limits, Listener, Observer, Refusal, Responded, Site, Socket,
+    Tls, serve, serve_all,
 };
 
 /// The media type of most responses.

@@ -43,6 +43,7 @@ use tokio_rustls::TlsAcceptor;
 
 use self::connection::{Connection, Transport};
 pub use self::declarations::{Declaration, DeclaredRoute};
+pub use self::exchange::EVENT_STREAM;
 use self::exchange::Exchange;
 use self::guard::Caller;
 pub use self::observer::{Observer, Responded};

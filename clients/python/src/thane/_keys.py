@@ -10,7 +10,7 @@ from typing import Any, Literal
 from ._errors import NotFoundError, UnavailableError
 from ._transport import Backoff, Transport, duration, escape, to_bytes
 
-# Seconds between two listings of the consistent keys, which the agent cannot stream.
+# Seconds between two listings of the consistent keys, which older agents cannot stream.
 _POLL_INTERVAL = 1.0
 
 

@@ -5,6 +5,7 @@ mod cells;
 mod commands;
 mod consul;
 mod every_entrance;
+mod key_spaces;
 mod prepared_queries;
 mod revocation;
 mod surprises;

@@ -8,6 +8,7 @@ mod file_limit;
 mod freshness;
 mod locks;
 mod servers;
+mod streams;
 mod visibility;
 
 use std::io::{BufRead as _, BufReader, Read as _, Write as _};

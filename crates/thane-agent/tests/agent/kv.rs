@@ -15,23 +15,23 @@ use crate::topics_kept::Folder;
 const KILLS: u64 = 10;
 const WRITERS: usize = 2;
 
-fn command(agent: &Agent, words: &[&str]) -> Command {
+pub(crate) fn command(agent: &Agent, words: &[&str]) -> Command {
     let mut command: Command = Command::new(env!("CARGO_BIN_EXE_thane"));
     command.arg("kv").args(words).env("SERF_RPC_ADDR", agent.address("RPC addr"));
     command
 }
 
 /// Runs `thane kv`, and returns its exit code, standard output and standard error.
-fn kv(agent: &Agent, words: &[&str]) -> (i32, String, String) {
+pub(crate) fn kv(agent: &Agent, words: &[&str]) -> (i32, String, String) {
     let Output { status, stdout, stderr } = command(agent, words).output().unwrap();
     (status.code().unwrap(), String::from_utf8(stdout).unwrap(), String::from_utf8(stderr).unwrap())
 }
 
-fn done(text: &str) -> (i32, String, String) {
+pub(crate) fn done(text: &str) -> (i32, String, String) {
     (0, text.to_owned(), String::new())
 }
 
-fn wait_for(agent: &Agent, words: &[&str], expected: &str) {
+pub(crate) fn wait_for(agent: &Agent, words: &[&str], expected: &str) {
     let until: Instant = Instant::now() + DEADLINE;
     loop {
         let found: (i32, String, String) = kv(agent, words);

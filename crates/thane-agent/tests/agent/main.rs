@@ -37,6 +37,7 @@ mod handlers;
 mod http;
 mod identity;
 mod ipv6;
+mod key_spaces;
 mod kv;
 mod listeners;
 mod locks;

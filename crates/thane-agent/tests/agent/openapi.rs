@@ -57,6 +57,19 @@ fn all_references_resolve_and_all_components_are_used() {
     }
 }
 
+/// Generators such as `openapi-python-client` name an inline object after its schema and its property.
+#[test]
+fn no_inline_object_takes_the_name_of_a_schema() {
+    let document = Client::new(&Served::start(205, &["-node=a"])).document;
+    let schemas = document["components"]["schemas"].as_object().unwrap();
+    for (name, schema) in schemas {
+        for (property, inner) in schema["properties"].as_object().into_iter().flatten() {
+            let collides = inner["type"] == "object" && schemas.contains_key(&format!("{name}{property}"));
+            assert!(!collides, "{name}.{property}");
+        }
+    }
+}
+
 #[test]
 fn the_document_has_exactly_the_routes_and_methods_that_are_served() {
     let agent = Served::start(201, &["-node=a", "-http-kv=order"]);
@@ -233,6 +246,7 @@ fn consistent_keys_and_locks(client: &mut Client, agent: &Served) {
                     200 POST /v1/thane/consistent [{"key": "leader", "action": "acquire", "session": "SESSION"}]
                     200 GET /v1/thane/consistent?stale
                     200 GET /v1/thane/consistent/leader
+                    200 GET /v1/thane/consistent-status
                     200 GET /v1/thane/consistent/limit?raw
                     204 DELETE /v1/thane/consistent/limit
                     404 GET /v1/thane/consistent/limit
@@ -249,6 +263,17 @@ fn consistent_keys_and_locks(client: &mut Client, agent: &Served) {
                     409 PUT /v1/thane/order/voters/a
                     404 DELETE /v1/thane/order/voters/nobody"#;
     client.run(agent, &script.replace("SESSION", session["id"].as_str().unwrap()));
+
+    let watches = ["locks", "locks/held", "consistent?prefix=locks/", "consistent/locks%2Fheld"];
+    let mut holder = client.stream(agent, "200 PUT /v1/thane/locks/held?lease=1m");
+    holder.until("fence");
+    let mut watches = watches.map(|path| client.stream(agent, &format!("200 GET /v1/thane/{path}")));
+    client.call(agent, "204 DELETE /v1/thane/consistent/locks%2Fheld");
+    holder.until("lost");
+    for watch in &mut watches {
+        watch.until("fence");
+        watch.until("gone");
+    }
 }
 
 fn consul_services(client: &mut Client, agent: &Served) {

@@ -45,6 +45,7 @@ pub(super) fn all(own: &View, troubled: &[Explanation], peers: &[View]) -> Vec<F
     findings.extend(replicas::capacity(own));
     findings.extend(replicas::incomplete_restore(own));
     findings.extend(replicas::http_kv(own, peers));
+    findings.extend(super::hidden_keys::check(own));
     findings.extend(replicas::freshness(own));
     findings.extend(super::acl::checks(own));
     findings.extend(identity::of_cluster(own));

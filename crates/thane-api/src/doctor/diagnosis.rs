@@ -50,8 +50,9 @@ wire_form! {
         /// Missing policies that valid tokens name.
         policies_missing: Names,
         exposure: Vec<Exposed>,
-        /// The `-http-kv` setting of this agent and of the members that were surveyed.
+        /// The key space of this agent and of the members that were surveyed, as `-http-kv` spells it.
         http_kv: Texts,
+        hidden_keys: Option<HiddenKeys>,
         survey: SurveyGaps,
         acl: AclPolicies,
         /// By setting: the policy in `acl` that does not exist.
@@ -193,6 +194,15 @@ wire_form! {
         disk: Option<String>,
         /// `incomplete` until a restore has finished.
         restore: Option<String>,
+    }
+
+    /// Keys that exist only in the key space that the agent does not serve.
+    struct HiddenKeys as Section {
+        /// The name of the key space that it serves.
+        served: String,
+        count: u64,
+        /// Whether the agent served these keys before its setting changed.
+        has_switched: bool,
     }
 
     /// A setting or file permission that exposes the agent.

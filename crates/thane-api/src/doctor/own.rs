@@ -185,7 +185,7 @@ const WATCHED: &[Watched] = &[
         severity: Severity::Error,
         kind: "kv-full",
         what: "keys from other members were rejected because the store is at twice its size limit",
-        remedy: "Delete unused keys. Run 'thane kv status' to see how full the store is.",
+        remedy: "Delete unused keys. Run 'thane kv -store status' to see how full the store is.",
     },
     Watched {
         counter: |count| count.kv_disk_failures,

@@ -92,7 +92,7 @@ const REPLICAS: [Replica; 6] = [
         loading: "kv-loading",
         reconnect: RECONNECT_MEMBERS,
         capacities: &store_capacities(
-            "At the limit, the store rejects writes. Find unused keys with 'thane kv list', and delete them.",
+            "At the limit, the store rejects writes. Find unused keys with 'thane kv -store list', and delete them.",
         ),
     },
     Replica {
@@ -198,7 +198,7 @@ pub(super) fn incomplete_restore(view: &View) -> Option<Finding> {
     (view.diagnosis.replica_store.restore.as_deref() == Some("incomplete")).then(|| {
         let what = "a restore is in progress or was interrupted, so the store and topics may be only partly restored, and backups fail";
         let remedy = format!(
-            "Let the restore finish, or run it again. To accept the current data instead, run 'thane kv delete {RESTORE_MARKER}'."
+            "Let the restore finish, or run it again. To accept the current data instead, run 'thane kv -store delete {RESTORE_MARKER}'."
         );
         Finding::new(Severity::Warning, "restore-incomplete", "store", what, remedy)
     })
@@ -221,8 +221,8 @@ pub(super) fn http_kv(own: &View, peers: &[View]) -> Option<Finding> {
         members.iter().map(|(setting, names)| format!("'{setting}' on {}", some_of(names))).collect();
     let sides = sides.join(", but ");
     let what = format!("the agents serve different keys at /v1/kv, because the setting is {sides}");
-    let remedy = "Set the same -http-kv on every agent, and restart the agents that change. Keys that were written to the other backend \
-                  are not moved automatically.";
+    let remedy = "Set the same -kv on every agent, and restart the agents that change. Then collect the keys in that key space with \
+                  'thane kv move -to=SPACE'.";
     let finding = Finding::new(Severity::Error, "http-kv-differs", "-http-kv", what, remedy);
     Some(finding.in_short(
         "-http-kv",

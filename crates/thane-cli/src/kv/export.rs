@@ -1,14 +1,13 @@
 //! `thane kv export`: writes one line of JSON for each key.
 
 use thane::cells::DIRECTORY_PREFIX;
-use thane::{ErrorCode, ErrorKind};
-use thane_api::client::RpcError;
 use thane_api::documents::store::KeyDocument;
 use thane_term::goflags::{FlagSet, Parsed};
 use thane_term::output::{Failure, Output, complain};
 use thane_wire::rpc::{ExportKeys, ExportPage, ExportedKey, KeyEntry};
 
-use super::{connect, for_each_page, the_prefix, with_consistent_reads, with_shared};
+use super::space::{Keys, is_unsupported};
+use super::{for_each_page, the_prefix, with_space, with_stale};
 use crate::connection::{cell, failed, with_connection};
 use crate::encoding::as_json_line;
 use crate::fan_out::with_cell;
@@ -17,7 +16,7 @@ const NOT_ATOMIC: &str =
     "Warning: this export was read in pages while clients could write, so it is not atomic.";
 
 pub(super) fn flags() -> FlagSet {
-    with_consistent_reads(with_cell(with_shared(with_connection(FlagSet::new(
+    with_stale(with_cell(with_space(with_connection(FlagSet::new(
         "kv export [flags] [PREFIX]", "Export keys as JSON lines",
         "Writes all keys, or those with a prefix, as one JSON document per line for 'thane kv import'. The keys are read\n\
          at a single moment, and keep their Consul flags. Of conflicting values, only the newest is written.\n\n\
@@ -28,14 +27,16 @@ pub(super) fn flags() -> FlagSet {
 }
 
 pub(super) fn run(parsed: &Parsed, output: &mut Output) -> Result<(), Failure> {
-    let space = ["consistent", "shared"].into_iter().find(|flag| parsed.bool(flag)).unwrap_or("store");
+    let prefix = the_prefix(parsed)?;
+    let mut keys = Keys::connect(parsed, "reading keys")?;
+    let space = if parsed.bool("shared") { "shared" } else { keys.space.name() };
     let mut request = ExportKeys {
         space: space.to_owned(),
-        prefix: the_prefix(parsed)?.to_owned(),
+        prefix: prefix.to_owned(),
         after: String::new(),
         is_stale: parsed.bool("stale"),
     };
-    let mut client = connect(parsed)?;
+    let client = &mut keys.client;
     let mut page = match client.call(&request) {
         Err(error) if is_unsupported(parsed, &error) => return export_from_earlier_release(parsed, output),
         first => first.map_err(|error| failed("reading keys", &error))?,
@@ -59,26 +60,22 @@ pub(super) fn run(parsed: &Parsed, output: &mut Output) -> Result<(), Failure> {
     }
     if let Some(note) = omission(space, &page) {
         complain(note);
+    } else if page.keys.is_empty() && request.after.is_empty() {
+        keys.print_hint(prefix, false);
     }
     Ok(())
-}
-
-/// When another cell receives an unknown command, it rejects it without a specific error code.
-pub(super) fn is_unsupported(parsed: &Parsed, error: &RpcError) -> bool {
-    let is_invalid = matches!(error, RpcError::Agent(error) if error.kind() == ErrorKind::Invalid);
-    error.code() == Some(ErrorCode::UnsupportedCommand) || is_invalid && cell(parsed).is_some()
 }
 
 /// The warning for exporting a different key space from the one that Consul clients use.
 fn omission(space: &str, page: &ExportPage) -> Option<&'static str> {
     match (space, page.consul_space.as_str()) {
         ("store", "consistent") => Some(
-            "Warning: this export omits the keys behind /v1/kv, which are consistent keys (-http-kv=order). \
+            "Warning: this export omits the keys behind /v1/kv, which are consistent keys. \
              Export them with 'thane kv -consistent export', or save everything with 'thane backup save FILE'.\n",
         ),
         ("consistent", "store") => Some(
-            "Warning: this export omits the keys behind /v1/kv, which are in the store (-http-kv=store). \
-             Export them with 'thane kv export', or save everything with 'thane backup save FILE'.\n",
+            "Warning: this export omits the keys behind /v1/kv, which are in the store. \
+             Export them with 'thane kv -store export', or save everything with 'thane backup save FILE'.\n",
         ),
         _ => None,
     }
@@ -86,7 +83,7 @@ fn omission(space: &str, page: &ExportPage) -> Option<&'static str> {
 
 fn export_from_earlier_release(parsed: &Parsed, output: &mut Output) -> Result<(), Failure> {
     // An agent closes the connection after a command that it does not know.
-    for_each_page(parsed, &mut connect(parsed)?, the_prefix(parsed)?, |entries| {
+    for_each_page(&mut Keys::connect(parsed, "reading keys")?, the_prefix(parsed)?, |entries| {
         write(parsed, entries.iter().map(|entry| (entry, 0)), output)
     })?;
     complain(&format!(

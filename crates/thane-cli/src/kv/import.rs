@@ -7,19 +7,19 @@ use std::fs::File;
 use std::io::{self, BufRead, BufReader, Cursor, Read as _};
 
 use thane::Error;
-use thane_api::client::{Client, RpcError};
+use thane_api::client::RpcError;
 use thane_api::documents::store::KeyDocument;
 use thane_api::key_space::KeySpace;
 use thane_http::flags_entry;
 use thane_term::goflags::{FlagSet, Parsed};
 use thane_term::output::{Failure, Output, complain};
-use thane_wire::rpc::{EditAction, ImportConsistentKeys, ImportedKey, KeyEdit, WriteKeys};
+use thane_wire::rpc::{EditAction, ImportConsistentKeys, ImportedKey, KeyEdit};
 
 use self::consul_export::ConsulKey;
 pub use self::consul_export::consul_value;
-use super::export::is_unsupported;
-use super::{ask, connect, consistent, consul_space, with_consistent, with_shared};
-use crate::connection::with_connection;
+use super::space::{Keys, chosen, is_unsupported};
+use super::{consistent, consul_space, with_space};
+use crate::connection::{connect, with_connection};
 use crate::fan_out::with_cell;
 use crate::remedy;
 
@@ -30,18 +30,18 @@ const NOTHING_IMPORTED: &str = "Nothing was imported.";
 const BYTE_ORDER_MARK: char = '\u{feff}';
 
 pub(super) fn flags() -> FlagSet {
-    with_consistent(with_cell(with_shared(with_connection(FlagSet::new(
+    with_cell(with_space(with_connection(FlagSet::new(
         "kv import [flags] [FILE|-]", "Import keys from an export",
         "Reads the output of 'thane kv export' or 'consul kv export', and overwrites each of its keys. Other keys are not\n\
          changed. It stops at the first invalid line and reports it; the lines before it remain imported.\n\n\
-         With -consistent, it writes consistent keys. These have no types, so counters, sets and maps become JSON.\n\n\
+         Consistent keys have no types, so there counters, sets and maps become JSON.\n\n\
          The output of 'consul kv export' is checked as a whole first. It goes into the key space that the agent serves at\n\
-         /v1/kv, unless you choose one with -consistent, -consistent=false or -shared.",
-    )))))
+         /v1/kv, unless you choose one with -consistent, -store or -shared.",
+    ))))
     .mixed()
     .example("thane kv import store.jsonl")
     .example("consul kv export | thane kv import")
-    .example("thane kv export | thane kv -consistent import")
+    .example("thane kv -store export | thane kv -consistent import")
 }
 
 pub(super) fn run(parsed: &Parsed, output: &mut Output) -> Result<(), Failure> {
@@ -56,15 +56,10 @@ pub(super) fn run(parsed: &Parsed, output: &mut Output) -> Result<(), Failure> {
         ),
         _ => return Err(Failure::Usage("Specify at most one file.")),
     };
-    let mut import = Import {
-        parsed: parsed.clone(),
-        client: connect(parsed)?,
-        is_consistent: parsed.bool("consistent"),
-        unit: LINE,
-        waiting: Vec::new(),
-        bytes: 0,
-        count: 0,
-    };
+    let keys = Keys::connect(parsed, "importing keys")?;
+    let default_space = keys.space;
+    let mut import =
+        Import { parsed: parsed.clone(), keys, unit: LINE, waiting: Vec::new(), bytes: 0, count: 0 };
     let mut lines = (1..).zip(as_utf8(name, input)?.lines());
     let (mut is_empty, mut has_consul_lines) = (true, false);
     while let Some((number, line)) = lines.next() {
@@ -92,7 +87,7 @@ pub(super) fn run(parsed: &Parsed, output: &mut Output) -> Result<(), Failure> {
              Import Consul's entries as one JSON array, such as from 'jq -s'.\n",
         );
     }
-    if import.is_consistent && !parsed.bool("consistent") {
+    if import.keys.space != default_space {
         complain(
             "They are consistent keys, which this agent serves at /v1/kv. List them with 'thane kv -consistent list'.\n",
         );
@@ -161,8 +156,7 @@ impl Unit {
 #[derive(Debug)]
 struct Import {
     parsed: Parsed,
-    client: Client,
-    is_consistent: bool,
+    keys: Keys,
     unit: Unit,
     /// A key with many parts may need several requests.
     waiting: Vec<Waiting>,
@@ -182,12 +176,14 @@ struct Waiting {
 impl Import {
     fn add_consul_keys(&mut self, name: &str, keys: Vec<ConsulKey>) -> Result<(), Failure> {
         let Some(first) = keys.first() else { return Ok(()) };
-        if !self.parsed.is_set("consistent") && !self.parsed.bool("shared") {
-            self.is_consistent = self.is_consistent_served(&first.key)?;
+        if chosen(&self.parsed)?.is_none()
+            && !self.keys.is_consistent()
+            && self.is_consistent_served(&first.key)?
+        {
+            self.keys.space = KeySpace::Consistent;
         }
-        let space = if self.is_consistent { KeySpace::Consistent } else { KeySpace::Store };
         for (number, ConsulKey { key, flags, value }) in (1..).zip(&keys) {
-            space.admit(key, value, *flags).map_err(|error| {
+            self.keys.space.admit(key, value, *flags).map_err(|error| {
                 Failure::new(format!(
                     "{name}: entry {number}, {key:?}, cannot be stored: {error}. {NOTHING_IMPORTED}"
                 ))
@@ -208,7 +204,7 @@ impl Import {
             Err(error) if is_unsupported(&self.parsed, &error) => Ok(false),
             Err(error) => Err(Failure::with_hint(
                 format!("Cannot find out which keys the agent serves at /v1/kv: {error}. {NOTHING_IMPORTED}"),
-                "Choose the key space yourself, with -consistent or -consistent=false.",
+                "Choose the key space yourself, with -consistent or -store.",
             )),
         }
     }
@@ -219,7 +215,7 @@ impl Import {
         })?;
         for edit in edits {
             let size = edit.key.len() + edit.name.len() + edit.value.len();
-            let (edits, bytes) = if self.is_consistent { consistent::BATCH_MAX } else { BATCH_MAX };
+            let (edits, bytes) = if self.keys.is_consistent() { consistent::BATCH_MAX } else { BATCH_MAX };
             if self.waiting.len() == edits || self.bytes + size > bytes {
                 self.write()?;
             }
@@ -233,7 +229,7 @@ impl Import {
     /// The edits for a key, and its flags.
     fn edits(&self, mut document: KeyDocument) -> Result<(Vec<KeyEdit>, u64), Error> {
         let flags = document.take_flags()?;
-        if self.is_consistent {
+        if self.keys.is_consistent() {
             return Ok((vec![consistent::imported(document)?], flags));
         }
         let mut edits = document.edits()?;
@@ -271,18 +267,15 @@ impl Import {
 
     fn send(&mut self, batch: &[Waiting]) -> Result<(), RpcError> {
         // Earlier releases do not support this command, so use it only when necessary.
-        if self.is_consistent && batch.iter().any(|waiting| waiting.flags > 0) {
+        if self.keys.is_consistent() && batch.iter().any(|waiting| waiting.flags > 0) {
             let key = |Waiting { edit, flags, .. }: &Waiting| ImportedKey {
                 key: edit.key.clone(),
                 value: edit.value.clone(),
                 flags: *flags,
             };
-            return self.client.call(&ImportConsistentKeys { keys: batch.iter().map(key).collect() });
+            return self.keys.client.call(&ImportConsistentKeys { keys: batch.iter().map(key).collect() });
         }
         let edits = batch.iter().map(|waiting| waiting.edit.clone()).collect();
-        if self.is_consistent {
-            return consistent::write_all(&mut self.client, edits);
-        }
-        ask(&self.parsed, &mut self.client, WriteKeys { edits }).map(drop)
+        self.keys.write(edits).map(drop)
     }
 }

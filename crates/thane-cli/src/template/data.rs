@@ -19,7 +19,7 @@ use thane_term::output::Failure;
 use thane_wire::rpc::{KeyEntry, ListServices, ReadKeys, ServiceEntry, WaitForServices};
 
 use super::jinja;
-use crate::connection::connect;
+use crate::kv::space::Keys;
 
 /// A template environment whose functions query the agent. They fail while the agent is loading, so incomplete data is never rendered.
 pub(super) struct Data {
@@ -31,14 +31,35 @@ pub(super) struct Data {
 #[derive(Debug)]
 pub(super) struct Rendered {
     pub(super) text: String,
-    /// One line for each instance that was omitted.
+    /// One line for each instance that was omitted, and each key that is in the other key space.
     pub(super) warnings: BTreeSet<String>,
 }
 
 /// The state that all functions share.
 struct Session {
-    client: Client,
+    keys: Keys,
     warnings: BTreeSet<String>,
+    /// False once the other key space has been unavailable, so that it delays a render only once.
+    can_search: bool,
+}
+
+impl Session {
+    /// Adds a warning if the other key space has what a template has not found.
+    fn missed(&mut self, prefix: &str, is_whole: bool) {
+        if self.can_search {
+            let found = self.keys.elsewhere(prefix, is_whole);
+            self.can_search = found.is_ok();
+            self.warnings.extend(found.ok().flatten());
+        }
+    }
+}
+
+/// Connects to the keys that templates use. Consistent keys come from the agent's replica, so that the files keep
+/// following the services while the voters have no quorum.
+pub(super) fn connect_to_keys(parsed: &Parsed) -> Result<Keys, Failure> {
+    let mut keys = Keys::connect(parsed, "reading the agent's key space")?;
+    keys.is_stale = true;
+    Ok(keys)
 }
 
 /// Converts a failed request to a template error.
@@ -110,21 +131,21 @@ fn text_of(entry: &KeyEntry) -> String {
 
 impl Data {
     pub(super) fn connect(parsed: &Parsed) -> Result<Self, Failure> {
-        let session = Session { client: connect(parsed)?, warnings: BTreeSet::new() };
+        let session = Session { keys: connect_to_keys(parsed)?, warnings: BTreeSet::new(), can_search: true };
         let shared = Arc::new(Mutex::new(session));
         let mut environment = jinja::environment();
         let session = Arc::clone(&shared);
-        environment.add_function("members", move || members(&mut lock(&session).client));
+        environment.add_function("members", move || members(&mut lock(&session).keys.client));
         let session = Arc::clone(&shared);
         environment.add_function("service", move |name: &str, options: Kwargs| {
             service(&mut lock(&session), name, &options)
         });
         let session = Arc::clone(&shared);
-        environment.add_function("services", move || services(&mut lock(&session).client));
+        environment.add_function("services", move || services(&mut lock(&session).keys.client));
         let session = Arc::clone(&shared);
-        environment.add_function("key", move |name: &str| key(&mut lock(&session).client, name));
+        environment.add_function("key", move |name: &str| key(&mut lock(&session), name));
         let session = Arc::clone(&shared);
-        environment.add_function("keys", move |prefix: &str| keys(&mut lock(&session).client, prefix));
+        environment.add_function("keys", move |prefix: &str| keys(&mut lock(&session), prefix));
         Ok(Self { environment, shared })
     }
 
@@ -177,7 +198,7 @@ fn service(session: &mut Session, name: &str, options: &Kwargs) -> Result<Value,
         let problem = format!("invalid health '{health}': use any, passing, warning or critical");
         return Err(Error::new(ErrorKind::InvalidOperation, problem));
     }
-    let entries = answered(session.client.call(&ListServices { name: name.to_owned() }))?;
+    let entries = answered(session.keys.client.call(&ListServices { name: name.to_owned() }))?;
     let is_wanted = |entry: &ServiceEntry| {
         (health == "any" || entry.health == health) && tag.as_ref().is_none_or(|tag| entry.tags.contains(tag))
     };
@@ -198,20 +219,26 @@ fn services(client: &mut Client) -> Result<Value, Error> {
 }
 
 /// Returns the value of a key. A missing key is undefined, so that the `default` filter works.
-fn key(client: &mut Client, name: &str) -> Result<Value, Error> {
-    let request = ReadKeys { prefix: name.to_owned(), is_whole: true, ..ReadKeys::default() };
-    let entries = answered(client.call(&request))?;
-    Ok(entries.first().map_or(Value::UNDEFINED, |entry| text_of(entry).into()))
+fn key(session: &mut Session, name: &str) -> Result<Value, Error> {
+    let Some(entry) = answered(session.keys.get(name))? else {
+        session.missed(name, true);
+        return Ok(Value::UNDEFINED);
+    };
+    Ok(text_of(&entry).into())
 }
 
 /// Returns the keys with this prefix, and their values.
-fn keys(client: &mut Client, prefix: &str) -> Result<Value, Error> {
+fn keys(session: &mut Session, prefix: &str) -> Result<Value, Error> {
     let mut all = BTreeMap::new();
     let mut after = String::new();
     loop {
-        let request = ReadKeys { prefix: prefix.to_owned(), after: after.clone(), ..ReadKeys::default() };
-        let entries = answered(client.call(&request))?;
-        let Some(last) = entries.last() else { return Ok(Value::from_serialize(all)) };
+        let entries = answered(session.keys.page(prefix, &after))?;
+        let Some(last) = entries.last() else {
+            if all.is_empty() {
+                session.missed(prefix, false);
+            }
+            return Ok(Value::from_serialize(all));
+        };
         after.clone_from(&last.key);
         all.extend(entries.iter().map(|entry| (entry.key.clone(), text_of(entry))));
     }

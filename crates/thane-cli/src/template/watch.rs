@@ -5,13 +5,13 @@ use std::sync::mpsc::{Receiver, RecvTimeoutError, SyncSender, sync_channel};
 use std::time::Duration;
 use std::{fs, thread};
 
-use thane_api::client::{Client, RpcError};
+use thane_api::client::RpcError;
 use thane_term::goflags::Parsed;
 use thane_term::output::Failure;
-use thane_wire::rpc::{WaitForServices, WatchKeys};
+use thane_wire::rpc::WaitForServices;
 
-use super::data::is_unavailable;
-use crate::connection::connect;
+use super::data::{connect_to_keys, is_unavailable};
+use crate::kv::space::Keys;
 
 /// How long one request waits for a change.
 const WAIT: Duration = Duration::from_secs(30);
@@ -39,11 +39,11 @@ impl Watch {
             let (parsed, sender) = (parsed.clone(), sender.clone());
             let watching = move || {
                 loop {
-                    if let Ok(client) = connect(&parsed) {
+                    if let Ok(keys) = connect_to_keys(&parsed) {
                         // Anything may have changed while we were disconnected.
                         notify(&sender);
                         // Any other error means that the agent is gone, or has this feature turned off.
-                        if follow(client, &sender).is_err_and(|error| is_unavailable(&error)) {
+                        if follow(keys, &sender).is_err_and(|error| is_unavailable(&error)) {
                             thread::sleep(RETRY_WHILE_LOADING);
                             continue;
                         }
@@ -93,7 +93,7 @@ fn notify(sender: &SyncSender<()>) {
     _ = sender.try_send(());
 }
 
-fn follow_members(mut client: Client, sender: &SyncSender<()>) -> Result<(), RpcError> {
+fn follow_members(Keys { mut client, .. }: Keys, sender: &SyncSender<()>) -> Result<(), RpcError> {
     client.stream(MEMBER_EVENTS)?;
     loop {
         client.next_record(None)?;
@@ -101,7 +101,7 @@ fn follow_members(mut client: Client, sender: &SyncSender<()>) -> Result<(), Rpc
     }
 }
 
-fn follow_services(mut client: Client, sender: &SyncSender<()>) -> Result<(), RpcError> {
+fn follow_services(Keys { mut client, .. }: Keys, sender: &SyncSender<()>) -> Result<(), RpcError> {
     let mut after = 0;
     loop {
         let changed = client.call(&WaitForServices { after, wait_ns: WAIT.as_nanos() as u64 })?.changed;
@@ -112,11 +112,10 @@ fn follow_services(mut client: Client, sender: &SyncSender<()>) -> Result<(), Rp
     }
 }
 
-fn follow_keys(mut client: Client, sender: &SyncSender<()>) -> Result<(), RpcError> {
+fn follow_keys(mut keys: Keys, sender: &SyncSender<()>) -> Result<(), RpcError> {
     let mut watch = 0;
     loop {
-        let request = WatchKeys { watch, wait_ns: WAIT.as_nanos() as u64, ..WatchKeys::default() };
-        let changes = client.call(&request)?;
+        let changes = keys.watch("", watch)?;
         watch = changes.watch;
         if !changes.updates.is_empty() {
             notify(sender);

@@ -225,6 +225,7 @@ impl Serving {
         if serves_http || settings.data_dir.is_some() {
             servers.spawn(doctor::respond_to_surveys(Arc::clone(agent)));
         }
+        servers.spawn(doctor::warn_of_hidden_keys(Arc::clone(agent), settings.data_dir.clone()));
         if !agent.authorizer.is_enforcing() {
             servers.spawn(doctor::warn_if_open(agent.node.clone()));
         }

@@ -126,7 +126,7 @@ pub(super) async fn start(
     agent.hub.subscribe(Timing::Coalesced, Arc::clone(&handlers) as _);
     let mut followed = Followed::default();
     followed.follow(&HandlerSpec::topics(&settings.handlers), &agent.node, &agent.hub);
-    let mut watched = Watched::new(settings.data_dir.as_deref());
+    let mut watched = Watched::new(settings.data_dir.as_deref(), agent.key_space);
     watched.watch(&HandlerSpec::keys(&settings.handlers), &agent.node, &agent.hub);
     let mut delivery = JoinSet::new();
     let (own_name, catalog) = (agent.node.name().to_owned(), agent.node.services().catalog().clone());

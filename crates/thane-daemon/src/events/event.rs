@@ -10,7 +10,7 @@ use thane::{
 use thane_wire::rpc::{self, EventName};
 
 use super::filter::EventFilter;
-use super::kv::{KeyChange, Store};
+use super::kv::{self, KeyChange};
 use super::topics::TopicMessage;
 
 /// An event in Serf's terms.
@@ -84,7 +84,7 @@ impl AgentEvent {
             Self::User(_) => "user",
             Self::Query(_) => "query",
             Self::Message(_) => "topic",
-            Self::Key(change) => Store::split(&change.pattern).0.word(),
+            Self::Key(change) => kv::split(&change.pattern).unwrap_or_default().0,
         }
     }
 

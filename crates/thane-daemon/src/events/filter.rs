@@ -28,7 +28,7 @@ impl EventFilter {
     /// The valid filters, for messages.
     pub(crate) const SYNTAX: &str = "*, member-join, member-leave, member-failed, member-update, member-reap, \
                                      member-suspect, user, user:NAME, query, query:NAME, topic:NAME, kv:KEY, \
-                                     kv:PREFIX*, shared:KEY or shared:PREFIX*";
+                                     kv:PREFIX*, or the last two with store, consistent or shared in place of kv";
 
     /// Parses one filter. Matching is case-sensitive, and whitespace is not trimmed. `member-suspect` is specific to
     /// Thane, and `*` excludes it because Serf's users do not expect it.
@@ -41,7 +41,7 @@ impl EventFilter {
                 Some(("user", name)) => Kind::User(name.to_owned()),
                 Some(("query", name)) => Kind::Query(name.to_owned()),
                 Some(("topic", name)) if !name.is_empty() => Kind::Topic(name.to_owned()),
-                Some(("kv" | "shared", keys)) if !keys.is_empty() => Kind::Keys(text.to_owned()),
+                _ if super::kv::split(text).is_some() => Kind::Keys(text.to_owned()),
                 _ => match EventName::from_name(text) {
                     EventName::Other(_) => return None,
                     event => Kind::Member(event),
@@ -158,6 +158,8 @@ mod tests {
             "query:",
             "topic:deploys",
             "kv:config/*",
+            "consistent:config/*",
+            "store:color",
             "*",
         ] {
             assert!(EventFilter::parse(good).is_some(), "{good:?} must be a valid filter");

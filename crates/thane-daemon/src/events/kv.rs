@@ -1,13 +1,16 @@
-//! The client representation of the store's keys, and key changes for handlers.
+//! The client representation of keys, and watches on keys for clients and handlers.
 
 mod handled;
+mod pairs;
 mod watched;
 
 use thane::Node;
+use thane::consistent::Pair;
 use thane::kv::Entry;
 use thane_api::documents::store::value;
 use thane_wire::rpc::{KeyEntry, KeyValue};
 
+pub(crate) use self::pairs::{PairUpdate, PairWatch};
 pub(crate) use self::watched::{KeyChange, Watched};
 
 /// One of the two instances of the store.
@@ -26,19 +29,28 @@ impl Store {
         }
     }
 
-    /// Returns the store's name in filters and in `SERF_EVENT`.
+    /// Returns the store's name in HTTP routes and RPC commands.
     pub(crate) fn word(self) -> &'static str {
         match self {
             Self::Own => "kv",
             Self::Shared => "shared",
         }
     }
+}
 
-    /// Splits a filter such as `shared:config/*` into the store and the key pattern.
-    pub(crate) fn split(filter: &str) -> (Self, &str) {
-        let (word, keys) = filter.split_once(':').unwrap_or_default();
-        (if word == Self::Shared.word() { Self::Shared } else { Self::Own }, keys)
-    }
+/// The prefixes of key filters, which are also the values of `SERF_EVENT`. `kv` follows the agent's setting.
+const FILTERS: [&str; 4] = ["kv", "store", "consistent", "shared"];
+
+/// Splits a filter such as `shared:config/*` into its prefix and its key pattern.
+pub(crate) fn split(filter: &str) -> Option<(&'static str, &str)> {
+    let (word, keys) = filter.split_once(':').filter(|(_, keys)| !keys.is_empty())?;
+    Some((FILTERS.into_iter().find(|known| *known == word)?, keys))
+}
+
+/// Converts a consistent key to the form of a key in the store.
+pub(crate) fn pair_entry(pair: &Pair) -> KeyEntry {
+    let (key, value) = (pair.key.to_string(), KeyValue::Value(pair.value.to_vec()));
+    KeyEntry { key, value, version: pair.modified, ..KeyEntry::default() }
 }
 
 /// Converts an entry to the form that clients receive.

@@ -1,36 +1,43 @@
 //! Consistent keys.
 
 use axum::body::Body;
-use axum::extract::Path;
+use axum::extract::{Path, State};
 use axum::http::header::CONTENT_TYPE;
 use axum::response::IntoResponse;
+use axum::response::sse::Event;
 use futures_util::stream;
 use thane::Error;
 use thane_api::documents::consistent::{ConsistentEditDocument, ConsistentKeyDocument, WrittenKey};
-use thane_api::documents::store::KeyDocument;
+use thane_api::documents::store::{KeyDocument, StoreStatus};
 use thane_http::openapi::schema::{
     Schema, any, base64, boolean, integer, list, named, object, one_of, string,
 };
 use thane_http::openapi::{Document, Operation};
 use thane_term::format::json_line;
-use thane_wire::rpc::{ConsistentEdit, EditAction, ReadConsistentKeys, WriteConsistentKeys};
+use thane_wire::rpc::{
+    ConsistentEdit, ConsistentKeysStatus, EditAction, ReadConsistentKeys, WriteConsistentKeys,
+};
 
+use super::Context;
 use super::openapi::{BYTES, TEXT, common};
 use super::request::Request;
 use super::response::{Reply, document, done, raw};
 use super::routes::{Route, Routes};
 use super::store::{CAS, key_in_body, replace};
+use super::watch::{self, Markers};
+use crate::events::kv::PairUpdate;
 use crate::operations::Caller;
 use crate::operations::consistent::{self, ListConsistentKeys};
 
 pub(super) fn routes(api: &mut Routes) {
     api.group("thane-consistent", "Strongly consistent keys, which the Raft voters replicate.", defaults);
     let key = "/consistent/{*key}";
-    api.get("/consistent", "List keys at a single revision", list_keys)
-        .rpc("consistent-read export-keys")
+    api.get("/consistent", "List keys at a single revision, or watch them", list_keys)
+        .rpc("consistent-read consistent-watch export-keys")
         .query("prefix", string(), "Return only keys with this prefix.")
         .with(reads)
-        .returns(list(named("ConsistentKey")));
+        .returns(list(named("ConsistentKey")))
+        .with(can_watch);
     api.post("/consistent", "Apply up to 64 edits as one transaction", transact)
         .rpc("consistent-write")
         .takes(list(named("ConsistentEdit")))
@@ -55,13 +62,14 @@ pub(super) fn routes(api: &mut Routes) {
         .required_body()
         .no_content()
         .errors("conflict in-doubt");
-    api.get(key, "Read a key", read)
+    api.get(key, "Read or watch a key", read)
         .rpc("consistent-read")
-        .query("raw", boolean(), "Return the value itself instead of JSON.")
+        .plain_query("raw", boolean(), "Return the value itself instead of JSON. Not allowed for a stream.")
         .with(reads)
         .returns(named("ConsistentKey"))
         .returns_as(TEXT, string())
         .returns_as(BYTES, any())
+        .with(can_watch)
         .errors("not-found");
     api.put(key, "Write a key", write)
         .rpc("consistent-write")
@@ -77,7 +85,26 @@ pub(super) fn routes(api: &mut Routes) {
         .query("cas", integer(), "Proceed only if the key has this `version`.")
         .no_content()
         .errors("conflict in-doubt");
+    api.get("/consistent-status", "Get the size and freshness of this agent's replica", status)
+        .rpc("consistent-status")
+        .returns(named("StoreStatus"));
     api.schemas(schemas);
+}
+
+fn can_watch(route: &mut Route) {
+    watch::declare(route, "ConsistentKeyChange");
+}
+
+fn key_event(markers: &Markers, update: &PairUpdate) -> Option<Event> {
+    match update {
+        PairUpdate::Put(pair) => markers.entry(&ConsistentKeyDocument::of(consistent::key(pair))),
+        PairUpdate::Gone(key) => markers.entry(&KeyDocument::gone(key)),
+        PairUpdate::Complete => None,
+    }
+}
+
+async fn status(mut caller: Caller) -> Reply {
+    document(&StoreStatus::of(&caller.call(ConsistentKeysStatus).await?))
 }
 
 pub(super) fn defaults(operation: &mut Operation) {
@@ -93,7 +120,10 @@ pub(super) fn reads(route: &mut Route) {
 }
 
 /// Lists keys at a single revision. Each key is encoded only when the client is ready for it.
-async fn list_keys(mut caller: Caller, request: Request) -> Reply {
+async fn list_keys(State(context): State<Context>, mut caller: Caller, request: Request) -> Reply {
+    if request.wants_stream() {
+        return context.watch_pairs(caller, &request, (request.text("prefix"), false), key_event).await;
+    }
     let list = ListConsistentKeys { prefix: request.text("prefix"), consistency: request.consistency()? };
     let lines = caller.call(list).await?.into_iter().enumerate().map(|(index, pair)| {
         let line = json_line(&ConsistentKeyDocument::of(consistent::key(&pair)))?;
@@ -103,7 +133,15 @@ async fn list_keys(mut caller: Caller, request: Request) -> Reply {
     Ok(([(CONTENT_TYPE, "application/json")], Body::from_stream(stream::iter(parts))).into_response())
 }
 
-async fn read(mut caller: Caller, Path(key): Path<String>, request: Request) -> Reply {
+async fn read(
+    State(context): State<Context>,
+    mut caller: Caller,
+    Path(key): Path<String>,
+    request: Request,
+) -> Reply {
+    if request.wants_stream() {
+        return context.watch_pairs(caller, &request, (&key, true), key_event).await;
+    }
     let (is_raw, is_stale) = (request.flag("raw")?, request.flag("stale")?);
     let read = ReadConsistentKeys { prefix: key.clone(), is_whole: true, after: String::new(), is_stale };
     let found = caller.call(read).await?.pop();
@@ -144,6 +182,7 @@ async fn transact(mut caller: Caller, request: Request) -> Reply {
 
 fn schemas(api: &mut Document) {
     api.schema("WrittenKey", versioned_key());
+    api.schema("ConsistentKeyChange", named("ConsistentKey").or(gone("key")));
     api.schema(
         "ConsistentKey",
         versioned_key().optional("value", string(), "A value that is valid UTF-8.").optional(
@@ -156,7 +195,7 @@ fn schemas(api: &mut Document) {
         "ConsistentEdit",
         object()
             .field("key", string(), "")
-            .field("action", one_of("put delete acquire release"), "")
+            .field("action", one_of("put delete delete-tree acquire release"), "")
             .optional("value", string(), "")
             .optional("base64", base64(), "A binary value. Takes precedence over `value`.")
             .optional("session", string(), "For `acquire` and `release`.")
@@ -170,4 +209,9 @@ fn versioned_key() -> Schema {
         .field("version", string(), "Pass this as `cas`.")
         .optional("session", string(), "The session that holds the key as a lock.")
         .optional("fence", integer(), "The holder's fencing token.")
+}
+
+/// The event for an entry that no longer exists, and that this field identifies.
+pub(super) fn gone(field: &str) -> Schema {
+    object().field(field, string(), "").field("gone", boolean(), "")
 }

@@ -1,26 +1,39 @@
 //! Sessions and locks.
 
+mod holding;
+
+use std::sync::Arc;
 use std::time::Duration;
 
-use axum::extract::Path;
+use axum::extract::{Path, State};
+use axum::response::sse::Event;
+use serde_json::json;
 use thane::consistent::limits::LEASE_MS_MAX;
-use thane::{Error, ErrorCode};
+use thane::consistent::{LockOptions, lock_key};
+use thane::{Error, ErrorCode, ErrorKind};
 use thane_api::documents::locks::{
-    AcquiredLock, LEASE_DEFAULT, LEASE_MIN, OpenedSession, SessionDocument, WAIT_MAX,
+    AcquiredLock, LEASE_DEFAULT, LEASE_MIN, LockDocument, OpenedSession, SessionDocument, WAIT_MAX,
 };
 use thane_http::openapi::Document;
 use thane_http::openapi::schema::{
-    Schema, duration, integer, list, named, number, object, string, timestamp,
+    Schema, boolean, duration, integer, list, named, number, object, string, timestamp,
 };
 use thane_wire::rpc::{LockTaken, TakeLock};
 
-use super::consistent::{defaults, reads};
+use self::holding::Holding;
+use super::Context;
+use super::consistent::{defaults, gone, reads};
 use super::request::Request;
 use super::response::{Reply, document, done};
-use super::routes::Routes;
+use super::routes::{Route, Routes};
+use super::stream::event;
+use super::watch::{self, Markers};
+use crate::events::kv::PairUpdate;
 use crate::operations::Caller;
 use crate::operations::consistent::session_id;
-use crate::operations::locks::{EndSession, OpenSession, ReadLocks, ReadSessions, ReleaseLock, RenewSession};
+use crate::operations::locks::{
+    EndSession, HoldLock, OpenSession, ReadLocks, ReadSessions, ReleaseLock, RenewHolder, lock_held,
+};
 
 pub(super) fn routes(api: &mut Routes) {
     api.group("thane-locks", "Locks, and the sessions that hold them.", defaults);
@@ -49,31 +62,65 @@ pub(super) fn routes(api: &mut Routes) {
         .errors("not-found");
     api.put(session, "Renew a session's lease", renew_session)
         .rpc("change-session")
+        .query(
+            "lock",
+            list(string()),
+            "Fail unless the session holds these locks. Defaults to those acquired through this agent.",
+        )
         .no_content()
-        .errors("not-found in-doubt");
+        .errors("not-found conflict in-doubt");
     api.delete(session, "End a session, and delete the keys that it holds", end_session)
         .rpc("change-session")
         .no_content()
         .errors("not-found in-doubt");
 
     let lock = "/locks/{*name}";
-    api.get("/locks", "List the locks that are held", list_locks).with(reads).returns(list(named("Lock")));
-    api.get(lock, "Get a lock's holder", show).with(reads).returns(named("Lock")).errors("not-found");
+    api.get("/locks", "List or watch the locks that are held", list_locks)
+        .with(reads)
+        .returns(list(named("Lock")))
+        .with(can_watch);
+    api.get(lock, "Get or watch a lock's holder", show)
+        .with(reads)
+        .returns(named("Lock"))
+        .with(can_watch)
+        .errors("not-found");
     api.put(lock, "Acquire a lock", acquire).rpc("take-lock")
         .details(
             "The body is stored with the lock, to describe the holder. The holder may repeat the request. Waiters get the lock in \
              order of arrival, and keep their place if they repeat a request within 2s of its timeout.",
         )
-        .required_query("session", string(), "The session that will hold the lock.")
-        .query("wait", duration(), "How long to wait if the lock is held, up to 30s. Defaults to no wait.")
+        .can_stream()
+        .details("A stream without `session` holds the lock until the client disconnects. Treat any end of the stream as a loss.")
+        .query("session", string(), "The session that will hold the lock. Required, except for a stream.")
+        .query("wait", duration(), "How long to wait if the lock is held, up to 30s with `session`. Defaults to no wait.")
+        .stream_query("lease", duration(), "The lease of the stream's session. Defaults to 15s.")
         .takes_payload()
         .returns(held_lock())
+        .streams(held_lock().or(object().field("lost", boolean(), "").field("error", string(), "The reason.")))
         .errors("not-found conflict in-doubt");
     api.delete(lock, "Release a lock", release)
         .required_query("session", string(), "The session that holds the lock.")
         .no_content()
         .errors("conflict in-doubt");
     api.schemas(schemas);
+}
+
+fn can_watch(route: &mut Route) {
+    watch::declare(route, "LockChange");
+}
+
+/// Describes a lock's new holder. Waiters are left out, because their changes produce no event.
+fn lock_event(markers: &Markers, update: &PairUpdate) -> Option<Event> {
+    let (key, held) = match update {
+        PairUpdate::Put(pair) => (&pair.key, pair.holder.map(|holder| (holder, &pair.value))),
+        PairUpdate::Gone(key) => (key, None),
+        PairUpdate::Complete => return None,
+    };
+    let name = key.strip_prefix(&*lock_key(""))?;
+    match held {
+        Some((holder, value)) => markers.entry(&LockDocument::of(name, holder, value, &[])),
+        None => markers.entry(&json!({ "name": name, "gone": true })),
+    }
 }
 
 async fn sessions(mut caller: Caller, request: Request) -> Reply {
@@ -95,21 +142,25 @@ async fn open_session(mut caller: Caller, request: Request) -> Reply {
     if !request.body().is_empty() {
         return Err(Error::invalid("This route takes no body; use ?name=NAME&lease=15s.").into());
     }
-    let (name, lease) = (request.text("name"), request.duration("lease")?.unwrap_or(LEASE_DEFAULT));
-    let lease_max = Duration::from_millis(LEASE_MS_MAX);
-    if !(LEASE_MIN..=lease_max).contains(&lease) {
-        let (given, hours) = (request.text("lease"), lease_max.as_secs() / 3600);
-        return Err(Error::invalid(format!(
-            "Invalid lease '{given}': it must be between {LEASE_MIN:?} and {hours}h."
-        ))
-        .into());
-    }
+    let (name, lease) = (request.text("name"), lease(&request)?);
     let id = caller.call(OpenSession { name: name.to_owned(), lease_ms: lease.as_millis() as u64 }).await?;
     document(&OpenedSession { id: id.to_string(), name, lease_seconds: lease.as_secs_f64() })
 }
 
-async fn renew_session(mut caller: Caller, Path(id): Path<String>) -> Reply {
-    caller.call(RenewSession(session_id(&id)?)).await?;
+fn lease(request: &Request) -> Result<Duration, Error> {
+    let (lease, lease_max) =
+        (request.duration("lease")?.unwrap_or(LEASE_DEFAULT), Duration::from_millis(LEASE_MS_MAX));
+    if !(LEASE_MIN..=lease_max).contains(&lease) {
+        let (given, hours) = (request.text("lease"), lease_max.as_secs() / 3600);
+        return Err(Error::invalid(format!(
+            "Invalid lease '{given}': it must be between {LEASE_MIN:?} and {hours}h."
+        )));
+    }
+    Ok(lease)
+}
+
+async fn renew_session(mut caller: Caller, Path(id): Path<String>, request: Request) -> Reply {
+    caller.call(RenewHolder { session: session_id(&id)?, locks: request.all("lock") }).await?;
     done()
 }
 
@@ -118,16 +169,39 @@ async fn end_session(mut caller: Caller, Path(id): Path<String>) -> Reply {
     done()
 }
 
-async fn list_locks(mut caller: Caller, request: Request) -> Reply {
+async fn list_locks(State(context): State<Context>, mut caller: Caller, request: Request) -> Reply {
+    if request.wants_stream() {
+        return context.watch_pairs(caller, &request, (&lock_key(""), false), lock_event).await;
+    }
     document(&caller.call(ReadLocks { name: None, consistency: request.consistency()? }).await?)
 }
 
-async fn show(mut caller: Caller, Path(name): Path<String>, request: Request) -> Reply {
+async fn show(
+    State(context): State<Context>,
+    mut caller: Caller,
+    Path(name): Path<String>,
+    request: Request,
+) -> Reply {
+    if request.wants_stream() {
+        return context.watch_pairs(caller, &request, (&lock_key(&name), true), lock_event).await;
+    }
     let held = caller.call(ReadLocks { name: Some(&name), consistency: request.consistency()? }).await?.pop();
     document(&held.ok_or_else(|| Error::not_found(format!("No session holds the lock '{name}'.")))?)
 }
 
-async fn acquire(mut caller: Caller, Path(name): Path<String>, request: Request) -> Reply {
+async fn acquire(
+    State(context): State<Context>,
+    mut caller: Caller,
+    Path(name): Path<String>,
+    request: Request,
+) -> Reply {
+    // An empty `session` is more likely an unset variable than a request for a new session.
+    if request.wants_stream() && request.all("session").is_empty() {
+        return hold(&context, caller, &name, &request).await;
+    }
+    if request.optional("lease").is_some() {
+        return Err(Error::invalid("Specify either 'session' or 'lease', not both.").into());
+    }
     let (session, wait) = (holder(&request)?, request.duration("wait")?.unwrap_or_default());
     if wait > WAIT_MAX {
         let given = request.text("wait");
@@ -138,27 +212,48 @@ async fn acquire(mut caller: Caller, Path(name): Path<String>, request: Request)
     }
     let (value, wait_ns) = (request.payload()?, wait.as_nanos() as u64);
     match caller.call(TakeLock { name: name.clone(), session: session.to_owned(), value, wait_ns }).await? {
-        LockTaken { fence: 0, .. } => Err(Error::coded(
-            ErrorCode::LockHeld,
-            format!("The lock '{name}' is held by another session, or is in its lock delay."),
-        )
-        .into()),
-        LockTaken { fence, .. } => document(&AcquiredLock { name: &name, session, fence }),
+        LockTaken { fence: 0, .. } => Err(lock_held(&name).into()),
+        LockTaken { fence, .. } => {
+            context.backend.acquired.add(session_id(session)?, &name);
+            document(&AcquiredLock { name: &name, session, fence })
+        }
     }
 }
 
-async fn release(mut caller: Caller, Path(name): Path<String>, request: Request) -> Reply {
-    caller.call(ReleaseLock { name: &name, session: session_id(holder(&request)?)? }).await?;
+/// Responds only once the lock is acquired, so that the status 200 means that the client holds it.
+async fn hold(context: &Context, mut caller: Caller, name: &str, request: &Request) -> Reply {
+    let (lease, wait) = (lease(request)?, request.duration("wait")?.unwrap_or_default());
+    let options = LockOptions::default().lease(lease).wait(wait).value(request.payload()?);
+    let (principal, backend) = (caller.principal()?, Arc::clone(&context.backend));
+    let (lock, session) = caller.call(HoldLock { name, options }).await?;
+    let acquired = event(&AcquiredLock { name, session: &session.to_string(), fence: lock.fence() });
+    context.stream(Holding { lock: Some(lock), acquired: Some(acquired), lease, principal, backend })
+}
+
+async fn release(
+    State(context): State<Context>,
+    mut caller: Caller,
+    Path(name): Path<String>,
+    request: Request,
+) -> Reply {
+    let session = session_id(holder(&request)?)?;
+    let released = caller.call(ReleaseLock { name: &name, session }).await;
+    // A client that releases a lock that it has lost no longer relies on it either.
+    if !released.as_ref().is_err_and(|error| error.kind() == ErrorKind::Denied) {
+        context.backend.acquired.remove(session, &name);
+    }
+    released?;
     done()
 }
 
 fn holder(request: &Request) -> Result<&str, Error> {
     request.optional("session").ok_or_else(|| {
-        Error::invalid("The parameter 'session' is required. Open a session with POST /v1/thane/sessions.")
+        Error::invalid("The parameter 'session' is required. Open a session with POST /v1/thane/sessions, or hold a lock without one by requesting a stream.")
     })
 }
 
 fn schemas(api: &mut Document) {
+    api.schema("LockChange", named("Lock").or(gone("name")));
     api.schema(
         "Lock",
         held_lock().optional("since", timestamp(), "").field("value", named("Payload"), "").optional(

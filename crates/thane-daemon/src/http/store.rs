@@ -11,6 +11,7 @@ use axum::response::sse::Event;
 use futures_util::stream::unfold;
 use serde_json::{Map, Value};
 use thane::Error;
+use thane_api::documents::replace::ReplaceDocument;
 use thane_api::documents::store::{EditDocument, KeyDocument, StoreStatus, shown};
 use thane_http::openapi::schema::{
     Schema, any, base64, boolean, duration, integer, list, map, named, object, one_of, string, timestamp,
@@ -27,10 +28,10 @@ use super::openapi::{BYTES, TEXT, common};
 use super::request::Request;
 use super::response::{Reply, document, done, raw, with_stale_age};
 use super::routes::{Route, Routes};
-use super::stream::{Source, event_with_id};
+use super::stream::Source;
+use super::watch::{self, Markers};
 use crate::events::kv::Store;
 use crate::operations::Caller;
-use crate::operations::replace::ReplaceDocument;
 
 /// How long a stream waits for a change before it polls again.
 const WAIT: Duration = Duration::from_secs(30);
@@ -96,15 +97,7 @@ fn store_routes(api: &mut Routes, store: Store) {
 }
 
 fn can_watch(route: &mut Route) {
-    route
-        .can_stream()
-        .details("The stream sends the current keys, then `{\"complete\": true}`, then each change.")
-        .stream_query("only-changes", boolean(), "Omit the current keys. Allowed only for a stream.")
-        .header(
-            "Last-Event-ID",
-            "Marks a reconnection, which receives the current keys even with `only-changes`.",
-        )
-        .streams(named("Key").or(named("WatchMarker")));
+    watch::declare(route, "Key");
 }
 
 /// Adds the parameters that select what a write changes, and under which condition.
@@ -331,15 +324,13 @@ async fn watch(
 ) -> Reply {
     let begin = WatchKeys { prefix: prefix.clone(), watch: 0, wait_ns: 0 };
     let first = caller.call_on(context.store, begin).await?;
-    // A reconnecting client has missed changes, so it needs the existing keys even with `only-changes`.
-    let is_new = request.header("last-event-id").is_none_or(str::is_empty);
-    let is_shown = !(request.flag("only-changes")? && is_new);
+    let markers = Markers::new(request)?;
     context.stream(Changes {
         caller,
         store: context.store,
         prefix,
         watched,
-        is_shown,
+        markers,
         first: Some(first),
         watch: 0,
     })
@@ -351,29 +342,21 @@ struct Changes {
     store: Store,
     prefix: String,
     watched: Watched,
-    /// False while the existing keys are being skipped.
-    is_shown: bool,
+    markers: Markers,
     first: Option<KeyUpdates>,
     watch: u64,
 }
 
-/// The ID of every event, which lets us tell a reconnecting client from a new one.
-const SEEN: &str = "seen";
-
 impl Changes {
     fn event(&mut self, update: &KeyUpdate) -> Option<Event> {
         let is_meant = |key: &str| self.watched == Watched::Prefix || key == self.prefix;
-        let document = match update {
-            KeyUpdate::Is(entry) if is_meant(&entry.key) => KeyDocument::of(entry),
-            KeyUpdate::Gone(key) if is_meant(key) => KeyDocument::gone(key),
-            KeyUpdate::Is(_) | KeyUpdate::Gone(_) => return None,
-            KeyUpdate::Complete if !std::mem::replace(&mut self.is_shown, true) => {
-                return Some(Event::default().id(SEEN));
-            }
-            KeyUpdate::Complete => return Some(Event::default().id(SEEN).data(r#"{"complete":true}"#)),
-            KeyUpdate::Again => return Some(Event::default().id(SEEN).data(r#"{"again":true}"#)),
-        };
-        self.is_shown.then(|| event_with_id(SEEN, &document))
+        match update {
+            KeyUpdate::Is(entry) if is_meant(&entry.key) => self.markers.entry(&KeyDocument::of(entry)),
+            KeyUpdate::Gone(key) if is_meant(key) => self.markers.entry(&KeyDocument::gone(key)),
+            KeyUpdate::Is(_) | KeyUpdate::Gone(_) => None,
+            KeyUpdate::Complete => Some(self.markers.complete()),
+            KeyUpdate::Again => Some(Markers::again()),
+        }
     }
 }
 
@@ -389,7 +372,9 @@ impl Source for Changes {
         // The watch ends when the node stops.
         let KeyUpdates { watch, updates } = updates.ok()?;
         self.watch = watch;
-        Some(updates.iter().filter_map(|update| self.event(update)).collect())
+        let mut events = self.markers.batch();
+        events.extend(updates.iter().filter_map(|update| self.event(update)));
+        Some(events)
     }
 }
 
@@ -425,7 +410,7 @@ fn schemas(api: &mut Document) {
         "KeyEdit",
         object()
             .field("key", string(), "")
-            .field("action", one_of("put delete count insert remove put-field remove-field"), "")
+            .field("action", one_of("put delete delete-tree count insert remove put-field remove-field"), "")
             .optional("name", string(), "The element of a set, or the field of a map.")
             .optional("value", string(), "For `put` and `put-field`.")
             .optional("base64", base64(), "A binary value. Takes precedence over `value`.")
@@ -435,11 +420,14 @@ fn schemas(api: &mut Document) {
     );
     api.schema(
         "WatchMarker",
-        object().optional("complete", boolean(), "All current keys have been sent.").optional(
-            "again",
-            boolean(),
-            "The client fell behind, so all current keys are sent again.",
-        ),
+        object()
+            .optional("complete", boolean(), "All current entries have been sent.")
+            .optional(
+                "again",
+                boolean(),
+                "All current entries follow. Any that are missing by `complete` were deleted.",
+            )
+            .optional("error", string(), "The reason why the stream ended."),
     );
     api.schema(
         "StoreStatus",

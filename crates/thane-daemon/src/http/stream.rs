@@ -6,11 +6,13 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use axum::http::HeaderName;
+use axum::http::header::CONTENT_TYPE;
 use axum::response::IntoResponse;
 use axum::response::sse::{Event, KeepAlive, Sse};
 use futures_util::stream::{StreamExt as _, iter, unfold};
 use serde::Serialize;
 use thane::Error;
+use thane_http::EVENT_STREAM;
 use thane_term::format::json_line;
 
 use super::response::Reply;
@@ -76,6 +78,7 @@ impl Context {
         });
         let events = iter([Event::default().retry(RETRY)]).chain(batches.flatten()).map(Ok::<_, Infallible>);
         let comments = KeepAlive::new().interval(COMMENT_INTERVAL);
-        Ok(([UNBUFFERED], Sse::new(events).keep_alive(comments)).into_response())
+        Ok(([UNBUFFERED, (CONTENT_TYPE, EVENT_STREAM)], Sse::new(events).keep_alive(comments))
+            .into_response())
     }
 }

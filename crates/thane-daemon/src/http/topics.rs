@@ -13,6 +13,7 @@ use thane_http::openapi::schema::{
     boolean, duration, integer, list, map, named, object, one_of, string, timestamp,
 };
 use thane_wire::rpc::{CreateTopic, DeleteTopic, ListTopics, Publish, ReadTopic, Topic, TopicPart};
+use tokio::time::{Instant, sleep};
 
 use super::Context;
 use super::openapi::optional_feature;
@@ -21,6 +22,7 @@ use super::response::{Reply, document, done};
 use super::routes::{Route, Routes};
 use super::stream::{Source, event_with_id, failure};
 use crate::operations::Caller;
+use crate::operations::topics::WAIT_MAX;
 
 /// The settings of a topic that `thane topics create` takes as flags, and that need no conversion.
 const SETTINGS: [&str; 8] = ["order", "token", "authority", "start", "shard", "stop", "keep", "keep-bytes"];
@@ -30,6 +32,9 @@ const BATCH_MAX: u64 = 256;
 
 /// How long a stream waits for a message before it polls again.
 const WAIT: Duration = Duration::from_secs(30);
+
+/// How often a request that waits for a topic checks whether it exists.
+const CREATION_CHECK_INTERVAL: Duration = Duration::from_millis(100);
 
 pub(super) fn routes(api: &mut Routes) {
     api.group("thane-topics", "Publish and subscribe.", optional_feature);
@@ -63,10 +68,10 @@ pub(super) fn routes(api: &mut Routes) {
             "Return cursors that resume at exactly the same position on other agents.",
         )
         .plain_query("count", integer(), "Maximum number of messages. Not allowed for a stream.")
-        .plain_query(
+        .query(
             "wait",
             duration(),
-            "How long to wait if there are no messages yet. Not allowed for a stream.",
+            "How long to wait for the topic to be created, and without a stream also for a message.",
         )
         .header("Last-Event-ID", "The cursor at which to resume a stream. Takes precedence over `from`.")
         .can_stream()
@@ -199,23 +204,64 @@ async fn read(
         portable: is_portable,
         ..ReadTopic::default()
     };
+    let wait = request.duration("wait")?.unwrap_or_default();
+    let wait_ns = u64::try_from(wait.as_nanos())
+        .map_err(|_too_long| Error::invalid("The 'wait' duration is too long."))?;
     if request.wants_stream() {
         // A reconnecting browser sends the ID of the last event that it received.
         let from = request.header("last-event-id").filter(|id| !id.is_empty()).or(request.optional("from"));
         let read = ReadTopic { count: BATCH_MAX, ..part(from.unwrap_or("now")) };
         // Read once before the stream starts, so that errors get a proper status.
-        let first = caller.call(read.clone()).await?;
-        return context.stream(Messages { caller, read, first: Some(first), has_failed: false });
+        let first = match caller.call(read.clone()).await {
+            Err(error) if is_missing(&error) && !wait.is_zero() => First::Awaited,
+            first => First::Read(first?),
+        };
+        let created_by = Instant::now() + wait;
+        return context.stream(Messages { caller, read, first: Some(first), created_by, has_failed: false });
     }
-    let read = ReadTopic {
+    let mut read = ReadTopic {
         count: request.number("count")?.unwrap_or_default(),
-        wait_ns: u64::try_from(request.duration("wait")?.unwrap_or_default().as_nanos())
-            .map_err(|_too_long| Error::invalid("The 'wait' duration is too long."))?,
+        wait_ns,
         ..part(request.optional("from").unwrap_or("oldest"))
     };
-    let TopicPart { messages, cursor, note } = caller.call(read).await?;
+    let TopicPart { messages, cursor, note } =
+        read_once_created(&mut caller, &mut read, Instant::now() + wait.min(WAIT_MAX)).await?;
     let messages = messages.iter().map(|message| MessageDocument::of(&topic, message)).collect();
     document(&PartDocument { messages, cursor: &cursor, note: &note })
+}
+
+fn is_missing(error: &Error) -> bool {
+    error.code() == Some(ErrorCode::UnknownTopic)
+}
+
+/// Reads a topic. If it does not exist, waits for it until the deadline.
+async fn read_once_created(
+    caller: &mut Caller,
+    read: &mut ReadTopic,
+    deadline: Instant,
+) -> Result<TopicPart, Error> {
+    loop {
+        match caller.call(read.clone()).await {
+            Err(error) if is_missing(&error) && Instant::now() < deadline => from_creation(read),
+            result => return result,
+        }
+        sleep(CREATION_CHECK_INTERVAL).await;
+        read.wait_ns = read.wait_ns.saturating_sub(CREATION_CHECK_INTERVAL.as_nanos() as u64);
+    }
+}
+
+/// Every message of a topic that does not exist yet is published after `now`.
+fn from_creation(read: &mut ReadTopic) {
+    if read.from == "now" {
+        "oldest".clone_into(&mut read.from);
+    }
+}
+
+/// The result of the read that precedes a stream.
+enum First {
+    Read(TopicPart),
+    /// The topic does not exist yet.
+    Awaited,
 }
 
 /// A stream of a topic's messages for a client. They stay in the topic until the client is ready for them.
@@ -223,7 +269,9 @@ struct Messages {
     caller: Caller,
     /// The request for the next batch.
     read: ReadTopic,
-    first: Option<TopicPart>,
+    first: Option<First>,
+    /// Until when the stream waits for a missing topic.
+    created_by: Instant,
     has_failed: bool,
 }
 
@@ -250,14 +298,24 @@ impl Source for Messages {
         if self.has_failed {
             return None;
         }
-        let part = if let Some(first) = self.first.take() {
-            Ok(first)
-        } else {
-            self.read.wait_ns = WAIT.as_nanos() as u64;
-            self.caller.call(self.read.clone()).await
+        let part = match self.first.take() {
+            Some(First::Read(first)) => Ok(first),
+            Some(First::Awaited) => {
+                // A client that reconnects in the meantime must not miss the first messages either.
+                from_creation(&mut self.read);
+                return Some(vec![Event::default().id(&self.read.from)]);
+            }
+            None => {
+                self.read.wait_ns = WAIT.as_nanos() as u64;
+                read_once_created(&mut self.caller, &mut self.read, self.created_by).await
+            }
         };
         Some(match part {
-            Ok(part) => self.events(&part),
+            Ok(part) => {
+                // The topic exists, so its deletion ends the stream.
+                self.created_by = Instant::now();
+                self.events(&part)
+            }
             Err(reason) => {
                 self.has_failed = true;
                 vec![failure(&reason)]

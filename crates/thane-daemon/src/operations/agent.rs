@@ -89,6 +89,8 @@ pub(crate) struct Agent {
     pub(crate) http_kv: OnceLock<thane_http::KeysFrom>,
     /// The `kv` setting: the key space of clients that do not choose one.
     pub(crate) key_space: Option<KeySpace>,
+    /// Whether the key space has changed since an earlier run, which may have left keys behind.
+    pub(crate) has_switched_space: AtomicBool,
     pub(crate) roster: super::identity::Roster,
     /// The settings that decide who can reach this agent. A reload replaces them.
     pub(crate) surface: watch::Sender<Surface>,
@@ -128,6 +130,7 @@ impl Agent {
             http: OnceLock::new(),
             http_kv: OnceLock::new(),
             key_space: None,
+            has_switched_space: AtomicBool::new(false),
             roster: super::identity::Roster::default(),
             surface: watch::Sender::default(),
         }

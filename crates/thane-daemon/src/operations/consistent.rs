@@ -1,16 +1,18 @@
 //! Consistent keys: reads from the local replica, and transactions that the voters commit.
 
 mod overview;
+mod watch;
 
 use thane::access::{Kind, Need};
 use thane::consistent::limits::STEPS_MAX;
 use thane::consistent::{Pair, SessionId, Step};
 use thane::{Error, Node};
 use thane_api::key_space::check_size;
-use thane_wire::rpc::{ConsistentEdit, ConsistentKey, ReadConsistentKeys, WriteConsistentKeys};
+use thane_wire::rpc::{ConsistentEdit, ConsistentKey, DELETE_TREE, ReadConsistentKeys, WriteConsistentKeys};
 
 pub(crate) use self::overview::{InspectConsistentKeys, Inspected};
-use super::store::need_to_read;
+pub(crate) use self::watch::OpenWatch;
+use super::store::{need_to_read, need_to_write};
 use super::{Agent, Consistency, Context, Operation, Pipelined, Started, View, doubtful_if_stopped};
 
 /// Maximum number of keys in one page.
@@ -88,7 +90,7 @@ impl Operation for WriteConsistentKeys {
     const VIEW: View = View::ConsistentKeys;
 
     fn needs(&self, _agent: &Agent) -> Vec<Need<'_>> {
-        self.edits.iter().map(|edit| Need::write(Kind::Key, &edit.key)).collect()
+        self.edits.iter().map(|edit| need_to_write(Kind::Key, &edit.key, &edit.action)).collect()
     }
 
     async fn run(self, cx: Context<'_>) -> Result<Self::Output, Error> {
@@ -133,17 +135,19 @@ pub(super) async fn transact(node: &Node, steps: Vec<Step>) -> Result<Vec<Pair>,
 }
 
 fn step(ConsistentEdit { key, action, value, session, expects }: ConsistentEdit) -> Result<Step, Error> {
-    if action != "delete" {
+    if action != "delete" && action != DELETE_TREE {
         check_size(&key, &value)?;
     }
     let (key, value) = (key.into(), value.into());
     match action.as_str() {
         "put" => Ok(Step::Put { key, value, flags: 0, expects }),
         "delete" => Ok(Step::Delete { key, expects }),
+        DELETE_TREE if expects.is_some() => Err(Error::invalid("delete-tree takes no version")),
+        DELETE_TREE => Ok(Step::DeleteTree(key)),
         "acquire" => Ok(Step::Acquire { key, value, flags: 0, session: session_id(&session)? }),
         "release" => Ok(Step::Release { key, value, flags: 0, session: session_id(&session)? }),
         other => Err(Error::invalid(format!(
-            "unknown action {other:?} for consistent keys: expected put, delete, acquire or release"
+            "unknown action {other:?} for consistent keys: expected put, delete, delete-tree, acquire or release"
         ))),
     }
 }

@@ -3,6 +3,7 @@
 mod access;
 mod acl_coverage;
 mod diagnosis;
+mod hidden_keys;
 mod history;
 mod identity;
 mod operator;
@@ -18,6 +19,7 @@ use thane_wire::rpc::{Diagnose, Explanation, OrderVoter, Stats};
 pub(crate) use self::acl_coverage::warn_if_open;
 pub(super) use self::diagnosis::Diagnostics;
 pub(crate) use self::diagnosis::{AskForKeys, add_silences};
+pub(crate) use self::hidden_keys::warn_of_hidden_keys;
 pub(super) use self::history::SAMPLE_INTERVAL;
 pub(crate) use self::survey::{absent_elsewhere, cluster_clock_ms, respond_to_surveys};
 use super::explain::explain;
@@ -44,6 +46,8 @@ pub(crate) struct Examination {
     own: doctor::View,
     troubled: Vec<Explanation>,
     pub(crate) voters: Vec<OrderVoter>,
+    /// The number of consistent keys, according to this agent's replica or that of a surveyed member.
+    pub(crate) consistent_keys: Option<u64>,
 }
 
 impl Examination {
@@ -72,6 +76,7 @@ impl Backend {
         let node = &self.agent.node;
         let diagnosis = Box::pin(self.diagnose(ask)).await;
         let members = self.members.now(node).await.members.iter().map(rpc_member).collect();
+        let consistent_keys = diagnosis.replica_consistent.keys;
         let mut own = doctor::View::new("", diagnosis, members);
         if let Ok(explanation) = explain(node, node.name()).await {
             own.add_own(&explanation);
@@ -83,6 +88,6 @@ impl Backend {
         }
         // Most clusters have no voters.
         let voters = order::voters(node).await.unwrap_or_default();
-        Examination { own, troubled, voters }
+        Examination { own, troubled, voters, consistent_keys }
     }
 }

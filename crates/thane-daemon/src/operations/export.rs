@@ -11,9 +11,9 @@ use thane::consistent::{Pair, Step};
 use thane::kv::{Entry, Kv, Update, Value, Watch};
 use thane::{CommandError, Error, Freshness};
 use thane_api::key_space::check_size;
-use thane_http::{FLAGS_PREFIX, KeysFrom, stored_flags};
+use thane_http::{FLAGS_PREFIX, stored_flags};
 use thane_wire::rpc::{
-    ExportKeys, ExportPage, ExportedKey, ImportConsistentKeys, ImportedKey, KeyEntry, KeyValue,
+    ExportKeys, ExportPage, ExportedKey, ImportConsistentKeys, ImportedKey, ReadKeySpaces,
 };
 use tokio::sync::OwnedSemaphorePermit;
 use tokio::task::yield_now;
@@ -22,7 +22,7 @@ use tokio::time::timeout;
 use super::backup::{OpenConsistentKeys, OpenNode, Reserve};
 use super::store::{InspectStore, StoreOperation};
 use super::{Agent, Caller, Consistency, Context, Operation, View, consistent};
-use crate::events::kv::{Store, entry, size};
+use crate::events::kv::{Store, entry, pair_entry, size};
 
 /// Maximum number of keys in one page, and its approximate maximum size.
 const PAGE_KEYS_MAX: usize = 1024;
@@ -123,13 +123,7 @@ impl Key {
     fn exported(self) -> ExportedKey {
         match self {
             Self::Store { entry: stored, flags } => ExportedKey { entry: entry(&stored), flags },
-            Self::Consistent(Pair { key, value, flags, modified, .. }) => {
-                let (key, value) = (key.to_string(), KeyValue::Value(value.to_vec()));
-                ExportedKey {
-                    entry: KeyEntry { key, value, version: modified, ..KeyEntry::default() },
-                    flags,
-                }
-            }
+            Self::Consistent(pair) => ExportedKey { entry: pair_entry(&pair), flags: pair.flags },
         }
     }
 }
@@ -143,7 +137,7 @@ impl Caller {
     ) -> Result<ExportPage, Error> {
         // Require access to the whole prefix, because an export with keys filtered out would look complete.
         let mut steps = self.authorize_steps(&[Need::prefix(Kind::Key, &request.prefix, Level::Read)])?;
-        let consul_space = steps.call(ConsulSpace).await?.to_owned();
+        let consul_space = steps.call(ReadKeySpaces).await?.consul;
         let mut export = match current.take().filter(|export| export.next == request) {
             Some(export) => export,
             None => steps.begin_export(request).await?,
@@ -211,22 +205,6 @@ impl Caller {
             Key::Store { entry: entry.clone(), flags }
         };
         Ok(entries.values().filter(|entry| is_wanted(&entry.key)).map(with_flags).collect())
-    }
-}
-
-/// Returns the key space that this agent serves at `/v1/kv`, or an empty string.
-pub(crate) struct ConsulSpace;
-
-impl Operation for ConsulSpace {
-    type Output = &'static str;
-    const VIEW: View = View::Cluster;
-
-    async fn run(self, cx: Context<'_>) -> Result<&'static str, Error> {
-        Ok(match cx.agent().http_kv.get() {
-            Some(KeysFrom::Store) => "store",
-            Some(KeysFrom::Order) => "consistent",
-            None => "",
-        })
     }
 }
 

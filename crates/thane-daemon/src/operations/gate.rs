@@ -7,7 +7,7 @@ use thane::access::{Kind, Level, Need, Origin, Principal};
 use thane::{CommandError, Error, ErrorCode, Freshness, Node};
 use thane_wire::rpc::error_text;
 
-use super::store::Watches;
+use super::watches::Watches;
 use super::{Agent, Backend, consistent};
 use crate::events::kv::Store;
 

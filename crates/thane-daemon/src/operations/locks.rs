@@ -1,21 +1,24 @@
 //! Sessions, and the locks that they hold. A lock is a consistent key with a holder.
 
+mod acquired;
+
 use std::sync::Arc;
 use std::time::Duration;
 
 use thane::access::{Kind, Level, Need, Principal};
 use thane::consistent::limits::{LEASE_MS_MAX, NAME_BYTES_MAX};
 use thane::consistent::{
-    Check, ConsistentError, ConsistentStore, OnEnd, Pair, Session, SessionId, Step, Why, is_queue_entry,
-    lock_key, waiters,
+    Check, ConsistentError, ConsistentStore, Lock, LockOptions, OnEnd, Pair, Session, SessionId, Step, Why,
+    is_queue_entry, lock_key, waiters,
 };
-use thane::{Error, ErrorKind};
+use thane::{Error, ErrorCode, ErrorKind};
 use thane_api::documents::locks::{LockDocument, WAIT_MAX};
 use thane_api::key_space::check_size;
 use thane_wire::rpc::{
     ChangeSession, ListSessions, LockEntry, LockTaken, SessionChange, SessionEntry, TakeLock,
 };
 
+pub(crate) use self::acquired::{AcquiredLocks, RenewHolder};
 use super::consistent::{session_id, transact};
 use super::{Agent, Consistency, Context, Operation, View, doubtful_if_stopped};
 
@@ -212,6 +215,50 @@ impl Operation for TakeLock {
             }
             Err(error) => Err(doubtful_if_stopped(error)),
         }
+    }
+}
+
+/// The error for a lock that did not become free in time.
+pub(crate) fn lock_held(name: &str) -> Error {
+    Error::coded(
+        ErrorCode::LockHeld,
+        format!("The lock '{name}' is held by another session, or is in its lock delay."),
+    )
+}
+
+/// Acquires a lock in a new session, which this agent renews until the output is dropped.
+#[derive(Debug)]
+pub(crate) struct HoldLock<'a> {
+    pub(crate) name: &'a str,
+    pub(crate) options: LockOptions,
+}
+
+impl Operation for HoldLock<'_> {
+    type Output = (Lock, SessionId);
+    const VIEW: View = View::ConsistentKeys;
+    const WAITS: bool = true;
+
+    /// Without this, a short wait would end as if the lock were held when there is no quorum.
+    fn consistency(&self) -> Consistency {
+        Consistency::Linearizable
+    }
+
+    fn needs(&self, agent: &Agent) -> Vec<Need<'_>> {
+        vec![
+            Need::write(Kind::Session, agent.node.name().to_owned()),
+            Need::write(Kind::Key, lock_key(self.name).to_string()),
+        ]
+    }
+
+    async fn run(self, cx: Context<'_>) -> Result<Self::Output, Error> {
+        let (key, kv) = (lock_key(self.name), cx.node().consistent_kv().await?);
+        check_size(&key, &self.options.value)?;
+        let lock = match Box::pin(Lock::acquire_with(cx.node(), self.name, self.options)).await {
+            Err(ConsistentError::TimedOut(_)) => return Err(lock_held(self.name)),
+            result => result?,
+        };
+        let holder = kv.get(&key).and_then(|pair| pair.holder).filter(|holder| holder.fence == lock.fence());
+        Ok((lock, holder.ok_or_else(|| lock_held(self.name))?.session))
     }
 }
 

@@ -1,12 +1,10 @@
 //! Compare-and-set on keys together with their Consul flags, in either key space.
 
-use serde::Deserialize;
 use thane::access::{Kind, Need};
 use thane::consistent::Step;
 use thane::consistent::limits::STEPS_MAX;
 use thane::kv::{Action, Edit, Kv};
 use thane::{Error, Node};
-use thane_api::documents::store::{decoded, version};
 use thane_api::key_space::KeySpace;
 use thane_http::flags_entry;
 use thane_wire::rpc::{ReplaceKeys, ReplacedKey};
@@ -24,9 +22,7 @@ impl Operation for ReplaceKeys {
     }
 
     async fn run(self, cx: Context<'_>) -> Result<(), Error> {
-        let space = KeySpace::named(&self.space).ok_or_else(|| {
-            Error::invalid(format!("unknown key space {:?}; use store or consistent", self.space))
-        })?;
+        let space = KeySpace::parse(&self.space)?;
         for ReplacedKey { key, value, flags, .. } in &self.keys {
             value.as_ref().map_or(Ok(()), |value| space.admit(key, value, *flags))?;
         }
@@ -69,46 +65,4 @@ async fn replace_consistent(node: &Node, keys: Vec<ReplacedKey>) -> Result<(), E
         None => Step::Delete { key: key.into(), expects: Some(expects) },
     };
     consistent::transact(node, keys.into_iter().map(step).collect()).await.map(drop)
-}
-
-/// The JSON form of [`ReplaceKeys`].
-#[derive(Debug, Deserialize)]
-#[serde(deny_unknown_fields)]
-pub(crate) struct ReplaceDocument {
-    space: String,
-    keys: Vec<ReplacedDocument>,
-}
-
-/// Versions and flags are strings, because they exceed JavaScript's integer range.
-#[derive(Debug, Deserialize)]
-#[serde(deny_unknown_fields)]
-struct ReplacedDocument {
-    key: String,
-    cas: String,
-    value: Option<String>,
-    base64: Option<String>,
-    #[serde(default)]
-    delete: bool,
-    flags: Option<String>,
-}
-
-impl ReplaceDocument {
-    pub(crate) fn request(self) -> Result<ReplaceKeys, Error> {
-        let keys = self.keys.into_iter().map(ReplacedDocument::key).collect::<Result<_, _>>()?;
-        Ok(ReplaceKeys { space: self.space, keys })
-    }
-}
-
-impl ReplacedDocument {
-    fn key(self) -> Result<ReplacedKey, Error> {
-        let value = match (self.value, self.base64, self.delete) {
-            (Some(text), None, false) => Some(text.into_bytes()),
-            (None, Some(base64), false) => Some(decoded(&base64)?),
-            (None, None, true) => None,
-            _ => return Err(Error::invalid(r#"each key must have one of "value", "base64" and "delete""#)),
-        };
-        let flags = self.flags.as_deref().map_or(Ok(0), str::parse);
-        let flags = flags.map_err(|error| Error::invalid(format!(r#""flags" must be a number: {error}"#)))?;
-        Ok(ReplacedKey { key: self.key, value, flags, expects: version(&self.cas)? })
-    }
 }

@@ -3,21 +3,20 @@
 use std::collections::BTreeMap;
 use std::time::Duration;
 
-use thane::access::{Kind, Need, Principal};
+use thane::Error;
+use thane::access::{FLAGS_PREFIX, Kind, Level, Need};
 use thane::cells::DIRECTORY_PREFIX;
-use thane::kv::{Action, Edit, Entry, Kv, Status, Update, Watch};
-use thane::{CommandError, Error};
+use thane::kv::{Action, Edit, Entry, Kv, Status, limits};
 use thane_api::doctor::WireForm;
 use thane_api::doctor::diagnosis::StoreNumbers;
 use thane_wire::rpc::{
-    EditAction, KeyEdit, KeyEntry, KeyUpdate, KeyUpdates, KeysStatus, ReadKeys, Shared, WatchKeys, WriteKeys,
-    Written,
+    DELETE_TREE, EditAction, KeyEdit, KeyEntry, KeyUpdates, KeysStatus, ReadKeys, Shared, WatchKeys,
+    WriteKeys, Written,
 };
-use tokio::task::coop::consume_budget;
 use tokio::task::yield_now;
-use tokio::time::{Instant, timeout};
 
 use super::gate::root_only;
+use super::watches::Updates;
 use super::{Agent, Caller, Context, Operation, View, doubtful_if_stopped};
 use crate::events::kv::{Store, entry, size};
 
@@ -25,10 +24,6 @@ use crate::events::kv::{Store, entry, size};
 const ENTRIES_MAX: usize = 1024;
 /// Approximate maximum size of a response. A larger entry is returned alone.
 const ANSWER_BYTES: usize = 1 << 20;
-/// Maximum time that one request waits for an update.
-const WAIT_MAX: Duration = Duration::from_secs(60);
-/// Maximum number of watches per client.
-const WATCHES_MAX: usize = 64;
 
 /// An operation that works on either store. It uses the cluster's store by default, and the store that all cells share
 /// when it is wrapped in [`Shared`].
@@ -45,6 +40,11 @@ pub(crate) trait StoreOperation: Send + Sized {
     /// Like [`Operation::needs`].
     fn needs(&self, _store: Store, _agent: &Agent) -> Vec<Need<'_>> {
         root_only::<Self>()
+    }
+
+    /// Rejects a request that only the cluster's own store accepts.
+    fn check_shared(&self) -> Result<(), Error> {
+        Ok(())
     }
 
     fn apply(self, kv: Kv, cx: Context<'_>) -> impl Future<Output = Result<Self::Output, Error>> + Send;
@@ -78,6 +78,7 @@ impl<O: StoreOperation> Operation for Shared<O> {
     }
 
     async fn run(self, cx: Context<'_>) -> Result<O::Output, Error> {
+        self.0.check_shared()?;
         self.0.apply(cx.node().shared(), cx).await
     }
 }
@@ -99,6 +100,11 @@ impl Caller {
 /// The permission to read one whole key, or to list those with a prefix.
 pub(super) fn need_to_read(key: &str, is_whole: bool) -> Need<'_> {
     if is_whole { Need::read(Kind::Key, key) } else { Need::list(Kind::Key, key) }
+}
+
+/// The permission for an edit with this action.
+pub(super) fn need_to_write<'a>(kind: Kind, key: &'a str, action: &str) -> Need<'a> {
+    if action == DELETE_TREE { Need::prefix(kind, key, Level::Write) } else { Need::write(kind, key) }
 }
 
 /// Reads one key, or one page of the keys with a prefix.
@@ -149,13 +155,48 @@ impl StoreOperation for WriteKeys {
     fn needs(&self, store: Store, _agent: &Agent) -> Vec<Need<'_>> {
         let is_in_directory = |key: &str| store == Store::Shared && key.starts_with(DIRECTORY_PREFIX);
         let kind = |key: &str| if is_in_directory(key) { Kind::Operator } else { Kind::Key };
-        self.edits.iter().map(|edit| Need::write(kind(&edit.key), &edit.key)).collect()
+        self.edits.iter().map(|edit| need_to_write(kind(&edit.key), &edit.key, &edit.action)).collect()
+    }
+
+    fn check_shared(&self) -> Result<(), Error> {
+        if self.edits.iter().any(|edit| edit.action == DELETE_TREE && DIRECTORY_PREFIX.starts_with(&edit.key))
+        {
+            return Err(Error::invalid(format!(
+                "the prefix covers the directory of cells, {DIRECTORY_PREFIX}; use a longer prefix"
+            )));
+        }
+        Ok(())
     }
 
     async fn apply(self, kv: Kv, _cx: Context<'_>) -> Result<Written, Error> {
+        if let Some(tree) = self.edits.iter().find(|edit| edit.action == DELETE_TREE) {
+            if self.edits.len() > 1 || tree.expects.is_some() {
+                return Err(Error::invalid(
+                    "in the store, delete-tree takes no version and must be the only edit",
+                ));
+            }
+            return delete_tree(&kv, &tree.key).await.map(|()| Written::default());
+        }
         let edits = self.edits.into_iter().map(edit).collect::<Result<Vec<_>, _>>()?;
         Ok(Written { sums: kv.write(edits).await.map_err(doubtful_if_stopped)? })
     }
+}
+
+/// Deletes the keys with a prefix and their flags, in as many writes as it takes.
+async fn delete_tree(kv: &Kv, prefix: &str) -> Result<(), Error> {
+    let delete = |entry: Entry| Edit {
+        key: entry.key.to_string(),
+        action: Action::Delete,
+        expects: None,
+        lasts: None,
+    };
+    let keys = kv.list(prefix).chain(kv.list(&format!("{FLAGS_PREFIX}{prefix}")));
+    let mut deletions = keys.map(delete).peekable();
+    while deletions.peek().is_some() {
+        let edits = deletions.by_ref().take(limits::EDITS_MAX).collect();
+        kv.write(edits).await.map_err(doubtful_if_stopped)?;
+    }
+    Ok(())
 }
 
 fn edit(edit: KeyEdit) -> Result<Edit, Error> {
@@ -185,7 +226,7 @@ impl StoreOperation for WatchKeys {
     }
 
     async fn apply(self, kv: Kv, cx: Context<'_>) -> Result<KeyUpdates, Error> {
-        cx.watches.next(&kv, cx.principal, self).await
+        cx.watches.next(cx.principal, self, |prefix| Ok(Updates::Store(kv.watch(prefix)?))).await
     }
 }
 
@@ -227,87 +268,6 @@ pub(super) fn numbers(status: &Status) -> StoreNumbers {
     let Status { keys, bytes, conflicts, writers, watches, spreading, to_come, differs, .. } = *status;
     let (complete, kept) = (status.is_complete.into(), status.is_kept.into());
     StoreNumbers { keys, bytes, conflicts, writers, watches, spreading, to_come, differs, complete, kept }
-}
-
-/// The watches of one connection.
-#[derive(Debug, Default)]
-pub(super) struct Watches {
-    all: BTreeMap<u64, FilteredWatch>,
-    last: u64,
-}
-
-#[derive(Debug)]
-struct FilteredWatch {
-    updates: Watch,
-    prefix: String,
-    /// The principal whose rules have filtered the updates so far.
-    principal: Principal,
-}
-
-impl Watches {
-    /// Returns a watch's pending updates. If there are none, waits for the next update until the client's timeout.
-    async fn next(
-        &mut self,
-        kv: &Kv,
-        principal: &Principal,
-        request: WatchKeys,
-    ) -> Result<KeyUpdates, Error> {
-        let number =
-            if request.watch == 0 { self.begin(kv, principal, request.prefix)? } else { request.watch };
-        let watch = self.all.get_mut(&number).ok_or_else(|| {
-            Error::not_found("this connection has no such watch; use watch number 0 to start one")
-        })?;
-        let mut updates = Vec::new();
-        if !watch.principal.has_same_rules(principal) {
-            // The caller's rules have changed which keys it can see, so the client has to start over.
-            (watch.updates, watch.principal) = (kv.watch(&watch.prefix)?, principal.clone());
-            return Ok(KeyUpdates { watch: number, updates: vec![KeyUpdate::Again] });
-        }
-        let mut bytes = 0;
-        let deadline = Instant::now() + Duration::from_nanos(request.wait_ns).min(WAIT_MAX);
-        while updates.len() < ENTRIES_MAX && bytes < ANSWER_BYTES {
-            // Updates that are already queued are returned immediately.
-            let wait = if updates.is_empty() {
-                deadline.saturating_duration_since(Instant::now())
-            } else {
-                Duration::ZERO
-            };
-            let update = tokio::select! {
-                biased;
-                () = principal.changed(), if principal.is_restricted() && updates.is_empty() => break,
-                update = timeout(wait, watch.updates.next()) => update,
-            };
-            let Ok(update) = update else { break };
-            updates.push(match update.ok_or(CommandError::Stopped)? {
-                Update::Is(Entry { key, .. }) | Update::Gone(key) if !principal.sees(Kind::Key, &key) => {
-                    // A long run of hidden keys must not delay other clients.
-                    consume_budget().await;
-                    continue;
-                }
-                Update::Is(it) => {
-                    let it = entry(&it);
-                    bytes += size(&it);
-                    KeyUpdate::Is(it)
-                }
-                Update::Gone(key) => KeyUpdate::Gone(key.to_string()),
-                Update::Complete => KeyUpdate::Complete,
-                Update::Again => KeyUpdate::Again,
-            });
-        }
-        Ok(KeyUpdates { watch: number, updates })
-    }
-
-    fn begin(&mut self, kv: &Kv, principal: &Principal, prefix: String) -> Result<u64, Error> {
-        if self.all.len() >= WATCHES_MAX {
-            return Err(Error::overloaded(format!(
-                "This connection has reached the limit of {WATCHES_MAX} watches; open another connection"
-            )));
-        }
-        let watch = FilteredWatch { updates: kv.watch(&prefix)?, prefix, principal: principal.clone() };
-        self.last += 1;
-        self.all.insert(self.last, watch);
-        Ok(self.last)
-    }
 }
 
 #[cfg(test)]

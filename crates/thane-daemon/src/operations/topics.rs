@@ -22,7 +22,7 @@ const CURSORS_BYTES_MAX: usize = 1 << 20;
 /// Marks a message that has no position in its topic's total order.
 const UNORDERED: &str = "unordered";
 /// Maximum time that one request waits for a message.
-const WAIT_MAX: Duration = Duration::from_secs(60);
+pub(crate) const WAIT_MAX: Duration = Duration::from_secs(60);
 
 impl Operation for CreateTopic {
     type Output = ();

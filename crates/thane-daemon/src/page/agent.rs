@@ -9,8 +9,9 @@ use thane::kv::{Kv, Update};
 use thane::services::InstanceEvent;
 use thane::sync::lock;
 use thane::{Error, Event, Events, Node};
+use thane_api::places::Measured;
 use thane_http::BoxFuture;
-use thane_wire::rpc::{Explain, Explanation, ListIdentities, ListTopics, MemberIdentity};
+use thane_wire::rpc::{Explain, Explanation, ListIdentities, ListTopics, MemberIdentity, ReadKeySpaces};
 use tokio::sync::broadcast::Receiver;
 use tokio::sync::broadcast::error::RecvError;
 use tokio::time::sleep;
@@ -24,10 +25,8 @@ use super::{About, ConsistentValue, ConsistentView, KeyList, Snapshot, Source, S
 use crate::operations::consistent::InspectConsistentKeys;
 use crate::operations::doctor::AskForKeys;
 use crate::operations::explain::Clock;
-use crate::operations::export::ConsulSpace;
 use crate::operations::store::InspectStore;
 use crate::operations::{Backend, Caller, Operation};
-use thane_api::places::Measured;
 use crate::replicas::catalog_freshness;
 
 /// At most one key change is logged per interval. The others show only in the store's statistics.
@@ -85,11 +84,13 @@ impl Source for AgentSource {
             let measured =
                 Measured { coordinates: node.coordinates().await, answers: node.last_answers().await };
             let clock = Clock::now(node.now());
+            let spaces = self.call(Principal::internal(), ReadKeySpaces).await.unwrap_or_default();
             let about = About {
                 name: node.name().to_owned(),
                 cell: node.cells().own().map(|own| own.name.clone()),
                 version: env!("CARGO_PKG_VERSION"),
-                consul_space: self.call(Principal::internal(), ConsulSpace).await.unwrap_or_default(),
+                consul_space: spaces.consul,
+                key_space: spaces.default,
                 since: millis(clock.unix_ns(thane::Time::ZERO)),
                 played: None,
                 until: None,
@@ -118,6 +119,7 @@ impl Source for AgentSource {
                 topics: self.call(Principal::internal(), ListTopics).await.ok(),
                 store: node.kv().status().await.ok().map(|status| (status, node.kv().freshness())),
                 catalog: catalog_freshness(node).await,
+                consistent_keys: examination.consistent_keys,
                 voters: examination.voters,
                 compared,
                 until: None,

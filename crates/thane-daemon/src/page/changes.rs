@@ -7,9 +7,8 @@ use serde::Serialize;
 use thane::Tags;
 use thane::access::{self, Principal};
 use thane::sync::lock;
-use tokio::sync::watch;
-
 use thane_api::places::{Place, Spot};
+use tokio::sync::watch;
 
 /// Maximum number of changes kept.
 const CHANGES_MAX: usize = 5000;

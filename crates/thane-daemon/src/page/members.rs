@@ -6,10 +6,10 @@ use std::time::{Duration, Instant};
 
 use thane::recording::MemberChange;
 use thane::{Cause, Change, Event, Member, State, Status};
+use thane_api::places::Spot;
 
 use super::changes::{Batch, ChangeLog, Kind, MemberEntry, What};
 use crate::operations::explain::Clock;
-use thane_api::places::Spot;
 
 /// Returns the state that the page shows for a member.
 pub(super) fn state(member: &Member) -> &'static str {

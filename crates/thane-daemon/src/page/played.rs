@@ -11,6 +11,7 @@ use thane::sync::lock;
 use thane::{Evidence, LastAnswer, Member, State, Time};
 use thane_api::doctor::diagnosis::Diagnosis;
 use thane_api::doctor::{Report, View as DoctorView};
+use thane_api::places::{Measured, Places};
 use thane_http::BoxFuture;
 use thane_wire::rpc::Explanation;
 use tokio::sync::oneshot;
@@ -21,7 +22,6 @@ use super::{About, Page, Snapshot, Source, Summary};
 use crate::events::event::rpc_member;
 use crate::operations::doctor::add_silences;
 use crate::operations::explain::{Clock, Known};
-use thane_api::places::{Measured, Places};
 
 /// A view of the members at one moment.
 pub trait View {

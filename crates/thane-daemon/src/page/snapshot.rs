@@ -3,13 +3,13 @@
 use serde::Serialize;
 use thane::access::Principal;
 use thane::{Member, Tags};
+use thane_api::places::{Measured, Place};
 
 use super::changes::{Change, Cursor, Kind, Located, MemberEntry, What};
 use super::members::{entry, millis};
 use super::services::ServiceEntry;
 use super::{Page, SharedTags};
 use crate::operations::explain::Clock;
-use thane_api::places::{Measured, Place};
 
 /// Maximum number of changes that a new page receives as history.
 const HISTORY_MAX: usize = 400;
@@ -31,7 +31,9 @@ pub struct About {
     pub cell: Option<String>,
     pub version: &'static str,
     /// The key space behind `/v1/kv`: `store`, `consistent` or empty.
-    pub consul_space: &'static str,
+    pub consul_space: String,
+    /// The key space of `thane kv`: `store`, `consistent` or empty.
+    pub key_space: String,
     /// When the member started, as Unix time in milliseconds.
     pub since: u64,
     /// A description of the simulation or recording, or `None` for a running agent.

@@ -17,7 +17,7 @@ use flate2::write::GzEncoder;
 use futures_util::stream::unfold;
 use serde::Serialize;
 use thane::access::Principal;
-use thane_http::{ApiError, Params};
+use thane_http::{ApiError, EVENT_STREAM, Params};
 use thane_term::format::json_line;
 use thane_term::local_time::unix_ms;
 use tokio::sync::{OwnedSemaphorePermit, watch};
@@ -70,7 +70,7 @@ pub(super) async fn events(
     });
     let mut response = Response::new(Body::from_stream(body));
     let headers = response.headers_mut();
-    headers.insert(header::CONTENT_TYPE, HeaderValue::from_static("text/event-stream"));
+    headers.insert(header::CONTENT_TYPE, HeaderValue::from_static(EVENT_STREAM));
     headers.insert(header::CACHE_CONTROL, HeaderValue::from_static("no-store"));
     headers.insert(UNBUFFERED, HeaderValue::from_static("no"));
     if is_compressed {

@@ -32,6 +32,7 @@ pub(crate) struct Summary {
     pub(crate) voters: Vec<OrderVoter>,
     pub(crate) topics: Option<Vec<Topic>>,
     pub(crate) store: Option<(Status, Freshness)>,
+    pub(crate) consistent_keys: Option<u64>,
     pub(crate) catalog: Option<Freshness>,
     pub(crate) compared: Option<Compared>,
     /// When a simulation or recording ended, as Unix time in milliseconds. The page's clock stops there.
@@ -51,6 +52,8 @@ pub(crate) struct Compared {
 #[derive(Debug, Serialize)]
 struct OrderEntry<'a> {
     works: bool,
+    /// Whether enough voters are available to elect a leader.
+    has_quorum: bool,
     /// The number of additional voter failures that can be tolerated.
     may_fail: usize,
     voters: Vec<VoterEntry<'a>>,
@@ -71,7 +74,7 @@ struct VoterEntry<'a> {
 
 impl<'a> OrderEntry<'a> {
     fn of(voters: &'a [OrderVoter]) -> Self {
-        let Outlook { works, may_fail, .. } = Outlook::of(voters);
+        let Outlook { works, may_fail, there, needed, .. } = Outlook::of(voters);
         let entry = |voter: &'a OrderVoter| VoterEntry {
             group: voter.group,
             member: &voter.member,
@@ -80,7 +83,7 @@ impl<'a> OrderEntry<'a> {
             write_100us: voter.sync.div_ceil(100),
             problem: &voter.problem,
         };
-        Self { works, may_fail, voters: voters.iter().map(entry).collect() }
+        Self { works, has_quorum: there >= needed, may_fail, voters: voters.iter().map(entry).collect() }
     }
 }
 
@@ -140,13 +143,14 @@ fn json(value: &impl Serialize) -> String {
 
 impl Summary {
     fn parts(&self) -> Parts {
-        let Self { findings, voters, topics, store, catalog, compared, until } = self;
+        let Self { findings, voters, topics, store, consistent_keys, catalog, compared, until } = self;
         let order = (!voters.is_empty()).then(|| OrderEntry::of(voters));
         let store = store.as_ref().map(StoreEntry::from);
         let whole = BTreeMap::from([
             ("findings", json(findings)),
             ("order", json(&order)),
             ("store", json(&store)),
+            ("consistent_keys", json(consistent_keys)),
             ("catalog", json(&catalog.map(FreshnessEntry::from))),
             ("compared", json(compared)),
             ("until", json(until)),

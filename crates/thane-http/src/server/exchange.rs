@@ -5,7 +5,7 @@ use std::sync::{Arc, Mutex};
 use std::task::{Context, Poll};
 
 use axum::body::{Body, HttpBody};
-use axum::http::{Method, Request, Response, header};
+use axum::http::{HeaderMap, Method, Request, Response, header};
 use bytes::Bytes;
 use hyper::body::{Frame, SizeHint};
 use thane::sync::lock;
@@ -47,8 +47,7 @@ impl Exchange {
     }
 
     pub(super) fn respond(&self, response: Response<Body>) -> Response<Outgoing> {
-        let is_stream = response.body().size_hint().exact().is_none()
-            && response.headers().get(header::CONTENT_TYPE).is_some_and(|kind| kind == "text/event-stream");
+        let is_stream = response.body().size_hint().exact().is_none() && is_event_stream(response.headers());
         *lock(&self.0) = if is_stream { Phase::Streaming } else { Phase::Sending };
         response.map(|body| Outgoing { body, exchange: self.clone() })
     }
@@ -95,4 +94,11 @@ impl Drop for Outgoing {
     fn drop(&mut self) {
         *lock(&self.exchange.0) = Phase::Flushing;
     }
+}
+
+/// The content type of server-sent events. Without the charset, some clients decode them as Latin-1.
+pub const EVENT_STREAM: &str = "text/event-stream; charset=utf-8";
+
+pub(super) fn is_event_stream(headers: &HeaderMap) -> bool {
+    headers.get(header::CONTENT_TYPE).is_some_and(|kind| kind.as_bytes().starts_with(b"text/event-stream"))
 }

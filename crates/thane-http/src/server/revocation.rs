@@ -4,7 +4,6 @@ use std::pin::{Pin, pin};
 use std::task::{Context, Poll};
 
 use axum::body::{Body, HttpBody};
-use axum::http::{HeaderValue, header};
 use axum::response::Response;
 use bytes::Bytes;
 use hyper::body::Frame;
@@ -28,8 +27,7 @@ pub(super) fn limit_stream(principal: &Principal, response: Response) -> Respons
     if response.body().size_hint().exact().is_some() {
         return response;
     }
-    let is_event_stream =
-        response.headers().get(header::CONTENT_TYPE) == Some(&HeaderValue::from_static("text/event-stream"));
+    let is_event_stream = super::exchange::is_event_stream(response.headers());
     let principal = principal.clone();
     let changed = Box::pin(async move { principal.changed().await });
     response.map(|body| Body::new(LimitedBody { live: Some((body, changed)), is_event_stream }))

@@ -16,6 +16,23 @@ pub struct ReadConsistentKeys {
     pub is_stale: bool,
 }
 
+/// Like [`WatchKeys`](super::WatchKeys), for consistent keys.
+#[derive(Debug, Clone, PartialEq, Eq, Default)]
+pub struct WatchConsistentKeys {
+    /// The key prefix.
+    pub prefix: String,
+    /// The watch number from the first response, or 0 to start a watch. A watch ends with its connection.
+    pub watch: u64,
+    /// How long to wait for an update if there is none, in nanoseconds.
+    pub wait_ns: u64,
+    /// Whether to keep waiting while the agent is cut off from the leader, instead of failing.
+    pub is_stale: bool,
+}
+
+/// Requests the statistics of the agent's replica, by name.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Default)]
+pub struct ConsistentKeysStatus;
+
 /// Changes consistent keys in one transaction.
 #[derive(Debug, Clone, PartialEq, Eq, Default)]
 pub struct WriteConsistentKeys {
@@ -28,7 +45,7 @@ pub struct WriteConsistentKeys {
 pub struct ConsistentEdit {
     /// The key.
     pub key: String,
-    /// `put` or `delete`, or `acquire` or `release` to use the key as a lock in a session.
+    /// `put`, `delete` or `delete-tree`, or `acquire` or `release` to use the key as a lock in a session.
     pub action: String,
     /// The value, unless the key is deleted.
     pub value: Vec<u8>,
@@ -141,6 +158,7 @@ pub struct LockEntry {
 
 wire! {
     map ReadConsistentKeys { after: "After", prefix: "Prefix", is_stale: "Stale", is_whole: "Whole" }
+    map WatchConsistentKeys { prefix: "Prefix", is_stale: "Stale", wait_ns: "Wait", watch: "Watch" }
     map WriteConsistentKeys { edits: "Edits" }
     map ConsistentEdit { action: "Action", expects: "Expects" if set, key: "Key", session: "Session" if set, value: "Value" }
     map ConsistentKey { fence: "Fence", key: "Key", session: "Session", value: "Value", version: "Version" }

@@ -82,6 +82,9 @@ named! {
     }
 }
 
+/// The action of an edit that deletes all keys whose names start with the edit's key, in either key space.
+pub const DELETE_TREE: &str = "delete-tree";
+
 /// The value of a key.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub enum KeyValue {
@@ -158,7 +161,33 @@ pub struct KeyUpdates {
     pub updates: Vec<KeyUpdate>,
 }
 
+/// Requests the agent's choice of key spaces.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Default)]
+pub struct ReadKeySpaces;
+
+/// The key spaces that an agent serves by default. Each is `store` or `consistent`.
+#[derive(Debug, Clone, PartialEq, Eq, Default)]
+pub struct KeySpaces {
+    /// The key space of commands, templates and handlers.
+    pub default: String,
+    /// The key space behind `/v1/kv`. Empty if the agent does not serve HTTP.
+    pub consul: String,
+}
+
+/// Checks whether a key space has a key. Unlike a read, this does not wait long for the voters.
+#[derive(Debug, Clone, PartialEq, Eq, Default)]
+pub struct FindKeys {
+    /// `store` or `consistent`.
+    pub space: String,
+    /// The key prefix.
+    pub prefix: String,
+    /// Whether to match only this exact key.
+    pub is_whole: bool,
+}
+
 wire! {
+    map KeySpaces { consul: "Consul", default: "Default" }
+    map FindKeys { prefix: "Prefix", space: "Space", is_whole: "Whole" }
     map ReadKeys { after: "After", count: "Count", prefix: "Prefix", is_whole: "Whole" }
     map WriteKeys { edits: "Edits" }
     map KeyEdit {

@@ -11,12 +11,15 @@ use super::cells::{
     WatchSharedKeys, WriteSharedKeys,
 };
 use super::consistent::{
-    ChangeSession, ConsistentKey, ListSessions, LockTaken, ReadConsistentKeys, SessionEntry, TakeLock,
-    WriteConsistentKeys,
+    ChangeSession, ConsistentKey, ConsistentKeysStatus, ListSessions, LockTaken, ReadConsistentKeys,
+    SessionEntry, TakeLock, WatchConsistentKeys, WriteConsistentKeys,
 };
 use super::explain::{Diagnose, Explain, Explanation};
 use super::identity::{IdentityList, ListIdentities, ListIdentityRecords};
-use super::kv::{KeyEntry, KeyUpdates, KeysStatus, ReadKeys, WatchKeys, WriteKeys, Written};
+use super::kv::{
+    FindKeys, KeyEntry, KeySpaces, KeyUpdates, KeysStatus, ReadKeySpaces, ReadKeys, WatchKeys, WriteKeys,
+    Written,
+};
 use super::member_keys::{
     DistrustMemberKey, ForceKeyChange, MemberKey, MemberKeys, RenewMemberKey, TrustMemberKey,
 };
@@ -66,9 +69,10 @@ impl Request {
     pub fn forwarding(&self) -> Forwarding {
         match self {
             Self::Query(_) | Self::Stats => Forwarding::Allowed,
-            Self::Thane(ThaneRequest::ExportKeys(export)) if export.space == "consistent" => {
-                Forwarding::NeedsLocks
-            }
+            Self::Thane(
+                ThaneRequest::ExportKeys(ExportKeys { space, .. })
+                | ThaneRequest::FindKeys(FindKeys { space, .. }),
+            ) if space == "consistent" => Forwarding::NeedsLocks,
             _ => ROWS
                 .iter()
                 .find(|row| row.name == self.thane_name())
@@ -259,6 +263,10 @@ commands! {
     "backup-save"         SaveBackup        -> BackupPart, Endless;
     "backup-upload"       UploadBackup      -> (), Long;
     "backup-restore"      RestoreBackup     -> RestoreStatus, Endless;
+    "kv-spaces"           ReadKeySpaces     -> KeySpaces => Allowed;
+    "kv-find"             FindKeys          -> bool as "Found" => Allowed;
+    "consistent-watch"    WatchConsistentKeys -> KeyUpdates, Long;
+    "consistent-status"   ConsistentKeysStatus -> BTreeMap<String, String>, Long => NeedsLocks;
 }
 
 fn response<C: RpcCommand>(seq: u64, answer: Result<C::Answer, String>) -> Vec<u8> {
@@ -288,7 +296,7 @@ macro_rules! nothing {
 }
 
 nothing! { (), Diagnose, ListTopics, MemberKeys, RenewMemberKey, OrderStatus, KeysStatus, ListSessions, PageAddress, Reload }
-nothing! { ReadOperatorCoverage }
+nothing! { ReadOperatorCoverage, ReadKeySpaces, ConsistentKeysStatus }
 
 /// Maps the [`Request`] variants that predate the table to their request types. External code constructs and matches
 /// these variants.

@@ -12,8 +12,8 @@ use super::{Guarded, Operator, ROOT, wait_until};
 /// The name of the node, and of a key, a service, a topic, an event, a lock and a session. No response to the empty token may contain it.
 const SECRET: &str = "canary";
 
-/// Commands that concern only the connection.
-const OPEN_COMMANDS: &[&str] = &["handshake", "auth", "stop"];
+/// Commands that concern only the connection, or that every client of a key space needs.
+const OPEN_COMMANDS: &[&str] = &["handshake", "auth", "stop", "kv-spaces"];
 /// Commands that return a list, which is filtered.
 const FILTERED_COMMANDS: &[&str] = &[
     "members",
@@ -25,6 +25,8 @@ const FILTERED_COMMANDS: &[&str] = &[
     "shared-read",
     "shared-watch",
     "consistent-read",
+    "consistent-watch",
+    "kv-find",
     "list-services",
     "list-checks",
     "wait-for-services",
@@ -112,6 +114,7 @@ impl<'a> Fixture<'a> {
             "replace-keys" => json!({ "Space": "store", "Keys": [{ "Key": SECRET }] }),
             "change-session" => json!({ "Change": "renew", "ID": self.session }),
             "register-services" => json!({ "File": "a.json", "Text": r#"{"service": {"name": "a"}}"# }),
+            "kv-find" => json!({ "Space": "consistent" }),
             "monitor" => json!({ "LogLevel": "err" }),
             "ask-cells" => {
                 return Request::Thane(ThaneRequest::AskCells(AskCells {

@@ -5,7 +5,7 @@ use crate::voters::{Folders, output_of};
 
 impl Served {
     /// An agent that is the only voter, once it has become the leader.
-    fn voter(last: u8, folders: &Folders) -> Self {
+    pub(super) fn voter(last: u8, folders: &Folders) -> Self {
         let voter =
             Self::start(last, &["-node=a", "-order-voters=a", &format!("-data-dir={}", folders.of("a"))]);
         voter.until_ok("GET", "consistent");
@@ -25,7 +25,7 @@ impl Served {
         }
     }
 
-    fn open_session(&self, parameters: &str) -> String {
+    pub(super) fn open_session(&self, parameters: &str) -> String {
         self.ask("POST", &format!("sessions?{parameters}"), "").json()["id"].as_str().unwrap().to_owned()
     }
 }

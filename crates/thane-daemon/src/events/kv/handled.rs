@@ -12,6 +12,7 @@ use std::{fs, io};
 
 use anyhow::bail;
 use serde::{Deserialize, Serialize};
+use thane::consistent::Pair;
 use thane::kv::Entry;
 use thane::sync::lock;
 use thane_api::documents::store;
@@ -42,6 +43,10 @@ impl Fingerprint {
     pub(super) fn of(entry: &Entry) -> Self {
         let value = store::shown(&store::value(&entry.value));
         Self((digest(&value) ^ entry.time).max(1))
+    }
+
+    pub(super) fn of_pair(pair: &Pair) -> Self {
+        Self((digest(&pair.value) ^ pair.modified).max(1))
     }
 }
 

@@ -9,15 +9,18 @@ use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
 use thane::Node;
+use thane::access::Principal;
+use thane::consistent::Scope;
 use thane::kv::{Entry, Kv, Update, Watch};
 use thane_api::documents::store::value;
+use thane_api::key_space::KeySpace;
 use thane_wire::rpc::KeyValue;
 use tokio::sync::{OwnedSemaphorePermit, Semaphore};
 use tokio::task::{AbortHandle, JoinSet, spawn_blocking};
 use tracing::warn;
 
 use super::handled::{self, Fingerprint, HandledKeys, Receipt};
-use super::{Store, matches};
+use super::{PairUpdate, PairWatch, matches, split};
 use crate::events::event::AgentEvent;
 use crate::events::hub::{Hub, News, Timing};
 
@@ -56,14 +59,26 @@ impl PartialEq for KeyChange {
 pub(crate) struct Watched {
     /// The location of the records of handled keys, if the agent has a data directory.
     directory: Option<PathBuf>,
+    /// The key space of `kv:` filters.
+    default_space: Option<KeySpace>,
     tasks: JoinSet<()>,
     by_pattern: BTreeMap<String, (AbortHandle, Option<Arc<HandledKeys>>)>,
 }
 
 impl Watched {
-    pub(crate) fn new(data_dir: Option<&Path>) -> Self {
+    pub(crate) fn new(data_dir: Option<&Path>, default_space: Option<KeySpace>) -> Self {
         let directory = data_dir.map(|data_dir| data_dir.join(handled::DIRECTORY));
-        Self { directory, tasks: JoinSet::new(), by_pattern: BTreeMap::new() }
+        Self { directory, default_space, tasks: JoinSet::new(), by_pattern: BTreeMap::new() }
+    }
+
+    fn is_consistent(&self, pattern: &str) -> bool {
+        let (word, _keys) = split(pattern).unwrap_or_default();
+        word == "consistent" || word == "kv" && self.default_space == Some(KeySpace::Consistent)
+    }
+
+    /// Each key space has its own record, so that a change of the setting does not look like the deletion of all keys.
+    fn record_name(&self, pattern: &str) -> String {
+        if self.is_consistent(pattern) { format!("consistent {pattern}") } else { pattern.to_owned() }
     }
 
     /// Watches these patterns from now on, and no others. Existing watches continue.
@@ -77,7 +92,7 @@ impl Watched {
             }
         }
         if let Some(directory) = &self.directory {
-            handled::remove_others(directory, patterns);
+            handled::remove_others(directory, &patterns.iter().map(|it| self.record_name(it)).collect());
         }
         for pattern in patterns {
             if !self.by_pattern.contains_key(pattern) {
@@ -88,15 +103,22 @@ impl Watched {
     }
 
     fn start(&mut self, pattern: &str, node: &Node, hub: &Arc<Hub>) {
-        let record = self.directory.as_deref().map(|directory| HandledKeys::new(directory, pattern));
+        let record = self
+            .directory
+            .as_deref()
+            .map(|directory| HandledKeys::new(directory, &self.record_name(pattern)));
         let follower = Follower {
             pattern: pattern.into(),
             node: node.clone(),
-            kv: Store::split(pattern).0.of(node),
+            kv: if is_shared(pattern) { node.shared() } else { node.kv() },
             hub: Arc::clone(hub),
             record: record.clone(),
             places: Arc::new(Semaphore::new(WAITING_MAX)),
         };
+        if self.is_consistent(pattern) {
+            self.by_pattern.insert(pattern.to_owned(), (self.tasks.spawn(follower.run_consistent()), record));
+            return;
+        }
         // Subscribe before the task runs, so that no change is missed.
         match follower.kv.watch_changes(follower.prefix()) {
             Ok(changes) => {
@@ -117,7 +139,11 @@ impl Watched {
     }
 }
 
-/// How often a follower with unconfirmed deletions checks whether the store has become current.
+fn is_shared(pattern: &str) -> bool {
+    matches!(split(pattern), Some(("shared", _)))
+}
+
+/// How often a follower checks whether a replica that it cannot rely on has become current.
 const STALE_CHECK_INTERVAL: std::time::Duration = std::time::Duration::from_millis(500);
 
 /// Passes the changes of one pattern to the hub. Its methods return `None` when the node has stopped.
@@ -132,7 +158,7 @@ struct Follower {
 
 impl Follower {
     fn keys(&self) -> &str {
-        Store::split(&self.pattern).1
+        split(&self.pattern).unwrap_or_default().1
     }
 
     fn prefix(&self) -> &str {
@@ -142,8 +168,8 @@ impl Follower {
     async fn run(self, mut changes: Watch) {
         let pattern = &self.pattern;
         if self.kv.status().await.is_err() {
-            let is_shared = Store::split(pattern).0 == Store::Shared;
-            let why = if is_shared { "this agent is not part of a cell" } else { "disable_kv is set" };
+            let why =
+                if is_shared(pattern) { "this agent is not part of a cell" } else { "disable_kv is set" };
             warn!(target: "agent", "The handler of {pattern} will never run: {why}");
             return;
         }
@@ -213,7 +239,7 @@ impl Follower {
                 let place = self.ready().await?;
                 let entry = self.kv.get(&key);
                 if record.observe(&key, entry.as_ref().map(Fingerprint::of)) && changes.is_none() {
-                    self.deliver(key, entry.as_ref(), place);
+                    self.deliver(key, entry.map(|entry| value(&entry.value)), place);
                 }
             }
             if is_complete {
@@ -233,9 +259,62 @@ impl Follower {
             if let Some(record) = &self.record {
                 record.observe(&key, entry.as_ref().map(Fingerprint::of));
             }
-            self.deliver(key, entry.as_ref(), place);
+            self.deliver(key, entry.map(|entry| value(&entry.value)), place);
         }
         Some(())
+    }
+
+    async fn run_consistent(self) {
+        let mut has_warned = false;
+        let kv = loop {
+            match self.node.consistent_kv().await {
+                Ok(kv) => break kv,
+                Err(error) if !std::mem::replace(&mut has_warned, true) => {
+                    warn!(target: "agent", "The handler of {} cannot run yet: {error}", self.pattern);
+                }
+                Err(_) => tokio::time::sleep(STALE_CHECK_INTERVAL).await,
+            }
+        };
+        let watch = PairWatch::new(kv, Scope::Prefix(self.prefix().to_owned()), Principal::internal());
+        let tracking = self.track_consistent(watch.accepting_stale(true));
+        match &self.record {
+            None => _ = tracking.await,
+            Some(record) => tokio::select! {
+                _stopped = tracking => {}
+                () = Arc::clone(record).keep_saving() => {}
+            },
+        }
+    }
+
+    /// Runs handlers for each change, and after a restart for each difference between the first listing and the record.
+    async fn track_consistent(&self, mut watch: PairWatch) -> Option<()> {
+        let record = self.record.as_ref();
+        let mut is_reported = if let Some(record) = record { record.load().await } else { false };
+        let mut unlisted = record.map(|record| record.keys()).unwrap_or_default();
+        loop {
+            let update = watch.next().await.ok()?;
+            let is_complete = matches!(update, PairUpdate::Complete);
+            let changes = match update {
+                PairUpdate::Put(pair) => vec![(Arc::clone(&pair.key), Some(pair))],
+                PairUpdate::Gone(key) => vec![(key, None)],
+                PairUpdate::Complete => {
+                    std::mem::take(&mut unlisted).into_iter().map(|key| (key, None)).collect()
+                }
+            };
+            for (key, pair) in changes.into_iter().filter(|(key, _)| matches(self.keys(), key)) {
+                unlisted.remove(&key);
+                let place = Arc::clone(&self.places).acquire_owned().await.ok()?;
+                let differs =
+                    record.is_none_or(|it| it.observe(&key, pair.as_ref().map(Fingerprint::of_pair)));
+                if differs && is_reported {
+                    self.deliver(key, pair.map(|pair| KeyValue::Value(pair.value.to_vec())), place);
+                }
+            }
+            if let Some(record) = record.filter(|_| is_complete) {
+                record.complete();
+            }
+            is_reported |= is_complete;
+        }
     }
 
     /// Waits for capacity for another change, and for the store to load, since scripts often read other keys.
@@ -253,9 +332,9 @@ impl Follower {
         }
     }
 
-    fn deliver(&self, key: Arc<str>, entry: Option<&Entry>, place: OwnedSemaphorePermit) {
+    fn deliver(&self, key: Arc<str>, value: Option<KeyValue>, place: OwnedSemaphorePermit) {
         let held = Arc::new((place, self.record.as_ref().map(|record| record.begin(&key))));
-        let (pattern, value) = (Arc::clone(&self.pattern), entry.map(|entry| value(&entry.value)));
+        let pattern = Arc::clone(&self.pattern);
         self.hub
             .publish(&News::new(AgentEvent::Key(KeyChange { key, pattern, value, held })), Timing::Coalesced);
     }

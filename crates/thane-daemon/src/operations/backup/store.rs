@@ -35,7 +35,7 @@ pub(super) async fn wait_for_restore(kv: &Kv) -> Result<(), Error> {
 pub(super) fn saved(entries: BTreeMap<Arc<str>, Entry>) -> Result<Vec<StoreKey>, Error> {
     if entries.contains_key(RESTORE_MARKER) {
         return Err(Error::conflict(format!(
-            "a restore is in progress or was interrupted; let it finish, run it again, or accept the current data with 'thane kv delete {RESTORE_MARKER}'"
+            "a restore is in progress or was interrupted; let it finish, run it again, or accept the current data with 'thane kv -store delete {RESTORE_MARKER}'"
         )));
     }
     let key = |Entry { key, value, ends, .. }| StoreKey { key, value, expires: ends };

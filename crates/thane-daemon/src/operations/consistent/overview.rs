@@ -1,13 +1,17 @@
-//! The locks and consistent keys for the web UI: the current contents of the local replica, and its freshness.
+//! The current contents of the local replica and its freshness, for the web UI and `thane kv status`.
 
+use std::collections::BTreeMap;
 use std::time::Duration;
 
-use thane::access::{Kind, Level, Principal};
+use thane::access::{Kind, Level, Need, Principal};
 use thane::consistent::ConsistentStore;
 use thane::{Error, Freshness};
+use thane_api::doctor::WireForm as _;
+use thane_api::doctor::diagnosis::StoreNumbers;
+use thane_wire::rpc::ConsistentKeysStatus;
 use tokio::time::timeout;
 
-use crate::operations::{Context, Operation, View, order};
+use crate::operations::{Agent, Context, Operation, View, order};
 
 /// Maximum time to wait for the replica. A small replica loads within this time, so that the page does not flicker.
 const LOADING_WAIT: Duration = Duration::from_millis(300);
@@ -39,5 +43,26 @@ impl<T: Send, F: FnOnce(&ConsistentStore, &Principal) -> T + Send> Operation for
         let contents =
             kv.filter(|_| freshness.is_loaded()).map(|kv| kv.read(|store| self.0(store, cx.principal)));
         Ok(Inspected { freshness, contents })
+    }
+}
+
+/// Reports the same statistics as the store. Those that do not apply are 0.
+impl Operation for ConsistentKeysStatus {
+    type Output = BTreeMap<String, String>;
+    const VIEW: View = View::ConsistentKeys;
+
+    fn needs(&self, agent: &Agent) -> Vec<Need<'_>> {
+        vec![Need::read(Kind::Agent, agent.node.name().to_owned())]
+    }
+
+    async fn run(self, cx: Context<'_>) -> Result<Self::Output, Error> {
+        let kv = cx.node().consistent_kv().await?;
+        let (keys, bytes) = kv.read(|store| (store.len() as u64, store.bytes() as u64));
+        let mut numbers =
+            StoreNumbers { keys, bytes, complete: 1, kept: 1, ..StoreNumbers::default() }.into_wire();
+        if let Freshness::Stale { age } = kv.freshness() {
+            numbers.insert("stale_seconds".to_owned(), age.as_secs().to_string());
+        }
+        Ok(numbers)
     }
 }

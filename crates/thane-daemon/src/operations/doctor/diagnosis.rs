@@ -15,6 +15,7 @@ use thane_api::doctor::diagnosis::{
     SilentPlace, Texts,
 };
 use thane_api::exposure::Exposure;
+use thane_api::places::{Measured, Silence};
 
 use super::history::{History, Readings};
 use super::survey::Surveys;
@@ -22,7 +23,6 @@ use super::{access, identity, operator, replicas};
 use crate::operations::cells::PING_MAX;
 use crate::operations::explain::Clock;
 use crate::operations::{Agent, Backend, store};
-use thane_api::places::{Measured, Silence};
 use crate::{drop_counters, faults};
 
 /// Maximum number of unhealthy services reported.

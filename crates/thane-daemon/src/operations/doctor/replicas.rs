@@ -44,9 +44,11 @@ pub(super) async fn add(agent: &Agent, survey: &Survey, diagnosis: &mut Diagnosi
     }
     if let Some(used) = replicas.consistent_usage.or(survey.consistent) {
         let replica = &mut diagnosis.replica_consistent;
+        replica.keys = Some(used.keys as u64);
         (replica.bytes, replica.bytes_max) = usage(used.bytes, BYTES_MAX);
         (replica.sessions, replica.sessions_max) = usage(used.sessions, SESSIONS_MAX);
     }
+    diagnosis.hidden_keys = super::hidden_keys::count(agent).await.filter(|hidden| hidden.count > 0);
     diagnosis.http_kv = survey::http_kv_settings(agent, survey);
     diagnosis.survey.skipped = survey.skipped as u64;
 }

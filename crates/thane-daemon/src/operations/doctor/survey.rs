@@ -15,7 +15,7 @@ use thane::access::Enforcement;
 use thane::calls::CallError;
 use thane::identity::{Identities, IdentityReport, PublicKey, Standing};
 use thane::{Freshness, Node, State, Status};
-use thane_http::KeysFrom;
+use thane_api::key_space::KeySpace;
 use thane_term::local_time::unix_ms;
 
 use super::AskForKeys;
@@ -95,7 +95,7 @@ impl Surveys {
         let has_voters = matches!(node.authority().await, Ok(Some(_)));
         let may_have_acls = node.acl_enforcement().await.into_values().any(|it| it != Enforcement::Open);
         let is_guarded = may_have_acls || node.identities().is_some();
-        if !has_voters && agent.http_kv.get() != Some(&KeysFrom::Order) && !is_guarded {
+        if !has_voters && agent.served_space() != Some(KeySpace::Consistent) && !is_guarded {
             return Survey::default();
         }
         if ask == AskForKeys::Now {
@@ -222,11 +222,11 @@ fn sample<'a>(mut members: Vec<&'a str>, voters: &[String]) -> Vec<&'a str> {
     members
 }
 
-/// Returns the agent's `-http-kv` setting as the flag spells it, or `None` if the agent does not serve `/v1/kv`.
+/// Returns the agent's key space as `-http-kv` spells it, or `None` if the settings select none.
 fn http_kv(agent: &Agent) -> Option<String> {
-    let setting = match agent.http_kv.get()? {
-        KeysFrom::Store => "store",
-        KeysFrom::Order => "order",
+    let setting = match agent.served_space()? {
+        KeySpace::Store => "store",
+        KeySpace::Consistent => "order",
     };
     Some(setting.to_owned())
 }

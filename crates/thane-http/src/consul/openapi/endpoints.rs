@@ -334,6 +334,8 @@ fn snapshots(api: &mut Document) {
     api.get("/v1/snapshot", "Take a backup")
         .params("stale")
         .returns_as("application/x-gzip", any())
+        // Client generators know only this type for binary responses.
+        .returns_as("application/octet-stream", any())
         .returns_header("X-Consul-Index", integer(), "The revision of the consistent keys.");
     api.put("/v1/snapshot", "Restore a backup")
         .details("The file must be a Thane backup. Snapshots of Consul servers are rejected.")

@@ -49,13 +49,14 @@ fn catalog(api: &mut Document) {
             "Returned only by `/v1/agent/service/{id}`.",
         ),
     );
+    // Generators name an inline object after its place, which here would collide with `CheckDefinition`.
+    api.schema(
+        "ExternalCheckDefinition",
+        object().describe("How to run an external check. Thane only stores it."),
+    );
     api.schema(
         "Check",
-        with_indexes(filterable(&CHECK)).optional(
-            "Definition",
-            object(),
-            "How to run an external check. Thane only stores it.",
-        ),
+        with_indexes(filterable(&CHECK)).optional("Definition", named("ExternalCheckDefinition"), ""),
     );
     api.schema("Instance", filterable(&INSTANCE));
     api.schema(

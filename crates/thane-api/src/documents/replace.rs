@@ -1,0 +1,49 @@
+//! The JSON form of a compare-and-set on keys together with their Consul flags.
+
+use serde::Deserialize;
+use thane::Error;
+use thane_wire::rpc::{ReplaceKeys, ReplacedKey};
+
+use crate::documents::store::{decoded, version};
+
+/// The JSON form of [`ReplaceKeys`].
+#[derive(Debug, Deserialize)]
+#[serde(deny_unknown_fields)]
+pub struct ReplaceDocument {
+    space: String,
+    keys: Vec<ReplacedDocument>,
+}
+
+/// Versions and flags are strings, because they exceed JavaScript's integer range.
+#[derive(Debug, Deserialize)]
+#[serde(deny_unknown_fields)]
+struct ReplacedDocument {
+    key: String,
+    cas: String,
+    value: Option<String>,
+    base64: Option<String>,
+    #[serde(default)]
+    delete: bool,
+    flags: Option<String>,
+}
+
+impl ReplaceDocument {
+    pub fn request(self) -> Result<ReplaceKeys, Error> {
+        let keys = self.keys.into_iter().map(ReplacedDocument::key).collect::<Result<_, _>>()?;
+        Ok(ReplaceKeys { space: self.space, keys })
+    }
+}
+
+impl ReplacedDocument {
+    fn key(self) -> Result<ReplacedKey, Error> {
+        let value = match (self.value, self.base64, self.delete) {
+            (Some(text), None, false) => Some(text.into_bytes()),
+            (None, Some(base64), false) => Some(decoded(&base64)?),
+            (None, None, true) => None,
+            _ => return Err(Error::invalid(r#"each key must have one of "value", "base64" and "delete""#)),
+        };
+        let flags = self.flags.as_deref().map_or(Ok(0), str::parse);
+        let flags = flags.map_err(|error| Error::invalid(format!(r#""flags" must be a number: {error}"#)))?;
+        Ok(ReplacedKey { key: self.key, value, flags, expects: version(&self.cas)? })
+    }
+}

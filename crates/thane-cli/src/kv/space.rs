@@ -1,0 +1,187 @@
+//! The key space that a command works on: the one that its flags select, or else the agent's default.
+
+use std::time::Duration;
+
+use thane::{ErrorCode, ErrorKind};
+use thane_api::client::{Client, RpcError};
+use thane_api::key_space::KeySpace;
+use thane_term::goflags::{FlagSet, Parsed};
+use thane_term::output::{Failure, complain};
+use thane_wire::rpc::{
+    FindKeys, KeyEdit, KeyEntry, KeySpaces, KeyUpdates, ReadKeySpaces, ReadKeys, RpcCommand, Shared,
+    WatchConsistentKeys, WatchKeys, WriteKeys,
+};
+
+use super::consistent;
+use crate::connection::{self, cell, failed};
+
+/// The timeout of a long poll for updates.
+const WAIT: Duration = Duration::from_secs(20);
+
+/// Adds `-store` and `-consistent`.
+pub(crate) fn with_spaces(flags: FlagSet) -> FlagSet {
+    flags.bool("store", false, "Use the eventually consistent store, whatever the agent's kv setting.").bool(
+        "consistent",
+        false,
+        "Use the strongly consistent keys, whatever the agent's kv setting.",
+    )
+}
+
+/// Returns the key space that the flags select, if any. The store that all cells share counts as a store.
+pub(super) fn chosen(parsed: &Parsed) -> Result<Option<KeySpace>, Failure> {
+    let is_negated = |flag| parsed.is_set(flag) && !parsed.bool(flag);
+    match (parsed.bool("store"), parsed.bool("consistent"), parsed.is_on("shared")) {
+        (true, true, _) => Err(Failure::Usage("-store and -consistent cannot be used together.")),
+        (_, true, true) => Err(Failure::Usage("-shared and -consistent cannot be used together.")),
+        (true, _, true) => Err(Failure::Usage("-shared and -store cannot be used together.")),
+        (_, true, _) => Ok(Some(KeySpace::Consistent)),
+        (store, _, shared) if store || shared || is_negated("consistent") => Ok(Some(KeySpace::Store)),
+        _ => Ok(is_negated("store").then_some(KeySpace::Consistent)),
+    }
+}
+
+/// When another cell receives an unknown command, it rejects it without a specific error code.
+pub(super) fn is_unsupported(parsed: &Parsed, error: &RpcError) -> bool {
+    let is_invalid = matches!(error, RpcError::Agent(error) if error.kind() == ErrorKind::Invalid);
+    error.code() == Some(ErrorCode::UnsupportedCommand) || is_invalid && cell(parsed).is_some()
+}
+
+/// A connection to the keys of one space.
+#[derive(Debug)]
+pub(crate) struct Keys {
+    pub(crate) client: Client,
+    pub(super) space: KeySpace,
+    /// Whether consistent keys are read from the agent's replica, without contacting the voters.
+    pub(crate) is_stale: bool,
+    parsed: Parsed,
+    /// Whether the agent is known to be too old to have a default key space.
+    is_old: bool,
+}
+
+impl Keys {
+    /// Connects to the agent. `what` describes the command's action for error messages.
+    pub(crate) fn connect(parsed: &Parsed, what: &str) -> Result<Self, Failure> {
+        let chosen = chosen(parsed)?;
+        let mut keys = Self::in_space(parsed, chosen.unwrap_or(KeySpace::Store))?;
+        if chosen.is_none() {
+            let spaces = keys.spaces().map_err(|error| failed(what, &error))?;
+            keys.space = KeySpace::named(&spaces.default).unwrap_or(KeySpace::Store);
+        }
+        Ok(keys)
+    }
+
+    pub(super) fn in_space(parsed: &Parsed, space: KeySpace) -> Result<Self, Failure> {
+        let (client, is_stale) = (connection::connect(parsed)?, parsed.is_on("stale"));
+        Ok(Self { client, space, is_stale, parsed: parsed.clone(), is_old: false })
+    }
+
+    pub(super) fn is_consistent(&self) -> bool {
+        self.space == KeySpace::Consistent
+    }
+
+    /// Returns the agent's default key spaces. The names are empty if the agent is too old to report them.
+    pub(super) fn spaces(&mut self) -> Result<KeySpaces, RpcError> {
+        self.call_if_known(&ReadKeySpaces)
+    }
+
+    /// Sends a command that earlier releases do not know, and returns the default response for them.
+    fn call_if_known<C: RpcCommand>(&mut self, command: &C) -> Result<C::Answer, RpcError> {
+        if !self.is_old {
+            match self.client.call(command) {
+                Err(error) if is_unsupported(&self.parsed, &error) => self.is_old = true,
+                response => return response,
+            }
+            // An agent closes the connection after a command that it does not know.
+            self.client = connection::try_connect(&self.parsed).map_err(|_refused| RpcError::Closed)?;
+        }
+        Ok(C::Answer::default())
+    }
+
+    /// Sends a command to the store, or with `-shared` to the store that all cells share.
+    pub(super) fn ask_store<C: RpcCommand>(&mut self, command: C) -> Result<C::Answer, RpcError>
+    where
+        Shared<C>: RpcCommand<Answer = C::Answer>,
+    {
+        if self.parsed.is_on("shared") {
+            self.client.call(&Shared(command))
+        } else {
+            self.client.call(&command)
+        }
+    }
+
+    pub(crate) fn get(&mut self, key: &str) -> Result<Option<KeyEntry>, RpcError> {
+        Ok(self.read(ReadKeys { prefix: key.to_owned(), is_whole: true, ..ReadKeys::default() })?.pop())
+    }
+
+    /// Reads the next keys with this prefix. An empty page ends the listing.
+    pub(crate) fn page(&mut self, prefix: &str, after: &str) -> Result<Vec<KeyEntry>, RpcError> {
+        self.read(ReadKeys { prefix: prefix.to_owned(), after: after.to_owned(), ..ReadKeys::default() })
+    }
+
+    fn read(&mut self, read: ReadKeys) -> Result<Vec<KeyEntry>, RpcError> {
+        if self.is_consistent() {
+            consistent::read(&mut self.client, read, self.is_stale)
+        } else {
+            self.ask_store(read)
+        }
+    }
+
+    /// Applies the edits atomically, and returns the totals of the counters among them.
+    pub(super) fn write(&mut self, edits: Vec<KeyEdit>) -> Result<Vec<i64>, RpcError> {
+        if self.is_consistent() {
+            return consistent::write_all(&mut self.client, edits).map(|()| Vec::new());
+        }
+        Ok(self.ask_store(WriteKeys { edits })?.sums)
+    }
+
+    /// Waits for the next updates of a watch. The number 0 starts a watch.
+    pub(crate) fn watch(&mut self, prefix: &str, watch: u64) -> Result<KeyUpdates, RpcError> {
+        let (prefix, wait_ns, is_stale) = (prefix.to_owned(), WAIT.as_nanos() as u64, self.is_stale);
+        if self.is_consistent() {
+            self.client.call(&WatchConsistentKeys { prefix, watch, wait_ns, is_stale })
+        } else {
+            self.ask_store(WatchKeys { prefix, watch, wait_ns })
+        }
+    }
+
+    /// If the other key space has this key, or keys with this prefix, returns a sentence that says so.
+    ///
+    /// # Errors
+    /// If the other space cannot be read now. One that is turned off or closed to the caller has no keys to report.
+    pub(crate) fn elsewhere(&mut self, prefix: &str, is_whole: bool) -> Result<Option<String>, RpcError> {
+        let other = self.space.other();
+        let find = FindKeys { space: other.name().to_owned(), prefix: prefix.to_owned(), is_whole };
+        let is_found = !self.parsed.is_on("shared")
+            && match self.call_if_known(&find) {
+                Err(RpcError::Agent(error))
+                    if matches!(error.kind(), ErrorKind::Denied | ErrorKind::Disabled) =>
+                {
+                    false
+                }
+                found => found?,
+            };
+        let (there, flag) = (other.noun(), other.name());
+        Ok(is_found.then(|| match (is_whole, prefix) {
+            (true, key) => format!("'{key}' exists in {there}; add -{flag} to use it."),
+            (false, "") => format!("There are keys in {there}; add -{flag} to use them."),
+            (false, _) => {
+                format!("There are keys with the prefix '{prefix}' in {there}; add -{flag} to use them.")
+            }
+        }))
+    }
+
+    /// Like [`Keys::elsewhere`], but a failure becomes a sentence too.
+    pub(super) fn hint(&mut self, prefix: &str, is_whole: bool) -> Option<String> {
+        let there = self.space.other().noun();
+        self.elsewhere(prefix, is_whole)
+            .unwrap_or_else(|error| Some(format!("Could not check {there}: {error}.")))
+    }
+
+    /// Prints the [`Keys::hint`] on standard error, for a command that succeeds anyway.
+    pub(super) fn print_hint(&mut self, prefix: &str, is_whole: bool) {
+        if let Some(hint) = self.hint(prefix, is_whole) {
+            let cell = cell(&self.parsed).map(|cell| format!("{cell}: ")).unwrap_or_default();
+            complain(&format!("{cell}{hint}\n"));
+        }
+    }
+}

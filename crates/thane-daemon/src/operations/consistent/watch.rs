@@ -1,0 +1,63 @@
+//! Watches on consistent keys. Unless a watch accepts stale data, its first listing is linearizable.
+
+use thane::Error;
+use thane::access::{Kind, Need};
+use thane::consistent::Scope;
+use thane_wire::rpc::{KeyUpdates, WatchConsistentKeys, WatchKeys};
+
+use crate::events::kv::PairWatch;
+use crate::operations::store::need_to_read;
+use crate::operations::watches::Updates;
+use crate::operations::{Agent, Consistency, Context, Operation, View};
+
+/// Starts a watch that the caller keeps. The caller must drop it when its principal changes.
+#[derive(Debug)]
+pub(crate) struct OpenWatch {
+    pub(crate) prefix: String,
+    /// Whether to watch only this exact key.
+    pub(crate) is_whole: bool,
+    pub(crate) is_stale: bool,
+}
+
+impl Operation for OpenWatch {
+    type Output = PairWatch;
+    const VIEW: View = View::ConsistentKeys;
+
+    fn consistency(&self) -> Consistency {
+        Consistency::unless_stale(self.is_stale)
+    }
+
+    fn needs(&self, _agent: &Agent) -> Vec<Need<'_>> {
+        vec![need_to_read(&self.prefix, self.is_whole)]
+    }
+
+    async fn run(self, cx: Context<'_>) -> Result<PairWatch, Error> {
+        let scope = if self.is_whole { Scope::Key(self.prefix) } else { Scope::Prefix(self.prefix) };
+        Ok(PairWatch::new(cx.node().consistent_kv().await?, scope, cx.principal.clone())
+            .accepting_stale(self.is_stale))
+    }
+}
+
+/// Polls a watch that the connection keeps.
+impl Operation for WatchConsistentKeys {
+    type Output = KeyUpdates;
+    const VIEW: View = View::ConsistentKeys;
+    const WAITS: bool = true;
+
+    fn consistency(&self) -> Consistency {
+        Consistency::unless_stale(self.is_stale || self.watch > 0)
+    }
+
+    fn needs(&self, _agent: &Agent) -> Vec<Need<'_>> {
+        vec![Need::list(Kind::Key, &self.prefix)]
+    }
+
+    async fn run(self, cx: Context<'_>) -> Result<KeyUpdates, Error> {
+        let (Self { prefix, watch, wait_ns, is_stale }, kv) = (self, cx.node().consistent_kv().await?);
+        let open = |prefix: &str| {
+            let watch = PairWatch::new(kv.clone(), Scope::Prefix(prefix.to_owned()), cx.principal.clone());
+            Ok(Updates::Consistent(Box::new(watch.accepting_stale(is_stale))))
+        };
+        cx.watches.next(cx.principal, WatchKeys { prefix, watch, wait_ns }, open).await
+    }
+}

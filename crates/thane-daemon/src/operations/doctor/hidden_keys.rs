@@ -1,0 +1,88 @@
+//! Finds the keys that exist only in the key space that the agent does not serve, for `doctor` and the log.
+
+use std::path::{Path, PathBuf};
+use std::sync::Arc;
+use std::sync::atomic::Ordering;
+use std::time::Duration;
+
+use thane::kv::{Entry, Value};
+use thane_api::doctor::diagnosis::HiddenKeys;
+use thane_api::doctor::hidden_keys::{COUNT_MAX, FILE, describe};
+use thane_api::key_space::{KeySpace, is_internal};
+use tokio::task::spawn_blocking;
+use tokio::time::sleep;
+use tracing::warn;
+
+use crate::operations::Agent;
+
+/// The interval between two counts for the log. It starts short, and doubles up to the maximum.
+const INTERVAL_MIN: Duration = Duration::from_millis(250);
+const INTERVAL_MAX: Duration = Duration::from_secs(60);
+
+/// The key space to compare with the other one. An agent that has always served the store by default has none.
+fn served(agent: &Agent) -> Option<KeySpace> {
+    let space = agent.served_space().unwrap_or(KeySpace::Store);
+    let is_chosen = space == KeySpace::Consistent || agent.key_space.is_some();
+    (is_chosen || agent.has_switched_space.load(Ordering::Relaxed)).then_some(space)
+}
+
+/// Counts the keys that `thane kv move` would move. Returns `None` until both replicas have loaded.
+pub(super) async fn count(agent: &Agent) -> Option<HiddenKeys> {
+    let (served, consistent) = (served(agent)?, agent.node.consistent_kv_if_there()?);
+    let store = Some(agent.node.kv()).filter(|store| store.freshness().is_loaded())?;
+    let is_plain =
+        |it: &Entry| matches!(it.value, Value::Register(_)) && it.ends.is_none() && !is_internal(&it.key);
+    let counting = spawn_blocking(move || match served {
+        KeySpace::Consistent => store
+            .list("")
+            .filter(|it| is_plain(it) && consistent.get(&it.key).is_none())
+            .take(COUNT_MAX)
+            .count(),
+        KeySpace::Store => {
+            let pairs = consistent.list("").into_iter();
+            pairs.filter(|it| it.holder.is_none() && store.get(&it.key).is_none()).take(COUNT_MAX).count()
+        }
+    });
+    let (count, has_switched) =
+        (counting.await.ok()? as u64, agent.has_switched_space.load(Ordering::Relaxed));
+    Some(HiddenKeys { served: served.name().to_owned(), count, has_switched })
+}
+
+/// Detects a change of key space since the last run, and logs a warning whenever keys become hidden.
+pub(crate) async fn warn_of_hidden_keys(agent: Arc<Agent>, data_dir: Option<PathBuf>) {
+    let (node, space) = (&agent.node, agent.served_space().unwrap_or(KeySpace::Store));
+    let file = data_dir.map(|directory| directory.join(FILE));
+    let previous = file.as_ref().and_then(|file| KeySpace::named(std::fs::read_to_string(file).ok()?.trim()));
+    agent.has_switched_space.store(previous == Some(space.other()), Ordering::Relaxed);
+    if previous.is_none() {
+        remember(file.as_deref(), space).await;
+    }
+    let (mut interval, mut has_warned) = (INTERVAL_MIN, false);
+    while served(&agent).is_some() {
+        let needs_replica = space == KeySpace::Consistent || agent.has_switched_space.load(Ordering::Relaxed);
+        if needs_replica && matches!(node.authority().await, Ok(Some(_))) {
+            // An agent that may not have a replica stays without one, and its clients get the reason.
+            _ = node.consistent_kv().await;
+        }
+        if let Some(hidden) = count(&agent).await {
+            if let Some((problem, remedy)) = describe(&hidden).filter(|_| hidden.count > 0 && !has_warned) {
+                warn!(target: "agent", "{problem}. {remedy}");
+            }
+            has_warned = hidden.count > 0;
+            if hidden.count == 0 && agent.has_switched_space.swap(false, Ordering::Relaxed) {
+                remember(file.as_deref(), space).await;
+            }
+        }
+        sleep(interval).await;
+        interval = INTERVAL_MAX.min(interval * 2);
+    }
+}
+
+async fn remember(file: Option<&Path>, space: KeySpace) {
+    let Some(file) = file.map(Path::to_owned) else { return };
+    let writing =
+        spawn_blocking(move || thane::files::replace(&file, format!("{}\n", space.name()).as_bytes()));
+    if let Ok(Err(error)) = writing.await {
+        warn!(target: "agent", "cannot write the file {FILE} in the data directory: {error}");
+    }
+}

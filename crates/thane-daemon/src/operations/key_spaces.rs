@@ -1,0 +1,97 @@
+//! The agent's choice between the store and the consistent keys, and the search for a key in the other space.
+
+use std::time::Duration;
+
+use thane::access::{Kind, Need};
+use thane::{Error, Freshness};
+use thane_api::key_space::{KeySpace, is_internal};
+use thane_http::KeysFrom;
+use thane_wire::rpc::{FindKeys, KeySpaces, ReadKeySpaces};
+use tokio::time::timeout;
+
+use super::store::need_to_read;
+use super::{Agent, Consistency, Context, Operation, View};
+use crate::events::kv::Store;
+
+/// Maximum time that a search waits for the voters. It follows a read of the store, which must stay fast without them.
+const VOTERS_WAIT: Duration = Duration::from_secs(2);
+
+impl Agent {
+    /// The key space behind `/v1/kv`, if the agent serves that route.
+    pub(crate) fn consul_space(&self) -> Option<KeySpace> {
+        self.http_kv
+            .get()
+            .map(|keys| if *keys == KeysFrom::Order { KeySpace::Consistent } else { KeySpace::Store })
+    }
+
+    /// The key space that the settings select, unless the agent has neither the `kv` setting nor HTTP.
+    pub(crate) fn served_space(&self) -> Option<KeySpace> {
+        self.key_space.or_else(|| self.consul_space())
+    }
+}
+
+impl Operation for ReadKeySpaces {
+    type Output = KeySpaces;
+    const VIEW: View = View::Cluster;
+
+    fn needs(&self, _agent: &Agent) -> Vec<Need<'_>> {
+        // Every client of either key space needs the response, whichever keys it may access.
+        Vec::new()
+    }
+
+    async fn run(self, cx: Context<'_>) -> Result<KeySpaces, Error> {
+        Ok(KeySpaces {
+            default: cx.agent().key_space.unwrap_or(KeySpace::Store).name().to_owned(),
+            consul: cx.agent().consul_space().map(KeySpace::name).unwrap_or_default().to_owned(),
+        })
+    }
+}
+
+/// Finds only keys that the caller may read. A search by prefix ignores locks and Thane's own keys.
+impl Operation for FindKeys {
+    type Output = bool;
+    /// The view depends on the request, so `run` asks the gate for it.
+    const VIEW: View = View::Cluster;
+
+    fn needs(&self, _agent: &Agent) -> Vec<Need<'_>> {
+        vec![need_to_read(&self.prefix, self.is_whole)]
+    }
+
+    async fn run(self, cx: Context<'_>) -> Result<bool, Error> {
+        let (Self { space, prefix, is_whole }, node) = (self, cx.node());
+        let counts = |key: &str| cx.principal.sees(Kind::Key, key) && !is_internal(key);
+        if KeySpace::parse(&space)? == KeySpace::Store {
+            cx.backend.require(View::Store(Store::Own), Consistency::Local).await?;
+            let kv = node.kv();
+            return Ok(if is_whole {
+                kv.get(&prefix).is_some()
+            } else {
+                kv.list(&prefix).any(|it| counts(&it.key))
+            });
+        }
+        cx.principal.require_locks_role()?;
+        cx.backend.require(View::ConsistentKeys, Consistency::Local).await?;
+        if node.authority().await?.is_none() {
+            return node.missing_authority().await.map_or(Ok(false), |why| Err(Error::unavailable(why)));
+        }
+        let unreachable = || Error::unavailable("this agent has no contact with the leader");
+        let caught_up = match node.consistent_freshness() {
+            Some(Freshness::Stale { .. }) => Err(unreachable()),
+            _ => timeout(VOTERS_WAIT, Box::pin(super::consistent::catch_up(node)))
+                .await
+                .unwrap_or_else(|_| Err(unreachable())),
+        };
+        let is_found = node.consistent_kv_if_there().is_some_and(|kv| {
+            kv.read(|store| {
+                let mut pairs = store.list(&prefix, None);
+                if is_whole {
+                    store.get(&prefix).is_some()
+                } else {
+                    pairs.any(|it| it.holder.is_none() && counts(&it.key))
+                }
+            })
+        });
+        // A replica that is behind can show that a key exists, but not that it is missing.
+        if is_found { Ok(true) } else { caught_up.map(|()| false) }
+    }
+}
