@@ -42,7 +42,7 @@ function about(app, kind, name, describe) {
   if (!found) return { looks: String(found), make: () => page(h('p', {}, found === undefined ? 'Loading …' : failed)) };
 
   const button = (text, makeForm) => h('button.quiet', { type: 'button', onclick: () => app.begin(makeForm(app, kind, name, found)) }, text);
-  const command = kind === 'key' ? `thane kv get -all ${shell(name)}` : `thane kv -consistent get ${shell(name)}`;
+  const command = kind === 'key' ? `thane kv -store get -all ${shell(name)}` : `thane kv -consistent get ${shell(name)}`;
   const make = () =>
     page(
       describe(found),

@@ -2,7 +2,8 @@
 
 import { check } from './about_service.js';
 import { h } from './dom.js';
-import { LEVELS, mark } from './marks.js';
+import { mark } from './marks.js';
+import { levelOf } from './model.js';
 import { ago, clock, names, shell, span, trip } from './words.js';
 
 /** @param {import('./app.js').App} app @param {string} name */
@@ -16,7 +17,7 @@ export function aboutMember(app, name) {
 
   function make() {
     if (!it) return h('p', {}, `No member is named ${name}. It may have been removed from the member list.`);
-    const level = LEVELS[it.state];
+    const level = levelOf(it.state, model.ailing().has(name));
     return h(
       'div',
       {},
@@ -26,7 +27,7 @@ export function aboutMember(app, name) {
         {},
         mark(level),
         it.state === 'alive'
-          ? `alive for ${span(model.now() - it.since)}`
+          ? `alive for ${span(model.now() - it.since)}${level === 'ok' ? '' : ', with a failing check'}`
           : `${it.state} ${ago(model.now() - it.since)}`,
       ),
       found && [

@@ -3,6 +3,10 @@
 import { reach } from './layout.js';
 import { count, many, trip } from './words.js';
 
+/** The points at which a link's label may be, as fractions of its length, best first. */
+const LABEL_POSITIONS = [0.5, 0.35, 0.65, 0.2, 0.8];
+const LABEL_HEIGHT = 20;
+
 /** Names the group of members that have no location yet. @param {import('./model.js').Model} model */
 export const elsewhere = (model) => (model.places.length ? 'not measured yet' : 'all members');
 
@@ -22,24 +26,38 @@ export function drawGround(pen, scene) {
   for (const { member, state } of scene.seen)
     if (state === 'failed') failed.set(placeOf(member), (failed.get(placeOf(member)) ?? 0) + 1);
   const lost = (block) => !block.alone && failed.get(block.name) === block.members.length;
-  for (const { from, to, ms } of plan.lines)
-    way(pen, plan.blocks[from], plan.blocks[to], ms, lost(plan.blocks[from]) || lost(plan.blocks[to]));
+  const links = plan.lines.map(({ from, to, ms }) => {
+    const [one, other] = [plan.blocks[from], plan.blocks[to]];
+    return { start: edge(one, other), end: edge(other, one), ms, lost: lost(one) || lost(other) };
+  });
+  for (const { start, end, lost } of links) pen.line(start, end, lost ? 'bad' : 'line-strong', 1, lost ? [4, 4] : []);
+  const taken = [...plan.blocks];
+  // A link that has failed gets the first choice of space.
+  for (const link of links.sort((a, b) => b.lost - a.lost)) label(pen, link, taken);
   for (const block of plan.blocks) if (!block.alone) place(pen, scene, block, failed.get(block.name) ?? 0);
   const cards = new Map(plan.blocks.filter((block) => block.alone).map((block) => [block.name, block]));
   for (const seen of scene.seen) member(pen, scene, seen, cards.get(seen.member.name));
   pen.fade(1);
 }
 
-/** Draws a link, with its round-trip time if known. It is dashed if one end does not respond. */
-function way(pen, block, other, ms, lost) {
-  const [start, end] = [edge(block, other), edge(other, block)];
-  pen.line(start, end, lost ? 'bad' : 'line-strong', 1, lost ? [4, 4] : []);
+/** Draws a link's round-trip time at a point where it overlaps nothing, and adds its area to `taken`. */
+function label(pen, { start, end, ms, lost }, taken) {
   if (ms == null && !lost) return;
   const words = lost ? 'no response' : trip(ms);
-  const width = pen.width(words);
-  if (Math.hypot(start.x - end.x, start.y - end.y) > width + 16)
-    pen.tag(words, { x: (start.x + end.x - width) / 2, y: (start.y + end.y) / 2 }, lost ? 'bad-text' : 'quiet');
+  const width = pen.width(words) + 10;
+  const areas = LABEL_POSITIONS.map((along) => ({
+    x: start.x + (end.x - start.x) * along - width / 2,
+    y: start.y + (end.y - start.y) * along - LABEL_HEIGHT / 2,
+    width,
+    height: LABEL_HEIGHT,
+  }));
+  const area = areas.find((it) => !taken.some((other) => overlap(it, other)));
+  if (!area) return;
+  taken.push(area);
+  pen.tag(words, { x: area.x + 5, y: area.y + LABEL_HEIGHT / 2 }, lost ? 'bad-text' : 'quiet');
 }
+
+const overlap = (a, b) => a.x < b.x + b.width && b.x < a.x + a.width && a.y < b.y + b.height && b.y < a.y + a.height;
 
 /** Returns the point at which the link to `other` leaves `block`. */
 function edge(block, other) {
@@ -83,7 +101,7 @@ function member(pen, { app: { model }, plan }, { member: { name }, level, dim },
   pen.mark(spot, level, level === 'ok' ? radius * 0.88 : radius * 1.1);
   if (!text) return;
   const weight = card || name === model.agent.name ? 650 : 400;
-  const room = (card?.width ?? width) - 1.8 * text;
+  const room = card ? card.width - 22 - 0.8 * text : width - 1.8 * text;
   pen.text(
     pen.short(name, room, weight, text),
     { x: spot.x + text * 0.8, y: spot.y + 0.5 },
@@ -92,8 +110,5 @@ function member(pen, { app: { model }, plan }, { member: { name }, level, dim },
     text,
   );
   if (!card) return;
-  const services = model
-    .servicesOf(name)
-    .map(({ service, instance }) => (instance.state === 'passing' ? service : `${service} ${instance.state}`));
-  pen.text(pen.short(services.join(', ') || 'no services', room), { x: spot.x + text * 0.8, y: spot.y + 20 }, 'quiet');
+  pen.text(pen.short(model.describeServices(name) || 'no services', room), { x: spot.x + text * 0.8, y: spot.y + 20 }, 'quiet');
 }

@@ -7,6 +7,7 @@ import { drawGround, elsewhere } from './ground.js';
 import { drawHighlights, witnesses } from './highlights.js';
 import { layout } from './layout.js';
 import { LEVELS, mark } from './marks.js';
+import { levelOf } from './model.js';
 import { Pen } from './pen.js';
 import { count, many, trip } from './words.js';
 
@@ -112,12 +113,14 @@ export function map(app) {
     const meant = finder(model, app.find);
     const instances = byMember(model.services.get(app.chosen('service')));
     const involved = witnesses(app);
+    // The past health of services is not recorded.
+    const ailing = then ? new Set() : model.ailing();
     return [...model.members.values()]
       .map((member) => {
         const { name } = member;
         const state = then?.get(name) ?? member.state;
         const instance = instances?.get(name);
-        const level = instance && state === 'alive' ? LEVELS[instance.state] : LEVELS[state];
+        const level = instance && state === 'alive' ? LEVELS[instance.state] : levelOf(state, ailing.has(name));
         const dim = instances
           ? !instance
           : involved.size
@@ -185,10 +188,7 @@ export function map(app) {
         h('b', {}, name),
         ` ${member.state} · ${trip(member.ms)}`,
         h('br'),
-        model
-          .servicesOf(name)
-          .map((it) => it.service)
-          .join(', ') || 'no services',
+        model.describeServices(name) || 'no services',
       );
       tip.style.left = `${Math.min(spot.x, stage.clientWidth - 220)}px`;
       tip.style.top = `${spot.y + 16}px`;

@@ -1,5 +1,6 @@
 // The state that the agent has reported: the current cluster, and its history.
 
+import { LEVELS } from './marks.js';
 import { byName } from './words.js';
 
 /** Maximum number of changes kept in memory. */
@@ -45,7 +46,7 @@ const UNKNOWN = { addr: '', state: 'alive', since: 0, place: null, ms: null, tag
 
 export class Model {
   constructor() {
-    this.agent = { name: '', version: '', since: 0, played: '', consul_space: '' };
+    this.agent = { name: '', version: '', since: 0, played: '', consul_space: '', key_space: '' };
     /** @type {Map<string, Member>} */
     this.members = new Map();
     /** @type {Map<string, Map<string, Instance>>} */
@@ -58,12 +59,14 @@ export class Model {
     this.known = 0;
     /** @type {Finding[]} */
     this.findings = [];
-    /** @type {{works: boolean, may_fail: number, voters: Voter[]}|null} null if there are no voters */
+    /** @type {{works: boolean, has_quorum: boolean, may_fail: number, voters: Voter[]}|null} null if there are no voters */
     this.order = null;
     /** @type {Map<string, Topic>} */
     this.topics = new Map();
     /** @type {Store|null} */
     this.store = null;
+    /** @type {number|null} null until this agent or another has reported its replica */
+    this.consistent_keys = null;
     /** @type {{freshness: string, age_s: number} | null} */
     this.catalog = null;
     /** @type {{with: string, at: number, same: boolean}|null} whom the agent has compared its list with */
@@ -115,7 +118,7 @@ export class Model {
       if (topic.gone) this.topics.delete(topic.name);
       else this.topics.set(topic.name, topic);
     }
-    for (const part of /** @type {const} */ (['findings', 'order', 'store', 'catalog', 'compared', 'until'])) {
+    for (const part of /** @type {const} */ (['findings', 'order', 'store', 'consistent_keys', 'catalog', 'compared', 'until'])) {
       if (part in parts) this[part] = parts[part];
     }
   }
@@ -191,6 +194,21 @@ export class Model {
     return instance.external || this.members.get(instance.member)?.state === 'alive';
   }
 
+  /** Returns the names of the members that run an instance whose checks do not pass. @returns {Set<string>} */
+  ailing() {
+    const instances = [...this.services.values()].flatMap((instances) => [...instances.values()]);
+    return new Set(instances.filter((it) => it.state !== 'passing' && !it.external).map((it) => it.member));
+  }
+
+  /** Lists a member's services with the unhealthy ones first, so that a truncated list still shows them. */
+  describeServices(name) {
+    const isWell = ({ instance }) => Number(instance.state === 'passing');
+    return this.servicesOf(name)
+      .sort((a, b) => isWell(a) - isWell(b))
+      .map((it) => (isWell(it) ? it.service : `${it.service} ${it.instance.state}`))
+      .join(', ');
+  }
+
   /** Returns a member's services. @returns {{service: string, instance: Instance}[]} */
   servicesOf(name) {
     const found = [];
@@ -200,6 +218,9 @@ export class Model {
     return found;
   }
 }
+
+/** Returns a member's level. A live member is fine only if its services are. @param {string} state @param {boolean} isAiling */
+export const levelOf = (state, isAiling) => (state === 'alive' && isAiling ? 'warn' : LEVELS[state]);
 
 /** Fills in the state of a passing check, which the agent omits. @param {Change} change @returns {Change} */
 const complete = (change) => (change.kind === 'check' ? { state: 'passing', ...change } : change);

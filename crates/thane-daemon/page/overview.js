@@ -53,7 +53,7 @@ export function overview(app) {
 
   /** @returns {{view: string, level: import('./marks.js').Level, words: string}[]} */
   function facts() {
-    const { order, topics, store, catalog } = model;
+    const { order, topics, store, catalog, consistent_keys: consistent } = model;
     const apart = [...topics.values()].filter((topic) => topic.differs).map((topic) => topic.name);
     /** @type {ReturnType<typeof facts>} */
     const found = [];
@@ -74,13 +74,15 @@ export function overview(app) {
       });
     if (catalog && catalog.freshness !== 'current')
       found.push({ view: 'services', level: 'warn', words: `the service catalog is ${catalog.freshness}` });
+    if (consistent)
+      found.push({ view: 'store', level: order?.works ? 'ok' : 'warn', words: many(consistent, 'consistent key') });
     if (store && store.freshness !== 'current')
       found.push({ view: 'store', level: 'warn', words: `the store is ${store.freshness}` });
     else if (store?.keys)
       found.push({
         view: 'store',
         level: store.differs ? 'warn' : 'ok',
-        words: `${many(store.keys, 'key')}, ${store.differs ? 'out of sync' : 'in sync'}`,
+        words: `${many(store.keys, 'key')}${order ? ' in the store' : ''}, ${store.differs ? 'out of sync' : 'in sync'}`,
       });
     return found;
   }

@@ -19,7 +19,7 @@ export function store(app) {
     spellcheck: 'false',
     oninput: () => location.replace(app.href({ prefix: filter.value })),
   });
-  const own = space('Store', 'store', tree(app, 'key', 'thane kv list', storeList));
+  const own = space('Store', 'store', tree(app, 'key', 'thane kv -store list', storeList));
   const consistent = space('Consistent keys', 'consistent', tree(app, 'consistent', 'thane kv -consistent list', consistentList));
   const spaces = h('div');
   const element = h('section.list', { 'aria-label': 'Keys' }, filter, spaces);
@@ -43,12 +43,18 @@ export function store(app) {
     return list;
   }
 
-  /** The key space of Consul clients comes first. */
-  const shown = () => (!model.order ? [own] : model.agent.consul_space === 'consistent' ? [consistent, own] : [own, consistent]);
+  /** The key space that the agent serves comes first. With `kv = "consistent"`, an empty store is not shown. */
+  function shown() {
+    const { key_space: chosen, consul_space: served } = model.agent;
+    if (chosen === 'consistent') return model.store?.keys ? [consistent, own] : [consistent];
+    if (!model.order) return [own];
+    return served === 'consistent' ? [consistent, own] : [own, consistent];
+  }
 
   function draw() {
     if (document.activeElement !== filter) filter.value = app.prefix;
-    if (spaces.children.length !== shown().length) spaces.replaceChildren(...shown().map((it) => it.section));
+    const sections = shown().map((it) => it.section);
+    if (spaces.children.length !== sections.length || spaces.firstChild !== sections[0]) spaces.replaceChildren(...sections);
     say(own.summary, model.store ? sentences(model.store) : 'This agent has no store.');
     for (const it of shown()) {
       say(it.note, model.agent.consul_space === it.name ? 'served at /v1/kv' : '');

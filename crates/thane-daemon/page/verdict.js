@@ -77,16 +77,16 @@ function sentence({ model, link, heard, at }) {
     ];
   const errors = findings.filter((it) => it.severity === 'error').length;
   const warnings = findings.length - errors;
-  const headline =
-    findings.length === 1
-      ? findings[0].what
-      : [
-          errors && many(errors, 'error'),
-          warnings && many(warnings, 'warning'),
-        ]
-          .filter(Boolean)
-          .join(', ');
-  return [errors ? 'bad' : 'warn', headline, seen];
+  const counts = [errors && many(errors, 'error'), warnings && many(warnings, 'warning')].filter(Boolean).join(', ');
+  const level = errors ? 'bad' : 'warn';
+  const cause = outage(model.order) ?? (findings.length === 1 ? findings[0].what : null);
+  return [level, cause ?? counts, cause && findings.length > 1 ? `${counts}. ${seen}` : seen];
+}
+
+/** Describes voters that cannot commit writes. @param {import('./model.js').Model['order']} order */
+function outage(order) {
+  if (!order || order.works) return null;
+  return `${order.has_quorum ? 'No Raft leader' : 'Quorum lost'}: locks and consistent keys are unavailable`;
 }
 
 /** Builds a favicon with the same shape, so that the status is visible from the tab bar. */

@@ -109,6 +109,13 @@ fn the_web_ui_shows_what_happens_and_why() {
 
     drop(site);
     says(&mut browser, SIDE, "web is unhealthy on web-1");
+    browser.js("location.hash = '#/members'");
+    says(
+        &mut browser,
+        "(document.querySelector('.members .row:has(.mark.warn)')?.textContent ?? '')",
+        "web critical",
+    );
+    browser.js("location.hash = '#/map'");
     drop(db);
     says(&mut browser, MAIN, "1 failed");
     says(&mut browser, SIDE, "db-1 has failed: the host is up, but the agent is not running");
@@ -216,6 +223,8 @@ fn the_locks_view_shows_holders_waiters_and_stale_data_as_text() {
     }
     let _waiter = lock(&viewer);
     says(&mut browser, "(document.querySelector('.locks ol')?.textContent ?? '')", "viewer");
+    browser.js("location.hash = '#/map'");
+    says(&mut browser, MAIN, "consistent keys");
     browser.js("location.hash = '#/store?prefix=config/&show=consistent/config/motd'");
     says(&mut browser, MAIN, "motd");
     says(&mut browser, SIDE, ODD_NAME);
@@ -229,6 +238,7 @@ fn the_locks_view_shows_holders_waiters_and_stale_data_as_text() {
     browser.js("location.hash = '#/locks'");
     drop(voter);
     says(&mut browser, MAIN, "Stale for");
+    says(&mut browser, HEADLINE, "Quorum lost");
     says(&mut browser, "document.getElementById('main').innerText", "Fencing token");
     assert_eq!(browser.complaints(), [""; 0]);
 }
