@@ -19,6 +19,8 @@ pub(crate) struct Directory {
     operators: BTreeSet<PublicKey>,
     /// Only the tokens that a trusted key has signed.
     tokens: BTreeMap<PublicKey, TokenRecord>,
+    /// The names of the `tokens` with the role `voter`, in lowercase, because DNS ignores case.
+    voters: BTreeSet<String>,
     /// Revocations stay in effect even if their operator key is removed.
     revoked: BTreeMap<PublicKey, Record>,
     closed: BTreeMap<PublicKey, Record>,
@@ -35,7 +37,8 @@ impl Directory {
             return Err(reason);
         }
         let grant = &self.tokens.get(&admission.token).ok_or(Refusal::UnknownToken)?.grant;
-        if grant.covers(name) { Ok(grant.role()) } else { Err(Refusal::NameNotCovered) }
+        let is_reserved = grant.excludes_voters() && self.voters.contains(&name.to_ascii_lowercase());
+        if grant.covers(name) && !is_reserved { Ok(grant.role()) } else { Err(Refusal::NameNotCovered) }
     }
 
     /// Returns whether the messages of a member whose admission has a valid signature still count. A closed token must
@@ -127,6 +130,8 @@ impl Directory {
 
     fn changed(&mut self) {
         self.revision += 1;
+        let voters = self.tokens().map(|token| &token.grant).filter(|grant| grant.role() == Role::Voter);
+        self.voters = voters.map(|grant| grant.names().to_ascii_lowercase()).collect();
         let short = |record: &Record| u128::from_be_bytes(record.fingerprint()) as u64;
         self.digest = self.records().map(short).fold(0, u64::wrapping_add);
     }

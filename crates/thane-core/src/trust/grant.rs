@@ -73,11 +73,12 @@ pub struct Admitted {
 pub struct Grant {
     names: String,
     role: Role,
+    excludes_voters: bool,
 }
 
 wire! {
     enum Role { 1 Member, 2 Locks, 3 Voter }
-    struct Grant { names, role }
+    struct Grant { names, role, excludes_voters: Last }
 }
 
 impl Grant {
@@ -94,16 +95,23 @@ impl Grant {
         } else if prefix.is_some() && role == Role::Voter {
             "must be exactly one name, because the role is voter; make one token for each voter".to_owned()
         } else {
-            return Ok(Self { names: names.to_owned(), role });
+            return Ok(Self { names: names.to_owned(), role, excludes_voters: false });
         };
         Err(Error::invalid(format!("the join token's name {names:?} {problem}")))
     }
 
+    /// Creates a grant for every name that is not a voter's, with the role [`Role::Locks`]. A name is a voter's on each
+    /// member that knows a join token for it with the role [`Role::Voter`], so voters can be added after the grant is
+    /// signed. Earlier releases admit every name.
+    pub fn for_non_voters() -> Self {
+        Self { names: "*".to_owned(), role: Role::Locks, excludes_voters: true }
+    }
+
     /// Decodes the body of a `join-token` record. Returns `None` for another kind, or a role from a later release.
     pub fn of(record: &Record) -> Option<Self> {
-        let Self { names, role } =
+        let Self { names, role, excludes_voters } =
             wire::decode(record.body()).ok().filter(|_| record.kind() == kind::JOIN_TOKEN)?;
-        Self::new(&names, role).ok()
+        Some(Self { excludes_voters, ..Self::new(&names, role).ok()? })
     }
 
     /// One name, or a prefix followed by `*`.
@@ -116,7 +124,12 @@ impl Grant {
         self.role
     }
 
-    /// Returns whether the token admits a member with this name.
+    /// Whether the [voters' names are excluded](Self::for_non_voters) from the names that the grant covers.
+    pub fn excludes_voters(&self) -> bool {
+        self.excludes_voters
+    }
+
+    /// Returns whether the token admits a member with this name, unless the name is [a voter's](Self::excludes_voters).
     pub fn covers(&self, name: &str) -> bool {
         let is_name = (1..=NAME_BYTES_MAX).contains(&name.len());
         is_name && self.names.strip_suffix('*').map_or(self.names == name, |prefix| name.starts_with(prefix))

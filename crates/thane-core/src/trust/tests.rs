@@ -71,6 +71,26 @@ fn a_credential_needs_a_trusted_token_that_covers_its_name() {
 }
 
 #[test]
+fn a_grant_for_non_voters_loses_a_name_once_a_voter_has_it() {
+    let token = |seed, grant: &Grant| JoinToken::new(&operator(), [seed; 32], grant, 1).unwrap();
+    let voter = token(4, &Grant::new("db-1", Role::Voter).unwrap());
+    let (non_voters, anyone) =
+        (token(5, &Grant::for_non_voters()), token(6, &Grant::new("*", Role::Locks).unwrap()));
+    assert_eq!(Grant::of(non_voters.record()), Some(Grant::for_non_voters()));
+    assert_eq!(non_voters.record().body()[..], *b"\xa1*\x02\xc3");
+
+    let mut directory = directory(&[]);
+    let mut role = |token: &JoinToken, name| check(&mut directory, &token.admit(name, [3; 32]).unwrap());
+    assert_eq!(role(&non_voters, "db-1"), Ok(Role::Locks));
+    assert_eq!(role(&voter, "db-1"), Ok(Role::Voter));
+    for name in ["db-1", "DB-1"] {
+        assert_eq!(role(&non_voters, name), Err(Refusal::NameNotCovered), "{name}");
+    }
+    assert_eq!(role(&non_voters, "db-10"), Ok(Role::Locks));
+    assert_eq!(role(&anyone, "db-1"), Ok(Role::Locks));
+}
+
+#[test]
 fn revocations_name_keys_and_outlive_their_operator_key() {
     let (stays, revoked, late) = (member("web-1", 3), member("web-2", 4), member("web-1", 5));
     let keys = [&stays, &revoked].map(|identity| identity.credential().key());

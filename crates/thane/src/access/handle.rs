@@ -228,6 +228,19 @@ impl Access {
         Ok(submitted)
     }
 
+    /// Adds the records that a member is configured with, such as the first administrator's token. Unlike
+    /// [`Access::submit`], it waits for neither the disk nor other cells, so it suits a member that is starting. A record
+    /// that has been replaced, revoked or forgotten has no effect.
+    ///
+    /// # Errors
+    /// If the node has stopped.
+    pub async fn preload(&self, records: &[Record]) -> Result<(), Error> {
+        for page in Record::pages(records) {
+            self.merge(page.to_vec()).await?;
+        }
+        Ok(())
+    }
+
     pub(super) async fn merge(&self, records: Vec<Record>) -> Result<(Tally, Option<u64>), Error> {
         match self.command(OperatorCommand::Merge { records }).await? {
             OperatorAnswer::Merged { tally, number } => Ok((tally, number)),

@@ -5,6 +5,7 @@ use std::str::FromStr;
 use base64::Engine as _;
 use base64::engine::general_purpose::STANDARD;
 use thane_core::identity::{self, Grant, PublicKey};
+use thane_core::operator::Record;
 
 use crate::Error;
 use crate::access::{OperatorPublicKey, hex};
@@ -31,6 +32,11 @@ impl JoinToken {
     /// The public key of the operator key that created the token.
     pub fn signer(&self) -> OperatorPublicKey {
         OperatorPublicKey(*self.0.record().signer())
+    }
+
+    /// The operator record that describes the token. It contains no secret.
+    pub fn record(&self) -> &Record {
+        self.0.record()
     }
 
     /// Returns the contents of a token file, which [`str::parse`] reads. A comment describes the token.
