@@ -16,13 +16,13 @@ use thane_cli::{
     Command, Run, SERFS, acl, backup, cells, checks, doctor, event, explain, force_leave, gossip_keys,
     identity, info, join, keygen, kv, leave, listed, lock, members, monitor, no_such_command, operator,
     order, print_version, publish, query, reachability, reload, rtt, services, subscribe, tags, template,
-    topics, ui, version,
+    topics, ui, version, voters,
 };
 use thane_daemon::agent;
 use thane_term::exit::Exit;
 use thane_term::goflags::{Width, asks_for_help, asks_for_version};
 use thane_term::output::complain;
-use thane_tools::{demo, migrate, sim};
+use thane_tools::{demo, init, migrate, sim};
 
 /// The commands, sorted by name.
 const COMMANDS: &[Command] = &[
@@ -51,6 +51,7 @@ const COMMANDS: &[Command] = &[
     Command { flags: help::flags, run: Run::Parsed(help::run) },
     Command { flags: identity::flags, run: Run::Group(identity::run, identity::COMMANDS) },
     Command { flags: info::flags, run: Run::PerCell(info::run) },
+    Command { flags: init::flags, run: Run::Parsed(init::run) },
     Command { flags: join::flags, run: Run::Parsed(join::run) },
     Command { flags: keygen::flags, run: Run::Lenient(keygen::run) },
     Command { flags: gossip_keys::flags, run: Run::Parsed(gossip_keys::run) },
@@ -77,6 +78,7 @@ const COMMANDS: &[Command] = &[
     Command { flags: ui::flags, run: Run::Parsed(ui::run) },
     Command { flags: validate::flags, run: Run::Parsed(validate::run) },
     Command { flags: version::flags, run: Run::Lenient(version::run) },
+    Command { flags: voters::flags, run: Run::Group(voters::run, voters::COMMANDS) },
 ];
 
 /// The subcommands of `services`, sorted by name.
@@ -273,7 +275,8 @@ mod tests {
     fn the_agents_help_is_grouped_and_fits_the_width() {
         let flags = agent::flags();
         let headings: Vec<_> = flags.sections().map(|section| section.heading.unwrap()).collect();
-        assert_eq!(headings[..3], ["Configuration files", "Node", "Network"]);
+        assert_eq!(headings[..3], ["Common flags", "Configuration files", "Node"]);
+        assert_eq!(flags.sections().next().unwrap().flags.len(), 10);
         assert_eq!(headings.iter().collect::<std::collections::BTreeSet<_>>().len(), headings.len());
         for columns in [40, 80, 100] {
             let help = flags.help(Width(columns));

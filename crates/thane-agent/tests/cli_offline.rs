@@ -94,7 +94,53 @@ fn typos_in_names_and_values_get_suggestions() {
     ] {
         let answer = thane(arguments, &BTreeMap::new());
         assert_eq!(answer.exit_code, Some(exit_code), "{arguments:?}: {answer:?}");
-        assert!(answer.stderr.ends_with(hint), "{arguments:?}: {answer:?}");
+        let without_pointer =
+            answer.stderr.replace(&format!(" Run 'thane help {}' for usage.", arguments[0]), "");
+        assert!(without_pointer.ends_with(hint), "{arguments:?}: {answer:?}");
+    }
+}
+
+#[test]
+fn the_last_line_on_the_screen_has_the_wrong_flag_its_fix_and_the_way_to_the_help() {
+    for (arguments, expected) in [
+        ("agent -bogus", "Unknown flag -bogus. Run 'thane help agent' for usage."),
+        ("agent -votres=a", "Unknown flag -votres; did you mean -voters? Run 'thane help agent' for usage."),
+        ("agent -retry-max=x", "Invalid value \"x\". -retry-max takes"),
+        (
+            "agent -bootstrap-expect=3",
+            "Unknown flag -bootstrap-expect, which is Consul's. Thane has no servers",
+        ),
+        ("agent --server", "-voters=a,b,c"),
+        ("agent -ui", "-http-addr=127.0.0.1:8500. Run 'thane help agent'"),
+        ("members -token=x", "THANE_TOKEN. Run 'thane help members'"),
+        ("kv put k v -bogus", "Unknown flag -bogus. Run 'thane help kv put' for usage."),
+        ("lock job -wiat=1s -- true", "did you mean -wait?"),
+        ("snapshot save x", "Unknown command 'snapshot', which is Consul's. Use 'thane backup save'"),
+        ("catalog services", "'thane services'"),
+        ("operator raft list-peers", "'thane voters'"),
+        ("help snapshot", "'thane backup save'"),
+    ] {
+        let mut shell = std::process::Command::new("sh");
+        let output = shell
+            .args(["-c", &format!("\"$0\" {arguments} 2>&1"), env!("CARGO_BIN_EXE_thane")])
+            .output()
+            .unwrap();
+        let screen = String::from_utf8(output.stdout).unwrap();
+        assert!(
+            !output.status.success() && screen.lines().last().unwrap().contains(expected),
+            "{arguments}: {screen}"
+        );
+    }
+}
+
+#[test]
+fn thanes_variable_selects_the_agent_unless_serfs_is_set() {
+    let [(_first, of_thane), (_second, of_serf)] = [closed_address(), closed_address()];
+    for (serfs_value, expected) in [("", &of_thane), (&*of_serf, &of_serf)] {
+        let env = [("THANE_RPC_ADDR", &*of_thane), ("SERF_RPC_ADDR", serfs_value)];
+        let answer =
+            thane(&["members"], &env.map(|(name, value)| (name.to_owned(), value.to_owned())).into());
+        assert!(answer.stdout.contains(&format!("{expected}:")), "{answer:?}");
     }
 }
 

@@ -13,14 +13,15 @@ use std::os::unix::process::CommandExt as _;
 use std::path::{Path, PathBuf};
 use std::process::{Child, Command, Stdio};
 
-use support::manual::{blocks, own_host};
+use support::manual::{blocks, own_host, with_transcripts};
 use support::{thane, wait_for};
 
 /// Text that marks an example as impossible to run here. Any block that contains it is skipped.
-const ELSEWHERE: [&str; 15] = [
+const ELSEWHERE: [&str; 16] = [
     "cargo ",
     "docker ",
     "systemctl ",
+    "ssh ",
     // Names that this machine cannot resolve, and interfaces and networks that it does not have.
     "_serf._tcp",
     "-advertise=eth1",
@@ -113,7 +114,7 @@ impl Session {
         let mut command = Command::new(program);
         command.current_dir(&self.folder).env("PATH", self.path()).env("HOME", &self.folder);
         command.env("HOST", &self.host).env("SERF_RPC_ADDR", format!("{}:7373", self.host));
-        command.env_remove("SERF_RPC_AUTH").stdin(Stdio::null());
+        command.env_remove("SERF_RPC_AUTH").env_remove("THANE_TOKEN").stdin(Stdio::null());
         command
     }
 
@@ -194,23 +195,8 @@ fn page(name: &str) -> String {
     fs::read_to_string(root.join(name)).unwrap()
 }
 
-/// A page with each `console` block turned into an `sh` block: the commands after `$ `, without their output.
 fn page_with_transcripts(name: &str) -> String {
     with_transcripts(page(name).lines())
-}
-
-fn with_transcripts<'a>(lines: impl Iterator<Item = &'a str>) -> String {
-    let mut text = String::new();
-    let mut in_transcript = false;
-    for line in lines {
-        if line.starts_with("```") {
-            in_transcript = line == "```console";
-            writeln!(text, "{}", if in_transcript { "```sh" } else { line }).unwrap();
-        } else if let Some(line) = if in_transcript { line.strip_prefix("$ ") } else { Some(line) } {
-            writeln!(text, "{line}").unwrap();
-        }
-    }
-    text
 }
 
 /// The shell examples of a page that can be run here.
@@ -552,7 +538,7 @@ fn backups_and_recoveries_work_as_printed() {
             blocks(section, "sh").into_iter().filter(|block| !block.starts_with("consul ")).collect();
         if !commands.is_empty() {
             let commands =
-                commands.replace("thane order add b", "settled 1; start_others; thane order add b");
+                commands.replace("thane voters add b", "settled 1; start_others; thane voters add b");
             writeln!(script, "{}\n{commands}settled 3; intact", mishap(heading)).unwrap();
         }
     }

@@ -15,19 +15,33 @@ use super::remedy;
 const DEFAULT_ADDRESS: &str = "127.0.0.1:7373";
 
 /// The environment variable that provides the default for `-rpc-addr`.
-const ADDRESS_VARIABLE: &str = "SERF_RPC_ADDR";
+const ADDRESS_VARIABLE: &str = "THANE_RPC_ADDR";
 
 /// The environment variable with the agent's token, which keeps the token out of the process list.
-const TOKEN_VARIABLE: &str = "SERF_RPC_AUTH";
+const TOKEN_VARIABLE: &str = "THANE_TOKEN";
+
+/// Reads the first of these environment variables that is not empty. Callers list Serf's name first, so that a script
+/// that sets it is not affected by the shell that starts it.
+pub(super) fn from_environment(names: &[&str]) -> Option<String> {
+    names.iter().find_map(|name| std::env::var(name).ok().filter(|value| !value.is_empty()))
+}
 
 /// Adds the flags that select the agent. A flag overrides the environment.
 pub(super) fn with_connection(flags: FlagSet) -> FlagSet {
-    let variable = |name: &str| std::env::var(name).ok().filter(|value| !value.is_empty());
-    let address = variable(ADDRESS_VARIABLE).unwrap_or_else(|| DEFAULT_ADDRESS.to_owned());
+    let address =
+        from_environment(&["SERF_RPC_ADDR", ADDRESS_VARIABLE]).unwrap_or_else(|| DEFAULT_ADDRESS.to_owned());
     flags
-        .string("rpc-addr", &address, "RPC address of the agent. Can also be set with $SERF_RPC_ADDR.")
+        .string(
+            "rpc-addr",
+            &address,
+            "RPC address of the agent. Can also be set with $THANE_RPC_ADDR or $SERF_RPC_ADDR.",
+        )
         // The default is filled in later, so that the help does not reveal a token from the environment.
-        .string("rpc-auth", "", "RPC token of the agent. Can also be set with $SERF_RPC_AUTH.")
+        .string(
+            "rpc-auth",
+            "",
+            "ACL token, or the agent's rpc_auth. Can also be set with $THANE_TOKEN or $SERF_RPC_AUTH.",
+        )
 }
 
 /// Connects to the agent selected by the flags.
@@ -61,7 +75,7 @@ pub fn token(parsed: &Parsed) -> String {
     if parsed.is_set("rpc-auth") {
         parsed.string("rpc-auth").to_owned()
     } else {
-        std::env::var(TOKEN_VARIABLE).unwrap_or_default()
+        from_environment(&["SERF_RPC_AUTH", TOKEN_VARIABLE]).unwrap_or_default()
     }
 }
 
@@ -97,7 +111,7 @@ fn hint(address: &str, error: &ConnectError) -> String {
     match error {
         ConnectError::Dial(_) => format!(
             "Check that an agent is running and that '{address}' is the 'RPC addr' that it prints at startup. To use a \
-             different address, set -rpc-addr or {ADDRESS_VARIABLE}."
+             different address, set -rpc-addr, {ADDRESS_VARIABLE} or SERF_RPC_ADDR."
         ),
         ConnectError::Refused(error) if error.kind() == ErrorKind::Unavailable => {
             format!(
@@ -109,8 +123,8 @@ fn hint(address: &str, error: &ConnectError) -> String {
                 .to_owned()
         }
         ConnectError::Refused(_) => format!(
-            "The agent at '{address}' denied access. Set -rpc-auth or {TOKEN_VARIABLE} to its 'rpc_auth' token, or \
-             leave both empty if it has none."
+            "The agent at '{address}' denied access. Set -rpc-auth, {TOKEN_VARIABLE} or SERF_RPC_AUTH to its 'rpc_auth' \
+             token, or leave them empty if it has none."
         ),
         ConnectError::Lost(RpcError::Silent(_)) => format!(
             "'{address}' accepts connections but does not respond: the agent is stalled, or this is not an agent. To \

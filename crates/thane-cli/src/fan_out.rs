@@ -23,14 +23,14 @@ const PARALLEL_MAX: usize = 64;
 const FIRST_BATCH: Duration = Duration::from_millis(500);
 
 pub(super) fn with_cell(flags: FlagSet) -> FlagSet {
-    flags.string("cell", "", "Run the command in this cell. Thane only.")
+    flags.string("cell", "", "Run the command in this cell.")
 }
 
 pub(super) fn with_cells(flags: FlagSet) -> FlagSet {
     with_cell(flags).bool(
         "all-cells",
         false,
-        "Run the command in all cells, and exit with status 1 if any cell does not respond. Thane only.",
+        "Run the command in all cells, and exit with status 1 if any cell does not respond.",
     )
 }
 

@@ -53,10 +53,12 @@ pub mod template;
 pub mod topics;
 pub mod ui;
 pub mod version;
+pub mod voters;
 
 use std::ffi::OsString;
 
 use encoding::{Format, error_line};
+use thane_term::consul;
 use thane_term::exit::Exit;
 use thane_term::format::for_terminal;
 use thane_term::goflags::{FlagError, FlagSet, Parsed, Width, nearest};
@@ -192,9 +194,7 @@ impl Command {
             Err(error) => {
                 complain(&format!("{error}\n"));
                 let exit = self.fail(&self.help_after_error());
-                if let Some(hint) = flags.hint(&error) {
-                    complain(&format!("{hint}\n"));
-                }
+                complain(&flags.last_line(&error, None));
                 return exit;
             }
         };
@@ -304,6 +304,9 @@ pub fn print_version() -> Exit {
 
 /// Formats the error for an unknown command, suggesting the entry of `commands` that is closest to `word`.
 pub fn no_such_command(name: &str, word: &str, commands: &[Command]) -> String {
+    if let Some(advice) = consul::command_advice(name) {
+        return format!("Unknown command '{name}', which is Consul's. {advice}\n");
+    }
     let meant = nearest(word, commands.iter().map(Command::name));
     let meant = meant.map(|near| format!("; did you mean '{near}'?")).unwrap_or_default();
     format!("Unknown command '{}'{meant}\n", for_terminal(name))

@@ -42,9 +42,9 @@ const WITHDRAW_MAX: Duration = Duration::from_secs(1);
 
 pub fn flags() -> FlagSet {
     with_cell(with_connection(FlagSet::new(
-        "lock [flags] NAME COMMAND [ARGUMENT...]", "Run a command while holding a cluster-wide lock",
+        "lock [flags] NAME [--] COMMAND [ARGUMENT...]", "Run a command while holding a cluster-wide lock",
         "Runs a command while holding the named lock, so that only one such command runs in the cluster at a time. Waiters\n\
-         get the lock in order of arrival. Locks require a majority of the voters (-order-voters).\n\n\
+         get the lock in order of arrival. Locks require a majority of the voters (-voters).\n\n\
          The command receives the lock's name in THANE_LOCK, and a fencing token in THANE_FENCE that is higher for each later\n\
          holder. Storage that rejects lower tokens is safe even from a holder that was paused while its lock expired.\n\n\
          Signals are forwarded to the command. The lock is released once the command and all processes that it started have\n\
@@ -57,7 +57,7 @@ pub fn flags() -> FlagSet {
     .duration("lease", "Time after the last renewal at which the lock passes to the next waiter; 15s by default.")
     .bool("ignore-background", false, "Release the lock when the command exits, and leave its background processes running.")
     .example("thane lock backup ./backup.sh")
-    .example("thane lock -wait=30s deploy make deploy")
+    .example("thane lock -wait=30s deploy -- make deploy")
 }
 
 pub fn run(parsed: &Parsed, _output: &mut Output) -> Result<(), Failure> {
@@ -156,7 +156,7 @@ impl Lock<'_> {
             Outcome::Failed(error) => failed("taking the lock", &error),
             Outcome::Undecided => Failure::with_hint(
                 format!("Error taking the lock: the request was not decided within {wait}."),
-                "Run 'thane order status' to check that the agent responds and the voters have a quorum.",
+                "Run 'thane voters status' to check that the agent responds and the voters have a quorum.",
             ),
         };
         self.end_session(WITHDRAW_MAX);

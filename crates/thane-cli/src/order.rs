@@ -1,120 +1,69 @@
-//! `thane order`: manages the voters, which provide total order.
+//! `thane order`: the older name of `thane voters`. Scripts parse its output, which therefore stays as it is.
 
-use std::path::Path;
+use std::io;
 
-use thane::ErrorKind;
-use thane_api::client::RpcError;
-use thane_api::documents::order::{MissingVoter, OrderDocument};
 use thane_api::quorum::Outlook;
 use thane_term::goflags::{FlagSet, Parsed};
 use thane_term::output::{Failure, Output};
-use thane_wire::rpc::{
-    ChangeOrder, Explain, ListSessions, LockEntry, OrderStatus, OrderVoter, SessionEntry, VoterState,
-};
+use thane_wire::rpc::{OrderVoter, VoterState};
 
-use super::connection::{call, connect, failed, with_connection};
-use super::encoding::{Format, as_json, with_format};
-use super::fan_out::with_cell;
+use super::voters::{self, Layout};
 use super::{Command, Run};
 
 /// The subcommands, sorted by name.
 pub const COMMANDS: &[Command] = &[
-    Command { flags: add_flags, run: Run::Parsed(add) },
-    Command { flags: recover_flags, run: Run::Parsed(recover) },
-    Command { flags: remove_flags, run: Run::Parsed(remove) },
-    Command { flags: status_flags, run: Run::Parsed(status) },
-    Command { flags: transfer_flags, run: Run::Parsed(transfer) },
+    Command {
+        flags: || {
+            voters::add_flags().under_older_name("order add [flags] MEMBER", "Older name of 'voters add'.")
+        },
+        run: Run::Parsed(voters::add),
+    },
+    Command {
+        flags: || {
+            voters::recover_flags()
+                .under_older_name("order recover [flags] DIRECTORY", "Older name of 'voters recover'.")
+        },
+        run: Run::Parsed(voters::recover),
+    },
+    Command {
+        flags: || {
+            voters::remove_flags()
+                .under_older_name("order remove [flags] MEMBER", "Older name of 'voters remove'.")
+        },
+        run: Run::Parsed(voters::remove),
+    },
+    Command {
+        flags: || {
+            voters::status_flags().under_older_name("order status [flags]", "Older form of 'voters status'.")
+        },
+        run: Run::Parsed(status),
+    },
+    Command {
+        flags: || {
+            voters::transfer_flags()
+                .under_older_name("order transfer [flags] MEMBER", "Older name of 'voters transfer'.")
+        },
+        run: Run::Parsed(|parsed, output| voters::change(parsed, output, "lead", "'{}' leads.")),
+    },
 ];
 
 pub fn flags() -> FlagSet {
-    with_format(with_connection(FlagSet::new(
-        "order [flags] [COMMAND]", "Inspect and manage the Raft voters",
-        "Manages the voters: the members that use Raft to order the messages of topics with order=total. Agents are \
-         given the initial voters with -order-voters. Without a command, shows the voters' status.",
-    )))
-    .example("thane order status")
+    voters::flags().under_older_name("order [flags] [COMMAND]", "Older name of 'voters'.")
 }
 
 pub fn run(parsed: &Parsed, output: &mut Output) -> Result<(), Failure> {
     if parsed.args().is_empty() { status(parsed, output) } else { Err(Failure::NothingToDo) }
 }
 
-fn status_flags() -> FlagSet {
-    with_format(with_cell(with_connection(FlagSet::new(
-        "order status [flags]",
-        "Show the leader, each voter's lag, and the failure tolerance",
-        "Shows each voter's role, how many entries it is behind, its disk write latency (median and maximum over the \
-         last minute) and its free disk space. A summary says what would happen if one more voter failed. The locks and \
-         their holders follow.\n\n\
-         Exits with status 1 if nothing can be ordered at the moment. The last lines then say which voters are needed, \
-         and what to do.",
-    ))))
-}
-
 fn status(parsed: &Parsed, output: &mut Output) -> Result<(), Failure> {
-    let format = Format::of(parsed)?;
-    let mut client = connect(parsed)?;
-    let voters = client.call(&OrderStatus).map_err(|error| failed("getting the voters' status", &error))?;
-    let outlook = Outlook::of(&voters);
-    let mut missing = Vec::new();
-    for voter in outlook.missing(&voters) {
-        // An agent that has forgotten the member cannot explain it.
-        let why = client.call(&Explain { node: voter.member.clone() }).ok();
-        missing.push(MissingVoter::of(voter, why.as_ref()));
-    }
-    let sessions = match client.call(&ListSessions) {
-        // Agents and voters of an earlier release have no sessions.
-        Err(RpcError::Agent(error))
-            if error.kind() == ErrorKind::Disabled
-                || error.code() == Some(thane::ErrorCode::UnsupportedCommand) =>
-        {
-            Ok(Vec::new())
-        }
-        Err(RpcError::Agent(error)) => Err(error),
-        Err(error) => Err(thane::Error::unavailable(error.to_string())),
-        Ok(sessions) => Ok(sessions),
-    };
-    match format {
-        Format::Json => {
-            output.line(&as_json(&OrderDocument::of(&voters, &outlook, &missing, &sessions))?)?;
-        }
-        Format::Text => {
-            let has_groups = voters.iter().any(|voter| voter.group > 0);
-            let rows: Vec<[String; 5]> = voters.iter().map(|voter| row(voter, has_groups)).collect();
-            output.table(&rows, 1, |_column, _cell| None)?;
-            output.line(&outlook.sentence())?;
-            for it in &missing {
-                output.line(&it.sentence())?;
-            }
-            if let Err(error) = &sessions {
-                output.line(&format!("Cannot list the lock holders: {error}."))?;
-            }
-            let sessions: Vec<[String; 3]> = sessions.iter().flatten().flat_map(locks).collect();
-            if !sessions.is_empty() {
-                output.line("")?;
-                output.table(&sessions, 1, |_column, _cell| None)?;
-            }
-        }
-    }
-    if outlook.works {
-        Ok(())
-    } else {
-        Err(Failure::Aside(format!("Nothing can be ordered at the moment. {}", outlook.remedy(&missing))))
-    }
+    voters::status_in(&Layout { print, outage: "Nothing can be ordered at the moment." }, parsed, output)
 }
 
-/// Returns one row for each of a session's locks, or a single row if it has none.
-fn locks(session: &SessionEntry) -> Vec<[String; 3]> {
-    let holder = format!(
-        "{} on {}",
-        if session.name.is_empty() { &session.id } else { &session.name },
-        session.member
-    );
-    let row = |lock: &LockEntry| [lock.key.clone(), holder.clone(), format!("fence {}", lock.fence)];
-    if session.locks.is_empty() {
-        return vec![["no lock".to_owned(), holder, String::new()]];
-    }
-    session.locks.iter().map(row).collect()
+fn print(voters: &[OrderVoter], outlook: &Outlook, output: &mut Output) -> io::Result<()> {
+    let has_groups = voters.iter().any(|voter| voter.group > 0);
+    let rows: Vec<_> = voters.iter().map(|voter| row(voter, has_groups)).collect();
+    output.table(&rows, 1, |_column, _cell| None)?;
+    output.line(&outlook.sentence())
 }
 
 fn row(voter: &OrderVoter, has_groups: bool) -> [String; 5] {
@@ -136,112 +85,6 @@ fn row(voter: &OrderVoter, has_groups: bool) -> [String; 5] {
     };
     let state = if problem.is_empty() { state.clone() } else { format!("{state}: {problem}") };
     [member, state, behind, disk, free]
-}
-
-fn change(parsed: &Parsed, output: &mut Output, change: &str, done: &str) -> Result<(), Failure> {
-    let [member] = parsed.args() else { return Err(Failure::Usage("Expected one member name.")) };
-    let asked = ChangeOrder { change: change.to_owned(), member: member.clone() };
-    call(parsed, "changing the voters", &asked)?;
-    Ok(output.line(&done.replace("{}", member))?)
-}
-
-fn add_flags() -> FlagSet {
-    with_connection(FlagSet::new(
-        "order add [flags] MEMBER", "Add a voter",
-        "Adds a member as a voter. The member must have a -data-dir, and catches up with the log before it votes.",
-    ))
-    .mixed()
-}
-
-fn add(parsed: &Parsed, output: &mut Output) -> Result<(), Failure> {
-    change(parsed, output, "add", "Added voter '{}'.")
-}
-
-fn remove_flags() -> FlagSet {
-    with_connection(FlagSet::new(
-        "order remove [flags] MEMBER",
-        "Remove a voter",
-        "Removes a member from the voters. The remaining voters continue without it.",
-    ))
-    .mixed()
-}
-
-fn remove(parsed: &Parsed, output: &mut Output) -> Result<(), Failure> {
-    change(parsed, output, "remove", "Removed voter '{}'.")
-}
-
-fn transfer_flags() -> FlagSet {
-    with_connection(FlagSet::new(
-        "order transfer [flags] MEMBER", "Transfer leadership to another voter",
-        "Transfers leadership to the given voter, for example before you restart the leader's machine. Publishers see a \
-         pause of about half a second.\n\n\
-         Exits with status 1, and names the current leader, if the transfer does not complete within 10 seconds.",
-    ))
-    .mixed()
-}
-
-fn transfer(parsed: &Parsed, output: &mut Output) -> Result<(), Failure> {
-    change(parsed, output, "lead", "'{}' leads.")
-}
-
-fn recover_flags() -> FlagSet {
-    FlagSet::new(
-        "order recover [flags] DIRECTORY", "Restart from a single voter after the quorum is permanently lost",
-        "Makes the voter with this -data-dir the only voter, after a majority of the voters has been permanently lost. \
-         Stop its agent first. Entries that only the other voters had are lost. Before you restart any other former \
-         voter, delete 'order.redb' from its -data-dir; otherwise two voters could commit conflicting entries.\n\n\
-         With -look, only shows this voter's last entry. Recover the voter whose last entry is the highest.\n\n\
-         If all voters have lost their disks, each voter's log gives the -above=NUMBER to use. This starts a new log \
-         above that number. Do this on one voter only, then add the others.",
-    )
-    .mixed()
-    .string("node", "", "Node name of the agent that uses the directory.")
-    .bool("rename", false, "Accept a -node name that differs from the name that the voter had.")
-    .bool("look", false, "Show the last entry, and change nothing.")
-    .int("above", 0, "Start a new log above this number. Use it only if all voters have lost their disks.")
-    .example("thane order recover -look /var/lib/thane/data")
-    .example("thane order recover -node=db-1 /var/lib/thane/data")
-}
-
-fn recover(parsed: &Parsed, output: &mut Output) -> Result<(), Failure> {
-    let [folder] = parsed.args() else { return Err(Failure::Usage("Expected the -data-dir of one agent.")) };
-    let (name, only_looks) = (parsed.string("node"), parsed.bool("look"));
-    if name.is_empty() && !only_looks {
-        return Err(Failure::Usage("-node is required: give the agent's node name."));
-    }
-    if parsed.is_set("above") {
-        let Some(taken) = u64::try_from(parsed.int("above")).ok().filter(|number| *number > 0 && !only_looks)
-        else {
-            return Err(Failure::Usage("-above must be at least 1, and cannot be combined with -look."));
-        };
-        thane_order::begin_anew(Path::new(folder), name, taken)
-            .map_err(|problem| Failure::new(format!("Cannot start a new log: {problem}")))?;
-        return Ok(output.line(&format!(
-            "'{name}' will begin a new log above {taken} when its agent starts. It has a new signing key. Unless \
-             identities are required, run this on each member:\n    thane topics trust \"(order)\"\nThen add the other voters: thane order add MEMBER"
-        ))?);
-    }
-    if !only_looks
-        && !parsed.bool("rename")
-        && let Some(known) = thane_order::voter_name(Path::new(folder)).filter(|known| known != name)
-    {
-        return Err(Failure::new(format!(
-            "Cannot recover: {folder} belongs to voter '{known}', not '{name}'. Use -node={known}, or add -rename if \
-             the agent will run as '{name}' from now on."
-        )));
-    }
-    let thane_order::Recovered { last, .. } = thane_order::recover(Path::new(folder), name, only_looks)
-        .map_err(|problem| Failure::new(format!("Cannot recover: {problem}")))?;
-    for (group, last) in last.iter().enumerate() {
-        let of = if group == 0 { String::new() } else { format!(" of group {group}") };
-        output.line(&format!("Last entry{of}: {last}"))?;
-    }
-    if !only_looks {
-        output.line(&format!(
-            "'{name}' will be the only voter when its agent starts. Then add the other voters: thane order add MEMBER"
-        ))?;
-    }
-    Ok(())
 }
 
 #[cfg(test)]

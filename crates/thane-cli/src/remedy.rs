@@ -54,7 +54,8 @@ fn for_kind(kind: ErrorKind) -> (Exit, Option<&'static str>) {
 fn for_code(code: ErrorCode) -> Option<&'static str> {
     Some(match code {
         ErrorCode::AuthRequired => {
-            "The agent requires a token. Pass an ACL token or the agent's 'rpc_auth' value with -rpc-auth or SERF_RPC_AUTH."
+            "The agent requires a token. Pass an ACL token or the agent's 'rpc_auth' value with -rpc-auth, THANE_TOKEN \
+             or SERF_RPC_AUTH. The file env from 'thane init' sets THANE_TOKEN."
         }
         ErrorCode::UnsupportedCommand => {
             "This command requires a current Thane agent, but the agent runs Serf or an older Thane release."

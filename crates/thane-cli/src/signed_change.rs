@@ -20,7 +20,7 @@ use thane_wire::rpc::{
     ResponseBody, RpcCommand, Stats, SubmitOperatorRecords,
 };
 
-use super::connection::{connect, failed, with_connection};
+use super::connection::{connect, failed, from_environment, with_connection};
 
 /// Adds the flags that select the agent and the operator key.
 pub fn with_operator_key(flags: FlagSet) -> FlagSet {
@@ -31,7 +31,11 @@ pub fn with_operator_key(flags: FlagSet) -> FlagSet {
 }
 
 pub(super) fn with_key_file(flags: FlagSet) -> FlagSet {
-    flags.string("operator-key", "", "File with the private key from 'thane operator keygen'.")
+    flags.string(
+        "operator-key",
+        "",
+        "File with the private operator key. Can also be set with $THANE_OPERATOR_KEY.",
+    )
 }
 
 /// A change that is being prepared.
@@ -221,9 +225,10 @@ fn fetch_pages<C: RpcCommand<Answer = OperatorRecordPage>>(
 }
 
 pub(super) fn read_key(parsed: &Parsed) -> Result<OperatorKey, Failure> {
-    let file = parsed.string("operator-key");
+    let default = from_environment(&["THANE_OPERATOR_KEY"]).filter(|_| !parsed.is_set("operator-key"));
+    let file = default.as_deref().unwrap_or(parsed.string("operator-key"));
     if file.is_empty() {
-        return Err(Failure::Usage("This command requires -operator-key."));
+        return Err(Failure::Usage("This command requires -operator-key or THANE_OPERATOR_KEY."));
     }
     let key =
         read_text(file)?.parse().map_err(|error| Failure::new(format!("Cannot use '{file}': {error}")))?;

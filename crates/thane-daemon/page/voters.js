@@ -24,7 +24,7 @@ export function voters(app) {
     'p.quiet',
     {},
     'This agent does not know of any voters. To use locks, consistent keys and total order, start three agents with ',
-    h('code', {}, '-order-voters'),
+    h('code', {}, '-voters'),
     '.',
   );
 

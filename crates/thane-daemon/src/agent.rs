@@ -91,11 +91,9 @@ fn run_on(console: &Console, arguments: &[String]) -> Exit {
                 FlagError::Undefined(name) => config::flag_remedy(name),
                 _ => None,
             };
-            if let Some(hint) = meant.or_else(|| flags.hint(&mistake)) {
-                // Print the hint last, where the user will see it.
-                console.flush(FLUSH_LIMIT);
-                complain(&format!("{hint}\n"));
-            }
+            // Standard output must drain first, so that this line is the last on the screen.
+            console.flush(FLUSH_LIMIT);
+            complain(&flags.last_line(&mistake, meant));
             return Exit::Failure;
         }
     };

@@ -28,7 +28,7 @@ const CLOSE_CHECK_INTERVAL: Duration = Duration::from_millis(20);
 
 /// The reason reported to members.
 pub(crate) const SUPERSEDED: &str = "the voters have lost their disks, and other members remember the earlier log; \
-    nothing is ordered until you recover them: see 'thane order status'";
+    nothing is ordered until you recover them: see 'thane voters status'";
 
 /// Returns once an unused log turns out to have a predecessor. Never returns after any group has been used.
 pub(crate) async fn discovered<M: Member>(groups: Vec<Arc<RaftGroup<M>>>) -> String {

@@ -37,7 +37,7 @@ impl Scale {
 pub(crate) enum History {
     /// The log has never been recovered.
     Original,
-    /// The log was recovered with `thane order recover`.
+    /// The log was recovered with `thane voters recover`.
     Recovered,
 }
 

@@ -232,7 +232,7 @@ fn recovery_advice(name: &str, highest: u64) -> String {
     format!(
         "the voters have lost their disks, and with them the cluster's Raft log. Ordering is suspended so that \
          no message or sequence number is lost. If a voter's old -data-dir still exists, start the voter with \
-         it. If all are permanently lost, choose one voter, stop its agent, run 'thane order recover \
+         it. If all are permanently lost, choose one voter, stop its agent, run 'thane voters recover \
          -node={name} -above={} DIR' on its -data-dir, and start it again",
         (highest / UNHEARD_MAX + 2) * UNHEARD_MAX
     )
@@ -277,7 +277,7 @@ async fn bootstrap<M: Member>(member: M, own: DiskId, setup: Setup, raft_groups:
                     has_begun |= has_members;
                     if theirs != setup {
                         differing = Some(format!(
-                            "{name} has order_voters={} and order_groups={}, but this member has {} and {}; use \
+                            "{name} has voters={} and order_groups={}, but this member has {} and {}; use \
                              the same settings on all voters",
                             theirs.voters.join(","),
                             theirs.groups,
@@ -304,7 +304,7 @@ async fn bootstrap<M: Member>(member: M, own: DiskId, setup: Setup, raft_groups:
             {
                 held = Some(match successors(&member, &setup).await {
                     Some(voters) => format!(
-                        "the cluster's voters are now {voters}, so this member does not start a new log; set -order-voters={voters} and restart it"
+                        "the cluster's voters are now {voters}, so this member does not start a new log; set -voters={voters} and restart it"
                     ),
                     None => recovery_advice(&member.name(), highest),
                 });

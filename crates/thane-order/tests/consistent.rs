@@ -326,5 +326,5 @@ async fn nobody_writes_to_consistent_keys_by_hand() {
 async fn without_voters_the_error_says_what_is_missing() {
     let node = Node::builder().name("alone").bind("127.0.0.1:0").topics(true).start().await.unwrap();
     let refused = Lock::acquire(&node, "backup").await.unwrap_err().to_string();
-    assert!(refused.contains("-order-voters"), "{refused}");
+    assert!(refused.contains("-voters"), "{refused}");
 }

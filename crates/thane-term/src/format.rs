@@ -2,6 +2,7 @@
 
 use std::borrow::Cow;
 use std::fmt::Write as _;
+use std::path::Path;
 
 use serde::Serialize;
 pub use thane::describe::span;
@@ -166,6 +167,13 @@ fn escape_html(plain: &str) -> String {
         }
     }
     escaped
+}
+
+/// Quotes a path for a shell, if necessary.
+pub fn shell_word(path: &Path) -> String {
+    let text = path.display().to_string();
+    let is_plain = |c: char| c.is_alphanumeric() || "/._-+=:@,".contains(c);
+    if text.chars().all(is_plain) { text } else { format!("'{}'", text.replace('\'', r"'\''")) }
 }
 
 #[cfg(test)]

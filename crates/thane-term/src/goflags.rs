@@ -34,7 +34,8 @@ use thiserror::Error;
 use value::Value;
 pub use width::Width;
 
-use crate::format::go_quote;
+use crate::consul;
+use crate::format::{for_terminal, go_quote};
 
 /// An error while parsing arguments. Except for [`FlagError::Help`], `Display` gives Go's message, which goes to
 /// standard error.
@@ -134,7 +135,7 @@ enum Placement {
     Anywhere,
     /// Before the first positional argument, or after the second, which is data.
     AroundPayload,
-    /// Before the first positional argument. The arguments after it are a command with its own flags.
+    /// Before the second positional argument, which starts a command with its own flags. A `--` may precede it.
     BeforeCommand,
 }
 
@@ -168,7 +169,7 @@ impl FlagSet {
         self
     }
 
-    /// Leaves everything after the first positional argument unparsed, since it is a command with its own arguments.
+    /// Leaves everything from the second positional argument on unparsed, since it is a command with its own arguments.
     pub fn with_command(mut self) -> Self {
         self.placement = Placement::BeforeCommand;
         self
@@ -184,6 +185,21 @@ impl FlagSet {
     pub fn section(mut self, heading: &'static str) -> Self {
         self.section = Some(heading);
         self
+    }
+
+    /// Moves these flags to the start of the help, under `heading`.
+    pub fn featured(mut self, heading: &'static str, names: &[&str]) -> Self {
+        let place = |flag: &Flag| names.iter().position(|name| *name == flag.name);
+        for flag in self.flags.iter_mut().filter(|flag| place(flag).is_some()) {
+            flag.section = Some(heading);
+        }
+        self.flags.sort_by_key(|flag| place(flag).unwrap_or(names.len()));
+        self
+    }
+
+    /// Returns the same flags for an older name of the command. `about` should refer to the current name.
+    pub fn under_older_name(self, usage_line: &'static str, about: &'static str) -> Self {
+        Self { usage_line, synopsis: about.trim_end_matches('.'), about, examples: Vec::new(), ..self }
     }
 
     /// Adds a string flag.
@@ -255,7 +271,8 @@ impl FlagSet {
                 continue;
             }
             let Some(dashed) = argument.strip_prefix('-').filter(|name| !name.is_empty()) else {
-                if matches!(self.placement, Placement::First | Placement::BeforeCommand) {
+                let starts_command = self.placement == Placement::BeforeCommand && places.len() == 1;
+                if self.placement == Placement::First || starts_command {
                     places.extend(at..arguments.len());
                     break;
                 }
@@ -265,7 +282,11 @@ impl FlagSet {
             };
             at += 1;
             if dashed == "-" {
-                places.extend(at..arguments.len());
+                // In `-- NAME -- COMMAND`, the first separator only protects the name.
+                let has_second = self.placement == Placement::BeforeCommand
+                    && places.is_empty()
+                    && arguments.get(at + 1).is_some_and(|argument| argument == "--");
+                places.extend((at..arguments.len()).filter(|place| !has_second || *place != at + 1));
                 break;
             }
             let body = dashed.strip_prefix('-').unwrap_or(dashed);
@@ -319,21 +340,33 @@ impl FlagSet {
         Some(!matches!(flag.default, Value::Bool(_)) && !argument.contains('='))
     }
 
-    /// Returns a hint to print after the help, if the help alone is not enough to fix the mistake.
-    pub fn hint(&self, mistake: &FlagError) -> Option<String> {
-        match mistake {
-            FlagError::Help | FlagError::Version => None,
+    /// Returns the line to print after the help, which has pushed Go's message off the screen: the mistake, its fix, and
+    /// how to get help. `meant` is a better fix for an unknown flag than the nearest name, if the caller knows one.
+    pub fn last_line(&self, mistake: &FlagError, meant: Option<String>) -> String {
+        let advice = match mistake {
             FlagError::Undefined(name) => {
-                let names = self.flags.iter().map(|flag| flag.name);
-                nearest(name, names).map(|near| format!("Unknown flag -{name}; did you mean -{near}?"))
+                let near = || {
+                    nearest(name, self.flags.iter().map(|flag| flag.name))
+                        .map(|near| format!("did you mean -{near}?"))
+                };
+                match (consul::flag_advice(self.command(), name), meant.or_else(near)) {
+                    (Some(advice), _) => format!("Unknown flag -{name}, which is Consul's. {advice}"),
+                    (None, Some(fix)) => format!("Unknown flag -{name}; {fix}"),
+                    (None, None) => format!("Unknown flag -{name}."),
+                }
             }
-            FlagError::MissingValue(name) => Some(format!("Write -{name}=VALUE or -{name} VALUE.")),
-            FlagError::InvalidBool { name, .. } | FlagError::InvalidValue { name, .. } => {
-                let flag = self.flags.iter().find(|flag| flag.name == name)?;
-                Some(flag.default.rule(name))
+            FlagError::MissingValue(name) => {
+                format!("-{name} needs a value. Write -{name}=VALUE or -{name} VALUE.")
             }
-            FlagError::Syntax(_) => Some("Write -name=VALUE or --name=VALUE.".to_owned()),
-        }
+            FlagError::InvalidBool { name, value, .. } | FlagError::InvalidValue { name, value, .. } => {
+                let rule =
+                    self.flags.iter().find(|flag| flag.name == name).map(|flag| flag.default.rule(name));
+                format!("Invalid value {}. {}", go_quote(value), rule.unwrap_or_default())
+            }
+            FlagError::Syntax(given) => format!("Invalid flag {given}. Write -name=VALUE or --name=VALUE."),
+            FlagError::Help | FlagError::Version => String::new(),
+        };
+        format!("{} Run 'thane help {}' for usage.\n", for_terminal(&advice), self.command())
     }
 
     /// Describes the flags, in the order of their definition.

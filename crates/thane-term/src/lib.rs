@@ -7,6 +7,7 @@
 #![allow(clippy::return_self_not_must_use, reason = "an internal crate")]
 
 pub mod browser;
+pub mod consul;
 pub mod exit;
 pub mod format;
 pub mod goflags;

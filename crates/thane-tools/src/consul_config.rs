@@ -26,9 +26,10 @@ use serde_json::{Value, json};
 use thane_daemon::agent::validation::Findings;
 
 pub(crate) use self::destination::Destination;
-use self::destination::{Access, OutputFile};
+use self::destination::OutputFile;
 pub(crate) use self::report::{Outcome, Report};
 use self::source::{InvalidInput, Source};
+use crate::new_files::Access;
 
 /// The information that Consul's files do not contain. Each field comes from the flag of the same name.
 #[derive(Debug, Default)]

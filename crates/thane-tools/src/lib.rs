@@ -1,4 +1,4 @@
-//! The commands that build on both the command line and the daemon: `thane sim`, `thane demo` and `thane migrate`.
+//! The commands that build on both the command line and the daemon: `thane init`, `thane sim`, `thane demo` and `thane migrate`.
 //!
 //! This crate is internal to the `thane` binary, and has no stable interface.
 
@@ -7,7 +7,9 @@
 
 mod consul_config;
 pub mod demo;
+pub mod init;
 pub mod migrate;
+mod new_files;
 pub mod sim;
 #[cfg(test)]
 #[path = "../../thane-daemon/src/agent/test_directory.rs"]

@@ -18,7 +18,7 @@ tests:
           - exp_labels: { severity: critical, job: thane, group: "0" }
             exp_annotations:
               summary: "Raft group 0 has no leader with a quorum."
-              description: "Locks, consistent keys and ordered topics are unavailable. Run 'thane order status', and start the missing voters."
+              description: "Locks, consistent keys and ordered topics are unavailable. Run 'thane voters status', and start the missing voters."
 
   - interval: 1m
     input_series:
@@ -32,7 +32,7 @@ tests:
           - exp_labels: { severity: critical, job: thane }
             exp_annotations:
               summary: "No agent sees a majority of the voters alive."
-              description: "Start the missing voters with their data directories. If they are lost, see 'thane order recover -h'."
+              description: "Start the missing voters with their data directories. If they are lost, see 'thane voters recover -h'."
 
   - interval: 1m
     input_series:
@@ -61,7 +61,7 @@ tests:
           - exp_labels: { severity: warning, job: thane, instance: a, group: "0" }
             exp_annotations:
               summary: "Raft group 0 loses its quorum if one more voter fails."
-              description: "Run 'thane order status', and restart or replace the missing voter."
+              description: "Run 'thane voters status', and restart or replace the missing voter."
 
   - interval: 1m
     input_series:
@@ -88,7 +88,7 @@ tests:
           - exp_labels: { severity: warning, job: thane, instance: a, group: "0" }
             exp_annotations:
               summary: "Voter a does not take part in group 0."
-              description: "'thane order status' shows the reason, such as a full disk."
+              description: "'thane voters status' shows the reason, such as a full disk."
 
   - interval: 1m
     input_series:
@@ -224,7 +224,7 @@ tests:
           - exp_labels: { severity: warning, job: thane }
             exp_annotations:
               summary: "80% or more of the available sessions are open."
-              description: "Run 'thane order status', and look for a client that opens sessions and never ends them."
+              description: "Run 'thane voters status', and look for a client that opens sessions and never ends them."
 
   - interval: 1m
     input_series:
@@ -452,4 +452,4 @@ tests:
           - exp_labels: { severity: critical, job: thane, cluster: us, group: "0" }
             exp_annotations:
               summary: "Raft group 0 has no leader with a quorum."
-              description: "Locks, consistent keys and ordered topics are unavailable. Run 'thane order status', and start the missing voters."
+              description: "Locks, consistent keys and ordered topics are unavailable. Run 'thane voters status', and start the missing voters."

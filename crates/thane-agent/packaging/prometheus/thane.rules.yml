@@ -13,7 +13,7 @@ groups:
           severity: critical
         annotations:
           summary: "Raft group {{ $labels.group }} has no leader with a quorum."
-          description: "Locks, consistent keys and ordered topics are unavailable. Run 'thane order status', and start the missing voters."
+          description: "Locks, consistent keys and ordered topics are unavailable. Run 'thane voters status', and start the missing voters."
 
       - alert: ThaneVotersDown
         expr: max by (job, cluster) (thane_raft_voters_alive / (thane_raft_voters > 0)) <= 0.5
@@ -22,7 +22,7 @@ groups:
           severity: critical
         annotations:
           summary: "No agent sees a majority of the voters alive."
-          description: "Start the missing voters with their data directories. If they are lost, see 'thane order recover -h'."
+          description: "Start the missing voters with their data directories. If they are lost, see 'thane voters recover -h'."
 
       - alert: ThaneVotersNotFormed
         expr: thane_raft_voters == 0
@@ -40,7 +40,7 @@ groups:
           severity: warning
         annotations:
           summary: "Raft group {{ $labels.group }} loses its quorum if one more voter fails."
-          description: "Run 'thane order status', and restart or replace the missing voter."
+          description: "Run 'thane voters status', and restart or replace the missing voter."
 
       - alert: ThaneVoterWithoutLeader
         expr: thane_raft_has_leader == 0 and on (job, cluster, group) thane_raft_is_leader == 1
@@ -58,7 +58,7 @@ groups:
           severity: warning
         annotations:
           summary: "Voter {{ $labels.instance }} does not take part in group {{ $labels.group }}."
-          description: "'thane order status' shows the reason, such as a full disk."
+          description: "'thane voters status' shows the reason, such as a full disk."
 
       - alert: ThaneVoterLagging
         expr: thane_raft_replication_lag_entries > 1000
@@ -147,7 +147,7 @@ groups:
           severity: warning
         annotations:
           summary: "80% or more of the available sessions are open."
-          description: "Run 'thane order status', and look for a client that opens sessions and never ends them."
+          description: "Run 'thane voters status', and look for a client that opens sessions and never ends them."
 
       - alert: ThaneStoreNearlyFull
         expr: |

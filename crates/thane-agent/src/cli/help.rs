@@ -1,6 +1,7 @@
 //! `thane help`: the same text as `-h`, but on standard output, where a pager or `grep` can read it.
 
 use thane_cli::Command;
+use thane_term::consul;
 use thane_term::format::for_terminal;
 use thane_term::goflags::{FlagSet, Parsed, Width, nearest};
 use thane_term::output::{Failure, Output};
@@ -51,11 +52,15 @@ fn find(group: Option<&Command>, name: &str) -> Result<&'static Command, Failure
     let commands = group.map_or(COMMANDS, Command::subcommands);
     commands.iter().find(|command| command.name() == name).ok_or_else(|| {
         let prefix = group.map(|group| format!("{} ", group.name())).unwrap_or_default();
+        let unknown = format!("Unknown command '{prefix}{}'", for_terminal(name));
+        if let Some(advice) = consul::command_advice(&format!("{prefix}{name}")) {
+            return Failure::with_hint(unknown, advice);
+        }
         let hint = match (nearest(name, commands.iter().map(Command::name)), group) {
             (Some(near), _) => format!("Did you mean '{prefix}{near}'?"),
             (None, Some(group)) => format!("Run 'thane help {}' for usage.", group.name()),
             (None, None) => "Run 'thane help' to list the commands.".to_owned(),
         };
-        Failure::with_hint(format!("Unknown command '{prefix}{}'", for_terminal(name)), hint)
+        Failure::with_hint(unknown, hint)
     })
 }

@@ -56,8 +56,18 @@ fn overview() -> String {
         push(&mut page, &format!(".TP\n.B {}\n{}", plain(command.name()), plain(command.synopsis())));
     }
     push(&mut page, ".SH ENVIRONMENT");
-    push(&mut page, ".TP\n.B SERF_RPC_ADDR\nRPC address of the agent, unless \\-rpc\\-addr is given.");
-    push(&mut page, ".TP\n.B SERF_RPC_AUTH\nRPC token of the agent, unless \\-rpc\\-auth is given.");
+    push(
+        &mut page,
+        ".TP\n.B SERF_RPC_ADDR, THANE_RPC_ADDR\nRPC address of the agent, unless \\-rpc\\-addr is given.",
+    );
+    push(
+        &mut page,
+        ".TP\n.B SERF_RPC_AUTH, THANE_TOKEN\nToken for the agent, unless \\-rpc\\-auth is given.",
+    );
+    push(
+        &mut page,
+        ".TP\n.B THANE_OPERATOR_KEY\nFile with the operator key, unless \\-operator\\-key is given.",
+    );
     push(&mut page, ".SH EXIT STATUS");
     push(&mut page, "0 on success, 1 on failure, and 127 for an unknown command.");
     page

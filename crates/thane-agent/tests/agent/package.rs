@@ -1,6 +1,7 @@
 //! The files that `cargo deb` packages with the binary: the agent starts with them, systemd accepts them, and none is missing.
 
 use std::fs;
+use std::os::unix::fs::PermissionsExt;
 use std::os::unix::net::UnixDatagram;
 use std::path::{Path, PathBuf};
 use std::process::Command;
@@ -117,6 +118,25 @@ fn systemd_understands_the_unit() {
 #[test]
 fn the_unit_lays_little_open() {
     analyze(&["security", "--offline=true", "--no-pager", &format!("--threshold={EXPOSURE_MAX}")]);
+}
+
+#[test]
+fn the_unit_gives_only_a_file_from_init_to_its_user() {
+    let directory = Directory::new("owner");
+    for (name, text, mode) in [
+        ("a.toml", "join_token = \"x\"\n", 0o600),
+        ("for-the-group.toml", "join_token = \"x\"\n", 0o640),
+        ("other.toml", "rpc_auth = \"x\"\n", 0o600),
+    ] {
+        fs::set_permissions(directory.write(name, text), PermissionsExt::from_mode(mode)).unwrap();
+    }
+    let unit = packaged("thane.service").replace("\\\n", " ");
+    let command = unit.lines().find_map(|line| line.strip_prefix("ExecStartPre=-+")).unwrap();
+    // Only root can give a file away. systemd expands no wildcards.
+    let command = command.replace("/etc/thane.d", directory.0.to_str().unwrap()).replace("chown", "echo");
+    let output = Command::new("sh").args(["-fc", &command]).output().unwrap();
+    let expected = format!("-h --reference=/var/lib/thane {}/a.toml\n", directory.0.display());
+    assert_eq!(String::from_utf8_lossy(&output.stdout), expected);
 }
 
 /// Returns the package's assets as pairs of source and destination.

@@ -1,5 +1,7 @@
 //! Shared helpers for testing the manual's examples.
 
+use std::fmt::Write as _;
+
 /// Returns the loopback address in this process's block that has this last byte.
 pub(crate) fn own_host(last: u8) -> String {
     super::loopback::own_host(last)
@@ -19,4 +21,19 @@ pub(crate) fn blocks(page: &str, language: &str) -> Vec<String> {
         }
     }
     found
+}
+
+/// Turns each `console` block into an `sh` block: the commands after `$ `, without their output.
+pub(crate) fn with_transcripts<'a>(lines: impl Iterator<Item = &'a str>) -> String {
+    let mut text = String::new();
+    let mut in_transcript = false;
+    for line in lines {
+        if line.starts_with("```") {
+            in_transcript = line == "```console";
+            writeln!(text, "{}", if in_transcript { "```sh" } else { line }).unwrap();
+        } else if let Some(line) = if in_transcript { line.strip_prefix("$ ") } else { Some(line) } {
+            writeln!(text, "{line}").unwrap();
+        }
+    }
+    text
 }

@@ -43,7 +43,11 @@ pub(crate) struct Answer {
 /// Builds a command for the binary, isolated from the environment of the test run.
 pub(crate) fn program() -> Command {
     let mut command = Command::new(env!("CARGO_BIN_EXE_thane"));
-    command.env_remove("SERF_RPC_ADDR").env_remove("SERF_RPC_AUTH").stdin(Stdio::null());
+    for variable in ["SERF_RPC_ADDR", "SERF_RPC_AUTH", "THANE_RPC_ADDR", "THANE_TOKEN", "THANE_OPERATOR_KEY"]
+    {
+        command.env_remove(variable);
+    }
+    command.stdin(Stdio::null());
     command
 }
 

@@ -58,15 +58,15 @@ const LISTINGS: [Listing; 9] = [
         kind: "identity-role-voter",
         severity: [Severity::Warning, Severity::Error],
         what: "these voters do not have the role voter, so they cannot vote with identity = \"required\"",
-        remedy: "Restart each with a join token that has -role=voter, or remove it with 'thane order remove'.",
+        remedy: "Restart each with a join token that has -role=voter, or remove it with 'thane voters remove'.",
     },
     Listing {
         names: |it| it.identity_revoked_voters.iter().map(String::as_str).collect(),
         kind: "identity-voter-revoked",
         severity: [Severity::Warning, Severity::Warning],
         what: "these members are revoked, but still count toward the quorum of the voters",
-        remedy: "Run 'thane order remove' for each of them on another voter. That needs a quorum; without one, see 'thane \
-            order recover'.",
+        remedy: "Run 'thane voters remove' for each of them on another voter. That needs a quorum; without one, see 'thane \
+            voters recover'.",
     },
     Listing {
         names: |it| it.identity_needs_locks.iter().map(String::as_str).collect(),
@@ -113,7 +113,7 @@ pub(super) fn omit_revoked_voters(view: &View, about_voters: &mut Vec<Finding>) 
 }
 
 /// If other members refuse this agent's identity, healthy voters look lost to it. The usual remedy,
-/// `thane order recover`, would then cause a split brain.
+/// `thane voters recover`, would then cause a split brain.
 pub(super) fn withhold_remedies_if_refused(view: &View, about_voters: &mut [Finding]) {
     if is_refused(view) {
         for finding in about_voters {

@@ -44,7 +44,7 @@ pub(super) fn check(voters: &[OrderVoter], members: &[Member]) -> Vec<Finding> {
                  with order=total are unavailable"
             ),
             "Restart the other voters with their -data-dir. Voters cannot be added or removed without a quorum. If \
-             the others are permanently lost, recover from one remaining voter: see 'thane order recover -h'.",
+             the others are permanently lost, recover from one remaining voter: see 'thane voters recover -h'.",
         )),
     }
     let votes: usize = by_name.values().filter(|voter| voter.state != VoterState::Learns).count();
@@ -54,7 +54,7 @@ pub(super) fn check(voters: &[OrderVoter], members: &[Member]) -> Vec<Finding> {
             "order-even",
             "order",
             format!("{votes} voters tolerate no more failures than {} would", votes - 1),
-            "Use an odd number of voters: add one with 'thane order add', or remove one with 'thane order remove'.",
+            "Use an odd number of voters: add one with 'thane voters add', or remove one with 'thane voters remove'.",
         ));
     }
     for (name, voter) in &by_name {
@@ -76,10 +76,10 @@ pub(super) fn beginnings(own: &View, has_voters: bool) -> Vec<Finding> {
             "order",
             format!("locks, consistent keys and topics with order=total are unavailable: {missing}"),
             if super::identity::is_required(own) {
-                "Start each voter with a join token that has -role=voter. If a name is wrong, set the same -order-voters on \
+                "Start each voter with a join token that has -role=voter. If a name is wrong, set the same -voters on \
                  all agents and restart them."
             } else {
-                "Start the missing voters. If a name is wrong, set the same -order-voters on all agents and restart them."
+                "Start the missing voters. If a name is wrong, set the same -voters on all agents and restart them."
             },
         ));
     }
@@ -118,8 +118,8 @@ fn one(name: &str, voter: &OrderVoter, outlook: &Outlook, is_alive: bool) -> Vec
                  this host and the voter, in both directions."
             } else if outlook.works {
                 // Only a majority can change the voters.
-                "Restart its agent. If the host is permanently gone, remove the voter with 'thane order remove' and \
-                 add another with 'thane order add'."
+                "Restart its agent. If the host is permanently gone, remove the voter with 'thane voters remove' and \
+                 add another with 'thane voters add'."
             } else {
                 "Restart its agent."
             },
@@ -173,7 +173,7 @@ fn together(voters: &BTreeMap<&str, &OrderVoter>, members: &[Member]) -> Option<
         "order-one-machine",
         names.join(", "),
         "are voters on the same host, so they would fail together",
-        "Run voters on separate hosts, ideally in separate racks. Move them with 'thane order add' and 'thane order \
+        "Run voters on separate hosts, ideally in separate racks. Move them with 'thane voters add' and 'thane voters \
          remove'.",
     ))
 }
@@ -211,7 +211,7 @@ mod tests {
         let alone = [voter("a", "leads"), voter("b", "unreachable"), voter("c", "unreachable")];
         assert_eq!(kinds(&alone, &[]), ["order-stopped", "order-voter", "order-voter"]);
         assert!(
-            check(&alone, &[]).iter().all(|finding| !finding.remedy.contains("thane order remove")),
+            check(&alone, &[]).iter().all(|finding| !finding.remedy.contains("thane voters remove")),
             "that fails"
         );
         let cut = [good[0].clone(), good[1].clone(), voter("c", "unreachable")];

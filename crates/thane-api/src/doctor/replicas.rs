@@ -68,7 +68,7 @@ const REPLICAS: [Replica; 6] = [
         name: "consistent keys",
         stale: ("consistent-stale", Severity::Error),
         loading: "consistent-loading",
-        reconnect: "Locks and consistent reads fail here until this agent reaches a leader with a quorum. Run 'thane order status', and \
+        reconnect: "Locks and consistent reads fail here until this agent reaches a leader with a quorum. Run 'thane voters status', and \
                     check the network between this agent and the voters.",
         capacities: &[
             Capacity {
@@ -80,7 +80,7 @@ const REPLICAS: [Replica; 6] = [
             Capacity {
                 unit: Unit::Sessions,
                 kind: "sessions-full",
-                remedy: "At the limit, no client can open a session to acquire a lock. Run 'thane order status', and look for a client \
+                remedy: "At the limit, no client can open a session to acquire a lock. Run 'thane voters status', and look for a client \
                          that opens sessions without a lease and never ends them.",
             },
         ],

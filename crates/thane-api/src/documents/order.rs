@@ -152,14 +152,14 @@ impl Outlook {
         }
         if missing.iter().all(|it| !it.problem.is_empty()) {
             return "Fix the problems that these voters report. If a majority of the voters is permanently lost, see \
-                 'thane order recover -h'."
+                 'thane voters recover -h'."
                 .to_owned();
         }
         let gone: Vec<_> =
             missing.iter().filter(|it| it.problem.is_empty()).map(|it| it.member.as_str()).collect();
         format!(
             "Restart {} with the same -data-dir. If the data is permanently lost, one voter can continue alone: see \
-             'thane order recover -h'.",
+             'thane voters recover -h'.",
             gone.join(", ")
         )
     }

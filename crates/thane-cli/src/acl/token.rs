@@ -1,14 +1,19 @@
 //! `thane acl token`.
 
+use std::sync::Arc;
 use std::time::SystemTime;
 
-use thane::access::{NewToken, UNKNOWN_TOKEN};
+use thane::access::{NewToken, Token, UNKNOWN_TOKEN};
 use thane_api::client::{Client, ConnectError};
 use thane_term::goflags::{FlagSet, Parsed};
 use thane_term::output::{Failure, Output};
 
+use crate::connection::token;
 use crate::operator::checkpoint::sign_if_due;
 use crate::signed_change::{SignedChange, read_text, warn, with_operator_key};
+
+/// The name of the built-in policy with all permissions, and of the token that `thane init` creates.
+const ADMIN: &str = "admin";
 
 pub(super) fn flags() -> FlagSet {
     with_operator_key(FlagSet::new(
@@ -79,7 +84,19 @@ fn is_refused(parsed: &Parsed, secret: &str) -> bool {
 
 fn revoke(parsed: &Parsed, name: &str, output: &mut Output) -> Result<(), Failure> {
     let change = SignedChange::begin_edit(parsed, "revoking the token")?;
-    let signed = change.key.revoke_token(&change.known, name, SystemTime::now());
+    // In a cluster from `thane init`, no agent has a root token to fall back on.
+    let now = SystemTime::now();
+    let is_other_admin = |it: &Arc<Token>| {
+        it.name != name && !it.is_expired(now) && it.policies.iter().any(|policy| policy == ADMIN)
+    };
+    let is_own = change.known.token(&token(parsed), now).is_some_and(|own| own.name == name);
+    if name == ADMIN && is_own && !change.known.tokens().any(is_other_admin) {
+        return Err(Failure::with_hint(
+            "Nothing was changed, because you would lock yourself out: no other token has the policy 'admin'.",
+            "First create one with 'thane acl token create -policy=admin NAME'.",
+        ));
+    }
+    let signed = change.key.revoke_token(&change.known, name, now);
     change.submit(signed)?;
     Ok(output.line(&format!("Revoked token '{name}'."))?)
 }

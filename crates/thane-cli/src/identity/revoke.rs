@@ -55,7 +55,7 @@ pub(super) fn run(parsed: &Parsed, output: &mut Output) -> Result<(), Failure> {
     output.line(&format!("{revoked} the key {}{name}.", format_key(&key)))?;
     if member.role == Role::Voter.as_str() {
         output.line(&format!(
-            "If it is one of the voters, run this on another voter: thane order remove {}",
+            "If it is one of the voters, run this on another voter: thane voters remove {}",
             member.name
         ))?;
     }
@@ -101,8 +101,8 @@ fn ensure_quorum_survives(parsed: &Parsed, name: &str, cell: Option<String>) -> 
             if working.is_empty() { "none".to_owned() } else { working.join(", ") }
         ),
         format!(
-            "First repair or add a voter (see 'thane order status'), or run 'thane order remove {name}'. To revoke \
-             it anyway, add -force, and see 'thane order recover'."
+            "First repair or add a voter (see 'thane voters status'), or run 'thane voters remove {name}'. To revoke \
+             it anyway, add -force, and see 'thane voters recover'."
         ),
     ))
 }
@@ -137,17 +137,27 @@ fn warn_of_tokens(change: &mut SignedChange, member: &MemberIdentity) -> Result<
         return Ok(());
     }
     let request = ListIdentities { member: member.key.clone(), ..ListIdentities::default() };
+    let is_reserved_against = |id: &str| {
+        let of_token = change
+            .known
+            .records()
+            .iter()
+            .filter(|record| parse_key(id).is_some_and(|id| record.id()[..] == id));
+        member.role == Role::Voter.as_str()
+            && of_token.filter_map(Grant::of).any(|grant| grant.excludes_voters())
+    };
     for token in list(&mut change.client, &request)?.tokens.iter().filter(|token| !token.is_closed) {
         let (id, names) = (&token.id, &token.names);
         if *id == member.token && names.ends_with('*') {
             warn(&format!(
                 "revoking '{}' also closes the join token for '{names}', so new machines with that token will be \
-                 refused, as in an autoscaling group; give the group a new token, or pass -keep-token if the machine \
-                 is not compromised",
+                 refused, as in an autoscaling group; give the group a new token ('thane identity token', or 'thane init \
+                 -group=NAME'), or pass -keep-token if the machine is not compromised",
                 member.name
             ));
         } else if *id != member.token
             && Grant::new(names, Role::Member).is_ok_and(|it| it.covers(&member.name))
+            && !is_reserved_against(id)
         {
             warn(&format!(
                 "token {id} also covers '{}' and stays open; if the machine has ever had it, close it with \

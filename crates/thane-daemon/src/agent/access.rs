@@ -6,12 +6,13 @@ use std::time::Duration;
 
 use anyhow::{anyhow, bail};
 use thane::Node;
-use thane::access::{Authorizer, AuthorizerSettings, Enforcement};
+use thane::access::{Authorizer, AuthorizerSettings, Enforcement, Record, kind};
 use tokio::task::spawn_blocking;
 use tokio::time::timeout;
 
 use super::config::Layer;
 use crate::audit_log::AuditLog;
+use crate::base64_key;
 
 /// Maximum time to open the audit log, and to write its last lines at exit.
 const DISK_TIMEOUT: Duration = Duration::from_secs(2);
@@ -23,6 +24,8 @@ pub(super) struct AccessSettings {
     anonymous_policy: Option<String>,
     dns_policy: Option<String>,
     pub(super) audit_log: Option<PathBuf>,
+    /// The operator records that the agent starts with.
+    pub(super) records: Vec<Record>,
 }
 
 impl AccessSettings {
@@ -32,10 +35,21 @@ impl AccessSettings {
     /// If `acl` is set without the settings that it requires.
     pub(super) fn read(config: &Layer) -> anyhow::Result<Self> {
         let is_enforced = config.bool("acl");
+        let decode = |text: &String| {
+            Record::decode(&base64_key::decode(text).ok()?).ok().filter(Record::has_valid_signature)
+        };
+        let Some(records) = config.list("operator_records").iter().map(decode).collect::<Option<Vec<_>>>()
+        else {
+            bail!("Invalid operator_records: a record is damaged; copy the file from 'thane init' again");
+        };
         let required = [
             ("operator_public_keys", !config.list("operator_public_keys").is_empty()),
             ("data_dir", config.text("data_dir").is_some()),
-            ("rpc_auth", config.text("rpc_auth").is_some()),
+            // Without any token, no client could create the first one.
+            (
+                "rpc_auth",
+                config.text("rpc_auth").is_some() || records.iter().any(|it| it.kind() == kind::TOKEN),
+            ),
         ];
         let missing: Vec<_> =
             required.into_iter().filter(|(_, is_set)| !is_set).map(|(key, _)| key).collect();
@@ -50,6 +64,7 @@ impl AccessSettings {
             anonymous_policy: config.text("acl_anonymous_policy").map(str::to_owned),
             dns_policy: config.text("acl_dns_policy").map(str::to_owned),
             audit_log: config.text("audit_log").map(PathBuf::from),
+            records,
         })
     }
 
@@ -98,6 +113,13 @@ impl AccessControl {
         let access = settings
             .is_enforced
             .then(|| node.access().ok_or_else(|| anyhow!("Error: acl requires operator_public_keys")));
+        if let Some(access) = node.access() {
+            // After the operator key has been replaced, the cluster has these records with a new signature.
+            let known = access.snapshot();
+            let trusted: Vec<_> =
+                settings.records.iter().filter(|record| known.trusts(record)).cloned().collect();
+            access.preload(&trusted).await?;
+        }
         let audit_log = settings.open_audit_log().await?;
         let authorizer =
             Authorizer::new(access.transpose()?, settings.for_authorizer(root_token, audit_log.clone()));

@@ -33,6 +33,20 @@ use super::dev;
 /// The flag that collects both files and directories, in order.
 pub(super) const FILES_FLAG: &str = "config-file";
 
+/// The flags that most users need, which the help lists first.
+const COMMON_FLAGS: [&str; 10] = [
+    "config-dir",
+    dev::FLAG,
+    "node",
+    "bind",
+    "advertise",
+    "retry-join",
+    "data-dir",
+    "voters",
+    "http-addr",
+    "dns-addr",
+];
+
 /// Adds the flags for configuration keys, and the flags that name configuration files.
 pub(super) fn add_flags(set: FlagSet) -> FlagSet {
     let set = set
@@ -47,11 +61,11 @@ pub(super) fn add_flags(set: FlagSet) -> FlagSet {
             dev::FLAG,
             false,
             "Start from settings for development: loopback only, HTTP and the web UI on port 8500, DNS on port 8600, this \
-             agent as the only voter, and a temporary data directory. Thane only.",
+             agent as the only voter, and a temporary data directory.",
         );
     let mut flags: Vec<_> = KEYS.iter().filter_map(|key| Some((key, key.flag?))).collect();
     flags.sort_by_key(|(_, flag)| flag.topic);
-    flags.into_iter().fold(set, |set, (key, flag)| {
+    let set = flags.into_iter().fold(set, |set, (key, flag)| {
         let set = set.section(flag.topic.heading());
         match (key.kind, flag.form) {
             (Kind::List, _) | (Kind::Map, Form::Pairs) => set.list(flag.name, key.help),
@@ -59,7 +73,8 @@ pub(super) fn add_flags(set: FlagSet) -> FlagSet {
             (Kind::Int | Kind::PositiveInt, _) => set.int(flag.name, 0, key.help),
             _ => set.string(flag.name, key.default, key.help),
         }
-    })
+    });
+    set.featured("Common flags", &COMMON_FLAGS)
 }
 
 /// Reads the settings and the service and check definitions from the flags and the files that they name.
@@ -78,9 +93,9 @@ pub(super) fn read(given: &Parsed) -> anyhow::Result<(Layer, Specs)> {
         config.merge(file);
     }
     config.merge(flags);
-    if is_dev && config.list("order_voters").is_empty() {
+    if is_dev && config.list("voters").is_empty() && config.list("order_voters").is_empty() {
         let name = config.text("node_name").map_or_else(host::name, str::to_owned);
-        config.set("order_voters", Setting::List(vec![name]));
+        config.set("voters", Setting::List(vec![name]));
     }
     if is_dev && config.text("kv").or(config.text("http_kv")).is_none() {
         config.set("http_kv", Setting::Text("order".to_owned()));

@@ -5,7 +5,7 @@ use std::path::{Path, PathBuf};
 
 use anyhow::{anyhow, bail};
 use thane::access::OperatorPublicKey;
-use thane::identity::{JoinToken, Mode, Refusal, Role, Standing};
+use thane::identity::{Grant, JoinToken, Mode, Refusal, Role, Standing};
 use thane::{Builder, Node};
 use thane_config::document::folder::{FILE_BYTES_MAX, contents};
 use thane_term::format::some_of;
@@ -27,6 +27,8 @@ pub(super) struct IdentitySettings {
     mode: Mode,
     file: PathBuf,
     token_file: Option<PathBuf>,
+    /// The token from the configuration, which applies if there is no `token_file`.
+    token_text: Option<String>,
 }
 
 impl IdentitySettings {
@@ -42,15 +44,16 @@ impl IdentitySettings {
         let mode = config.text("identity").map_or(Ok(Mode::Off), str::parse);
         let mode = mode.map_err(|reason| anyhow!("Invalid identity: {reason}"))?;
         let token_file = config.text("join_token_file").map(home::expand).transpose()?;
+        let token_text = config.text("join_token").map(str::to_owned);
         if mode == Mode::Off {
-            warnings.extend(
-                token_file.map(|_| "Warning: join_token_file has no effect while identity is off".to_owned()),
-            );
+            let unused =
+                ["join_token_file", "join_token"].into_iter().filter(|key| config.text(key).is_some());
+            warnings.extend(unused.map(|key| format!("Warning: {key} has no effect while identity is off")));
             return Ok(Self::default());
         }
         let missing = match data_dir {
             _ if config.list("operator_public_keys").is_empty() => "set operator_public_keys",
-            Some(directory) => return Ok(Self { mode, file: directory.join(FILE), token_file }),
+            Some(directory) => return Ok(Self { mode, file: directory.join(FILE), token_file, token_text }),
             None if config.text("data_dir").is_some() => "remove disable_topics, which turns data_dir off",
             None => "set data_dir",
         };
@@ -88,6 +91,22 @@ impl IdentitySettings {
         }
     }
 
+    /// Fails if the join token is not for voters, but the settings give this name to a voter. The other members would
+    /// refuse the agent.
+    pub(super) fn ensure_not_a_voters_name(&self, name: &str, settings: &Settings) -> anyhow::Result<()> {
+        let reserved: Vec<_> = settings.access.records.iter().filter_map(Grant::of).collect();
+        let mut voters = reserved.iter().map(Grant::names).chain(settings.order.0.iter().map(String::as_str));
+        if self.token().ok().flatten().is_some_and(|token| token.grant().excludes_voters())
+            && voters.any(|voter| voter.eq_ignore_ascii_case(name))
+        {
+            bail!(
+                "this agent is named {name:?}, like a voter, but its join token is for other members; use that voter's \
+                 file from 'thane init', or choose another name with -node"
+            );
+        }
+        Ok(())
+    }
+
     pub(super) fn token_record_file(&self) -> Option<PathBuf> {
         (self.mode != Mode::Off).then(|| self.file.with_file_name(TOKEN_RECORD_FILE))
     }
@@ -117,7 +136,10 @@ impl IdentitySettings {
     }
 
     fn token(&self) -> anyhow::Result<Option<JoinToken>> {
-        let Some(path) = &self.token_file else { return Ok(None) };
+        let Some(path) = &self.token_file else {
+            let token = self.token_text.as_deref().map(str::parse).transpose();
+            return token.map_err(|error| anyhow!("cannot use join_token: {error}"));
+        };
         let unusable =
             |reason: String| anyhow!("cannot use the join token file {}: {reason}", path.display());
         let bytes = match contents(path, FILE_BYTES_MAX) {

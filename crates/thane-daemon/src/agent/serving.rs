@@ -35,7 +35,8 @@ const DNS_LOADING_WAIT_MAX: Duration = Duration::from_secs(2);
 pub(super) struct ServingSettings {
     is_enabled: bool,
     pub(super) http_addrs: Vec<HttpAddress>,
-    is_network_trusted: bool,
+    /// Where HTTP may be served.
+    pub(super) reach: Reach,
     http_hosts: Vec<String>,
     /// The `kv` setting.
     pub(super) key_space: Option<KeySpace>,
@@ -70,10 +71,15 @@ impl ServingSettings {
             .ok_or_else(|| anyhow!("Invalid dns_ttl: the value is negative; use a duration such as 10s"))?;
         let recursors =
             config.list("recursors").iter().map(|text| recursor(text)).collect::<Result<_, _>>()?;
+        let has_tokens = config.text("rpc_auth").is_some() || config.bool("acl");
         Ok(Self {
             is_enabled: config.bool("enable_services"),
             http_addrs: HttpAddress::parse_all(config.text("http_addr").unwrap_or_default(), tls.is_some())?,
-            is_network_trusted: config.bool("http_trusted_network"),
+            reach: if has_tokens || config.bool("http_trusted_network") {
+                Reach::Anywhere
+            } else {
+                Reach::Loopback
+            },
             http_hosts: config.list("http_hosts").to_vec(),
             key_space,
             keys,
@@ -115,19 +121,14 @@ impl ServingSettings {
         }
     }
 
-    /// Returns where HTTP may be served, given the agent's token.
-    pub(super) fn reach(&self, token: Option<&str>) -> Reach {
-        if token.is_some() || self.is_network_trusted { Reach::Anywhere } else { Reach::Loopback }
-    }
-
     /// Opens the sockets of the HTTP server. Clients can connect, and wait until the server starts.
     ///
     /// # Errors
     /// A message for the user.
-    pub(super) async fn bind_http(&self, token: Option<&str>) -> anyhow::Result<Vec<HttpListener>> {
+    pub(super) async fn bind_http(&self) -> anyhow::Result<Vec<HttpListener>> {
         let mut listeners = Vec::new();
         for address in &self.http_addrs {
-            listeners.push(address.bind(self.reach(token)).await?);
+            listeners.push(address.bind(self.reach).await?);
         }
         Ok(listeners)
     }
@@ -212,7 +213,7 @@ impl Serving {
         files: FileLimit,
         bound: Option<Vec<HttpListener>>,
     ) -> anyhow::Result<Self> {
-        let (serving, token) = (&settings.serving, settings.rpc_auth.as_deref());
+        let serving = &settings.serving;
         let mut servers = JoinSet::new();
         let has_cell = agent.node.cells().own().is_some();
         let serves_http = settings.has_services() && (has_cell || serving.serves_http());
@@ -280,7 +281,7 @@ impl Serving {
         let tls = serving.read_tls()?;
         let listeners = match bound {
             Some(listeners) => listeners,
-            None => serving.bind_http(token).await?,
+            None => serving.bind_http().await?,
         };
         let http_addrs = listeners.iter().filter_map(|http| http.listener.tcp_addr()).collect();
         let urls = urls(&listeners, agent);

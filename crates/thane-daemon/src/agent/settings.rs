@@ -150,10 +150,12 @@ pub fn flags() -> FlagSet {
         "agent [flags]",
         "Run an agent as a member of a cluster",
         "Runs an agent: the process that is a member of the cluster and serves the other commands. It runs until it is \
-         interrupted, and then leaves the cluster. SIGHUP or 'thane reload' reloads its configuration files.",
+         interrupted, and then leaves the cluster. SIGHUP or 'thane reload' reloads its configuration files.\n\n\
+         'thane init' writes the configuration of a secured cluster.",
     );
     config::add_flags(set)
         .example("thane agent -dev")
+        .example("thane agent -config-file=prod/a.toml")
         .example("thane agent -node=web-1 -bind=10.0.0.1 -join=10.0.0.2 -tag role=web")
         .example("thane agent -event-handler='member-failed=./page-oncall.sh'")
         .example("thane agent -config-dir=/etc/serf.d")
@@ -229,7 +231,7 @@ impl Settings {
             snapshot_path,
             identity: IdentitySettings::read(&config, own_files.data_dir.as_deref(), &mut warnings)?,
             data_dir: own_files.data_dir,
-            order: order(&config),
+            order: order(&config)?,
             rejoin_after_leave,
             record: own_files.record.map(|path| (path, record_limit(&config))),
             handlers,
@@ -384,6 +386,14 @@ impl Settings {
         directories.chain(self.data_dir.as_deref()).collect()
     }
 
+    /// Whether the settings neither lead to a cluster nor protect the agent, like those that the package installs.
+    pub(super) fn is_unconfigured(&self) -> bool {
+        let has_cluster =
+            !(self.start_join.is_empty() && self.retry_join.is_empty() && self.order.0.is_empty());
+        let is_protected = self.is_encrypted() || self.rpc_auth.is_some() || !self.operator_keys.is_empty();
+        !(has_cluster || is_protected || self.discovery.is_some() || self.is_dev)
+    }
+
     /// Whether traffic is encrypted.
     pub(super) fn is_encrypted(&self) -> bool {
         self.encrypt_key.is_some() || self.keyring_file.is_some()
@@ -395,12 +405,18 @@ fn owned(text: Option<&str>) -> Option<String> {
 }
 
 /// Returns the voters and the number of groups. One string may hold several comma-separated names, as in the flag.
-fn order(config: &Layer) -> (Vec<String>, u32) {
-    let names = config.list("order_voters").iter().flat_map(|names: &String| names.split(','));
-    let names: Vec<String> =
-        names.map(|name: &str| name.trim().to_owned()).filter(|name: &String| !name.is_empty()).collect();
+fn order(config: &Layer) -> anyhow::Result<(Vec<String>, u32)> {
+    let [names, older] = ["voters", "order_voters"].map(|key| {
+        let names = config.list(key).iter().flat_map(|names| names.split(',')).map(str::trim);
+        names.filter(|name| !name.is_empty()).map(str::to_owned).collect::<Vec<_>>()
+    });
+    if !names.is_empty() && !older.is_empty() && BTreeSet::from_iter(&names) != BTreeSet::from_iter(&older) {
+        bail!(
+            "Error: voters and order_voters are two names for one setting, but differ; remove order_voters"
+        );
+    }
     let groups: u32 = u32::try_from(config.int("order_groups")).unwrap_or(u32::MAX);
-    (names, if groups == 0 { 1 } else { groups })
+    Ok((if names.is_empty() { older } else { names }, groups.max(1)))
 }
 
 /// Returns the trusted operator keys. One string may hold several comma-separated keys, as in the flag.

@@ -91,7 +91,7 @@ pub(super) async fn start(
     // A script may start a client at the same time as a `-dev` agent. Listen early, so that the client's first request
     // waits instead of being refused.
     let token = settings.rpc_auth.as_deref();
-    let bound = if settings.is_dev { Some(settings.serving.bind_http(token).await?) } else { None };
+    let bound = if settings.is_dev { Some(settings.serving.bind_http().await?) } else { None };
     info!(target: "agent", "Serf agent starting");
     let failed = |reason| anyhow!("Failed to start the Serf agent: {reason}");
     let (node, events) = start_node(settings, place, tags).await.map_err(failed)?;
@@ -175,7 +175,7 @@ fn start_order(settings: &Settings, node: &Node) -> anyhow::Result<Option<Order>
         return if voters.is_empty() {
             Ok(None)
         } else {
-            Err(anyhow!("-order-voters needs topics, but disable_topics is set"))
+            Err(anyhow!("-voters needs topics, but disable_topics is set"))
         };
     }
     if !voters.is_empty() {
@@ -322,6 +322,7 @@ async fn start_node(settings: &Settings, place: &Place, tags: Tags) -> anyhow::R
         let enforcement = settings.access.enforcement();
         builder = builder.configure(move |config| enforcement.announce(config));
     }
+    settings.identity.ensure_not_a_voters_name(&super::validation::node_name(settings), settings)?;
     builder = settings.identity.apply(builder)?;
     if let Some((path, limit)) = &settings.record {
         builder = builder.record(path);

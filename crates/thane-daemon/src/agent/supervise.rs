@@ -21,7 +21,7 @@ use super::joining::{join, stay_joined};
 use super::settings::Settings;
 use super::signals::{self, Caught, Held, Signals};
 use super::start::{Running, discover, start};
-use super::{operator_keys, serving, validation};
+use super::{config, operator_keys, serving, validation};
 use crate::handlers::HandlerSpec;
 use crate::logging::{Console, Log, LogLevel, SyslogSink};
 use crate::metrics::Metrics;
@@ -164,6 +164,9 @@ enum End {
 impl Supervisor<'_> {
     async fn run(mut self, held: Held) -> Exit {
         self.warn_of_exposure().await;
+        if self.settings.is_unconfigured() && self.flags.is_set(config::FILES_FLAG) {
+            info!(target: "agent", "the configuration has no seeds, keys or tokens; to set up a secured cluster, see 'thane init -h'");
+        }
         let end = match held.release() {
             Ok(mut signals) => match self.start_join(&mut signals).await {
                 None => self.wait(&mut signals).await,

@@ -70,6 +70,7 @@ fn examine(settings: anyhow::Result<Settings>, scope: Scope) -> Findings {
     if scope == Scope::Whole {
         errors.extend(incomplete.map(|omission| format!("Error: {omission}")));
         errors.extend(message(check_conflicts(&settings)));
+        errors.extend(message(settings.identity.ensure_not_a_voters_name(&node_name(&settings), &settings)));
         errors.extend(settings.identity.check(&node_name(&settings)).err().map(|it| format!("Error: {it}")));
         settings.identity.check_signer(&settings.operator_keys, &mut warnings, &mut errors);
         if let Some(directory) = &settings.data_dir {
@@ -166,7 +167,7 @@ fn overlaps(listeners: &[(&str, SocketAddr)]) -> impl Iterator<Item = String> {
 /// Lists the settings that the files lack, and that a flag could supply.
 fn omissions(settings: &Settings) -> Vec<String> {
     let mut omissions = Vec::new();
-    if settings.serving.reach(settings.rpc_auth.as_deref()) == Reach::Loopback
+    if settings.serving.reach == Reach::Loopback
         && let Some(http) = settings.serving.http_addrs.iter().find(|http| http.is_exposed())
     {
         omissions.push(format!(
@@ -248,6 +249,9 @@ mod tests {
             (r#"{"kv": "store", "disable_kv": true}"#, "disable_kv turns off"),
             (r#"{"http_addr": "127.0.0.1:1", "http_cert_file": "/none", "http_key_file": "/none"}"#, "HTTPS"),
             (r#"{"order_voters": ["a", "a"]}"#, "appears twice"),
+            (r#"{"voters": ["a,a"]}"#, "appears twice"),
+            (r#"{"voters": ["a"], "order_voters": ["b"]}"#, "remove order_voters"),
+            (r#"{"operator_records": ["AaV0b2tl"]}"#, "a record is damaged"),
         ] {
             let errors = errors(&[web, ("b.json", text)]);
             assert!(matches!(&errors[..], [error] if error.contains(expected)), "{expected}: {errors:?}");

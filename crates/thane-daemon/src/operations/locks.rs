@@ -147,7 +147,7 @@ impl Operation for ReadSessions {
 /// cannot load.
 const STATUS_WAIT: Duration = Duration::from_secs(3);
 
-/// Reads the local replica, so that `thane order status` can show the holders during an outage. A caller with read
+/// Reads the local replica, so that `thane voters status` can show the holders during an outage. A caller with read
 /// access to `operator` sees all sessions.
 impl Operation for ListSessions {
     type Output = Vec<SessionEntry>;

@@ -27,7 +27,7 @@ pub(super) async fn card(node: &Node) -> Result<Card, Error> {
     Err(match node.missing_authority().await {
         Some(why) => Error::unavailable(format!("total order is unavailable: {why}")),
         None => Error::disabled(
-            "this cluster has no voters; to use this command, start three agents with -order-voters and -data-dir",
+            "this cluster has no voters; to use this command, start three agents with -voters and -data-dir",
         ),
     })
 }
@@ -141,7 +141,7 @@ async fn lead(node: &Node, card: &Card, group: u32, member: &str) -> Result<(), 
             voters.iter().find(|voter| voter.state == VoterState::Leads).map(|it| it.member.as_str())
         else {
             return Err(Error::in_doubt(format!(
-                "{member} did not become the leader, and there is currently no leader; see 'thane order status'"
+                "{member} did not become the leader, and there is currently no leader; see 'thane voters status'"
             )));
         };
         if leader == member {

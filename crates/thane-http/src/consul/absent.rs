@@ -21,7 +21,7 @@ const ABSENT: [(&str, &str); 4] = [
     ("discovery-chain", "there is no service mesh: use health/service"),
     (
         "operator",
-        "only the Raft configuration and its health can be read here: see thane order and thane keys",
+        "only the Raft configuration and its health can be read here: see thane voters and thane keys",
     ),
 ];
 
@@ -65,7 +65,7 @@ mod tests {
             ("GET", "/v1/config/service-defaults", 200, "[]"),
             ("GET", "/v1/config/service-defaults/web", 501, "configuration entries"),
             ("PUT", "/v1/config", 501, "configuration entries"),
-            ("DELETE", "/v1/operator/raft/peer?id=a", 501, "thane order"),
+            ("DELETE", "/v1/operator/raft/peer?id=a", 501, "thane voters"),
             ("GET", "/v1/operator/raft/configuration", 501, "voters"),
             ("PUT", "/v1/event/fire/_rexec", 501, "thane query"),
             ("GET", "/v1/snapshot", 501, "backups"),

@@ -33,7 +33,7 @@ impl<M: Member> RaftGroup<M> {
         let Some((name, _)) = terms.find(|(_, term)| is_superseded(own, *term)) else { return false };
         self.give_up(format!(
             "its log is obsolete, because the voters were recovered without it and now include {name}; stop this agent, \
-             delete {} from its data directory, start it, and run 'thane order add {}'",
+             delete {} from its data directory, start it, and run 'thane voters add {}'",
             crate::disk::FILE,
             self.member.name()
         ));

@@ -212,3 +212,22 @@ fn a_non_utf8_argument_keeps_its_bytes() {
     let parsed = parsed.with_raw(&raw[1..]);
     assert_eq!((parsed.arg_bytes(0), parsed.arg_bytes(1)), (&b"n"[..], &b"a\xff"[..]));
 }
+
+#[test]
+fn a_command_starts_at_the_second_argument_or_after_a_separator() {
+    let flags = FlagSet::new("lock [flags] NAME COMMAND", "", "").with_command().bool("quiet", false, "");
+    for (line, is_quiet, expected) in [
+        ("job run -quiet", false, "job run -quiet"),
+        ("job -- run -quiet", false, "job run -quiet"),
+        ("-quiet job -- run -- x", true, "job run -- x"),
+        ("job -quiet -- run", true, "job run"),
+        ("job run -- x", false, "job run -- x"),
+        ("job -- -- x", false, "job -- x"),
+        ("-- -job run", false, "-job run"),
+        ("-- -job -- run", false, "-job run"),
+        ("job --", false, "job"),
+    ] {
+        let parsed = flags.parse(&line.split(' ').map(String::from).collect::<Vec<_>>()).unwrap();
+        assert_eq!((parsed.bool("quiet"), &*parsed.args().join(" ")), (is_quiet, expected), "{line}");
+    }
+}

@@ -7,9 +7,10 @@ use thane_services::Registry;
 use thane_services::definition::files::read_specs;
 use thane_services::definition::{Problem, Specs};
 
-use super::destination::{Access, OutputFile};
+use super::destination::OutputFile;
 use super::source::{File, as_text, block_entries};
 use super::{InvalidInput, Outcome, Translation};
+use crate::new_files::Access;
 
 pub(super) const NO_MESH: &str =
     "Thane has no service mesh. Applications that rely on it must secure their own connections.";

@@ -1,16 +1,14 @@
 //! The directory that receives the translated files. Either all of them are written, or none.
 
-use std::fs::{self, File, OpenOptions, Permissions};
-use std::io::{self, ErrorKind, Write as _};
-use std::os::unix::fs::{MetadataExt as _, OpenOptionsExt as _, PermissionsExt as _, fchown};
+use std::io::{self, ErrorKind};
 use std::path::{Path, PathBuf};
 
-use anyhow::anyhow;
 use thane_config::document::folder::{self, FILE_BYTES_MAX};
 use thane_config::document::{self, Format, Value};
 use thane_daemon::agent::validation::{Findings, validate_contents};
-use thane_term::hostport::error_text;
 use thane_wire::text;
+
+use crate::new_files::{self, Access, NewFile};
 
 /// The settings that could open the agent to more clients than Consul admitted, if another file in the directory sets
 /// them.
@@ -30,13 +28,6 @@ pub(crate) struct OutputFile {
     pub(crate) name: &'static str,
     pub(super) document: serde_json::Value,
     pub(super) access: Access,
-}
-
-/// The users that may read a file.
-#[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub(super) enum Access {
-    Shared,
-    Private,
 }
 
 impl OutputFile {
@@ -123,61 +114,13 @@ impl Destination {
     /// # Errors
     /// A message for the user.
     pub(crate) fn write(&self, files: &[OutputFile]) -> anyhow::Result<()> {
-        let missing =
-            self.directory.ancestors().take_while(|path| !path.as_os_str().is_empty() && !path.exists());
-        let (directories, mut created) = (missing.collect::<Vec<_>>(), Vec::new());
-        let failed = |path: &Path, error: io::Error| {
-            anyhow!("Cannot write {}: {}", path.display(), error_text(&error))
-        };
-        let mut write_all = || {
-            fs::create_dir_all(&self.directory).map_err(|error| failed(&self.directory, error))?;
-            // The secrets come first, so that an interruption never leaves a configuration that runs without them.
-            for file in files.iter().rev() {
-                let path = self.path_of(file);
-                let opened = OpenOptions::new().write(true).create_new(true).mode(0o600).open(&path);
-                let opened = opened.map_err(|error| failed(&path, error))?;
-                created.push(path.clone());
-                self.fill(opened, file).map_err(|error| failed(&path, error))?;
-            }
-            Ok(())
-        };
-        let written = write_all();
-        if written.is_err() {
-            // The first error is the one to report.
-            for path in &created {
-                drop(fs::remove_file(path));
-            }
-            for path in &directories {
-                drop(fs::remove_dir(path));
-            }
-        }
-        written
-    }
-
-    fn fill(&self, mut opened: File, file: &OutputFile) -> io::Result<()> {
-        match file.access {
-            // A strict umask would hide the file from an agent that runs as another user.
-            Access::Shared => opened.set_permissions(Permissions::from_mode(0o644))?,
-            Access::Private if rustix::process::geteuid().is_root() => self.grant_to_agent(&opened)?,
-            Access::Private => {}
-        }
-        opened.write_all(&file.contents())?;
-        opened.sync_all()
-    }
-
-    /// Root usually runs this command for an agent that runs as another user. Either that user owns the directory or,
-    /// as in the packaged setup, the user is in the directory's group and other users have no access.
-    fn grant_to_agent(&self, file: &File) -> io::Result<()> {
-        const OTHERS: u32 = 0o007;
-        let directory = fs::metadata(&self.directory)?;
-        if directory.uid() != 0 {
-            fchown(file, Some(directory.uid()), None)
-        } else if directory.gid() != 0 && directory.mode() & OTHERS == 0 {
-            fchown(file, None, Some(directory.gid()))?;
-            file.set_permissions(Permissions::from_mode(0o640))
-        } else {
-            Ok(())
-        }
+        // The secrets come first, so that an interruption never leaves a configuration that runs without them.
+        let files = files.iter().rev().map(|file| NewFile {
+            name: file.name.to_owned(),
+            contents: file.contents(),
+            access: file.access,
+        });
+        new_files::create(&self.directory, &files.collect::<Vec<_>>())
     }
 }
 

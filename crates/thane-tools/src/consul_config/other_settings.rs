@@ -145,7 +145,7 @@ const ADVICE: &[(Verdict, &str, &str)] = &[
         "non_voting_server read_replica",
         "Every agent serves reads, and only the agents in order_voters vote.",
     ),
-    (NotNeeded, "autopilot server_rejoin_age_max", "Add and remove voters with 'thane order'."),
+    (NotNeeded, "autopilot server_rejoin_age_max", "Add and remove voters with 'thane voters'."),
     (
         NotNeeded,
         "performance raft_protocol raft_boltdb raft_logstore raft_prevote_disabled raft_snapshot_interval \

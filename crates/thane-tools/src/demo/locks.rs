@@ -85,7 +85,7 @@ impl Storage {
 fn story(scratch: &Scratch, output: &mut Output) -> Result<(), Failure> {
     let agents = free_ports(NAMES.len())?;
     let join = format!("-retry-join={}:{}", Ipv4Addr::LOCALHOST, agents[0].gossip);
-    let voters = format!("-order-voters={}", NAMES.join(","));
+    let voters = format!("-voters={}", NAMES.join(","));
     let data = NAMES.map(|name| scratch.path().join(format!("{name}-data")));
     let stage = &mut Stage::begin(scratch, output, &agents, |agent| {
         let data = format!("-data-dir={}", data[agent].display());

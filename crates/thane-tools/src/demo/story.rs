@@ -1,7 +1,6 @@
 //! The steps of the story, and the condition that completes each.
 
 use std::io;
-use std::path::Path;
 use std::process::ExitStatus;
 use std::sync::mpsc::{self, Receiver, RecvTimeoutError, Sender};
 use std::time::{Duration, Instant};
@@ -17,6 +16,7 @@ use super::show::{REDRAW_EVERY, Show};
 use super::stage::{ASH, BIRCH, CEDAR};
 use super::watch::{self, News};
 use super::world::{Happening, Plan, Sight, World};
+use thane_term::format::shell_word;
 
 /// Names and tags of the agents.
 const CAST: [(&str, &[(&str, &str)]); 3] =
@@ -456,13 +456,6 @@ impl<'a> Story<'a> {
     fn ticked(&mut self, step: &str, began: Instant, proof: &str) -> Result<(), Problem> {
         Ok(self.show.tick(step, began.elapsed(), proof, &self.world)?)
     }
-}
-
-/// Quotes a path for a shell, if necessary.
-fn shell_word(path: &Path) -> String {
-    let text = path.display().to_string();
-    let is_plain = |c: char| c.is_alphanumeric() || "/._-+=:@,".contains(c);
-    if text.chars().all(is_plain) { text } else { format!("'{}'", text.replace('\'', r"'\''")) }
 }
 
 /// Looks up a step and its time limit.

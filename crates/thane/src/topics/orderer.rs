@@ -300,10 +300,8 @@ impl Node {
     async fn no_authority(&self) -> CommandError {
         self.unavailable(match self.missing_authority().await {
             Some(why) => format!("total order is not available yet: {why}"),
-            None => {
-                "total order is not available yet; start three members with -order-voters and a -data-dir"
-                    .to_owned()
-            }
+            None => "total order is not available yet; start three members with -voters and a -data-dir"
+                .to_owned(),
         })
     }
 

@@ -3,6 +3,7 @@
 
 use std::collections::BTreeMap;
 
+use thane::identity::JoinToken;
 use thane_config::document::{Entry, Tree, Value};
 use thane_term::goflags::parse_duration;
 
@@ -304,7 +305,9 @@ pub(super) fn secret_tag(name: &str, value: &Value) -> Option<&'static str> {
         }
         _ => false,
     };
-    (key.name.eq_ignore_ascii_case(name) || is_key()).then_some(key.name)
+    // Clusters may use a tag named `join_token` to distribute another tool's token.
+    let is_foreign = key.name == "join_token" && value.to_string().parse::<JoinToken>().is_err();
+    (!is_foreign && (key.name.eq_ignore_ascii_case(name) || is_key())).then_some(key.name)
 }
 
 /// Splits a key into its group (empty for most keys) and its name within the group.

@@ -3,7 +3,7 @@
 use std::path::{Path, PathBuf};
 use std::{fmt, fs, io};
 
-use anyhow::anyhow;
+use anyhow::{anyhow, bail};
 use thane_api::exposure::Exposure;
 use thane_config::document::folder::{self, FILE_BYTES_MAX, contents};
 use thane_config::document::{self, Format, place};
@@ -75,6 +75,16 @@ pub(super) fn read_contents(files: &[(String, Vec<u8>)]) -> anyhow::Result<(Vec<
 fn combine(files: impl Iterator<Item = Result<Contents, Rejected>>) -> anyhow::Result<(Vec<Layer>, Specs)> {
     let files: Result<(Vec<_>, Vec<_>), _> = files.collect();
     let (mut layers, defined) = files?;
+    // Merging two hosts' files would give the agent one host's name and the other's token.
+    let with_token = layers.iter().filter(|layer: &&Layer| layer.text("join_token").is_some());
+    if let [first, second, ..] = with_token.flat_map(|layer| &layer.secret_files).collect::<Vec<_>>()[..]
+        && first != second
+    {
+        let (first, second) = (first.display(), second.display());
+        bail!(
+            "Error: {first} and {second} both set join_token; keep only the file that is meant for this host"
+        );
+    }
     let mut defined = Specs::merged(defined);
     let mut notes = Layer::default();
     for note in defined.notes.drain(..) {

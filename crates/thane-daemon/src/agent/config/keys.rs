@@ -21,7 +21,7 @@ pub(super) enum Kind {
     PositiveInt,
     /// A duration in Go's syntax.
     Duration,
-    /// A list of strings. Later sources append to it.
+    /// A list of strings. Later sources append to it, unless it is one of the [`REPLACED_LISTS`].
     List,
     /// A map of strings. Later sources override individual entries.
     Map,
@@ -138,6 +138,9 @@ impl Key {
 /// Keys that enable encryption. Their presence alone shows that the user wants encryption.
 pub(super) const ENCRYPTION: [&str; 2] = ["encrypt_key", "keyring_file"];
 
+/// Lists that a later source replaces, because their elements only make sense together.
+pub(super) const REPLACED_LISTS: [&str; 1] = ["voters"];
+
 /// Looks up a key by name.
 ///
 /// # Panics
@@ -172,13 +175,13 @@ pub(super) const KEYS: &[Key] = &[
         "advertise_networks",
         Kind::List,
         "Network that this node is on, as NAME=ADDRESS, or NAME to use the advertised address. Members on a network \
-         with the same name use that address; all others use the advertised address. Thane only.",
+         with the same name use that address; all others use the advertised address.",
     )
     .flag(Topic::Network, "advertise-network"),
     Key::new(
         "label",
         Kind::Text,
-        "Name of the cluster, up to 255 bytes. Members reject all traffic with a different label. Thane only.",
+        "Name of the cluster, up to 255 bytes. Members reject all traffic with a different label.",
     )
     .flag(Topic::Network, "label"),
     Key::new("rpc_addr", Kind::Text, "Address to serve RPC on, as HOST:PORT or unix:///PATH. The other thane commands connect to it.")
@@ -191,26 +194,31 @@ pub(super) const KEYS: &[Key] = &[
     Key::new(
         "acl",
         Kind::Bool,
-        "Enforce the policies of clients' tokens. Requires operator public keys, -data-dir and rpc_auth. Thane only.",
+        "Enforce the policies of clients' tokens. Requires operator public keys, -data-dir, and rpc_auth or operator_records.",
     )
     .flag(Topic::Apis, "acl"),
-    Key::new("acl_anonymous_policy", Kind::Text, "Policy for requests without a token. By default, they are refused. Thane only.")
+    Key::new("acl_anonymous_policy", Kind::Text, "Policy for requests without a token. By default, they are refused.")
         .flag(Topic::Apis, "acl-anonymous-policy")
         .reloads(),
-    Key::new("acl_dns_policy", Kind::Text, "Policy that decides which services and nodes DNS serves. Thane only.")
+    Key::new("acl_dns_policy", Kind::Text, "Policy that decides which services and nodes DNS serves.")
         .flag(Topic::Apis, "acl-dns-policy")
         .default("discovery")
         .reloads(),
-    Key::new("audit_log", Kind::Text, "File that records refused requests, changes and anonymous requests. Thane only.")
+    Key::new("audit_log", Kind::Text, "File that records refused requests, changes and anonymous requests.")
         .flag(Topic::Apis, "audit-log")
         .reloads(),
     Key::new(
         "operator_public_keys",
         Kind::List,
-        "Public key from 'thane operator keygen'. The agent replicates the policies and tokens that it signs. Thane only.",
+        "Public key from 'thane operator keygen'. The agent replicates the policies and tokens that it signs.",
     )
     .flag(Topic::Apis, "operator-public-keys")
     .reloads(),
+    Key::new(
+        "operator_records",
+        Kind::List,
+        "Signed record in base64 that the agent starts with, such as the administrator's token from 'thane init'.",
+    ),
     Key::new(
         "start_join",
         Kind::List,
@@ -234,7 +242,7 @@ pub(super) const KEYS: &[Key] = &[
     Key::new(
         "dns_servers",
         Kind::List,
-        "DNS server for resolving join addresses, as ADDR or ADDR:PORT. Defaults to the system resolver. Thane only.",
+        "DNS server for resolving join addresses, as ADDR or ADDR:PORT. Defaults to the system resolver.",
     )
     .flag(Topic::Joining, "dns-server"),
     Key::new("discover", Kind::Text, "Name of a cluster to discover and join with multicast DNS.")
@@ -264,7 +272,7 @@ pub(super) const KEYS: &[Key] = &[
     Key::new(
         "event_handler_timeout",
         Kind::Duration,
-        "Maximum time that a handler may run before it is terminated. No limit by default. Thane only.",
+        "Maximum time that a handler may run before it is terminated. No limit by default.",
     )
     .flag(Topic::Handlers, "event-handler-timeout")
     .reloads(),
@@ -286,7 +294,7 @@ pub(super) const KEYS: &[Key] = &[
         "identity",
         Kind::Text,
         "Whether members authenticate each other with their own keys: off, optional (for a migration) or required. Needs \
-         operator public keys and -data-dir. Thane only.",
+         operator public keys and -data-dir.",
     )
     .flag(Topic::Encryption, "identity")
     .default("off")
@@ -294,9 +302,10 @@ pub(super) const KEYS: &[Key] = &[
     Key::new(
         "join_token_file",
         Kind::Text,
-        "File with a token from 'thane identity token'. It is needed only until the agent has an identity. Thane only.",
+        "File with a token from 'thane identity token'. It is needed only until the agent has an identity.",
     )
     .flag(Topic::Encryption, "join-token-file"),
+    Key::new("join_token", Kind::Secret, "The join token itself, unless join_token_file is set."),
     Key::new("snapshot_path", Kind::Text, "File that persists the known members and the delivered events across restarts.")
         .flag(Topic::Storage, "snapshot")
         .also(&["snapshot_file"]),
@@ -304,25 +313,26 @@ pub(super) const KEYS: &[Key] = &[
         "data_dir",
         Kind::Text,
         "Directory that persists topics, the key-value store and this member's signing key. It also holds the snapshot, \
-         unless -snapshot is set. Thane only.",
+         unless -snapshot is set.",
     )
     .flag(Topic::Storage, "data-dir")
     .also(&["data_directory"]),
     Key::new(
-        "order_voters",
+        "voters",
         Kind::List,
-        "Initial Raft voters, as a,b,c. Use the same list on all members. Voters require -data-dir. Thane only.",
+        "Initial Raft voters, as a,b,c. Use the same list on all members. Voters require -data-dir.",
     )
-    .flag(Topic::Storage, "order-voters"),
-    Key::new("order_groups", Kind::PositiveInt, "Number of Raft groups (default 1). It cannot be changed later. Thane only.")
+    .flag(Topic::Storage, "voters"),
+    Key::new("order_voters", Kind::List, "Older name of -voters.").flag(Topic::Storage, "order-voters"),
+    Key::new("order_groups", Kind::PositiveInt, "Number of Raft groups (default 1). It cannot be changed later.")
         .flag(Topic::Storage, "order-groups"),
     Key::new(
         "record",
         Kind::Text,
-        "File to record all of this node's inputs in, for 'thane sim replay'. It contains the encryption keys. Thane only.",
+        "File to record all of this node's inputs in, for 'thane sim replay'. It contains the encryption keys.",
     )
     .flag(Topic::Diagnostics, "record"),
-    Key::new("record_limit", Kind::PositiveInt, "Maximum size of a recording, in MiB (default 256). Thane only.")
+    Key::new("record_limit", Kind::PositiveInt, "Maximum size of a recording, in MiB (default 256).")
         .flag(Topic::Diagnostics, "record-limit"),
     Key::new(
         "rejoin_after_leave",
@@ -343,8 +353,7 @@ pub(super) const KEYS: &[Key] = &[
         "detector",
         Kind::Text,
         "Failure detector: 'thane', 'eager' (fails a member after 2s of silence, even if it is only paused), 'steady' \
-         (also fails a member that responds only intermittently) or 'serf'. Members can use different detectors. Thane \
-         only.",
+         (also fails a member that responds only intermittently) or 'serf'. Members can use different detectors.",
     )
     .flag(Topic::Gossip, "detector")
     .default("thane"),
@@ -360,7 +369,7 @@ pub(super) const KEYS: &[Key] = &[
     Key::new("reconnect_interval", Kind::Duration, "Time between attempts to reconnect to a failed member."),
     Key::new("reconnect_timeout", Kind::Duration, "How long a failed member is remembered."),
     Key::new("tombstone_timeout", Kind::Duration, "How long a member that left is remembered."),
-    Key::new("dead_node_reclaim_time", Kind::Duration, "Time after which a failed member's name can be reused. Thane only.")
+    Key::new("dead_node_reclaim_time", Kind::Duration, "Time after which a failed member's name can be reused.")
         .default("1ms")
         .zero_counts(),
     Key::new("disable_name_resolution", Kind::Bool, "Do not hold a vote to resolve name conflicts."),
@@ -368,12 +377,12 @@ pub(super) const KEYS: &[Key] = &[
     Key::new(
         "disable_near_first",
         Kind::Bool,
-        "Gossip with all members equally, instead of preferring nearby members. Thane only.",
+        "Gossip with all members equally, instead of preferring nearby members.",
     )
     .flag(Topic::Gossip, "disable-near-first"),
-    Key::new("disable_topics", Kind::Bool, "Do not participate in topics. Thane only.")
+    Key::new("disable_topics", Kind::Bool, "Do not participate in topics.")
         .flag(Topic::Storage, "disable-topics"),
-    Key::new("disable_kv", Kind::Bool, "Do not replicate the key-value store. Thane only.")
+    Key::new("disable_kv", Kind::Bool, "Do not replicate the key-value store.")
         .flag(Topic::Storage, "disable-kv"),
     Key::new("validate_node_names", Kind::Bool, "Reject a node name that is not a valid hostname."),
     Key::new("user_event_size_limit", Kind::Int, "Maximum size of a user event, in bytes, up to 9216."),
@@ -381,76 +390,76 @@ pub(super) const KEYS: &[Key] = &[
     Key::new("query_response_size_limit", Kind::Int, "Maximum size of a query response, in bytes."),
     Key::new("statsite_addr", Kind::Text, "Address of a statsite server to send metrics to.").also(&["statsite_address"]),
     Key::new("statsd_addr", Kind::Text, "Address of a statsd server to send metrics to.").also(&["statsd_address"]),
-    Key::new("metrics_addr", Kind::Text, "Address to serve Prometheus metrics on at /metrics, as HOST:PORT. Thane only.")
+    Key::new("metrics_addr", Kind::Text, "Address to serve Prometheus metrics on at /metrics, as HOST:PORT.")
         .flag(Topic::Diagnostics, "metrics-addr"),
     Key::new(
         "http_addr",
         Kind::Addresses,
         "Addresses to serve the Consul and Thane HTTP APIs on, as HOST:PORT or unix:///PATH, separated by commas. Consul uses \
-         127.0.0.1:8500. Thane only.",
+         127.0.0.1:8500.",
     )
     .flag(Topic::Apis, "http-addr"),
     Key::new(
         "http_trusted_network",
         Kind::Bool,
-        "Allow HTTP beyond loopback without a token. Every host that can reach it then controls this agent. Thane only.",
+        "Allow HTTP beyond loopback without a token. Every host that can reach it then controls this agent.",
     )
     .flag(Topic::Apis, "http-trusted-network"),
     Key::new(
         "kv",
         Kind::Text,
         "Key space of 'thane kv', /v1/kv, templates, key handlers and the web UI: 'consistent' (needs voters; required for \
-         Consul's locks) or 'store' (eventually consistent). Thane only.",
+         Consul's locks) or 'store' (eventually consistent).",
     )
     .flag(Topic::Storage, "kv"),
     Key::new(
         "http_kv",
         Kind::Text,
-        "Key space of /v1/kv alone: 'store' (the default) or 'order' (consistent keys). Prefer -kv. Thane only.",
+        "Key space of /v1/kv alone: 'store' (the default) or 'order' (consistent keys). Prefer -kv.",
     )
     .flag(Topic::Apis, "http-kv"),
-    Key::new("http_hosts", Kind::List, "Additional hostname that clients may use to reach the HTTP address. Thane only.")
+    Key::new("http_hosts", Kind::List, "Additional hostname that clients may use to reach the HTTP address.")
         .flag(Topic::Apis, "http-host"),
-    Key::new("http_cert_file", Kind::Text, "PEM file with the HTTPS certificate and its chain. Thane only.").reloads(),
-    Key::new("http_key_file", Kind::Text, "PEM file with the HTTPS certificate's private key. Thane only.").reloads(),
+    Key::new("http_cert_file", Kind::Text, "PEM file with the HTTPS certificate and its chain.").reloads(),
+    Key::new("http_key_file", Kind::Text, "PEM file with the HTTPS certificate's private key.").reloads(),
     Key::new(
         "dns_addr",
         Kind::Addresses,
-        "Addresses to serve DNS for service discovery on, as HOST:PORT, separated by commas. Consul uses 127.0.0.1:8600. Thane only.",
+        "Addresses to serve DNS for service discovery on, as HOST:PORT, separated by commas. Consul uses 127.0.0.1:8600.",
     )
     .flag(Topic::Services, "dns-addr"),
-    Key::new("domain", Kind::Text, "DNS domain for services. Thane only.").flag(Topic::Services, "domain").default("consul"),
+    Key::new("domain", Kind::Text, "DNS domain for services.").flag(Topic::Services, "domain").default("consul"),
     Key::new(
         "cell",
         Kind::Text,
-        "This member's cell in a fleet of clusters, as NAME, or NAME/COUNT for one of COUNT cells. Thane only.",
+        "This member's cell in a fleet of clusters, as NAME, or NAME/COUNT for one of COUNT cells.",
     )
     .flag(Topic::Cells, "cell"),
-    Key::new("fleet", Kind::Text, "Fleet that the cell belongs to. Cells in different fleets never communicate. Thane only.")
+    Key::new("fleet", Kind::Text, "Fleet that the cell belongs to. Cells in different fleets never communicate.")
         .flag(Topic::Cells, "fleet"),
     Key::new(
         "cell_gateway",
         Kind::Bool,
-        "Make this member a gateway. If a cell has gateways, only they connect to other cells. Thane only.",
+        "Make this member a gateway. If a cell has gateways, only they connect to other cells.",
     )
     .flag(Topic::Cells, "cell-gateway"),
     Key::new(
         "datacenter",
         Kind::Text,
-        "Datacenter name reported to Consul clients, unless the cluster is a cell. Thane only.",
+        "Datacenter name reported to Consul clients, unless the cluster is a cell.",
     )
     .flag(Topic::Services, "datacenter")
     .default("dc1"),
-    Key::new("recursors", Kind::List, "Upstream DNS server for all other domains, as ADDR or ADDR:PORT. Thane only.")
+    Key::new("recursors", Kind::List, "Upstream DNS server for all other domains, as ADDR or ADDR:PORT.")
         .flag(Topic::Services, "recursor"),
-    Key::new("dns_ttl", Kind::Duration, "How long clients may cache a DNS response. Thane only.")
+    Key::new("dns_ttl", Kind::Duration, "How long clients may cache a DNS response.")
         .flag(Topic::Services, "dns-ttl"),
-    Key::new("dns_only_passing", Kind::Bool, "Omit services in the warning state from DNS responses. Thane only.")
+    Key::new("dns_only_passing", Kind::Bool, "Omit services in the warning state from DNS responses.")
         .flag(Topic::Services, "dns-only-passing"),
     Key::new(
         "enable_services",
         Kind::Bool,
-        "Publish this member's services and track other members' services, even without HTTP or DNS. Thane only.",
+        "Publish this member's services and track other members' services, even without HTTP or DNS.",
     )
     .flag(Topic::Services, "services"),
     Key::new("MsgpackUseNewTimeFormat", Kind::Ignored, "Accepted for compatibility with the latest Serf, and ignored."),

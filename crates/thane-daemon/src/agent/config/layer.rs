@@ -6,7 +6,7 @@ use std::path::{Path, PathBuf};
 use thane_term::goflags::{GoDuration, parse_duration};
 
 use super::consul::{Ignored, Protection};
-use super::keys::{ENCRYPTION, KEYS, Key, Kind, key};
+use super::keys::{ENCRYPTION, KEYS, Key, Kind, REPLACED_LISTS, key};
 
 /// The value of a key. The variant follows from the key's kind.
 #[derive(Debug, Clone, PartialEq)]
@@ -75,8 +75,11 @@ impl Layer {
     /// set.
     pub(in crate::agent) fn lost_protections(&self) -> Vec<String> {
         let is_lost = |ignored: &&Ignored| match ignored.protection {
-            Protection::Encryption => ENCRYPTION.iter().all(|name| self.text(name).is_none()),
-            Protection::AccessControl => self.text("rpc_auth").is_none(),
+            Protection::Encryption => {
+                ENCRYPTION.iter().all(|name| self.text(name).is_none())
+                    && self.text("identity") != Some("required")
+            }
+            Protection::AccessControl => self.text("rpc_auth").is_none() && !self.bool("acl"),
         };
         self.ignored.iter().filter(is_lost).map(|ignored| ignored.what.clone()).collect()
     }
@@ -100,7 +103,9 @@ impl Layer {
                 continue;
             }
             match (self.settings.get_mut(name), setting) {
-                (Some(Setting::List(elements)), Setting::List(more)) => elements.extend(more),
+                (Some(Setting::List(elements)), Setting::List(more)) if !REPLACED_LISTS.contains(&name) => {
+                    elements.extend(more)
+                }
                 (Some(Setting::Map(pairs)), Setting::Map(more)) => pairs.extend(more),
                 (_, setting) => {
                     self.settings.insert(name, setting);
@@ -207,6 +212,7 @@ mod tests {
             ("retry_interval", duration(5), duration(-1), duration(-1)),
             ("dead_node_reclaim_time", duration(5), duration(0), duration(0)),
             ("start_join", texts(&["a"]), texts(&["b", "a"]), texts(&["a", "b", "a"])),
+            ("voters", texts(&["a"]), texts(&["b", "c"]), texts(&["b", "c"])),
             (
                 "tags",
                 pairs(&[("a", "1"), ("b", "1")]),

@@ -53,11 +53,11 @@ pub(in crate::agent) fn flag_remedy(name: &str) -> Option<String> {
     let key = key_called(name)?;
     Some(match key.flag {
         Some(Flag { name: flag, form: Form::Opposite, .. }) => {
-            format!("Unknown flag -{name}; did you mean -{flag}, which has the opposite meaning?")
+            format!("did you mean -{flag}, which has the opposite meaning?")
         }
-        Some(flag) => format!("Unknown flag -{name}; did you mean -{}?", flag.name),
+        Some(flag) => format!("did you mean -{}?", flag.name),
         None => {
-            format!("Unknown flag -{name}; set {} in a configuration file (-config-file) instead.", key.name)
+            format!("set {} in a configuration file (-config-file) instead.", key.name)
         }
     })
 }
@@ -116,16 +116,13 @@ mod tests {
     #[test]
     fn keys_that_are_used_as_flags_lead_to_the_flag() {
         for (name, said) in [
-            ("encrypt-key", Some("Unknown flag -encrypt-key; did you mean -encrypt?")),
-            ("node_name", Some("Unknown flag -node_name; did you mean -node?")),
+            ("encrypt-key", Some("did you mean -encrypt?")),
+            ("node_name", Some("did you mean -node?")),
             (
                 "enable-compression",
                 Some("did you mean -disable-compression, which has the opposite meaning?"),
             ),
-            (
-                "rpc-auth",
-                Some("Unknown flag -rpc-auth; set rpc_auth in a configuration file (-config-file) instead."),
-            ),
+            ("rpc-auth", Some("set rpc_auth in a configuration file (-config-file) instead.")),
             ("unheard-of", None),
         ] {
             let found = flag_remedy(name);

@@ -14,7 +14,8 @@ const END: &str = "<!-- End of generated tables -->\n";
 const SECTIONS: &[(Topic, &[&str])] = &[
     (Topic::Node, &["leave_on_terminate", "skip_leave_on_interrupt", "validate_node_names"]),
     (Topic::Handlers, &["user_event_", "query_"]),
-    (Topic::Apis, &["rpc_", "http_"]),
+    (Topic::Encryption, &["join_token"]),
+    (Topic::Apis, &["rpc_", "http_", "operator_"]),
     (Topic::Gossip, &["reconnect_", "tombstone_", "dead_node_", "disable_", "Msgpack"]),
     (Topic::Diagnostics, &["syslog_", "stats"]),
 ];
@@ -49,10 +50,10 @@ const NOTES: &[(&str, &str)] = &[
     ("dead_node_reclaim_time", "This applies to a member at a different address. `0s` means never."),
     ("data_dir", "Registered services and a voter's Raft log are stored there too."),
     ("disable_topics", "The agent neither stores nor forwards their messages."),
-    ("order_voters", "See [Voters](../operations/voters.md)."),
+    ("voters", "A later list replaces an earlier one. See [Voters](../operations/voters.md)."),
     (
         "http_addr",
-        "HTTP and the web UI are off without it. A non-loopback address requires `rpc_auth` or `http_trusted_network`.",
+        "HTTP and the web UI are off without it. A non-loopback address requires `rpc_auth`, `acl` or `http_trusted_network`.",
     ),
     ("http_trusted_network", "See [Trusted networks](../operations/security.md#trusted-networks)."),
     ("retry_join", "See [Seeds from a command](#seeds-from-a-command)."),
@@ -99,9 +100,7 @@ fn description(key: &Key) -> String {
             .to_owned();
     }
     let note = NOTES.iter().find(|(name, _)| *name == key.name).map(|(_, note)| *note);
-    let (help, scope) =
-        key.help.strip_suffix(" Thane only.").map_or((key.help, None), |help| (help, Some("Thane only.")));
-    [Some(help), note, scope].into_iter().flatten().collect::<Vec<_>>().join(" ").replace('|', r"\|")
+    [Some(key.help), note].into_iter().flatten().collect::<Vec<_>>().join(" ").replace('|', r"\|")
 }
 
 fn row(key: &Key) -> String {
@@ -150,5 +149,21 @@ fn the_configuration_reference_is_current() {
             committed == tables(),
             "docs/reference/configuration.md is out of date; regenerate it: {REGENERATE}"
         );
+    }
+}
+
+/// Serf's settings never change, so the list is kept by hand.
+#[test]
+fn the_settings_that_are_listed_as_serfs_exist() {
+    let page = fs::read_to_string(concat!(env!("CARGO_MANIFEST_DIR"), "/../../COMPATIBILITY.md")).unwrap();
+    let section = page.split("\n### Serf's settings\n").nth(1).unwrap().split("\n#").next().unwrap();
+    let names: Vec<_> = section.split('`').skip(1).step_by(2).collect();
+    assert!(names.len() > 50, "{names:?}");
+    let flags = crate::agent::flags();
+    for name in names {
+        match name.strip_prefix('-') {
+            Some(name) => assert!(flags.infos().any(|flag| flag.name == name), "-{name}"),
+            None => _ = key(name),
+        }
     }
 }

@@ -178,7 +178,7 @@ impl Caller {
                 plan.consistent =
                     Some((self.call(OpenConsistentKeys(Consistency::Linearizable)).await?, keys));
             } else if !keys.pairs.is_empty() {
-                return Err(unsupported("consistent keys", "this agent knows of no voters (-order-voters)"));
+                return Err(unsupported("consistent keys", "this agent knows of no voters (-voters)"));
             }
         }
         if plan.consistent.is_some()

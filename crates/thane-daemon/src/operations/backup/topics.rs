@@ -60,7 +60,7 @@ pub(super) async fn check(node: &Node, topics: &[TopicHistory]) -> Result<(), Er
     for topic in topics {
         if settings(topic)?.order == Order::Total && !topic.messages.is_empty() && !has_voters(node).await? {
             let contents = format!("the totally ordered topic {:?}", topic.name);
-            return Err(unsupported(&contents, "this agent knows of no voters (-order-voters)"));
+            return Err(unsupported(&contents, "this agent knows of no voters (-voters)"));
         }
     }
     Ok(())
