@@ -118,10 +118,10 @@ fn on_hosts(name: &str, script: &str) -> Option<String> {
 #[test]
 fn the_tutorial_works_as_printed() {
     assert!(TUTORIAL.split_whitespace().count() <= 500);
-    // A reader takes longer between commands than the cluster does.
+    // On a busy machine, the cluster can take longer than a reader does between commands.
     let steps = blocks(&with_transcripts(TUTORIAL.lines()), "sh")
         .concat()
-        .replace("thane doctor\n", "eventually has_followers 2\nthane doctor\n")
+        .replace("thane doctor\n", "eventually thane doctor\nthane doctor\n")
         .replace("thane members\n", "eventually prints '^d .* alive' thane members\nthane members\n");
     let before = "restart a\neventually prints \"see 'thane init -h'\" cat hosts/a/log\n";
     let after = "eventually prints '^d .* left' on b thane members\n\
@@ -136,7 +136,7 @@ fn the_tutorial_works_as_printed() {
     for printed in blocks(TUTORIAL, "console").concat().lines().filter(is_stable) {
         assert!(log.lines().any(|line| line.trim_end() == printed), "{printed:?} is missing from {log}");
     }
-    for shown in ["No problems found", " leader ", "\nconsistent  1 key", "of member 'd'."] {
+    for shown in ["no problems found", " leader ", "\nconsistent  1 key", "of member 'd'."] {
         assert!(log.contains(shown), "{shown:?} is missing from {log}");
     }
 }

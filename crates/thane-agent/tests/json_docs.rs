@@ -199,7 +199,8 @@ fn every_command_with_the_flag_has_an_example() {
     let list = thane(&["-h"], &BTreeMap::new()).stderr;
     let commands = list.lines().filter_map(|line| line.strip_prefix("    ")?.split(' ').next());
     let mut with_flag = 0;
-    for command in commands.filter(|command| !command.is_empty()) {
+    // `order` is the older name of `voters`.
+    for command in commands.filter(|command| !["", "order"].contains(command)) {
         if thane(&[command, "-h"], &BTreeMap::new()).stderr.contains("-format=") {
             with_flag += 1;
             assert!(text.contains(&format!("\nthane {command} -format=json")), "{command} has no example");

@@ -1,5 +1,8 @@
 //! `thane doctor`.
 
+use std::thread;
+use std::time::{Duration, Instant};
+
 use thane_api::client::{Client, RpcError};
 use thane_api::doctor::diagnosis::Diagnosis;
 use thane_api::doctor::{Report, Severity, SilentPeer, View, WireForm};
@@ -13,6 +16,10 @@ use super::encoding::{Format, as_json, with_format};
 use super::explain::width;
 use super::fan_out::with_cells;
 use super::progress::Progress;
+
+/// Maximum time to wait for voters that have never had a leader. Operators run this command as soon as the last one starts.
+const FIRST_ELECTION_MAX: Duration = Duration::from_secs(5);
+const RECHECK_INTERVAL: Duration = Duration::from_millis(500);
 
 pub fn flags() -> FlagSet {
     with_format(with_cells(with_connection(FlagSet::new(
@@ -31,7 +38,13 @@ pub fn run(parsed: &Parsed, output: &mut Output) -> Result<(), Failure> {
     let format = Format::of(parsed)?;
     let progress = Progress::start("querying the agent...");
     let mut client = connect(parsed)?;
-    let own = view(parsed.string("rpc-addr"), &mut client)?;
+    let mut own = view(parsed.string("rpc-addr"), &mut client)?;
+    let deadline = Instant::now() + FIRST_ELECTION_MAX;
+    while own.awaits_voters() && Instant::now() < deadline {
+        progress.note("waiting for the voters' first election...");
+        thread::sleep(RECHECK_INTERVAL);
+        own = view(parsed.string("rpc-addr"), &mut client)?;
+    }
     let mut troubled = Vec::new();
     for name in own.troubled_members() {
         match client.call(&Explain { node: name.to_owned() }) {

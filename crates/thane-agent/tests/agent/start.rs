@@ -124,8 +124,8 @@ fn flag_mistakes_go_to_standard_error_with_the_help_on_standard_output() {
     assert_eq!(output.status.code(), Some(1));
     assert_eq!(
         String::from_utf8_lossy(&output.stderr),
-        "invalid value \"x\" for flag -protocol: parse error\n-protocol takes an integer of at most 63 bits, as \
-         in -protocol=5.\n"
+        "invalid value \"x\" for flag -protocol: parse error\nInvalid value \"x\". -protocol takes an integer of at \
+         most 63 bits, as in -protocol=5. Run 'thane help agent' for usage.\n"
     );
     let help = String::from_utf8_lossy(&output.stdout).into_owned();
     assert!(help.starts_with("==> Usage: thane agent [flags]") && help.contains("-event-handler"), "{help}");

@@ -102,7 +102,7 @@ fn the_consul_commands_listed_in_the_manual_work() {
     consul.says("maint -enable -service=web -reason=db", "Service maintenance is now enabled");
     consul.says("maint", "ID: web Reason: db");
     consul.says("maint -disable -service=web", "Service maintenance is now disabled");
-    let locks = "locks need agents with -order-voters and -http-kv=order";
+    let locks = "locks need agents with -voters and -http-kv=order";
     consul.fails("lock my/lock true", locks);
     consul.fails("exec true", locks);
     consul.fails("monitor", "thane monitor");
@@ -147,7 +147,7 @@ fn keys(consul: &Consul, agent: &Agent, folder: &Folder) {
     consul.says("kv get -recurse a", "a/b:1 a/c:two");
     consul.says("kv get -keys a/", "a/b a/c");
     consul.fails("kv get a/none", "No key exists at: a/none");
-    consul.fails("kv put -cas -modify-index=1 a/b 3", "locks need agents with -order-voters");
+    consul.fails("kv put -cas -modify-index=1 a/b 3", "locks need agents with -voters");
     let exported = consul.run(&["kv", "export", "a"]);
     let file = folder.write("exported", &exported);
     consul.says("kv delete a/b", "Success! Deleted key: a/b");

@@ -37,7 +37,7 @@ for host in a b c d e; do
     mkdir -p hosts/$host/etc hosts/$host/lib/thane
     cp "$PACKAGING/thane.toml" hosts/$host/etc/
     unshare --net --uts --mount sh -c "hostname $host && mount --bind hosts/$host/etc /etc/thane.d &&
-        mount --bind hosts/$host/lib /var/lib && echo $$ > hosts/$host/pid && exec sleep 600" &
+        mount --bind hosts/$host/lib /var/lib && echo \$\$ > hosts/$host/pid && exec sleep 600" &
     eventually test -s hosts/$host/pid
     ip link add to-$host type veth peer name eth0 netns "$(cat hosts/$host/pid)"
     ip link set to-$host master lan up
@@ -54,7 +54,7 @@ stop() {
 restart() {
     stop "$1"
     : > "hosts/$1/log"
-    on "$1" sh -c "echo $$ > hosts/$1/agent; exec thane agent -config-dir=/etc/thane.d" >> "hosts/$1/log" 2>&1 &
+    on "$1" sh -c "echo \$\$ > hosts/$1/agent; exec thane agent -config-dir=/etc/thane.d" >> "hosts/$1/log" 2>&1 &
     echo $! > "hosts/$1/job"
     eventually prints 'Log data will now stream' cat "hosts/$1/log"
 }

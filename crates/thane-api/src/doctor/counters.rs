@@ -40,6 +40,7 @@ wire_form! {
         streams_dialed: u64,
         streams_failed: u64,
         streams_refused: u64,
+        streams_seed_unreachable: u64,
         streams_undecryptable: u64,
         topic_gaps: u64,
         topic_posts_refused: u64,

@@ -478,6 +478,9 @@ fn queues(view: &View) -> Vec<Finding> {
 fn streams(view: &View) -> Option<Finding> {
     // Streams that fail for lack of a common key have a separate finding.
     let count = view.recent.streams_failed.saturating_sub(view.recent.streams_undecryptable);
+    // The first agent of a cluster tries its seeds before they run. Once it has found members, that proves nothing.
+    let count =
+        if view.is_alone() { count } else { count.saturating_sub(view.recent.streams_seed_unreachable) };
     if count < STREAMS_FAILED_MIN {
         return None;
     }

@@ -249,6 +249,11 @@ fn a_report_identifies_keys_without_revealing_them() {
 fn failing_streams_without_failed_members_indicate_a_closed_port() {
     check(&[("recent", "streams_failed", "2"), ("total", "streams_failed", "9")], &[]);
     check(&[("recent", "streams_failed", "3")], &[("streams-failed", Severity::Warning)]);
+    let before_the_seeds_ran =
+        [("recent", "streams_failed", "5"), ("recent", "streams_seed_unreachable", "5")];
+    check(&before_the_seeds_ran, &[]);
+    let alone = view("a", &[("a", 1, "alive")], &before_the_seeds_ran);
+    assert!(kinds(&checks::all(&alone, &[], &[])).contains(&("streams-failed", Severity::Warning)));
     // A member that missed a key rotation still has an open port.
     let without_key = [("recent", "streams_undecryptable", "3"), ("total", "streams_undecryptable", "3")];
     check(

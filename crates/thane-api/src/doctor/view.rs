@@ -62,6 +62,16 @@ impl View {
         self.diagnosis.silent_members.contains_key(name)
     }
 
+    /// Whether no other member is alive.
+    pub(super) fn is_alone(&self) -> bool {
+        self.members.iter().filter(|member| member.status == MemberStatus::Alive).count() < 2
+    }
+
+    /// Whether the agent has found other members, but the voters have not started their first log.
+    pub fn awaits_voters(&self) -> bool {
+        self.diagnosis.order.missing.is_some() && !self.is_alone()
+    }
+
     pub fn name(&self) -> &str {
         &self.diagnosis.agent.name
     }

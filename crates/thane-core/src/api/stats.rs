@@ -90,6 +90,8 @@ counters! {
     streams_failed,
     /// TCP streams that failed because the peer shares no key with this node, or does not encrypt.
     streams_undecryptable,
+    /// TCP streams for a join that failed to connect, as to a seed that is not running yet.
+    streams_seed_unreachable,
     /// TCP pings that got no response. A refused connection counts as a response from the host.
     tcp_pings_failed,
     /// TCP streams on which this node sent encrypted data.

@@ -551,7 +551,10 @@ impl Node {
             (Err(error), None) => self.exchange_failed(stream.peer, error),
             // A member of a cell constantly retries seeds and former contacts. Their absence is not a network failure.
             (Err(_), Some(_)) if self.cx.config.cell.is_some() && !stream.connected => {}
-            (Err(error), Some(_)) => self.count_failed_exchange(error),
+            (Err(error), Some(_)) => {
+                self.cx.counters.streams_seed_unreachable += u64::from(!stream.connected);
+                self.count_failed_exchange(error);
+            }
             (Ok(()), _) if stream.compares() => self.layers_compared(),
             (Ok(()), _) => {}
         }

@@ -38,7 +38,7 @@ const VALUE_BYTES_MAX: usize = 512 << 10;
 /// Maximum total size of the keys and values in one response.
 pub(crate) const ANSWER_BYTES_MAX: usize = 64 << 20;
 /// The error for clients that request locks. Patroni and Vault log it.
-const NO_LOCKS: &str = "locks need agents with -order-voters and -http-kv=order";
+const NO_LOCKS: &str = "locks need agents with -voters and -http-kv=order";
 pub(crate) const TEXT: &str = "text/plain; charset=utf-8";
 
 pub(crate) fn routes() -> Router<Api> {

@@ -5,6 +5,7 @@ use std::fs;
 use std::path::Path;
 
 use thane_cli::Command;
+use thane_term::format::wrap;
 use thane_term::goflags::{FlagInfo, Width};
 
 use super::push;
@@ -93,7 +94,15 @@ fn push_command(page: &mut String, level: &str, command: &Command, common: &[Fla
         if let Some(heading) = section.heading {
             push(page, &format!("\n{level}# {heading}"));
         }
-        push_flags(page, &section.flags);
+        // The configuration reference describes the agent's flags, under the same headings.
+        let anchor = section.heading.unwrap_or_default().to_lowercase().replace(' ', "-");
+        if command.name() == "agent" && !["common-flags", "configuration-files"].contains(&&*anchor) {
+            let titles: Vec<_> = section.flags.iter().map(|flag| format!("`{}`", flag.title)).collect();
+            let list = format!("See [Configuration](configuration.md#{anchor}): {}", titles.join(", "));
+            push(page, &format!("\n{}", wrap(&list, 120, 0)));
+        } else {
+            push_flags(page, &section.flags);
+        }
     }
     if !command.subcommands().is_empty() {
         push_index(page, command.subcommands());
