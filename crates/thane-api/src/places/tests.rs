@@ -1,13 +1,31 @@
 use std::time::Duration;
 
 use proptest::prelude::*;
-use thane::{Status, Time};
+use thane::{State, Status, Time, Versions};
 
 use super::*;
 
 fn member(name: &str, dc: &str) -> Member {
-    let tags = [("dc", dc)];
-    crate::events::event::tests::member(name, "10.0.0.1", if dc.is_empty() { &[] } else { &tags })
+    let tags = [("dc".to_owned(), dc.to_owned())].into_iter().filter(|_| !dc.is_empty()).collect();
+    Member {
+        name: name.into(),
+        addr: "10.0.0.1:7946".parse().unwrap(),
+        meta: thane_wire::tags::encode(&tags).into(),
+        status: Status::Alive,
+        state: State::Alive,
+        state_since: Time::ZERO,
+        incarnation: 1,
+        status_ltime: 1,
+        versions: Versions {
+            protocol_min: 1,
+            protocol_max: 5,
+            protocol_current: 2,
+            delegate_min: 2,
+            delegate_max: 5,
+            delegate_current: 5,
+        },
+        route: None,
+    }
 }
 
 /// Returns a coordinate `x` milliseconds from the origin.
