@@ -109,8 +109,8 @@ function drawSoon() {
 
 function navigation() {
   const { members, services, topics, store, catalog, order } = app.model;
-  const consistent = order ? app.model.consistent_keys : 0;
-  const keys = consistent == null || store?.freshness === 'loading' ? null : consistent + (store?.keys ?? 0);
+  // The stream does not carry the number of consistent keys.
+  const keys = order || store?.freshness === 'loading' ? null : store?.keys;
   const named = catalog?.freshness === 'loading' ? null : services.size;
   const numbers = { members: members.size, services: named, topics: topics.size, store: keys };
   each(
