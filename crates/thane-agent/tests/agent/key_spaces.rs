@@ -138,3 +138,19 @@ fn handlers_run_for_consistent_keys_and_catch_up_after_a_restart() {
     let _b = start();
     handled("put c/new 1\nput c/new 2\ndelete c/old \n");
 }
+
+#[test]
+fn a_return_to_the_store_is_reported_too_and_the_move_leaves_locks_alone() {
+    let folders = Folders::new("back");
+    let mut a = voter(&folders, &["-kv=consistent"]);
+    assert_eq!(kv(&a, &["put", "color", "blue"]), done(""));
+    wait_until("the record of the key space", || fs::exists(folders.of("a/key-space")).unwrap());
+    a.kill();
+
+    let a = voter(&folders, &[]);
+    a.wait_for("thane kv move -to=store");
+    let moved = output_of(&a, &["lock", "job", env!("CARGO_BIN_EXE_thane"), "kv", "move", "-to=store"]);
+    assert_eq!(moved.stdout, b"Moved 1 key to the store.\n", "{moved:?}");
+    assert!(String::from_utf8_lossy(&moved.stderr).contains("held as a lock"), "{moved:?}");
+    assert_eq!((kv(&a, &["list"]), hidden_keys(&a)), (done("color\n"), None));
+}

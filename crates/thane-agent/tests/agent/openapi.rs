@@ -57,6 +57,22 @@ fn all_references_resolve_and_all_components_are_used() {
     }
 }
 
+/// Generators such as `openapi-python-client` drop bodies of other types.
+#[test]
+fn every_body_has_a_type_that_generators_know() {
+    let document = Client::new(&Served::start(206, &["-node=a"])).document;
+    let is_known = |name: &String| ["application/json", "application/octet-stream"].contains(&name.as_str());
+    for (method, path, operation) in operations(&document) {
+        let types = |body: &Value| {
+            body["content"].as_object().into_iter().flat_map(|it| it.keys().cloned()).collect::<Vec<_>>()
+        };
+        assert!(types(&operation["requestBody"]).iter().all(is_known), "{method} {path}");
+        let responses = types(&operation["responses"]["200"]);
+        let is_readable = responses.iter().any(|name| is_known(name) || name.starts_with("text/"));
+        assert!(responses.is_empty() || is_readable, "{method} {path}");
+    }
+}
+
 /// Generators such as `openapi-python-client` name an inline object after its schema and its property.
 #[test]
 fn no_inline_object_takes_the_name_of_a_schema() {

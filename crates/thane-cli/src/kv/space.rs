@@ -144,7 +144,7 @@ impl Keys {
         }
     }
 
-    /// If the other key space has this key, or keys with this prefix, returns a sentence that says so.
+    /// If the other key space has this key, or keys with this prefix, returns a hint for the user.
     ///
     /// # Errors
     /// If the other space cannot be read now. One that is turned off or closed to the caller has no keys to report.

@@ -24,7 +24,9 @@ pub(super) fn routes(api: &mut Routes) {
     api.get("/backup", "Take a backup", save)
         .rpc("backup-save")
         .query("stale", boolean(), "Use this agent's data without contacting the voters.")
-        .returns_as("application/gzip", any());
+        .returns_as("application/gzip", any())
+        // Client generators know only this type for binary responses.
+        .returns_as(BYTES, any());
     api.put("/backup", "Restore a backup", restore).rpc("backup-upload backup-restore")
         .details("The response omits the counts for sections that were not restored.")
         .query(

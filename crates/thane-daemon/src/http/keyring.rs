@@ -13,7 +13,7 @@ use thane_wire::rpc::{
     DistrustMemberKey, ForceKeyChange, KeyReply, MemberKey, MemberKeys, RenewMemberKey, TrustMemberKey,
 };
 
-use super::openapi::{TEXT, common};
+use super::openapi::{BYTES, common};
 use super::request::Request;
 use super::response::{Reply, document};
 use super::routes::{Route, Routes};
@@ -56,7 +56,7 @@ pub(super) fn routes(api: &mut Routes) {
 }
 
 fn takes_key(route: &mut Route) {
-    route.takes_as(TEXT, base64()).takes(object().field("key", base64(), "")).errors("too-large");
+    route.takes_as(BYTES, base64()).takes(object().field("key", base64(), "")).errors("too-large");
 }
 
 fn keyring_change(route: &mut Route) {

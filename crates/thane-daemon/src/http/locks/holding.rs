@@ -12,7 +12,7 @@ use tokio::time::sleep;
 use crate::http::stream::{Source, event};
 use crate::operations::Backend;
 
-/// The number of comments per lease. Their absence tells the client that the agent has stalled, and is not renewing.
+/// The number of comments per lease. If they stop, the agent has stalled and is not renewing the lease.
 const HEARTBEATS: u32 = 10;
 
 /// Streams the acquisition of a lock, and then its loss. If the client disconnects, the lock is released immediately.

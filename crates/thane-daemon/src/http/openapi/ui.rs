@@ -65,6 +65,11 @@ fn stream(api: &mut Document) {
             .describe("The data of an `all` or `pulse` event. The nested objects are specific to the web UI.")
             .field("now", integer(), "")
             .optional("agent", object(), "The agent whose view this is.")
+            .optional(
+                "consistent_keys",
+                integer().nullable(),
+                "The number of consistent keys, if it is known.",
+            )
             .optional("places", list(object()), "Groups of members that are close to each other.")
             .optional(
                 "tags",
