@@ -121,7 +121,7 @@ fn the_tutorial_works_as_printed() {
     // On a busy machine, the cluster can take longer than a reader does between commands.
     let steps = blocks(&with_transcripts(TUTORIAL.lines()), "sh")
         .concat()
-        .replace("thane doctor\n", "eventually thane doctor\nthane doctor\n")
+        .replace("thane doctor\n", "eventually prints 'no problems found' thane doctor\nthane doctor\n")
         .replace("thane members\n", "eventually prints '^d .* alive' thane members\nthane members\n");
     let before = "restart a\neventually prints \"see 'thane init -h'\" cat hosts/a/log\n";
     let after = "eventually prints '^d .* left' on b thane members\n\
