@@ -1,15 +1,18 @@
 //! Basic types and pure functions that depend on nothing else in this crate.
 
+pub(crate) mod arena;
 pub(crate) mod copy_on_write;
 pub(crate) mod digest;
 #[cfg(test)]
 pub(crate) mod drawn;
 pub(crate) mod formulas;
+pub(crate) mod interner;
 pub(crate) mod interval_set;
 pub(crate) mod member_id;
 pub(crate) mod name_index;
 pub(crate) mod pattern;
 pub(crate) mod rng;
+pub(crate) mod sorted_list;
 pub(crate) mod time;
 
 /// Returns the bytes that an encoder writes.

@@ -49,16 +49,15 @@ pub(crate) fn key(number: usize) -> String {
     format!("key/{number:08}")
 }
 
-/// Writes many keys, a thousand at a time.
 pub(crate) async fn fill(node: &Node, keys: usize) {
+    edit_all(node, keys, &Action::Put(vec![b'v'; VALUE_BYTES].into())).await;
+}
+
+/// Changes many keys, a thousand at a time.
+pub(crate) async fn edit_all(node: &Node, keys: usize, action: &Action) {
     for begin in (0..keys).step_by(1000) {
-        let put = |number: usize| Edit {
-            key: key(number),
-            action: Action::Put(vec![b'v'; VALUE_BYTES].into()),
-            expects: None,
-            lasts: None,
-        };
-        node.kv().write((begin..keys.min(begin + 1000)).map(put).collect()).await.unwrap();
+        let edit = |number| Edit { key: key(number), action: action.clone(), expects: None, lasts: None };
+        node.kv().write((begin..keys.min(begin + 1000)).map(edit).collect()).await.unwrap();
     }
 }
 

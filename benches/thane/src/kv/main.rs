@@ -18,10 +18,14 @@ const VALUE_BYTES: usize = 200;
 
 fn main() -> ExitCode {
     let words: Vec<String> = env::args().skip(1).collect();
-    if let [word, folder] = &words[..]
-        && word == million::HOLD
+    if let [role @ (million::HOLD | million::COPY), argument] =
+        words.iter().map(String::as_str).collect::<Vec<_>>()[..]
     {
-        million::hold(folder.as_ref());
+        if role == million::HOLD {
+            million::hold(argument.as_ref())
+        } else {
+            million::copy(argument)
+        }
         return ExitCode::SUCCESS;
     }
     alone::measure();

@@ -25,6 +25,7 @@ mod folding;
 mod golden;
 mod hash_tree;
 mod identity;
+mod key_table;
 pub mod limits;
 mod messages;
 mod persistence;
@@ -166,7 +167,6 @@ impl Kv {
         run: impl FnOnce(&mut Replica, &mut LayerContext<'_>, &mut Contents) -> R,
     ) -> R {
         let contents = &mut self.view.change();
-        contents.place();
         contents.now = cx.now();
         self.replica.begin_input(cx);
         let result = run(&mut self.replica, cx, contents);

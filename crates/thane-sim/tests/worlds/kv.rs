@@ -2,6 +2,7 @@
 //! lost.
 
 mod aging;
+mod bulk;
 mod freshness;
 
 use std::collections::{BTreeMap, BTreeSet};

@@ -40,6 +40,8 @@ pub(super) struct AntiEntropy {
     /// Whether a full comparison has succeeded since the start.
     pub(super) is_complete: bool,
     without_vector: u32,
+    /// Whether this replica has [taken over](Replica::takes_over) a peer's session since it last completed one.
+    pub(super) has_taken_over: bool,
 }
 
 impl AntiEntropy {
@@ -122,7 +124,10 @@ impl Replica {
 
     /// Sends this replica's digests to a random member, if a comparison is due.
     pub(super) fn compare(&mut self, cx: &mut LayerContext<'_>, contents: &Contents) {
-        if self.comparisons.schedule.is_due(cx.now()) {
+        // A peer would copy the part that has arrived so far, and then need a slow comparison for the rest.
+        if self.keys_to_copy() > 0 {
+            self.comparisons.schedule.skip();
+        } else if self.comparisons.schedule.is_due(cx.now()) {
             let asked = if self.anti_entropy.is_complete { cx.choose(1) } else { cx.choose_near(1) };
             match asked.first() {
                 Some(other) => self.send_digests(cx, contents, other),
@@ -237,6 +242,17 @@ impl Replica {
         objection.is_some()
     }
 
+    /// Replaces the session of a peer that is far ahead with this replica's own session, because only the side that opens
+    /// a session can copy in bulk. Returns false if that was tried before, since this member may be unable to connect.
+    pub(super) fn takes_over(&mut self, cx: &mut LayerContext<'_>, contents: &Contents, peer: &str) -> bool {
+        let has_tried = std::mem::replace(&mut self.anti_entropy.has_taken_over, true);
+        if has_tried && self.keys_to_copy() == 0 {
+            return false;
+        }
+        self.begin(cx, contents, peer, self.digests(contents));
+        true
+    }
+
     /// Opens a session for a full comparison, unless such a session is already open.
     pub(super) fn begin(
         &mut self,
@@ -251,6 +267,7 @@ impl Replica {
         }
         let wants_vector = theirs.contents == contents.digest()
             || contents.len() == 0
+            || self.anti_entropy.is_new()
             || self.anti_entropy.without_vector >= WITHOUT_VECTOR_MAX;
         self.anti_entropy.without_vector =
             if wants_vector { 0 } else { self.anti_entropy.without_vector + 1 };
@@ -258,6 +275,7 @@ impl Replica {
         if wants_vector {
             first.push(&Part::VersionVectorHashes(self.seen.short_sums()));
         }
+        first.push(&Part::KeyCount(contents.len() as u64));
         self.open(cx, contents, with, first, [Step::Look(HashRange::ALL)].into(), Purpose::All);
     }
 }

@@ -2,34 +2,36 @@
 //!
 //! This module only stores writes. The [replica](super::replica) decides which to add and remove.
 
+use std::borrow::Cow;
 use std::collections::{BTreeMap, BTreeSet};
 use std::ops::{Bound, RangeInclusive};
 use std::sync::Arc;
 
 use super::entry::Entry;
 use super::hash_tree::{self, HashRange, HashTree};
+use super::key_table::{Key, KeyId, KeyTable, hash_of};
 use super::limits::{CONFLICTS_MAX, WRITE_COST};
 use super::timeline::Stamp;
 use super::watches::Watches;
 use super::write::{Base, Dot, Kind, Payload, Write};
 use crate::util::copy_on_write::CopyOnWrite;
 use crate::util::digest::mix;
+use crate::util::sorted_list::SortedList;
 use crate::util::time::{Time, milliseconds};
 
 #[derive(Debug, Clone, Default)]
 pub(crate) struct Contents {
     /// The writes of each key, ordered by slot and then by age.
-    keys: CopyOnWrite<BTreeMap<Arc<str>, Vec<Write>>>,
-    by_hash: CopyOnWrite<BTreeSet<(u64, Arc<str>)>>,
+    keys: CopyOnWrite<KeyTable>,
     sums: HashTree,
     /// Leases, by the local time at which they expire.
-    ending: CopyOnWrite<BTreeSet<(Time, Arc<str>, Dot)>>,
+    ending: CopyOnWrite<BTreeSet<(Time, KeyId, Dot)>>,
     /// Expiry times of leases, by key and dot.
-    ends: CopyOnWrite<BTreeMap<(Arc<str>, Dot), Time>>,
+    ends: CopyOnWrite<BTreeMap<(KeyId, Dot), Time>>,
     /// The number of live writes of each writer.
     writers: CopyOnWrite<BTreeMap<u64, usize>>,
-    /// The keys of the writes that are [pending](Stamp::PENDING).
-    pending: BTreeMap<Dot, Arc<str>>,
+    /// The [tag] and the key of each write that is [pending](Stamp::PENDING). On a member without peers, all writes are.
+    pending: SortedList<(u32, KeyId)>,
     bases: BTreeMap<Dot, Base>,
     /// The time of the current input, and the wall-clock time of time zero in milliseconds. Together they determine the
     /// remaining time of leases.
@@ -41,9 +43,9 @@ pub(crate) struct Contents {
     pub(crate) watches: Watches,
 }
 
-/// The position of a key in the hash tree.
-pub(crate) fn hash_of(key: &str) -> u64 {
-    mix(thane_wire::gossip::digest(key.as_bytes()))
+/// A short form of a dot. It is rarely shared with another dot, and keeps each writer's dots in order.
+fn tag(dot: Dot) -> u32 {
+    mix(dot.writer).wrapping_add(dot.number) as u32
 }
 
 fn cost(key: &str, write: &Write) -> u64 {
@@ -62,8 +64,8 @@ fn clashes_at(writes: &[Write], at: usize) -> usize {
     usize::from(at > 0 && writes.get(at - 1..=at).is_some_and(clash))
 }
 
-fn digest(writes: &[Write]) -> u64 {
-    writes.iter().map(|write| write.dot.digest()).fold(0, u64::wrapping_add)
+fn digest(key: Key<'_>) -> u64 {
+    key.dots().map(Dot::digest).fold(0, u64::wrapping_add)
 }
 
 impl Contents {
@@ -87,130 +89,103 @@ impl Contents {
         self.sums.all()
     }
 
-    pub(crate) fn get(&self, key: &str) -> &[Write] {
-        self.keys.get(key).map(Vec::as_slice).unwrap_or_default()
+    pub(crate) fn get(&self, key: &str) -> Cow<'_, [Write]> {
+        self.keys.find(key).map(Key::writes).unwrap_or_default()
+    }
+
+    pub(crate) fn write(&self, key: &str, dot: Dot) -> Option<Write> {
+        self.keys.find(key)?.write(dot)
     }
 
     pub(crate) fn entry(&self, key: &str) -> Option<Entry> {
-        self.keys.get_key_value(key).map(|(key, writes)| self.shown(key, writes))
+        self.keys.find(key).map(|key| self.shown(key))
     }
 
     /// A key as applications see it. Its expiry time is on this member's clock.
-    pub(crate) fn shown(&self, key: &Arc<str>, writes: &[Write]) -> Entry {
-        let ends = |write: &Write| {
-            let at = self.ends.get(&(Arc::clone(key), write.dot)).filter(|_| write.until > 0)?;
-            Some(self.epoch.saturating_add(milliseconds(at.since_start())))
-        };
-        Entry::new(key, writes, ends)
+    pub(crate) fn shown(&self, key: Key<'_>) -> Entry {
+        Entry::new(key.name, &key.writes(), |write| self.expiry(key, write.dot).filter(|_| write.until > 0))
     }
 
     pub(crate) fn has(&self, key: &str, dot: Dot) -> bool {
-        self.get(key).iter().any(|write| write.dot == dot)
+        self.keys.find(key).is_some_and(|key| key.dots().any(|other| other == dot))
     }
 
     /// Iterates over the keys in order, beginning at `start`.
-    pub(crate) fn from<'a>(
-        &'a self,
-        start: Bound<&str>,
-    ) -> impl Iterator<Item = (&'a Arc<str>, &'a [Write])> + use<'a> {
-        self.keys.range::<str, _>((start, Bound::Unbounded)).map(|(key, writes)| (key, writes.as_slice()))
+    pub(crate) fn from<'a>(&'a self, start: Bound<&str>) -> impl Iterator<Item = Key<'a>> + use<'a> {
+        self.keys.from(start)
     }
 
     // ---- changes ----
 
     /// Adds a write that is not present yet.
     pub(crate) fn add(&mut self, key: &str, write: Write) {
-        let hash = hash_of(key);
-        if let Some(key) = self.hold(hash, key, write) {
-            self.by_hash.insert((hash, key));
-        }
+        self.restore(key, write);
         self.watches.changed(key);
     }
 
-    /// Adds a persisted write. The [index](Self::place) by hash is built once, after the last write is restored, which
-    /// is several times faster.
+    /// Like [`Self::add`], but does not notify watches.
     pub(crate) fn restore(&mut self, key: &str, write: Write) {
-        self.hold(hash_of(key), key, write);
-    }
-
-    /// Builds the index by hash after a restart.
-    pub(crate) fn place(&mut self) {
-        if self.by_hash.len() != self.keys.len() {
-            *self.by_hash = self.keys.keys().map(|key| (hash_of(key), Arc::clone(key))).collect();
-        }
-    }
-
-    /// Adds a write under its key. Returns the key if it is new.
-    fn hold(&mut self, hash: u64, key: &str, write: Write) -> Option<Arc<str>> {
+        let Write { dot, stamp, .. } = write;
         self.bytes += cost(key, &write);
-        self.sums.add(hash, write.dot.digest());
-        *self.writers.entry(write.dot.writer).or_default() += 1;
-        let pending = (write.stamp == Stamp::PENDING).then_some(write.dot);
-        let new = if let Some(writes) = self.keys.get_mut(key) {
-            let place = (write.what.place(), write.age());
-            let at = writes.partition_point(|other| (other.what.place(), other.age()) < place);
-            let before = clashes_at(writes, at);
-            writes.insert(at, write);
-            self.clashes = self.clashes + clashes_at(writes, at) + clashes_at(writes, at + 1) - before;
-            None
+        self.sums.add(hash_of(key), dot.digest());
+        *self.writers.entry(dot.writer).or_default() += 1;
+        let id = if let Some(Key { id, .. }) = self.keys.find(key) {
+            self.keys.update(id, |writes| {
+                let place = (write.what.place(), write.age());
+                let at = writes.partition_point(|other| (other.what.place(), other.age()) < place);
+                let before = clashes_at(writes, at);
+                writes.insert(at, write);
+                self.clashes = self.clashes + clashes_at(writes, at) + clashes_at(writes, at + 1) - before;
+            });
+            id
         } else {
-            let key = key.into();
-            self.keys.insert(Arc::clone(&key), vec![write]);
-            Some(key)
+            self.keys.insert(key, write)
         };
-        if let Some(dot) = pending
-            && let Some((key, _)) = self.keys.get_key_value(key)
-        {
-            self.pending.insert(dot, Arc::clone(key));
+        if stamp == Stamp::PENDING {
+            self.pending.insert((tag(dot), id), |other| other < (tag(dot), id));
         }
         if self.sums.is_coarse(self.keys.len()) {
-            self.sums.refine(self.keys.iter().map(|(key, writes)| (hash_of(key), digest(writes))));
+            self.sums.refine(self.keys.from(Bound::Unbounded).map(|key| (key.hash(), digest(key))));
         }
-        new
     }
 
     pub(crate) fn remove(&mut self, key: &str, dot: Dot) -> Option<Write> {
-        let (key, writes) = self.keys.get_key_value(key)?;
-        let at = writes.iter().rposition(|write| write.dot == dot)?;
-        let key = Arc::clone(key);
-        let writes = self.keys.get_mut(&key)?;
-        let before = clashes_at(writes, at) + clashes_at(writes, at + 1);
-        let write = writes.remove(at);
-        let after = clashes_at(writes, at);
-        // Writes to one slot are sorted by age, and the newest is visible.
-        let is_hidden = write.what.kind() != Some(Kind::Counter)
-            && writes.get(at).is_some_and(|next| next.what.place() == write.what.place());
-        let is_empty = writes.is_empty();
-        let hash = hash_of(&key);
-        if is_empty {
-            self.keys.remove(&key);
-            self.by_hash.remove(&(hash, Arc::clone(&key)));
-        }
-        self.clashes = self.clashes + after - before;
-        self.bytes -= cost(&key, &write);
-        self.sums.add(hash, write.dot.digest().wrapping_neg());
+        let id = self.keys.find(key)?.id;
+        let (write, is_hidden) = self.keys.update(id, |writes| {
+            let at = writes.iter().rposition(|write| write.dot == dot)?;
+            let before = clashes_at(writes, at) + clashes_at(writes, at + 1);
+            let write = writes.remove(at);
+            self.clashes = self.clashes + clashes_at(writes, at) - before;
+            // Writes to one slot are sorted by age, and the newest is visible.
+            let is_hidden = write.what.kind() != Some(Kind::Counter)
+                && writes.get(at).is_some_and(|next| next.what.place() == write.what.place());
+            Some((write, is_hidden))
+        })?;
+        self.bytes -= cost(key, &write);
+        self.sums.add(hash_of(key), dot.digest().wrapping_neg());
         match self.writers.get_mut(&dot.writer) {
             Some(count @ 2..) => *count -= 1,
             _ => _ = self.writers.remove(&dot.writer),
         }
-        self.pending.remove(&dot);
-        self.bases.remove(&dot);
+        if write.stamp == Stamp::PENDING {
+            self.end_pending(id, dot);
+        }
         if write.until > 0
-            && let Some(at) = self.ends.remove(&(Arc::clone(&key), dot))
+            && let Some(at) = self.ends.remove(&(id, dot))
         {
-            self.ending.remove(&(at, Arc::clone(&key), dot));
+            self.ending.remove(&(at, id, dot));
         }
         if is_hidden {
-            self.watches.conflict_ended(&key);
+            self.watches.conflict_ended(key);
         } else {
-            self.watches.changed(&key);
+            self.watches.changed(key);
         }
         Some(write)
     }
 
     /// The oldest write in a slot that has too many concurrent writes.
     pub(crate) fn surplus(&self, key: &str, what: &Payload) -> Option<Dot> {
-        if what.kind() == Some(Kind::Counter) {
+        if self.clashes < CONFLICTS_MAX || what.kind() == Some(Kind::Counter) {
             return None;
         }
         let writes = self.get(key);
@@ -227,15 +202,33 @@ impl Contents {
     }
 
     pub(crate) fn pending(&self) -> impl Iterator<Item = Dot> {
-        self.pending.keys().copied()
+        self.pending.from(|_| false).filter_map(|(wanted, id)| {
+            let writes = self.keys.key(id).writes();
+            let is_meant = |write: &&Write| write.stamp == Stamp::PENDING && tag(write.dot) == wanted;
+            writes.iter().find(is_meant).map(|write| write.dot)
+        })
+    }
+
+    /// The key of a pending write.
+    fn pending_key(&self, dot: Dot) -> Option<Key<'_>> {
+        let entries = self.pending.from(|(other, _)| other < tag(dot));
+        let mut keys = entries.take_while(|(other, _)| *other == tag(dot)).map(|(_, id)| self.keys.key(id));
+        keys.find(|key| key.write(dot).is_some_and(|write| write.stamp == Stamp::PENDING))
+    }
+
+    fn end_pending(&mut self, id: KeyId, dot: Dot) {
+        self.pending.remove(|other| other < (tag(dot), id));
+        self.bases.remove(&dot);
     }
 
     /// Stamps a pending write, and returns its key.
     pub(crate) fn confirm(&mut self, dot: Dot, stamp: Stamp) -> Option<Arc<str>> {
-        let key = self.pending.remove(&dot)?;
-        self.bases.remove(&dot);
-        self.keys.get_mut(&key)?.iter_mut().rfind(|write| write.dot == dot)?.stamp = stamp;
-        Some(key)
+        let (id, name) = self.pending_key(dot).map(|key| (key.id, key.name.into()))?;
+        self.keys.update(id, |writes| {
+            writes.iter_mut().rfind(|write| write.dot == dot).map(|write| write.stamp = stamp)
+        })?;
+        self.end_pending(id, dot);
+        Some(name)
     }
 
     pub(crate) fn base(&self, dot: Dot) -> Option<Base> {
@@ -243,34 +236,36 @@ impl Contents {
     }
 
     pub(crate) fn set_base(&mut self, dot: Dot, base: Base) {
-        if self.pending.contains_key(&dot) {
+        if self.pending_key(dot).is_some() {
             self.bases.insert(dot, base);
         }
     }
 
-    /// The pending counter parts that continue a confirmed subtotal.
-    pub(crate) fn bases(&self) -> impl Iterator<Item = (Arc<str>, Dot, Base)> {
-        self.bases.iter().filter_map(|(dot, base)| Some((Arc::clone(self.pending.get(dot)?), *dot, *base)))
+    /// The pending counter parts that continue a confirmed subtotal whose stamp matches `filter`.
+    pub(crate) fn bases(&self, filter: impl Fn(Stamp) -> bool) -> Vec<(Arc<str>, Dot, Base)> {
+        let bases = self.bases.iter().filter(|(_, base)| filter(base.stamp));
+        bases.filter_map(|(dot, base)| Some((self.pending_key(*dot)?.name.into(), *dot, *base))).collect()
     }
 
     // ---- leases ----
 
     /// Marks a write as a lease that expires at this time.
     pub(crate) fn end_at(&mut self, key: &str, dot: Dot, at: Time) {
-        if let Some((key, _)) = self.keys.get_key_value(key) {
-            self.ends.insert((Arc::clone(key), dot), at);
-            self.ending.insert((at, Arc::clone(key), dot));
+        // An entry for a missing write would outlive the key, whose ID is then reused.
+        if let Some(key) = self.keys.find(key).filter(|key| key.dots().any(|other| other == dot)) {
+            self.ends.insert((key.id, dot), at);
+            self.ending.insert((at, key.id, dot));
         }
     }
 
     /// The remaining time of each write in milliseconds, or 0 for a write without a lease. Empty if no write has a
     /// lease.
-    pub(crate) fn left(&self, key: &Arc<str>, writes: &[Write]) -> Vec<u64> {
+    pub(crate) fn left(&self, key: Key<'_>, writes: &[Write]) -> Vec<u64> {
         if writes.iter().all(|write| write.until == 0) {
             return Vec::new();
         }
         let left = |write: &Write| {
-            let at = self.ends.get(&(Arc::clone(key), write.dot))?;
+            let at = self.ends.get(&(key.id, write.dot))?;
             Some(milliseconds(at.since(self.now)).max(1))
         };
         writes.iter().map(|write| left(write).unwrap_or_default()).collect()
@@ -278,8 +273,11 @@ impl Contents {
 
     /// When a lease expires, in milliseconds since 1970 on this member's clock.
     pub(crate) fn local_expiry(&self, key: &str, dot: Dot) -> Option<u64> {
-        let (key, _) = self.keys.get_key_value(key)?;
-        let at = self.ends.get(&(Arc::clone(key), dot))?;
+        self.expiry(self.keys.find(key)?, dot)
+    }
+
+    fn expiry(&self, key: Key<'_>, dot: Dot) -> Option<u64> {
+        let at = self.ends.get(&(key.id, dot))?;
         Some(self.epoch.saturating_add(milliseconds(at.since_start())))
     }
 
@@ -291,19 +289,14 @@ impl Contents {
     /// Returns up to `most` expired leases.
     pub(crate) fn ended(&self, now: Time, most: usize) -> Vec<(Arc<str>, Dot)> {
         let ended = self.ending.iter().take_while(|(at, ..)| *at <= now).take(most);
-        ended.map(|(_, key, dot)| (Arc::clone(key), *dot)).collect()
+        ended.map(|(_, id, dot)| (self.keys.key(*id).name.into(), *dot)).collect()
     }
 
     // ---- anti-entropy ----
 
     /// Keys in a range of hashes.
-    pub(crate) fn within(
-        &self,
-        hashes: RangeInclusive<u64>,
-    ) -> impl Iterator<Item = (u64, &Arc<str>, &[Write])> {
-        let first = (*hashes.start(), "".into());
-        let keys = self.by_hash.range(first..).take_while(move |(hash, _)| hash <= hashes.end());
-        keys.map(|(hash, key)| (*hash, key, self.get(key)))
+    pub(crate) fn within(&self, hashes: RangeInclusive<u64>) -> impl Iterator<Item = Key<'_>> {
+        self.keys.within(hashes)
     }
 
     /// The hashes of the child ranges.
@@ -312,9 +305,9 @@ impl Contents {
             return sums.to_vec();
         }
         let mut sums = vec![0_u64; hash_tree::PARTS];
-        for (hash, _, writes) in self.within(span.hashes()) {
-            let sum = &mut sums[span.part_of(hash)];
-            *sum = sum.wrapping_add(digest(writes));
+        for key in self.within(span.hashes()) {
+            let sum = &mut sums[span.part_of(key.hash())];
+            *sum = sum.wrapping_add(digest(key));
         }
         sums
     }
@@ -363,7 +356,7 @@ mod tests {
                 assert_eq!(contents.clashes(), reckoned(&contents));
             }
             assert_eq!((contents.len(), contents.bytes(), contents.digest()), (0, 0, 0));
-            assert!(contents.by_hash.is_empty());
+            assert_eq!(contents.within(0..=u64::MAX).count(), 0);
         }
     }
 
@@ -409,8 +402,8 @@ mod tests {
         contents.remove("key", Dot { writer: 1, number: 10 });
         assert_eq!(contents.next_end(), Some(at(20)));
         (contents.now, contents.epoch) = (at(5), 7);
-        let (key, writes) = contents.keys.first_key_value().unwrap();
-        assert_eq!(contents.left(key, writes), [15_000, 25_000]);
+        let key = contents.keys.find("key").unwrap();
+        assert_eq!(contents.left(key, &key.writes()), [15_000, 25_000]);
         assert_eq!(contents.entry("key").unwrap().ends, Some(30_007));
     }
 }

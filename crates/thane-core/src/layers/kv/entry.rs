@@ -69,7 +69,7 @@ pub(crate) fn version(writes: &[Write]) -> u64 {
 
 impl Entry {
     /// Builds an entry. `ends` returns the time at which a write's lease expires.
-    pub(crate) fn new(key: &Arc<str>, writes: &[Write], ends: impl Fn(&Write) -> Option<u64>) -> Self {
+    pub(crate) fn new(key: &str, writes: &[Write], ends: impl Fn(&Write) -> Option<u64>) -> Self {
         let newest = writes.iter().max_by_key(|write| write.age());
         let kind = newest.and_then(|write| write.what.kind()).unwrap_or(Kind::Register);
         let (value, mut others) = read(kind, writes);
@@ -81,7 +81,7 @@ impl Entry {
             }
         }
         Self {
-            key: Arc::clone(key),
+            key: key.into(),
             value,
             others,
             version: version(writes),

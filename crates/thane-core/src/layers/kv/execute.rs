@@ -98,7 +98,7 @@ impl Replica {
             )));
         }
         for (at, edit) in (0..).zip(&edits) {
-            let present = contents.get(&edit.key);
+            let present = &*contents.get(&edit.key);
             let found = if present.is_empty() { 0 } else { version(present) };
             if edit.expects.is_some_and(|expected: u64| expected != found) {
                 return Ok(KvAnswer::Differs { edit: at });
@@ -157,7 +157,7 @@ impl Replica {
                     name.len()
                 )));
             }
-            let present = contents.get(key);
+            let present = &*contents.get(key);
             let before = keys.entry(key).or_insert_with(|| {
                 (present.iter().max_by_key(|it| it.age()).and_then(|it| it.what.kind()), present.len())
             });
@@ -233,7 +233,7 @@ impl Replica {
         lasts: Option<Duration>,
         sums: &mut Vec<i64>,
     ) -> Option<Change> {
-        let present = contents.get(key);
+        let present = &*contents.get(key);
         let at_place = |what: &Payload| -> Vec<Dot> {
             let same = present.iter().filter(|write: &&Write| write.what.place() == what.place());
             same.map(|write| write.dot).collect()

@@ -12,7 +12,8 @@ use std::ops::Bound;
 use std::sync::Arc;
 
 use super::command::Action;
-use super::contents::{Contents, hash_of};
+use super::contents::Contents;
+use super::key_table::hash_of;
 use super::limits::RETENTION;
 use super::replica::Replica;
 use super::retention::Retention;
@@ -127,10 +128,12 @@ impl Replica {
         if left != 1 || !self.timeline.now().is_dated() {
             return;
         }
-        let shared = contents.from(Bound::Unbounded).filter(|(_, writes)| writes.len() > 1);
-        let folds = shared.flat_map(|(key, writes)| {
-            let folds = groups(writes).into_iter().filter_map(|(id, group)| self.next_fold(key, id, &group));
-            folds.map(|(fold, parts)| (Arc::clone(key), fold, parts))
+        let shared = contents.from(Bound::Unbounded).filter(|key| key.dots().nth(1).is_some());
+        let folds = shared.flat_map(|key| {
+            let writes = key.writes();
+            let folds =
+                groups(&writes).into_iter().filter_map(|(id, group)| self.next_fold(key.name, id, &group));
+            folds.map(|(fold, parts)| (key.name.to_owned(), fold, parts)).collect::<Vec<_>>()
         });
         for (key, fold, parts) in folds.collect::<Vec<_>>() {
             if self.add(cx, contents, &key, fold, false, None) {
@@ -226,7 +229,7 @@ impl Replica {
         stamp: Stamp,
     ) -> Option<(Arc<str>, Dot)> {
         let key = self.identity.key_of(dot)?;
-        let part = self.own_part(contents.get(key)).filter(|part| part.stamp == Stamp::PENDING)?.dot;
+        let part = self.own_part(&contents.get(key)).filter(|part| part.stamp == Stamp::PENDING)?.dot;
         let sum = self.identity.subtotal_before(part.number, dot.number)?;
         contents.base(part).is_none_or(|base| base.number < dot.number).then(|| {
             contents.set_base(part, Base { number: dot.number, sum, stamp });
@@ -249,8 +252,7 @@ impl Replica {
                 theirs.iter().map(|(id, theirs)| (*id, theirs.age)).chain([(now.branch, now.time)]);
             ages.any(|(id, age)| id == branch && age > due)
         };
-        for (key, dot, base) in contents.bases().filter(|(_, _, base)| is_old(base.stamp)).collect::<Vec<_>>()
-        {
+        for (key, dot, base) in contents.bases(is_old) {
             let Some(part) = contents.remove(&key, dot) else { continue };
             self.persistence.key_changed(&key);
             for number in [base.number, dot.number] {

@@ -128,6 +128,8 @@ fn stamps_keep_their_bytes() {
         (Part::Timeline { now: stamp, branches }, &b"\x93\x15\x92\x05\x06\x92\x05\x92\x07\x08"[..]),
         (Part::Receipts(vec![(dot, stamp)]), b"\x92\x16\x93\x01\x02\x92\x05\x06"),
         (Part::WriterStamps(vec![Stamp::PINNED, Stamp::PENDING]), b"\x92\x18\x92\x92\0\0\x92\0\x01"),
+        (Part::KeyCount(7), b"\x92\x19\x07"),
+        (Part::Bulk { after: "k".into(), keys: 7 }, b"\x93\x1a\xa1k\x07"),
         (
             Part::Writes { key: "k".into(), writes: vec![write], left: vec![] },
             b"\x93\x10\xa1k\x91\x95\x01\x02\x03\x04\xc4\x01\0\x92\x17\x92\x92\x05\x06\x09",

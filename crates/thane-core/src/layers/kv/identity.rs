@@ -16,7 +16,8 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use super::command::Action;
-use super::contents::{Contents, hash_of};
+use super::contents::Contents;
+use super::key_table::hash_of;
 use super::messages::{Change, Message, Part, WriteRef};
 use super::replica::Replica;
 use super::session::Purpose;
@@ -412,7 +413,7 @@ impl Replica {
         if let Some(reused) = &mut self.identity.reused {
             reused.author.replaced(&change.replaces);
         }
-        self.identity.author.wrote(present, &change);
+        self.identity.author.wrote(&present, &change);
         let count = change.write.as_ref().filter(|write| write.what.kind() == Some(Kind::Counter));
         let base = count.filter(|write| write.until == 0).and_then(|write| {
             let mut own = present.iter().filter(|part| part.dot.writer == write.dot.writer);
@@ -421,7 +422,7 @@ impl Replica {
             Some((write.dot, if stamp.is_dated() { confirmed } else { contents.base(*dot)? }))
         });
         if count.is_none() && change.replaces.len() == present.len() {
-            self.delete_folds(&change.key, present);
+            self.delete_folds(&change.key, &present);
         }
         if let Some(write) = &mut change.write {
             write.stamp = self.stamp();
@@ -584,11 +585,11 @@ impl Replica {
         };
         let twice = std::mem::take(&mut self.identity.twice);
         let (found, open) =
-            twice.into_iter().partition(|(key, (writer, _))| is_by(contents.get(key), *writer));
+            twice.into_iter().partition(|(key, (writer, _))| is_by(&contents.get(key), *writer));
         self.identity.twice = open;
         for (key, (_, sum)) in found {
             // If the counter was deleted meanwhile, there is nothing to correct.
-            if is_by(contents.get(&key), self.identity.author.writer) {
+            if is_by(&contents.get(&key), self.identity.author.writer) {
                 self.perform(cx, contents, &key, Action::Count(sum.saturating_neg()), None);
             }
         }

@@ -97,6 +97,10 @@ pub(crate) enum Part {
     Copy { from: u64, until: u64 },
     /// The number of keys remaining between two hashes.
     Left { from: u64, until: u64, keys: u64 },
+    /// The number of keys that the sender has, in the first message of a session. A peer with many more offers a bulk copy.
+    KeyCount(u64),
+    /// Offers or continues a bulk copy: about `keys` keys remain whose names sort after this one.
+    Bulk { after: Arc<str>, keys: u64 },
     /// The range did not fit, and must be compared again.
     Later(HashRange),
     /// Requests writes.
@@ -138,7 +142,9 @@ wire! {
         21 Timeline { now, branches: Flat<2> },
         22 Receipts(receipts: Flat<3>),
         23 Stamps(stamps: Flat<2>),
-        24 WriterStamps(stamps: Unbounded)
+        24 WriterStamps(stamps: Unbounded),
+        25 KeyCount(keys),
+        26 Bulk { after, keys }
     }
 }
 

@@ -8,6 +8,7 @@ use thane_wire::wire::{Flat, Form, Reader, Wire, Writer};
 use thane_wire::{DecodeError, Error};
 
 use super::contents::Contents;
+use super::limits::KEY_BYTES_MAX;
 use super::replica::Replica;
 use super::timeline::{Period, Stamp};
 use super::timer;
@@ -121,7 +122,7 @@ fn read_write_key(key: &[u8]) -> Option<(&str, Dot)> {
     let (key, dot): (&[u8], &[u8; 17]) = key.split_last_chunk()?;
     let ([0, writer @ ..], rest): (&[u8; 9], &[u8]) = dot.split_first_chunk()? else { return None };
     let dot = Dot { writer: u64::from_be_bytes(*writer), number: u64::from_be_bytes(rest.try_into().ok()?) };
-    Some((str::from_utf8(key).ok()?, dot))
+    Some((str::from_utf8(key).ok().filter(|key| key.len() <= KEY_BYTES_MAX)?, dot))
 }
 
 /// Writes the value of a write's row. A lease is followed by its expiry time on this member's clock, because the
@@ -163,13 +164,13 @@ impl Replica {
             match item {
                 Item::Writes(key) => {
                     changes.remove_all(&writes_prefix(key));
-                    for write in contents.get(key) {
+                    for write in &*contents.get(key) {
                         changes.put_with(&write_key(key, write.dot), |w| write_row(contents, key, write, w));
                     }
                 }
                 Item::Write(key, dot) => {
                     let row = write_key(key, *dot);
-                    match contents.get(key).iter().find(|write| write.dot == *dot) {
+                    match &contents.write(key, *dot) {
                         Some(write) => changes.put_with(&row, |w| write_row(contents, key, write, w)),
                         None => changes.remove_one(&row),
                     }

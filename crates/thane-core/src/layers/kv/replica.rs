@@ -6,22 +6,26 @@
 use std::time::Duration;
 
 use super::anti_entropy::AntiEntropy;
-use super::contents::{Contents, hash_of};
+use super::contents::Contents;
 use super::folding::Folding;
 use super::identity::{Identity, print_of, short};
+use super::key_table::hash_of;
 use super::limits::WRITERS_MAX;
-use super::messages::{Change, ChangeId, Digests, Message, Part};
+use super::messages::{Change, ChangeId, Digests, Message, Part, WriteRef};
 use super::persistence::Persistence;
 use super::retention::Retention;
 use super::session::Session;
 use super::shared::{DIRECTORY_PREFIX, Imports, Scope, Terms};
+use super::steps::find;
 use super::timeline::{Stamp, Timeline};
 use super::timer;
 use super::version_vector::VersionVector;
 use super::write::{Dot, TIME_MAX, Write};
 use crate::api::notice::Level;
 use crate::layer::{Heard, LayerContext};
-use crate::layers::replication::{Comparisons, Encoded, Judge, MessagePart, REQUEST_TIMEOUT, Rumor, Rumors};
+use crate::layers::replication::{
+    Comparisons, Encoded, HOT_MAX, Judge, MessagePart, REQUEST_TIMEOUT, Rumor, Rumors,
+};
 use crate::layers::stop::{PushOffer, Turn};
 use crate::util::interval_set::{GAPS_MAX, IntervalSet};
 use crate::util::time::{Time, milliseconds};
@@ -32,6 +36,10 @@ const WHOLE_MAX: usize = 1024;
 const PACKET_OVERHEAD: usize = 24 + crate::config::NAME_BYTES_MAX;
 /// Timestamps that are further ahead than this do not advance the clock. In microseconds.
 const AHEAD_MAX: u64 = 3600 * 1_000_000;
+/// A burst lasts while its changes are at most this far apart, on average.
+const BURST_SPACING: Duration = Duration::from_millis(1);
+/// Maximum time from the last change of a burst until gossip resumes.
+const BURST_LINGER: Duration = Duration::from_millis(100);
 /// Maximum number of leases that expire in one input.
 const ENDED_MAX: usize = 4096;
 
@@ -54,6 +62,7 @@ pub(super) struct Replica {
     /// The wall-clock time of time zero, in milliseconds since 1970.
     pub(super) epoch: u64,
     pub(super) rumors: Rumors<ChangeId, News>,
+    burst_ends: Time,
     pub(super) comparisons: Comparisons<Session>,
     pub(super) anti_entropy: AntiEntropy,
     pub(super) judge: Judge,
@@ -314,8 +323,8 @@ impl Replica {
         let mut is_news = false;
         self.identity.replaced(change);
         for (dot, print) in change.replaced() {
-            let here = contents.get(&change.key).iter().find(|write| write.dot == dot);
-            let is_meant = match here {
+            let here = contents.write(&change.key, dot);
+            let is_meant = match &here {
                 Some(here) => print == 0 || print == short(print_of(hash_of(&change.key), here)),
                 None => !self.identity.is_given_up(dot, print),
             };
@@ -343,6 +352,22 @@ impl Replica {
 
     // ---- gossip ----
 
+    /// Counts a change, and returns whether it is part of a burst that is left to anti-entropy. Gossip would deliver only a
+    /// fraction of such a burst, at many times the cost.
+    fn is_burst(&mut self, cx: &mut LayerContext<'_>) -> bool {
+        if self.rumors.len() == HOT_MAX {
+            self.rumors.abandon();
+            self.comparisons.schedule.missed_by_gossip(cx, HOT_MAX as u32);
+            self.burst_ends = cx.now() + BURST_LINGER;
+        }
+        let is_burst = cx.now() < self.burst_ends;
+        if is_burst {
+            self.comparisons.schedule.missed_by_gossip(cx, 1);
+            self.burst_ends = (self.burst_ends + BURST_SPACING).min(cx.now() + BURST_LINGER);
+        }
+        is_burst
+    }
+
     /// Spreads a change that was new to this replica.
     pub(super) fn gossip(
         &mut self,
@@ -352,6 +377,9 @@ impl Replica {
         hops: u32,
     ) {
         let Some(id) = change.id() else { return };
+        if self.is_burst(cx) {
+            return;
+        }
         let size = Part::Change { hops, change: change.clone() }.to_bytes().len();
         let is_short = size <= WHOLE_MAX.min(cx.room().saturating_sub(PACKET_OVERHEAD));
         let body = if is_short { News::Whole(change.clone()) } else { News::Announced(hash_of(&change.key)) };
@@ -466,9 +494,7 @@ impl Replica {
         by: &str,
         (hops, id, hash): (u32, ChangeId, Option<u64>),
     ) {
-        let is_here = |hash: u64| {
-            contents.within(hash..=hash).any(|(_, _, writes)| writes.iter().any(|write| write.dot == id.dot))
-        };
+        let is_here = |hash| find(contents, WriteRef { hash, dot: id.dot }).is_some();
         let is_known = if id.deletes {
             self.seen.has(id.dot) && !hash.is_some_and(is_here)
         } else {

@@ -5,18 +5,25 @@
 //!
 //! Only the side that opened the session keeps state. When the session ends, that side has every write that its peer
 //! had at the start, so it can safely merge the peer's version vector from that time.
+//!
+//! If that side has only a fraction of its peer's keys, the session starts with a *bulk copy* of the peer's keys in the
+//! order of their names. In the order of their hashes, each key would land on a random page of memory and of the disk.
+//! The bulk copy is only a shortcut: the descent follows it, and finds whatever still differs.
 
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use std::sync::Arc;
 use std::time::Duration;
 
-use super::contents::{Contents, hash_of};
+use super::contents::Contents;
 use super::hash_tree::HashRange;
+use super::key_table::hash_of;
 use super::limits::{FETCHES_MAX, LISTED_MAX};
 use super::messages::{ChangeId, Message, Part, WriteRef};
 use super::replica::Replica;
 use super::retention::reported_branches;
-use super::steps::{DOTS_MAX, STEPS_MAX, Step, copy, descend, find, refs, write_steps};
+use super::steps::{
+    DOTS_MAX, STEPS_MAX, Step, copy, copy_in_bulk, descend, find, key_refs, refs, write_steps,
+};
 use super::timeline::{Branches, Stamp};
 use super::write::{Dot, Write};
 use crate::api::notice::Level;
@@ -31,6 +38,9 @@ const GIVEN_MAX: usize = 4 * LISTED_MAX;
 const WRITERS_PER_REPLY: usize = 1 << 14;
 /// Maximum number of replies without progress before the session is abandoned.
 const FRUITLESS_MAX: u32 = 4;
+/// A replica needs a bulk copy if its peer has [`BULK_FACTOR`] times as many keys, and this many more.
+const BULK_KEYS_MIN: u64 = 4096;
+const BULK_FACTOR: u64 = 4;
 /// Leases from another cell are gossiped up to this age.
 const FRESH: Duration = Duration::from_secs(10);
 
@@ -59,6 +69,8 @@ pub(super) struct Session {
     writer_stamps: Vec<Stamp>,
     /// The peer's branches at its first reply.
     branches: Branches,
+    /// The last key of a bulk copy, until the next part has been requested.
+    bulk_after: Option<Arc<str>>,
     /// The number of keys left to copy.
     to_come: u64,
     fruitless: u32,
@@ -197,6 +209,7 @@ impl Replica {
                     session.todo.push_back(Step::Copy { from, until });
                     session.to_come = keys;
                 }
+                Part::Bulk { after, keys } => (session.bulk_after, session.to_come) = (Some(after), keys),
                 Part::Hashes { span, sums } if !span.is_smallest() => {
                     descend(contents, span, &sums, &mut session.todo);
                 }
@@ -224,10 +237,8 @@ impl Replica {
                 // deleted.
                 Part::Copy { from, until } if from <= until => {
                     let most = if self.judge.is_settled() { GIVEN_MAX } else { usize::MAX };
-                    let writes = contents.within(from..=until).take(most);
-                    session.todo.extend(writes.flat_map(|(hash, _, writes)| {
-                        writes.iter().map(move |write| Step::Give(WriteRef { hash, dot: write.dot }))
-                    }));
+                    let keys = contents.within(from..=until).take(most);
+                    session.todo.extend(keys.flat_map(key_refs).map(Step::Give));
                 }
                 other => self.consider(contents, &other, &mut session.todo),
             }
@@ -235,7 +246,7 @@ impl Replica {
         // Repeat the request for the writes that did not fit in the reply.
         let wanted = std::mem::take(&mut session.wanted);
         session.todo.extend(wanted.into_iter().map(Step::Want));
-        if session.todo.is_empty() {
+        if session.todo.is_empty() && session.bulk_after.is_none() {
             self.finish(cx, contents, session);
             return None;
         }
@@ -275,6 +286,7 @@ impl Replica {
         if session.about != Purpose::All {
             return;
         }
+        self.anti_entropy.has_taken_over = false;
         self.judge.compared(&session.with, session.peer_state.unwrap_or(PeerState::Behind));
         let has_all = !self.leaves_out;
         // The dropped writes may belong to a session that is still running.
@@ -301,7 +313,7 @@ impl Replica {
 
     // ---- the side that replies ----
 
-    /// Replies to a request. Returns `None` if the request is malformed.
+    /// Replies to a request. Returns `None` to close the session.
     fn handle_request(
         &mut self,
         cx: &mut LayerContext<'_>,
@@ -311,9 +323,22 @@ impl Replica {
         let (by, parts) = self.receive(cx, contents, received)?;
         self.judge.sender_state(by, &parts);
         let mut message = Message::by(&cx.own_name());
-        let mut steps = VecDeque::new();
+        let (mut steps, mut offers_bulk) = (VecDeque::new(), false);
         for part in parts {
             match part {
+                Part::KeyCount(theirs) => {
+                    let keys = contents.len() as u64;
+                    if is_far_behind(keys, theirs) && self.takes_over(cx, contents, by) {
+                        return None;
+                    }
+                    offers_bulk = is_far_behind(theirs, keys);
+                    if offers_bulk {
+                        message.push(&Part::Bulk { after: "".into(), keys });
+                    }
+                }
+                // The bulk copy ends with a request to repeat this comparison.
+                Part::Hashes { .. } | Part::Dots { .. } | Part::Copy { .. } if offers_bulk => {}
+                Part::Bulk { after, keys } => copy_in_bulk(contents, &after, keys, &mut message),
                 // The version vector is read before the contents, so that the contents sent later are at least as new
                 // as the vector.
                 Part::VersionVectorHashes(sums) => {
@@ -449,6 +474,7 @@ impl Replica {
             }
             self.was_fetched(cx, hash_of(key), dot, size);
             self.has_news(cx);
+            self.comparisons.schedule.missed_by_gossip(cx, 1);
         } else if (is_outdated || self.seen.has(dot))
             && !contents.has(key, dot)
             && !self.identity.is_reused(dot)
@@ -464,7 +490,7 @@ impl Replica {
         }
         contents.watches.is_first_copy = !self.anti_entropy.is_complete;
         // If the write is not present, its dot may belong to a different write.
-        if let Some(key) = find(contents, it).map(|(key, _)| Arc::clone(key))
+        if let Some(key) = find(contents, it).map(|key| Arc::<str>::from(key.name))
             && let Some(removed) = self.discard(contents, &key, it.dot)
         {
             // The replica that deleted the write decides how long its writer is retained.
@@ -476,6 +502,11 @@ impl Replica {
         }
         contents.watches.is_first_copy = false;
     }
+}
+
+/// Whether a replica with this many keys needs a bulk copy.
+const fn is_far_behind(keys: u64, of_peer: u64) -> bool {
+    of_peer.saturating_sub(BULK_KEYS_MIN) / BULK_FACTOR > keys
 }
 
 /// Pairs writes with the remaining time of their leases, if the sender has given it.
@@ -492,6 +523,9 @@ impl Session {
 
     /// Writes as many pending steps as fit in one message.
     fn write_next(&mut self, contents: &Contents, message: &mut Message) {
+        if let Some(after) = self.bulk_after.take() {
+            message.push(&Part::Bulk { after, keys: self.to_come });
+        }
         let wanted = &mut self.wanted;
         write_steps(contents, &mut self.todo, message, |write| _ = wanted.insert(write));
     }

@@ -1,10 +1,11 @@
 //! The steps of an anti-entropy session, and how they are packed into messages.
 
 use std::collections::VecDeque;
-use std::sync::Arc;
+use std::ops::Bound;
 
 use super::contents::Contents;
 use super::hash_tree::HashRange;
+use super::key_table::Key;
 use super::limits::{LISTED_MAX, TURN_BYTES_MAX};
 use super::messages::{Message, Part, SHORT, WriteRef};
 use super::write::Write;
@@ -37,13 +38,17 @@ pub(super) enum Step {
 }
 
 pub(super) fn refs(contents: &Contents, span: HashRange) -> impl Iterator<Item = WriteRef> {
-    let keys = contents.within(span.hashes());
-    keys.flat_map(|(hash, _, writes)| writes.iter().map(move |write| WriteRef { hash, dot: write.dot }))
+    contents.within(span.hashes()).flat_map(key_refs)
 }
 
-pub(super) fn find(contents: &Contents, WriteRef { hash, dot }: WriteRef) -> Option<(&Arc<str>, &Write)> {
-    let mut keys = contents.within(hash..=hash);
-    keys.find_map(|(_, key, writes)| Some((key, writes.iter().find(|write| write.dot == dot)?)))
+pub(super) fn key_refs(key: Key<'_>) -> impl Iterator<Item = WriteRef> {
+    let hash = key.hash();
+    key.dots().map(move |dot| WriteRef { hash, dot })
+}
+
+/// Returns the key that has a write.
+pub(super) fn find(contents: &Contents, WriteRef { hash, dot }: WriteRef) -> Option<Key<'_>> {
+    contents.within(hash..=hash).find(|key| key.dots().any(|other| other == dot))
 }
 
 /// Descends into the parts of a range whose hashes differ from the peer's.
@@ -76,20 +81,22 @@ pub(super) fn write_steps(
                 dead.push(it);
                 continue;
             }
-            Step::Give(it) | Step::Send(it) => match find(contents, it) {
-                Some((_, write)) if matches!(step, Step::Give(_)) && write.what.len() > OFFERED_FROM => {
-                    offered.push(it);
-                    continue;
+            Step::Give(it) | Step::Send(it) => {
+                match find(contents, it).and_then(|key| Some((key, key.write(it.dot)?))) {
+                    Some((_, write)) if matches!(step, Step::Give(_)) && write.what.len() > OFFERED_FROM => {
+                        offered.push(it);
+                        continue;
+                    }
+                    Some((key, write)) => {
+                        let writes = vec![write];
+                        Part::Writes { left: contents.left(key, &writes), key: key.name.into(), writes }
+                    }
+                    None => continue,
                 }
-                Some((key, write)) => {
-                    let (key, writes) = (Arc::clone(key), vec![write.clone()]);
-                    Part::Writes { left: contents.left(&key, &writes), key, writes }
-                }
-                None => continue,
-            },
+            }
             Step::Copy { from, until } => Part::Copy { from, until },
             Step::Look(span) => {
-                let sizes = contents.within(span.hashes()).map(|(_, _, writes)| writes.len());
+                let sizes = contents.within(span.hashes()).map(|key| key.dots().count());
                 let (keys, dots) =
                     sizes.take(LISTED_MAX + 1).fold((0, 0), |(keys, dots), size| (keys + 1, dots + size));
                 match keys {
@@ -129,14 +136,15 @@ pub(super) fn copy(
     if from > until {
         return;
     }
-    for (hash, key, writes) in contents.within(from..=until) {
+    for key in contents.within(from..=until) {
+        let (hash, writes) = (key.hash(), key.writes());
         // Many small writes can add up to more than the limit.
         let size = writes.iter().map(|write| write.what.len() + WRITE_BYTES).sum::<usize>();
         let is_long = size > TURN_BYTES_MAX;
         let (long, short): (Vec<&Write>, Vec<&Write>) =
             writes.iter().partition(|write| is_long || write.what.len() > OFFERED_FROM);
-        let (key, writes) = (Arc::clone(key), short.into_iter().cloned().collect::<Vec<_>>());
-        let short = Part::Writes { left: contents.left(&key, &writes), key, writes };
+        let short: Vec<_> = short.into_iter().cloned().collect();
+        let short = Part::Writes { left: contents.left(key, &short), key: key.name.into(), writes: short };
         if message.is_full() || steps.len() > STEPS_MAX || !message.try_push(&short) {
             let share = (until - hash) as f64 / u64::MAX as f64;
             let keys = (contents.len() as f64 * share).ceil() as u64;
@@ -145,4 +153,25 @@ pub(super) fn copy(
         }
         steps.extend(long.into_iter().map(|write| Step::Offer(WriteRef { hash, dot: write.dot })));
     }
+}
+
+/// Writes the keys that follow `after` into a message. `keys` is the number of keys that remained for the previous message.
+/// Large keys are left to the comparison that follows the copy.
+pub(super) fn copy_in_bulk(contents: &Contents, after: &str, keys: u64, message: &mut Message) {
+    let mut last = after;
+    for (count, key) in contents.from(Bound::Excluded(after)).enumerate() {
+        let writes = key.writes();
+        let is_large =
+            writes.iter().map(|write| write.what.len() + WRITE_BYTES).sum::<usize>() > OFFERED_FROM;
+        let part = || Part::Writes {
+            left: contents.left(key, &writes),
+            key: key.name.into(),
+            writes: writes.to_vec(),
+        };
+        if count > STEPS_MAX || message.is_full() || !is_large && !message.try_push(&part()) {
+            return message.push(&Part::Bulk { after: last.into(), keys: keys.saturating_sub(count as u64) });
+        }
+        last = key.name;
+    }
+    message.push(&Part::Later(HashRange::ALL));
 }

@@ -83,8 +83,8 @@ impl View {
             _ => Bound::Included(prefix),
         };
         let contents = self.read();
-        let entries = contents.from(start).take_while(|(key, _)| key.starts_with(prefix)).take(most);
-        entries.map(|(key, writes)| contents.shown(key, writes)).collect()
+        let entries = contents.from(start).take_while(|key| key.name.starts_with(prefix)).take(most);
+        entries.map(|key| contents.shown(key)).collect()
     }
 
     /// Returns all entries with this prefix, ordered by key. They are read in batches, so concurrent changes may or may
@@ -106,14 +106,14 @@ impl View {
 
     /// The number of keys with this prefix.
     pub(crate) fn count(&self, prefix: &str) -> usize {
-        self.read().from(Bound::Included(prefix)).take_while(|(key, _)| key.starts_with(prefix)).count()
+        self.read().from(Bound::Included(prefix)).take_while(|key| key.name.starts_with(prefix)).count()
     }
 
     /// The entry at this index among those with this prefix.
     pub(crate) fn nth(&self, prefix: &str, index: usize) -> Option<Entry> {
         let contents = self.read();
-        let (key, writes) = contents.from(Bound::Included(prefix)).nth(index)?;
-        key.starts_with(prefix).then(|| contents.shown(key, writes))
+        let key = contents.from(Bound::Included(prefix)).nth(index)?;
+        key.name.starts_with(prefix).then(|| contents.shown(key))
     }
 
     /// The time until a key expires. Zero if it has no lease.

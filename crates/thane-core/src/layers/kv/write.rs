@@ -88,6 +88,11 @@ impl Payload {
         Self(bytes.into())
     }
 
+    /// The inverse of [`Self::bytes`].
+    pub(super) fn from_encoded(bytes: &[u8]) -> Self {
+        Self(bytes.into())
+    }
+
     pub(crate) fn register(value: &[u8]) -> Self {
         Self::of(REGISTER, &[value])
     }

@@ -140,6 +140,11 @@ impl<Id: Ord + Clone, Body> Rumors<Id, Body> {
         }
     }
 
+    /// Leaves all rumors to anti-entropy. Requested rumors may still arrive.
+    pub(crate) fn abandon(&mut self) {
+        *self = Self { requests: std::mem::take(&mut self.requests), ..Self::default() };
+    }
+
     fn end(&mut self, number: u64) {
         let Some(Hot { rumor, is_ours, .. }) = self.hot.remove(&number) else { return };
         self.by_id.remove(&rumor.id);
@@ -236,8 +241,7 @@ impl<Id: Ord + Clone, Body> Rumors<Id, Body> {
         (self.round_is_set, self.last_round) = (false, Some(cx.now()));
         let targets = self.choose_targets(cx);
         if targets.is_empty() {
-            // There are no peers, so leave the rest to anti-entropy. Requested rumors may still arrive.
-            *self = Self { requests: std::mem::take(&mut self.requests), ..Self::default() };
+            self.abandon();
             return 0;
         }
         let members = cx.live();

@@ -20,6 +20,12 @@ const PUT_OFF_MAX: u32 = 2;
 const SAME_MIN: u32 = 3;
 /// Maximum number of comparisons after the last change.
 const ASKED_MAX: u32 = 32;
+/// Time between comparisons after a burst of changes that gossip could not carry.
+const QUICK_PERIOD: Duration = Duration::from_millis(50);
+/// This many changes that gossip missed earn one quick comparison, so the cost follows the rate of changes.
+const MISSED_PER_QUICK: u32 = 1024;
+/// Maximum number of quick comparisons after a burst has ended.
+const QUICK_MAX: u32 = 16;
 
 #[derive(Debug, Default)]
 pub(crate) struct AntiEntropySchedule {
@@ -30,6 +36,11 @@ pub(crate) struct AntiEntropySchedule {
     put_off: u32,
     /// The number of comparisons since the last change.
     asked: u32,
+    /// The number of changes that gossip missed, and that have not led to a quick comparison yet.
+    missed: u32,
+    last_missed: Time,
+    /// When quick comparisons became due, or the last one was made.
+    last_quick: Time,
 }
 
 impl AntiEntropySchedule {
@@ -47,18 +58,39 @@ impl AntiEntropySchedule {
         self.schedule(cx);
     }
 
+    /// Counts changes that gossip dropped or did not deliver. Other members probably miss them too.
+    pub(crate) fn missed_by_gossip(&mut self, cx: &mut LayerContext<'_>, changes: u32) {
+        let was_quick = self.missed >= MISSED_PER_QUICK;
+        (self.missed, self.last_missed) =
+            ((self.missed + changes).min(QUICK_MAX * MISSED_PER_QUICK), cx.now());
+        if !was_quick && self.missed >= MISSED_PER_QUICK {
+            (self.is_set, self.last_quick) = (false, cx.now());
+            self.extend(cx);
+        }
+    }
+
     /// Sets the layer's timer for the next comparison, if one is wanted.
     pub(crate) fn schedule(&mut self, cx: &mut LayerContext<'_>) {
         if self.wanted > 0 && !self.is_set {
             // Add jitter, so that members do not compare in lockstep.
             let share = 0.75 + cx.random_fraction() / 2.0;
-            self.is_set = cx.set_timer(timer::COMPARE, PERIOD.mul_f64(share)).is_ok();
+            let period = if self.missed >= MISSED_PER_QUICK { QUICK_PERIOD } else { PERIOD };
+            self.is_set = cx.set_timer(timer::COMPARE, period.mul_f64(share)).is_ok();
         }
     }
 
     /// Handles the timer. Returns whether to compare now.
     pub(crate) fn is_due(&mut self, now: Time) -> bool {
         self.is_set = false;
+        if self.missed >= MISSED_PER_QUICK {
+            // One comparison after a burst costs much less than many during it.
+            let is_over = now.since(self.last_missed) >= QUICK_PERIOD / 2;
+            if !is_over && now.since(self.last_quick) < PERIOD {
+                return false;
+            }
+            (self.missed, self.last_quick) = (self.missed - MISSED_PER_QUICK, now);
+            return true;
+        }
         let is_calm = self.last_news.is_none_or(|last| now.since(last) >= CALM);
         if !is_calm && self.put_off < PUT_OFF_MAX {
             self.put_off += 1;
@@ -73,13 +105,21 @@ impl AntiEntropySchedule {
         true
     }
 
+    /// Handles the timer without comparing.
+    pub(crate) fn skip(&mut self) {
+        self.is_set = false;
+    }
+
     /// Stops comparing, because there is no other replica.
     pub(crate) fn stop(&mut self) {
-        self.wanted = 0;
+        (self.wanted, self.missed) = (0, 0);
     }
 
     /// Records that another replica had the same digest.
     pub(crate) fn matched(&mut self) {
         self.wanted = self.wanted.saturating_sub(1);
+        if self.wanted == 0 {
+            self.missed = 0;
+        }
     }
 }

@@ -1,0 +1,273 @@
+//! The writes of every key, indexed by name and by hash.
+//!
+//! Nearly all keys have one small write. Such a key is packed into one record of an [`Arena`], and costs about 45 bytes
+//! more than its name and value. The record of any other key has only the name, and its writes are stored separately.
+
+use std::borrow::Cow;
+use std::collections::BTreeMap;
+use std::ops::{Bound, RangeInclusive};
+
+use thane_wire::DecodeError;
+use thane_wire::wire::{Reader, Writer};
+
+use super::limits::KEY_BYTES_MAX;
+use super::timeline::{Period, Stamp};
+use super::write::{Dot, Payload, Write};
+use crate::util::arena::{Arena, RECORD_BYTES_MAX, RecordId};
+use crate::util::digest::mix;
+use crate::util::interner::Interner;
+use crate::util::sorted_list::SortedList;
+
+/// Identifies a key for as long as the key has writes.
+pub(super) type KeyId = RecordId;
+
+/// Maximum size of a packed value, in bytes. A packed value is copied whenever it is read.
+const PACKED_BYTES_MAX: usize = 4096;
+const INTACT: &str = "invariant: the table can decode its own records";
+
+const _: () = assert!(2 * (KEY_BYTES_MAX + PACKED_BYTES_MAX) < RECORD_BYTES_MAX);
+
+/// The position of a key in the hash tree.
+pub(crate) fn hash_of(key: &str) -> u64 {
+    mix(thane_wire::gossip::digest(key.as_bytes()))
+}
+
+#[derive(Debug, Clone, Default)]
+pub(super) struct KeyTable {
+    records: Arena,
+    by_name: SortedList<KeyId>,
+    /// Ordered by hash and then by name. The upper half of the hash decides nearly all comparisons without a record.
+    by_hash: SortedList<(u32, KeyId)>,
+    unpacked: BTreeMap<KeyId, Vec<Write>>,
+    /// The writers and branches of packed writes.
+    interner: Interner,
+}
+
+/// A key in the table.
+#[derive(Debug, Clone, Copy)]
+pub(crate) struct Key<'a> {
+    pub(crate) name: &'a str,
+    pub(super) id: KeyId,
+    /// The key's only write, or nothing if the key is not packed.
+    packed: &'a [u8],
+    table: &'a KeyTable,
+}
+
+impl<'a> Key<'a> {
+    pub(crate) fn hash(self) -> u64 {
+        hash_of(self.name)
+    }
+
+    pub(crate) fn writes(self) -> Cow<'a, [Write]> {
+        if self.packed.is_empty() {
+            Cow::Borrowed(self.unpacked())
+        } else {
+            Cow::Owned(vec![self.unpack().expect(INTACT)])
+        }
+    }
+
+    /// The dots of the key's writes. Unlike [`Self::writes`], this copies no value.
+    pub(crate) fn dots(self) -> impl Iterator<Item = Dot> + use<'a> {
+        let packed =
+            (!self.packed.is_empty()).then(|| self.read_dot(&mut Reader::new(self.packed)).expect(INTACT));
+        packed.into_iter().chain(self.unpacked().iter().map(|write| write.dot))
+    }
+
+    pub(crate) fn write(self, dot: Dot) -> Option<Write> {
+        if self.packed.is_empty() {
+            self.unpacked().iter().find(|write| write.dot == dot).cloned()
+        } else {
+            Some(self.unpack().expect(INTACT)).filter(|write| write.dot == dot)
+        }
+    }
+
+    fn unpacked(self) -> &'a [Write] {
+        if self.packed.is_empty() { &self.table.unpacked[&self.id] } else { &[] }
+    }
+
+    fn read_dot(self, r: &mut Reader<'_>) -> Result<Dot, DecodeError> {
+        Ok(Dot { writer: self.table.interner.value(r.u32("writer")?), number: r.u64("number")? })
+    }
+
+    fn unpack(self) -> Result<Write, DecodeError> {
+        let r = &mut Reader::new(self.packed);
+        Ok(Write {
+            dot: self.read_dot(r)?,
+            time: r.u64("time")?,
+            until: r.u64("until")?,
+            stamp: Stamp { branch: self.table.interner.value(r.u32("branch")?), time: r.u64("stamp")? },
+            period: Period { bits: r.u32("period")? },
+            what: Payload::from_encoded(r.rest()),
+        })
+    }
+}
+
+impl KeyTable {
+    pub(super) fn len(&self) -> usize {
+        self.by_name.len()
+    }
+
+    pub(super) fn key(&self, id: KeyId) -> Key<'_> {
+        let mut r = Reader::new(self.records.get(id));
+        Key { name: r.str("name").expect(INTACT), id, packed: r.rest(), table: self }
+    }
+
+    pub(super) fn find(&self, name: &str) -> Option<Key<'_>> {
+        let hash = hash_of(name);
+        let candidates = self.by_hash.from(|(upper, _)| upper < upper_half(hash));
+        let candidates = candidates.take_while(|(upper, _)| *upper == upper_half(hash));
+        candidates.map(|(_, id)| self.key(id)).find(|key| key.name == name)
+    }
+
+    /// Iterates over the keys in the order of their names, beginning at `start`.
+    pub(super) fn from<'a>(&'a self, start: Bound<&str>) -> impl Iterator<Item = Key<'a>> + use<'a> {
+        let is_before = |id| match start {
+            Bound::Included(start) => name(&self.records, id) < start.as_bytes(),
+            Bound::Excluded(start) => name(&self.records, id) <= start.as_bytes(),
+            Bound::Unbounded => false,
+        };
+        self.by_name.from(is_before).map(|id| self.key(id))
+    }
+
+    /// Iterates over the keys in a range of hashes, in the order of their hashes.
+    pub(super) fn within(&self, hashes: RangeInclusive<u64>) -> impl Iterator<Item = Key<'_>> {
+        let (first, last) = hashes.into_inner();
+        let entries = self.by_hash.from(|entry| precedes(&self.records, entry, first, ""));
+        let entries = entries.take_while(move |(upper, id)| {
+            *upper < upper_half(last) || *upper == upper_half(last) && self.key(*id).hash() <= last
+        });
+        entries.map(|(_, id)| self.key(id))
+    }
+
+    /// Adds a key that is not in the table.
+    pub(super) fn insert(&mut self, key: &str, write: Write) -> KeyId {
+        let (record, unpacked) = self.pack(key, vec![write]);
+        let (id, hash) = (self.records.insert(&record), hash_of(key));
+        self.unpacked.extend(unpacked.map(|writes| (id, writes)));
+        self.by_name.insert(id, |other| name(&self.records, other) < key.as_bytes());
+        self.by_hash.insert((upper_half(hash), id), |other| precedes(&self.records, other, hash, key));
+        id
+    }
+
+    /// Changes the writes of a key, and removes the key if none remain.
+    pub(super) fn update<R>(&mut self, id: KeyId, change: impl FnOnce(&mut Vec<Write>) -> R) -> R {
+        let key = self.key(id).name.to_owned();
+        let mut writes = self.unpacked.remove(&id).unwrap_or_else(|| {
+            let write = self.key(id).unpack().expect(INTACT);
+            self.interner.release(write.dot.writer);
+            self.interner.release(write.stamp.branch);
+            vec![write]
+        });
+        let result = change(&mut writes);
+        if writes.is_empty() {
+            let hash = hash_of(&key);
+            self.by_name.remove(|other| name(&self.records, other) < key.as_bytes());
+            self.by_hash.remove(|other| precedes(&self.records, other, hash, &key));
+            self.records.remove(id);
+        } else {
+            let (record, unpacked) = self.pack(&key, writes);
+            self.records.replace(id, &record);
+            self.unpacked.extend(unpacked.map(|writes| (id, writes)));
+        }
+        result
+    }
+
+    /// Encodes the record of a key. Returns the writes too, unless the record contains them.
+    fn pack(&mut self, key: &str, writes: Vec<Write>) -> (Vec<u8>, Option<Vec<Write>>) {
+        let packed = writes.first().filter(|write| writes.len() == 1 && write.what.len() <= PACKED_BYTES_MAX);
+        let mut record = Vec::with_capacity(64 + key.len() + packed.map_or(0, |write| write.what.len()));
+        let w = &mut Writer::rpc(&mut record);
+        w.str(key);
+        let Some(Write { dot, time, until, what, stamp, period }) = packed else {
+            return (record, Some(writes));
+        };
+        w.uint(self.interner.acquire(dot.writer)).uint(dot.number).uint(*time).uint(*until);
+        w.uint(self.interner.acquire(stamp.branch)).uint(stamp.time).uint(period.bits);
+        record.extend_from_slice(what.bytes());
+        (record, None)
+    }
+}
+
+fn upper_half(hash: u64) -> u32 {
+    (hash >> 32) as u32
+}
+
+/// The name of a key as bytes, which spares a search the validation of UTF-8.
+fn name(records: &Arena, id: KeyId) -> &[u8] {
+    Reader::new(records.get(id)).text("name").expect(INTACT)
+}
+
+/// Whether an entry of the index by hash comes before the given key.
+fn precedes(records: &Arena, (upper, id): (u32, KeyId), hash: u64, key: &str) -> bool {
+    if upper != upper_half(hash) {
+        return upper < upper_half(hash);
+    }
+    let other = Reader::new(records.get(id)).str("name").expect(INTACT);
+    (hash_of(other), other) < (hash, key)
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    fn drawn_write(step: u64) -> Write {
+        let drawn = mix(step);
+        let value =
+            vec![step as u8; if drawn.is_multiple_of(9) { PACKED_BYTES_MAX } else { step as usize % 40 }];
+        Write {
+            dot: Dot { writer: mix(step / 50), number: drawn >> (step % 64) },
+            time: mix(drawn) >> 8,
+            until: step % 2 * drawn,
+            what: Payload::register(&value),
+            stamp: Stamp { branch: mix(step / 70), time: step },
+            period: Period { bits: drawn as u32 },
+        }
+    }
+
+    #[test]
+    fn the_table_agrees_with_a_map() {
+        let (mut table, mut model) = (KeyTable::default(), BTreeMap::<String, Vec<Write>>::new());
+        for step in 0..12_000 {
+            let name = format!("é/{}", mix(!step) % 2000);
+            let change = |writes: &mut Vec<Write>| match mix(step ^ 0x55) % 2 {
+                0 if !writes.is_empty() => _ = writes.remove(0),
+                _ => writes.push(drawn_write(step)),
+            };
+            match table.find(&name) {
+                Some(Key { id, .. }) => table.update(id, change),
+                None => _ = table.insert(&name, drawn_write(step)),
+            }
+            change(model.entry(name.clone()).or_default());
+            model.retain(|other, writes| *other != name || !writes.is_empty());
+            assert_eq!(table.find(&name).map(|key| key.writes().into_owned()).as_ref(), model.get(&name));
+        }
+        assert_eq!(table.len(), model.len());
+        for (key, (name, writes)) in table.from(Bound::Unbounded).zip(&model) {
+            assert_eq!((key.name, &*key.writes()), (name.as_str(), writes.as_slice()));
+            assert!(key.dots().eq(writes.iter().map(|write| write.dot)));
+            assert_eq!(key.write(writes[0].dot).as_ref(), writes.first());
+            assert_eq!(table.from(Bound::Included(name)).next().unwrap().name, name);
+            assert_ne!(table.from(Bound::Excluded(name)).next().map(|key| key.name), Some(key.name));
+        }
+    }
+
+    #[test]
+    fn keys_that_share_half_of_their_hash_stay_in_order() {
+        let mut by_upper_half = BTreeMap::new();
+        let collides =
+            |name: String| Some([by_upper_half.insert(upper_half(hash_of(&name)), name.clone())?, name]);
+        let mut names = (0..1 << 20).map(|number| format!("key {number}")).find_map(collides).unwrap();
+        names.sort_by_key(|name| hash_of(name));
+        let [low, high] = [0, 1].map(|at| hash_of(&names[at]));
+        for order in [[0, 1], [1, 0]] {
+            let mut table = KeyTable::default();
+            let ids = order.map(|at| table.insert(&names[at], drawn_write(1)));
+            let within = |hashes| table.within(hashes).map(|key| key.name).collect::<Vec<_>>();
+            assert_eq!(within(low..=high), names);
+            assert_eq!(within(low + 1..=u64::MAX), names[1..]);
+            assert_eq!(within(0..=high - 1), names[..1]);
+            table.update(ids[0], Vec::clear);
+            assert!(table.find(&names[order[0]]).is_none() && table.find(&names[order[1]]).is_some());
+        }
+    }
+}

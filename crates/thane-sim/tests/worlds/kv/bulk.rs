@@ -1,0 +1,92 @@
+//! Large amounts of data: the first copy of a new member, and bursts that overflow gossip.
+
+use std::time::Duration;
+
+use thane_core::kv::NUMBER;
+use thane_core::kv::command::Action;
+use thane_sim::{Crash, Quality};
+
+use super::{Cluster, edit, put};
+
+/// Enough for a bulk copy of many messages.
+const KEYS: usize = 10_000;
+const MINUTE: Duration = Duration::from_secs(60);
+
+fn fill(cluster: &mut Cluster, keys: usize, value: &str) {
+    for start in (0..keys).step_by(1000) {
+        let edits = (start..start + 1000).map(|number| put(&format!("key/{number}"), value));
+        cluster.write(0, edits.collect()).unwrap();
+    }
+}
+
+/// A member with all keys, and a member with a disk that has begun to copy them.
+fn copying() -> Cluster {
+    let mut cluster = Cluster::new(1, Quality::good(), &[false, true]);
+    cluster.world.crash(cluster.hosts[1], Crash::Process);
+    fill(&mut cluster, KEYS, &"v".repeat(800));
+    cluster.world.run_for(MINUTE);
+    cluster.restart(1);
+    step_until(&mut cluster, |cluster| cluster.view(1).len() > KEYS / 3);
+    cluster
+}
+
+fn step_until(cluster: &mut Cluster, is_done: impl Fn(&mut Cluster) -> bool) {
+    let start = cluster.world.now();
+    while !is_done(cluster) {
+        assert!(cluster.world.now().since(start) < MINUTE);
+        cluster.world.run_for(Duration::from_micros(200));
+    }
+}
+
+fn rows(cluster: &mut Cluster) -> usize {
+    cluster.world.rows(cluster.hosts[1]).of(NUMBER).len()
+}
+
+/// Restarts the copier without a peer, and returns the number of keys that it restores.
+fn persisted_keys(cluster: &mut Cluster) -> usize {
+    cluster.cut(&[1]);
+    cluster.world.crash(cluster.hosts[1], Crash::Process);
+    cluster.world.restart(cluster.hosts[1]);
+    cluster.view(1).len()
+}
+
+#[test]
+fn a_copy_arrives_in_the_order_of_names() {
+    let cluster = copying();
+    let copied = cluster.view(1).list("", None, KEYS);
+    assert!(copied.len() < KEYS);
+    assert_eq!(copied, cluster.view(0).list("", None, copied.len()));
+}
+
+#[test]
+fn a_crash_during_a_copy_deletes_nothing() {
+    let mut cluster = copying();
+    step_until(&mut cluster, |cluster| rows(cluster) > 100);
+    assert!((100..KEYS).contains(&persisted_keys(&mut cluster)));
+    cluster.heal();
+    cluster.join(1);
+    cluster.world.run_for(MINUTE);
+    assert_eq!([cluster.view(0).len(), persisted_keys(&mut cluster)], [KEYS; 2]);
+}
+
+#[test]
+fn a_copy_includes_large_values_and_concurrent_changes() {
+    let mut cluster = copying();
+    let changes = [put("key/9999", &"v".repeat(100_000)), put("a", "behind"), edit("key/0", Action::Delete)];
+    cluster.write(0, changes.into()).unwrap();
+    cluster.write(1, vec![put("key/9998", "early"), edit("key/1", Action::Delete)]).unwrap();
+    cluster.settle(MINUTE);
+    assert_eq!(cluster.view(0).len(), KEYS - 1);
+}
+
+#[test]
+#[cfg_attr(debug_assertions, ignore = "long")]
+fn a_burst_does_not_wait_for_the_periodic_comparisons() {
+    let mut cluster = Cluster::new(1, Quality::good(), &[false; 8]);
+    cluster.world.run_for(MINUTE);
+    fill(&mut cluster, 2 * KEYS, "v");
+    let start = cluster.world.now();
+    step_until(&mut cluster, |cluster| (0..8).all(|at| cluster.view(at).len() == 2 * KEYS));
+    let took = cluster.world.now().since(start);
+    assert!(took < Duration::from_secs(1), "{took:?}");
+}
