@@ -242,7 +242,7 @@ impl Store for File {
 
 type Done = oneshot::Sender<Result<(), DiskError>>;
 /// A token that is held while the file is open. The receiver waits until all clones are dropped.
-pub(crate) type OpenToken = std::sync::mpsc::Sender<()>;
+pub(crate) type OpenToken = mpsc::Sender<()>;
 
 /// A handle to the writer thread.
 #[derive(Debug, Clone)]

@@ -71,18 +71,17 @@ mod simulation;
 mod state_machine;
 mod types;
 
-use std::path::{Path, PathBuf};
+use std::path::PathBuf;
 
 use bytes::Bytes;
 use thane::Node;
 use thane::topics::authority::{GROUPS_MAX, VOTERS_MAX};
 use thiserror::Error;
-use tokio::sync::oneshot;
+use tokio::sync::{mpsc, oneshot};
 
 pub use self::disaster_recovery::begin_anew;
 use self::group_state::GroupState;
 pub use self::recovery::{Recovered, recover, voter_name};
-use self::service::OpenDisk;
 use self::types::{Setup, VoterRequest, VoterResponse};
 
 /// Decodes arbitrary bytes as each type that voters exchange, for fuzzing. Anything that decodes must survive a round
@@ -172,7 +171,7 @@ impl Settings {
         Ok(())
     }
 
-    /// Starts this node's voter on a dedicated thread.
+    /// Starts this node's voter on the node's runtime.
     ///
     /// # Errors
     /// If the settings are invalid or the directory cannot be used.
@@ -180,44 +179,22 @@ impl Settings {
         self.check(node.name())?;
         let Self { setup, folder } = self;
         // A member without a data directory can only publish, which the `thane` crate handles.
-        let Some(folder) = folder else { return Ok(Order { stop: None, stopped: None }) };
+        let Some(folder) = folder else { return Ok(Order { stop: None, closed: None }) };
         let is_voter = setup.voters.iter().any(|voter| voter == node.name());
-        let (token, all_closed) = std::sync::mpsc::channel();
+        let (token, closed) = mpsc::channel(1);
         let has_disk = is_voter || folder.join(disk::FILE).exists();
         let disk = has_disk.then(|| service::open(&folder, &setup, &token)).transpose();
         let disk = disk.map_err(|error| StartError::Disk(error.to_string()))?;
         let (stop, stopping) = oneshot::channel();
-        let (ended, stopped) = oneshot::channel();
-        let (node, runtime) =
-            (node.clone(), tokio::runtime::Builder::new_current_thread().enable_all().build());
-        let runtime =
-            runtime.map_err(|error| StartError::Setup(format!("cannot start a runtime: {error}")))?;
-        let run = move || {
-            runtime.block_on(work(node, &folder, (setup, disk, token), stopping));
-            drop(runtime);
-            // No value is ever sent: this returns when the file is closed.
-            _ = all_closed.recv();
-            _ = ended.send(());
-        };
-        std::thread::Builder::new()
-            .name("thane-order".to_owned())
-            .spawn(run)
-            .map_err(|error| StartError::Setup(format!("cannot start a thread: {error}")))?;
-        Ok(Order { stop: Some(stop), stopped: Some(stopped) })
-    }
-}
-
-async fn work(
-    node: Node,
-    folder: &Path,
-    (setup, disk, token): (Setup, Option<OpenDisk>, disk::OpenToken),
-    stopping: oneshot::Receiver<()>,
-) {
-    let stopped = node.clone();
-    tokio::select! {
-        () = service::run(node, folder, setup, disk, token) => {}
-        _ = stopping => {}
-        _ = stopped.stopped() => {}
+        let member = node.clone();
+        node.runtime().spawn(async move {
+            tokio::select! {
+                () = Box::pin(service::run(member.clone(), &folder, setup, disk, token)) => {}
+                _ = stopping => {}
+                _ = member.stopped() => {}
+            }
+        });
+        Ok(Order { stop: Some(stop), closed: Some(closed) })
     }
 }
 
@@ -225,7 +202,8 @@ async fn work(
 #[derive(Debug)]
 pub struct Order {
     stop: Option<oneshot::Sender<()>>,
-    stopped: Option<oneshot::Receiver<()>>,
+    /// No value is ever sent: the channel closes with the last file.
+    closed: Option<mpsc::Receiver<()>>,
 }
 
 impl Order {
@@ -240,8 +218,8 @@ impl Order {
     /// Stops the voter, and waits until it has closed its files.
     pub async fn stop(mut self) {
         drop(self.stop.take());
-        if let Some(stopped) = self.stopped.take() {
-            _ = stopped.await;
+        if let Some(closed) = &mut self.closed {
+            closed.recv().await;
         }
     }
 }

@@ -11,6 +11,7 @@ use thane::identity::Role;
 use thane::topics::authority::{Answer, Question, Reply, Request, VoterStatus};
 use thane::{CommandError, Error, Node};
 use tokio::sync::mpsc;
+use tokio::task::JoinError;
 
 use crate::roles;
 use crate::types::VoterResponse;
@@ -73,6 +74,14 @@ pub(crate) trait Member: Clone + Send + Sync + std::fmt::Debug + 'static {
     /// Checks that a member's role allows it to be a voter.
     fn ensure_may_vote(&self, _member: &str) -> impl Future<Output = Result<(), Error>> + Send {
         std::future::ready(Ok(()))
+    }
+
+    /// Runs slow or blocking work away from the member's thread, which also runs gossip.
+    fn offload<T: Send + 'static>(
+        &self,
+        work: impl FnOnce() -> T + Send + 'static,
+    ) -> impl Future<Output = T> + Send {
+        std::future::ready(work())
     }
 
     /// Whether a simulation has planted this bug. Real members have none.
@@ -195,6 +204,15 @@ impl Member for Node {
     fn clock(&self) -> u64 {
         let since_1970 = std::time::SystemTime::UNIX_EPOCH.elapsed().unwrap_or_default();
         u64::try_from(since_1970.as_millis()).unwrap_or(u64::MAX)
+    }
+
+    async fn offload<T: Send + 'static>(&self, work: impl FnOnce() -> T + Send + 'static) -> T {
+        match tokio::task::spawn_blocking(work).await.map_err(JoinError::try_into_panic) {
+            Ok(result) => result,
+            Err(Ok(panic)) => std::panic::resume_unwind(panic),
+            // The runtime is shutting down, and is about to drop this task.
+            Err(Err(_cancelled)) => std::future::pending().await,
+        }
     }
 
     fn load_consistent_keys(&self) {

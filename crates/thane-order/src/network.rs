@@ -1,6 +1,6 @@
 //! Raft's network: requests between the voters of a group, as calls between their members.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::sync::{Arc, Mutex, MutexGuard};
 use std::time::Duration;
 
@@ -29,7 +29,7 @@ const SNAPSHOT_TIMEOUT: Duration = Duration::from_secs(10);
 pub(crate) const PART_BYTES: usize = 512 << 10;
 /// Minimum bandwidth that voters tolerate, in bytes per second. Timeouts grow with the size of a request accordingly.
 const BANDWIDTH_MIN: usize = 64 << 10;
-/// How long a commit that no other member is waiting for may wait for the next entry to announce it.
+/// How long a commit that a voter is not waiting for may wait for the next entry to announce it.
 const COMMIT_DELAY: Duration = Duration::from_millis(1);
 /// A replica that is being written to polls its voter at least this often.
 const POLLED_WITHIN: Duration = Duration::from_millis(100);
@@ -51,6 +51,10 @@ struct ContactTimes {
     voters: BTreeMap<DiskId, Instant>,
     /// When this member's own replica of the consistent keys last polled this voter.
     own_replica: Option<Instant>,
+    /// The names of the other voters.
+    peers: BTreeSet<String>,
+    /// Whether a lock has waiters. They may be on any member, and need every commit immediately.
+    has_waiters: bool,
 }
 
 impl LastContact {
@@ -69,6 +73,10 @@ impl LastContact {
 
     pub(crate) fn polled_by_own_replica(&self) {
         self.state().own_replica = Some(Instant::now());
+    }
+
+    pub(crate) fn set_has_waiters(&self, has_waiters: bool) {
+        self.state().has_waiters = has_waiters;
     }
 
     fn answered(&self, voter: DiskId) {
@@ -103,8 +111,14 @@ pub(crate) struct VoterConnection<M> {
     to: DiskId,
     name: String,
     sending: Option<InFlight>,
-    /// The last entry that the voter has accepted, if only the leader's own clients are waiting for its commit.
-    unhurried: Option<LogId>,
+    /// The last entry that the voter has accepted, until its commit is announced.
+    accepted: Option<Accepted>,
+}
+
+#[derive(Debug, Clone, Copy)]
+struct Accepted {
+    last: LogId,
+    is_urgent: bool,
 }
 
 /// A request with entries that has no response yet.
@@ -147,8 +161,9 @@ impl<M: Member> RaftNetworkFactory<TypeConfig> for Replication<M> {
     type Network = VoterConnection<M>;
 
     async fn new_client(&mut self, target: DiskId, node: &BasicNode) -> VoterConnection<M> {
+        self.network.last_contact.state().peers.insert(node.addr.clone());
         let (network, log) = (self.network.clone(), self.log.clone());
-        VoterConnection { network, log, to: target, name: node.addr.clone(), sending: None, unhurried: None }
+        VoterConnection { network, log, to: target, name: node.addr.clone(), sending: None, accepted: None }
     }
 }
 
@@ -174,23 +189,35 @@ impl<M: Member> VoterConnection<M> {
         }
     }
 
-    /// Whether the writers of this entry learn its outcome without a follower knowing that it is committed.
-    fn is_awaited_only_here(&self, entry: &Entry) -> bool {
-        let EntryPayload::Normal(command) = &entry.payload else { return false };
-        let polled = self.network.last_contact.state().own_replica;
-        let feeds_own_replica = polled.is_some_and(|at| at.elapsed() < POLLED_WITHIN);
-        let leader = self.network.member.name();
-        command
-            .proposals()
-            .iter()
-            .all(|it| *it.sender.member == *leader && (feeds_own_replica || !it.has_commands()))
+    /// Whether this voter's member, or one that follows it, may be waiting for the entry's commit.
+    fn is_awaited_there(&self, entry: &Entry) -> bool {
+        let EntryPayload::Normal(command) = &entry.payload else { return true };
+        let (leader, state) = (self.network.member.name(), self.network.last_contact.state());
+        let feeds_own_replica = state.own_replica.is_some_and(|at| at.elapsed() < POLLED_WITHIN);
+        command.proposals().iter().any(|proposal| {
+            let writer = &*proposal.sender.member;
+            // A voter's member reads the outcome of its commands from its own voter.
+            let reads_elsewhere = if writer == leader {
+                feeds_own_replica
+            } else {
+                writer != self.name && state.peers.contains(writer)
+            };
+            proposal.has_commands() && (state.has_waiters || !reads_elsewhere)
+        })
     }
 
-    /// Whether a request without entries is unnecessary, because the next entry will announce the same commit.
-    async fn is_overtaken(&self, request: &AppendEntriesRequest<TypeConfig>) -> bool {
-        self.unhurried.is_some()
-            && self.unhurried == request.prev_log_id
-            && tokio::time::timeout(COMMIT_DELAY, self.log.grows_past(self.unhurried)).await.is_ok()
+    /// Tells the voter that the entries that it has accepted are committed, unless the next entry will do so in time. Waiting
+    /// for the response would delay that entry.
+    async fn announce_commit(
+        &self,
+        request: AppendEntriesRequest<TypeConfig>,
+        is_urgent: bool,
+        timeout: Duration,
+    ) {
+        let next_entry = self.log.grows_past(request.prev_log_id);
+        if is_urgent || tokio::time::timeout(COMMIT_DELAY, next_entry).await.is_err() {
+            tokio::spawn(Box::pin(self.append(request, timeout)));
+        }
     }
 
     /// Sends a snapshot, in parts if it is too long for one call.
@@ -267,12 +294,16 @@ impl<M: Member> RaftNetwork<TypeConfig> for VoterConnection<M> {
         option: RPCOption,
     ) -> Result<AppendEntriesResponse<DiskId>, Failed> {
         if let Some(last) = request.entries.last().map(|it| it.log_id) {
-            let is_local = request.entries.iter().all(|entry| self.is_awaited_only_here(entry));
+            let is_urgent = request.entries.iter().any(|entry| self.is_awaited_there(entry));
             let response = self.replicate(request, last, option.hard_ttl()).await?;
-            self.unhurried = (is_local && response == AppendEntriesResponse::Success).then_some(last);
+            self.accepted =
+                (response == AppendEntriesResponse::Success).then_some(Accepted { last, is_urgent });
             return Ok(response);
         }
-        if self.is_overtaken(&request).await {
+        if let Some(Accepted { is_urgent, .. }) =
+            self.accepted.take().filter(|it| Some(it.last) == request.prev_log_id)
+        {
+            self.announce_commit(request, is_urgent, option.hard_ttl()).await;
             return Ok(AppendEntriesResponse::Success);
         }
         if self.log.busy_for() >= DISK_TIMEOUT {

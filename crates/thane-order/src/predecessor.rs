@@ -68,8 +68,9 @@ pub(crate) async fn discard_unused_log<M: Member>(
     }
     let deadline = Instant::now() + CLOSE_TIMEOUT;
     let content = loop {
-        match File::open(folder) {
-            Ok(mut file) => break file.read()?,
+        let folder = folder.to_owned();
+        match member.offload(move || File::open(&folder).map(|mut file| file.read())).await {
+            Ok(content) => break content?,
             Err(problem) if Instant::now() >= deadline => return Err(problem),
             Err(_in_use) => sleep(CLOSE_CHECK_INTERVAL).await,
         }

@@ -129,21 +129,21 @@ impl<M: Member> RaftGroup<M> {
         member: M,
         own: DiskId,
         disk: Disk,
-        content: &Content,
+        content: &Arc<Content>,
         tasks: &mut JoinSet<()>,
     ) -> Result<Arc<Self>, Error> {
         let unreadable = |error| Error::unavailable(format!("the Raft log is damaged: {error}"));
-        let shared = Arc::default();
-        let log = Log::open(
-            group,
-            (!member.has_bug(PlantedBug::ResumesTerm)).then_some(own),
-            disk.clone(),
-            content,
-        )
-        .map_err(unreadable)?;
-        let parts = (disk.clone(), log.clone());
-        let state_machine = StateMachine::open(group, member.clone(), parts, content, Arc::clone(&shared))
-            .map_err(unreadable)?;
+        let shared = Arc::<SharedState>::default();
+        let load = {
+            let (member, disk, content, shared) =
+                (member.clone(), disk.clone(), Arc::clone(content), Arc::clone(&shared));
+            move || {
+                let own = (!member.has_bug(PlantedBug::ResumesTerm)).then_some(own);
+                let log = Log::open(group, own, disk.clone(), &content)?;
+                StateMachine::open(group, member, (disk, log.clone()), &content, shared).map(|it| (log, it))
+            }
+        };
+        let (log, state_machine) = member.offload(load).await.map_err(unreadable)?;
         state_machine.tell_keys().await;
         let network =
             VoterNetwork { group, member: member.clone(), last_contact: Arc::new(LastContact::default()) };
@@ -198,20 +198,16 @@ impl<M: Member> RaftGroup<M> {
 
     /// Waits until the group has failed. Returns the reason.
     pub(crate) async fn failed(&self) -> String {
-        let (mut metrics, mut given_up) = (self.raft.metrics(), self.given_up.subscribe());
-        loop {
-            if let Err(fatal) = &metrics.borrow_and_update().running_state {
-                return fatal.to_string();
-            }
-            if let Some(why) = &*given_up.borrow_and_update() {
-                return why.clone();
-            }
-            tokio::select! {
-                changed = metrics.changed() => if changed.is_err() { return "Raft has stopped".to_owned() },
-                _ = given_up.changed() => {}
-                error = self.log.failure() => return error.to_string(),
-            }
+        // Unlike the full metrics, these do not change with every write. The channel closes when Raft stops.
+        let (mut server, mut given_up) = (self.raft.server_metrics(), self.given_up.subscribe());
+        tokio::select! {
+            biased;
+            () = async { _ = server.wait_for(|_| false).await } => {}
+            () = async { _ = given_up.wait_for(Option::is_some).await } => {}
+            error = self.log.failure() => return error.to_string(),
         }
+        let fatal = self.metrics().running_state.err().map(|fatal| fatal.to_string());
+        fatal.or_else(|| given_up.borrow().clone()).unwrap_or_else(|| "Raft has stopped".to_owned())
     }
 
     /// All other voters, by disk and name.

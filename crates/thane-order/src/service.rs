@@ -141,8 +141,12 @@ async fn wait_and_open<M: Member>(
     setup: &Setup,
     opened: &OpenToken,
 ) -> Result<Option<OpenDisk>, DiskError> {
+    let open = |setup: Setup| {
+        let (folder, opened) = (folder.to_owned(), opened.clone());
+        member.offload(move || open(&folder, &setup, &opened))
+    };
     if setup.voters.contains(&member.name()) || folder.join(FILE).exists() {
-        return open(folder, setup, opened).map(Some);
+        return open(setup.clone()).await.map(Some);
     }
     let mut questions = member.serve(service(0));
     while let Some(IncomingCall { by, body, answer, .. }) = questions.recv().await {
@@ -151,7 +155,7 @@ async fn wait_and_open<M: Member>(
                 || is_voter_elsewhere(member, 0, setup.voters.iter().cloned().collect(), &by).await)
         {
             let setup = Setup { groups: groups.clamp(1, GROUPS_MAX), ..setup.clone() };
-            let disk = open(folder, &setup, opened)?;
+            let disk = open(setup.clone()).await?;
             let hello =
                 VoterResponse::Hello { disk: disk.own, has_members: false, setup, commands: LOG_VERSION };
             answer(hello.encode());
@@ -165,7 +169,7 @@ async fn wait_and_open<M: Member>(
 /// Runs all groups until one fails. Returns the reason.
 pub(crate) async fn run_groups<M: Member>(member: &M, disk: OpenDisk) -> String {
     let OpenDisk { disk, content, own, setup } = disk;
-    let mut tasks = JoinSet::new();
+    let (content, mut tasks) = (Arc::new(content), JoinSet::new());
     let mut raft_groups = Vec::new();
     for group in 0..setup.groups {
         let (setup, disk) = (setup.clone(), disk.clone());
@@ -178,6 +182,7 @@ pub(crate) async fn run_groups<M: Member>(member: &M, disk: OpenDisk) -> String 
     if !(0..setup.groups).all(|group| has_begun(&content, group)) && setup.voters.contains(&member.name()) {
         tasks.spawn(bootstrap(member.clone(), own, setup, raft_groups.clone()));
     }
+    drop(content);
     let mut failures = JoinSet::new();
     failures.spawn(predecessor::discovered(raft_groups.clone()));
     for raft_group in &raft_groups {

@@ -31,6 +31,9 @@ const BACK_PRESSURE: Duration = Duration::from_millis(5);
 /// The delay before retrying a failed request to this member's topics layer.
 const RETRY: Duration = Duration::from_millis(100);
 
+/// The number of messages after which a long run of entries yields to gossip.
+const MESSAGES_PER_TURN: usize = 1024;
+
 /// An entry, and for each of its topics the number after the last message.
 type Unpersisted = (LogId, Vec<(u64, u64)>);
 
@@ -66,12 +69,25 @@ impl SharedState {
     }
 
     /// Replaces the keys with a backup. Installing them wakes all watchers, and makes every member that follows this voter load a snapshot.
-    fn restore_backup(&self, committed: Committed, sequencer: &mut Sequencer, entry: u64) {
-        let id = committed.id;
-        match self.replica.read(|keys| committed.restore(keys, sequencer, entry)) {
-            Ok(restored) => self.replica.install(restored),
+    fn restore_backup(&self, committed: Committed, entry: u64) {
+        // Decoding takes long, so the sequencer must not stay locked.
+        let (id, mut sequencer) = (committed.id, self.sequencer().clone());
+        match self.replica.read(|keys| committed.restore(keys, &mut sequencer, entry)) {
+            Ok(restored) => {
+                *self.sequencer() = sequencer;
+                self.replica.install(restored);
+            }
             Err(why) => *lock(&self.refused_restore) = Some((id, why)),
         }
+    }
+
+    /// Replaces the state with the contents of a snapshot, and returns them.
+    fn install(&self, state: &[u8]) -> Result<Arc<GroupState>, DecodeError> {
+        let state = GroupState::decode(state)?;
+        let GroupState { sequencer, keys, upload } = state.clone();
+        (*self.sequencer(), *self.upload()) = (sequencer, upload);
+        self.replica.install(keys);
+        Ok(Arc::new(state))
     }
 
     /// Topics with messages that may not be persisted yet.
@@ -143,22 +159,18 @@ impl<M: Member> StateMachine<M> {
         let mut state_machine =
             Self { group, member, disk, shared, log, applied: None, members, snapshot, saving };
         if let Some(bytes) = content.state.get(&(group, SNAPSHOT.to_owned())) {
-            state_machine.restore(wire::decode(bytes)?)?;
+            let StoredSnapshot { meta, state } = wire::decode(bytes)?;
+            state_machine.continue_from(meta, state_machine.shared.install(&state)?);
         }
         Ok(state_machine)
     }
 
-    fn restore(&mut self, snapshot: StoredSnapshot) -> Result<(), DecodeError> {
-        let StoredSnapshot { meta, state } = snapshot;
-        let state = GroupState::decode(&state)?;
-        *self.shared.sequencer() = state.sequencer.clone();
-        *self.shared.upload() = state.upload.clone();
-        self.shared.replica.install(state.keys.clone());
+    /// Records the snapshot that has just been installed.
+    fn continue_from(&mut self, meta: SnapshotMeta, state: Arc<GroupState>) {
         self.applied = meta.last_log_id;
         self.log.saved(Ok(meta.last_log_id));
         self.members = meta.last_membership.clone();
-        *lock(&self.snapshot) = Some((meta, Arc::new(state)));
-        Ok(())
+        *lock(&self.snapshot) = Some((meta, state));
     }
 
     /// Passes the group's signing keys to this member's topics layer.
@@ -205,7 +217,7 @@ fn unreadable(error: &DecodeError) -> StorageError<DiskId> {
 }
 
 impl<M: Member> RaftStateMachine<TypeConfig> for StateMachine<M> {
-    type SnapshotBuilder = SnapshotBuilder;
+    type SnapshotBuilder = SnapshotBuilder<M>;
 
     async fn applied_state(&mut self) -> Result<(Option<LogId>, StoredMembership), StorageError<DiskId>> {
         Ok((self.applied, self.members.clone()))
@@ -216,9 +228,14 @@ impl<M: Member> RaftStateMachine<TypeConfig> for StateMachine<M> {
         I: IntoIterator<Item = Entry> + Send,
         I::IntoIter: Send,
     {
-        let (mut outcomes, mut batches, mut commands) = (Vec::new(), Vec::new(), Vec::new());
-        let mut has_new_key = false;
+        let (mut outcomes, mut batches) = (Vec::new(), Vec::new());
+        let known_keys = self.shared.sequencer().keys().len();
+        let mut messages = 0;
         for entry in entries {
+            if messages >= MESSAGES_PER_TURN {
+                messages = 0;
+                tokio::task::yield_now().await;
+            }
             self.applied = Some(entry.log_id);
             let mut outcome = Vec::new();
             match &entry.payload {
@@ -227,16 +244,17 @@ impl<M: Member> RaftStateMachine<TypeConfig> for StateMachine<M> {
                     self.members = StoredMembership::new(Some(entry.log_id), members.clone());
                 }
                 EntryPayload::Normal(command) => {
-                    let mut sequencer = self.shared.sequencer();
-                    let keys = sequencer.keys().len();
-                    let (done, mut new) = sequencer.apply(self.group, entry.log_id.index, command);
-                    commands.extend(take_commands(&mut new));
+                    let (done, mut new) =
+                        self.shared.sequencer().apply(self.group, entry.log_id.index, command);
+                    messages += new.iter().map(|batch| batch.payloads.len()).sum::<usize>();
+                    self.shared.replica.apply(take_commands(&mut new));
                     let committed = self.shared.upload().apply(command);
                     if let Some(committed) = committed {
-                        self.shared.replica.apply(std::mem::take(&mut commands));
-                        self.shared.restore_backup(committed, &mut sequencer, entry.log_id.index);
+                        let shared = Arc::clone(&self.shared);
+                        self.member
+                            .offload(move || shared.restore_backup(committed, entry.log_id.index))
+                            .await;
                     }
-                    has_new_key |= sequencer.keys().len() > keys;
                     let ends = new
                         .iter()
                         .map(|batch| (batch.topic, batch.first + batch.payloads.len() as u64))
@@ -248,10 +266,7 @@ impl<M: Member> RaftStateMachine<TypeConfig> for StateMachine<M> {
             }
             outcomes.push(outcome);
         }
-        if !commands.is_empty() {
-            self.shared.replica.apply(commands);
-        }
-        if has_new_key {
+        if self.shared.sequencer().keys().len() > known_keys {
             self.tell_keys().await;
         }
         if !batches.is_empty() {
@@ -270,6 +285,7 @@ impl<M: Member> RaftStateMachine<TypeConfig> for StateMachine<M> {
         let saving = Arc::clone(&self.saving);
         SnapshotBuilder {
             group: self.group,
+            member: self.member.clone(),
             disk: self.disk.clone(),
             log: self.log.clone(),
             shared,
@@ -293,7 +309,9 @@ impl<M: Member> RaftStateMachine<TypeConfig> for StateMachine<M> {
         let replaced = meta.last_log_id.into_iter().flat_map(|id| self.log.purge_writes(id));
         let snapshot = StoredSnapshot { meta: meta.clone(), state: *state };
         save((&self.disk, &self.log), self.group, &snapshot, replaced).await?;
-        self.restore(snapshot).map_err(|error| unreadable(&error))?;
+        let (StoredSnapshot { meta, state }, shared) = (snapshot, Arc::clone(&self.shared));
+        let state = self.member.offload(move || shared.install(&state)).await;
+        self.continue_from(meta, state.map_err(|error| unreadable(&error))?);
         lock(&self.shared.unpersisted).clear();
         self.tell_keys().await;
         Ok(())
@@ -301,7 +319,9 @@ impl<M: Member> RaftStateMachine<TypeConfig> for StateMachine<M> {
 
     async fn get_current_snapshot(&mut self) -> Result<Option<Snapshot<TypeConfig>>, StorageError<DiskId>> {
         let snapshot = lock(&self.snapshot).clone();
-        Ok(snapshot.map(|(meta, state)| Snapshot { meta, snapshot: Box::new(state.encode()) }))
+        let encode =
+            |(meta, state): (_, Arc<GroupState>)| Snapshot { meta, snapshot: Box::new(state.encode()) };
+        Ok(self.member.offload(move || snapshot.map(encode)).await)
     }
 }
 
@@ -310,8 +330,9 @@ impl<M: Member> RaftStateMachine<TypeConfig> for StateMachine<M> {
 /// A snapshot ends at the last entry whose messages this member's topics layer has persisted, not at the last applied
 /// entry. Later entries are reapplied after a restart, which passes their messages to the topics again.
 #[derive(Debug)]
-pub(crate) struct SnapshotBuilder {
+pub(crate) struct SnapshotBuilder<M> {
     group: u32,
+    member: M,
     disk: Disk,
     log: Log,
     shared: Arc<SharedState>,
@@ -319,36 +340,48 @@ pub(crate) struct SnapshotBuilder {
     saving: Arc<SnapshotLock>,
 }
 
-impl RaftSnapshotBuilder<TypeConfig> for SnapshotBuilder {
+impl<M: Member> RaftSnapshotBuilder<TypeConfig> for SnapshotBuilder<M> {
     async fn build_snapshot(&mut self) -> Result<Snapshot<TypeConfig>, StorageError<DiskId>> {
         let saving = Arc::clone(&self.saving);
         let _one_at_a_time = saving.lock().await;
-        let (mut meta, mut state) = lock(&self.snapshot).clone().unwrap_or_default();
-        let changed = Arc::make_mut(&mut state);
+        let (meta, state) = lock(&self.snapshot).clone().unwrap_or_default();
         let from = meta.last_log_id.map_or(0, |log_id| log_id.index + 1);
         let until = lock(&self.shared.last_persisted).map_or(0, |log_id| log_id.index + 1);
-        for entry in self.log.try_get_log_entries(from..until.max(from)).await? {
-            meta.last_log_id = Some(entry.log_id);
-            match &entry.payload {
-                EntryPayload::Blank => {}
-                EntryPayload::Membership(members) => {
-                    meta.last_membership = StoredMembership::new(Some(entry.log_id), members.clone());
-                }
-                EntryPayload::Normal(command) => {
-                    changed.apply(self.group, entry.log_id.index, command);
-                }
-            }
-        }
-        // If the snapshot's keys match the replica's, share the values' memory.
-        self.shared.replica.read(|keys| {
-            if keys.position() == changed.keys.position() {
-                changed.keys.clone_from(keys);
-            }
-        });
-        meta.snapshot_id = meta.last_log_id.map_or_else(String::new, |log_id| log_id.to_string());
-        let snapshot = StoredSnapshot { meta, state: state.encode() };
+        let entries = self.log.try_get_log_entries(from..until.max(from)).await?;
+        let (group, shared) = (self.group, Arc::clone(&self.shared));
+        let (snapshot, state) =
+            self.member.offload(move || advance(group, (meta, state), &entries, &shared.replica)).await;
         save((&self.disk, &self.log), self.group, &snapshot, []).await?;
-        *lock(&self.snapshot) = Some((snapshot.meta.clone(), state));
+        let previous = lock(&self.snapshot).replace((snapshot.meta.clone(), state));
+        self.member.offload(|| drop(previous)).await;
         Ok(Snapshot { meta: snapshot.meta, snapshot: Box::new(snapshot.state) })
     }
+}
+
+/// Applies entries to a snapshot. Returns the new snapshot in both forms.
+fn advance(
+    group: u32,
+    (mut meta, mut state): (SnapshotMeta, Arc<GroupState>),
+    entries: &[Entry],
+    replica: &Replica,
+) -> (StoredSnapshot, Arc<GroupState>) {
+    let changed = Arc::make_mut(&mut state);
+    for entry in entries {
+        meta.last_log_id = Some(entry.log_id);
+        match &entry.payload {
+            EntryPayload::Blank => {}
+            EntryPayload::Membership(members) => {
+                meta.last_membership = StoredMembership::new(Some(entry.log_id), members.clone());
+            }
+            EntryPayload::Normal(command) => changed.apply(group, entry.log_id.index, command),
+        }
+    }
+    // If the snapshot's keys match the replica's, share the values' memory.
+    replica.read(|keys| {
+        if keys.position() == changed.keys.position() {
+            changed.keys.clone_from(keys);
+        }
+    });
+    meta.snapshot_id = meta.last_log_id.map_or_else(String::new, |log_id| log_id.to_string());
+    (StoredSnapshot { meta, state: state.encode() }, state)
 }

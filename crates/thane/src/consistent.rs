@@ -57,7 +57,7 @@ pub(crate) use self::follow::register;
 pub use self::follower::Lane;
 pub use self::kv::ConsistentKv;
 pub use self::lock::{Lock, LockOptions, lock_key};
-pub use self::queue::{LockStatus, Waiter, is_queue_entry, locks, waiters};
+pub use self::queue::{LockStatus, Waiter, has_waiters, is_queue_entry, locks, waiters};
 pub use self::replica::Replica;
 pub use self::restore::{RestoreReply, RestoreStep};
 pub use self::scopes::{Changes, Scope};

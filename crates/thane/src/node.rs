@@ -656,6 +656,13 @@ impl Node {
         }
     }
 
+    /// The runtime that runs this node. Its tasks exchange messages with the node without waking another thread, and
+    /// delay gossip if they block.
+    #[doc(hidden)]
+    pub fn runtime(&self) -> &Handle {
+        &self.inner.runtime
+    }
+
     /// Awaits a future with a timeout, which runs on the node's runtime.
     pub(crate) async fn within<T>(&self, timeout: Duration, what: impl Future<Output = T>) -> Option<T> {
         tokio::pin!(what);

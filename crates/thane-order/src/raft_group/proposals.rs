@@ -5,6 +5,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::sync::atomic::Ordering;
 use std::sync::{Arc, MutexGuard};
 
+use thane::consistent::has_waiters;
 use thane::sync::lock;
 use thane::topics::Sender;
 use thane::topics::authority::Answer;
@@ -139,6 +140,7 @@ impl<M: Member> RaftGroup<M> {
         let keys: Vec<(Sender, u64)> =
             proposals.iter().map(|proposal| (proposal.sender.clone(), proposal.number)).collect();
         let command = LogCommand::of_proposals(self.member.clock(), proposals);
+        self.network.last_contact.set_has_waiters(self.shared.replica.read(has_waiters));
         let was_leader = self.leads(&self.raft.metrics().borrow());
         let written = self.write(command).await;
         let asked: Vec<Vec<Respond>> = {

@@ -158,7 +158,7 @@ impl<M: Member> RaftGroup<M> {
     async fn respond(self: &Arc<Self>, question: Question, hints: &Hints) -> Result<Bytes, Answer> {
         let require_leader = || self.cannot_lead().map_or(Ok(()), Err);
         Ok(match question {
-            Question::Status => Answer::Status(Box::new(self.status())).encode(),
+            Question::Status => Answer::Status(Box::new(self.status().await)).encode(),
             Question::Follow { position, wait_ms } => {
                 self.follow(position, Duration::from_millis(wait_ms), hints).await?
             }

@@ -36,7 +36,7 @@ impl<M: Member> RaftGroup<M> {
         }
     }
 
-    pub(crate) fn status(&self) -> VoterStatus {
+    pub(crate) async fn status(&self) -> VoterStatus {
         let metrics = self.metrics();
         let members = metrics.membership_config.membership();
         let leads = self.leads(&metrics);
@@ -60,6 +60,7 @@ impl<M: Member> RaftGroup<M> {
         };
         let mut voters: Vec<_> = members.nodes().map(voter).collect();
         voters.sort_by(|a, b| a.name.cmp(&b.name));
+        let disk = self.disk.clone();
         let (median, slowest) = self.disk.times();
         VoterStatus {
             leader: leader.map(|it| it.addr.clone()),
@@ -67,7 +68,7 @@ impl<M: Member> RaftGroup<M> {
             voters,
             decided: metrics.last_applied.map_or(0, |it| it.index),
             sync: (median.as_micros() as u64, slowest.as_micros() as u64),
-            disk: self.disk.space(),
+            disk: self.member.offload(move || disk.space()).await,
             problem: None,
         }
     }

@@ -123,7 +123,8 @@ impl Attempt<'_> {
         let result = if purpose == Purpose::Join {
             self.removal = Some(Duration::ZERO);
             // `transact` would skip an identical entry, but only a new revision cancels its pending removal.
-            self.kv.decide(&Command::Transact(steps)).await
+            let revision = self.kv.node().decide(Command::Transact(steps).encode(), self.contender.slack());
+            self.kv.outcome(revision.await?).await
         } else {
             self.kv.transact(steps).await
         };

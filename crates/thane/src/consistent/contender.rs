@@ -17,6 +17,11 @@ const STALL: Duration = Duration::from_millis(500);
 const TURN: Duration = Duration::from_millis(1500);
 /// Added to these delays for each waiter ahead, so that the whole queue does not act at once.
 const STAGGER: Duration = Duration::from_millis(50);
+/// While a lock is changing hands, a new waiter may delay joining by this much for each waiter ahead. That is less than
+/// a handover takes, so the waiter never misses its turn.
+const SLACK: Duration = Duration::from_micros(250);
+/// Maximum delay of joining, and so the longest time by which another member's waiter can overtake this one.
+const SLACK_MAX: Duration = Duration::from_millis(25);
 /// Maximum time that a contender waits past its deadline when the lock is free but it is another waiter's turn.
 pub(super) const OVERTIME: Duration = Duration::from_secs(3);
 
@@ -64,6 +69,7 @@ pub(super) struct Contender {
     /// Whether the replica has every write that was acknowledged before this contender began.
     is_current: bool,
     stall: Option<Stall>,
+    slack: Duration,
 }
 
 /// A free lock that the first waiter has not taken.
@@ -90,6 +96,7 @@ impl Contender {
             was_holder: false,
             is_current: false,
             stall: None,
+            slack: Duration::ZERO,
         }
     }
 
@@ -99,6 +106,12 @@ impl Contender {
 
     pub(super) const fn joined(&self) -> Option<u64> {
         self.joined
+    }
+
+    /// How long the transaction for [`Purpose::Join`] may wait for another write. On its own, it would add a third disk
+    /// sync to the release and the acquisition of each handover.
+    pub(super) const fn slack(&self) -> Duration {
+        self.slack
     }
 
     /// Decides the next action from the local replica.
@@ -127,6 +140,9 @@ impl Contender {
         // An entry from an earlier request is written again, which cancels its pending removal.
         let must_join = if place.is_some() { self.joined.is_none() } else { self.has_room(store) };
         if must_join && !is_overdue {
+            let is_changing_hands = holder.is_none_or(|holder| holder.fence == store.revision());
+            self.slack =
+                if is_changing_hands { SLACK_MAX.min(SLACK * ahead.len() as u32) } else { Duration::ZERO };
             let (key, flags) = (Arc::clone(&self.entry), self.ticket.unwrap_or_default());
             let step = Step::Acquire { key, value: Bytes::new(), flags, session: self.session };
             return Action::Submit(Purpose::Join, vec![step]);

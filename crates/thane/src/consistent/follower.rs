@@ -31,6 +31,13 @@ use crate::topics::authority::{Answer, Assurance, Hints, KEYS_TOPIC, Question};
 
 /// Maximum time that a voter holds a poll. The empty response renews the replica's freshness.
 const POLL_WAIT: Duration = Duration::from_millis(1500);
+/// The pause between polls while nothing on this member is waiting for changes. Each poll then returns several commands,
+/// which saves the member and its voter most of the work.
+const POLL_GAP: Duration = Duration::from_millis(5);
+/// A response larger than this suggests that more commands are waiting, so no pause follows it.
+const PACED_BYTES_MAX: usize = 32 << 10;
+/// After a write or a linearizable read, the member expects more of them for this long, and polls without a pause.
+const ACTIVE_FOR: Duration = Duration::from_millis(100);
 /// How late a poll may be before a confirmation checks the voter.
 const POLL_GRACE: Duration = Duration::from_millis(300);
 /// How late a poll may be before it times out, even if the voter is healthy. It doubles with each timeout, so that a
@@ -127,6 +134,9 @@ pub(super) struct Follower {
     problem: Error,
 
     poll: Option<Poll>,
+    /// The end of the [pause](POLL_GAP) before the next poll.
+    next_poll: Option<Instant>,
+    active_until: Instant,
     poll_timeout: Backoff,
     download: Option<Download>,
     /// Whether the source has reported that the replica contains commands that the voters no longer have. Confirmations
@@ -167,6 +177,8 @@ impl Follower {
             wants_reconnect: false,
             problem: Error::unavailable("no voter has responded yet"),
             poll: None,
+            next_poll: None,
+            active_until: now,
             poll_timeout: POLL_TIMEOUT,
             download: None,
             is_diverged: false,
@@ -242,7 +254,7 @@ impl Follower {
     /// Starts a linearizable read. It gets the next confirmation's ticket, because a confirmation in flight may predate
     /// the read.
     pub(super) fn start_read(&mut self, now: Instant) -> u64 {
-        self.requested = self.issued + 1;
+        (self.requested, self.next_poll) = (self.issued + 1, None);
         self.waiting_since.get_or_insert(now);
         self.requested
     }
@@ -255,7 +267,14 @@ impl Follower {
         if is_behind {
             self.stuck_since.get_or_insert(now);
         }
-        self.poll.as_mut().filter(|poll| is_behind && poll.due > now).map(|poll| poll.due = now).is_some()
+        self.active_until = now + ACTIVE_FOR;
+        self.next_poll.take().is_some()
+            || self
+                .poll
+                .as_mut()
+                .filter(|poll| is_behind && poll.due > now)
+                .map(|poll| poll.due = now)
+                .is_some()
     }
 
     pub(super) fn set_voters(&mut self, voters: Vec<String>, now: Instant) {
@@ -290,7 +309,8 @@ impl Follower {
             self.voters[self.rotation % self.voters.len()].clone()
         });
         let voter = voter.clone();
-        if self.poll.is_none() {
+        self.next_poll.take_if(|due| *due <= now);
+        if self.poll.is_none() && self.next_poll.is_none() {
             return Action::Call { lane: Lane::Poll, voter, request: self.start_poll(now) };
         }
         if self.needs_confirmation(now) {
@@ -322,10 +342,16 @@ impl Follower {
                 return self.confirm(ends[0].saturating_sub(1), assurance, now);
             }
             (Lane::Poll, Ok((Answer::Commands(commands), assurance))) => {
-                if !commands.is_empty() {
+                let has_commands = !commands.is_empty();
+                if has_commands {
                     self.stuck_since = None;
                 }
                 self.replica.apply(commands);
+                let is_needed =
+                    now < self.active_until || self.waiting_since.is_some() || self.replica.is_watched();
+                if has_commands && !is_needed && response.len() <= PACED_BYTES_MAX {
+                    self.next_poll = Some(now + POLL_GAP);
+                }
                 return self.end_poll(assurance, now);
             }
             (Lane::Poll, Ok((Answer::Snapshot { revision, offset, size, part }, assurance))) => {
@@ -487,6 +513,7 @@ impl Follower {
 
     fn next_deadline(&self, now: Instant) -> Option<Instant> {
         let deadlines = [
+            self.next_poll,
             self.poll_deadline(),
             self.confirm_deadline(),
             self.poll.map(|poll| poll.due + POLL_GRACE),
@@ -555,7 +582,7 @@ impl Follower {
     }
 
     fn switch_to(&mut self, voter: Option<String>) {
-        self.source = voter;
+        (self.source, self.next_poll) = (voter, None);
         (self.poll, self.download, self.confirming, self.confirmed) = (None, None, None, None);
         self.is_diverged = false;
     }

@@ -236,10 +236,10 @@ impl ConsistentKv {
     }
 
     pub(super) async fn decide(&self, command: &Command) -> Result<Vec<Pair>, ConsistentError> {
-        self.outcome(self.node.decide(command.encode()).await?).await
+        self.outcome(self.node.decide(command.encode(), Duration::ZERO).await?).await
     }
 
-    async fn outcome(&self, revision: u64) -> Result<Vec<Pair>, ConsistentError> {
+    pub(super) async fn outcome(&self, revision: u64) -> Result<Vec<Pair>, ConsistentError> {
         let view = self.node.view();
         view.reaches(revision).await;
         match view.replica().outcome(revision) {

@@ -74,6 +74,12 @@ pub fn waiters(store: &ConsistentStore, key: &str) -> Vec<Waiter> {
     entries(store, key).iter().map(Entry::waiter).collect()
 }
 
+/// Whether any lock has a waiter.
+#[doc(hidden)]
+pub fn has_waiters(store: &ConsistentStore) -> bool {
+    store.list(PREFIX, None).next().is_some()
+}
+
 /// Whether this pair is an entry in a lock's queue. Sessions hold such entries like locks, but they are not locks.
 pub fn is_queue_entry(pair: &Pair) -> bool {
     Entry::of(pair).is_some()

@@ -171,6 +171,11 @@ impl Replica {
         self.0.scopes.subscribe(scope)
     }
 
+    /// Whether a task is waiting for a change.
+    pub(super) fn is_watched(&self) -> bool {
+        self.0.revision.receiver_count() > 0 || self.0.scopes.is_watched()
+    }
+
     /// Returns the commands after a position, up to about `bytes_max` bytes. Returns `None` if the caller needs a
     /// snapshot, because some commands were discarded or the position belongs to a lost part of the history.
     pub fn commands_after(&self, position: Position, bytes_max: usize) -> Option<Vec<Decided>> {

@@ -89,6 +89,18 @@ impl Scopes {
         }
     }
 
+    /// Whether any scope has a subscriber.
+    pub(super) fn is_watched(&self) -> bool {
+        let mut index = lock(&self.0);
+        let is_live = |watchers: &Watchers| watchers.values().any(|sender| sender.receiver_count() > 0);
+        let is_watched =
+            index.sessions.receiver_count() > 0 || index.prefixes.values().chain([&index.keys]).any(is_live);
+        if !is_watched {
+            index.sweep();
+        }
+        is_watched
+    }
+
     pub(super) fn all_changed(&self) {
         let index = lock(&self.0);
         let watchers = index.prefixes.values().chain([&index.keys]);

@@ -76,6 +76,8 @@ struct Waiting {
     key: Option<Bytes>,
     payloads: Vec<Bytes>,
     since: Instant,
+    /// How long the call may wait for another call, so that both share a batch and a disk sync.
+    slack: Duration,
     reply: oneshot::Sender<Outcome>,
 }
 
@@ -141,8 +143,8 @@ impl Topic {
             }
             let (reply, outcome) = oneshot::channel();
             let topic = Arc::clone(&self.name);
-            let waiting =
-                Waiting { topic, key: key.clone(), payloads: together, since: Instant::now(), reply };
+            let (key, since) = (key.clone(), Instant::now());
+            let waiting = Waiting { topic, key, payloads: together, since, slack: Duration::ZERO, reply };
             let queue = self.node.order_queue();
             let is_sent = match queue.try_send(waiting) {
                 Ok(()) => true,
@@ -192,11 +194,12 @@ fn group_of(name: &[u8], groups: u32) -> u32 {
 }
 
 impl Node {
-    /// Submits a command for the consistent keys to the voters. Returns its revision.
+    /// Submits a command for the consistent keys to the voters, after waiting up to `slack` for another command to send
+    /// with it. Returns its revision.
     ///
     /// # Errors
     /// If the command was not committed, or its outcome is unknown. The message states which.
-    pub(crate) async fn decide(&self, command: Bytes) -> Result<u64, CommandError> {
+    pub(crate) async fn decide(&self, command: Bytes, slack: Duration) -> Result<u64, CommandError> {
         self.ensure_admitted()?;
         if command.len() > MESSAGE_BYTES_MAX {
             let size = command.len();
@@ -206,7 +209,7 @@ impl Node {
         }
         let (reply, outcome) = oneshot::channel();
         let (topic, payloads, since) = (KEYS.into(), vec![command], Instant::now());
-        let waiting = Waiting { topic, key: None, payloads, since, reply };
+        let waiting = Waiting { topic, key: None, payloads, since, slack, reply };
         let queue = self.order_queue();
         if !matches!(self.within(TIMEOUT, queue.send(waiting)).await, Some(Ok(()))) {
             return Err(self.not_queued(&queue, "commands"));
@@ -233,7 +236,8 @@ impl Node {
             && payloads.iter().map(Bytes::len).sum::<usize>() <= BATCH_BYTES_MAX;
         self.ensure_admitted().ok().filter(|()| fits)?;
         let (reply, outcome) = oneshot::channel();
-        self.order_queue().try_send(Waiting { topic, key, payloads, since: Instant::now(), reply }).ok()?;
+        let waiting = Waiting { topic, key, payloads, since: Instant::now(), slack: Duration::ZERO, reply };
+        self.order_queue().try_send(waiting).ok()?;
         Some(outcome)
     }
 

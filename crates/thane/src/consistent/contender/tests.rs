@@ -106,6 +106,19 @@ fn a_hundred_waiters_are_served_in_order_with_four_commands_each() {
 }
 
 #[test]
+fn joining_is_delayed_only_while_the_lock_changes_hands() {
+    let mut world = World::new();
+    world.arrive(200);
+    assert!((1..=120).all(|number| world.arrive(number).slack().is_zero()));
+    world.apply(&Command::End(id(200)));
+    assert_eq!(world.arrive(121).slack(), SLACK_MAX);
+    for number in 3..=121 {
+        world.apply(&Command::End(id(number)));
+    }
+    assert_eq!(world.arrive(122).slack(), 2 * SLACK);
+}
+
+#[test]
 fn a_newcomer_with_a_stale_replica_gives_the_lock_back() {
     let mut world = World::new();
     world.open(3, OnEnd::Delete);

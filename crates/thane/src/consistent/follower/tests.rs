@@ -196,3 +196,25 @@ fn an_oversized_or_inconsistent_snapshot_changes_nothing() {
         assert_eq!((script.follower.replica.revision(), script.freshness()), (3, Freshness::Current));
     }
 }
+
+#[test]
+fn polls_pause_only_while_nothing_waits_for_changes() {
+    let mut script = Script::loaded(1);
+    let mut revision = 1;
+    let mut deliver = |script: &mut Script| {
+        revision += 1;
+        script.respond(Lane::Poll, assured(&Answer::Commands(history(revision)), revision))
+    };
+    assert_eq!(deliver(&mut script), ["Poll a"]);
+    script.now += ACTIVE_FOR;
+    assert_eq!(deliver(&mut script), [""; 0]);
+    script.now += POLL_GAP;
+    assert_eq!(script.calls(), ["Poll a"]);
+
+    let watcher = script.follower.replica.changes(crate::consistent::Scope::Sessions);
+    assert_eq!(deliver(&mut script), ["Poll a"]);
+    drop(watcher);
+    assert_eq!(deliver(&mut script), [""; 0]);
+    assert!(script.follower.expect(9, script.now));
+    assert_eq!(script.calls(), ["Poll a"]);
+}

@@ -33,8 +33,10 @@ pub(super) async fn order_all(node: Weak<Inner>, group: u32, mut waiting: mpsc::
         }
         let Some((sender, card, first)) = next.take() else { return };
         let (mut bytes, mut messages) = (size(&first), first.item.payloads.len());
-        let mut batch = vec![first];
-        while let Ok((sender, card, proposal)) = waiting.try_recv() {
+        let send_by = |proposal: &Proposal<Waiting>| proposal.since + proposal.caller.slack;
+        let (mut due, mut batch) = (send_by(&first), vec![first]);
+        while let Some((sender, card, proposal)) = receive_until(&mut waiting, due).await {
+            due = due.min(send_by(&proposal));
             bytes += size(&proposal);
             messages += proposal.item.payloads.len();
             // Voters on earlier versions reject commands, so do not batch ordinary messages with them.
@@ -48,6 +50,14 @@ pub(super) async fn order_all(node: Weak<Inner>, group: u32, mut waiting: mpsc::
         let Some(inner) = node.upgrade() else { return };
         let client = client.get_or_insert_with(|| Client::new(group, sender.clone()));
         client.order(&Node { inner }, sender, card, batch).await;
+    }
+}
+
+/// Returns a proposal that is queued, or that arrives by `due`.
+async fn receive_until(waiting: &mut mpsc::Receiver<Routed>, due: Instant) -> Option<Routed> {
+    match waiting.try_recv() {
+        Err(_) if Instant::now() < due => tokio::time::timeout_at(due, waiting.recv()).await.ok()?,
+        queued => queued.ok(),
     }
 }
 
