@@ -93,9 +93,9 @@ Usage: cargo xtask TASK [OPTIONS]
 
   bench order [PART...]
            Measures total order, locks and consistent keys with three voters. Runs all parts unless some are named:
-             rate                messages per second, compared with etcd
+             rate                messages, puts and locks per second under 15 loads, compared with etcd
              reads               default reads per second at a non-voter, compared with Consul
-             locks               lock and unlock cycles per second, compared with etcd
+             locks               how soon a waiter gets a lock whose holder has died
              queue               log entries while 100 waiters pass one lock along, compared with etcd
              delete              CPU time to delete a tree of keys, at three sizes, compared with Consul
              replicas            bytes that the voters send while 8 new replicas load 20 MB; same requirements as chaos
@@ -103,7 +103,7 @@ Usage: cargo xtask TASK [OPTIONS]
              spread              how soon 50 members have a message
              backlog             how fast a late subscriber reads
              --clients N         number of concurrent clients (500)
-             --seconds N         duration of each rate measurement (10)
+             --seconds N         duration of each rate measurement (3)
              --keys N            size of the largest tree to delete (60000)
              --rounds N          number of rounds for failover and spread (20)
              --program PATH      use this binary instead of the release build

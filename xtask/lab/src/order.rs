@@ -5,7 +5,7 @@ pub(crate) mod chaos;
 mod etcd;
 pub(crate) mod http;
 mod load;
-mod locks;
+mod pipe;
 
 use crate::herd::{Extra, Place, name};
 use anyhow::{Context as _, Result, bail, ensure};

@@ -1,22 +1,20 @@
 //! `cargo xtask bench order`: total order, locks and consistent keys, compared with etcd and Consul.
 
+mod clients;
 mod cluster;
 mod delete;
 mod queue;
 mod reads;
 mod replicas;
+mod writes;
 
-use super::{
-    Folders, Link, TOPIC, VOTERS, create, etcd,
-    load::{Rate, WARM_UP, load},
-    locks, program, runtime,
-};
+use self::clients::{LEASE, RpcClient, Work};
+use super::{Folders, Link, TOPIC, VOTERS, create, load::Rate, pipe::Pipe, program, runtime};
 use crate::{
     Outcome,
     arguments::Arguments,
     herd::{Herd, Place, name},
     namespaces,
-    process::Killed,
 };
 use anyhow::{Result, bail, ensure};
 use std::{
@@ -26,11 +24,9 @@ use std::{
     sync::Arc,
     time::Duration,
 };
-use thane_wire::rpc::{Incoming, OrderVoter, Record, Request};
+use thane_wire::rpc::{Incoming, Record, Request};
 use tokio::{sync::Semaphore, task::JoinSet, time::Instant};
 
-/// The size of a message.
-const BYTES: usize = 256;
 /// The number of members that a message is delivered to.
 const MEMBERS: usize = 50;
 /// The number of messages by which a subscriber is behind.
@@ -43,7 +39,7 @@ const PARTS: [&str; 9] =
 
 pub(crate) fn run(mut arguments: Arguments) -> Result<Outcome> {
     let clients: usize = arguments.value("--clients", 500)?;
-    let time: Duration = Duration::from_secs(arguments.value("--seconds", 10)?);
+    let time: Duration = Duration::from_secs(arguments.value("--seconds", 3)?);
     let rounds: usize = arguments.value("--rounds", 20)?;
     let keys = arguments.value("--keys", 60_000)?;
     let given: String = arguments.value("--program", String::new())?;
@@ -64,13 +60,13 @@ pub(crate) fn run(mut arguments: Arguments) -> Result<Outcome> {
     let program: PathBuf = program(&given)?;
     let wants = |part: &str| parts.is_empty() || parts.iter().any(|name: &String| name == part);
     if wants("rate") {
-        runtime.block_on(rate(&program, clients, time))?;
+        runtime.block_on(writes::run(&program, clients, time))?;
     }
     if wants("reads") {
         runtime.block_on(reads::run(&program, clients, time))?;
     }
     if wants("locks") {
-        runtime.block_on(locks(&program, clients, time))?;
+        runtime.block_on(expiry(&program))?;
     }
     if wants("queue") {
         runtime.block_on(queue::run(&program))?;
@@ -121,77 +117,18 @@ fn print_rate(what: &str, Rate { each_second, median, p99, client_cores }: Rate)
     );
 }
 
-async fn rate(program: &Path, clients: usize, time: Duration) -> Result<()> {
-    println!("==> {VOTERS} voters, messages of {BYTES} bytes, each persisted by a majority");
-    let folders: Folders = Folders::make("bench")?;
-    let (ours, alone): (Rate, Rate) = {
-        let herd: Herd = start(program, VOTERS, 0, &folders)?;
-        let mut link: Link = Link::wait_for(herd.place().ip(0)).await?;
-        create(&mut link, &[]).await?;
-        let ours: Rate = load::<Link>(&ips(&herd), clients, BYTES, time).await?;
-        print_rate(&format!("Thane, {clients} clients"), ours);
-        let decided: u64 =
-            link.voters().await?.iter().map(|it: &OrderVoter| it.decided).max().unwrap_or(1).max(1);
-        let published: f64 = ours.each_second * (time + WARM_UP).as_secs_f64();
-        println!("    about {:.0} messages were batched into each entry", published / decided as f64);
-        let leader: usize = link.leader().await?;
-        let alone: Rate = load::<Link>(&[herd.place().ip(leader)], 1, BYTES, time).await?;
-        print_rate("Thane, one client", alone);
-        let voters: Vec<OrderVoter> = link.voters().await?;
-        let write: u64 = voters.iter().map(|it: &OrderVoter| it.sync).max().unwrap_or_default();
-        let least: Duration = Duration::from_micros(2 * write);
-        println!(
-            "    a disk write takes {:.2} ms, and two take {:.2} ms; a single client's latency is {:.2} \
-             times that",
-            write as f64 / 1000.0,
-            millis(least),
-            millis(alone.median) / millis(least)
-        );
-        (ours, alone)
-    };
-    let place: Place = Place::loopback(1);
-    let ips: Vec<Ipv4Addr> = (0..VOTERS).map(|at: usize| place.ip(at)).collect();
-    let servers: Vec<Killed> = etcd::start(&folders.0, &ips)?;
-    let leader = etcd::leader(&ips).await?;
-    let theirs: Rate = load::<etcd::Etcd>(&ips, clients, BYTES, time).await?;
-    print_rate(&format!("etcd, {clients} clients"), theirs);
-    let theirs_alone: Rate = load::<etcd::Etcd>(&[leader], 1, BYTES, time).await?;
-    print_rate("etcd, one client", theirs_alone);
-    drop(servers);
-    println!(
-        "    Thane has {:.1} times the throughput of etcd, or {:.1} times with one client",
-        ours.each_second / theirs.each_second,
-        alone.each_second / theirs_alone.each_second
-    );
-    Ok(())
-}
-
-/// Measures the rate of acquiring and releasing locks.
-async fn locks(program: &Path, clients: usize, time: Duration) -> Result<()> {
-    println!("==> {VOTERS} voters; clients acquire and release a lock in an existing session");
+/// Measures the time until a waiter acquires a lock whose holder vanished right after starting its lease.
+async fn expiry(program: &Path) -> Result<()> {
+    const SHORT: Duration = Duration::from_secs(3);
+    println!("==> {VOTERS} voters; the holder of a lock with a lease of {SHORT:?} dies");
     let folders = Folders::make("locks")?;
-    let ours = {
-        let herd = start(program, VOTERS, 5, &folders)?;
-        let leader = Link::wait_for(herd.place().ip(0)).await?.leader().await?;
-        let took = locks::handover(&ips(&herd), Duration::from_secs(3)).await?;
-        println!("    after a holder with a 3 s lease dies, a waiter acquires the lock in {took:.2?}");
-        locks::rates::<locks::Locks>(&ips(&herd), herd.place().ip(leader), clients, time).await?
-    };
-    let place = Place::loopback(6);
-    let ips: Vec<Ipv4Addr> = (0..VOTERS).map(|at| place.ip(at)).collect();
-    let servers = etcd::start(&folders.0, &ips)?;
-    let leader = etcd::leader(&ips).await?;
-    let theirs = locks::rates::<locks::EtcdLocks>(&ips, leader, clients, time).await?;
-    drop(servers);
-    for (who, [many, one]) in [("Thane", ours), ("etcd", theirs)] {
-        print_rate(&format!("{who}, {clients} clients"), many);
-        print_rate(&format!("{who}, one client"), one);
-    }
-    println!(
-        "    Thane has {:.1} times the throughput of etcd, or {:.2} times with one client",
-        ours[0].each_second / theirs[0].each_second,
-        ours[1].each_second / theirs[1].each_second
-    );
+    let herd = start(program, VOTERS, 5, &folders)?;
+    Link::wait_for(herd.place().ip(0)).await?.leader().await?;
+    let waiter = RpcClient::new(Pipe::to(herd.place().ip(0)).await?, Work::Handover, LEASE).await?;
+    RpcClient::new(Pipe::to(herd.place().ip(1)).await?, Work::Handover, SHORT).await?.wait_for_lock().await?;
+    let since = Instant::now();
+    waiter.wait_for_lock().await?;
+    println!("    a waiter acquires the lock after {:.2?}", since.elapsed());
     Ok(())
 }
 

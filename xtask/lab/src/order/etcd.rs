@@ -1,6 +1,6 @@
 //! A real etcd cluster with the same number of voters, accessed through its native gRPC protocol.
 
-use super::{http::Http, load::Client, retry};
+use super::{http::Http, retry};
 use crate::{
     process::{Killed, find, tied_to_us},
     serf,
@@ -10,7 +10,7 @@ use bytes::{BufMut as _, Bytes, BytesMut};
 use h2::client::SendRequest;
 use std::{
     net::{Ipv4Addr, SocketAddr},
-    path::Path,
+    path::{Path, PathBuf},
     process::Stdio,
 };
 use tokio::net::TcpStream;
@@ -18,14 +18,21 @@ use tokio::net::TcpStream;
 const CLIENT_PORT: u16 = 2379;
 const PEER_PORT: u16 = 2380;
 
+/// Finds or installs etcd.
+pub(super) fn program() -> Result<PathBuf> {
+    if find("etcd").is_none() {
+        serf::install("etcd-server")?;
+    }
+    find("etcd").context("install the package `etcd-server`")
+}
+
 /// Starts servers at these addresses. They are killed when the result is dropped.
-pub(super) fn start(folder: &Path, ips: &[Ipv4Addr]) -> Result<Vec<Killed>> {
-    ensure!(find("etcd").is_some() || serf::install("etcd-server")?, "install the package `etcd-server`");
+pub(super) fn start(program: &Path, folder: &Path, ips: &[Ipv4Addr]) -> Result<Vec<Killed>> {
     let peers: Vec<String> =
         ips.iter().enumerate().map(|(at, ip)| format!("etcd-{at}=http://{ip}:{PEER_PORT}")).collect();
     let mut servers: Vec<Killed> = Vec::new();
     for (at, ip) in ips.iter().enumerate() {
-        let mut command = tied_to_us(Path::new("etcd"));
+        let mut command = tied_to_us(program);
         let (client, peer): (String, String) =
             (format!("http://{ip}:{CLIENT_PORT}"), format!("http://{ip}:{PEER_PORT}"));
         command.arg(format!("--name=etcd-{at}")).arg("--data-dir").arg(folder.join(format!("etcd-{at}")));
@@ -70,14 +77,15 @@ async fn metric(ip: Ipv4Addr, name: &str) -> Result<u64> {
     }
 }
 
-/// A connection to one server.
+/// A connection to one server, which clones share.
+#[derive(Clone)]
 pub(super) struct Etcd {
     requests: SendRequest<Bytes>,
     uri: String,
 }
 
-impl Client for Etcd {
-    async fn connect(to: Ipv4Addr) -> Result<Self> {
+impl Etcd {
+    pub(super) async fn connect(to: Ipv4Addr) -> Result<Self> {
         let stream: TcpStream = TcpStream::connect(SocketAddr::from((to, CLIENT_PORT))).await?;
         stream.set_nodelay(true)?;
         let (requests, connection) = h2::client::handshake(stream).await?;
@@ -86,9 +94,8 @@ impl Client for Etcd {
         Ok(Self { requests, uri: format!("http://{to}:{CLIENT_PORT}") })
     }
 
-    async fn put(&mut self, number: u64, message: &[u8]) -> Result<()> {
-        let key = format!("key/{number:012}");
-        let put = [field(1, key.as_bytes()), field(2, message)].concat();
+    pub(super) async fn put(&mut self, key: &str, value: &str) -> Result<()> {
+        let put = [field(1, key.as_bytes()), field(2, value.as_bytes())].concat();
         self.call("etcdserverpb.KV/Put", &put).await.map(drop)
     }
 }
@@ -143,6 +150,11 @@ impl Etcd {
     pub(super) async fn lock(&mut self, name: &str, lease: u64) -> Result<()> {
         let request = [field(1, name.as_bytes()), integer_field(2, lease)].concat();
         self.call("v3lockpb.Lock/Lock", &request).await.map(drop)
+    }
+
+    pub(super) async fn unlock(&mut self, name: &str, lease: u64) -> Result<()> {
+        let key = format!("{name}/{lease:x}");
+        self.call("v3lockpb.Lock/Unlock", &field(1, key.as_bytes())).await.map(drop)
     }
 
     /// Calls a method, given as `SERVICE/METHOD`.

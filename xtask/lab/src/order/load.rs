@@ -1,29 +1,17 @@
-//! A load generator: many concurrent clients, each publishing one message at a time.
+//! A load generator: many concurrent clients, each with one request at a time.
 
-use super::Link;
 use crate::costs::cpu_time;
 use anyhow::{Result, bail};
-use std::{future::Future, iter, net::Ipv4Addr, process, time::Duration};
+use std::{future::Future, iter, process, time::Duration};
 use tokio::{task::JoinSet, time::Instant};
 
-/// A client that stores a message, and returns once a majority has it on disk.
-pub(super) trait Client: Sized + Send + 'static {
-    fn connect(to: Ipv4Addr) -> impl Future<Output = Result<Self>> + Send;
-    fn put(&mut self, number: u64, message: &[u8]) -> impl Future<Output = Result<()>> + Send;
-}
-
-impl Client for Link {
-    async fn connect(to: Ipv4Addr) -> Result<Self> {
-        Self::to(to).await
-    }
-
-    async fn put(&mut self, _number: u64, message: &[u8]) -> Result<()> {
-        self.publish(vec![message.to_vec()]).await.map(drop)
-    }
+pub(super) trait Client: Send + 'static {
+    /// Sends the client's request with this number, and waits for the response.
+    fn request(&mut self, number: u64) -> impl Future<Output = Result<()>> + Send;
 }
 
 /// The measured throughput and latency.
-#[derive(Debug, Clone, Copy)]
+#[derive(Debug, Clone, Copy, Default)]
 pub(super) struct Rate {
     pub(super) each_second: f64,
     pub(super) median: Duration,
@@ -32,36 +20,32 @@ pub(super) struct Rate {
     pub(super) client_cores: f64,
 }
 
-/// The initial period that is excluded from the measurement.
-pub(super) const WARM_UP: Duration = Duration::from_secs(2);
-
-/// Runs this many clients for this long. Each publishes a message of this size as soon as its previous one is acknowledged.
-pub(super) async fn load<C: Client>(
-    to: &[Ipv4Addr],
-    clients: usize,
-    bytes: usize,
-    time: Duration,
-) -> Result<Rate> {
-    let mut links: Vec<C> = Vec::new();
-    for client in 0..clients {
-        links.push(C::connect(to[client % to.len()]).await?);
+impl Rate {
+    pub(super) fn faster(self, other: Self) -> Self {
+        if other.each_second > self.each_second { other } else { self }
     }
+}
+
+/// The initial period that is excluded from the measurement.
+const WARM_UP: Duration = Duration::from_millis(500);
+
+/// Runs the clients for this long. Each sends a request as soon as its previous one has completed.
+pub(super) async fn load(clients: Vec<impl Client>, time: Duration) -> Result<Rate> {
     let own_cpu_time = || cpu_time(iter::once(process::id()));
     let before = own_cpu_time()?;
     let begin: Instant = Instant::now() + WARM_UP;
     let end: Instant = begin + time;
     let mut work: JoinSet<Result<Vec<Duration>>> = JoinSet::new();
-    for (client, mut link) in links.into_iter().enumerate() {
+    for mut client in clients {
         work.spawn(async move {
-            let message: Vec<u8> = vec![b'm'; bytes];
-            let mut took: Vec<Duration> = Vec::new();
-            let mut number: u64 = client as u64;
-            while Instant::now() < end {
-                let since: Instant = Instant::now();
-                link.put(number, &message).await?;
-                number += clients as u64;
-                if since > begin {
-                    took.push(since.elapsed());
+            let mut took = Vec::new();
+            for number in 0.. {
+                let since = Instant::now();
+                client.request(number).await?;
+                match Instant::now() {
+                    now if now > end => break,
+                    now if now > begin => took.push(now - since),
+                    _ => {}
                 }
             }
             Ok(took)

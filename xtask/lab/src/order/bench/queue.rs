@@ -9,7 +9,6 @@ use crate::{
     order::{
         Folders, Link, PORT, TOKEN, VOTERS,
         etcd::{self, Etcd},
-        load::Client as _,
         retry,
     },
     process::{Killed, tied_to_us},
@@ -106,7 +105,7 @@ async fn with_thane(program: &Path) -> Result<Measurement> {
 async fn with_etcd() -> Result<Measurement> {
     let folders = Folders::make("queue")?;
     let ips: Vec<_> = (0..VOTERS).map(|server| Place::loopback(9).ip(server)).collect();
-    let _servers = etcd::start(&folders.0, &ips)?;
+    let _servers = etcd::start(&etcd::program()?, &folders.0, &ips)?;
     let leader = etcd::leader(&ips).await?;
 
     let (mut holder, holders_lease) = (Etcd::connect(leader).await?, WAITERS as u64 + 1);

@@ -28,7 +28,11 @@ pub(super) async fn run(program: &Path, clients: usize, time: Duration) -> Resul
         let cluster = Cluster::start(system, VOTERS + 1).await?;
         let non_voter = cluster.ip(VOTERS);
         Http::to(non_voter).await?.put_all([(KEY.to_owned(), &[b'v'; VALUE_BYTES][..])]).await?;
-        let rate = load::<Reader>(&[non_voter], clients, 0, time).await?;
+        let mut readers = Vec::new();
+        for _ in 0..clients {
+            readers.push(Reader::connect(non_voter).await?);
+        }
+        let rate = load(readers, time).await?;
         print_rate(&format!("{}, {clients} clients", system.name()), rate);
         rates.push(rate.each_second);
     }
@@ -43,15 +47,17 @@ struct Reader {
     response: Vec<u8>,
 }
 
-impl Client for Reader {
+impl Reader {
     async fn connect(to: Ipv4Addr) -> Result<Self> {
         let stream = TcpStream::connect((to, http::PORT)).await?;
         stream.set_nodelay(true)?;
         let request = format!("GET /v1/kv/{KEY} HTTP/1.1\r\nHost: {to}\r\nX-Consul-Token: {TOKEN}\r\n\r\n");
         Ok(Self { stream, request, response: Vec::with_capacity(4096) })
     }
+}
 
-    async fn put(&mut self, _number: u64, _message: &[u8]) -> Result<()> {
+impl Client for Reader {
+    async fn request(&mut self, _number: u64) -> Result<()> {
         self.stream.write_all(self.request.as_bytes()).await?;
         self.response.clear();
         loop {
