@@ -62,7 +62,7 @@ pub(super) struct Replica {
     /// The wall-clock time of time zero, in milliseconds since 1970.
     pub(super) epoch: u64,
     pub(super) rumors: Rumors<ChangeId, News>,
-    burst_ends: Time,
+    pub(super) burst_ends: Time,
     pub(super) comparisons: Comparisons<Session>,
     pub(super) anti_entropy: AntiEntropy,
     pub(super) judge: Judge,

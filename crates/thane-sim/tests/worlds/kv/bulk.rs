@@ -2,6 +2,7 @@
 
 use std::time::Duration;
 
+use thane_core::Replay;
 use thane_core::kv::NUMBER;
 use thane_core::kv::command::Action;
 use thane_sim::{Crash, Quality};
@@ -25,7 +26,9 @@ fn copying() -> Cluster {
     cluster.world.crash(cluster.hosts[1], Crash::Process);
     fill(&mut cluster, KEYS, &"v".repeat(800));
     cluster.world.run_for(MINUTE);
-    cluster.restart(1);
+    cluster.world.restart(cluster.hosts[1]);
+    let seed = cluster.world.addr(cluster.hosts[0]);
+    cluster.world.command(cluster.hosts[1], |node, now| node.join(now, &[seed], Replay::Ignore).unwrap());
     step_until(&mut cluster, |cluster| cluster.view(1).len() > KEYS / 3);
     cluster
 }
