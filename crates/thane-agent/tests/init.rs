@@ -268,6 +268,26 @@ fn a_cluster_without_voters_is_secured_and_can_get_voters_later() {
 }
 
 #[test]
+fn a_restore_does_not_reserve_the_name_of_a_member() {
+    let directory = Directory::new("reserved");
+    let [first, second] = [3, 4].map(loopback::own_host);
+    let backup = directory.file("saved.backup").display().to_string();
+    directory.init(&[]);
+    directory.init(&["-voters=v", &format!("-seeds={first}")]);
+    let voter = directory.start("v.toml", &first, &[]);
+    wait_for("a backup", || {
+        directory.as_administrator(&format!("backup save {backup}"), &format!("{first}:7373"))
+    });
+    drop(voter);
+
+    let _member = directory.start("member.toml", &second, &["-node=v"]);
+    let run = |command: &str| directory.as_administrator(command, &format!("{second}:7373"));
+    wait_for("a healthy agent", || run("doctor"));
+    let refusal = run(&format!("backup restore -only=operator {backup}")).unwrap_err();
+    assert!(refusal.contains("reserves the name v"), "{refusal}");
+}
+
+#[test]
 fn a_directory_of_the_first_version_is_still_extended_and_started() {
     let directory = Directory::new("first-version");
     fs::create_dir(directory.file("")).unwrap();

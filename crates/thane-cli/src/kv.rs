@@ -188,10 +188,17 @@ fn put(parsed: &Parsed, _output: &mut Output) -> Result<(), Failure> {
             bytes
         }
         [value] => {
+            let misplaced =
+                parsed.doubtful_payload().and_then(|flag| flag.trim_start_matches('-').strip_prefix("file="));
+            if misplaced.is_some_and(|file| Path::new(file).is_file()) {
+                return Err(Failure::Usage(
+                    "Put -file before the key. To store the flag as text, put -- before the key.",
+                ));
+            }
             // Consul reads such a file, but here the argument has always been the value itself.
             if let Some(file) = value.strip_prefix('@').filter(|file| Path::new(file).is_file()) {
                 complain(&format!(
-                    "Warning: the value is the text '{value}'. To store the file's contents, use -file={file}.\n"
+                    "Warning: the value is the text '{value}'. To store the file's contents, put -file={file} before the key.\n"
                 ));
             }
             parsed.arg_bytes(1).to_vec()

@@ -90,13 +90,27 @@ fn keys_that_a_new_setting_hides_are_reported_until_they_are_moved() {
     assert_eq!(kv(&a, &["count", "visits"]).0, 0);
     assert_eq!(kv(&a, &["-consistent", "put", "both", "new"]), done(""));
     assert_eq!(kv(&a, &["put", "early", "1"]), done(""));
-    assert_eq!(kv(&a, &["move", "-to=consistent", "early"]).1, "Copied 1 key to the consistent keys.\n");
+    let (code, _, refusal) = kv(&a, &["move", "-to=consistent"]);
+    assert!(code == 1 && refusal.contains("still serves the store"), "{refusal}");
+    assert_eq!(kv(&a, &["put", "early", &format!("-file={}", file.path())]).0, 1);
+    assert_eq!(
+        kv(&a, &["move", "-copy", "-to=consistent", "early"]).1,
+        "Copied 1 key to the consistent keys.\n"
+    );
     assert_eq!(kv(&a, &["get", "early"]), done("1\n"), "keys that are still served stay");
     a.kill();
 
     let a = voter(&folders, &["-kv=consistent"]);
     a.wait_for("1 key exists only in the store");
     assert_eq!(hidden_keys(&a).as_deref(), Some("warning"));
+    let b = agent("b", Some(&a), &["-kv=store"]);
+    wait_until("the move keeps the keys that b serves", || {
+        kv(&a, &["move", "-to=consistent", "none/"]).2.contains("still serve the store: b")
+    });
+    assert_eq!(kv(&a, &["move", "-to=consistent"]).1, "Copied 2 keys to the consistent keys.\n");
+    b.signal("INT");
+    b.wait();
+    wait_until("b has left", || kv(&a, &["move", "-to=consistent", "none/"]).2.is_empty());
     let (code, moved, stayed) = kv(&a, &["move", "-to=consistent"]);
     assert_eq!(
         (code, moved.as_str(), stayed.lines().count()),

@@ -200,7 +200,7 @@ fn alone(own: &View) -> Option<Finding> {
         ),
     };
     let remedy = "Run 'thane join ADDRESS' to join a cluster, or set -retry-join to join at every start. If the agent \
-        should already have peers, check this host's network and firewall.";
+        should already have peers, check that their names resolve here, and check the network and firewall.";
     Some(Finding::new(severity, "alone", own.name(), what, remedy))
 }
 

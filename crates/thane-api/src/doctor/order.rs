@@ -76,8 +76,9 @@ pub(super) fn beginnings(own: &View, has_voters: bool) -> Vec<Finding> {
             "order",
             format!("locks, consistent keys and topics with order=total are unavailable: {missing}"),
             if super::identity::is_required(own) {
-                "Start each voter with a join token that has -role=voter. If a name is wrong, set the same -voters on \
-                 all agents and restart them."
+                "Start each voter with its file from 'thane init', or with a join token that has -role=voter. If all are \
+                 running, see the agent's log for why it cannot join them: their names may not resolve. If a name is \
+                 wrong, set the same -voters on all agents and restart them."
             } else {
                 "Start the missing voters. If a name is wrong, set the same -voters on all agents and restart them."
             },

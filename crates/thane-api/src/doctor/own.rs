@@ -486,8 +486,9 @@ fn streams(view: &View) -> Option<Finding> {
     }
     let mut what = format!("{count} TCP connections with members failed in the last {}", span(view.window()));
     let failed = view.members.iter().filter(|member| member.status == MemberStatus::Failed).count();
+    let failed = failed as u64 + view.recent.member_flaps;
     if failed > 0 {
-        // Failed members are retried repeatedly.
+        // Failed members are retried repeatedly, including those that have returned since.
         what = format!("{what}; failed members ({failed}) may be the cause");
         let remedy =
             "Fix the failed members first. If connections still fail, the gossip port is blocked for TCP.";

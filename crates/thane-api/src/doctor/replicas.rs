@@ -5,10 +5,12 @@ use std::time::Duration;
 
 use thane_term::format::span;
 
+use super::diagnosis::Diagnosis;
 use super::diagnosis::{self, Diagnosis};
 use super::finding::{Finding, Severity, some_of};
 use super::view::View;
 use crate::backup::RESTORE_MARKER;
+use crate::key_space::KeySpace;
 
 /// The usage in percent at which a key space is reported as nearly full, and as full. The alert rules use the same
 /// thresholds.
@@ -204,6 +206,22 @@ pub(super) fn incomplete_restore(view: &View) -> Option<Finding> {
     })
 }
 
+/// The key space that an agent reports as its `-http-kv` setting.
+fn reported_space(setting: &str) -> &str {
+    if setting == "order" { KeySpace::Consistent.name() } else { setting }
+}
+
+impl Diagnosis {
+    /// Lists the agents that are known to serve a key space, and could serve the other.
+    pub fn agents_serving(&self, space: KeySpace) -> Vec<String> {
+        let serving = self.http_kv.iter().filter(|(_, setting)| reported_space(setting) == space.name());
+        serving
+            .map(|(name, _)| name.clone())
+            .filter(|name| !self.identity_store_only.contains(name))
+            .collect()
+    }
+}
+
 /// Reports agents that serve different keys at `/v1/kv`.
 pub(super) fn http_kv(own: &View, peers: &[View]) -> Option<Finding> {
     let settings: BTreeMap<_, _> =
@@ -212,7 +230,7 @@ pub(super) fn http_kv(own: &View, peers: &[View]) -> Option<Finding> {
     // These members have no choice, and another finding lists them.
     let store_only = &own.diagnosis.identity_store_only;
     for (member, setting) in settings.into_iter().filter(|(member, _)| !store_only.contains(*member)) {
-        members.entry(setting).or_default().push(member);
+        members.entry(reported_space(setting)).or_default().push(member);
     }
     if members.len() < 2 {
         return None;
@@ -220,13 +238,13 @@ pub(super) fn http_kv(own: &View, peers: &[View]) -> Option<Finding> {
     let sides: Vec<_> =
         members.iter().map(|(setting, names)| format!("'{setting}' on {}", some_of(names))).collect();
     let sides = sides.join(", but ");
-    let what = format!("the agents serve different keys at /v1/kv, because the setting is {sides}");
+    let what = format!("the agents serve different keys at /v1/kv, because the kv setting is {sides}");
     let remedy = "Set the same -kv on every agent, and restart the agents that change. Then collect the keys in that key space with \
                   'thane kv move -to=SPACE'.";
     let finding = Finding::new(Severity::Error, "http-kv-differs", "-http-kv", what, remedy);
     Some(finding.in_short(
         "-http-kv",
-        "The agents disagree about -http-kv",
+        "The agents disagree about the kv setting",
         format!("It is {sides}. {remedy}"),
         None,
     ))

@@ -553,5 +553,5 @@ fn agents_that_disagree_about_http_kv_are_named() {
     let findings =
         checks::all(&view("a", ALIVE, &order), &[], &[view("b", ALIVE, &[("http_kv", "b", "store")])]);
     assert_eq!(kinds(&findings), [("http-kv-differs", Severity::Error)]);
-    assert!(findings[0].what.ends_with("'order' on a, c, but 'store' on b"), "{findings:?}");
+    assert!(findings[0].what.ends_with("'consistent' on a, c, but 'store' on b"), "{findings:?}");
 }

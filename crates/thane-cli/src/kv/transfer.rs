@@ -6,10 +6,14 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use thane_api::client::{Client, RpcError};
+use thane_api::doctor::diagnosis::Diagnosis;
 use thane_api::key_space::{KeySpace, is_internal};
+use thane_term::format::for_terminal;
 use thane_term::goflags::{FlagSet, Parsed};
 use thane_term::output::{Failure, Output, complain};
-use thane_wire::rpc::{ExportKeys, ExportedKey, KeyValue, ReadConsistentKeys, ReplaceKeys, ReplacedKey};
+use thane_wire::rpc::{
+    Diagnose, ExportKeys, ExportedKey, KeyValue, ReadConsistentKeys, ReplaceKeys, ReplacedKey,
+};
 
 use super::consistent::BATCH_MAX;
 use super::space::Keys;
@@ -20,11 +24,12 @@ pub(super) fn flags() -> FlagSet {
     with_connection(FlagSet::new(
         "kv move [flags] [PREFIX]", "Move keys to the other key space",
         "Moves all keys, or those with a prefix, between the store and the consistent keys. It overwrites nothing. Counters, \
-         sets, maps, locks and keys that expire stay where they are. While the agent still serves the old key space, the \
-         keys are only copied.",
+         sets, maps, locks and keys that expire stay where they are. Switch the agents first: while any of them still serves \
+         the old key space, the keys are only copied.",
     ))
     .mixed()
     .string("to", "", "Destination: consistent or store.")
+    .bool("copy", false, "Copy the keys before this agent is switched. Stop writes first, because the copies do not follow them.")
     .example("thane kv move -to=consistent")
 }
 
@@ -36,6 +41,17 @@ pub(super) fn run(parsed: &Parsed, output: &mut Output) -> Result<(), Failure> {
     let unread = |error| failed("reading keys", &error);
     let spaces = keys.spaces().map_err(unread)?;
     let client = &mut keys.client;
+    let is_served_here =
+        [&spaces.default, &spaces.consul].contains(&&from.name().to_owned()) || spaces.default.is_empty();
+    if is_served_here && !parsed.bool("copy") {
+        return Err(Failure::with_hint(
+            format!(
+                "Nothing was moved, because this agent still serves {}. Copies would miss later writes and deletions.",
+                from.noun()
+            ),
+            format!("Set kv = \"{}\" on every agent first. Or stop all writes, and add -copy.", to.name()),
+        ));
+    }
     let (source, destination) = (export(client, from, prefix)?, export(client, to, prefix)?);
     let locks =
         if from == KeySpace::Consistent { held(client, prefix).map_err(unread)? } else { BTreeSet::new() };
@@ -67,14 +83,13 @@ pub(super) fn run(parsed: &Parsed, output: &mut Output) -> Result<(), Failure> {
     let count = if deletions.len() == 1 { "1 key".to_owned() } else { format!("{} keys", deletions.len()) };
     replace(client, to, writes)?;
     // Deleting keys that are still served would take them from templates and clients, and run their handlers.
-    if [spaces.default.as_str(), &spaces.consul].iter().any(|name| *name == from.name())
-        || spaces.default.is_empty()
-    {
+    let objection =
+        if parsed.bool("copy") { Some("-copy was given".to_owned()) } else { still_served(client, from) };
+    if let Some(reason) = objection {
         output.line(&format!("Copied {count} to {}.", to.noun()))?;
         complain(&format!(
-            "The originals were kept, because this agent still serves {}. To delete them, set kv = \"{}\" on every agent, and run \
-             this command again.\n",
-            from.noun(),
+            "The originals were kept, because {reason}. Do not change these keys until every agent has kv = \"{}\". Then run \
+             'thane kv move' again.\n",
             to.name()
         ));
     } else {
@@ -86,6 +101,16 @@ pub(super) fn run(parsed: &Parsed, output: &mut Output) -> Result<(), Failure> {
     } else {
         Err(Failure::Aside(format!("The destination cannot hold {rejected} of the keys.")))
     }
+}
+
+/// Explains why other agents may still serve a key space, if they may.
+fn still_served(client: &mut Client, space: KeySpace) -> Option<String> {
+    let agents = match client.call(&Diagnose) {
+        Ok(diagnosis) => Diagnosis::from_wire(diagnosis).agents_serving(space),
+        Err(error) => return Some(format!("the other agents' settings cannot be read ({error})")),
+    };
+    let agents = for_terminal(&agents.join(", ")).to_string();
+    (!agents.is_empty()).then(|| format!("these agents still serve {}: {agents}", space.noun()))
 }
 
 /// Reads all keys with a prefix at one moment.

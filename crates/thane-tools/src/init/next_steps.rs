@@ -35,7 +35,7 @@ pub(super) fn describe(directory: &Path, files: &[NewFile], hosts: &[Host], clus
     }
     lines.extend([
         "\n   Without systemd, run: thane agent -config-file=FILE".to_owned(),
-        "3. Open a tunnel to any host, and check the cluster:\n".to_owned(),
+        "3. Open a tunnel to the first host, and check the cluster:\n".to_owned(),
         format!(
             "     ssh -fN -L 7373:127.0.0.1:7373 root@{}",
             cluster.voters.first().map_or("HOST", String::as_str)

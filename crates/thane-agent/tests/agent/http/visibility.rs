@@ -72,7 +72,7 @@ fn a_lost_quorum_shows_in_the_metrics_in_doctor_and_in_the_web_ui() {
 
     for agent in [&a, &client] {
         let what = agent.wait_for_finding("http-kv-differs");
-        assert!(what.ends_with("'order' on a, b, but 'store' on client"), "{what}");
+        assert!(what.ends_with("'consistent' on a, b, but 'store' on client"), "{what}");
     }
     let metrics = client.wait_for_samples(&["thane_raft_is_voter 0", "thane_raft_voters_alive 2"]);
     assert!(

@@ -7,7 +7,7 @@
 use std::collections::BTreeSet;
 
 use thane::access::{Record, Snapshot, kind};
-use thane::identity::{PublicKey, Standing, format_key, is_listed, parse_key};
+use thane::identity::{Grant, PublicKey, Role, Standing, format_key, is_listed, parse_key};
 use thane::{Error, Node};
 use thane_api::documents::identity::{UNSIGNED, VALID};
 use thane_wire::rpc::{ListIdentities, MemberIdentity, MemberStatus};
@@ -31,6 +31,7 @@ impl Caller {
             )));
         }
         ensure_revoked_stay_out(node, known, saved).await?;
+        ensure_names_stay_free(node, known, saved).await?;
         let mut problems = Vec::new();
         for closing in of_kind(kind::CLOSED_TOKEN).filter(|closing| takes_effect(known, closing)) {
             let Ok(id) = closing.id()[..].try_into().map(|id| format_key(&id)) else { continue };
@@ -87,6 +88,25 @@ async fn ensure_revoked_stay_out(node: &Node, known: &Snapshot, saved: &[Record]
          'thane identity revoke' for each of them, or restart it with a new token if it is trusted, and repeat the restore",
         names.join(", ")
     )))
+}
+
+/// Fails if a voter's token in the backup reserves the name of a member whose own token excludes the voters' names.
+async fn ensure_names_stay_free(node: &Node, known: &Snapshot, saved: &[Record]) -> Result<(), Error> {
+    let Some(identities) = node.identities() else { return Ok(()) };
+    let voters: Vec<_> = saved.iter().filter_map(Grant::of).filter(|it| it.role() == Role::Voter).collect();
+    for member in identities.report().await?.members {
+        let (name, Standing::Valid { token, .. }) = (member.name, member.standing) else { continue };
+        let mut own = known.records().iter().filter(|it| it.id()[..] == token).filter_map(Grant::of);
+        if voters.iter().any(|it| it.names().eq_ignore_ascii_case(&name))
+            && own.any(|it| it.excludes_voters())
+        {
+            return Err(Error::conflict(format!(
+                "the backup reserves the name {name} for a voter, which would shut out the member {name}; restart it \
+                 with the voter's file or under another name, and repeat the restore"
+            )));
+        }
+    }
+    Ok(())
 }
 
 /// Returns whether a closing is for a token that has been used here, and is later than any closing that the cluster has.
