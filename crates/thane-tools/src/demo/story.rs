@@ -505,6 +505,8 @@ fn unreported(
 
 #[cfg(test)]
 mod tests {
+    use std::path::Path;
+
     use super::*;
 
     #[test]
