@@ -5,7 +5,6 @@ use std::time::Duration;
 
 use thane_term::format::span;
 
-use super::diagnosis::Diagnosis;
 use super::diagnosis::{self, Diagnosis};
 use super::finding::{Finding, Severity, some_of};
 use super::view::View;

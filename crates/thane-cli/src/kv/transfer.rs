@@ -6,6 +6,7 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use thane_api::client::{Client, RpcError};
+use thane_api::doctor::WireForm as _;
 use thane_api::doctor::diagnosis::Diagnosis;
 use thane_api::key_space::{KeySpace, is_internal};
 use thane_term::format::for_terminal;
