@@ -163,7 +163,7 @@ fn the_files_are_private_and_only_env_has_the_administrators_token() {
     assert!(answer.exit_code == Some(0) && answer.stdout.contains("root@c:/etc/thane.d/"), "{answer:?}");
     let files = directory.files();
     assert_eq!(
-        Vec::from_iter(files.keys()),
+        files.keys().collect::<Vec<_>>(),
         ["a.toml", "b.toml", "c.toml", "env", "member.toml", "operator.key"]
     );
     let token = files["env"].lines().find_map(|line| line.strip_prefix("export THANE_TOKEN=")).unwrap();

@@ -22,9 +22,9 @@ fn main() -> ExitCode {
         words.iter().map(String::as_str).collect::<Vec<_>>()[..]
     {
         if role == million::HOLD {
-            million::hold(argument.as_ref())
+            million::hold(argument.as_ref());
         } else {
-            million::copy(argument)
+            million::copy(argument);
         }
         return ExitCode::SUCCESS;
     }

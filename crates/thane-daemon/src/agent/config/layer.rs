@@ -104,7 +104,7 @@ impl Layer {
             }
             match (self.settings.get_mut(name), setting) {
                 (Some(Setting::List(elements)), Setting::List(more)) if !REPLACED_LISTS.contains(&name) => {
-                    elements.extend(more)
+                    elements.extend(more);
                 }
                 (Some(Setting::Map(pairs)), Setting::Map(more)) => pairs.extend(more),
                 (_, setting) => {
