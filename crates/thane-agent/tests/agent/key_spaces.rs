@@ -108,6 +108,10 @@ fn keys_that_a_new_setting_hides_are_reported_until_they_are_moved() {
         kv(&a, &["move", "-to=consistent", "none/"]).2.contains("still serve the store: b")
     });
     assert_eq!(kv(&a, &["move", "-to=consistent"]).1, "Copied 2 keys to the consistent keys.\n");
+    b.signal("STOP");
+    let (_, output, reason) = kv(&a, &["move", "-to=consistent"]);
+    assert!(output.starts_with("Copied") && reason.contains("did not report"), "{output}{reason}");
+    b.signal("CONT");
     b.signal("INT");
     b.wait();
     wait_until("b has left", || kv(&a, &["move", "-to=consistent", "none/"]).2.is_empty());

@@ -211,6 +211,11 @@ fn reported_space(setting: &str) -> &str {
 }
 
 impl Diagnosis {
+    /// The number of live members whose settings are unknown, because they did not respond or were not queried.
+    pub const fn unchecked_agents(&self) -> u64 {
+        self.survey.skipped
+    }
+
     /// Lists the agents that are known to serve a key space, and could serve the other.
     pub fn agents_serving(&self, space: KeySpace) -> Vec<String> {
         let serving = self.http_kv.iter().filter(|(_, setting)| reported_space(setting) == space.name());

@@ -31,6 +31,7 @@ pub(super) fn flags() -> FlagSet {
     .mixed()
     .string("to", "", "Destination: consistent or store.")
     .bool("copy", false, "Copy the keys before this agent is switched. Stop writes first, because the copies do not follow them.")
+    .bool("force", false, "Delete the originals even if other agents may still serve them.")
     .example("thane kv move -to=consistent")
 }
 
@@ -84,8 +85,11 @@ pub(super) fn run(parsed: &Parsed, output: &mut Output) -> Result<(), Failure> {
     let count = if deletions.len() == 1 { "1 key".to_owned() } else { format!("{} keys", deletions.len()) };
     replace(client, to, writes)?;
     // Deleting keys that are still served would take them from templates and clients, and run their handlers.
-    let objection =
-        if parsed.bool("copy") { Some("-copy was given".to_owned()) } else { still_served(client, from) };
+    let objection = match (parsed.bool("copy"), parsed.bool("force")) {
+        (true, _) => Some("-copy was given".to_owned()),
+        (_, true) => None,
+        _ => still_served(client, from),
+    };
     if let Some(reason) = objection {
         output.line(&format!("Copied {count} to {}.", to.noun()))?;
         complain(&format!(
@@ -106,12 +110,19 @@ pub(super) fn run(parsed: &Parsed, output: &mut Output) -> Result<(), Failure> {
 
 /// Explains why other agents may still serve a key space, if they may.
 fn still_served(client: &mut Client, space: KeySpace) -> Option<String> {
-    let agents = match client.call(&Diagnose) {
-        Ok(diagnosis) => Diagnosis::from_wire(diagnosis).agents_serving(space),
+    let diagnosis = match client.call(&Diagnose) {
+        Ok(diagnosis) => Diagnosis::from_wire(diagnosis),
         Err(error) => return Some(format!("the other agents' settings cannot be read ({error})")),
     };
-    let agents = for_terminal(&agents.join(", ")).to_string();
-    (!agents.is_empty()).then(|| format!("these agents still serve {}: {agents}", space.noun()))
+    match (diagnosis.agents_serving(space).join(", "), diagnosis.unchecked_agents()) {
+        (agents, _) if !agents.is_empty() => {
+            Some(format!("these agents still serve {}: {}", space.noun(), for_terminal(&agents)))
+        }
+        (_, 0) => None,
+        (_, count) => {
+            Some(format!("{count} of the agents did not report their setting (-force ignores them)"))
+        }
+    }
 }
 
 /// Reads all keys with a prefix at one moment.
