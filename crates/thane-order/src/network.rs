@@ -1,6 +1,6 @@
 //! Raft's network: requests between the voters of a group, as calls between their members.
 
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::BTreeMap;
 use std::sync::{Arc, Mutex, MutexGuard};
 use std::time::Duration;
 
@@ -21,7 +21,9 @@ use tokio::time::Instant;
 use crate::log::Log;
 use crate::member::{Member, PlantedBug};
 use crate::raft_group::DISK_TIMEOUT;
-use crate::types::{DiskId, Entry, LogId, SnapshotMeta, TypeConfig, VoterRequest, VoterResponse};
+use crate::types::{
+    DiskId, Entry, LogId, SnapshotMeta, StoredMembership, TypeConfig, VoterRequest, VoterResponse,
+};
 
 /// The timeout for sending and installing a snapshot.
 const SNAPSHOT_TIMEOUT: Duration = Duration::from_secs(10);
@@ -51,8 +53,8 @@ struct ContactTimes {
     voters: BTreeMap<DiskId, Instant>,
     /// When this member's own replica of the consistent keys last polled this voter.
     own_replica: Option<Instant>,
-    /// The names of the other voters.
-    peers: BTreeSet<String>,
+    /// The voters at the time of the last proposal.
+    membership: Arc<StoredMembership>,
     /// Whether a lock has waiters. They may be on any member, and need every commit immediately.
     has_waiters: bool,
 }
@@ -75,8 +77,10 @@ impl LastContact {
         self.state().own_replica = Some(Instant::now());
     }
 
-    pub(crate) fn set_has_waiters(&self, has_waiters: bool) {
-        self.state().has_waiters = has_waiters;
+    /// Records who may be waiting for the commit of the next entry.
+    pub(crate) fn set_audience(&self, membership: Arc<StoredMembership>, has_waiters: bool) {
+        let mut state = self.state();
+        (state.membership, state.has_waiters) = (membership, has_waiters);
     }
 
     fn answered(&self, voter: DiskId) {
@@ -161,7 +165,6 @@ impl<M: Member> RaftNetworkFactory<TypeConfig> for Replication<M> {
     type Network = VoterConnection<M>;
 
     async fn new_client(&mut self, target: DiskId, node: &BasicNode) -> VoterConnection<M> {
-        self.network.last_contact.state().peers.insert(node.addr.clone());
         let (network, log) = (self.network.clone(), self.log.clone());
         VoterConnection { network, log, to: target, name: node.addr.clone(), sending: None, accepted: None }
     }
@@ -200,7 +203,7 @@ impl<M: Member> VoterConnection<M> {
             let reads_elsewhere = if writer == leader {
                 feeds_own_replica
             } else {
-                writer != self.name && state.peers.contains(writer)
+                writer != self.name && state.membership.nodes().any(|(_, node)| node.addr == writer)
             };
             proposal.has_commands() && (state.has_waiters || !reads_elsewhere)
         })
@@ -216,6 +219,7 @@ impl<M: Member> VoterConnection<M> {
     ) {
         let next_entry = self.log.grows_past(request.prev_log_id);
         if is_urgent || tokio::time::timeout(COMMIT_DELAY, next_entry).await.is_err() {
+            // If the request fails, the next heartbeat repeats the commit index.
             tokio::spawn(Box::pin(self.append(request, timeout)));
         }
     }

@@ -140,7 +140,8 @@ impl<M: Member> RaftGroup<M> {
         let keys: Vec<(Sender, u64)> =
             proposals.iter().map(|proposal| (proposal.sender.clone(), proposal.number)).collect();
         let command = LogCommand::of_proposals(self.member.clock(), proposals);
-        self.network.last_contact.set_has_waiters(self.shared.replica.read(has_waiters));
+        let membership = Arc::clone(&self.raft.metrics().borrow().membership_config);
+        self.network.last_contact.set_audience(membership, self.shared.replica.read(has_waiters));
         let was_leader = self.leads(&self.raft.metrics().borrow());
         let written = self.write(command).await;
         let asked: Vec<Vec<Respond>> = {
