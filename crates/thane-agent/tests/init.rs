@@ -271,7 +271,7 @@ fn a_cluster_without_voters_is_secured_and_can_get_voters_later() {
 fn a_restore_does_not_reserve_the_name_of_a_member() {
     let directory = Directory::new("reserved");
     let [first, second] = [3, 4].map(loopback::own_host);
-    let backup = directory.file("saved.backup").display().to_string();
+    let backup = r#""${1%/env}/saved.backup""#;
     directory.init(&[]);
     directory.init(&["-voters=v", &format!("-seeds={first}")]);
     let voter = directory.start("v.toml", &first, &[]);
