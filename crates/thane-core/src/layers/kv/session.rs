@@ -200,6 +200,7 @@ impl Replica {
             self.judge.copy_began();
         }
         let (before, left) = (contents.digest(), session.wanted.len() + session.todo.len());
+        let to_come = session.to_come;
         for part in parts {
             match part {
                 Part::VersionVector(seen) => session.seen = Some(seen.into_iter().collect()),
@@ -250,7 +251,9 @@ impl Replica {
             self.finish(cx, contents, session);
             return None;
         }
-        let is_further = contents.digest() != before || session.todo.len() < left;
+        // Copying keys that this replica has deleted does not change its digest.
+        let is_further =
+            contents.digest() != before || session.todo.len() < left || session.to_come < to_come;
         session.fruitless = if is_further { 0 } else { session.fruitless + 1 };
         if session.fruitless > FRUITLESS_MAX + u32::from(session.about == Purpose::All) * 10 {
             self.comparisons.schedule.extend(cx);
@@ -323,7 +326,7 @@ impl Replica {
         let (by, parts) = self.receive(cx, contents, received)?;
         self.judge.sender_state(by, &parts);
         let mut message = Message::by(&cx.own_name());
-        let (mut steps, mut offers_bulk) = (VecDeque::new(), false);
+        let (mut steps, mut offers_bulk, mut has_copied) = (VecDeque::new(), false, false);
         for part in parts {
             match part {
                 Part::KeyCount(theirs) => {
@@ -338,7 +341,11 @@ impl Replica {
                 }
                 // The bulk copy ends with a request to repeat this comparison.
                 Part::Hashes { .. } | Part::Dots { .. } | Part::Copy { .. } if offers_bulk => {}
-                Part::Bulk { after, keys } => copy_in_bulk(contents, &after, keys, &mut message),
+                // Each of these parts can visit many keys, so a request gets only one.
+                Part::Bulk { after, keys } if !has_copied => {
+                    has_copied = true;
+                    copy_in_bulk(contents, &after, keys, &mut message);
+                }
                 // The version vector is read before the contents, so that the contents sent later are at least as new
                 // as the vector.
                 Part::VersionVectorHashes(sums) => {

@@ -83,6 +83,22 @@ fn a_copy_includes_large_values_and_concurrent_changes() {
 }
 
 #[test]
+fn keys_that_were_deleted_during_a_partition_are_not_copied_back() {
+    let mut cluster = copying();
+    cluster.settle(MINUTE);
+    cluster.cut(&[1]);
+    for start in (0..KEYS).step_by(1000) {
+        let edits = (start..start + 1000).map(|number| edit(&format!("key/{number}"), Action::Delete));
+        cluster.write(0, edits.collect()).unwrap();
+    }
+    cluster.world.run_for(MINUTE);
+    cluster.heal();
+    cluster.join(1);
+    cluster.settle(MINUTE);
+    assert_eq!([cluster.view(0).len(), cluster.view(1).len()], [0; 2]);
+}
+
+#[test]
 #[cfg_attr(debug_assertions, ignore = "long")]
 fn a_burst_does_not_wait_for_the_periodic_comparisons() {
     let mut cluster = Cluster::new(1, Quality::good(), &[false; 8]);
