@@ -215,6 +215,8 @@ wire_form! {
     struct SurveyGaps as Section {
         /// The number of live members whose settings are unknown.
         skipped: u64,
+        /// The number of surveyed members that select no key space. Their commands, templates and handlers use the store.
+        unset: u64,
     }
 
     /// The policies that the settings name, if ACLs are enforced.

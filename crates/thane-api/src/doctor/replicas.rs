@@ -211,9 +211,9 @@ fn reported_space(setting: &str) -> &str {
 }
 
 impl Diagnosis {
-    /// The number of live members whose settings are unknown, because they did not respond or were not queried.
+    /// The number of live members that reported no key space: they select none, did not respond, or were not queried.
     pub const fn unchecked_agents(&self) -> u64 {
-        self.survey.skipped
+        self.survey.skipped + self.survey.unset
     }
 
     /// Lists the agents that are known to serve a key space, and could serve the other.

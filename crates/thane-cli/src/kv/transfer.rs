@@ -120,7 +120,7 @@ fn still_served(client: &mut Client, space: KeySpace) -> Option<String> {
         }
         (_, 0) => None,
         (_, count) => {
-            Some(format!("{count} of the agents did not report their setting (-force ignores them)"))
+            Some(format!("{count} of the agents did not report a kv setting (-force ignores them)"))
         }
     }
 }

@@ -221,9 +221,9 @@ impl Serving {
             // This is the only place that sets the value, so it cannot fail.
             _ = agent.http_kv.set(serving.keys);
         }
-        // Only agents that serve HTTP or have a data directory (as every voter does) have anything to report in a
+        // Only agents that select a key space or have a data directory (as every voter does) have anything to report in a
         // survey.
-        if serves_http || settings.data_dir.is_some() {
+        if agent.served_space().is_some() || settings.data_dir.is_some() {
             servers.spawn(doctor::respond_to_surveys(Arc::clone(agent)));
         }
         servers.spawn(doctor::warn_of_hidden_keys(Arc::clone(agent), settings.data_dir.clone()));

@@ -51,6 +51,7 @@ pub(super) async fn add(agent: &Agent, survey: &Survey, diagnosis: &mut Diagnosi
     diagnosis.hidden_keys = super::hidden_keys::count(agent).await.filter(|hidden| hidden.count > 0);
     diagnosis.http_kv = survey::http_kv_settings(agent, survey);
     diagnosis.survey.skipped = survey.skipped as u64;
+    diagnosis.survey.unset = survey.unset as u64;
 }
 
 fn with_freshness(freshness: Freshness) -> Replica {

@@ -73,6 +73,8 @@ pub(super) struct Survey {
     pub(super) consistent: Option<ConsistentUsage>,
     /// The number of live members that were not queried or did not respond.
     pub(super) skipped: usize,
+    /// The number of members that responded, but select no key space.
+    pub(super) unset: usize,
     /// Whether each member that responded enforces ACLs.
     pub(super) acl: BTreeMap<String, Enforcement>,
     /// The members that are known to have `identity = "optional"`.
@@ -147,6 +149,7 @@ impl Survey {
         self.refused_hosts.extend(response.refused_hosts);
         self.operator_keys.insert(name.to_owned(), response.operator_keys);
         self.skipped -= 1;
+        self.unset += usize::from(http_kv.is_none());
         self.http_kv.extend(http_kv.map(|setting| (name.to_owned(), setting)));
         self.consistent = self.consistent.into_iter().chain(consistent).max_by_key(|usage| usage.revision);
     }
@@ -294,5 +297,6 @@ mod tests {
         }
         assert_eq!(survey.http_kv, [("a".into(), "order".into()), ("b".into(), "store".into())].into());
         assert_eq!((survey.consistent.map(|usage| usage.bytes), survey.skipped), (Some(90), 1));
+        assert_eq!(survey.unset, 1);
     }
 }
