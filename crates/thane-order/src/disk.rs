@@ -12,6 +12,7 @@ use redb::{
     Key, ReadTransaction, ReadableDatabase as _, ReadableTable as _, TableDefinition, TableError,
     WriteTransaction,
 };
+use thane::Host;
 use thane::sync::lock;
 use thane_storage::journal::{Checkpoint, Journal, JournalError};
 use thane_wire::DecodeError;
@@ -27,6 +28,8 @@ pub(crate) const FILE: &str = thane_storage::VOTER_FILE;
 const CACHE_BYTES: usize = 8 << 20;
 /// The size of each half of the journal, which is enough for a few seconds of messages.
 const JOURNAL_BYTES: usize = if cfg!(test) { 32 << 10 } else { 16 << 20 };
+/// The same size on a test network, where preallocating the journal would take most of a test's time.
+const SIMULATED_JOURNAL_BYTES: usize = 256 << 10;
 /// Maximum number of writes that share one flush.
 const BATCH_MAX: usize = 1024;
 /// The window for write latency statistics.
@@ -85,6 +88,10 @@ pub(crate) struct File {
 
 impl File {
     pub(crate) fn open(folder: &Path) -> Result<Self, DiskError> {
+        Self::open_on(&Host::default(), folder)
+    }
+
+    pub(crate) fn open_on(host: &Host, folder: &Path) -> Result<Self, DiskError> {
         let path = folder.join(FILE);
         let gone: Arc<Mutex<BTreeMap<u32, u64>>> = Arc::default();
         let known = Arc::clone(&gone);
@@ -92,12 +99,12 @@ impl File {
             let gone: BTreeMap<u32, u64> = lock(&known).clone();
             merge_journal(transaction, records, &gone)
         });
-        let journal =
-            Journal::open(&path, CACHE_BYTES, JOURNAL_BYTES, &checkpoint).map_err(|error| match error {
-                JournalError::InUse => DiskError::InUse(path),
-                JournalError::Io(error) => DiskError::Io(path.display().to_string(), error.into()),
-                other => DiskError::Unreadable(path, other.into()),
-            })?;
+        let half = if host.is_simulated() { SIMULATED_JOURNAL_BYTES } else { JOURNAL_BYTES };
+        let journal = Journal::open(&path, CACHE_BYTES, half, &checkpoint).map_err(|error| match error {
+            JournalError::InUse => DiskError::InUse(path),
+            JournalError::Io(error) => DiskError::Io(path.display().to_string(), error.into()),
+            other => DiskError::Unreadable(path, other.into()),
+        })?;
         Ok(Self { journal, gone })
     }
 
@@ -263,19 +270,17 @@ struct WriteTimes {
 
 impl Disk {
     /// Spawns the writer thread. When the last handle is dropped, the thread closes the file and drops `open`.
-    pub(crate) fn start(mut store: impl Store, folder: &Path, open: OpenToken) -> std::io::Result<Self> {
-        let (writes, mut waiting) = mpsc::unbounded_channel::<(Vec<Write>, Done)>();
-        let disk = Self { writes, times: Arc::default(), folder: Some(folder.into()) };
-        let times = Arc::clone(&disk.times);
-        std::thread::Builder::new().name("thane-order-disk".to_owned()).spawn(move || {
-            let mut batch = Vec::new();
-            while waiting.blocking_recv_many(&mut batch, BATCH_MAX) > 0 {
-                commit(&mut store, &mut batch, &times);
-            }
-            drop(store);
-            drop(open);
-        })?;
-        Ok(disk)
+    pub(crate) fn start(
+        host: &Host,
+        mut store: impl Store,
+        folder: &Path,
+        open: OpenToken,
+    ) -> std::io::Result<Self> {
+        let times = Arc::<Mutex<WriteTimes>>::default();
+        let recorded = Arc::clone(&times);
+        let write = move |batch: &mut Vec<_>| commit(&mut store, batch, &recorded);
+        let writes = host.spawn_writer("thane-order-disk", BATCH_MAX, write, open)?;
+        Ok(Self { writes, times, folder: Some(folder.into()) })
     }
 
     /// Uses a task instead of a thread, and delays each write in virtual time.

@@ -33,8 +33,8 @@ pub(crate) enum DiskError {
     /// Contains the file or the operation that failed.
     #[error("{0}: {1}")]
     Io(String, Arc<io::Error>),
-    #[error("cannot generate a random number: {0}")]
-    Random(getrandom::Error),
+    #[error(transparent)]
+    Random(thane::Error),
     #[error("the disk writer has stopped")]
     Stopped,
 }

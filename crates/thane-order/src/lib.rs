@@ -183,15 +183,16 @@ impl Settings {
         let is_voter = setup.voters.iter().any(|voter| voter == node.name());
         let (token, closed) = mpsc::channel(1);
         let has_disk = is_voter || folder.join(disk::FILE).exists();
-        let disk = has_disk.then(|| service::open(&folder, &setup, &token)).transpose();
+        let disk = has_disk.then(|| service::open(node.host(), &folder, &setup, &token)).transpose();
         let disk = disk.map_err(|error| StartError::Disk(error.to_string()))?;
         let (stop, stopping) = oneshot::channel();
         let member = node.clone();
         node.runtime().spawn(async move {
             tokio::select! {
-                () = Box::pin(service::run(member.clone(), &folder, setup, disk, token)) => {}
+                biased;
                 _ = stopping => {}
                 _ = member.stopped() => {}
+                () = Box::pin(service::run(member.clone(), &folder, setup, disk, token)) => {}
             }
         });
         Ok(Order { stop: Some(stop), closed: Some(closed) })

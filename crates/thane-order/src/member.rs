@@ -9,9 +9,8 @@ use thane::Status;
 use thane::calls::{Call, CallError};
 use thane::identity::Role;
 use thane::topics::authority::{Answer, Question, Reply, Request, VoterStatus};
-use thane::{CommandError, Error, Node};
+use thane::{CommandError, Error, Host, Node};
 use tokio::sync::mpsc;
-use tokio::task::JoinError;
 
 use crate::roles;
 use crate::types::VoterResponse;
@@ -49,8 +48,15 @@ pub(crate) trait Member: Clone + Send + Sync + std::fmt::Debug + 'static {
     /// Sends a request to this member's topics layer. Returns `Err(None)` if the member has stopped.
     fn tell_topics(&self, request: Request) -> impl Future<Output = Result<Reply, Option<String>>> + Send;
 
+    /// The machine that the member runs on.
+    fn host(&self) -> Host {
+        Host::default()
+    }
+
     /// The Unix time in milliseconds.
-    fn clock(&self) -> u64;
+    fn clock(&self) -> u64 {
+        self.host().unix_ms()
+    }
 
     /// Starts this member's view of the consistent keys, which follows this voter.
     fn load_consistent_keys(&self);
@@ -201,18 +207,12 @@ impl Member for Node {
         })
     }
 
-    fn clock(&self) -> u64 {
-        let since_1970 = std::time::SystemTime::UNIX_EPOCH.elapsed().unwrap_or_default();
-        u64::try_from(since_1970.as_millis()).unwrap_or(u64::MAX)
+    fn host(&self) -> Host {
+        Self::host(self).clone()
     }
 
     async fn offload<T: Send + 'static>(&self, work: impl FnOnce() -> T + Send + 'static) -> T {
-        match tokio::task::spawn_blocking(work).await.map_err(JoinError::try_into_panic) {
-            Ok(result) => result,
-            Err(Ok(panic)) => std::panic::resume_unwind(panic),
-            // The runtime is shutting down, and is about to drop this task.
-            Err(Err(_cancelled)) => std::future::pending().await,
-        }
+        Self::host(self).offload(work).await
     }
 
     fn load_consistent_keys(&self) {

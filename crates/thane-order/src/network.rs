@@ -339,6 +339,7 @@ impl<M: Member> RaftNetwork<TypeConfig> for VoterConnection<M> {
         _option: RPCOption,
     ) -> Result<SnapshotResponse<DiskId>, StreamingError<TypeConfig, openraft::error::Fatal<DiskId>>> {
         let answer = tokio::select! {
+            biased;
             answer = self.install(vote, snapshot.meta, *snapshot.snapshot) => answer,
             closed = cancel => return Err(closed.into()),
         };

@@ -105,7 +105,7 @@ pub(crate) fn reset_incomplete_disk(content: &mut Content) -> Result<Vec<Write>,
     if !lacks_snapshot(content, groups)? {
         return Ok(Vec::new());
     }
-    let disk = random_disk_id()?;
+    let disk = random_disk_id(&thane::Host::default())?;
     let nowhere = encode(&None::<LogId<DiskId>>);
     let empty = StoredSnapshot { meta: SnapshotMeta::default(), state: Sequencer::default().encode() };
     let set = |group, name, value| Write::Set { group, name, value };

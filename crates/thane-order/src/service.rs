@@ -7,6 +7,7 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use openraft::BasicNode;
+use thane::Host;
 use thane::topics::authority::{Answer, GROUPS_MAX, Question, Reply, Request, VoterStatus};
 use thane_wire::wire;
 use tokio::task::JoinSet;
@@ -65,39 +66,44 @@ fn has_begun(content: &Content, group: u32) -> bool {
         || content.state.contains_key(&(group, SNAPSHOT.to_owned()))
 }
 
-pub(crate) fn random_disk_id() -> Result<DiskId, DiskError> {
-    Ok(getrandom::u64().map_err(DiskError::Random)?.max(ANY_DISK + 1))
+pub(crate) fn random_disk_id(host: &Host) -> Result<DiskId, DiskError> {
+    Ok(u64::from_be_bytes(host.random().map_err(DiskError::Random)?).max(ANY_DISK + 1))
 }
 
-/// Assigns a random ID to a new disk, and stores the number of groups on a disk that has not joined yet.
+/// Assigns the ID `new` to a new disk, and stores the number of groups on a disk that has not joined yet.
 pub(crate) fn init_disk(
     content: &mut Content,
     setup: &mut Setup,
-    new: Option<DiskId>,
+    new: DiskId,
 ) -> Result<(DiskId, Option<Write>), DiskError> {
     let identity = identity(content)?;
     if let Some((own, groups)) = identity.filter(|_| has_members(content)) {
         setup.groups = groups;
         return Ok((own, None));
     }
-    let own = identity.map(|(own, _)| own).or(new).map_or_else(random_disk_id, Ok)?;
+    let own = identity.map_or(new, |(own, _)| own);
     let write = Write::Set { group: 0, name: SETUP, value: identity_row(own, setup.groups) };
     content.apply(&write);
     Ok((own, Some(write)))
 }
 
-pub(crate) fn open(folder: &Path, setup: &Setup, open: &OpenToken) -> Result<OpenDisk, DiskError> {
-    let mut file = File::open(folder)?;
+pub(crate) fn open(
+    host: &Host,
+    folder: &Path,
+    setup: &Setup,
+    open: &OpenToken,
+) -> Result<OpenDisk, DiskError> {
+    let mut file = File::open_on(host, folder)?;
     let (mut content, mut setup) = (file.read()?, setup.clone());
     let changes = reset_incomplete_disk(&mut content)?;
     if !changes.is_empty() {
         file.commit(&changes)?;
     }
-    let (own, write) = init_disk(&mut content, &mut setup, None)?;
+    let (own, write) = init_disk(&mut content, &mut setup, random_disk_id(host)?)?;
     if let Some(write) = write {
         file.commit(&[write])?;
     }
-    let disk = Disk::start(file, folder, open.clone())
+    let disk = Disk::start(host, file, folder, open.clone())
         .map_err(|error| DiskError::Io("cannot start the disk writer thread".to_owned(), error.into()))?;
     Ok(OpenDisk { disk, content, own, setup })
 }
@@ -142,8 +148,8 @@ async fn wait_and_open<M: Member>(
     opened: &OpenToken,
 ) -> Result<Option<OpenDisk>, DiskError> {
     let open = |setup: Setup| {
-        let (folder, opened) = (folder.to_owned(), opened.clone());
-        member.offload(move || open(&folder, &setup, &opened))
+        let (host, folder, opened) = (member.host(), folder.to_owned(), opened.clone());
+        member.offload(move || open(&host, &folder, &setup, &opened))
     };
     if setup.voters.contains(&member.name()) || folder.join(FILE).exists() {
         return open(setup.clone()).await.map(Some);

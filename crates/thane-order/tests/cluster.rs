@@ -5,13 +5,15 @@
 #[allow(dead_code, unreachable_pub, reason = "tests share it")]
 mod members;
 
-use std::time::{Duration, Instant};
+use std::time::Duration;
 
-use members::{Folder, Member, PATIENCE, three};
+use members::{Member, PATIENCE, three};
 use thane::Node;
+use thane::testing::Network;
 use thane::topics::authority::{Answer, Change, Question, VoterStatus, service};
 use thane::topics::{Delivery, SequencedBy, StartAt};
 use thane_order::{Order, Settings, StartError, recover};
+use tokio::time::Instant;
 
 impl Member {
     async fn read(&self, topic: &str, count: usize) -> Vec<(u64, String)> {
@@ -76,10 +78,10 @@ impl Member {
     }
 }
 
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[tokio::test(start_paused = true)]
 async fn all_members_read_the_same_order_even_after_all_were_killed() {
-    let (folder, settings) = (Folder::new("killed"), Order::voters(["a", "b", "c"]));
-    let members = three(&folder, &settings).await;
+    let (net, settings) = (Network::new(1), Order::voters(["a", "b", "c"]));
+    let members = three(&net, &settings).await;
     members[0].node.create_topic("ledger", [("order", "total")]).await.unwrap();
     let mut publishers = Vec::new();
     for member in &members {
@@ -103,7 +105,7 @@ async fn all_members_read_the_same_order_even_after_all_were_killed() {
     for member in members {
         member.stop().await;
     }
-    let members = three(&folder, &settings).await;
+    let members = three(&net, &settings).await;
     let published = members[1].node.topic("ledger").publish("again").await.unwrap();
     assert_eq!((published.first, published.group), (61, Some(0)));
     for member in &members {
@@ -114,10 +116,10 @@ async fn all_members_read_the_same_order_even_after_all_were_killed() {
     }
 }
 
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[tokio::test(start_paused = true)]
 async fn without_a_quorum_publishers_get_an_error_or_continue_unordered() {
-    let (folder, settings) = (Folder::new("minority"), Order::voters(["a", "b", "c"]));
-    let [a, b, c] = three(&folder, &settings).await;
+    let (net, settings) = (Network::new(1), Order::voters(["a", "b", "c"]));
+    let [a, b, c] = three(&net, &settings).await;
     a.node.create_topic("strict", [("order", "total")]).await.unwrap();
     a.node.create_topic("loose", [("order", "total"), ("authority", "preferred")]).await.unwrap();
     a.node.topic("strict").publish("1").await.unwrap();
@@ -144,23 +146,15 @@ async fn without_a_quorum_publishers_get_an_error_or_continue_unordered() {
     a.stop().await;
 }
 
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[tokio::test(start_paused = true)]
 async fn voters_can_be_changed_and_one_that_lost_its_disk_is_added_again() {
-    let (folder, settings) = (Folder::new("change"), Order::voters(["a", "b", "c"]));
-    let [a, b, c] = three(&folder, &settings).await;
+    let (net, settings) = (Network::new(1), Order::voters(["a", "b", "c"]));
+    let [a, b, c] = three(&net, &settings).await;
     a.node.create_topic("ledger", [("order", "total")]).await.unwrap();
     a.node.topic("ledger").publish("1").await.unwrap();
-    let d = Member::start(&folder, "d", &Order::voters(["a", "b", "c"]), Some(&a.node)).await;
+    let d = Member::start(&net, "d", &Order::voters(["a", "b", "c"]), Some(&a.node)).await;
     let change = async |change: Change| {
-        let until = Instant::now() + PATIENCE;
-        loop {
-            match a.node.ask_authority(0, &Question::Change(change.clone())).await {
-                Ok(Answer::Done) => break,
-                // On a busy machine another voter may campaign first.
-                Err(error) if error.to_string().contains("try again") && Instant::now() < until => {}
-                refused => panic!("{refused:?}"),
-            }
-        }
+        assert_eq!(a.node.ask_authority(0, &Question::Change(change)).await, Ok(Answer::Done));
     };
     change(Change::Add("d".into())).await;
     change(Change::Remove("c".into())).await;
@@ -170,8 +164,8 @@ async fn voters_can_be_changed_and_one_that_lost_its_disk_is_added_again() {
     a.wait_for(|status| names(status) == ["a", "b", "d"] && status.leader.as_deref() == Some("d")).await;
     assert_eq!(c.node.topic("ledger").publish("2").await.unwrap().first, 2);
     b.stop().await;
-    std::fs::remove_dir_all(folder.of("b")).unwrap();
-    let b = Member::start(&folder, "b", &settings, Some(&a.node)).await;
+    std::fs::remove_dir_all(net.data_dir("b")).unwrap();
+    let b = Member::start(&net, "b", &settings, Some(&a.node)).await;
     // Its old disk must have lost its vote, so that it does not count twice.
     b.takes_part().await;
     // Without the vote of the new disk there would be no quorum.
@@ -183,10 +177,10 @@ async fn voters_can_be_changed_and_one_that_lost_its_disk_is_added_again() {
     }
 }
 
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[tokio::test(start_paused = true)]
 async fn a_voter_can_be_removed_immediately_after_the_leader() {
-    let (folder, settings) = (Folder::new("shrink"), Order::voters(["a", "b", "c"]));
-    let members = three(&folder, &settings).await;
+    let (net, settings) = (Network::new(1), Order::voters(["a", "b", "c"]));
+    let members = three(&net, &settings).await;
     members[0].node.create_topic("ledger", [("order", "total")]).await.unwrap();
     members[0].node.topic("ledger").publish("1").await.unwrap();
     let leader = members[0].status().await.unwrap().leader.unwrap();
@@ -203,29 +197,29 @@ async fn a_voter_can_be_removed_immediately_after_the_leader() {
 }
 
 /// Starts three voters with empty disks, and returns them with the only member that remembers their earlier log.
-async fn reinstalled_voters(folder: &Folder, settings: &Settings) -> ([Member; 3], Member) {
-    let voters = three(folder, settings).await;
-    let witness = Member::start(folder, "d", settings, Some(&voters[0].node)).await;
+async fn reinstalled_voters(net: &Network, settings: &Settings) -> ([Member; 3], Member) {
+    let voters = three(net, settings).await;
+    let witness = Member::start(net, "d", settings, Some(&voters[0].node)).await;
     witness.node.create_topic("ledger", [("order", "total")]).await.unwrap();
     witness.wait_for(|status| status.leader.is_some()).await;
     witness.node.topic("ledger").publish("old").await.unwrap();
     witness.read("ledger", 1).await;
     for voter in voters {
-        let directory = folder.of(voter.node.name());
-        // The new voters have other addresses.
+        let directory = net.data_dir(voter.node.name());
+        // Otherwise the witness would reconnect before the new voters have started a log.
         voter.node.leave().await.unwrap();
         voter.stop().await;
         std::fs::remove_dir_all(directory).unwrap();
     }
-    let voters = three(folder, settings).await;
+    let voters = three(net, settings).await;
     voters[0].wait_for(|status| status.leader.is_some()).await;
     (voters, witness)
 }
 
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[tokio::test(start_paused = true)]
 async fn reinstalled_voters_discard_their_new_log_when_a_member_remembers_the_old_one() {
-    let (folder, settings) = (Folder::new("reinstalled"), Order::voters(["a", "b", "c"]));
-    let (voters, witness) = reinstalled_voters(&folder, &settings).await;
+    let (net, settings) = (Network::new(1), Order::voters(["a", "b", "c"]));
+    let (voters, witness) = reinstalled_voters(&net, &settings).await;
     witness.node.join(voters[0].node.local_addr()).await.unwrap();
     witness.node.topic("ledger").publish("new").await.unwrap_err();
     for voter in &voters {
@@ -242,10 +236,10 @@ async fn reinstalled_voters_discard_their_new_log_when_a_member_remembers_the_ol
     }
 }
 
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[tokio::test(start_paused = true)]
 async fn a_log_that_is_in_use_is_kept_but_reused_numbers_are_not_acknowledged() {
-    let (folder, settings) = (Folder::new("reused"), Order::voters(["a", "b", "c"]));
-    let (voters, witness) = reinstalled_voters(&folder, &settings).await;
+    let (net, settings) = (Network::new(1), Order::voters(["a", "b", "c"]));
+    let (voters, witness) = reinstalled_voters(&net, &settings).await;
     voters[0].node.create_topic("jobs", [("order", "total")]).await.unwrap();
     voters[0].node.topic("jobs").publish("1").await.unwrap();
     witness.node.join(voters[0].node.local_addr()).await.unwrap();
@@ -263,10 +257,10 @@ async fn a_log_that_is_in_use_is_kept_but_reused_numbers_are_not_acknowledged() 
     }
 }
 
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[tokio::test(start_paused = true)]
 async fn one_voter_continues_after_the_others_are_permanently_lost() {
-    let (folder, settings) = (Folder::new("lost"), Order::voters(["a", "b", "c"]));
-    let members = three(&folder, &settings).await;
+    let (net, settings) = (Network::new(1), Order::voters(["a", "b", "c"]));
+    let members = three(&net, &settings).await;
     members[0].node.create_topic("ledger", [("order", "total")]).await.unwrap();
     members[2].knows("ledger").await;
     members[2].node.topic("ledger").publish("1").await.unwrap();
@@ -283,14 +277,14 @@ async fn one_voter_continues_after_the_others_are_permanently_lost() {
     for member in members {
         member.stop().await;
     }
-    let last = recover(&folder.of("c"), "c", true).unwrap().last;
-    assert_eq!(recover(&folder.of("c"), "c", false).unwrap().last, last);
-    let c = Member::start(&folder, "c", &settings, None).await;
+    let last = recover(&net.data_dir("c"), "c", true).unwrap().last;
+    assert_eq!(recover(&net.data_dir("c"), "c", false).unwrap().last, last);
+    let c = Member::start(&net, "c", &settings, None).await;
     assert_eq!(c.node.topic("ledger").publish("2").await.unwrap().first, 2);
     // The others still have a quorum of the old log, but must not use it.
     let old = [
-        Member::start(&folder, "a", &settings, Some(&c.node)).await,
-        Member::start(&folder, "b", &settings, Some(&c.node)).await,
+        Member::start(&net, "a", &settings, Some(&c.node)).await,
+        Member::start(&net, "b", &settings, Some(&c.node)).await,
     ];
     let until = Instant::now() + PATIENCE;
     for member in &old {
@@ -302,8 +296,8 @@ async fn one_voter_continues_after_the_others_are_permanently_lost() {
     for member in old {
         member.stop().await;
     }
-    std::fs::remove_dir_all(folder.of("a")).unwrap();
-    let a = Member::start(&folder, "a", &settings, Some(&c.node)).await;
+    std::fs::remove_dir_all(net.data_dir("a")).unwrap();
+    let a = Member::start(&net, "a", &settings, Some(&c.node)).await;
     let added = c.node.ask_authority(0, &Question::Change(Change::Add("a".into()))).await;
     assert_eq!(added, Ok(Answer::Done));
     a.knows("ledger").await;
@@ -312,10 +306,10 @@ async fn one_voter_continues_after_the_others_are_permanently_lost() {
     c.stop().await;
 }
 
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[tokio::test(start_paused = true)]
 async fn groups_share_the_work_and_long_messages_travel_ahead() {
-    let (folder, settings) = (Folder::new("groups"), Order::voters(["a", "b", "c"]).groups(3));
-    let members = three(&folder, &settings).await;
+    let (net, settings) = (Network::new(1), Order::voters(["a", "b", "c"]).groups(3));
+    let members = three(&net, &settings).await;
     let topic = [("order", "total"), ("shard", "key"), ("start", "optimistic"), ("token", "hash")];
     members[0].node.create_topic("jobs", topic).await.unwrap();
     let mut groups = Vec::new();
@@ -337,10 +331,10 @@ async fn groups_share_the_work_and_long_messages_travel_ahead() {
     }
 }
 
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[tokio::test(start_paused = true)]
 async fn a_rolled_back_publisher_continues_with_a_new_identity() {
-    let (folder, settings) = (Folder::new("reverted"), Order::voters(["a"]));
-    let a = Member::start(&folder, "a", &settings, None).await;
+    let (net, settings) = (Network::new(1), Order::voters(["a"]));
+    let a = Member::start(&net, "a", &settings, None).await;
     a.node.create_topic("ledger", [("order", "total")]).await.unwrap();
     let before = a.node.topic("ledger").publish("1").await.unwrap();
     // Simulate a proposal that this member sent before its virtual machine was rolled back to a snapshot.
@@ -374,10 +368,10 @@ async fn invalid_settings_are_rejected_with_advice() {
     assert!(refused.unwrap_err().to_string().contains("requires the authority"));
 }
 
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[tokio::test(start_paused = true)]
 async fn a_reader_does_not_wait_for_the_messages_of_a_deleted_topic() {
-    let folder = Folder::new("deleted");
-    let member = Member::start(&folder, "a", &Order::voters(["a"]), None).await;
+    let net = Network::new(1);
+    let member = Member::start(&net, "a", &Order::voters(["a"]), None).await;
     member.takes_part().await;
     member.node.create_topic("batch", [("order", "total")]).await.unwrap();
     let topic = member.node.topic("batch");

@@ -6,22 +6,24 @@
 #[allow(dead_code, unreachable_pub, reason = "tests share it")]
 mod members;
 
-use std::time::{Duration, Instant};
+use std::time::Duration;
 
-use members::{Folder, Member, PATIENCE, three};
+use members::{Member, PATIENCE, three};
 use thane::Node;
 use thane::consistent::{
     ConsistentError, ConsistentStore, Election, Lock, LockOptions, OnEnd, Position, Session, Step, Why,
     limits, lock_key, waiters,
 };
+use thane::testing::Network;
 use thane::topics::authority::{Answer, Change, KEYS, Question};
 use thane_order::{Order, recover};
+use tokio::time::Instant;
 
 const LEASE: Duration = Duration::from_secs(2);
 
 /// A member without a vote.
-async fn other(name: &str, seed: &Node) -> Node {
-    let node = Node::builder().name(name).bind("127.0.0.1:0").topics(true).start().await.unwrap();
+async fn other(net: &Network, name: &str, seed: &Node) -> Node {
+    let node = Node::builder().name(name).test_network(net).topics(true).start().await.unwrap();
     node.join(seed.local_addr()).await.unwrap();
     node
 }
@@ -34,11 +36,11 @@ async fn until(what: &str, holds: impl Fn() -> bool) {
     }
 }
 
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[tokio::test(start_paused = true)]
 async fn a_lock_has_one_holder_in_the_whole_cluster() {
-    let (folder, settings) = (Folder::new("lock"), Order::voters(["a", "b", "c"]));
-    let members = three(&folder, &settings).await;
-    let d = other("d", &members[0].node).await;
+    let (net, settings) = (Network::new(1), Order::voters(["a", "b", "c"]));
+    let members = three(&net, &settings).await;
+    let d = other(&net, "d", &members[0].node).await;
     let nodes = [&members[0].node, &members[1].node, &d];
     let (inside, mut holders) = (std::sync::Arc::new(std::sync::Mutex::new(0)), Vec::new());
     for node in nodes {
@@ -76,11 +78,11 @@ async fn a_lock_has_one_holder_in_the_whole_cluster() {
     }
 }
 
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[tokio::test(start_paused = true)]
 async fn waiters_get_the_lock_in_order_with_four_commands_each() {
-    let (folder, settings) = (Folder::new("queue"), Order::voters(["a"]));
-    let a = Member::start(&folder, "a", &settings, None).await;
-    let b = other("b", &a.node).await;
+    let (net, settings) = (Network::new(1), Order::voters(["a"]));
+    let a = Member::start(&net, "a", &settings, None).await;
+    let b = other(&net, "b", &a.node).await;
     let (kv, options) = (a.node.consistent_kv().await.unwrap(), LockOptions::default().lease(PATIENCE * 9));
     let first = Lock::acquire_with(&a.node, "job", options.clone()).await.unwrap();
     let mut queue = Vec::new();
@@ -108,10 +110,10 @@ async fn waiters_get_the_lock_in_order_with_four_commands_each() {
     a.stop().await;
 }
 
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[tokio::test(start_paused = true)]
 async fn a_holder_learns_that_its_key_was_deleted_or_its_session_ended() {
-    let (folder, settings) = (Folder::new("revoked"), Order::voters(["a"]));
-    let a = Member::start(&folder, "a", &settings, None).await;
+    let (net, settings) = (Network::new(1), Order::voters(["a"]));
+    let a = Member::start(&net, "a", &settings, None).await;
     let (kv, key) = (a.node.consistent_kv().await.unwrap(), lock_key("job"));
     for ends_session in [false, true] {
         let lock =
@@ -128,11 +130,11 @@ async fn a_holder_learns_that_its_key_was_deleted_or_its_session_ended() {
     a.stop().await;
 }
 
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[tokio::test(start_paused = true)]
 async fn a_leader_that_dies_is_replaced_once_its_lease_is_over() {
-    let (folder, settings) = (Folder::new("election"), Order::voters(["a"]));
-    let a = Member::start(&folder, "a", &settings, None).await;
-    let (b, c) = (other("b", &a.node).await, other("c", &a.node).await);
+    let (net, settings) = (Network::new(1), Order::voters(["a"]));
+    let a = Member::start(&net, "a", &settings, None).await;
+    let (b, c) = (other(&net, "b", &a.node).await, other(&net, "c", &a.node).await);
     let options = LockOptions::default().lease(LEASE);
     let first = Election::new(&b, "reports").await.unwrap();
     let leads = first.campaign_with(options.clone().value("b")).await.unwrap();
@@ -158,10 +160,10 @@ async fn a_leader_that_dies_is_replaced_once_its_lease_is_over() {
     a.stop().await;
 }
 
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[tokio::test(start_paused = true)]
 async fn keys_are_there_again_after_all_voters_were_killed_and_new_voters_get_them() {
-    let (folder, settings) = (Folder::new("consistent"), Order::voters(["a", "b", "c"]));
-    let members = three(&folder, &settings).await;
+    let (net, settings) = (Network::new(1), Order::voters(["a", "b", "c"]));
+    let members = three(&net, &settings).await;
     let kv = members[1].node.consistent_kv().await.unwrap();
     let first = kv.put("config", "1").await.unwrap();
     assert_eq!(kv.put_if("config", "2", 0).await.unwrap_err().refusal(), Some(Why::Changed));
@@ -175,7 +177,7 @@ async fn keys_are_there_again_after_all_voters_were_killed_and_new_voters_get_th
     for member in members {
         member.stop().await;
     }
-    let [a, b, c] = three(&folder, &settings).await;
+    let [a, b, c] = three(&net, &settings).await;
     let kv = c.node.consistent_kv().await.unwrap();
     kv.catch_up().await.unwrap();
     assert_eq!(kv.get("config"), Some(second));
@@ -183,10 +185,10 @@ async fn keys_are_there_again_after_all_voters_were_killed_and_new_voters_get_th
     for number in 0..300 {
         kv.put("count", number.to_string()).await.unwrap();
     }
-    let d = Member::start(&folder, "d", &settings, Some(&a.node)).await;
+    let d = Member::start(&net, "d", &settings, Some(&a.node)).await;
     let added = a.node.ask_authority(0, &Question::Change(Change::Add("d".into()))).await;
     assert_eq!(added, Ok(Answer::Done));
-    let e = other("e", &a.node).await;
+    let e = other(&net, "e", &a.node).await;
     for node in [&d.node, &e] {
         let kv = node.consistent_kv().await.unwrap();
         kv.catch_up().await.unwrap();
@@ -199,10 +201,10 @@ async fn keys_are_there_again_after_all_voters_were_killed_and_new_voters_get_th
     }
 }
 
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[tokio::test(start_paused = true)]
 async fn fences_rise_after_a_recovery_and_after_a_restored_backup() {
-    let (folder, settings) = (Folder::new("fences"), Order::voters(["a", "b", "c"]));
-    let members = three(&folder, &settings).await;
+    let (net, settings) = (Network::new(1), Order::voters(["a", "b", "c"]));
+    let members = three(&net, &settings).await;
     let fence = async |node: &Node| {
         let lock = Lock::acquire(node, "backup").await.unwrap();
         let fence = lock.fence();
@@ -214,11 +216,11 @@ async fn fences_rise_after_a_recovery_and_after_a_restored_backup() {
     for member in members {
         member.stop().await;
     }
-    recover(&folder.of("c"), "c", false).unwrap();
-    let files = ["order.redb", "order.journal"].map(|name| folder.of("c").join(name));
+    recover(&net.data_dir("c"), "c", false).unwrap();
+    let files = ["order.redb", "order.journal"].map(|name| net.data_dir("c").join(name));
     let mut backup = None;
     for _ in 0..3 {
-        let c = Member::start(&folder, "c", &settings, None).await;
+        let c = Member::start(&net, "c", &settings, None).await;
         for _ in 0..5 {
             let next = fence(&c.node).await;
             assert!(next > last, "{next} after {last}");
@@ -233,11 +235,11 @@ async fn fences_rise_after_a_recovery_and_after_a_restored_backup() {
     }
 }
 
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[tokio::test(start_paused = true)]
 async fn a_session_ends_with_its_member_and_its_locks_are_delayed() {
-    let (folder, settings) = (Folder::new("sessions"), Order::voters(["a"]));
-    let a = Member::start(&folder, "a", &settings, None).await;
-    let b = other("b", &a.node).await;
+    let (net, settings) = (Network::new(1), Order::voters(["a"]));
+    let a = Member::start(&net, "a", &settings, None).await;
+    let b = other(&net, "b", &a.node).await;
     let kv = a.node.consistent_kv().await.unwrap();
     let session = |member: &str, delay: u64| Session {
         member: member.to_owned(),
@@ -259,11 +261,11 @@ async fn a_session_ends_with_its_member_and_its_locks_are_delayed() {
     a.stop().await;
 }
 
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[tokio::test(start_paused = true)]
 async fn a_large_transaction_reaches_every_replica_and_an_earlier_release_gets_a_snapshot() {
-    let (folder, settings) = (Folder::new("large"), Order::voters(["a", "b", "c"]));
-    let members = three(&folder, &settings).await;
-    let d = other("d", &members[0].node).await;
+    let (net, settings) = (Network::new(1), Order::voters(["a", "b", "c"]));
+    let members = three(&net, &settings).await;
+    let d = other(&net, "d", &members[0].node).await;
     let kv = d.consistent_kv().await.unwrap();
     kv.put("before", "").await.unwrap();
     // Like an earlier release, `ask_authority` does not announce that it can apply large transactions.
@@ -291,14 +293,14 @@ async fn a_large_transaction_reaches_every_replica_and_an_earlier_release_gets_a
     }
 }
 
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[tokio::test(start_paused = true)]
 async fn fencing_tokens_have_14_digits_until_a_backup_with_longer_ones_is_restored() {
-    let (folder, settings) = (Folder::new("digits"), Order::voters(["a"]));
-    let a = Member::start(&folder, "a", &settings, None).await;
+    let (net, settings) = (Network::new(1), Order::voters(["a"]));
+    let a = Member::start(&net, "a", &settings, None).await;
     let first = Lock::acquire(&a.node, "first").await.unwrap().fence();
     assert!(first < 10_u64.pow(14), "{first}");
     // The cluster of an earlier release could issue tokens up to its clock in microseconds after the backup.
-    let lost = std::time::UNIX_EPOCH.elapsed().unwrap().as_secs() * 1_000_000;
+    let lost = a.node.host().unix_ms() * 1000;
     let kv = a.node.consistent_kv().await.unwrap();
     kv.restore(&kv.backup(), lost - 86_400_000_000, drop).await.unwrap();
     let second = Lock::acquire(&a.node, "second").await.unwrap().fence();
@@ -306,10 +308,10 @@ async fn fencing_tokens_have_14_digits_until_a_backup_with_longer_ones_is_restor
     a.stop().await;
 }
 
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[tokio::test(start_paused = true)]
 async fn nobody_writes_to_consistent_keys_by_hand() {
-    let (folder, settings) = (Folder::new("reserved"), Order::voters(["a"]));
-    let a = Member::start(&folder, "a", &settings, None).await;
+    let (net, settings) = (Network::new(1), Order::voters(["a"]));
+    let a = Member::start(&net, "a", &settings, None).await;
     let lock = Lock::acquire(&a.node, "backup").await.unwrap();
     assert!(a.node.topics().await.unwrap().is_empty());
     assert!(a.node.topic(KEYS).publish("x").await.is_err());
@@ -322,7 +324,7 @@ async fn nobody_writes_to_consistent_keys_by_hand() {
     a.stop().await;
 }
 
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[tokio::test(start_paused = true)]
 async fn without_voters_the_error_says_what_is_missing() {
     let node = Node::builder().name("alone").bind("127.0.0.1:0").topics(true).start().await.unwrap();
     let refused = Lock::acquire(&node, "backup").await.unwrap_err().to_string();

@@ -162,6 +162,7 @@ pub(crate) async fn resolve_join(
         let mut found: Vec<_> = some.iter().map(|_| late()).collect();
         loop {
             let ended = tokio::select! {
+                biased;
                 ended = lookups.join_next() => ended,
                 () = sleep_until(enough), if found_some => None,
             };

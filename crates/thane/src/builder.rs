@@ -3,6 +3,8 @@
 mod assemble;
 mod own_thread;
 mod restore;
+#[cfg(feature = "testing")]
+mod test_network;
 
 use std::fmt;
 use std::net::SocketAddr;
@@ -22,12 +24,13 @@ use crate::addresses::{OwnAddress, PeerAddresses};
 use crate::driver::events::Events;
 use crate::driver::{Files, Names, Transport};
 use crate::error::StartError;
+use crate::host::Host;
 use crate::identity::{JoinToken, Mode};
 use crate::layer::{Layer, Record};
 use crate::node::Node;
 use crate::resolve::Resolver;
 use crate::storage::Storage;
-use crate::{addr, advertise, keyring_file, recorder, snapshot, sockets, system};
+use crate::{addr, advertise, keyring_file, recorder, snapshot};
 
 /// memberlist's timing presets for gossip and failure detection.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Default)]
@@ -92,6 +95,9 @@ pub struct Builder {
     fleet: String,
     cell_gateway: bool,
     own_thread: bool,
+    host: Host,
+    #[cfg(feature = "testing")]
+    test_network: Option<crate::testing::Network>,
     configure: Vec<Configure>,
 }
 
@@ -515,12 +521,17 @@ impl Builder {
     /// # Errors
     /// See [`Builder::start`].
     pub async fn start_with_events(self) -> Result<(Node, Events), StartError> {
+        #[cfg(feature = "testing")]
+        if let Some(network) = self.test_network.clone() {
+            return self.start_on(&network).await;
+        }
         if self.own_thread { own_thread::start(self).await } else { self.start_here().await }
     }
 
     /// Starts the node on the current runtime.
     async fn start_here(mut self) -> Result<(Node, Events), StartError> {
         check_runtime()?;
+        let host = self.host.clone();
         let name = match self.name.take() {
             Some(name) => name,
             None => addr::host_name()?,
@@ -536,9 +547,9 @@ impl Builder {
             Some(interface) => advertise::on_interface(interface, bind)?,
             None => bind,
         };
-        let resolver = Resolver::new(&self.dns_servers)?;
+        let resolver = Resolver::new(host.clone(), &self.dns_servers)?;
         let keyring_age = self.load_keyring().await?;
-        let sockets = with_drivers(|| sockets::listen(bind))??;
+        let sockets = with_drivers(|| host.listen(bind))??;
         let advertise = self.advertise_addr(sockets.addr).await?;
         let advertise_choice = self.advertise.as_deref().map(|text| Choice::from(addr::selector_in(text)));
         let watch = AddressWatch::new((sockets.addr, bind_selector.into()), (advertise, advertise_choice));
@@ -557,14 +568,17 @@ impl Builder {
         if let Some(path) = &record {
             recorder::check(path, &config)?;
         }
-        let recording = open_recording(record, record_limit).await?;
+        let recording = open_recording(&host, record, record_limit).await?;
         let files = Files { keyring, keyring_age, snapshot, records: layers.keep.take() };
-        let seed = Seed(system::random().map_err(|_unavailable| StartError::NoRandomness)?);
+        let seed = Seed(host.random().map_err(|_unavailable| StartError::NoRandomness)?);
         // Restoring persisted state may take a while. A node without files skips the blocking thread, because that
         // thread's stack and allocator arena would stay resident after it has exited.
         let uses_disk = layers.storage.is_some() || recording.is_some() || layers.identity.mode != Mode::Off;
-        let restore = move || restore(config, seed, layers, recording);
-        let restored = if uses_disk { blocking(restore).await } else { restore() }?;
+        let restore = {
+            let host = host.clone();
+            move || restore(host, config, seed, layers, recording)
+        };
+        let restored = if uses_disk { host.offload(restore).await } else { restore() }?;
         let transport = Transport { sockets, address_watch: watch, names: Names { resolver, seeds } };
         assemble::start(restored, transport, files)
     }
@@ -590,12 +604,14 @@ impl Builder {
             let problem = "Encryption key not allowed while using a keyring".to_owned();
             return Err(StartError::KeyringFile { path, problem });
         }
-        let (keyring, age) = blocking(move || {
-            let written = std::fs::metadata(&path).and_then(|it| it.modified());
-            let age = written.ok().and_then(|at| at.elapsed().ok()).unwrap_or_default();
-            (keyring_file::load(&path), age)
-        })
-        .await;
+        let (keyring, age) = self
+            .host
+            .offload(move || {
+                let written = std::fs::metadata(&path).and_then(|it| it.modified());
+                let age = written.ok().and_then(|at| at.elapsed().ok()).unwrap_or_default();
+                (keyring_file::load(&path), age)
+            })
+            .await;
         self.keyring = keyring?;
         Ok(age)
     }
@@ -605,7 +621,7 @@ impl Builder {
         let Some(path) = self.snapshot_path.take().or(self.fallback_snapshot_path.take()) else {
             return Ok(None);
         };
-        match blocking(move || snapshot::open(path, rejoin_after_leave)).await {
+        match self.host.offload(move || snapshot::open(path, rejoin_after_leave)).await {
             Err(error) if !is_required => {
                 tracing::error!(target: "thane::serf", kind = "snapshot_error", "{error}; until that is fixed, this node does \
                      not remember its cluster across restarts");
@@ -681,24 +697,13 @@ fn with_drivers<T>(act: impl FnOnce() -> T) -> Result<T, StartError> {
 }
 
 async fn open_recording(
+    host: &Host,
     path: Option<PathBuf>,
     limit: Option<u64>,
 ) -> Result<Option<recorder::Opened>, StartError> {
     let Some(path) = path else { return Ok(None) };
     let limit = limit.unwrap_or(recorder::LIMIT_DEFAULT);
-    blocking(move || recorder::open(path, limit)).await.map(Some)
-}
-
-/// Runs file operations on the blocking thread pool.
-async fn blocking<T: Send + 'static>(work: impl FnOnce() -> T + Send + 'static) -> T {
-    match tokio::task::spawn_blocking(work).await {
-        Ok(done) => done,
-        Err(error) => match error.try_into_panic() {
-            Ok(panic) => std::panic::resume_unwind(panic),
-            // Only runtime shutdown cancels the task, and then this future is never polled again.
-            Err(_cancelled) => std::future::pending().await,
-        },
-    }
+    host.offload(move || recorder::open(path, limit)).await.map(Some)
 }
 
 impl fmt::Debug for Builder {

@@ -5,7 +5,6 @@ use std::fmt;
 use std::panic::{self, AssertUnwindSafe};
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
-use std::thread;
 use std::time::Duration;
 
 use bytes::Bytes;
@@ -15,6 +14,7 @@ use thane_core::{Error, Input};
 use tokio::sync::mpsc;
 
 use crate::error::StartError;
+use crate::host::Host;
 use crate::layer::Record;
 
 /// The application's store: it persists all of these records, in this order, or returns an error.
@@ -47,9 +47,9 @@ impl From<Persisted> for Input {
 
 /// The channels to and from the store's thread. Without a store, every record is rejected.
 pub(crate) struct DiskWriter {
-    waiting: Option<mpsc::Sender<(u64, Record)>>,
-    persisted: mpsc::Receiver<Persisted>,
-    /// The number of records still awaiting a result.
+    waiting: Option<mpsc::UnboundedSender<(u64, Record)>>,
+    persisted: mpsc::UnboundedReceiver<Persisted>,
+    /// The number of records still awaiting a result, which bounds both channels.
     unanswered: usize,
     has_refused: bool,
     /// The number of records that were not persisted.
@@ -68,19 +68,20 @@ impl fmt::Debug for DiskWriter {
 
 impl DiskWriter {
     /// Starts the store's thread, if there is a store.
-    pub(crate) fn start(keep: Option<Keep>) -> Result<Self, StartError> {
-        let (results, persisted) = mpsc::channel(WAITING_MAX);
-        let mut waiting: Option<mpsc::Sender<(u64, Record)>> = None;
-        if let Some(keep) = keep {
-            let (to_keep, records) = mpsc::channel(WAITING_MAX);
-            thread::Builder::new()
-                .name("thane-records".to_owned())
-                .spawn(move || run(keep, records, &results))
-                .map_err(|error| StartError::Runtime {
-                    problem: format!("cannot start the record store's thread: {error}"),
-                })?;
-            waiting = Some(to_keep);
-        }
+    pub(crate) fn start(host: &Host, keep: Option<Keep>) -> Result<Self, StartError> {
+        let (results, persisted) = mpsc::unbounded_channel();
+        let waiting = keep.map(|mut keep| {
+            let open = results.clone();
+            host.spawn_writer(
+                "thane-records",
+                AT_ONCE_MAX,
+                move |batch| write(&mut keep, batch, &results),
+                open,
+            )
+        });
+        let waiting = waiting.transpose().map_err(|error| StartError::Runtime {
+            problem: format!("cannot start the record store's thread: {error}"),
+        })?;
         Ok(Self {
             waiting,
             persisted,
@@ -98,13 +99,13 @@ impl DiskWriter {
     /// If there is no store, or it is not accepting records.
     pub(crate) fn keep(&mut self, layer: u8, record: u64, bytes: Bytes) -> Result<(), Persisted> {
         let refused: &str = match &self.waiting {
-            Some(waiting) => match waiting.try_send((record, Record { layer, bytes })) {
-                Ok(()) => {
+            Some(waiting) => {
+                if self.unanswered < WAITING_MAX && waiting.send((record, Record { layer, bytes })).is_ok() {
                     self.unanswered += 1;
                     return Ok(());
                 }
-                Err(_full_or_gone) => "the record store is not responding",
-            },
+                "the record store is not responding"
+            }
             None => NO_STORE,
         };
         self.lost += 1;
@@ -117,19 +118,27 @@ impl DiskWriter {
     /// Waits for the next record's result. Cancel-safe. Never completes if there is no store.
     pub(crate) async fn persisted(&mut self) -> Persisted {
         match self.persisted.recv().await {
-            Some(persisted) => {
-                self.lost += u64::from(persisted.result.is_err());
-                self.unanswered -= 1;
-                if persisted.result.is_ok() {
-                    self.behind.remove(&persisted.layer);
-                } else {
-                    self.behind.insert(persisted.layer);
-                }
-                self.is_behind.store(!self.behind.is_empty(), Ordering::Relaxed);
-                persisted
-            }
+            Some(persisted) => self.count(persisted),
             None => std::future::pending().await,
         }
+    }
+
+    /// Like [`DiskWriter::persisted`], but does not wait.
+    pub(crate) fn try_persisted(&mut self) -> Option<Persisted> {
+        let persisted = self.persisted.try_recv().ok()?;
+        Some(self.count(persisted))
+    }
+
+    fn count(&mut self, persisted: Persisted) -> Persisted {
+        self.lost += u64::from(persisted.result.is_err());
+        self.unanswered -= 1;
+        if persisted.result.is_ok() {
+            self.behind.remove(&persisted.layer);
+        } else {
+            self.behind.insert(persisted.layer);
+        }
+        self.is_behind.store(!self.behind.is_empty(), Ordering::Relaxed);
+        persisted
     }
 
     /// Whether any records are still awaiting a result.
@@ -152,17 +161,14 @@ impl DiskWriter {
     }
 }
 
-/// Passes batches of records to the store until the channel closes.
-fn run(mut keep: Keep, mut records: mpsc::Receiver<(u64, Record)>, results: &mpsc::Sender<Persisted>) {
-    let mut waiting: Vec<(u64, Record)> = Vec::new();
-    while records.blocking_recv_many(&mut waiting, AT_ONCE_MAX) > 0 {
-        let (numbers, records): (Vec<u64>, Vec<Record>) = waiting.drain(..).unzip();
-        let result = panic::catch_unwind(AssertUnwindSafe(|| keep(&records)))
-            .unwrap_or_else(|_panic| Err(Error::internal("the record store panicked")));
-        for (record, Record { layer, .. }) in numbers.into_iter().zip(records) {
-            // The channel has capacity for every pending record. Once the node has stopped, the result is not needed.
-            _ = results.blocking_send(Persisted { layer, record, result: result.clone() });
-        }
+/// Passes a batch of records to the store, and reports the result of each.
+fn write(keep: &mut Keep, batch: &mut Vec<(u64, Record)>, results: &mpsc::UnboundedSender<Persisted>) {
+    let (numbers, records): (Vec<u64>, Vec<Record>) = batch.drain(..).unzip();
+    let result = panic::catch_unwind(AssertUnwindSafe(|| keep(&records)))
+        .unwrap_or_else(|_panic| Err(Error::internal("the record store panicked")));
+    for (record, Record { layer, .. }) in numbers.into_iter().zip(records) {
+        // Once the node has stopped, the result is not needed.
+        _ = results.send(Persisted { layer, record, result: result.clone() });
     }
 }
 
@@ -187,7 +193,7 @@ mod tests {
             }
             Ok(())
         };
-        let mut writer: DiskWriter = DiskWriter::start(Some(Box::new(keep))).unwrap();
+        let mut writer: DiskWriter = DiskWriter::start(&Host::default(), Some(Box::new(keep))).unwrap();
         writer.keep(40, 0, "a".into()).unwrap();
         assert_eq!(answer(&mut writer).await, (0, Ok(())));
         writer.keep(40, 1, "panic".into()).unwrap();
@@ -201,7 +207,7 @@ mod tests {
 
     #[tokio::test]
     async fn without_a_store_a_record_is_rejected_with_a_fix() {
-        let mut writer: DiskWriter = DiskWriter::start(None).unwrap();
+        let mut writer: DiskWriter = DiskWriter::start(&Host::default(), None).unwrap();
         let Persisted { layer, record, result } = writer.keep(40, 7, "a".into()).unwrap_err();
         assert_eq!((layer, record, writer.lost), (40, 7, 1));
         assert!(result.unwrap_err().message().contains("Builder::keep_records"));

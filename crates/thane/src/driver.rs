@@ -237,38 +237,40 @@ impl Driver {
                 return stopped;
             }
             sleep.as_mut().reset(self.wake_at());
+            // A fixed order makes runs on a test network reproducible. Rare events come first. The branches after `accept`
+            // cannot starve, because they are also served below, regardless of what woke the loop.
             tokio::select! {
+                biased;
                 requested = self.stop.changed() => {
                     self.take_waiting_commands();
                     return if requested.is_ok() { Stopped::Requested } else { Stopped::Dropped };
-                }
-                // Packets are read below, regardless of what woke the loop.
-                ready = self.sockets.udp.readable(), if self.receive_pause.is_over() => {
-                    if let Err(error) = ready {
-                        self.receive_failed(&error);
-                    }
                 }
                 // Resume sending even after an error. The next send then reports the actual problem.
                 _ready = self.sockets.udp.writable(), if self.sends_held => {
                     self.sends_held = false;
                     self.handle(Input::SendsResumed);
                 }
-                accepted = self.sockets.tcp.accept(), if self.accept_pause.is_over() => self.accepted(accepted),
-                Some((from, arrival)) = secure::arrival(&mut self.secure) => self.arrived(from, arrival),
-                Some(event) = self.streams.events.recv() => self.stream_event(event),
+                () = self.address_watch.due() => self.check_addresses(),
+                () = self.hub.marker_wanted.notified() => self.hub.mark(&mut || self.core.members().collect()),
+                () = self.abandoned.notified() => self.forget_abandoned_queries(),
+                Some(found) = self.lookups.join_next() => self.seeds_looked_up(found),
+                Some(written) = written(&mut self.keyring) => self.handle(written),
                 Some(ended) = self.streams.tasks.join_next() => {
                     if let Err(error) = ended && error.is_panic() {
                         tracing::error!(target: "thane::driver", kind = "stream_failed", %error, "a stream task failed; this is a bug in thane, please report it");
                     }
                 }
-                Some(command) = self.commands.recv(), if self.pending.len() < PENDING_MAX => self.command(command),
-                () = self.hub.marker_wanted.notified() => self.hub.mark(&mut || self.core.members().collect()),
-                () = self.abandoned.notified() => self.forget_abandoned_queries(),
-                Some(found) = self.lookups.join_next() => self.seeds_looked_up(found),
-                Some(written) = written(&mut self.keyring) => self.handle(written),
+                Some((from, arrival)) = secure::arrival(&mut self.secure) => self.arrived(from, arrival),
+                accepted = self.sockets.tcp.accept(), if self.accept_pause.is_over() => self.accepted(accepted),
                 persisted = self.writer.persisted() => self.handle(persisted.into()),
                 persisted = self.storage.persisted() => self.handle(persisted.into()),
-                () = self.address_watch.due() => self.check_addresses(),
+                Some(event) = self.streams.events.recv() => self.stream_event(event),
+                Some(command) = self.commands.recv(), if self.pending.len() < PENDING_MAX => self.command(command),
+                ready = self.sockets.udp.readable(), if self.receive_pause.is_over() => {
+                    if let Err(error) = ready {
+                        self.receive_failed(&error);
+                    }
+                }
                 () = &mut sleep => {}
             }
             if self.now().since(self.core.poll_timeout()) >= LATE {
@@ -277,7 +279,8 @@ impl Driver {
                 // processed before the timeouts.
                 tokio::task::yield_now().await;
             }
-            let busy = self.receive_packets() | self.receive_stream_events();
+            self.receive_disk_results();
+            let busy = self.receive_packets() | self.receive_stream_events() | self.receive_commands();
             let now = self.now();
             if self.core.poll_timeout() <= now {
                 self.timeout(now);

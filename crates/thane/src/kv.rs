@@ -44,7 +44,6 @@ use crate::driver::{Registry, Response};
 use crate::loading;
 pub use crate::loading::LOADING_WAIT_MAX;
 use crate::node::Node;
-use crate::system::now;
 use crate::{Error, Freshness};
 
 /// Maximum time that a write waits for the disk.
@@ -316,7 +315,7 @@ impl Kv {
     pub(crate) async fn write_to_memory(&self, edits: Vec<Edit>) -> Result<(u64, Vec<i64>), WriteError> {
         self.node.ensure_admitted()?;
         let keys: Vec<String> = edits.iter().map(|edit: &Edit| edit.key.clone()).collect();
-        match self.ask(KvCommand::Write { now: now(), edits }).await? {
+        match self.ask(KvCommand::Write { now: self.node.host().unix_ms(), edits }).await? {
             KvAnswer::Written { number, sums } => Ok((number, sums)),
             KvAnswer::Differs { edit } => {
                 Err(WriteError::Differs { key: keys.into_iter().nth(edit as usize).unwrap_or_default() })

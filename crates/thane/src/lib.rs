@@ -98,6 +98,8 @@
 //!
 //! `identity` (default) compiles in TLS, which [`Builder::identity`] requires. Disable it to drop `rustls`. The API stays the
 //! same, and starting a node with an identity then returns an error.
+//!
+//! `testing` adds the `testing` module, an in-memory network. Enable it in `[dev-dependencies]`.
 
 pub mod access;
 mod addr;
@@ -113,6 +115,7 @@ mod disk_writer;
 mod driver;
 mod error;
 pub mod files;
+mod host;
 pub mod identity;
 mod keyring_file;
 mod keys;
@@ -137,6 +140,8 @@ mod streams;
 #[doc(hidden)]
 pub mod sync;
 mod system;
+#[cfg(feature = "testing")]
+pub mod testing;
 pub mod topics;
 
 pub use addr::DEFAULT_PORT;
@@ -150,6 +155,8 @@ pub use driver::{IoCounters, Stopped};
 pub use error::{
     ForceLeaveError, JoinError, KeysError, LeaveError, QueryError, RespondError, SetTagsError, StartError,
 };
+#[doc(hidden)]
+pub use host::Host;
 pub use member_filter::MemberFilter;
 pub use node::{Coalesce, JoinReport, Node};
 pub use resolve::{look_up, parse_ip};

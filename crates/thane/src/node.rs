@@ -639,6 +639,7 @@ impl Node {
         let _turn = match turns.try_lock() {
             Ok(turn) => Some(turn),
             Err(_taken) => tokio::select! {
+                biased;
                 turn = turns.lock() => Some(turn),
                 // A caller whose turn did not come in time still gets one attempt.
                 _ = self.pause_until(deadline) => None,
@@ -661,6 +662,12 @@ impl Node {
     #[doc(hidden)]
     pub fn runtime(&self) -> &Handle {
         &self.inner.runtime
+    }
+
+    /// The machine that this node runs on.
+    #[doc(hidden)]
+    pub fn host(&self) -> &crate::Host {
+        &self.inner.host
     }
 
     /// Awaits a future with a timeout, which runs on the node's runtime.

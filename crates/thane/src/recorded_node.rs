@@ -7,6 +7,7 @@ use std::sync::atomic::{AtomicU64, Ordering};
 use thane_core::{Answer, Config, Entropy, Input, Measurements, Node as Core, Output, Seed, StreamId, Time};
 
 use crate::error::StartError;
+use crate::host::Host;
 use crate::layer::Layer;
 use crate::recorder::{Opened, Recorder};
 
@@ -18,10 +19,12 @@ pub(crate) struct RecordedNode {
     recorder: Option<Recorder>,
     /// The number of inputs.
     revision: Arc<AtomicU64>,
+    pub(crate) host: Host,
 }
 
 impl RecordedNode {
     pub(crate) fn new(
+        host: Host,
         config: Config,
         seed: Seed,
         layers: Vec<Box<dyn Layer>>,
@@ -29,7 +32,7 @@ impl RecordedNode {
     ) -> Result<Self, StartError> {
         let recorder = recording.map(|opened| opened.start(&config, seed)).transpose()?;
         let core = Core::with_layers(config, seed, Time::ZERO, layers).map_err(StartError::Config)?;
-        Ok(Self { core: Box::new(core), recorder, revision: Arc::default() })
+        Ok(Self { core: Box::new(core), recorder, revision: Arc::default(), host })
     }
 
     /// See [`Core::use_typed_errors`].
@@ -42,7 +45,10 @@ impl RecordedNode {
         // Draw entropy only once the input is fixed. If a virtual machine is cloned after this point, every clone
         // handles the same input with the same entropy.
         if self.core.wants_entropy(&input) {
-            self.record_and_handle(now, Input::Entropy(entropy()));
+            // The system already provided the seed, so this should not fail. Even if it did, the seed and the plaintext
+            // would still make nonces differ.
+            let entropy = Entropy(self.host.random().unwrap_or_default());
+            self.record_and_handle(now, Input::Entropy(entropy));
         }
         self.record_and_handle(now, input)
     }
@@ -96,16 +102,6 @@ impl RecordedNode {
         }
         self.core
     }
-}
-
-/// Fresh randomness from the operating system. It must not come from a generator or cache in this process, because a
-/// clone of the machine's memory would produce the same bytes.
-fn entropy() -> Entropy {
-    let mut bytes = [0; 16];
-    // The system already provided the seed, so this should not fail. Even if it did, the seed and the plaintext would
-    // still make nonces differ.
-    _ = getrandom::fill(&mut bytes);
-    Entropy(bytes)
 }
 
 impl Deref for RecordedNode {

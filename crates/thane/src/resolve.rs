@@ -26,6 +26,7 @@ pub(crate) use self::problem::Problem;
 #[cfg(feature = "dns")]
 use self::servers::Servers;
 use crate::error::StartError;
+use crate::host::Host;
 
 /// Marks a service name that has SRV records but no leading underscore, as Consul's names do. Thanos and Loki, which
 /// also gossip, use the same prefix.
@@ -69,20 +70,31 @@ impl Place {
 pub(crate) struct Resolver {
     /// DNS servers to use instead of the system's. May be empty.
     servers: Vec<SocketAddr>,
+    #[cfg_attr(
+        not(feature = "testing"),
+        expect(dead_code, reason = "only a test network has its own names")
+    )]
+    host: Host,
 }
 
 impl Resolver {
     /// Creates a resolver that queries these servers in order, or the system's servers if the list is empty.
-    pub(crate) fn new(servers: &[String]) -> Result<Self, StartError> {
+    pub(crate) fn new(host: Host, servers: &[String]) -> Result<Self, StartError> {
         if let Some(surplus) = servers.get(SERVERS_MAX) {
             let problem = format!("{} were given, and the maximum is {SERVERS_MAX}", servers.len());
             return Err(unusable_server(surplus, &problem));
         }
-        Ok(Self { servers: servers.iter().map(|server| parse_server(server)).collect::<Result<_, _>>()? })
+        let servers = servers.iter().map(|server| parse_server(server)).collect::<Result<_, _>>()?;
+        Ok(Self { servers, host })
     }
 
     /// Resolves a place to at least one address.
     pub(crate) async fn addresses(&self, place: &Place) -> Result<Vec<SocketAddr>, Problem> {
+        #[cfg(feature = "testing")]
+        if let Some(machine) = &self.host.machine {
+            let (Place::Host { host: name, .. } | Place::Service { name, .. }) = place;
+            return machine.resolve(name).map(|addr| vec![addr]).ok_or_else(|| Problem::no_host(name, None));
+        }
         let found = async {
             match place {
                 Place::Host { host, port } => self.host(host, *port).await,

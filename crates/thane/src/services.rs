@@ -71,7 +71,7 @@ struct Directory {
 /// Takes the views of the service directory and the system store.
 pub(crate) fn register(registry: &mut Registry, view: View, system: thane_core::kv::View) {
     let directory = Directory {
-        catalog: Catalog::new(view.clone(), system, registry.start, Arc::clone(&registry.admission)),
+        catalog: Catalog::new(view.clone(), system, registry),
         persisted: registry.replica(thane_core::services::NUMBER, view.clone(), View::close),
         view,
         external_turn: Mutex::default(),

@@ -4,9 +4,12 @@ use std::io;
 use std::net::{IpAddr, SocketAddr};
 
 use socket2::{Domain, Protocol, Socket, Type};
-use tokio::net::{TcpListener, TcpStream, UdpSocket};
+#[cfg(not(feature = "testing"))]
+pub(crate) use tokio::net::{TcpListener, TcpStream, UdpSocket};
 
 use crate::error::StartError;
+#[cfg(feature = "testing")]
+pub(crate) use crate::testing::sockets::{TcpListener, TcpStream, UdpSocket};
 
 /// Maximum number of attempts to find a port that is free for both UDP and TCP. (memberlist: `memberlist.go`,
 /// newMemberlist.)
@@ -41,20 +44,21 @@ pub(crate) fn listen(addr: SocketAddr) -> Result<Sockets, StartError> {
 
 fn listen_once(wanted: SocketAddr) -> Result<Sockets, StartError> {
     let failed = |addr, protocol| move |error| StartError::Listen { addr, protocol, error };
-    let tcp = listen_tcp(wanted).map_err(failed(wanted, "TCP"))?;
-    let addr = tcp.local_addr().map_err(failed(wanted, "TCP"))?;
+    let (tcp, addr) = listen_tcp(wanted).map_err(failed(wanted, "TCP"))?;
     let udp = listen_udp(addr).map_err(failed(addr, "UDP"))?;
     Ok(Sockets { udp, tcp, addr })
 }
 
-fn listen_tcp(addr: SocketAddr) -> io::Result<TcpListener> {
+fn listen_tcp(addr: SocketAddr) -> io::Result<(TcpListener, SocketAddr)> {
     let socket = Socket::new(Domain::for_address(addr), Type::STREAM, Some(Protocol::TCP))?;
     // Except on Windows, this only lets a restarted node bind the port while old connections are still closing.
     #[cfg(not(windows))]
     socket.set_reuse_address(true)?;
     bind(&socket, addr)?;
     socket.listen(BACKLOG)?;
-    TcpListener::from_std(socket.into())
+    let listener = std::net::TcpListener::from(socket);
+    let bound = listener.local_addr()?;
+    Ok((TcpListener::from_std(listener)?, bound))
 }
 
 fn listen_udp(addr: SocketAddr) -> io::Result<UdpSocket> {
@@ -116,8 +120,7 @@ mod tests {
     async fn port_zero_gives_one_port_for_both() {
         let sockets = listen(SocketAddr::from(([127, 0, 0, 1], 0))).unwrap();
         assert_ne!(sockets.addr.port(), 0);
-        assert_eq!(sockets.udp.local_addr().unwrap(), sockets.addr);
-        assert_eq!(sockets.tcp.local_addr().unwrap(), sockets.addr);
+        assert!(listen_udp(sockets.addr).is_err() && listen_tcp(sockets.addr).is_err());
     }
 
     #[tokio::test]
@@ -125,7 +128,7 @@ mod tests {
         let mut others = Vec::new();
         // A port that is free for UDP may be in use for TCP.
         let error = loop {
-            let other = UdpSocket::bind("127.0.0.1:0").await.unwrap();
+            let other = tokio::net::UdpSocket::bind("127.0.0.1:0").await.unwrap();
             let error = listen(other.local_addr().unwrap()).unwrap_err();
             if matches!(error, StartError::Listen { protocol: "UDP", .. }) || others.len() == 20 {
                 break error;

@@ -6,6 +6,7 @@
 //! data within a time limit and exits.
 
 use std::collections::BTreeMap;
+use std::convert::Infallible;
 use std::io;
 use std::net::SocketAddr;
 use std::sync::Arc;
@@ -14,13 +15,13 @@ use std::time::Duration;
 use bytes::{Bytes, BytesMut};
 use thane_core::{StreamFailure, StreamId};
 use tokio::io::{AsyncRead, AsyncReadExt as _, AsyncWrite, AsyncWriteExt as _};
-use tokio::net::TcpStream;
 use tokio::sync::{OwnedSemaphorePermit, Semaphore, mpsc, oneshot};
 use tokio::task::{AbortHandle, JoinSet};
 
 use crate::error::describe;
+use crate::host::Host;
 use crate::secure::{self, DialError, Greeting, Tls, TlsSocket};
-use crate::sockets::disable_nagle;
+use crate::sockets::{TcpStream, disable_nagle};
 
 /// Maximum number of bytes per read.
 const CHUNK_BYTES: usize = 16 * 1024;
@@ -75,6 +76,7 @@ pub(crate) struct Streams {
     open: BTreeMap<StreamId, Handle>,
     /// Maximum time to flush the remaining data after the core has closed a stream.
     flush_max: Duration,
+    host: Host,
 }
 
 /// Bytes to write, with their share of the stream's queue.
@@ -92,9 +94,9 @@ struct Handle {
 }
 
 impl Streams {
-    pub(crate) fn new(flush_max: Duration) -> Self {
+    pub(crate) fn new(host: Host, flush_max: Duration) -> Self {
         let (sender, events) = mpsc::channel(EVENTS_MAX);
-        Self { events, tasks: JoinSet::new(), sender, open: BTreeMap::new(), flush_max }
+        Self { events, tasks: JoinSet::new(), sender, open: BTreeMap::new(), flush_max, host }
     }
 
     /// Connects to a peer. [`What::Connected`] or [`What::Failed`] follows.
@@ -104,8 +106,9 @@ impl Streams {
         to: SocketAddr,
         timeout: Duration,
     ) -> Result<(), Overflow> {
+        let host = self.host.clone();
         self.spawn(stream, false, move |ends| async move {
-            match tokio::time::timeout(timeout, TcpStream::connect(to)).await {
+            match tokio::time::timeout(timeout, host.connect(to)).await {
                 Ok(Ok(socket)) => {
                     if ends.report(What::Connected).await {
                         ends.run(socket).await;
@@ -126,9 +129,9 @@ impl Streams {
         tls: Tls,
         hello: Bytes,
     ) -> Result<(), Overflow> {
+        let host = self.host.clone();
         let greet = Box::pin(async move {
-            let socket =
-                TcpStream::connect(to).await.map_err(|error| What::Failed(connect_failure(&error)))?;
+            let socket = host.connect(to).await.map_err(|error| What::Failed(connect_failure(&error)))?;
             disable_nagle(&socket);
             secure::dial(&tls, socket, to, &hello).await.map_err(|error| match error {
                 DialError::NotTls => What::NotTls,
@@ -262,11 +265,12 @@ impl Ends {
             tokio::time::sleep(flush_max).await;
         };
         let written = tokio::select! {
-            written = pump(stream, &events, &mut reader, &mut writer, to_write) => written,
+            biased;
             () = too_late => {
                 tracing::debug!(target: "thane::driver", kind = "flush_timeout", ?stream, "timed out flushing a stream to a peer");
                 return;
             }
+            written = pump(stream, &events, &mut reader, &mut writer, to_write) => written,
         };
         match written {
             Ok(()) => linger(reader, writer).await,
@@ -314,17 +318,10 @@ async fn pump(
             }
         }
     };
-    tokio::pin!(writing, reading);
-    let mut reads = true;
-    loop {
-        tokio::select! {
-            written = &mut writing => return written,
-            read = &mut reading, if reads => match read {
-                Ok(()) => reads = false,
-                Err(error) => return Err(error),
-            },
-        }
-    }
+    // The result travels as the error, which ends the join. Unlike `select!`, a join is fair without being random.
+    let writing = async { Err::<Infallible, _>(writing.await) };
+    let Err(result) = tokio::try_join!(writing, async { reading.await.map_err(Err) });
+    result
 }
 
 /// Closes this side, and waits briefly for the peer to close. Closing immediately with unread bytes would reset the

@@ -4,11 +4,6 @@ use std::time::{Duration, SystemTime};
 
 use crate::Error;
 
-/// The current time in milliseconds since 1970.
-pub(crate) fn now() -> u64 {
-    unix_ms(SystemTime::now())
-}
-
 pub(crate) fn unix_ms(time: SystemTime) -> u64 {
     milliseconds(time.duration_since(SystemTime::UNIX_EPOCH).unwrap_or_default())
 }
@@ -19,8 +14,8 @@ pub(crate) fn milliseconds(span: Duration) -> u64 {
 
 /// Uses the operating system directly. A library generator would first gather its own entropy, which takes longer than
 /// the rest of a node's startup.
-pub(crate) fn random() -> Result<[u8; 32], Error> {
-    let mut bytes = [0; 32];
+pub(crate) fn random<const N: usize>() -> Result<[u8; N], Error> {
+    let mut bytes = [0; N];
     getrandom::fill(&mut bytes)
         .map_err(|error| Error::internal(format!("cannot get random bytes: {error}")))?;
     Ok(bytes)

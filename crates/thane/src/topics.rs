@@ -58,7 +58,6 @@ use crate::Error;
 use crate::driver::{Registry, Response};
 use crate::kv::{WriteError, wait_for_disk};
 use crate::node::{Inner, Node};
-use crate::system::now;
 
 /// Maximum number of items and bytes that a subscription reads in one batch.
 const AT_ONCE: (u32, u32) = (1024, 1 << 20);
@@ -185,10 +184,8 @@ impl Node {
     /// See [`Node::create_topic`].
     pub async fn renew_member_key(&self) -> Result<PublicKey, CommandError> {
         self.ensure_admitted()?;
-        let mut seed = [0; 32];
-        getrandom::fill(&mut seed)
-            .map_err(|error| CommandError::Layer(format!("cannot generate a new key: {error}")))?;
-        self.ask_for_key(TopicCommand::Key { seed, made: now(), renews: true }).await
+        let seed = self.host().random().map_err(|error| CommandError::Layer(error.to_string()))?;
+        self.ask_for_key(TopicCommand::Key { seed, made: self.host().unix_ms(), renews: true }).await
     }
 
     /// Lists the members that do not trust this member's key. They drop its messages to topics with `token=ed25519`
@@ -366,12 +363,12 @@ impl Topic {
     }
 
     fn publish_command(&self, payloads: Vec<Bytes>) -> TopicCommand {
-        TopicCommand::Publish { topic: self.name.to_string(), time: now(), payloads }
+        TopicCommand::Publish { topic: self.name.to_string(), time: self.node.host().unix_ms(), payloads }
     }
 
     pub(crate) async fn publish_unordered(&self, payloads: Vec<Bytes>) -> Result<Published, CommandError> {
         let topic = self.name.to_string();
-        self.send(TopicCommand::PublishUnordered { topic, time: now(), payloads })
+        self.send(TopicCommand::PublishUnordered { topic, time: self.node.host().unix_ms(), payloads })
             .await?
             .ok_or_else(|| is_ordered(&self.node))
     }

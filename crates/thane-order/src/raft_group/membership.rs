@@ -331,9 +331,7 @@ impl<M: Member> RaftGroup<M> {
 
     async fn maintain_as_leader(&self, metrics: &Metrics) -> Result<(), Error> {
         if self.shared.sequencer().keys().is_empty() {
-            let mut seed = [0; 32];
-            getrandom::fill(&mut seed)
-                .map_err(|error| Error::internal(format!("cannot generate a random key: {error}")))?;
+            let seed = self.member.host().random()?;
             // If this fails, the next round retries.
             _ = self.write(LogCommand::Key { seed, made: self.member.clock() }).await;
         }

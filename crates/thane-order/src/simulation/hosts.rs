@@ -371,7 +371,7 @@ async fn live(member: Host, disk: SimDisk, mut rng: SimRng) {
             tokio::time::sleep(REST).await;
             continue;
         }
-        let Ok((own, write)) = init_disk(&mut content, &mut setup, Some(own)) else { return };
+        let Ok((own, write)) = init_disk(&mut content, &mut setup, own) else { return };
         if let Some(write) = write
             && crate::disk::Store::commit(&mut store, &[write]).is_err()
         {

@@ -45,7 +45,7 @@ impl NewToken {
         policies: impl IntoIterator<Item = impl Into<String>>,
     ) -> Result<Self, Error> {
         let policies = policies.into_iter().map(Into::into).collect();
-        Ok(Self { name: name.into(), policies, secret: hex(&random()?), ttl: None })
+        Ok(Self { name: name.into(), policies, secret: hex(&random::<32>()?), ttl: None })
     }
 
     fn validate(&self) -> Result<(), Error> {

@@ -28,7 +28,7 @@ pub(super) fn start(
 ) -> Result<(Node, Events), StartError> {
     let Restored { core, stores, services, operator, storage, identity } = restored;
     let (admission, tls) = identity.unzip();
-    let mut registry = Registry::new(admission.unwrap_or_default());
+    let mut registry = Registry::new(core.host.clone(), admission.unwrap_or_default());
     calls::register(&mut registry);
     cells::register(&mut registry);
     consistent::register(&mut registry);
@@ -38,7 +38,8 @@ pub(super) fn start(
         access::register(&mut registry, view);
     }
     let is_awaited = topics::register(&mut registry, storage.is_some());
-    let storage = storage.map(|storage| write_behind(storage, is_awaited));
+    let gap = if core.host.is_simulated() { Duration::ZERO } else { STORAGE_GAP };
+    let storage = storage.map(|storage| write_behind(storage, is_awaited, gap));
 
     let has_services = core.config().services;
     let (inner, events, driver) = driver::prepare(core, transport, tls, files, storage, registry)?;
@@ -57,14 +58,14 @@ pub(super) fn start(
 }
 
 /// Writes the records of Thane's own layers to the storage.
-fn write_behind(mut storage: Box<dyn Storage>, is_awaited: Arc<AtomicBool>) -> Keep {
+fn write_behind(mut storage: Box<dyn Storage>, is_awaited: Arc<AtomicBool>, gap: Duration) -> Keep {
     let mut last_write: Option<Instant> = None;
     Box::new(move |records: &[Record]| {
         // Batch topic records into the next write, so that a busy topic does not monopolize the disk. Writes that a
         // caller is waiting for are not delayed, which includes all those of the store and the services.
         let is_awaited = is_awaited.swap(false, Ordering::Relaxed);
         if !is_awaited && records.iter().all(|record| record.layer == thane_core::topics::NUMBER) {
-            sleep(last_write.map_or(Duration::ZERO, |last| STORAGE_GAP.saturating_sub(last.elapsed())));
+            sleep(last_write.map_or(Duration::ZERO, |last| gap.saturating_sub(last.elapsed())));
         }
         let decode = |record: &Record| changes(&record.bytes).map(|rows| Changes::new(record.layer, rows));
         let changes: Result<Vec<_>, _> = records.iter().map(decode).collect();

@@ -22,7 +22,7 @@ use crate::recorded_node::RecordedNode;
 use crate::recorder::Opened;
 use crate::secure::Tls;
 use crate::storage::{Changes, Row, Storage};
-use crate::{identity, system};
+use crate::{Host, identity};
 
 /// Approximate maximum size of the rows in one restore command.
 const COMMAND_BYTES: usize = 1 << 20;
@@ -58,6 +58,7 @@ pub(super) struct Restored {
 }
 
 pub(super) fn restore(
+    host: Host,
     mut config: Config,
     seed: Seed,
     mut layers: Layers,
@@ -87,11 +88,12 @@ pub(super) fn restore(
         layers.all.push(Box::new(records));
         config.abilities = config.abilities | Capabilities::layer(operator::NUMBER);
     }
-    let mut core = RecordedNode::new(config, seed, layers.all, recording)?;
+    let epoch = host.unix_ms();
+    let mut core = RecordedNode::new(host, config, seed, layers.all, recording)?;
     if layers.has_typed_errors {
         core.use_typed_errors();
     }
-    let mut loader = Loader { core, storage: layers.storage, epoch: system::now() };
+    let mut loader = Loader { core, storage: layers.storage, epoch };
     if has_topics {
         loader.load_topics()?;
     }
@@ -136,7 +138,7 @@ impl Loader {
         let (epoch, command) = (self.epoch, calls::DEFER_TO_VOTERS.into());
         apply(&mut self.core, Input::Layer { layer: calls::NUMBER, command })?;
         self.load(topics::NUMBER, Input::Topics, Begin { epoch }, |rows| Restore { rows }, Keep)?;
-        let seed = system::random().map_err(|_unavailable| StartError::NoRandomness)?;
+        let seed = self.core.host.random().map_err(|_unavailable| StartError::NoRandomness)?;
         apply(&mut self.core, Input::Topics(Key { seed, made: epoch, renews: false }))
     }
 

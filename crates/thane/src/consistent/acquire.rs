@@ -148,6 +148,7 @@ impl Attempt<'_> {
         };
         let change = async {
             tokio::select! {
+                biased;
                 () = watched.changes.next() => {}
                 () = watched.own_entry.next() => {}
             }

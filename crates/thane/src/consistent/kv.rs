@@ -207,10 +207,8 @@ impl ConsistentKv {
     /// # Errors
     /// See [`ConsistentKv::put`].
     pub async fn open_session(&self, session: Session) -> Result<SessionId, ConsistentError> {
-        let mut id = [0; 16];
-        getrandom::fill(&mut id).map_err(|error| {
-            thane_core::CommandError::Layer(format!("cannot generate a random session ID: {error}"))
-        })?;
+        let id = self.node().host().random::<16>();
+        let mut id = id.map_err(|error| thane_core::CommandError::Layer(error.to_string()))?;
         // Set the version and variant bits of a random UUID.
         id[6] = id[6] & 0x0f | 0x40;
         id[8] = id[8] & 0x3f | 0x80;

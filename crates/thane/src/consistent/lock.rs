@@ -149,6 +149,7 @@ pub(super) async fn acquire(
     let (expiry, revocation) = (lease.expiry(), revocation(kv.clone(), Arc::clone(key), holder));
     kv.node().inner.runtime.spawn(async move {
         tokio::select! {
+            biased;
             () = expiry => {}
             () = revocation => {}
         }

@@ -109,8 +109,7 @@ impl ConsistentKv {
         let is_own_history = self.read(|store| store.includes(backup.position));
         let margin = if is_own_history { 0 } else { REVISION_MARGIN };
         let above = above.max(backup.position.revision.saturating_add(margin));
-        let id = getrandom::u64()
-            .map_err(|error| Error::internal(format!("cannot generate a random number: {error}")))?;
+        let id = u64::from_be_bytes(self.node().host().random()?);
 
         let encoded = backup.encode();
         let mut leader = LeaderLink { node: self.node(), hint: None, attempts: 0 };

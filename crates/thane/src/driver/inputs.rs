@@ -5,17 +5,20 @@ use std::net::SocketAddr;
 
 use thane_core::identity::IdentityInput;
 use thane_core::{Input, QueryId, StreamFailure, StreamId};
-use tokio::net::TcpStream;
 
-use crate::sockets;
+use crate::sockets::{self, TcpStream};
 use crate::streams::{StreamEvent, What};
 
-use super::{Driver, EVENTS_AT_ONCE_MAX};
+use super::{Driver, EVENTS_AT_ONCE_MAX, PENDING_MAX};
 
 /// Maximum number of packets processed between timer checks.
 const PACKETS_AT_ONCE_MAX: usize = 64;
 /// Maximum number of stream events processed between timer checks.
 const STREAM_EVENTS_AT_ONCE_MAX: usize = 64;
+/// Maximum number of commands processed between timer checks.
+const COMMANDS_AT_ONCE_MAX: usize = 16;
+/// Maximum number of disk results processed between timer checks.
+const DISK_RESULTS_AT_ONCE_MAX: usize = 16;
 
 impl Driver {
     /// Processes pending packets. Returns true if there may be more.
@@ -58,6 +61,28 @@ impl Driver {
                 Ok(event) => self.stream_event(event),
                 Err(_none) => return false,
             }
+        }
+        true
+    }
+
+    /// Processes the results that the disk threads have reported so far.
+    pub(super) fn receive_disk_results(&mut self) {
+        for _ in 0..DISK_RESULTS_AT_ONCE_MAX {
+            let Some(persisted) = self.storage.try_persisted().or_else(|| self.writer.try_persisted()) else {
+                return;
+            };
+            self.handle(persisted.into());
+        }
+    }
+
+    /// Processes pending commands. Returns true if there may be more.
+    pub(super) fn receive_commands(&mut self) -> bool {
+        for _ in 0..COMMANDS_AT_ONCE_MAX {
+            if self.pending.len() >= PENDING_MAX {
+                return false;
+            }
+            let Ok(command) = self.commands.try_recv() else { return false };
+            self.command(command);
         }
         true
     }

@@ -10,6 +10,7 @@ use tokio::sync::watch;
 use tokio::time::Instant;
 
 use super::{Admission, Inner};
+use crate::host::Host;
 
 /// Receives the notifications of one built-in layer. Its methods run on the driver's task, so they must not block.
 pub(crate) trait LayerHandle: Send + Sync + 'static {
@@ -27,6 +28,7 @@ pub(crate) type Features = BTreeMap<TypeId, Arc<dyn Any + Send + Sync>>;
 pub(crate) struct Registry {
     /// Zero on the node's clock.
     pub(crate) start: Instant,
+    pub(crate) host: Host,
     pub(crate) admission: Arc<Admission>,
     pub(super) features: Features,
     /// The handles of the built-in layers, by layer number.
@@ -34,9 +36,9 @@ pub(crate) struct Registry {
 }
 
 impl Registry {
-    pub(crate) fn new(admission: Admission) -> Self {
+    pub(crate) fn new(host: Host, admission: Admission) -> Self {
         let admission = Arc::new(admission);
-        Self { start: Instant::now(), admission, features: Features::new(), layers: BTreeMap::new() }
+        Self { start: Instant::now(), host, admission, features: Features::new(), layers: BTreeMap::new() }
     }
 
     /// Adds a feature's state, which lives as long as the node's handles. `Node::feature` returns it.

@@ -15,6 +15,7 @@ use super::events::Hub;
 use super::registry::Features;
 use super::{Admission, Command, IoCounters};
 use crate::address_watch::Addresses;
+use crate::host::Host;
 use crate::resolve::Resolver;
 
 /// The state shared by all handles of one node. Dropping it with the last handle closes the driver's channels, which
@@ -27,6 +28,7 @@ pub(crate) struct Inner {
     pub(crate) start: Instant,
     /// The runtime on which the driver runs.
     pub(crate) runtime: Handle,
+    pub(crate) host: Host,
     /// The age of the keyring file at startup, or zero if there is no file.
     pub(crate) keyring_age: Duration,
     /// The node's own member entry at startup, used as a fallback if the node fails.

@@ -34,12 +34,12 @@ pub(crate) fn prepare(
     tls: Option<Tls>,
     files: Files,
     storage: Option<Keep>,
-    Registry { start, admission, features, layers }: Registry,
+    Registry { start, host, admission, features, layers }: Registry,
 ) -> Result<(Arc<Inner>, Events, impl Future<Output = ()> + Send), StartError> {
     let flush_max = core.config().tcp_timeout;
-    let writer = DiskWriter::start(files.records)?;
+    let writer = DiskWriter::start(&host, files.records)?;
     let snapshot = restore_snapshot(&mut core, files.snapshot)?;
-    let storage = DiskWriter::start(storage)?;
+    let storage = DiskWriter::start(&host, storage)?;
     warn_of_openness(&core);
     let (commands_in, commands) = mpsc::channel(COMMANDS_MAX);
     let (stop_in, stop) = watch::channel(false);
@@ -54,6 +54,7 @@ pub(crate) fn prepare(
         networks: core.config().networks.clone(),
         start,
         runtime: Handle::current(),
+        host: host.clone(),
         keyring_age: files.keyring_age,
         first_self: core.local(),
         revision: core.revision(),
@@ -77,7 +78,7 @@ pub(crate) fn prepare(
         sockets,
         address_watch,
         packet: Vec::with_capacity(PACKET_BYTES_MAX),
-        streams: Streams::new(flush_max),
+        streams: Streams::new(host, flush_max),
         admission,
         secure: tls.map(|tls| Box::new(Secure::new(tls, flush_max))),
         commands,

@@ -3,7 +3,7 @@ use super::*;
 #[tokio::test]
 async fn addresses_need_no_server_and_names_of_the_machine_none_of_ours() {
     // No DNS server listens at this address.
-    let resolver = Resolver { servers: vec!["127.0.83.53:9".parse().unwrap()] };
+    let resolver = Resolver { servers: vec!["127.0.83.53:9".parse().unwrap()], ..Resolver::default() };
     for (host, expected) in [("10.0.0.1", "10.0.0.1:7"), ("::1", "[::1]:7"), ("localhost", "127.0.0.1:7")] {
         let found = resolver.addresses(&Place::new(host.to_owned(), None, 7)).await.unwrap();
         assert!(found.contains(&expected.parse().unwrap()), "{host}: {found:?}");

@@ -7,10 +7,10 @@ use bytes::Bytes;
 use thane_core::identity::PublicKey;
 use thane_wire::secure::hello_length;
 use tokio::io::{AsyncReadExt as _, AsyncWriteExt as _};
-use tokio::net::TcpStream;
 
 use super::datagram::Session;
 use super::tls::{self, Tls, TlsSocket};
+use crate::sockets::TcpStream;
 
 /// The result of a TLS handshake.
 #[derive(Debug)]

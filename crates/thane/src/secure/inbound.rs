@@ -6,13 +6,12 @@ use std::net::SocketAddr;
 use std::time::Duration;
 
 use thane_wire::secure::TLS_FIRST_BYTE;
-use tokio::net::TcpStream;
 use tokio::task::{AbortHandle, JoinSet};
 
 use super::greeting::{self, Greeting};
 use super::tls::{Tls, TlsSocket};
 use crate::error::describe;
-use crate::sockets::disable_nagle;
+use crate::sockets::{TcpStream, disable_nagle};
 
 /// Maximum number of unfinished handshakes. At this limit the oldest is closed, so that idle connections cannot keep
 /// members out.
@@ -82,7 +81,8 @@ impl Inbound {
     }
 }
 
-async fn examine(tls: &Tls, socket: TcpStream) -> io::Result<Arrival> {
+#[cfg_attr(not(feature = "testing"), expect(unused_mut, reason = "a simulated socket needs it to peek"))]
+async fn examine(tls: &Tls, mut socket: TcpStream) -> io::Result<Arrival> {
     let mut first = [0];
     // The core reports a connection that ends or breaks without a byte, as it does without identities.
     if !matches!(socket.peek(&mut first).await, Ok(1)) || first != [TLS_FIRST_BYTE] {
@@ -112,7 +112,7 @@ mod tests {
         let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
         let near = TcpStream::connect(listener.local_addr().unwrap()).await.unwrap();
         let (far, from) = listener.accept().await.unwrap();
-        (near, far, from)
+        (near, TcpStream::Real(far), from)
     }
 
     /// Returns the outcome for a dialer that sends this hello.

@@ -23,11 +23,11 @@ use rustls::{
 use thane_core::identity::PublicKey;
 use thane_wire::secure::{ALPN, EXPORTER_LABEL};
 use tokio::io::{AsyncRead, AsyncWrite};
-use tokio::net::TcpStream;
 use tokio_rustls::{TlsAcceptor, TlsConnector, TlsStream};
 
 use super::datagram::{KeyMaterial, Session, Side};
 use super::greeting::Handshake;
+use crate::sockets::TcpStream;
 
 /// The DER bytes in front of an Ed25519 seed in PKCS #8, and in front of a public key (RFC 8410).
 const PRIVATE_KEY_PREFIX: &[u8] = b"\x30\x2e\x02\x01\x00\x30\x05\x06\x03\x2b\x65\x70\x04\x22\x04\x20";

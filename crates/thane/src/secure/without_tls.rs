@@ -6,9 +6,8 @@ use std::convert::Infallible;
 use std::io;
 use std::net::SocketAddr;
 
-use tokio::net::TcpStream;
-
 use super::greeting::Handshake;
+use crate::sockets::TcpStream;
 
 pub(crate) type TlsSocket = TcpStream;
 

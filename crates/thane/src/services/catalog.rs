@@ -19,9 +19,9 @@ use self::feed::Feed;
 use self::index::Applied;
 pub use self::index::{Index, Instance, InstanceEvent, MEMBER_CHECK, Node};
 use self::slots::Slots;
-use crate::driver::Admission;
+use crate::driver::{Admission, Registry};
+use crate::host::Host;
 use crate::sync::lock;
-use crate::system::now;
 use crate::{Error, Freshness, Time, loading};
 
 /// Maximum number of events by which a subscriber can fall behind.
@@ -60,6 +60,7 @@ struct Shared {
     view: View,
     system: Feed,
     admission: Arc<Admission>,
+    host: Host,
     upkeep_needed: Notify,
     /// Time zero of the node's clock. `None` for a catalog without a node.
     start: Option<Instant>,
@@ -74,18 +75,14 @@ struct Shared {
 }
 
 impl Catalog {
-    pub(super) fn new(
-        view: View,
-        system: thane_core::kv::View,
-        start: Instant,
-        admission: Arc<Admission>,
-    ) -> Self {
-        let index = Slots::new(Index::new(now()));
+    pub(super) fn new(view: View, system: thane_core::kv::View, registry: &Registry) -> Self {
+        let index = Slots::new(Index::new(registry.host.unix_ms()));
         Self(Arc::new(Shared {
             view,
             system: Feed::new(system),
-            admission,
-            start: Some(start),
+            admission: Arc::clone(&registry.admission),
+            host: registry.host.clone(),
+            start: Some(registry.start),
             index,
             ..Shared::default()
         }))
@@ -178,8 +175,9 @@ impl Catalog {
         let (updates, system_loads) = self.0.system.take();
         let has_changes = !(changes.is_empty() && updates.is_empty());
         let records_of = |owner: &str| self.0.view.of(owner);
-        let applied =
-            has_changes.then(|| writer.change(|index| index.apply_all(changes, updates, records_of, now())));
+        let applied = has_changes.then(|| {
+            writer.change(|index| index.apply_all(changes, updates, records_of, self.0.host.unix_ms()))
+        });
         self.0.loads_applied.store(loads, Ordering::Release);
         self.0.system.applied(system_loads);
         let Some(Applied { subjects, events, needs_upkeep }) = applied else { return };
@@ -223,6 +221,7 @@ impl Catalog {
         loop {
             self.refresh();
             tokio::select! {
+                biased;
                 changed = std::future::poll_fn(|context| self.0.view.poll_changed(context)) => if changed.is_none() {
                     return;
                 },

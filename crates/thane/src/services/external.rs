@@ -46,7 +46,6 @@ use super::{Check, Service, Services};
 use crate::kv::limits::EDITS_MAX;
 use crate::kv::{Edit, Entry, Value, WriteError};
 use crate::node::Node;
-use crate::system::now;
 
 /// The prefix of external nodes, services and checks in the system store.
 pub const PREFIX: &str = "catalog/";
@@ -221,7 +220,7 @@ impl ExternalServices {
         catalog.refresh();
         let edits = {
             let index = catalog.read();
-            let mut plan = Plan::new(&index, now(), removal_lease);
+            let mut plan = Plan::new(&index, self.node().host().unix_ms(), removal_lease);
             decide(&mut plan)?;
             plan.edits
         };

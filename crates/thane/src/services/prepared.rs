@@ -56,7 +56,6 @@ use crate::consistent::{ConsistentKv, Scope, SessionId};
 use crate::kv::{Action, Edit, Watch};
 use crate::node::Node;
 use crate::sync::lock;
-use crate::system::now;
 
 /// The prefix of prepared queries in the system store.
 pub const PREFIX: &str = "query/";
@@ -153,7 +152,7 @@ impl PreparedQueries {
     /// # Errors
     /// If the definition is invalid, its name is taken, its session does not exist, or there are [`QUERIES_MAX`] queries.
     pub async fn create(&self, definition: Definition) -> Result<String, Error> {
-        let id = random_id()?;
+        let id = random_id(self.node.host())?;
         self.create_with_id(&id, definition).await?;
         Ok(id)
     }
@@ -179,7 +178,7 @@ impl PreparedQueries {
                 )));
             }
             table.ensure_name_is_free(&definition, None)?;
-            let now = now();
+            let now = self.node.host().unix_ms();
             Ok(Action::Put(Stored { created: now, modified: now, definition }.encode()?))
         })
         .await
@@ -197,7 +196,7 @@ impl PreparedQueries {
             table.ensure_name_is_free(&definition, Some(&present.definition))?;
             // The clock of the previous writer may be ahead.
             let latest = table.last_claim(&definition).max(present.modified);
-            let modified = now().max(latest.saturating_add(1));
+            let modified = self.node.host().unix_ms().max(latest.saturating_add(1));
             Ok(Action::Put(Stored { created: present.created, modified, definition }.encode()?))
         })
         .await
@@ -268,6 +267,7 @@ impl PreparedQueries {
             loop {
                 match self.delete_orphans(&consistent).await {
                     Ok(()) => tokio::select! {
+                        biased;
                         _ = queries.next() => {}
                         () = sessions.next() => {}
                         // The first copy after a join does not wake the watch.
@@ -342,7 +342,7 @@ impl PreparedQueries {
         let system = self.node.system();
         system.ensure_loaded()?;
         let mut table = lock(&self.shared().table);
-        table.refresh(system.view(), now())?;
+        table.refresh(system.view(), self.node.host().unix_ms())?;
         Ok(table)
     }
 }
@@ -351,10 +351,7 @@ fn cannot_modify(id: &str) -> Error {
     Error::not_found(format!("Cannot modify non-existent prepared query: '{id}'"))
 }
 
-fn random_id() -> Result<String, Error> {
-    let mut bytes = [0; 16];
-    getrandom::fill(&mut bytes)
-        .map_err(|error| Error::internal(format!("cannot generate an ID: {error}")))?;
-    let hex = format!("{:032x}", u128::from_be_bytes(bytes));
+fn random_id(host: &crate::Host) -> Result<String, Error> {
+    let hex = format!("{:032x}", u128::from_be_bytes(host.random()?));
     Ok([&hex[..8], &hex[8..12], &hex[12..16], &hex[16..20], &hex[20..]].join("-"))
 }

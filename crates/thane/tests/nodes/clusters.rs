@@ -4,7 +4,7 @@ use thane::{
     Cause, Coalesce, CommandError, Event, JoinError, LifeState, Prune, SetTagsError, StartError, Status, Tags,
 };
 
-use super::{builder, cluster, event, eventually, start, status, wait_for_status};
+use super::{Network, builder, cluster, cluster_on, event, eventually, start, status, wait_for_status};
 
 #[tokio::test]
 async fn two_nodes_join_and_both_get_the_event() {
@@ -102,9 +102,9 @@ fn refusing_port() -> (tokio::net::TcpSocket, u16) {
     (socket, port)
 }
 
-#[tokio::test]
+#[tokio::test(start_paused = true)]
 async fn tags_travel_and_are_checked() {
-    let [a, b] = cluster(["a", "b"]).await;
+    let [a, b] = cluster_on(&Network::new(1), ["a", "b"]).await;
     let mut events = b.events();
     let tags = Tags::from([("role".to_owned(), "db".to_owned())]);
     a.set_tags(tags.clone()).await.unwrap();
@@ -121,9 +121,9 @@ async fn tags_travel_and_are_checked() {
     assert_eq!(a.tags().await, tags, "the old tags remain");
 }
 
-#[tokio::test]
+#[tokio::test(start_paused = true)]
 async fn user_events_go_both_ways_and_to_the_sender() {
-    let [a, b] = cluster(["a", "b"]).await;
+    let [a, b] = cluster_on(&Network::new(1), ["a", "b"]).await;
     for (from, to) in [(&a, &b), (&b, &a)] {
         let mut here = from.events();
         let mut there = to.events();
@@ -145,9 +145,9 @@ async fn user_events_go_both_ways_and_to_the_sender() {
     ));
 }
 
-#[tokio::test]
+#[tokio::test(start_paused = true)]
 async fn a_leave_is_seen_as_such_and_is_final() {
-    let [a, b] = cluster(["a", "b"]).await;
+    let [a, b] = cluster_on(&Network::new(1), ["a", "b"]).await;
     let mut events = b.events();
     a.leave().await.unwrap();
     assert_eq!(a.life_state().await, LifeState::Left);
@@ -164,9 +164,9 @@ async fn a_leave_is_seen_as_such_and_is_final() {
     assert_eq!(status(&b, "a").await, Some(Status::Left));
 }
 
-#[tokio::test]
+#[tokio::test(start_paused = true)]
 async fn a_leave_continues_if_its_caller_gives_up() {
-    let [a, b] = cluster(["a", "b"]).await;
+    let [a, b] = cluster_on(&Network::new(1), ["a", "b"]).await;
     // Poll once, which sends the command without waiting for its result.
     let mut leave = Box::pin(a.leave());
     assert!(
@@ -177,9 +177,9 @@ async fn a_leave_continues_if_its_caller_gives_up() {
     wait_for_status(&b, "a", Status::Left).await;
 }
 
-#[tokio::test]
+#[tokio::test(start_paused = true)]
 async fn a_shutdown_without_leave_is_seen_as_a_failure_with_evidence() {
-    let [a, b, c] = cluster(["a", "b", "c"]).await;
+    let [a, b, c] = cluster_on(&Network::new(1), ["a", "b", "c"]).await;
     let mut events = b.events();
     a.shutdown().await;
     let cause = event(&mut events, "a fails", |event| match event {

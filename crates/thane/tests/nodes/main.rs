@@ -1,4 +1,5 @@
-//! Complete nodes on loopback, with real sockets, short intervals, and conditions awaited under a deadline.
+//! Complete nodes with short intervals, and conditions awaited under a deadline. Tests that need real sockets or files use
+//! loopback, and the others a test network.
 #![allow(clippy::unwrap_used, reason = "a panic is how a test fails")]
 
 mod clusters;
@@ -27,11 +28,13 @@ mod resolving;
 mod runtimes;
 mod services;
 mod snapshots;
+mod test_network;
 mod typed_errors;
 
 use std::future::Future;
 use std::time::Duration;
 
+use thane::testing::Network;
 use thane::{Builder, Config, Event, Events, Node, Profile, Status};
 
 /// Long enough for a busy machine. The awaited conditions normally take well under a second.
@@ -63,9 +66,18 @@ async fn start(name: &str) -> Node {
 
 /// Starts a cluster of nodes with these names, and waits until they all know each other.
 async fn cluster<const N: usize>(names: [&str; N]) -> [Node; N] {
+    cluster_of(names, builder).await
+}
+
+/// Like [`cluster`], but on a test network.
+async fn cluster_on<const N: usize>(net: &Network, names: [&str; N]) -> [Node; N] {
+    cluster_of(names, |name| builder(name).test_network(net)).await
+}
+
+async fn cluster_of<const N: usize>(names: [&str; N], builder: impl Fn(&str) -> Builder) -> [Node; N] {
     let mut nodes = Vec::new();
     for name in names {
-        nodes.push(start(name).await);
+        nodes.push(builder(name).start().await.unwrap());
     }
     let seed = nodes[0].local_addr().to_string();
     for node in &nodes[1..] {

@@ -5,7 +5,7 @@ use std::time::{Duration, Instant};
 
 use thane::{CommandError, Event, IncomingQuery, Node, Query, QueryError, QueryReplies, Reply, RespondError};
 
-use super::{builder, cluster, event, in_time, start};
+use super::{Network, builder, cluster_on, event, in_time, start};
 
 /// Makes a node respond to every query with its own name.
 fn answering(node: &Node) {
@@ -58,9 +58,9 @@ async fn next_query(events: &mut thane::Events) -> IncomingQuery {
 }
 
 /// SF-398, SF-509: a query ends as soon as all eligible members have responded, long before its deadline.
-#[tokio::test]
+#[tokio::test(start_paused = true)]
 async fn sf_398_509_a_query_reaches_all_members_and_ends_with_the_last_response() {
-    let nodes = cluster(["a", "b", "c"]).await;
+    let nodes = cluster_on(&Network::new(1), ["a", "b", "c"]).await;
     nodes.iter().for_each(answering);
     let replies = nodes[0].query(long("q").acks()).await.unwrap();
     assert_eq!(all(replies).await, (set(["a", "b", "c"]), set(["a", "b", "c"])));

@@ -78,8 +78,9 @@ impl ExternalServices {
             }
         };
         tokio::select! {
-            () = work => {}
+            biased;
             _ = self.node().stopped() => {}
+            () = work => {}
         }
     }
 

@@ -2,7 +2,7 @@
 
 use std::collections::BTreeMap;
 use std::sync::Weak;
-use std::time::{Duration, SystemTime};
+use std::time::Duration;
 
 use bytes::Bytes;
 use thane_core::topics::limits::BATCH_MESSAGES_MAX;
@@ -85,7 +85,8 @@ impl Client {
             BTreeMap::new()
         };
         self.proposer.propose(sender, card.voters, batch);
-        while let Some(action) = self.proposer.poll(Instant::now(), node.highest_revision(), entropy) {
+        while let Some(action) = self.proposer.poll(Instant::now(), node.highest_revision(), || entropy(node))
+        {
             match action {
                 Action::Call(voter, request) => {
                     let response = node.call(&voter, service(self.group), request, CALL_TIMEOUT).await;
@@ -208,17 +209,16 @@ impl Client {
 }
 
 /// A random value that a process does not repeat after its memory was rolled back.
-fn entropy() -> u32 {
-    let mut random = [0; 8];
+fn entropy(node: &Node) -> u32 {
     // If this fails, the clock is the only source of randomness.
-    _ = getrandom::fill(&mut random);
-    let now = SystemTime::UNIX_EPOCH.elapsed().unwrap_or_default().as_nanos().to_le_bytes();
+    let random = node.host().random::<8>().unwrap_or_default();
+    let now = node.host().unix_ms().to_le_bytes();
     (thane_wire::gossip::digest(&[&random[..], &now[..]].concat()) >> 32) as u32
 }
 
 /// Switches to a new publisher identity.
 async fn replace_sender(node: &Node, before: &Sender) -> Result<Sender, CommandError> {
     // 0 means that there is no publisher yet.
-    node.tell_from_authority(Request::Renew { before: before.life, life: entropy().max(1) }).await?;
+    node.tell_from_authority(Request::Renew { before: before.life, life: entropy(node).max(1) }).await?;
     Ok(node.routes(Vec::new()).await?.0)
 }

@@ -1,0 +1,131 @@
+//! Voters and their storage under the faults of a test network.
+
+#![allow(clippy::unwrap_used, reason = "tests should panic on unexpected results")]
+
+use std::time::Duration;
+
+use thane::consistent::{Election, Lock};
+use thane::testing::Network;
+use thane::{Event, Node};
+use thane_order::Order;
+use thane_storage::DataDir;
+use tokio::task::JoinSet;
+use tokio::time::{Instant, sleep};
+
+const VOTERS: [&str; 3] = ["a", "b", "c"];
+
+struct Voter {
+    node: Node,
+    _order: Order,
+}
+
+async fn start(net: &Network, name: &str) -> Voter {
+    let builder = Node::builder().name(name).test_network(net).seeds(VOTERS).topics(true).kv(true);
+    let node = builder.storage(DataDir::open(net.data_dir(name)).unwrap()).start().await.unwrap();
+    let order = Order::voters(VOTERS).folder(net.data_dir(name)).start(&node).unwrap();
+    Voter { node, _order: order }
+}
+
+async fn start_all(net: &Network) -> [Voter; 3] {
+    [start(net, "a").await, start(net, "b").await, start(net, "c").await]
+}
+
+/// Campaigns until the node leads, through any outage.
+async fn lead(node: &Node) -> Lock {
+    loop {
+        let campaign = async { Election::new(node, "job").await?.campaign(node.name().to_owned()).await };
+        match campaign.await {
+            Ok(leadership) => return leadership,
+            Err(_unavailable) => sleep(Duration::from_millis(100)).await,
+        }
+    }
+}
+
+#[tokio::test(start_paused = true)]
+async fn the_leader_moves_to_the_majority_of_a_partition() {
+    let net = Network::new(7);
+    let [a, b, _c] = start_all(&net).await;
+    let first = lead(&a.node).await;
+    net.partition(["a"], ["b", "c"]);
+    let second = lead(&b.node).await;
+    assert!(first.is_lost(), "the first leader must know before the second one leads");
+    assert!(second.fence() > first.fence());
+
+    net.heal();
+    second.release().await.unwrap();
+    assert!(lead(&a.node).await.fence() > first.fence());
+}
+
+#[tokio::test(start_paused = true)]
+async fn both_key_spaces_survive_a_crash_of_every_node() {
+    let net = Network::new(7);
+    let [a, _b, _c] = start_all(&net).await;
+    let _leadership = lead(&a.node).await;
+    a.node.consistent_kv().await.unwrap().put("consistent", "1").await.unwrap();
+    a.node.kv().put("store", "2").await.unwrap();
+    net.crash("b").await;
+    net.crash("c").await;
+
+    // The old handles still exist, and must not keep the directories locked.
+    let a = net.restart("a", async || start(&net, "a").await).await;
+    let _b = start(&net, "b").await;
+    let _leadership = lead(&a.node).await;
+    assert_eq!(a.node.consistent_kv().await.unwrap().get("consistent").unwrap().value, "1");
+    assert_eq!(a.node.kv().get("store").unwrap().value.bytes().unwrap(), "2");
+}
+
+/// Runs competing leaders through loss, a partition and a restart. Returns everything that they saw, with its time.
+fn history(seed: u64) -> Vec<(Duration, String)> {
+    let runtime = tokio::runtime::Builder::new_current_thread().enable_time().start_paused(true).build();
+    runtime.unwrap().block_on(async {
+        let (net, begun, mut tasks) = (Network::new(seed), Instant::now(), JoinSet::new());
+        let (log, lines) = std::sync::mpsc::channel();
+        let mut observe = |Voter { node, .. }: &Voter| {
+            let (log, name) = (log.clone(), node.name().to_owned());
+            let note = move |line: String| _ = log.send((begun.elapsed(), format!("{name} {line}")));
+            let (node, mut events, note_event) = (node.clone(), node.events(), note.clone());
+            tasks.spawn(async move {
+                while let Some(event) = events.next().await {
+                    if let Event::Joined(change) | Event::Failed(change) = event {
+                        note_event(format!("sees {} as {}", change.member.name, change.member.status));
+                    }
+                }
+            });
+            tasks.spawn(async move {
+                loop {
+                    let leadership = lead(&node).await;
+                    note(format!("leads with {}", leadership.fence()));
+                    sleep(Duration::from_secs(2)).await;
+                    note(format!("resigns: {:?}", leadership.release().await));
+                }
+            });
+        };
+        net.loss(0.1);
+        let voters = start_all(&net).await;
+        voters.iter().for_each(&mut observe);
+        sleep(Duration::from_secs(10)).await;
+        net.partition(["a"], ["b", "c"]);
+        sleep(Duration::from_secs(30)).await;
+        net.heal();
+        net.delay(Duration::from_millis(20));
+        let restarted = net.restart("b", async || start(&net, "b").await).await;
+        observe(&restarted);
+        sleep(Duration::from_secs(30)).await;
+        let mut history: Vec<_> = lines.try_iter().collect();
+        history.sort();
+        history
+    })
+}
+
+#[test]
+fn the_same_seed_gives_the_same_run() {
+    let n: u64 = std::env::var("N").map_or(3, |n| n.parse().unwrap());
+    let histories: Vec<_> = (0..n).map(history).collect();
+    for (seed, first) in (0..).zip(&histories) {
+        assert!(first.iter().filter(|(_, line)| line.contains("leads")).count() > 5, "{first:#?}");
+        let second = history(seed);
+        let difference = first.iter().zip(&second).find(|(first, second)| first != second);
+        assert_eq!((difference, first.len()), (None, second.len()), "seed {seed}");
+    }
+    assert_ne!(histories[0], histories[1]);
+}
