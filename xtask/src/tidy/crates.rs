@@ -152,8 +152,9 @@ fn forbidden(edge: &Edge) -> Option<String> {
             "{from}: unknown crate; list its allowed dependencies in xtask's tidy/crates.rs"
         ));
     };
-    let fine =
-        !is_ours(to) || allowed.contains(&to.as_str()) || (kind == "dev" && FOR_TESTS.contains(&to.as_str()));
+    // A crate depends on itself to enable one of its features in its tests.
+    let is_for_tests = kind == "dev" && (to == from || FOR_TESTS.contains(&to.as_str()));
+    let fine = !is_ours(to) || allowed.contains(&to.as_str()) || is_for_tests;
     (!fine).then(|| format!("{from}: must not depend on {to} (a {kind} dependency)"))
 }
 

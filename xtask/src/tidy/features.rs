@@ -14,7 +14,7 @@ const MANIFEST: &str = "crates/thane-features/Cargo.toml";
 const SHIPPED: [&str; 4] = ["thane-agent", "thane-bench", "thane-bench-launcher", "xtask-lab"];
 
 /// Features that change a dependency's behavior for the sake of tests.
-const TEST_ONLY: [(&str, &str); 1] = [("tokio", "test-util")];
+const TEST_ONLY: [(&str, &str); 2] = [("tokio", "test-util"), ("thane", "testing")];
 
 /// `cargo tree` flags for a build without and with dev-dependencies.
 const BUILD: &str = "--edges=normal,build";
@@ -96,7 +96,8 @@ fn built_twice(units: &BTreeSet<Unit>, workspace: &BTreeSet<Unit>) -> Vec<String
              {name} = {{ version = \"{version}\", default-features = false, features = {wanted:?} }}"
         )
     };
-    units.difference(workspace).map(complaint).collect()
+    // Only tests enable `thane/testing`. Enabling it everywhere would make every crate depend on `thane`.
+    units.difference(workspace).filter(|unit| unit.name != "thane").map(complaint).collect()
 }
 
 /// A complaint for each test-only unit in the build of a shipped package.
