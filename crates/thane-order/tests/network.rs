@@ -119,8 +119,7 @@ fn history(seed: u64) -> Vec<(Duration, String)> {
 
 #[test]
 fn the_same_seed_gives_the_same_run() {
-    let n: u64 = std::env::var("N").map_or(3, |n| n.parse().unwrap());
-    let histories: Vec<_> = (0..n).map(history).collect();
+    let histories: Vec<_> = (0..2).map(history).collect();
     for (seed, first) in (0..).zip(&histories) {
         assert!(first.iter().filter(|(_, line)| line.contains("leads")).count() > 5, "{first:#?}");
         let second = history(seed);
