@@ -26,6 +26,7 @@ const CLIENT_FLAGS: Table = &[
     ("token token-file", "Pass the token with -rpc-auth or THANE_TOKEN."),
     ("http-addr", "Commands use the RPC port: set -rpc-addr or THANE_RPC_ADDR."),
     ("datacenter wan", "Datacenters are cells: see 'thane cells', and select one with -cell."),
+    ("recurse", "List the keys with a prefix with 'thane kv list PREFIX'."),
 ];
 
 const COMMANDS: [(&str, &str); 13] = [
