@@ -209,9 +209,8 @@ fn chaos_job(options: &Options, runner: &Runner) -> Option<Job> {
     if options.tier == Tier::Quick || !options.selects(CHAOS) {
         return None;
     }
-    // `cargo xtask chaos` would build optimized dependencies. These arguments reuse those of the tests.
-    let arguments = "build --workspace --features=thane/testing --bin xtask-lab";
-    let mut build = cargo_job("build of xtask-lab", Kind::Check, arguments);
+    // `cargo xtask chaos` would build optimized dependencies. Selecting the workspace reuses those of the tests.
+    let mut build = cargo_job("build of xtask-lab", Kind::Check, "build --workspace --bin xtask-lab");
     build.command.args(options.tier.build_arguments());
     let build = runner.run(build);
     let mut command = Command::new(target_folder().join("debug/xtask-lab"));
