@@ -71,6 +71,8 @@ fn complete(
         layers.push(Box::new(Calls::default()));
         taken = taken | Capabilities::layer(topics::NUMBER) | Capabilities::layer(calls::NUMBER);
         taken = taken | Capabilities::SIGNED_CALLS;
+    } else if config.abilities.has(Capabilities::layer(calls::NUMBER)) {
+        layers.push(Box::new(Calls::default()));
     }
     if config.kv && !taken.has(Capabilities::layer(kv::NUMBER)) {
         layers.push(Box::new(Kv::default()));

@@ -52,7 +52,7 @@ async fn main() -> Result<(), Box<dyn Error>> {
     let (ada, ben) = (start("ada").start().await?, start("ben").start().await?);
     ben.join(ada.local_addr()).await?;
     // A real cluster has three voters.
-    let order = Order::voters(["ada"]).folder(&folder).start(&ada)?;
+    let order = Order::voters(["ada"]).data_dir(&folder).start(&ada)?;
     let account = Arc::default();
     let both = [ada, ben].map(|node| tokio::spawn(deposit(node, Arc::clone(&account))));
     for one in both {

@@ -11,10 +11,9 @@
 //! use thane::topics::{Delivery, StartAt};
 //! use thane_order::Order;
 //!
-//! # let folder = std::env::temp_dir().join(format!("thane-order-doc-{}", std::process::id()));
-//! # std::fs::create_dir_all(&folder)?;
-//! let node = thane::Node::builder().name("web").bind("127.0.0.1:0").topics(true).start().await?;
-//! let order = Order::voters(["web"]).folder(&folder).start(&node)?;
+//! # let dir = std::env::temp_dir().join(format!("thane-order-doc-{}", std::process::id()));
+//! let builder = thane::Node::builder().name("web").bind("127.0.0.1:0");
+//! let (node, order) = Order::voters(["web"]).data_dir(&dir).start_node(builder).await?;
 //! node.create_topic("ledger", [("order", "total")]).await?;
 //! let ledger = node.topic("ledger");
 //! let published = ledger.publish("first").await?;
@@ -22,7 +21,8 @@
 //! let Delivery::Message { number, payload, .. } = ledger.subscribe(StartAt::Oldest).next().await? else { panic!("nothing is missing") };
 //! assert_eq!((number, &payload[..]), (1, &b"first"[..]));
 //! order.stop().await;
-//! # std::fs::remove_dir_all(&folder)?;
+//! # node.shutdown().await;
+//! # std::fs::remove_dir_all(&dir)?;
 //! # Ok(())
 //! # }
 //! ```
@@ -68,6 +68,7 @@ mod sequencer;
 mod service;
 #[cfg(test)]
 mod simulation;
+mod start;
 mod state_machine;
 mod types;
 
@@ -134,12 +135,18 @@ impl Settings {
         self
     }
 
-    /// Sets the voter's data directory, which must exist. Any member that has a data directory can become a voter
-    /// later.
+    /// Sets the voter's data directory. Any member that has a data directory can become a voter later.
     #[must_use]
-    pub fn folder(mut self, folder: impl Into<PathBuf>) -> Self {
-        self.folder = Some(folder.into());
+    pub fn data_dir(mut self, path: impl Into<PathBuf>) -> Self {
+        self.folder = Some(path.into());
         self
+    }
+
+    #[doc(hidden)]
+    #[deprecated(note = "renamed to `data_dir`")]
+    #[must_use]
+    pub fn folder(self, path: impl Into<PathBuf>) -> Self {
+        self.data_dir(path)
     }
 
     /// Validates the settings for the member with this name.
@@ -171,7 +178,7 @@ impl Settings {
         Ok(())
     }
 
-    /// Starts this node's voter on the node's runtime.
+    /// Starts this node's voter on the node's runtime. The data directory must exist.
     ///
     /// # Errors
     /// If the settings are invalid or the directory cannot be used.

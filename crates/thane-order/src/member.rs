@@ -164,7 +164,7 @@ impl Member for Node {
         timeout: Duration,
     ) -> Result<Bytes, CallError> {
         if question.len() > LONG_BYTES {
-            return self.call_apart(member, service, question, timeout).await;
+            return self.call_out_of_band(member, service, question, timeout).await;
         }
         Self::call(self, member, service, question, timeout).await
     }

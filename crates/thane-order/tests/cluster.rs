@@ -365,7 +365,7 @@ async fn invalid_settings_are_rejected_with_advice() {
         (Order::voters(["b"]).groups(9), "invalid number of groups: 9"),
         (Order::voters((0..12).map(|it| it.to_string())), "12 voters are too many"),
         (Order::voters(["a,b"]), "contains a comma"),
-        (Order::voters(["a"]).folder("/proc/nowhere"), "/proc/nowhere"),
+        (Order::voters(["a"]).data_dir("/proc/nowhere"), "/proc/nowhere"),
     ] {
         let refused = refused(settings).to_string();
         assert!(refused.contains(problem), "{refused}");

@@ -24,7 +24,7 @@ fn folder(test: &str) -> PathBuf {
 }
 
 fn start(folder: &Path, node: &Node) -> Result<Order, StartError> {
-    Order::voters(["first"]).folder(folder).start(node)
+    Order::voters(["first"]).data_dir(folder).start(node)
 }
 
 #[tokio::test]

@@ -6,31 +6,29 @@
 //! # #[tokio::main(flavor = "current_thread")]
 //! # async fn main() -> Result<(), Box<dyn std::error::Error>> {
 //! use thane::topics::{Delivery, StartAt};
-//! use thane_storage::DataDir;
 //!
-//! # let folder = std::env::temp_dir().join(format!("thane-data-{}", std::process::id()));
-//! let start = async || {
-//!     let builder = thane::Node::builder().name("web").bind("127.0.0.1:0").topics(true);
-//!     Ok::<_, Box<dyn std::error::Error>>(builder.storage(DataDir::open(&folder)?).start().await?)
-//! };
-//! let node = start().await?;
+//! # let dir = std::env::temp_dir().join(format!("thane-data-{}", std::process::id()));
+//! let builder = || thane::Node::builder().name("web").bind("127.0.0.1:0").topics(true);
+//! let node = thane_storage::start_node(builder(), &dir).await?;
 //! node.create_topic("deploys", [("token", "ed25519")]).await?;
 //! node.topic("deploys").publish("v2 is out").await?;
 //! node.shutdown().await;
 //!
-//! let node = start().await?;
+//! let node = thane_storage::start_node(builder(), &dir).await?;
 //! let mut messages = node.topic("deploys").subscribe(StartAt::Oldest);
 //! assert!(matches!(messages.next().await?, Delivery::Message { payload, .. } if payload == "v2 is out"));
 //! # node.shutdown().await;
-//! # std::fs::remove_dir_all(&folder)?;
+//! # std::fs::remove_dir_all(&dir)?;
 //! # Ok(())
 //! # }
 //! ```
 
 mod directory;
 mod durable_file;
+#[doc(hidden)]
 pub mod journal;
 mod set_aside;
+mod start;
 
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
@@ -45,6 +43,7 @@ use thiserror::Error;
 use crate::directory::{Directory, DiskDirectory};
 use crate::durable_file::Files;
 use crate::journal::{Checkpoint, Journal, JournalError, contain};
+pub use crate::start::start_node;
 
 const FILE: &str = "thane.redb";
 /// The database of a voter, which the `thane-order` crate keeps in the same directory.

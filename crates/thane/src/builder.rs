@@ -12,7 +12,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use thane_core::cells::Cell;
-use thane_core::{Config, ConfigError, Delegate, Error, Key, Keyring, Network, Seed, Tags};
+use thane_core::{Capabilities, Config, ConfigError, Delegate, Error, Key, Keyring, Network, Seed, Tags};
 use tokio::runtime::Handle;
 
 use self::restore::{Layers, restore};
@@ -86,6 +86,8 @@ pub struct Builder {
     delegate: Option<Arc<dyn Delegate>>,
     layers: Layers,
     topics: bool,
+    calls: bool,
+    locks: bool,
     kv: bool,
     services: bool,
     cell: Option<String>,
@@ -292,6 +294,7 @@ impl Builder {
     /// [`CommandError::Layer`](crate::CommandError::Layer), which has only a message.
     ///
     /// New applications should enable this. Default: no, so that applications that match on `Layer` keep working.
+    /// [`Builder::locks`] and `thane_storage::start_node` enable it.
     ///
     /// ```
     /// use thane::{ErrorKind, Node};
@@ -312,6 +315,21 @@ impl Builder {
     /// Enables [topics](crate::topics), which are named streams of messages. Default: disabled, with no overhead.
     pub fn topics(mut self, on: bool) -> Self {
         self.topics = on;
+        self
+    }
+
+    /// Enables [calls](crate::calls) to and from other members. [`Builder::topics`] and [`Builder::locks`] enable them too.
+    /// Default: disabled, with no overhead.
+    pub fn calls(mut self, on: bool) -> Self {
+        self.calls = on;
+        self
+    }
+
+    /// Enables [locks, elections and consistent keys](crate::consistent), with [typed errors](Builder::typed_errors). Members
+    /// find the voters through the topics layer, so the node also replicates topics. Default: disabled, with no overhead.
+    pub fn locks(mut self, on: bool) -> Self {
+        self.locks = on;
+        self.layers.has_typed_errors |= on;
         self
     }
 
@@ -650,7 +668,10 @@ impl Builder {
         config.protocol = self.protocol.unwrap_or(config.protocol);
         config.compression = self.compression.unwrap_or(config.compression);
         config.delegate = self.delegate;
-        config.topics = self.topics;
+        config.topics = self.topics || self.locks;
+        if self.calls {
+            config.abilities = config.abilities | Capabilities::layer(thane_core::calls::NUMBER);
+        }
         config.kv = self.kv;
         config.services = self.services;
         for change in self.configure {
@@ -726,6 +747,8 @@ impl fmt::Debug for Builder {
             .field("layers", &self.layers.all)
             .field("identity", &self.layers.identity)
             .field("topics", &self.topics)
+            .field("calls", &self.calls)
+            .field("locks", &self.locks)
             .field("kv", &self.kv)
             .field("services", &self.services)
             .field("cell", &self.cell)

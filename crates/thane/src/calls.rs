@@ -2,28 +2,31 @@
 //!
 //! ```
 //! # #[tokio::main(flavor = "current_thread")]
-//! # async fn main() -> Result<(), Box<dyn std::error::Error>> {
+//! # async fn main() -> Result<(), thane::Error> {
 //! use std::time::Duration;
+//! use thane::calls::CallError;
+//! use thane::{Error, Node};
 //!
-//! /// Must be the same on all members.
-//! const ECHO: u8 = 40;
-//! let start = async |name: &str| thane::Node::builder().name(name).bind("127.0.0.1:0").topics(true).start().await;
-//! let (web, db) = (start("web").await?, start("db").await?);
-//! let mut questions = db.answer_calls(ECHO);
-//! tokio::spawn(async move {
-//!     while let Some(call) = questions.next().await {
-//!         let body = call.body.clone();
-//!         call.answer(body);
-//!     }
-//! });
+//! let builder = |name: &str| Node::builder().name(name).bind("127.0.0.1:0").calls(true);
+//! let (web, db) = (builder("web").start().await?, builder("db").start().await?);
+//! db.serve("user.get", async |request| match &request.body[..] {
+//!     b"1" => Ok("ada"),
+//!     _ => Err(Error::not_found("no such user")),
+//! })
+//! .await?;
+//!
 //! web.join(db.local_addr()).await?;
-//! let answer = web.call("db", ECHO, "hello", Duration::from_secs(5)).await?;
-//! assert_eq!(answer, "hello");
+//! let get = |id| web.call_named("db", "user.get", id, Duration::from_secs(5));
+//! assert_eq!(get("1").await?, "ada");
+//! assert_eq!(get("2").await, Err(CallError::Failed(Error::not_found("no such user"))));
 //! # Ok(())
 //! # }
 //! ```
 //!
-//! Calls are available on members that enable [`Builder::topics`](crate::Builder::topics).
+//! Both members must enable [`Builder::calls`](crate::Builder::calls). [`Node::call`] and [`Node::answer_calls`] are the
+//! lower-level interface: services have numbers, and receive their requests in order.
+
+mod named;
 
 use std::collections::BTreeMap;
 use std::fmt;
@@ -36,9 +39,12 @@ use thane_core::calls::{Command, Notification, Reconnect, Status};
 use thane_core::identity::Role;
 use thane_core::topics::authority::GROUPS_MAX;
 use thane_core::{Answer, CommandError, Input};
+use thane_wire::wire;
 use thiserror::Error;
 use tokio::sync::{mpsc, oneshot};
 
+pub use self::named::Request;
+use self::named::{Envelope, Handler};
 use crate::driver::{self, LayerHandle, Registry, Response};
 use crate::node::{Inner, Node};
 use crate::sync::lock;
@@ -47,8 +53,10 @@ use crate::sync::lock;
 pub const QUEUE_MAX: usize = 256;
 
 /// The call service for catalog changes that one agent forwards to another.
+#[doc(hidden)]
 pub const CATALOG_SERVICE: u8 = 9;
 /// The number that earlier releases use instead of [`CATALOG_SERVICE`]. The last Raft group uses the same number.
+#[doc(hidden)]
 pub const FORMER_CATALOG_SERVICE: u8 = 8;
 /// The first of the services that only voters provide, one for each Raft group: to members, and to the other voters.
 pub(crate) const AUTHORITY_SERVICE: u8 = 1;
@@ -57,7 +65,9 @@ pub(crate) const RAFT_SERVICE: u8 = 16;
 /// Maximum length of another member's error message that is passed to the caller.
 const REASON_BYTES_MAX: usize = 512;
 
-/// The reason that a call received no response.
+const DISABLED: &str = "calls are disabled on this node; enable them with Builder::calls";
+
+/// Why a call failed.
 #[derive(Debug, Clone, PartialEq, Eq, Error)]
 #[non_exhaustive]
 pub enum CallError {
@@ -73,12 +83,23 @@ pub enum CallError {
     /// The connection closed or the call timed out. The request may have been delivered.
     #[error("{0} did not respond")]
     NoAnswer(String),
+    /// The other member does not [serve](Node::serve) this name, or has not started to yet.
+    #[error("{member} has no handler named {name:?}")]
+    UnknownName {
+        /// The member that was called.
+        member: String,
+        /// The name of the call.
+        name: String,
+    },
+    /// The handler returned this error. If the handler panicked, the kind is [`InDoubt`](crate::ErrorKind::InDoubt).
+    #[error(transparent)]
+    Failed(crate::Error),
 }
 
 impl CallError {
     /// Whether it is certain that the other member's service did not receive the request and never will.
     pub fn is_certain(&self) -> bool {
-        !matches!(self, Self::NoAnswer(_))
+        !matches!(self, Self::NoAnswer(_) | Self::Failed(_))
     }
 }
 
@@ -88,8 +109,9 @@ impl From<CallError> for crate::Error {
         match error {
             CallError::NotSent(_) => Self::unreachable(message),
             CallError::Busy(_) => Self::overloaded(message),
-            CallError::NoService(_) => Self::unavailable(message),
+            CallError::NoService(_) | CallError::UnknownName { .. } => Self::unavailable(message),
             CallError::NoAnswer(_) => Self::in_doubt(message),
+            CallError::Failed(error) => error,
         }
     }
 }
@@ -161,9 +183,13 @@ impl Drop for Call {
 
 /// The incoming requests for one of this member's services.
 #[derive(Debug)]
-pub struct Questions(mpsc::Receiver<Call>);
+pub struct IncomingCalls(mpsc::Receiver<Call>);
 
-impl Questions {
+#[doc(hidden)]
+#[deprecated(note = "renamed to `IncomingCalls`")]
+pub type Questions = IncomingCalls;
+
+impl IncomingCalls {
     /// Waits for the next request. Returns `None` once the node has stopped or another handler has taken over the
     /// service. Cancel-safe.
     pub async fn next(&mut self) -> Option<Call> {
@@ -180,6 +206,8 @@ struct State {
     next: u64,
     waiting: BTreeMap<u64, oneshot::Sender<(Status, Bytes)>>,
     services: BTreeMap<u8, mpsc::Sender<Call>>,
+    handlers: BTreeMap<String, Handler>,
+    is_closed: bool,
 }
 
 pub(crate) fn register(registry: &mut Registry) {
@@ -191,7 +219,18 @@ impl PendingCalls {
         lock(&self.0)
     }
 
-    fn ask_service(&self, service: u8, call: Call) {
+    fn handler(&self, name: &str) -> Option<Handler> {
+        self.state().handlers.get(name).cloned()
+    }
+
+    fn ask_service(&self, service: u8, mut call: Call) {
+        if service == named::SERVICE
+            && let Ok(Envelope { name, body }) = wire::decode(&call.body)
+            && let Some(Handler(start)) = self.handler(&name)
+        {
+            call.body = body;
+            return start(call);
+        }
         let service = self.state().services.get(&addressee(service, &call.body)).cloned();
         let refused: Result<(), (Status, Call)> = match service {
             None => Err((Status::NoService, call)),
@@ -228,6 +267,9 @@ impl LayerHandle for PendingCalls {
         let mut state: MutexGuard<'_, State> = self.state();
         state.waiting.clear();
         state.services.clear();
+        // A handler may hold the node.
+        state.handlers.clear();
+        state.is_closed = true;
     }
 }
 
@@ -258,10 +300,10 @@ impl Node {
         &self,
         member: &str,
         service: u8,
-        question: impl Into<Bytes>,
+        request: impl Into<Bytes>,
         timeout: Duration,
     ) -> Result<Bytes, CallError> {
-        self.call_on(service, member, service, question.into(), timeout).await
+        self.call_on(service, member, service, request.into(), timeout).await
     }
 
     /// Like [`Node::call`], but uses a second connection, so that large requests do not delay small ones. Requests sent
@@ -269,14 +311,26 @@ impl Node {
     ///
     /// # Errors
     /// See [`Node::call`].
+    pub async fn call_out_of_band(
+        &self,
+        member: &str,
+        service: u8,
+        request: impl Into<Bytes>,
+        timeout: Duration,
+    ) -> Result<Bytes, CallError> {
+        self.call_on(!service, member, service, request.into(), timeout).await
+    }
+
+    #[doc(hidden)]
+    #[deprecated(note = "renamed to `call_out_of_band`")]
     pub async fn call_apart(
         &self,
         member: &str,
         service: u8,
-        question: impl Into<Bytes>,
+        request: impl Into<Bytes>,
         timeout: Duration,
     ) -> Result<Bytes, CallError> {
-        self.call_on(!service, member, service, question.into(), timeout).await
+        self.call_out_of_band(member, service, request, timeout).await
     }
 
     async fn call_on(
@@ -315,6 +369,7 @@ impl Node {
             };
             match sent {
                 Ok(()) => waits,
+                Err(CommandError::NoLayer { .. }) => return Err(CallError::NotSent(DISABLED.to_owned())),
                 Err(error) => return Err(CallError::NotSent(error.to_string())),
             }
         };
@@ -341,10 +396,10 @@ impl Node {
     }
 
     /// Starts handling calls to the service with this number, replacing any previous handler.
-    pub fn answer_calls(&self, service: u8) -> Questions {
-        let (calls, questions) = mpsc::channel(QUEUE_MAX);
+    pub fn answer_calls(&self, service: u8) -> IncomingCalls {
+        let (calls, incoming) = mpsc::channel(QUEUE_MAX);
         self.feature::<PendingCalls>().state().services.insert(service, calls);
-        Questions(questions)
+        IncomingCalls(incoming)
     }
 }
 

@@ -22,7 +22,7 @@
 //! [`ConsistentKv::freshness`] reports whether that replica is current, and [`ConsistentKv::catch_up`] makes the next read linearizable. For keys
 //! that must stay writable in a partition, use [`kv`](crate::kv).
 //!
-//! Voters run the `thane-order` crate. Other members only need [`Builder::topics`](crate::Builder::topics).
+//! Voters run the `thane-order` crate. Other members only need [`Builder::locks`](crate::Builder::locks).
 
 mod acquire;
 mod contender;
@@ -47,6 +47,7 @@ pub use thane_core::consistent::{
     Check, Command, ConsistentStore, Holder, LockDelay, NoSessionId, OnEnd, Outcome, Pair, Position, Refusal,
     Session, SessionId, SnapshotError, Step, Why, limits,
 };
+#[doc(hidden)]
 pub use thane_core::consistent::{Epoch, KeysBackup};
 use thane_core::{CommandError, ErrorCode};
 use thiserror::Error;
@@ -58,9 +59,12 @@ pub use self::follower::Lane;
 pub use self::kv::ConsistentKv;
 pub use self::lock::{Lock, LockOptions, lock_key};
 pub use self::queue::{LockStatus, Waiter, has_waiters, is_queue_entry, locks, waiters};
+#[doc(hidden)]
 pub use self::replica::Replica;
+#[doc(hidden)]
 pub use self::restore::{RestoreReply, RestoreStep};
 pub use self::scopes::{Changes, Scope};
+#[doc(hidden)]
 pub use self::unchanged::IdenticalCas;
 #[doc(hidden)]
 pub use self::view::{Link, View};
@@ -79,7 +83,8 @@ pub enum ConsistentError {
     /// The voters could not decide the request. The message states whether it may have been applied anyway.
     #[error(transparent)]
     Undecided(#[from] CommandError),
-    /// The request was committed, but this member's replica is too far behind to know the outcome.
+    #[doc(hidden)]
+    #[deprecated(note = "renamed to `OutcomeUnknown`")]
     #[error(
         "the request was committed, but its result has not reached this member; read the key to find out"
     )]
@@ -90,6 +95,15 @@ pub enum ConsistentError {
 }
 
 impl ConsistentError {
+    /// The request was committed, but this member's replica is too far behind to know the outcome. Match on this constant
+    /// as you would on a variant.
+    #[expect(
+        non_upper_case_globals,
+        deprecated,
+        reason = "only a variant can be imported under its former name"
+    )]
+    pub const OutcomeUnknown: Self = Self::Unheard;
+
     /// The reason for the first rejected step.
     pub fn refusal(&self) -> Option<Why> {
         match self {
@@ -112,7 +126,7 @@ impl From<ConsistentError> for crate::Error {
                 _ => Self::conflict(message),
             },
             ConsistentError::Undecided(error) => error.into(),
-            ConsistentError::Unheard => Self::in_doubt(message),
+            ConsistentError::OutcomeUnknown => Self::in_doubt(message),
             ConsistentError::TimedOut(_) => Self::coded(ErrorCode::LockHeld, message),
         }
     }

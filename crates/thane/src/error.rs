@@ -297,6 +297,22 @@ pub enum KeysError {
     Stopped,
 }
 
+impl From<StartError> for Error {
+    fn from(error: StartError) -> Self {
+        let message = error.to_string();
+        match error {
+            StartError::Listen { error, .. } if error.kind() == io::ErrorKind::AddrInUse => {
+                Self::conflict(message)
+            }
+            StartError::Snapshot { .. }
+            | StartError::Recording { .. }
+            | StartError::Storage { .. }
+            | StartError::NoRandomness => Self::internal(message),
+            _ => Self::invalid(message),
+        }
+    }
+}
+
 impl From<JoinError> for Error {
     fn from(error: JoinError) -> Self {
         match error {

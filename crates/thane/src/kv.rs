@@ -3,7 +3,7 @@
 //! ```
 //! # #[tokio::main(flavor = "current_thread")]
 //! # async fn main() -> Result<(), Box<dyn std::error::Error>> {
-//! use thane::kv::{Update, Value};
+//! use thane::kv::KvEvent;
 //!
 //! let node = thane::Node::builder().name("web").bind("127.0.0.1:0").kv(true).start().await?;
 //! let kv = node.kv();
@@ -13,10 +13,10 @@
 //!
 //! // Yields the current entries, and then each change.
 //! let mut watch = kv.watch("config/")?;
-//! assert!(matches!(watch.next().await, Some(Update::Is(entry)) if &*entry.key == "config/color"));
-//! assert_eq!(watch.next().await, Some(Update::Complete));
+//! assert!(matches!(watch.next_event().await, Some(KvEvent::Put(entry)) if &*entry.key == "config/color"));
+//! assert_eq!(watch.next_event().await, Some(KvEvent::Synced));
 //! kv.delete("config/color").await?;
-//! assert!(matches!(watch.next().await, Some(Update::Gone(key)) if &*key == "config/color"));
+//! assert!(matches!(watch.next_event().await, Some(KvEvent::Deleted(key)) if &*key == "config/color"));
 //! # Ok(())
 //! # }
 //! ```
@@ -28,13 +28,16 @@
 //! wins, and [`Entry::others`] holds the other values. If all members must agree on the order of writes, use
 //! [topics](crate::topics) with `order=total` instead.
 
+use std::sync::Arc;
 use std::sync::atomic::Ordering;
 use std::time::Duration;
 
 use bytes::Bytes;
+#[doc(hidden)]
+pub use thane_core::kv::Update;
 pub use thane_core::kv::command::{Action, Edit, Status};
 use thane_core::kv::command::{KvAnswer, KvCommand, OnDisk};
-pub use thane_core::kv::{Entry, Kind, Update, Value, limits};
+pub use thane_core::kv::{Entry, Kind, Value, limits};
 use thane_core::kv::{NUMBER, SHARED_NUMBER, SYSTEM_NUMBER, View};
 use thane_core::{Answer, CommandError, Input};
 use thiserror::Error;
@@ -132,6 +135,7 @@ impl Node {
     /// Only nodes with [`Builder::services`](crate::Builder::services) have them.
     ///
     /// This handle is for backups. Each prefix belongs to one feature, which defines the format of its values.
+    #[doc(hidden)]
     pub fn system(&self) -> Kv {
         Kv { node: self.clone(), which: Which::System }
     }
@@ -412,9 +416,33 @@ fn unexpected(answer: &KvAnswer) -> CommandError {
 #[derive(Debug)]
 pub struct Watch(thane_core::kv::Watch);
 
+/// An event from a [`Watch`].
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub enum KvEvent {
+    /// The current value of a key.
+    Put(Entry),
+    /// The key was deleted, or has expired.
+    Deleted(Arc<str>),
+    /// All current entries have been sent. Changes follow.
+    Synced,
+    /// The watch was too slow, and missed changes. All current entries follow again, up to [`KvEvent::Synced`]; any key
+    /// that is not among them was deleted.
+    Reset,
+}
+
 impl Watch {
-    /// Waits for the next update. Returns `None` once the node has stopped. Cancel-safe: dropping the future loses no
-    /// update.
+    /// Waits for the next event. Returns `None` once the node has stopped. Cancel-safe: dropping the future loses no event.
+    pub async fn next_event(&mut self) -> Option<KvEvent> {
+        Some(match std::future::poll_fn(|context| self.0.poll(context)).await? {
+            Update::Is(entry) => KvEvent::Put(entry),
+            Update::Gone(key) => KvEvent::Deleted(key),
+            Update::Complete => KvEvent::Synced,
+            Update::Again => KvEvent::Reset,
+        })
+    }
+
+    #[doc(hidden)]
+    #[deprecated(note = "use `next_event`, which returns a `KvEvent`")]
     pub async fn next(&mut self) -> Option<Update> {
         std::future::poll_fn(|context| self.0.poll(context)).await
     }

@@ -3,45 +3,33 @@
 //! a full member, alongside Serf agents.
 //!
 //! ```no_run
-//! use thane::{Event, Node};
-//!
-//! # async fn run() -> Result<(), Box<dyn std::error::Error>> {
-//! let builder = Node::builder().name("web-1").tag("role", "web").seeds(["10.0.0.7", "seed.example:7946"]);
-//! let (node, mut events) = builder.start_with_events().await?;
-//! while let Some(event) = events.next().await {
-//!     match event {
-//!         Event::Joined(change) => println!("{} is at {}", change.member.name, change.member.addr),
-//!         Event::Failed(change) => println!("{} failed: {}", change.member.name, change.cause),
-//!         other => println!("{other:?}"),
-//!     }
+//! # async fn run() -> Result<(), thane::Error> {
+//! let builder = thane::Node::builder().name("web-1").tag("role", "web").seeds(["10.0.0.7", "seed.example:7946"]);
+//! let node = builder.start().await?;
+//! let mut databases = node.watch_members(&[("role", "db")]);
+//! while let Ok(members) = databases.changed().await {
+//!     println!("{} databases are alive", members.len());
 //! }
-//! node.leave().await?;
 //! # Ok(())
 //! # }
 //! ```
 //!
-//! * [`Node::builder`] offers the common settings; [`Config`] has all of them.
-//! * [`Builder::seeds`] finds the cluster regardless of startup order, and [`Node::joined`] waits until it has.
-//!   [`Node::join`] tries once and reports any errors.
-//! * [`Node`] is the handle to a running node: [`Node::join`], [`Node::members`], [`Node::user_event`],
-//!   [`Node::set_tags`], [`Node::leave`].
-//! * [`Node::query`] queries some or all members and streams their responses. Incoming queries arrive as
-//!   [`Event::Query`].
-//! * [`Node::install_key`] and related methods rotate the gossip keys of the whole cluster.
-//! * [`Builder::delegate`] lets the application decide which members are admitted, and how long departed members are
-//!   remembered.
-//! * [`Builder::layer`] runs an application-defined state machine on top of membership: see [`layer`].
-//! * [`Builder::topics`] enables named message streams with ordering and history: see [`topics`].
-//! * [`Builder::kv`] enables a key-value store that is replicated to all members: see [`kv`].
-//! * [`consistent`] provides locks, leader election and strongly consistent keys, replicated by voters.
-//! * [`Builder::services`] lets the node register its services and discover those of other members: see [`services`].
-//! * [`Builder::operator_keys`] replicates the policies and tokens that an operator has signed: see [`access`].
-//! * [`Builder::identity`] gives each member its own key, so that one can be revoked: see [`identity`].
-//! * [`Node::call`] sends a request to the application on one other member: see [`calls`].
-//! * [`Builder::snapshot_path`] lets a restarted node rejoin its cluster automatically. [`Builder::seeds`] lets any
-//!   node find it through DNS names, which are re-resolved whenever the node is alone.
-//! * [`Events`] is a subscription with a bounded queue. A subscriber that falls behind misses events and is notified of
-//!   the gap, but never slows the node.
+//! [`Builder`] configures and starts a node, and [`Node`] is the handle to it. The errors of both convert into [`Error`],
+//! whose [kind](ErrorKind) tells you whether to retry.
+//!
+//! | Task | Enable with | Start at |
+//! | --- | --- | --- |
+//! | Find the cluster | [`Builder::seeds`] | [`Node::joined`] |
+//! | Follow the members | | [`Node::watch_members`], [`Node::events`] |
+//! | Broadcast to all members | | [`Node::user_event`], [`Node::query`] |
+//! | Call one member | [`Builder::calls`] | [`Node::serve`], [`Node::call_named`] |
+//! | Take locks and elect a leader | [`Builder::locks`]; voters use `thane-order` | [`consistent`] |
+//! | Share keys and values | [`Builder::kv`] | [`kv`] |
+//! | Publish and subscribe | [`Builder::topics`] | [`topics`] |
+//! | Register and discover services | [`Builder::services`] | [`services`] |
+//! | Persist state across restarts | `thane_storage::start_node` | [`storage`], [`Builder::snapshot_path`] |
+//! | Encrypt traffic and control access | [`Builder::key`] | [`Node::install_key`], [`identity`], [`access`] |
+//! | Extend the protocol | [`Builder::layer`], [`Builder::delegate`] | [`layer`], [`Config`] |
 //!
 //! # Leaving and shutting down
 //!
@@ -112,6 +100,7 @@ pub mod consistent;
 mod disk_writer;
 mod driver;
 mod error;
+#[doc(hidden)]
 pub mod files;
 pub mod identity;
 mod keyring_file;
@@ -124,6 +113,7 @@ pub mod layer;
 mod loading;
 mod log;
 mod member_filter;
+mod member_watch;
 mod node;
 mod recorded_node;
 mod recorder;
@@ -140,39 +130,53 @@ mod system;
 pub mod topics;
 
 pub use addr::DEFAULT_PORT;
-pub use advertise::{machine_ip, machine_private_ip, machine_public_ip};
-#[doc(hidden)]
-pub use backoff::Backoff;
 pub use builder::{Builder, Profile};
-pub use driver::events::{CoalescedEvent, Coalescer, EVENT_QUEUE_MAX, Event, Events, Missed};
+pub use bytes::Bytes;
+pub use driver::events::{EVENT_QUEUE_MAX, Event, Events, Missed};
 pub use driver::query::{IncomingQuery, Query, QueryReplies, REPLY_QUEUE_MAX, Reply};
 pub use driver::{IoCounters, Stopped};
 pub use error::{
     ForceLeaveError, JoinError, KeysError, LeaveError, QueryError, RespondError, SetTagsError, StartError,
 };
-pub use member_filter::MemberFilter;
+pub use member_watch::MemberWatch;
 pub use node::{Coalesce, JoinReport, Node};
+pub use thane_core::{
+    AnswerWay, BroadcastTimeout, Candidate, Cause, Change, CommandError, Config, ConfigError, Coordinate,
+    Counters, Delegate, Detector, Error, ErrorCode, ErrorKind, Evidence, Freshness, Key, KeyCommand,
+    KeyError, KeyReport, KeyUse, Keyring, LastAnswer, LifeState, Measure, Measurement, Measurements, Member,
+    NAME_BYTES_MAX, NETWORKS_MAX, NETWORKS_TAG, Network, Path, ProbeFailure, Prune, Relay, Replay, State,
+    Stats, Status, Tags, TcpProbe, Time, USER_EVENT_BYTES_MAX, UserEvent, Versions, Veto,
+};
+
+// These items exist for the agent.
+#[doc(hidden)]
+pub use advertise::{machine_ip, machine_private_ip, machine_public_ip};
+#[doc(hidden)]
+pub use backoff::Backoff;
+#[doc(hidden)]
+pub use driver::events::{CoalescedEvent, Coalescer};
+#[doc(hidden)]
+pub use member_filter::MemberFilter;
+#[doc(hidden)]
 pub use resolve::{look_up, parse_ip};
 #[doc(hidden)]
 pub use secure::fuzz_datagram;
+#[doc(hidden)]
 #[allow(deprecated, reason = "code that uses the former names must still compile")]
-pub use thane_core::Layer;
 pub use thane_core::{
-    AnswerWay, BroadcastTimeout, Candidate, Cause, Change, CoalesceConfig, CommandError, Comparison, Config,
-    ConfigError, Coordinate, Counters, Delegate, Detector, DroppedPacket, Error, ErrorCode, ErrorKind,
-    Evidence, ExchangeError, Freshness, JoinFailure, Key, KeyCommand, KeyError, KeyReport, KeyUse, Keyring,
-    LastAnswer, Level, LifeState, Measure, Measurement, Measurements, Member, MemberEventKind,
-    NAME_BYTES_MAX, NETWORKS_MAX, NETWORKS_TAG, Network, Notice, Path, Pattern, PatternError, Periods,
-    ProbeFailure, Prune, Relay, Replay, State, Stats, Status, StopReason, Subsystem, Tags, TcpProbe, Time,
-    USER_EVENT_BYTES_MAX, UnknownDetector, UserEvent, Versions, Veto, announced_tags, shared_network,
+    CoalesceConfig, Comparison, DroppedPacket, ExchangeError, JoinFailure, Layer, Level, MemberEventKind,
+    Notice, Pattern, PatternError, Periods, StopReason, Subsystem, UnknownDetector, announced_tags,
+    shared_network,
 };
 
 /// Human-readable descriptions of the causes of events.
+#[doc(hidden)]
 pub mod describe {
     pub use thane_core::describe::{Telling, span};
 }
 
 /// The former name of [`describe`].
+#[doc(hidden)]
 #[deprecated(note = "renamed to `describe`")]
 pub mod words {
     pub use crate::describe::*;

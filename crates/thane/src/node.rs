@@ -98,6 +98,7 @@ impl Node {
     }
 
     /// Waits until the node advertises an address other than `known`, and returns it. Returns `None` once the node has stopped.
+    #[doc(hidden)]
     pub async fn advertise_addr_changed(&self, known: SocketAddr) -> Option<SocketAddr> {
         let mut addresses = self.inner.addresses.clone();
         addresses.wait_for(|now| now.advertised != known).await.ok().map(|now| now.advertised)
@@ -401,12 +402,14 @@ impl Node {
 
     /// Whether this node knows live members, but none has reached it at its [advertised address](Self::advertise_addr) yet. If this lasts
     /// for more than a few seconds after a join, the node is probably behind NAT or a firewall.
+    #[doc(hidden)]
     pub async fn is_unreached(&self) -> bool {
         self.read(Core::is_unreached).await.unwrap_or_default()
     }
 
     /// The address from which a member joined this node, if the member advertises a different address and has never responded
     /// there. Such a member is usually behind NAT.
+    #[doc(hidden)]
     pub async fn joined_from_elsewhere(&self, name: &str) -> Option<IpAddr> {
         self.read_member(name, Core::joined_from_elsewhere).await
     }
@@ -445,6 +448,7 @@ impl Node {
     }
 
     /// The last response from each member that has responded to a probe from this node.
+    #[doc(hidden)]
     pub async fn last_answers(&self) -> BTreeMap<Arc<str>, LastAnswer> {
         let all = self.read(|core| {
             let of = |member: Member| Some((Arc::clone(&member.name), core.last_answer(&member.name)?));
@@ -454,6 +458,7 @@ impl Node {
     }
 
     /// The live members that respond to this node's probes only through other members, or late.
+    #[doc(hidden)]
     pub async fn indirectly_reached(&self) -> Vec<Member> {
         let members = self.read(|core| {
             let is_indirect =
@@ -465,6 +470,7 @@ impl Node {
 
     /// The last comparison of this node's member list with another member's, which is part of each periodic state
     /// exchange. `None` before the first comparison, or if all other members run Serf.
+    #[doc(hidden)]
     pub async fn last_comparison(&self) -> Option<Comparison> {
         self.read(Core::last_comparison).await.flatten()
     }
@@ -477,6 +483,7 @@ impl Node {
 
     /// The last packet that was dropped as unusable. Helps to find a peer that uses a different key or label, or sends
     /// something other than gossip.
+    #[doc(hidden)]
     pub async fn last_dropped_packet(&self) -> Option<DroppedPacket> {
         self.read(|core| core.last_dropped_packet().cloned()).await.flatten()
     }

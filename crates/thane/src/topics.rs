@@ -19,6 +19,7 @@
 //! All members that enable [`Builder::topics`](crate::Builder::topics) take part. Other members, such as Serf agents,
 //! are not affected.
 
+#[doc(hidden)]
 pub mod authority;
 mod history;
 mod notifications;
@@ -31,12 +32,16 @@ use std::sync::{Arc, OnceLock, Weak};
 use std::time::Duration;
 
 use bytes::Bytes;
+#[doc(hidden)]
 #[deprecated(note = "renamed to Delivery")]
 pub use thane_core::topics::Delivery as Item;
+#[doc(hidden)]
 #[deprecated(note = "renamed to GapReason")]
 pub use thane_core::topics::GapReason as Why;
+#[doc(hidden)]
 #[deprecated(note = "renamed to SequencedBy")]
 pub use thane_core::topics::SequencedBy as Placed;
+#[doc(hidden)]
 #[deprecated(note = "renamed to StartAt")]
 pub use thane_core::topics::command::StartAt as From;
 pub use thane_core::topics::command::{Cursor, Moved, OVERLAP, StartAt, Summary};
@@ -198,9 +203,15 @@ impl Node {
     ///
     /// # Errors
     /// See [`Node::create_topic`].
-    pub async fn key_doubters(&self) -> Result<Vec<String>, CommandError> {
+    pub async fn key_distrusted_by(&self) -> Result<Vec<String>, CommandError> {
         let (members, _are_all) = self.ask_distrusting(None).await?;
         Ok(members)
+    }
+
+    #[doc(hidden)]
+    #[deprecated(note = "renamed to `key_distrusted_by`")]
+    pub async fn key_doubters(&self) -> Result<Vec<String>, CommandError> {
+        self.key_distrusted_by().await
     }
 
     async fn ask_distrusting(&self, topic: Option<&str>) -> Result<(Vec<String>, bool), CommandError> {
@@ -387,12 +398,18 @@ impl Topic {
     }
 
     /// Lists the members that drop this member's messages to this topic, and whether that is every other member. See
-    /// [`Node::key_doubters`].
+    /// [`Node::key_distrusted_by`].
     ///
     /// # Errors
     /// See [`Node::create_topic`].
-    pub async fn doubters(&self) -> Result<(Vec<String>, bool), CommandError> {
+    pub async fn distrusted_by(&self) -> Result<(Vec<String>, bool), CommandError> {
         self.node.ask_distrusting(Some(&self.name)).await
+    }
+
+    #[doc(hidden)]
+    #[deprecated(note = "renamed to `distrusted_by`")]
+    pub async fn doubters(&self) -> Result<(Vec<String>, bool), CommandError> {
+        self.distrusted_by().await
     }
 
     /// Translates a cursor from any member into a cursor on this member. If the position is not exactly the same, also

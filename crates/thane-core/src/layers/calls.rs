@@ -37,12 +37,12 @@ pub const BODY_BYTES_MAX: usize = crate::layer::limits::SECTION_BYTES_MAX - 1024
 pub const WAITING_MAX: usize = 1024;
 /// Interval between keep-alive checks. A line that has been idle since the last check is closed.
 const LOOK: Duration = Duration::from_secs(3);
-/// A keep-alive ping is a call to a service that does not exist, which every member rejects immediately.
+/// A keep-alive ping is an empty call to this service, which every member rejects immediately.
 const PING_SERVICE: u8 = 0;
 const PING_ID: u64 = u64::MAX;
 /// Maximum number of streams that peers may keep open to this node. Any further stream is closed after one response.
 const INBOUND_STREAMS_MAX: usize = 64;
-/// The built-in services, which require a caller that can sign to prove its identity. There is no service 0.
+/// The built-in services, which require a caller that can sign to prove its identity.
 const OWN_SERVICES: RangeInclusive<u8> = 1..=31;
 
 /// A command from the application.
@@ -360,6 +360,13 @@ impl Layer for Calls {
             Talk::Unreached => return self.over(cx, stream, Status::Unreached),
         };
         match wire::decode(said).ok().filter(Message::is_possible) {
+            // The built-in services need the topics layer, which holds the keys that authenticate their callers.
+            Some(Message::Call { id, service, .. })
+                if OWN_SERVICES.contains(&service) && !cx.config().topics =>
+            {
+                let refused = Message::Answer { id, status: Status::NoService, body: Bytes::new() };
+                _ = cx.answer(stream, &wire::encode(&refused));
+            }
             Some(Message::Call { id, service, by, body, proof }) => {
                 if let Err(why) = self.check(cx, stream, service, (&by, &proof)) {
                     let refused =

@@ -184,7 +184,7 @@ fn start_order(settings: &Settings, node: &Node) -> anyhow::Result<Option<Order>
     }
     let mut order: thane_order::Settings = Order::voters(voters).groups(*groups);
     if let Some(folder) = &settings.data_dir {
-        order = order.folder(folder);
+        order = order.data_dir(folder);
     }
     order.start(node).map(Some).map_err(Into::into)
 }

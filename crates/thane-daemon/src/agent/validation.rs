@@ -198,7 +198,7 @@ fn check_voters(settings: &Settings) -> Result<(), StartError> {
     }
     let mut order = Order::voters(voters).groups(*groups);
     if let Some(folder) = &settings.data_dir {
-        order = order.folder(folder);
+        order = order.data_dir(folder);
     }
     order.check(&node_name(settings))
 }

@@ -8,7 +8,7 @@ use std::vec;
 use futures_util::FutureExt as _;
 use thane::access::{Kind, Level, Need};
 use thane::consistent::{Pair, Step};
-use thane::kv::{Entry, Kv, Update, Value, Watch};
+use thane::kv::{Entry, Kv, KvEvent, Value, Watch};
 use thane::{CommandError, Error, Freshness};
 use thane_api::key_space::check_size;
 use thane_http::{FLAGS_PREFIX, stored_flags};
@@ -85,15 +85,15 @@ struct Follower {
 impl Follower {
     /// Applies the next update. Returns false if the entries with this prefix are current.
     async fn advance(&mut self, entries: &mut BTreeMap<Arc<str>, Entry>) -> Result<bool, Error> {
-        let next = self.watch.next();
+        let next = self.watch.next_event();
         let Some(update) = (if self.is_complete { next.now_or_never() } else { Some(next.await) }) else {
             return Ok(false);
         };
         match update.ok_or(CommandError::Stopped)? {
-            Update::Is(entry) => _ = entries.insert(Arc::clone(&entry.key), entry),
-            Update::Gone(key) => _ = entries.remove(&key),
-            Update::Complete => self.is_complete = true,
-            Update::Again => {
+            KvEvent::Put(entry) => _ = entries.insert(Arc::clone(&entry.key), entry),
+            KvEvent::Deleted(key) => _ = entries.remove(&key),
+            KvEvent::Synced => self.is_complete = true,
+            KvEvent::Reset => {
                 self.is_complete = false;
                 entries.retain(|key, _| !key.starts_with(&self.prefix));
             }

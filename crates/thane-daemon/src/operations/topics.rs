@@ -107,11 +107,11 @@ impl Pipelined for Publish {
             return Ok(Started::queued(async { queued.await.map(receipt).map_err(doubtful_if_stopped) }));
         }
         Ok(Started::deferred(async move {
-            let (published, doubters) = tokio::join!(topic.publish_with_key(key, messages), topic.doubters());
-            let published = published.map_err(doubtful_if_stopped)?;
+            let (sent, distrust) = tokio::join!(topic.publish_with_key(key, messages), topic.distrusted_by());
+            let published = sent.map_err(doubtful_if_stopped)?;
             // Ordered messages are signed by the authority that orders them, so trust in the sender's key is irrelevant.
             let (doubted_by, is_doubted_by_all) =
-                doubters.ok().filter(|_| published.group.is_none()).unwrap_or_default();
+                distrust.ok().filter(|_| published.group.is_none()).unwrap_or_default();
             Ok(Published { doubted_by, is_doubted_by_all, ..receipt(published) })
         }))
     }

@@ -4,7 +4,7 @@ use std::collections::BTreeMap;
 use std::time::Duration;
 
 use thane::access::{Kind, Principal};
-use thane::kv::{Update, Watch};
+use thane::kv::{KvEvent, Watch};
 use thane::{CommandError, Error};
 use thane_wire::rpc::{KeyEntry, KeyUpdate, KeyUpdates, WatchKeys};
 use tokio::task::coop::consume_budget;
@@ -30,11 +30,11 @@ pub(super) enum Updates {
 impl Updates {
     async fn next(&mut self) -> Result<KeyUpdate, Error> {
         Ok(match self {
-            Self::Store(watch) => match watch.next().await.ok_or(CommandError::Stopped)? {
-                Update::Is(stored) => KeyUpdate::Is(entry(&stored)),
-                Update::Gone(key) => KeyUpdate::Gone(key.to_string()),
-                Update::Complete => KeyUpdate::Complete,
-                Update::Again => KeyUpdate::Again,
+            Self::Store(watch) => match watch.next_event().await.ok_or(CommandError::Stopped)? {
+                KvEvent::Put(stored) => KeyUpdate::Is(entry(&stored)),
+                KvEvent::Deleted(key) => KeyUpdate::Gone(key.to_string()),
+                KvEvent::Synced => KeyUpdate::Complete,
+                KvEvent::Reset => KeyUpdate::Again,
             },
             Self::Consistent(watch) => match watch.next().await? {
                 PairUpdate::Put(pair) => KeyUpdate::Is(pair_entry(&pair)),

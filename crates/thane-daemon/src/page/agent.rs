@@ -5,7 +5,7 @@ use std::time::Duration;
 
 use thane::access::{self, Need, Principal};
 use thane::consistent::ConsistentStore;
-use thane::kv::{Kv, Update};
+use thane::kv::{Kv, KvEvent};
 use thane::services::InstanceEvent;
 use thane::sync::lock;
 use thane::{Error, Event, Events, Node};
@@ -240,11 +240,11 @@ async fn record_keys(node: Node, log: Arc<ChangeLog>) {
     loop {
         // Use a new watch each time, so that changes do not queue up while we sleep.
         let Ok(mut watch) = node.kv().watch_changes("") else { return };
-        let (key, action) = match watch.next().await {
+        let (key, action) = match watch.next_event().await {
             None => return,
-            Some(Update::Is(entry)) => (entry.key, "put"),
-            Some(Update::Gone(key)) => (key, "delete"),
-            Some(Update::Complete | Update::Again) => continue,
+            Some(KvEvent::Put(entry)) => (entry.key, "put"),
+            Some(KvEvent::Deleted(key)) => (key, "delete"),
+            Some(KvEvent::Synced | KvEvent::Reset) => continue,
         };
         drop(watch);
         log.add(millis(Clock::now(node.now()).unix_now_ns), Kind::Key, What::Key { key, action });

@@ -33,8 +33,8 @@ pub(super) async fn reply(
     query: &Query,
     (catalog, zone): (&Catalog, &Zone),
 ) -> (Reply, Zone) {
-    let mut options = Options::default();
-    (options.origin, options.patience) = (origin, FAILOVER_TIMEOUT);
+    let mut options = Options::default().failover_timeout(FAILOVER_TIMEOUT);
+    options.origin = origin;
     let executed = async {
         let prepared = queries.resolve(name).await?;
         let reader = prepared.definition.principal_for(principal)?;

@@ -62,7 +62,7 @@ impl Agent {
         let mut agent = Self::start_with(name, settings, Limits::default(), Router::new()).await;
         let folder = std::env::temp_dir().join(format!("thane-http-{test}-{}", std::process::id()));
         std::fs::create_dir_all(&folder).unwrap();
-        agent.voter = Some((Order::voters([name]).folder(&folder).start(&agent.node).unwrap(), folder));
+        agent.voter = Some((Order::voters([name]).data_dir(&folder).start(&agent.node).unwrap(), folder));
         agent
     }
 

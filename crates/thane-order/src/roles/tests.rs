@@ -44,7 +44,7 @@ impl Pair {
                 builder = builder.join_token(token);
             }
             let node = builder.start().await.unwrap();
-            let order = Order::voters(["voter"]).folder(own).start(&node).unwrap();
+            let order = Order::voters(["voter"]).data_dir(own).start(&node).unwrap();
             (node, order)
         };
         let (voter, first) = start("voter", role.map(|_| (Mode::Required, Role::Voter))).await;

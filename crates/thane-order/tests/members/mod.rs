@@ -45,7 +45,7 @@ impl Member {
         if let Some(seed) = seed {
             node.join(seed.local_addr()).await.unwrap();
         }
-        let order = settings.clone().folder(folder.of(name)).start(&node).unwrap();
+        let order = settings.clone().data_dir(folder.of(name)).start(&node).unwrap();
         Self { node, order }
     }
 

@@ -45,11 +45,13 @@ impl Enforcement {
 
 impl Node {
     /// Returns whether each live member enforces ACLs, including this node. Members that replicate no data are omitted.
+    #[doc(hidden)]
     pub async fn acl_enforcement(&self) -> BTreeMap<Arc<str>, Enforcement> {
         self.enforcement_of(|status| status == Status::Alive).await
     }
 
     /// Like [`Node::acl_enforcement`], but for the members that are not alive. Returns their last announcements.
+    #[doc(hidden)]
     pub async fn acl_enforcement_of_departed(&self) -> BTreeMap<Arc<str>, Enforcement> {
         self.enforcement_of(|status| status != Status::Alive).await
     }

@@ -40,6 +40,7 @@ impl Replicas {
 impl Node {
     /// Makes this node's applications read the given replica instead of the node's own. Pass `None` to switch back.
     #[deprecated(note = "every node keeps its own replica, whose watchers survive a voter's restart")]
+    #[doc(hidden)]
     pub fn provide_replica(&self, replica: Option<Replica>) {
         *write_lock(&self.feature::<Replicas>().provided) = replica;
     }
@@ -82,6 +83,11 @@ impl Node {
             return Ok(());
         }
         self.ensure_admitted()?;
+        if self.read(|core| core.config().topics).await == Some(false) {
+            let message =
+                "locks and consistent keys are disabled on this node; enable them with Builder::locks";
+            return Err(self.layer_error(Error::disabled(message)).into());
+        }
         self.within(UPGRADE_NOTICED, self.view().loaded()).await;
         self.within(REPLICA_TIMEOUT.saturating_sub(UPGRADE_NOTICED), self.view().loaded_or_refused()).await;
         if self.has_replica() {
@@ -124,7 +130,7 @@ impl Link for NodeLink {
         let node =
             Node::upgrade(&self.0).ok_or_else(|| CallError::NotSent(CommandError::Stopped.to_string()))?;
         match lane {
-            Lane::Poll => node.call_apart(&voter, service(0), request, CALL_TIMEOUT).await,
+            Lane::Poll => node.call_out_of_band(&voter, service(0), request, CALL_TIMEOUT).await,
             Lane::Confirm => node.call(&voter, service(0), request, CALL_TIMEOUT).await,
         }
     }

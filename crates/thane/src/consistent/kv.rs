@@ -44,6 +44,7 @@ impl Node {
     }
 
     /// Like [`Node::consistent_kv`], but returns `None` instead of starting a replica or waiting for it.
+    #[doc(hidden)]
     pub fn consistent_kv_if_there(&self) -> Option<ConsistentKv> {
         self.has_replica().then(|| ConsistentKv { node: self.clone() })
     }
@@ -141,7 +142,7 @@ impl ConsistentKv {
 
     async fn write(&self, key: &str, value: Bytes, expects: Option<u64>) -> Result<Pair, ConsistentError> {
         let step = Step::Put { key: key.into(), value: value.clone(), flags: 0, expects };
-        let written = self.transact(vec![step]).await?.pop().ok_or(ConsistentError::Unheard)?;
+        let written = self.transact(vec![step]).await?.pop().ok_or(ConsistentError::OutcomeUnknown)?;
         Ok(Pair { value, ..written })
     }
 
@@ -245,7 +246,7 @@ impl ConsistentKv {
         match view.replica().outcome(revision) {
             Some(Outcome::Done(pairs)) => Ok(pairs),
             Some(Outcome::Refused(refusals)) => Err(ConsistentError::Refused(refusals)),
-            None => Err(ConsistentError::Unheard),
+            None => Err(ConsistentError::OutcomeUnknown),
         }
     }
 }

@@ -24,7 +24,8 @@ pub fn lock_key(name: &str) -> Arc<str> {
 #[derive(Debug, Clone)]
 #[non_exhaustive]
 pub struct LockOptions {
-    /// How long after the holder's last renewal the voters release the lock. The minimum is one second.
+    /// How long after the holder's last renewal the voters release the lock. The minimum is one second. The default is
+    /// 10 s, whereas `thane lock`, the HTTP API and the Python and Go clients default to 15 s.
     pub lease: Duration,
     /// Maximum time to wait for the lock. `None` waits until the lock is free or the future is dropped.
     pub wait: Option<Duration>,

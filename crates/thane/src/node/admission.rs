@@ -10,6 +10,7 @@ impl Node {
     ///
     /// # Errors
     /// An error of the kind `Denied` if this member is revoked, or other members refuse its identity.
+    #[doc(hidden)]
     pub fn ensure_admitted(&self) -> Result<(), CommandError> {
         let Some(Exclusion { reason, by, .. }) = self.inner.admission.exclusion() else { return Ok(()) };
         let source = by.map(|peer| format!(", according to {peer}")).unwrap_or_default();
@@ -41,6 +42,7 @@ impl Node {
     ///
     /// # Errors
     /// `Denied` if the member has another role, and `Unreachable` if it is unknown or has no valid identity.
+    #[doc(hidden)]
     pub async fn ensure_may_vote(&self, member: &str) -> Result<(), Error> {
         if self.enforced_role().is_none() {
             return Ok(());

@@ -327,6 +327,7 @@ impl Node {
     ///
     /// # Errors
     /// See [`Node::create_topic`].
+    #[doc(hidden)]
     pub async fn tell_from_authority(&self, request: Request) -> Result<Reply, CommandError> {
         match self.ask_topics(TopicCommand::Authority(request)).await? {
             TopicAnswer::Authority(reply) => Ok(reply),

@@ -274,17 +274,20 @@ impl Node {
     ///
     /// # Errors
     /// See [`Node::create_topic`].
+    #[doc(hidden)]
     pub async fn authority(&self) -> Result<Option<Card>, CommandError> {
         Ok(self.routes(Vec::new()).await?.1)
     }
 
     /// Declares which members should be voters, so that errors can name the missing ones.
+    #[doc(hidden)]
     pub fn expect_voters<Name: Into<String>>(&self, names: impl IntoIterator<Item = Name>) {
         *lock(&self.feature::<Orderer>().expected) = names.into_iter().map(Into::into).collect();
     }
 
     /// Explains why there is no authority even though [`Node::expect_voters`] named its voters. Returns `None` if there
     /// is an authority, or none is expected.
+    #[doc(hidden)]
     pub async fn missing_authority(&self) -> Option<String> {
         let expected = lock(&self.feature::<Orderer>().expected).clone();
         if expected.is_empty() || !matches!(self.authority().await, Ok(None)) {
@@ -310,11 +313,13 @@ impl Node {
     }
 
     /// Makes this voter reject all requests with this reason. Pass `None` to accept them again.
+    #[doc(hidden)]
     pub fn hold_authority(&self, why: Option<String>) {
         *lock(&self.feature::<Orderer>().held) = why;
     }
 
     /// The reason passed to [`Node::hold_authority`].
+    #[doc(hidden)]
     pub fn held_authority(&self) -> Option<String> {
         lock(&self.feature::<Orderer>().held).clone()
     }
@@ -323,6 +328,7 @@ impl Node {
     ///
     /// # Errors
     /// See [`Node::create_topic`].
+    #[doc(hidden)]
     pub async fn unproven_members(&self) -> Result<Vec<String>, CommandError> {
         match self.tell_from_authority(Request::Unproven).await? {
             Reply::Members(names) => Ok(names),

@@ -1,6 +1,7 @@
 //! Complete nodes on loopback, with real sockets, short intervals, and conditions awaited under a deadline.
 #![allow(clippy::unwrap_used, reason = "a panic is how a test fails")]
 
+mod calls;
 mod clusters;
 mod delegate;
 mod directory;
@@ -17,6 +18,7 @@ mod lifecycle;
 mod loopback;
 mod measurements;
 #[cfg(all(target_os = "linux", feature = "dns"))]
+mod member_watch;
 mod moving;
 #[cfg(all(target_os = "linux", feature = "dns"))]
 mod own_network;

@@ -35,6 +35,6 @@ async fn failures_are_typed_only_on_request_and_keep_their_messages() {
 
 #[test]
 fn a_write_whose_outcome_is_unknown_is_in_doubt() {
-    assert_eq!(thane::Error::from(ConsistentError::Unheard).kind(), ErrorKind::InDoubt);
+    assert_eq!(thane::Error::from(ConsistentError::OutcomeUnknown).kind(), ErrorKind::InDoubt);
     assert_eq!(thane::Error::from(thane::cells::CallError::Uncertain).kind(), ErrorKind::InDoubt);
 }

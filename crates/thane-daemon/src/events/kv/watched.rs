@@ -11,7 +11,7 @@ use std::sync::Arc;
 use thane::Node;
 use thane::access::Principal;
 use thane::consistent::Scope;
-use thane::kv::{Entry, Kv, Update, Watch};
+use thane::kv::{Entry, Kv, KvEvent, Watch};
 use thane_api::documents::store::value;
 use thane_api::key_space::KeySpace;
 use thane_wire::rpc::KeyValue;
@@ -174,7 +174,7 @@ impl Follower {
             return;
         }
         let Some(record) = &self.record else {
-            while let Some(update) = changes.next().await
+            while let Some(update) = changes.next_event().await
                 && self.report(update).await.is_some()
             {}
             return;
@@ -207,30 +207,30 @@ impl Follower {
                 Some(changes) => tokio::select! {
                     // Mark the change as pending before recording it.
                     biased;
-                    change = changes.next() => {
+                    change = changes.next_event() => {
                         self.report(change?).await?;
                         continue;
                     }
-                    update = all.next() => update?,
+                    update = all.next_event() => update?,
                 },
                 None => tokio::select! {
-                    update = all.next() => update?,
-                    () = tokio::time::sleep(STALE_CHECK_INTERVAL), if is_listed && !unlisted.is_empty() => Update::Complete,
+                    update = all.next_event() => update?,
+                    () = tokio::time::sleep(STALE_CHECK_INTERVAL), if is_listed && !unlisted.is_empty() => KvEvent::Synced,
                 },
             };
-            let is_complete = update == Update::Complete;
-            is_listed = is_complete || is_listed && update != Update::Again;
+            let is_complete = update == KvEvent::Synced;
+            is_listed = is_complete || is_listed && update != KvEvent::Reset;
             let keys = match update {
-                Update::Is(Entry { key, .. }) | Update::Gone(key) => {
+                KvEvent::Put(Entry { key, .. }) | KvEvent::Deleted(key) => {
                     unlisted.remove(&key);
                     [key].into()
                 }
                 // A stale store may have lost its files, so a key that is missing from it was not necessarily deleted.
-                Update::Complete if changes.is_none() && self.kv.freshness() != thane::Freshness::Current => {
+                KvEvent::Synced if changes.is_none() && self.kv.freshness() != thane::Freshness::Current => {
                     [].into()
                 }
-                Update::Complete => std::mem::take(&mut unlisted),
-                Update::Again => {
+                KvEvent::Synced => std::mem::take(&mut unlisted),
+                KvEvent::Reset => {
                     unlisted = record.keys();
                     continue;
                 }
@@ -248,11 +248,11 @@ impl Follower {
         }
     }
 
-    async fn report(&self, update: Update) -> Option<()> {
+    async fn report(&self, update: KvEvent) -> Option<()> {
         let (key, entry) = match update {
-            Update::Is(entry) => (Arc::clone(&entry.key), Some(entry)),
-            Update::Gone(key) => (key, None),
-            Update::Complete | Update::Again => return Some(()),
+            KvEvent::Put(entry) => (Arc::clone(&entry.key), Some(entry)),
+            KvEvent::Deleted(key) => (key, None),
+            KvEvent::Synced | KvEvent::Reset => return Some(()),
         };
         if matches(self.keys(), &key) {
             let place = self.ready().await?;

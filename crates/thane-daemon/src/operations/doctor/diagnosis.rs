@@ -231,7 +231,7 @@ async fn add_topics(node: &Node, diagnosis: &mut Diagnosis) {
     let aside =
         topics.iter().filter_map(|topic| Some((topic.name.clone(), topic.settings.get("was")?.clone())));
     diagnosis.topics_set_aside = aside.collect();
-    diagnosis.key_doubted_by = node.key_doubters().await.unwrap_or_default().into_iter().collect();
+    diagnosis.key_doubted_by = node.key_distrusted_by().await.unwrap_or_default().into_iter().collect();
     let differ = topics.into_iter().filter(|topic: &Summary| topic.differs > 0);
     diagnosis.topics_differ = differ.map(|topic| (topic.name, topic.differs)).collect();
     let keys: Vec<MemberKey> = node.member_keys().await.unwrap_or_default();

@@ -4,7 +4,7 @@
 use std::collections::BTreeMap;
 use std::sync::{Arc, Mutex, Weak};
 
-use thane::kv::{Kv, Update, Watch};
+use thane::kv::{Kv, KvEvent, Watch};
 use thane::sync::lock;
 use tokio::sync::watch;
 
@@ -69,13 +69,13 @@ impl Waiting {
 
 /// Forwards changes until the node stops or the API is dropped.
 async fn follow(waiting: Weak<Waiting>, mut changes: Watch) {
-    while let Some(update) = changes.next().await {
+    while let Some(update) = changes.next_event().await {
         let Some(waiting) = waiting.upgrade() else { return };
         match update {
-            Update::Is(entry) => waiting.changed(&entry.key),
-            Update::Gone(key) => waiting.changed(&key),
-            Update::Again => waiting.all_changed(),
-            Update::Complete => {}
+            KvEvent::Put(entry) => waiting.changed(&entry.key),
+            KvEvent::Deleted(key) => waiting.changed(&key),
+            KvEvent::Reset => waiting.all_changed(),
+            KvEvent::Synced => {}
         }
     }
 }

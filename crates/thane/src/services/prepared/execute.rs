@@ -26,10 +26,22 @@ pub struct Options {
     pub origin: Origin,
     /// Maximum number of instances.
     pub limit: Option<usize>,
-    /// Maximum time for the failover. The default is 10 s.
+    #[doc(hidden)]
+    #[deprecated(note = "use `Options::failover_timeout`")]
     pub patience: Duration,
 }
 
+#[expect(deprecated, reason = "a field cannot have two names")]
+impl Options {
+    /// Sets the maximum time for the failover. The default is 10 s.
+    #[must_use]
+    pub const fn failover_timeout(mut self, timeout: Duration) -> Self {
+        self.patience = timeout;
+        self
+    }
+}
+
+#[expect(deprecated, reason = "a field cannot have two names")]
 impl Default for Options {
     fn default() -> Self {
         Self { near: String::new(), origin: Origin::Local, limit: None, patience: Duration::from_secs(10) }
@@ -139,7 +151,9 @@ impl PreparedQueries {
         let mut matches = select(&*services.catalog().read_loaded()?, query);
         matches.retain(|found| is_visible(&found.instance));
         let mut outcome = if matches.is_empty() {
-            Box::pin(self.fail_over(query, options.patience, &is_visible)).await?
+            #[expect(deprecated, reason = "a field cannot have two names")]
+            let timeout = options.patience;
+            Box::pin(self.fail_over(query, timeout, &is_visible)).await?
         } else {
             Outcome { matches, cell: None, failovers: 0 }
         };

@@ -73,6 +73,7 @@ impl Node {
     ///
     /// # Errors
     /// [`CommandError::Layer`] with a description of the problem.
+    #[doc(hidden)]
     pub async fn ask_authority(&self, group: u32, question: &Question) -> Result<Answer, CommandError> {
         let Some(card) = self.authority().await? else { return Err(self.no_authority().await) };
         let mut asker = Asker::new(self, group, &card);

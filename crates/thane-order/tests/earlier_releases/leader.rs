@@ -1,0 +1,52 @@
+//! Leader election for an application: one member leads, all members know which one, and another takes over when it
+//! resigns or fails.
+//!
+//! ```sh
+//! cargo run -p thane-order --example leader
+//! ```
+
+#![allow(clippy::print_stdout, reason = "the example prints its results")]
+
+use std::error::Error;
+
+use thane::Node;
+use thane::consistent::Election;
+use thane_order::Order;
+
+#[tokio::main]
+async fn main() -> Result<(), Box<dyn Error>> {
+    let folder = std::env::temp_dir().join(format!("thane-leader-{}", std::process::id()));
+    std::fs::create_dir_all(&folder)?;
+    let start = |name| Node::builder().name(name).bind("127.0.0.1:0").topics(true);
+    let (ada, ben) = (start("ada").start().await?, start("ben").start().await?);
+    ben.join(ada.local_addr()).await?;
+    // A real cluster has three voters.
+    let order = Order::voters(["ada"]).folder(&folder).start(&ada)?;
+
+    let at_ada = Election::new(&ada, "reports").await?;
+    let leadership = at_ada.campaign("10.0.0.1:8080").await?;
+    println!("ada leads, with fencing token {}", leadership.fence());
+
+    let mut at_ben = Election::new(&ben, "reports").await?;
+    while at_ben.leader().is_none() {
+        at_ben.next_leader().await;
+    }
+    let first = at_ben.leader().ok_or("there is a leader")?;
+    println!("ben sends his requests to {:?}", first.value);
+    assert_eq!(first.fence, leadership.fence());
+
+    // Ben campaigns, and becomes the leader once Ada has resigned.
+    let (leadership_of_ben, resigned) = tokio::join!(at_ben.campaign("10.0.0.2:8080"), leadership.release());
+    resigned?;
+    let second = leadership_of_ben?.fence();
+    println!("ben leads, with fencing token {second}");
+    assert!(second > first.fence);
+    order.stop().await;
+    std::fs::remove_dir_all(folder)?;
+    Ok(())
+}
+
+#[test]
+fn another_member_leads_after_the_first() {
+    main().unwrap();
+}

@@ -1,0 +1,208 @@
+//! Calls by name. They share one numbered service, and carry the name and the handler's result in their bodies.
+
+use std::fmt;
+use std::sync::Arc;
+use std::time::Duration;
+
+use bytes::Bytes;
+use thane_core::identity::Role;
+use thane_core::{Capabilities, Error, ErrorCode, ErrorKind};
+use thane_wire::wire::{self, wire};
+use tokio::runtime::Handle;
+use tokio::sync::Semaphore;
+
+use super::{BODY_BYTES_MAX, Call, CallError, DISABLED, PendingCalls, QUEUE_MAX};
+use crate::node::Node;
+
+/// No release gives this number to applications, so earlier releases reject named calls as an unknown service. The
+/// core's keep-alive pings also use it, with an empty body.
+pub(super) const SERVICE: u8 = 0;
+
+/// A request to a handler: see [`Node::serve`].
+#[derive(Debug, Clone)]
+#[non_exhaustive]
+pub struct Request {
+    /// The name that the caller claims. It is authenticated only if this node requires [identities](crate::identity).
+    pub caller: String,
+    /// The caller's role, if this node requires identities.
+    pub role: Option<Role>,
+    /// The request body.
+    pub body: Bytes,
+}
+
+/// The body of a named call.
+#[derive(Debug, PartialEq, Eq)]
+pub(super) struct Envelope {
+    pub(super) name: String,
+    pub(super) body: Bytes,
+}
+
+/// The body of its response. Kinds and codes are sent by name, so that later releases can add more.
+#[derive(Debug, PartialEq, Eq)]
+enum Outcome {
+    Done { body: Bytes },
+    Failed { kind: String, code: String, message: String },
+}
+
+wire! {
+    struct Envelope[2] { name, body }
+    enum Outcome { 0 Done { body }, 1 Failed { kind, code, message } }
+}
+
+fn encode(result: Result<Bytes, Error>) -> Vec<u8> {
+    wire::encode(&match result {
+        Ok(body) => Outcome::Done { body },
+        Err(error) => Outcome::Failed {
+            kind: error.kind().name().to_owned(),
+            code: error.code().map_or("", ErrorCode::name).to_owned(),
+            message: error.message().to_owned(),
+        },
+    })
+}
+
+fn decode(response: &Bytes) -> Result<Bytes, Error> {
+    match wire::decode(response) {
+        Ok(Outcome::Done { body }) => Ok(body),
+        Ok(Outcome::Failed { kind, code, message }) => {
+            let error = match ErrorCode::from_name(&code) {
+                Some(code) => Error::coded(code, message),
+                None => Error::internal(message),
+            };
+            Err(error.with_kind(ErrorKind::from_name(&kind).unwrap_or(ErrorKind::Internal)))
+        }
+        Err(error) => Err(Error::in_doubt(format!("cannot decode the handler's response: {error}"))),
+    }
+}
+
+/// Starts the task that handles one call. It runs on the driver's task, so it must not run the application's code.
+#[derive(Clone)]
+pub(super) struct Handler(pub(super) Arc<dyn Fn(Call) + Send + Sync>);
+
+impl fmt::Debug for Handler {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.write_str("Handler")
+    }
+}
+
+/// A call that a handler has received. If the handler panics, the caller must not get the busy error of a dropped [`Call`],
+/// which promises that the request had no effect.
+struct Running(Option<Call>);
+
+impl Running {
+    fn finish(&mut self, result: Result<Bytes, Error>) {
+        let Some(call) = self.0.take() else { return };
+        let response = encode(result);
+        call.answer(match response.len() {
+            ..=BODY_BYTES_MAX => response,
+            size => encode(Err(Error::internal(format!(
+                "the response has {size} bytes, and the maximum is {BODY_BYTES_MAX}"
+            )))),
+        });
+    }
+}
+
+impl Drop for Running {
+    fn drop(&mut self) {
+        if self.0.is_some() {
+            self.finish(Err(Error::in_doubt("the handler panicked or was canceled")));
+        }
+    }
+}
+
+impl Node {
+    /// Handles the [calls](Node::call_named) with this name until the node stops, replacing any previous handler. See
+    /// [`calls`](crate::calls) for an example.
+    ///
+    /// Each call runs as a task on the current Tokio runtime, or on the node's if there is none. Up to [`QUEUE_MAX`] calls
+    /// to one name run concurrently, and further callers get [`CallError::Busy`]. A handler that holds a [`Node`] keeps it
+    /// running until [`Node::shutdown`].
+    ///
+    /// # Errors
+    /// [`Disabled`](ErrorKind::Disabled) on a node without [`Builder::calls`](crate::Builder::calls).
+    pub async fn serve<Response, Body>(
+        &self,
+        name: &str,
+        handler: impl Fn(Request) -> Response + Send + Sync + 'static,
+    ) -> Result<(), Error>
+    where
+        Response: Future<Output = Result<Body, Error>> + Send + 'static,
+        Body: Into<Bytes> + Send,
+    {
+        let layer = Capabilities::layer(thane_core::calls::NUMBER);
+        if self.read(move |core| core.config().abilities.has(layer)).await == Some(false) {
+            return Err(Error::disabled(DISABLED));
+        }
+        let runtime = Handle::try_current().unwrap_or_else(|_none| self.inner.runtime.clone());
+        let (handler, permits) = (Arc::new(handler), Arc::new(Semaphore::new(QUEUE_MAX)));
+        let stopped = self.inner.stopped.clone();
+        let start = move |call: Call| {
+            // Dropping the call reports that this member is busy.
+            let Ok(permit) = Arc::clone(&permits).try_acquire_owned() else { return };
+            let request = Request { caller: call.by.clone(), role: call.role, body: call.body.clone() };
+            let (handler, mut stopped) = (Arc::clone(&handler), stopped.clone());
+            runtime.spawn(Box::pin(async move {
+                let (_permit, mut running) = (permit, Running(Some(call)));
+                tokio::select! {
+                    biased;
+                    _ = stopped.wait_for(Option::is_some) => {}
+                    result = handler(request) => running.finish(result.map(Into::into)),
+                }
+            }));
+        };
+        let mut state = self.feature::<PendingCalls>().state();
+        if !state.is_closed {
+            state.handlers.insert(name.to_owned(), Handler(Arc::new(start)));
+        }
+        Ok(())
+    }
+
+    /// Calls the [handler](Node::serve) with this name on a member, which may be this node, and waits for the response.
+    ///
+    /// # Errors
+    /// [`CallError::Failed`] with the handler's error, or [`CallError::UnknownName`] if the member has no such handler. The
+    /// other variants mean that there was no response.
+    pub async fn call_named(
+        &self,
+        member: &str,
+        name: &str,
+        body: impl Into<Bytes>,
+        timeout: Duration,
+    ) -> Result<Bytes, CallError> {
+        let request = wire::encode(&Envelope { name: name.to_owned(), body: body.into() });
+        match self.call(member, SERVICE, request, timeout).await {
+            Ok(response) => decode(&response).map_err(CallError::Failed),
+            Err(CallError::NoService(member)) => {
+                Err(CallError::UnknownName { member, name: name.to_owned() })
+            }
+            Err(error) => Err(error),
+        }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn the_encoding_is_stable() {
+        let request = Envelope { name: "get".into(), body: "k".into() };
+        assert_eq!(wire::encode(&request), b"\x92\xa3get\xc4\x01k");
+        assert_eq!(encode(Ok("v".into())), b"\x92\x00\xc4\x01v");
+        assert_eq!(encode(Err(Error::denied("no"))), b"\x94\x01\xa6denied\xa0\xa2no");
+    }
+
+    #[test]
+    fn errors_keep_their_kind_and_code() {
+        let held = Error::coded(ErrorCode::LockHeld, "held");
+        for error in [Error::not_found("gone"), held.clone(), held.with_kind(ErrorKind::InDoubt)] {
+            assert_eq!(decode(&encode(Err(error.clone())).into()), Err(error));
+        }
+    }
+
+    #[test]
+    fn unknown_kinds_are_internal_and_malformed_responses_are_in_doubt() {
+        let later = Outcome::Failed { kind: "new".into(), code: "new".into(), message: "why".into() };
+        assert_eq!(decode(&wire::encode(&later).into()), Err(Error::internal("why")));
+        assert_eq!(decode(&Bytes::new()).unwrap_err().kind(), ErrorKind::InDoubt);
+    }
+}
