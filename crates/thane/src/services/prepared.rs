@@ -268,7 +268,7 @@ impl PreparedQueries {
             loop {
                 match self.delete_orphans(&consistent).await {
                     Ok(()) => tokio::select! {
-                        _ = queries.next() => {}
+                        _ = queries.next_event() => {}
                         () = sessions.next() => {}
                         // The first copy after a join does not wake the watch.
                         () = tokio::time::sleep(UPKEEP_INTERVAL) => {}
