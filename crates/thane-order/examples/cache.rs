@@ -81,3 +81,28 @@ async fn main() -> Result<(), Error> {
     cache.voter.stop().await;
     Ok(())
 }
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[tokio::test(start_paused = true)]
+    async fn the_cache_survives_the_loss_of_its_leader() -> Result<(), Error> {
+        let net = thane::testing::Network::new(7);
+        let start = async |name| {
+            let builder = Node::builder().name(name).test_network(&net).seeds(["a", "b", "c"]);
+            Cache::start(builder, &net.data_dir(name)).await
+        };
+        let (a, mut b, _c) = (start("a").await?, start("b").await?, start("c").await?);
+        b.shards.wait_for(|shards| shards.len() == 3).await?;
+        assert_eq!(b.get("home").await?, "HOME");
+        let first = a.lead().await?;
+
+        net.partition(["a"], ["b", "c"]);
+        b.shards.wait_for(|shards| shards.len() == 2).await?;
+        let second = b.lead().await?;
+        assert!(first.is_lost() && second.fence() > first.fence());
+        assert_eq!(b.get("home").await?, "HOME");
+        Ok(())
+    }
+}

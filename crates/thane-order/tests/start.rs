@@ -35,3 +35,13 @@ async fn one_directory_persists_the_node_and_its_voter_and_errors_are_typed() {
     node.shutdown().await;
     std::fs::remove_dir_all(&dir).unwrap();
 }
+
+#[test]
+fn the_tutorial_shows_the_tested_example() {
+    let tutorial = include_str!("../../../docs/tutorials/embedding.md");
+    let unindent = |code: &str| code.lines().map(str::trim_start).collect::<Vec<_>>().join("\n");
+    let example = unindent(include_str!("../examples/cache.rs"));
+    let blocks = tutorial.split("```rust,ignore\n").skip(1).map(|rest| rest.split_once("```").unwrap().0);
+    let is_in_example: Vec<_> = blocks.map(|block| example.contains(&unindent(block))).collect();
+    assert_eq!(is_in_example, [true; 2], "the tutorial's code must be copied from examples/cache.rs");
+}

@@ -29,6 +29,7 @@
 //! | Register and discover services | [`Builder::services`] | [`services`] |
 //! | Persist state across restarts | `thane_storage::start_node` | [`storage`], [`Builder::snapshot_path`] |
 //! | Encrypt traffic and control access | [`Builder::key`] | [`Node::install_key`], [`identity`], [`access`] |
+//! | Test without sockets or real time | the Cargo feature `testing` | `testing::Network` |
 //! | Extend the protocol | [`Builder::layer`], [`Builder::delegate`] | [`layer`], [`Config`] |
 //!
 //! # Leaving and shutting down
@@ -86,6 +87,8 @@
 //!
 //! `identity` (default) compiles in TLS, which [`Builder::identity`] requires. Disable it to drop `rustls`. The API stays the
 //! same, and starting a node with an identity then returns an error.
+//!
+//! `testing` adds the `testing` module, an in-memory network. Enable it in `[dev-dependencies]`.
 
 pub mod access;
 mod addr;
@@ -102,6 +105,7 @@ mod driver;
 mod error;
 #[doc(hidden)]
 pub mod files;
+mod host;
 pub mod identity;
 mod keyring_file;
 mod keys;
@@ -127,6 +131,8 @@ mod streams;
 #[doc(hidden)]
 pub mod sync;
 mod system;
+#[cfg(feature = "testing")]
+pub mod testing;
 pub mod topics;
 
 pub use addr::DEFAULT_PORT;
@@ -138,6 +144,8 @@ pub use driver::{IoCounters, Stopped};
 pub use error::{
     ForceLeaveError, JoinError, KeysError, LeaveError, QueryError, RespondError, SetTagsError, StartError,
 };
+#[doc(hidden)]
+pub use host::Host;
 pub use member_watch::MemberWatch;
 pub use node::{Coalesce, JoinReport, Node};
 pub use thane_core::{
@@ -197,8 +205,6 @@ mod manual {
     struct Readme;
     #[doc = include_str!("../../../docs/how-to/cells.md")]
     struct Cells;
-    #[doc = include_str!("../../../docs/tutorials/embedding.md")]
-    struct Embedding;
     #[doc = include_str!("../../../docs/how-to/key-value-store.md")]
     struct Store;
     #[doc = include_str!("../../../docs/how-to/topics.md")]

@@ -4,16 +4,18 @@ use std::future::pending;
 
 use thane::calls::{BODY_BYTES_MAX, CallError, QUEUE_MAX, Request};
 use thane::consistent::Lock;
+use thane::testing::Network;
 use thane::{Builder, Bytes, Error, ErrorKind, Node};
 use tokio::sync::mpsc;
 use tokio::task::JoinSet;
 
-use crate::{DEADLINE, builder, in_time, start};
+use crate::{DEADLINE, builder, in_time};
 
 /// Starts a caller and a server named "server", which know each other's capabilities.
 async fn pair(caller: fn(Builder) -> Builder, server: fn(Builder) -> Builder) -> (Node, Node) {
-    let server = server(builder("server")).start().await.unwrap();
-    let caller = caller(builder("caller")).seeds(server.local_addr()).start().await.unwrap();
+    let net = Network::new(1);
+    let server = server(builder("server").test_network(&net)).start().await.unwrap();
+    let caller = caller(builder("caller").test_network(&net)).seeds("server").start().await.unwrap();
     in_time("the caller joins", caller.joined(DEADLINE * 2)).await.unwrap();
     (caller, server)
 }
@@ -39,7 +41,7 @@ async fn greet(request: Request) -> Result<String, Error> {
     }
 }
 
-#[tokio::test]
+#[tokio::test(start_paused = true)]
 async fn named_and_numbered_calls_work_with_and_without_topics() {
     let settings: [fn(Builder) -> Builder; 2] = [calls, topics];
     for (caller, server) in settings.into_iter().flat_map(|caller| settings.map(|server| (caller, server))) {
@@ -55,7 +57,7 @@ async fn named_and_numbered_calls_work_with_and_without_topics() {
     }
 }
 
-#[tokio::test]
+#[tokio::test(start_paused = true)]
 async fn failures_reach_the_caller_with_their_kind() {
     let (caller, server) = pair(calls, calls).await;
     server.serve("greet", greet).await.unwrap();
@@ -71,7 +73,7 @@ async fn failures_reach_the_caller_with_their_kind() {
     assert!(call(&caller, "greet", "").await.is_ok(), "the handler survives a panic");
 }
 
-#[tokio::test]
+#[tokio::test(start_paused = true)]
 async fn a_saturated_handler_is_busy_and_does_not_delay_other_names() {
     let (caller, server) = pair(calls, calls).await;
     let (started, mut running) = mpsc::unbounded_channel();
@@ -94,16 +96,16 @@ async fn a_saturated_handler_is_busy_and_does_not_delay_other_names() {
     assert_eq!(in_time("the handler is dropped", running.recv()).await, None);
 }
 
-#[tokio::test]
+#[tokio::test(start_paused = true)]
 async fn a_member_without_topics_provides_no_built_in_service() {
     let (caller, server) = pair(topics, calls).await;
     let _incoming = server.answer_calls(31);
     assert_eq!(caller.call("server", 31, "", DEADLINE).await, Err(CallError::NoService("server".into())));
 }
 
-#[tokio::test]
+#[tokio::test(start_paused = true)]
 async fn a_disabled_feature_names_its_setting() {
-    let node = start("plain").await;
+    let node = builder("plain").test_network(&Network::new(1)).start().await.unwrap();
     let errors = [
         (node.serve("greet", greet).await.unwrap_err().to_string(), "Builder::calls"),
         (call(&node, "greet", "").await.unwrap_err().to_string(), "Builder::calls"),
