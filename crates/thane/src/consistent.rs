@@ -95,12 +95,12 @@ pub enum ConsistentError {
 }
 
 impl ConsistentError {
-    /// The request was committed, but this member's replica is too far behind to know the outcome. Match on this constant
-    /// as you would on a variant.
+    /// The request was committed, but this member's replica is too far behind to know the outcome. This constant also
+    /// works as a pattern; to match a reference, write `&ConsistentError::OutcomeUnknown`.
     #[expect(
         non_upper_case_globals,
         deprecated,
-        reason = "only a variant can be imported under its former name"
+        reason = "a constant could not replace the old variant in every pattern"
     )]
     pub const OutcomeUnknown: Self = Self::Unheard;
 

@@ -39,15 +39,15 @@ async fn a_watch_still_yields_updates() {
     node.kv().put("color", "blue").await.unwrap();
     let update = node.kv().watch("").unwrap().next().await.unwrap();
     match update.clone() {
-        Is(entry) => assert_eq!(Update::Is(entry), update),
+        Is(entry) => assert_eq!(Is(entry), update),
         Gone(_) | Complete | Again => panic!("{update:?}"),
     }
 }
 
 #[test]
 fn both_names_of_an_unknown_outcome_match() {
-    assert!(matches!(ConsistentError::OutcomeUnknown, Unheard));
-    assert!(matches!(&Unheard, ConsistentError::OutcomeUnknown));
+    assert!(matches!(&ConsistentError::OutcomeUnknown, Unheard));
+    assert!(matches!(Unheard, ConsistentError::OutcomeUnknown));
 }
 
 #[test]
