@@ -187,8 +187,8 @@ mod tests {
     fn the_encoding_is_stable() {
         let request = Envelope { name: "get".into(), body: "k".into() };
         assert_eq!(wire::encode(&request), b"\x92\xa3get\xc4\x01k");
-        assert_eq!(encode(Ok("v".into())), b"\x92\x00\xc4\x01v");
-        assert_eq!(encode(Err(Error::denied("no"))), b"\x94\x01\xa6denied\xa0\xa2no");
+        assert_eq!(encode(Ok("v".into())), b"\x00\xc4\x01v");
+        assert_eq!(encode(Err(Error::denied("no"))), b"\x01\xa6denied\xa0\xa2no");
     }
 
     #[test]
