@@ -8,7 +8,6 @@ use thane::consistent::{Election, Lock};
 use thane::testing::Network;
 use thane::{Event, Node};
 use thane_order::Order;
-use thane_storage::DataDir;
 use tokio::task::JoinSet;
 use tokio::time::{Instant, sleep};
 
@@ -20,9 +19,8 @@ struct Voter {
 }
 
 async fn start(net: &Network, name: &str) -> Voter {
-    let builder = Node::builder().name(name).test_network(net).seeds(VOTERS).topics(true).kv(true);
-    let node = builder.storage(DataDir::open(net.data_dir(name)).unwrap()).start().await.unwrap();
-    let order = Order::voters(VOTERS).folder(net.data_dir(name)).start(&node).unwrap();
+    let builder = Node::builder().name(name).test_network(net).seeds(VOTERS).kv(true);
+    let (node, order) = Order::voters(VOTERS).data_dir(net.data_dir(name)).start_node(builder).await.unwrap();
     Voter { node, _order: order }
 }
 

@@ -22,7 +22,7 @@ impl Member {
         if let Some(seed) = seed {
             node.join(seed.local_addr()).await.unwrap();
         }
-        let order = settings.clone().folder(net.data_dir(name)).start(&node).unwrap();
+        let order = settings.clone().data_dir(net.data_dir(name)).start(&node).unwrap();
         Self { node, order }
     }
 

@@ -2,6 +2,7 @@
 //! loopback, and the others a test network.
 #![allow(clippy::unwrap_used, reason = "a panic is how a test fails")]
 
+mod calls;
 mod clusters;
 mod delegate;
 mod directory;
@@ -18,6 +19,7 @@ mod lifecycle;
 mod loopback;
 mod measurements;
 #[cfg(all(target_os = "linux", feature = "dns"))]
+mod member_watch;
 mod moving;
 #[cfg(all(target_os = "linux", feature = "dns"))]
 mod own_network;
