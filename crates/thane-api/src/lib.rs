@@ -8,6 +8,7 @@
 
 pub mod backup;
 pub mod client;
+pub mod cloud_join;
 pub mod distance;
 pub mod doctor;
 pub mod documents;

@@ -8,7 +8,6 @@
 pub mod agent;
 mod audit_log;
 pub mod base64_key;
-pub mod cloud_join;
 mod connection_limiter;
 mod drop_counters;
 pub mod events;

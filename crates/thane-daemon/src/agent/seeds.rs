@@ -10,6 +10,7 @@ use std::{io, iter};
 use anyhow::{anyhow, bail};
 use futures_util::FutureExt as _;
 use futures_util::future::{join_all, try_join};
+use thane_api::cloud_join::{self, Equivalent};
 use thane_services::children;
 use thane_term::format::one_line;
 use thane_wire::text;
@@ -18,7 +19,6 @@ use tokio::process::Command;
 use tokio::time::timeout;
 use tracing::warn;
 
-use crate::cloud_join::{self, Equivalent};
 use crate::handlers::Group;
 
 /// The prefix of a seed that is a command.

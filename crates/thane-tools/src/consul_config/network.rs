@@ -4,9 +4,9 @@ use std::net::IpAddr;
 use std::path::Path;
 
 use anyhow::bail;
+use thane_api::cloud_join::{self, Equivalent};
 use thane_api::exposure::is_loopback;
 use thane_daemon::agent::seeds::{EXEC, bracketed};
-use thane_daemon::cloud_join::{self, Equivalent};
 use thane_term::{hostport, unix_socket};
 
 use super::{InvalidInput, Outcome, Translation, template};
