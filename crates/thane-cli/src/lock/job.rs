@@ -3,15 +3,15 @@
 //! On Linux this process adopts orphaned descendants, so the job has ended exactly when none of them is a child of this process.
 
 use std::collections::BTreeSet;
-use std::io;
-use std::os::unix::process::ExitStatusExt as _;
-use std::process::{Command, ExitStatus};
+use std::io::{self, IsTerminal as _};
+use std::os::unix::process::{CommandExt as _, ExitStatusExt as _};
+use std::process::{Command, ExitStatus, Stdio};
 use std::time::{Duration, Instant};
 
 use rustix::io::Errno;
 use rustix::process::{RawPid, Signal, WaitOptions, getpid, wait};
 
-use super::process_tree::{ProcessTree, send};
+use super::process_tree::{ProcessTree, is_live_group, send};
 use super::signals::Received;
 use super::watchdog::{self, Watchdog};
 use super::{earliest, report};
@@ -32,6 +32,10 @@ pub(super) enum Background {
 
 pub(super) struct Job {
     command: RawPid,
+    /// Without `/proc`, the negated ID of the job's process group.
+    group: Option<RawPid>,
+    /// Whether this process had children before the job.
+    has_inherited_children: bool,
     /// The command's exit status, once it has been reaped.
     status: Option<ExitStatus>,
     background: Background,
@@ -70,9 +74,9 @@ impl Job {
         // If this fails, descendants are still found for as long as their parents live.
         #[cfg(target_os = "linux")]
         let _subreaper = rustix::process::set_child_subreaper(Some(getpid()));
-        let has_children = !matches!(wait(WaitOptions::NOHANG), Err(Errno::CHILD));
+        let has_inherited_children = has_children();
         let mut unrelated = BTreeSet::new();
-        if has_children {
+        if has_inherited_children {
             let tree = ProcessTree::read();
             unrelated.extend(tree.with_descendants(tree.children(getpid().as_raw_pid())));
         }
@@ -82,6 +86,14 @@ impl Job {
             watchdog.allow(limit, None);
             unrelated.insert(watchdog.pid());
         }
+        let needs_group = !ProcessTree::is_available();
+        if needs_group {
+            command.process_group(0);
+            // Reading the terminal would stop the job while it holds the lock.
+            if io::stdin().is_terminal() {
+                command.stdin(Stdio::null());
+            }
+        }
         let child = command
             .env(watchdog::LOCK_VARIABLE, lock)
             .env(watchdog::FENCE_VARIABLE, fence.to_string())
@@ -90,6 +102,8 @@ impl Job {
         let command = child.id() as RawPid;
         Ok(Self {
             command,
+            group: needs_group.then_some(-command),
+            has_inherited_children,
             status: None,
             background,
             unrelated,
@@ -107,7 +121,7 @@ impl Job {
     pub(super) fn forward(&mut self, Received { signal, is_from_terminal }: Received) {
         let is_stop = matches!(signal, Signal::TERM | Signal::INT | Signal::QUIT);
         self.is_interrupted |= is_stop || signal == Signal::HUP;
-        if is_from_terminal {
+        if is_from_terminal && self.group.is_none() {
             return;
         }
         let processes = if is_stop || self.status.is_some() { self.processes() } else { vec![self.command] };
@@ -120,7 +134,7 @@ impl Job {
     /// Makes the watchdog kill the job at this time, in case this process is suspended and cannot kill the job itself.
     pub(super) fn limit(&mut self, until: Instant) {
         if let Some(watchdog) = &mut self.watchdog {
-            watchdog.allow(until, self.status.is_none().then_some(self.command));
+            watchdog.allow(until, self.group.or(self.status.is_none().then_some(self.command)));
         }
     }
 
@@ -136,11 +150,15 @@ impl Job {
         self.reap();
         if let Some(status) = self.status {
             let is_interrupted = self.is_interrupted || status.signal().is_some();
-            if !is_interrupted && self.background == Background::Ignored || self.processes().is_empty() {
+            let is_abandoned = !is_interrupted && self.background == Background::Ignored;
+            if is_abandoned || self.processes().is_empty() {
                 if let Some(watchdog) = self.watchdog.take() {
                     watchdog.dismiss();
                 }
-                return Some(status);
+                // An orphan that has left the process group cannot be signaled, but the lock can be held until it exits.
+                if is_abandoned || self.group.is_none() || self.has_inherited_children || !has_children() {
+                    return Some(status);
+                }
             }
             if !is_interrupted {
                 self.explain_delay(now);
@@ -161,6 +179,8 @@ impl Job {
     /// When to call [`Job::poll`] if no event arrives.
     pub(super) fn poll_timeout(&self, now: Instant) -> Option<Instant> {
         match (self.kill_at, self.notice) {
+            // Only Linux reports the exit of an orphan to this process.
+            _ if self.group.is_some() && self.status.is_some() => Some(now + KILL_INTERVAL),
             (Some(_), _) if self.is_killed => Some(now + KILL_INTERVAL),
             (Some(at), _) | (None, Notice::DueAt(at)) => Some(at),
             (None, Notice::NotNeeded | Notice::Shown) => None,
@@ -182,6 +202,10 @@ impl Job {
 
     /// All processes of the job. Zombies count, because one that exits during the scan may have forked a child that the scan missed.
     fn processes(&self) -> Vec<RawPid> {
+        if let Some(group) = self.group {
+            let command = self.status.is_none().then_some(self.command);
+            return is_live_group(group).then_some(group).or(command).into_iter().collect();
+        }
         let tree = ProcessTree::read();
         let children = tree.children(getpid().as_raw_pid()).filter(|pid| !self.unrelated.contains(pid));
         tree.with_descendants(children.chain(self.status.is_none().then_some(self.command)))
@@ -200,4 +224,9 @@ impl Job {
             Notice::DueAt(_) | Notice::Shown => {}
         }
     }
+}
+
+/// Whether this process has children. One that has exited is reaped.
+fn has_children() -> bool {
+    !matches!(wait(WaitOptions::NOHANG), Err(Errno::CHILD))
 }

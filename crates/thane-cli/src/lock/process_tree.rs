@@ -1,11 +1,13 @@
-//! Finds the descendants of a process in `/proc`. On systems without it, no descendants are found.
+//! Finds the descendants of a process in `/proc`.
 //!
-//! A separate process group would be simpler, but it would take the terminal away from the command, and a process can leave it.
+//! A separate process group would be simpler, but it takes the terminal away from the command, and a process can leave it.
+//! It is therefore only the fallback for systems without `/proc`. As in `kill(2)`, a negative ID stands for a process group.
 
 use std::collections::{BTreeMap, BTreeSet};
-use std::fs;
+use std::{fs, process};
 
-use rustix::process::{Pid, RawPid, Signal, kill_process};
+use rustix::io::Errno;
+use rustix::process::{Pid, RawPid, Signal, kill_process, kill_process_group, test_kill_process_group};
 
 /// The processes of this machine at one moment.
 pub(super) struct ProcessTree(BTreeMap<RawPid, Process>);
@@ -16,8 +18,16 @@ struct Process {
 }
 
 impl ProcessTree {
+    /// Whether `/proc` exists, and belongs to this process's PID namespace.
+    pub(super) fn is_available() -> bool {
+        let own = process::id();
+        fs::read_link("/proc/self").is_ok_and(|link| link.as_os_str() == &*own.to_string())
+            && Process::read(own as RawPid).is_some()
+    }
+
+    /// Returns an empty tree if `/proc` is not available.
     pub(super) fn read() -> Self {
-        let entries = fs::read_dir("/proc").into_iter().flatten().flatten();
+        let entries = fs::read_dir("/proc").into_iter().filter(|_| Self::is_available()).flatten().flatten();
         let pids = entries.filter_map(|entry| entry.file_name().to_str()?.parse().ok());
         Self(pids.filter_map(|pid| Some((pid, Process::read(pid)?))).collect())
     }
@@ -54,9 +64,20 @@ impl Process {
     }
 }
 
+/// Whether this ID stands for a process group that still has processes.
+pub(super) fn is_live_group(id: RawPid) -> bool {
+    id < 0 && Pid::from_raw(-id).is_some_and(|group| test_kill_process_group(group) != Err(Errno::SRCH))
+}
+
 pub(super) fn send(signal: Signal, processes: impl IntoIterator<Item = RawPid>) {
-    for pid in processes.into_iter().filter_map(Pid::from_raw) {
+    for id in processes {
+        let Some(pid) = Pid::from_raw(id.abs()) else { continue };
         // The process may have exited by now.
-        _ = kill_process(pid, signal);
+        _ = if id > 0 {
+            kill_process(pid, signal)
+        } else {
+            // A group that has tried to use the terminal is stopped, and handles no signal until it continues.
+            kill_process_group(pid, signal).and_then(|()| kill_process_group(pid, Signal::CONT))
+        };
     }
 }

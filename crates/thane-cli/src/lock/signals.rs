@@ -51,7 +51,10 @@ pub(super) fn listen(events: Sender<Event>) -> io::Result<()> {
 
 /// Terminates the process with the signal's default action, so that a calling shell script is interrupted too.
 pub(super) fn die_of(signal: Signal) -> ! {
-    _ = emulate_default_handler(signal.as_raw());
+    // Process 1 is immune to the default action.
+    if process::id() != 1 {
+        _ = emulate_default_handler(signal.as_raw());
+    }
     process::exit(128 + signal.as_raw());
 }
 

@@ -1,8 +1,9 @@
-//! A helper process that stops the job if `thane lock` cannot, because it was killed or is suspended. It needs `/proc`.
+//! A helper process that stops the job if `thane lock` cannot, because it was killed or is suspended.
 //!
 //! The helper is this binary, reading a pipe whose other end only `thane lock` has. The pipe closes no matter how
 //! `thane lock` dies. Until then, it carries one line per lease renewal, with the number of milliseconds that the job
-//! may keep running and, while the command runs, its process ID.
+//! may keep running and, while the command runs, its process ID. A job with a separate process group has that group's
+//! negated ID instead.
 
 use std::collections::BTreeSet;
 use std::io::Write as _;
@@ -14,7 +15,7 @@ use std::{env, fs, io, thread};
 
 use rustix::process::{RawPid, Signal};
 
-use super::process_tree::{ProcessTree, send};
+use super::process_tree::{ProcessTree, is_live_group, send};
 
 /// The job's environment variables.
 pub(super) const LOCK_VARIABLE: &str = "THANE_LOCK";
@@ -41,7 +42,13 @@ impl Watchdog {
         unrelated: &BTreeSet<RawPid>,
     ) -> Option<Self> {
         let unrelated: Vec<_> = unrelated.iter().map(RawPid::to_string).collect();
-        let mut helper = Command::new("/proc/self/exe");
+        let program = if ProcessTree::is_available() {
+            // Unlike the binary's path, this still works after an upgrade.
+            "/proc/self/exe".into()
+        } else {
+            env::current_exe().map(Into::into).ok().or_else(|| env::args_os().next())?
+        };
+        let mut helper = Command::new(program);
         helper.arg0("thane").args(["lock", "watchdog"]).env(LOCK_VARIABLE, lock);
         let parent = std::process::id();
         helper.env(
@@ -90,7 +97,8 @@ pub(super) fn run_if_requested() -> bool {
     for scan in 0_u32.. {
         let tree = ProcessTree::read();
         let roots = tree.running().filter(|pid| job.contains(pid) || has_variables(*pid, &markers));
-        let processes = tree.with_descendants(roots);
+        let processes =
+            tree.with_descendants(roots.chain(job.iter().copied().filter(|id| is_live_group(*id))));
         let now = Instant::now();
         if processes.is_empty() || now >= kill_at + KILLING_MAX {
             break;
