@@ -43,7 +43,7 @@ pub(crate) fn host_name() -> Result<String, StartError> {
         })
 }
 
-/// Parses a bind or advertise address (`host`, `host:port`, `[v6]` or `[v6]:port`) and resolves its host. An advertise
+/// Parses a bind or advertise address (`host`, `host:port`, `v6`, `[v6]` or `[v6]:port`) and resolves its host. An advertise
 /// address may also select one of the machine's addresses ([`advertise::machine_ip`]). An empty host means `0.0.0.0`.
 /// As in Go, IPv4 is preferred if the host has several addresses.
 pub(crate) async fn resolve_listen(
@@ -74,7 +74,7 @@ pub(crate) fn selector_in(text: &str) -> Option<String> {
 }
 
 fn split_listen(text: &str, default_port: u16) -> Result<(String, u16), Error> {
-    if !text.starts_with('[') && text.matches(':').count() > 1 {
+    if !text.starts_with('[') && text.matches(':').count() > 1 && text.parse::<Ipv6Addr>().is_err() {
         return Err(Error::invalid(format!(
             "address {text}: too many colons in address; write IPv6 addresses in brackets: [{text}]"
         )));

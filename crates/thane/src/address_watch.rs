@@ -31,7 +31,7 @@ pub(crate) enum Choice {
     Fixed,
     /// The application named an interface or a network.
     Selector(String),
-    /// The node picked a private address.
+    /// The node picked a private address, or the address of a machine that has only IPv6.
     Private,
 }
 
@@ -162,6 +162,11 @@ impl Watched {
         match &self.choice {
             Choice::Fixed => None,
             Choice::Selector(text) => advertise::choose_of_machine(&candidates, text).ok().flatten(),
+            Choice::Private if self.ip.is_ipv6() => {
+                let routed = advertise::default_ipv6_route_ip();
+                candidates.retain(|it| device(it) == self.device || Some(it.ip()) == routed);
+                advertise::ipv6_only_ip(&candidates, routed)
+            }
             Choice::Private => {
                 // Between two leases, the only private address may be that of a bridge such as docker0.
                 let routed = default_route.and_then(|ip| device_with(interfaces, ip.into()));

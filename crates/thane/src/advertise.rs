@@ -1,27 +1,37 @@
 //! Selects the local addresses to bind to and advertise.
 
-use std::net::{IpAddr, Ipv4Addr, SocketAddr, UdpSocket};
+use std::net::{IpAddr, Ipv4Addr, Ipv6Addr, SocketAddr, UdpSocket};
 
 use if_addrs::Interface;
 
 use crate::Error;
 use crate::error::StartError;
 
-/// Returns the default advertise IP, which is the bound IP. For `0.0.0.0`, picks a private address of this machine,
-/// preferably on the interface with the default route. (memberlist: `net_transport.go`, `FinalAdvertiseAddr`.)
+/// Returns the default advertise IP, which is the bound IP. For a wildcard, picks a private address of this machine,
+/// preferably on the interface with the default route, or the address of a machine that has only IPv6.
+/// (memberlist: `net_transport.go`, `FinalAdvertiseAddr`.)
 pub(crate) fn ip_for(listening: IpAddr) -> Result<IpAddr, StartError> {
     if !listening.is_unspecified() {
         return Ok(listening);
     }
     let no_address = |problem| StartError::NoAdvertiseAddress { bind: listening, problem };
-    if listening.is_ipv6() {
-        return Err(no_address("an IPv6 wildcard cannot be advertised".to_owned()));
-    }
     let interfaces = if_addrs::get_if_addrs()
         .map_err(|error| no_address(format!("the network interfaces cannot be read ({error})")))?;
     private_ip(&interfaces, default_route_ip())
         .map(IpAddr::V4)
+        .or_else(|| ipv6_only_ip(&interfaces, default_ipv6_route_ip()))
         .ok_or_else(|| no_address("No private IP address found, and explicit IP not provided".to_owned()))
+}
+
+/// Returns the wildcard address to listen on. `0.0.0.0` would not receive what is sent to an advertised IPv6 address, while
+/// `::` receives both families.
+pub(crate) fn wildcard_for(advertised: IpAddr) -> IpAddr {
+    let has_ipv6 = || if_addrs::get_if_addrs().is_ok_and(|all| all.iter().any(|it| it.ip().is_ipv6()));
+    if advertised.is_ipv6() && has_ipv6() {
+        Ipv6Addr::UNSPECIFIED.into()
+    } else {
+        Ipv4Addr::UNSPECIFIED.into()
+    }
 }
 
 /// Selects an address of this machine: `10.0.0.0/8` selects the first address in that network, and `eth1` the first
@@ -44,7 +54,7 @@ pub fn machine_ip(text: &str) -> Result<Option<IpAddr>, String> {
 
 /// Returns the private address that a node advertises by default, if this machine has one.
 pub fn machine_private_ip() -> Option<IpAddr> {
-    ip_for(Ipv4Addr::UNSPECIFIED.into()).ok()
+    ip_for(Ipv4Addr::UNSPECIFIED.into()).ok().filter(|ip| !is_public(*ip))
 }
 
 /// Returns the first address of this machine that is reachable from the internet, if it has one.
@@ -117,6 +127,23 @@ pub(crate) fn private_ip(interfaces: &[Interface], default_route: Option<Ipv4Add
         .map(|(_, ip)| ip)
 }
 
+/// Selects the address of a machine that can be reached only over IPv6. It may be global, as it is for most pods.
+pub(crate) fn ipv6_only_ip(interfaces: &[Interface], default_route: Option<IpAddr>) -> Option<IpAddr> {
+    let usable =
+        || interfaces.iter().map(Interface::ip).filter(|ip| !ip.is_loopback() && !is_link_local(*ip));
+    if usable().any(|ip| ip.is_ipv4()) {
+        return None;
+    }
+    usable().find(|ip| Some(*ip) == default_route).or_else(|| usable().next())
+}
+
+fn is_link_local(ip: IpAddr) -> bool {
+    match ip {
+        IpAddr::V4(ip) => ip.is_link_local(),
+        IpAddr::V6(ip) => ip.is_unicast_link_local(),
+    }
+}
+
 /// Whether `ip` is forwardable but not global according to RFC 6890: private use, shared (carrier NAT) or benchmarking.
 fn is_private(ip: Ipv4Addr) -> bool {
     let [a, b, ..] = ip.octets();
@@ -150,6 +177,13 @@ pub(crate) fn default_route_ip() -> Option<Ipv4Addr> {
     }
 }
 
+/// Like [`default_route_ip`], but for IPv6 (RFC 3849).
+pub(crate) fn default_ipv6_route_ip() -> Option<IpAddr> {
+    let socket = UdpSocket::bind((Ipv6Addr::UNSPECIFIED, 0)).ok()?;
+    socket.connect((Ipv6Addr::new(0x2001, 0xdb8, 0, 0, 0, 0, 0, 1), 9)).ok()?;
+    Some(socket.local_addr().ok()?.ip())
+}
+
 /// Returns the address to bind to on the named interface. For `0.0.0.0` this is the interface's first usable address.
 /// Otherwise it is `bind`, which must belong to the interface. (Serf: `agent/command.go`, setupAgent.)
 pub(crate) fn on_interface(name: &str, bind: SocketAddr) -> Result<SocketAddr, StartError> {
@@ -179,10 +213,7 @@ fn choose_on_interface(interfaces: &[Interface], name: &str, bind: SocketAddr) -
             Err(Error::invalid(format!("Interface '{name}' has no '{}' address; it has {list}", bind.ip())))
         };
     }
-    let usable = own.iter().find(|ip| match ip {
-        IpAddr::V4(ip) => !ip.is_link_local(),
-        IpAddr::V6(ip) => !ip.is_unicast_link_local(),
-    });
+    let usable = own.iter().find(|ip| !is_link_local(**ip));
     usable.map(|ip| SocketAddr::new(*ip, bind.port())).ok_or_else(|| {
         Error::not_found(format!(
             "Failed to find usable address for interface '{name}': it has only link-local addresses; choose \
@@ -360,10 +391,23 @@ pub(crate) mod tests {
     }
 
     #[test]
-    fn a_specific_address_is_announced_as_it_is_and_an_ipv6_wildcard_not_at_all() {
+    fn a_specific_address_is_announced_as_it_is() {
         let own: IpAddr = "127.0.0.1".parse().unwrap();
         assert_eq!(ip_for(own).unwrap(), own);
-        let text = ip_for("::".parse().unwrap()).unwrap_err().to_string();
-        assert!(text.contains("with Builder::advertise"), "{text}");
+    }
+
+    #[test]
+    fn an_ipv6_address_is_chosen_only_on_a_machine_without_ipv4() {
+        for (case, addresses, route, chosen) in [
+            ("unique local", "127.0.0.1 ::1 fe80::1 fd00::5", None, Some("fd00::5")),
+            ("global, with IPv4 for egress", "169.254.172.2 2001:db8::5", None, Some("2001:db8::5")),
+            ("the default route", "fd00::1 2001:db8::5", Some("2001:db8::5"), Some("2001:db8::5")),
+            ("public IPv4", "203.0.113.9 2001:db8::5", None, None),
+            ("only link-local", "::1 fe80::1", Some("fe80::1"), None),
+        ] {
+            let interfaces: Vec<_> = addresses.split(' ').map(|ip| interface("eth0", ip)).collect();
+            let [route, chosen] = [route, chosen].map(|ip| ip.map(|ip| ip.parse().unwrap()));
+            assert_eq!(ipv6_only_ip(&interfaces, route), chosen, "{case}");
+        }
     }
 }

@@ -114,7 +114,7 @@ impl Builder {
 
     /// Sets the address to listen on: `host`, `host:port`, `[v6]`, `[v6]:port` or a [`SocketAddr`]. Port 0 picks a port
     /// that is free for both UDP and TCP. The host may also be a network or an interface, as in [`Builder::advertise`].
-    /// Default: `0.0.0.0:7946`.
+    /// Default: `0.0.0.0:7946`, which includes IPv6 if the node advertises an IPv6 address.
     pub fn bind<Kind>(mut self, addr: impl OwnAddress<Kind>) -> Self {
         self.bind = Some(addr.into_text());
         self
@@ -532,10 +532,13 @@ impl Builder {
             Some(interface) if bind.ip().is_unspecified() => Some(interface.clone()),
             _ => self.bind.as_deref().and_then(addr::selector_in),
         };
-        let bind = match &self.interface {
+        let mut bind = match &self.interface {
             Some(interface) => advertise::on_interface(interface, bind)?,
             None => bind,
         };
+        if bind.is_ipv4() && bind.ip().is_unspecified() {
+            bind.set_ip(advertise::wildcard_for(self.advertise_addr(bind).await?.ip()));
+        }
         let resolver = Resolver::new(&self.dns_servers)?;
         let keyring_age = self.load_keyring().await?;
         let sockets = with_drivers(|| sockets::listen(bind))??;

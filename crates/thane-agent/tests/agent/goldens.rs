@@ -90,6 +90,12 @@ const DIFFERENT: &[Different] = &[
         says: "                   mDNS cluster: cl",
     },
     Different {
+        name: "ipv6_bare",
+        why: "an IPv6 address needs no brackets",
+        differences: &["comes up: true"],
+        says: "Bind addr: '[::1]:7946'",
+    },
+    Different {
         name: "bind_port0",
         why: "the banner shows the bound port, which differs on each run",
         differences: &["serfhost 127.0.0.1:", "Bind addr: '127.0.0.1:0'\" is missing"],
@@ -183,7 +189,8 @@ fn agents_match_the_serf_recordings() {
             scope.spawn(|| {
                 while let Some(golden) = goldens.get(next.fetch_add(1, Ordering::Relaxed)) {
                     let name = golden["name"].as_str().unwrap();
-                    if own_host.is_none() && golden["host"].is_string() {
+                    let needs_ipv6 = name == "ipv6_bare" && TcpListener::bind("[::1]:0").is_err();
+                    if needs_ipv6 || own_host.is_none() && golden["host"].is_string() {
                         left_out.fetch_add(1, Ordering::Relaxed);
                         continue;
                     }

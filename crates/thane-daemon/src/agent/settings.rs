@@ -21,7 +21,7 @@ use super::access::AccessSettings;
 use super::config::{self, Layer};
 use super::identity::IdentitySettings;
 use super::own_files::OwnFiles;
-use super::seeds::Seeds;
+use super::seeds::{Seeds, bracketed};
 use super::serving::ServingSettings;
 use super::tags_file::TagsFile;
 use super::{address, dev};
@@ -221,9 +221,9 @@ impl Settings {
         Ok(Self {
             is_dev: given.bool(dev::FLAG),
             node_name,
-            bind: config.text("bind").unwrap_or_default().to_owned(),
+            bind: bracketed(config.text("bind").unwrap_or_default()),
             interface: owned(config.text("interface")),
-            advertise: owned(config.text("advertise")),
+            advertise: config.text("advertise").map(bracketed),
             networks: networks(config.list("advertise_networks"))?,
             encrypt_key: owned(config.text("encrypt_key")),
             profile: config.text("profile").unwrap_or_default().to_owned(),

@@ -93,9 +93,9 @@ async fn addresses_to_listen_on_take_serfs_forms() {
         let refusal = resolve_listen("bind", text, 7946).await.unwrap_err().to_string();
         assert!(refusal.contains("no such host; an IPv4 address has four numbers"), "{refusal}");
     }
-    let bare = resolve_listen("bind", "::1", 7946).await.unwrap_err().to_string();
-    assert!(bare.contains("address ::1: too many colons in address"), "{bare}");
-    assert!(bare.contains("[::1]"), "{bare}");
+    assert_eq!(resolve_listen("bind", "::1", 7946).await.unwrap().to_string(), "[::1]:7946");
+    let refusal = resolve_listen("bind", "a:b:c", 7946).await.unwrap_err().to_string();
+    assert!(refusal.contains("address a:b:c: too many colons in address"), "{refusal}");
 }
 
 #[tokio::test]

@@ -40,7 +40,7 @@ async fn unusable_settings_are_reported_together_and_by_name() {
     assert_eq!(fields, ["name", "protocol"]);
 
     for (bind, part) in [
-        ("::1", "too many colons in address"),
+        ("a:b:c", "too many colons in address"),
         ("name.invalid", "lookup name.invalid"),
         ("127.0.0.1:x", "invalid port"),
     ] {
