@@ -2,16 +2,23 @@
 
 use std::future::pending;
 use std::sync::atomic::Ordering;
+use std::time::Duration;
 
 use futures_util::future::join_all;
-use thane::Error;
+use thane::{Error, Replay};
 use thane_term::goflags::GoDuration;
+use tokio::sync::Notify;
+use tokio::task::JoinSet;
 use tokio::time::sleep;
 use tracing::{info, warn};
 
 use super::seeds::Seeds;
 use super::settings::Settings;
 use crate::operations::agent::Agent;
+
+/// The time between the additional attempts to join after a start, and their maximum number.
+const EARLY_INTERVAL: Duration = Duration::from_secs(2);
+const EARLY_ATTEMPTS_MAX: usize = 30;
 
 /// Makes one attempt to join. Returns the number of members that responded, and all addresses that were tried.
 ///
@@ -40,8 +47,46 @@ pub(super) async fn join(agent: &Agent, seeds: &Seeds, replay: bool) -> Result<(
 /// Joins the members given by `-retry-join`, and then keeps their addresses and `start_seeds` for rejoining later.
 /// (Serf forgets its seeds after the join.) Returns only if the maximum number of attempts is reached.
 pub(super) async fn stay_joined(agent: &Agent, settings: &Settings, start_seeds: Vec<String>) {
+    let found = Notify::new();
+    let early = async {
+        join_early(agent, settings, &found).await;
+        pending().await
+    };
+    tokio::select! {
+        () = early => {}
+        () = follow_seeds(agent, settings, start_seeds, &found) => {}
+    }
+}
+
+/// Makes additional, unlogged attempts while a new agent is alone, and notifies `found` once it is not.
+///
+/// When a whole cluster restarts at new addresses, the seeds' names are missing or outdated for a few seconds. An attempt
+/// at an outdated address hangs until it times out, so these attempts overlap.
+async fn join_early(agent: &Agent, settings: &Settings, found: &Notify) {
+    // The node of a cell searches its seeds from the start.
+    if settings.retry_join.fixed.is_empty() || settings.has_cell() {
+        return;
+    }
+    let replay = if settings.replay_on_join { Replay::Old } else { Replay::Ignore };
+    let mut attempts = JoinSet::new();
+    for _ in 0..EARLY_ATTEMPTS_MAX {
+        sleep(EARLY_INTERVAL).await;
+        if has_company(agent).await {
+            return found.notify_one();
+        }
+        let (node, seeds) = (agent.node.clone(), settings.retry_join.fixed.clone());
+        attempts.spawn(async move { drop(node.join_with(seeds, replay).await) });
+    }
+}
+
+async fn has_company(agent: &Agent) -> bool {
+    let stats = agent.node.stats().await;
+    stats.members > 1 + stats.failed + stats.left
+}
+
+async fn follow_seeds(agent: &Agent, settings: &Settings, start_seeds: Vec<String>, found: &Notify) {
     agent.is_joining.store(true, Ordering::Relaxed);
-    let Some(mut addresses) = retry_join(agent, settings).await else { return };
+    let Some(mut addresses) = retry_join(agent, settings, found).await else { return };
     agent.is_joining.store(false, Ordering::Relaxed);
     agent.node.set_seeds(start_seeds.iter().chain(&addresses)).await;
     if !settings.retry_join.has_commands() {
@@ -51,8 +96,7 @@ pub(super) async fn stay_joined(agent: &Agent, settings: &Settings, start_seeds:
     // only itself.
     loop {
         sleep(settings.retry_interval).await;
-        let stats = agent.node.stats().await;
-        if stats.members > 1 + stats.failed + stats.left {
+        if has_company(agent).await {
             continue;
         }
         let current = settings.retry_join.addresses().await;
@@ -64,7 +108,7 @@ pub(super) async fn stay_joined(agent: &Agent, settings: &Settings, start_seeds:
 }
 
 /// Tries to join until it succeeds, and returns the addresses of that attempt. Returns `None` after too many attempts.
-async fn retry_join(agent: &Agent, settings: &Settings) -> Option<Vec<String>> {
+async fn retry_join(agent: &Agent, settings: &Settings, found: &Notify) -> Option<Vec<String>> {
     if settings.retry_join.is_empty() {
         return Some(Vec::new());
     }
@@ -86,6 +130,10 @@ async fn retry_join(agent: &Agent, settings: &Settings) -> Option<Vec<String>> {
                 warn!(target: "agent", "Join failed: {reason}, retrying in {interval}");
             }
         }
-        sleep(settings.retry_interval).await;
+        // Once a seed has responded there is no reason to wait, unless the next attempt counts toward `-retry-max`.
+        tokio::select! {
+            () = sleep(settings.retry_interval) => {}
+            () = found.notified(), if settings.retry_max == 0 => {}
+        }
     }
 }

@@ -232,7 +232,7 @@ pub(super) const KEYS: &[Key] = &[
          addresses that the command prints.",
     )
     .flag(Topic::Joining, "retry-join"),
-    Key::new("retry_interval", Kind::Duration, "Time between join attempts. The minimum is 1s.")
+    Key::new("retry_interval", Kind::Duration, "Time between join attempts. The minimum is 1s. In its first minute, an agent that is alone also tries every 2s.")
         .flag(Topic::Joining, "retry-interval")
         .default("30s"),
     Key::new("retry_max_attempts", Kind::Int, "Maximum number of retries before the agent exits; 0 means no limit.")
