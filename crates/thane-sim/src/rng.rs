@@ -31,7 +31,11 @@ impl SimRng {
 
     /// Uniform in `0..n`; 0 for an empty range.
     pub fn below(&mut self, n: usize) -> usize {
-        ((u128::from(self.u64()) * n as u128) >> 64) as usize
+        self.below_u64(n as u64) as usize
+    }
+
+    fn below_u64(&mut self, n: u64) -> u64 {
+        ((u128::from(self.u64()) * u128::from(n)) >> 64) as u64
     }
 
     /// Uniform in `low..=high`.
@@ -78,7 +82,7 @@ impl SimRng {
         if width.is_zero() {
             return low;
         }
-        low + Duration::from_nanos(self.below(width.as_nanos() as usize) as u64)
+        low + Duration::from_nanos(self.below_u64(width.as_nanos() as u64))
     }
 
     /// A random item, or `None` if there are none.

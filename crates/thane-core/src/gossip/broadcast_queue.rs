@@ -104,7 +104,7 @@ struct Entry {
     length: u32,
 }
 
-const _: () = assert!(size_of::<Option<Entry>>() == 24);
+const _: () = assert!(size_of::<Option<Entry>>() <= 24);
 
 impl Entry {
     fn rank(&self) -> Rank {

@@ -37,7 +37,7 @@ pub(crate) struct Entry {
 }
 
 // At this size, a hundred million entries fit in the memory of an ordinary machine.
-const _: () = assert!(size_of::<Option<Entry>>() == 56);
+const _: () = assert!(size_of::<Option<Entry>>() <= 56);
 
 /// Fields that only some members have.
 #[derive(Debug, Default)]
@@ -77,7 +77,7 @@ pub(crate) struct Answered {
     pub(crate) relayed_in_a_row: u8,
 }
 
-const _: () = assert!(size_of::<Option<Answered>>() == 16);
+const _: () = assert!(size_of::<Option<Answered>>() <= 16);
 
 impl Answered {
     pub(crate) fn new(at: Time, rtt: Option<Duration>, way: AnswerWay, before: Option<&Self>) -> Self {

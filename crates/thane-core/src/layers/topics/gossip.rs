@@ -299,11 +299,10 @@ impl Topics {
         let voters = self.card().map(|card| card.voters).unwrap_or_default();
         let header = Packet::parcel(&cx.own_name());
         let copies = self.rumors.round(cx, header, |Rumor { body: batch, .. }, turn, hops| {
-            let part = match turn {
-                _ if let Some(header) = header_part(batch, hops, room) => header,
+            let part = header_part(batch, hops, room).unwrap_or_else(|| match turn {
                 Turn::Offer(_) => offer(batch, hops),
                 _ => part_of(batch, hops, room),
-            };
+            });
             let bytes = encoded(|out| wire::write_part(&part, out));
             let known_by = if batch.id.sender.group().is_some() { &voters[..] } else { &[] };
             Encoded { bytes, is_whole: matches!(part, Part::Batch { .. }), known_by }
