@@ -14,6 +14,7 @@ mod restores;
 mod sessions;
 mod status;
 mod superseded;
+mod transfer;
 mod versions;
 
 use std::collections::{BTreeMap, BTreeSet};
@@ -337,6 +338,13 @@ impl<M: Member> RaftGroup<M> {
             }
             VoterRequest::TimeoutNow => {
                 tokio::spawn(Arc::clone(self).campaign());
+                VoterResponse::Yes
+            }
+            VoterRequest::Campaign => {
+                if !self.leads(&self.metrics()) {
+                    // `failed` reports any error.
+                    _ = self.raft.trigger().elect().await;
+                }
                 VoterResponse::Yes
             }
         }

@@ -159,8 +159,10 @@ pub(crate) enum VoterRequest {
         joins: bool,
         groups: u32,
     },
-    /// Leadership transfer: campaign immediately. (Section 3.10.)
+    /// Leadership transfer: campaign once the leader lease has expired, and keep trying.
     TimeoutNow,
+    /// Leadership transfer: start one election immediately. (Section 3.10.) Earlier releases reject it.
+    Campaign,
     /// A part of a snapshot that is too long for one call. The last part installs it.
     SnapshotPart {
         vote: Vote<DiskId>,
@@ -231,7 +233,8 @@ wire! {
         4 PreVote { last: RaftForm },
         5 Hello { joins, groups },
         6 TimeoutNow,
-        7 SnapshotPart { vote: RaftForm, meta: RaftForm, offset, size, part }
+        7 SnapshotPart { vote: RaftForm, meta: RaftForm, offset, size, part },
+        8 Campaign
     }
     enum VoterResponse {
         4 Vote(response: RaftForm),

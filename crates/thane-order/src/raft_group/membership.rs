@@ -1,8 +1,7 @@
-//! Membership changes by joint consensus, leadership transfer, and the leader's maintenance tasks.
+//! Membership changes by joint consensus, and the leader's maintenance tasks.
 
 use std::collections::BTreeSet;
 use std::sync::Arc;
-use std::sync::atomic::Ordering;
 use std::time::Duration;
 
 use openraft::{BasicNode, ChangeMembers};
@@ -12,7 +11,7 @@ use thane::{Error, ErrorKind};
 use tokio::task::JoinSet;
 use tokio::time::{Instant, timeout};
 
-use super::{DISK_TIMEOUT, ELECTION_TIMEOUT, Metrics, REACHABLE_FOR, RPC_TIMEOUT, RaftGroup, TICK};
+use super::{DISK_TIMEOUT, Metrics, REACHABLE_FOR, RPC_TIMEOUT, RaftGroup, TICK};
 use crate::member::{Member, PlantedBug};
 use crate::types::{ANY_DISK, COMMANDS, DiskId, LogCommand, VoterRequest, VoterResponse};
 
@@ -277,32 +276,6 @@ impl<M: Member> RaftGroup<M> {
                 })
             }
             None => Ok(()),
-        }
-    }
-
-    async fn transfer_leadership(&self, successor: DiskId, name: &str) -> Result<(), Error> {
-        if self.network.call(name, successor, &VoterRequest::TimeoutNow, RPC_TIMEOUT).await
-            != Ok(VoterResponse::Yes)
-        {
-            // A successor that is only paused still acts on the request when it resumes.
-            return Err(Error::in_doubt(format!("{name} does not respond")));
-        }
-        self.transfers_leadership.store(true, Ordering::Relaxed);
-        self.raft.runtime_config().heartbeat(false);
-        let until = Instant::now() + 5 * ELECTION_TIMEOUT;
-        let elected = loop {
-            let elected = self.metrics().current_leader.filter(|id| *id != self.own);
-            if elected.is_some() || Instant::now() > until {
-                break elected;
-            }
-            tokio::time::sleep(TICK).await;
-        };
-        self.raft.runtime_config().heartbeat(true);
-        self.transfers_leadership.store(false, Ordering::Relaxed);
-        if elected == Some(successor) {
-            Ok(())
-        } else {
-            Err(Error::unavailable(format!("{name} was not elected; try again")))
         }
     }
 

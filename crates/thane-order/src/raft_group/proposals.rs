@@ -48,7 +48,7 @@ impl<M: Member> RaftGroup<M> {
         }
     }
 
-    fn waiting_callers(&self) -> MutexGuard<'_, BTreeMap<(Sender, u64), Vec<Respond>>> {
+    pub(super) fn waiting_callers(&self) -> MutexGuard<'_, BTreeMap<(Sender, u64), Vec<Respond>>> {
         lock(&self.waiting_callers)
     }
 

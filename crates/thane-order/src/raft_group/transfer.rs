@@ -1,0 +1,95 @@
+//! Leadership transfer (section 3.10 of Ongaro's dissertation).
+//!
+//! Openraft's followers refuse to vote while the leader's lease lasts, which would pause writes for an election timeout.
+//! The leader itself does not refuse, and neither does a follower that has become a candidate. Together with the
+//! successor, they make a quorum. No read relies on the lease, so ending it early is safe.
+
+use std::sync::Arc;
+use std::sync::atomic::Ordering;
+use std::time::Duration;
+
+use thane::Error;
+use tokio::time::{Instant, sleep};
+
+use super::{ELECTION_TIMEOUT, REACHABLE_FOR, RPC_TIMEOUT, RaftGroup, TICK};
+use crate::member::Member;
+use crate::types::{DiskId, VoterRequest, VoterResponse};
+
+/// How often the leader checks the progress of a transfer.
+const POLL_INTERVAL: Duration = Duration::from_millis(2);
+/// Number of elections that the successor may start. Each gets twice the time of the previous one, for slow disks.
+const ELECTIONS_MAX: u32 = 4;
+
+impl<M: Member> RaftGroup<M> {
+    pub(super) async fn transfer_leadership(&self, successor: DiskId, name: &str) -> Result<(), Error> {
+        let heartbeat = VoterRequest::Heartbeat { term: self.metrics().current_term };
+        if !self.agrees(name, successor, &heartbeat).await {
+            return Err(Error::in_doubt(format!("{name} does not respond")));
+        }
+        self.transfers_leadership.store(true, Ordering::Relaxed);
+        self.raft.runtime_config().heartbeat(false);
+        let is_current = wait_until(RPC_TIMEOUT, || self.has_replicated_everything(successor)).await;
+        let has_campaigned = is_current && self.elect_now(successor, name).await;
+        if !has_campaigned && self.agrees(name, successor, &VoterRequest::TimeoutNow).await {
+            wait_until(5 * ELECTION_TIMEOUT, || self.other_leader().is_some()).await;
+        }
+        self.raft.runtime_config().heartbeat(true);
+        self.transfers_leadership.store(false, Ordering::Relaxed);
+        if self.other_leader() == Some(successor) {
+            Ok(())
+        } else {
+            Err(Error::unavailable(format!("{name} was not elected; try again")))
+        }
+    }
+
+    /// Whether every accepted write has its response, and the successor has the whole log.
+    fn has_replicated_everything(&self, successor: DiskId) -> bool {
+        let metrics = self.metrics();
+        let replicated = metrics.replication.and_then(|progress| *progress.get(&successor)?);
+        replicated == self.log.last()
+            && Arc::strong_count(&self.pending_writes) == 1
+            && self.waiting_callers().is_empty()
+    }
+
+    /// Makes the successor campaign without waiting for the lease. Returns false if the successor does not support that.
+    async fn elect_now(&self, successor: DiskId, name: &str) -> bool {
+        let mut others = self.others(&self.metrics());
+        // One vote short of a quorum with the leader, so that none of these followers can win.
+        let mut needed = others.len().div_ceil(2).saturating_sub(1);
+        others.retain(|(id, _)| *id != successor && self.network.last_contact.is_reached(*id, REACHABLE_FOR));
+        for (id, follower) in others {
+            if needed > 0 && self.agrees(&follower, id, &VoterRequest::Campaign).await {
+                needed -= 1;
+            }
+        }
+        for election in 1..=ELECTIONS_MAX {
+            if !self.agrees(name, successor, &VoterRequest::Campaign).await {
+                return false;
+            }
+            if wait_until(TICK * (1 << election), || self.other_leader().is_some()).await {
+                break;
+            }
+        }
+        true
+    }
+
+    async fn agrees(&self, name: &str, voter: DiskId, request: &VoterRequest) -> bool {
+        self.network.call(name, voter, request, RPC_TIMEOUT).await == Ok(VoterResponse::Yes)
+    }
+
+    fn other_leader(&self) -> Option<DiskId> {
+        self.raft.metrics().borrow().current_leader.filter(|id| *id != self.own)
+    }
+}
+
+/// Returns false if the condition does not hold in time.
+async fn wait_until(timeout: Duration, condition: impl Fn() -> bool) -> bool {
+    let until = Instant::now() + timeout;
+    while !condition() {
+        if Instant::now() >= until {
+            return false;
+        }
+        sleep(POLL_INTERVAL).await;
+    }
+    true
+}
