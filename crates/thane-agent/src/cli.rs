@@ -15,8 +15,8 @@ use std::ffi::OsString;
 use thane_cli::{
     Command, Run, SERFS, acl, backup, cells, checks, doctor, event, explain, force_leave, gossip_keys,
     identity, info, join, keygen, kv, leave, listed, lock, members, monitor, no_such_command, operator,
-    order, print_version, publish, query, reachability, reload, rtt, services, subscribe, tags, template,
-    topics, ui, version, voters,
+    order, print_version, publish, query, reachability, ready, reload, rtt, services, subscribe, tags,
+    template, topics, ui, version, voters,
 };
 use thane_daemon::agent;
 use thane_term::exit::Exit;
@@ -67,6 +67,7 @@ const COMMANDS: &[Command] = &[
     Command { flags: publish::flags, run: Run::PerCell(publish::run) },
     Command { flags: query::flags, run: Run::Parsed(query::run) },
     Command { flags: reachability::flags, run: Run::Parsed(reachability::run) },
+    Command { flags: ready::flags, run: Run::Parsed(ready::run) },
     Command { flags: reload::flags, run: Run::Parsed(reload::run) },
     Command { flags: rtt::flags, run: Run::Parsed(rtt::run) },
     Command { flags: services::flags, run: Run::Group(services::run, SERVICES) },
@@ -91,6 +92,9 @@ const SERVICES: &[Command] = &[
     Command { flags: validate::services_flags, run: Run::Parsed(validate::run_services) },
 ];
 
+/// The commands that handle SIGTERM themselves, because they must clean up.
+const HANDLE_SIGTERM: [&str; 3] = ["agent", "demo", "lock"];
+
 /// Serf's message for flags before the command.
 const MISPLACED_FLAGS: &str = "Invalid flags before the subcommand. If these flags are for\n\
                                the subcommand, please put them after the subcommand.\n\n";
@@ -113,6 +117,9 @@ pub(crate) fn run(raw_arguments: &[OsString]) -> Exit {
         complain(&no_such_command(name, name, COMMANDS));
         return Exit::NoSuchCommand;
     };
+    if !HANDLE_SIGTERM.contains(&name) {
+        thane_cli::interrupt::exit_on_sigterm_as_process_1();
+    }
     let mut rest = invocation.rest.to_vec();
     let mut raw_rest = raw_arguments[raw_arguments.len() - rest.len()..].to_vec();
     let command = match command.subcommand(&rest) {

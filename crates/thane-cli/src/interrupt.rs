@@ -1,12 +1,22 @@
-//! Ctrl-C handling for commands that wait.
+//! Ctrl-C and SIGTERM handling for commands that wait.
 
 use std::io::{self, Write as _};
 use std::sync::atomic::{AtomicBool, Ordering};
-use std::sync::{OnceLock, mpsc};
+use std::sync::{Arc, OnceLock, mpsc};
 use std::{process, thread};
 
+use signal_hook::consts::SIGTERM;
 use thane_term::exit::Exit;
 use thane_term::output::Output;
+
+/// Makes SIGTERM end process 1 of a container, as it ends any other process. The kernel discards the signals that
+/// process 1 does not handle.
+pub fn exit_on_sigterm_as_process_1() {
+    if process::id() == 1 {
+        // This fails only for a signal that cannot be handled.
+        _ = signal_hook::flag::register_conditional_shutdown(SIGTERM, 128 + SIGTERM, Arc::new(true.into()));
+    }
+}
 
 /// Makes an interrupt print `last_words` on standard output and exit with `exit`. Takes effect before this returns.
 pub(super) fn when_interrupted(exit: Exit, last_words: Option<&'static str>) {

@@ -41,6 +41,7 @@ pub mod progress;
 pub mod publish;
 pub mod query;
 pub mod reachability;
+pub mod ready;
 pub mod reload;
 mod remedy;
 pub mod rtt;

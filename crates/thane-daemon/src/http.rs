@@ -51,9 +51,11 @@ use crate::operations::{Backend, Caller};
 const STREAMS_MAX: usize = 1024;
 
 /// The permissions that the agent's own routes require. The web UI's data is computed once for all viewers, so a single
-/// rule covers all of it. Every other route calls operations, which declare their own permissions.
+/// rule covers all of it. Readiness probes have no token. Every other route calls operations,
+/// which declare their own permissions.
 pub(crate) const DECLARATIONS: &[DeclaredRoute] = &[
     ("GET", "/v1/thane/ui/*", Declaration::Needs(Kind::Operator, Level::Read)),
+    ("GET", "/v1/thane/ready", Declaration::Open),
     ("*", "/v1/thane/*", Declaration::Checked),
     ("GET", "/metrics", Declaration::Needs(Kind::Agent, Level::Read)),
 ];

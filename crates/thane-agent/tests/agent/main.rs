@@ -18,6 +18,8 @@ mod cells;
 mod clients;
 mod config;
 mod consul_config;
+#[cfg(target_os = "linux")]
+mod containers;
 mod conversations;
 #[cfg(target_os = "linux")]
 mod dev;
@@ -59,6 +61,7 @@ mod prepared_queries;
 mod queries;
 mod recorded;
 mod reload;
+mod restarts;
 mod seeds;
 mod start;
 mod stress;

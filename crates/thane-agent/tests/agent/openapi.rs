@@ -191,6 +191,7 @@ fn members_and_events(client: &mut Client, agent: &Served, peer: &str) {
            200 GET /v1/thane/rtt/a?to=a
            404 GET /v1/thane/rtt/nobody
            200 GET /v1/thane/info
+           200 GET /v1/thane/ready
            200 PUT /v1/thane/tags {"set": {"zone": "z1"}, "deleted": ["old"]}
            200 GET /v1/thane/tags
            200 POST /v1/thane/events/deploy?coalesce=false {"text": "v42"}

@@ -76,7 +76,8 @@ async fn start_and_supervise(console: &Console, flags: &Parsed) -> anyhow::Resul
                 .output(&format!("WARNING: {} is read-only for this service. {remedy}", directory.display()));
         }
     }
-    let hold = if settings.is_dev { Held::all } else { Held::reload };
+    // The kernel would discard a signal that process 1 receives before it has a handler.
+    let hold = if settings.is_dev || std::process::id() == 1 { Held::all } else { Held::reload };
     let held = signals::ignore_usr2()
         .and_then(|()| hold())
         .map_err(|reason| anyhow!("Error catching signals: {reason}"))?;
@@ -290,6 +291,9 @@ impl Supervisor<'_> {
             return Some(self.quit().await);
         }
         self.console.output(&format!("Caught signal: {caught}"));
+        if caught != Caught::Hangup {
+            self.running.agent.node.hand_over_leadership().await;
+        }
         match caught {
             Caught::Interrupt if self.latest.skip_leave_on_interrupt => Some(End::Signaled),
             Caught::Terminated if !self.latest.leave_on_terminate => Some(End::Signaled),

@@ -59,6 +59,10 @@ pub(super) fn routes(api: &mut Routes) {
     api.get("/doctor", "Diagnose the cluster from this agent's view", doctor)
         .rpc("diagnose")
         .returns(named("Diagnosis"));
+    api.get("/ready", "Check whether the agent is ready", ready)
+        .rpc("ready")
+        .details("Needs no token. The status is 503 until the agent's views are current and, on a voter, until it has caught up.")
+        .returns(object().field("ready", boolean(), "Always true."));
     api.get("/info", "Get the agent's statistics, by section", info).rpc("stats").returns(map(map(string())));
     api.get("/tags", "Get the agent's tags", tags).returns(map(string()));
     api.put("/tags", "Set or delete tags", change_tags)
@@ -146,6 +150,13 @@ async fn known_coordinate(caller: &mut Caller, name: &str) -> Result<Coordinate,
 /// The findings of `thane doctor`, from this agent's view alone.
 async fn doctor(mut caller: Caller) -> Reply {
     document(&caller.call(Examine(AskForKeys::Now)).await?.report().document())
+}
+
+async fn ready(caller: Caller) -> Reply {
+    if !caller.is_agent_ready().await {
+        return Err(Error::unavailable("The agent is not ready.").into());
+    }
+    document(&serde_json::json!({ "ready": true }))
 }
 
 async fn info(mut caller: Caller) -> Reply {

@@ -8,8 +8,8 @@ use bytes::Bytes;
 use thane::access::{Client, Interface, Origin, Principal};
 use thane::{Error, ErrorCode, MemberFilter};
 use thane_wire::rpc::{
-    self, Command, Diagnose, KeyReply, Request, Response, ResponseBody, ResponseHeader, RpcCommand as _,
-    ThaneRequest, VERSION, encode_typed_error, error_text, mark_stale,
+    self, CheckReady, Command, Diagnose, KeyReply, Request, Response, ResponseBody, ResponseHeader,
+    RpcCommand as _, ThaneRequest, VERSION, encode_typed_error, error_text, mark_stale,
 };
 use tokio::task::JoinSet;
 use tracing::{error, info, warn};
@@ -172,7 +172,7 @@ impl Session {
         }
         // Serf's protocol rejects even unknown commands this way, and sends no body with the error. A write that
         // follows others is checked as it starts, so that its error does not overtake their responses.
-        if !matches!(command, Command::Handshake | Command::Auth)
+        if !matches!(command, Command::Handshake | Command::Auth | Command::Thane(CheckReady::NAME))
             && !self.has_writes()
             && let Err(error) = self.dispatcher.caller.principal()
         {

@@ -20,6 +20,9 @@ use crate::{Api, ApiError, params};
 /// The header in which Consul clients send the token.
 static TOKEN: HeaderName = HeaderName::from_static("x-consul-token");
 
+/// The route for readiness probes, which have no token.
+const READINESS_PATH: &str = "/v1/thane/ready";
+
 /// Domains that are reserved or widely used for private networks, and do not exist in public DNS.
 const PRIVATE_DOMAINS: [&str; 12] = [
     "consul",
@@ -72,7 +75,9 @@ impl Api {
         let authorizer = self.authorizer();
         let has_tokens = authorizer.has_tokens();
         let is_open = || {
-            self.is_public_file(request.uri.path())
+            let path = request.uri.path();
+            self.is_public_file(path)
+                || path == READINESS_PATH
                 || authorizer.is_enforcing() && declaration == Some(Declaration::Open)
         };
         if has_tokens && is_open() {

@@ -30,6 +30,7 @@ use super::operator::{
 };
 use super::order::{ChangeOrder, OrderStatus, OrderVoter};
 use super::page::PageAddress;
+use super::ready::CheckReady;
 use super::reload::{Reload, Reloaded};
 use super::services::{
     CheckEntry, DeregisterService, ListChecks, ListServices, MaintainService, RegisterServices, ServiceEntry,
@@ -267,6 +268,7 @@ commands! {
     "kv-find"             FindKeys          -> bool as "Found" => Allowed;
     "consistent-watch"    WatchConsistentKeys -> KeyUpdates, Long;
     "consistent-status"   ConsistentKeysStatus -> BTreeMap<String, String>, Long => NeedsLocks;
+    "ready"               CheckReady        -> bool as "Ready", Long;
 }
 
 fn response<C: RpcCommand>(seq: u64, answer: Result<C::Answer, String>) -> Vec<u8> {
@@ -296,7 +298,7 @@ macro_rules! nothing {
 }
 
 nothing! { (), Diagnose, ListTopics, MemberKeys, RenewMemberKey, OrderStatus, KeysStatus, ListSessions, PageAddress, Reload }
-nothing! { ReadOperatorCoverage, ReadKeySpaces, ConsistentKeysStatus }
+nothing! { ReadOperatorCoverage, ReadKeySpaces, ConsistentKeysStatus, CheckReady }
 
 /// Maps the [`Request`] variants that predate the table to their request types. External code constructs and matches
 /// these variants.

@@ -4,6 +4,7 @@ mod group;
 mod leader_route;
 pub mod proposer;
 mod questions;
+mod restarts;
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::{Arc, Mutex, Weak};

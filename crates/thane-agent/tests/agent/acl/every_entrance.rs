@@ -12,8 +12,8 @@ use super::{Guarded, Operator, ROOT, wait_until};
 /// The name of the node, and of a key, a service, a topic, an event, a lock and a session. No response to the empty token may contain it.
 const SECRET: &str = "canary";
 
-/// Commands that concern only the connection, or that every client of a key space needs.
-const OPEN_COMMANDS: &[&str] = &["handshake", "auth", "stop", "kv-spaces"];
+/// Commands that concern only the connection, that probes use, or that every client of a key space needs.
+const OPEN_COMMANDS: &[&str] = &["handshake", "auth", "stop", "kv-spaces", "ready"];
 /// Commands that return a list, which is filtered.
 const FILTERED_COMMANDS: &[&str] = &[
     "members",
@@ -33,8 +33,13 @@ const FILTERED_COMMANDS: &[&str] = &[
     "list-sessions",
 ];
 
-const OPEN_ROUTES: &[&str] =
-    &["GET /", "GET /v1/status/leader", "GET /v1/status/peers", "GET /v1/catalog/datacenters"];
+const OPEN_ROUTES: &[&str] = &[
+    "GET /",
+    "GET /v1/status/leader",
+    "GET /v1/status/peers",
+    "GET /v1/catalog/datacenters",
+    "GET /v1/thane/ready",
+];
 /// The paths of features that Thane does not have. They return an empty list.
 const CONSTANT_ROUTES: &[&str] = &["/v1/config/", "/v1/connect/intentions"];
 /// The paths of `GET` routes that return a list, which is filtered.
@@ -102,6 +107,7 @@ impl<'a> Fixture<'a> {
         agent.check(ROOT, &format!("PUT thane/locks/canary?session={session} -> 200"));
         let empty = agent.token("empty", r#"key "unrelated" { policy = "read" }"#);
         let admin = agent.token_with("everything", "-policy=admin");
+        wait_until("readiness", || agent.http("", "GET thane/ready").status == 200);
         Self { agent, empty, admin, session }
     }
 

@@ -57,7 +57,10 @@ impl Operation for Leave {
     async fn run(self, cx: Context<'_>) -> Result<ShutdownGuard, Error> {
         let agent = Arc::clone(cx.agent());
         // A separate task, so that the agent leaves and stops even if the client disconnects.
-        let leaving = tokio::spawn(async move { agent.leave().await.map(|()| ShutdownGuard(agent)) });
+        let leaving = tokio::spawn(async move {
+            agent.node.hand_over_leadership().await;
+            agent.leave().await.map(|()| ShutdownGuard(agent))
+        });
         leaving.await.map_err(|_cancelled| stopping())?
     }
 }

@@ -1,0 +1,45 @@
+//! `thane ready`.
+
+use std::thread;
+use std::time::{Duration, Instant};
+
+use thane_api::client::Client;
+use thane_term::goflags::{FlagSet, Parsed};
+use thane_term::output::{Failure, Output};
+use thane_wire::rpc::CheckReady;
+
+use super::connection::{failed, unconnected, with_connection};
+
+/// The time between two checks with `-wait`.
+const POLL_INTERVAL: Duration = Duration::from_millis(200);
+
+pub fn flags() -> FlagSet {
+    with_connection(FlagSet::new(
+        "ready [flags]", "Check whether an agent is ready",
+        "Exits with status 0 if the agent's views are current and, on a voter, if it has caught up with the leader. \
+         It needs no token.",
+    ))
+    .duration("wait", "Maximum time to wait for the agent to start and become ready.")
+    .example("systemctl restart thane && thane ready -wait=1m")
+}
+
+pub fn run(parsed: &Parsed, output: &mut Output) -> Result<(), Failure> {
+    let wait = parsed.duration("wait").to_std().ok_or(Failure::Usage("-wait must not be negative."))?;
+    let started = Instant::now();
+    while let Err(failure) = check(parsed.string("rpc-addr")) {
+        if started.elapsed() >= wait {
+            return Err(failure);
+        }
+        thread::sleep(POLL_INTERVAL);
+    }
+    Ok(output.line("The agent is ready.")?)
+}
+
+fn check(address: &str) -> Result<(), Failure> {
+    let mut client = Client::connect(address, "").map_err(|error| unconnected(address, &error))?;
+    if client.call(&CheckReady).map_err(|error| failed("checking readiness", &error))? {
+        Ok(())
+    } else {
+        Err(Failure::with_hint("The agent is not ready.", "Run 'thane doctor' to see why."))
+    }
+}
