@@ -88,7 +88,10 @@ impl Etcd {
     pub(super) async fn connect(to: Ipv4Addr) -> Result<Self> {
         let stream: TcpStream = TcpStream::connect(SocketAddr::from((to, CLIENT_PORT))).await?;
         stream.set_nodelay(true)?;
-        let (requests, connection) = h2::client::handshake(stream).await?;
+        // With the default window, the responses to hundreds of clients on one connection would look like a flood.
+        let mut builder = h2::client::Builder::new();
+        let (requests, connection) =
+            builder.initial_connection_window_size(16 << 20).handshake(stream).await?;
         // The task exits when the connection closes.
         tokio::spawn(async move { drop(connection.await) });
         Ok(Self { requests, uri: format!("http://{to}:{CLIENT_PORT}") })
