@@ -10,6 +10,7 @@ mod intruder;
 mod keys;
 mod proposers;
 mod publishers;
+mod transfer;
 mod unsynced;
 mod views;
 

@@ -236,7 +236,7 @@ pub(crate) mod tests {
             }),
             IpAddr::V6(ip) => if_addrs::IfAddr::V6(if_addrs::Ifv6Addr {
                 ip,
-                netmask: std::net::Ipv6Addr::UNSPECIFIED,
+                netmask: Ipv6Addr::UNSPECIFIED,
                 prefixlen: 64,
                 broadcast: None,
             }),

@@ -50,7 +50,7 @@ pub(super) async fn stay_joined(agent: &Agent, settings: &Settings, start_seeds:
     let found = Notify::new();
     let early = async {
         join_early(agent, settings, &found).await;
-        pending().await
+        pending::<()>().await;
     };
     tokio::select! {
         () = early => {}

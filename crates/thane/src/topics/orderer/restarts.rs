@@ -47,7 +47,7 @@ impl Node {
                 // A different voter has won the election.
                 Ok(Ok(Answer::Led(Some(_)))) => return,
                 _ => {
-                    tracing::warn!(target: "thane::order", kind = "order_handover", "{name} did not take over the leadership")
+                    tracing::warn!(target: "thane::order", kind = "order_handover", "{name} did not take over the leadership");
                 }
             }
         }
