@@ -94,6 +94,9 @@ pub enum CallError {
     /// The handler returned this error. If the handler panicked, the kind is [`InDoubt`](crate::ErrorKind::InDoubt).
     #[error(transparent)]
     Failed(crate::Error),
+    /// A named call was not sent, and a retry would not help: the request is too large, or calls are disabled.
+    #[error(transparent)]
+    Rejected(crate::Error),
 }
 
 impl CallError {
@@ -111,7 +114,7 @@ impl From<CallError> for crate::Error {
             CallError::Busy(_) => Self::overloaded(message),
             CallError::NoService(_) | CallError::UnknownName { .. } => Self::unavailable(message),
             CallError::NoAnswer(_) => Self::in_doubt(message),
-            CallError::Failed(error) => error,
+            CallError::Failed(error) | CallError::Rejected(error) => error,
         }
     }
 }
@@ -225,11 +228,11 @@ impl PendingCalls {
 
     fn ask_service(&self, service: u8, mut call: Call) {
         if service == named::SERVICE
-            && let Ok(Envelope { name, body }) = wire::decode(&call.body)
+            && let Ok(Envelope { name, body, timeout_ms }) = wire::decode(&call.body)
             && let Some(Handler(start)) = self.handler(&name)
         {
             call.body = body;
-            return start(call);
+            return start(call, Duration::from_millis(timeout_ms));
         }
         let service = self.state().services.get(&addressee(service, &call.body)).cloned();
         let refused: Result<(), (Status, Call)> = match service {

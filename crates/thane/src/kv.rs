@@ -28,8 +28,9 @@
 //! wins, and [`Entry::others`] holds the other values. If all members must agree on the order of writes, use
 //! [topics](crate::topics) with `order=total` instead.
 
-use std::sync::Arc;
 use std::sync::atomic::Ordering;
+use std::sync::{Arc, Weak};
+use std::task::Poll;
 use std::time::Duration;
 
 use bytes::Bytes;
@@ -46,7 +47,7 @@ use tokio::sync::watch;
 use crate::driver::{Registry, Response};
 use crate::loading;
 pub use crate::loading::LOADING_WAIT_MAX;
-use crate::node::Node;
+use crate::node::{Inner, Node};
 use crate::{Error, Freshness};
 
 /// Maximum time that a write waits for the disk.
@@ -160,6 +161,7 @@ impl Kv {
     /// # Errors
     /// [`ErrorKind::Unavailable`](crate::ErrorKind::Unavailable) if it is still loading, or the node has stopped.
     pub async fn loaded(&self) -> Result<(), Error> {
+        self.node.ensure_running()?;
         loading::wait(LOADING_WAIT_MAX, || self.ensure_loaded(), |until| self.node.pause_until(until)).await
     }
 
@@ -205,7 +207,7 @@ impl Kv {
     /// # Errors
     /// If this member already has [`limits::WATCHES_MAX`] watches.
     pub fn watch(&self, prefix: &str) -> Result<Watch, CommandError> {
-        begun(&self.node, self.view().watch(prefix))
+        begun(self, self.view().watch(prefix))
     }
 
     /// Watches a prefix for changes only, for actions that must run only when a key changes. Skips the current entries,
@@ -214,7 +216,7 @@ impl Kv {
     /// # Errors
     /// See [`Kv::watch`].
     pub fn watch_changes(&self, prefix: &str) -> Result<Watch, CommandError> {
-        begun(&self.node, self.view().watch_changes(prefix))
+        begun(self, self.view().watch_changes(prefix))
     }
 
     /// Sets a value unconditionally.
@@ -393,14 +395,15 @@ pub(crate) async fn wait_for_disk(
     if number > progress.number { Err(WriteError::NotKept { reason: progress.reason }) } else { Ok(()) }
 }
 
-fn begun(node: &Node, watch: Option<thane_core::kv::Watch>) -> Result<Watch, CommandError> {
+fn begun(kv: &Kv, watch: Option<thane_core::kv::Watch>) -> Result<Watch, CommandError> {
     let refused = || {
-        node.layer_error(Error::overloaded(format!(
+        kv.node.layer_error(Error::overloaded(format!(
             "too many concurrent watches; the maximum is {}",
             limits::WATCHES_MAX
         )))
     };
-    watch.map(Watch).ok_or_else(refused)
+    let updates = watch.ok_or_else(refused)?;
+    Ok(Watch { updates, node: Arc::downgrade(&kv.node.inner), which: kv.which, owes_synced: false })
 }
 
 /// The error for a response that does not match its command. This is a bug in Thane, but must not crash the
@@ -413,7 +416,13 @@ fn unexpected(answer: &KvAnswer) -> CommandError {
 
 /// A stream of the current entries under a prefix, followed by each change. See [`Kv::watch`].
 #[derive(Debug)]
-pub struct Watch(thane_core::kv::Watch);
+pub struct Watch {
+    updates: thane_core::kv::Watch,
+    node: Weak<Inner>,
+    which: Which,
+    /// Whether [`KvEvent::Synced`] is being held back until the replica has loaded.
+    owes_synced: bool,
+}
 
 /// An event from a [`Watch`].
 #[derive(Debug, Clone, PartialEq, Eq)]
@@ -422,27 +431,73 @@ pub enum KvEvent {
     Put(Entry),
     /// The key was deleted, or has expired.
     Deleted(Arc<str>),
-    /// All current entries have been sent. Changes follow.
+    /// The replica has loaded, and all its entries have been sent. Changes follow.
     Synced,
     /// The watch was too slow, and missed changes. All current entries follow again, up to [`KvEvent::Synced`]; any key
     /// that is not among them was deleted.
     Reset,
 }
 
+impl KvEvent {
+    fn of(update: Update) -> Self {
+        match update {
+            Update::Is(entry) => Self::Put(entry),
+            Update::Gone(key) => Self::Deleted(key),
+            Update::Complete => Self::Synced,
+            Update::Again => Self::Reset,
+        }
+    }
+}
+
+/// How often a watch checks whether the replica has loaded.
+const LOADING_CHECK: Duration = Duration::from_millis(20);
+
 impl Watch {
     /// Waits for the next event. Returns `None` once the node has stopped. Cancel-safe: dropping the future loses no event.
     pub async fn next_event(&mut self) -> Option<KvEvent> {
-        Some(match std::future::poll_fn(|context| self.0.poll(context)).await? {
-            Update::Is(entry) => KvEvent::Put(entry),
-            Update::Gone(key) => KvEvent::Deleted(key),
-            Update::Complete => KvEvent::Synced,
-            Update::Again => KvEvent::Reset,
-        })
+        loop {
+            let event = if self.owes_synced {
+                let kv = Kv { node: Node::upgrade(&self.node)?, which: self.which };
+                // Check first, so that the entries of the load are already queued.
+                let is_loaded = kv.freshness().is_loaded();
+                match std::future::poll_fn(|context| Poll::Ready(self.updates.poll(context))).await {
+                    Poll::Ready(update) => KvEvent::of(update?),
+                    Poll::Pending if is_loaded => {
+                        self.owes_synced = false;
+                        return Some(KvEvent::Synced);
+                    }
+                    Poll::Pending => {
+                        kv.node.pause(LOADING_CHECK).await;
+                        continue;
+                    }
+                }
+            } else {
+                self.next_local_event().await?
+            };
+            match event {
+                KvEvent::Synced if self.is_loading() => self.owes_synced = true,
+                KvEvent::Synced | KvEvent::Reset => {
+                    self.owes_synced = false;
+                    return Some(event);
+                }
+                event => return Some(event),
+            }
+        }
+    }
+
+    fn is_loading(&self) -> bool {
+        Node::upgrade(&self.node).is_some_and(|node| !Kv { node, which: self.which }.freshness().is_loaded())
+    }
+
+    /// Like [`Watch::next_event`], but for callers that check the replica's freshness themselves.
+    #[doc(hidden)]
+    pub async fn next_local_event(&mut self) -> Option<KvEvent> {
+        std::future::poll_fn(|context| self.updates.poll(context)).await.map(KvEvent::of)
     }
 
     #[doc(hidden)]
     #[deprecated(note = "use `next_event`, which returns a `KvEvent`")]
     pub async fn next(&mut self) -> Option<Update> {
-        std::future::poll_fn(|context| self.0.poll(context)).await
+        std::future::poll_fn(|context| self.updates.poll(context)).await
     }
 }

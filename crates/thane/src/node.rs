@@ -31,6 +31,7 @@ use crate::driver::events::Events;
 use crate::driver::query::{Query, QueryReplies};
 use crate::driver::{Command, IoCounters, Response, Search, Stopped};
 use crate::error::{ForceLeaveError, JoinError, LeaveError, QueryError, SetTagsError};
+use crate::loading::LOADING_WAIT_MAX;
 
 /// A handle to a running cluster member. Clones are cheap. When the last clone is dropped, the node stops without
 /// leaving.
@@ -215,6 +216,26 @@ impl Node {
             }
             self.pause_until(Instant::now() + left.min(SEARCH_CHECK)).await.ok_or(JoinError::Stopped)?;
         }
+    }
+
+    /// Waits until a new node has exchanged state with a seed, or has failed to. Until then, it knows none of the cluster's data.
+    pub(crate) async fn first_search(&self) {
+        while self.inner.is_first_search.load(Ordering::Relaxed) {
+            let is_pending = match self.ask(|reply| Command::Search { reply }).await {
+                Some(Search::Exchanging) => true,
+                Some(Search::Alone { failed, .. }) => failed.is_empty(),
+                Some(Search::Over | Search::Left) | None => false,
+            };
+            if is_pending && self.inner.start.elapsed() < LOADING_WAIT_MAX {
+                self.pause_until(Instant::now() + SEARCH_CHECK).await;
+            } else {
+                self.inner.is_first_search.store(false, Ordering::Relaxed);
+            }
+        }
+    }
+
+    pub(crate) fn ensure_running(&self) -> Result<(), CommandError> {
+        if self.inner.stopped.borrow().is_some() { Err(CommandError::Stopped) } else { Ok(()) }
     }
 
     /// Replaces the seeds that [`Builder::seeds`](crate::Builder::seeds) set at startup. An empty list disables discovery. Discovery starts
@@ -679,12 +700,13 @@ impl Node {
 
     /// Awaits a future with a timeout, which runs on the node's runtime.
     pub(crate) async fn within<T>(&self, timeout: Duration, what: impl Future<Output = T>) -> Option<T> {
+        let Some(deadline) = Instant::now().checked_add(timeout) else { return Some(what.await) };
         tokio::pin!(what);
         tokio::select! {
             // Poll the future first, because the timer may have to spawn a task.
             biased;
             done = &mut what => Some(done),
-            _ = self.pause_until(Instant::now() + timeout) => None,
+            _ = self.pause_until(deadline) => None,
         }
     }
 

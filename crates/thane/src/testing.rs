@@ -1,7 +1,8 @@
 //! An in-memory network, for tests without sockets or real time. Requires the Cargo feature `testing`.
 //!
 //! The nodes are the same as in production, including their storage and voters. On Tokio's paused clock, time jumps ahead
-//! whenever every task is waiting, so a minute of timeouts passes in a fraction of a second.
+//! whenever every task is waiting, so a test takes only the CPU time that its nodes need. For long scenarios, optimize the
+//! dependencies: set `opt-level = 2` in `[profile.dev.package."*"]`.
 //!
 //! ```
 //! # #[tokio::main(flavor = "current_thread", start_paused = true)]

@@ -270,6 +270,7 @@ impl Node {
     }
 
     async fn ask_topics(&self, command: TopicCommand) -> Result<TopicAnswer, CommandError> {
+        self.first_search().await;
         match self.submit(Input::Topics(command)).await.ok_or(CommandError::Stopped)? {
             Response::Answer(Answer::Topics(answer)) => answer,
             other => Err(other.unexpected()),

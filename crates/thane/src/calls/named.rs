@@ -13,10 +13,13 @@ use tokio::sync::Semaphore;
 
 use super::{BODY_BYTES_MAX, Call, CallError, DISABLED, PendingCalls, QUEUE_MAX};
 use crate::node::Node;
+use crate::system::milliseconds;
 
 /// No release gives this number to applications, so earlier releases reject named calls as an unknown service. The
 /// core's keep-alive pings also use it, with an empty body.
 pub(super) const SERVICE: u8 = 0;
+/// A handler is canceled this long after its caller has timed out, so that the caller always sees a timeout.
+const CANCEL_DELAY_MS: u64 = 100;
 
 /// A request to a handler: see [`Node::serve`].
 #[derive(Debug, Clone)]
@@ -35,6 +38,8 @@ pub struct Request {
 pub(super) struct Envelope {
     pub(super) name: String,
     pub(super) body: Bytes,
+    /// When to cancel the handler.
+    pub(super) timeout_ms: u64,
 }
 
 /// The body of its response. Kinds and codes are sent by name, so that later releases can add more.
@@ -45,7 +50,7 @@ enum Outcome {
 }
 
 wire! {
-    struct Envelope[2] { name, body }
+    struct Envelope[3] { name, body, timeout_ms }
     enum Outcome { 0 Done { body }, 1 Failed { kind, code, message } }
 }
 
@@ -76,7 +81,7 @@ fn decode(response: &Bytes) -> Result<Bytes, Error> {
 
 /// Starts the task that handles one call. It runs on the driver's task, so it must not run the application's code.
 #[derive(Clone)]
-pub(super) struct Handler(pub(super) Arc<dyn Fn(Call) + Send + Sync>);
+pub(super) struct Handler(pub(super) Arc<dyn Fn(Call, Duration) + Send + Sync>);
 
 impl fmt::Debug for Handler {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
@@ -114,11 +119,12 @@ impl Node {
     /// [`calls`](crate::calls) for an example.
     ///
     /// Each call runs as a task on the current Tokio runtime, or on the node's if there is none. Up to [`QUEUE_MAX`] calls
-    /// to one name run concurrently, and further callers get [`CallError::Busy`]. A handler that holds a [`Node`] keeps it
-    /// running until [`Node::shutdown`].
+    /// to one name run concurrently, and further callers get [`CallError::Busy`]. A task is canceled when its caller's timeout
+    /// has passed. A handler that holds a [`Node`] keeps it running until [`Node::shutdown`].
     ///
     /// # Errors
-    /// [`Disabled`](ErrorKind::Disabled) on a node without [`Builder::calls`](crate::Builder::calls).
+    /// [`Disabled`](ErrorKind::Disabled) on a node without [`Builder::calls`](crate::Builder::calls), or an error if the node
+    /// has stopped.
     pub async fn serve<Response, Body>(
         &self,
         name: &str,
@@ -128,24 +134,31 @@ impl Node {
         Response: Future<Output = Result<Body, Error>> + Send + 'static,
         Body: Into<Bytes> + Send,
     {
+        self.ensure_running()?;
         let layer = Capabilities::layer(thane_core::calls::NUMBER);
         if self.read(move |core| core.config().abilities.has(layer)).await == Some(false) {
             return Err(Error::disabled(DISABLED));
         }
         let runtime = Handle::try_current().unwrap_or_else(|_none| self.inner.runtime.clone());
         let (handler, permits) = (Arc::new(handler), Arc::new(Semaphore::new(QUEUE_MAX)));
-        let stopped = self.inner.stopped.clone();
-        let start = move |call: Call| {
+        let (stopped, timers) = (self.inner.stopped.clone(), self.inner.runtime.clone());
+        let start = move |call: Call, timeout| {
             // Dropping the call reports that this member is busy.
             let Ok(permit) = Arc::clone(&permits).try_acquire_owned() else { return };
             let request = Request { caller: call.by.clone(), role: call.role, body: call.body.clone() };
             let (handler, mut stopped) = (Arc::clone(&handler), stopped.clone());
+            // The application's runtime may have no timers.
+            let abandoned = {
+                let _context = timers.enter();
+                tokio::time::sleep(timeout)
+            };
             runtime.spawn(Box::pin(async move {
                 let (_permit, mut running) = (permit, Running(Some(call)));
                 tokio::select! {
                     biased;
                     _ = stopped.wait_for(Option::is_some) => {}
                     result = handler(request) => running.finish(result.map(Into::into)),
+                    () = abandoned => {}
                 }
             }));
         };
@@ -168,11 +181,20 @@ impl Node {
         body: impl Into<Bytes>,
         timeout: Duration,
     ) -> Result<Bytes, CallError> {
-        let request = wire::encode(&Envelope { name: name.to_owned(), body: body.into() });
+        let timeout_ms = milliseconds(timeout).saturating_add(CANCEL_DELAY_MS);
+        let request = wire::encode(&Envelope { name: name.to_owned(), body: body.into(), timeout_ms });
+        if request.len() > BODY_BYTES_MAX {
+            let message =
+                format!("the request has {} bytes, and the maximum is {BODY_BYTES_MAX}", request.len());
+            return Err(CallError::Rejected(Error::invalid(message)));
+        }
         match self.call(member, SERVICE, request, timeout).await {
             Ok(response) => decode(&response).map_err(CallError::Failed),
             Err(CallError::NoService(member)) => {
                 Err(CallError::UnknownName { member, name: name.to_owned() })
+            }
+            Err(CallError::NotSent(reason)) if reason == DISABLED => {
+                Err(CallError::Rejected(Error::disabled(reason)))
             }
             Err(error) => Err(error),
         }
@@ -185,8 +207,8 @@ mod tests {
 
     #[test]
     fn the_encoding_is_stable() {
-        let request = Envelope { name: "get".into(), body: "k".into() };
-        assert_eq!(wire::encode(&request), b"\x92\xa3get\xc4\x01k");
+        let request = Envelope { name: "get".into(), body: "k".into(), timeout_ms: 5 };
+        assert_eq!(wire::encode(&request), b"\x93\xa3get\xc4\x01k\x05");
         assert_eq!(encode(Ok("v".into())), b"\x00\xc4\x01v");
         assert_eq!(encode(Err(Error::denied("no"))), b"\x01\xa6denied\xa0\xa2no");
     }

@@ -5,7 +5,7 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use thane_core::consistent::{Command, Holder, Refusal, SessionId, Step, Why};
-use thane_core::{CommandError, Error, ErrorCode, ErrorKind};
+use thane_core::{Error, ErrorCode, ErrorKind};
 use tokio::time::Instant;
 
 use super::contender::{Action, Contender, Purpose};
@@ -41,9 +41,7 @@ impl ConsistentKv {
         let mut attempt = Attempt { kv: self, contender, watched: None, removal: None };
         let mut failure = None;
         loop {
-            if self.node().inner.stopped.borrow().is_some() {
-                return Err(CommandError::Stopped.into());
-            }
+            self.node().ensure_running()?;
             let result = match self.read(|store| attempt.contender.next(store, Instant::now())) {
                 Action::Submit(purpose, steps) => attempt.submit(purpose, steps).await,
                 Action::CatchUp => {

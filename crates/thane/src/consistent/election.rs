@@ -79,6 +79,7 @@ impl Election {
     }
 
     /// Waits for the leader to change, and returns the new leader, or `None` if there currently is none. Cancel-safe.
+    /// A node that has stopped sees no more changes, so also wait for [`Node::stopped`].
     pub async fn next_leader(&mut self) -> Option<Leader> {
         self.changes.next().await;
         self.leader()

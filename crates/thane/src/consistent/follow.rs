@@ -78,6 +78,7 @@ impl Node {
 
     /// Waits until this node's replica may be read.
     pub(super) async fn wait_for_replica(&self) -> Result<(), ConsistentError> {
+        self.ensure_running()?;
         self.ensure_may_lock().map_err(|denied| self.layer_error(denied))?;
         if self.has_replica() {
             return Ok(());

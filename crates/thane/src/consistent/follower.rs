@@ -326,7 +326,12 @@ impl Follower {
         }
         let response = match result {
             Ok(response) => response,
-            Err(error @ (CallError::Busy(_) | CallError::UnknownName { .. } | CallError::Failed(_))) => {
+            Err(
+                error @ (CallError::Busy(_)
+                | CallError::UnknownName { .. }
+                | CallError::Failed(_)
+                | CallError::Rejected(_)),
+            ) => {
                 return self.fail(Error::unavailable(error.to_string()), None, now);
             }
             Err(CallError::NoAnswer(_)) => return self.fail_unreachable("did not respond", now),

@@ -148,9 +148,11 @@ pub(super) async fn acquire(
     };
     let (guard, held) = watch::channel(());
     let (expiry, revocation) = (lease.expiry(), revocation(kv.clone(), Arc::clone(key), holder));
+    let stopped = kv.node().watch_stopped();
     kv.node().inner.runtime.spawn(async move {
         tokio::select! {
             biased;
+            _ = stopped => {}
             () = expiry => {}
             () = revocation => {}
         }

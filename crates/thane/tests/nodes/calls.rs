@@ -1,6 +1,7 @@
 //! Calls by name.
 
 use std::future::pending;
+use std::time::Duration;
 
 use thane::calls::{BODY_BYTES_MAX, CallError, QUEUE_MAX, Request};
 use thane::consistent::Lock;
@@ -114,4 +115,19 @@ async fn a_disabled_feature_names_its_setting() {
     for (error, setting) in errors {
         assert!(error.contains(setting), "{error}");
     }
+}
+
+#[tokio::test(start_paused = true)]
+async fn hung_handlers_are_canceled_and_hopeless_requests_are_not_retried() {
+    let node = builder("a").test_network(&Network::new(1)).calls(true).start().await.unwrap();
+    node.serve("hang", |_| pending::<Result<Bytes, Error>>()).await.unwrap();
+    for _ in 0..=QUEUE_MAX {
+        let result = node.call_named("a", "hang", "", Duration::from_secs(1)).await;
+        assert_eq!(result, Err(CallError::NoAnswer("a".into())));
+    }
+    let too_large = vec![0; BODY_BYTES_MAX];
+    let error = node.call_named("a", "hang", too_large, Duration::MAX).await.unwrap_err();
+    assert_eq!(Error::from(error).kind(), ErrorKind::Invalid);
+    let unknown = node.call_named("a", "unknown", "", Duration::MAX).await;
+    assert!(matches!(unknown, Err(CallError::UnknownName { .. })));
 }

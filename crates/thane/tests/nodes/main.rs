@@ -11,6 +11,7 @@ mod dns;
 #[cfg(feature = "dns")]
 mod dns_server;
 mod external;
+mod first_instant;
 mod hostile;
 mod joined;
 mod keys;
