@@ -149,10 +149,13 @@ fn requests_and_responses_match_their_schemas() {
     let peer = Agent::start(&["-node=b", "-cell=eu", "-tag=role=db", &encrypt]);
     let mut client = Client::new(&agent);
     let deadline = Instant::now() + DEADLINE;
-    while !Response::of(&agent, "GET", "/v1/thane/order", "", "").text().contains(r#""works":true"#) {
-        assert!(Instant::now() < deadline, "the voter did not become the leader");
+    while !Response::of(&agent, "GET", "/v1/thane/order", "", "").text().contains(r#""works":true"#)
+        || Response::of(&agent, "GET", "/v1/thane/ready", "", "").status != 200
+    {
+        assert!(Instant::now() < deadline, "the voter did not become the leader, or is not ready");
         sleep(Duration::from_millis(50));
     }
+    client.call(&agent, "200 GET /v1/thane/ready");
 
     members_and_events(&mut client, &agent, &peer.address("Bind addr"));
     topics(&mut client, &agent);
@@ -191,7 +194,6 @@ fn members_and_events(client: &mut Client, agent: &Served, peer: &str) {
            200 GET /v1/thane/rtt/a?to=a
            404 GET /v1/thane/rtt/nobody
            200 GET /v1/thane/info
-           200 GET /v1/thane/ready
            200 PUT /v1/thane/tags {"set": {"zone": "z1"}, "deleted": ["old"]}
            200 GET /v1/thane/tags
            200 POST /v1/thane/events/deploy?coalesce=false {"text": "v42"}

@@ -234,7 +234,7 @@ mod tests {
             (r#"{"log_level": "loud"}"#, "Invalid log level"),
             (r#"{"encrypt_key": "?"}"#, "Invalid encryption key"),
             (r#"{"encrypt_key": "YWJj"}"#, "Invalid encryption key"),
-            (r#"{"bind": "::1"}"#, "Invalid bind address"),
+            (r#"{"bind": "1:2:3"}"#, "Invalid bind address"),
             (r#"{"dns_addr": "127.0.0.1:53,127.0.0.2"}"#, "127.0.0.2: missing port"),
             (r#"{"dns_addr": ":53", "datacenter": "a.b"}"#, "Invalid DNS settings"),
             (r#"{"retry_join": ["provider=aws"]}"#, "exec=COMMAND"),

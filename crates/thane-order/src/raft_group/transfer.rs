@@ -1,8 +1,8 @@
 //! Leadership transfer (section 3.10 of Ongaro's dissertation).
 //!
 //! Openraft's followers refuse to vote while the leader's lease lasts, which would pause writes for an election timeout.
-//! The leader itself does not refuse, and neither does a follower that has become a candidate. Together with the
-//! successor, they make a quorum. No read relies on the lease, so ending it early is safe.
+//! The leader itself does not refuse, so among up to three voters, its vote elects the successor immediately. No read relies
+//! on the lease, so ending it early is safe. Larger groups wait for the lease.
 
 use std::sync::Arc;
 use std::sync::atomic::Ordering;
@@ -11,7 +11,7 @@ use std::time::Duration;
 use thane::Error;
 use tokio::time::{Instant, sleep};
 
-use super::{ELECTION_TIMEOUT, REACHABLE_FOR, RPC_TIMEOUT, RaftGroup, TICK};
+use super::{ELECTION_TIMEOUT, RPC_TIMEOUT, RaftGroup, TICK};
 use crate::member::Member;
 use crate::types::{DiskId, VoterRequest, VoterResponse};
 
@@ -51,16 +51,11 @@ impl<M: Member> RaftGroup<M> {
             && self.waiting_callers().is_empty()
     }
 
-    /// Makes the successor campaign without waiting for the lease. Returns false if the successor does not support that.
+    /// Makes the successor campaign without waiting for the lease. Returns false if it could not win that way, or does not
+    /// support the request.
     async fn elect_now(&self, successor: DiskId, name: &str) -> bool {
-        let mut others = self.others(&self.metrics());
-        // One vote short of a quorum with the leader, so that none of these followers can win.
-        let mut needed = others.len().div_ceil(2).saturating_sub(1);
-        others.retain(|(id, _)| *id != successor && self.network.last_contact.is_reached(*id, REACHABLE_FOR));
-        for (id, follower) in others {
-            if needed > 0 && self.agrees(&follower, id, &VoterRequest::Campaign).await {
-                needed -= 1;
-            }
+        if self.others(&self.metrics()).len() > 2 {
+            return false;
         }
         for election in 1..=ELECTIONS_MAX {
             if !self.agrees(name, successor, &VoterRequest::Campaign).await {

@@ -16,8 +16,10 @@ async fn a_newcomer_waits_for_the_clusters_topics() {
     let a = builder(&net, "a").start().await.unwrap();
     a.create_topic("jobs", [("order", "causal")]).await.unwrap();
     let newcomer = async |name| builder(&net, name).seeds(["a"]).start().await.unwrap();
-    assert_eq!(newcomer("b").await.topics().await.unwrap().len(), 1);
-    newcomer("c").await.topic("jobs").publish("work").await.unwrap();
+    let b = newcomer("b").await;
+    assert_eq!(b.topics().await.unwrap().len(), 1);
+    let c = newcomer("c").await;
+    c.topic("jobs").publish("work").await.unwrap();
     newcomer("d").await.create_topic("jobs", [("order", "total")]).await.unwrap_err();
 }
 

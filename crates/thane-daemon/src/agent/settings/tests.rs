@@ -40,7 +40,7 @@ async fn invalid_settings_are_rejected_with_serfs_message_and_a_fix() {
         ("-retry-interval=5", "Error: time: missing unit in duration \"5\"", "-retry-interval with a unit"),
         ("-broadcast-timeout=x", "Error: time: invalid duration \"x\"", "-broadcast-timeout with a unit"),
         ("-event-handler=bogus=x.sh", "Invalid event script: Event 'bogus' invoking 'x.sh'", "member-join"),
-        ("-bind=::1", "Invalid bind address: address ::1: too many colons in address", "-bind=HOST:PORT"),
+        ("-bind=1:2:3", "Invalid bind address: address 1:2:3: too many colons in address", "-bind=HOST:PORT"),
         ("-bind=127.0.0.1:x", "Invalid bind address: lookup tcp/x: unknown port", "-bind=HOST:PORT"),
         ("-bind=nosuchhost.invalid", "Invalid bind address: lookup nosuchhost.invalid: ", "-bind=HOST:PORT"),
         (
