@@ -8,7 +8,6 @@ use thane_wire::wire::{Reader, Wire as _, Writer};
 
 use crate::restore::Upload;
 use crate::sequencer::Sequencer;
-use crate::types::LogCommand;
 
 /// The encoding version with consistent keys. Without keys, the state uses the [`Sequencer`]'s encoding, which earlier
 /// voters can read.
@@ -32,7 +31,8 @@ pub(crate) fn take_commands(batches: &mut Vec<Batch>) -> Vec<Decided> {
 }
 
 impl GroupState {
-    pub(crate) fn apply(&mut self, group: u32, entry: u64, command: &LogCommand) {
+    #[cfg(test)]
+    pub(crate) fn apply(&mut self, group: u32, entry: u64, command: &crate::types::LogCommand) {
         let (_, mut batches) = self.sequencer.apply(group, entry, command);
         for Decided { revision, time, command } in take_commands(&mut batches) {
             self.keys.apply_encoded(revision, time, &command);

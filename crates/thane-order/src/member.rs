@@ -7,6 +7,7 @@ use std::time::Duration;
 use bytes::Bytes;
 use thane::Status;
 use thane::calls::{Call, CallError};
+use thane::consistent::Replica;
 use thane::identity::Role;
 use thane::topics::authority::{Answer, Question, Reply, Request, VoterStatus};
 use thane::{CommandError, Error, Host, Node};
@@ -58,8 +59,8 @@ pub(crate) trait Member: Clone + Send + Sync + std::fmt::Debug + 'static {
         self.host().unix_ms()
     }
 
-    /// Starts this member's view of the consistent keys, which follows this voter.
-    fn load_consistent_keys(&self);
+    /// Starts this member's view of the consistent keys, which mirrors this voter's replica.
+    fn mirror_consistent_keys(&self, replica: &Replica);
 
     /// Returns the given members that are not alive, each with the reason.
     fn lost(&self, members: BTreeSet<String>) -> impl Future<Output = BTreeMap<String, Absence>> + Send;
@@ -215,8 +216,8 @@ impl Member for Node {
         Self::host(self).offload(work).await
     }
 
-    fn load_consistent_keys(&self) {
-        Self::load_consistent_keys(self);
+    fn mirror_consistent_keys(&self, replica: &Replica) {
+        Self::mirror_consistent_keys(self, replica);
     }
 
     async fn lost(&self, members: BTreeSet<String>) -> BTreeMap<String, Absence> {

@@ -57,6 +57,8 @@ struct ContactTimes {
     membership: Arc<StoredMembership>,
     /// Whether a lock has waiters. They may be on any member, and need every commit immediately.
     has_waiters: bool,
+    /// The term in which this voter requests no votes.
+    silent_term: Option<u64>,
 }
 
 impl LastContact {
@@ -81,6 +83,10 @@ impl LastContact {
     pub(crate) fn set_audience(&self, membership: Arc<StoredMembership>, has_waiters: bool) {
         let mut state = self.state();
         (state.membership, state.has_waiters) = (membership, has_waiters);
+    }
+
+    pub(crate) fn request_no_votes_in(&self, term: u64) {
+        self.state().silent_term = Some(term);
     }
 
     fn answered(&self, voter: DiskId) {
@@ -325,6 +331,9 @@ impl<M: Member> RaftNetwork<TypeConfig> for VoterConnection<M> {
         request: VoteRequest<DiskId>,
         option: RPCOption,
     ) -> Result<VoteResponse<DiskId>, Failed> {
+        if self.network.last_contact.state().silent_term == Some(request.vote.leader_id.term) {
+            return Ok(VoteResponse::new(request.vote, None, false));
+        }
         match self.call(VoterRequest::Vote(request), option.hard_ttl()).await.map_err(unreachable)? {
             VoterResponse::Vote(answer) => Ok(answer),
             other => Err(NetworkError::new(&unexpected(&other)).into()),

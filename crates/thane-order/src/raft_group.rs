@@ -134,18 +134,17 @@ impl<M: Member> RaftGroup<M> {
         tasks: &mut JoinSet<()>,
     ) -> Result<Arc<Self>, Error> {
         let unreadable = |error| Error::unavailable(format!("the Raft log is damaged: {error}"));
-        let shared = Arc::<SharedState>::default();
         let load = {
-            let (member, disk, content, shared) =
-                (member.clone(), disk.clone(), Arc::clone(content), Arc::clone(&shared));
+            let (member, disk, content) = (member.clone(), disk.clone(), Arc::clone(content));
             move || {
                 let own = (!member.has_bug(PlantedBug::ResumesTerm)).then_some(own);
                 let log = Log::open(group, own, disk.clone(), &content)?;
-                StateMachine::open(group, member, (disk, log.clone()), &content, shared).map(|it| (log, it))
+                StateMachine::open(group, member, (disk, log.clone()), &content).map(|it| (log, it))
             }
         };
         let (log, state_machine) = member.offload(load).await.map_err(unreadable)?;
         state_machine.tell_keys().await;
+        let shared = Arc::clone(&state_machine.shared);
         let network =
             VoterNetwork { group, member: member.clone(), last_contact: Arc::new(LastContact::default()) };
         let replication = Replication { network: network.clone(), log: log.clone() };
@@ -340,6 +339,7 @@ impl<M: Member> RaftGroup<M> {
                 tokio::spawn(Arc::clone(self).campaign());
                 VoterResponse::Yes
             }
+            VoterRequest::EndLease { term } => self.end_lease(term).await,
             VoterRequest::Campaign => {
                 if !self.leads(&self.metrics()) {
                     // `failed` reports any error.

@@ -9,7 +9,7 @@ use std::time::Duration;
 use bytes::Bytes;
 use openraft::entry::EntryPayload;
 use openraft::storage::{RaftStateMachine, Snapshot};
-use openraft::{AnyError, RaftLogReader as _, RaftSnapshotBuilder, StorageError, StorageIOError};
+use openraft::{AnyError, RaftSnapshotBuilder, StorageError, StorageIOError};
 use thane::consistent::{Replica, Why};
 use thane::sync::lock;
 use thane::topics::authority::{Reply, Request};
@@ -37,6 +37,9 @@ const MESSAGES_PER_TURN: usize = 1024;
 /// An entry, and for each of its topics the number after the last message.
 type Unpersisted = (LogId, Vec<(u64, u64)>);
 
+/// A copy of the state at one entry. It shares the memory of the values with the live state.
+type Capture = (SnapshotMeta, Arc<GroupState>);
+
 /// The part of the state machine that the other tasks of the group read.
 #[derive(Debug, Default)]
 pub(crate) struct SharedState {
@@ -51,8 +54,10 @@ pub(crate) struct SharedState {
     pub(crate) leads: AtomicBool,
     /// Entries whose messages this member's topics layer may not have persisted yet.
     unpersisted: Mutex<VecDeque<Unpersisted>>,
-    /// The last entry up to which all messages are persisted.
-    last_persisted: Mutex<Option<LogId>>,
+    /// The last applied entry and membership. The lock is held while the state changes.
+    applied: tokio::sync::Mutex<SnapshotMeta>,
+    /// The state that the next snapshot will save.
+    next_snapshot: Mutex<Option<Capture>>,
 }
 
 impl SharedState {
@@ -101,35 +106,50 @@ impl SharedState {
         topics
     }
 
-    /// Given the number up to which each topic is persisted, returns the last entry that is no longer needed.
-    pub(crate) fn persisted_up_to(&self, persisted: &BTreeMap<u64, u64>) -> Option<LogId> {
+    /// Records the number up to which each topic is persisted.
+    pub(crate) fn set_persisted(&self, persisted: &BTreeMap<u64, u64>) {
         let mut unpersisted = lock(&self.unpersisted);
-        let mut last = lock(&self.last_persisted);
-        while let Some((log_id, ends)) = unpersisted.front()
+        while let Some((_, ends)) = unpersisted.front()
             && ends.iter().all(|(topic, end)| persisted.get(topic).is_some_and(|persisted| persisted >= end))
         {
-            *last = Some(*log_id);
             unpersisted.pop_front();
         }
-        *last
+    }
+
+    /// Copies the state for the next snapshot, unless an earlier copy is still waiting. Returns whether it can be saved.
+    pub(crate) async fn prepare_snapshot(self: &Arc<Self>, member: &impl Member) -> bool {
+        if lock(&self.next_snapshot).is_none() {
+            let (applied, shared) = (self.applied.lock().await, Arc::clone(self));
+            let keys = member.offload(move || shared.replica.read(Clone::clone)).await;
+            let state =
+                GroupState { keys, sequencer: self.sequencer().clone(), upload: self.upload().clone() };
+            let snapshot_id = applied.last_log_id.map_or_else(String::new, |log_id| log_id.to_string());
+            *lock(&self.next_snapshot) =
+                Some((SnapshotMeta { snapshot_id, ..applied.clone() }, Arc::new(state)));
+        }
+        lock(&self.next_snapshot).as_ref().is_some_and(|capture| self.can_save(capture))
+    }
+
+    /// Whether the topics layer has persisted the messages of all entries in this copy. Until then, a restart has to
+    /// apply those entries again.
+    fn can_save(&self, (meta, _): &Capture) -> bool {
+        lock(&self.unpersisted).front().is_none_or(|(first, _)| Some(*first) > meta.last_log_id)
     }
 }
 
-#[derive(Debug)]
+#[derive(Debug, Clone)]
 pub(crate) struct StateMachine<M> {
     group: u32,
     member: M,
     disk: Disk,
-    shared: Arc<SharedState>,
+    pub(crate) shared: Arc<SharedState>,
     log: Log,
-    applied: Option<LogId>,
-    members: StoredMembership,
     snapshot: SharedSnapshot,
     saving: Arc<SnapshotLock>,
 }
 
 /// The latest snapshot on disk.
-type SharedSnapshot = Arc<Mutex<Option<(SnapshotMeta, Arc<GroupState>)>>>;
+type SharedSnapshot = Arc<Mutex<Option<Capture>>>;
 /// Serializes snapshot writes, so that an older snapshot never replaces a newer one on disk.
 type SnapshotLock = tokio::sync::Mutex<()>;
 
@@ -152,25 +172,16 @@ impl<M: Member> StateMachine<M> {
         member: M,
         (disk, log): (Disk, Log),
         content: &Content,
-        shared: Arc<SharedState>,
     ) -> Result<Self, DecodeError> {
-        let (members, snapshot) = (StoredMembership::default(), Arc::default());
-        let saving = Arc::default();
-        let mut state_machine =
-            Self { group, member, disk, shared, log, applied: None, members, snapshot, saving };
+        let (mut shared, mut snapshot) = (SharedState::default(), None);
         if let Some(bytes) = content.state.get(&(group, SNAPSHOT.to_owned())) {
             let StoredSnapshot { meta, state } = wire::decode(bytes)?;
-            state_machine.continue_from(meta, state_machine.shared.install(&state)?);
+            snapshot = Some((meta.clone(), shared.install(&state)?));
+            log.saved(Ok(meta.last_log_id));
+            *shared.applied.get_mut() = meta;
         }
-        Ok(state_machine)
-    }
-
-    /// Records the snapshot that has just been installed.
-    fn continue_from(&mut self, meta: SnapshotMeta, state: Arc<GroupState>) {
-        self.applied = meta.last_log_id;
-        self.log.saved(Ok(meta.last_log_id));
-        self.members = meta.last_membership.clone();
-        *lock(&self.snapshot) = Some((meta, state));
+        let (shared, snapshot) = (Arc::new(shared), Arc::new(Mutex::new(snapshot)));
+        Ok(Self { group, member, disk, shared, log, snapshot, saving: Arc::default() })
     }
 
     /// Passes the group's signing keys to this member's topics layer.
@@ -195,21 +206,22 @@ impl<M: Member> StateMachine<M> {
             }
         }
     }
-}
 
-/// Writes a snapshot to disk, in the same transaction as `changes`.
-async fn save(
-    (disk, log): (&Disk, &Log),
-    group: u32,
-    snapshot: &StoredSnapshot,
-    changes: impl IntoIterator<Item = Write>,
-) -> Result<(), StorageError<DiskId>> {
-    let write = Write::Set { group, name: SNAPSHOT, value: wire::encode(snapshot).into() };
-    let saved = disk.write_and_wait([write].into_iter().chain(changes).collect()).await;
-    log.saved(saved.clone().map(|()| snapshot.meta.last_log_id));
-    saved.map_err(|problem| {
-        StorageIOError::write_snapshot(Some(snapshot.meta.signature()), AnyError::error(problem)).into()
-    })
+    /// Writes a snapshot to disk, in the same transaction as `changes`.
+    async fn save(
+        &self,
+        snapshot: &StoredSnapshot,
+        changes: impl IntoIterator<Item = Write>,
+    ) -> Result<(), StorageError<DiskId>> {
+        let stored = snapshot.clone();
+        let value = self.member.offload(move || wire::encode(&stored).into()).await;
+        let write = Write::Set { group: self.group, name: SNAPSHOT, value };
+        let saved = self.disk.write_and_wait([write].into_iter().chain(changes).collect()).await;
+        self.log.saved(saved.clone().map(|()| snapshot.meta.last_log_id));
+        saved.map_err(|problem| {
+            StorageIOError::write_snapshot(Some(snapshot.meta.signature()), AnyError::error(problem)).into()
+        })
+    }
 }
 
 fn unreadable(error: &DecodeError) -> StorageError<DiskId> {
@@ -217,10 +229,11 @@ fn unreadable(error: &DecodeError) -> StorageError<DiskId> {
 }
 
 impl<M: Member> RaftStateMachine<TypeConfig> for StateMachine<M> {
-    type SnapshotBuilder = SnapshotBuilder<M>;
+    type SnapshotBuilder = Self;
 
     async fn applied_state(&mut self) -> Result<(Option<LogId>, StoredMembership), StorageError<DiskId>> {
-        Ok((self.applied, self.members.clone()))
+        let applied = self.shared.applied.lock().await;
+        Ok((applied.last_log_id, applied.last_membership.clone()))
     }
 
     async fn apply<I>(&mut self, entries: I) -> Result<Vec<Vec<Outcome>>, StorageError<DiskId>>
@@ -230,18 +243,18 @@ impl<M: Member> RaftStateMachine<TypeConfig> for StateMachine<M> {
     {
         let (mut outcomes, mut batches) = (Vec::new(), Vec::new());
         let known_keys = self.shared.sequencer().keys().len();
-        let mut messages = 0;
+        let (mut applied, mut messages) = (self.shared.applied.lock().await, 0);
         for entry in entries {
             if messages >= MESSAGES_PER_TURN {
                 messages = 0;
                 tokio::task::yield_now().await;
             }
-            self.applied = Some(entry.log_id);
+            applied.last_log_id = Some(entry.log_id);
             let mut outcome = Vec::new();
             match &entry.payload {
                 EntryPayload::Blank => {}
                 EntryPayload::Membership(members) => {
-                    self.members = StoredMembership::new(Some(entry.log_id), members.clone());
+                    applied.last_membership = StoredMembership::new(Some(entry.log_id), members.clone());
                 }
                 EntryPayload::Normal(command) => {
                     let (done, mut new) =
@@ -259,13 +272,16 @@ impl<M: Member> RaftStateMachine<TypeConfig> for StateMachine<M> {
                         .iter()
                         .map(|batch| (batch.topic, batch.first + batch.payloads.len() as u64))
                         .collect();
-                    lock(&self.shared.unpersisted).push_back((entry.log_id, ends));
+                    if !new.is_empty() {
+                        lock(&self.shared.unpersisted).push_back((entry.log_id, ends));
+                    }
                     outcome = done;
                     batches.extend(new);
                 }
             }
             outcomes.push(outcome);
         }
+        drop(applied);
         if self.shared.sequencer().keys().len() > known_keys {
             self.tell_keys().await;
         }
@@ -281,17 +297,7 @@ impl<M: Member> RaftStateMachine<TypeConfig> for StateMachine<M> {
     }
 
     async fn get_snapshot_builder(&mut self) -> Self::SnapshotBuilder {
-        let (shared, snapshot) = (Arc::clone(&self.shared), Arc::clone(&self.snapshot));
-        let saving = Arc::clone(&self.saving);
-        SnapshotBuilder {
-            group: self.group,
-            member: self.member.clone(),
-            disk: self.disk.clone(),
-            log: self.log.clone(),
-            shared,
-            snapshot,
-            saving,
-        }
+        self.clone()
     }
 
     async fn begin_receiving_snapshot(&mut self) -> Result<Box<Bytes>, StorageError<DiskId>> {
@@ -303,15 +309,16 @@ impl<M: Member> RaftStateMachine<TypeConfig> for StateMachine<M> {
         meta: &SnapshotMeta,
         state: Box<Bytes>,
     ) -> Result<(), StorageError<DiskId>> {
-        let saving = Arc::clone(&self.saving);
-        let _one_at_a_time = saving.lock().await;
+        let _one_at_a_time = self.saving.lock().await;
+        let mut applied = self.shared.applied.lock().await;
         // Use one transaction, so that the log and the snapshot are consistent after a crash.
         let replaced = meta.last_log_id.into_iter().flat_map(|id| self.log.purge_writes(id));
         let snapshot = StoredSnapshot { meta: meta.clone(), state: *state };
-        save((&self.disk, &self.log), self.group, &snapshot, replaced).await?;
+        self.save(&snapshot, replaced).await?;
         let (StoredSnapshot { meta, state }, shared) = (snapshot, Arc::clone(&self.shared));
         let state = self.member.offload(move || shared.install(&state)).await;
-        self.continue_from(meta, state.map_err(|error| unreadable(&error))?);
+        *lock(&self.snapshot) = Some((meta.clone(), state.map_err(|error| unreadable(&error))?));
+        (*applied, *lock(&self.shared.next_snapshot)) = (meta, None);
         lock(&self.shared.unpersisted).clear();
         self.tell_keys().await;
         Ok(())
@@ -325,63 +332,19 @@ impl<M: Member> RaftStateMachine<TypeConfig> for StateMachine<M> {
     }
 }
 
-/// Takes snapshots.
-///
-/// A snapshot ends at the last entry whose messages this member's topics layer has persisted, not at the last applied
-/// entry. Later entries are reapplied after a restart, which passes their messages to the topics again.
-#[derive(Debug)]
-pub(crate) struct SnapshotBuilder<M> {
-    group: u32,
-    member: M,
-    disk: Disk,
-    log: Log,
-    shared: Arc<SharedState>,
-    snapshot: SharedSnapshot,
-    saving: Arc<SnapshotLock>,
-}
-
-impl<M: Member> RaftSnapshotBuilder<TypeConfig> for SnapshotBuilder<M> {
+impl<M: Member> RaftSnapshotBuilder<TypeConfig> for StateMachine<M> {
+    /// Saves the [prepared](SharedState::prepare_snapshot) state, or else the previous snapshot again.
     async fn build_snapshot(&mut self) -> Result<Snapshot<TypeConfig>, StorageError<DiskId>> {
-        let saving = Arc::clone(&self.saving);
-        let _one_at_a_time = saving.lock().await;
-        let (meta, state) = lock(&self.snapshot).clone().unwrap_or_default();
-        let from = meta.last_log_id.map_or(0, |log_id| log_id.index + 1);
-        let until = lock(&self.shared.last_persisted).map_or(0, |log_id| log_id.index + 1);
-        let entries = self.log.try_get_log_entries(from..until.max(from)).await?;
-        let (group, shared) = (self.group, Arc::clone(&self.shared));
-        let (snapshot, state) =
-            self.member.offload(move || advance(group, (meta, state), &entries, &shared.replica)).await;
-        save((&self.disk, &self.log), self.group, &snapshot, []).await?;
+        let _one_at_a_time = self.saving.lock().await;
+        let prepared =
+            lock(&self.shared.next_snapshot).clone().filter(|capture| self.shared.can_save(capture));
+        let (meta, state) = prepared.or_else(|| lock(&self.snapshot).clone()).unwrap_or_default();
+        let (encoded, state) = self.member.offload(move || (state.encode(), state)).await;
+        let snapshot = StoredSnapshot { meta, state: encoded };
+        self.save(&snapshot, []).await?;
+        lock(&self.shared.next_snapshot).take_if(|(meta, _)| *meta == snapshot.meta);
         let previous = lock(&self.snapshot).replace((snapshot.meta.clone(), state));
         self.member.offload(|| drop(previous)).await;
         Ok(Snapshot { meta: snapshot.meta, snapshot: Box::new(snapshot.state) })
     }
-}
-
-/// Applies entries to a snapshot. Returns the new snapshot in both forms.
-fn advance(
-    group: u32,
-    (mut meta, mut state): (SnapshotMeta, Arc<GroupState>),
-    entries: &[Entry],
-    replica: &Replica,
-) -> (StoredSnapshot, Arc<GroupState>) {
-    let changed = Arc::make_mut(&mut state);
-    for entry in entries {
-        meta.last_log_id = Some(entry.log_id);
-        match &entry.payload {
-            EntryPayload::Blank => {}
-            EntryPayload::Membership(members) => {
-                meta.last_membership = StoredMembership::new(Some(entry.log_id), members.clone());
-            }
-            EntryPayload::Normal(command) => changed.apply(group, entry.log_id.index, command),
-        }
-    }
-    // If the snapshot's keys match the replica's, share the values' memory.
-    replica.read(|keys| {
-        if keys.position() == changed.keys.position() {
-            changed.keys.clone_from(keys);
-        }
-    });
-    meta.snapshot_id = meta.last_log_id.map_or_else(String::new, |log_id| log_id.to_string());
-    (StoredSnapshot { meta, state: state.encode() }, state)
 }

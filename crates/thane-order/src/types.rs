@@ -163,6 +163,10 @@ pub(crate) enum VoterRequest {
     TimeoutNow,
     /// Leadership transfer: start one election immediately. (Section 3.10.) Earlier releases reject it.
     Campaign,
+    /// Leadership transfer: end the lease of this term's leader. Earlier releases reject it.
+    EndLease {
+        term: u64,
+    },
     /// A part of a snapshot that is too long for one call. The last part installs it.
     SnapshotPart {
         vote: Vote<DiskId>,
@@ -234,7 +238,8 @@ wire! {
         5 Hello { joins, groups },
         6 TimeoutNow,
         7 SnapshotPart { vote: RaftForm, meta: RaftForm, offset, size, part },
-        8 Campaign
+        8 Campaign,
+        9 EndLease { term }
     }
     enum VoterResponse {
         4 Vote(response: RaftForm),

@@ -30,6 +30,7 @@ mod deletions;
 mod election;
 mod follow;
 mod follower;
+mod handover;
 mod kv;
 mod lease;
 mod lock;

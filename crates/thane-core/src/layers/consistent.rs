@@ -181,7 +181,7 @@ impl ConsistentStore {
     }
 
     /// Returns the pairs whose key has this prefix, in key order, starting after the key `after`.
-    pub fn list(&self, prefix: &str, after: Option<&str>) -> impl Iterator<Item = &Pair> {
+    pub fn list<'a>(&'a self, prefix: &str, after: Option<&str>) -> impl Iterator<Item = &'a Pair> {
         let begin = match after {
             Some(after) if after >= prefix => Bound::Excluded(after),
             _ => Bound::Included(prefix),

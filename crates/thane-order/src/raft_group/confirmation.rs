@@ -77,6 +77,11 @@ impl<M: Member> RaftGroup<M> {
         }
     }
 
+    /// Whether a leader has confirmed the keys since this voter started.
+    pub(super) fn was_confirmed(&self) -> bool {
+        lock(&self.confirmations.last_success).as_ref().is_some_and(|last| last.revision > 0)
+    }
+
     /// Starts a round in the background, unless one is running.
     pub(super) fn confirm_soon(self: &Arc<Self>) {
         if self.confirmations.last_round.try_lock().is_ok() {

@@ -86,7 +86,8 @@ impl<M: Member> RaftGroup<M> {
             return;
         }
         let history = if term >= RECOVERED_TERM_MIN { History::Recovered } else { History::Original };
-        if is_used || history == History::Recovered {
+        // A leader that has confirmed the keys had already waited for the reports.
+        if (is_used || history == History::Recovered) && !self.was_confirmed() {
             tokio::time::sleep_until(self.since + REPORTS_DUE).await;
         }
         let clock = self.member.clock();

@@ -57,7 +57,7 @@ impl<M: Member> RaftGroup<M> {
     /// Frees unused snapshots, and starts this member's own view once the keys are in use.
     pub(super) async fn maintain_followers(self: Arc<Self>) {
         self.shared.replica.reaches(1).await;
-        self.member.load_consistent_keys();
+        self.member.mirror_consistent_keys(&self.shared.replica);
         loop {
             tokio::time::sleep(MAINTENANCE_INTERVAL).await;
             lock(&self.snapshots.0).retain(|snapshot| snapshot.used.elapsed() < SNAPSHOT_TTL);

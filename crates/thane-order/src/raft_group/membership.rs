@@ -359,20 +359,21 @@ impl<M: Member> RaftGroup<M> {
             return;
         };
         let ends = topics.into_iter().zip(progress).map(|(topic, progress)| (topic, progress.kept)).collect();
-        let Some(persisted) = self.shared.persisted_up_to(&ends) else { return };
+        self.shared.set_persisted(&ends);
         let (entries, bytes) = self.log.size();
         // Each snapshot contains all consistent keys, so large snapshots are written less often.
         let scale = 1 + self.shared.replica.read(ConsistentStore::bytes) / STATE_BYTES;
         if entries <= scale * LOG_ENTRIES_MAX && bytes <= scale * LOG_BYTES_MAX {
             return;
         }
-        let saved = self.metrics().snapshot;
+        let Metrics { snapshot: saved, last_applied, .. } = self.metrics();
         let first_retained = self.log.first_to_keep(LOG_ENTRIES_RETAINED, LOG_BYTES_RETAINED);
         if let Some(saved) = saved {
             // Under load, a snapshot is always a bit older than the entries to keep.
             _ = self.raft.trigger().purge_log(saved.index.min(first_retained.saturating_sub(1))).await;
         }
-        if saved.is_none_or(|saved| saved.index + 1 < first_retained.min(persisted.index)) {
+        let is_outdated = saved < last_applied && saved.is_none_or(|saved| saved.index + 1 < first_retained);
+        if is_outdated && self.shared.prepare_snapshot(&self.member).await {
             _ = self.raft.trigger().snapshot().await;
         }
     }

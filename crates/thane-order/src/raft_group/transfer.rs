@@ -1,14 +1,15 @@
 //! Leadership transfer (section 3.10 of Ongaro's dissertation).
 //!
 //! Openraft's followers refuse to vote while the leader's lease lasts, which would pause writes for an election timeout.
-//! The leader itself does not refuse, so among up to three voters, its vote elects the successor immediately. No read relies
-//! on the lease, so ending it early is safe. Larger groups wait for the lease.
+//! The leader itself does not refuse, so among up to three voters, its vote elects the successor immediately. In larger groups,
+//! the followers first end their leases. No read relies on the lease, so that is safe.
 
 use std::sync::Arc;
 use std::sync::atomic::Ordering;
 use std::time::Duration;
 
 use thane::Error;
+use tokio::task::JoinSet;
 use tokio::time::{Instant, sleep};
 
 use super::{ELECTION_TIMEOUT, RPC_TIMEOUT, RaftGroup, TICK};
@@ -54,7 +55,7 @@ impl<M: Member> RaftGroup<M> {
     /// Makes the successor campaign without waiting for the lease. Returns false if it could not win that way, or does not
     /// support the request.
     async fn elect_now(&self, successor: DiskId, name: &str) -> bool {
-        if self.others(&self.metrics()).len() > 2 {
+        if self.others(&self.metrics()).len() > 2 && !self.end_leases(successor).await {
             return false;
         }
         for election in 1..=ELECTIONS_MAX {
@@ -66,6 +67,36 @@ impl<M: Member> RaftGroup<M> {
             }
         }
         true
+    }
+
+    /// Returns true once the successor and enough others for a majority are free to vote.
+    async fn end_leases(&self, successor: DiskId) -> bool {
+        let (metrics, mut calls) = (self.metrics(), JoinSet::new());
+        for (id, name) in self.others(&metrics) {
+            let (network, request) =
+                (self.network.clone(), VoterRequest::EndLease { term: metrics.current_term });
+            calls.spawn(async move { (id, network.call(&name, id, &request, RPC_TIMEOUT).await) });
+        }
+        let (voters, mut free) = (calls.len() + 1, vec![self.own]);
+        while free.len() <= voters / 2 || !free.contains(&successor) {
+            match calls.join_next().await {
+                Some(Ok((id, Ok(VoterResponse::Yes)))) => free.push(id),
+                Some(_) => {}
+                None => return false,
+            }
+        }
+        true
+    }
+
+    /// Ends this follower's lease. Openraft does that only for a candidate, so this voter starts an election in which it
+    /// requests no votes. To Raft, the requests are simply lost.
+    pub(super) async fn end_lease(&self, term: u64) -> VoterResponse {
+        if self.metrics().current_term != term {
+            return VoterResponse::No;
+        }
+        self.network.last_contact.request_no_votes_in(term + 1);
+        self.network.last_contact.heard_from_leader();
+        self.raft.trigger().elect().await.map_or(VoterResponse::No, |()| VoterResponse::Yes)
     }
 
     async fn agrees(&self, name: &str, voter: DiskId, request: &VoterRequest) -> bool {

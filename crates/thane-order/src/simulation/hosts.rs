@@ -486,8 +486,10 @@ impl Member for Host {
         1_700_000_000_000 + self.world.began.elapsed().as_millis() as u64 + state.hosts[&self.name].clock
     }
 
-    fn load_consistent_keys(&self) {
-        // Simulated members start their views with the process.
+    fn mirror_consistent_keys(&self, replica: &thane::consistent::Replica) {
+        if let Some(view) = self.world.views.get(&self.name) {
+            view.mirror(replica);
+        }
     }
 
     async fn lost(&self, _members: BTreeSet<String>) -> BTreeMap<String, Absence> {

@@ -8,21 +8,28 @@ use tokio::time::Instant;
 
 use super::hosts::{Bug, World};
 use super::publishers::Publisher;
-use super::{VOTERS, change, in_virtual_time, leader};
+use super::{FIVE_VOTERS, VOTERS, change, in_virtual_time, leader};
 
 /// Less than the leader lease, which the transfer must not wait for.
 const PAUSE_MAX: Duration = Duration::from_millis(350);
 
 #[test]
-fn a_transfer_among_three_voters_fails_no_write_and_does_not_wait_for_the_lease() {
+fn a_transfer_fails_no_write_and_does_not_wait_for_the_lease() {
+    for seed in 1..=3 {
+        transfer_under_writes(seed, &VOTERS);
+        transfer_under_writes(seed, &FIVE_VOTERS);
+    }
+}
+
+fn transfer_under_writes(seed: u64, voters: &[&str]) {
     in_virtual_time(async {
-        let world = World::new(1, Bug::None, &VOTERS, &VOTERS);
-        for name in VOTERS {
+        let world = World::new(seed, Bug::None, voters, voters);
+        for name in voters {
             world.start(name);
         }
         let mut publisher = Publisher::new(&world, "publisher");
         assert!(publisher.commits("first").await);
-        for successor in VOTERS.into_iter().chain(VOTERS.into_iter().rev()) {
+        for &successor in voters.iter().chain(voters.iter().rev()) {
             let transfer = async {
                 tokio::time::sleep(Duration::from_secs(1)).await;
                 change(&world, Change::Lead(successor.to_owned())).await;

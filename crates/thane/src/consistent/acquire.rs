@@ -42,7 +42,10 @@ impl ConsistentKv {
         let mut failure = None;
         loop {
             self.node().ensure_running()?;
-            let result = match self.read(|store| attempt.contender.next(store, Instant::now())) {
+            let action = self
+                .replica()
+                .read_with_time(|store, time| attempt.contender.next(store, time, Instant::now()));
+            let result = match action {
                 Action::Submit(purpose, steps) => attempt.submit(purpose, steps).await,
                 Action::CatchUp => {
                     self.catch_up().await.map(|()| attempt.contender.caught_up(Instant::now()))
@@ -121,7 +124,8 @@ impl Attempt<'_> {
         let result = if purpose == Purpose::Join {
             self.removal = Some(Duration::ZERO);
             // `transact` would skip an identical entry, but only a new revision cancels its pending removal.
-            let revision = self.kv.node().decide(Command::Transact(steps).encode(), self.contender.slack());
+            let revision =
+                self.kv.node().decide(vec![Command::Transact(steps).encode()], self.contender.slack());
             self.kv.outcome(revision.await?).await
         } else {
             self.kv.transact(steps).await

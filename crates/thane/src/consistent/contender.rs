@@ -9,6 +9,7 @@ use thane_core::consistent::limits::{BYTES_MAX, KEY_BYTES_MAX, PAIR_COST, STEPS_
 use thane_core::consistent::{Check, ConsistentStore, Holder, Pair, SessionId, Step};
 use tokio::time::Instant;
 
+use super::handover;
 use super::queue::{self, Entry};
 
 /// How long the lock may stay free before a waiter checks that its replica is current and the voters have a quorum.
@@ -17,6 +18,8 @@ const STALL: Duration = Duration::from_millis(500);
 const TURN: Duration = Duration::from_millis(1500);
 /// Added to these delays for each waiter ahead, so that the whole queue does not act at once.
 const STAGGER: Duration = Duration::from_millis(50);
+/// A lock is changing hands while it is free, or was acquired at most this long ago.
+const CHANGING_HANDS_MS: u64 = 100;
 /// While a lock is changing hands, a new waiter may delay joining by this much for each waiter ahead. That is less than
 /// a handover takes, so the waiter never misses its turn.
 const SLACK: Duration = Duration::from_micros(250);
@@ -70,6 +73,8 @@ pub(super) struct Contender {
     is_current: bool,
     stall: Option<Stall>,
     slack: Duration,
+    /// Whether the last attempt to join included a [claim](handover).
+    has_claimed: bool,
 }
 
 /// A free lock that the first waiter has not taken.
@@ -97,6 +102,7 @@ impl Contender {
             is_current: false,
             stall: None,
             slack: Duration::ZERO,
+            has_claimed: false,
         }
     }
 
@@ -108,14 +114,14 @@ impl Contender {
         self.joined
     }
 
-    /// How long the transaction for [`Purpose::Join`] may wait for another write. On its own, it would add a third disk
-    /// sync to the release and the acquisition of each handover.
+    /// How long the transaction for [`Purpose::Join`] may wait for another write. On its own, it would add a disk sync to
+    /// each handover.
     pub(super) const fn slack(&self) -> Duration {
         self.slack
     }
 
-    /// Decides the next action from the local replica.
-    pub(super) fn next(&mut self, store: &ConsistentStore, now: Instant) -> Action {
+    /// Decides the next action from the local replica. `leader_time` is the current time on the clock of its timestamps.
+    pub(super) fn next(&mut self, store: &ConsistentStore, leader_time: u64, now: Instant) -> Action {
         let queue = queue::entries(store, &self.lock);
         if let Some(holder) = self.taken.as_ref().and_then(|pair| pair.holder) {
             return self.keep_or_yield(holder, &queue);
@@ -129,23 +135,31 @@ impl Contender {
         let holder = store.get(&self.lock).and_then(|pair| pair.holder);
         let is_free = holder.is_none() && !store.is_delayed(&self.lock);
         self.was_holder = holder.is_some_and(|holder| holder.session == self.session);
+        let is_handed_over = self.was_holder && self.has_claimed && place.is_none();
+        if let Some(holder) = holder.filter(|_| is_handed_over) {
+            return Action::Acquired(holder);
+        }
         if is_free && ahead.is_empty() || self.was_holder {
             return self.acquire(store);
         }
         let deadline = self.deadline.map(|deadline| if is_free { deadline + OVERTIME } else { deadline });
         if deadline.is_some_and(|deadline| now >= deadline) {
+            if self.has_claimed && place.is_some() {
+                // The entry outlives the timeout, and the lock must not go to a caller that has stopped waiting.
+                return self.join(None, Duration::ZERO);
+            }
             return if self.is_current { Action::TimedOut } else { Action::CatchUp };
         }
         let is_overdue = self.deadline.is_some_and(|deadline| now >= deadline);
         // An entry from an earlier request is written again, which cancels its pending removal.
-        let must_join = if place.is_some() { self.joined.is_none() } else { self.has_room(store) };
+        let must_join = if place.is_some() { self.joined.is_none() } else { self.has_room(store, 0) };
         if must_join && !is_overdue {
-            let is_changing_hands = holder.is_none_or(|holder| holder.fence == store.revision());
-            self.slack =
-                if is_changing_hands { SLACK_MAX.min(SLACK * ahead.len() as u32) } else { Duration::ZERO };
-            let (key, flags) = (Arc::clone(&self.entry), self.ticket.unwrap_or_default());
-            let step = Step::Acquire { key, value: Bytes::new(), flags, session: self.session };
-            return Action::Submit(Purpose::Join, vec![step]);
+            let is_recent = |holder: Holder| leader_time.saturating_sub(holder.since) <= CHANGING_HANDS_MS;
+            if ahead.is_empty() || !holder.is_none_or(is_recent) {
+                return self.join(None, Duration::ZERO);
+            }
+            let claim = handover::claim(&self.value).filter(|claim| self.has_room(store, claim.len()));
+            return self.join(claim, SLACK_MAX.min(SLACK * ahead.len() as u32));
         }
         let stagger = if is_overdue { Duration::ZERO } else { STAGGER * ahead.len() as u32 };
         let mut pause = STALL + stagger;
@@ -191,6 +205,13 @@ impl Contender {
         self.stall = None;
     }
 
+    fn join(&mut self, claim: Option<Bytes>, slack: Duration) -> Action {
+        (self.has_claimed, self.slack) = (claim.is_some(), slack);
+        let (key, flags) = (Arc::clone(&self.entry), self.ticket.unwrap_or_default());
+        let step = Step::Acquire { key, value: claim.unwrap_or_default(), flags, session: self.session };
+        Action::Submit(Purpose::Join, vec![step])
+    }
+
     fn acquire(&self, store: &ConsistentStore) -> Action {
         let own = store.get(&self.entry).map(|entry| Arc::clone(&entry.key));
         let obsolete = own.into_iter().chain(queue::orphans(store, &self.lock)).take(STEPS_MAX - 1);
@@ -216,8 +237,9 @@ impl Contender {
     }
 
     /// Whether there is space for a queue entry. If not, the contender waits behind all contenders that have one.
-    fn has_room(&self, store: &ConsistentStore) -> bool {
-        self.entry.len() <= KEY_BYTES_MAX && store.bytes() + self.entry.len() + PAIR_COST <= BYTES_MAX
+    fn has_room(&self, store: &ConsistentStore, value_bytes: usize) -> bool {
+        self.entry.len() <= KEY_BYTES_MAX
+            && store.bytes() + self.entry.len() + value_bytes + PAIR_COST <= BYTES_MAX
     }
 
     /// Tracks how long the first waiter has had its turn. Returns the next step toward removing it, and when that step is due.

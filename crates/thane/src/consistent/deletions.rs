@@ -11,7 +11,7 @@ const DIRECTORIES_MAX: usize = 256;
 
 /// The revisions of deletions. Forgetting a deletion can only raise the revision reported for some keys, which at worst
 /// wakes a watcher needlessly.
-#[derive(Debug, Default)]
+#[derive(Debug, Clone, Default)]
 pub(super) struct Deletions {
     keys: BTreeMap<Arc<str>, u64>,
     oldest_first: VecDeque<(Arc<str>, u64)>,

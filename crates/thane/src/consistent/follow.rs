@@ -50,6 +50,12 @@ impl Node {
         self.view();
     }
 
+    /// Like [`Node::load_consistent_keys`], for a voter that applies its log to this replica.
+    #[doc(hidden)]
+    pub fn mirror_consistent_keys(&self, replica: &Replica) {
+        self.view().mirror(replica);
+    }
+
     /// Returns how current this node's replica of the consistent keys is, or `None` if nothing has used them on this node.
     pub fn consistent_freshness(&self) -> Option<Freshness> {
         self.feature::<Replicas>().view.get().map(View::freshness)

@@ -2,7 +2,7 @@
 //!
 //! It owns no socket or clock. [`View`](super::View) drives it, both in an agent and in the Raft simulation.
 //! Applications on a voter use it too: they prefer the local voter, and follow another voter while the local voter is
-//! catching up or after it has been removed.
+//! catching up or after it has been removed. While the replica mirrors the local voter's, polls only establish freshness.
 //!
 //! Two requests can be in flight, both to the same voter:
 //!
@@ -24,16 +24,19 @@ use thane_wire::legacy_errors::voter_refusal;
 use tokio::time::Instant;
 
 use self::download::{Download, Progress};
+use super::replica::WeakReplica;
 use super::{REPLICA_TIMEOUT, Replica};
 use crate::Backoff;
 use crate::calls::CallError;
-use crate::topics::authority::{Answer, Assurance, Hints, KEYS_TOPIC, Question};
+use crate::topics::authority::{Answer, Assurance, Decided, Hints, KEYS_TOPIC, Question};
 
 /// Maximum time that a voter holds a poll. The empty response renews the replica's freshness.
 const POLL_WAIT: Duration = Duration::from_millis(1500);
 /// The pause between polls while nothing on this member is waiting for changes. Each poll then returns several commands,
 /// which saves the member and its voter most of the work.
 const POLL_GAP: Duration = Duration::from_millis(5);
+/// The pause between polls while the replica mirrors its source, and so already has their commands.
+const MIRROR_POLL_GAP: Duration = Duration::from_millis(50);
 /// A response larger than this suggests that more commands are waiting, so no pause follows it.
 const PACED_BYTES_MAX: usize = 32 << 10;
 /// After a write or a linearizable read, the member expects more of them for this long, and polls without a pause.
@@ -96,6 +99,8 @@ struct Poll {
     /// The deadline for the voter's response.
     due: Instant,
     is_probed: bool,
+    /// The revision of the replica when the poll was sent.
+    after: u64,
 }
 
 #[derive(Debug, Clone, Copy)]
@@ -121,6 +126,8 @@ struct Failures {
 pub(super) struct Follower {
     name: String,
     replica: Replica,
+    /// The replica of the voter on this member.
+    local: WeakReplica,
     voters: Vec<String>,
     /// When to read the list of voters again.
     review_at: Instant,
@@ -168,6 +175,7 @@ impl Follower {
         Self {
             name: name.to_owned(),
             replica,
+            local: WeakReplica::default(),
             voters: Vec::new(),
             review_at: now,
             source: None,
@@ -195,6 +203,18 @@ impl Follower {
             current_as_of: None,
             leader: None,
         }
+    }
+
+    pub(super) fn set_local(&mut self, replica: &Replica) {
+        self.local = replica.downgrade();
+    }
+
+    fn follows_local_voter(&self) -> bool {
+        self.source.as_ref() == Some(&self.name)
+    }
+
+    fn mirrors_source(&self) -> bool {
+        self.follows_local_voter() && self.replica.is_mirror()
     }
 
     pub(super) fn freshness(&self, now: Instant) -> Freshness {
@@ -268,20 +288,21 @@ impl Follower {
             self.stuck_since.get_or_insert(now);
         }
         self.active_until = now + ACTIVE_FOR;
-        self.next_poll.take().is_some()
-            || self
-                .poll
-                .as_mut()
-                .filter(|poll| is_behind && poll.due > now)
-                .map(|poll| poll.due = now)
-                .is_some()
+        match &mut self.poll {
+            Some(poll) if is_behind && poll.due > now => {
+                poll.due = now;
+                true
+            }
+            Some(_) => false,
+            None => !self.mirrors_source() && self.next_poll.take().is_some(),
+        }
     }
 
     pub(super) fn set_voters(&mut self, voters: Vec<String>, now: Instant) {
         self.voters = voters;
         self.review_at = now + REVIEW_INTERVAL;
         let is_settled = self.failures.rounds == 0 && self.failures.in_round == 0 && self.download.is_none();
-        if is_settled && self.voters.contains(&self.name) && self.source.as_ref() != Some(&self.name) {
+        if is_settled && self.voters.contains(&self.name) && !self.follows_local_voter() {
             self.switch_to(Some(self.name.clone()));
         } else if self.voters.is_empty() {
             let problem = "there are no voters; start agents with -voters and a -data-dir";
@@ -347,16 +368,7 @@ impl Follower {
                 return self.confirm(ends[0].saturating_sub(1), assurance, now);
             }
             (Lane::Poll, Ok((Answer::Commands(commands), assurance))) => {
-                let has_commands = !commands.is_empty();
-                if has_commands {
-                    self.stuck_since = None;
-                }
-                self.replica.apply(commands);
-                let is_needed =
-                    now < self.active_until || self.waiting_since.is_some() || self.replica.is_watched();
-                if has_commands && !is_needed && response.len() <= PACED_BYTES_MAX {
-                    self.next_poll = Some(now + POLL_GAP);
-                }
+                self.apply(commands, response.len(), now);
                 return self.end_poll(assurance, now);
             }
             (Lane::Poll, Ok((Answer::Snapshot { revision, offset, size, part }, assurance))) => {
@@ -383,6 +395,29 @@ impl Follower {
         self.fail(problem, hint, now);
     }
 
+    /// Applies the commands in a response of this size, and schedules the next poll.
+    fn apply(&mut self, commands: Vec<Decided>, bytes: usize, now: Instant) {
+        let has_commands = !commands.is_empty();
+        // A mirror may have advanced since the poll was sent, and the commands are only known to follow its position then.
+        if self.poll.is_some_and(|poll| poll.after == self.replica.revision()) {
+            self.replica.apply(commands);
+        }
+        if self.follows_local_voter() {
+            self.replica.mirror(&self.local);
+        }
+        if !has_commands {
+            return;
+        }
+        self.stuck_since = None;
+        let is_needed =
+            || now < self.active_until || self.waiting_since.is_some() || self.replica.is_watched();
+        if self.mirrors_source() {
+            self.next_poll = Some(now + MIRROR_POLL_GAP);
+        } else if bytes <= PACED_BYTES_MAX && !is_needed() {
+            self.next_poll = Some(now + POLL_GAP);
+        }
+    }
+
     fn hints(&self) -> Hints {
         let replica = Some(self.replica.read(ConsistentStore::position));
         Hints { replica, highest_revision: self.highest_revision, unreachable: None, applies_large: true }
@@ -391,7 +426,8 @@ impl Follower {
     fn start_poll(&mut self, now: Instant) -> Bytes {
         let position = self.replica.read(ConsistentStore::position);
         let is_due = self.download.is_some() || position.revision < self.wanted_revision;
-        self.poll = Some(Poll { due: if is_due { now } else { now + POLL_WAIT }, is_probed: false });
+        let due = if is_due { now } else { now + POLL_WAIT };
+        self.poll = Some(Poll { due, is_probed: false, after: position.revision });
         let follow = || Question::Follow { position, wait_ms: POLL_WAIT.as_millis() as u64 };
         self.hints().after(&self.download.as_ref().map_or_else(follow, Download::next_question))
     }
@@ -433,6 +469,14 @@ impl Follower {
         let position = self.replica.read(ConsistentStore::position);
         if !is_assured && store.revision() <= position.revision {
             return Err(Error::invalid("its snapshot is older than the local replica"));
+        }
+        if self.replica.is_mirror()
+            && self.replica.read(|own| own.includes(store.position()))
+            && store.revision() > 0
+        {
+            // The local voter has overtaken the download.
+            self.end_poll(None, now);
+            return Ok(());
         }
         if !store.includes(position) {
             // The voters were restored, so earlier confirmations are about a different history.

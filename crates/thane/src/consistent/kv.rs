@@ -5,11 +5,13 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use thane_core::Freshness;
-use thane_core::consistent::{Command, ConsistentStore, Outcome, Pair, Session, SessionId, Step};
+use thane_core::consistent::{
+    Command, ConsistentStore, Outcome, Pair, Refusal, Session, SessionId, Step, Why,
+};
 
 use super::follow::Replicas;
 use super::unchanged::Reduced;
-use super::{Changes, ConsistentError, IdenticalCas, Replica, Scope};
+use super::{Changes, ConsistentError, IdenticalCas, Replica, Scope, handover};
 use crate::node::Node;
 
 /// A handle to the strongly consistent keys. Clones are cheap.
@@ -55,7 +57,7 @@ impl ConsistentKv {
         &self.node
     }
 
-    fn replica(&self) -> Replica {
+    pub(super) fn replica(&self) -> Replica {
         self.node.feature::<Replicas>().provided().unwrap_or_else(|| self.node.view().replica().clone())
     }
 
@@ -130,7 +132,7 @@ impl ConsistentKv {
     /// that the key does not exist.
     ///
     /// # Errors
-    /// A [`Why::Changed`](super::Why::Changed) refusal if the revision differs. See also [`ConsistentKv::put`].
+    /// A [`Why::Changed`] refusal if the revision differs. See also [`ConsistentKv::put`].
     pub async fn put_if(
         &self,
         key: &str,
@@ -174,6 +176,9 @@ impl ConsistentKv {
         steps: Vec<Step>,
         cas: IdenticalCas,
     ) -> Result<Vec<Pair>, ConsistentError> {
+        if handover::forges_claim(&steps) {
+            return Err(ConsistentError::Refused(vec![Refusal { step: 0, why: Why::Invalid }]));
+        }
         if let Some(mut reduced) = self.read(|store| Reduced::of(store, &steps, cas)) {
             match self.decide(&Command::Transact(std::mem::take(&mut reduced.steps))).await {
                 Ok(pairs) => return Ok(reduced.results(pairs)),
@@ -194,11 +199,13 @@ impl ConsistentKv {
         &self,
         steps: &[Step],
     ) -> Option<impl Future<Output = Result<Vec<Pair>, ConsistentError>> + Send + use<>> {
-        if self.read(|store| Reduced::of(store, steps, IdenticalCas::Writes)).is_some() {
+        if handover::forges_claim(steps)
+            || self.read(|store| Reduced::of(store, steps, IdenticalCas::Writes)).is_some()
+        {
             return None;
         }
         let (revision, kv) =
-            (self.node.try_decide(Command::Transact(steps.to_vec()).encode())?, self.clone());
+            (self.node.try_decide(self.encode(&Command::Transact(steps.to_vec())))?, self.clone());
         Some(async move { kv.outcome(revision.await?).await })
     }
 
@@ -221,7 +228,7 @@ impl ConsistentKv {
     /// Renews the lease of a session.
     ///
     /// # Errors
-    /// A [`Why::NoSession`](super::Why::NoSession) refusal if the session has ended. See also [`ConsistentKv::put`].
+    /// A [`Why::NoSession`] refusal if the session has ended. See also [`ConsistentKv::put`].
     pub async fn renew_session(&self, id: SessionId) -> Result<(), ConsistentError> {
         self.decide(&Command::Renew(id)).await.map(drop)
     }
@@ -234,8 +241,14 @@ impl ConsistentKv {
         self.decide(&Command::End(id)).await.map(drop)
     }
 
+    /// Encodes a command, followed by the [`handover`] of the lock that it frees.
+    fn encode(&self, command: &Command) -> Vec<Bytes> {
+        let handover = self.replica().read_with_time(|store, time| handover::after(command, store, time));
+        [command].into_iter().chain(&handover).map(Command::encode).collect()
+    }
+
     pub(super) async fn decide(&self, command: &Command) -> Result<Vec<Pair>, ConsistentError> {
-        self.outcome(self.node.decide(command.encode(), Duration::ZERO).await?).await
+        self.outcome(self.node.decide(self.encode(command), Duration::ZERO).await?).await
     }
 
     pub(super) async fn outcome(&self, revision: u64) -> Result<Vec<Pair>, ConsistentError> {

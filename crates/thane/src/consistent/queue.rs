@@ -1,6 +1,6 @@
 //! The queue of a lock: how waiters are stored in the consistent keys, and how to list them.
 //!
-//! A waiter is an empty key, `waiters/KEY@SESSION`, held by the waiter's session, so it disappears with the session. The queue only
+//! A waiter is a key, `waiters/KEY@SESSION`, held by the waiter's session, so it disappears with the session. The queue only
 //! decides whose turn it is. Mutual exclusion comes from the lock's own key, which also excludes clients that do not queue.
 
 use std::collections::BTreeMap;
@@ -135,18 +135,19 @@ pub(super) fn entries<'a>(store: &'a ConsistentStore, lock: &str) -> Vec<Entry<'
 
 /// Entries without a session. A Consul session that releases its keys instead of deleting them leaves these behind, and so does an import.
 pub(super) fn orphans(store: &ConsistentStore, lock: &str) -> Vec<Arc<str>> {
-    let orphans = pairs(store, lock).into_iter().filter(|pair| pair.holder.is_none());
+    let orphans =
+        pairs(store, lock).into_iter().filter(|pair| pair.holder.is_none() && parse(&pair.key).is_some());
     orphans.map(|pair| Arc::clone(&pair.key)).collect()
 }
 
 fn pairs<'a>(store: &'a ConsistentStore, lock: &str) -> Vec<&'a Pair> {
     let prefix = format!("{PREFIX}{lock}@");
     // The prefix also matches the queue of a lock whose name continues with an `@`.
-    let is_for_lock = |pair: &&Pair| parse(&pair.key).is_some_and(|(key, _)| key == lock);
-    store.list(&prefix, None).filter(is_for_lock).filter_map(|pair| store.get(&pair.key)).collect()
+    store.list(&prefix, None).filter(|pair| !pair.key[prefix.len()..].contains('@')).collect()
 }
 
-fn parse(key: &str) -> Option<(&str, SessionId)> {
+/// Splits the key of an entry into the key of its lock and its session.
+pub(super) fn parse(key: &str) -> Option<(&str, SessionId)> {
     let (lock, session) = key.strip_prefix(PREFIX)?.rsplit_once('@')?;
     Some((lock, session.parse().ok()?))
 }

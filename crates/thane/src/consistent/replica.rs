@@ -1,10 +1,11 @@
 //! A replica of the consistent keys on this member.
 
 use std::collections::VecDeque;
-use std::sync::{Arc, RwLock, RwLockReadGuard, RwLockWriteGuard};
+use std::sync::{Arc, RwLock, Weak};
 
 use thane_core::consistent::{Applied, ConsistentStore, Outcome, Position};
 use tokio::sync::watch;
+use tokio::time::Instant;
 
 use super::deletions::Deletions;
 use super::scopes::{Changes, Scope, Scopes};
@@ -21,21 +22,42 @@ const RECENT_AGE_MS_MAX: u64 = 300_000;
 /// This many commands are retained regardless of their age, which a jump of the leader's clock can overstate.
 const RECENT_MIN: usize = 1024;
 
-/// The consistent keys on this member. A voter applies its Raft log to one replica. Every member also has a separate
-/// replica, to which it applies the commands that it receives from a voter.
+/// The consistent keys on this member. A voter applies its Raft log to one replica. Applications read a second replica,
+/// which outlives the voter. That replica either mirrors the local voter's, so that each command is applied and stored
+/// once, or applies the commands that it receives from another voter.
 ///
 /// This type is for code that runs voters. Applications use [`ConsistentKv`](super::ConsistentKv).
 #[derive(Debug, Clone, Default)]
 pub struct Replica(Arc<Shared>);
 
+/// A reference that does not keep the keys of a stopped voter in memory.
+#[derive(Debug, Default)]
+pub(super) struct WeakReplica(Weak<Shared>);
+
 #[derive(Debug, Default)]
 struct Shared {
-    contents: RwLock<Contents>,
+    /// A mirror shares the inner lock with its source.
+    contents: RwLock<Arc<RwLock<Contents>>>,
     revision: watch::Sender<u64>,
     scopes: Scopes,
 }
 
-#[derive(Debug, Default)]
+impl Shared {
+    fn notify(&self, applied: &[Change], last: u64) {
+        for Change { keys, has_new_sessions } in applied {
+            self.scopes.changed(keys, *has_new_sessions);
+        }
+        self.revision.send_if_modified(|revision| std::mem::replace(revision, last.max(*revision)) < last);
+    }
+}
+
+/// The effect of one command on watchers.
+struct Change {
+    keys: Vec<Arc<str>>,
+    has_new_sessions: bool,
+}
+
+#[derive(Debug, Clone, Default)]
 struct Contents {
     store: ConsistentStore,
     recent: VecDeque<Recent>,
@@ -46,9 +68,13 @@ struct Contents {
     deleted: Deletions,
     /// The revision at which a session was last created or ended.
     sessions_changed: u64,
+    /// When the last command was applied.
+    applied_at: Option<Instant>,
+    /// The replica that shares these contents without changing them.
+    mirror: Weak<Shared>,
 }
 
-#[derive(Debug)]
+#[derive(Debug, Clone)]
 struct Recent {
     decided: Decided,
     outcome: Outcome,
@@ -64,19 +90,20 @@ fn pairs_of(outcome: &Outcome) -> usize {
 }
 
 impl Contents {
-    fn apply(&mut self, decided: Decided) -> Applied {
+    fn apply(&mut self, decided: Decided) -> Change {
         let Decided { revision, time, command } = &decided;
-        let applied = self.store.apply_encoded(*revision, *time, command);
-        for key in applied.changed.iter().filter(|key| self.store.get(key).is_none()) {
+        let Applied { outcome, changed, has_new_sessions } =
+            self.store.apply_encoded(*revision, *time, command);
+        for key in changed.iter().filter(|key| self.store.get(key).is_none()) {
             self.deleted.record(key, *revision);
         }
-        if applied.has_new_sessions {
+        if has_new_sessions {
             self.sessions_changed = *revision;
         }
         self.recent_bytes += decided.command.len();
-        self.recent_pairs += pairs_of(&applied.outcome);
+        self.recent_pairs += pairs_of(&outcome);
         let (position, expired_before) = (self.store.position(), time.saturating_sub(RECENT_AGE_MS_MAX));
-        self.recent.push_back(Recent { decided, outcome: applied.outcome.clone(), position });
+        self.recent.push_back(Recent { decided, outcome, position });
         while self.recent.len() > RECENT_MAX
             || self.recent_bytes > RECENT_BYTES_MAX
             || self.recent_pairs > RECENT_PAIRS_MAX
@@ -91,7 +118,7 @@ impl Contents {
             self.recent_pairs -= pairs_of(&oldest.outcome);
             self.before = oldest.position;
         }
-        applied
+        Change { keys: changed, has_new_sessions }
     }
 
     /// The revision of the last change in a scope. It may be too high if a deletion has been forgotten.
@@ -111,59 +138,106 @@ impl Contents {
 }
 
 impl Replica {
-    fn contents(&self) -> RwLockReadGuard<'_, Contents> {
-        read_lock(&self.0.contents)
+    fn contents<T>(&self, read: impl FnOnce(&Contents) -> T) -> T {
+        read(&read_lock(&read_lock(&self.0.contents)))
     }
 
-    fn contents_mut(&self) -> RwLockWriteGuard<'_, Contents> {
-        write_lock(&self.0.contents)
+    /// Gives this replica separate contents, which ends any mirroring.
+    fn replace(&self, replacement: impl FnOnce(&Contents) -> Contents) {
+        let mut current = write_lock(&self.0.contents);
+        let replacement = {
+            let mut contents = write_lock(&current);
+            contents.mirror = Weak::new();
+            replacement(&contents)
+        };
+        *current = Arc::new(RwLock::new(replacement));
+    }
+
+    /// Shares the contents of `source` if both replicas are at the same position. This lasts until either replica installs
+    /// a snapshot, or this one applies a command that `source` does not have.
+    pub(super) fn mirror(&self, source: &WeakReplica) {
+        let Some(source) = source.0.upgrade().filter(|_| !self.is_mirror()) else { return };
+        let (mut current, shared) = (write_lock(&self.0.contents), read_lock(&source.contents));
+        let (mut own, mut theirs) = (write_lock(&current), write_lock(&shared));
+        if own.store.position() == theirs.store.position() {
+            // The indexes of blocking queries derive from these two, and must not go backward.
+            (theirs.deleted, theirs.sessions_changed) =
+                (std::mem::take(&mut own.deleted), own.sessions_changed);
+            theirs.mirror = Arc::downgrade(&self.0);
+            drop((own, theirs));
+            *current = Arc::clone(&shared);
+        }
+    }
+
+    pub(super) fn is_mirror(&self) -> bool {
+        self.contents(|contents| std::ptr::eq(contents.mirror.as_ptr(), Arc::as_ptr(&self.0)))
+    }
+
+    pub(super) fn downgrade(&self) -> WeakReplica {
+        WeakReplica(Arc::downgrade(&self.0))
     }
 
     /// Applies commands in order, skipping those that were already applied.
     pub fn apply(&self, commands: impl IntoIterator<Item = Decided>) {
-        let mut contents = self.contents_mut();
-        let mut all = Vec::new();
-        for decided in commands {
-            if decided.revision > contents.store.revision() {
-                all.push(contents.apply(decided));
-            }
+        let known = self.revision();
+        let mut commands = commands.into_iter().skip_while(|decided| decided.revision <= known).peekable();
+        if commands.peek().is_none() {
+            return;
         }
-        let last = contents.store.revision();
+        if self.is_mirror() {
+            self.replace(Contents::clone);
+        }
+        let current = read_lock(&self.0.contents);
+        let mut contents = write_lock(&current);
+        let apply = |decided: Decided| {
+            (decided.revision > contents.store.revision()).then(|| contents.apply(decided))
+        };
+        let applied: Vec<_> = commands.filter_map(apply).collect();
+        contents.applied_at = Some(Instant::now());
+        let (last, mirror) = (contents.store.revision(), contents.mirror.upgrade());
         drop(contents);
-        for Applied { changed, has_new_sessions, .. } in all {
-            self.0.scopes.changed(&changed, has_new_sessions);
+        for replica in mirror.iter().chain([&self.0]) {
+            replica.notify(&applied, last);
         }
-        self.0.revision.send_if_modified(|revision| std::mem::replace(revision, last) != last);
     }
 
     /// Replaces all contents with a snapshot.
     pub fn install(&self, store: ConsistentStore) {
         let revision = store.revision();
-        let before = store.position();
-        *self.contents_mut() = Contents {
+        self.replace(|_| Contents {
+            before: store.position(),
             store,
-            before,
             deleted: Deletions::unknown_until(revision),
             sessions_changed: revision,
             ..Contents::default()
-        };
+        });
         self.0.scopes.all_changed();
         self.0.revision.send_replace(revision);
     }
 
     /// Reads the store at a single revision. The closure blocks updates, so keep it short.
     pub fn read<T>(&self, read: impl FnOnce(&ConsistentStore) -> T) -> T {
-        read(&self.contents().store)
+        self.contents(|contents| read(&contents.store))
     }
 
     /// The revision of the last command.
     pub fn revision(&self) -> u64 {
-        self.contents().store.revision()
+        self.read(ConsistentStore::revision)
+    }
+
+    /// Like [`Replica::read`], but also estimates the timestamp that a command would get now, without relying on this
+    /// member's wall clock. If there is no recent command, the estimate makes everything in the store look old.
+    pub(super) fn read_with_time<T>(&self, read: impl FnOnce(&ConsistentStore, u64) -> T) -> T {
+        self.contents(|contents| {
+            let estimate = |(last, at): (&Recent, Instant)| {
+                last.decided.time.saturating_add(at.elapsed().as_millis() as u64)
+            };
+            read(&contents.store, contents.recent.back().zip(contents.applied_at).map_or(u64::MAX, estimate))
+        })
     }
 
     pub(super) fn read_scope<T>(&self, scope: &Scope, read: impl FnOnce(&ConsistentStore) -> T) -> (T, u64) {
-        let contents = self.contents();
-        (read(&contents.store), contents.changed(scope))
+        self.contents(|contents| (read(&contents.store), contents.changed(scope)))
     }
 
     /// Subscribes to future changes.
@@ -179,18 +253,20 @@ impl Replica {
     /// Returns the commands after a position, up to about `bytes_max` bytes. Returns `None` if the caller needs a
     /// snapshot, because some commands were discarded or the position belongs to a lost part of the history.
     pub fn commands_after(&self, position: Position, bytes_max: usize) -> Option<Vec<Decided>> {
-        let contents = self.contents();
-        if position.revision < contents.before.revision || !contents.store.includes(position) {
-            return None;
-        }
-        let begin = contents.recent.partition_point(|recent| recent.decided.revision <= position.revision);
-        let mut room = bytes_max;
-        let next = contents.recent.range(begin..).map(|it| &it.decided).take_while(|decided| {
-            let has_room = room > 0;
-            room = room.saturating_sub(decided.command.len() + 32);
-            has_room
-        });
-        Some(next.cloned().collect())
+        self.contents(|contents| {
+            if position.revision < contents.before.revision || !contents.store.includes(position) {
+                return None;
+            }
+            let begin =
+                contents.recent.partition_point(|recent| recent.decided.revision <= position.revision);
+            let mut room = bytes_max;
+            let next = contents.recent.range(begin..).map(|it| &it.decided).take_while(|decided| {
+                let has_room = room > 0;
+                room = room.saturating_sub(decided.command.len() + 32);
+                has_room
+            });
+            Some(next.cloned().collect())
+        })
     }
 
     /// Waits until the replica has applied all commands up to this revision.
@@ -201,9 +277,10 @@ impl Replica {
 
     /// The outcome of a recent command, or `None` if the command was discarded or arrived as part of a snapshot.
     pub fn outcome(&self, revision: u64) -> Option<Outcome> {
-        let contents = self.contents();
-        let at = contents.recent.binary_search_by_key(&revision, |it| it.decided.revision).ok()?;
-        Some(contents.recent[at].outcome.clone())
+        self.contents(|contents| {
+            let at = contents.recent.binary_search_by_key(&revision, |it| it.decided.revision).ok()?;
+            Some(contents.recent[at].outcome.clone())
+        })
     }
 }
 
@@ -221,7 +298,40 @@ mod tests {
         replica.apply((1..=count).map(|revision| command(revision, 0)));
         assert!(replica.outcome(1).is_some());
         replica.apply([command(count + 1, RECENT_AGE_MS_MAX + 1)]);
-        assert_eq!(replica.contents().recent.len(), RECENT_MIN);
+        assert_eq!(replica.contents(|contents| contents.recent.len()), RECENT_MIN);
         assert!(replica.commands_after(Position::default(), usize::MAX).is_none());
+    }
+
+    fn commands(revisions: std::ops::RangeInclusive<u64>) -> impl Iterator<Item = Decided> {
+        revisions.map(|revision| Decided { revision, time: 0, command: Bytes::new() })
+    }
+
+    #[test]
+    fn a_mirror_follows_its_source_and_never_changes_it() {
+        let (voter, view) = (Replica::default(), Replica::default());
+        voter.apply(commands(1..=2));
+        view.mirror(&voter.downgrade());
+        assert_eq!(view.revision(), 0, "watchers would miss the commands in between");
+        view.apply(commands(1..=2));
+        view.mirror(&voter.downgrade());
+        voter.apply(commands(3..=3));
+        view.apply(commands(3..=3));
+        assert!(view.is_mirror() && view.outcome(3).is_some());
+        assert_eq!(*view.0.revision.borrow(), 3);
+
+        view.apply(commands(3..=4));
+        assert_eq!((voter.revision(), view.revision()), (3, 4));
+        voter.apply(commands(4..=5));
+        assert_eq!((view.revision(), *view.0.revision.borrow()), (4, 4));
+    }
+
+    #[test]
+    fn a_snapshot_at_the_source_does_not_roll_back_its_mirror() {
+        let (voter, view) = (Replica::default(), Replica::default());
+        view.mirror(&voter.downgrade());
+        voter.apply(commands(1..=2));
+        voter.install(ConsistentStore::default());
+        voter.apply(commands(1..=1));
+        assert_eq!((view.revision(), view.is_mirror()), (2, false));
     }
 }

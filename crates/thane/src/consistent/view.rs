@@ -88,6 +88,11 @@ impl View {
         &self.0.replica
     }
 
+    /// Lets the view share the replica of the voter on this member while it follows that voter.
+    pub fn mirror(&self, replica: &Replica) {
+        self.follower().set_local(replica);
+    }
+
     /// Returns how current the replica is.
     pub fn freshness(&self) -> Freshness {
         self.follower().freshness(Instant::now())
@@ -157,6 +162,9 @@ impl View {
     pub async fn reaches(&self, revision: u64) {
         if self.follower().expect(revision, Instant::now()) {
             self.0.wake.notify_one();
+        }
+        if self.0.replica.revision() >= revision {
+            return;
         }
         let mut abandoned = self.0.abandoned_revision.subscribe();
         tokio::select! {

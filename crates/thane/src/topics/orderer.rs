@@ -195,21 +195,21 @@ fn group_of(name: &[u8], groups: u32) -> u32 {
 }
 
 impl Node {
-    /// Submits a command for the consistent keys to the voters, after waiting up to `slack` for another command to send
-    /// with it. Returns its revision.
+    /// Submits consecutive commands for the consistent keys to the voters, after waiting up to `slack` for other commands
+    /// to send with them. Returns the revision of the first.
     ///
     /// # Errors
     /// If the command was not committed, or its outcome is unknown. The message states which.
-    pub(crate) async fn decide(&self, command: Bytes, slack: Duration) -> Result<u64, CommandError> {
+    pub(crate) async fn decide(&self, payloads: Vec<Bytes>, slack: Duration) -> Result<u64, CommandError> {
         self.ensure_admitted()?;
-        if command.len() > MESSAGE_BYTES_MAX {
-            let size = command.len();
+        let size = payloads.iter().map(Bytes::len).sum::<usize>();
+        if size > MESSAGE_BYTES_MAX {
             return Err(self.layer_error(Error::invalid(format!(
                 "the transaction has {size} bytes, and the maximum is {MESSAGE_BYTES_MAX}; split it"
             ))));
         }
         let (reply, outcome) = oneshot::channel();
-        let (topic, payloads, since) = (KEYS.into(), vec![command], Instant::now());
+        let (topic, since) = (KEYS.into(), Instant::now());
         let waiting = Waiting { topic, key: None, payloads, since, slack, reply };
         let queue = self.order_queue();
         if !matches!(self.within(TIMEOUT, queue.send(waiting)).await, Some(Ok(()))) {
@@ -221,9 +221,9 @@ impl Node {
     /// Like [`Node::decide`], but queues the command before it returns. Returns `None` if that is not possible.
     pub(crate) fn try_decide(
         &self,
-        command: Bytes,
+        commands: Vec<Bytes>,
     ) -> Option<impl Future<Output = Result<u64, CommandError>> + use<>> {
-        self.try_queue(KEYS.into(), None, vec![command]).map(revision)
+        self.try_queue(KEYS.into(), None, commands).map(revision)
     }
 
     /// Queues one batch without waiting. The caller reports why that failed by taking the ordinary path.

@@ -97,12 +97,14 @@ impl FromStr for SessionId {
     type Err = NoSessionId;
 
     fn from_str(text: &str) -> Result<Self, NoSessionId> {
-        let digits = text.replace('-', "");
-        let has_form = text.len() == 36 && [8, 13, 18, 23].iter().all(|at| text.as_bytes()[*at] == b'-');
-        if !has_form || digits.len() != 32 || !digits.bytes().all(|digit| digit.is_ascii_hexdigit()) {
+        if text.len() != 36 {
             return Err(NoSessionId);
         }
-        let number = u128::from_str_radix(&digits, 16).map_err(|_malformed| NoSessionId)?;
+        let push = |number: u128, (at, byte)| match at {
+            8 | 13 | 18 | 23 => (byte == b'-').then_some(number),
+            _ => Some(number << 4 | u128::from(char::from(byte).to_digit(16)?)),
+        };
+        let number = text.bytes().enumerate().try_fold(0, push).ok_or(NoSessionId)?;
         Ok(Self { bytes: number.to_be_bytes() })
     }
 }

@@ -10,6 +10,8 @@ const LOCK: &str = "locks/job";
 struct World {
     store: ConsistentStore,
     now: Instant,
+    /// The age of every command, in milliseconds.
+    time: u64,
 }
 
 fn id(number: u8) -> SessionId {
@@ -18,7 +20,7 @@ fn id(number: u8) -> SessionId {
 
 impl World {
     fn new() -> Self {
-        Self { store: ConsistentStore::default(), now: Instant::now() }
+        Self { store: ConsistentStore::default(), now: Instant::now(), time: 60_000 }
     }
 
     fn apply(&mut self, command: &Command) -> Outcome {
@@ -51,7 +53,7 @@ impl World {
     /// Runs a contender until it waits or is done.
     fn run(&mut self, contender: &mut Contender) -> Action {
         loop {
-            match contender.next(&self.store, self.now) {
+            match contender.next(&self.store, self.time, self.now) {
                 Action::Submit(purpose, steps) => self.submit(contender, purpose, steps),
                 Action::CatchUp => contender.caught_up(self.now),
                 action => return action,
@@ -105,6 +107,57 @@ fn a_hundred_waiters_are_served_in_order_with_four_commands_each() {
     assert_eq!((world.store.revision() - before, world.store.len()), (400, 1));
 }
 
+/// Returns a busy lock that session 1 holds, and session 2 as its only waiter, which has claimed it.
+fn claimed() -> (World, Contender) {
+    let mut world = World { time: 0, ..World::new() };
+    world.arrive(200);
+    let mut first = world.arrive(1);
+    world.open(2, OnEnd::Delete);
+    let mut second = Contender::new(LOCK.into(), id(2), "second".into(), Some(world.now + TURN));
+    world.run(&mut second);
+    world.apply(&Command::End(id(200)));
+    assert!(matches!(world.run(&mut first), Action::Acquired(_)));
+    (world, second)
+}
+
+#[test]
+fn a_busy_lock_is_handed_over_without_a_write_by_the_waiter() {
+    let ((mut world, mut waiter), release) = (claimed(), Command::End(id(1)));
+    assert_eq!(handover::after(&release, &world.store, handover::CLAIM_TTL_MS), None);
+    let handover = handover::after(&release, &world.store, world.time).unwrap();
+    assert!(matches!(world.apply(&handover), Outcome::Refused(_)), "the lock is still held");
+    world.apply(&release);
+    world.apply(&handover);
+    let holder = Holder { session: id(2), fence: world.store.revision(), since: 0 };
+    assert_eq!(waiter.next(&world.store, world.time, world.now), Action::Acquired(holder));
+    assert_eq!((&world.store.get(LOCK).unwrap().value[..], world.store.len()), (&b"second"[..], 1));
+}
+
+#[test]
+fn a_late_handover_does_not_reach_a_waiter_that_has_timed_out() {
+    let ((mut world, mut waiter), release) = (claimed(), Command::End(id(1)));
+    let handover = handover::after(&release, &world.store, world.time).unwrap();
+    assert_eq!(world.finish(&mut waiter).0, Action::TimedOut);
+    world.apply(&release);
+    assert!(matches!(world.apply(&handover), Outcome::Refused(_)));
+    assert_eq!((world.store.get(LOCK), world.queue()), (None, vec![id(2)]));
+}
+
+#[test]
+fn clients_cannot_write_a_claim_themselves() {
+    let mut world = World::new();
+    world.arrive(1);
+    let (key, claim) = (Arc::clone(world.arrive(2).entry()), handover::claim(b"x").unwrap());
+    assert_eq!(claim, "\0claim\x01x");
+    let join = |value| Step::Acquire { key: Arc::clone(&key), value, flags: 0, session: id(2) };
+    let put = Step::Put { key: Arc::clone(&key), value: claim.clone(), flags: 0, expects: None };
+    assert!(
+        handover::forges_claim(&[join(claim)]) && handover::forges_claim(&[join(Bytes::new()), put.clone()])
+    );
+    world.apply(&Command::Transact(vec![put]));
+    assert_eq!(handover::after(&Command::End(id(1)), &world.store, 0), None);
+}
+
 #[test]
 fn joining_is_delayed_only_while_the_lock_changes_hands() {
     let mut world = World::new();
@@ -127,7 +180,9 @@ fn a_newcomer_with_a_stale_replica_gives_the_lock_back() {
     let mut waiter = world.arrive(2);
     world.apply(&Command::End(id(1)));
     let mut newcomer = world.request(3, None);
-    let Action::Submit(Purpose::Acquire, steps) = newcomer.next(&stale, world.now) else { panic!() };
+    let Action::Submit(Purpose::Acquire, steps) = newcomer.next(&stale, world.time, world.now) else {
+        panic!()
+    };
     world.submit(&mut newcomer, Purpose::Acquire, steps);
     assert!(matches!(world.run(&mut newcomer), Action::Watch(..)));
     assert_eq!(world.queue(), [id(2), id(3)]);
@@ -190,7 +245,7 @@ fn a_request_without_a_wait_writes_nothing_and_does_not_trust_a_stale_replica() 
     world.arrive(1);
     world.open(2, OnEnd::Delete);
     let (mut contender, before) = (world.request(2, Some(Duration::ZERO)), world.store.revision());
-    assert_eq!(contender.next(&world.store, world.now), Action::CatchUp);
+    assert_eq!(contender.next(&world.store, world.time, world.now), Action::CatchUp);
     assert_eq!((world.run(&mut contender), world.store.revision()), (Action::TimedOut, before));
 }
 
