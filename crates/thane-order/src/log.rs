@@ -20,7 +20,6 @@ use bytes::Bytes;
 use openraft::entry::EntryPayload;
 use openraft::storage::{LogFlushed, RaftLogStorage};
 use openraft::{AnyError, LogState, RaftLogReader, StorageError, StorageIOError, Vote};
-use thane::consistent::RestoreStep;
 use thane::sync::lock;
 use thane_wire::DecodeError;
 use tokio::sync::watch;
@@ -29,7 +28,7 @@ use tokio::time::timeout;
 use crate::disk::{Content, Disk, Write};
 use crate::disk_error::DiskError;
 use crate::forms::{decode, encode};
-use crate::types::{DiskId, Entry, LogCommand, LogId, TypeConfig};
+use crate::types::{DiskId, Entry, LogId, TypeConfig, entry_size};
 
 /// Maximum total size of the entries in one request to a follower. A single entry may exceed it.
 const REQUEST_BYTES: usize = 512 << 10;
@@ -67,23 +66,6 @@ struct CachedLog {
     overlapping: Option<Vote<DiskId>>,
 }
 
-fn size(entry: &Entry) -> usize {
-    match &entry.payload {
-        EntryPayload::Normal(command) => {
-            let own = match &**command {
-                LogCommand::Decide { own, .. } => own.iter().map(|command| command.len() + 64).sum(),
-                LogCommand::Restore { step: RestoreStep::Part { bytes, .. }, .. } => bytes.len(),
-                _ => 0,
-            };
-            let proposals = command.proposals().iter();
-            proposals.map(|proposal| proposal.bytes() + 64 * proposal.messages() + 64).sum::<usize>()
-                + own
-                + 64
-        }
-        _ => 64,
-    }
-}
-
 impl Log {
     pub(crate) fn open(
         group: u32,
@@ -101,7 +83,7 @@ impl Log {
         };
         for ((_, index), bytes) in content.log.range((group, 0)..(group + 1, 0)) {
             let entry = decode(bytes)?;
-            cached.bytes += size(&entry);
+            cached.bytes += entry_size(&entry);
             cached.entries.insert(*index, entry);
         }
         let (saved, unsynced) = (watch::Sender::new(Ok(None)), watch::Sender::new(Ok(None)));
@@ -153,8 +135,8 @@ impl Log {
         let cached = self.cached();
         let mut room = bytes;
         let last = cached.entries.iter().rev().take(entries).take_while(|(_, entry)| {
-            let fits = room >= size(entry);
-            room = room.saturating_sub(size(entry));
+            let fits = room >= entry_size(entry);
+            room = room.saturating_sub(entry_size(entry));
             fits
         });
         last.last().or(cached.entries.last_key_value()).map_or(0, |(index, _)| *index)
@@ -215,7 +197,7 @@ impl RaftLogReader<TypeConfig> for Log {
     ) -> Result<Vec<Entry>, StorageError<DiskId>> {
         let (mut together, mut bytes) = (Vec::new(), 0);
         for (_, entry) in self.cached().entries.range(start..end) {
-            bytes += size(entry);
+            bytes += entry_size(entry);
             if !together.is_empty() && bytes > REQUEST_BYTES {
                 break;
             }
@@ -280,7 +262,7 @@ impl RaftLogStorage<TypeConfig> for Log {
                 let index = entry.log_id.index;
                 first.get_or_insert(index);
                 writes.push(Write::Entry { group: self.group, index, entry: encode(&entry) });
-                cached.bytes += size(&entry);
+                cached.bytes += entry_size(&entry);
                 cached.entries.insert(index, entry);
             }
             writes.push(self.set(COMMITTED, encode(&cached.committed)));
@@ -304,7 +286,7 @@ impl RaftLogStorage<TypeConfig> for Log {
         {
             let mut cached = self.cached();
             let gone = cached.entries.split_off(&since.index);
-            cached.bytes -= gone.values().map(size).sum::<usize>();
+            cached.bytes -= gone.values().map(entry_size).sum::<usize>();
         }
         let removed = Write::Remove { group: self.group, from: since.index, until: u64::MAX };
         self.disk.write_and_wait(vec![removed]).await.map_err(write_failed)
@@ -327,7 +309,7 @@ impl RaftLogStorage<TypeConfig> for Log {
             let mut cached = self.cached();
             let kept = cached.entries.split_off(&(upto.index + 1));
             let gone = std::mem::replace(&mut cached.entries, kept);
-            cached.bytes -= gone.values().map(size).sum::<usize>();
+            cached.bytes -= gone.values().map(entry_size).sum::<usize>();
             cached.purged = Some(upto);
         }
         self.disk.write_and_wait(self.purge_writes(upto).into()).await.map_err(write_failed)

@@ -5,6 +5,7 @@
 use std::sync::Arc;
 
 use bytes::Bytes;
+use openraft::entry::EntryPayload;
 use openraft::raft::{AppendEntriesRequest, AppendEntriesResponse, VoteRequest, VoteResponse};
 use openraft::{BasicNode, Vote};
 use thane::consistent::{Command, RestoreStep};
@@ -253,10 +254,24 @@ wire! {
     struct Setup { groups, voters: Unbounded }
 }
 
+/// The approximate size of an entry in memory, which exceeds its encoded size.
+pub(crate) fn entry_size(entry: &Entry) -> usize {
+    const OVERHEAD: usize = 64;
+    let EntryPayload::Normal(command) = &entry.payload else { return OVERHEAD };
+    let own = match &**command {
+        LogCommand::Decide { own, .. } => own.iter().map(|command| command.len() + OVERHEAD).sum(),
+        LogCommand::Restore { step: RestoreStep::Part { bytes, .. }, .. } => bytes.len(),
+        _ => 0,
+    };
+    let size = |proposal: &Proposal| proposal.bytes() + OVERHEAD * (proposal.messages() + 1);
+    command.proposals().iter().map(size).sum::<usize>() + own + OVERHEAD
+}
+
 impl VoterRequest {
     /// Encodes the request for the voter with this disk.
     pub(crate) fn encode(&self, to: DiskId) -> Bytes {
-        let mut out = Vec::new();
+        let entries = if let Self::AppendEntries(request) = self { &request.entries[..] } else { &[] };
+        let mut out = Vec::with_capacity(128 + entries.iter().map(entry_size).sum::<usize>());
         self.write(Writer::rpc(&mut out).uint(to));
         out.into()
     }
@@ -281,7 +296,6 @@ impl VoterResponse {
 mod tests {
     use std::collections::BTreeMap;
 
-    use openraft::entry::EntryPayload;
     use openraft::{LeaderId, Membership};
 
     use super::*;

@@ -11,6 +11,7 @@ use std::path::PathBuf;
 use std::sync::{Arc, Mutex};
 use std::{fmt, io};
 
+use bytes::Bytes;
 use redb::{BackendError, StorageBackend};
 use thane::sync::lock;
 
@@ -52,7 +53,7 @@ impl Drop for Open {
 #[derive(Clone, Default)]
 struct Memory {
     /// Blocks that were written since the last successful fsync, by their index.
-    blocks: BTreeMap<u64, Box<[u8]>>,
+    blocks: BTreeMap<u64, Bytes>,
     /// Whether an fsync has failed.
     has_lost: bool,
     /// Set if the file is frozen, so that writes stay in memory.
@@ -107,7 +108,7 @@ impl Memory {
         if rest > 0
             && let Some(last) = self.blocks.get_mut(&(length / BLOCK as u64))
         {
-            last[rest..].fill(0);
+            *last = [&last[..rest], &[0; BLOCK][rest..]].concat().into();
         }
     }
 }
@@ -240,14 +241,13 @@ impl StorageBackend for DurableFile {
 
     fn write(&self, offset: u64, data: &[u8]) -> Result<(), BackendError> {
         let mut memory = lock(&self.memory);
-        let (mut at, mut rest) = (offset, data);
+        let (mut at, mut rest) = (offset, Bytes::copy_from_slice(data));
         while !rest.is_empty() {
             let (number, begin) = (at / BLOCK as u64, (at % BLOCK as u64) as usize);
-            let (part, others) = rest.split_at((BLOCK - begin).min(rest.len()));
-            let block =
-                if part.len() == BLOCK { part.into() } else { self.patched(&memory, number, begin, part)? };
+            let part = rest.split_to((BLOCK - begin).min(rest.len()));
+            at += part.len() as u64;
+            let block = if part.len() == BLOCK { part } else { self.patched(&memory, number, begin, &part)? };
             memory.blocks.insert(number, block);
-            (at, rest) = (at + part.len() as u64, others);
         }
         if let Some(it) = &mut memory.detached {
             it.length = it.length.max(at);
@@ -312,7 +312,7 @@ impl DurableFile {
         number: u64,
         begin: usize,
         part: &[u8],
-    ) -> Result<Box<[u8]>, BackendError> {
+    ) -> Result<Bytes, BackendError> {
         let mut block = vec![0; BLOCK];
         let offset = number * BLOCK as u64;
         let length = match memory.detached {

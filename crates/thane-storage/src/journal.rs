@@ -326,7 +326,8 @@ impl Journal {
     }
 
     fn write(&mut self, write: impl FnOnce(&mut Vec<u8>)) -> Result<(), redb::Error> {
-        let mut block = vec![0; HEAD];
+        let mut block = Vec::with_capacity(BLOCK);
+        block.resize(HEAD, 0);
         write(&mut block);
         if block.len() > self.shared.size || u32::try_from(block.len()).is_err() {
             self.checkpoint()?;

@@ -304,7 +304,10 @@ async fn pump(
     let reading = async {
         let mut buffer = BytesMut::new();
         loop {
-            buffer.reserve(CHUNK_BYTES);
+            // Earlier chunks may still use the buffer, so reserving a whole chunk would allocate for every small message.
+            if buffer.capacity() < CHUNK_BYTES / 4 {
+                buffer.reserve(CHUNK_BYTES);
+            }
             let what = match (&mut *reader).take(CHUNK_BYTES as u64).read_buf(&mut buffer).await {
                 Ok(0) => What::Ended,
                 Ok(_) => What::Data(buffer.split().freeze()),

@@ -16,6 +16,8 @@ use crate::operations::{Caller, Outcome, Pipelined, Start, Started};
 /// Maximum number of writes in flight, and their maximum size. At either limit, the connection is not read.
 const WRITES_MAX: usize = 1024;
 const BYTES_MAX: usize = 4 << 20;
+/// Enough space for a typical response.
+const RESPONSE_BYTES: usize = 192;
 
 #[derive(Default)]
 pub(super) struct Pipeline {
@@ -64,7 +66,7 @@ impl Pipeline {
         let Started { outcome, is_queued } =
             started.unwrap_or_else(|error| Started::deferred(std::future::ready(Err(error))));
         let response = Box::pin(async move {
-            let (answer, mut response) = (outcome.await?, Vec::new());
+            let (answer, mut response) = (outcome.await?, Vec::with_capacity(RESPONSE_BYTES));
             ResponseHeader { seq, error: String::new() }.encode(&mut response);
             C::encode_answer(&answer, &mut response);
             Ok(response)

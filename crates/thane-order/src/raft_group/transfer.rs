@@ -9,6 +9,8 @@ use std::sync::atomic::Ordering;
 use std::time::Duration;
 
 use thane::Error;
+use thane::consistent::Position;
+use thane::topics::authority::{Hints, KEYS_TOPIC, Question, service};
 use tokio::task::JoinSet;
 use tokio::time::{Instant, sleep};
 
@@ -26,6 +28,12 @@ impl<M: Member> RaftGroup<M> {
         let heartbeat = VoterRequest::Heartbeat { term: self.metrics().current_term };
         if !self.agrees(name, successor, &heartbeat).await {
             return Err(Error::in_doubt(format!("{name} does not respond")));
+        }
+        if self.shared.replica.revision() > 0 {
+            // Without a confirmation, a successor that has just restarted would pause writes to wait for reports.
+            let hints = Hints { replica: Some(Position::default()), ..Hints::default() };
+            let confirm = hints.after(&Question::Ends(vec![KEYS_TOPIC]));
+            _ = self.member.call(name, service(self.group), confirm, RPC_TIMEOUT).await;
         }
         self.transfers_leadership.store(true, Ordering::Relaxed);
         self.raft.runtime_config().heartbeat(false);

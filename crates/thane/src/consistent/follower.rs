@@ -62,6 +62,8 @@ const OUTAGE_READ_TIMEOUT: Duration = Duration::from_secs(1);
 /// waiting and at most four otherwise.
 const PAUSE: Duration = Duration::from_millis(30);
 const PAUSE_DOUBLINGS_MAX: [u32; 2] = [2, 4];
+/// Minimum time between two attempts to return to the local voter.
+const LOCAL_BACKOFF: Backoff = Backoff::new(Duration::from_millis(50), REVIEW_INTERVAL);
 /// How often the list of voters is refreshed when there are no failures.
 const REVIEW_INTERVAL: Duration = Duration::from_secs(10);
 
@@ -128,6 +130,8 @@ pub(super) struct Follower {
     replica: Replica,
     /// The replica of the voter on this member.
     local: WeakReplica,
+    local_backoff: Backoff,
+    local_retry_at: Instant,
     voters: Vec<String>,
     /// When to read the list of voters again.
     review_at: Instant,
@@ -176,6 +180,8 @@ impl Follower {
             name: name.to_owned(),
             replica,
             local: WeakReplica::default(),
+            local_backoff: LOCAL_BACKOFF,
+            local_retry_at: now,
             voters: Vec::new(),
             review_at: now,
             source: None,
@@ -302,8 +308,13 @@ impl Follower {
         self.voters = voters;
         self.review_at = now + REVIEW_INTERVAL;
         let is_settled = self.failures.rounds == 0 && self.failures.in_round == 0 && self.download.is_none();
-        if is_settled && self.voters.contains(&self.name) && !self.follows_local_voter() {
-            self.switch_to(Some(self.name.clone()));
+        if is_settled && self.voters.contains(&self.name) {
+            if self.follows_local_voter() {
+                self.local_backoff.reset();
+            } else {
+                self.switch_to(Some(self.name.clone()));
+                self.local_retry_at = now + self.local_backoff.advance();
+            }
         } else if self.voters.is_empty() {
             let problem = "there are no voters; start agents with -voters and a -data-dir";
             self.fail(Error::unavailable(problem), None, now);
@@ -397,13 +408,18 @@ impl Follower {
 
     /// Applies the commands in a response of this size, and schedules the next poll.
     fn apply(&mut self, commands: Vec<Decided>, bytes: usize, now: Instant) {
-        let has_commands = !commands.is_empty();
+        let (has_commands, before) = (!commands.is_empty(), self.replica.read(ConsistentStore::position));
         // A mirror may have advanced since the poll was sent, and the commands are only known to follow its position then.
-        if self.poll.is_some_and(|poll| poll.after == self.replica.revision()) {
+        if self.poll.is_some_and(|poll| poll.after == before.revision) {
             self.replica.apply(commands);
         }
-        if self.follows_local_voter() {
-            self.replica.mirror(&self.local);
+        match self.local.upgrade() {
+            Some(local) if self.follows_local_voter() => self.replica.mirror(&local),
+            // The local voter is keeping up again, and is much cheaper to follow.
+            Some(local) if self.voters.contains(&self.name) && local.read(|store| store.includes(before)) => {
+                self.review_at = self.review_at.min(self.local_retry_at);
+            }
+            _ => {}
         }
         if !has_commands {
             return;

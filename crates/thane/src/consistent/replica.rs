@@ -34,6 +34,12 @@ pub struct Replica(Arc<Shared>);
 #[derive(Debug, Default)]
 pub(super) struct WeakReplica(Weak<Shared>);
 
+impl WeakReplica {
+    pub(super) fn upgrade(&self) -> Option<Replica> {
+        self.0.upgrade().map(Replica)
+    }
+}
+
 #[derive(Debug, Default)]
 struct Shared {
     /// A mirror shares the inner lock with its source.
@@ -155,9 +161,11 @@ impl Replica {
 
     /// Shares the contents of `source` if both replicas are at the same position. This lasts until either replica installs
     /// a snapshot, or this one applies a command that `source` does not have.
-    pub(super) fn mirror(&self, source: &WeakReplica) {
-        let Some(source) = source.0.upgrade().filter(|_| !self.is_mirror()) else { return };
-        let (mut current, shared) = (write_lock(&self.0.contents), read_lock(&source.contents));
+    pub(super) fn mirror(&self, source: &Self) {
+        if self.is_mirror() {
+            return;
+        }
+        let (mut current, shared) = (write_lock(&self.0.contents), read_lock(&source.0.contents));
         let (mut own, mut theirs) = (write_lock(&current), write_lock(&shared));
         if own.store.position() == theirs.store.position() {
             // The indexes of blocking queries derive from these two, and must not go backward.
@@ -310,10 +318,10 @@ mod tests {
     fn a_mirror_follows_its_source_and_never_changes_it() {
         let (voter, view) = (Replica::default(), Replica::default());
         voter.apply(commands(1..=2));
-        view.mirror(&voter.downgrade());
+        view.mirror(&voter);
         assert_eq!(view.revision(), 0, "watchers would miss the commands in between");
         view.apply(commands(1..=2));
-        view.mirror(&voter.downgrade());
+        view.mirror(&voter);
         voter.apply(commands(3..=3));
         view.apply(commands(3..=3));
         assert!(view.is_mirror() && view.outcome(3).is_some());
@@ -328,7 +336,7 @@ mod tests {
     #[test]
     fn a_snapshot_at_the_source_does_not_roll_back_its_mirror() {
         let (voter, view) = (Replica::default(), Replica::default());
-        view.mirror(&voter.downgrade());
+        view.mirror(&voter);
         voter.apply(commands(1..=2));
         voter.install(ConsistentStore::default());
         voter.apply(commands(1..=1));

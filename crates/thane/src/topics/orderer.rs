@@ -7,7 +7,7 @@ mod questions;
 mod restarts;
 
 use std::collections::{BTreeMap, BTreeSet};
-use std::sync::{Arc, Mutex, Weak};
+use std::sync::{Arc, LazyLock, Mutex, Weak};
 use std::time::Duration;
 
 use bytes::Bytes;
@@ -33,6 +33,8 @@ const BATCH_BYTES_MAX: usize = MESSAGE_BYTES_MAX / 2;
 const COMMAND_ROUTE_TTL: Duration = Duration::from_millis(100);
 /// How often a member polls for the messages that it is waiting for, if nothing wakes it.
 const POLL_INTERVAL: Duration = Duration::from_millis(100);
+
+static KEYS_NAME: LazyLock<Arc<str>> = LazyLock::new(|| KEYS.into());
 
 /// The node's state for totally ordered publishing.
 #[derive(Debug, Default)]
@@ -75,6 +77,7 @@ type Outcome = Result<Published, CommandError>;
 struct Waiting {
     topic: Arc<str>,
     key: Option<Bytes>,
+    /// The messages, until they move into a proposal.
     payloads: Vec<Bytes>,
     since: Instant,
     /// How long the call may wait for another call, so that both share a batch and a disk sync.
@@ -209,7 +212,7 @@ impl Node {
             ))));
         }
         let (reply, outcome) = oneshot::channel();
-        let (topic, since) = (KEYS.into(), Instant::now());
+        let (topic, since) = (Arc::clone(&KEYS_NAME), Instant::now());
         let waiting = Waiting { topic, key: None, payloads, since, slack, reply };
         let queue = self.order_queue();
         if !matches!(self.within(TIMEOUT, queue.send(waiting)).await, Some(Ok(()))) {
@@ -223,7 +226,7 @@ impl Node {
         &self,
         commands: Vec<Bytes>,
     ) -> Option<impl Future<Output = Result<u64, CommandError>> + use<>> {
-        self.try_queue(KEYS.into(), None, commands).map(revision)
+        self.try_queue(Arc::clone(&KEYS_NAME), None, commands).map(revision)
     }
 
     /// Queues one batch without waiting. The caller reports why that failed by taking the ordinary path.
@@ -374,9 +377,10 @@ async fn route_all(node: Weak<Inner>, mut waiting: mpsc::Receiver<Waiting>) {
     let mut command_route: Option<(Instant, Routes)> = None;
     while !all.is_empty() || waiting.recv_many(&mut all, WAITING_MAX).await > 0 {
         let Some(handle) = Node::upgrade(&node) else { return };
-        let mut names: Vec<String> = all.iter().map(|it| it.topic.to_string()).collect();
+        let mut names: Vec<&str> = all.iter().map(|it| &*it.topic).collect();
         names.sort_unstable();
         names.dedup();
+        let names: Vec<String> = names.into_iter().map(str::to_owned).collect();
         let is_only_commands = names == [KEYS];
         let found = match &command_route {
             Some((at, found)) if is_only_commands && at.elapsed() < COMMAND_ROUTE_TTL => Ok(found.clone()),
@@ -394,11 +398,12 @@ async fn route_all(node: Weak<Inner>, mut waiting: mpsc::Receiver<Waiting>) {
             }
         };
         let routes: BTreeMap<String, Route> = names.into_iter().zip(routes).collect();
+        let card = card.map(Arc::new);
         is_without = if card.is_some() { None } else { is_without.or_else(|| Some(Instant::now())) };
         let is_without_for = is_without.map_or(Duration::ZERO, |since| since.elapsed());
         // Voters that have just started need a moment to find each other.
         let mut later: Vec<Waiting> = Vec::new();
-        for from in all.drain(..) {
+        for mut from in all.drain(..) {
             match (routes.get(&*from.topic), &card) {
                 (Some(Route::Ordered { topic, shard, authority, start }), Some(card)) => {
                     let group = match (shard, &from.key) {
@@ -410,7 +415,7 @@ async fn route_all(node: Weak<Inner>, mut waiting: mpsc::Receiver<Waiting>) {
                         Start::Committed => 0,
                         Start::Optimistic => handle.send_ahead(*topic, &from.payloads).await,
                     };
-                    let item = Item { topic: *topic, ahead, payloads: from.payloads.clone() };
+                    let item = Item { topic: *topic, ahead, payloads: std::mem::take(&mut from.payloads) };
                     let proposal = Proposal { item, authority: *authority, since: from.since, caller: from };
                     let queue = groups.entry(group).or_insert_with(|| {
                         let (queue, waiting) = mpsc::channel(WAITING_MAX);
@@ -418,7 +423,7 @@ async fn route_all(node: Weak<Inner>, mut waiting: mpsc::Receiver<Waiting>) {
                         queue
                     });
                     // The task exits only when the node stops.
-                    _ = queue.send((sender.clone(), card.clone(), proposal)).await;
+                    _ = queue.send((sender.clone(), Arc::clone(card), proposal)).await;
                 }
                 (Some(Route::Ordered { authority: Authority::Preferred, .. }), None)
                     if is_without_for >= OUTAGE_TIMEOUT =>

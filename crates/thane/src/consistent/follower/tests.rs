@@ -4,7 +4,6 @@ use thane_core::ErrorKind;
 use thane_core::consistent::{Command, Step};
 
 use super::*;
-use crate::topics::authority::Decided;
 
 struct Script {
     follower: Follower,
@@ -217,4 +216,20 @@ fn polls_pause_only_while_nothing_waits_for_changes() {
     assert_eq!(deliver(&mut script), [""; 0]);
     assert!(script.follower.expect(9, script.now));
     assert_eq!(script.calls(), ["Poll a"]);
+}
+
+#[test]
+fn the_follower_returns_to_the_local_voter_as_soon_as_that_voter_keeps_up() {
+    let (mut script, local) = (Script::loaded(3), Replica::default());
+    let commands = |revision| assured(&Answer::Commands(history(revision)), revision);
+    script.follower.set_local(&local);
+    assert_eq!(script.respond(Lane::Poll, Answer::Led(None).encode()), ["Poll b"]);
+    script.after(LOCAL_BACKOFF.delay());
+    assert_eq!(script.respond(Lane::Poll, commands(4)), ["Poll b"]);
+    local.apply(history(6));
+    assert_eq!(script.respond(Lane::Poll, commands(5)), ["Poll a"]);
+    assert_eq!(script.respond(Lane::Poll, commands(6)), [""; 0]);
+    local.apply(history(7));
+    assert_eq!(script.follower.replica.revision(), 7, "a mirror needs no poll");
+    assert_eq!(script.after(MIRROR_POLL_GAP), ["Poll a"]);
 }

@@ -1,7 +1,7 @@
 //! Drives a [`Proposer`] for one Raft group, and checks that this member will deliver the messages that it committed.
 
 use std::collections::BTreeMap;
-use std::sync::Weak;
+use std::sync::{Arc, Weak};
 use std::time::Duration;
 
 use bytes::Bytes;
@@ -20,7 +20,7 @@ use crate::topics::{Published, Sender};
 const CHECK_INTERVAL: Duration = Duration::from_secs(1);
 
 /// A proposal, with the publisher identity and the voters at the time of its submission.
-pub(super) type Routed = (Sender, Card, Proposal<Waiting>);
+pub(super) type Routed = (Sender, Arc<Card>, Proposal<Waiting>);
 
 /// Sends batches to one group, one at a time.
 pub(super) async fn order_all(node: Weak<Inner>, group: u32, mut waiting: mpsc::Receiver<Routed>) {
@@ -34,7 +34,9 @@ pub(super) async fn order_all(node: Weak<Inner>, group: u32, mut waiting: mpsc::
         let Some((sender, card, first)) = next.take() else { return };
         let (mut bytes, mut messages) = (size(&first), first.item.payloads.len());
         let send_by = |proposal: &Proposal<Waiting>| proposal.since + proposal.caller.slack;
-        let (mut due, mut batch) = (send_by(&first), vec![first]);
+        let (mut due, mut batch) =
+            (send_by(&first), Vec::with_capacity(BATCH_MESSAGES_MAX.min(1 + waiting.len())));
+        batch.push(first);
         while let Some((sender, card, proposal)) = receive_until(&mut waiting, due).await {
             due = due.min(send_by(&proposal));
             bytes += size(&proposal);
@@ -49,7 +51,7 @@ pub(super) async fn order_all(node: Weak<Inner>, group: u32, mut waiting: mpsc::
         }
         let Some(inner) = node.upgrade() else { return };
         let client = client.get_or_insert_with(|| Client::new(group, sender.clone()));
-        client.order(&Node { inner }, sender, card, batch).await;
+        client.order(&Node { inner }, sender, &card, batch).await;
     }
 }
 
@@ -78,13 +80,13 @@ impl Client {
     }
 
     /// Gets messages sequenced, and responds to their publishers.
-    async fn order(&mut self, node: &Node, sender: Sender, card: Card, batch: Vec<Proposal<Waiting>>) {
+    async fn order(&mut self, node: &Node, sender: Sender, card: &Card, batch: Vec<Proposal<Waiting>>) {
         let known_ends = if self.is_reuse_check_due(&batch) || self.distrusts_key(node).await {
             self.ends(node, batch.iter().map(|it| it.item.topic).collect()).await
         } else {
             BTreeMap::new()
         };
-        self.proposer.propose(sender, card.voters, batch);
+        self.proposer.propose(sender, card.voters.clone(), batch);
         while let Some(action) = self.proposer.poll(Instant::now(), node.highest_revision(), || entropy(node))
         {
             match action {
@@ -107,8 +109,8 @@ impl Client {
                     self.acknowledge(node, &sender, &known_ends, numbered).await;
                 }
                 Action::PublishUnordered(proposals) => {
-                    for proposal in proposals {
-                        proposal.caller.publish_unordered(node).await;
+                    for Proposal { item, caller, .. } in proposals {
+                        Waiting { payloads: item.payloads, ..caller }.publish_unordered(node).await;
                     }
                 }
                 Action::Fail(proposals, error) => {

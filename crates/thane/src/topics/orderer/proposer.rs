@@ -59,6 +59,11 @@ pub struct Proposal<T> {
     pub caller: T,
 }
 
+/// Splits a batch into runs of proposals that travel as one item, which every voter handles much faster.
+fn runs<T>(batch: &[Proposal<T>]) -> impl Iterator<Item = &[Proposal<T>]> {
+    batch.chunk_by(|a, b| a.item.topic == b.item.topic && a.item.ahead == 0 && b.item.ahead == 0)
+}
+
 /// The driver's next action.
 #[derive(Debug, Clone)]
 pub enum Action<T> {
@@ -172,7 +177,12 @@ impl<T> Proposer<T> {
         }
         // A publisher's first request has no messages, so nothing is lost if its request number was used before.
         let proposals = if self.is_registered { &self.batch[..] } else { &[] };
-        let items: Vec<Item> = proposals.iter().map(|it| it.item.clone()).collect();
+        let merge = |run: &[Proposal<T>]| {
+            let mut payloads = Vec::with_capacity(run.len());
+            payloads.extend(run.iter().flat_map(|proposal| &proposal.item.payloads).cloned());
+            Item { payloads, ..run[0].item }
+        };
+        let items: Vec<Item> = runs(proposals).map(merge).collect();
         let (sender, number, is_again) = (self.sender.clone(), self.number, self.attempts.is_in_doubt);
         let question = if items.iter().any(|item| item.topic == KEYS_TOPIC) {
             Question::Decide { sender, number, is_again, items }
@@ -191,9 +201,16 @@ impl<T> Proposer<T> {
             Ok(Answer::Published { .. }) if !self.is_registered => {
                 (self.is_registered, self.needs_number) = (true, true);
             }
-            Ok(Answer::Published { firsts, .. }) if firsts.len() == self.batch.len() => {
+            Ok(Answer::Published { firsts, .. }) if firsts.len() == runs(&self.batch).count() => {
                 self.outage = None;
-                let numbered = self.batch.drain(..).zip(firsts).collect();
+                let mut numbers = Vec::with_capacity(self.batch.len());
+                for (run, mut next) in runs(&self.batch).zip(firsts) {
+                    for proposal in run {
+                        numbers.push(next);
+                        next = next.saturating_add(proposal.item.payloads.len() as u64);
+                    }
+                }
+                let numbered = self.batch.drain(..).zip(numbers).collect();
                 self.actions.push_back(Action::Commit(self.sender.clone(), numbered));
             }
             Ok(Answer::Forgotten) if self.attempts.is_in_doubt => self.fail(Error::in_doubt(
