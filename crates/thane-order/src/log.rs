@@ -8,6 +8,9 @@
 //! * Followers may have an entry that the leader loses in a crash. If the leader resumed its term, it would give a
 //!   different entry the same ID. Its own vote is therefore stored as that of a candidate, which has to win a new election.
 //! * No further entry or vote is written until the sync has succeeded.
+//!
+//! A follower reports entries early too, because openraft would otherwise apply no committed entry during a sync. It
+//! responds to the leader only once they are synced.
 
 use std::collections::BTreeMap;
 use std::fmt::Debug;
@@ -266,7 +269,10 @@ impl RaftLogStorage<TypeConfig> for Log {
                 cached.entries.insert(index, entry);
             }
             writes.push(self.set(COMMITTED, encode(&cached.committed)));
-            cached.vote.is_some() && cached.vote == cached.overlapping
+            let follows = |vote: Vote<DiskId>| {
+                vote.committed && self.own.is_some_and(|own| own != vote.leader_id.node_id)
+            };
+            cached.vote.is_some_and(|vote| follows(vote) || Some(vote) == cached.overlapping)
         };
         let written = self.disk.write(writes);
         let written = async { written.await.unwrap_or(Err(DiskError::Stopped)) };
@@ -283,6 +289,7 @@ impl RaftLogStorage<TypeConfig> for Log {
     }
 
     async fn truncate(&mut self, since: LogId) -> Result<(), StorageError<DiskId>> {
+        self.synced(u64::MAX).await.map_err(write_failed)?;
         {
             let mut cached = self.cached();
             let gone = cached.entries.split_off(&since.index);

@@ -139,6 +139,8 @@ pub(crate) enum PlantedBug {
     RejectsAppended,
     /// A leader counts its own copy of an entry before it has synced it.
     CountsUnsynced,
+    /// A follower acknowledges an entry before it has synced it.
+    AcknowledgesUnsynced,
     /// A leader that restarts resumes its term.
     ResumesTerm,
 }

@@ -279,10 +279,14 @@ impl<M: Member> RaftGroup<M> {
                 if request.vote.leader_id.term >= term {
                     self.network.last_contact.heard_from_leader();
                 }
-                self.raft
-                    .append_entries(request)
-                    .await
-                    .map_or_else(|error| failed(error.to_string()), VoterResponse::AppendEntries)
+                let last = request.entries.last().map(|entry| entry.log_id).or(request.prev_log_id);
+                let response = self.raft.append_entries(request).await;
+                if let Some(last) = last.filter(|_| !self.member.has_bug(PlantedBug::AcknowledgesUnsynced))
+                    && let Err(error) = self.log.synced(last.index).await
+                {
+                    return failed(error.to_string());
+                }
+                response.map_or_else(|error| failed(error.to_string()), VoterResponse::AppendEntries)
             }
             VoterRequest::Vote(request) => {
                 self.vote(request).await.map_or_else(|error| failed(error.to_string()), VoterResponse::Vote)

@@ -1,4 +1,4 @@
-//! Scenarios in which the leader loses power after it has sent an entry, but before it has synced its own copy.
+//! Scenarios in which a voter loses power while it syncs an entry that another voter already has.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -58,4 +58,30 @@ fn a_leader_that_restarts_does_not_reuse_the_id_of_an_entry_that_it_lost() {
     let findings = |bug| in_virtual_time(lose_power(bug, &[], |_| ()));
     assert_eq!(findings(Bug::None), [""; 0]);
     assert_ne!(findings(Bug::InVoters(PlantedBug::ResumesTerm)), [""; 0]);
+}
+
+#[test]
+fn an_entry_that_only_the_leader_has_synced_is_not_acknowledged() {
+    let findings = async |bug| {
+        let (world, mut publisher) = three_voters(bug).await;
+        change(&world, Change::Lead("a".to_owned())).await;
+        assert!(publisher.commits("second").await);
+        world.crash("c");
+        world.disk("b").slow(Duration::from_secs(3));
+        let fail_over = async {
+            sleep(Duration::from_millis(100)).await;
+            assert!(world.disk("a").has_message("unsynced") && !world.disk("b").has_message("unsynced"));
+            world.crash("a");
+            world.crash("b");
+            world.disk("b").slow(Duration::ZERO);
+            world.start("b");
+            world.start("c");
+        };
+        assert!(tokio::join!(publisher.commits("unsynced"), fail_over).0 && publisher.commits("last").await);
+        world.start("a");
+        sleep(PEACE).await;
+        one_order(&publisher.wanted, &world.delivered())
+    };
+    assert_eq!(in_virtual_time(findings(Bug::None)), [""; 0]);
+    assert_ne!(in_virtual_time(findings(Bug::InVoters(PlantedBug::AcknowledgesUnsynced))), [""; 0]);
 }
