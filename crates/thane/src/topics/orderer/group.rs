@@ -10,6 +10,7 @@ use thane_core::{CommandError, Error};
 use tokio::sync::mpsc;
 use tokio::time::Instant;
 
+use super::batching::Batching;
 use super::proposer::{Action, CALL_TIMEOUT, OUTAGE_TIMEOUT, Proposal, Proposer, RETRY_DELAY};
 use super::{BATCH_BYTES_MAX, POLL_INTERVAL, Waiting};
 use crate::node::{Inner, Node};
@@ -26,7 +27,7 @@ pub(super) type Routed = (Sender, Arc<Card>, Proposal<Waiting>);
 pub(super) async fn order_all(node: Weak<Inner>, group: u32, mut waiting: mpsc::Receiver<Routed>) {
     let size = |proposal: &Proposal<Waiting>| proposal.item.payloads.iter().map(Bytes::len).sum::<usize>();
     let is_command = |proposal: &Proposal<Waiting>| proposal.item.topic == KEYS_TOPIC;
-    let (mut client, mut next) = (None, None);
+    let (mut client, mut next, mut batching) = (None, None, Batching::default());
     loop {
         if next.is_none() {
             next = waiting.recv().await;
@@ -37,7 +38,10 @@ pub(super) async fn order_all(node: Weak<Inner>, group: u32, mut waiting: mpsc::
         let (mut due, mut batch) =
             (send_by(&first), Vec::with_capacity(BATCH_MESSAGES_MAX.min(1 + waiting.len())));
         batch.push(first);
-        while let Some((sender, card, proposal)) = receive_until(&mut waiting, due).await {
+        while let Some((sender, card, proposal)) =
+            receive_until(&mut waiting, batching.deadline(batch.len()).map_or(due, |until| until.max(due)))
+                .await
+        {
             due = due.min(send_by(&proposal));
             bytes += size(&proposal);
             messages += proposal.item.payloads.len();
@@ -51,7 +55,11 @@ pub(super) async fn order_all(node: Weak<Inner>, group: u32, mut waiting: mpsc::
         }
         let Some(inner) = node.upgrade() else { return };
         let client = client.get_or_insert_with(|| Client::new(group, sender.clone()));
+        // A caller with slack is about to wait for a lock.
+        let callers = batch.iter().filter(|proposal| proposal.caller.slack.is_zero()).count();
+        batching.sent(batch.len());
         client.order(&Node { inner }, sender, &card, batch).await;
+        batching.responded(callers, waiting.len() + usize::from(next.is_some()), Instant::now());
     }
 }
 
