@@ -106,6 +106,9 @@ func (c *Client) send(ctx context.Context, r request, accept string) (io.ReadClo
 	case response.StatusCode >= 300:
 		defer response.Body.Close()
 		return nil, responseError(r.method, response)
+	case accept == "text/event-stream" && !strings.HasPrefix(response.Header.Get("Content-Type"), accept):
+		response.Body.Close()
+		return nil, &Error{Kind: "disabled", Message: fmt.Sprintf("the agent cannot stream %q; upgrade it", r.path)}
 	default:
 		return response.Body, nil
 	}

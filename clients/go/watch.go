@@ -6,11 +6,7 @@ import (
 	"encoding/json"
 	"errors"
 	"fmt"
-	"time"
 )
-
-// pollInterval is the time between two listings of the consistent keys, which older agents cannot stream.
-const pollInterval = time.Second
 
 // Change is the new state of a watched key. If the key was deleted, the entry has no value and no version.
 type Change struct {
@@ -19,17 +15,22 @@ type Change struct {
 }
 
 // Watch calls handle for each key with a prefix, and then for each change. Intermediate values may be skipped. After a
-// reconnection, only the differences are delivered, including deletions. Consistent keys are polled once a second.
+// reconnection, only the differences are delivered, including deletions.
 //
 // Watch returns when the context ends, when handle returns an error, or on a permanent error such as [ErrDenied].
 func (k Keys) Watch(ctx context.Context, prefix string, handle func(Change) error) error {
 	retry := backoff{client: k.client, activity: fmt.Sprintf("the watch on %q", prefix), maximum: reconnectDelayMax}
 	seen := watcher{known: map[string]fingerprint{}, handle: handle}
+	listing := k.listing(prefix)
 	for {
 		// The handler's errors end the watch, even if they come from another request and are transient.
 		var failure error
 		seen.beginListing()
-		err := k.updates(ctx, prefix, func(document keyDocument) error {
+		err := k.client.stream(ctx, listing, func(data []byte) error {
+			var document keyDocument
+			if err := json.Unmarshal(data, &document); err != nil {
+				return undecided(listing.method, err)
+			}
 			if document.Complete {
 				retry.reset()
 			}
@@ -42,35 +43,6 @@ func (k Keys) Watch(ctx context.Context, prefix string, handle func(Change) erro
 			return err
 		}
 		if err := retry.wait(ctx, err); err != nil {
-			return err
-		}
-	}
-}
-
-// updates delivers the store's stream, or the same documents from polling, until an error occurs.
-func (k Keys) updates(ctx context.Context, prefix string, handle func(keyDocument) error) error {
-	listing := k.listing(prefix)
-	if k.space == storeSpace {
-		return k.client.stream(ctx, listing, func(data []byte) error {
-			var document keyDocument
-			if err := json.Unmarshal(data, &document); err != nil {
-				return undecided(listing.method, err)
-			}
-			return handle(document)
-		})
-	}
-	listing.timeout = silenceMax
-	for {
-		var documents []keyDocument
-		if err := k.client.call(ctx, listing, &documents); err != nil {
-			return err
-		}
-		for _, document := range append(documents, keyDocument{Complete: true}, keyDocument{Again: true}) {
-			if err := handle(document); err != nil {
-				return err
-			}
-		}
-		if err := sleep(ctx, pollInterval); err != nil {
 			return err
 		}
 	}

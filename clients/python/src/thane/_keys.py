@@ -1,17 +1,13 @@
 """Reading, writing and watching keys."""
 
 import json
-import time
 from base64 import b64decode
-from collections.abc import Generator, Iterator
+from collections.abc import Generator
 from dataclasses import dataclass
 from typing import Any, Literal
 
 from ._errors import NotFoundError, UnavailableError
 from ._transport import Backoff, Transport, duration, escape, to_bytes
-
-# Seconds between two listings of the consistent keys, which older agents cannot stream.
-_POLL_INTERVAL = 1.0
 
 
 @dataclass(frozen=True)
@@ -67,8 +63,7 @@ class Keys:
     def watch(self, prefix: str = "") -> Generator[Change, None, None]:
         """Yield the keys with a prefix, and then each change. Intermediate values may be skipped.
 
-        After a reconnection, only the differences are yielded, including deletions. Consistent keys are polled
-        once a second.
+        After a reconnection, only the differences are yielded, including deletions.
         """
         known: dict[str, Entry] = {}
         backoff = Backoff(f"the watch on {prefix!r}")
@@ -76,7 +71,7 @@ class Keys:
             # The agent does not report what was deleted before a listing, so track the keys that the listing omits.
             unlisted = set(known)
             try:
-                for document in self._updates(prefix):
+                for document in self._transport.stream(self._space, {"prefix": prefix}):
                     if document.get("again"):
                         unlisted = set(known)
                     elif document.get("complete"):
@@ -96,17 +91,6 @@ class Keys:
                             yield Change(key, entry.value, entry.version)
             except UnavailableError as error:
                 backoff.sleep(error)
-
-    def _updates(self, prefix: str) -> Iterator[Any]:
-        """Yield the store's stream, or the same documents from polling, until the connection fails."""
-        if self._space == "kv":
-            yield from self._transport.stream("kv", {"prefix": prefix})
-            return
-        while True:
-            yield from self._transport.call("GET", self._space, {"prefix": prefix})
-            yield {"complete": True}
-            time.sleep(_POLL_INTERVAL)
-            yield {"again": True}
 
     def _path(self, key: str) -> str:
         return f"{self._space}/{escape(key)}"

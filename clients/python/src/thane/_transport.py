@@ -11,7 +11,7 @@ from http.client import HTTPConnection, HTTPException, HTTPResponse, HTTPSConnec
 from typing import Any
 from urllib.parse import quote, urlencode, urlsplit
 
-from ._errors import UnavailableError, from_response, undecided
+from ._errors import ThaneError, UnavailableError, from_response, undecided
 
 log = logging.getLogger("thane")
 
@@ -94,6 +94,8 @@ class Transport:
     def stream(self, path: str, query: Query) -> Iterator[Any]:
         """Yield the JSON of each server-sent event. The end of the stream raises `UnavailableError`."""
         with self._request("GET", path, query, b"", "text/event-stream", _SILENCE_MAX) as response:
+            if response.headers.get_content_type() != "text/event-stream":
+                raise ThaneError(f"the agent at {self._address} cannot stream {path!r}; upgrade it", "disabled")
             for line in response:
                 # The agent writes each document on one line.
                 if line.startswith(b"data:"):
