@@ -31,7 +31,7 @@ pub(super) struct Data {
 #[derive(Debug)]
 pub(super) struct Rendered {
     pub(super) text: String,
-    /// One line for each instance that was omitted, and each key that is in the other key space.
+    /// One line for each instance that was omitted, each key that is in the other key space, and each stale replica.
     pub(super) warnings: BTreeSet<String>,
 }
 
@@ -44,6 +44,15 @@ struct Session {
 }
 
 impl Session {
+    /// Adds a warning if the last response came from a stale replica. It omits the age, so that it is printed only once.
+    fn note_staleness(&mut self, data: &str) {
+        if self.keys.client.stale_age().is_some() {
+            self.warnings.insert(format!(
+                "the {data} may be stale, because the agent is cut off from other members; run 'thane doctor' to see why"
+            ));
+        }
+    }
+
     /// Adds a warning if the other key space has what a template has not found.
     fn missed(&mut self, prefix: &str, is_whole: bool) {
         if self.can_search {
@@ -141,7 +150,7 @@ impl Data {
             service(&mut lock(&session), name, &options)
         });
         let session = Arc::clone(&shared);
-        environment.add_function("services", move || services(&mut lock(&session).keys.client));
+        environment.add_function("services", move || services(&mut lock(&session)));
         let session = Arc::clone(&shared);
         environment.add_function("key", move |name: &str| key(&mut lock(&session), name));
         let session = Arc::clone(&shared);
@@ -199,6 +208,7 @@ fn service(session: &mut Session, name: &str, options: &Kwargs) -> Result<Value,
         return Err(Error::new(ErrorKind::InvalidOperation, problem));
     }
     let entries = answered(session.keys.client.call(&ListServices { name: name.to_owned() }))?;
+    session.note_staleness("services");
     let is_wanted = |entry: &ServiceEntry| {
         (health == "any" || entry.health == health) && tag.as_ref().is_none_or(|tag| entry.tags.contains(tag))
     };
@@ -212,15 +222,18 @@ fn service(session: &mut Session, name: &str, options: &Kwargs) -> Result<Value,
     Ok(Value::from_serialize(instances))
 }
 
-fn services(client: &mut Client) -> Result<Value, Error> {
-    let entries = answered(client.call(&ListServices::default()))?;
+fn services(session: &mut Session) -> Result<Value, Error> {
+    let entries = answered(session.keys.client.call(&ListServices::default()))?;
+    session.note_staleness("services");
     let names: BTreeSet<_> = entries.into_iter().map(|entry| entry.name).collect();
     Ok(Value::from_serialize(names))
 }
 
 /// Returns the value of a key. A missing key is undefined, so that the `default` filter works.
 fn key(session: &mut Session, name: &str) -> Result<Value, Error> {
-    let Some(entry) = answered(session.keys.get(name))? else {
+    let entry = answered(session.keys.get(name))?;
+    session.note_staleness("keys");
+    let Some(entry) = entry else {
         session.missed(name, true);
         return Ok(Value::UNDEFINED);
     };
@@ -233,6 +246,7 @@ fn keys(session: &mut Session, prefix: &str) -> Result<Value, Error> {
     let mut after = String::new();
     loop {
         let entries = answered(session.keys.page(prefix, &after))?;
+        session.note_staleness("keys");
         let Some(last) = entries.last() else {
             if all.is_empty() {
                 session.missed(prefix, false);

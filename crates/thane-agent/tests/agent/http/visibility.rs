@@ -8,7 +8,7 @@ use serde_json::{Value, json};
 
 use super::Served;
 use crate::harness::DEADLINE;
-use crate::voters::{Folders, said};
+use crate::voters::{Folders, output_of, said};
 
 impl Served {
     fn scrape(&self) -> String {
@@ -96,6 +96,15 @@ fn a_lost_quorum_shows_in_the_metrics_in_doctor_and_in_the_web_ui() {
         assert!(view["freshness"] == "stale" && view["age_ms"].as_u64() > Some(0), "{view}");
         assert_eq!(view["contents"]["locks"][0]["key"], "locks/backup");
     }
+
+    let template = folders.of("template");
+    std::fs::write(&template, "{{ keys('locks/') | length }}").unwrap();
+    let rendered =
+        output_of(&a.agent, &["template", "-consistent", "-once", &format!("{template}:{template}.out")]);
+    assert!(
+        rendered.status.success() && format!("{rendered:?}").contains("the keys may be stale"),
+        "{rendered:?}"
+    );
 
     let newcomer = start(174, "newcomer", &[&join]);
     newcomer.wait_for_samples(&["thane_raft_voters 2"]);
