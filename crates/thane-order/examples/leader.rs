@@ -28,7 +28,7 @@ async fn main() -> Result<(), Box<dyn Error>> {
 
     let mut at_ben = Election::new(&ben, "reports").await?;
     while at_ben.leader().is_none() {
-        at_ben.next_leader().await;
+        at_ben.changed().await?;
     }
     let first = at_ben.leader().ok_or("there is a leader")?;
     println!("ben sends his requests to {:?}", first.value);

@@ -4,12 +4,12 @@
 
 use std::time::Duration;
 
-use thane::consistent::{Election, Lock};
+use thane::consistent::{Election, Lock, LockOptions};
 use thane::testing::Network;
-use thane::{Event, Node};
+use thane::{Error, ErrorCode, ErrorKind, Event, Node};
 use thane_order::Order;
 use tokio::task::JoinSet;
-use tokio::time::{Instant, sleep};
+use tokio::time::{Instant, sleep, timeout};
 
 const VOTERS: [&str; 3] = ["a", "b", "c"];
 
@@ -70,6 +70,30 @@ async fn both_key_spaces_survive_a_crash_of_every_node() {
     let _leadership = lead(&a.node).await;
     assert_eq!(a.node.consistent_kv().await.unwrap().get("consistent").unwrap().value, "1");
     assert_eq!(a.node.kv().get("store").unwrap().value.bytes().unwrap(), "2");
+}
+
+#[tokio::test(start_paused = true)]
+async fn an_observer_learns_that_its_node_has_stopped() {
+    let net = Network::new(7);
+    let [a, _b, _c] = start_all(&net).await;
+    let _leadership = lead(&a.node).await;
+    let mut election = Election::new(&a.node, "job").await.unwrap();
+    let (next, ()) = tokio::join!(timeout(Duration::from_secs(60), election.next_leader()), net.crash("a"));
+    assert_eq!(next, Ok(None));
+    assert_eq!(election.changed().await.unwrap_err().code(), Some(ErrorCode::Stopped));
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_lock_without_voters_fails_when_its_wait_ends() {
+    let net = Network::new(7);
+    let client = Node::builder().name("client").test_network(&net).locks(true).start().await.unwrap();
+    let voter = start(&net, "a").await;
+    for (node, advice) in [(&client, "Order::voters"), (&voter.node, "have not joined yet")] {
+        let attempt = Lock::acquire_with(node, "job", LockOptions::default().wait(Duration::from_secs(1)));
+        let error = Error::from(timeout(Duration::from_millis(1100), attempt).await.unwrap().unwrap_err());
+        assert_eq!(error.kind(), ErrorKind::Unavailable, "{error}");
+        assert!(error.message().contains(advice), "{error}");
+    }
 }
 
 /// Runs competing leaders through loss, a partition and a restart. Returns everything that they saw, with its time.

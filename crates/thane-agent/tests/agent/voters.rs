@@ -195,7 +195,7 @@ fn unknown_voter_names_are_reported() {
     assert!(!is_done && all.contains(wanted), "{all}");
     let (is_well, all) = said(&b, &["doctor", "-format=json"]);
     assert!(!is_well && all.contains("order-not-begun"), "{all}");
-    b.wait_for("total order is not available yet: -voters lists");
+    b.wait_for("total order is not available yet: the voters include");
 }
 
 #[test]

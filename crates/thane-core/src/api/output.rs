@@ -322,7 +322,7 @@ pub enum CommandError {
     #[error(transparent)]
     Typed(thane_wire::Error),
     /// The command is for a layer that this node does not run.
-    #[error("this node does not run layer {number}")]
+    #[error("{}", missing_layer(*number))]
     NoLayer {
         /// The requested layer number.
         number: u8,
@@ -330,6 +330,19 @@ pub enum CommandError {
     /// The encoded tags exceed 512 bytes.
     #[error("Encoded length of tags exceeds limit of 512 bytes")]
     TagsTooLarge,
+}
+
+/// Applications know the built-in layers by the settings that enable them, not by their numbers on the wire.
+fn missing_layer(number: u8) -> String {
+    let (feature, method) = match number {
+        16 => ("topics", "topics"),
+        17 => ("calls", "calls"),
+        18 => ("the store", "kv"),
+        19 | 22 => ("services", "services"),
+        20 | 21 => ("a cell", "cell"),
+        _ => return format!("this node does not run layer {number}"),
+    };
+    format!("this node runs without {feature}; start it with Builder::{method}")
 }
 
 impl CommandError {

@@ -4,10 +4,12 @@ use std::sync::Arc;
 
 use bytes::Bytes;
 
+use super::acquire::RETRY;
 use super::kv::key;
 use super::lock::acquire;
 use super::{Changes, ConsistentError, ConsistentKv, Lock, LockOptions, Scope};
 use crate::node::Node;
+use crate::{CommandError, Error};
 
 /// The prefix of election keys.
 const PREFIX: &str = "elections";
@@ -69,19 +71,35 @@ impl Election {
     /// # Errors
     /// See [`Lock::acquire_with`].
     pub async fn campaign_with(&self, options: LockOptions) -> Result<Lock, ConsistentError> {
-        acquire(&self.kv, &self.key, &self.key, options).await
+        let deadline = options.deadline();
+        acquire(&self.kv, &self.key, &self.key, options, deadline).await
     }
 
-    /// The current leader, according to this member's replica.
+    /// The current leader, according to this member's replica. A node that has stopped knows no leader.
     pub fn leader(&self) -> Option<Leader> {
+        self.kv.node().ensure_running().ok()?;
         let pair = self.kv.get(&self.key)?;
         Some(Leader { value: pair.value, fence: pair.holder?.fence })
     }
 
     /// Waits for the leader to change, and returns the new leader, or `None` if there currently is none. Cancel-safe.
-    /// A node that has stopped sees no more changes, so also wait for [`Node::stopped`].
+    ///
+    /// # Errors
+    /// If the node has stopped.
+    pub async fn changed(&mut self) -> Result<Option<Leader>, Error> {
+        tokio::select! {
+            biased;
+            _ = self.kv.node().stopped() => Err(CommandError::Stopped.into()),
+            () = self.changes.next() => Ok(self.leader()),
+        }
+    }
+
+    /// Like [`Election::changed`], but returns `None` if the node has stopped.
     pub async fn next_leader(&mut self) -> Option<Leader> {
-        self.changes.next().await;
+        if self.changed().await.is_err() {
+            // Callers loop until there is a leader, and would otherwise spin.
+            self.kv.node().pause(RETRY).await;
+        }
         self.leader()
     }
 }

@@ -6,7 +6,7 @@ use std::time::Duration;
 use bytes::Bytes;
 use thane_core::{CommandError, Error, ErrorKind, Freshness};
 
-use super::{ConsistentError, Lane, Link, REPLICA_TIMEOUT, Replica, View};
+use super::{ConsistentError, Lane, Link, Replica, View};
 use crate::calls::CallError;
 use crate::driver::Registry;
 use crate::node::{Inner, Node};
@@ -76,8 +76,8 @@ impl Node {
             || self.feature::<Replicas>().provided().is_some()
     }
 
-    /// Waits until this node's replica may be read.
-    pub(super) async fn wait_for_replica(&self) -> Result<(), ConsistentError> {
+    /// Waits up to `limit` until this node's replica may be read.
+    pub(super) async fn wait_for_replica(&self, limit: Duration) -> Result<(), ConsistentError> {
         self.ensure_running()?;
         self.ensure_may_lock().map_err(|denied| self.layer_error(denied))?;
         if self.has_replica() {
@@ -87,10 +87,10 @@ impl Node {
         if self.read(|core| core.config().topics).await == Some(false) {
             let message =
                 "locks and consistent keys are disabled on this node; enable them with Builder::locks";
-            return Err(self.layer_error(Error::disabled(message)).into());
+            return Err(CommandError::Typed(Error::disabled(message)).into());
         }
-        self.within(UPGRADE_NOTICED, self.view().loaded()).await;
-        self.within(REPLICA_TIMEOUT.saturating_sub(UPGRADE_NOTICED), self.view().loaded_or_refused()).await;
+        self.within(limit.min(UPGRADE_NOTICED), self.view().loaded()).await;
+        self.within(limit.saturating_sub(UPGRADE_NOTICED), self.view().loaded_or_refused()).await;
         if self.has_replica() {
             return Ok(());
         }

@@ -284,7 +284,7 @@ impl Follower {
         if is_settled && self.voters.contains(&self.name) && self.source.as_ref() != Some(&self.name) {
             self.switch_to(Some(self.name.clone()));
         } else if self.voters.is_empty() {
-            let problem = "there are no voters; start agents with -voters and a -data-dir";
+            let problem = "there are no voters; start agents with -voters and a -data-dir, or embed voters with Order::voters";
             self.fail(Error::unavailable(problem), None, now);
             self.review_at = now + PAUSE;
         }

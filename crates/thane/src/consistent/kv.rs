@@ -9,7 +9,7 @@ use thane_core::consistent::{Command, ConsistentStore, Outcome, Pair, Session, S
 
 use super::follow::Replicas;
 use super::unchanged::Reduced;
-use super::{Changes, ConsistentError, IdenticalCas, Replica, Scope};
+use super::{Changes, ConsistentError, IdenticalCas, REPLICA_TIMEOUT, Replica, Scope};
 use crate::node::Node;
 
 /// A handle to the strongly consistent keys. Clones are cheap.
@@ -39,7 +39,14 @@ impl Node {
     /// # Errors
     /// [`ConsistentError::Undecided`] if the replica is still loading after that, for example because the voters have no quorum.
     pub async fn consistent_kv(&self) -> Result<ConsistentKv, ConsistentError> {
-        self.wait_for_replica().await?;
+        self.consistent_kv_within(REPLICA_TIMEOUT).await
+    }
+
+    pub(super) async fn consistent_kv_within(
+        &self,
+        limit: Duration,
+    ) -> Result<ConsistentKv, ConsistentError> {
+        self.wait_for_replica(limit).await?;
         Ok(ConsistentKv { node: self.clone() })
     }
 

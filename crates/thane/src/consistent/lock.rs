@@ -12,8 +12,11 @@ use super::acquire::{RETRY, deadline_after, is_transient};
 use super::contender::OVERTIME;
 use super::kv::key;
 use super::lease::Lease;
-use super::{ConsistentError, ConsistentKv, Scope};
+use super::{ConsistentError, ConsistentKv, REPLICA_TIMEOUT, Scope};
 use crate::node::Node;
+
+/// Minimum time allowed for loading the replica, so that a node's first attempt can succeed even if its `wait` is zero.
+const LOADING_MIN: Duration = Duration::from_secs(1);
 
 /// Returns the key of the lock with this name.
 pub fn lock_key(name: &str) -> Arc<str> {
@@ -27,7 +30,8 @@ pub struct LockOptions {
     /// How long after the holder's last renewal the voters release the lock. The minimum is one second. The default is
     /// 10 s, whereas `thane lock`, the HTTP API and the Python and Go clients default to 15 s.
     pub lease: Duration,
-    /// Maximum time to wait for the lock. `None` waits until the lock is free or the future is dropped.
+    /// Maximum time to wait for the lock. `None` waits until the lock is free or the future is dropped. The call can
+    /// take up to 3 s longer if a request to the voters is in progress, or if it is another waiter's turn.
     pub wait: Option<Duration>,
     /// A value that others can read, such as the holder's address.
     pub value: Bytes,
@@ -60,6 +64,11 @@ impl LockOptions {
         self.value = value.into();
         self
     }
+
+    /// The end of a wait that begins now.
+    pub(super) fn deadline(&self) -> Option<Instant> {
+        self.wait.and_then(deadline_after)
+    }
 }
 
 /// A cluster-wide lock held by this process. Dropping it releases the lock.
@@ -89,14 +98,17 @@ impl Lock {
     /// Like [`Lock::acquire`], but with custom options.
     ///
     /// # Errors
-    /// [`ConsistentError::TimedOut`] if the wait expires. See also [`Lock::acquire`].
+    /// [`ConsistentError::TimedOut`] if the wait expires, or [`ConsistentError::Undecided`] if this node has not reached the
+    /// voters since it started. See also [`Lock::acquire`].
     pub async fn acquire_with(
         node: &Node,
         name: &str,
         options: LockOptions,
     ) -> Result<Self, ConsistentError> {
-        let kv = node.consistent_kv().await?;
-        acquire(&kv, &format!("lock {name}"), &lock_key(name), options).await
+        let deadline = options.deadline();
+        let limit = options.wait.map_or(REPLICA_TIMEOUT, |wait| wait.clamp(LOADING_MIN, REPLICA_TIMEOUT));
+        let kv = node.consistent_kv_within(limit).await?;
+        acquire(&kv, &format!("lock {name}"), &lock_key(name), options, deadline).await
     }
 
     /// The fencing token. Each subsequent holder has a higher token.
@@ -133,8 +145,8 @@ pub(super) async fn acquire(
     purpose: &str,
     key: &Arc<str>,
     options: LockOptions,
+    deadline: Option<Instant>,
 ) -> Result<Lock, ConsistentError> {
-    let deadline = options.wait.and_then(deadline_after);
     let timed_out = ConsistentError::TimedOut(options.wait.unwrap_or_default());
     let acquiring = Box::pin(wait_for_turn(kv, purpose, key, &options, deadline));
     let result = match deadline {

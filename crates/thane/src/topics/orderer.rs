@@ -308,7 +308,8 @@ impl Node {
     async fn no_authority(&self) -> CommandError {
         self.unavailable(match self.missing_authority().await {
             Some(why) => format!("total order is not available yet: {why}"),
-            None => "total order is not available yet; start three members with -voters and a -data-dir"
+            None => "total order is not available yet; start three agents with -voters and a -data-dir, or \
+                     embed voters with Order::voters"
                 .to_owned(),
         })
     }

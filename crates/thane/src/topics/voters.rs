@@ -30,7 +30,7 @@ pub(super) fn what_is_missing(voters: &[String], members: &[(&str, SocketAddr)])
     if strangers.is_empty() {
         return format!(
             "the voters {} are waiting for each other; for the first start, all must be running with the same \
-             -voters and a -data-dir",
+             list of voters and a data directory",
             voters.join(", ")
         );
     }
@@ -40,14 +40,14 @@ pub(super) fn what_is_missing(voters: &[String], members: &[(&str, SocketAddr)])
     }
     if voters.iter().filter(|voter| !is_member(voter)).all(|voter| meant(voter, members).is_none()) {
         return format!(
-            "the voters {} have not joined yet, and all are required for the first start. -voters takes \
-             member names; the current members are {}",
+            "the voters {} have not joined yet, and all are required for the first start. Voters are listed by \
+             member name; the current members are {}",
             strangers.join(", "),
             known.join(", ")
         );
     }
     format!(
-        "-voters lists {}, but no member has such a name; use member names on all agents. The current \
+        "the voters include {}, but no member has such a name; use member names on every node. The current \
          members are {}",
         strangers.join(", "),
         known.join(", ")
@@ -107,7 +107,7 @@ mod tests {
         };
         assert_eq!(
             said(&["a", "A", "web-9"]),
-            "-voters lists \"A\" (did you mean \"a\"?), \"web-9\", but no member has such a name; use member names on all agents. The current members are a, b, B2"
+            "the voters include \"A\" (did you mean \"a\"?), \"web-9\", but no member has such a name; use member names on every node. The current members are a, b, B2"
         );
         assert!(said(&["a", "web-9"]).starts_with("the voters \"web-9\" have not joined yet"));
         assert!(said(&["a", "b"]).starts_with("the voters a, b are waiting for each other"));

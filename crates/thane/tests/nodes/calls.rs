@@ -108,12 +108,16 @@ async fn a_member_without_topics_provides_no_built_in_service() {
 async fn a_disabled_feature_names_its_setting() {
     let node = builder("plain").test_network(&Network::new(1)).start().await.unwrap();
     let errors = [
-        (node.serve("greet", greet).await.unwrap_err().to_string(), "Builder::calls"),
-        (call(&node, "greet", "").await.unwrap_err().to_string(), "Builder::calls"),
-        (Lock::acquire(&node, "backup").await.unwrap_err().to_string(), "Builder::locks"),
+        (node.serve("greet", greet).await.unwrap_err(), "Builder::calls"),
+        (call(&node, "greet", "").await.unwrap_err().into(), "Builder::calls"),
+        (Lock::acquire(&node, "backup").await.unwrap_err().into(), "Builder::locks"),
+        (node.topics().await.unwrap_err().into(), "Builder::topics"),
+        (node.kv().put("key", "value").await.unwrap_err().into(), "Builder::kv"),
+        (node.services().status().await.unwrap_err().into(), "Builder::services"),
     ];
     for (error, setting) in errors {
-        assert!(error.contains(setting), "{error}");
+        assert!(error.message().contains(setting), "{error}");
+        assert_eq!(error.kind(), ErrorKind::Disabled, "{error}");
     }
 }
 
