@@ -253,10 +253,10 @@ impl Builder {
         self
     }
 
-    /// Announces that the application is about to call [`Node::join`] instead of using [`Builder::seeds`]. The store
+    /// Announces that the application is about to call [`Node::join`] instead of using [`Builder::seeds`]. Topics, the store
     /// and the catalog then report [`Freshness::Loading`](crate::Freshness::Loading) from the start, rather than
-    /// claiming to be current and empty. If the join fails or has not ended within `timeout`, the store and the
-    /// catalog are stale until the node reaches another member.
+    /// claiming to be current and empty. If the join fails or has not ended within `timeout`, they
+    /// are stale until the node reaches another member.
     pub fn expect_join(mut self, timeout: Duration) -> Self {
         self.layers.join_timeout = Some(timeout);
         self

@@ -28,9 +28,8 @@
 //! wins, and [`Entry::others`] holds the other values. If all members must agree on the order of writes, use
 //! [topics](crate::topics) with `order=total` instead.
 
+use std::sync::Arc;
 use std::sync::atomic::Ordering;
-use std::sync::{Arc, Weak};
-use std::task::Poll;
 use std::time::Duration;
 
 use bytes::Bytes;
@@ -47,7 +46,7 @@ use tokio::sync::watch;
 use crate::driver::{Registry, Response};
 use crate::loading;
 pub use crate::loading::LOADING_WAIT_MAX;
-use crate::node::{Inner, Node};
+use crate::node::Node;
 use crate::{Error, Freshness};
 
 /// Maximum time that a write waits for the disk.
@@ -402,8 +401,7 @@ fn begun(kv: &Kv, watch: Option<thane_core::kv::Watch>) -> Result<Watch, Command
             limits::WATCHES_MAX
         )))
     };
-    let updates = watch.ok_or_else(refused)?;
-    Ok(Watch { updates, node: Arc::downgrade(&kv.node.inner), which: kv.which, owes_synced: false })
+    Ok(Watch(watch.ok_or_else(refused)?.complete_when_loaded()))
 }
 
 /// The error for a response that does not match its command. This is a bug in Thane, but must not crash the
@@ -416,13 +414,7 @@ fn unexpected(answer: &KvAnswer) -> CommandError {
 
 /// A stream of the current entries under a prefix, followed by each change. See [`Kv::watch`].
 #[derive(Debug)]
-pub struct Watch {
-    updates: thane_core::kv::Watch,
-    node: Weak<Inner>,
-    which: Which,
-    /// Whether [`KvEvent::Synced`] is being held back until the replica has loaded.
-    owes_synced: bool,
-}
+pub struct Watch(thane_core::kv::Watch);
 
 /// An event from a [`Watch`].
 #[derive(Debug, Clone, PartialEq, Eq)]
@@ -438,66 +430,20 @@ pub enum KvEvent {
     Reset,
 }
 
-impl KvEvent {
-    fn of(update: Update) -> Self {
-        match update {
-            Update::Is(entry) => Self::Put(entry),
-            Update::Gone(key) => Self::Deleted(key),
-            Update::Complete => Self::Synced,
-            Update::Again => Self::Reset,
-        }
-    }
-}
-
-/// How often a watch checks whether the replica has loaded.
-const LOADING_CHECK: Duration = Duration::from_millis(20);
-
 impl Watch {
     /// Waits for the next event. Returns `None` once the node has stopped. Cancel-safe: dropping the future loses no event.
     pub async fn next_event(&mut self) -> Option<KvEvent> {
-        loop {
-            let event = if self.owes_synced {
-                let kv = Kv { node: Node::upgrade(&self.node)?, which: self.which };
-                // Check first, so that the entries of the load are already queued.
-                let is_loaded = kv.freshness().is_loaded();
-                match std::future::poll_fn(|context| Poll::Ready(self.updates.poll(context))).await {
-                    Poll::Ready(update) => KvEvent::of(update?),
-                    Poll::Pending if is_loaded => {
-                        self.owes_synced = false;
-                        return Some(KvEvent::Synced);
-                    }
-                    Poll::Pending => {
-                        kv.node.pause(LOADING_CHECK).await;
-                        continue;
-                    }
-                }
-            } else {
-                self.next_local_event().await?
-            };
-            match event {
-                KvEvent::Synced if self.is_loading() => self.owes_synced = true,
-                KvEvent::Synced | KvEvent::Reset => {
-                    self.owes_synced = false;
-                    return Some(event);
-                }
-                event => return Some(event),
-            }
-        }
-    }
-
-    fn is_loading(&self) -> bool {
-        Node::upgrade(&self.node).is_some_and(|node| !Kv { node, which: self.which }.freshness().is_loaded())
-    }
-
-    /// Like [`Watch::next_event`], but for callers that check the replica's freshness themselves.
-    #[doc(hidden)]
-    pub async fn next_local_event(&mut self) -> Option<KvEvent> {
-        std::future::poll_fn(|context| self.updates.poll(context)).await.map(KvEvent::of)
+        Some(match std::future::poll_fn(|context| self.0.poll(context)).await? {
+            Update::Is(entry) => KvEvent::Put(entry),
+            Update::Gone(key) => KvEvent::Deleted(key),
+            Update::Complete => KvEvent::Synced,
+            Update::Again => KvEvent::Reset,
+        })
     }
 
     #[doc(hidden)]
     #[deprecated(note = "use `next_event`, which returns a `KvEvent`")]
     pub async fn next(&mut self) -> Option<Update> {
-        std::future::poll_fn(|context| self.updates.poll(context)).await
+        std::future::poll_fn(|context| self.0.poll(context)).await
     }
 }

@@ -31,7 +31,6 @@ use crate::driver::events::Events;
 use crate::driver::query::{Query, QueryReplies};
 use crate::driver::{Command, IoCounters, Response, Search, Stopped};
 use crate::error::{ForceLeaveError, JoinError, LeaveError, QueryError, SetTagsError};
-use crate::loading::LOADING_WAIT_MAX;
 
 /// A handle to a running cluster member. Clones are cheap. When the last clone is dropped, the node stops without
 /// leaving.
@@ -161,7 +160,15 @@ impl Node {
         let resolved = async move { addr::resolve_join(&resolver, &given, port).await };
         let (targets, mut failed) =
             self.inner.runtime.spawn(resolved).await.map_err(|_ended| JoinError::Stopped)?;
-        let addrs = targets.iter().map(|target| target.addr).collect();
+        let mut addrs: Vec<_> = targets.iter().map(|target| target.addr).collect();
+        let mut withheld = 0;
+        if !failed.is_empty() {
+            let resolved = addrs.clone();
+            // The cluster may be behind the names that did not resolve, so the core must see this attempt fail.
+            if self.read(move |core| core.is_only_seed(&resolved)).await == Some(true) {
+                withheld = std::mem::take(&mut addrs).len();
+            }
+        }
         let joined = self.carry_out(Input::Join { addrs, replay }, |outcome| match outcome {
             Outcome::Join { contacted, failed } => Ok((contacted, failed)),
             other => Err(other),
@@ -170,6 +177,8 @@ impl Node {
             CommandError::JoinAfterLeave => JoinError::AfterLeave,
             _ => JoinError::Stopped,
         })?;
+        // As in Serf, the node's own address counts as contacted.
+        let contacted = contacted + withheld;
         failed.extend(JoinTarget::blame(&targets, &not_contacted));
         if contacted == 0 && !failed.is_empty() {
             return Err(JoinError::NoneContacted(failed));
@@ -215,22 +224,6 @@ impl Node {
                 Search::Exchanging | Search::Alone { .. } => {}
             }
             self.pause_until(Instant::now() + left.min(SEARCH_CHECK)).await.ok_or(JoinError::Stopped)?;
-        }
-    }
-
-    /// Waits until a new node has exchanged state with a seed, or has failed to. Until then, it knows none of the cluster's data.
-    pub(crate) async fn first_search(&self) {
-        while self.inner.is_first_search.load(Ordering::Relaxed) {
-            let is_pending = match self.ask(|reply| Command::Search { reply }).await {
-                Some(Search::Exchanging) => true,
-                Some(Search::Alone { failed, .. }) => failed.is_empty(),
-                Some(Search::Over | Search::Left) | None => false,
-            };
-            if is_pending && self.inner.start.elapsed() < LOADING_WAIT_MAX {
-                self.pause_until(Instant::now() + SEARCH_CHECK).await;
-            } else {
-                self.inner.is_first_search.store(false, Ordering::Relaxed);
-            }
         }
     }
 

@@ -18,6 +18,9 @@
 //!
 //! All members that enable [`Builder::topics`](crate::Builder::topics) take part. Other members, such as Serf agents,
 //! are not affected.
+//!
+//! A new node does not know the cluster's topics yet. Until it does, a call that lists topics or names an unknown topic
+//! waits, and then fails as unavailable: see [`Node::topics_loaded`].
 
 #[doc(hidden)]
 pub mod authority;
@@ -41,6 +44,7 @@ pub use thane_core::topics::GapReason as Why;
 #[doc(hidden)]
 #[deprecated(note = "renamed to SequencedBy")]
 pub use thane_core::topics::SequencedBy as Placed;
+use thane_core::topics::View;
 #[doc(hidden)]
 #[deprecated(note = "renamed to StartAt")]
 pub use thane_core::topics::command::StartAt as From;
@@ -59,10 +63,11 @@ use self::notifications::{Notifications, Notifier};
 use self::orderer::Orderer;
 #[doc(hidden)]
 pub use self::orderer::proposer;
-use crate::Error;
 use crate::driver::{Registry, Response};
 use crate::kv::{WriteError, wait_for_disk};
+use crate::loading::{self, LOADING_WAIT_MAX};
 use crate::node::{Inner, Node};
+use crate::{Error, Freshness};
 
 /// Maximum number of items and bytes that a subscription reads in one batch.
 const AT_ONCE: (u32, u32) = (1024, 1 << 20);
@@ -70,6 +75,9 @@ const AT_ONCE: (u32, u32) = (1024, 1 << 20);
 const RETRY: Duration = Duration::from_millis(20);
 /// The delay between polls for other members' verdicts on a new key.
 const VERDICT_PAUSE: Duration = Duration::from_millis(10);
+/// Maximum time that creating a topic waits for the cluster's topics. It outlasts the first attempt to reach the seeds,
+/// so that a node can be provisioned while its seeds are down.
+const CREATE_WAIT_MAX: Duration = Duration::from_secs(16);
 
 /// The state that a node's publishers share.
 #[derive(Default)]
@@ -81,7 +89,8 @@ struct Shared {
 }
 
 /// Returns the flag that shows whether a caller is waiting for the next disk write.
-pub(crate) fn register(registry: &mut Registry, has_storage: bool) -> Arc<AtomicBool> {
+pub(crate) fn register(registry: &mut Registry, view: View, has_storage: bool) -> Arc<AtomicBool> {
+    registry.state(view);
     registry.state(Shared::default());
     registry.state(Orderer::default());
     let notifier = Notifier::default();
@@ -109,6 +118,48 @@ pub struct Published {
 }
 
 impl Node {
+    /// Returns whether this member's topic definitions are loading, current or stale, by the
+    /// [same rules as the store](crate::kv::Kv::freshness). Messages may still be in transit in every state.
+    pub fn topics_freshness(&self) -> Freshness {
+        let now = self.now();
+        self.inner.admission.limit(self.feature::<View>().freshness(now), now)
+    }
+
+    /// Waits up to 7 s for the topic definitions to finish loading. Calls that depend on them wait automatically, and
+    /// [`Node::create_topic`] waits up to 16 s.
+    ///
+    /// # Errors
+    /// [`ErrorKind::Unavailable`](crate::ErrorKind::Unavailable) if they are still loading, or the node has stopped.
+    pub async fn topics_loaded(&self) -> Result<(), Error> {
+        self.wait_for_topics(LOADING_WAIT_MAX).await
+    }
+
+    async fn wait_for_topics(&self, limit: Duration) -> Result<(), Error> {
+        let is_over = || self.topics_freshness().is_loaded() || self.ensure_running().is_err();
+        let still_loading = || {
+            Error::unavailable(format!("{} is still loading the cluster's topics; try again", self.name()))
+        };
+        let ensure_over = || is_over().then_some(()).ok_or_else(still_loading);
+        loading::wait(limit, ensure_over, |until| self.pause_until(until)).await?;
+        Ok(self.ensure_running()?)
+    }
+
+    /// Delays a command that could miss a topic because the definitions are loading.
+    async fn hold_while_loading(&self, command: &mut TopicCommand) -> Result<(), CommandError> {
+        let is_create = matches!(command, TopicCommand::Create { .. });
+        let copy = command.clone();
+        if self.read(move |core| core.needs_all_topics(&copy)).await != Some(true) {
+            return Ok(());
+        }
+        if let TopicCommand::Read { from: from @ StartAt::Now, .. } = command {
+            // The subscriber also wants the messages that are published while it waits.
+            *from = StartAt::Fresh;
+        }
+        let loaded = self.wait_for_topics(if is_create { CREATE_WAIT_MAX } else { LOADING_WAIT_MAX }).await;
+        self.ensure_running()?;
+        loaded.map_err(|error| self.layer_error(error))
+    }
+
     /// Creates a topic on all members. [`Settings`] documents the settings and their defaults. Does nothing if the
     /// topic already exists with the same settings. With storage, this and all other changes return once they are durable.
     ///
@@ -269,8 +320,11 @@ impl Node {
         })
     }
 
-    async fn ask_topics(&self, command: TopicCommand) -> Result<TopicAnswer, CommandError> {
-        self.first_search().await;
+    async fn ask_topics(&self, mut command: TopicCommand) -> Result<TopicAnswer, CommandError> {
+        if !self.topics_freshness().is_loaded() {
+            // Boxed, so that the future of every publish stays small.
+            Box::pin(self.hold_while_loading(&mut command)).await?;
+        }
         match self.submit(Input::Topics(command)).await.ok_or(CommandError::Stopped)? {
             Response::Answer(Answer::Topics(answer)) => answer,
             other => Err(other.unexpected()),

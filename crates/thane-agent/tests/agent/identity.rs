@@ -204,6 +204,7 @@ fn a_revoked_member_is_shut_out_with_its_token_and_the_others_stay() {
     site.fails(&third, &format!("join {}", first.address("Bind addr")), "revoked");
     assert!(wait_for(&third, "doctor -format=json", "identity-refused").contains("revoked"));
     third.wait_for("revoked");
+    site.fails(&third, "voters", "is shut out of its cluster");
 
     // The member that was down learns of it in its first exchange.
     let second = site.start("web-2", "web", Some(&first), "-services");

@@ -62,13 +62,14 @@ fn is_listed(story: &Story, line: &str) -> bool {
         || line.starts_with("[ERR] serf: Node name conflicts with another node")
 }
 
-/// Lines that only Thane logs: the replacements for two of the lines above, and a line about the store, which Serf does not have.
+/// Lines that only Thane logs: the replacements for two of the lines above, and lines about replicas, which Serf does not have.
 fn is_ours(line: &str) -> bool {
     [
         "[INFO] serf: other members know beta at BETA; checking whether it is still running there",
         "[ERR] serf: beta is claimed by BETA and held by SECOND; names must be unique",
         "[ERR] serf: the name beta belongs to BETA; stopping this node",
         "[INFO] serf: the store is stale: the other replicas are unreachable; serving the local copy",
+        "[INFO] serf: the list of topics is stale: the other replicas are unreachable; serving the local copy",
     ]
     .contains(&line)
 }

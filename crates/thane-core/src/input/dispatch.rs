@@ -122,6 +122,16 @@ impl Node {
         self.ask_layer(now, topics::NUMBER, |target, cx| execute(target, cx, command))
     }
 
+    /// Returns a handle to the freshness of the topic definitions. They are always current without [`topics::TRACK_FRESHNESS`].
+    pub fn topics_view(&self) -> topics::View {
+        self.layer::<topics::Topics>().map(|topics| topics.view.clone()).unwrap_or_default()
+    }
+
+    /// Returns whether a command has to wait while the topic definitions are loading.
+    pub fn needs_all_topics(&self, command: &TopicCommand) -> bool {
+        self.layer::<topics::Topics>().is_some_and(|topics| topics.needs_all_definitions(command))
+    }
+
     /// Returns the identities that the retained messages of signed topics depend on, including those of former members.
     pub fn publisher_identities(&self) -> Vec<crate::trust::grant::Admitted> {
         let both = self.layer::<topics::Topics>().zip(self.directory());

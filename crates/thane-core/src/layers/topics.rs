@@ -25,6 +25,7 @@ mod doubts;
 mod endorsements;
 mod execute;
 mod forgetting;
+mod freshness;
 mod generations;
 #[cfg(test)]
 mod golden;
@@ -58,6 +59,7 @@ use self::batch::{BatchId, MessageBatch};
 use self::command::TopicCommand;
 use self::doubts::Doubts;
 use self::forgetting::Forgetting;
+pub use self::freshness::{TRACK_FRESHNESS, View};
 use self::generations::Generations;
 use self::keys::{Claim, Claimed, KeyDirectory, OwnKey};
 #[deprecated(note = "renamed to Delivery")]
@@ -79,11 +81,11 @@ use self::settings::{Settings, Token};
 use self::undelivered::Stall;
 use self::unendorsed::Unendorsed;
 pub use self::version_vector::{PortableCursor, VersionVector};
+use crate::api::event::Event;
 use crate::api::notice::Level;
 use crate::api::output::StreamId;
 use crate::layer::{Heard, Layer, LayerContext, Talk};
-use crate::layers::command::execute_encoded;
-use crate::layers::replication::{AntiEntropySchedule, Rumors};
+use crate::layers::replication::{AntiEntropySchedule, Judge, Rumors, execute_judged};
 pub use crate::layers::stop;
 use crate::layers::stop::Rule;
 use crate::util::time::{Time, milliseconds};
@@ -104,6 +106,7 @@ mod timer {
     pub(super) use crate::layers::replication::timer::{DISK, ROUND};
 
     pub(super) const TRIM: u64 = crate::layers::replication::timer::OWN;
+    pub(super) const FRESHNESS: u64 = TRIM + 1;
 }
 
 /// The topics layer of one member.
@@ -114,6 +117,9 @@ pub struct Topics {
     registry: Registry,
     /// Whether another member's definitions have arrived since this process started.
     knows_others: bool,
+    /// `None` until the driver sends [`TRACK_FRESHNESS`].
+    judge: Option<Judge>,
+    pub(crate) view: View,
     /// Archived topics, which lost a name conflict with another member's topic.
     archive: Archive,
     by_id: BTreeMap<u64, Topic>,
@@ -341,13 +347,26 @@ impl Layer for Topics {
             timer::ROUND => self.round(cx),
             timer::DISK => self.persistence.journal.retry(),
             timer::TRIM => self.trim(cx),
+            timer::FRESHNESS => self.freshness_round(cx),
             _ => self.compare(cx),
         }
         self.persist_and_notify(cx);
     }
 
     fn command(&mut self, cx: &mut LayerContext<'_>, command: &[u8]) -> Result<Bytes, String> {
-        execute_encoded::<TopicCommand>(self, cx, command).map_err(|error| error.to_string())
+        if command == TRACK_FRESHNESS {
+            self.judge.get_or_insert_default();
+            return Ok(Bytes::new());
+        }
+        execute_judged::<TopicCommand>(self, cx, command).map_err(|error| error.to_string())
+    }
+
+    fn member_changed(&mut self, cx: &mut LayerContext<'_>, event: &Event) {
+        self.with_judge(|judge, judged| judge.member_changed(cx, judged, event));
+    }
+
+    fn search_changed(&mut self, cx: &mut LayerContext<'_>) {
+        self.with_judge(|judge, judged| judge.review(cx, judged));
     }
 
     fn identities_required(&mut self, cx: &mut LayerContext<'_>) {

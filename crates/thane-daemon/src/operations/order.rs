@@ -26,6 +26,9 @@ pub(super) async fn card(node: &Node) -> Result<Card, Error> {
     }
     Err(match node.missing_authority().await {
         Some(why) => Error::unavailable(format!("total order is unavailable: {why}")),
+        None if !node.topics_freshness().is_loaded() => {
+            Error::unavailable("the voters are not known yet, because this agent is still joining; try again")
+        }
         None => Error::disabled(
             "this cluster has no voters; to use this command, start three agents with -voters and -data-dir",
         ),
@@ -38,6 +41,8 @@ impl Operation for OrderStatus {
     const PERMISSION: Option<(Kind, Level)> = Some((Kind::Operator, Level::Read));
 
     async fn run(self, cx: Context<'_>) -> Result<Self::Output, Error> {
+        // A member that is shut out reaches no voter, which would look like a lost quorum.
+        cx.node().ensure_admitted()?;
         voters(cx.node()).await
     }
 }

@@ -240,7 +240,7 @@ async fn record_keys(node: Node, log: Arc<ChangeLog>) {
     loop {
         // Use a new watch each time, so that changes do not queue up while we sleep.
         let Ok(mut watch) = node.kv().watch_changes("") else { return };
-        let (key, action) = match watch.next_local_event().await {
+        let (key, action) = match watch.next_event().await {
             None => return,
             Some(KvEvent::Put(entry)) => (entry.key, "put"),
             Some(KvEvent::Deleted(key)) => (key, "delete"),

@@ -215,7 +215,7 @@ macro_rules! commands {
 commands! {
     "explain"             Explain           -> Explanation => Allowed;
     "diagnose"            Diagnose          -> Stats, Endless => Allowed;
-    "create-topic"        CreateTopic       -> () => Allowed;
+    "create-topic"        CreateTopic       -> (), Long => Allowed;
     "delete-topic"        DeleteTopic       -> () => Allowed;
     "list-topics"         ListTopics        -> Vec<Topic> as "Topics" => Allowed;
     "publish"             Publish           -> Published, Long => Allowed;

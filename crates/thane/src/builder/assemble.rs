@@ -37,7 +37,7 @@ pub(super) fn start(
     if let Some(view) = operator {
         access::register(&mut registry, view);
     }
-    let is_awaited = topics::register(&mut registry, storage.is_some());
+    let is_awaited = topics::register(&mut registry, core.topics_view(), storage.is_some());
     let gap = if core.host.is_simulated() { Duration::ZERO } else { STORAGE_GAP };
     let storage = storage.map(|storage| write_behind(storage, is_awaited, gap));
 

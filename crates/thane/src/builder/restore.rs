@@ -116,6 +116,7 @@ pub(super) fn restore(
         (has_cell, kv::SHARED_NUMBER),
         (has_services, services::NUMBER),
         (has_operator, operator::NUMBER),
+        (has_topics, topics::NUMBER),
     ];
     let replica = replicas.into_iter().find_map(|(is_on, layer)| is_on.then_some(layer));
     if let (Some(layer), Some(timeout)) = (replica, layers.join_timeout) {
@@ -137,6 +138,8 @@ impl Loader {
         use TopicCommand::{Begin, Keep, Key, Restore};
         let (epoch, command) = (self.epoch, calls::DEFER_TO_VOTERS.into());
         apply(&mut self.core, Input::Layer { layer: calls::NUMBER, command })?;
+        let command = topics::TRACK_FRESHNESS.into();
+        apply(&mut self.core, Input::Layer { layer: topics::NUMBER, command })?;
         self.load(topics::NUMBER, Input::Topics, Begin { epoch }, |rows| Restore { rows }, Keep)?;
         let seed = self.core.host.random().map_err(|_unavailable| StartError::NoRandomness)?;
         apply(&mut self.core, Input::Topics(Key { seed, made: epoch, renews: false }))

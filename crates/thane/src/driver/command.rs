@@ -130,11 +130,9 @@ impl Driver {
     }
 
     fn search(&self) -> Search {
-        // The core sees only the seeds that resolved, so it may take this node for the only seed.
-        let has_unknown_seeds = !self.found.unresolved.is_empty() && !self.core.has_met_somebody();
         if self.core.life_state() != LifeState::Alive {
             Search::Left
-        } else if self.names.seeds.is_empty() || self.core.has_joined() && !has_unknown_seeds {
+        } else if self.names.seeds.is_empty() || self.core.has_joined() {
             Search::Over
         } else if self.core.has_met_somebody() {
             Search::Exchanging

@@ -178,7 +178,11 @@ impl Driver {
                 tracing::warn!(target: "thane::serf", kind = "seed_unresolved", "{why}");
             }
         }
-        let addrs = found.targets.iter().map(|target| target.addr).collect();
+        let mut addrs: Vec<_> = found.targets.iter().map(|target| target.addr).collect();
+        // The cluster may be behind the names that did not resolve.
+        if !found.unresolved.is_empty() && self.core.is_only_seed(&addrs) {
+            addrs.clear();
+        }
         self.found = found;
         self.handle(Input::SeedsLookedUp { addrs });
     }

@@ -42,8 +42,6 @@ pub(crate) struct Inner {
     pub(crate) last: Arc<OnceLock<Last>>,
     pub(crate) hub: Arc<Hub>,
     pub(crate) resolver: Resolver,
-    /// Whether the first attempt to join the configured seeds may still be in progress.
-    pub(crate) is_first_search: AtomicBool,
     /// FIFO queues of callers that are waiting until the cluster can absorb more user events or queries.
     pub(crate) user_event_turn: Mutex<()>,
     pub(crate) query_turn: Mutex<()>,

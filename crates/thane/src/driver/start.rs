@@ -64,7 +64,6 @@ pub(crate) fn prepare(
         last: Arc::clone(&last),
         hub: Arc::clone(&hub),
         resolver: names.resolver.clone(),
-        is_first_search: (!names.seeds.is_empty()).into(),
         user_event_turn: Mutex::default(),
         query_turn: Mutex::default(),
         admission: Arc::clone(&admission),

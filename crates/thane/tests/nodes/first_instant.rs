@@ -4,23 +4,66 @@ use std::time::Duration;
 
 use thane::kv::KvEvent;
 use thane::testing::Network;
-use thane::{Builder, ErrorKind, Node};
+use thane::{Builder, ErrorKind, Freshness, Node};
+use tokio::time::timeout;
 
 fn builder(net: &Network, name: &str) -> Builder {
-    Node::builder().name(name).test_network(net).topics(true).kv(true)
+    Node::builder().name(name).test_network(net).topics(true).kv(true).typed_errors(true)
 }
 
 #[tokio::test(start_paused = true)]
 async fn a_newcomer_waits_for_the_clusters_topics() {
+    for seed in 0..10 {
+        let net = Network::new(seed);
+        let a = builder(&net, "a").start().await.unwrap();
+        a.create_topic("jobs", [("order", "causal")]).await.unwrap();
+        // Each newcomer stops without leaving, so the next one finds dead peers that are listed as alive.
+        let newcomer = async |name| builder(&net, name).seeds(["a"]).start().await.unwrap();
+        assert_eq!(newcomer("b").await.topics().await.unwrap().len(), 1, "seed {seed}");
+        newcomer("c").await.topic("jobs").publish("work").await.unwrap();
+        let created = newcomer("d").await.create_topic("jobs", [("order", "total")]).await;
+        assert_eq!(created.map_err(|error| error.kind()), Err(ErrorKind::Conflict), "seed {seed}");
+    }
+}
+
+#[tokio::test(start_paused = true)]
+async fn newcomers_do_not_convince_each_other_that_there_are_no_topics() {
     let net = Network::new(1);
     let a = builder(&net, "a").start().await.unwrap();
     a.create_topic("jobs", [("order", "causal")]).await.unwrap();
-    let newcomer = async |name| builder(&net, name).seeds(["a"]).start().await.unwrap();
-    let b = newcomer("b").await;
-    assert_eq!(b.topics().await.unwrap().len(), 1);
-    let c = newcomer("c").await;
-    c.topic("jobs").publish("work").await.unwrap();
-    newcomer("d").await.create_topic("jobs", [("order", "total")]).await.unwrap_err();
+    let _b = builder(&net, "b").seeds(["a"]).start().await.unwrap();
+    let c = builder(&net, "c").seeds(["a", "b"]).start().await.unwrap();
+    net.partition(["a"], ["b", "c"]);
+    assert_eq!(c.topics().await.unwrap_err().kind(), ErrorKind::Unavailable);
+    assert_eq!(c.members().await.len(), 2);
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_new_cluster_soon_knows_that_it_has_no_topics() {
+    let (net, names) = (Network::new(1), ["a", "b", "c", "d", "e"]);
+    let mut nodes = Vec::new();
+    for name in names {
+        nodes.push(builder(&net, name).seeds(["a"]).start().await.unwrap());
+    }
+    for node in nodes.iter().rev() {
+        assert_eq!(timeout(Duration::from_secs(1), node.topics()).await, Ok(Ok(Vec::new())));
+        assert_eq!(node.topics_freshness(), Freshness::Current);
+    }
+}
+
+#[tokio::test(start_paused = true)]
+async fn topics_are_unavailable_until_the_first_join_has_failed() {
+    let start = async |name| {
+        let builder = builder(&Network::new(1), name).kv(false);
+        builder.expect_join(Duration::from_secs(15)).start().await.unwrap()
+    };
+    let a = start("a").await;
+    assert_eq!(a.topics().await.unwrap_err().kind(), ErrorKind::Unavailable);
+    assert_eq!(a.topic("jobs").publish("work").await.unwrap_err().kind(), ErrorKind::Unavailable);
+
+    let b = start("b").await;
+    b.create_topic("jobs", [("order", "causal")]).await.unwrap();
+    assert_eq!(b.topics_freshness().name(), "stale");
 }
 
 #[tokio::test(start_paused = true)]
@@ -40,6 +83,16 @@ async fn a_node_is_not_its_only_seed_while_other_seeds_do_not_resolve() {
     let members = a.watch_members(&[]);
     a.joined(Duration::from_secs(10)).await.unwrap_err();
     assert_eq!(members.current().unwrap_err().kind(), ErrorKind::Unavailable);
+    assert_eq!([a.kv().freshness().name(), a.topics_freshness().name()], ["stale"; 2]);
+}
+
+#[tokio::test(start_paused = true)]
+async fn joining_itself_makes_a_node_current_only_if_every_name_resolves() {
+    for (seeds, expected) in [(vec!["a"], "current"), (vec!["a", "b"], "stale")] {
+        let a = builder(&Network::new(1), "a").expect_join(Duration::from_secs(15)).start().await.unwrap();
+        assert_eq!(a.join(seeds).await.unwrap().contacted, 1);
+        assert_eq!(a.kv().freshness().name(), expected);
+    }
 }
 
 #[tokio::test(start_paused = true)]

@@ -148,6 +148,7 @@ impl View {
             read: VecDeque::new(),
             is_listing: wanted == Wanted::All,
             after: None,
+            completion: Completion::AfterListing,
         })
     }
 
@@ -182,9 +183,31 @@ pub struct Watch {
     is_listing: bool,
     /// The key of the last current entry that was sent.
     after: Option<Arc<str>>,
+    completion: Completion,
+}
+
+/// When a watch sends [`Update::Complete`].
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+enum Completion {
+    AfterListing,
+    /// After the listing, unless the replica is loading.
+    IfLoaded,
+    /// The replica was loading, so the rest of its entries arrive as changes first.
+    Deferred,
 }
 
 impl Watch {
+    /// Holds back [`Update::Complete`] until the replica has loaded, and all its entries have been sent.
+    #[must_use]
+    pub fn complete_when_loaded(mut self) -> Self {
+        self.completion = Completion::IfLoaded;
+        self
+    }
+
+    fn is_loaded(&self) -> bool {
+        self.view.freshness(Time::ZERO).is_loaded()
+    }
+
     /// Polls for the next update, which is `None` once the node has stopped. If no update is ready, the task is woken
     /// later.
     pub fn poll(&mut self, context: &mut Context<'_>) -> Poll<Option<Update>> {
@@ -193,11 +216,14 @@ impl Watch {
                 return Poll::Ready(Some(update));
             }
             if self.is_listing {
+                if self.completion == Completion::IfLoaded && !self.is_loaded() {
+                    self.completion = Completion::Deferred;
+                }
                 let entries = self.view.list(&self.prefix, self.after.as_deref(), BATCH_MAX);
                 self.is_listing = entries.len() == BATCH_MAX;
                 self.after = entries.last().map(|entry| Arc::clone(&entry.key));
                 self.read.extend(entries.into_iter().map(Update::Is));
-                if !self.is_listing {
+                if !self.is_listing && self.completion != Completion::Deferred {
                     self.read.push_back(Update::Complete);
                 }
                 continue;
@@ -206,11 +232,18 @@ impl Watch {
             match contents.watches.take(self.number, BATCH_MAX) {
                 Changed::TooMany => {
                     (self.is_listing, self.after) = (true, None);
+                    if self.completion == Completion::Deferred {
+                        self.completion = Completion::IfLoaded;
+                    }
                     return Poll::Ready(Some(Update::Again));
                 }
                 Changed::Keys(keys) if keys.is_empty() => {
                     if contents.watches.are_over {
                         return Poll::Ready(None);
+                    }
+                    if self.completion == Completion::Deferred && self.is_loaded() {
+                        self.completion = Completion::IfLoaded;
+                        return Poll::Ready(Some(Update::Complete));
                     }
                     contents.watches.wait(self.number, context.waker());
                     return Poll::Pending;

@@ -7,8 +7,8 @@
 //! A replica cannot tell whether failed members were switched off or are on the other side of a partition. If the cluster
 //! has voters, the side with a quorum of them is current, however small it is. Otherwise, the larger side is current.
 //!
-//! The store, the service catalog and the operator records each have a [`Judge`], which decides their freshness. Each
-//! layer reports its comparisons to its judge, and contacts the peers that the judge selects.
+//! Topics, the store, the service catalog and the operator records each have a [`Judge`], which decides their freshness.
+//! Each layer reports its comparisons to its judge, and contacts the peers that the judge selects.
 
 use std::collections::BTreeSet;
 use std::sync::Arc;
@@ -56,7 +56,7 @@ wire! {
     enum DriverCommand { 64 ExpectJoin { timeout_ms } }
 }
 
-/// Encodes a command that announces that the application is about to join a cluster. The store and the
+/// Encodes a command that announces that the application is about to join a cluster. Topics, the store and the
 /// service catalog are loading until that join has ended or `timeout` has passed, as if the node had seeds.
 /// Send it to any one of these layers.
 pub fn expect_join(timeout: Duration) -> Bytes {

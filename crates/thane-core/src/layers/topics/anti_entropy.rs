@@ -123,7 +123,7 @@ impl Topics {
             self.send_key_verdict(cx, &by.into());
         }
         if theirs == self.digests(cx) {
-            send_parts(cx, by, &[Part::Same]);
+            send_parts(cx, by, self.confirmation());
             self.is_same(cx);
         } else {
             let turn = self.overview(cx, theirs, false);
@@ -198,6 +198,7 @@ impl Topics {
         };
         if received.digests.is_some_and(|theirs| theirs == self.digests(cx)) {
             self.is_same(cx);
+            self.caught_up_on_stream(cx);
             return None;
         }
         let mut answer = received
@@ -229,6 +230,10 @@ impl Topics {
         }
         self.compare_keys(cx, &received, &mut answer);
         let has_advanced = self.accept_fetched(cx, &received);
+        // Peers list topics or keys only together with, or after, any definitions that differ.
+        if received.topics.is_some() || received.known_claims.is_some() {
+            self.caught_up_on_stream(cx);
+        }
         if let Some(theirs) = &received.topics {
             self.list_differing_topics(cx, theirs, &mut answer);
         }

@@ -16,7 +16,7 @@ use super::{PACKET_OVERHEAD, Topics, anti_entropy, send_parts};
 use crate::api::measure::Measure;
 use crate::api::notice::Level;
 use crate::layer::LayerContext;
-use crate::layers::replication::{Encoded, REQUEST_TIMEOUT, ROUND_PACKETS_MAX, Rumor};
+use crate::layers::replication::{Encoded, PeerState, REQUEST_TIMEOUT, ROUND_PACKETS_MAX, Rumor};
 use crate::layers::stop::Turn;
 use crate::util::encoded;
 use crate::util::time::Time;
@@ -193,6 +193,7 @@ impl Topics {
         parts: Vec<Part>,
     ) -> Result<(), DecodeError> {
         let (mut batches, mut all_hops) = (Vec::new(), Vec::new());
+        let mut state = PeerState::Current;
         for part in parts {
             match part {
                 Part::Batch { hops, whole } => {
@@ -215,9 +216,11 @@ impl Topics {
                 }
                 Part::Ask(wanted) => self.asked_for(cx, by, &wanted),
                 Part::Compare(theirs) => self.asked_to_compare(cx, by, theirs),
+                Part::Behind => state = PeerState::Behind,
                 Part::Same => {
                     self.inquiry.is_same(by);
                     self.is_same(cx);
+                    self.caught_up_with(cx, by, state);
                 }
                 Part::Key { verdict, key } => self.receive_key_verdict(cx, by, verdict, &key),
             }

@@ -55,6 +55,8 @@ pub(crate) enum Part {
     Same,
     /// A verdict on the receiver's key, or a request for a verdict on the sender's key.
     Key { verdict: KeyVerdict, key: PublicKey },
+    /// Precedes [`Part::Same`] if the sender's definitions are not current.
+    Behind,
 }
 
 /// A message about a member's signing key.
@@ -91,7 +93,8 @@ wire! {
         4 Compare(digests),
         5 Same,
         6 Release { hops, header },
-        7 Key { verdict, key }
+        7 Key { verdict, key },
+        8 Behind
     }
     enum KeyVerdict { 0 Requested, 1 Doubted, 2 Trusted }
     struct MessageRange { topic, sender, numbers }

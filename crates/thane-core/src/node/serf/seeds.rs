@@ -97,6 +97,13 @@ impl Node {
         self.settle();
     }
 
+    /// Returns whether there are addresses, and all are this node's own. A node that looks up or joins such addresses starts a
+    /// new cluster, so a driver must withhold them if other names did not resolve.
+    pub fn is_only_seed<'a>(&self, addrs: impl IntoIterator<Item = &'a SocketAddr>) -> bool {
+        let mut addrs = addrs.into_iter().peekable();
+        addrs.peek().is_some() && addrs.all(|addr| self.cx.is_own_address(*addr))
+    }
+
     /// Reports all addresses that the driver found for the seed names.
     pub fn handle_seeds_looked_up(&mut self, now: Time, addrs: &[SocketAddr]) {
         self.advance(now);
@@ -135,9 +142,7 @@ impl Node {
     /// Returns whether this node is in a cluster: another member has responded, and any layers have exchanged their
     /// state too. A node that is the only seed bootstraps the cluster, and does not wait for another member.
     pub fn has_joined(&self) -> bool {
-        let is_first = !self.seeds.places.is_empty()
-            && self.seeds.places.iter().all(|addr| self.cx.is_own_address(*addr));
-        is_first
+        self.is_only_seed(&self.seeds.places)
             || self.cx.fleet.has_met_other_cell && self.cx.fleet.is_placed
             || self.has_met_somebody() && (self.seeds.has_compared || !self.layers_can_compare())
     }
@@ -189,9 +194,8 @@ impl Node {
             return true;
         }
         let found = self.cx.table.iter().find(|(id, entry)| is_seed(*id, entry)).map(|(id, _)| id);
-        let only_ourselves = !places.is_empty() && places.iter().all(|addr| self.cx.is_own_address(*addr));
         self.seeds.seen = found;
-        found.is_some() || only_ourselves
+        found.is_some() || self.is_only_seed(&self.seeds.places)
     }
 
     /// Requests a lookup if no seed is alive, or schedules another check.

@@ -174,7 +174,7 @@ impl Follower {
             return;
         }
         let Some(record) = &self.record else {
-            while let Some(update) = changes.next_local_event().await
+            while let Some(update) = changes.next_event().await
                 && self.report(update).await.is_some()
             {}
             return;
@@ -207,14 +207,14 @@ impl Follower {
                 Some(changes) => tokio::select! {
                     // Mark the change as pending before recording it.
                     biased;
-                    change = changes.next_local_event() => {
+                    change = changes.next_event() => {
                         self.report(change?).await?;
                         continue;
                     }
-                    update = all.next_local_event() => update?,
+                    update = all.next_event() => update?,
                 },
                 None => tokio::select! {
-                    update = all.next_local_event() => update?,
+                    update = all.next_event() => update?,
                     () = tokio::time::sleep(STALE_CHECK_INTERVAL), if is_listed && !unlisted.is_empty() => KvEvent::Synced,
                 },
             };

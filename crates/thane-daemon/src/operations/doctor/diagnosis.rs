@@ -226,6 +226,10 @@ fn unhealthy(instances: &[&Instance]) -> Option<FailingService> {
 }
 
 async fn add_topics(node: &Node, diagnosis: &mut Diagnosis) {
+    // Listing would delay the diagnosis.
+    if !node.topics_freshness().is_loaded() {
+        return;
+    }
     // Listing fails if topics are disabled.
     let topics: Vec<Summary> = node.topics().await.unwrap_or_default();
     let aside =

@@ -1,0 +1,92 @@
+//! Whether this member knows the cluster's topics.
+//!
+//! Only the definitions are judged. Messages may still be in transit, and subscribers receive them as they arrive.
+
+use super::command::TopicCommand;
+use super::messages::Part;
+use super::{Topics, send_parts, timer};
+use crate::api::freshness::Freshness;
+use crate::layer::LayerContext;
+use crate::layers::replication::{Judge, Judged, PeerState, Published};
+use crate::util::time::Time;
+
+/// An encoded command that makes the layer track its freshness. A driver sends it once, at the start. It is not the
+/// default, because recordings of earlier releases must replay unchanged.
+pub const TRACK_FRESHNESS: &[u8] = &[65];
+
+const JUDGED: Judged = Judged {
+    name: "the list of topics",
+    stale_notice: "topics_stale",
+    current_notice: "topics_current",
+    timer: timer::FRESHNESS,
+    spans_cells: false,
+};
+
+/// The freshness of a member's topic definitions, which any thread can read. Clones are cheap.
+#[derive(Debug, Clone, Default)]
+pub struct View(Published);
+
+impl View {
+    /// Returns whether the definitions are loading, current or stale. `now` is on the node's clock.
+    pub fn freshness(&self, now: Time) -> Freshness {
+        self.0.at(now)
+    }
+}
+
+impl Topics {
+    /// Whether the result of a command could be misleading while the definitions are loading. Known topics stay usable,
+    /// so that a newcomer does not interrupt a member that has been running alone.
+    pub(crate) fn needs_all_definitions(&self, command: &TopicCommand) -> bool {
+        use TopicCommand::{Create, Delete, Keys, List, Locate, Publish, Read, Resume};
+        match command {
+            List | Keys => true,
+            Create { name: topic, .. }
+            | Delete { name: topic }
+            | Publish { topic, .. }
+            | Locate { topic, .. }
+            | Read { topic, .. }
+            | Resume { topic, .. } => self.definition(topic).is_none(),
+            _ => false,
+        }
+    }
+
+    /// Updates the judge, if freshness is tracked, and publishes its verdict.
+    pub(super) fn with_judge(&mut self, update: impl FnOnce(&mut Judge, Judged)) {
+        if let Some(judge) = &mut self.judge {
+            update(judge, JUDGED);
+            self.view.0.set(judge.verdict());
+        }
+    }
+
+    /// Asks a few more peers to compare, because the exchange after a join may have gone to a dead member.
+    pub(super) fn freshness_round(&mut self, cx: &mut LayerContext<'_>) {
+        let Some(judge) = &mut self.judge else { return };
+        for peer in judge.begin_round(cx, false) {
+            send_parts(cx, &peer, &[Part::Compare(self.digests(cx))]);
+        }
+        self.with_judge(|judge, judged| judge.review(cx, judged));
+    }
+
+    /// Records that this member has all the definitions that `peer` had.
+    pub(super) fn caught_up_with(&mut self, cx: &mut LayerContext<'_>, peer: &str, state: PeerState) {
+        self.with_judge(|judge, judged| {
+            judge.compared(peer, state);
+            judge.review_comparisons(cx, judged);
+        });
+    }
+
+    /// Like [`Topics::caught_up_with`], but for a stream, which carries neither the peer's name nor its state. Two newcomers
+    /// are equally empty, so a comparison without definitions only brings the next round forward.
+    pub(super) fn caught_up_on_stream(&mut self, cx: &mut LayerContext<'_>) {
+        let state = if self.registry.all().next().is_some() { PeerState::Current } else { PeerState::Behind };
+        self.caught_up_with(cx, "", state);
+    }
+
+    /// The response to a member that has the same digests.
+    pub(super) fn confirmation(&self) -> &'static [Part] {
+        match self.judge.as_ref().and_then(Judge::report) {
+            Some(_behind) => &[Part::Behind, Part::Same],
+            None => &[Part::Same],
+        }
+    }
+}
