@@ -5,6 +5,7 @@
 use std::sync::Arc;
 
 use bytes::Bytes;
+use openraft::entry::EntryPayload;
 use openraft::raft::{AppendEntriesRequest, AppendEntriesResponse, VoteRequest, VoteResponse};
 use openraft::{BasicNode, Vote};
 use thane::consistent::{Command, RestoreStep};
@@ -163,6 +164,10 @@ pub(crate) enum VoterRequest {
     TimeoutNow,
     /// Leadership transfer: start one election immediately. (Section 3.10.) Earlier releases reject it.
     Campaign,
+    /// Leadership transfer: end the lease of this term's leader. Earlier releases reject it.
+    EndLease {
+        term: u64,
+    },
     /// A part of a snapshot that is too long for one call. The last part installs it.
     SnapshotPart {
         vote: Vote<DiskId>,
@@ -234,7 +239,8 @@ wire! {
         5 Hello { joins, groups },
         6 TimeoutNow,
         7 SnapshotPart { vote: RaftForm, meta: RaftForm, offset, size, part },
-        8 Campaign
+        8 Campaign,
+        9 EndLease { term }
     }
     enum VoterResponse {
         4 Vote(response: RaftForm),
@@ -248,10 +254,24 @@ wire! {
     struct Setup { groups, voters: Unbounded }
 }
 
+/// The approximate size of an entry in memory, which exceeds its encoded size.
+pub(crate) fn entry_size(entry: &Entry) -> usize {
+    const OVERHEAD: usize = 64;
+    let EntryPayload::Normal(command) = &entry.payload else { return OVERHEAD };
+    let own = match &**command {
+        LogCommand::Decide { own, .. } => own.iter().map(|command| command.len() + OVERHEAD).sum(),
+        LogCommand::Restore { step: RestoreStep::Part { bytes, .. }, .. } => bytes.len(),
+        _ => 0,
+    };
+    let size = |proposal: &Proposal| proposal.bytes() + OVERHEAD * (proposal.messages() + 1);
+    command.proposals().iter().map(size).sum::<usize>() + own + OVERHEAD
+}
+
 impl VoterRequest {
     /// Encodes the request for the voter with this disk.
     pub(crate) fn encode(&self, to: DiskId) -> Bytes {
-        let mut out = Vec::new();
+        let entries = if let Self::AppendEntries(request) = self { &request.entries[..] } else { &[] };
+        let mut out = Vec::with_capacity(128 + entries.iter().map(entry_size).sum::<usize>());
         self.write(Writer::rpc(&mut out).uint(to));
         out.into()
     }
@@ -276,7 +296,6 @@ impl VoterResponse {
 mod tests {
     use std::collections::BTreeMap;
 
-    use openraft::entry::EntryPayload;
     use openraft::{LeaderId, Membership};
 
     use super::*;
