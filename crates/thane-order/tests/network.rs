@@ -150,3 +150,28 @@ fn the_same_seed_gives_the_same_run() {
     }
     assert_ne!(histories[0], histories[1]);
 }
+
+async fn start_client(net: &Network, seed: &str) -> Node {
+    Node::builder().name("client").test_network(net).seeds([seed]).locks(true).start().await.unwrap()
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_free_lock_is_not_reported_as_held_when_the_voters_are_unreachable() {
+    let net = Network::new(7);
+    let _voters = start_all(&net).await;
+    let client = start_client(&net, "a").await;
+    let _leadership = lead(&client).await;
+    net.partition(["client"], VOTERS);
+    let attempt = Lock::acquire_with(&client, "free", LockOptions::default().wait(Duration::ZERO)).await;
+    assert_eq!(Error::from(attempt.unwrap_err()).kind(), ErrorKind::Unavailable);
+}
+
+#[tokio::test(start_paused = true)]
+async fn locks_and_calls_report_that_the_node_has_not_joined() {
+    let client = start_client(&Network::new(7), "absent").await;
+    let call = client.call_named("a", "echo", "", Duration::from_secs(1)).await.unwrap_err();
+    let lock = Lock::acquire(&client, "job").await.unwrap_err();
+    for message in [call.to_string(), lock.to_string()] {
+        assert!(message.contains("has not joined its cluster"), "{message}");
+    }
+}

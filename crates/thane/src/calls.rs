@@ -94,7 +94,7 @@ pub enum CallError {
     /// The handler returned this error. If the handler panicked, the kind is [`InDoubt`](crate::ErrorKind::InDoubt).
     #[error(transparent)]
     Failed(crate::Error),
-    /// A named call was not sent, and a retry would not help: the request is too large, or calls are disabled.
+    /// A named call was not sent, and a retry would not help: the request is too large, calls are disabled, or the node has stopped.
     #[error(transparent)]
     Rejected(crate::Error),
 }

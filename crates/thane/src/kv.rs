@@ -149,7 +149,8 @@ impl Kv {
     ///   voters or, if no side has such a majority, more than half of the replicas in one outage. It ends once the
     ///   partition has healed and this member has compared its replica with another member's.
     ///
-    /// Reads and writes work in every state. Call [`Kv::loaded`] first if a missing key would be misleading.
+    /// Reads and writes work in every state. Call [`Kv::loaded`] first if a missing key would be misleading. Removals and
+    /// compare-and-set act only on values that this replica has, so on [`Node::kv`] they first wait up to [`LOADING_WAIT_MAX`] for it to load.
     pub fn freshness(&self) -> Freshness {
         let now = self.node.now();
         self.node.inner.admission.limit(self.view().freshness(now), now)
@@ -311,6 +312,14 @@ impl Kv {
     /// # Errors
     /// See [`Kv::put`].
     pub async fn write(&self, edits: Vec<Edit>) -> Result<Vec<i64>, WriteError> {
+        let needs_entry = |edit: &Edit| {
+            edit.expects.is_some()
+                || matches!(edit.action, Action::Delete | Action::Remove(_) | Action::RemoveField(_))
+        };
+        if matches!(self.which, Which::Own) && edits.iter().any(needs_entry) {
+            // The store stays writable even if loading takes too long.
+            _ = self.loaded().await;
+        }
         let (number, sums) = self.write_to_memory(edits).await?;
         self.persisted(number).await?;
         Ok(sums)

@@ -13,6 +13,10 @@ use crate::node::{Inner, Node};
 /// Minimum interval between two reads of the member list, so that a burst of changes costs the node only a few reads.
 const REFRESH_INTERVAL: Duration = Duration::from_millis(50);
 
+/// The error message for a request that fails during [`Node::awaits_first_join`].
+pub(crate) const NOT_JOINED: &str =
+    "this node has not joined its cluster yet; retry shortly, or check its seeds";
+
 /// `None` until the node has joined its cluster.
 type List = Option<Arc<[Member]>>;
 
@@ -54,6 +58,13 @@ impl Node {
         });
         MemberWatch(receiver)
     }
+
+    /// Whether this node has seeds, but has no member list from a peer. A node that is cut off still knows its failed peers.
+    pub(crate) async fn awaits_first_join(&self) -> bool {
+        matches!(self.ask(|reply| Command::Search { reply }).await, Some(Search::Alone { .. }))
+            && self.read(|core| core.counters().push_pulls == 0 || core.members().nth(1).is_none()).await
+                == Some(true)
+    }
 }
 
 impl MemberWatch {
@@ -61,11 +72,11 @@ impl MemberWatch {
     ///
     /// # Errors
     /// [`Unavailable`](crate::ErrorKind::Unavailable) if the list is not known yet, or the node has stopped. Use
-    /// [`MemberWatch::changed`] to wait for the first list.
+    /// [`MemberWatch::changed`] to wait for the first list, which takes a moment even on a node that has joined.
     pub fn current(&self) -> Result<Arc<[Member]>, Error> {
         self.0.has_changed().map_err(|_closed| CommandError::Stopped)?;
         self.0.borrow().clone().ok_or_else(|| {
-            Error::unavailable("the members are not known yet; wait until this node has joined its cluster")
+            Error::unavailable("the members are not known yet; await MemberWatch::changed for the first list")
         })
     }
 
@@ -95,8 +106,7 @@ impl MemberWatch {
 
 /// Keeps `list` up to date until the node stops. Events only trigger a new read, so missing some does no harm.
 async fn follow(node: Weak<Inner>, tags: Vec<(String, String)>, list: &watch::Sender<List>) -> Option<()> {
-    while matches!(Node::upgrade(&node)?.ask(|reply| Command::Search { reply }).await?, Search::Alone { .. })
-    {
+    while Node::upgrade(&node)?.awaits_first_join().await {
         tokio::time::sleep(REFRESH_INTERVAL).await;
     }
     loop {

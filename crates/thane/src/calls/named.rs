@@ -12,6 +12,7 @@ use tokio::runtime::Handle;
 use tokio::sync::Semaphore;
 
 use super::{BODY_BYTES_MAX, Call, CallError, DISABLED, PendingCalls, QUEUE_MAX};
+use crate::member_watch::NOT_JOINED;
 use crate::node::Node;
 use crate::system::milliseconds;
 
@@ -181,6 +182,7 @@ impl Node {
         body: impl Into<Bytes>,
         timeout: Duration,
     ) -> Result<Bytes, CallError> {
+        self.ensure_running().map_err(|stopped| CallError::Rejected(stopped.into()))?;
         let timeout_ms = milliseconds(timeout).saturating_add(CANCEL_DELAY_MS);
         let request = wire::encode(&Envelope { name: name.to_owned(), body: body.into(), timeout_ms });
         if request.len() > BODY_BYTES_MAX {
@@ -195,6 +197,9 @@ impl Node {
             }
             Err(CallError::NotSent(reason)) if reason == DISABLED => {
                 Err(CallError::Rejected(Error::disabled(reason)))
+            }
+            Err(CallError::NotSent(_)) if member != self.name() && self.awaits_first_join().await => {
+                Err(CallError::NotSent(NOT_JOINED.to_owned()))
             }
             Err(error) => Err(error),
         }

@@ -9,6 +9,7 @@ use thane_core::{CommandError, Error, ErrorKind, Freshness};
 use super::{ConsistentError, Lane, Link, Replica, View};
 use crate::calls::CallError;
 use crate::driver::Registry;
+use crate::member_watch::NOT_JOINED;
 use crate::node::{Inner, Node};
 use crate::sync::{read_lock, write_lock};
 use crate::topics::authority::service;
@@ -100,8 +101,11 @@ impl Node {
         if self.has_replica() {
             return Ok(());
         }
-        let problem =
-            self.missing_authority().await.map_or_else(|| self.view().problem(), Error::unavailable);
+        let problem = match self.missing_authority().await {
+            Some(reason) => Error::unavailable(reason),
+            None if self.awaits_first_join().await => Error::unavailable(NOT_JOINED),
+            None => self.view().problem(),
+        };
         let message = format!("the consistent keys are not available yet: {problem}");
         Err(self.view_error(problem.with_message(message)))
     }

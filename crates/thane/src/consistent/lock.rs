@@ -12,8 +12,8 @@ use super::acquire::{RETRY, deadline_after, is_transient};
 use super::contender::OVERTIME;
 use super::kv::key;
 use super::lease::Lease;
-use super::{ConsistentError, ConsistentKv, REPLICA_TIMEOUT, Scope};
-use crate::node::Node;
+use super::{ConsistentError, ConsistentKv, REPLICA_TIMEOUT, Scope, waiters};
+use crate::{Error, Freshness, Node};
 
 /// Minimum time allowed for loading the replica, so that a node's first attempt can succeed even if its `wait` is zero.
 const LOADING_MIN: Duration = Duration::from_secs(1);
@@ -98,8 +98,8 @@ impl Lock {
     /// Like [`Lock::acquire`], but with custom options.
     ///
     /// # Errors
-    /// [`ConsistentError::TimedOut`] if the wait expires, or [`ConsistentError::Undecided`] if this node has not reached the
-    /// voters since it started. See also [`Lock::acquire`].
+    /// [`ConsistentError::TimedOut`] if the lock is still taken when the wait expires, or [`ConsistentError::Undecided`] if
+    /// the voters did not respond in time. See also [`Lock::acquire`].
     pub async fn acquire_with(
         node: &Node,
         name: &str,
@@ -154,7 +154,14 @@ pub(super) async fn acquire(
         Some(deadline) => kv.node().within(deadline + OVERTIME - Instant::now(), acquiring).await,
         None => Some(acquiring.await),
     };
+    let is_contended = |store: &ConsistentStore| {
+        store.get(key).is_some_and(|pair| pair.holder.is_some()) || !waiters(store, key).is_empty()
+    };
     let (lease, holder) = match result {
+        None if kv.freshness() != Freshness::Current || !kv.read(is_contended) => {
+            let message = "the voters did not respond in time; check that a majority of them is reachable";
+            return Err(kv.node().view_error(Error::unavailable(message)));
+        }
         None | Some(Err(ConsistentError::TimedOut(_))) => return Err(timed_out),
         Some(result) => result?,
     };

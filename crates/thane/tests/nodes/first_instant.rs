@@ -103,4 +103,33 @@ async fn a_stopped_node_does_not_look_healthy() {
     a.stopped().await;
     a.kv().loaded().await.unwrap_err();
     a.serve("echo", async |request| Ok(request.body)).await.unwrap_err();
+    let call = a.call_named("a", "echo", "", Duration::from_secs(1)).await.unwrap_err();
+    assert_eq!(thane::Error::from(call).code(), Some(thane::ErrorCode::Stopped));
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_newcomer_loads_a_key_before_comparing_or_deleting_it() {
+    let net = Network::new(1);
+    let a = builder(&net, "a").start().await.unwrap();
+    a.kv().put("key", "value").await.unwrap();
+    let b = builder(&net, "b").seeds(["a"]).start().await.unwrap();
+    b.kv().put_if("key", "default", 0).await.unwrap_err();
+    let c = builder(&net, "c").seeds(["a"]).start().await.unwrap();
+    c.kv().delete("key").await.unwrap();
+    tokio::time::sleep(Duration::from_secs(5)).await;
+    assert!(a.kv().get("key").is_none());
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_node_that_has_lost_its_peers_is_not_a_newcomer() {
+    let net = Network::new(1);
+    let _a = builder(&net, "a").start().await.unwrap();
+    let b = builder(&net, "b").seeds(["a"]).start().await.unwrap();
+    let mut earlier = b.watch_members(&[]);
+    earlier.changed().await.unwrap();
+    net.crash("a").await;
+    earlier.wait_for(|members| members.len() == 1).await.unwrap();
+    tokio::time::sleep(Duration::from_secs(30)).await;
+    let later = timeout(Duration::from_secs(1), b.watch_members(&[]).changed()).await;
+    assert_eq!(later.unwrap().unwrap().len(), 1);
 }
