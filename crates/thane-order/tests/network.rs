@@ -4,12 +4,12 @@
 
 use std::time::Duration;
 
-use thane::consistent::{Election, Lock};
+use thane::consistent::{Election, Lock, LockOptions};
 use thane::testing::Network;
-use thane::{Event, Node};
+use thane::{Error, ErrorCode, ErrorKind, Event, Node};
 use thane_order::Order;
 use tokio::task::JoinSet;
-use tokio::time::{Instant, sleep};
+use tokio::time::{Instant, sleep, timeout};
 
 const VOTERS: [&str; 3] = ["a", "b", "c"];
 
@@ -72,6 +72,30 @@ async fn both_key_spaces_survive_a_crash_of_every_node() {
     assert_eq!(a.node.kv().get("store").unwrap().value.bytes().unwrap(), "2");
 }
 
+#[tokio::test(start_paused = true)]
+async fn an_observer_learns_that_its_node_has_stopped() {
+    let net = Network::new(7);
+    let [a, _b, _c] = start_all(&net).await;
+    let _leadership = lead(&a.node).await;
+    let mut election = Election::new(&a.node, "job").await.unwrap();
+    let (next, ()) = tokio::join!(timeout(Duration::from_secs(60), election.next_leader()), net.crash("a"));
+    assert_eq!(next, Ok(None));
+    assert_eq!(election.changed().await.unwrap_err().code(), Some(ErrorCode::Stopped));
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_lock_without_voters_fails_when_its_wait_ends() {
+    let net = Network::new(7);
+    let client = Node::builder().name("client").test_network(&net).locks(true).start().await.unwrap();
+    let voter = start(&net, "a").await;
+    for (node, advice) in [(&client, "Order::voters"), (&voter.node, "have not joined yet")] {
+        let attempt = Lock::acquire_with(node, "job", LockOptions::default().wait(Duration::from_secs(1)));
+        let error = Error::from(timeout(Duration::from_millis(1100), attempt).await.unwrap().unwrap_err());
+        assert_eq!(error.kind(), ErrorKind::Unavailable, "{error}");
+        assert!(error.message().contains(advice), "{error}");
+    }
+}
+
 /// Runs competing leaders through loss, a partition and a restart. Returns everything that they saw, with its time.
 fn history(seed: u64) -> Vec<(Duration, String)> {
     let runtime = tokio::runtime::Builder::new_current_thread().enable_time().start_paused(true).build();
@@ -125,4 +149,29 @@ fn the_same_seed_gives_the_same_run() {
         assert_eq!((difference, first.len()), (None, second.len()), "seed {seed}");
     }
     assert_ne!(histories[0], histories[1]);
+}
+
+async fn start_client(net: &Network, seed: &str) -> Node {
+    Node::builder().name("client").test_network(net).seeds([seed]).locks(true).start().await.unwrap()
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_free_lock_is_not_reported_as_held_when_the_voters_are_unreachable() {
+    let net = Network::new(7);
+    let _voters = start_all(&net).await;
+    let client = start_client(&net, "a").await;
+    let _leadership = lead(&client).await;
+    net.partition(["client"], VOTERS);
+    let attempt = Lock::acquire_with(&client, "free", LockOptions::default().wait(Duration::ZERO)).await;
+    assert_eq!(Error::from(attempt.unwrap_err()).kind(), ErrorKind::Unavailable);
+}
+
+#[tokio::test(start_paused = true)]
+async fn locks_and_calls_report_that_the_node_has_not_joined() {
+    let client = start_client(&Network::new(7), "absent").await;
+    let call = client.call_named("a", "echo", "", Duration::from_secs(1)).await.unwrap_err();
+    let lock = Lock::acquire(&client, "job").await.unwrap_err();
+    for message in [call.to_string(), lock.to_string()] {
+        assert!(message.contains("has not joined its cluster"), "{message}");
+    }
 }

@@ -316,7 +316,7 @@ impl Follower {
                 self.local_retry_at = now + self.local_backoff.advance();
             }
         } else if self.voters.is_empty() {
-            let problem = "there are no voters; start agents with -voters and a -data-dir";
+            let problem = "there are no voters; start agents with -voters and a -data-dir, or embed voters with Order::voters";
             self.fail(Error::unavailable(problem), None, now);
             self.review_at = now + PAUSE;
         }
