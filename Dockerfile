@@ -20,7 +20,7 @@ VOLUME /var/lib/thane
 EXPOSE 7946/tcp 7946/udp
 # The agent ends within a second and does not leave: a container that stops is mostly one that is about to start again.
 STOPSIGNAL SIGTERM
-HEALTHCHECK --timeout=5s CMD ["thane", "info"]
+HEALTHCHECK --interval=10s --timeout=5s --start-period=1m CMD ["thane", "ready"]
 ENTRYPOINT ["thane"]
 CMD ["agent", "-config-dir=/etc/thane.d", "-snapshot=/var/lib/thane/snapshot", "-data-dir=/var/lib/thane/data"]
 
@@ -31,6 +31,8 @@ COPY thane /usr/bin/thane
 FROM ${BUILDER} AS build
 WORKDIR /source
 COPY . .
+# The context has no .git directory. To record the commit, pass --build-arg THANE_COMMIT=$(git rev-parse HEAD).
+ARG THANE_COMMIT
 RUN cargo build --locked --profile dist --package thane-agent
 
 FROM member

@@ -24,6 +24,8 @@ use thane_term::goflags::{Width, asks_for_help, asks_for_version};
 use thane_term::output::complain;
 use thane_tools::{demo, init, migrate, sim};
 
+const COMMIT: &str = env!("THANE_BUILD_COMMIT");
+
 /// The commands, sorted by name.
 const COMMANDS: &[Command] = &[
     Command { flags: acl::flags, run: Run::Group(acl::run, acl::COMMANDS) },
@@ -78,7 +80,10 @@ const COMMANDS: &[Command] = &[
     Command { flags: topics::flags, run: Run::Group(topics::run, topics::COMMANDS) },
     Command { flags: ui::flags, run: Run::Parsed(ui::run) },
     Command { flags: validate::flags, run: Run::Parsed(validate::run) },
-    Command { flags: version::flags, run: Run::Lenient(version::run) },
+    Command {
+        flags: version::flags,
+        run: Run::Lenient(|parsed, output| version::run(COMMIT, parsed, output)),
+    },
     Command { flags: voters::flags, run: Run::Group(voters::run, voters::COMMANDS) },
 ];
 
@@ -119,6 +124,10 @@ pub(crate) fn run(raw_arguments: &[OsString]) -> Exit {
     };
     if !HANDLE_SIGTERM.contains(&name) {
         thane_cli::interrupt::exit_on_sigterm_as_process_1();
+    }
+    // `cargo install --git` ignores .cargo/config.toml. Seed the generator now, instead of stalling the first TLS handshake.
+    if name == "agent" && option_env!("AWS_LC_SYS_NO_JITTER_ENTROPY").is_none() {
+        _ = std::thread::Builder::new().spawn(|| aws_lc_rs::rand::fill(&mut [0]));
     }
     let mut rest = invocation.rest.to_vec();
     let mut raw_rest = raw_arguments[raw_arguments.len() - rest.len()..].to_vec();

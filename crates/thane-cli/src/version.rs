@@ -1,5 +1,7 @@
 //! `thane version`.
 
+use std::io::{IsTerminal as _, stdout};
+
 use serde::Serialize;
 use thane_term::goflags::{FlagSet, Parsed};
 use thane_term::output::{Failure, Output};
@@ -26,11 +28,15 @@ pub(super) fn text() -> String {
     format!("{VERSION}\nAgent Protocol: {max} (Understands back to: {min})")
 }
 
-/// Prints the version. Arguments are ignored, as in Serf.
-pub fn run(parsed: &Parsed, output: &mut Output) -> Result<(), Failure> {
+/// Prints the version. Arguments are ignored, as in Serf. `commit` is empty if the build recorded none.
+pub fn run(commit: &'static str, parsed: &Parsed, output: &mut Output) -> Result<(), Failure> {
     let text = match Format::of(parsed)? {
+        // Scripts expect exactly Serf's two lines.
+        Format::Text if !commit.is_empty() && stdout().is_terminal() => {
+            format!("{}\nCommit: {commit}", text())
+        }
         Format::Text => text(),
-        Format::Json => as_json(&Document { version: VERSION, protocol: PROTOCOL })?,
+        Format::Json => as_json(&Document { version: VERSION, protocol: PROTOCOL, commit })?,
     };
     Ok(output.line(&text)?)
 }
@@ -39,6 +45,7 @@ pub fn run(parsed: &Parsed, output: &mut Output) -> Result<(), Failure> {
 struct Document {
     version: &'static str,
     protocol: Protocol,
+    commit: &'static str,
 }
 
 #[derive(Serialize)]

@@ -325,7 +325,10 @@ impl Disk {
         let Some(folder) = &self.folder else { return (0, 0) };
         let size = |path| std::fs::metadata(path).map_or(0, |it| it.len());
         let used = size(folder.join(FILE)) + size(folder.join(FILE).with_extension("journal"));
+        #[cfg(unix)]
         let free = rustix::fs::statvfs(&**folder).map_or(0, |stats| stats.f_bavail * stats.f_frsize);
+        #[cfg(not(unix))]
+        let free = 0;
         (used, free)
     }
 

@@ -557,7 +557,7 @@ fn records(half: &[u8], id: u64) -> Vec<(u64, &[u8])> {
     let (mut at, mut records) = (0, Vec::new());
     while let Some(head) = half.get(at..).and_then(|rest: &[u8]| Head::read(rest, id))
         && records.last().is_none_or(|(number, _)| number + 1 == head.number)
-        && let Some(record) = half.get(at + HEAD..at + HEAD + head.length)
+        && let Some(record) = half.get(at + HEAD..(at + HEAD).saturating_add(head.length))
         && crc32fast::hash(record) == head.checksum
     {
         records.push((head.number, record));

@@ -141,7 +141,7 @@ fn head(bytes: &[u8]) -> Result<Head, DecodeError> {
 
 impl Head {
     fn with_type_byte(self) -> Self {
-        Self { count: self.count + 1, ..self }
+        Self { count: self.count.saturating_add(1), ..self }
     }
 }
 

@@ -40,6 +40,7 @@ pub(super) fn all(own: &View, troubled: &[Explanation], peers: &[View]) -> Vec<F
     findings.extend(tcp_only(own));
     findings.extend(relayed_only(own));
     findings.extend(versions(own));
+    findings.extend(releases(own, peers));
     findings.extend(keys(own));
     findings.extend(sealed::check(own));
     findings.extend(replicas::capacity(own));
@@ -252,6 +253,22 @@ fn versions(own: &View) -> Option<Finding> {
     let remedy = "This is normal during an upgrade. Afterward, raise -protocol on the members with the lower version, \
         so that all members can use the newest features.";
     Some(Finding::new(Severity::Note, "versions-differ", "cluster", what, remedy))
+}
+
+/// Reports agents that run different versions of Thane.
+fn releases(own: &View, peers: &[View]) -> Option<Finding> {
+    let direct =
+        peers.iter().chain([own]).map(|view| (&view.diagnosis.agent.name, &view.diagnosis.agent.version));
+    let mut agents: BTreeMap<&str, Vec<&str>> = BTreeMap::new();
+    for (name, version) in own.diagnosis.versions.iter().chain(direct).collect::<BTreeMap<_, _>>() {
+        agents.entry(version).or_default().push(name);
+    }
+    let groups: Vec<_> =
+        agents.iter().map(|(version, names)| format!("{version} on {}", some_of(names))).collect();
+    let what = format!("agents run different Thane versions: {}", groups.join("; "));
+    let remedy =
+        "This is normal during an upgrade. Upgrade the remaining agents before you enable new features.";
+    (groups.len() > 1).then(|| Finding::new(Severity::Note, "releases-differ", "cluster", what, remedy))
 }
 
 /// Returns a prefix that identifies a key. Reports get pasted into tickets and chats, so they must not contain whole

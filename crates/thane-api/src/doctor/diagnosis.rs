@@ -54,6 +54,8 @@ wire_form! {
         http_kv: Texts,
         hidden_keys: Option<HiddenKeys>,
         survey: SurveyGaps,
+        /// The Thane version of each surveyed member.
+        versions: Texts,
         acl: AclPolicies,
         /// By setting: the policy in `acl` that does not exist.
         acl_missing_policies: Texts,

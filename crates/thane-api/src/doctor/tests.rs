@@ -280,6 +280,11 @@ fn skipped_checks_are_listed() {
 
 #[test]
 fn versions_that_differ_are_a_note() {
+    check(&[("agent", "version", "0.1.1"), ("versions", "b", "0.1.1")], &[]);
+    check(
+        &[("agent", "version", "0.1.1"), ("versions", "b", "0.1.0")],
+        &[("releases-differ", Severity::Note)],
+    );
     let mut own = view("a", ALIVE, &[]);
     own.members[1].versions = [1, 5, 2, 2, 4, 4];
     assert_eq!(kinds(&checks::all(&own, &[], &[])), [], "the supported protocol ranges may differ");

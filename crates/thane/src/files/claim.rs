@@ -106,7 +106,8 @@ fn open(path: &Path) -> io::Result<File> {
     if fs::symlink_metadata(path).is_ok_and(|found| !found.is_file()) {
         return Err(io::Error::other("the path exists and is not a regular file"));
     }
-    match OpenOptions::new().append(true).create(true).open(path) {
+    // Windows cannot lock a file that is only open for appending.
+    match OpenOptions::new().read(true).append(true).create(true).open(path) {
         Err(error) if error.kind() == io::ErrorKind::PermissionDenied => File::open(path),
         opened => opened,
     }

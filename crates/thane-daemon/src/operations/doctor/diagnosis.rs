@@ -54,6 +54,7 @@ impl Backend {
         identity::add(agent, &survey, &mut diagnosis).await;
         replicas::add(agent, &survey, &mut diagnosis).await;
         operator::add(node, &survey, &mut diagnosis);
+        diagnosis.versions = survey.versions;
         let exposed = |Exposure { kind, what, remedy }| Exposed { kind: kind.to_owned(), what, remedy };
         diagnosis.exposure = agent.exposures().await.into_iter().map(exposed).collect();
         add_services(agent, &mut diagnosis);

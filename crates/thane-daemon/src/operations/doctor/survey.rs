@@ -38,6 +38,8 @@ const AGE_MAX: Duration = Duration::from_secs(30);
 #[derive(Debug, Default, Serialize, Deserialize)]
 #[serde(default)]
 struct Response {
+    /// Version 0.1.0 does not send this field.
+    version: Option<String>,
     /// `None` if the agent does not serve `/v1/kv`.
     http_kv: Option<String>,
     /// `None` unless the agent has a current replica.
@@ -67,6 +69,7 @@ pub(crate) struct Absent {
 /// The combined responses of other agents.
 #[derive(Debug, Clone, Default)]
 pub(super) struct Survey {
+    pub(super) versions: BTreeMap<String, String>,
     /// The `-http-kv` setting of each member that serves `/v1/kv`.
     pub(super) http_kv: BTreeMap<String, String>,
     /// The usage that the most advanced replica reported.
@@ -98,7 +101,8 @@ impl Surveys {
         let may_have_acls = node.acl_enforcement().await.into_values().any(|it| it != Enforcement::Open);
         let is_guarded = may_have_acls || node.identities().is_some();
         if !has_voters && agent.served_space() != Some(KeySpace::Consistent) && !is_guarded {
-            return Survey::default();
+            let versions = if ask == AskForKeys::Now { Survey::take(node).await.versions } else { [].into() };
+            return Survey { versions, ..Survey::default() };
         }
         if ask == AskForKeys::Now {
             return Survey::take(node).await;
@@ -148,6 +152,7 @@ impl Survey {
             .insert(name.to_owned(), if enforces_acl { Enforcement::Enforced } else { Enforcement::Open });
         self.refused_hosts.extend(response.refused_hosts);
         self.operator_keys.insert(name.to_owned(), response.operator_keys);
+        self.versions.insert(name.to_owned(), response.version.unwrap_or_else(|| "0.1.0".to_owned()));
         self.skipped -= 1;
         self.unset += usize::from(http_kv.is_none());
         self.http_kv.extend(http_kv.map(|setting| (name.to_owned(), setting)));
@@ -251,6 +256,7 @@ pub(crate) async fn respond_to_surveys(agent: Arc<Agent>) {
             refused_hosts = RefusedHost::all_in(&report);
         }
         let response = Response {
+            version: Some(env!("CARGO_PKG_VERSION").to_owned()),
             http_kv: http_kv(&agent),
             consistent,
             enforces_acl,
