@@ -28,12 +28,14 @@ struct Client {
     tests: &'static [&'static str],
 }
 
-pub(crate) enum Source {
+/// Where a client or a tool comes from.
+#[derive(Debug)]
+pub enum Source {
     /// Python packages: the client and all its dependencies.
     Python(&'static [&'static str]),
     /// One of our test binaries, which uses the client's crate.
     Crate(&'static str),
-    /// A conda-forge package that contains a binary with the client's name.
+    /// conda-forge packages, separated by spaces. A client's package contains a binary with the client's name.
     Conda(&'static str),
     /// A Debian package that provides this binary.
     Debian(&'static str),
@@ -239,7 +241,7 @@ pub fn program(name: &str) -> Result<Option<PathBuf>> {
 }
 
 /// Installs a development tool like a client, and returns its directory. If that fails, prints the reason and returns `None`.
-pub(crate) fn tool(name: &'static str, source: Source) -> Result<Option<PathBuf>> {
+pub fn tool(name: &'static str, source: Source) -> Result<Option<PathBuf>> {
     let tool = Client { name, source, tests: &[] };
     let folder = std::path::absolute(tool.folder())?;
     Ok(tool.install(&folder)?.then_some(folder))
@@ -326,7 +328,7 @@ fn install_crate(manifest: &str, folder: &Path) -> Result<bool> {
 fn install_conda(package: &str, folder: &Path) -> Result<bool> {
     let mut micromamba = Command::new("micromamba");
     micromamba.args(["create", "--yes", "--quiet", "--channel", "conda-forge", "--prefix"]);
-    micromamba.arg(folder).arg(package);
+    micromamba.arg(folder).args(package.split(' '));
     let is_installed = process::find("micromamba").is_some() && process::succeeds(&mut micromamba)?;
     if !is_installed {
         println!("    {package} could not be installed with micromamba");

@@ -138,7 +138,11 @@ fn bootstrap(debootstrap: &Path, suite: &str, folder: &Path) -> Result<()> {
     let log = target_folder().join("image/debootstrap.log");
     let output = fs::File::create(&log).with_context(|| format!("cannot write {}", log.display()))?;
     let mut command = as_root()?;
-    command.arg(debootstrap).args(["--variant=minbase", suite]).arg(folder).stdout(output);
+    command
+        .arg(debootstrap)
+        .args(["--variant=minbase", "--include=adduser", suite])
+        .arg(folder)
+        .stdout(output);
     ensure!(succeeds(&mut command)?, "debootstrap failed; see {}", log.display());
     Ok(())
 }

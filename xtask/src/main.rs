@@ -5,13 +5,20 @@
 
 #![allow(clippy::print_stdout, reason = "development tasks print their progress")]
 
+mod admin;
 mod binaries;
 mod compat;
 mod fuzz;
 mod image;
+mod kubernetes;
+mod platforms;
+mod release;
+mod steps;
 mod story;
 mod test;
 mod tidy;
+mod toolchain;
+mod tools;
 
 use anyhow::{Context as _, Result, bail};
 use std::{env, os::unix::process::CommandExt as _, process::ExitCode};
@@ -52,6 +59,29 @@ Usage: cargo xtask TASK [OPTIONS]
            Exits with status 77 if Docker, Compose or a base image is unavailable.
              --program PATH      use this binary instead of the debug build
              --prepare           only create the base image
+
+  kubernetes [SCENARIO...]
+           Starts a one-node Kubernetes cluster in private namespaces, installs the Helm chart, and runs these scenarios: access,
+           upgrade, loss, scale, isolation. Requires root, apt-get and micromamba. The logs stay in target/kubernetes.
+             --pause-ms N        maximum duration of a write during the rolling upgrade (500)
+             --program PATH      use this binary instead of the release build
+
+  platforms [STEP...]
+           Checks other platforms, with toolchains from rustup or else from conda-forge. Runs all steps unless some are named:
+             rust-version        `cargo check` with the oldest supported Rust
+             macos, windows      clippy on the agent for macOS, and `cargo check` on the libraries for Windows
+             demo                `thane demo` and `thane demo locks` on this machine
+             armv7, arm64        a static agent under qemu-user, in clusters with native agents and Serf
+             --profile NAME      Cargo profile of the ARM agents (dev)
+             --program PATH      use this native binary instead of the debug build
+
+  release [STEP...]
+           Builds and tests the artifacts of a release, and writes them with their checksums to target/artifacts/VERSION. The steps
+           are archives, debian, image, chart, python, go and crates. The first three require Docker. Publishes nothing.
+             --targets LIST      any of x86_64,arm64,armv7 (all)
+             --profile NAME      Cargo profile (dist)
+             --program PATH      package this static binary for the native target, instead of building one
+             --tag TAG           fail unless TAG is `v` followed by the workspace's version
 
   tidy     Checks the source without compiling it: dependencies and their features, leftover markers, links, and the test
            names in xtask/compat.
@@ -201,6 +231,9 @@ fn run(mut arguments: arguments::Arguments) -> Result<Outcome> {
         "clients" => clients::run(arguments),
         "packages" => packages::run(arguments),
         "image" => image::run(arguments),
+        "kubernetes" => kubernetes::run(arguments),
+        "platforms" => platforms::run(arguments),
+        "release" => release::run(arguments),
         "tidy" => tidy::run(arguments),
         "fuzz" => fuzz::run(arguments),
         "story" => story::run(arguments),

@@ -16,7 +16,7 @@ use std::{
 };
 
 /// The linters and the build backend, with all their dependencies.
-const PYTHON_TOOLS: &[&str] = &[
+pub const PYTHON_TOOLS: &[&str] = &[
     "ruff==0.17.8",
     "mypy==2.5.0",
     "ast-serialize==0.13.1",
@@ -79,7 +79,7 @@ fn build_agent() -> Result<PathBuf> {
 }
 
 /// Returns the root directory of a Go toolchain, which is installed if necessary.
-fn find_go() -> Result<Option<PathBuf>> {
+pub fn find_go() -> Result<Option<PathBuf>> {
     let installed = match tool("go", Source::Conda(GO))? {
         Some(folder) => Some(folder),
         None => tool("go", Source::InDebian("golang-go"))?,

@@ -1,6 +1,6 @@
 //! Helpers for running child processes.
 
-use anyhow::{Context as _, Result, bail};
+use anyhow::{Context as _, Result, bail, ensure};
 use std::{
     env,
     ffi::OsString,
@@ -40,6 +40,12 @@ pub fn succeeds(command: &mut Command) -> Result<bool> {
     Ok(status.success())
 }
 
+/// Runs a command with inherited output, and fails if the command does.
+pub fn run(command: &mut Command) -> Result<()> {
+    ensure!(succeeds(command)?, "`{}` failed", line_of(command));
+    Ok(())
+}
+
 /// Runs a command and discards its output.
 pub fn succeeds_quietly(command: &mut Command) -> Result<()> {
     output_of(command).map(|_nothing| ())
@@ -49,7 +55,9 @@ pub fn succeeds_quietly(command: &mut Command) -> Result<()> {
 pub fn output_of(command: &mut Command) -> Result<String> {
     let output = command.output().with_context(|| format!("cannot start `{}`", line_of(command)))?;
     if !output.status.success() {
-        let errors = String::from_utf8_lossy(&output.stderr);
+        // Serf's commands print their errors on standard output.
+        let both = [output.stdout, output.stderr].concat();
+        let errors = String::from_utf8_lossy(&both);
         bail!("`{}` failed with {}: {}", line_of(command), output.status, errors.trim());
     }
     String::from_utf8(output.stdout)

@@ -7,7 +7,7 @@ mod modules;
 mod pages;
 mod text;
 
-use crate::{Outcome, arguments::Arguments, compat};
+use crate::{Outcome, arguments::Arguments, compat, release};
 use anyhow::{Context as _, Result};
 use std::{
     fs,
@@ -58,6 +58,7 @@ pub(crate) fn check() -> Result<Vec<String>> {
     for source in &sources {
         complaints.extend(text::check(source));
     }
+    complaints.extend(release::check_versions()?);
     complaints.extend(links::check(&sources));
     complaints.extend(modules::check(&sources));
     complaints.extend(pages::check(&sources));

@@ -1,0 +1,52 @@
+{{/* Templates that depend on `.component` ("voters" or "agents") take the root context with that key added. */}}
+
+{{- define "thane.selector" -}}
+app.kubernetes.io/name: thane
+app.kubernetes.io/instance: {{ .Release.Name | quote }}
+{{- with .component }}
+app.kubernetes.io/component: {{ . }}
+{{- end }}
+{{- end }}
+
+{{- define "thane.labels" -}}
+{{ include "thane.selector" . }}
+app.kubernetes.io/version: {{ .Chart.AppVersion | quote }}
+app.kubernetes.io/managed-by: {{ .Release.Service }}
+{{- end }}
+
+{{- define "thane.secretName" -}}
+{{ .Values.secretName | default .Release.Name }}
+{{- end }}
+
+{{- define "thane.clientPorts" -}}
+- {name: http, port: 8500}
+{{- if .Values.expose.rpc }}
+- {name: rpc, port: 7373}
+{{- end }}
+{{- if .Values.expose.dns }}
+- {name: dns-tcp, port: 8600}
+- {name: dns-udp, port: 8600, protocol: UDP}
+{{- end }}
+{{- end }}
+
+{{- define "thane.config" -}}
+{{- $config := dict }}
+{{- if .Values.tlsSecretName }}
+{{- $config = dict "http_cert_file" "/etc/thane/tls/tls.crt" "http_key_file" "/etc/thane/tls/tls.key" }}
+{{- end }}
+{{- /* An agent that loses its data when it stops is leaving permanently. */}}
+{{- if and (eq .component "agents") (not .Values.agents.hostPath) }}
+{{- $_ := set $config "leave_on_terminate" true }}
+{{- end }}
+{{- mergeOverwrite $config (deepCopy .Values.config) (get .Values .component).config | toJson }}
+{{- end }}
+
+{{- define "thane.configMap" -}}
+apiVersion: v1
+kind: ConfigMap
+metadata:
+  name: {{ .Release.Name }}-{{ .component }}
+  labels: {{- include "thane.labels" . | nindent 4 }}
+data:
+  thane.json: {{ include "thane.config" . | quote }}
+{{- end }}

@@ -1,0 +1,117 @@
+{{/* The pod template of voters and agents. It does not depend on the number of voters, so scaling restarts no pod. */}}
+{{- define "thane.pod" -}}
+{{- $values := get .Values .component }}
+{{- $isVoter := eq .component "voters" }}
+{{- $repository := required "image.repository is not set; push the image to your registry, and name it here" .Values.image.repository -}}
+metadata:
+  labels: {{- include "thane.labels" . | nindent 4 }}
+  annotations:
+    checksum/config: {{ include "thane.config" . | sha256sum }}
+    prometheus.io/scrape: "true"
+    prometheus.io/port: "9373"
+    {{- with $values.podAnnotations }}
+    {{- toYaml . | nindent 4 }}
+    {{- end }}
+spec:
+  automountServiceAccountToken: false
+  enableServiceLinks: false
+  imagePullSecrets: {{ toJson .Values.image.pullSecrets }}
+  nodeSelector: {{ toJson $values.nodeSelector }}
+  tolerations: {{ toJson $values.tolerations }}
+  priorityClassName: {{ quote $values.priorityClassName }}
+  securityContext:
+    runAsNonRoot: true
+    runAsUser: 7946
+    runAsGroup: 7946
+    fsGroup: 7946
+    fsGroupChangePolicy: OnRootMismatch
+    seccompProfile: {type: RuntimeDefault}
+  containers:
+    - name: thane
+      image: "{{ $repository }}:{{ .Values.image.tag | default .Chart.AppVersion }}"
+      imagePullPolicy: {{ .Values.image.pullPolicy }}
+      args:
+        - agent
+        - -config-file=/etc/thane/host.toml
+        - -config-file=/etc/thane/config/thane.json
+        - -node=$(MEMBER_NAME)
+        - -bind=$(POD_IP)
+        - -retry-join={{ .Release.Name }}-voters
+        # Pod addresses are reused. The label keeps two installations apart, even if they have the same Secret.
+        - -label={{ .Release.Namespace }}/{{ .Release.Name }}
+        # If the Secret is incomplete, the agent fails instead of running unprotected.
+        - -identity=required
+        - -acl
+        - -data-dir=/var/lib/thane/data
+        - -http-addr=:8500
+        - -metrics-addr=:9373
+        {{- if .Values.expose.rpc }}
+        - -rpc-addr=:7373
+        {{- end }}
+        {{- if .Values.expose.dns }}
+        - -dns-addr=:8600
+        {{- end }}
+      env:
+        - name: MEMBER_NAME
+          valueFrom:
+            fieldRef: {fieldPath: {{ ternary "metadata.name" "spec.nodeName" $isVoter }}}
+        - name: POD_IP
+          valueFrom:
+            fieldRef: {fieldPath: status.podIP}
+      ports:
+        - {name: gossip-tcp, containerPort: 7946}
+        - {name: gossip-udp, containerPort: 7946, protocol: UDP}
+        - {name: http, containerPort: 8500}
+        - {name: metrics, containerPort: 9373}
+      readinessProbe:
+        httpGet: {path: /v1/thane/ready, port: http, scheme: {{ empty .Values.tlsSecretName | ternary "HTTP" "HTTPS" }}}
+        periodSeconds: 2
+        timeoutSeconds: 2
+      # A restart does not restore a quorum, so this probe reads only the agent's own state.
+      livenessProbe:
+        httpGet: {path: /metrics, port: metrics}
+        initialDelaySeconds: 120
+        timeoutSeconds: 5
+        failureThreshold: 6
+      # Keep serving until the Services have stopped sending new connections to this pod.
+      lifecycle:
+        preStop:
+          sleep: {seconds: 3}
+      resources: {{ toJson $values.resources }}
+      securityContext:
+        readOnlyRootFilesystem: true
+        allowPrivilegeEscalation: false
+        capabilities: {drop: [ALL]}
+      volumeMounts:
+        # Each container sees only its own join token.
+        - name: hosts
+          mountPath: /etc/thane/host.toml
+          subPathExpr: {{ ternary "$(MEMBER_NAME).toml" "host.toml" $isVoter }}
+          readOnly: true
+        - {name: config, mountPath: /etc/thane/config, readOnly: true}
+        - {name: data, mountPath: /var/lib/thane}
+        {{- if .Values.tlsSecretName }}
+        - {name: tls, mountPath: /etc/thane/tls, readOnly: true}
+        {{- end }}
+  volumes:
+    - name: hosts
+      secret:
+        secretName: {{ include "thane.secretName" . | quote }}
+        defaultMode: 0440
+        {{- if not $isVoter }}
+        items: [{key: {{ quote $values.file }}, path: host.toml}]
+        {{- end }}
+    - name: config
+      configMap: {name: {{ .Release.Name }}-{{ .component }}}
+    {{- with .Values.tlsSecretName }}
+    - name: tls
+      secret: {secretName: {{ quote . }}, defaultMode: 0440}
+    {{- end }}
+    {{- if $values.hostPath }}
+    - name: data
+      hostPath: {path: {{ quote $values.hostPath }}, type: Directory}
+    {{- else if not $isVoter }}
+    - name: data
+      emptyDir: {}
+    {{- end }}
+{{- end }}

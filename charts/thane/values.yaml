@@ -1,0 +1,64 @@
+# See docs/operations/kubernetes.md.
+
+image:
+  # Required: the repository that you pushed the image to.
+  repository: ""
+  # Defaults to the chart's version.
+  tag: ""
+  pullPolicy: IfNotPresent
+  pullSecrets: []
+
+# The Secret with the hosts' files from `thane init`. Defaults to the name of the release.
+secretName: ""
+
+# A Secret of type kubernetes.io/tls. If it is set, port 8500 serves HTTPS instead of HTTP.
+tlsSecretName: ""
+
+# Additional settings for all pods, with the keys of a configuration file. They are stored in a ConfigMap, so omit secrets.
+config: {}
+
+# These listen only on the pod's loopback interface by default, because the RPC has no TLS and DNS has no authentication.
+expose:
+  rpc: false
+  dns: false
+
+metrics:
+  # Create a PodMonitor for the Prometheus Operator. Pods always have `prometheus.io` annotations.
+  podMonitor: false
+  podMonitorLabels: {}
+
+voters:
+  replicas: 3
+  # The voters that you have removed with `thane voters remove`. The chart refuses to scale down any others.
+  removed: []
+  # `required` never puts two voters on one node. Use `preferred` in a cluster with fewer nodes than voters.
+  antiAffinity: required
+  storage:
+    size: 2Gi
+    # Defaults to the cluster's default storage class.
+    className: ""
+  updateStrategy: {type: RollingUpdate}
+  resources:
+    requests: {cpu: 100m, memory: 128Mi}
+  # Overrides the top-level `config`.
+  config: {}
+  podAnnotations: {}
+  nodeSelector: {}
+  tolerations: []
+  priorityClassName: ""
+
+# One non-voting agent on each node.
+agents:
+  enabled: false
+  # The agents' file in the Secret.
+  file: member.toml
+  # A directory on the node that UID 7946 can write to. Without it, a replaced pod loses its registered services.
+  hostPath: ""
+  updateStrategy: {type: RollingUpdate}
+  resources:
+    requests: {cpu: 50m, memory: 64Mi}
+  config: {}
+  podAnnotations: {}
+  nodeSelector: {}
+  tolerations: []
+  priorityClassName: ""
