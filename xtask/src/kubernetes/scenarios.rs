@@ -58,8 +58,8 @@ impl Cluster {
         let allowed =
             chart.kubectl("get poddisruptionbudget thane -o jsonpath={.status.disruptionsAllowed}")?;
         ensure!(allowed == "1", "the budget allows {allowed} disruptions");
-        println!("{}", admin.run(&rpc(&ip), "doctor")?);
-        Ok(())
+        // The only finding is about `expose.rpc`, which these tests need.
+        expect_refusal(admin.run(&rpc(&ip), "doctor"), "alive: 1 warning.")
     }
 
     /// Replaces every voter, while the node agent serves a writer and a lock holder.
