@@ -175,3 +175,42 @@ async fn locks_and_calls_report_that_the_node_has_not_joined() {
         assert!(message.contains("has not joined its cluster"), "{message}");
     }
 }
+
+#[tokio::test(start_paused = true)]
+async fn a_lock_that_is_dropped_during_an_outage_is_freed_when_the_voters_return() {
+    let net = Network::new(7);
+    let [a, b, _c] = start_all(&net).await;
+    drop(lead(&a.node).await);
+    let options = LockOptions::default().lease(Duration::from_secs(600)).wait(Duration::from_secs(60));
+    let lock = Lock::acquire_with(&a.node, "job", options.clone()).await.unwrap();
+    net.partition(["a"], ["b", "c"]);
+    sleep(Duration::from_secs(10)).await;
+    drop(lock);
+    sleep(Duration::from_secs(12)).await;
+    net.heal();
+    Lock::acquire_with(&b.node, "job", options).await.unwrap();
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_busy_lock_has_one_holder_at_a_time_and_shows_that_holders_value() {
+    let (net, mut tasks) = (Network::new(7), JoinSet::new());
+    let voters = start_all(&net).await;
+    drop(lead(&voters[0].node).await);
+    let last_fence = std::sync::Arc::new(tokio::sync::Mutex::new(0));
+    for (number, Voter { node, .. }) in voters.iter().cycle().take(9).enumerate() {
+        let (node, last_fence, value) = (node.clone(), last_fence.clone(), number.to_string());
+        tasks.spawn(async move {
+            for _ in 0..10 {
+                let options = LockOptions::default().value(value.clone()).wait(Duration::from_secs(5));
+                let lock = Lock::acquire_with(&node, "busy", options).await.unwrap();
+                let mut last_fence = last_fence.try_lock().expect("holders never overlap");
+                assert!(std::mem::replace(&mut *last_fence, lock.fence()) < lock.fence());
+                assert_eq!(node.consistent_kv().await.unwrap().get("locks/busy").unwrap().value, value);
+                sleep(Duration::from_millis(2)).await;
+                drop(last_fence);
+                lock.release().await.unwrap();
+            }
+        });
+    }
+    tasks.join_all().await;
+}

@@ -1,5 +1,6 @@
 //! A session that is renewed in the background.
 
+use std::sync::Arc;
 use std::time::Duration;
 
 use thane_core::consistent::{OnEnd, Session, SessionId, Why};
@@ -9,11 +10,14 @@ use tokio::time::Instant;
 
 use super::acquire::is_transient;
 use super::{ConsistentError, ConsistentKv};
+use crate::node::Node;
 
 /// Number of renewals per lease.
 const RENEWALS: u32 = 3;
 /// The delay before retrying a renewal that the voters did not decide.
 const RETRY: Duration = Duration::from_millis(100);
+/// Maximum time for ending a session in the background.
+const END_TIMEOUT: Duration = Duration::from_secs(60);
 
 /// A session owned by this process. Dropping it ends the session.
 #[derive(Debug)]
@@ -89,11 +93,20 @@ impl Drop for Lease {
     fn drop(&mut self) {
         self.renewing.abort();
         if !self.has_ended {
-            let (kv, session) = (self.kv.clone(), self.session);
-            let runtime = self.kv.node().inner.runtime.clone();
-            // If this fails, the lease expires on its own.
-            runtime.spawn(async move { drop(kv.end_session(session).await) });
+            self.kv.node().inner.runtime.spawn(Box::pin(end_abandoned(self.kv.clone(), self.session)));
         }
+    }
+}
+
+/// Ends a session whose owner is gone. Retries through a short outage, after which the lease would start over and keep the
+/// lock idle. The retries do not keep a dropped node running.
+async fn end_abandoned(mut kv: ConsistentKv, session: SessionId) {
+    let (node, until) = (Arc::downgrade(&kv.node().inner), Instant::now() + END_TIMEOUT);
+    while kv.end_session(session).await.is_err_and(|error| is_transient(&error)) && Instant::now() < until {
+        drop(kv);
+        tokio::time::sleep(RETRY).await;
+        let Some(again) = Node::upgrade(&node).and_then(|node| node.consistent_kv_if_there()) else { return };
+        kv = again;
     }
 }
 
