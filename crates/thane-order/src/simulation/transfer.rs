@@ -21,7 +21,7 @@ fn a_transfer_fails_no_write_and_does_not_wait_for_the_lease() {
     }
 }
 
-fn transfer_under_writes(seed: u64, voters: &[&str]) {
+fn transfer_under_writes(seed: u64, voters: &'static [&str]) {
     in_virtual_time(async {
         let world = World::new(seed, Bug::None, voters, voters);
         for name in voters {
