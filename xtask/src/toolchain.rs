@@ -141,7 +141,10 @@ impl Architecture {
         if !self.is_native() {
             tools::debian(&format!("{gcc}-gcc"), &format!("gcc-{}", gcc.replace('_', "-")))?;
             tools::debian(&format!("/usr/{gcc}/lib/libc.a"), &format!("libc6-dev-{debian}-cross"))?;
-            cargo.arg(format!("-Clinker={gcc}-gcc"));
+            // GNU ld needs many minutes for an ARMv7 debug build, so use the LLD that comes with Rust.
+            let libraries = output_of(Command::new("rustc").arg("--print=target-libdir"))?;
+            cargo.arg(format!("-Clinker={gcc}-gcc")).arg("-Clink-arg=-fuse-ld=lld");
+            cargo.arg(format!("-Clink-arg=-B{}/../bin/gcc-ld", libraries.trim()));
         } else if self == Self::X86_64 {
             // Rust links this target with LLD, which can merge identical functions and compress relocations.
             cargo.arg("-Clink-arg=-Wl,--icf=all,-O2,-z,pack-relative-relocs");
