@@ -66,7 +66,9 @@ impl Toolchain {
     }
 
     fn target_directory(&self) -> PathBuf {
-        root().join(target_folder()).join(if self.bin.is_some() { OLDEST_NAME } else { "" })
+        let directory = root().join(target_folder()).join(if self.bin.is_some() { OLDEST_NAME } else { "" });
+        // In a shared directory, each change of `RUSTC_BOOTSTRAP` would rebuild everything that uses a procedural macro.
+        if self.builds_std { directory.join("build-std") } else { directory }
     }
 
     pub(crate) fn cargo(&self, subcommand: &str) -> Result<Command> {
@@ -136,6 +138,8 @@ impl Architecture {
         let Self { triple, debian, gcc, .. } = self;
         let toolchain = Toolchain::for_target(triple)?;
         let mut cargo = toolchain.cargo("rustc")?;
+        // Unoptimized signatures are so slow in an emulator that TLS handshakes time out.
+        cargo.arg("--config=profile.dev.package.aws-lc-sys.opt-level=2");
         cargo.args(["--package=thane-agent", "--bin=thane", "--profile", profile, "--target", triple, "--"]);
         cargo.args(["-Ctarget-feature=+crt-static", "-Clink-arg=xtask/support/static_resolver.c"]);
         if !self.is_native() {
