@@ -66,7 +66,9 @@ impl Toolchain {
     }
 
     fn target_directory(&self) -> PathBuf {
-        root().join(target_folder()).join(if self.bin.is_some() { OLDEST_NAME } else { "" })
+        let directory = root().join(target_folder()).join(if self.bin.is_some() { OLDEST_NAME } else { "" });
+        // In a shared directory, each change of `RUSTC_BOOTSTRAP` would rebuild everything that uses a procedural macro.
+        if self.builds_std { directory.join("build-std") } else { directory }
     }
 
     pub(crate) fn cargo(&self, subcommand: &str) -> Result<Command> {
@@ -136,12 +138,17 @@ impl Architecture {
         let Self { triple, debian, gcc, .. } = self;
         let toolchain = Toolchain::for_target(triple)?;
         let mut cargo = toolchain.cargo("rustc")?;
+        // Unoptimized signatures are so slow in an emulator that TLS handshakes time out.
+        cargo.arg("--config=profile.dev.package.aws-lc-sys.opt-level=2");
         cargo.args(["--package=thane-agent", "--bin=thane", "--profile", profile, "--target", triple, "--"]);
         cargo.args(["-Ctarget-feature=+crt-static", "-Clink-arg=xtask/support/static_resolver.c"]);
         if !self.is_native() {
             tools::debian(&format!("{gcc}-gcc"), &format!("gcc-{}", gcc.replace('_', "-")))?;
             tools::debian(&format!("/usr/{gcc}/lib/libc.a"), &format!("libc6-dev-{debian}-cross"))?;
-            cargo.arg(format!("-Clinker={gcc}-gcc"));
+            // GNU ld needs many minutes for an ARMv7 debug build, so use the LLD that comes with Rust.
+            let libraries = output_of(Command::new("rustc").arg("--print=target-libdir"))?;
+            cargo.arg(format!("-Clinker={gcc}-gcc")).arg("-Clink-arg=-fuse-ld=lld");
+            cargo.arg(format!("-Clink-arg=-B{}/../bin/gcc-ld", libraries.trim()));
         } else if self == Self::X86_64 {
             // Rust links this target with LLD, which can merge identical functions and compress relocations.
             cargo.arg("-Clink-arg=-Wl,--icf=all,-O2,-z,pack-relative-relocs");
