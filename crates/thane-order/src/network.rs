@@ -85,8 +85,9 @@ impl LastContact {
         (state.membership, state.has_waiters) = (membership, has_waiters);
     }
 
-    pub(crate) fn request_no_votes_in(&self, term: u64) {
-        self.state().silent_term = Some(term);
+    /// Returns false if this was already requested.
+    pub(crate) fn request_no_votes_in(&self, term: u64) -> bool {
+        self.state().silent_term.replace(term) != Some(term)
     }
 
     fn answered(&self, voter: DiskId) {

@@ -368,13 +368,15 @@ impl<M: Member> RaftGroup<M> {
         }
         let Metrics { snapshot: saved, last_applied, .. } = self.metrics();
         let first_retained = self.log.first_to_keep(LOG_ENTRIES_RETAINED, LOG_BYTES_RETAINED);
-        if let Some(saved) = saved {
-            // Under load, a snapshot is always a bit older than the entries to keep.
-            _ = self.raft.trigger().purge_log(saved.index.min(first_retained.saturating_sub(1))).await;
-        }
         let is_outdated = saved < last_applied && saved.is_none_or(|saved| saved.index + 1 < first_retained);
         if is_outdated && self.shared.prepare_snapshot(&self.member).await {
             _ = self.raft.trigger().snapshot().await;
+            // A large snapshot takes longer, and the next round purges its entries.
+            _ = timeout(RPC_TIMEOUT, self.raft.metrics().wait_for(|metrics| metrics.snapshot > saved)).await;
+        }
+        if let Some(saved) = self.metrics().snapshot {
+            // Under load, a snapshot is always a bit older than the entries to keep.
+            _ = self.raft.trigger().purge_log(saved.index.min(first_retained.saturating_sub(1))).await;
         }
     }
 }

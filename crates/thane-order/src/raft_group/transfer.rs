@@ -99,10 +99,12 @@ impl<M: Member> RaftGroup<M> {
     /// Ends this follower's lease. Openraft does that only for a candidate, so this voter starts an election in which it
     /// requests no votes. To Raft, the requests are simply lost.
     pub(super) async fn end_lease(&self, term: u64) -> VoterResponse {
-        if self.metrics().current_term != term {
-            return VoterResponse::No;
+        // The metrics lag while a vote is being saved, and a second election would compete with the successor's.
+        let current = self.raft.with_raft_state(|state| state.vote_ref().leader_id.term).await;
+        if current != Ok(term) || !self.network.last_contact.request_no_votes_in(term + 1) {
+            // This term's lease has already ended.
+            return VoterResponse::Yes;
         }
-        self.network.last_contact.request_no_votes_in(term + 1);
         self.network.last_contact.heard_from_leader();
         self.raft.trigger().elect().await.map_or(VoterResponse::No, |()| VoterResponse::Yes)
     }
