@@ -308,8 +308,8 @@ fn revoking_names_the_other_open_tokens_and_leaves_no_harmful_advice() {
     assert_eq!(text.matches("also covers").count(), 1, "{text}");
 
     site.fails(&second, &format!("join {}", voter.address("Bind addr")), "revoked");
-    let report = wait_for(&second, "doctor -format=json", "may be the only cause");
-    assert!(!report.contains("order recover"), "{report}");
+    let report = wait_for(&second, "doctor -format=json", "identity-refused");
+    assert!(!report.contains(" recover"), "{report}");
 }
 
 #[test]

@@ -72,18 +72,24 @@ fn messages_reach_all_members_their_handlers_and_late_joiners() {
     );
     handled.wait_for("topic deploys first 3 v4");
     assert_eq!(fs::read_to_string(handled.path()).unwrap().lines().count(), 4, "each once");
-    let third: Agent = agent("third", Some(&second), &[&script]);
-    wait_for_topic(&third, "deploys");
-    assert_eq!(
-        thane(&third, &["subscribe", "deploys", "-from=oldest", "-count=4"]),
-        (true, expected.to_owned())
-    );
-    assert!(thane(&third, &["publish", "deploys", "v5"]).0);
-    assert_eq!(
-        handled.wait_for("third 1 v5").lines().filter(|line: &&str| line.ends_with(" v1")).count(),
-        1,
-        "no history"
-    );
+    // A message that is still being gossiped is new to a joiner, so add members until v1 has become history.
+    let (until, mut joiners) = (Instant::now() + DEADLINE, Vec::new());
+    loop {
+        let name = format!("late-{}", joiners.len());
+        let seen = Scratch::new(&name);
+        let late = agent(&name, Some(&second), &[&script.replace(&handled.path(), &seen.path())]);
+        wait_for_topic(&late, "deploys");
+        assert_eq!(
+            thane(&late, &["subscribe", "deploys", "-from=oldest", "-count=4"]),
+            (true, expected.to_owned())
+        );
+        assert!(thane(&late, &["publish", "deploys", "v5"]).0);
+        if !seen.wait_for(&format!("{name} 1 v5")).contains(" v1") {
+            break;
+        }
+        assert!(Instant::now() < until, "the handlers of new members receive the history");
+        joiners.push((late, seen));
+    }
 }
 
 #[test]
