@@ -56,6 +56,8 @@ type request struct {
 	body   []byte
 	// timeout applies in addition to the context, unless it is zero.
 	timeout time.Duration
+	// stale, unless it is nil, is set to whether the agent responded from a stale replica.
+	stale *bool
 }
 
 // call sends a request once, and decodes the response into result, unless that is nil.
@@ -110,6 +112,9 @@ func (c *Client) send(ctx context.Context, r request, accept string) (io.ReadClo
 		response.Body.Close()
 		return nil, &Error{Kind: "disabled", Message: fmt.Sprintf("the agent cannot stream %q; upgrade it", r.path)}
 	default:
+		if r.stale != nil {
+			*r.stale = response.Header.Get("X-Thane-Stale-Ms") != ""
+		}
 		return response.Body, nil
 	}
 }

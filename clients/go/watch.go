@@ -22,6 +22,7 @@ func (k Keys) Watch(ctx context.Context, prefix string, handle func(Change) erro
 	retry := backoff{client: k.client, activity: fmt.Sprintf("the watch on %q", prefix), maximum: reconnectDelayMax}
 	seen := watcher{known: map[string]fingerprint{}, handle: handle}
 	listing := k.listing(prefix)
+	listing.stale = new(bool)
 	for {
 		// The handler's errors end the watch, even if they come from another request and are transient.
 		var failure error
@@ -32,6 +33,9 @@ func (k Keys) Watch(ctx context.Context, prefix string, handle func(Change) erro
 				return undecided(listing.method, err)
 			}
 			if document.Complete {
+				if len(seen.unlisted) > 0 && *listing.stale {
+					return unavailable("keys may be missing", errors.New("the agent is stale"))
+				}
 				retry.reset()
 			}
 			if failure = ctx.Err(); failure == nil {

@@ -3,6 +3,7 @@
 import logging
 import os
 import re
+import shutil
 import subprocess
 import sys
 import time
@@ -154,6 +155,23 @@ class Keys(ClusterTest):
             retry(partial(near.delete, "w/same"))
             self.assertEqual([(change.key, change.value) for change in take(watch).result()], [("w/same", None)])
             watch.close()
+
+    def test_a_wiped_agent_that_is_cut_off_does_not_make_keys_look_deleted(self) -> None:
+        agent = Agent("wiped", cluster.directory)
+        (agent.directory / "auth.toml").write_text(f'rpc_auth = "{ROOT_TOKEN}"')
+        agent.flags = ["-config-file=auth.toml"]
+        self.addCleanup(agent.kill)
+        agent.start()
+        agent.client.kv.put("old", "1")
+        watch = agent.client.kv.watch()
+        take(watch).result()
+        with agent.killed():
+            shutil.rmtree(agent.directory / "data")
+            agent.flags.append(f"-retry-join={Agent('absent', cluster.directory).gossip}")
+        for key in ["first", "second"]:
+            retry(partial(agent.client.kv.put, key, "1"))
+            self.assertEqual([change.key for change in take(watch).result()], [key])
+        watch.close()
 
 
 class Topics(ClusterTest):

@@ -34,7 +34,7 @@ pub fn flags() -> FlagSet {
     .bool("portable", false, "With -format=json: print longer cursors that are also exact on other agents. Release 6973862 cannot read \
          them.")
     .int("count", 0, "Exit after this many messages; 0 means no limit.")
-    .bool("until-now", false, "Exit after printing all messages that were published before the command started.")
+    .bool("until-now", false, "Exit after printing the existing messages. Without a total order, these are the messages that the agent has received so far.")
     .duration("timeout", "Fail if no message arrives for this long. By default, wait indefinitely.")
     .string("format", "text", "Output format: text, or json (one document per line).")
     .example("thane subscribe deploys")

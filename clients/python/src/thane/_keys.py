@@ -69,12 +69,16 @@ class Keys:
         backoff = Backoff(f"the watch on {prefix!r}")
         while True:
             # The agent does not report what was deleted before a listing, so track the keys that the listing omits.
-            unlisted = set(known)
+            unlisted, is_stale = set(known), False
             try:
                 for document in self._transport.stream(self._space, {"prefix": prefix}):
-                    if document.get("again"):
+                    if document.get("stale"):
+                        is_stale = True
+                    elif document.get("again"):
                         unlisted = set(known)
                     elif document.get("complete"):
+                        if unlisted and is_stale:
+                            raise UnavailableError("the agent is stale, and may be missing keys", "unavailable")
                         backoff.reset()
                         for key in sorted(unlisted):
                             del known[key]

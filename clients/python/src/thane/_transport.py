@@ -92,10 +92,15 @@ class Transport:
             return json.loads(response.read() or "null")
 
     def stream(self, path: str, query: Query) -> Iterator[Any]:
-        """Yield the JSON of each server-sent event. The end of the stream raises `UnavailableError`."""
+        """Yield the JSON of each server-sent event. The end of the stream raises `UnavailableError`.
+
+        If the agent is stale, `{"stale": True}` comes first.
+        """
         with self._request("GET", path, query, b"", "text/event-stream", _SILENCE_MAX) as response:
             if response.headers.get_content_type() != "text/event-stream":
                 raise ThaneError(f"the agent at {self._address} cannot stream {path!r}; upgrade it", "disabled")
+            if response.getheader("X-Thane-Stale-Ms"):
+                yield {"stale": True}
             for line in response:
                 # The agent writes each document on one line.
                 if line.startswith(b"data:"):

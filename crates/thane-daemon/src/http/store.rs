@@ -324,16 +324,10 @@ async fn watch(
 ) -> Reply {
     let begin = WatchKeys { prefix: prefix.clone(), watch: 0, wait_ns: 0 };
     let first = caller.call_on(context.store, begin).await?;
-    let markers = Markers::new(request)?;
-    context.stream(Changes {
-        caller,
-        store: context.store,
-        prefix,
-        watched,
-        markers,
-        first: Some(first),
-        watch: 0,
-    })
+    let (markers, age) = (Markers::new(request)?, caller.stale_age());
+    let changes =
+        Changes { caller, store: context.store, prefix, watched, markers, first: Some(first), watch: 0 };
+    Ok(with_stale_age(context.stream(changes), age))
 }
 
 /// A stream of key changes for a client. For a key that changes often, the client gets only the newest state.

@@ -18,7 +18,7 @@ use tokio::time::{Instant, sleep};
 use super::Context;
 use super::openapi::optional_feature;
 use super::request::Request;
-use super::response::{Reply, document, done};
+use super::response::{Reply, document, done, with_stale_age};
 use super::routes::{Route, Routes};
 use super::stream::{Source, event_with_id, failure};
 use crate::operations::Caller;
@@ -117,11 +117,15 @@ fn takes_settings(route: &mut Route) {
 
 async fn list_topics(mut caller: Caller) -> Reply {
     let topics = caller.call(ListTopics).await?;
-    document(&topics.iter().map(TopicEntry::of).collect::<Vec<_>>())
+    Ok(with_stale_age(document(&topics.iter().map(TopicEntry::of).collect::<Vec<_>>()), caller.stale_age()))
 }
 
 async fn show(mut caller: Caller, Path(name): Path<String>) -> Reply {
-    document(&TopicEntry::of(&find(&mut caller, &name).await?))
+    let reply = find(&mut caller, &name)
+        .await
+        .map_err(Into::into)
+        .and_then(|topic| document(&TopicEntry::of(&topic)));
+    Ok(with_stale_age(reply, caller.stale_age()))
 }
 
 async fn find(caller: &mut Caller, name: &str) -> Result<Topic, Error> {

@@ -198,6 +198,7 @@ impl Caller {
         let freshness = match self.last_view {
             View::Store(store) => store.of(node).freshness(),
             View::Catalog => node.services().catalog().freshness(),
+            View::Topics => node.topics_freshness(),
             View::ConsistentKeys => node.consistent_freshness()?,
             _ => return None,
         };

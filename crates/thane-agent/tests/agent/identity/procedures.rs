@@ -85,7 +85,10 @@ fn a_revocation_affects_only_the_revoked_member_and_new_machines_and_tells_both_
         assert!(site.run(&revoked, line).contains("may be stale"), "{line}");
     }
     site.fails(&revoked, "kv get missing", "may be stale");
-    assert!(http(&address, "GET /v1/thane/kv/missing").to_lowercase().contains("x-thane-stale-ms: "));
+    for path in ["kv/missing", "topics", "topics/missing"] {
+        let response = http(&address, &format!("GET /v1/thane/{path}")).to_lowercase();
+        assert!(response.contains("x-thane-stale-ms: "), "{response}");
+    }
     let read = http(&address, "GET /v1/kv/color").to_lowercase();
     assert!(read.contains("x-consul-lastcontact: ") && !read.contains("lastcontact: 0"), "{read}");
 }
