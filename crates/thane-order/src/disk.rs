@@ -181,6 +181,9 @@ fn merge_journal(
         }
     }
     for (name, value) in net.state {
+        // A small row may share its page with a snapshot of many megabytes, which each transaction would then copy. The
+        // database splits such a page only when the size of a row changes.
+        state.insert(name, &[][..])?;
         state.insert(name, value)?;
     }
     Ok(())
@@ -366,6 +369,8 @@ mod tests {
     use thane_sim::SimRng;
 
     use super::*;
+    use crate::log::{COMMITTED, VOTE};
+    use crate::state_machine::SNAPSHOT;
 
     /// Covers everything that Raft does to a log: append, truncate and purge.
     #[test]
@@ -410,6 +415,35 @@ mod tests {
             }
             drop(file);
             std::fs::remove_dir_all(&folder).unwrap();
+        }
+    }
+
+    #[test]
+    fn the_commit_index_does_not_share_a_page_with_the_snapshot() {
+        use redb::ReadableTableMetadata as _;
+
+        let database =
+            redb::Builder::new().create_with_backend(redb::backends::InMemoryBackend::new()).unwrap();
+        let set = |name, bytes| {
+            let (mut record, transaction) = (Vec::new(), database.begin_write().unwrap());
+            write_writes(
+                &mut Writer::rpc(&mut record),
+                &[Write::Set { group: 0, name, value: vec![1; bytes].into() }],
+            );
+            merge_journal(&transaction, &[&record], &BTreeMap::new()).unwrap();
+            transaction.commit().unwrap();
+        };
+        set(VOTE, 8);
+        set(COMMITTED, 8);
+        for snapshot_bytes in [1 << 20, 1 << 20, 2 << 20] {
+            set(SNAPSHOT, snapshot_bytes);
+            set(COMMITTED, 8);
+            let state = database.begin_read().unwrap().open_table(STATE).unwrap();
+            assert_eq!(
+                state.stats().unwrap().leaf_pages(),
+                3,
+                "the snapshot sorts between the other two rows"
+            );
         }
     }
 
