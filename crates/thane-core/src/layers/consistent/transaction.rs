@@ -39,8 +39,9 @@ impl ConsistentStore {
         if steps.len() > LARGE_STEPS_MAX {
             return Applied::refused(Why::Invalid);
         }
-        let mut transaction =
-            Transaction { store: self, revision, time, undo: Vec::new(), results: Vec::new() };
+        // Most transactions have one result, and replicas retain thousands of them.
+        let (undo, results) = (Vec::with_capacity(steps.len()), Vec::with_capacity(1));
+        let mut transaction = Transaction { store: self, revision, time, undo, results };
         let mut refusals = Vec::new();
         for (at, step) in steps.iter().enumerate() {
             if let Err(why) = transaction.run(step) {
@@ -61,13 +62,6 @@ impl ConsistentStore {
     }
 }
 
-/// A pair that a step writes.
-struct Written<'a> {
-    key: &'a Arc<str>,
-    value: &'a Bytes,
-    flags: u64,
-}
-
 impl Transaction<'_> {
     fn run(&mut self, step: &Step) -> Result<(), Why> {
         match step {
@@ -76,8 +70,8 @@ impl Transaction<'_> {
                 if expects.is_some_and(|expected| expected != former.map_or(0, |former| former.modified)) {
                     return Err(Why::Changed);
                 }
-                let (count, holder) = former.map_or((0, None), |pair| (pair.lock_index, pair.holder));
-                self.write(&Written { key, value, flags: *flags }, count, holder)
+                self.write(self.updated(former, key, value, *flags)?);
+                Ok(())
             }
             Step::Acquire { key, value, flags, session } => {
                 if self.store.delays.contains_key(key) {
@@ -88,18 +82,24 @@ impl Transaction<'_> {
                 }
                 let former = self.store.pairs.get(key);
                 let (count, holder) = former.map_or((0, None), |pair| (pair.lock_index, pair.holder));
-                let (count, holder) = match holder {
+                let (lock_index, holder) = match holder {
                     Some(holder) if holder.session == *session => (count, holder),
                     Some(_) => return Err(Why::Held),
                     None => (count + 1, Holder { session: *session, fence: self.revision, since: self.time }),
                 };
-                self.write(&Written { key, value, flags: *flags }, count, Some(holder))
+                self.write(Pair {
+                    lock_index,
+                    holder: Some(holder),
+                    ..self.updated(former, key, value, *flags)?
+                });
+                Ok(())
             }
             Step::Release { key, value, flags, session } => {
                 let former = self.store.pairs.get(key);
                 let held = former.filter(|pair| pair.holder.is_some_and(|holder| holder.session == *session));
-                let count = held.ok_or(Why::NotHeld)?.lock_index;
-                self.write(&Written { key, value, flags: *flags }, count, None)
+                held.ok_or(Why::NotHeld)?;
+                self.write(Pair { holder: None, ..self.updated(former, key, value, *flags)? });
+                Ok(())
             }
             Step::Delete { key, expects } => {
                 let Some(former) = self.store.pairs.get(key) else { return Ok(()) };
@@ -130,31 +130,32 @@ impl Transaction<'_> {
         }
     }
 
-    fn write(&mut self, written: &Written<'_>, lock_index: u64, holder: Option<Holder>) -> Result<(), Why> {
-        let Written { key, value, flags } = written;
+    /// Returns the pair with a new value, and with its lock unchanged.
+    fn updated(&self, former: Option<&Pair>, key: &Arc<str>, value: &Bytes, flags: u64) -> Result<Pair, Why> {
         let is_possible = (1..=KEY_BYTES_MAX).contains(&key.len()) && value.len() <= VALUE_BYTES_MAX;
         if !is_possible {
             return Err(Why::Invalid);
         }
-        let former = self.store.pairs.get(*key);
         let freed = former.map_or(0, Pair::bytes);
         let added = key.len() + value.len() + PAIR_COST;
         // A write that does not grow the store always succeeds, so that locks can be released when it is full.
         if added > freed && self.store.bytes - freed + added > BYTES_MAX {
             return Err(Why::Full);
         }
-        let pair = Pair {
-            key: Arc::clone(key),
-            value: (*value).clone(),
-            flags: *flags,
+        Ok(Pair {
+            key: Arc::clone(former.map_or(key, |it| &it.key)),
+            value: value.clone(),
+            flags,
             created: former.map_or(self.revision, |it| it.created),
             modified: self.revision,
-            lock_index,
-            holder,
-        };
-        self.results.push(Pair { value: Bytes::new(), ..pair.clone() });
-        self.replace(key, Some(pair));
-        Ok(())
+            lock_index: former.map_or(0, |it| it.lock_index),
+            holder: former.and_then(|it| it.holder),
+        })
+    }
+
+    fn write(&mut self, pair: Pair) {
+        self.results.push(Pair { key: Arc::clone(&pair.key), value: Bytes::new(), ..pair });
+        self.replace(&Arc::clone(&pair.key), Some(pair));
     }
 
     fn replace(&mut self, key: &Arc<str>, pair: Option<Pair>) {
