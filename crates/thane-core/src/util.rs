@@ -14,6 +14,7 @@ pub(crate) mod pattern;
 pub(crate) mod rng;
 pub(crate) mod sorted_list;
 pub(crate) mod time;
+pub(crate) mod varint;
 
 /// Returns the bytes that an encoder writes.
 pub(crate) fn encoded(encode: impl FnOnce(&mut Vec<u8>)) -> Vec<u8> {

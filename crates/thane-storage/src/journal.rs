@@ -529,7 +529,12 @@ impl Shared {
         if !new.is_empty() {
             self.transact(&new, last + new.len() as u64)?;
         }
-        Ok(last + new.len() as u64)
+        let last = last + new.len() as u64;
+        // Once glibc has seen a large buffer freed, it keeps twice that much unused memory for each thread. A buffer that
+        // shrinks first does not have that effect.
+        halves.clear();
+        halves.shrink_to(1);
+        Ok(last)
     }
 }
 

@@ -49,7 +49,7 @@ const FILE: &str = "thane.redb";
 /// The database of a voter, which the `thane-order` crate keeps in the same directory.
 pub const VOTER_FILE: &str = "order.redb";
 /// The size of the database's page cache. The node itself holds all rows in memory.
-const CACHE_BYTES: usize = 4 << 20;
+const CACHE_BYTES: usize = 2 << 20;
 /// The size of each half of the write-ahead log. In tests, about ten changes fill it.
 const JOURNAL_BYTES: usize = if cfg!(test) { 40 << 10 } else { 2 << 20 };
 

@@ -7,6 +7,8 @@ use bytes::Bytes;
 use thane_wire::DecodeError;
 use thane_wire::msgpack::{Reader, Writer};
 
+const TYPICAL_ROW_BYTES: usize = 512;
+
 /// A change to the rows of a layer.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub enum Change {
@@ -37,7 +39,7 @@ impl Changes {
 
     /// Adds a row whose value is written in place.
     pub(crate) fn put_with(&mut self, key: &[u8], write: impl FnOnce(&mut Writer<'_>)) {
-        let mut value = Vec::new();
+        let mut value = Vec::with_capacity(TYPICAL_ROW_BYTES);
         write(&mut Writer::rpc(&mut value));
         self.put(key, &value);
     }

@@ -15,6 +15,7 @@ use crate::membership::capabilities::Capabilities;
 use crate::membership::cell::Cell;
 use crate::membership::networks::Network;
 use crate::snapshot::{Marks, Peer, Restored, SeenEvent};
+use crate::util::varint;
 
 /// A decoding error, phrased to complete "entry 5 is not understood: ...".
 #[derive(Debug, PartialEq, Eq)]
@@ -72,28 +73,11 @@ pub(super) trait Value: Sized {
 
 impl Value for u64 {
     fn put(&self, out: &mut Vec<u8>) {
-        let mut rest = *self;
-        while rest >= 0x80 {
-            out.push(rest as u8 | 0x80);
-            rest >>= 7;
-        }
-        out.push(rest as u8);
+        varint::write(*self, out);
     }
 
     fn get(from: &mut Reader<'_>) -> Taken<Self> {
-        let mut value = 0;
-        for shift in (0..64).step_by(7) {
-            let byte = from.byte()?;
-            let bits = Self::from(byte & 0x7f);
-            if shift == 63 && bits > 1 {
-                break;
-            }
-            value |= bits << shift;
-            if byte < 0x80 {
-                return Ok(value);
-            }
-        }
-        malformed("a number is too large")
+        varint::read(&mut from.0).map_or_else(|| malformed("a number is truncated or too large"), Ok)
     }
 }
 

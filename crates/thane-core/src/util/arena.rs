@@ -15,15 +15,18 @@ const HEADER: usize = 6;
 const GAPS_DIVISOR: usize = 16;
 /// The number of bytes that compaction advances for each byte that is added or removed.
 const PACE: usize = 4 * GAPS_DIVISOR;
-/// The offset of an ID that is not in use.
-const VACANT: u32 = u32::MAX;
+/// Maximum number of records.
+const RECORDS_MAX: u32 = 1 << 24;
+/// Offsets from this value upward mark an ID that has no record.
+const VACANT: u32 = u32::MAX - RECORDS_MAX;
 
 #[derive(Debug, Clone, Default)]
 pub(crate) struct Arena {
     bytes: Vec<u8>,
-    /// The offset of each record's header, by ID.
+    /// The offset of each record's header, by ID. Unused IDs form a list: each holds [`VACANT`] plus the next unused ID.
     offsets: Vec<u32>,
-    vacant: Vec<RecordId>,
+    /// The first unused ID, which may be the one after the last offset.
+    vacant: RecordId,
     /// The size of all records, with their headers.
     live: usize,
     compaction: Option<Compaction>,
@@ -43,10 +46,11 @@ impl Arena {
     }
 
     pub(crate) fn insert(&mut self, record: &[u8]) -> RecordId {
-        let id = self.vacant.pop().unwrap_or_else(|| {
-            self.offsets.push(VACANT);
-            self.offsets.len() as RecordId - 1
-        });
+        let id = self.vacant;
+        if id as usize == self.offsets.len() {
+            self.offsets.push(VACANT + id + 1);
+        }
+        self.vacant = self.offsets[id as usize] - VACANT;
         self.append(id, record);
         id
     }
@@ -58,7 +62,7 @@ impl Arena {
 
     pub(crate) fn remove(&mut self, id: RecordId) {
         self.release(id);
-        self.vacant.push(id);
+        self.offsets[id as usize] = VACANT + std::mem::replace(&mut self.vacant, id);
         if self.live == 0 {
             *self = Self::default();
         }
@@ -73,7 +77,8 @@ impl Arena {
 
     fn append(&mut self, id: RecordId, record: &[u8]) {
         let length = u16::try_from(record.len()).expect("invariant: callers limit the size of a record");
-        let at = u32::try_from(self.bytes.len()).expect("invariant: callers store less than 4 GiB");
+        let at = u32::try_from(self.bytes.len()).ok().filter(|at| *at < VACANT);
+        let at = at.expect("invariant: callers store well under 4 GiB");
         let size = HEADER + record.len();
         if self.bytes.capacity() - self.bytes.len() < size {
             // Doubling would exhaust a 32-bit address space long before the memory is used.

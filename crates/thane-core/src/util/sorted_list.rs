@@ -2,20 +2,20 @@
 //!
 //! A `BTreeSet` would need its own copy of each key, and leaves up to half of its memory empty.
 
-use std::iter::{Chain, Copied, Flatten};
-use std::slice;
+use std::ops::Range;
 
-pub(crate) type Iter<'a, T> = Copied<Chain<slice::Iter<'a, T>, Flatten<slice::Iter<'a, Vec<T>>>>>;
-
-/// Maximum length of a chunk. Chunks have this capacity, because allocations of one size do not fragment the heap.
+/// Maximum length of a chunk.
 const CHUNK_MAX: usize = 256;
 
 /// Each method finds its position with `is_before`, which must be true for a prefix of the list and false for the rest.
 #[derive(Debug, Clone, Default)]
 pub(crate) struct SortedList<T> {
-    /// No chunk is empty.
-    chunks: Vec<Vec<T>>,
-    /// The last element of each chunk except the last chunk. Searching these touches far less memory than the chunks.
+    /// A slot of [`CHUNK_MAX`] elements for each chunk, in any order. The last slot may be shorter. Unlike thousands of
+    /// small buffers, one large buffer is returned to the operating system when it shrinks.
+    slots: Vec<T>,
+    /// The used part of each slot, in the order of the list. No chunk is empty.
+    chunks: Vec<Range<usize>>,
+    /// The last element of each chunk. Searching these touches far less memory than the chunks.
     bounds: Vec<T>,
     len: usize,
 }
@@ -27,58 +27,130 @@ impl<T: Copy> SortedList<T> {
 
     /// Iterates from the position to the end of the list.
     pub(crate) fn from(&self, is_before: impl Fn(T) -> bool) -> Iter<'_, T> {
-        let (chunk, at) = self.position(is_before);
-        let first = self.chunks.get(chunk).map(|chunk| &chunk[at..]).unwrap_or_default();
-        first.iter().chain(self.chunks.get(chunk + 1..).unwrap_or_default().iter().flatten()).copied()
+        let Some((index, at)) = self.position(is_before) else {
+            return Iter { list: self, index: 0, rest: 0..0 };
+        };
+        Iter { list: self, index, rest: at..self.chunks[index].end }
     }
 
     pub(crate) fn insert(&mut self, element: T, is_before: impl Fn(T) -> bool) {
-        self.len += 1;
-        let (index, at) = self.position(is_before);
-        match self.chunks.get_mut(index) {
-            Some(chunk) if chunk.len() < CHUNK_MAX => chunk.insert(at, element),
-            Some(chunk) => {
-                // A list that is built in order leaves full chunks behind.
-                let mut second = Vec::with_capacity(CHUNK_MAX);
-                second.extend(chunk.drain(if at == CHUNK_MAX { at } else { CHUNK_MAX / 2 }..));
-                match at.checked_sub(chunk.len()) {
-                    Some(at) => second.insert(at, element),
-                    None => chunk.insert(at, element),
-                }
-                self.bounds.insert(index, chunk[chunk.len() - 1]);
-                self.chunks.insert(index + 1, second);
+        match self.position(&is_before) {
+            Some((index, at)) if self.chunks[index].len() < CHUNK_MAX => {
+                let end = self.chunks[index].end;
+                self.copy(at..end, at + 1);
+                self.slots[at] = element;
+                self.set_end(index, end + 1);
             }
-            None => self.chunks.push(vec![element]),
+            Some((index, at)) if at < self.chunks[index].end => {
+                self.split(index);
+                return self.insert(element, is_before);
+            }
+            // A list that is built in order leaves full chunks behind.
+            _ => {
+                let start = self.slots_end();
+                self.slots.resize(start + 1, element);
+                self.chunks.push(start..start + 1);
+                self.bounds.push(element);
+            }
         }
+        self.len += 1;
     }
 
     /// Removes the element at the position, which must exist.
     pub(crate) fn remove(&mut self, is_before: impl Fn(T) -> bool) -> T {
+        let (index, at) = self.position(is_before).expect("invariant: the element exists");
+        let (element, Range { start, end }) = (self.slots[at], self.chunks[index].clone());
         self.len -= 1;
-        let (index, at) = self.position(is_before);
-        let chunk = &mut self.chunks[index];
-        let element = chunk.remove(at);
-        if chunk.len() < chunk.capacity() / 8 {
-            chunk.shrink_to(chunk.capacity() / 4);
+        if end - start == 1 {
+            self.release(index);
+        } else {
+            self.copy(at + 1..end, at);
+            self.set_end(index, end - 1);
         }
-        match (chunk.last(), self.bounds.get_mut(index)) {
-            (Some(last), Some(bound)) => *bound = *last,
-            (Some(_), None) => {}
-            (None, Some(_)) => _ = (self.chunks.remove(index), self.bounds.remove(index)),
-            (None, None) => _ = (self.chunks.pop(), self.bounds.pop()),
-        }
+        self.merge_if_sparse(index);
+        self.merge_if_sparse(index.saturating_sub(1));
         element
     }
 
-    /// Returns the index of a chunk and an index within it. The end of the list is in the last chunk.
-    fn position(&self, is_before: impl Fn(T) -> bool) -> (usize, usize) {
-        let Some(last) = self.chunks.last() else { return (0, 0) };
+    /// Returns the index of a chunk and an index into the slots, unless the list is empty. The end of the list is in the
+    /// last chunk.
+    fn position(&self, is_before: impl Fn(T) -> bool) -> Option<(usize, usize)> {
         // Lists are often built in order.
-        if is_before(last[last.len() - 1]) {
-            return (self.bounds.len(), last.len());
+        if is_before(*self.bounds.last()?) {
+            return Some((self.chunks.len() - 1, self.chunks.last()?.end));
         }
         let index = self.bounds.partition_point(|bound| is_before(*bound));
-        (index, self.chunks[index].partition_point(|element| is_before(*element)))
+        let chunk = self.chunks[index].clone();
+        Some((index, chunk.start + self.slots[chunk].partition_point(|element| is_before(*element))))
+    }
+
+    fn split(&mut self, index: usize) {
+        let (end, start) = (self.chunks[index].end, self.slots_end());
+        self.copy(end - CHUNK_MAX / 2..end, start);
+        self.chunks.insert(index + 1, start..start + CHUNK_MAX / 2);
+        self.bounds.insert(index + 1, self.bounds[index]);
+        self.set_end(index, end - CHUNK_MAX / 2);
+    }
+
+    /// Appends the next chunk to this chunk if together they fill at most half a slot.
+    fn merge_if_sparse(&mut self, index: usize) {
+        if let Some([first, second]) = self.chunks.get(index..index + 2)
+            && first.len() + second.len() <= CHUNK_MAX / 2
+        {
+            let end = first.end + second.len();
+            self.copy(second.clone(), first.end);
+            self.set_end(index, end);
+            self.release(index + 1);
+        }
+    }
+
+    /// Drops a chunk, and moves the contents of the last slot into the vacant one.
+    fn release(&mut self, index: usize) {
+        self.bounds.remove(index);
+        let (vacant, last) = (self.chunks.remove(index).start, self.slots_end());
+        if let Some(chunk) = self.chunks.iter_mut().rfind(|chunk| chunk.start == last) {
+            self.slots.copy_within(chunk.clone(), vacant);
+            *chunk = vacant..vacant + chunk.len();
+        }
+        self.slots.truncate(last);
+        if last < self.slots.capacity() / 4 {
+            self.slots.shrink_to(2 * last);
+        }
+    }
+
+    fn slots_end(&self) -> usize {
+        self.chunks.len() * CHUNK_MAX
+    }
+
+    /// Copies elements, and extends the slots if necessary.
+    fn copy(&mut self, source: Range<usize>, to: usize) {
+        self.slots.resize(self.slots.len().max(to + source.len()), self.slots[0]);
+        self.slots.copy_within(source, to);
+    }
+
+    fn set_end(&mut self, index: usize, end: usize) {
+        self.chunks[index].end = end;
+        self.bounds[index] = self.slots[end - 1];
+    }
+}
+
+#[derive(Debug)]
+pub(crate) struct Iter<'a, T> {
+    list: &'a SortedList<T>,
+    index: usize,
+    /// The remainder of the chunk at `index`.
+    rest: Range<usize>,
+}
+
+impl<T: Copy> Iterator for Iter<'_, T> {
+    type Item = T;
+
+    fn next(&mut self) -> Option<T> {
+        if self.rest.is_empty() {
+            self.rest = self.list.chunks.get(self.index + 1)?.clone();
+            self.index += 1;
+        }
+        self.rest.next().map(|at| self.list.slots[at])
     }
 }
 
@@ -104,9 +176,24 @@ mod tests {
         }
         assert!(list.chunks.len() > 1 && list.len() == model.len());
         assert!(list.from(|_| false).eq(model.iter().copied()));
-        for number in model {
-            list.remove(|other| other < number);
+    }
+
+    #[test]
+    fn memory_follows_the_length_whatever_the_order_of_changes() {
+        let orders: [fn(u64) -> u64; 3] = [|number| number, |number| !number, mix];
+        for (inserted, removed) in orders.into_iter().flat_map(|first| orders.map(|second| (first, second))) {
+            let (mut list, mut numbers) = (SortedList::default(), Vec::from_iter(0..5000));
+            numbers.sort_by_key(|number| inserted(*number));
+            for &number in &numbers {
+                list.insert(number, |other| other < number);
+            }
+            assert!(list.from(|_| false).eq(0..5000));
+            numbers.sort_by_key(|number| removed(*number));
+            for number in numbers {
+                assert_eq!(list.remove(|other| other < number), number);
+                assert!(list.slots.len() <= 4 * list.len() + CHUNK_MAX);
+            }
+            assert_eq!(list.slots.capacity(), 0);
         }
-        assert!(list.chunks.is_empty());
     }
 }

@@ -25,7 +25,7 @@ use crate::storage::{Changes, Row, Storage};
 use crate::{Host, identity};
 
 /// Approximate maximum size of the rows in one restore command.
-const COMMAND_BYTES: usize = 1 << 20;
+const COMMAND_BYTES: usize = 256 << 10;
 
 /// A node's layers, and the storage for their records.
 #[derive(Default)]

@@ -1,13 +1,12 @@
 //! The writes of every key, indexed by name and by hash.
 //!
-//! Nearly all keys have one small write. Such a key is packed into one record of an [`Arena`], and costs about 45 bytes
+//! Nearly all keys have one small write. Such a key is packed into one record of an [`Arena`], and costs about 40 bytes
 //! more than its name and value. The record of any other key has only the name, and its writes are stored separately.
 
 use std::borrow::Cow;
 use std::collections::BTreeMap;
 use std::ops::{Bound, RangeInclusive};
 
-use thane_wire::DecodeError;
 use thane_wire::wire::{Reader, Writer};
 
 use super::limits::KEY_BYTES_MAX;
@@ -17,6 +16,7 @@ use crate::util::arena::{Arena, RECORD_BYTES_MAX, RecordId};
 use crate::util::digest::mix;
 use crate::util::interner::Interner;
 use crate::util::sorted_list::SortedList;
+use crate::util::varint;
 
 /// Identifies a key for as long as the key has writes.
 pub(super) type KeyId = RecordId;
@@ -59,17 +59,15 @@ impl<'a> Key<'a> {
     }
 
     pub(crate) fn writes(self) -> Cow<'a, [Write]> {
-        if self.packed.is_empty() {
-            Cow::Borrowed(self.unpacked())
-        } else {
-            Cow::Owned(vec![self.unpack().expect(INTACT)])
-        }
+        if self.packed.is_empty() { Cow::Borrowed(self.unpacked()) } else { Cow::Owned(vec![self.unpack()]) }
     }
 
     /// The dots of the key's writes. Unlike [`Self::writes`], this copies no value.
     pub(crate) fn dots(self) -> impl Iterator<Item = Dot> + use<'a> {
-        let packed =
-            (!self.packed.is_empty()).then(|| self.read_dot(&mut Reader::new(self.packed)).expect(INTACT));
+        let packed = (!self.packed.is_empty()).then(|| {
+            let ([writer, number], _) = unpack_numbers(self.packed);
+            Dot { writer: self.table.interner.value(writer as u32), number }
+        });
         packed.into_iter().chain(self.unpacked().iter().map(|write| write.dot))
     }
 
@@ -77,7 +75,7 @@ impl<'a> Key<'a> {
         if self.packed.is_empty() {
             self.unpacked().iter().find(|write| write.dot == dot).cloned()
         } else {
-            Some(self.unpack().expect(INTACT)).filter(|write| write.dot == dot)
+            Some(self.unpack()).filter(|write| write.dot == dot)
         }
     }
 
@@ -85,20 +83,16 @@ impl<'a> Key<'a> {
         if self.packed.is_empty() { &self.table.unpacked[&self.id] } else { &[] }
     }
 
-    fn read_dot(self, r: &mut Reader<'_>) -> Result<Dot, DecodeError> {
-        Ok(Dot { writer: self.table.interner.value(r.u32("writer")?), number: r.u64("number")? })
-    }
-
-    fn unpack(self) -> Result<Write, DecodeError> {
-        let r = &mut Reader::new(self.packed);
-        Ok(Write {
-            dot: self.read_dot(r)?,
-            time: r.u64("time")?,
-            until: r.u64("until")?,
-            stamp: Stamp { branch: self.table.interner.value(r.u32("branch")?), time: r.u64("stamp")? },
-            period: Period { bits: r.u32("period")? },
-            what: Payload::from_encoded(r.rest()),
-        })
+    fn unpack(self) -> Write {
+        let ([writer, number, time, until, branch, stamp, period], value) = unpack_numbers(self.packed);
+        Write {
+            dot: Dot { writer: self.table.interner.value(writer as u32), number },
+            time,
+            until,
+            stamp: Stamp { branch: self.table.interner.value(branch as u32), time: stamp },
+            period: Period { bits: period as u32 },
+            what: Payload::from_encoded(value),
+        }
     }
 }
 
@@ -153,7 +147,7 @@ impl KeyTable {
     pub(super) fn update<R>(&mut self, id: KeyId, change: impl FnOnce(&mut Vec<Write>) -> R) -> R {
         let key = self.key(id).name.to_owned();
         let mut writes = self.unpacked.remove(&id).unwrap_or_else(|| {
-            let write = self.key(id).unpack().expect(INTACT);
+            let write = self.key(id).unpack();
             self.interner.release(write.dot.writer);
             self.interner.release(write.stamp.branch);
             vec![write]
@@ -176,16 +170,33 @@ impl KeyTable {
     fn pack(&mut self, key: &str, writes: Vec<Write>) -> (Vec<u8>, Option<Vec<Write>>) {
         let packed = writes.first().filter(|write| writes.len() == 1 && write.what.len() <= PACKED_BYTES_MAX);
         let mut record = Vec::with_capacity(64 + key.len() + packed.map_or(0, |write| write.what.len()));
-        let w = &mut Writer::rpc(&mut record);
-        w.str(key);
+        Writer::rpc(&mut record).str(key);
         let Some(Write { dot, time, until, what, stamp, period }) = packed else {
             return (record, Some(writes));
         };
-        w.uint(self.interner.acquire(dot.writer)).uint(dot.number).uint(*time).uint(*until);
-        w.uint(self.interner.acquire(stamp.branch)).uint(stamp.time).uint(period.bits);
+        let [writer, branch] = [dot.writer, stamp.branch].map(|value| self.interner.acquire(value).into());
+        pack_numbers(
+            [writer, dot.number, *time, *until, branch, stamp.time, period.bits.into()],
+            &mut record,
+        );
         record.extend_from_slice(what.bytes());
         (record, None)
     }
+}
+
+/// Writes a byte that marks the nonzero numbers, followed by those numbers.
+fn pack_numbers(numbers: [u64; 7], record: &mut Vec<u8>) {
+    record.push(numbers.iter().rfold(0, |mask, number| mask << 1 | u8::from(*number != 0)));
+    for number in numbers.into_iter().filter(|number| *number != 0) {
+        varint::write(number, record);
+    }
+}
+
+/// Returns the first `N` packed numbers, and the bytes that follow them.
+fn unpack_numbers<const N: usize>(packed: &[u8]) -> ([u64; N], &[u8]) {
+    let (mask, mut rest) = packed.split_first().expect(INTACT);
+    let number = |at| if mask >> at & 1 == 0 { 0 } else { varint::read(&mut rest).expect(INTACT) };
+    (std::array::from_fn(number), rest)
 }
 
 fn upper_half(hash: u64) -> u32 {

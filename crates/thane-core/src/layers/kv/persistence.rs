@@ -10,6 +10,7 @@ use thane_wire::{DecodeError, Error};
 use super::contents::Contents;
 use super::limits::KEY_BYTES_MAX;
 use super::replica::Replica;
+use super::steps::STEPS_MAX;
 use super::timeline::{Period, Stamp};
 use super::timer;
 use super::write::{Base, Dot, Write};
@@ -20,8 +21,12 @@ use crate::layers::replication::{Journal, Notices, VERSION_ROW};
 use crate::util::interval_set::IntervalSet;
 use crate::util::time::Time;
 
-/// With more unwritten changes than this, anti-entropy waits for the disk, unless the disk has failed.
-const BEHIND: usize = 8192;
+/// With more unwritten changes than this, anti-entropy waits for the disk, unless the disk has failed. A longer backlog
+/// would make larger records, whose memory the allocator keeps.
+const BEHIND: usize = 2048;
+/// Maximum number of individual writes in the backlog. Rewriting a whole key costs the database more, so this leaves room for
+/// the message that makes anti-entropy wait.
+const SINGLE_WRITES_MAX: usize = BEHIND + STEPS_MAX;
 /// How long a stamp waits before it is written, so that receipts do not double the number of disk syncs.
 const CONFIRMED_DELAY: Duration = Duration::from_millis(100);
 const NOTICES: Notices = Notices { what: "the store", failed: "kv_disk", recovered: "kv_disk_again" };
@@ -50,6 +55,13 @@ pub(super) enum Item {
     Branches,
 }
 
+impl Item {
+    /// The writes of a key share a record. Otherwise a crash could persist the removal of a value without its replacement.
+    fn has_same_key(&self, other: &Self) -> bool {
+        matches!((self, other), (Self::Write(ours, _), Self::Write(theirs, _)) if ours == theirs)
+    }
+}
+
 #[derive(Debug, Default)]
 pub(super) struct Persistence {
     pub(super) journal: Journal<Item>,
@@ -59,7 +71,7 @@ pub(super) struct Persistence {
 
 impl Persistence {
     pub(super) fn write_changed(&mut self, key: &str, dot: Dot) {
-        let piles_up = !self.journal.is_healthy() || self.journal.backlog() > BEHIND;
+        let piles_up = !self.journal.is_healthy() || self.journal.backlog() > SINGLE_WRITES_MAX;
         let item = || if piles_up { Item::Writes(key.into()) } else { Item::Write(key.into(), dot) };
         self.journal.changed(item);
     }
@@ -102,6 +114,11 @@ impl Persistence {
 
     pub(super) fn writer_changed(&mut self, writer: u64) {
         self.journal.changed(|| Item::Seen(writer));
+    }
+
+    /// The number of changes that wait for a working disk.
+    pub(super) fn waiting(&self) -> usize {
+        if self.journal.is_healthy() { self.confirmed.len() + self.journal.backlog() } else { 0 }
     }
 
     pub(super) fn is_behind(&self) -> bool {
@@ -160,7 +177,7 @@ impl Replica {
     /// Starts the next record, unless one is in flight.
     pub(super) fn persist(&mut self, cx: &mut LayerContext<'_>, contents: &Contents) {
         let Self { persistence, seen, timeline, .. } = self;
-        persistence.journal.flush(cx, |item, changes| {
+        persistence.journal.flush_in_groups(cx, Item::has_same_key, |item, changes| {
             match item {
                 Item::Writes(key) => {
                     changes.remove_all(&writes_prefix(key));
@@ -314,9 +331,9 @@ mod tests {
     fn a_key_that_changes_often_while_the_disk_fails_is_written_once() {
         let mut persistence = Persistence::default();
         persistence.journal.turn_on();
-        for number in 0..5 * BEHIND as u64 {
+        for number in 0..2 * SINGLE_WRITES_MAX as u64 {
             persistence.write_changed("counter", Dot { writer: 1, number });
         }
-        assert_eq!(persistence.journal.backlog(), BEHIND + 2);
+        assert_eq!(persistence.journal.backlog(), SINGLE_WRITES_MAX + 2);
     }
 }

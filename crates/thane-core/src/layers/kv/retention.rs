@@ -28,8 +28,8 @@ use crate::membership::capabilities::Capabilities;
 const OUTAGE_WINDOW: Duration = Duration::from_secs(600);
 /// Maximum number of receipts for one message, so that they fit in a packet.
 const RECEIPTS_MAX: usize = 32;
-/// Maximum number of pending writes that one comparison confirms.
-const CONFIRMED_MAX: usize = 1 << 14;
+/// Maximum number of pending writes that one comparison confirms, less the changes that still wait for the disk.
+const CONFIRMED_MAX: usize = 2048;
 
 /// Whether a replica forgets writers and folds counters.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Default)]
@@ -181,7 +181,8 @@ impl Replica {
         let now = self.timeline.now();
         if now.is_dated() {
             let shared = contents.pending().filter(|dot| !self.identity.is_unshared(*dot));
-            for dot in shared.take(CONFIRMED_MAX).collect::<Vec<_>>() {
+            let count = CONFIRMED_MAX.saturating_sub(self.persistence.waiting());
+            for dot in shared.take(count).collect::<Vec<_>>() {
                 self.confirm(cx, contents, dot, now);
             }
         }

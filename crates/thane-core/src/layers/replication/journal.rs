@@ -180,6 +180,16 @@ impl<Item: Ord + Clone> Journal<Item> {
     pub(crate) fn flush(
         &mut self,
         cx: &mut LayerContext<'_>,
+        write: impl FnMut(&Item, &mut Changes) -> bool,
+    ) -> bool {
+        self.flush_in_groups(cx, |_, _| false, write)
+    }
+
+    /// Like [`Self::flush`], but never ends a record between two adjacent items that `belong_together`.
+    pub(crate) fn flush_in_groups(
+        &mut self,
+        cx: &mut LayerContext<'_>,
+        belong_together: fn(&Item, &Item) -> bool,
         mut write: impl FnMut(&Item, &mut Changes) -> bool,
     ) -> bool {
         if !self.is_on || self.in_flight.is_some() || matches!(self.disk, Disk::Failed(_)) {
@@ -187,7 +197,9 @@ impl<Item: Ord + Clone> Journal<Item> {
         }
         let mut changes = Changes::default();
         let mut written = BTreeSet::new();
-        while changes.len() < RECORD_BYTES_MAX
+        while let Some(next) = self.dirty.first()
+            && (changes.len() < RECORD_BYTES_MAX
+                || written.last().is_some_and(|last| belong_together(last, next)))
             && let Some(item) = self.dirty.pop_first()
         {
             if !write(&item, &mut changes) {
@@ -287,7 +299,8 @@ mod tests {
 
     impl Numbers {
         fn flush(&mut self, cx: &mut LayerContext<'_>) -> bool {
-            self.journal.flush(cx, |number, changes| {
+            let belong_together = |first: &u8, second: &u8| (*first, *second) == (8, 9);
+            self.journal.flush_in_groups(cx, belong_together, |number, changes| {
                 if *number > 0 {
                     changes.put(&[*number], &self.value);
                 }
@@ -385,5 +398,12 @@ mod tests {
         assert_eq!(keys, [1, 2, VERSION_ROW]);
         node.handle_kept(now, NUMBER, first, Ok(()));
         assert!(matches!(record(&mut node), Some((_, keys)) if keys == [3]));
+    }
+
+    #[test]
+    fn a_full_record_does_not_split_a_group() {
+        let mut node = node(RECORD_BYTES_MAX / 2);
+        assert!(!change(&mut node, Time::ZERO, &[7, 8, 9, 10]));
+        assert_eq!(record(&mut node).unwrap().1, [7, 8, 9, VERSION_ROW]);
     }
 }

@@ -1,0 +1,22 @@
+//! Integers in LEB128: seven bits to a byte, starting with the lowest.
+
+pub(crate) fn write(mut value: u64, out: &mut Vec<u8>) {
+    while value >= 0x80 {
+        out.push(value as u8 | 0x80);
+        value >>= 7;
+    }
+    out.push(value as u8);
+}
+
+/// Removes an integer from the front of `bytes`. Returns `None` if it is truncated or has more than 64 bits.
+pub(crate) fn read(bytes: &mut &[u8]) -> Option<u64> {
+    let mut value = 0;
+    for shift in (0..64).step_by(7) {
+        let byte = *bytes.split_off_first()?;
+        value |= u64::from(byte & 0x7f) << shift;
+        if byte < 0x80 {
+            return (shift < 63 || byte <= 1).then_some(value);
+        }
+    }
+    None
+}
