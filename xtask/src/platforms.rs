@@ -47,7 +47,12 @@ fn oldest_rust() -> Result<()> {
 }
 
 fn macos() -> Result<()> {
-    process::run(cross("clippy", "aarch64-apple-darwin")?.args(["--package=thane-agent", "--", "-Dwarnings"]))
+    process::run(cross("clippy", "aarch64-apple-darwin")?.args([
+        "--package=thane-agent",
+        "--keep-going",
+        "--",
+        "-Dwarnings",
+    ]))
 }
 
 /// `thane-order` depends on the library and its storage.

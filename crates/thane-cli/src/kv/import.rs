@@ -95,7 +95,7 @@ pub(super) fn run(parsed: &Parsed, output: &mut Output) -> Result<(), Failure> {
     Ok(())
 }
 
-/// Converts UTF-16, which is what `>` writes in Windows PowerShell. UTF-8 is passed through, so that it is read line by line.
+/// Converts UTF-16, which is what `>` writes in `powershell.exe`. UTF-8 is passed through, so that it is read line by line.
 fn as_utf8(name: &str, mut input: Box<dyn BufRead>) -> Result<Box<dyn BufRead>, Failure> {
     let failed =
         |reason: &dyn Display| Failure::new(format!("Cannot read '{name}': {reason}. {NOTHING_IMPORTED}"));

@@ -4,12 +4,11 @@
 //! It must reap orphans, or zombies accumulate until no process can be started. Reaping consumes the exit status,
 //! though, so the agent's own children are [listed](thane_services::children) and left alone.
 
-use std::time::Duration;
-
-pub(super) use thane_services::children::{running as ours, spawn};
+pub(super) use thane_services::children::spawn;
 
 /// How often to check for exited children, in case a signal was missed.
-const POLL_INTERVAL: Duration = Duration::from_secs(30);
+#[cfg(target_os = "linux")]
+const POLL_INTERVAL: std::time::Duration = std::time::Duration::from_secs(30);
 
 /// Reaps orphans forever if this process adopts them, and otherwise returns immediately.
 #[cfg(target_os = "linux")]
@@ -47,7 +46,7 @@ mod orphans {
         if !matches!(waitid(WaitId::All, look), Ok(Some(_))) {
             return;
         }
-        let ours = super::ours();
+        let ours = thane_services::children::running();
         let Ok(processes) = fs::read_dir("/proc") else { return };
         let ids = processes.flatten().filter_map(|entry| entry.file_name().to_str()?.parse().ok());
         for id in ids.filter(|id| !ours.contains(id)) {
@@ -71,6 +70,8 @@ mod orphans {
 
 #[cfg(all(test, target_os = "linux"))]
 mod tests {
+    use std::time::Duration;
+
     use tokio::process::Command;
 
     use super::*;

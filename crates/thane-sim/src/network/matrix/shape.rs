@@ -146,14 +146,16 @@ fn are_numbered(table: &Table<'_>, top: usize, heading: &[&str], names: &[&str])
             .iter()
             .chain(names)
             .all(|cell| cell.parse::<f64>().is_ok_and(|number| number.fract() == 0.0));
-        return match is_mark(table, top) {
-            true => Ok(false),
-            false if are_whole && !corner.contains(char::is_numeric) => Ok(true),
-            false => Err(Error::invalid(format!(
-                "{}: {corner:?} is neither a time nor the header of a column of names",
-                table.place(top, 0)
-            ))),
-        };
+        if is_mark(table, top) {
+            return Ok(false);
+        }
+        if are_whole && !corner.contains(char::is_numeric) {
+            return Ok(true);
+        }
+        return Err(Error::invalid(format!(
+            "{}: {corner:?} is neither a time nor the header of a column of names",
+            table.place(top, 0)
+        )));
     }
     if !table.is_missing(top, 0) || heading != names {
         return Ok(false);
