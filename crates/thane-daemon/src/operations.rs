@@ -84,6 +84,10 @@ impl Backend {
         &self.agent.authorizer
     }
 
+    pub(crate) fn drain(&self) -> &thane_http::Drain {
+        &self.agent.drain
+    }
+
     /// Waits until the agent begins to shut down.
     pub(crate) async fn stopping(&self) {
         tokio::select! {

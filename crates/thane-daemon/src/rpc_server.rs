@@ -93,9 +93,11 @@ impl RpcServer {
         let mut maintenance = pin!(backend.maintain());
         loop {
             let accepted = tokio::select! {
-                accepted = self.listener.accept() => accepted,
+                biased;
                 never = &mut maintenance => match never {},
                 Some(_ended) = clients.join_next() => continue,
+                accepted = self.listener.accept() => accepted,
+                () = backend.drain().started() => break,
             };
             match accepted {
                 Ok((stream, peer)) if limiter.make_room() => {
@@ -121,6 +123,9 @@ impl RpcServer {
                 }
             }
         }
+        // New clients are refused from now on, and connected clients are served until the node has stopped.
+        drop(self);
+        match maintenance.await {}
     }
 }
 

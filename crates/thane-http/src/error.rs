@@ -2,10 +2,13 @@
 
 use std::fmt;
 
-use axum::http::StatusCode;
+use axum::http::{HeaderName, StatusCode};
 use axum::response::{IntoResponse, Response};
 use thane_services::RegistryError;
 use thane_services::definition::request::RequestError;
+
+/// The header that names the [kind](thane::ErrorKind) of an error. Clients use it to decide whether a retry is safe.
+pub const ERROR_KIND: HeaderName = HeaderName::from_static("x-thane-error");
 
 /// An HTTP status with a plain-text message.
 #[derive(Debug, Clone, PartialEq, Eq)]

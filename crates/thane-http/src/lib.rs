@@ -33,11 +33,11 @@ pub use self::consul::{
     FLAGS_PREFIX, RaftServer, RaftStatus, Snapshot, answer_members, event_for, flags_entry,
     parse_prepared_query, stored_flags,
 };
-pub use self::error::ApiError;
+pub use self::error::{ApiError, ERROR_KIND};
 pub use self::params::Params;
 pub use self::server::{
-    Declaration, DeclaredRoute, EVENT_STREAM, Limits, Listener, Observer, Refusal, Responded, Site, Socket,
-    Tls, serve, serve_all,
+    Declaration, DeclaredRoute, Drain, EVENT_STREAM, InFlight, Limits, Listener, Observer, Refusal,
+    Responded, Site, Socket, Tls, serve, serve_all,
 };
 
 /// The media type of most responses.

@@ -6,6 +6,7 @@
 
 mod connection;
 pub(crate) mod declarations;
+mod drain;
 pub(crate) mod encoding;
 mod exchange;
 mod framing;
@@ -30,7 +31,8 @@ use std::sync::{Arc, Mutex, RwLock};
 use std::task::Poll;
 use std::time::Duration;
 
-use axum::http::StatusCode;
+use axum::http::{HeaderValue, StatusCode, header};
+use axum::response::IntoResponse as _;
 use hyper::server::conn::http1;
 use hyper::service::service_fn;
 use hyper_util::rt::{TokioIo, TokioTimer};
@@ -43,8 +45,9 @@ use tokio_rustls::TlsAcceptor;
 
 use self::connection::{Connection, Transport};
 pub use self::declarations::{Declaration, DeclaredRoute};
+pub use self::drain::{Drain, InFlight};
 pub use self::exchange::EVENT_STREAM;
-use self::exchange::Exchange;
+use self::exchange::{Exchange, Phase};
 use self::guard::Caller;
 pub use self::observer::{Observer, Responded};
 pub use self::refusals::Refusal;
@@ -52,6 +55,7 @@ use self::refusals::RefusalLog;
 pub use self::site::Site;
 pub use self::socket::{Listener, Socket};
 use crate::consul::prepared;
+use crate::{ApiError, ERROR_KIND};
 
 /// The pause after an operating system error, such as too many open files.
 const RETRY: Duration = Duration::from_millis(100);
@@ -145,6 +149,11 @@ pub async fn serve_all(listeners: Vec<(Listener, Option<Tls>)>, site: Site, limi
             biased;
             Some(_ended) = connections.join_next() => continue,
             accepted = accept_any(&mut listeners) => accepted,
+            // This comes last, because closing a listener resets the connections that it has not accepted yet.
+            () = site.drain.started(), if !listeners.is_empty() => {
+                listeners.clear();
+                continue;
+            }
         };
         let (stream, client) = match accepted {
             Ok((stream, peer)) => (stream, peer.ip().to_canonical()),
@@ -239,8 +248,21 @@ impl Server {
             exchange.begin(&request);
             let responded =
                 self.site.observer().map(|observer| observer.begin(request.method(), request.uri()));
+            // A request that waits for a lock could delay a stop for minutes.
+            let is_write = !request.method().is_safe() && exchange.phase() != Phase::WaitingToWrite;
+            let serve = move |request| async move {
+                match is_write.then(|| self.site.drain.admit()).transpose() {
+                    Ok(_in_flight) => self.site.respond(request, caller).await,
+                    Err(stopping) => {
+                        ([(ERROR_KIND, stopping.kind().name())], ApiError::from(stopping)).into_response()
+                    }
+                }
+            };
             async move {
-                let response = upload::respond(request, |request| self.site.respond(request, caller)).await;
+                let mut response = upload::respond(request, serve).await;
+                if self.site.drain.has_started() {
+                    response.headers_mut().insert(header::CONNECTION, HeaderValue::from_static("close"));
+                }
                 if response.status() == StatusCode::REQUEST_TIMEOUT {
                     self.report(Refusal::ReadTimeout, client);
                 }

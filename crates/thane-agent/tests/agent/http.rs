@@ -29,7 +29,7 @@ fn own_address(last: u8) -> String {
 /// An agent that serves HTTP.
 pub(crate) struct Served {
     pub(crate) agent: Agent,
-    address: String,
+    pub(crate) address: String,
 }
 
 /// An HTTP response.

@@ -73,6 +73,28 @@ fn pipelined_keys_are_written_in_order_and_a_read_sees_them() {
 }
 
 #[test]
+fn a_stopping_agent_either_finishes_a_write_or_rejects_it() {
+    let folders = Folders::new("pipelined-stop");
+    let a = voter(&folders);
+    let (mut client, mut acknowledged) = (a.client(), 0);
+    for round in 1.. {
+        let mut burst = Burst::default();
+        (0..10).for_each(|number| burst.put(&format!("key/{round}/{number}"), "value", None));
+        acknowledged += burst.send(&mut client).into_iter().flatten().count();
+        if acknowledged < 10 * round {
+            break;
+        } else if round == 3 {
+            a.signal("TERM");
+        }
+    }
+    a.wait();
+    let mut read = Burst::default();
+    read.add(&ReadConsistentKeys { prefix: "key/".to_owned(), ..Default::default() });
+    let keys = read.send(&mut voter(&folders).client()).remove(0).unwrap();
+    assert_eq!(keys["Keys"].as_array().unwrap().len(), acknowledged);
+}
+
+#[test]
 fn pipelined_messages_keep_their_order_and_share_log_entries() {
     let folders = Folders::new("pipelined-messages");
     let a = voter(&folders);

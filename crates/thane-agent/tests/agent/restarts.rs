@@ -1,7 +1,9 @@
 //! Restarts of voters and of whole clusters: handing over, readiness, and finding the seeds again.
 
-use std::io::Read as _;
-use std::net::TcpListener;
+use std::io::{self, Read as _, Write as _};
+use std::net::{TcpListener, TcpStream};
+use std::thread;
+use std::time::Duration;
 
 use crate::harness::Agent;
 use crate::http::Served;
@@ -34,6 +36,24 @@ fn a_leader_hands_over_before_it_stops_and_is_ready_once_it_has_caught_up() {
     assert!(thane(&a, &["ready", "-wait=20s"]).0);
     drop((b, c));
     wait_until_said(&a, &["ready"], "The agent is not ready.");
+}
+
+#[test]
+fn a_stopping_agent_refuses_connections_and_finishes_an_http_write() {
+    let Served { agent, address } = Served::start(198, &[]);
+    let mut upload = TcpStream::connect(&address).unwrap();
+    let head =
+        "PUT /v1/kv/color HTTP/1.1\r\nHost: localhost\r\nContent-Length: 4\r\nExpect: 100-continue\r\n\r\n";
+    upload.write_all(head.as_bytes()).unwrap();
+    // The interim response shows that the agent has admitted the write.
+    upload.read_exact(&mut [0]).unwrap();
+    agent.signal("TERM");
+    while TcpStream::connect(&address).is_ok() {
+        thread::sleep(Duration::from_millis(10));
+    }
+    upload.write_all(b"blue").unwrap();
+    let response = io::read_to_string(upload).unwrap();
+    assert!(response.contains("200 OK") && response.contains("Connection: close"), "{response}");
 }
 
 #[test]

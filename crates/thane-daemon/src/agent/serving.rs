@@ -316,8 +316,8 @@ fn site(api: &Api, agent: &Agent, backend: &Arc<Backend>, tasks: &mut JoinSet<()
     tasks.spawn(follows);
     let page = Page::new(Arc::new(source), Arc::clone(&backend.places));
     let routes = http::routes(backend).merge(page.routes());
-    let site =
-        api.guard(api.router_with(http::openapi::describe).merge(routes)).declaring(http::DECLARATIONS);
+    let site = api.guard(api.router_with(http::openapi::describe).merge(routes));
+    let site = site.declaring(http::DECLARATIONS).drained_by(agent.drain.clone());
     match &agent.metrics {
         Some(metrics) => site.observed_by(metrics.http_observer()),
         None => site,

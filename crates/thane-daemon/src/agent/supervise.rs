@@ -33,6 +33,9 @@ use crate::systemd;
 /// would be lost.
 const LAST_EVENTS_LIMIT: Duration = Duration::from_secs(2);
 
+/// Maximum time for the writes in flight to finish before the node stops.
+const DRAIN_LIMIT: Duration = Duration::from_secs(3);
+
 /// Maximum time to wait for the node's state on SIGQUIT, since the node itself may be hung.
 const QUIT_STATS_LIMIT: Duration = Duration::from_secs(1);
 /// Maximum time to wait for files to be written on SIGQUIT.
@@ -529,6 +532,11 @@ impl Supervisor<'_> {
         info!(target: "agent", "requesting serf shutdown");
         if agent.leaving() != Leaving::Done {
             warn!(target: "thane::serf", "Shutdown without a Leave");
+        }
+        if agent.leaving() != Leaving::UnderWay
+            && let unfinished @ 1.. = agent.drain.run(DRAIN_LIMIT).await
+        {
+            warn!(target: "agent", "writes that are still in flight after {DRAIN_LIMIT:?} fail as in doubt: {unfinished}");
         }
         agent.node.shutdown().await;
         if let Some(order) = order {

@@ -7,9 +7,9 @@ use axum::http::{HeaderName, HeaderValue, StatusCode};
 use axum::response::{IntoResponse, Response};
 use serde::Serialize;
 use thane::{Error, ErrorKind};
+use thane_http::ERROR_KIND;
 use thane_term::format::json_line;
 
-const KIND: HeaderName = HeaderName::from_static("x-thane-error");
 const CODE: HeaderName = HeaderName::from_static("x-thane-error-code");
 const STALE: HeaderName = HeaderName::from_static("x-thane-stale-ms");
 
@@ -84,7 +84,7 @@ impl IntoResponse for HttpError {
     fn into_response(self) -> Response {
         let mut response = (self.status, on_one_line(self.error.message()) + "\n").into_response();
         let headers = response.headers_mut();
-        headers.insert(KIND, HeaderValue::from_static(self.error.kind().name()));
+        headers.insert(ERROR_KIND, HeaderValue::from_static(self.error.kind().name()));
         if let Some(code) = self.error.code() {
             headers.insert(CODE, HeaderValue::from_static(code.name()));
         }
@@ -95,7 +95,7 @@ impl IntoResponse for HttpError {
 /// Adds the error kind to axum's own rejections, such as for a path that is not UTF-8.
 pub(super) async fn classify_rejection(mut response: Response) -> Response {
     if response.status() == StatusCode::BAD_REQUEST {
-        response.headers_mut().insert(KIND, HeaderValue::from_static(ErrorKind::Invalid.name()));
+        response.headers_mut().insert(ERROR_KIND, HeaderValue::from_static(ErrorKind::Invalid.name()));
     }
     response
 }

@@ -72,6 +72,8 @@ pub(crate) struct Agent {
     pub(crate) protocol: u8,
     /// Locked while tags change, so that no concurrent change is lost.
     tags_change: tokio::sync::Mutex<()>,
+    /// The writes of RPC and HTTP clients, which finish before the node stops.
+    pub(crate) drain: thane_http::Drain,
     leaving: watch::Sender<Leaving>,
     shutdown: watch::Sender<bool>,
     /// Reload requests, sent to the task that performs reloads.
@@ -120,6 +122,7 @@ impl Agent {
             persist_tags: None,
             protocol: PROTOCOL_MAX,
             tags_change: tokio::sync::Mutex::new(()),
+            drain: thane_http::Drain::default(),
             leaving: watch::Sender::new(Leaving::NotYet),
             shutdown: watch::Sender::new(false),
             reloads,

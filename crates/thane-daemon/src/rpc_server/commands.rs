@@ -74,7 +74,7 @@ impl Session {
     pub(super) fn new(shared: Arc<Shared>, outbox: Arc<Outbox>) -> Self {
         Self {
             dispatcher: Dispatcher::new(Caller::connected(&shared.backend, origin(&outbox))),
-            pipeline: Pipeline::default(),
+            pipeline: Pipeline::new(shared.backend.drain().clone()),
             shared,
             outbox,
             has_shaken_hands: false,
@@ -197,15 +197,7 @@ impl Session {
                 self.pipeline.start(&mut self.dispatcher.caller, seq, write).await;
                 Ok(())
             }
-            Ok(request) => {
-                let response = request.serve(seq, &mut self.dispatcher).await;
-                response.map(|mut response| {
-                    if let Some(age) = self.dispatcher.caller.stale_age().filter(|_| self.has_typed_errors) {
-                        mark_stale(&mut response, age);
-                    }
-                    self.outbox.respond([response.into()]);
-                })
-            }
+            Ok(request) => self.thane_command(seq, request).await,
             Err(request) => self.serf_command(seq, request).await,
         };
         self.is_diagnosing = responded.is_ok() && command.name() == Diagnose::NAME;
@@ -213,6 +205,17 @@ impl Session {
             self.refuse(seq, &error, empty_body(&command));
         }
         Next::Continue
+    }
+
+    /// Executes one of Thane's commands, and responds unless it fails.
+    async fn thane_command(&mut self, seq: u64, request: ThaneRequest) -> Result<(), Error> {
+        let _in_flight = is_short_write(&request).then(|| self.shared.backend.drain().admit()).transpose()?;
+        let mut response = request.serve(seq, &mut self.dispatcher).await?;
+        if let Some(age) = self.dispatcher.caller.stale_age().filter(|_| self.has_typed_errors) {
+            mark_stale(&mut response, age);
+        }
+        self.outbox.respond([response.into()]);
+        Ok(())
     }
 
     /// Executes one of Serf's commands, and responds unless it fails.
@@ -440,6 +443,21 @@ impl Session {
         }
         self.outbox.respond([bytes.into()]);
     }
+}
+
+/// Whether a stopping agent waits for this request, as it does for the writes in the pipeline.
+fn is_short_write(request: &ThaneRequest) -> bool {
+    matches!(
+        request,
+        ThaneRequest::WriteKeys(_)
+            | ThaneRequest::WriteSharedKeys(_)
+            | ThaneRequest::ChangeSession(_)
+            | ThaneRequest::CreateTopic(_)
+            | ThaneRequest::DeleteTopic(_)
+            | ThaneRequest::RegisterServices(_)
+            | ThaneRequest::DeregisterService(_)
+            | ThaneRequest::MaintainService(_)
+    )
 }
 
 fn origin(outbox: &Outbox) -> Origin {

@@ -9,6 +9,7 @@ use std::collections::VecDeque;
 
 use futures_util::FutureExt as _;
 use thane::Error;
+use thane_http::{Drain, InFlight};
 use thane_wire::rpc::{Request, ResponseHeader, RpcCommand, ThaneRequest};
 
 use crate::operations::{Caller, Outcome, Pipelined, Start, Started};
@@ -19,8 +20,8 @@ const BYTES_MAX: usize = 4 << 20;
 /// Enough space for a typical response.
 const RESPONSE_BYTES: usize = 192;
 
-#[derive(Default)]
 pub(super) struct Pipeline {
+    drain: Drain,
     writes: VecDeque<Write>,
     bytes: usize,
     /// The topic of the writes, or `None` for the consistent keys.
@@ -33,9 +34,14 @@ struct Write {
     seq: u64,
     bytes: usize,
     response: Outcome<Vec<u8>>,
+    _in_flight: Option<InFlight>,
 }
 
 impl Pipeline {
+    pub(super) fn new(drain: Drain) -> Self {
+        Self { drain, writes: VecDeque::new(), bytes: 0, topic: None, is_blocked: false }
+    }
+
     pub(super) fn is_empty(&self) -> bool {
         self.writes.is_empty()
     }
@@ -62,7 +68,10 @@ impl Pipeline {
             self.topic = request.topic().map(str::to_owned);
         }
         let bytes = request.bytes();
-        let started = caller.call(Start(request)).await;
+        let (in_flight, started) = match self.drain.admit() {
+            Ok(in_flight) => (Some(in_flight), caller.call(Start(request)).await),
+            Err(stopping) => (None, Err(stopping)),
+        };
         let Started { outcome, is_queued } =
             started.unwrap_or_else(|error| Started::deferred(std::future::ready(Err(error))));
         let response = Box::pin(async move {
@@ -71,7 +80,7 @@ impl Pipeline {
             C::encode_answer(&answer, &mut response);
             Ok(response)
         });
-        self.writes.push_back(Write { seq, bytes, response });
+        self.writes.push_back(Write { seq, bytes, response, _in_flight: in_flight });
         self.bytes += bytes;
         self.is_blocked = !is_queued;
     }

@@ -13,6 +13,7 @@ use axum::response::{IntoResponse, Response};
 use thane::access::{Client, Principal};
 use tower_service::Service;
 
+use super::drain::Drain;
 use super::encoding::Encoding;
 use super::guard::Caller;
 use super::redirect::{Redirect, without_blocking};
@@ -29,12 +30,18 @@ pub struct Site {
     served: Arc<(Api, Router)>,
     declarations: &'static [DeclaredRoute],
     observer: Option<Arc<dyn Observer>>,
+    pub(super) drain: Drain,
 }
 
 impl Api {
     /// Puts routes behind the guard, typically [`Api::router`] merged with the application's routes.
     pub fn guard(&self, routes: Router) -> Site {
-        Site { served: Arc::new((self.clone(), routes)), declarations: &[], observer: None }
+        Site {
+            served: Arc::new((self.clone(), routes)),
+            declarations: &[],
+            observer: None,
+            drain: Drain::default(),
+        }
     }
 }
 
@@ -43,6 +50,12 @@ impl Site {
     #[must_use]
     pub fn observed_by(self, observer: Arc<dyn Observer>) -> Self {
         Self { observer: Some(observer), ..self }
+    }
+
+    /// Lets a [`Drain`] close the listeners of [`serve`](super::serve), and wait for this site's writes.
+    #[must_use]
+    pub fn drained_by(self, drain: Drain) -> Self {
+        Self { drain, ..self }
     }
 
     /// Declares what the application's own routes need if ACLs are enforced. Only the root token can use a route that
