@@ -70,6 +70,7 @@ Usage: cargo xtask TASK [OPTIONS]
            Checks other platforms, with toolchains from rustup or else from conda-forge. Runs all steps unless some are named:
              rust-version        `cargo check` with the oldest supported Rust
              macos, windows      clippy on the agent for macOS, and `cargo check` on the libraries for Windows
+             wine                the embedding example, built for Windows, in a cluster with a native agent
              demo                `thane demo` and `thane demo locks` on this machine
              armv7, arm64        a static agent under qemu-user, in clusters with native agents and Serf
              --profile NAME      Cargo profile of the ARM agents (dev)

@@ -1,6 +1,8 @@
 //! `cargo xtask platforms`: checks the oldest supported Rust, other operating systems and other architectures.
 
 mod emulated;
+mod host;
+mod wine;
 
 use crate::{
     Outcome,
@@ -12,10 +14,11 @@ use crate::{
 use anyhow::Result;
 use std::{path::PathBuf, process::Command};
 
-const STEPS: [Step<Options>; 6] = [
+const STEPS: [Step<Options>; 7] = [
     ("rust-version", |_| oldest_rust()),
     ("macos", |_| macos()),
     ("windows", |_| windows()),
+    ("wine", |options| wine::check(&options.native_agent()?)),
     ("demo", demo),
     ("armv7", |options| emulate(Architecture::ARMV7, options)),
     ("arm64", |options| emulate(Architecture::ARM64, options)),

@@ -65,7 +65,7 @@ impl Toolchain {
         Ok(Path::new(directory.trim()).is_dir())
     }
 
-    fn target_directory(&self) -> PathBuf {
+    pub(crate) fn target_directory(&self) -> PathBuf {
         let directory = root().join(target_folder()).join(if self.bin.is_some() { OLDEST_NAME } else { "" });
         // In a shared directory, each change of `RUSTC_BOOTSTRAP` would rebuild everything that uses a procedural macro.
         if self.builds_std { directory.join("build-std") } else { directory }

@@ -2,6 +2,7 @@
 //!
 //! There are two clusters, because Serf cannot join one that requires identities.
 
+use super::host::Host;
 use crate::{
     admin::Admin,
     process::{Killed, output_of, tied_to_us},
@@ -10,12 +11,7 @@ use crate::{
     toolchain::Architecture,
 };
 use anyhow::{Context as _, Result, ensure};
-use std::{
-    fs::{self, File},
-    net::TcpListener,
-    path::{Path, PathBuf},
-    process::Command,
-};
+use std::{fs, path::Path, process::Command};
 
 pub(super) fn check(architecture: Architecture, foreign: &Path, native: &Path) -> Result<()> {
     let directory = empty_directory(&format!("platforms/{}", architecture.name))?;
@@ -130,27 +126,5 @@ impl Cluster<'_> {
         ensure!(native == foreign, "the simulations differ:\n{native}\n{foreign}");
         println!("    a simulation gives the same result on both architectures");
         Ok(())
-    }
-}
-
-struct Host {
-    name: &'static str,
-    gossip: String,
-    rpc: String,
-    data: PathBuf,
-}
-
-impl Host {
-    fn new(name: &'static str, directory: &Path) -> Result<Self> {
-        let free_address = || anyhow::Ok(TcpListener::bind("127.0.0.1:0")?.local_addr()?.to_string());
-        Ok(Self { name, gossip: free_address()?, rpc: free_address()?, data: directory.join(name) })
-    }
-
-    fn start(&self, mut command: Command, flags: &[String]) -> Result<Killed> {
-        let log = File::options().create(true).append(true).open(self.data.with_extension("log"))?;
-        command
-            .args(["agent", "-node", self.name, "-bind", &self.gossip, "-rpc-addr", &self.rpc])
-            .args(flags);
-        Ok(Killed(command.stdout(log.try_clone()?).stderr(log).spawn().context("cannot start an agent")?))
     }
 }
