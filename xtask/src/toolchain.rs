@@ -149,8 +149,9 @@ impl Architecture {
             let libraries = output_of(Command::new("rustc").arg("--print=target-libdir"))?;
             cargo.arg(format!("-Clinker={gcc}-gcc")).arg("-Clink-arg=-fuse-ld=lld");
             cargo.arg(format!("-Clink-arg=-B{}/../bin/gcc-ld", libraries.trim()));
-        } else if self == Self::X86_64 {
-            // Rust links this target with LLD, which can merge identical functions and compress relocations.
+        }
+        if !self.is_native() || self == Self::X86_64 {
+            // These builds use LLD, which can merge identical functions and compress relocations.
             cargo.arg("-Clink-arg=-Wl,--icf=all,-O2,-z,pack-relative-relocs");
         }
         process::run(&mut cargo)?;
