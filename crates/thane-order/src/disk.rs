@@ -30,6 +30,8 @@ const CACHE_BYTES: usize = 8 << 20;
 const JOURNAL_BYTES: usize = if cfg!(test) { 32 << 10 } else { 16 << 20 };
 /// The same size on a test network, where preallocating the journal would take most of a test's time.
 const SIMULATED_JOURNAL_BYTES: usize = 256 << 10;
+/// Larger snapshots bypass the journal, where they would hold up the log entries behind them.
+const JOURNALED_BYTES_MAX: usize = JOURNAL_BYTES / 4;
 /// Maximum number of writes that share one flush.
 const BATCH_MAX: usize = 1024;
 /// The window for write latency statistics.
@@ -76,6 +78,11 @@ impl Content {
 pub(crate) trait Store: Send + 'static {
     /// Commits these writes atomically and durably.
     fn commit(&mut self, writes: &[Write]) -> Result<(), DiskError>;
+
+    /// Like [`Store::commit`], but may return early, and let later commits become durable first.
+    fn commit_in_background(&mut self, writes: Vec<Write>, done: Done) {
+        _ = done.send(self.commit(&writes));
+    }
 }
 
 /// A database with a write-ahead journal.
@@ -84,6 +91,8 @@ pub(crate) struct File {
     journal: Journal,
     /// The first index of each group's log, after purges.
     gone: Arc<Mutex<BTreeMap<u32, u64>>>,
+    /// Whether time is virtual, and would not wait for another thread.
+    is_simulated: bool,
 }
 
 impl File {
@@ -105,7 +114,7 @@ impl File {
             JournalError::Io(error) => DiskError::Io(path.display().to_string(), error.into()),
             other => DiskError::Unreadable(path, other.into()),
         })?;
-        Ok(Self { journal, gone })
+        Ok(Self { journal, gone, is_simulated: host.is_simulated() })
     }
 
     pub(crate) fn read(&mut self) -> Result<Content, DiskError> {
@@ -248,6 +257,19 @@ impl Store for File {
         }
         Ok(())
     }
+
+    fn commit_in_background(&mut self, writes: Vec<Write>, done: Done) {
+        if self.is_simulated {
+            _ = done.send(self.commit(&writes));
+            return;
+        }
+        let record = move || {
+            let mut record = Vec::new();
+            write_writes(&mut Writer::rpc(&mut record), &writes);
+            record
+        };
+        self.journal.commit_in_background(record, |result| _ = done.send(result.map_err(DiskError::from)));
+    }
 }
 
 type Done = oneshot::Sender<Result<(), DiskError>>;
@@ -348,8 +370,12 @@ impl Disk {
 
 fn commit(store: &mut impl Store, batch: &mut Vec<(Vec<Write>, Done)>, times: &Mutex<WriteTimes>) {
     let begun = *lock(times).since.get_or_insert_with(Instant::now);
+    let is_large_snapshot = |(writes, _): &mut (Vec<Write>, Done)| matches!(&writes[..], [Write::Set { value, .. }] if value.len() > JOURNALED_BYTES_MAX);
+    for (writes, done) in batch.extract_if(.., is_large_snapshot) {
+        store.commit_in_background(writes, done);
+    }
     let (writes, done): (Vec<Vec<Write>>, Vec<Done>) = batch.drain(..).unzip();
-    let result = store.commit(&writes.concat());
+    let result = if writes.is_empty() { Ok(()) } else { store.commit(&writes.concat()) };
     {
         let mut times = lock(times);
         times.since = None;
@@ -406,6 +432,12 @@ mod tests {
                 file.commit(&writes).unwrap();
                 for write in &writes {
                     expected.apply(write);
+                }
+                if rng.chance(0.1) {
+                    // This shares its name with the writes above, so it shows that the order is kept.
+                    let write = Write::Set { group: 0, name: "vote", value: vec![step as u8; 50_000].into() };
+                    expected.apply(&write);
+                    file.commit_in_background(vec![write], oneshot::channel().0);
                 }
                 if rng.chance(0.05) {
                     drop(file);

@@ -307,10 +307,33 @@ impl Journal {
     /// # Errors
     /// If the disk fails. All later calls then fail too, so reopen the journal.
     pub fn commit(&mut self, write: impl FnOnce(&mut Vec<u8>)) -> Result<(), redb::Error> {
-        if let Some(error) = &self.read_only {
-            return Err(redb::Error::Io(again(error)));
-        }
+        self.ensure_writable()?;
         self.unless_failed(|journal| journal.write(write))
+    }
+
+    /// Applies a large record straight to the database, without delaying later commits. It takes effect in order, but until
+    /// `done` receives the result, a crash may lose it and keep later records.
+    pub fn commit_in_background(
+        &mut self,
+        record: impl FnOnce() -> Vec<u8> + Send + 'static,
+        done: impl FnOnce(Result<(), redb::Error>) + Send + 'static,
+    ) {
+        if let Err(error) = self.ensure_writable().and_then(|()| self.unless_failed(Self::wait)) {
+            return done(Err(error));
+        }
+        let last = self.last;
+        let finish = move |shared: &Shared, checkpointed: Result<(), redb::Error>| {
+            let result = checkpointed.and_then(|()| shared.transact(&[&record()], last));
+            let outcome = if result.is_ok() { Ok(()) } else { Err(redb::Error::PreviousIo) };
+            done(result);
+            outcome
+        };
+        // If the thread cannot start, `done` is dropped, and all later commits fail.
+        _ = self.unless_failed(|journal| journal.turn(finish));
+    }
+
+    fn ensure_writable(&self) -> Result<(), redb::Error> {
+        self.read_only.as_ref().map_or(Ok(()), |error| Err(redb::Error::Io(again(error))))
     }
 
     fn unless_failed(
@@ -340,7 +363,7 @@ impl Journal {
         block[..HEAD].copy_from_slice(&head.bytes(self.shared.id));
         block.resize(block.len().next_multiple_of(BLOCK), 0);
         if self.at + block.len() > begin_of(self.half + 1, self.shared.size) {
-            self.turn()?;
+            self.turn(|_, checkpointed| checkpointed)?;
         }
         self.shared.file.write(self.at as u64, &block).map_err(failed)?;
         self.shared.file.sync_data().map_err(failed)?;
@@ -349,14 +372,17 @@ impl Journal {
         Ok(())
     }
 
-    /// Switches to the other half, and starts a checkpoint of this one.
-    fn turn(&mut self) -> Result<(), redb::Error> {
+    /// Switches to the other half, and starts a checkpoint of this one. Its thread then passes the result to `finish`.
+    fn turn(
+        &mut self,
+        finish: impl FnOnce(&Shared, Result<(), redb::Error>) -> Result<(), redb::Error> + Send + 'static,
+    ) -> Result<(), redb::Error> {
         self.wait()?;
         let (shared, last) = (Arc::clone(&self.shared), self.last);
         let part = begin_of(self.half, shared.size)..self.at;
         let checkpointing = thread::Builder::new().name("thane-journal".to_owned());
-        self.checkpointing =
-            Some(checkpointing.spawn(move || shared.take(part, last)).map_err(redb::Error::Io)?);
+        let run = move || finish(&shared, shared.take(part, last));
+        self.checkpointing = Some(checkpointing.spawn(run).map_err(redb::Error::Io)?);
         self.half = 1 - self.half;
         self.at = begin_of(self.half, self.shared.size);
         if self.waits { self.wait() } else { Ok(()) }
@@ -608,6 +634,7 @@ impl Head {
 mod tests {
     use std::fs;
     use std::path::PathBuf;
+    use std::sync::{Barrier, mpsc};
 
     use redb::ReadableTable as _;
 
@@ -693,6 +720,32 @@ mod tests {
             .map(Result::unwrap)
             .map(|(key, value)| (key.value(), value.value().len()))
             .collect()
+    }
+
+    #[test]
+    fn later_commits_are_durable_while_a_background_commit_runs() {
+        let scratch = Scratch::new("background");
+        let mut journal = scratch.open().unwrap();
+        let (gate, (done, result)) = (Arc::new(Barrier::new(2)), mpsc::channel());
+        let inside = Arc::clone(&gate);
+        let record = move || {
+            inside.wait();
+            inside.wait();
+            [&1_u64.to_le_bytes()[..], &vec![1; 2 * HALF]].concat()
+        };
+        commit(&mut journal, 1, 10);
+        journal.commit_in_background(record, move |result| done.send(result).unwrap());
+        gate.wait();
+        commit(&mut journal, 2, 20);
+        let during = scratch.files();
+        gate.wait();
+        result.recv().unwrap().unwrap();
+        let after = scratch.files();
+        drop(journal);
+        for (crashed, bytes) in [(during, 10), (after, 2 * HALF)] {
+            scratch.put_back(&crashed);
+            assert_eq!(rows(&mut scratch.open().unwrap()), [(1, bytes), (2, 20)]);
+        }
     }
 
     #[test]
