@@ -1,8 +1,7 @@
 {{/* The pod template of voters and agents. It does not depend on the number of voters, so scaling restarts no pod. */}}
 {{- define "thane.pod" -}}
 {{- $values := get .Values .component }}
-{{- $isVoter := eq .component "voters" }}
-{{- $repository := required "image.repository is not set; push the image to your registry, and name it here" .Values.image.repository -}}
+{{- $isVoter := eq .component "voters" -}}
 metadata:
   labels: {{- include "thane.labels" . | nindent 4 }}
   annotations:
@@ -13,23 +12,10 @@ metadata:
     {{- toYaml . | nindent 4 }}
     {{- end }}
 spec:
-  automountServiceAccountToken: false
-  enableServiceLinks: false
-  imagePullSecrets: {{ toJson .Values.image.pullSecrets }}
-  nodeSelector: {{ toJson $values.nodeSelector }}
-  tolerations: {{ toJson $values.tolerations }}
-  priorityClassName: {{ quote $values.priorityClassName }}
-  securityContext:
-    runAsNonRoot: true
-    runAsUser: 7946
-    runAsGroup: 7946
-    fsGroup: 7946
-    fsGroupChangePolicy: OnRootMismatch
-    seccompProfile: {type: RuntimeDefault}
+  {{- include "thane.podSettings" . | nindent 2 }}
   containers:
     - name: thane
-      image: "{{ $repository }}:{{ .Values.image.tag | default .Chart.AppVersion }}"
-      imagePullPolicy: {{ .Values.image.pullPolicy }}
+      {{- include "thane.containerSettings" . | nindent 6 }}
       args:
         - agent
         - -config-file=/etc/thane/host.toml
@@ -78,10 +64,6 @@ spec:
         preStop:
           sleep: {seconds: 3}
       resources: {{ toJson $values.resources }}
-      securityContext:
-        readOnlyRootFilesystem: true
-        allowPrivilegeEscalation: false
-        capabilities: {drop: [ALL]}
       volumeMounts:
         # Each container sees only its own join token.
         - name: hosts
@@ -114,4 +96,31 @@ spec:
     - name: data
       emptyDir: {}
     {{- end }}
+{{- end }}
+
+{{- define "thane.podSettings" -}}
+{{- $values := get .Values .component -}}
+automountServiceAccountToken: false
+enableServiceLinks: false
+imagePullSecrets: {{ toJson .Values.image.pullSecrets }}
+nodeSelector: {{ toJson $values.nodeSelector }}
+tolerations: {{ toJson $values.tolerations }}
+priorityClassName: {{ quote $values.priorityClassName }}
+securityContext:
+  runAsNonRoot: true
+  runAsUser: 7946
+  runAsGroup: 7946
+  fsGroup: 7946
+  fsGroupChangePolicy: OnRootMismatch
+  seccompProfile: {type: RuntimeDefault}
+{{- end }}
+
+{{- define "thane.containerSettings" -}}
+{{- $repository := required "image.repository is not set; push the image to your registry, and name it here" .Values.image.repository -}}
+image: "{{ $repository }}:{{ .Values.image.tag | default .Chart.AppVersion }}"
+imagePullPolicy: {{ .Values.image.pullPolicy }}
+securityContext:
+  readOnlyRootFilesystem: true
+  allowPrivilegeEscalation: false
+  capabilities: {drop: [ALL]}
 {{- end }}

@@ -55,6 +55,7 @@ impl Cluster {
         chart.kubectl("exec thane-0 -- thane ready")?;
         output_of(chart.command("create secret generic everything --from-file").arg(&admin.files))?;
         expect_refusal(chart.apply("secretName=everything"), "operator.key")?;
+        expect_refusal(chart.apply("config.log_levl=debug"), "thane-validate")?;
         let allowed =
             chart.kubectl("get poddisruptionbudget thane -o jsonpath={.status.disruptionsAllowed}")?;
         ensure!(allowed == "1", "the budget allows {allowed} disruptions");
