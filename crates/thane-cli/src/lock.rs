@@ -15,15 +15,17 @@ use std::os::unix::ffi::OsStrExt as _;
 use std::os::unix::process::ExitStatusExt as _;
 use std::process::{self, Command, ExitStatus};
 use std::sync::mpsc::{self, Receiver};
+use std::thread;
 use std::time::{Duration, Instant};
 
+use thane::ErrorCode;
 use thane_api::documents::locks::{LEASE_DEFAULT, LEASE_MIN};
 use thane_term::format::for_terminal;
 use thane_term::goflags::{FlagSet, Parsed};
 use thane_term::host;
 use thane_term::output::{Failure, Output, complain};
 
-use self::claim::{Claim, Outcome, Request, Response};
+use self::claim::{Claim, Outcome, RETRY, Request, Response};
 use self::job::{Background, Job};
 use self::requests::Requests;
 use self::signals::Received;
@@ -101,7 +103,11 @@ pub fn run(parsed: &Parsed, _output: &mut Output) -> Result<(), Failure> {
             if error.kind() == io::ErrorKind::NotFound { NOT_FOUND } else { NOT_RUN }
         }
     };
-    lock.end_session(if lock.claim.is_lost(Instant::now()) { WITHDRAW_MAX } else { RELEASE_MAX });
+    if lock.claim.is_lost(Instant::now()) {
+        lock.end_session(WITHDRAW_MAX);
+    } else if !lock.end_session(RELEASE_MAX) {
+        report("The lock could not be released, so it stays held until its lease expires.\n");
+    }
     process::exit(code);
 }
 
@@ -210,16 +216,25 @@ impl Lock<'_> {
         }
     }
 
-    /// Ends the session, which releases the lock or leaves its queue.
-    fn end_session(&mut self, timeout: Duration) {
-        let Some(session) = self.claim.session() else { return };
+    /// Ends the session, which releases the lock or leaves its queue. Retries while the agent restarts, and returns whether
+    /// it succeeded in time.
+    fn end_session(&mut self, timeout: Duration) -> bool {
+        let Some(session) = self.claim.session() else { return true };
         self.requests.send(Request::End(session.to_owned()));
         let until = Instant::now() + timeout;
         while let Some(event) = self.receive(Some(until)) {
-            if matches!(event, Event::Response(Response { request: Request::End(_), .. })) {
-                return;
+            let Event::Response(Response { request: request @ Request::End(_), result, .. }) = event else {
+                continue;
+            };
+            match result {
+                Ok(_) => return true,
+                Err(error) if error.code() == Some(ErrorCode::UnknownSession) => return true,
+                Err(_) if Instant::now() + RETRY >= until => break,
+                Err(_) => thread::sleep(RETRY),
             }
+            self.requests.send(request);
         }
+        false
     }
 }
 
@@ -232,7 +247,7 @@ fn report(text: &str) {
         complain(&text);
         _ = done.send(());
     };
-    if std::thread::Builder::new().spawn(print).is_ok() {
+    if thread::Builder::new().spawn(print).is_ok() {
         _ = printed.recv_timeout(WAIT_MAX);
     }
 }

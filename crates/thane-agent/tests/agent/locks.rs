@@ -180,6 +180,21 @@ fn a_waiter_survives_a_restart_of_its_agent_and_the_only_voter() {
 }
 
 #[test]
+fn a_job_that_ends_while_its_agent_restarts_releases_the_lock() {
+    let folders = Folders::new("lock-late-release");
+    let rpc = format!("-rpc-addr={}:7373", crate::loopback::own_host(199));
+    let start = || agent("a", None, &["-order-voters=a", &format!("-data-dir={}", folders.of("a")), &rpc]);
+    let mut a = start();
+    let mut holder = lock(&a, &["-lease=10m"], "echo held; cat");
+    BufReader::new(holder.stdout.as_mut().unwrap()).lines().next().unwrap().unwrap();
+    a.kill();
+    drop(holder.stdin.take());
+    let a = start();
+    assert!(holder.wait().unwrap().success());
+    assert!(lock(&a, &["-wait=20s"], "true").wait().unwrap().success());
+}
+
+#[test]
 fn a_job_is_stopped_when_its_key_is_deleted_or_thane_lock_is_killed() {
     let folders = Folders::new("lock-deleted");
     let a = voter(&folders);

@@ -13,7 +13,7 @@ const RENEWALS: u32 = 3;
 /// The time that a waiter reserves for a renewal, if its lease is long enough. It covers a leader election.
 const RENEWAL_MARGIN: Duration = Duration::from_secs(5);
 /// The pause after a failed request.
-const RETRY: Duration = Duration::from_millis(250);
+pub(super) const RETRY: Duration = Duration::from_millis(250);
 /// How often the holder checks that it still holds the lock.
 const VERIFY: Duration = Duration::from_millis(250);
 /// Maximum time past `-wait` for a request that is in flight.

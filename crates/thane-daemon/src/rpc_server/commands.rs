@@ -445,13 +445,13 @@ impl Session {
     }
 }
 
-/// Whether a stopping agent waits for this request, as it does for the writes in the pipeline.
+/// Whether a stopping agent waits for this request, as it does for the writes in the pipeline. Changes to sessions are
+/// safe to repeat, and are served until the end so that leases do not run out.
 fn is_short_write(request: &ThaneRequest) -> bool {
     matches!(
         request,
         ThaneRequest::WriteKeys(_)
             | ThaneRequest::WriteSharedKeys(_)
-            | ThaneRequest::ChangeSession(_)
             | ThaneRequest::CreateTopic(_)
             | ThaneRequest::DeleteTopic(_)
             | ThaneRequest::RegisterServices(_)

@@ -48,9 +48,9 @@ impl Drain {
         let write = InFlight { _counted: self.0.writes.subscribe() };
         self.0.has_had_writes.store(true, Ordering::Relaxed);
         if *self.0.stage.borrow() == Stage::Rejecting {
-            let problem =
-                "the agent is stopping, so nothing was changed; retry at another agent or after the restart";
-            return Err(thane::Error::unavailable(problem));
+            // Earlier clients recognize the first words, and wait for the restart.
+            let problem = "the node has shut down, so this write was not started; retry at another agent or after the restart";
+            return Err(thane::Error::coded(thane::ErrorCode::Stopped, problem));
         }
         Ok(write)
     }
@@ -80,6 +80,7 @@ impl Drain {
 
 #[cfg(test)]
 mod tests {
+    use thane::{ErrorCode, ErrorKind};
     use tokio::time::Instant;
 
     use super::*;
@@ -94,7 +95,8 @@ mod tests {
             drain.started().await;
             assert!(drain.admit().is_ok(), "a request that was already on its way is served");
             sleep(LIMIT / 2).await;
-            assert_eq!(drain.admit().unwrap_err().kind(), thane::ErrorKind::Unavailable);
+            let error = drain.admit().unwrap_err();
+            assert_eq!((error.kind(), error.code()), (ErrorKind::Unavailable, Some(ErrorCode::Stopped)));
             drop(write);
         };
         assert_eq!(tokio::join!(drain.run(LIMIT), client).0, 0);
