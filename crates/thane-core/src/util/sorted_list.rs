@@ -182,7 +182,7 @@ mod tests {
     fn memory_follows_the_length_whatever_the_order_of_changes() {
         let orders: [fn(u64) -> u64; 3] = [|number| number, |number| !number, mix];
         for (inserted, removed) in orders.into_iter().flat_map(|first| orders.map(|second| (first, second))) {
-            let (mut list, mut numbers) = (SortedList::default(), Vec::from_iter(0..5000));
+            let (mut list, mut numbers) = (SortedList::default(), (0..5000).collect::<Vec<_>>());
             numbers.sort_by_key(|number| inserted(*number));
             for &number in &numbers {
                 list.insert(number, |other| other < number);
