@@ -370,7 +370,10 @@ impl Disk {
 
 fn commit(store: &mut impl Store, batch: &mut Vec<(Vec<Write>, Done)>, times: &Mutex<WriteTimes>) {
     let begun = *lock(times).since.get_or_insert_with(Instant::now);
-    let is_large_snapshot = |(writes, _): &mut (Vec<Write>, Done)| matches!(&writes[..], [Write::Set { value, .. }] if value.len() > JOURNALED_BYTES_MAX);
+    let is_large_snapshot = |(writes, _): &mut (Vec<Write>, Done)| match &writes[..] {
+        [Write::Set { value, .. }] => value.len() > JOURNALED_BYTES_MAX,
+        _ => false,
+    };
     for (writes, done) in batch.extract_if(.., is_large_snapshot) {
         store.commit_in_background(writes, done);
     }
