@@ -28,6 +28,7 @@ mod identity;
 mod key_table;
 pub mod limits;
 mod messages;
+mod overflow;
 mod persistence;
 mod replica;
 mod retention;

@@ -69,6 +69,12 @@ impl IntervalSet {
         (!self.0.is_empty()).then(|| self.0.remove(0))
     }
 
+    /// Removes the lowest ranges until at most `count` remain, and returns them.
+    pub(crate) fn keep_last(&mut self, count: usize) -> Vec<Range<u64>> {
+        let kept = self.0.split_off(self.0.len().saturating_sub(count));
+        std::mem::replace(&mut self.0, kept)
+    }
+
     /// Returns the numbers in this set that are not in `other`.
     pub(crate) fn without(&self, other: &Self) -> Vec<Range<u64>> {
         let mut left = Vec::new();

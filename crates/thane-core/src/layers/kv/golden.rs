@@ -129,6 +129,8 @@ fn stamps_keep_their_bytes() {
         (Part::Receipts(vec![(dot, stamp)]), b"\x92\x16\x93\x01\x02\x92\x05\x06"),
         (Part::WriterStamps(vec![Stamp::PINNED, Stamp::PENDING]), b"\x92\x18\x92\x92\0\0\x92\0\x01"),
         (Part::KeyCount(7), b"\x92\x19\x07"),
+        (Part::Overflow { writer: 1, numbers: std::iter::once(2..4).collect() }, b"\x93\x1b\x01\x92\x02\x04"),
+        (Part::OverflowFrom(dot), b"\x93\x1c\x01\x02"),
         (Part::Bulk { after: "k".into(), keys: 7 }, b"\x93\x1a\xa1k\x07"),
         (
             Part::Writes { key: "k".into(), writes: vec![write], left: vec![] },

@@ -27,6 +27,9 @@ pub const EDITS_MAX: usize = 4096;
 /// Maximum number of entries in the version vector. Beyond this limit, the oldest writers are forgotten, and their
 /// deleted writes may reappear when a member that was offline returns.
 pub const WRITERS_MAX: usize = 1 << 18;
+/// Maximum number of ranges that do not fit in the entries of the version vector. Beyond this limit, the oldest writers
+/// with such ranges are forgotten, as with [`WRITERS_MAX`].
+pub const OVERFLOW_MAX: usize = 2 * KEYS_MAX;
 /// How long the version vector keeps a writer that has no live writes, and how long a counter keeps an unchanged part.
 /// Only the time in which replicas run together counts.
 pub const RETENTION: Duration = Duration::from_secs(14 * 86_400);

@@ -89,6 +89,10 @@ pub(crate) enum Part {
     VersionVector(Vec<(u64, IntervalSet)>),
     /// The stamps of the entries in the preceding [`Part::VersionVector`].
     WriterStamps(Vec<Stamp>),
+    /// A page of a writer's [overflow](super::overflow). An empty page is the last.
+    Overflow { writer: u64, numbers: IntervalSet },
+    /// Requests the page of the overflow that begins at this dot. In a reply, the request must be repeated.
+    OverflowFrom(Dot),
     /// The hashes of the child ranges of a range.
     Hashes { span: HashRange, sums: Vec<u64> },
     /// All writes in a range.
@@ -144,7 +148,9 @@ wire! {
         23 Stamps(stamps: Flat<2>),
         24 WriterStamps(stamps: Unbounded),
         25 KeyCount(keys),
-        26 Bulk { after, keys }
+        26 Bulk { after, keys },
+        27 Overflow { writer, numbers },
+        28 OverflowFrom(dot)
     }
 }
 

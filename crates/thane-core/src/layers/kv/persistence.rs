@@ -1,4 +1,4 @@
-//! Persistence of a replica: a row for each write, and one for each entry of the version vector.
+//! Persistence of a replica: a row for each write, for each entry of the version vector, and for each range in its overflow.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -18,7 +18,7 @@ use crate::api::notice::Level;
 use crate::layer::LayerContext;
 use crate::layer::rows::Changes;
 use crate::layers::replication::{Journal, Notices, VERSION_ROW};
-use crate::util::interval_set::IntervalSet;
+use crate::util::interval_set::{IntervalSet, NUMBER_MAX};
 use crate::util::time::Time;
 
 /// With more unwritten changes than this, anti-entropy waits for the disk, unless the disk has failed. A longer backlog
@@ -35,6 +35,8 @@ const NOTICES: Notices = Notices { what: "the store", failed: "kv_disk", recover
 mod row {
     /// The progress on each branch of the timeline.
     pub(super) const BRANCHES: u8 = b'b';
+    /// One range in the overflow of the version vector.
+    pub(super) const OVERFLOW: u8 = b'o';
     /// The entry of one writer in the version vector.
     pub(super) const SEEN: u8 = b's';
     pub(super) const WRITE: u8 = b'w';
@@ -50,6 +52,8 @@ pub(super) enum Item {
     Writes(Arc<str>),
     /// One write of this key, which may since have been removed. A set may have thousands of other, unchanged writes.
     Write(Arc<str>, Dot),
+    /// The range in the overflow that begins with this dot.
+    Overflow(Dot),
     /// This writer's entry in the version vector.
     Seen(u64),
     Branches,
@@ -131,14 +135,22 @@ fn writes_prefix(key: &str) -> Vec<u8> {
     [&[row::WRITE], key.as_bytes(), &[0]].concat()
 }
 
-fn write_key(key: &str, Dot { writer, number }: Dot) -> Vec<u8> {
-    [&writes_prefix(key)[..], &writer.to_be_bytes(), &number.to_be_bytes()].concat()
+fn with_dot(prefix: &[u8], Dot { writer, number }: Dot) -> Vec<u8> {
+    [prefix, &writer.to_be_bytes(), &number.to_be_bytes()].concat()
+}
+
+fn split_dot(row: &[u8]) -> Option<(&[u8], Dot)> {
+    let (row, number) = row.split_last_chunk()?;
+    let (prefix, writer) = row.split_last_chunk()?;
+    Some((prefix, Dot { writer: u64::from_be_bytes(*writer), number: u64::from_be_bytes(*number) }))
+}
+
+fn write_key(key: &str, dot: Dot) -> Vec<u8> {
+    with_dot(&writes_prefix(key), dot)
 }
 
 fn read_write_key(key: &[u8]) -> Option<(&str, Dot)> {
-    let (key, dot): (&[u8], &[u8; 17]) = key.split_last_chunk()?;
-    let ([0, writer @ ..], rest): (&[u8; 9], &[u8]) = dot.split_first_chunk()? else { return None };
-    let dot = Dot { writer: u64::from_be_bytes(*writer), number: u64::from_be_bytes(rest.try_into().ok()?) };
+    let ([key @ .., 0], dot) = split_dot(key)? else { return None };
     Some((str::from_utf8(key).ok().filter(|key| key.len() <= KEY_BYTES_MAX)?, dot))
 }
 
@@ -160,6 +172,7 @@ fn write_row(contents: &Contents, key: &str, write: &Write, w: &mut Writer<'_>) 
 pub(crate) fn remove_all() -> Changes {
     let mut changes = Changes::default();
     changes.remove_all(&[row::BRANCHES]);
+    changes.remove_all(&[row::OVERFLOW]);
     changes.remove_all(&[row::SEEN]);
     changes.remove_all(&[row::WRITE]);
     changes
@@ -177,6 +190,9 @@ impl Replica {
     /// Starts the next record, unless one is in flight.
     pub(super) fn persist(&mut self, cx: &mut LayerContext<'_>, contents: &Contents) {
         let Self { persistence, seen, timeline, .. } = self;
+        for first in seen.overflow.take_changed() {
+            persistence.journal.changed(|| Item::Overflow(first));
+        }
         persistence.journal.flush_in_groups(cx, Item::has_same_key, |item, changes| {
             match item {
                 Item::Writes(key) => {
@@ -189,6 +205,13 @@ impl Replica {
                     let row = write_key(key, *dot);
                     match &contents.write(key, *dot) {
                         Some(write) => changes.put_with(&row, |w| write_row(contents, key, write, w)),
+                        None => changes.remove_one(&row),
+                    }
+                }
+                Item::Overflow(first) => {
+                    let row = with_dot(&[row::OVERFLOW], *first);
+                    match seen.overflow.end_of(*first) {
+                        Some(end) => changes.put_with(&row, |w| _ = w.uint(end)),
                         None => changes.remove_one(&row),
                     }
                 }
@@ -233,6 +256,7 @@ impl Replica {
                 Some((&row::BRANCHES, _)) => {
                     Flat::<2>::read(r, "branches").map(|branches| self.timeline.merge(&branches))
                 }
+                Some((&row::OVERFLOW, first)) => self.restore_overflow(first, r),
                 Some((&row::SEEN, writer)) => self.restore_seen(writer, r),
                 Some((&row::WRITE, rest)) => self.restore_write_row(cx.now(), contents, rest, r),
                 // A row from a later release, which this release can ignore.
@@ -246,6 +270,16 @@ impl Replica {
             }
         }
         Ok(())
+    }
+
+    fn restore_overflow(&mut self, first: &[u8], r: &mut Reader<'_>) -> Result<(), DecodeError> {
+        match (split_dot(first), r.u64("end")?) {
+            (Some(([], first)), end) if first.number > 0 && first.number < end && end <= NUMBER_MAX => {
+                self.seen.overflow.restore(first, end);
+                Ok(())
+            }
+            _ => Err(DecodeError::Malformed("invalid range")),
+        }
     }
 
     fn restore_seen(&mut self, writer: &[u8], r: &mut Reader<'_>) -> Result<(), DecodeError> {

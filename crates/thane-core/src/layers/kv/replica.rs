@@ -10,7 +10,6 @@ use super::contents::Contents;
 use super::folding::Folding;
 use super::identity::{Identity, print_of, short};
 use super::key_table::hash_of;
-use super::limits::WRITERS_MAX;
 use super::messages::{Change, ChangeId, Digests, Message, Part, WriteRef};
 use super::persistence::Persistence;
 use super::retention::Retention;
@@ -209,7 +208,8 @@ impl Replica {
         let what = write.what.clone();
         contents.add(key, write);
         self.persistence.write_changed(key, dot);
-        if !is_covered {
+        // A live write needs no entry in the overflow: its dot is recorded when it is removed.
+        if !is_covered && !self.seen.is_full(dot.writer) {
             self.mark_seen(dot, stamp);
         }
         if let Some(oldest) = contents.surplus(key, &what) {
@@ -278,7 +278,7 @@ impl Replica {
     /// replicas still have the lease, so it must not be reported to them as deleted.
     fn expired_while_down(&mut self, key: &str, dot: Dot) {
         self.persistence.is_over(key, dot);
-        // With too many gaps in the version vector, its first entries would be forgotten.
+        // Members that run earlier releases forget the first ranges of an entry with too many gaps.
         if self.seen.of(dot.writer).is_some_and(|seen| seen.ranges().len() < GAPS_MAX / 2) {
             self.seen.forget(dot.writer, dot.number..dot.number + 1);
         }
@@ -286,14 +286,12 @@ impl Replica {
 
     /// Bounds the version vector, in case too many of its writers are pinned.
     pub(super) fn forget_oldest_writers(&mut self, cx: &mut LayerContext<'_>) {
-        while self.seen.writers() > WRITERS_MAX
-            && let Some(writer) = self.seen.give_up_oldest()
-        {
+        while let Some(writer) = self.seen.evict_oldest() {
             self.persistence.writer_changed(writer);
             cx.counters().kv_writers_given_up += 1;
             cx.notice(Level::Warn, "kv_writers", || {
-                format!("more than {WRITERS_MAX} member processes have written to the store; deleted values from the \
-                    oldest writers may reappear when a member that was offline returns")
+                "the store's version vector is full; deleted values from the oldest writers may reappear when a member \
+                    that was offline returns".to_owned()
             });
         }
     }

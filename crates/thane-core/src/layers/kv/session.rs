@@ -17,7 +17,7 @@ use std::time::Duration;
 use super::contents::Contents;
 use super::hash_tree::HashRange;
 use super::key_table::hash_of;
-use super::limits::{FETCHES_MAX, LISTED_MAX};
+use super::limits::{FETCHES_MAX, LISTED_MAX, OVERFLOW_MAX};
 use super::messages::{ChangeId, Message, Part, WriteRef};
 use super::replica::Replica;
 use super::retention::reported_branches;
@@ -67,6 +67,8 @@ pub(super) struct Session {
     seen: Option<BTreeMap<u64, IntervalSet>>,
     /// The stamps of the entries in `seen`.
     writer_stamps: Vec<Stamp>,
+    /// The number of ranges that `seen` has received from the peer's overflow.
+    overflow: usize,
     /// The peer's branches at its first reply.
     branches: Branches,
     /// The last key of a bulk copy, until the next part has been requested.
@@ -200,11 +202,13 @@ impl Replica {
             self.judge.copy_began();
         }
         let (before, left) = (contents.digest(), session.wanted.len() + session.todo.len());
-        let to_come = session.to_come;
+        let (to_come, overflow) = (session.to_come, session.overflow);
         for part in parts {
             match part {
                 Part::VersionVector(seen) => session.seen = Some(seen.into_iter().collect()),
                 Part::WriterStamps(stamps) => session.writer_stamps = stamps,
+                Part::Overflow { writer, numbers } => session.add_overflow(writer, &numbers),
+                Part::OverflowFrom(dot) => session.todo.push_back(Step::Overflow(dot)),
                 Part::Later(span) => session.todo.push_back(Step::Look(span)),
                 Part::Left { from, until, keys } => {
                     session.todo.push_back(Step::Copy { from, until });
@@ -252,8 +256,10 @@ impl Replica {
             return None;
         }
         // Copying keys that this replica has deleted does not change its digest.
-        let is_further =
-            contents.digest() != before || session.todo.len() < left || session.to_come < to_come;
+        let is_further = contents.digest() != before
+            || session.todo.len() < left
+            || session.to_come < to_come
+            || session.overflow > overflow;
         session.fruitless = if is_further { 0 } else { session.fruitless + 1 };
         if session.fruitless > FRUITLESS_MAX + u32::from(session.about == Purpose::All) * 10 {
             self.comparisons.schedule.extend(cx);
@@ -348,15 +354,9 @@ impl Replica {
                 }
                 // The version vector is read before the contents, so that the contents sent later are at least as new
                 // as the vector.
-                Part::VersionVectorHashes(sums) => {
-                    let entries = self.seen.others(&sums, WRITERS_PER_REPLY);
-                    let stamps: Vec<_> =
-                        entries.iter().filter_map(|(writer, _)| self.seen.stamp(*writer)).collect();
-                    message.push(&Part::VersionVector(entries));
-                    if stamps.iter().any(|stamp| *stamp != Stamp::PINNED) {
-                        message.push(&Part::WriterStamps(stamps));
-                    }
-                }
+                Part::VersionVectorHashes(sums) => self.report_vector(&sums, &mut message),
+                Part::OverflowFrom(_) if message.is_full() => message.push(&part),
+                Part::OverflowFrom(dot) => message.push(&self.seen.overflow_page(dot)),
                 Part::Fingerprints { writer, .. } => {
                     let highest = self.seen.of(writer).map_or(0, |seen| seen.end() - 1);
                     message.push(&self.identity.known(writer, highest));
@@ -405,6 +405,22 @@ impl Replica {
         }
         self.report_state(&mut message);
         Some(message.into_bytes())
+    }
+
+    /// Adds the entries of the version vector that differ from the peer's, and the first page of each overflow.
+    fn report_vector(&self, theirs: &[u64], message: &mut Message) {
+        let entries = self.seen.others(theirs, WRITERS_PER_REPLY);
+        let writers: Vec<_> = entries.iter().map(|(writer, _)| *writer).collect();
+        message.push(&Part::VersionVector(entries));
+        let stamps: Vec<_> = writers.iter().filter_map(|writer| self.seen.stamp(*writer)).collect();
+        if stamps.iter().any(|stamp| *stamp != Stamp::PINNED) {
+            message.push(&Part::WriterStamps(stamps));
+        }
+        for first in writers.into_iter().map(|writer| Dot { writer, number: 0 }) {
+            if self.seen.overflow.from(first).next().is_some() && !message.is_full() {
+                message.push(&self.seen.overflow_page(first));
+            }
+        }
     }
 
     // ---- both sides ----
@@ -526,6 +542,18 @@ impl Session {
     fn has_seen(&self, dot: Dot) -> bool {
         let numbers = self.seen.as_ref().and_then(|seen| seen.get(&dot.writer));
         numbers.is_some_and(|numbers| numbers.has_all(&(dot.number..dot.number + 1)))
+    }
+
+    /// Adds a page of the peer's overflow to its version vector. A later page may cover writes that the peer received
+    /// during the session, so the last page starts the comparison again.
+    fn add_overflow(&mut self, writer: u64, page: &IntervalSet) {
+        let Some(seen) = self.seen.as_mut().and_then(|seen| seen.get_mut(&writer)) else { return };
+        if page.ranges().is_empty() || self.overflow >= OVERFLOW_MAX {
+            return self.todo.push_back(Step::Look(HashRange::ALL));
+        }
+        self.overflow += page.ranges().len();
+        page.ranges().iter().for_each(|range| seen.add(range.clone()));
+        self.todo.push_back(Step::Overflow(Dot { writer, number: page.end() }));
     }
 
     /// Writes as many pending steps as fit in one message.

@@ -8,7 +8,7 @@ use super::hash_tree::HashRange;
 use super::key_table::Key;
 use super::limits::{LISTED_MAX, TURN_BYTES_MAX};
 use super::messages::{Message, Part, SHORT, WriteRef};
-use super::write::Write;
+use super::write::{Dot, Write};
 
 /// Larger values are offered before they are sent, since the peer may already have seen them.
 const OFFERED_FROM: usize = 16 << 10;
@@ -29,6 +29,8 @@ pub(super) enum Step {
         from: u64,
         until: u64,
     },
+    /// Request the next page of the peer's overflow.
+    Overflow(Dot),
     Want(WriteRef),
     /// Send the write, or offer it if it is large.
     Give(WriteRef),
@@ -95,6 +97,7 @@ pub(super) fn write_steps(
                 }
             }
             Step::Copy { from, until } => Part::Copy { from, until },
+            Step::Overflow(dot) => Part::OverflowFrom(dot),
             Step::Look(span) => {
                 let sizes = contents.within(span.hashes()).map(|key| key.dots().count());
                 let (keys, dots) =

@@ -6,7 +6,9 @@
 use std::collections::BTreeMap;
 use std::ops::Range;
 
-use super::messages::SHORT;
+use super::limits::{OVERFLOW_MAX, WRITERS_MAX};
+use super::messages::{Part, SHORT};
+use super::overflow::Overflow;
 use super::timeline::Stamp;
 use super::write::Dot;
 use crate::util::copy_on_write::CopyOnWrite;
@@ -34,11 +36,13 @@ pub(crate) struct VersionVector {
     by_writer: CopyOnWrite<BTreeMap<u64, Seen>>,
     /// A hash of each part.
     sums: [u64; PARTS],
+    /// The lowest ranges of entries with too many gaps. They are not part of the hashes, because earlier releases drop them.
+    pub(super) overflow: Overflow,
 }
 
 impl Default for VersionVector {
     fn default() -> Self {
-        Self { by_writer: CopyOnWrite::default(), sums: [0; PARTS] }
+        Self { by_writer: CopyOnWrite::default(), sums: [0; PARTS], overflow: Overflow::default() }
     }
 }
 
@@ -61,7 +65,12 @@ fn part_of(writer: u64) -> usize {
 impl VersionVector {
     pub(crate) fn has(&self, dot: Dot) -> bool {
         let numbers = dot.number..dot.number + 1;
-        self.of(dot.writer).is_some_and(|seen| seen.has_all(&numbers))
+        self.of(dot.writer).is_some_and(|seen| seen.has_all(&numbers)) || self.overflow.has(dot)
+    }
+
+    /// Whether another gap in this writer's entry would overflow.
+    pub(crate) fn is_full(&self, writer: u64) -> bool {
+        self.of(writer).is_some_and(|seen| seen.ranges().len() >= GAPS_MAX)
     }
 
     /// Changes a writer's entry. Returns true if it is different afterward.
@@ -73,15 +82,15 @@ impl VersionVector {
         self.has_changed(writer, after.wrapping_sub(before))
     }
 
-    /// Updates the hashes after a writer's entry has changed by `by`. Returns false if the change was undone because
-    /// the entry had too many gaps.
+    /// Updates the hashes after a writer's entry has changed by `by`. Returns false if the hashes are the same,
+    /// for example because the whole change went to the overflow.
     fn has_changed(&mut self, writer: u64, mut by: u64) -> bool {
         if let Some(Seen { numbers: seen, .. }) = self.by_writer.get_mut(&writer) {
-            // Forgotten dots count as unseen, and their writes are accepted again.
-            while seen.ranges().len() > GAPS_MAX
-                && let Some(given_up) = seen.remove_first()
-            {
-                by = by.wrapping_sub(digest(writer, &given_up));
+            if seen.ranges().len() > GAPS_MAX {
+                for range in seen.keep_last(GAPS_MAX) {
+                    by = by.wrapping_sub(digest(writer, &range));
+                    self.overflow.add(writer, range);
+                }
             }
             if seen.ranges().is_empty() {
                 self.by_writer.remove(&writer);
@@ -100,37 +109,49 @@ impl VersionVector {
         let one = dot.number..dot.number + 1;
         let by = digest(dot.writer, &one);
         self.by_writer.entry(dot.writer).or_default().numbers.add(one);
-        self.has_changed(dot.writer, by)
+        self.has_changed(dot.writer, by);
+        true
     }
 
-    /// Adds a set of a writer's numbers. Returns true if any of them is new.
+    /// Adds a set of a writer's numbers. Returns true if its entry has changed.
     pub(crate) fn add_all(&mut self, writer: u64, numbers: &IntervalSet) -> bool {
-        self.change(writer, |seen| numbers.ranges().iter().cloned().for_each(|range| seen.add(range)))
+        let is_new =
+            self.change(writer, |seen| numbers.ranges().iter().cloned().for_each(|range| seen.add(range)));
+        for range in self.by_writer.get(&writer).into_iter().flat_map(|seen| seen.numbers.ranges()) {
+            self.overflow.remove(writer, range);
+        }
+        is_new
     }
 
     /// Marks dots as unseen.
     pub(crate) fn forget(&mut self, writer: u64, numbers: Range<u64>) {
+        self.overflow.remove(writer, &numbers);
         let numbers = std::iter::once(numbers).collect();
         self.change(writer, |seen| *seen = seen.without(&numbers).into_iter().collect());
     }
 
     pub(crate) fn clear(&mut self) {
-        *self = Self::default();
+        self.overflow.clear();
+        *self = Self { overflow: std::mem::take(&mut self.overflow), ..Self::default() };
     }
 
     pub(crate) fn writers(&self) -> usize {
         self.by_writer.len()
     }
 
-    /// Forgets the writer that started first. All replicas choose the same one.
-    pub(crate) fn give_up_oldest(&mut self) -> Option<u64> {
-        let writer = *self.by_writer.first_key_value()?.0;
+    /// Forgets the writer that started first, if the vector is too large. All replicas choose the same writer.
+    pub(crate) fn evict_oldest(&mut self) -> Option<u64> {
+        let writer = if self.writers() > WRITERS_MAX {
+            *self.by_writer.first_key_value()?.0
+        } else {
+            self.overflow.first_writer().filter(|_| self.overflow.len() > OVERFLOW_MAX)?
+        };
         self.remove(writer);
         Some(writer)
     }
 
     pub(crate) fn remove(&mut self, writer: u64) {
-        self.change(writer, |seen| *seen = IntervalSet::NONE);
+        self.forget(writer, 0..u64::MAX);
     }
 
     pub(crate) fn of(&self, writer: u64) -> Option<&IntervalSet> {
@@ -150,6 +171,11 @@ impl VersionVector {
     /// Returns every writer with its stamp.
     pub(crate) fn stamps(&self) -> Vec<(u64, Stamp)> {
         self.by_writer.iter().map(|(writer, seen)| (*writer, seen.stamp)).collect()
+    }
+
+    /// The page of a writer's overflow that begins at this dot.
+    pub(crate) fn overflow_page(&self, from: Dot) -> Part {
+        Part::Overflow { writer: from.writer, numbers: self.overflow.from(from).take(GAPS_MAX).collect() }
     }
 
     /// The hashes of the parts, truncated as on the wire.
@@ -214,26 +240,30 @@ mod tests {
         }
     }
 
-    /// Otherwise replicas would compare forever.
     #[test]
-    fn a_dot_that_cannot_be_stored_never_counts_as_new() {
+    fn dots_overflow_until_the_gaps_are_closed() {
         let mut seen = VersionVector::default();
         for number in 1..=GAPS_MAX as u64 {
             assert!(seen.add(Dot { writer: 1, number: 2 * number + 1 }));
         }
         let before = seen.digest();
-        assert!(!seen.add(Dot { writer: 1, number: 1 }));
-        assert!(!seen.add_all(1, &std::iter::once(1..2).collect()));
+        let [first, second] = [1, 2].map(|number| Dot { writer: 1, number });
+        assert!(seen.add(first) && !seen.add(first));
+        assert!(!seen.add_all(1, &std::iter::once(1..2).collect()), "replicas would compare forever");
         assert_eq!(seen.digest(), before);
+        assert!(seen.add(Dot { writer: 1, number: 9999 }));
+        assert!(seen.has(first) && !seen.has(second) && seen.has(Dot { writer: 1, number: 3 }));
+        assert!(seen.add_all(1, &std::iter::once(1..9999).collect()));
+        assert_eq!(seen.overflow.len(), 0);
     }
 
     #[test]
     fn the_oldest_writer_is_given_up_first() {
         let mut seen = VersionVector::default();
-        for writer in [3, 1, 2] {
+        for writer in (1..=WRITERS_MAX as u64 + 1).rev() {
             seen.add(Dot { writer, number: 1 });
         }
-        assert_eq!((seen.give_up_oldest(), seen.writers()), (Some(1), 2));
+        assert_eq!([seen.evict_oldest(), seen.evict_oldest()], [Some(1), None]);
         assert!(!seen.has(Dot { writer: 1, number: 1 }) && seen.has(Dot { writer: 2, number: 1 }));
     }
 }

@@ -5,6 +5,7 @@ use std::time::Duration;
 use thane_core::Replay;
 use thane_core::kv::NUMBER;
 use thane_core::kv::command::Action;
+use thane_sim::check::values;
 use thane_sim::{Crash, Quality};
 
 use super::{Cluster, edit, put};
@@ -108,4 +109,52 @@ fn a_burst_does_not_wait_for_the_periodic_comparisons() {
     step_until(&mut cluster, |cluster| (0..8).all(|at| cluster.view(at).len() == 2 * KEYS));
     let took = cluster.world.now().since(start);
     assert!(took < Duration::from_secs(1), "{took:?}");
+}
+
+/// Member 0 fails while member 1 is copying its writes in the order of their hashes, and member 1 deletes the keys that it has.
+/// Returns the number of keys that only member 0 still has.
+fn delete_a_scattered_copy(cluster: &mut Cluster) -> usize {
+    cluster.world.crash(cluster.hosts[2], Crash::Process);
+    // A replica with this many keys makes no bulk copy.
+    fill(cluster, KEYS / 2, "old");
+    cluster.world.run_for(MINUTE);
+    cluster.cut(&[0]);
+    fill(cluster, 2 * KEYS, &"v".repeat(200));
+    cluster.world.run_for(MINUTE);
+    cluster.heal();
+    cluster.join(0);
+    step_until(cluster, |cluster| cluster.view(1).len() > KEYS);
+    cluster.world.crash(cluster.hosts[0], Crash::Process);
+    cluster.world.run_for(MINUTE);
+    let copied = cluster.view(1).list("", None, 2 * KEYS);
+    for entries in copied.chunks(1000) {
+        cluster.write(1, entries.iter().map(|entry| edit(&entry.key, Action::Delete)).collect()).unwrap();
+    }
+    cluster.world.run_for(MINUTE);
+    let deleted = copied.iter().filter(|entry| values(entry).iter().any(|value| value != "old")).count();
+    assert!((KEYS / 2..3 * KEYS / 2).contains(&deleted), "{deleted}");
+    2 * KEYS - deleted
+}
+
+#[test]
+fn a_writer_that_failed_in_a_burst_does_not_bring_back_deleted_keys() {
+    let mut cluster = Cluster::new(1, Quality::good(), &[true; 3]);
+    let remaining = delete_a_scattered_copy(&mut cluster);
+    cluster.world.crash(cluster.hosts[1], Crash::Process);
+    cluster.restart(1);
+    cluster.restart(0);
+    cluster.world.run_for(MINUTE);
+    assert_eq!(cluster.view(1).len(), remaining);
+}
+
+#[test]
+fn a_new_member_learns_of_scattered_deletions() {
+    let mut cluster = Cluster::new(1, Quality::good(), &[true; 3]);
+    let remaining = delete_a_scattered_copy(&mut cluster);
+    cluster.restart(2);
+    cluster.world.run_for(MINUTE);
+    cluster.world.crash(cluster.hosts[1], Crash::Process);
+    cluster.restart(0);
+    cluster.world.run_for(MINUTE);
+    assert_eq!([cluster.view(0).len(), cluster.view(2).len()], [remaining; 2]);
 }
