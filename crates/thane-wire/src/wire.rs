@@ -22,6 +22,11 @@ pub trait Wire: Sized {
         1
     }
 
+    /// The approximate size of the encoding, or 0 if it is small or unknown.
+    fn size_hint(&self) -> usize {
+        0
+    }
+
     /// Appends the value.
     fn write(&self, w: &mut Writer<'_>);
 

@@ -108,32 +108,36 @@ impl ConsistentStore {
     /// Applies a command. `revision` must be higher than the previous command's. `time` is the command's timestamp in
     /// the total order, in milliseconds since the Unix epoch, and is only informational.
     pub fn apply(&mut self, revision: u64, time: u64, command: &Command) -> Applied {
+        self.execute(revision, time, command.clone())
+    }
+
+    fn execute(&mut self, revision: u64, time: u64, command: Command) -> Applied {
         debug_assert!(revision > self.revision, "revision {revision} must be higher than {}", self.revision);
         let before = std::mem::replace(&mut self.revision, revision);
         match command {
             Command::Lead { epoch } => {
-                self.epochs.begin(Epoch { id: *epoch, first: revision }, before);
+                self.epochs.begin(Epoch { id: epoch, first: revision }, before);
                 Applied::with(Outcome::Done(Vec::new()))
             }
-            Command::Open { id, session } => self.open(*id, session, time),
-            Command::Renew(id) => match self.sessions.get_mut(id) {
+            Command::Open { id, session } => self.open(id, &session, time),
+            Command::Renew(id) => match self.sessions.get_mut(&id) {
                 Some(session) => {
                     session.renewed = revision;
                     Applied::with(Outcome::Done(Vec::new()))
                 }
-                None => Applied::refused(Why::NoSession(*id)),
+                None => Applied::refused(Why::NoSession(id)),
             },
-            Command::End(id) => self.end(*id),
-            Command::Expire { session, renewed } => match self.sessions.get(session) {
-                Some(found) if found.renewed == *renewed => self.end(*session),
+            Command::End(id) => self.end(id),
+            Command::Expire { session, renewed } => match self.sessions.get(&session) {
+                Some(found) if found.renewed == renewed => self.end(session),
                 _ => Applied::with(Outcome::Done(Vec::new())),
             },
             Command::EndDelay { key, since } => {
-                let is_over = self.delays.get(key).is_some_and(|delay| delay.since == *since);
-                let changed = if is_over { vec![Arc::clone(key)] } else { Vec::new() };
+                let is_over = self.delays.get(&key).is_some_and(|delay| delay.since == since);
                 if is_over {
-                    self.delays.remove(key);
+                    self.delays.remove(&key);
                 }
+                let changed = if is_over { vec![key] } else { Vec::new() };
                 Applied { changed, ..Applied::with(Outcome::Done(Vec::new())) }
             }
             Command::Transact(steps) => self.transact(revision, time, steps),
@@ -144,7 +148,7 @@ impl ConsistentStore {
     /// rejected.
     pub fn apply_encoded(&mut self, revision: u64, time: u64, command: &Bytes) -> Applied {
         match Command::decode(command) {
-            Ok(command) => self.apply(revision, time, &command),
+            Ok(command) => self.execute(revision, time, command),
             Err(_unknown) => {
                 self.revision = revision;
                 Applied::refused(Why::Invalid)

@@ -1,5 +1,8 @@
 //! Writes msgpack in the dialect of gossip or of the RPC.
 
+/// Space for the short fields that follow a long value. Without it, they would make the buffer double.
+const TRAILER_BYTES: usize = 96;
+
 /// How a [`Writer`] writes text and bytes.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 enum Dialect {
@@ -98,8 +101,22 @@ impl<'o> Writer<'o> {
         if self.dialect == Dialect::Gossip {
             return self.text(value);
         }
-        self.length(value.len(), None, Some(0xc4), 0xc5, 0xc6);
+        self.reserve(value.len()).bytes_header(value.len());
         self.out.extend_from_slice(value);
+        self
+    }
+
+    /// Writes the header of a byte string, in the RPC's dialect. The bytes must follow.
+    pub fn bytes_header(&mut self, length: usize) -> &mut Self {
+        self.length(length, None, Some(0xc4), 0xc5, 0xc6);
+        self
+    }
+
+    /// Makes room for about this many bytes, so that the buffer grows only once.
+    pub fn reserve(&mut self, bytes: usize) -> &mut Self {
+        if self.out.capacity() - self.out.len() < bytes {
+            self.out.reserve(bytes + TRAILER_BYTES);
+        }
         self
     }
 

@@ -18,6 +18,10 @@ pub trait Form<T> {
         1
     }
 
+    fn size_hint(_value: &T) -> usize {
+        0
+    }
+
     fn write(value: &T, w: &mut Writer<'_>);
 
     fn read(r: &mut Reader<'_>, field: &'static str) -> Result<T, DecodeError>;
@@ -30,6 +34,10 @@ pub struct Plain;
 impl<T: Wire> Form<T> for Plain {
     fn values(value: &T) -> usize {
         value.values()
+    }
+
+    fn size_hint(value: &T) -> usize {
+        value.size_hint()
     }
 
     fn write(value: &T, w: &mut Writer<'_>) {
@@ -64,7 +72,7 @@ pub type Unbounded<F = Plain> = Most<{ usize::MAX }, F>;
 
 impl<T, F: Form<T>, const MAX: usize> Form<Vec<T>> for Most<MAX, F> {
     fn write(list: &Vec<T>, w: &mut Writer<'_>) {
-        w.array(list.len());
+        w.array(list.len()).reserve(list.iter().map(F::size_hint).sum());
         for value in list {
             F::write(value, w);
         }
@@ -157,6 +165,10 @@ impl<T: Default + PartialEq, F: Form<T>> Form<T> for Last<F> {
 }
 
 impl Wire for Bytes {
+    fn size_hint(&self) -> usize {
+        self.len() + 3
+    }
+
     fn write(&self, w: &mut Writer<'_>) {
         w.bytes(self);
     }

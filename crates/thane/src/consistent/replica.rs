@@ -286,8 +286,13 @@ impl Replica {
     /// The outcome of a recent command, or `None` if the command was discarded or arrived as part of a snapshot.
     pub fn outcome(&self, revision: u64) -> Option<Outcome> {
         self.contents(|contents| {
-            let at = contents.recent.binary_search_by_key(&revision, |it| it.decided.revision).ok()?;
-            Some(contents.recent[at].outcome.clone())
+            let recent = &contents.recent;
+            // Revisions rarely jump, and a search would touch memory that is no longer cached.
+            let behind = usize::try_from(contents.store.revision().checked_sub(revision)?).ok();
+            let guess = behind.and_then(|behind| recent.iter().nth_back(behind));
+            let search =
+                || recent.get(recent.binary_search_by_key(&revision, |it| it.decided.revision).ok()?);
+            guess.filter(|it| it.decided.revision == revision).or_else(search).map(|it| it.outcome.clone())
         })
     }
 }

@@ -35,7 +35,7 @@ impl ConsistentStore {
         }
     }
 
-    pub(super) fn transact(&mut self, revision: u64, time: u64, steps: &[Step]) -> Applied {
+    pub(super) fn transact(&mut self, revision: u64, time: u64, steps: Vec<Step>) -> Applied {
         if steps.len() > LARGE_STEPS_MAX {
             return Applied::refused(Why::Invalid);
         }
@@ -43,7 +43,7 @@ impl ConsistentStore {
         let (undo, results) = (Vec::with_capacity(steps.len()), Vec::with_capacity(1));
         let mut transaction = Transaction { store: self, revision, time, undo, results };
         let mut refusals = Vec::new();
-        for (at, step) in steps.iter().enumerate() {
+        for (at, step) in steps.into_iter().enumerate() {
             if let Err(why) = transaction.run(step) {
                 refusals.push(Refusal { step: at, why });
             }
@@ -63,75 +63,75 @@ impl ConsistentStore {
 }
 
 impl Transaction<'_> {
-    fn run(&mut self, step: &Step) -> Result<(), Why> {
+    fn run(&mut self, step: Step) -> Result<(), Why> {
         match step {
             Step::Put { key, value, flags, expects } => {
-                let former = self.store.pairs.get(key);
+                let former = self.store.pairs.get(&key);
                 if expects.is_some_and(|expected| expected != former.map_or(0, |former| former.modified)) {
                     return Err(Why::Changed);
                 }
-                self.write(self.updated(former, key, value, *flags)?);
+                self.write(self.updated(former, key, value, flags)?);
                 Ok(())
             }
             Step::Acquire { key, value, flags, session } => {
-                if self.store.delays.contains_key(key) {
+                if self.store.delays.contains_key(&key) {
                     return Err(Why::Delayed);
                 }
-                if !self.store.sessions.contains_key(session) {
-                    return Err(Why::NoSession(*session));
+                if !self.store.sessions.contains_key(&session) {
+                    return Err(Why::NoSession(session));
                 }
-                let former = self.store.pairs.get(key);
+                let former = self.store.pairs.get(&key);
                 let (count, holder) = former.map_or((0, None), |pair| (pair.lock_index, pair.holder));
                 let (lock_index, holder) = match holder {
-                    Some(holder) if holder.session == *session => (count, holder),
+                    Some(holder) if holder.session == session => (count, holder),
                     Some(_) => return Err(Why::Held),
-                    None => (count + 1, Holder { session: *session, fence: self.revision, since: self.time }),
+                    None => (count + 1, Holder { session: session, fence: self.revision, since: self.time }),
                 };
                 self.write(Pair {
                     lock_index,
                     holder: Some(holder),
-                    ..self.updated(former, key, value, *flags)?
+                    ..self.updated(former, key, value, flags)?
                 });
                 Ok(())
             }
             Step::Release { key, value, flags, session } => {
-                let former = self.store.pairs.get(key);
-                let held = former.filter(|pair| pair.holder.is_some_and(|holder| holder.session == *session));
+                let former = self.store.pairs.get(&key);
+                let held = former.filter(|pair| pair.holder.is_some_and(|holder| holder.session == session));
                 held.ok_or(Why::NotHeld)?;
-                self.write(Pair { holder: None, ..self.updated(former, key, value, *flags)? });
+                self.write(Pair { holder: None, ..self.updated(former, key, value, flags)? });
                 Ok(())
             }
             Step::Delete { key, expects } => {
-                let Some(former) = self.store.pairs.get(key) else { return Ok(()) };
+                let Some(former) = self.store.pairs.get(&key) else { return Ok(()) };
                 if expects.is_some_and(|expected| expected != former.modified) {
                     return Err(Why::Changed);
                 }
-                self.replace(key, None);
+                self.replace(&key, None);
                 Ok(())
             }
             Step::DeleteTree(prefix) => {
                 let keys: Vec<Arc<str>> =
-                    self.store.list(prefix, None).map(|pair| Arc::clone(&pair.key)).collect();
+                    self.store.list(&prefix, None).map(|pair| Arc::clone(&pair.key)).collect();
                 for key in keys {
                     self.replace(&key, None);
                 }
                 Ok(())
             }
             Step::Get(key) => {
-                let found = self.store.pairs.get(key).ok_or(Why::Missing)?;
+                let found = self.store.pairs.get(&key).ok_or(Why::Missing)?;
                 self.results.push(found.clone());
                 Ok(())
             }
             Step::GetTree(prefix) => {
-                self.results.extend(self.store.list(prefix, None).cloned());
+                self.results.extend(self.store.list(&prefix, None).cloned());
                 Ok(())
             }
-            Step::Check { key, is } => self.store.check(key, *is),
+            Step::Check { key, is } => self.store.check(&key, is),
         }
     }
 
     /// Returns the pair with a new value, and with its lock unchanged.
-    fn updated(&self, former: Option<&Pair>, key: &Arc<str>, value: &Bytes, flags: u64) -> Result<Pair, Why> {
+    fn updated(&self, former: Option<&Pair>, key: Arc<str>, value: Bytes, flags: u64) -> Result<Pair, Why> {
         let is_possible = (1..=KEY_BYTES_MAX).contains(&key.len()) && value.len() <= VALUE_BYTES_MAX;
         if !is_possible {
             return Err(Why::Invalid);
@@ -143,8 +143,8 @@ impl Transaction<'_> {
             return Err(Why::Full);
         }
         Ok(Pair {
-            key: Arc::clone(former.map_or(key, |it| &it.key)),
-            value: value.clone(),
+            key: former.map_or(key, |it| Arc::clone(&it.key)),
+            value,
             flags,
             created: former.map_or(self.revision, |it| it.created),
             modified: self.revision,

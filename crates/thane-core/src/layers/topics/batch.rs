@@ -9,7 +9,7 @@ use aws_lc_rs::digest::{SHA256, digest};
 use aws_lc_rs::hmac::{self, HMAC_SHA256};
 use bytes::Bytes;
 use thane_wire::gossip::short_name;
-use thane_wire::wire::{Form, Reader, Wire, Writer, wire};
+use thane_wire::wire::{Form, Reader, Unbounded, Wire, Writer, wire};
 use thane_wire::{DecodeError, Key, Keyring};
 
 use super::authority::{Origin, Origins};
@@ -201,10 +201,7 @@ impl MessageBatch {
                 [dependency.sender.to_be_bytes(), (dependency.number as u32).to_be_bytes()].concat()
             })
             .collect();
-        w.bytes(&names).array(payloads.len());
-        for payload in payloads {
-            w.bytes(payload);
-        }
+        <Unbounded>::write(payloads, w.bytes(&names));
         w.bytes(previous_digest);
         if !origins.is_empty() {
             Origins::write(origins, &mut w);
