@@ -180,7 +180,7 @@ fn merge_journal(
 ) -> Result<(), redb::Error> {
     let unreadable = |error| redb::Error::Corrupted(format!("a record of the journal: {error}"));
     let net = NetChanges::of(records).map_err(unreadable)?;
-    let (mut log, mut state) = (transaction.open_table(LOG)?, transaction.open_table(STATE)?);
+    let mut log = transaction.open_table(LOG)?;
     for (group, entries) in net.removed {
         log.retain_in((group, entries.start)..(group, entries.end), |_, _| false)?;
     }
@@ -189,12 +189,15 @@ fn merge_journal(
             log.insert((group, index), entry)?;
         }
     }
-    for (name, value) in net.state {
-        // A small row may share its page with a snapshot of many megabytes, which each transaction would then copy. The
-        // database splits such a page only when the size of a row changes.
-        state.insert(name, &[][..])?;
-        state.insert(name, value)?;
-    }
+    net.state.into_iter().try_for_each(|(name, value)| set(transaction, name, value))
+}
+
+fn set(transaction: &WriteTransaction, name: (u32, &str), value: &[u8]) -> Result<(), redb::Error> {
+    let mut state = transaction.open_table(STATE)?;
+    // A small row may share its page with a snapshot of many megabytes, which each transaction would then copy. The
+    // database splits such a page only when the size of a row changes.
+    state.insert(name, &[][..])?;
+    state.insert(name, value)?;
     Ok(())
 }
 
@@ -259,16 +262,15 @@ impl Store for File {
     }
 
     fn commit_in_background(&mut self, writes: Vec<Write>, done: Done) {
-        if self.is_simulated {
+        let ([Write::Set { group, name, value }], false) = (&writes[..], self.is_simulated) else {
             _ = done.send(self.commit(&writes));
             return;
-        }
-        let record = move || {
-            let mut record = Vec::new();
-            write_writes(&mut Writer::rpc(&mut record), &writes);
-            record
         };
-        self.journal.commit_in_background(record, |result| _ = done.send(result.map_err(DiskError::from)));
+        let (name, value) = ((*group, *name), value.clone());
+        self.journal.commit_in_background(
+            move |transaction| set(transaction, name, &value),
+            |result| _ = done.send(result.map_err(DiskError::from)),
+        );
     }
 }
 

@@ -25,6 +25,17 @@ where
     out.into()
 }
 
+/// Encodes `head`, followed by `body` as a byte string. This reuses the buffer of `body`, which may be a whole snapshot.
+pub(crate) fn wrap(head: impl FnOnce(&mut Writer<'_>), body: Bytes) -> Vec<u8> {
+    let (mut prefix, mut out) = (Vec::new(), Vec::from(body));
+    let w = &mut Writer::rpc(&mut prefix);
+    head(w);
+    w.bytes_header(out.len());
+    out.reserve_exact(prefix.len());
+    out.splice(..0, prefix);
+    out
+}
+
 /// Decodes a stored openraft value.
 pub(crate) fn decode<T>(row: &Bytes) -> Result<T, DecodeError>
 where

@@ -6,6 +6,7 @@ use thane::topics::authority::{Batch, Decided, KEYS_TOPIC};
 use thane_wire::DecodeError;
 use thane_wire::wire::{Reader, Wire as _, Writer};
 
+use crate::forms::wrap;
 use crate::restore::Upload;
 use crate::sequencer::Sequencer;
 
@@ -49,13 +50,10 @@ impl GroupState {
         if self.keys.revision() == 0 && self.upload.is_empty() {
             return sequencer;
         }
-        let keys = self.keys.encode();
-        let mut out = Vec::with_capacity(sequencer.len() + keys.len() + 16);
-        let mut w = Writer::rpc(&mut out);
-        if self.upload.is_empty() {
-            w.uint(VERSION_WITH_KEYS).bytes(&sequencer).bytes(&keys);
-        } else {
-            self.upload.write(w.uint(VERSION_WITH_UPLOAD).bytes(&sequencer).bytes(&keys));
+        let version = if self.upload.is_empty() { VERSION_WITH_KEYS } else { VERSION_WITH_UPLOAD };
+        let mut out = wrap(|w| _ = w.uint(version).bytes(&sequencer), self.keys.encode());
+        if version == VERSION_WITH_UPLOAD {
+            self.upload.write(&mut Writer::rpc(&mut out));
         }
         out.into()
     }

@@ -14,10 +14,10 @@ use thane::consistent::{Replica, Why};
 use thane::sync::lock;
 use thane::topics::authority::{Reply, Request};
 use thane_wire::DecodeError;
-use thane_wire::wire::{self, wire};
+use thane_wire::wire::{self, Form as _, wire};
 
 use crate::disk::{Content, Disk, Write};
-use crate::forms::RaftForm;
+use crate::forms::{RaftForm, wrap};
 use crate::group_state::{GroupState, take_commands};
 use crate::log::Log;
 use crate::member::Member;
@@ -207,19 +207,22 @@ impl<M: Member> StateMachine<M> {
         }
     }
 
-    /// Writes a snapshot to disk, in the same transaction as `changes`.
+    /// Writes a [`StoredSnapshot`] to disk, in the same transaction as `changes`. Returns `state`.
     async fn save(
         &self,
-        snapshot: &StoredSnapshot,
+        meta: &SnapshotMeta,
+        state: Bytes,
         changes: impl IntoIterator<Item = Write>,
-    ) -> Result<(), StorageError<DiskId>> {
-        let stored = snapshot.clone();
-        let value = self.member.offload(move || wire::encode(&stored).into()).await;
+    ) -> Result<Bytes, StorageError<DiskId>> {
+        let (head, length) = (meta.clone(), state.len());
+        let value: Bytes =
+            self.member.offload(move || wrap(|w| RaftForm::write(&head, w), state).into()).await;
+        let state = value.slice(value.len() - length..);
         let write = Write::Set { group: self.group, name: SNAPSHOT, value };
         let saved = self.disk.write_and_wait([write].into_iter().chain(changes).collect()).await;
-        self.log.saved(saved.clone().map(|()| snapshot.meta.last_log_id));
-        saved.map_err(|problem| {
-            StorageIOError::write_snapshot(Some(snapshot.meta.signature()), AnyError::error(problem)).into()
+        self.log.saved(saved.clone().map(|()| meta.last_log_id));
+        saved.map(|()| state).map_err(|problem| {
+            StorageIOError::write_snapshot(Some(meta.signature()), AnyError::error(problem)).into()
         })
     }
 }
@@ -313,12 +316,10 @@ impl<M: Member> RaftStateMachine<TypeConfig> for StateMachine<M> {
         let mut applied = self.shared.applied.lock().await;
         // Use one transaction, so that the log and the snapshot are consistent after a crash.
         let replaced = meta.last_log_id.into_iter().flat_map(|id| self.log.purge_writes(id));
-        let snapshot = StoredSnapshot { meta: meta.clone(), state: *state };
-        self.save(&snapshot, replaced).await?;
-        let (StoredSnapshot { meta, state }, shared) = (snapshot, Arc::clone(&self.shared));
+        let (state, shared) = (self.save(meta, *state, replaced).await?, Arc::clone(&self.shared));
         let state = self.member.offload(move || shared.install(&state)).await;
         *lock(&self.snapshot) = Some((meta.clone(), state.map_err(|error| unreadable(&error))?));
-        (*applied, *lock(&self.shared.next_snapshot)) = (meta, None);
+        (*applied, *lock(&self.shared.next_snapshot)) = (meta.clone(), None);
         lock(&self.shared.unpersisted).clear();
         self.tell_keys().await;
         Ok(())
@@ -340,11 +341,10 @@ impl<M: Member> RaftSnapshotBuilder<TypeConfig> for StateMachine<M> {
             lock(&self.shared.next_snapshot).clone().filter(|capture| self.shared.can_save(capture));
         let (meta, state) = prepared.or_else(|| lock(&self.snapshot).clone()).unwrap_or_default();
         let (encoded, state) = self.member.offload(move || (state.encode(), state)).await;
-        let snapshot = StoredSnapshot { meta, state: encoded };
-        self.save(&snapshot, []).await?;
-        lock(&self.shared.next_snapshot).take_if(|(meta, _)| *meta == snapshot.meta);
-        let previous = lock(&self.snapshot).replace((snapshot.meta.clone(), state));
+        let encoded = self.save(&meta, encoded, []).await?;
+        lock(&self.shared.next_snapshot).take_if(|(next, _)| *next == meta);
+        let previous = lock(&self.snapshot).replace((meta.clone(), state));
         self.member.offload(|| drop(previous)).await;
-        Ok(Snapshot { meta: snapshot.meta, snapshot: Box::new(snapshot.state) })
+        Ok(Snapshot { meta, snapshot: Box::new(encoded) })
     }
 }

@@ -21,6 +21,8 @@ use crate::directory::{Directory, FileId, Opened, Which};
 const BLOCK: usize = 4096;
 /// The number of bytes copied at a time.
 const COPY_BYTES: usize = 1 << 20;
+/// Maximum number of bytes that a long write adds between two fsyncs. A larger backlog would hold up the fsyncs of other files.
+pub(crate) const UNSYNCED_BYTES_MAX: usize = if cfg!(test) { 64 << 10 } else { 4 << 20 };
 /// Free disk space that must remain after a file is copied.
 const SPARE: u64 = 16 << 20;
 
@@ -239,7 +241,12 @@ impl StorageBackend for DurableFile {
         synced
     }
 
-    fn write(&self, offset: u64, data: &[u8]) -> Result<(), BackendError> {
+    fn write(&self, mut offset: u64, mut data: &[u8]) -> Result<(), BackendError> {
+        while data.len() > UNSYNCED_BYTES_MAX {
+            self.write(offset, &data[..UNSYNCED_BYTES_MAX])?;
+            self.sync_data()?;
+            (offset, data) = (offset + UNSYNCED_BYTES_MAX as u64, &data[UNSYNCED_BYTES_MAX..]);
+        }
         let mut memory = lock(&self.memory);
         let (mut at, mut rest) = (offset, Bytes::copy_from_slice(data));
         while !rest.is_empty() {

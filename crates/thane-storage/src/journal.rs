@@ -9,8 +9,8 @@
 use std::ops::Range;
 use std::panic::{AssertUnwindSafe, catch_unwind};
 use std::path::Path;
-use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
+use std::sync::{Arc, mpsc};
 use std::thread::{self, JoinHandle};
 use std::time::Instant;
 use std::{fmt, io};
@@ -22,7 +22,7 @@ use redb::{
 use thiserror::Error;
 
 use crate::directory::DiskDirectory;
-use crate::durable_file::{DurableFile, Files, io_error};
+use crate::durable_file::{DurableFile, Files, UNSYNCED_BYTES_MAX, io_error};
 
 /// The magic bytes at the start of the journal.
 const MARK: [u8; 8] = *b"thanejnl";
@@ -46,8 +46,6 @@ const LAST: &str = "last";
 const CHECKPOINT_BYTES: usize = 256 << 10;
 /// The pause after each transaction, as a multiple of its duration.
 const PAUSE_FACTOR: u32 = 3;
-/// Maximum number of bytes written between two fsyncs while preallocating a journal.
-const UNSYNCED_BYTES_MAX: usize = 4 << 20;
 /// Maximum size of a database whose creation was interrupted.
 const UNFINISHED_MAX: u64 = 64 << 20;
 
@@ -78,9 +76,9 @@ pub struct Journal {
     /// The number of the last record.
     last: u64,
     half: usize,
-    /// The offset of the next record.
-    at: usize,
-    /// The checkpoint of the other half.
+    /// The records in the current half that no checkpoint has been given yet. The next record follows them.
+    fresh: Range<usize>,
+    /// The latest checkpoint, which runs after all earlier ones.
     checkpointing: Option<JoinHandle<Result<(), redb::Error>>>,
     /// Whether commits wait for checkpoints.
     pub(crate) waits: bool,
@@ -100,7 +98,7 @@ struct Shared {
     id: u64,
     /// The size of each half, in bytes.
     size: usize,
-    /// Set while a commit is waiting for the checkpoint, which then skips its pauses.
+    /// Set if a commit is waiting for the checkpoint or soon will be. The checkpoint then skips its pauses.
     is_urgent: AtomicBool,
 }
 
@@ -288,7 +286,7 @@ impl Journal {
             shared: Arc::new(shared),
             last,
             half: 0,
-            at,
+            fresh: at..at,
             checkpointing: None,
             waits: false,
             read_only,
@@ -311,25 +309,34 @@ impl Journal {
         self.unless_failed(|journal| journal.write(write))
     }
 
-    /// Applies a large record straight to the database, without delaying later commits. It takes effect in order, but until
+    /// Applies a large change straight to the database, without delaying later commits. It takes effect in order, but until
     /// `done` receives the result, a crash may lose it and keep later records.
     pub fn commit_in_background(
         &mut self,
-        record: impl FnOnce() -> Vec<u8> + Send + 'static,
+        change: impl FnOnce(&WriteTransaction) -> Result<(), redb::Error> + Send + 'static,
         done: impl FnOnce(Result<(), redb::Error>) + Send + 'static,
     ) {
-        if let Err(error) = self.ensure_writable().and_then(|()| self.unless_failed(Self::wait)) {
+        // Switching halves leaves the most room for later commits, but must not wait for the other half.
+        let turns = self.checkpointing.as_ref().is_none_or(JoinHandle::is_finished);
+        let prepare = |journal: &mut Self| if turns { journal.wait() } else { Ok(()) };
+        if let Err(error) = self.ensure_writable().and_then(|()| self.unless_failed(prepare)) {
             return done(Err(error));
         }
-        let last = self.last;
         let finish = move |shared: &Shared, checkpointed: Result<(), redb::Error>| {
-            let result = checkpointed.and_then(|()| shared.transact(&[&record()], last));
+            let result = checkpointed.and_then(|()| {
+                let transaction = shared.database.begin_write()?;
+                change(&transaction)?;
+                Ok(transaction.commit()?)
+            });
             let outcome = if result.is_ok() { Ok(()) } else { Err(redb::Error::PreviousIo) };
             done(result);
             outcome
         };
         // If the thread cannot start, `done` is dropped, and all later commits fail.
-        _ = self.unless_failed(|journal| journal.turn(finish));
+        _ = self.unless_failed(
+            |journal| if turns { journal.turn(finish) } else { journal.spawn_checkpoint(finish) },
+        );
+        self.shared.is_urgent.store(true, Ordering::Relaxed);
     }
 
     fn ensure_writable(&self) -> Result<(), redb::Error> {
@@ -362,53 +369,68 @@ impl Journal {
         let head = Head { number: self.last + 1, length, checksum };
         block[..HEAD].copy_from_slice(&head.bytes(self.shared.id));
         block.resize(block.len().next_multiple_of(BLOCK), 0);
-        if self.at + block.len() > begin_of(self.half + 1, self.shared.size) {
+        let room = begin_of(self.half + 1, self.shared.size) - self.fresh.end;
+        if block.len() > room {
             self.turn(|_, checkpointed| checkpointed)?;
+        } else if room < self.shared.size / 2 {
+            self.shared.is_urgent.store(true, Ordering::Relaxed);
         }
-        self.shared.file.write(self.at as u64, &block).map_err(failed)?;
+        self.shared.file.write(self.fresh.end as u64, &block).map_err(failed)?;
         self.shared.file.sync_data().map_err(failed)?;
-        self.at += block.len();
+        self.fresh.end += block.len();
         self.last += 1;
         Ok(())
     }
 
-    /// Switches to the other half, and starts a checkpoint of this one. Its thread then passes the result to `finish`.
-    fn turn(
-        &mut self,
-        finish: impl FnOnce(&Shared, Result<(), redb::Error>) -> Result<(), redb::Error> + Send + 'static,
-    ) -> Result<(), redb::Error> {
+    /// Switches to the other half, and starts a checkpoint of this one.
+    fn turn(&mut self, finish: impl Finish) -> Result<(), redb::Error> {
         self.wait()?;
-        let (shared, last) = (Arc::clone(&self.shared), self.last);
-        let part = begin_of(self.half, shared.size)..self.at;
-        let checkpointing = thread::Builder::new().name("thane-journal".to_owned());
-        let run = move || finish(&shared, shared.take(part, last));
-        self.checkpointing = Some(checkpointing.spawn(run).map_err(redb::Error::Io)?);
-        self.half = 1 - self.half;
-        self.at = begin_of(self.half, self.shared.size);
+        self.shared.is_urgent.store(false, Ordering::Relaxed);
+        self.spawn_checkpoint(finish)?;
+        self.begin_half(1 - self.half);
         if self.waits { self.wait() } else { Ok(()) }
     }
 
-    /// Waits for the checkpoint of the other half.
+    fn begin_half(&mut self, half: usize) {
+        let begin = begin_of(half, self.shared.size);
+        (self.half, self.fresh) = (half, begin..begin);
+    }
+
+    /// Starts a checkpoint of the fresh records, after any checkpoint that is still running.
+    fn spawn_checkpoint(&mut self, finish: impl Finish) -> Result<(), redb::Error> {
+        let (shared, last, part) = (Arc::clone(&self.shared), self.last, self.fresh.clone());
+        // If the thread cannot start, this journal must keep the handle of the earlier one.
+        let (hand_over, earlier) = mpsc::channel();
+        let run = move || {
+            let earlier = earlier.recv().map_or(Ok(()), join);
+            finish(&shared, earlier.and_then(|()| shared.take(part, last)))
+        };
+        let thread =
+            thread::Builder::new().name("thane-journal".to_owned()).spawn(run).map_err(redb::Error::Io)?;
+        if let Some(earlier) = self.checkpointing.replace(thread) {
+            _ = hand_over.send(earlier);
+        }
+        self.fresh.start = self.fresh.end;
+        Ok(())
+    }
+
+    /// Waits for all checkpoints.
     fn wait(&mut self) -> Result<(), redb::Error> {
         let Some(checkpointing) = self.checkpointing.take() else { return Ok(()) };
         self.shared.is_urgent.store(true, Ordering::Relaxed);
         checkpointing.thread().unpark();
-        let taken = checkpointing.join().unwrap_or_else(|_panic| Err(redb::Error::PreviousIo));
-        self.shared.is_urgent.store(false, Ordering::Relaxed);
-        taken
+        join(checkpointing)
     }
 
     /// Applies all committed records to the database.
     fn checkpoint(&mut self) -> Result<(), redb::Error> {
         self.wait()?;
-        let begin = begin_of(self.half, self.shared.size);
-        if self.at > begin {
+        if !self.fresh.is_empty() {
             self.shared.is_urgent.store(true, Ordering::Relaxed);
-            let taken = self.shared.take(begin..self.at, self.last);
-            self.shared.is_urgent.store(false, Ordering::Relaxed);
-            taken?;
-            self.at = begin;
+            self.shared.take(self.fresh.clone(), self.last)?;
         }
+        // The next record may skip a number, and a replay reads only consecutive numbers from the start of a half.
+        self.begin_half(self.half);
         Ok(())
     }
 
@@ -420,6 +442,15 @@ impl Journal {
         self.unless_failed(Self::checkpoint)?;
         Ok(&self.shared.database)
     }
+}
+
+/// Runs on a checkpoint's thread after the checkpoint, and receives its result.
+trait Finish: FnOnce(&Shared, Result<(), redb::Error>) -> Result<(), redb::Error> + Send + 'static {}
+
+impl<F: FnOnce(&Shared, Result<(), redb::Error>) -> Result<(), redb::Error> + Send + 'static> Finish for F {}
+
+fn join(checkpoint: JoinHandle<Result<(), redb::Error>>) -> Result<(), redb::Error> {
+    checkpoint.join().unwrap_or_else(|_panic| Err(redb::Error::PreviousIo))
 }
 
 impl Drop for Journal {
@@ -728,23 +759,32 @@ mod tests {
         let mut journal = scratch.open().unwrap();
         let (gate, (done, result)) = (Arc::new(Barrier::new(2)), mpsc::channel());
         let inside = Arc::clone(&gate);
-        let record = move || {
+        let put = |row: u64, bytes| {
+            let (apply, record) =
+                (Arc::clone(&journal.shared.checkpoint), [&row.to_le_bytes()[..], &vec![1; bytes]].concat());
+            move |transaction: &WriteTransaction| apply(transaction, &[&record])
+        };
+        let (first, second) = (put(1, 2 * HALF), put(2, 3 * HALF));
+        let slow = move |transaction: &WriteTransaction| {
             inside.wait();
             inside.wait();
-            [&1_u64.to_le_bytes()[..], &vec![1; 2 * HALF]].concat()
+            first(transaction)
         };
         commit(&mut journal, 1, 10);
-        journal.commit_in_background(record, move |result| done.send(result).unwrap());
+        journal.commit_in_background(slow, |result| result.unwrap());
         gate.wait();
         commit(&mut journal, 2, 20);
+        // The first is still running, so this one must not wait for it.
+        journal.commit_in_background(second, move |result| done.send(result).unwrap());
+        commit(&mut journal, 3, 30);
         let during = scratch.files();
         gate.wait();
         result.recv().unwrap().unwrap();
         let after = scratch.files();
         drop(journal);
-        for (crashed, bytes) in [(during, 10), (after, 2 * HALF)] {
+        for (crashed, first, second) in [(during, 10, 20), (after, 2 * HALF, 3 * HALF)] {
             scratch.put_back(&crashed);
-            assert_eq!(rows(&mut scratch.open().unwrap()), [(1, bytes), (2, 20)]);
+            assert_eq!(rows(&mut scratch.open().unwrap()), [(1, first), (2, second), (3, 30)]);
         }
     }
 

@@ -414,6 +414,61 @@ fn acknowledged_writes_survive_failed_syncs_full_disks_restarts_and_power_losses
     assert!(failures > 10 * SEEDS && mended > SEEDS / 2, "{failures} failures, {mended} recoveries");
 }
 
+#[test]
+fn a_background_commit_is_atomic_and_loses_nothing_when_the_disk_or_the_power_fails() {
+    const LARGE: u8 = LAYER + 1;
+    let mut failures = 0;
+    for seed in 0..2 * SEEDS {
+        let (mut rng, disk) = (SimRng::new(seed, "background", 0), Disk::new(seed));
+        let mut storage = disk.open();
+        if rng.chance(0.5) {
+            disk.contents().left = rng.between(1, 200);
+        } else {
+            disk.contents().failing = 0.02;
+        }
+        let journal = storage.database.as_mut().unwrap();
+        journal.waits = false;
+        let (done, saved) = std::sync::mpsc::channel();
+        let mut last = 0;
+        loop {
+            // Some records are too large for the journal.
+            let padding = Change::Put {
+                key: Bytes::new(),
+                value: vec![0; if rng.chance(0.1) { 100_000 } else { 0 }].into(),
+            };
+            let changes = [change(last + 1), Changes::new(LARGE + 1, vec![padding])];
+            if journal.commit(|out| write_changes(&mut Writer::rpc(out), &changes)).is_err() {
+                break;
+            }
+            last += 1;
+            if rng.chance(0.2) {
+                let (key, value) = (Bytes::copy_from_slice(&last.to_be_bytes()), vec![7; 100_000].into());
+                let (mut record, done) = (Vec::new(), done.clone());
+                write_changes(
+                    &mut Writer::rpc(&mut record),
+                    &[Changes::new(LARGE, vec![Change::Put { key, value }])],
+                );
+                let apply = move |transaction: &_| crate::checkpoint(transaction, &[&record]);
+                journal.commit_in_background(apply, move |result| _ = done.send((last, result.is_ok())));
+            }
+        }
+        drop((storage, done));
+        disk.contents().failing = 0.0;
+        let mut storage = disk.after_loss().open();
+        check(&mut storage, last, seed);
+        let rows = storage.rows(LARGE).unwrap();
+        assert!(rows.iter().all(|(_, value)| *value == vec![7; 100_000]), "seed {seed}");
+        for (number, is_saved) in saved {
+            failures += u64::from(!is_saved);
+            assert!(
+                !is_saved || rows.iter().any(|(key, _)| **key == number.to_be_bytes()),
+                "seed {seed}: {number}"
+            );
+        }
+    }
+    assert!(failures > SEEDS / 4, "{failures} failures");
+}
+
 /// Corrupts a file, as a failing disk or a careless copy would.
 fn damage(file: &mut Content, rng: &mut SimRng) {
     let length = file.now.len();
