@@ -51,6 +51,7 @@ pub(crate) struct Log {
     saved: watch::Sender<Result<Option<LogId>, DiskError>>,
     /// The index of the first entry that was reported as flushed, but is still being synced.
     unsynced: watch::Sender<Result<Option<u64>, DiskError>>,
+    committed: watch::Sender<Option<LogId>>,
     /// This voter, unless a planted bug lets it resume its term.
     own: Option<DiskId>,
 }
@@ -61,7 +62,6 @@ struct CachedLog {
     /// The size of all entries.
     bytes: usize,
     vote: Option<Vote<DiskId>>,
-    committed: Option<LogId>,
     purged: Option<LogId>,
     /// The last appended entry that began a term or changed the voters.
     last_change: Option<LogId>,
@@ -80,7 +80,6 @@ impl Log {
         let log_id = |name| state(name).map_or(Ok(None), decode);
         let mut cached = CachedLog {
             vote: state(VOTE).map(decode).transpose()?.map(|vote| stored(vote, own)),
-            committed: log_id(COMMITTED)?,
             purged: log_id(PURGED)?,
             ..CachedLog::default()
         };
@@ -90,7 +89,8 @@ impl Log {
             cached.entries.insert(*index, entry);
         }
         let (saved, unsynced) = (watch::Sender::new(Ok(None)), watch::Sender::new(Ok(None)));
-        Ok(Self { group, disk, cached: Arc::new(Mutex::new(cached)), saved, unsynced, own })
+        let committed = watch::Sender::new(log_id(COMMITTED)?);
+        Ok(Self { group, disk, cached: Arc::new(Mutex::new(cached)), saved, unsynced, committed, own })
     }
 
     /// Lets the leader with this vote replicate while it syncs, until the voters change. Its voters as of `applied` must
@@ -117,6 +117,13 @@ impl Log {
     /// Waits until the leader has appended an entry after this one.
     pub(crate) async fn grows_past(&self, last: Option<LogId>) {
         _ = self.unsynced.subscribe().wait_for(|_| self.last() > last).await;
+    }
+
+    /// Waits until this entry is committed in the term of its leader. A later leader may commit a different entry instead.
+    pub(crate) async fn commits(&self, entry: LogId) {
+        let includes =
+            |committed: LogId| committed.leader_id == entry.leader_id && committed.index >= entry.index;
+        _ = self.committed.subscribe().wait_for(|committed| committed.is_some_and(includes)).await;
     }
 
     /// How long the disk has been busy with its current write.
@@ -237,12 +244,12 @@ impl RaftLogStorage<TypeConfig> for Log {
 
     /// Does not flush: the value is written with the next entries, and a leader resends it anyway.
     async fn save_committed(&mut self, committed: Option<LogId>) -> Result<(), StorageError<DiskId>> {
-        self.cached().committed = committed;
+        self.committed.send_replace(committed);
         Ok(())
     }
 
     async fn read_committed(&mut self) -> Result<Option<LogId>, StorageError<DiskId>> {
-        Ok(self.cached().committed)
+        Ok(*self.committed.borrow())
     }
 
     async fn append<I>(
@@ -268,7 +275,7 @@ impl RaftLogStorage<TypeConfig> for Log {
                 cached.bytes += entry_size(&entry);
                 cached.entries.insert(index, entry);
             }
-            writes.push(self.set(COMMITTED, encode(&cached.committed)));
+            writes.push(self.set(COMMITTED, encode(&*self.committed.borrow())));
             let follows = |vote: Vote<DiskId>| {
                 vote.committed && self.own.is_some_and(|own| own != vote.leader_id.node_id)
             };

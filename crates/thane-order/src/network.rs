@@ -231,6 +231,27 @@ impl<M: Member> VoterConnection<M> {
         }
     }
 
+    /// Returns a future that announces the commit of this entry as soon as other voters have synced it. Raft would
+    /// wait for this voter's response first.
+    fn announce_early(
+        &self,
+        vote: Vote<DiskId>,
+        last: LogId,
+        timeout: Duration,
+    ) -> impl Future<Output = ()> + use<M> {
+        let request = AppendEntriesRequest {
+            vote,
+            prev_log_id: Some(last),
+            entries: Vec::new(),
+            leader_commit: Some(last),
+        };
+        let (log, announcement) = (self.log.clone(), self.append(request, timeout));
+        async move {
+            log.commits(last).await;
+            tokio::spawn(Box::pin(announcement));
+        }
+    }
+
     /// Sends a snapshot, in parts if it is too long for one call.
     async fn install(
         &self,
@@ -305,8 +326,22 @@ impl<M: Member> RaftNetwork<TypeConfig> for VoterConnection<M> {
         option: RPCOption,
     ) -> Result<AppendEntriesResponse<DiskId>, Failed> {
         if let Some(last) = request.entries.last().map(|it| it.log_id) {
-            let is_urgent = request.entries.iter().any(|entry| self.is_awaited_there(entry));
-            let response = self.replicate(request, last, option.hard_ttl()).await?;
+            let mut is_urgent = request.leader_commit < Some(last)
+                && request.entries.iter().any(|entry| self.is_awaited_there(entry));
+            let early = is_urgent.then(|| self.announce_early(request.vote, last, option.hard_ttl()));
+            let announce = async {
+                if let Some(early) = early {
+                    early.await;
+                    // It may overtake a large request, so it is repeated unless the next entry follows soon.
+                    is_urgent = false;
+                }
+                std::future::pending().await
+            };
+            let response = tokio::select! {
+                biased;
+                response = self.replicate(request, last, option.hard_ttl()) => response?,
+                never = announce => never,
+            };
             self.accepted =
                 (response == AppendEntriesResponse::Success).then_some(Accepted { last, is_urgent });
             return Ok(response);
