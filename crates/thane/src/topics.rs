@@ -62,7 +62,7 @@ use tokio::time::sleep;
 use self::notifications::{Notifications, Notifier};
 use self::orderer::Orderer;
 #[doc(hidden)]
-pub use self::orderer::proposer;
+pub use self::orderer::{batching, proposer};
 use crate::driver::{Registry, Response};
 use crate::kv::{WriteError, wait_for_disk};
 use crate::loading::{self, LOADING_WAIT_MAX};

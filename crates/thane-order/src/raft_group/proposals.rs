@@ -9,8 +9,10 @@ use thane::consistent::has_waiters;
 use thane::sync::lock;
 use thane::topics::Sender;
 use thane::topics::authority::Answer;
+use thane::topics::batching::Batching;
 use thane::topics::limits::{MESSAGE_BYTES_MAX, POST_MESSAGES_MAX};
 use tokio::sync::{OwnedSemaphorePermit, Semaphore, mpsc};
+use tokio::time::Instant;
 
 use super::client_write::NotCommitted;
 use super::{ELECTION_TIMEOUT, RaftGroup, Respond};
@@ -111,7 +113,7 @@ impl<M: Member> RaftGroup<M> {
     /// Takes proposals from the queue, and writes them in batches.
     pub(super) async fn order(self: Arc<Self>, mut waiting: mpsc::Receiver<Proposal>) {
         let open = Arc::new(Semaphore::new(BATCHES_MAX));
-        let mut next = None;
+        let (mut next, mut batching) = (None, Batching::default());
         loop {
             let Ok(permit) = Arc::clone(&open).acquire_owned().await else { return };
             let first = match next.take() {
@@ -123,7 +125,7 @@ impl<M: Member> RaftGroup<M> {
             _ = self.log.synced(u64::MAX).await;
             let (mut messages, mut bytes) = (first.messages(), first.bytes());
             let mut together = vec![first];
-            while let Ok(another) = waiting.try_recv() {
+            while let Some(another) = batching.next(&mut waiting, together.len(), None).await {
                 messages += another.messages();
                 bytes += another.bytes();
                 if messages > POST_MESSAGES_MAX || bytes > ENTRY_BYTES {
@@ -132,7 +134,17 @@ impl<M: Member> RaftGroup<M> {
                 }
                 together.push(another);
             }
-            tokio::spawn(Box::pin(Arc::clone(&self).propose(together, permit)));
+            let members = together.len();
+            batching.sent(members);
+            let write = Box::pin(Arc::clone(&self).propose(together, permit));
+            // Under light load, one entry for all members is faster than overlapping entries.
+            if batching.waits_for(messages) {
+                write.await;
+                batching.responded(members, waiting.len() + usize::from(next.is_some()), Instant::now());
+            } else {
+                tokio::spawn(write);
+                batching.responded(0, 0, Instant::now());
+            }
         }
     }
 

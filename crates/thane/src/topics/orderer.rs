@@ -1,6 +1,6 @@
 //! Totally ordered publishing: finds the group of each message, and hands the message to that group's client.
 
-mod batching;
+pub mod batching;
 mod group;
 mod leader_route;
 pub mod proposer;

@@ -38,10 +38,7 @@ pub(super) async fn order_all(node: Weak<Inner>, group: u32, mut waiting: mpsc::
         let (mut due, mut batch) =
             (send_by(&first), Vec::with_capacity(BATCH_MESSAGES_MAX.min(1 + waiting.len())));
         batch.push(first);
-        while let Some((sender, card, proposal)) =
-            receive_until(&mut waiting, batching.deadline(batch.len()).map_or(due, |until| until.max(due)))
-                .await
-        {
+        while let Some((sender, card, proposal)) = batching.next(&mut waiting, batch.len(), Some(due)).await {
             due = due.min(send_by(&proposal));
             bytes += size(&proposal);
             messages += proposal.item.payloads.len();
@@ -60,14 +57,6 @@ pub(super) async fn order_all(node: Weak<Inner>, group: u32, mut waiting: mpsc::
         batching.sent(batch.len());
         client.order(&Node { inner }, sender, &card, batch).await;
         batching.responded(callers, waiting.len() + usize::from(next.is_some()), Instant::now());
-    }
-}
-
-/// Returns a proposal that is queued, or that arrives by `due`.
-async fn receive_until(waiting: &mut mpsc::Receiver<Routed>, due: Instant) -> Option<Routed> {
-    match waiting.try_recv() {
-        Err(_) if Instant::now() < due => tokio::time::timeout_at(due, waiting.recv()).await.ok()?,
-        queued => queued.ok(),
     }
 }
 
