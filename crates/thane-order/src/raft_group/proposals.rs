@@ -4,6 +4,7 @@ use std::collections::btree_map::Entry;
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::atomic::Ordering;
 use std::sync::{Arc, MutexGuard};
+use std::time::Duration;
 
 use thane::consistent::has_waiters;
 use thane::sync::lock;
@@ -12,7 +13,7 @@ use thane::topics::authority::Answer;
 use thane::topics::batching::Batching;
 use thane::topics::limits::{MESSAGE_BYTES_MAX, POST_MESSAGES_MAX};
 use tokio::sync::{OwnedSemaphorePermit, Semaphore, mpsc};
-use tokio::time::Instant;
+use tokio::time::{Instant, timeout};
 
 use super::client_write::NotCommitted;
 use super::{ELECTION_TIMEOUT, RaftGroup, Respond};
@@ -22,6 +23,8 @@ use crate::types::{LogCommand, Proposal};
 
 /// Maximum number of batches replicated concurrently (pipelining). Later proposals accumulate in the next batch.
 const BATCHES_MAX: usize = 2;
+/// Maximum time that a small batch delays the next batch.
+const OVERLAP_AFTER: Duration = Duration::from_millis(10);
 /// Maximum total size of the messages in one batch. A single proposal may exceed it.
 const ENTRY_BYTES: usize = MESSAGE_BYTES_MAX / 2;
 /// Maximum number of callers waiting for one proposal. Members retry when a response is late.
@@ -136,10 +139,9 @@ impl<M: Member> RaftGroup<M> {
             }
             let members = together.len();
             batching.sent(members);
-            let write = Box::pin(Arc::clone(&self).propose(together, permit));
+            let mut write = Box::pin(Arc::clone(&self).propose(together, permit));
             // Under light load, one entry for all members is faster than overlapping entries.
-            if batching.waits_for(messages) {
-                write.await;
+            if batching.waits_for(messages) && timeout(OVERLAP_AFTER, &mut write).await.is_ok() {
                 batching.responded(members, waiting.len() + usize::from(next.is_some()), Instant::now());
             } else {
                 tokio::spawn(write);

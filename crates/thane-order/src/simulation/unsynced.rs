@@ -1,13 +1,14 @@
-//! Scenarios in which a voter loses power while it syncs an entry that another voter already has.
+//! Scenarios in which a voter is still syncing an entry that another voter already has.
 
 use std::sync::Arc;
 use std::time::Duration;
 
 use thane::topics::authority::Change;
 use thane_sim::check::order::one_order;
-use tokio::time::sleep;
+use tokio::time::{Instant, sleep};
 
 use super::hosts::{Bug, World};
+use super::keys::Client;
 use super::publishers::Publisher;
 use super::{PEACE, VOTERS, change, in_virtual_time, leader, three_voters};
 use crate::member::PlantedBug;
@@ -84,4 +85,20 @@ fn an_entry_that_only_the_leader_has_synced_is_not_acknowledged() {
     };
     assert_eq!(in_virtual_time(findings(Bug::None)), [""; 0]);
     assert_ne!(in_virtual_time(findings(Bug::InVoters(PlantedBug::AcknowledgesUnsynced))), [""; 0]);
+}
+
+#[test]
+fn a_write_at_a_follower_does_not_wait_for_that_followers_disk() {
+    in_virtual_time(async {
+        let (world, _publisher) = three_voters(Bug::None).await;
+        change(&world, Change::Lead("a".to_owned())).await;
+        let mut client = Client::new(&world, "b", "b");
+        sleep(PEACE).await;
+        assert!(client.write(1).await);
+        sleep(PEACE).await;
+        world.disk("b").slow(Duration::from_secs(1));
+        let began = Instant::now();
+        assert!(client.write(2).await);
+        assert!(began.elapsed() < Duration::from_millis(200), "{:?}", began.elapsed());
+    });
 }
