@@ -11,19 +11,13 @@ pub(super) trait Client: Send + 'static {
 }
 
 /// The measured throughput and latency.
-#[derive(Debug, Clone, Copy, Default)]
+#[derive(Debug, Clone, Copy)]
 pub(super) struct Rate {
     pub(super) each_second: f64,
     pub(super) median: Duration,
     pub(super) p99: Duration,
     /// The CPU usage of the load generator. It has one thread, so a value near 1 means that it limits the rate.
     pub(super) client_cores: f64,
-}
-
-impl Rate {
-    pub(super) fn faster(self, other: Self) -> Self {
-        if other.each_second > self.each_second { other } else { self }
-    }
 }
 
 /// The initial period that is excluded from the measurement.

@@ -28,8 +28,8 @@ use std::{
 
 /// The extra time that each sync takes on the slow disk, which resembles a cloud provider's network disk.
 const SLOW_SYNC: Duration = Duration::from_millis(2);
-/// Each figure is the best of this many turns.
-const TURNS: usize = 2;
+/// Each figure is the median of this many turns.
+const TURNS: usize = 5;
 
 /// How the clients are connected.
 #[derive(Debug, Clone, Copy)]
@@ -127,11 +127,15 @@ async fn compare(
 
     println!("    {:<42}{:>9}{:>9}{:>7}   p99 in ms", "", "Thane/s", "etcd/s", "ratio");
     for &(work, clients) in loads {
-        let (mut ours, mut theirs) = (Rate::default(), Rate::default());
+        let (mut ours, mut theirs) = (Vec::new(), Vec::new());
         for _ in 0..TURNS {
-            ours = ours.faster(on_thane(work, clients.connections(&voters), time).await?);
-            theirs = theirs.faster(on_etcd(work, clients.connections(&servers), time).await?);
+            ours.push(on_thane(work, clients.connections(&voters), time).await?);
+            theirs.push(on_etcd(work, clients.connections(&servers), time).await?);
         }
+        let [ours, theirs] = [ours, theirs].map(|mut rates| {
+            rates.sort_by(|a, b| a.each_second.total_cmp(&b.each_second));
+            rates.swap_remove(TURNS / 2)
+        });
         println!(
             "    {:<42}{:>9.0}{:>9.0}{:>7.2}   {:.1} and {:.1}",
             format!("{work:?}, {}", clients.describe()),
