@@ -337,6 +337,15 @@ mod tests {
     }
 
     #[test]
+    fn the_first_format_of_an_overflow_row_is_restored() {
+        let (mut replica, first) = (Replica::default(), b"\0\0\0\0\0\0\0\x05\0\0\0\0\0\0\0\x07");
+        assert!(replica.restore_overflow(first, &mut Reader::new(&[7])).is_err());
+        assert!(replica.restore_overflow(first, &mut Reader::new(&[9])).is_ok());
+        let has = |number| replica.seen.has(Dot { writer: 5, number });
+        assert_eq!([6, 7, 8, 9].map(has), [false, true, true, false]);
+    }
+
+    #[test]
     fn the_row_of_a_lease_ends_with_its_local_expiry_time() {
         let (mut contents, dot) = (Contents::default(), Dot { writer: 1, number: 2 });
         let write = Write::new(dot, 3, 4, super::super::write::Payload::register(b"x"));

@@ -30,7 +30,7 @@ use crate::api::notice::Level;
 use crate::api::output::StreamId;
 use crate::layer::{LayerContext, Talk};
 use crate::layers::replication::{Incoming, PeerState, respond};
-use crate::util::interval_set::IntervalSet;
+use crate::util::interval_set::{GAPS_MAX, IntervalSet};
 
 /// If a range has more keys than this and the peer has few of them, both sides descend further in the hash tree first.
 const GIVEN_MAX: usize = 4 * LISTED_MAX;
@@ -548,7 +548,9 @@ impl Session {
     /// during the session, so the last page starts the comparison again.
     fn add_overflow(&mut self, writer: u64, page: &IntervalSet) {
         let Some(seen) = self.seen.as_mut().and_then(|seen| seen.get_mut(&writer)) else { return };
-        if page.ranges().is_empty() || self.overflow >= OVERFLOW_MAX {
+        // Pages ascend, and precede only the entry's own ranges. In any other order, insertion would take quadratic time.
+        let floor = seen.ranges().iter().nth_back(GAPS_MAX + 1).map_or(0, |range| range.end);
+        if page.ranges().first().is_none_or(|first| first.start < floor) || self.overflow >= OVERFLOW_MAX {
             return self.todo.push_back(Step::Look(HashRange::ALL));
         }
         self.overflow += page.ranges().len();
