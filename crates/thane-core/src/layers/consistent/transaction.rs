@@ -85,7 +85,7 @@ impl Transaction<'_> {
                 let (lock_index, holder) = match holder {
                     Some(holder) if holder.session == session => (count, holder),
                     Some(_) => return Err(Why::Held),
-                    None => (count + 1, Holder { session: session, fence: self.revision, since: self.time }),
+                    None => (count + 1, Holder { session, fence: self.revision, since: self.time }),
                 };
                 self.write(Pair {
                     lock_index,
