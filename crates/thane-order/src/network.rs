@@ -35,6 +35,9 @@ const BANDWIDTH_MIN: usize = 64 << 10;
 const COMMIT_DELAY: Duration = Duration::from_millis(1);
 /// A replica that is being written to polls its voter at least this often.
 const POLLED_WITHIN: Duration = Duration::from_millis(100);
+/// A voter that has been silent for this long gets one request without entries per such period. Each linearizable read
+/// sends such a request, and each would otherwise occupy a connection.
+const SILENT_AFTER: Duration = Duration::from_millis(300);
 /// The backoff for an unreachable voter.
 const BACKOFF: thane::Backoff = thane::Backoff::new(Duration::from_millis(50), Duration::from_secs(1));
 
@@ -51,6 +54,8 @@ pub(crate) struct LastContact(Mutex<ContactTimes>);
 struct ContactTimes {
     leader: Option<Instant>,
     voters: BTreeMap<DiskId, Instant>,
+    /// When each voter was last sent a request without entries.
+    probed: BTreeMap<DiskId, Instant>,
     /// When this member's own replica of the consistent keys last polled this voter.
     own_replica: Option<Instant>,
     /// The voters at the time of the last proposal.
@@ -92,6 +97,17 @@ impl LastContact {
 
     fn answered(&self, voter: DiskId) {
         self.state().voters.insert(voter, Instant::now());
+    }
+
+    /// Returns whether to send this voter a request without entries now, and if so, records that.
+    fn starts_probe(&self, voter: DiskId) -> bool {
+        let is_responsive = self.is_reached(voter, SILENT_AFTER);
+        let probed = &mut self.state().probed;
+        let is_due = is_responsive || probed.get(&voter).is_none_or(|at| at.elapsed() >= SILENT_AFTER);
+        if is_due {
+            probed.insert(voter, Instant::now());
+        }
+        is_due
     }
 
     pub(crate) fn is_reached(&self, voter: DiskId, within: Duration) -> bool {
@@ -355,6 +371,9 @@ impl<M: Member> RaftNetwork<TypeConfig> for VoterConnection<M> {
         if self.log.busy_for() >= DISK_TIMEOUT {
             // Silence lets the others elect a leader with a working disk.
             return Err(unreachable("the leader's disk is not responding"));
+        }
+        if !self.network.last_contact.starts_probe(self.to) {
+            return Err(unreachable("the voter is not responding"));
         }
         match self.append(request, option.hard_ttl()).await.map_err(unreachable)? {
             VoterResponse::AppendEntries(answer) => Ok(answer),

@@ -214,3 +214,38 @@ async fn a_busy_lock_has_one_holder_at_a_time_and_shows_that_holders_value() {
     }
     tasks.join_all().await;
 }
+
+#[tokio::test(start_paused = true)]
+async fn a_silent_voter_does_not_stall_a_leader_that_serves_many_reads() {
+    let net = Network::new(7);
+    net.delay(Duration::from_millis(1));
+    let voters = start_all(&net).await;
+    drop(lead(&voters[0].node).await);
+    let name = voters[0].node.consistent_leader().unwrap();
+    let at = VOTERS.iter().position(|voter| *voter == name).unwrap();
+    let kv = voters[at].node.consistent_kv().await.unwrap();
+    net.partition([VOTERS[(at + 1) % 3]], [VOTERS[at], VOTERS[(at + 2) % 3]]);
+    for round in 0..3000 {
+        let read = timeout(Duration::from_secs(1), kv.catch_up()).await;
+        assert!(matches!(read, Ok(Ok(()))), "round {round}: {read:?}");
+    }
+    kv.put("key", "value").await.unwrap();
+}
+
+#[tokio::test(start_paused = true)]
+async fn calls_to_a_silent_member_leave_room_for_calls_to_other_members() {
+    let net = Network::new(7);
+    let [a, b, c] = start_all(&net).await;
+    drop(lead(&a.node).await);
+    for callee in [&b, &c] {
+        callee.node.serve("echo", async |request| Ok(request.body)).await.unwrap();
+    }
+    let call = |member| a.node.call_named(member, "echo", "hello", Duration::from_millis(1));
+    _ = call("b").await;
+    sleep(Duration::from_secs(1)).await;
+    net.partition(["a"], ["b"]);
+    for _ in 0..=thane::calls::WAITING_MAX {
+        call("b").await.unwrap_err();
+    }
+    assert_eq!(a.node.call_named("c", "echo", "hello", Duration::from_secs(1)).await.unwrap(), "hello");
+}

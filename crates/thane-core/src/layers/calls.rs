@@ -33,7 +33,8 @@ pub const DEFER_TO_VOTERS: &[u8] = &[3];
 
 /// Maximum size of a request or response body.
 pub const BODY_BYTES_MAX: usize = crate::layer::limits::SECTION_BYTES_MAX - 1024;
-/// Maximum number of outstanding calls from this member.
+/// Maximum number of outstanding calls on one line to another member. A member that does not respond thus blocks no
+/// calls to other members.
 pub const WAITING_MAX: usize = 1024;
 /// Interval between keep-alive checks. A line that has been idle since the last check is closed.
 const LOOK: Duration = Duration::from_secs(3);
@@ -209,11 +210,11 @@ impl Calls {
             wire::encode(&Message::Call { id, service, by: by.to_string(), body: body.clone(), proof })
         };
         self.look_later(cx);
-        if self.waiting.values().map(BTreeSet::len).sum::<usize>() >= WAITING_MAX {
-            return Err(Refused::TooMany { what: "calls", limit: WAITING_MAX });
-        }
         let key = (member, line);
         if let Some(stream) = self.lines.get(&key) {
+            if self.waiting.get(stream).is_some_and(|calls| calls.len() >= WAITING_MAX) {
+                return Err(Refused::TooMany { what: "calls", limit: WAITING_MAX });
+            }
             match cx.answer(*stream, &said(Bytes::new())) {
                 Ok(()) => {
                     self.quiet.remove(stream);
