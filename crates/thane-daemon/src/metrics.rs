@@ -46,6 +46,7 @@ use thane::sync::lock;
 use thane::{Measurement, Node};
 use thane_term::hostport;
 use thane_wire::rpc::EventName;
+use tokio::runtime::Handle;
 use tokio::signal::unix::{SignalKind, signal};
 use tokio::sync::mpsc::{self, Sender};
 use tokio::task::JoinSet;
@@ -182,13 +183,15 @@ impl Metrics {
     /// Starts a task in `tasks` that periodically reads the library's counters.
     pub(crate) fn watch(&self, node: &Node, tasks: &mut JoinSet<()>) {
         self.report_node(node);
-        let (metrics, node) = (self.clone(), node.clone());
-        tasks.spawn(async move {
+        let (metrics, node, agent) = (self.clone(), node.clone(), Handle::current());
+        // Running next to the node saves an idle agent a third of its wakeups. Sinks must share the thread, or they overflow.
+        let runtime = if self.shared.sinks.is_empty() { node.runtime() } else { &agent }.clone();
+        let watch = async move {
             let mut ticks = interval(READ_INTERVAL);
             ticks.set_missed_tick_behavior(MissedTickBehavior::Delay);
             loop {
                 ticks.tick().await;
-                let (numbers, mut taken) = library::Numbers::read(&node).await;
+                let (numbers, mut taken) = library::Numbers::read(&node, &agent).await;
                 metrics.read(&numbers);
                 lock(&metrics.shared.state).measurements_lost += taken.missed;
                 for some in taken.kept.make_contiguous().chunks(MEASUREMENTS_BATCH_MAX) {
@@ -197,7 +200,8 @@ impl Metrics {
                     tokio::task::yield_now().await;
                 }
             }
-        });
+        };
+        tasks.spawn_on(watch, &runtime);
     }
 
     /// Counts an accepted RPC connection.

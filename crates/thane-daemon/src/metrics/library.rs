@@ -2,6 +2,7 @@
 
 use thane::kv::Status;
 use thane::{Counters, IoCounters, Measure, Measurement, Measurements, Node, Stats};
+use tokio::runtime::Handle;
 
 use super::Kind;
 
@@ -25,8 +26,8 @@ pub(super) struct Numbers {
 }
 
 impl Numbers {
-    /// Reads the node's numbers, and takes its measurements since the last reading.
-    pub(super) async fn read(node: &Node) -> (Self, Measurements) {
+    /// Reads the node's numbers, and takes its measurements since the last reading. `agent` is the runtime whose tasks are counted.
+    pub(super) async fn read(node: &Node, agent: &Handle) -> (Self, Measurements) {
         // Send the requests together, so that each thread has to wake up only once. Wakeups account for much of an idle
         // agent's CPU time.
         let store = node.kv();
@@ -37,7 +38,7 @@ impl Numbers {
             store.status(),
             node.take_measurements()
         );
-        let tasks = tokio::runtime::Handle::current().metrics().num_alive_tasks();
+        let tasks = agent.metrics().num_alive_tasks();
         // A node without a store reports an empty one.
         (Self { counters, io, stats, kv: kv.unwrap_or_default(), tasks }, measurements)
     }
@@ -167,7 +168,8 @@ mod tests {
     #[tokio::test]
     async fn a_reading_takes_one_round_trip_to_the_node() {
         let node = Node::builder().name("a").bind("127.0.0.1:0").start().await.unwrap();
-        let mut reading = pin!(Numbers::read(&node));
+        let agent = Handle::current();
+        let mut reading = pin!(Numbers::read(&node, &agent));
         assert!(
             reading.as_mut().now_or_never().is_none(),
             "the node shares this thread, and has not run yet"
