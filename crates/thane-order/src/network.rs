@@ -54,7 +54,7 @@ pub(crate) struct LastContact(Mutex<ContactTimes>);
 struct ContactTimes {
     leader: Option<Instant>,
     voters: BTreeMap<DiskId, Instant>,
-    /// When each voter was last sent a request without entries.
+    /// The voters that were recently sent a request without entries, and when.
     probed: BTreeMap<DiskId, Instant>,
     /// When this member's own replica of the consistent keys last polled this voter.
     own_replica: Option<Instant>,
@@ -103,7 +103,8 @@ impl LastContact {
     fn starts_probe(&self, voter: DiskId) -> bool {
         let is_responsive = self.is_reached(voter, SILENT_AFTER);
         let probed = &mut self.state().probed;
-        let is_due = is_responsive || probed.get(&voter).is_none_or(|at| at.elapsed() >= SILENT_AFTER);
+        probed.retain(|_, at| at.elapsed() < SILENT_AFTER);
+        let is_due = is_responsive || !probed.contains_key(&voter);
         if is_due {
             probed.insert(voter, Instant::now());
         }
