@@ -139,7 +139,7 @@ impl VersionVector {
         self.by_writer.len()
     }
 
-    /// Forgets the writer that started first, if the vector is too large. All replicas choose the same writer.
+    /// Forgets the oldest writer if there are too many, or the oldest writer in the overflow if that is too large.
     pub(crate) fn evict_oldest(&mut self) -> Option<u64> {
         let writer = if self.writers() > WRITERS_MAX {
             *self.by_writer.first_key_value()?.0
