@@ -47,6 +47,7 @@ mod epochs;
 mod golden;
 pub mod limits;
 mod pair;
+mod pairs;
 mod session;
 mod snapshot;
 #[cfg(test)]
@@ -64,6 +65,7 @@ pub use self::command::{Check, Command, Outcome, Refusal, Step, Why};
 use self::epochs::Epochs;
 pub use self::epochs::{Epoch, Position};
 pub use self::pair::{Holder, Pair};
+use self::pairs::Pairs;
 pub use self::session::{LockDelay, NoSessionId, OnEnd, Session, SessionId};
 pub use self::snapshot::{SnapshotError, VERSION};
 
@@ -73,7 +75,7 @@ pub struct ConsistentStore {
     /// The revision of the last command.
     revision: u64,
     epochs: Epochs,
-    pairs: BTreeMap<Arc<str>, Pair>,
+    pairs: Pairs,
     sessions: BTreeMap<SessionId, Session>,
     /// Locks whose holder was lost, and which cannot be acquired yet.
     delays: BTreeMap<Arc<str>, LockDelay>,
@@ -190,8 +192,7 @@ impl ConsistentStore {
             Some(after) if after >= prefix => Bound::Excluded(after),
             _ => Bound::Included(prefix),
         };
-        let range = self.pairs.range::<str, _>((begin, Bound::Unbounded));
-        range.take_while(move |(key, _)| key.starts_with(prefix)).map(|(_, pair)| pair)
+        self.pairs.starting_at(begin).take_while(move |pair| pair.key.starts_with(prefix))
     }
 
     /// All sessions.
@@ -221,7 +222,7 @@ impl ConsistentStore {
 
     /// Whether there are no keys.
     pub fn is_empty(&self) -> bool {
-        self.pairs.is_empty()
+        self.len() == 0
     }
 
     /// The size of all keys and values, each with an overhead of [`limits::PAIR_COST`].
@@ -235,7 +236,7 @@ impl ConsistentStore {
         let taken = holder(&pair);
         self.bytes += pair.as_ref().map_or(0, Pair::bytes);
         let former = match pair {
-            Some(pair) => self.pairs.insert(Arc::clone(key), pair),
+            Some(pair) => self.pairs.insert(pair),
             None => self.pairs.remove(key),
         };
         self.bytes -= former.as_ref().map_or(0, Pair::bytes);

@@ -49,15 +49,14 @@ struct Shared {
 }
 
 impl Shared {
-    fn notify(&self, applied: &[Change], last: u64) {
-        for Change { keys, has_new_sessions } in applied {
-            self.scopes.changed(keys, *has_new_sessions);
-        }
+    fn notify(&self, change: &Change, last: u64) {
+        self.scopes.changed(&change.keys, change.has_new_sessions);
         self.revision.send_if_modified(|revision| std::mem::replace(revision, last.max(*revision)) < last);
     }
 }
 
-/// The effect of one command on watchers.
+/// The effect of consecutive commands on watchers.
+#[derive(Default)]
 struct Change {
     keys: Vec<Arc<str>>,
     has_new_sessions: bool,
@@ -96,7 +95,7 @@ fn pairs_of(outcome: &Outcome) -> usize {
 }
 
 impl Contents {
-    fn apply(&mut self, decided: Decided) -> Change {
+    fn apply(&mut self, decided: Decided, change: &mut Change) {
         let Decided { revision, time, command } = &decided;
         let Applied { outcome, changed, has_new_sessions } =
             self.store.apply_encoded(*revision, *time, command);
@@ -124,7 +123,8 @@ impl Contents {
             self.recent_pairs -= pairs_of(&oldest.outcome);
             self.before = oldest.position;
         }
-        Change { keys: changed, has_new_sessions }
+        change.keys.extend(changed);
+        change.has_new_sessions |= has_new_sessions;
     }
 
     /// The revision of the last change in a scope. It may be too high if a deletion has been forgotten.
@@ -197,15 +197,17 @@ impl Replica {
         }
         let current = read_lock(&self.0.contents);
         let mut contents = write_lock(&current);
-        let apply = |decided: Decided| {
-            (decided.revision > contents.store.revision()).then(|| contents.apply(decided))
-        };
-        let applied: Vec<_> = commands.filter_map(apply).collect();
+        let mut change = Change::default();
+        for decided in commands {
+            if decided.revision > contents.store.revision() {
+                contents.apply(decided, &mut change);
+            }
+        }
         contents.applied_at = Some(Instant::now());
         let (last, mirror) = (contents.store.revision(), contents.mirror.upgrade());
         drop(contents);
         for replica in mirror.iter().chain([&self.0]) {
-            replica.notify(&applied, last);
+            replica.notify(&change, last);
         }
     }
 

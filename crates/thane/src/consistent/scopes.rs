@@ -79,7 +79,7 @@ impl Scopes {
         for (length, watchers) in &index.prefixes {
             let mut previous = None;
             for prefix in keys.iter().filter_map(|key| key.as_ref().get(..*length)) {
-                // The keys of one command are sorted, so equal prefixes are adjacent.
+                // The keys of each command are sorted, so equal prefixes are mostly adjacent.
                 if previous.replace(prefix) != Some(prefix)
                     && let Some(sender) = watchers.get(prefix)
                 {

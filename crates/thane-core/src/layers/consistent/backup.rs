@@ -1,6 +1,5 @@
 //! Backups of the keys, and the rules for restoring one into a store that is in use.
 
-use std::collections::BTreeMap;
 use std::sync::Arc;
 
 use bytes::Bytes;
@@ -54,7 +53,7 @@ impl ConsistentStore {
             let session = pair.holder.and_then(|holder| self.session(holder.session));
             session.is_none_or(|session| session.on_end == OnEnd::Release)
         };
-        let pairs = self.pairs.values().filter(outlives_its_holder);
+        let pairs = self.pairs.iter().filter(outlives_its_holder);
         let pairs = pairs.map(|pair| Pair { holder: None, ..pair.clone() }).collect();
         KeysBackup { position: self.position(), pairs }
     }
@@ -75,7 +74,6 @@ impl ConsistentStore {
         let mut restored = Self {
             revision,
             epochs: self.epochs.clone(),
-            pairs: BTreeMap::new(),
             sessions: self.sessions.clone(),
             delays: self.delays.clone(),
             ..Self::default()

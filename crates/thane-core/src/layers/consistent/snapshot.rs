@@ -50,7 +50,7 @@ impl ConsistentStore {
         let contents = Contents {
             revision: *revision,
             epochs: epochs.to_list(),
-            pairs: pairs.values().cloned().collect(),
+            pairs: pairs.iter().cloned().collect(),
             sessions: sessions.iter().map(|(id, session)| (*id, session.clone())).collect(),
             delays: delays.iter().map(|(key, delay)| (key.clone(), *delay)).collect(),
         };
