@@ -54,6 +54,7 @@ mod forms;
 #[cfg(test)]
 mod golden;
 mod group_state;
+mod last_contact;
 mod leases;
 mod log;
 mod member;

@@ -1,7 +1,6 @@
 //! Raft's network: requests between the voters of a group, as calls between their members.
 
-use std::collections::BTreeMap;
-use std::sync::{Arc, Mutex, MutexGuard};
+use std::sync::Arc;
 use std::time::Duration;
 
 use bytes::Bytes;
@@ -11,19 +10,16 @@ use openraft::raft::{
     AppendEntriesRequest, AppendEntriesResponse, SnapshotResponse, VoteRequest, VoteResponse,
 };
 use openraft::storage::Snapshot;
-use openraft::{AnyError, BasicNode, EntryPayload, RaftNetwork, RaftNetworkFactory, Vote};
+use openraft::{AnyError, BasicNode, RaftNetwork, RaftNetworkFactory, Vote};
 use thane::Error;
-use thane::sync::lock;
 use thane::topics::authority::RAFT_SERVICE;
 use tokio::task::JoinHandle;
-use tokio::time::Instant;
 
+use crate::last_contact::LastContact;
 use crate::log::Log;
 use crate::member::{Member, PlantedBug};
 use crate::raft_group::DISK_TIMEOUT;
-use crate::types::{
-    DiskId, Entry, LogId, SnapshotMeta, StoredMembership, TypeConfig, VoterRequest, VoterResponse,
-};
+use crate::types::{DiskId, LogId, SnapshotMeta, TypeConfig, VoterRequest, VoterResponse};
 
 /// The timeout for sending and installing a snapshot.
 const SNAPSHOT_TIMEOUT: Duration = Duration::from_secs(10);
@@ -33,87 +29,12 @@ pub(crate) const PART_BYTES: usize = 512 << 10;
 const BANDWIDTH_MIN: usize = 64 << 10;
 /// How long a commit that a voter is not waiting for may wait for the next entry to announce it.
 const COMMIT_DELAY: Duration = Duration::from_millis(1);
-/// A replica that is being written to polls its voter at least this often.
-const POLLED_WITHIN: Duration = Duration::from_millis(100);
-/// A voter that has been silent for this long gets one request without entries per such period. Each linearizable read
-/// sends such a request, and each would otherwise occupy a connection.
-const SILENT_AFTER: Duration = Duration::from_millis(300);
 /// The backoff for an unreachable voter.
 const BACKOFF: thane::Backoff = thane::Backoff::new(Duration::from_millis(50), Duration::from_secs(1));
 
 /// The call service of a group's voters.
 pub(crate) const fn service(group: u32) -> u8 {
     RAFT_SERVICE + group as u8
-}
-
-/// When the leader last called, and when each voter last responded.
-#[derive(Debug, Default)]
-pub(crate) struct LastContact(Mutex<ContactTimes>);
-
-#[derive(Debug, Default)]
-struct ContactTimes {
-    leader: Option<Instant>,
-    voters: BTreeMap<DiskId, Instant>,
-    /// The voters that were recently sent a request without entries, and when.
-    probed: BTreeMap<DiskId, Instant>,
-    /// When this member's own replica of the consistent keys last polled this voter.
-    own_replica: Option<Instant>,
-    /// The voters at the time of the last proposal.
-    membership: Arc<StoredMembership>,
-    /// Whether a lock has waiters. They may be on any member, and need every commit immediately.
-    has_waiters: bool,
-    /// The term in which this voter requests no votes.
-    silent_term: Option<u64>,
-}
-
-impl LastContact {
-    fn state(&self) -> MutexGuard<'_, ContactTimes> {
-        lock(&self.0)
-    }
-
-    pub(crate) fn heard_from_leader(&self) {
-        self.state().leader = Some(Instant::now());
-    }
-
-    /// The time since the last request from a leader.
-    pub(crate) fn leader_silence(&self) -> Duration {
-        self.state().leader.map_or(Duration::MAX, |at| at.elapsed())
-    }
-
-    pub(crate) fn polled_by_own_replica(&self) {
-        self.state().own_replica = Some(Instant::now());
-    }
-
-    /// Records who may be waiting for the commit of the next entry.
-    pub(crate) fn set_audience(&self, membership: Arc<StoredMembership>, has_waiters: bool) {
-        let mut state = self.state();
-        (state.membership, state.has_waiters) = (membership, has_waiters);
-    }
-
-    /// Returns false if this was already requested.
-    pub(crate) fn request_no_votes_in(&self, term: u64) -> bool {
-        self.state().silent_term.replace(term) != Some(term)
-    }
-
-    fn answered(&self, voter: DiskId) {
-        self.state().voters.insert(voter, Instant::now());
-    }
-
-    /// Returns whether to send this voter a request without entries now, and if so, records that.
-    fn starts_probe(&self, voter: DiskId) -> bool {
-        let is_responsive = self.is_reached(voter, SILENT_AFTER);
-        let probed = &mut self.state().probed;
-        probed.retain(|_, at| at.elapsed() < SILENT_AFTER);
-        let is_due = is_responsive || !probed.contains_key(&voter);
-        if is_due {
-            probed.insert(voter, Instant::now());
-        }
-        is_due
-    }
-
-    pub(crate) fn is_reached(&self, voter: DiskId, within: Duration) -> bool {
-        self.state().voters.get(&voter).is_some_and(|at| at.elapsed() < within)
-    }
 }
 
 /// Connects to the other voters of a group.
@@ -214,23 +135,6 @@ impl<M: Member> VoterConnection<M> {
             }
             Ok(response)
         }
-    }
-
-    /// Whether this voter's member, or one that follows it, may be waiting for the entry's commit.
-    fn is_awaited_there(&self, entry: &Entry) -> bool {
-        let EntryPayload::Normal(command) = &entry.payload else { return true };
-        let (leader, state) = (self.network.member.name(), self.network.last_contact.state());
-        let feeds_own_replica = state.own_replica.is_some_and(|at| at.elapsed() < POLLED_WITHIN);
-        command.proposals().iter().any(|proposal| {
-            let writer = &*proposal.sender.member;
-            // A voter's member reads the outcome of its commands from its own voter.
-            let reads_elsewhere = if writer == leader {
-                feeds_own_replica
-            } else {
-                writer != self.name && state.membership.nodes().any(|(_, node)| node.addr == writer)
-            };
-            proposal.has_commands() && (state.has_waiters || !reads_elsewhere)
-        })
     }
 
     /// Tells the voter that the entries that it has accepted are committed, unless the next entry will do so in time. Waiting
@@ -343,8 +247,9 @@ impl<M: Member> RaftNetwork<TypeConfig> for VoterConnection<M> {
         option: RPCOption,
     ) -> Result<AppendEntriesResponse<DiskId>, Failed> {
         if let Some(last) = request.entries.last().map(|it| it.log_id) {
+            let (leader, last_contact) = (self.network.member.name(), &self.network.last_contact);
             let mut is_urgent = request.leader_commit < Some(last)
-                && request.entries.iter().any(|entry| self.is_awaited_there(entry));
+                && request.entries.iter().any(|entry| last_contact.is_awaited_at(&self.name, &leader, entry));
             let early = is_urgent.then(|| self.announce_early(request.vote, last, option.hard_ttl()));
             let announce = async {
                 if let Some(early) = early {
@@ -387,7 +292,7 @@ impl<M: Member> RaftNetwork<TypeConfig> for VoterConnection<M> {
         request: VoteRequest<DiskId>,
         option: RPCOption,
     ) -> Result<VoteResponse<DiskId>, Failed> {
-        if self.network.last_contact.state().silent_term == Some(request.vote.leader_id.term) {
+        if self.network.last_contact.requests_no_votes_in(request.vote.leader_id.term) {
             return Ok(VoteResponse::new(request.vote, None, false));
         }
         match self.call(VoterRequest::Vote(request), option.hard_ttl()).await.map_err(unreachable)? {

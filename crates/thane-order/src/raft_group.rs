@@ -40,9 +40,10 @@ use self::consistent_keys::KeysState;
 use self::followers::Snapshots;
 use self::versions::Admission;
 use crate::disk::{Content, Disk};
+use crate::last_contact::LastContact;
 use crate::log::Log;
 use crate::member::{IncomingCall, Member, PlantedBug};
-use crate::network::{LastContact, Replication, VoterNetwork};
+use crate::network::{Replication, VoterNetwork};
 use crate::state_machine::{SharedState, StateMachine};
 use crate::types::{ANY_DISK, DiskId, LOG_VERSION, Proposal, Raft, Setup, VoterRequest, VoterResponse};
 
@@ -98,7 +99,7 @@ pub(crate) struct RaftGroup<M> {
     admission: Admission,
     /// The ID of a partially received snapshot, and its bytes so far.
     incoming_snapshot: Mutex<(String, BytesMut)>,
-    /// Raft allows only one membership change at a time.
+    /// Held during a membership change or a leadership transfer.
     membership_lock: tokio::sync::Mutex<()>,
     /// Why the group has to be restarted.
     given_up: watch::Sender<Option<String>>,

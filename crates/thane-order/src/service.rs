@@ -15,8 +15,9 @@ use tokio::time::{Instant, timeout_at};
 
 use crate::disk::{Content, Disk, FILE, File, OpenToken, Store as _, Write};
 use crate::disk_error::DiskError;
+use crate::last_contact::LastContact;
 use crate::member::{IncomingCall, Member};
-use crate::network::{LastContact, VoterNetwork, service};
+use crate::network::{VoterNetwork, service};
 use crate::predecessor;
 use crate::raft_group::{RaftGroup, is_voter_elsewhere};
 use crate::recovery::reset_incomplete_disk;
