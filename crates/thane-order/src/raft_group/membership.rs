@@ -8,6 +8,7 @@ use openraft::{BasicNode, ChangeMembers};
 use thane::consistent::ConsistentStore;
 use thane::topics::authority::{Answer, Card, Change, Question, Reply, Request, service};
 use thane::{Error, ErrorKind};
+use tokio::sync::MutexGuard;
 use tokio::task::JoinSet;
 use tokio::time::{Instant, timeout};
 
@@ -77,6 +78,7 @@ impl<M: Member> RaftGroup<M> {
                 if disk == self.own {
                     return Ok(());
                 }
+                let _changing = self.begin_change().await?;
                 self.transfer_leadership(disk, &name).await
             }
         }
@@ -90,6 +92,7 @@ impl<M: Member> RaftGroup<M> {
         if learners.is_empty() {
             return Ok(false);
         }
+        let _changing = self.begin_change().await?;
         self.in_time(self.raft.change_membership(ChangeMembers::RemoveNodes(learners), false)).await?;
         Ok(true)
     }
@@ -154,6 +157,7 @@ impl<M: Member> RaftGroup<M> {
     async fn add_learner(&self, disk: DiskId, name: &str, until: Instant) -> Result<(), Error> {
         let is_known = |metrics: &Metrics| metrics.membership_config.membership().get_node(&disk).is_some();
         if !is_known(&self.metrics()) {
+            let _changing = self.begin_change().await?;
             self.in_time(self.raft.add_learner(disk, BasicNode::new(name), false)).await?;
         }
         let (mut goal, mut begun) = (None, Instant::now());
@@ -182,10 +186,19 @@ impl<M: Member> RaftGroup<M> {
         }
     }
 
+    /// Waits for the membership change or leadership transfer that is in progress. A transfer would leave a change half done.
+    async fn begin_change(&self) -> Result<MutexGuard<'_, ()>, Error> {
+        match timeout(CHANGE_TIMEOUT, self.membership_lock.lock()).await {
+            Ok(guard) if self.leads(&self.metrics()) => Ok(guard),
+            Ok(_) => Err(Error::unavailable("the leader has changed; try again")),
+            Err(_late) => {
+                Err(Error::unavailable("another change of the voters is still in progress; try again"))
+            }
+        }
+    }
+
     async fn change_voters(&self, change: impl FnOnce(&mut BTreeSet<DiskId>)) -> Result<(), Error> {
-        let Ok(_changes) = timeout(CHANGE_TIMEOUT, self.membership_lock.lock()).await else {
-            return Err(Error::unavailable("another change of the voters is still in progress; try again"));
-        };
+        let _changing = self.begin_change().await?;
         let metrics = self.metrics();
         let mut voters =
             metrics.membership_config.membership().get_joint_config().last().cloned().unwrap_or_default();

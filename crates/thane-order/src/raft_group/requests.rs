@@ -4,6 +4,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use bytes::Bytes;
+use thane::ErrorKind;
 use thane::consistent::Command;
 use thane::identity::Role;
 use thane::topics::authority::{Answer, Hints, KEYS_TOPIC, Question, relay, relayed, service};
@@ -184,8 +185,14 @@ impl<M: Member> RaftGroup<M> {
             }
             Question::Change(change) => {
                 require_leader()?;
-                let result = self.change(change).await;
-                result.map_or_else(|error| Answer::encode_refusal(&error), |()| Answer::Done.encode())
+                match self.change(change).await {
+                    Ok(()) => Answer::Done.encode(),
+                    // The member repeats the request at the new leader, which continues where this voter has stopped.
+                    Err(error) if error.kind() == ErrorKind::Unavailable && !self.leads(&self.metrics()) => {
+                        return Err(Answer::Led(None));
+                    }
+                    Err(error) => Answer::encode_refusal(&error),
+                }
             }
             Question::Publish { .. } | Question::Decide { .. } => unreachable!("proposals are queued"),
         })

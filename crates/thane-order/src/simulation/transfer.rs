@@ -1,17 +1,18 @@
-//! The pause in writes during a leadership transfer.
+//! The effect of a leadership transfer on writes and on other changes.
 
 use std::time::Duration;
 
 use thane::topics::Authority;
-use thane::topics::authority::Change;
+use thane::topics::authority::{Answer, Change, Question, service};
 use tokio::time::Instant;
 
 use super::hosts::{Bug, World};
 use super::publishers::Publisher;
-use super::{FIVE_VOTERS, VOTERS, change, in_virtual_time, leader};
+use super::{FIVE_VOTERS, VOTERS, change, in_virtual_time, leader, three_voters};
 
 /// Less than the leader lease, which the transfer must not wait for.
 const PAUSE_MAX: Duration = Duration::from_millis(350);
+const ADD_TIMEOUT: Duration = Duration::from_secs(30);
 
 #[test]
 fn a_transfer_fails_no_write_and_does_not_wait_for_the_lease() {
@@ -46,4 +47,37 @@ fn transfer_under_writes(seed: u64, voters: &'static [&str]) {
             assert_eq!(leader(&world).await.map(|it| it.0).as_deref(), Some(successor));
         }
     });
+}
+
+#[test]
+fn a_voter_is_added_even_if_the_leadership_moves_meanwhile() {
+    for delay in (0..200).step_by(10).map(Duration::from_millis) {
+        in_virtual_time(async {
+            let (world, _publisher) = three_voters(Bug::None).await;
+            world.start("d");
+            change(&world, Change::Lead("a".to_owned())).await;
+            let transfer = async {
+                tokio::time::sleep(delay).await;
+                change(&world, Change::Lead("b".to_owned())).await;
+            };
+            let add = async {
+                let request = Question::Change(Change::Add("d".to_owned())).encode();
+                for voter in VOTERS.into_iter().cycle().take(100) {
+                    let response =
+                        world.ask("operator", voter, service(0), request.clone(), ADD_TIMEOUT).await;
+                    match Answer::decode(&response.unwrap()).unwrap() {
+                        Answer::Led(_) => {}
+                        answer => return assert_eq!(answer, Answer::Done, "after {delay:?}"),
+                    }
+                }
+            };
+            tokio::join!(transfer, add);
+            let (leader, voters) = leader(&world).await.unwrap();
+            assert_eq!(
+                (&*leader, voters.iter().filter(|it| it.has_vote).count()),
+                ("b", 4),
+                "after {delay:?}"
+            );
+        });
+    }
 }
