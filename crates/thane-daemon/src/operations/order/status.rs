@@ -8,7 +8,9 @@ use thane::Node;
 use thane::topics::authority::{Answer, Card, Question, Voter, VoterStatus, service};
 use thane_api::quorum::{NEW_DISK, distinct_voters};
 use thane_wire::rpc::{OrderVoter, VoterState};
-use tokio::time::{Instant, sleep_until};
+use tokio::time::{Instant, sleep, sleep_until};
+
+use super::POLL_INTERVAL;
 
 /// Maximum time to wait for a voter's status.
 const STATUS_TIMEOUT: Duration = Duration::from_secs(1);
@@ -18,6 +20,10 @@ const NOTICING: Duration = Duration::from_millis(1300);
 pub(super) async fn status_of(node: &Node, card: &Card, group: u32) -> Vec<OrderVoter> {
     let began = Instant::now();
     let mut reports = Reports::collect(node, card, group).await;
+    while reports.is_electing() && began.elapsed() < NOTICING {
+        sleep(POLL_INTERVAL).await;
+        reports = Reports::collect(node, card, group).await;
+    }
     if reports.disagree() {
         sleep_until(began + NOTICING).await;
         reports = Reports::collect(node, card, group).await;
@@ -59,6 +65,12 @@ impl Reports {
                 && reached > votes().count() / 2
         };
         self.all().filter(leads).max_by_key(|(_, status)| status.term)
+    }
+
+    /// Whether there is no leader although a majority could vote. That is an outage only if it lasts.
+    fn is_electing(&self) -> bool {
+        let working = self.all().filter(|(name, status)| problem(name, status).is_none());
+        self.leader().is_none() && working.count() > self.0.len() / 2
     }
 
     /// Whether a voter seems to be up from one side and down from another. That is a broken connection, unless the
@@ -220,6 +232,15 @@ mod tests {
             assert_eq!(reports.describe(0)[2].behind, -1, "{step}");
             assert!(!reports.disagree(), "{step}");
         }
+    }
+
+    #[test]
+    fn an_election_is_awaited_only_if_a_majority_can_vote() {
+        assert!(reports(&["-", "a! b c", "a! b c"]).is_electing());
+        assert!(reports(&["a b! c!", "a b c", "-"]).is_electing());
+        assert!(!reports(&["a b c"; 3]).is_electing());
+        assert!(!reports(&["a b! c!", "-", "-"]).is_electing());
+        assert!(!reports(&["a b! c!", "", ""]).is_electing());
     }
 
     #[test]
