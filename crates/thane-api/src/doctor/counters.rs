@@ -22,6 +22,7 @@ wire_form! {
         kv_refused: u64,
         lamport_jumps_refused: u64,
         member_flaps: u64,
+        member_leaves: u64,
         members_refused: u64,
         name_conflicts: u64,
         operator_rejected_forged: u64,

@@ -486,12 +486,12 @@ fn streams(view: &View) -> Option<Finding> {
     }
     let mut what = format!("{count} TCP connections with members failed in the last {}", span(view.window()));
     let failed = view.members.iter().filter(|member| member.status == MemberStatus::Failed).count();
-    let failed = failed as u64 + view.recent.member_flaps;
-    if failed > 0 {
-        // Failed members are retried repeatedly, including those that have returned since.
-        what = format!("{what}; failed members ({failed}) may be the cause");
-        let remedy =
-            "Fix the failed members first. If connections still fail, the gossip port is blocked for TCP.";
+    let gone = failed as u64 + view.recent.member_flaps + view.recent.member_leaves;
+    if gone > 0 {
+        // Connections break when a member stops, and failed members are retried repeatedly.
+        what = format!("{what}; members that failed, left or restarted ({gone}) may be the cause");
+        let remedy = "This is expected after a rolling restart. If connections still fail while all members are \
+            running, the gossip port is blocked for TCP.";
         return Some(Finding::new(Severity::Note, "streams-failed", view.name(), what, remedy));
     }
     let remedy = "No member has failed, so UDP works, and the gossip port (7946 by default) is probably blocked for \

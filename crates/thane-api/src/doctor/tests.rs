@@ -249,6 +249,8 @@ fn a_report_identifies_keys_without_revealing_them() {
 fn failing_streams_without_failed_members_indicate_a_closed_port() {
     check(&[("recent", "streams_failed", "2"), ("total", "streams_failed", "9")], &[]);
     check(&[("recent", "streams_failed", "3")], &[("streams-failed", Severity::Warning)]);
+    let after_restarts = [("recent", "streams_failed", "3"), ("recent", "member_leaves", "1")];
+    check(&after_restarts, &[("streams-failed", Severity::Note)]);
     let before_the_seeds_ran =
         [("recent", "streams_failed", "5"), ("recent", "streams_seed_unreachable", "5")];
     check(&before_the_seeds_ran, &[]);

@@ -302,6 +302,8 @@ counters! {
     lost_given_up,
     /// Members that failed or left, and returned within the flap timeout.
     member_flaps,
+    /// Members that left the cluster.
+    member_leaves,
     /// Network coordinates and round-trip times rejected as invalid.
     coordinate_rejected,
     /// Round trips that were too short for the clock to measure.

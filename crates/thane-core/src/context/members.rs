@@ -83,6 +83,7 @@ impl Context {
     }
 
     pub(crate) fn member_left(&mut self, id: MemberId, cause: Cause) {
+        self.counters.member_leaves += 1;
         self.set_status(id, Some(Status::Left));
         self.record(id, &cause);
         self.emit(id, Event::Left, cause);
