@@ -4,6 +4,7 @@ use thane::{ErrorCode, ErrorKind};
 use thane_api::client::RpcError;
 use thane_term::exit::Exit;
 use thane_term::output::Failure;
+use thane_wire::legacy_errors;
 
 /// Builds the failure for a command whose request failed with `error`.
 pub(super) fn failure(message: String, error: &RpcError) -> Failure {
@@ -14,6 +15,9 @@ pub(super) fn failure(message: String, error: &RpcError) -> Failure {
 /// The exit status for a failed request, and a hint if there is a useful one.
 pub(super) fn remedy(error: &RpcError) -> (Exit, Option<&'static str>) {
     let hint = match error {
+        RpcError::Agent(error) if legacy_errors::lacks_delete_tree(error.message()) => {
+            for_code(ErrorCode::UnsupportedCommand)
+        }
         RpcError::Agent(error) => {
             let (exit, general) = for_kind(error.kind());
             return (exit, error.code().and_then(for_code).or(general));
@@ -115,6 +119,8 @@ mod tests {
             hint(Error::coded(ErrorCode::UnknownMember, "reworded")),
             Some("'thane members' lists the names.")
         );
+        let from_old_agent = Error::invalid(r#"unknown action "delete-tree" for the store"#);
+        assert!(hint(from_old_agent).unwrap().contains("older Thane release"));
         let stopped = Error::coded(ErrorCode::Stopped, "stopped");
         assert!(hint(stopped.clone()).unwrap().contains("thane doctor"));
         assert!(hint(stopped.with_kind(ErrorKind::InDoubt)).unwrap().contains("may have taken effect"));

@@ -108,6 +108,11 @@ pub fn is_empty_keyring(message: &str) -> bool {
     message == "Keyring is empty (encryption not enabled)"
 }
 
+/// Whether an agent's release cannot delete the store's keys by prefix.
+pub fn lacks_delete_tree(message: &str) -> bool {
+    message == r#"unknown action "delete-tree" for the store"#
+}
+
 #[cfg(test)]
 mod tests {
     use super::*;
