@@ -4,7 +4,7 @@ use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::{Arc, Weak};
 
 use bytes::Bytes;
-use thane_core::topics::command::{OnDisk, on_disk};
+use thane_core::topics::command::{OnDisk, REDEFINED, on_disk};
 use tokio::sync::watch;
 
 use crate::driver::LayerHandle;
@@ -14,6 +14,7 @@ use crate::node::Inner;
 #[derive(Debug, Default)]
 pub(crate) struct Notifier {
     news: watch::Sender<()>,
+    redefined: watch::Sender<()>,
     persisted: watch::Sender<OnDisk>,
 }
 
@@ -22,6 +23,8 @@ pub(crate) struct Notifier {
 pub(crate) struct Notifications {
     /// Changes when topics have new messages to read.
     pub(crate) news: watch::Receiver<()>,
+    /// Changes when the route of a topic may have changed, before any caller can observe the cause.
+    pub(crate) redefined: watch::Receiver<()>,
     /// `None` on a node without storage.
     pub(crate) persisted: Option<watch::Receiver<OnDisk>>,
     /// Whether a caller waits for the next disk write. The disk writer clears it.
@@ -40,6 +43,7 @@ impl Notifier {
     pub(crate) fn subscribe(&self, has_storage: bool) -> Notifications {
         Notifications {
             news: self.news.subscribe(),
+            redefined: self.redefined.subscribe(),
             persisted: has_storage.then(|| self.persisted.subscribe()),
             is_awaited: Arc::default(),
         }
@@ -50,6 +54,7 @@ impl LayerHandle for Notifier {
     fn notify(&self, notification: &Bytes, _node: &Weak<Inner>) {
         match on_disk(notification) {
             Some(progress) => _ = self.persisted.send_replace(progress),
+            None if notification == REDEFINED => self.redefined.send_replace(()),
             None => self.news.send_replace(()),
         }
     }

@@ -1,4 +1,4 @@
-//! Totally ordered publishing: finds the group of each message, and hands the message to that group's client.
+//! Totally ordered publishing: the queue in which messages and commands wait for the voters.
 
 pub mod batching;
 mod group;
@@ -6,32 +6,30 @@ mod leader_route;
 pub mod proposer;
 mod questions;
 mod restarts;
+mod routing;
 
-use std::collections::{BTreeMap, BTreeSet};
-use std::sync::{Arc, LazyLock, Mutex, Weak};
+use std::collections::BTreeSet;
+use std::sync::{Arc, LazyLock, Mutex, OnceLock};
 use std::time::Duration;
 
 use bytes::Bytes;
 use thane_core::topics::limits::{BATCH_MESSAGES_MAX, MESSAGE_BYTES_MAX, TOPICS_MAX};
-use thane_core::topics::settings::{Authority, Shard, Start};
 use thane_core::{CommandError, Error, ErrorCode, ErrorKind};
-use tokio::runtime::{Handle, RuntimeFlavor};
+use tokio::runtime::{self, Handle, RuntimeFlavor};
 use tokio::sync::{mpsc, oneshot};
 use tokio::time::Instant;
 
-use self::group::{Routed, order_all};
-use self::proposer::{OUTAGE_TIMEOUT, Proposal, RETRY_DELAY, TIMEOUT};
-use super::authority::{Card, Item, KEYS, KEYS_TOPIC, Reply, Request, Route};
-use super::{Published, Sender, Topic, unexpected, voters};
-use crate::node::{Inner, Node};
+use self::proposer::{RETRY_DELAY, TIMEOUT};
+use self::routing::route_all;
+use super::authority::{Card, KEYS, Reply, Request};
+use super::{Published, Topic, unexpected, voters};
+use crate::node::Node;
 use crate::sync::lock;
 
 /// Maximum number of calls queued for the authority. Additional callers wait for space.
 const WAITING_MAX: usize = 4096;
 /// Maximum total size of the messages in one request. A single message may exceed it.
 const BATCH_BYTES_MAX: usize = MESSAGE_BYTES_MAX / 2;
-/// How long the route for the consistent keys is cached. Looking it up takes a round trip to the node's thread.
-const COMMAND_ROUTE_TTL: Duration = Duration::from_millis(100);
 /// How often a member polls for the messages that it is waiting for, if nothing wakes it.
 const POLL_INTERVAL: Duration = Duration::from_millis(100);
 
@@ -41,6 +39,8 @@ static KEYS_NAME: LazyLock<Arc<str>> = LazyLock::new(|| KEYS.into());
 #[derive(Debug, Default)]
 pub(crate) struct Orderer {
     queue: Mutex<Option<mpsc::Sender<Waiting>>>,
+    /// See [`Node::batch_writes_on`].
+    driven_runtime: OnceLock<runtime::Id>,
     /// Topics that were totally ordered when they were last used. The next use detects whether that has changed.
     ordered: Mutex<BTreeSet<Arc<str>>>,
     /// The voters that the operator has named.
@@ -67,9 +67,6 @@ impl Orderer {
         }
     }
 }
-
-/// This member as a publisher, the voters, and the route of each topic.
-type Routes = (Sender, Option<Card>, Vec<Route>);
 
 type Outcome = Result<Published, CommandError>;
 
@@ -188,16 +185,6 @@ async fn revision(outcome: oneshot::Receiver<Outcome>) -> Result<u64, CommandErr
     outcome.await.map_err(|_dropped| CommandError::Stopped)?.map(|published| published.first)
 }
 
-/// The group that orders an unsharded topic.
-fn group_of_topic(topic: u64, groups: u32) -> u32 {
-    if topic == KEYS_TOPIC { 0 } else { group_of(&topic.to_be_bytes(), groups) }
-}
-
-/// Hashes a name to a group.
-fn group_of(name: &[u8], groups: u32) -> u32 {
-    (thane_wire::gossip::digest(name) % u64::from(groups.max(1))) as u32
-}
-
 impl Node {
     /// Submits consecutive commands for the consistent keys to the voters, after waiting up to `slack` for other commands
     /// to send with them. Returns the revision of the first.
@@ -268,13 +255,6 @@ impl Node {
         _ = self.within(time, std::future::pending::<()>()).await;
     }
 
-    async fn routes(&self, topics: Vec<String>) -> Result<Routes, CommandError> {
-        match self.tell_from_authority(Request::Routes(topics)).await? {
-            Reply::Routes { sender, card, routes } => Ok((sender, card, routes)),
-            other => Err(unexpected(&other)),
-        }
-    }
-
     /// The authority, if there is one.
     ///
     /// # Errors
@@ -342,13 +322,10 @@ impl Node {
         }
     }
 
-    /// Gossips messages before they are ordered. Returns the sequence number of the first, or 0 if the topic does not
-    /// use this.
-    async fn send_ahead(&self, topic: u64, payloads: &[Bytes]) -> u64 {
-        match self.tell_from_authority(Request::Ahead { topic, payloads: payloads.to_vec() }).await {
-            Ok(Reply::Ahead(first)) => first,
-            _ => 0,
-        }
+    /// Declares that this current-thread runtime runs continuously, so that the writes of its tasks can be batched on it.
+    #[doc(hidden)]
+    pub fn batch_writes_on(&self, runtime: &Handle) {
+        self.feature::<Orderer>().driven_runtime.get_or_init(|| runtime.id());
     }
 
     /// The queue to the task that serves publishers. The task runs on the caller's runtime if possible, because waking
@@ -362,93 +339,12 @@ impl Node {
         let own = &self.inner.runtime;
         // An application's current-thread runtime only runs tasks while the application is inside `block_on`.
         let is_driven = |handle: &Handle| {
-            handle.id() == own.id() || handle.runtime_flavor() != RuntimeFlavor::CurrentThread
+            handle.id() == own.id()
+                || self.feature::<Orderer>().driven_runtime.get() == Some(&handle.id())
+                || handle.runtime_flavor() != RuntimeFlavor::CurrentThread
         };
         let runtime = Handle::try_current().ok().filter(is_driven).unwrap_or_else(|| own.clone());
         runtime.spawn(route_all(Arc::downgrade(&self.inner), waiting));
         current.insert(queue).clone()
-    }
-}
-
-/// Looks up the route of each topic, and forwards messages to their groups.
-async fn route_all(node: Weak<Inner>, mut waiting: mpsc::Receiver<Waiting>) {
-    let mut groups: BTreeMap<u32, mpsc::Sender<Routed>> = BTreeMap::new();
-    let mut all: Vec<Waiting> = Vec::new();
-    // A new member may not know the authority yet.
-    let mut is_without: Option<Instant> = None;
-    let mut command_route: Option<(Instant, Routes)> = None;
-    while !all.is_empty() || waiting.recv_many(&mut all, WAITING_MAX).await > 0 {
-        let Some(handle) = Node::upgrade(&node) else { return };
-        let mut names: Vec<&str> = all.iter().map(|it| &*it.topic).collect();
-        names.sort_unstable();
-        names.dedup();
-        let names: Vec<String> = names.into_iter().map(str::to_owned).collect();
-        let is_only_commands = names == [KEYS];
-        let found = match &command_route {
-            Some((at, found)) if is_only_commands && at.elapsed() < COMMAND_ROUTE_TTL => Ok(found.clone()),
-            _ => handle.routes(names.clone()).await.inspect(|found| {
-                if is_only_commands && found.1.is_some() {
-                    command_route = Some((Instant::now(), found.clone()));
-                }
-            }),
-        };
-        let (sender, card, routes) = match found {
-            Ok(found) => found,
-            Err(error) => {
-                all.drain(..).for_each(|waiting| waiting.end(Err(error.clone())));
-                continue;
-            }
-        };
-        let routes: BTreeMap<String, Route> = names.into_iter().zip(routes).collect();
-        let card = card.map(Arc::new);
-        is_without = if card.is_some() { None } else { is_without.or_else(|| Some(Instant::now())) };
-        let is_without_for = is_without.map_or(Duration::ZERO, |since| since.elapsed());
-        // Voters that have just started need a moment to find each other.
-        let mut later: Vec<Waiting> = Vec::new();
-        for mut from in all.drain(..) {
-            match (routes.get(&*from.topic), &card) {
-                (Some(Route::Ordered { topic, shard, authority, start }), Some(card)) => {
-                    let group = match (shard, &from.key) {
-                        (Shard::Key, Some(key)) => group_of(key, card.groups),
-                        (Shard::Sender, _) => group_of(sender.member.as_bytes(), card.groups),
-                        _ => group_of_topic(*topic, card.groups),
-                    };
-                    let ahead = match start {
-                        Start::Committed => 0,
-                        Start::Optimistic => handle.send_ahead(*topic, &from.payloads).await,
-                    };
-                    let item = Item { topic: *topic, ahead, payloads: std::mem::take(&mut from.payloads) };
-                    let proposal = Proposal { item, authority: *authority, since: from.since, caller: from };
-                    let queue = groups.entry(group).or_insert_with(|| {
-                        let (queue, waiting) = mpsc::channel(WAITING_MAX);
-                        tokio::spawn(order_all(Weak::clone(&node), group, waiting));
-                        queue
-                    });
-                    // The task exits only when the node stops.
-                    _ = queue.send((sender.clone(), Arc::clone(card), proposal)).await;
-                }
-                (Some(Route::Ordered { authority: Authority::Preferred, .. }), None)
-                    if is_without_for >= OUTAGE_TIMEOUT =>
-                {
-                    from.publish_unordered(&handle).await;
-                }
-                (Some(Route::Ordered { authority, .. }), None)
-                    if *authority == Authority::Preferred || from.since.elapsed() < OUTAGE_TIMEOUT =>
-                {
-                    later.push(from);
-                }
-                (Some(Route::Ordered { .. }), None) => from.end(Err(handle.no_authority().await)),
-                (Some(Route::None(why)), _) => from.end(Err(handle.unknown_topic(why.clone()))),
-                // The topic was replaced. Dropping the reply tells the caller.
-                (Some(Route::Direct) | None, _) => drop(from),
-            }
-        }
-        if !later.is_empty() {
-            handle.pause(RETRY_DELAY).await;
-            while let Ok(more) = waiting.try_recv() {
-                later.push(more);
-            }
-            all = later;
-        }
     }
 }

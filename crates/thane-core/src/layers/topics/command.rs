@@ -134,8 +134,11 @@ pub enum TopicCommand {
     Commit,
 }
 
-/// The prefix of a notification about the disk. All other notifications are topic names, which have no spaces.
+/// The prefix of a notification about the disk. A notification about new messages is the topic's name, which has no spaces.
 pub(super) const ON_DISK: &[u8] = b" ";
+/// The notification that a topic was created, changed or deleted, or that the voters have changed.
+#[doc(hidden)]
+pub const REDEFINED: &[u8] = b"";
 
 /// Decodes an [`crate::Output::Told`] from the layer. Returns `None` if it announces new messages instead.
 pub fn on_disk(encoded: &[u8]) -> Option<OnDisk> {

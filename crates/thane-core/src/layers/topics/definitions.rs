@@ -2,6 +2,7 @@
 
 use bytes::Bytes;
 
+use super::command::REDEFINED;
 use super::log::Log;
 use super::messages::Packet;
 use super::registry::{Change, Definition, Used};
@@ -54,6 +55,7 @@ impl Topics {
             return false;
         }
         self.persistence.definition_changed(name);
+        cx.tell(REDEFINED);
         self.has_news(cx);
         if name == authority::NAME {
             // This definition names the authority. If there are two, the authority itself resolves the conflict.

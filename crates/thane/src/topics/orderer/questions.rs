@@ -6,9 +6,10 @@ use thane_core::topics::settings::Shard;
 use thane_core::{CommandError, Error};
 use tokio::time::Instant;
 
+use super::POLL_INTERVAL;
 use super::leader_route::{Failed, LeaderRoute};
 use super::proposer::{CALL_TIMEOUT, NO_LEADER, RETRY_DELAY, TIMEOUT, in_doubt_if, no_quorum};
-use super::{POLL_INTERVAL, group_of_topic};
+use super::routing::group_of_topic;
 use crate::node::Node;
 use crate::topics::authority::{Answer, Card, Question, Reply, Request, Route, service};
 use crate::topics::{Notifications, Topic};
@@ -44,11 +45,14 @@ impl<'a> Asker<'a> {
     /// Like [`Asker::ask`], but follows redirects, and tries other voters if one does not respond.
     async fn ask_leader(&mut self, question: &Question, timeout: Duration) -> Result<Answer, CommandError> {
         let is_change = matches!(question, Question::Change(_));
-        let until = Instant::now() + TIMEOUT;
+        // A change may run for longer than the timeout before its leader is replaced.
+        let mut first_redirect = None;
         let (mut is_in_doubt, mut failures) = (false, 0);
         let error = loop {
             match self.ask(question, timeout).await {
-                Ok(Answer::Led(_) | Answer::Busy) if Instant::now() < until => {
+                Ok(Answer::Led(_) | Answer::Busy)
+                    if first_redirect.get_or_insert_with(Instant::now).elapsed() < TIMEOUT =>
+                {
                     self.node.pause(RETRY_DELAY).await;
                 }
                 Ok(Answer::Led(_)) => break Error::unavailable(NO_LEADER),
