@@ -11,6 +11,7 @@ use members::{Member, PATIENCE, three};
 use thane::Node;
 use thane::testing::Network;
 use thane::topics::authority::{Answer, Change, Question, VoterStatus, service};
+use thane::topics::limits::TOPICS_MAX;
 use thane::topics::{Delivery, SequencedBy, StartAt};
 use thane_order::{Order, Settings, StartError, recover};
 use tokio::time::Instant;
@@ -381,5 +382,51 @@ async fn a_reader_does_not_wait_for_the_messages_of_a_deleted_topic() {
     deleted.unwrap();
     let problem = caught_up.unwrap_err().to_string();
     assert!(problem.contains("was deleted"), "{problem}");
+    member.stop().await;
+}
+
+/// Creates a totally ordered topic, checks that a subscriber receives exactly its new messages, and deletes it.
+async fn use_and_delete(node: &Node, name: &str, payload: &'static str) {
+    node.create_topic(name, [("order", "total")]).await.unwrap();
+    let topic = node.topic(name);
+    let mut messages = topic.subscribe(StartAt::Oldest);
+    for _ in 0..2 {
+        topic.publish(payload).await.unwrap();
+        let next = tokio::time::timeout(PATIENCE, messages.next()).await.unwrap().unwrap();
+        assert!(matches!(&next, Delivery::Message { payload: text, .. } if text == payload), "{next:?}");
+    }
+    node.delete_topic(name).await.unwrap();
+    let refused = topic.publish("lost").await.unwrap_err().to_string();
+    assert!(refused.contains("no topic"), "{refused}");
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_single_member_delivers_only_the_new_messages_of_a_recreated_topic() {
+    let (net, settings) = (Network::new(1), Order::voters(["a"]));
+    let mut member = Member::start(&net, "a", &settings, None).await;
+    member.takes_part().await;
+    use_and_delete(&member.node, "batch", "first").await;
+    use_and_delete(&member.node, "batch", "second").await;
+    // A topic without messages must not make the member forget the earlier ones.
+    member.node.create_topic("batch", [("order", "total")]).await.unwrap();
+    member.node.delete_topic("batch").await.unwrap();
+    // The voter applies its log again, including the deleted messages.
+    member.stop().await;
+    member = Member::start(&net, "a", &settings, None).await;
+    member.takes_part().await;
+    use_and_delete(&member.node, "batch", "third").await;
+    member.stop().await;
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_single_member_delivers_a_topic_whose_earlier_deletion_is_forgotten() {
+    let net = Network::new(1);
+    let member = Member::start(&net, "a", &Order::voters(["a"]), None).await;
+    member.takes_part().await;
+    for number in (0..=TOPICS_MAX).chain([0]) {
+        use_and_delete(&member.node, &format!("job-{number}"), "work").await;
+        // The oldest tombstone is evicted first.
+        tokio::time::sleep(Duration::from_millis(1)).await;
+    }
     member.stop().await;
 }

@@ -498,6 +498,13 @@ impl Topics {
             return Err(Error::invalid("a publisher's name is empty or too long"));
         }
         let sender = Sender::authority(group);
+        if self.by_id.get(&topic).is_some_and(|it| self.registry.is_draft(&it.name))
+            && self.card().is_some_and(|card| card.voters == [&*cx.own_name()])
+            && let Some(draft) = self.by_id.get_mut(&topic)
+        {
+            // After many deletions, a new topic's numbers may not begin at 1. The only voter has no peer to confirm that.
+            draft.log.numbers_begin_at(&sender, first);
+        }
         let (token, previous_digest) = match self.by_id.get(&topic) {
             Some(it) => (it.settings.token, it.log.digest_before(&sender, first)),
             // The topic's definition may still be in flight. Until it arrives, no other member requests the batch.

@@ -4,7 +4,7 @@ use bytes::Bytes;
 
 use super::authority::{self};
 use super::batch::{BatchId, Content, MessageBatch, Proof, Sender, ShortId, is_topic_name};
-use super::command::{Cursor, Moved, OVERLAP, StartAt, Summary, TopicAnswer, TopicCommand};
+use super::command::{Cursor, Moved, OVERLAP, REDEFINED, StartAt, Summary, TopicAnswer, TopicCommand};
 use super::forgetting::Compared;
 use super::generations::{self, Generations};
 use super::keys::{KeySeed, OwnKey, PublicKey, Signed};
@@ -153,15 +153,20 @@ impl Topics {
             .definition(name)
             .ok_or_else(|| Error::coded(ErrorCode::UnknownTopic, format!("there is no topic {name:?}")))?
             .clone();
-        if self.archive.remove(name).or_else(|| self.registry.discard(name)).is_none() {
-            let time = self.clock(cx.now());
-            self.announce(cx, &known.deleted(cx.own_name().to_string(), time));
+        let tombstone = known.deleted(cx.own_name().to_string(), self.clock(cx.now()));
+        if self.topic(name).is_some_and(|topic| topic.settings.order == Order::Total && topic.log.is_used()) {
+            // The voters have numbered messages under this topic's ID, so a re-created topic needs a different one.
+            self.registry.release_draft(name);
+        }
+        if self.archive.remove(name).is_none() && !self.registry.discard(name, &tombstone) {
+            self.announce(cx, &tombstone);
             return Ok(TopicAnswer::Done);
         }
-        // No other member knows this topic, so it needs no tombstone.
+        // No other member knows this topic, so its deletion is not announced.
         self.by_id.remove(&known.id());
         self.persistence.topic_is_gone(known.id());
         self.persistence.definition_changed(name);
+        cx.tell(REDEFINED);
         cx.tell(name.as_bytes());
         Ok(TopicAnswer::Done)
     }

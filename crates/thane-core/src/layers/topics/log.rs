@@ -270,6 +270,16 @@ impl Log {
         self.has_compared = true;
     }
 
+    /// Notes that a publisher's numbers begin at `first`, unless this log already knows the publisher.
+    pub(crate) fn numbers_begin_at(&mut self, sender: &Sender, first: u64) {
+        if first > 1 && !self.senders.contains_key(sender) {
+            let publisher = self.sender(sender);
+            publisher.known.add(1..first);
+            publisher.delivered = first;
+            self.changed(sender);
+        }
+    }
+
     /// Sets whether the next batches are history sent by another member.
     pub(crate) fn takes_history(&mut self, is_history: bool) {
         self.takes_history = is_history && !self.has_compared;

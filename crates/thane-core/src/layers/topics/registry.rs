@@ -213,9 +213,21 @@ impl Registry {
         self.drafts.insert(name.to_owned());
     }
 
-    /// Deletes a draft. It needs no tombstone, since no other member knows it.
-    pub(crate) fn discard(&mut self, name: &str) -> Option<Definition> {
-        if self.drafts.remove(name) { self.all.remove(name) } else { None }
+    /// Deletes a draft, and returns whether there was one. No other member knows it, so it leaves a tombstone only if it had
+    /// replaced one.
+    pub(crate) fn discard(&mut self, name: &str, tombstone: &Definition) -> bool {
+        let Some(draft) = self.drafts.take(name).and_then(|name| self.all.remove(&name)) else {
+            return false;
+        };
+        if draft.version > 1 {
+            self.all.insert(draft.name, Definition { version: draft.version - 1, ..tombstone.clone() });
+        }
+        true
+    }
+
+    /// Makes a draft an ordinary definition.
+    pub(crate) fn release_draft(&mut self, name: &str) {
+        self.drafts.remove(name);
     }
 
     /// Publishes all drafts to other members. Returns their names.
