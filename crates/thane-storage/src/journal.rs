@@ -44,6 +44,8 @@ const LAST: &str = "last";
 /// Approximate maximum number of bytes that a checkpoint applies in one transaction. Larger transactions would delay
 /// other users of the disk.
 const CHECKPOINT_BYTES: usize = 256 << 10;
+/// The same limit while commits are catching up with the checkpoint. Larger transactions need fewer syncs.
+const URGENT_CHECKPOINT_BYTES: usize = 2 << 20;
 /// The pause after each transaction, as a multiple of its duration.
 const PAUSE_FACTOR: u32 = 3;
 /// Maximum size of a database whose creation was interrupted.
@@ -208,11 +210,13 @@ impl Shared {
             let record = self.read_next(&mut part, number)?;
             size += record.len();
             piece.push(record);
-            if size > CHECKPOINT_BYTES || number == last {
+            let is_urgent = self.is_urgent.load(Ordering::Relaxed);
+            let limit = if is_urgent { URGENT_CHECKPOINT_BYTES } else { CHECKPOINT_BYTES };
+            if size > limit || number == last {
                 let begun = Instant::now();
                 self.transact(&piece.iter().map(Vec::as_slice).collect::<Vec<_>>(), number)?;
                 (piece, size) = (Vec::new(), 0);
-                if number < last && !self.is_urgent.load(Ordering::Relaxed) {
+                if number < last && !is_urgent {
                     thread::park_timeout(begun.elapsed() * PAUSE_FACTOR);
                 }
             }
