@@ -146,27 +146,24 @@ pub fn wrap(text: &str, width: usize, indent: usize) -> String {
 /// Encodes `value` as Go's `json.MarshalIndent` does for Serf: indented by two spaces, with `<`, `>`, `&`, U+2028 and
 /// U+2029 escaped.
 pub fn json(value: &impl Serialize) -> Result<String, serde_json::Error> {
-    Ok(escape_html(&serde_json::to_string_pretty(value)?))
+    Ok(escape_html(serde_json::to_string_pretty(value)?))
 }
 
 /// Like `json`, but on a single line, for a stream of documents.
 pub fn json_line(value: &impl Serialize) -> Result<String, serde_json::Error> {
-    Ok(escape_html(&serde_json::to_string(value)?))
+    Ok(escape_html(serde_json::to_string(value)?))
 }
 
 /// Escapes the characters that Go does. They can only occur inside strings, so it is safe to replace them in encoded
 /// JSON.
-fn escape_html(plain: &str) -> String {
-    let mut escaped = String::with_capacity(plain.len());
-    for c in plain.chars() {
-        match c {
-            '<' | '>' | '&' | '\u{2028}' | '\u{2029}' => {
-                write!(escaped, "\\u{:04x}", c as u32).expect("invariant: writing to a String cannot fail");
-            }
-            c => escaped.push(c),
+fn escape_html(mut json: String) -> String {
+    // A search for one character is far faster than a loop over all characters.
+    for special in ['<', '>', '&', '\u{2028}', '\u{2029}'] {
+        if json.contains(special) {
+            json = json.replace(special, &format!("\\u{:04x}", special as u32));
         }
     }
-    escaped
+    json
 }
 
 /// Quotes a path for a shell, if necessary.

@@ -1,9 +1,6 @@
 //! Consistent keys.
 
-use axum::body::Body;
 use axum::extract::{Path, State};
-use axum::http::header::CONTENT_TYPE;
-use axum::response::IntoResponse;
 use axum::response::sse::Event;
 use futures_util::stream;
 use thane::Error;
@@ -21,7 +18,7 @@ use thane_wire::rpc::{
 use super::Context;
 use super::openapi::{BYTES, TEXT, common};
 use super::request::Request;
-use super::response::{Reply, document, done, raw};
+use super::response::{Reply, document, done, raw, streamed};
 use super::routes::{Route, Routes};
 use super::store::{CAS, key_in_body, replace};
 use super::watch::{self, Markers};
@@ -130,7 +127,7 @@ async fn list_keys(State(context): State<Context>, mut caller: Caller, request: 
         Ok::<_, serde_json::Error>(if index == 0 { line } else { format!(",\n{line}") })
     });
     let parts = [Ok("[".to_owned())].into_iter().chain(lines).chain([Ok("]\n".to_owned())]);
-    Ok(([(CONTENT_TYPE, "application/json")], Body::from_stream(stream::iter(parts))).into_response())
+    Ok(streamed(stream::iter(parts)))
 }
 
 async fn read(

@@ -2,9 +2,12 @@
 
 use std::time::Duration;
 
+use axum::BoxError;
+use axum::body::Body;
 use axum::http::header::CONTENT_TYPE;
 use axum::http::{HeaderName, HeaderValue, StatusCode};
 use axum::response::{IntoResponse, Response};
+use futures_util::{Stream, StreamExt as _};
 use serde::Serialize;
 use thane::{Error, ErrorKind};
 use thane_http::ERROR_KIND;
@@ -110,6 +113,27 @@ fn on_one_line(message: &str) -> String {
     }
 }
 
+/// Sends a JSON document in parts. A client that reads fast would otherwise keep the agent's main thread busy until the
+/// end, and delay other clients' requests, including the renewals of their locks.
+pub(super) fn streamed<E: Into<BoxError> + Send + 'static>(
+    parts: impl Stream<Item = Result<String, E>> + Send + 'static,
+) -> Response {
+    const TURN_BYTES: usize = 64 << 10;
+    let mut sent = 0;
+    let parts = parts.then(move |part| {
+        sent += part.as_ref().map_or(0, String::len);
+        let ends_turn = sent >= TURN_BYTES;
+        sent %= TURN_BYTES;
+        async move {
+            if ends_turn {
+                tokio::task::yield_now().await;
+            }
+            part
+        }
+    });
+    ([(CONTENT_TYPE, "application/json")], Body::from_stream(parts)).into_response()
+}
+
 #[cfg(test)]
 mod tests {
     use std::collections::BTreeSet;
@@ -151,6 +175,17 @@ mod tests {
             let (status, text) = sent(error.clone()).await;
             assert_eq!((status.as_u16(), text), (expected, format!("{error}\n")));
         }
+    }
+
+    #[tokio::test]
+    async fn other_tasks_run_while_a_long_response_is_read() {
+        let other = tokio::spawn(async {});
+        let parts = (0..1000).map(move |index| {
+            assert!(index < 100 || other.is_finished());
+            Ok::<_, Error>("x".repeat(1000))
+        });
+        let body = streamed(futures_util::stream::iter(parts)).into_body();
+        assert_eq!(axum::body::to_bytes(body, usize::MAX).await.unwrap().len(), 1_000_000);
     }
 
     #[test]

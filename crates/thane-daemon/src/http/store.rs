@@ -3,10 +3,7 @@
 use std::fmt::Display;
 use std::time::Duration;
 
-use axum::body::Body;
 use axum::extract::{Path, State};
-use axum::http::header::CONTENT_TYPE;
-use axum::response::IntoResponse;
 use axum::response::sse::Event;
 use futures_util::stream::unfold;
 use serde_json::{Map, Value};
@@ -26,7 +23,7 @@ use thane_wire::rpc::{
 use super::Context;
 use super::openapi::{BYTES, TEXT, common};
 use super::request::Request;
-use super::response::{Reply, document, done, raw, with_stale_age};
+use super::response::{Reply, document, done, raw, streamed, with_stale_age};
 use super::routes::{Route, Routes};
 use super::stream::Source;
 use super::watch::{self, Markers};
@@ -123,8 +120,7 @@ async fn list_keys(State(context): State<Context>, mut caller: Caller, request: 
     let age = caller.stale_age();
     let reading = Listing { caller, store: context.store, prefix, page: Some(first), is_first: true };
     let pages = unfold(reading, |mut reading| async { Some((reading.next().await?, reading)) });
-    let response = ([(CONTENT_TYPE, "application/json")], Body::from_stream(pages)).into_response();
-    Ok(with_stale_age(Ok(response), age))
+    Ok(with_stale_age(Ok(streamed(pages)), age))
 }
 
 async fn page(caller: &mut Caller, store: Store, prefix: &str, after: &str) -> Result<Vec<KeyEntry>, Error> {
