@@ -178,7 +178,6 @@ fn start_order(settings: &Settings, node: &Node) -> anyhow::Result<Option<Order>
             Err(anyhow!("-voters needs topics, but disable_topics is set"))
         };
     }
-    node.batch_writes_on(&tokio::runtime::Handle::current());
     if !voters.is_empty() {
         node.expect_voters(voters);
         tokio::spawn(watch_beginning(node.clone()));

@@ -9,13 +9,13 @@ mod restarts;
 mod routing;
 
 use std::collections::BTreeSet;
-use std::sync::{Arc, LazyLock, Mutex, OnceLock};
+use std::sync::{Arc, LazyLock, Mutex};
 use std::time::Duration;
 
 use bytes::Bytes;
 use thane_core::topics::limits::{BATCH_MESSAGES_MAX, MESSAGE_BYTES_MAX, TOPICS_MAX};
 use thane_core::{CommandError, Error, ErrorCode, ErrorKind};
-use tokio::runtime::{self, Handle, RuntimeFlavor};
+use tokio::runtime::{Handle, RuntimeFlavor};
 use tokio::sync::{mpsc, oneshot};
 use tokio::time::Instant;
 
@@ -39,8 +39,6 @@ static KEYS_NAME: LazyLock<Arc<str>> = LazyLock::new(|| KEYS.into());
 #[derive(Debug, Default)]
 pub(crate) struct Orderer {
     queue: Mutex<Option<mpsc::Sender<Waiting>>>,
-    /// See [`Node::batch_writes_on`].
-    driven_runtime: OnceLock<runtime::Id>,
     /// Topics that were totally ordered when they were last used. The next use detects whether that has changed.
     ordered: Mutex<BTreeSet<Arc<str>>>,
     /// The voters that the operator has named.
@@ -322,12 +320,6 @@ impl Node {
         }
     }
 
-    /// Declares that this current-thread runtime runs continuously, so that the writes of its tasks can be batched on it.
-    #[doc(hidden)]
-    pub fn batch_writes_on(&self, runtime: &Handle) {
-        self.feature::<Orderer>().driven_runtime.get_or_init(|| runtime.id());
-    }
-
     /// The queue to the task that serves publishers. The task runs on the caller's runtime if possible, because waking
     /// another thread would dominate the cost.
     fn order_queue(&self) -> mpsc::Sender<Waiting> {
@@ -339,9 +331,7 @@ impl Node {
         let own = &self.inner.runtime;
         // An application's current-thread runtime only runs tasks while the application is inside `block_on`.
         let is_driven = |handle: &Handle| {
-            handle.id() == own.id()
-                || self.feature::<Orderer>().driven_runtime.get() == Some(&handle.id())
-                || handle.runtime_flavor() != RuntimeFlavor::CurrentThread
+            handle.id() == own.id() || handle.runtime_flavor() != RuntimeFlavor::CurrentThread
         };
         let runtime = Handle::try_current().ok().filter(is_driven).unwrap_or_else(|| own.clone());
         runtime.spawn(route_all(Arc::downgrade(&self.inner), waiting));

@@ -78,7 +78,7 @@ impl Lookup {
     }
 }
 
-/// The last lookup. A new one takes a round trip to the node's thread.
+/// The last lookup. A new one takes a round trip to the node's driver.
 #[derive(Default)]
 struct RouteCache(Option<Lookup>);
 
