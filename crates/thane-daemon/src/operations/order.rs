@@ -75,11 +75,11 @@ impl Operation for ChangeVoters {
             match &self.0 {
                 Change::Lead(member) => lead(node, &card, group, member).await?,
                 change @ Change::Add(member) => {
-                    if let Err(error) = ask(node, group, change).await {
+                    if let Err(error) = change_voters(node, &card, group, change).await {
                         return Err(explain_failed_add(node, member, error).await);
                     }
                 }
-                change @ Change::Remove(_) => ask(node, group, change).await?,
+                change @ Change::Remove(_) => change_voters(node, &card, group, change).await?,
             }
         }
         Ok(())
@@ -116,6 +116,28 @@ async fn explain_failed_add(node: &Node, name: &str, error: Error) -> Error {
     } else {
         error
     }
+}
+
+/// Adds or removes a voter. If a leader has stopped before it responded, the new leader's list shows the outcome.
+async fn change_voters(node: &Node, card: &Card, group: u32, change: &Change) -> Result<(), Error> {
+    match ask(node, group, change).await {
+        Err(error) if error.kind() == ErrorKind::InDoubt => {
+            if has_taken_effect(change, &status_of(node, card, group).await) { Ok(()) } else { Err(error) }
+        }
+        result => result,
+    }
+}
+
+fn has_taken_effect(change: &Change, voters: &[OrderVoter]) -> bool {
+    let state = |name: &str| voters.iter().find(|voter| voter.member == name).map(|voter| &voter.state);
+    voters.iter().any(|voter| voter.state == VoterState::Leads)
+        && match change {
+            Change::Add(name) => {
+                state(name).is_some_and(|it| *it == VoterState::Follows || *it == VoterState::Leads)
+            }
+            Change::Remove(name) => state(name).is_none(),
+            Change::Lead(_) => false,
+        }
 }
 
 async fn ask(node: &Node, group: u32, change: &Change) -> Result<(), Error> {
@@ -158,6 +180,34 @@ async fn lead(node: &Node, card: &Card, group: u32, member: &str) -> Result<(), 
             let why = asked.err().unwrap_or_else(|| Error::unavailable(format!("{member} was not elected")));
             let message = format!("the leader is {leader}, not {member}: {why}");
             return Err(why.with_message(message));
+        }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn only_a_leader_can_confirm_a_change() {
+        let voters = |states: &[&str]| -> Vec<OrderVoter> {
+            let voter = |(name, state): (char, &&str)| OrderVoter {
+                member: name.into(),
+                state: (*state).into(),
+                ..OrderVoter::default()
+            };
+            ('a'..).zip(states).map(voter).collect()
+        };
+        for (states, is_added, is_removed) in [
+            (&["leads", "follows"][..], true, false),
+            (&["leads", "learns"], false, false),
+            (&["leads"], false, true),
+            (&["follows", "follows"], false, false),
+            (&["follows"], false, false),
+        ] {
+            let outcome = |change| has_taken_effect(&change, &voters(states));
+            assert_eq!(outcome(Change::Add("b".into())), is_added, "{states:?}");
+            assert_eq!(outcome(Change::Remove("b".into())), is_removed, "{states:?}");
         }
     }
 }
