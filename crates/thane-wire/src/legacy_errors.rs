@@ -108,9 +108,9 @@ pub fn is_empty_keyring(message: &str) -> bool {
     message == "Keyring is empty (encryption not enabled)"
 }
 
-/// Whether an agent's release cannot delete the store's keys by prefix.
+/// Whether an agent's release cannot delete keys by prefix.
 pub fn lacks_delete_tree(message: &str) -> bool {
-    message == r#"unknown action "delete-tree" for the store"#
+    message.starts_with(r#"unknown action "delete-tree" for "#)
 }
 
 #[cfg(test)]

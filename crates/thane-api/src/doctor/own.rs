@@ -494,10 +494,10 @@ fn streams(view: &View) -> Option<Finding> {
             running, the gossip port is blocked for TCP.";
         return Some(Finding::new(Severity::Note, "streams-failed", view.name(), what, remedy));
     }
-    let remedy = "No member has failed, so UDP works, and the gossip port (7946 by default) is probably blocked for \
-        TCP. Joins and state exchanges need TCP: open the port between all hosts, in both directions. The agent's \
-        log shows the address and error for each failure. An address that is not a member's is a health check or a \
-        port scan.";
+    let remedy = "No member has failed, so UDP works. Unless agents were just restarted, the gossip port (7946 by default) \
+        is probably blocked for TCP. Joins and state exchanges need TCP: open the port between all hosts, in both \
+        directions. The agent's log shows the address and error for each failure. An address that is not a member's is \
+        a health check or a port scan.";
     Some(Finding::new(Severity::Warning, "streams-failed", view.name(), what, remedy))
 }
 
