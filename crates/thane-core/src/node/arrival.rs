@@ -20,7 +20,7 @@ pub(super) struct Arrival {
     started: Time,
     /// The address that this node had before, in this run or the previous one.
     former_addr: Option<SocketAddr>,
-    /// Whether this node has moved, and has not exchanged state with another member since.
+    /// Whether this node has moved, and no other member has confirmed the new address since.
     is_unlisted: bool,
 }
 
@@ -33,7 +33,7 @@ impl Arrival {
         self.former_addr
     }
 
-    /// Records a state exchange with another member.
+    /// Records that another member has received this node's address.
     pub(super) fn listed(&mut self) {
         self.is_unlisted = false;
     }

@@ -340,6 +340,7 @@ impl Node {
                 self.found_by_name(stream.peer, target, payload, *op);
             }
             // Ignore the reply, since the peer's state predates the move.
+            (Purpose::HandOver, StreamMessage::PushPull(_)) => self.arrival.listed(),
             (Purpose::HandOver | Purpose::Handshake, _) => {}
             (Purpose::Ping { seq, .. } | Purpose::Look { seq, .. }, answer) => {
                 self.tcp_ping_over(stream, *seq, &answer);

@@ -396,7 +396,11 @@ impl<'a> Run<'a> {
         let lists = |node: &thane_core::Node, it: &Member| {
             node.member(&it.name).is_some_and(|known| known.addr == it.addr)
         };
-        lists(b, &a.local()) || b.members().all(|it| it.status != Status::Alive || lists(a, &it))
+        // If `b` is alone and never learned that its move arrived, it ignores pings from addresses that it does not know.
+        let have_both_moved = [a, b].iter().all(|node| node.counters().address_changes > 0);
+        let may_ignore = have_both_moved && b.stats().live == 1;
+        lists(b, &a.local())
+            || !may_ignore && b.members().all(|it| it.status != Status::Alive || lists(a, &it))
     }
 
     // ---- applications ----

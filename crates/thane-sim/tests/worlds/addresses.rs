@@ -227,6 +227,21 @@ fn is_followed(seed: u64, gap: Duration, of_others: Capabilities, bug: Option<Ke
 }
 
 #[test]
+fn two_members_that_move_before_and_during_a_partition_meet_again() {
+    for seed in 0..8 {
+        let mut world = world(seed);
+        let hosts = form(&mut world, "prod", &SAME[..2], Capabilities::CORE);
+        world.change_address(hosts[1]);
+        world.run_for(SECOND);
+        world.partition(&hosts[..1]);
+        world.run_for(SECOND * 30);
+        world.change_address(hosts[0]);
+        world.network_mut().heal();
+        assert!(world.run_until(SECOND * 60, |world| agree(world, &hosts)), "seed {seed}");
+    }
+}
+
+#[test]
 fn a_running_member_announces_its_new_address() {
     for (gap, seed) in [0, 0, 0, 2, 3, 5, 8, 20, 60, 200].into_iter().zip(0..) {
         for of_others in [Capabilities::CORE, Capabilities::NONE] {
