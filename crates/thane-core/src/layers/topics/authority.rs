@@ -14,7 +14,7 @@ use thane_wire::Error;
 use thane_wire::wire::{Form, Most, Reader, Unbounded, Wire, Writer, wire};
 
 use super::batch::{BatchId, Content, MessageBatch, Proof, Sender, messages_of};
-use super::execute::{detached, no_such};
+use super::execute::no_such;
 use super::keys::{Claim, Claimed, KeySeed, OwnKey, PublicKey, Signed};
 use super::limits::BATCH_MESSAGES_MAX;
 use super::messages::{DO_NOT_FORWARD, Part};
@@ -354,7 +354,7 @@ impl Topics {
                 }
                 Ok(if spreads && self.is_congested() { Reply::Crowded } else { Reply::Done })
             }
-            Request::Ahead { topic, payloads } => Ok(self.send_early(cx, topic, detached(&payloads))),
+            Request::Ahead { topic, payloads } => Ok(self.send_early(cx, topic, payloads)),
             Request::Announce(card) => self.announce_card(cx, &card),
             Request::Keys { group, keys } => self.take_authority_keys(cx, group, &keys),
             Request::Progress(places) => Ok(Reply::Progress(
@@ -512,8 +512,7 @@ impl Topics {
         };
         let own_key = self.authority.get(&group);
         let proof = Proof { token, keyring: cx.keyring(), own_key };
-        let content =
-            Content { payloads: detached(&payloads), origins, previous_digest, ..Content::default() };
+        let content = Content { payloads, origins, previous_digest, ..Content::default() };
         let batch = MessageBatch::write(BatchId { topic, sender, first }, time, content, proof)
             .ok_or_else(|| Error::unavailable("there is no key for signing ordered messages"))?;
         let batch = Arc::new(batch);

@@ -9,7 +9,7 @@ use aws_lc_rs::digest::{SHA256, digest};
 use aws_lc_rs::hmac::{self, HMAC_SHA256};
 use bytes::Bytes;
 use thane_wire::gossip::short_name;
-use thane_wire::wire::{Form, Reader, Unbounded, Wire, Writer, wire};
+use thane_wire::wire::{Form, Reader, Wire, Writer, wire};
 use thane_wire::{DecodeError, Key, Keyring};
 
 use super::authority::{Origin, Origins};
@@ -74,7 +74,7 @@ pub(crate) struct MessageBatch {
     pub(crate) time: u64,
     /// Direct causal dependencies. Transitive dependencies and the publisher's own earlier messages are implied.
     pub(crate) causal_deps: Vec<ShortId>,
-    /// The messages. An empty batch only carries dependencies, for a message that has too many.
+    /// The messages, as slices of `whole`. An empty batch only carries dependencies, for a message that has too many.
     pub(crate) payloads: Vec<Bytes>,
     /// The [digest](MessageBatch::digest) of the publisher's previous batch, in signed topics. This hash chain lets one signature prove all
     /// batches before it.
@@ -92,6 +92,13 @@ pub(crate) struct Content {
     pub(crate) payloads: Vec<Bytes>,
     pub(crate) previous_digest: Bytes,
     pub(crate) origins: Vec<Origin>,
+}
+
+/// The part of a batch that its token covers.
+struct Body {
+    bytes: Vec<u8>,
+    /// The offset at which each message ends.
+    payload_ends: Vec<usize>,
 }
 
 /// The inputs needed to create a token.
@@ -178,9 +185,9 @@ impl MessageBatch {
         let body = Self::body(&id, time, &content);
         let proof = match token {
             Token::None => Vec::new(),
-            Token::Hash => digest(&SHA256, &body).as_ref().to_vec(),
-            Token::Hmac => hmac::sign(&token_key(keyring.primary()?), &body).as_ref().to_vec(),
-            Token::Ed25519 => own_key?.sign(&signed(&id.sender, &body))?.to_vec(),
+            Token::Hash => digest(&SHA256, &body.bytes).as_ref().to_vec(),
+            Token::Hmac => hmac::sign(&token_key(keyring.primary()?), &body.bytes).as_ref().to_vec(),
+            Token::Ed25519 => own_key?.sign(&signed(&id.sender, &body.bytes))?.to_vec(),
         };
         Some(Self::assemble(id, time, content, &body, &proof))
     }
@@ -189,9 +196,11 @@ impl MessageBatch {
         id: &BatchId,
         time: u64,
         Content { causal_deps, payloads, previous_digest, origins }: &Content,
-    ) -> Vec<u8> {
-        let mut body = Vec::new();
-        let mut w = Writer::rpc(&mut body);
+    ) -> Body {
+        const TYPICAL_HEADER_BYTES: usize = 192;
+        let mut bytes =
+            Vec::with_capacity(TYPICAL_HEADER_BYTES + payloads.iter().map(Wire::size_hint).sum::<usize>());
+        let mut w = Writer::rpc(&mut bytes);
         w.array(if origins.is_empty() { 8 } else { 9 }).uint(id.topic);
         id.sender.write(&mut w);
         w.uint(id.first).uint(time);
@@ -201,19 +210,32 @@ impl MessageBatch {
                 [dependency.sender.to_be_bytes(), (dependency.number as u32).to_be_bytes()].concat()
             })
             .collect();
-        <Unbounded>::write(payloads, w.bytes(&names));
+        w.bytes(&names).array(payloads.len());
+        let write_payload = |payload: &Bytes| {
+            Writer::rpc(&mut bytes).bytes(payload);
+            bytes.len()
+        };
+        let payload_ends = payloads.iter().map(write_payload).collect();
+        let mut w = Writer::rpc(&mut bytes);
         w.bytes(previous_digest);
         if !origins.is_empty() {
             Origins::write(origins, &mut w);
         }
-        body
+        Body { bytes, payload_ends }
     }
 
-    fn assemble(id: BatchId, time: u64, content: Content, body: &[u8], proof: &[u8]) -> Self {
-        let mut whole = Vec::with_capacity(body.len() + proof.len() + 8);
-        Writer::rpc(&mut whole).array(2).bytes(body).bytes(proof);
-        let Content { causal_deps, payloads, previous_digest, origins } = content;
-        Self { id, time, causal_deps, payloads, previous_digest, origins, whole: whole.into() }
+    fn assemble(id: BatchId, time: u64, content: Content, body: &Body, proof: &[u8]) -> Self {
+        let mut whole = Vec::with_capacity(body.bytes.len() + proof.len() + 8);
+        Writer::rpc(&mut whole).array(2).bytes(&body.bytes);
+        let offset = whole.len() - body.bytes.len();
+        Writer::rpc(&mut whole).bytes(proof);
+        let whole = Bytes::from(whole);
+        let Content { causal_deps, mut payloads, previous_digest, origins } = content;
+        // The history holds each message only once, and does not keep the caller's buffers alive.
+        for (payload, end) in payloads.iter_mut().zip(&body.payload_ends) {
+            *payload = whole.slice(offset + end - payload.len()..offset + end);
+        }
+        Self { id, time, causal_deps, payloads, previous_digest, origins, whole }
     }
 
     /// Decodes a batch, without [checking its token](MessageBatch::is_proven).

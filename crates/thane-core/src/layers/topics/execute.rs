@@ -67,7 +67,7 @@ impl Topics {
             }
             TopicCommand::Publish { topic, time, payloads }
             | TopicCommand::PublishUnordered { topic, time, payloads } => {
-                self.publish(cx, &topic, time, detached(&payloads))?
+                self.publish(cx, &topic, time, payloads)?
             }
             TopicCommand::Authority(request) => TopicAnswer::Authority(self.handle_authority(cx, request)?),
             TopicCommand::Doubters { topic } => self.doubters(cx, topic.as_deref()),
@@ -467,16 +467,6 @@ impl Topics {
             moved,
         })
     }
-}
-
-/// Copies messages out of shared buffers, so that the history does not keep unrelated data in memory.
-pub(super) fn detached(payloads: &[Bytes]) -> Vec<Bytes> {
-    let (whole, mut end) = (Bytes::from(payloads.concat()), 0);
-    let copy = |payload: &Bytes| {
-        end += payload.len();
-        whole.slice(end - payload.len()..end)
-    };
-    payloads.iter().map(copy).collect()
 }
 
 /// Resolves a cursor to a position. If the cursor is not valid here, returns a position before which the subscriber has

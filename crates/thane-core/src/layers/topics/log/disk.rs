@@ -86,9 +86,7 @@ pub(in crate::layers::topics) fn clear(topic: u64, rows: &[(Bytes, Bytes)], chan
 }
 
 impl Entry {
-    fn write(&self) -> Vec<u8> {
-        let mut out = Vec::new();
-        let mut w = Writer::rpc(&mut out);
+    fn write(&self, w: &mut Writer<'_>) {
         let mut head = |kind: u8| _ = w.array(6).uint(kind).uint(self.position).uint(self.at);
         match &self.what {
             EntryKind::Batch(batch) | EntryKind::Late(batch) => {
@@ -105,7 +103,6 @@ impl Entry {
             }
         }
         w.uint(self.generation);
-        out
     }
 
     fn read(value: &Bytes) -> Result<Self, DecodeError> {
@@ -228,7 +225,7 @@ impl Log {
             if changes.len() >= room {
                 return false;
             }
-            changes.put(&entry_key(topic, self.disk.given), &entry.write());
+            changes.put_with(&entry_key(topic, self.disk.given), |w| entry.write(w));
             self.disk.given += 1;
         }
         // A publisher's state may refer to these entries, so write it together with the last entry.
