@@ -16,7 +16,7 @@ use thane::Host;
 use thane::sync::lock;
 use thane_storage::journal::{Checkpoint, Journal, JournalError};
 use thane_wire::DecodeError;
-use thane_wire::msgpack::{Reader, Writer};
+use thane_wire::wire::{Reader, SHORT_MESSAGE_BYTES, Writer};
 use tokio::sync::{mpsc, oneshot};
 use tokio::time::Instant;
 
@@ -51,6 +51,17 @@ pub(crate) enum Write {
     Remove { group: u32, from: u64, until: u64 },
     /// Sets a value of a group, such as its vote.
     Set { group: u32, name: &'static str, value: Bytes },
+}
+
+impl Write {
+    /// The approximate size of its encoding.
+    fn size_hint(&self) -> usize {
+        SHORT_MESSAGE_BYTES
+            + match self {
+                Self::Entry { entry: bytes, .. } | Self::Set { value: bytes, .. } => bytes.len(),
+                Self::Remove { .. } => 0,
+            }
+    }
 }
 
 /// The full contents of the disk.
@@ -150,7 +161,7 @@ fn for_each_row<K: Key + 'static>(
 }
 
 fn write_writes(w: &mut Writer<'_>, writes: &[Write]) {
-    w.array(writes.len());
+    w.reserve(writes.iter().map(Write::size_hint).sum()).array(writes.len());
     for write in writes {
         match write {
             Write::Entry { group, index, entry } => {

@@ -11,7 +11,9 @@ use openraft::raft::{AppendEntriesRequest, AppendEntriesResponse, VoteRequest, V
 use openraft::{BasicNode, LeaderId, Membership, Vote};
 use thane::topics::Sender;
 use thane_wire::DecodeError;
-use thane_wire::wire::{Form, Maybe, Plain, Reader, UNKNOWN, Unbounded, Wire as _, Writer};
+use thane_wire::wire::{
+    Form, Maybe, Plain, Reader, SHORT_MESSAGE_BYTES, UNKNOWN, Unbounded, Wire as _, Writer,
+};
 
 use crate::types::{DiskId, Entry, LogCommand, LogId, SnapshotMeta, StoredMembership, TypeConfig};
 
@@ -20,7 +22,7 @@ pub(crate) fn encode<T>(value: &T) -> Bytes
 where
     RaftForm: Form<T>,
 {
-    let mut out = Vec::new();
+    let mut out = Vec::with_capacity(SHORT_MESSAGE_BYTES);
     RaftForm::write(value, &mut Writer::rpc(&mut out));
     out.into()
 }

@@ -225,10 +225,10 @@ impl<M: Member> RaftGroup<M> {
 
     /// The number of reachable voters, including this one, and the total number of voters.
     fn reached(&self, metrics: &Metrics) -> (u32, u32) {
-        let others = self.others(metrics);
-        let reached =
-            others.iter().filter(|(id, _)| self.network.last_contact.is_reached(*id, REACHABLE_FOR));
-        (reached.count() as u32 + 1, others.len() as u32 + 1)
+        let others = metrics.membership_config.membership().voter_ids().filter(|id| *id != self.own);
+        others.fold((1, 1), |(reached, voters), id| {
+            (reached + u32::from(self.network.last_contact.is_reached(id, REACHABLE_FOR)), voters + 1)
+        })
     }
 
     fn leads(&self, metrics: &Metrics) -> bool {

@@ -241,26 +241,8 @@ impl StorageBackend for DurableFile {
         synced
     }
 
-    fn write(&self, mut offset: u64, mut data: &[u8]) -> Result<(), BackendError> {
-        while data.len() > UNSYNCED_BYTES_MAX {
-            self.write(offset, &data[..UNSYNCED_BYTES_MAX])?;
-            self.sync_data()?;
-            (offset, data) = (offset + UNSYNCED_BYTES_MAX as u64, &data[UNSYNCED_BYTES_MAX..]);
-        }
-        let mut memory = lock(&self.memory);
-        let (mut at, mut rest) = (offset, Bytes::copy_from_slice(data));
-        while !rest.is_empty() {
-            let (number, begin) = (at / BLOCK as u64, (at % BLOCK as u64) as usize);
-            let part = rest.split_to((BLOCK - begin).min(rest.len()));
-            at += part.len() as u64;
-            let block = if part.len() == BLOCK { part } else { self.patched(&memory, number, begin, &part)? };
-            memory.blocks.insert(number, block);
-        }
-        if let Some(it) = &mut memory.detached {
-            it.length = it.length.max(at);
-            return Ok(());
-        }
-        self.writable()?.write(offset, data)
+    fn write(&self, offset: u64, data: &[u8]) -> Result<(), BackendError> {
+        self.write_in_parts(offset, data.chunks(UNSYNCED_BYTES_MAX).map(Bytes::copy_from_slice))
     }
 
     /// Does nothing, so that this process keeps the locks.
@@ -289,6 +271,39 @@ impl StorageBackend for DurableFile {
 }
 
 impl DurableFile {
+    /// Like [`StorageBackend::write`], but keeps `data` itself until the next sync, instead of a copy.
+    pub(crate) fn write_owned(&self, offset: u64, data: &Bytes) -> Result<(), BackendError> {
+        self.write_in_parts(offset, data.chunks(UNSYNCED_BYTES_MAX).map(|part| data.slice_ref(part)))
+    }
+
+    /// Writes consecutive parts, with a sync between them.
+    fn write_in_parts(&self, offset: u64, parts: impl Iterator<Item = Bytes>) -> Result<(), BackendError> {
+        for (at, part) in (offset..).step_by(UNSYNCED_BYTES_MAX).zip(parts) {
+            if at > offset {
+                self.sync_data()?;
+            }
+            self.write_part(at, &part)?;
+        }
+        Ok(())
+    }
+
+    fn write_part(&self, offset: u64, data: &Bytes) -> Result<(), BackendError> {
+        let mut memory = lock(&self.memory);
+        let (mut at, mut rest) = (offset, data.clone());
+        while !rest.is_empty() {
+            let (number, begin) = (at / BLOCK as u64, (at % BLOCK as u64) as usize);
+            let part = rest.split_to((BLOCK - begin).min(rest.len()));
+            at += part.len() as u64;
+            let block = if part.len() == BLOCK { part } else { self.patched(&memory, number, begin, &part)? };
+            memory.blocks.insert(number, block);
+        }
+        if let Some(it) = &mut memory.detached {
+            it.length = it.length.max(at);
+            return Ok(());
+        }
+        self.writable()?.write(offset, data)
+    }
+
     fn writable(&self) -> Result<&dyn StorageBackend, BackendError> {
         if self.open.is_read_only {
             return Err(BackendError::Io(io::ErrorKind::ReadOnlyFilesystem.into()));

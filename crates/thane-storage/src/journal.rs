@@ -372,16 +372,18 @@ impl Journal {
         let (length, checksum) = (block.len() - HEAD, crc32fast::hash(&block[HEAD..]));
         let head = Head { number: self.last + 1, length, checksum };
         block[..HEAD].copy_from_slice(&head.bytes(self.shared.id));
-        block.resize(block.len().next_multiple_of(BLOCK), 0);
+        let size = block.len().next_multiple_of(BLOCK);
+        block.reserve_exact(size - block.len());
+        block.resize(size, 0);
         let room = begin_of(self.half + 1, self.shared.size) - self.fresh.end;
-        if block.len() > room {
+        if size > room {
             self.turn(|_, checkpointed| checkpointed)?;
         } else if room < self.shared.size / 2 {
             self.shared.is_urgent.store(true, Ordering::Relaxed);
         }
-        self.shared.file.write(self.fresh.end as u64, &block).map_err(failed)?;
+        self.shared.file.write_owned(self.fresh.end as u64, &block.into()).map_err(failed)?;
         self.shared.file.sync_data().map_err(failed)?;
-        self.fresh.end += block.len();
+        self.fresh.end += size;
         self.last += 1;
         Ok(())
     }

@@ -392,10 +392,24 @@ impl<'a> Reader<'a> {
     /// Any error from [`Reader::array`] or from `read`.
     pub fn list<T>(
         &mut self,
+        read: impl FnMut(&mut Self) -> Result<T, DecodeError>,
+    ) -> Result<Vec<T>, DecodeError> {
+        let count = self.array("list")?.unwrap_or_default();
+        self.elements(count, read)
+    }
+
+    /// Reads this many values. The count is not trusted with more than a small allocation.
+    pub(crate) fn elements<T>(
+        &mut self,
+        count: usize,
         mut read: impl FnMut(&mut Self) -> Result<T, DecodeError>,
     ) -> Result<Vec<T>, DecodeError> {
-        let count: usize = self.array("list")?.unwrap_or_default();
-        (0..count).map(|_| read(self)).collect()
+        const PREALLOCATED_BYTES_MAX: usize = 4096;
+        let mut elements = Vec::with_capacity(count.min(PREALLOCATED_BYTES_MAX / size_of::<T>().max(1)));
+        for _ in 0..count {
+            elements.push(read(self)?);
+        }
+        Ok(elements)
     }
 
     /// Reads a map header and returns the number of entries, which never exceeds half the remaining bytes. Nil is

@@ -134,11 +134,11 @@ pub(crate) fn list<'a, T>(
     reader: &mut Reader<'a>,
     what: &'static str,
     limit: usize,
-    mut element: impl FnMut(&mut Reader<'a>) -> Result<T, DecodeError>,
+    element: impl FnMut(&mut Reader<'a>) -> Result<T, DecodeError>,
 ) -> Result<Option<Vec<T>>, DecodeError> {
     let Some(count) = reader.array(what)? else { return Ok(None) };
     check_count(what, count, limit)?;
-    (0..count).map(|_element| element(reader)).collect::<Result<Vec<_>, _>>().map(Some)
+    reader.elements(count, element).map(Some)
 }
 
 /// Rejects a count over its limit. An element may take one byte on the wire but tens of bytes in memory.

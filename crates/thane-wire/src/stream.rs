@@ -119,6 +119,7 @@ pub fn encode_error(text: &str, out: &mut Vec<u8>) {
 /// # Panics
 /// If the message is 4 GiB or larger, which is a bug in the caller.
 pub fn encode_talk(layer: u8, message: &[u8], out: &mut Vec<u8>) {
+    out.reserve(FRAME_HEADER_BYTES + 1 + message.len());
     out.push(kind::LAYER);
     let length = u32::try_from(message.len() + 1).expect("the length of a message fits in 32 bits");
     out.extend_from_slice(&length.to_be_bytes());

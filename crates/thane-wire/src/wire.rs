@@ -199,9 +199,12 @@ pub use wire;
 /// The error for an unknown variant number.
 pub const UNKNOWN: DecodeError = DecodeError::Malformed("this version knows no such kind of message");
 
+/// The initial capacity for an encoded message. An empty buffer would be reallocated several times by the first fields.
+pub const SHORT_MESSAGE_BYTES: usize = 64;
+
 /// Encodes a complete message.
 pub fn encode(message: &impl Wire) -> Vec<u8> {
-    let mut out = Vec::new();
+    let mut out = Vec::with_capacity(SHORT_MESSAGE_BYTES);
     message.write(&mut Writer::rpc(&mut out));
     out
 }

@@ -197,7 +197,12 @@ impl LayerContext<'_> {
 
     /// Sends a message to the application as [`crate::Output::Told`].
     pub fn tell(&mut self, what: &[u8]) {
-        let what = Bytes::copy_from_slice(what);
+        self.tell_owned(what.to_vec());
+    }
+
+    /// Like [`Self::tell`], but does not copy the message.
+    pub(crate) fn tell_owned(&mut self, what: Vec<u8>) {
+        let what = what.into();
         self.cx.outputs.push_back(Output::Told { layer: self.number, what });
     }
 

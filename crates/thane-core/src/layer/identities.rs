@@ -52,7 +52,7 @@ impl LayerContext<'_> {
         if self.requires_identities() {
             encoded.extend(wire::encode(&role.unwrap_or(Role::Member)));
         }
-        self.tell(&encoded);
+        self.tell_owned(encoded);
     }
 
     /// Returns the current role of a member whose admission has a valid signature.

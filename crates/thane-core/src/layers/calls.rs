@@ -268,7 +268,7 @@ impl Calls {
         self.heard.remove(&stream);
         self.lines.retain(|_, open: &mut StreamId| *open != stream);
         for id in self.waiting.remove(&stream).unwrap_or_default() {
-            cx.tell(&wire::encode(&Notification::Ended { id, status, body: Bytes::new() }));
+            cx.tell_owned(wire::encode(&Notification::Ended { id, status, body: Bytes::new() }));
         }
     }
 }
@@ -385,7 +385,7 @@ impl Layer for Calls {
             Some(Message::Answer { id, status, body }) => {
                 self.silent.remove(&stream);
                 if self.waiting.get_mut(&stream).is_some_and(|ids: &mut BTreeSet<u64>| ids.remove(&id)) {
-                    cx.tell(&wire::encode(&Notification::Ended { id, status, body }));
+                    cx.tell_owned(wire::encode(&Notification::Ended { id, status, body }));
                 }
             }
             None => {

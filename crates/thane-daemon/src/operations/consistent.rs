@@ -3,6 +3,7 @@
 mod overview;
 mod watch;
 
+use futures_util::FutureExt as _;
 use thane::access::{Kind, Need};
 use thane::consistent::limits::STEPS_MAX;
 use thane::consistent::{Pair, SessionId, Step};
@@ -114,7 +115,10 @@ impl Pipelined for WriteConsistentKeys {
                 "the transaction has {count} edits, and the maximum is {STEPS_MAX}"
             )));
         }
-        let steps: Vec<_> = self.edits.into_iter().map(step).collect::<Result<_, _>>()?;
+        let mut steps = Vec::with_capacity(self.edits.len());
+        for edit in self.edits {
+            steps.push(step(edit)?);
+        }
         let kv = cx.node().consistent_kv().await?;
         for step in &steps {
             if let Step::Acquire { session, .. } = step {
@@ -124,7 +128,7 @@ impl Pipelined for WriteConsistentKeys {
         let keys =
             |pairs: Result<Vec<Pair>, _>| Ok(pairs.map_err(doubtful_if_stopped)?.iter().map(key).collect());
         Ok(match kv.enqueue(&steps) {
-            Some(queued) => Started::queued(async move { keys(queued.await) }),
+            Some(queued) => Started::queued(queued.map(keys)),
             None => Started::deferred(async move { keys(kv.transact(steps).await) }),
         })
     }

@@ -5,6 +5,7 @@ mod signing_keys;
 use std::time::Duration;
 
 use bytes::Bytes;
+use futures_util::TryFutureExt as _;
 use thane::access::{Kind, Need};
 use thane::topics::{Delivery, GapReason, Moved, PortableCursor, SequencedBy, StartAt, Summary, authority};
 use thane::{Error, ErrorCode};
@@ -104,7 +105,7 @@ impl Pipelined for Publish {
         let key = (!self.key.is_empty()).then(|| Bytes::from(self.key));
         let messages: Vec<_> = self.messages.into_iter().map(Bytes::from).collect();
         if let Some(queued) = topic.enqueue(key.clone(), &messages) {
-            return Ok(Started::queued(async { queued.await.map(receipt).map_err(doubtful_if_stopped) }));
+            return Ok(Started::queued(queued.map_ok(receipt).map_err(doubtful_if_stopped)));
         }
         Ok(Started::deferred(async move {
             let (sent, distrust) = tokio::join!(topic.publish_with_key(key, messages), topic.distrusted_by());

@@ -197,8 +197,9 @@ impl Session {
                 self.pipeline.start(&mut self.dispatcher.caller, seq, write).await;
                 Ok(())
             }
-            Ok(request) => self.thane_command(seq, request).await,
-            Err(request) => self.serf_command(seq, request).await,
+            // Boxed, because this future is moved for every request, and theirs take several kilobytes.
+            Ok(request) => Box::pin(self.thane_command(seq, request)).await,
+            Err(request) => Box::pin(self.serf_command(seq, request)).await,
         };
         self.is_diagnosing = responded.is_ok() && command.name() == Diagnose::NAME;
         if let Err(error) = responded {

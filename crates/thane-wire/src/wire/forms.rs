@@ -81,8 +81,7 @@ impl<T, F: Form<T>, const MAX: usize> Form<Vec<T>> for Most<MAX, F> {
     fn read(r: &mut Reader<'_>, field: &'static str) -> Result<Vec<T>, DecodeError> {
         let count = r.array(field)?.unwrap_or_default();
         check_count(field, count, MAX)?;
-        // Memory use grows with the elements actually present, not with the declared count.
-        (0..count).map(|_| F::read(r, field)).collect()
+        r.elements(count, |r| F::read(r, field))
     }
 }
 
@@ -100,7 +99,7 @@ impl<T: Wire, const N: usize> Form<Vec<T>> for Flat<N> {
 
     fn read(r: &mut Reader<'_>, field: &'static str) -> Result<Vec<T>, DecodeError> {
         let count = r.array(field)?.unwrap_or_default() / N;
-        (0..count).map(|_| T::read(r, field)).collect()
+        r.elements(count, |r| T::read(r, field))
     }
 }
 

@@ -90,6 +90,11 @@ impl Node {
         if self.has_replica() {
             return Ok(());
         }
+        // Boxed, so that the future of every request stays small.
+        Box::pin(self.load_replica(limit)).await
+    }
+
+    async fn load_replica(&self, limit: Duration) -> Result<(), ConsistentError> {
         self.ensure_admitted()?;
         if self.read(|core| core.config().topics).await == Some(false) {
             let message =

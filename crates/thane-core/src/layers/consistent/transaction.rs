@@ -12,8 +12,10 @@ struct Transaction<'a> {
     store: &'a mut ConsistentStore,
     revision: u64,
     time: u64,
-    /// The previous pair for each key changed so far, in order.
-    undo: Vec<(Arc<str>, Option<Pair>)>,
+    /// The keys changed so far, in order.
+    changed: Vec<Arc<str>>,
+    /// The previous pair for each of those changes.
+    undo: Vec<Option<Pair>>,
     results: Vec<Pair>,
 }
 
@@ -40,23 +42,23 @@ impl ConsistentStore {
             return Applied::refused(Why::Invalid);
         }
         // Most transactions have one result, and replicas retain thousands of them.
-        let (undo, results) = (Vec::with_capacity(steps.len()), Vec::with_capacity(1));
-        let mut transaction = Transaction { store: self, revision, time, undo, results };
+        let results = Vec::with_capacity(1);
+        let (changed, undo) = (Vec::with_capacity(steps.len()), Vec::with_capacity(steps.len()));
+        let mut transaction = Transaction { store: self, revision, time, changed, undo, results };
         let mut refusals = Vec::new();
         for (at, step) in steps.into_iter().enumerate() {
             if let Err(why) = transaction.run(step) {
                 refusals.push(Refusal { step: at, why });
             }
         }
-        let Transaction { undo, results, .. } = transaction;
+        let Transaction { mut changed, undo, results, .. } = transaction;
         if refusals.is_empty() {
-            let mut changed: Vec<Arc<str>> = undo.into_iter().map(|(key, _)| key).collect();
             changed.sort_unstable();
             changed.dedup();
             return Applied { changed, ..Applied::with(Outcome::Done(results)) };
         }
-        for (key, former) in undo.into_iter().rev() {
-            self.replace(&key, former);
+        for (key, former) in changed.iter().zip(undo).rev() {
+            self.replace(key, former);
         }
         Applied::with(Outcome::Refused(refusals))
     }
@@ -106,14 +108,14 @@ impl Transaction<'_> {
                 if expects.is_some_and(|expected| expected != former.modified) {
                     return Err(Why::Changed);
                 }
-                self.replace(&key, None);
+                self.replace(key, None);
                 Ok(())
             }
             Step::DeleteTree(prefix) => {
                 let keys: Vec<Arc<str>> =
                     self.store.list(&prefix, None).map(|pair| Arc::clone(&pair.key)).collect();
                 for key in keys {
-                    self.replace(&key, None);
+                    self.replace(key, None);
                 }
                 Ok(())
             }
@@ -155,11 +157,11 @@ impl Transaction<'_> {
 
     fn write(&mut self, pair: Pair) {
         self.results.push(Pair { key: Arc::clone(&pair.key), value: Bytes::new(), ..pair });
-        self.replace(&Arc::clone(&pair.key), Some(pair));
+        self.replace(Arc::clone(&pair.key), Some(pair));
     }
 
-    fn replace(&mut self, key: &Arc<str>, pair: Option<Pair>) {
-        let former = self.store.replace(key, pair);
-        self.undo.push((Arc::clone(key), former));
+    fn replace(&mut self, key: Arc<str>, pair: Option<Pair>) {
+        self.undo.push(self.store.replace(&key, pair));
+        self.changed.push(key);
     }
 }
