@@ -32,6 +32,8 @@ const JOURNAL_BYTES: usize = if cfg!(test) { 32 << 10 } else { 16 << 20 };
 const SIMULATED_JOURNAL_BYTES: usize = 256 << 10;
 /// Larger snapshots bypass the journal, where they would hold up the log entries behind them.
 const JOURNALED_BYTES_MAX: usize = JOURNAL_BYTES / 4;
+/// How long a full half of the journal waits for its checkpoint. Under load, most of its entries are purged by then.
+const CHECKPOINT_DELAY: Duration = Duration::from_secs(1);
 /// Maximum number of writes that share one flush.
 const BATCH_MAX: usize = 1024;
 /// The window for write latency statistics.
@@ -120,11 +122,13 @@ impl File {
             merge_journal(transaction, records, &gone)
         });
         let half = if host.is_simulated() { SIMULATED_JOURNAL_BYTES } else { JOURNAL_BYTES };
-        let journal = Journal::open(&path, CACHE_BYTES, half, &checkpoint).map_err(|error| match error {
-            JournalError::InUse => DiskError::InUse(path),
-            JournalError::Io(error) => DiskError::Io(path.display().to_string(), error.into()),
-            other => DiskError::Unreadable(path, other.into()),
-        })?;
+        let mut journal =
+            Journal::open(&path, CACHE_BYTES, half, &checkpoint).map_err(|error| match error {
+                JournalError::InUse => DiskError::InUse(path),
+                JournalError::Io(error) => DiskError::Io(path.display().to_string(), error.into()),
+                other => DiskError::Unreadable(path, other.into()),
+            })?;
+        journal.delay_checkpoints(CHECKPOINT_DELAY);
         Ok(Self { journal, gone, is_simulated: host.is_simulated() })
     }
 

@@ -25,7 +25,7 @@ use openraft::storage::{LogFlushed, RaftLogStorage};
 use openraft::{AnyError, LogState, RaftLogReader, StorageError, StorageIOError, Vote};
 use thane::sync::lock;
 use thane_wire::DecodeError;
-use tokio::sync::watch;
+use tokio::sync::{oneshot, watch};
 use tokio::time::timeout;
 
 use crate::disk::{Content, Disk, Write};
@@ -51,6 +51,8 @@ pub(crate) struct Log {
     saved: watch::Sender<Result<Option<LogId>, DiskError>>,
     /// The index of the first entry that was reported as flushed, but is still being synced.
     unsynced: watch::Sender<Result<Option<u64>, DiskError>>,
+    /// Set if that sync has failed. Unlike `unsynced`, it does not wake its watchers for every entry.
+    failure: watch::Sender<Option<DiskError>>,
     committed: watch::Sender<Option<LogId>>,
     /// This voter, unless a planted bug lets it resume its term.
     own: Option<DiskId>,
@@ -67,6 +69,25 @@ struct CachedLog {
     last_change: Option<LogId>,
     /// The vote with which this voter leads, while it may report its entries as flushed early.
     overlapping: Option<Vote<DiskId>>,
+    alarm: Option<SizeAlarm>,
+}
+
+/// Wakes a task once the log has more than this many entries or bytes.
+#[derive(Debug)]
+struct SizeAlarm {
+    entries: usize,
+    bytes: usize,
+    wake: oneshot::Sender<()>,
+}
+
+impl CachedLog {
+    fn check_alarm(&mut self) {
+        let is_due = |alarm: &mut SizeAlarm| self.entries.len() > alarm.entries || self.bytes > alarm.bytes;
+        if let Some(alarm) = self.alarm.take_if(is_due) {
+            // The task may have stopped.
+            _ = alarm.wake.send(());
+        }
+    }
 }
 
 impl Log {
@@ -90,7 +111,8 @@ impl Log {
         }
         let (saved, unsynced) = (watch::Sender::new(Ok(None)), watch::Sender::new(Ok(None)));
         let committed = watch::Sender::new(log_id(COMMITTED)?);
-        Ok(Self { group, disk, cached: Arc::new(Mutex::new(cached)), saved, unsynced, committed, own })
+        let (cached, failure) = (Arc::new(Mutex::new(cached)), watch::Sender::default());
+        Ok(Self { group, disk, cached, saved, unsynced, failure, committed, own })
     }
 
     /// Lets the leader with this vote replicate while it syncs, until the voters change. Its voters as of `applied` must
@@ -109,9 +131,20 @@ impl Log {
 
     /// Waits until a sync has failed that Raft does not know about.
     pub(crate) async fn failure(&self) -> DiskError {
-        let mut unsynced = self.unsynced.subscribe();
-        let state = unsynced.wait_for(Result::is_err).await;
-        state.ok().and_then(|state| state.clone().err()).unwrap_or(DiskError::Stopped)
+        let mut failure = self.failure.subscribe();
+        let failure = failure.wait_for(Option::is_some).await;
+        failure.ok().and_then(|failure| failure.clone()).unwrap_or(DiskError::Stopped)
+    }
+
+    /// Waits until the log has more than this many entries or bytes. Only one task may wait at a time.
+    pub(crate) async fn exceeds(&self, entries: usize, bytes: usize) {
+        let (wake, woken) = oneshot::channel();
+        {
+            let mut cached = self.cached();
+            cached.alarm = Some(SizeAlarm { entries, bytes, wake });
+            cached.check_alarm();
+        }
+        _ = woken.await;
     }
 
     /// Waits until the leader has appended an entry after this one.
@@ -275,6 +308,7 @@ impl RaftLogStorage<TypeConfig> for Log {
                 cached.bytes += entry_size(&entry);
                 cached.entries.insert(index, entry);
             }
+            cached.check_alarm();
             writes.push(self.set(COMMITTED, encode(&*self.committed.borrow())));
             let follows = |vote: Vote<DiskId>| {
                 vote.committed && self.own.is_some_and(|own| own != vote.leader_id.node_id)
@@ -284,10 +318,14 @@ impl RaftLogStorage<TypeConfig> for Log {
         let written = self.disk.write(writes);
         let written = async { written.await.unwrap_or(Err(DiskError::Stopped)) };
         if overlaps {
-            let unsynced = self.unsynced.clone();
+            let (unsynced, failure) = (self.unsynced.clone(), self.failure.clone());
             _ = unsynced.send_replace(Ok(first));
             flushed.log_io_completed(Ok(()));
-            tokio::spawn(Box::pin(async move { _ = unsynced.send_replace(written.await.map(|()| None)) }));
+            tokio::spawn(Box::pin(async move {
+                let written =
+                    written.await.inspect_err(|error| _ = failure.send_replace(Some(error.clone())));
+                _ = unsynced.send_replace(written.map(|()| None));
+            }));
         } else {
             // Openraft does nothing else until the entries are flushed.
             flushed.log_io_completed(written.await.map_err(io::Error::other));

@@ -2,6 +2,7 @@
 
 mod access_control;
 mod client_write;
+mod compaction;
 mod confirmation;
 mod consistent_keys;
 mod election;
@@ -183,6 +184,7 @@ impl<M: Member> RaftGroup<M> {
         tasks.spawn(Arc::clone(&raft_group).order(waiting));
         tasks.spawn(Arc::clone(&raft_group).run_elections());
         tasks.spawn(Arc::clone(&raft_group).maintain());
+        tasks.spawn(Arc::clone(&raft_group).keep_log_short());
         tasks.spawn(Arc::clone(&raft_group).maintain_followers());
         tasks.spawn(Arc::clone(&raft_group).keep_sessions());
         tasks.spawn(Arc::clone(&raft_group).probe_voters());
@@ -190,7 +192,12 @@ impl<M: Member> RaftGroup<M> {
     }
 
     fn metrics(&self) -> Metrics {
-        self.raft.metrics().borrow().clone()
+        self.with_metrics(Metrics::clone)
+    }
+
+    /// Reads the metrics without copying them. The closure blocks Raft, so keep it short.
+    fn with_metrics<T>(&self, read: impl FnOnce(&Metrics) -> T) -> T {
+        read(&self.raft.metrics().borrow())
     }
 
     fn give_up(&self, why: String) {

@@ -12,7 +12,7 @@ use std::path::Path;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::{Arc, mpsc};
 use std::thread::{self, JoinHandle};
-use std::time::Instant;
+use std::time::{Duration, Instant};
 use std::{fmt, io};
 
 use redb::{
@@ -82,6 +82,8 @@ pub struct Journal {
     fresh: Range<usize>,
     /// The latest checkpoint, which runs after all earlier ones.
     checkpointing: Option<JoinHandle<Result<(), redb::Error>>>,
+    /// See [`Journal::delay_checkpoints`].
+    checkpoint_delay: Duration,
     /// Whether commits wait for checkpoints.
     pub(crate) waits: bool,
     /// Set if the disk accepts no writes. The journal is left unchanged, and commits fail with this error.
@@ -292,11 +294,18 @@ impl Journal {
             half: 0,
             fresh: at..at,
             checkpointing: None,
+            checkpoint_delay: Duration::ZERO,
             waits: false,
             read_only,
             has_failed: false,
             _files: files,
         })
+    }
+
+    /// Postpones each checkpoint by this long, unless commits are about to need the space. This saves work if records soon
+    /// become obsolete.
+    pub fn delay_checkpoints(&mut self, delay: Duration) {
+        self.checkpoint_delay = delay;
     }
 
     /// The ID that the journal shares with its database, or `None` if it is not durable yet.
@@ -336,11 +345,13 @@ impl Journal {
             done(result);
             outcome
         };
+        // The new checkpoint runs after the current one.
+        self.hurry();
         // If the thread cannot start, `done` is dropped, and all later commits fail.
         _ = self.unless_failed(
             |journal| if turns { journal.turn(finish) } else { journal.spawn_checkpoint(finish) },
         );
-        self.shared.is_urgent.store(true, Ordering::Relaxed);
+        self.hurry();
     }
 
     fn ensure_writable(&self) -> Result<(), redb::Error> {
@@ -379,7 +390,7 @@ impl Journal {
         if size > room {
             self.turn(|_, checkpointed| checkpointed)?;
         } else if room < self.shared.size / 2 {
-            self.shared.is_urgent.store(true, Ordering::Relaxed);
+            self.hurry();
         }
         self.shared.file.write_owned(self.fresh.end as u64, &block.into()).map_err(failed)?;
         self.shared.file.sync_data().map_err(failed)?;
@@ -407,7 +418,11 @@ impl Journal {
         let (shared, last, part) = (Arc::clone(&self.shared), self.last, self.fresh.clone());
         // If the thread cannot start, this journal must keep the handle of the earlier one.
         let (hand_over, earlier) = mpsc::channel();
+        let delay = self.checkpoint_delay;
         let run = move || {
+            if !shared.is_urgent.load(Ordering::Relaxed) {
+                thread::park_timeout(delay);
+            }
             let earlier = earlier.recv().map_or(Ok(()), join);
             finish(&shared, earlier.and_then(|()| shared.take(part, last)))
         };
@@ -422,17 +437,20 @@ impl Journal {
 
     /// Waits for all checkpoints.
     fn wait(&mut self) -> Result<(), redb::Error> {
-        let Some(checkpointing) = self.checkpointing.take() else { return Ok(()) };
+        self.hurry();
+        self.checkpointing.take().map_or(Ok(()), join)
+    }
+
+    /// Makes checkpoints skip their delay and their pauses, until the next switch of halves.
+    fn hurry(&self) {
         self.shared.is_urgent.store(true, Ordering::Relaxed);
-        checkpointing.thread().unpark();
-        join(checkpointing)
+        self.checkpointing.iter().for_each(|checkpoint| checkpoint.thread().unpark());
     }
 
     /// Applies all committed records to the database.
     fn checkpoint(&mut self) -> Result<(), redb::Error> {
         self.wait()?;
         if !self.fresh.is_empty() {
-            self.shared.is_urgent.store(true, Ordering::Relaxed);
             self.shared.take(self.fresh.clone(), self.last)?;
         }
         // The next record may skip a number, and a replay reads only consecutive numbers from the start of a half.

@@ -44,12 +44,13 @@ impl<M: Member> RaftGroup<M> {
     /// Appends a command to the log, and waits until it is committed and applied.
     pub(super) async fn write(&self, command: LogCommand) -> Result<Vec<Outcome>, NotCommitted> {
         let _counted = Arc::clone(&self.pending_writes);
-        let metrics = self.metrics();
-        let (term, voter_sets) =
-            (metrics.current_term, metrics.membership_config.membership().get_joint_config());
-        if self.leads(&metrics) && voter_sets.iter().all(|voters| voters.len() > 1) {
-            self.log.overlap(metrics.vote, metrics.last_applied);
-        }
+        let term = self.with_metrics(|metrics| {
+            let voter_sets = metrics.membership_config.membership().get_joint_config();
+            if self.leads(metrics) && voter_sets.iter().all(|voters| voters.len() > 1) {
+                self.log.overlap(metrics.vote, metrics.last_applied);
+            }
+            metrics.current_term
+        });
         let mut write = std::pin::pin!(self.raft.client_write(Arc::new(command)));
         let mut had_quorum = Instant::now();
         let written = loop {
@@ -73,7 +74,7 @@ impl<M: Member> RaftGroup<M> {
         }
     }
 
-    fn can_commit(&self, metrics: &Metrics) -> bool {
+    pub(super) fn can_commit(&self, metrics: &Metrics) -> bool {
         let (reached, voters) = self.reached(metrics);
         self.leads(metrics) && reached > voters / 2
     }

@@ -5,8 +5,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use openraft::{BasicNode, ChangeMembers};
-use thane::consistent::ConsistentStore;
-use thane::topics::authority::{Answer, Card, Change, Question, Reply, Request, service};
+use thane::topics::authority::{Answer, Card, Change, Question, Request, service};
 use thane::{Error, ErrorKind};
 use tokio::sync::MutexGuard;
 use tokio::task::JoinSet;
@@ -24,15 +23,6 @@ const CHANGE_TIMEOUT: Duration = Duration::from_secs(8);
 const SUCCESSION_TIMEOUT: Duration = Duration::from_secs(5);
 /// A learner has caught up when it replicates all new entries of a round within this time (section 4.2.1 of Ongaro's dissertation).
 const ROUND: Duration = Duration::from_secs(1);
-/// The log is compacted when it exceeds this many entries or bytes.
-const LOG_ENTRIES_MAX: usize = if cfg!(test) { 64 } else { 4096 };
-const LOG_BYTES_MAX: usize = 16 << 20;
-/// The log's limits scale with the size of the consistent keys: each time the keys grow by this many bytes, the limits
-/// grow by their base value.
-const STATE_BYTES: usize = 16 << 20;
-/// The entries and bytes retained after compaction, so that slightly lagging followers do not need a snapshot.
-const LOG_ENTRIES_RETAINED: usize = LOG_ENTRIES_MAX / 8;
-const LOG_BYTES_RETAINED: usize = 4 << 20;
 
 impl<M: Member> RaftGroup<M> {
     pub(super) async fn change(&self, change: Change) -> Result<(), Error> {
@@ -301,7 +291,6 @@ impl<M: Member> RaftGroup<M> {
                 1000
             }))
             .await;
-            self.compact_log().await;
             let metrics = self.metrics();
             if !self.leads(&metrics) {
                 continue;
@@ -361,35 +350,5 @@ impl<M: Member> RaftGroup<M> {
         .await?;
         // The member may have lost further disks while it was catching up.
         self.remove_learners(name).await.map(drop)
-    }
-
-    /// Compacts the log by taking a snapshot and purging the entries before it. Entries are retained until this
-    /// member's topics layer has persisted their messages.
-    async fn compact_log(&self) {
-        let topics = self.shared.unpersisted_topics();
-        let places = topics.iter().map(|topic| (self.group, *topic)).collect();
-        let Ok(Reply::Progress(progress)) = self.member.tell_topics(Request::Progress(places)).await else {
-            return;
-        };
-        let ends = topics.into_iter().zip(progress).map(|(topic, progress)| (topic, progress.kept)).collect();
-        self.shared.set_persisted(&ends);
-        let (entries, bytes) = self.log.size();
-        // Each snapshot contains all consistent keys, so large snapshots are written less often.
-        let scale = 1 + self.shared.replica.read(ConsistentStore::bytes) / STATE_BYTES;
-        if entries <= scale * LOG_ENTRIES_MAX && bytes <= scale * LOG_BYTES_MAX {
-            return;
-        }
-        let Metrics { snapshot: saved, last_applied, .. } = self.metrics();
-        let first_retained = self.log.first_to_keep(LOG_ENTRIES_RETAINED, LOG_BYTES_RETAINED);
-        let is_outdated = saved < last_applied && saved.is_none_or(|saved| saved.index + 1 < first_retained);
-        if is_outdated && self.shared.prepare_snapshot(&self.member).await {
-            _ = self.raft.trigger().snapshot().await;
-            // A large snapshot takes longer, and the next round purges its entries.
-            _ = timeout(RPC_TIMEOUT, self.raft.metrics().wait_for(|metrics| metrics.snapshot > saved)).await;
-        }
-        if let Some(saved) = self.metrics().snapshot {
-            // Under load, a snapshot is always a bit older than the entries to keep.
-            _ = self.raft.trigger().purge_log(saved.index.min(first_retained.saturating_sub(1))).await;
-        }
     }
 }

@@ -77,13 +77,13 @@ impl<M: Member> RaftGroup<M> {
 
     /// Returns why this voter cannot accept proposals, if it is not the leader or has no quorum.
     pub(super) fn cannot_lead(&self) -> Option<Answer> {
-        let metrics = self.metrics();
-        let (reached, voters) = self.reached(&metrics);
-        if self.leads(&metrics) && reached > voters / 2 {
+        if self.with_metrics(|metrics| self.can_commit(metrics)) {
             let is_ready = !self.transfers_leadership.load(Ordering::Relaxed)
                 && !self.shared.sequencer().keys().is_empty();
             return if is_ready { None } else { Some(Answer::Led(None)) };
         }
+        let metrics = self.metrics();
+        let (reached, voters) = self.reached(&metrics);
         let has_leader =
             !self.leads(&metrics) && self.network.last_contact.leader_silence() < ELECTION_TIMEOUT;
         let leader = metrics.current_leader.filter(|_| has_leader);
@@ -154,9 +154,9 @@ impl<M: Member> RaftGroup<M> {
         let keys: Vec<(Sender, u64)> =
             proposals.iter().map(|proposal| (proposal.sender.clone(), proposal.number)).collect();
         let command = LogCommand::of_proposals(self.member.clock(), proposals);
-        let membership = Arc::clone(&self.raft.metrics().borrow().membership_config);
+        let (membership, was_leader) =
+            self.with_metrics(|metrics| (Arc::clone(&metrics.membership_config), self.leads(metrics)));
         self.network.last_contact.set_audience(membership, self.shared.replica.read(has_waiters));
-        let was_leader = self.leads(&self.raft.metrics().borrow());
         let written = self.write(command).await;
         let asked: Vec<Vec<Respond>> = {
             let mut waiting_callers = self.waiting_callers();

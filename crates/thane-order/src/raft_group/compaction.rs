@@ -1,0 +1,74 @@
+//! Keeps the log short, by taking snapshots and purging the entries before them.
+
+use std::sync::Arc;
+use std::time::Duration;
+
+use thane::Backoff;
+use thane::consistent::ConsistentStore;
+use thane::topics::authority::{Reply, Request};
+use tokio::time::{sleep, timeout};
+
+use super::{Metrics, RPC_TIMEOUT, RaftGroup};
+use crate::member::Member;
+
+/// The log is compacted when it exceeds this many entries or bytes.
+const LOG_ENTRIES_MAX: usize = if cfg!(test) { 64 } else { 4096 };
+const LOG_BYTES_MAX: usize = 16 << 20;
+/// The log's limits scale with the size of the consistent keys: each time the keys grow by this many bytes, the limits
+/// grow by their base value.
+const STATE_BYTES: usize = 16 << 20;
+/// The entries and bytes retained after compaction, so that slightly lagging followers do not need a snapshot.
+const LOG_ENTRIES_RETAINED: usize = LOG_ENTRIES_MAX / 8;
+const LOG_BYTES_RETAINED: usize = 4 << 20;
+/// The delay between attempts, while a compaction waits for the disk or for a follower.
+const RETRY: Backoff = Backoff::new(Duration::from_millis(20), Duration::from_secs(1));
+
+impl<M: Member> RaftGroup<M> {
+    /// Compacts the log as soon as it is too long. An entry that is purged in time never moves from the journal to the
+    /// database.
+    pub(super) async fn keep_log_short(self: Arc<Self>) {
+        loop {
+            let (mut retry, (entries, bytes)) = (RETRY, self.log_limits());
+            self.log.exceeds(entries, bytes).await;
+            while self.is_log_too_long() {
+                self.compact_log().await;
+                sleep(retry.advance()).await;
+            }
+        }
+    }
+
+    /// Maximum number of entries and bytes. Each snapshot contains all consistent keys, so large snapshots are written less
+    /// often.
+    fn log_limits(&self) -> (usize, usize) {
+        let scale = 1 + self.shared.replica.read(ConsistentStore::bytes) / STATE_BYTES;
+        (scale * LOG_ENTRIES_MAX, scale * LOG_BYTES_MAX)
+    }
+
+    fn is_log_too_long(&self) -> bool {
+        let ((entries, bytes), (entries_max, bytes_max)) = (self.log.size(), self.log_limits());
+        entries > entries_max || bytes > bytes_max
+    }
+
+    /// Entries are retained until this member's topics layer has persisted their messages.
+    async fn compact_log(&self) {
+        let topics = self.shared.unpersisted_topics();
+        let places = topics.iter().map(|topic| (self.group, *topic)).collect();
+        let Ok(Reply::Progress(progress)) = self.member.tell_topics(Request::Progress(places)).await else {
+            return;
+        };
+        let ends = topics.into_iter().zip(progress).map(|(topic, progress)| (topic, progress.kept)).collect();
+        self.shared.set_persisted(&ends);
+        let Metrics { snapshot: saved, last_applied, .. } = self.metrics();
+        let first_retained = self.log.first_to_keep(LOG_ENTRIES_RETAINED, LOG_BYTES_RETAINED);
+        let is_outdated = saved < last_applied && saved.is_none_or(|saved| saved.index + 1 < first_retained);
+        if is_outdated && self.shared.prepare_snapshot(&self.member).await {
+            _ = self.raft.trigger().snapshot().await;
+            // A large snapshot takes longer, and the next attempt purges its entries.
+            _ = timeout(RPC_TIMEOUT, self.raft.metrics().wait_for(|metrics| metrics.snapshot > saved)).await;
+        }
+        if let Some(saved) = self.metrics().snapshot {
+            // Under load, a snapshot is always a bit older than the entries to keep.
+            _ = self.raft.trigger().purge_log(saved.index.min(first_retained.saturating_sub(1))).await;
+        }
+    }
+}
