@@ -27,6 +27,7 @@ mod directory;
 mod durable_file;
 #[doc(hidden)]
 pub mod journal;
+mod records;
 mod set_aside;
 mod start;
 
@@ -35,14 +36,15 @@ use std::sync::Arc;
 use std::{fs, io};
 
 use bytes::Bytes;
-use redb::{ReadableDatabase as _, ReadableTable as _, TableDefinition, TableError, WriteTransaction};
-use thane::storage::{Change, Changes, Row, Storage, up_to};
-use thane_wire::msgpack::{Reader, Writer};
+use redb::{ReadableDatabase as _, ReadableTable as _, TableDefinition, TableError};
+use thane::storage::{Changes, Row, Storage, up_to};
+use thane_wire::msgpack::Writer;
 use thiserror::Error;
 
 use crate::directory::{Directory, DiskDirectory};
 use crate::durable_file::Files;
 use crate::journal::{Checkpoint, Journal, JournalError, contain};
+use crate::records::{checkpoint, table_name, write_changes};
 pub use crate::start::start_node;
 
 const FILE: &str = "thane.redb";
@@ -172,48 +174,6 @@ impl DataDir {
 fn open_database(directory: &Arc<dyn Directory>) -> Result<Journal, JournalError> {
     let checkpoint: Checkpoint = Arc::new(checkpoint);
     Journal::with(Files::open(Arc::clone(directory))?, CACHE_BYTES, JOURNAL_BYTES, &checkpoint)
-}
-
-/// Encodes changes for the write-ahead log.
-fn write_changes(w: &mut Writer<'_>, changes: &[Changes]) {
-    w.array(changes.len());
-    for Changes { layer, changes, .. } in changes {
-        w.uint(*layer).array(changes.len());
-        for change in changes {
-            match change {
-                Change::Put { key, value } => w.bool(true).bytes(key).bytes(value),
-                Change::Remove { from, until } => w.bool(false).bytes(from).bytes(until),
-            };
-        }
-    }
-}
-
-fn checkpoint(transaction: &WriteTransaction, records: &[&[u8]]) -> Result<(), redb::Error> {
-    let unreadable = |error| redb::Error::Corrupted(format!("a record of the journal: {error}"));
-    for record in records {
-        let r = &mut Reader::new(record);
-        for _ in 0..r.array("layers").map_err(unreadable)?.unwrap_or_default() {
-            let name = table_name(r.u8("layer").map_err(unreadable)?);
-            let mut table = transaction.open_table(TableDefinition::<&[u8], &[u8]>::new(&name))?;
-            for _ in 0..r.array("changes").map_err(unreadable)?.unwrap_or_default() {
-                let puts = r.bool("puts").map_err(unreadable)?;
-                let first = r.bytes("key").map_err(unreadable)?.unwrap_or_default();
-                let second = r.bytes("value").map_err(unreadable)?.unwrap_or_default();
-                if puts {
-                    table.insert(first, second)?;
-                } else if second.strip_suffix(&[0]) == Some(first) {
-                    table.remove(first)?;
-                } else {
-                    table.retain_in(first..second, |_, _| false)?;
-                }
-            }
-        }
-    }
-    Ok(())
-}
-
-fn table_name(layer: u8) -> String {
-    format!("layer {layer}")
 }
 
 impl Storage for DataDir {

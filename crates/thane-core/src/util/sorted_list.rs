@@ -6,6 +6,8 @@ use std::ops::Range;
 
 /// Maximum length of a chunk.
 const CHUNK_MAX: usize = 256;
+/// The distance between the elements that [`SortedList::tagged`] samples.
+const STRIDE: usize = 16;
 
 /// Each method finds its position with `is_before`, which must be true for a prefix of the list and false for the rest.
 #[derive(Debug, Clone, Default)]
@@ -134,6 +136,20 @@ impl<T: Copy> SortedList<T> {
     }
 }
 
+impl<T: Copy> SortedList<(u32, T)> {
+    /// Iterates over the values with this tag, in a list that is ordered by tag first.
+    pub(crate) fn tagged(&self, tag: u32) -> impl Iterator<Item = T> {
+        let index = self.bounds.partition_point(|(other, _)| *other < tag);
+        let Range { start, end } = self.chunks.get(index).cloned().unwrap_or_default();
+        // A chunk is rarely cached. A binary search would wait for one cache line after another, whereas these loads overlap.
+        let strides = self.slots[start..end].chunks_exact(STRIDE);
+        let skipped = STRIDE * strides.filter(|stride| stride[STRIDE - 1].0 < tag).count();
+        let rest = Iter { list: self, index, rest: start + skipped..end };
+        rest.skip_while(move |(other, _)| *other < tag)
+            .map_while(move |(other, value)| (other == tag).then_some(value))
+    }
+}
+
 #[derive(Debug)]
 pub(crate) struct Iter<'a, T> {
     list: &'a SortedList<T>,
@@ -176,6 +192,21 @@ mod tests {
         }
         assert!(list.chunks.len() > 1 && list.len() == model.len());
         assert!(list.from(|_| false).eq(model.iter().copied()));
+    }
+
+    #[test]
+    fn a_tag_finds_all_its_values_even_across_chunks() {
+        for tags in [3, 40, 5000] {
+            let (mut list, mut model) = (SortedList::default(), BTreeSet::new());
+            assert_eq!(list.tagged(0).next(), None);
+            for entry in (0..3000).map(|value| ((mix(value) % tags) as u32 * 2, value)) {
+                list.insert(entry, |other| other < entry);
+                model.insert(entry);
+            }
+            for tag in 0..=2 * tags as u32 {
+                assert!(list.tagged(tag).eq(model.range((tag, 0)..(tag + 1, 0)).map(|(_, value)| *value)));
+            }
+        }
     }
 
     #[test]

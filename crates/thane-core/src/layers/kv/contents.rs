@@ -211,8 +211,7 @@ impl Contents {
 
     /// The key of a pending write.
     fn pending_key(&self, dot: Dot) -> Option<Key<'_>> {
-        let entries = self.pending.from(|(other, _)| other < tag(dot));
-        let mut keys = entries.take_while(|(other, _)| *other == tag(dot)).map(|(_, id)| self.keys.key(id));
+        let mut keys = self.pending.tagged(tag(dot)).map(|id| self.keys.key(id));
         keys.find(|key| key.write(dot).is_some_and(|write| write.stamp == Stamp::PENDING))
     }
 

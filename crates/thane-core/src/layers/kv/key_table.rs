@@ -107,10 +107,7 @@ impl KeyTable {
     }
 
     pub(super) fn find(&self, name: &str) -> Option<Key<'_>> {
-        let hash = hash_of(name);
-        let candidates = self.by_hash.from(|(upper, _)| upper < upper_half(hash));
-        let candidates = candidates.take_while(|(upper, _)| *upper == upper_half(hash));
-        candidates.map(|(_, id)| self.key(id)).find(|key| key.name == name)
+        self.by_hash.tagged(upper_half(hash_of(name))).map(|id| self.key(id)).find(|key| key.name == name)
     }
 
     /// Iterates over the keys in the order of their names, beginning at `start`.

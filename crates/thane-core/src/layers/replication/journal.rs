@@ -64,7 +64,7 @@ pub(crate) struct Journal<Item> {
     /// Items that have changed since they were last written.
     dirty: BTreeSet<Item>,
     /// The items of the record that is being written.
-    in_flight: Option<BTreeSet<Item>>,
+    in_flight: Option<Vec<Item>>,
     disk: Disk,
     commits: Commits,
 }
@@ -196,7 +196,7 @@ impl<Item: Ord + Clone> Journal<Item> {
             return false;
         }
         let mut changes = Changes::default();
-        let mut written = BTreeSet::new();
+        let mut written = Vec::new();
         while let Some(next) = self.dirty.first()
             && (changes.len() < RECORD_BYTES_MAX
                 || written.last().is_some_and(|last| belong_together(last, next)))
@@ -205,7 +205,7 @@ impl<Item: Ord + Clone> Journal<Item> {
             if !write(&item, &mut changes) {
                 self.dirty.insert(item.clone());
             }
-            written.insert(item);
+            written.push(item);
         }
         // Each record costs a disk sync, so skip empty records.
         if !changes.is_empty() {
@@ -228,7 +228,7 @@ impl<Item: Ord + Clone> Journal<Item> {
         cx: &mut LayerContext<'_>,
         result: Result<(), Error>,
         notices: &Notices,
-    ) -> Option<BTreeSet<Item>> {
+    ) -> Option<Vec<Item>> {
         let items = self.in_flight.take()?;
         let (was_healthy, what) = (self.is_healthy(), notices.what);
         let Err(reason) = result else {
@@ -329,7 +329,7 @@ mod tests {
 
         fn on_persisted(&mut self, cx: &mut LayerContext<'_>, _record: u64, result: Result<(), String>) {
             if let Some(items) = self.journal.written(cx, result.map_err(Error::internal), &NOTICES) {
-                cx.tell(&items.into_iter().collect::<Vec<_>>());
+                cx.tell(&items);
             }
             self.flush(cx);
         }
