@@ -419,6 +419,33 @@ async fn a_single_member_delivers_only_the_new_messages_of_a_recreated_topic() {
 }
 
 #[tokio::test(start_paused = true)]
+async fn a_topic_that_a_single_member_deleted_survives_in_the_cluster_that_it_joins() {
+    for is_recreated in [false, true] {
+        let (net, settings) = (Network::new(1), Order::voters(["a"]));
+        let other = Node::builder().name("b").test_network(&net).topics(true).start().await.unwrap();
+        other.create_topic("batch", [("order", "none")]).await.unwrap();
+        other.topic("batch").publish("kept").await.unwrap();
+        let witness = Node::builder().name("c").test_network(&net).topics(true).start().await.unwrap();
+        witness.join(other.local_addr()).await.unwrap();
+        let mut member = Member::start(&net, "a", &settings, None).await;
+        member.takes_part().await;
+        use_and_delete(&member.node, "batch", "first").await;
+        if is_recreated {
+            member.node.create_topic("batch", [("order", "total")]).await.unwrap();
+        }
+        member.stop().await;
+        member = Member::start(&net, "a", &settings, Some(&other)).await;
+        tokio::time::sleep(PATIENCE).await;
+        for node in [&other, &witness] {
+            let mut messages = node.topic("batch").subscribe(StartAt::Oldest);
+            let next = tokio::time::timeout(PATIENCE, messages.next()).await.unwrap().unwrap();
+            assert!(matches!(&next, Delivery::Message { payload, .. } if payload == "kept"), "{next:?}");
+        }
+        member.stop().await;
+    }
+}
+
+#[tokio::test(start_paused = true)]
 async fn a_single_member_delivers_a_topic_whose_earlier_deletion_is_forgotten() {
     let net = Network::new(1);
     let member = Member::start(&net, "a", &Order::voters(["a"]), None).await;

@@ -136,8 +136,7 @@ impl Topics {
             self.announce(cx, &definition);
         } else {
             // Create it as a draft, since the cluster may already have a topic with this name.
-            self.define(cx, &definition, false);
-            self.registry.is_a_draft(&definition.name);
+            self.define_draft(cx, &definition);
             for other in &others {
                 send_parts(cx, other, &[Part::Compare(self.digests(cx))]);
             }
@@ -154,9 +153,11 @@ impl Topics {
             .ok_or_else(|| Error::coded(ErrorCode::UnknownTopic, format!("there is no topic {name:?}")))?
             .clone();
         let tombstone = known.deleted(cx.own_name().to_string(), self.clock(cx.now()));
-        if self.topic(name).is_some_and(|topic| topic.settings.order == Order::Total && topic.log.is_used()) {
+        let is_numbered = |topic: &Topic| topic.settings.order == Order::Total && topic.log.is_used();
+        if self.registry.is_draft(name) && self.topic(name).is_some_and(is_numbered) {
             // The voters have numbered messages under this topic's ID, so a re-created topic needs a different one.
-            self.registry.release_draft(name);
+            self.define_draft(cx, &tombstone);
+            return Ok(TopicAnswer::Done);
         }
         if self.archive.remove(name).is_none() && !self.registry.discard(name, &tombstone) {
             self.announce(cx, &tombstone);
@@ -169,6 +170,13 @@ impl Topics {
         cx.tell(REDEFINED);
         cx.tell(name.as_bytes());
         Ok(TopicAnswer::Done)
+    }
+
+    /// Applies a definition, but withholds it from other members.
+    fn define_draft(&mut self, cx: &mut LayerContext<'_>, definition: &Definition) {
+        let first_version = self.registry.release_draft(&definition.name).unwrap_or(definition.version);
+        self.define(cx, definition, false);
+        self.registry.mark_draft(&definition.name, first_version);
     }
 
     pub(super) fn announce(&mut self, cx: &mut LayerContext<'_>, definition: &Definition) {

@@ -33,7 +33,7 @@ pub(super) mod row {
     pub(in crate::layers::topics) const PLACES: u8 = b'p';
     /// A topic that has lost its name to another topic.
     pub(in crate::layers::topics) const ARCHIVED: u8 = b'a';
-    /// A topic that other members do not know yet.
+    /// A topic that other members do not know yet, and the version with which it began. Earlier releases omit that version.
     pub(in crate::layers::topics) const DRAFT: u8 = b'f';
     /// See [`super::super::generations`].
     pub(in crate::layers::topics) const LIVES: u8 = b'q';
@@ -168,16 +168,21 @@ impl Topics {
                 }
                 Item::Gone(id) => disk::forget(*id, changes),
                 Item::Definition(name) => {
-                    let definition = registry.find(name);
-                    for (kind, definition) in [
-                        (row::DEFINITION, definition),
-                        (row::ARCHIVED, archive.find(name)),
-                        (row::DRAFT, definition.filter(|_| registry.is_draft(name))),
-                    ] {
+                    let (definition, first_version) = (registry.find(name), registry.first_version(name));
+                    for (kind, definition) in
+                        [(row::DEFINITION, definition), (row::ARCHIVED, archive.find(name))]
+                    {
                         match definition {
                             Some(definition) => changes.put_with(&key(kind, name), |w| definition.write(w)),
                             None => changes.remove_one(&key(kind, name)),
                         }
+                    }
+                    match definition.zip(first_version) {
+                        Some((draft, first_version)) => changes.put_with(&key(row::DRAFT, name), |w| {
+                            draft.write(w);
+                            w.uint(first_version);
+                        }),
+                        None => changes.remove_one(&key(row::DRAFT, name)),
                     }
                 }
                 Item::Member(name) if members.knows(name) => {
@@ -256,9 +261,9 @@ impl Topics {
             row::ARCHIVED => {
                 Definition::read(r, "definition").map(|definition| self.restore_archived(cx, definition))
             }
-            row::DRAFT => {
-                Definition::read(r, "definition").map(|definition| self.registry.is_a_draft(&definition.name))
-            }
+            row::DRAFT => Definition::read(r, "definition").map(|draft| {
+                self.registry.mark_draft(&draft.name, r.u32("first version").unwrap_or(draft.version));
+            }),
             row::OWN_KEY => OwnKey::read(r, &cx.own_name()).map(|own_key| self.own_key = Some(own_key)),
             row::DEFINITION => {
                 Definition::read(r, "definition").map(|definition| _ = self.define(cx, &definition, false))

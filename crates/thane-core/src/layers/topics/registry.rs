@@ -6,7 +6,7 @@
 //! the loser: it is re-encoded, without changing its meaning, until older releases choose it too.
 
 use std::cmp::Reverse;
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::BTreeMap;
 
 use thane_wire::gossip::digest;
 use thane_wire::wire::{Reader, Wire, Writer};
@@ -166,7 +166,10 @@ pub(crate) enum Change {
 pub(crate) struct Registry {
     all: BTreeMap<String, Definition>,
     /// Topics that were created here before other members' topics were known. They are not sent to other members yet.
-    drafts: BTreeSet<String>,
+    ///
+    /// Each has the version with which it began. A draft that was deleted and re-created since then has a higher version,
+    /// which says nothing about the other members' topic.
+    drafts: BTreeMap<String, u32>,
 }
 
 impl Registry {
@@ -194,13 +197,19 @@ impl Registry {
         let (_, Reverse(name)) = self.oldest_tombstone().filter(|_| self.all.len() > TOPICS_MAX)?;
         let name = name.to_owned();
         self.all.remove(&name);
+        self.drafts.remove(&name);
         Some(name)
     }
 
     // ---- drafts ----
 
     pub(crate) fn is_draft(&self, name: &str) -> bool {
-        self.drafts.contains(name)
+        self.drafts.contains_key(name)
+    }
+
+    /// The version with which a draft began.
+    pub(crate) fn first_version(&self, name: &str) -> Option<u32> {
+        self.drafts.get(name).copied()
     }
 
     pub(crate) fn has_drafts(&self) -> bool {
@@ -209,30 +218,32 @@ impl Registry {
 
     /// Marks a new topic as a draft, which is withheld from other members because they may have a topic with the same
     /// name.
-    pub(crate) fn is_a_draft(&mut self, name: &str) {
-        self.drafts.insert(name.to_owned());
+    pub(crate) fn mark_draft(&mut self, name: &str, first_version: u32) {
+        self.drafts.insert(name.to_owned(), first_version);
     }
 
     /// Deletes a draft, and returns whether there was one. No other member knows it, so it leaves a tombstone only if it had
     /// replaced one.
     pub(crate) fn discard(&mut self, name: &str, tombstone: &Definition) -> bool {
-        let Some(draft) = self.drafts.take(name).and_then(|name| self.all.remove(&name)) else {
-            return false;
-        };
+        let Some(first_version) = self.release_draft(name) else { return false };
+        let Some(draft) = self.all.remove(name) else { return false };
+        if draft.version > first_version {
+            self.mark_draft(name, first_version);
+        }
         if draft.version > 1 {
             self.all.insert(draft.name, Definition { version: draft.version - 1, ..tombstone.clone() });
         }
         true
     }
 
-    /// Makes a draft an ordinary definition.
-    pub(crate) fn release_draft(&mut self, name: &str) {
-        self.drafts.remove(name);
+    /// Makes a draft an ordinary definition. Returns the version with which it began.
+    pub(crate) fn release_draft(&mut self, name: &str) -> Option<u32> {
+        self.drafts.remove(name)
     }
 
     /// Publishes all drafts to other members. Returns their names.
-    pub(crate) fn release_drafts(&mut self) -> BTreeSet<String> {
-        std::mem::take(&mut self.drafts)
+    pub(crate) fn release_drafts(&mut self) -> Vec<String> {
+        std::mem::take(&mut self.drafts).into_keys().collect()
     }
 
     // ---- merging ----
@@ -256,14 +267,18 @@ impl Registry {
         }
         let is_conflict = old.version == new.version && !old.is_deleted && !new.is_deleted;
         if !is_conflict || old.meaning() == new.meaning() {
-            if old.rank() >= new.rank() {
+            let is_shadowed = !new.is_deleted
+                && self
+                    .first_version(&new.name)
+                    .is_some_and(|first| (first..old.version).contains(&new.version));
+            if old.rank() >= new.rank() && !is_shadowed {
                 return Change::None;
             }
             self.drafts.remove(&new.name);
             self.all.insert(new.name.clone(), new.clone());
             return Change::Later;
         }
-        let is_draft = self.drafts.contains(&new.name);
+        let is_draft = self.is_draft(&new.name);
         let ours = used.ours || !is_draft && (old.is_raised() || old.is_signed() && !new.is_signed());
         let theirs = used.theirs || new.is_raised() || is_draft && !used.ours;
         let is_replaced = match (ours, theirs) {
@@ -415,7 +430,7 @@ mod tests {
             let (draft, theirs) = (definition(1, "new", "none"), definition(1, &format!("a{by}"), "causal"));
             let mut registry = Registry::default();
             registry.take(&draft, UNUSED);
-            registry.is_a_draft("deploys");
+            registry.mark_draft("deploys", 1);
             assert_eq!(registry.take(&theirs, UNUSED), Change::Instead(draft));
             assert_eq!((registry.find("deploys"), registry.has_drafts()), (Some(&theirs), false));
         }
