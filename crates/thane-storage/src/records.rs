@@ -89,7 +89,7 @@ fn apply(table: &mut Table<'_>, change: Recorded<'_>) -> Result<(), redb::Error>
     match change {
         Recorded::Put { key, value } => _ = table.insert(key, value)?,
         Recorded::Remove { from, until } if until.strip_suffix(&[0]) == Some(from) => {
-            _ = table.remove(from)?
+            table.remove(from)?;
         }
         Recorded::Remove { from, until } => table.retain_in(from..until, |_, _| false)?,
     }

@@ -512,7 +512,7 @@ impl Topics {
         };
         let own_key = self.authority.get(&group);
         let proof = Proof { token, keyring: cx.keyring(), own_key };
-        let content = Content { payloads, origins, previous_digest, ..Content::default() };
+        let content = Content { payloads, previous_digest, origins, ..Content::default() };
         let batch = MessageBatch::write(BatchId { topic, sender, first }, time, content, proof)
             .ok_or_else(|| Error::unavailable("there is no key for signing ordered messages"))?;
         let batch = Arc::new(batch);

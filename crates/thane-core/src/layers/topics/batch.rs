@@ -418,6 +418,7 @@ mod tests {
             let batch = batch(3, Bytes::from_static(&[5; 32]), token, &ring);
             assert_eq!(MessageBatch::read(&batch.whole), Ok(batch.clone()));
             assert_eq!(batch.numbers(), 3..5);
+            assert!(batch.whole.as_ptr_range().contains(&batch.payloads[0].as_ptr()), "a message was copied");
             let is_proven =
                 |batch: &MessageBatch, ring: &Keyring| batch.is_proven(token, ring, &book()) == Signed::Yes;
             assert!(is_proven(&batch, &rotated));
