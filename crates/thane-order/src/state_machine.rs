@@ -221,9 +221,9 @@ impl<M: Member> StateMachine<M> {
         let write = Write::Set { group: self.group, name: SNAPSHOT, value };
         let saved = self.disk.write_and_wait([write].into_iter().chain(changes).collect()).await;
         self.log.saved(saved.clone().map(|()| meta.last_log_id));
-        saved.map(|()| state).map_err(|problem| {
-            StorageIOError::write_snapshot(Some(meta.signature()), AnyError::error(problem)).into()
-        })
+        saved
+            .map(|()| state)
+            .map_err(|problem| StorageIOError::write_snapshot(None, AnyError::error(problem)).into())
     }
 }
 
