@@ -446,6 +446,43 @@ async fn a_topic_that_a_single_member_deleted_survives_in_the_cluster_that_it_jo
 }
 
 #[tokio::test(start_paused = true)]
+async fn a_voter_with_the_log_of_another_cluster_yields_to_the_voters_that_it_joins() {
+    for seed in 0..4 {
+        let net = Network::new(seed);
+        let members = three(&net, &Order::voters(["a", "b", "c"])).await;
+        let stranger = Member::start(&net, "e", &Order::voters(["e"]), None).await;
+        for member in [&members[0], &stranger] {
+            member.takes_part().await;
+            member
+                .node
+                .consistent_kv()
+                .await
+                .unwrap()
+                .put("origin", member.node.name().to_owned())
+                .await
+                .unwrap();
+        }
+        stranger.node.join(members[0].node.local_addr()).await.unwrap();
+        let until = Instant::now() + PATIENCE;
+        while stranger.node.held_authority().is_none() {
+            assert!(Instant::now() < until, "seed {seed}: both sets of voters are still serving");
+            tokio::time::sleep(Duration::from_millis(50)).await;
+        }
+        for member in members.iter().cycle().take(12) {
+            tokio::time::sleep(Duration::from_millis(300)).await;
+            assert_eq!(member.node.authority().await.unwrap().unwrap().voters, ["a", "b", "c"]);
+            assert_eq!(member.node.held_authority(), None);
+            let kv = member.node.consistent_kv().await.unwrap();
+            kv.catch_up().await.unwrap();
+            assert_eq!(kv.get("origin").unwrap().value, "a");
+        }
+        for member in members.into_iter().chain([stranger]) {
+            member.stop().await;
+        }
+    }
+}
+
+#[tokio::test(start_paused = true)]
 async fn a_single_member_delivers_a_topic_whose_earlier_deletion_is_forgotten() {
     let net = Network::new(1);
     let member = Member::start(&net, "a", &Order::voters(["a"]), None).await;

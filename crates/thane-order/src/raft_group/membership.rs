@@ -4,6 +4,7 @@ use std::collections::BTreeSet;
 use std::sync::Arc;
 use std::time::Duration;
 
+use openraft::error::{ClientWriteError, RaftError};
 use openraft::{BasicNode, ChangeMembers};
 use thane::topics::authority::{Answer, Card, Change, Question, Request, service};
 use thane::{Error, ErrorKind};
@@ -241,13 +242,16 @@ impl<M: Member> RaftGroup<M> {
         answered + usize::from(voters.contains(&self.own))
     }
 
-    async fn in_time<T, E: std::fmt::Display>(
+    async fn in_time<T>(
         &self,
-        change: impl Future<Output = Result<T, E>>,
+        change: impl Future<Output = Result<T, RaftError<DiskId, ClientWriteError<DiskId, BasicNode>>>>,
     ) -> Result<(), Error> {
         match timeout(CHANGE_TIMEOUT, change).await {
             Ok(Ok(_)) => Ok(()),
             // A change of voters takes two entries, and the leader can fail between them.
+            Ok(Err(RaftError::APIError(ClientWriteError::ForwardToLeader(_)))) => Err(Error::in_doubt(
+                "the leader changed before the voters had agreed; check 'thane voters status', and try again",
+            )),
             Ok(Err(error)) => Err(Error::in_doubt(error.to_string())),
             Err(_late) => Err(Error::in_doubt(format!("the voters did not agree within {CHANGE_TIMEOUT:?}"))),
         }
@@ -294,6 +298,9 @@ impl<M: Member> RaftGroup<M> {
             let metrics = self.metrics();
             if !self.leads(&metrics) {
                 continue;
+            }
+            if self.group == 0 && self.yields_to_other_voters(&metrics).await {
+                return;
             }
             if let Err(problem) = self.maintain_as_leader(&metrics).await
                 && problem.message() != logged

@@ -1,12 +1,15 @@
-//! Fencing of the voters that return with their old disks after another voter was [recovered](crate::recover).
+//! Fencing of voters whose log is not the cluster's.
 //!
-//! Two of them would form a quorum, learn the recovered voter's term from its responses, and overwrite its log. A recovery
-//! skips so many terms that both sides can tell its log from the old one.
+//! Voters may return with their old disks after another voter was [recovered](crate::recover). Two of them would form a
+//! quorum, learn the recovered voter's term from its responses, and overwrite its log. A recovery skips so many terms that
+//! both sides can tell its log from the old one.
+//!
+//! A voter may also bring its log from another cluster, for example after it has run on its own.
 
-use thane::topics::authority::{Answer, Question, service};
+use thane::topics::authority::{Answer, Question, Reply, Request, VoterStatus, service};
 use tokio::task::JoinSet;
 
-use super::{RPC_TIMEOUT, RaftGroup};
+use super::{Metrics, RPC_TIMEOUT, RaftGroup};
 use crate::member::Member;
 use crate::recovery::RECOVERED_TERM_MIN;
 
@@ -18,19 +21,11 @@ pub(super) const fn is_superseded(term: u64, by: u64) -> bool {
 impl<M: Member> RaftGroup<M> {
     /// Stops this voter if one of these voters has been recovered without it. Returns whether it did.
     pub(super) async fn stops_if_superseded(&self, voters: impl Iterator<Item = String>) -> bool {
-        let mut terms = JoinSet::new();
-        for name in voters {
-            let (member, group) = (self.member.clone(), self.group);
-            terms.spawn(Box::pin(async move {
-                let response =
-                    member.call(&name, service(group), Question::Status.encode(), RPC_TIMEOUT).await;
-                let Ok(Answer::Status(status)) = Answer::decode(&response.ok()?) else { return None };
-                Some((name, status.term))
-            }));
-        }
-        let mut terms = terms.join_all().await.into_iter().flatten();
+        let statuses = self.statuses(voters).await;
         let own = self.metrics().current_term;
-        let Some((name, _)) = terms.find(|(_, term)| is_superseded(own, *term)) else { return false };
+        let Some((name, _)) = statuses.iter().find(|(_, status)| is_superseded(own, status.term)) else {
+            return false;
+        };
         self.give_up(format!(
             "its log is obsolete, because the voters were recovered without it and now include {name}; stop this agent, \
              delete {} from its data directory, start it, and run 'thane voters add {}'",
@@ -38,5 +33,52 @@ impl<M: Member> RaftGroup<M> {
             self.member.name()
         ));
         true
+    }
+
+    /// Stops serving members if the cluster uses unrelated voters that outnumber this group, or are as many and have
+    /// committed at least as much. Returns whether it did.
+    ///
+    /// Both leaders would otherwise keep announcing their own voters, and members would split their writes between two logs.
+    pub(super) async fn yields_to_other_voters(&self, metrics: &Metrics) -> bool {
+        let nodes = || metrics.membership_config.membership().nodes();
+        let is_ours = |name: &String| nodes().any(|(_, node)| node.addr == *name);
+        let card = match self.member.tell_topics(Request::Routes(Vec::new())).await {
+            Ok(Reply::Routes { card: Some(card), .. }) if !card.voters.iter().any(is_ours) => card,
+            _ => return false,
+        };
+        let weight = (nodes().count(), metrics.last_applied.map_or(0, |entry| entry.index));
+        let prevails = |(_, theirs): &(String, Box<VoterStatus>)| {
+            theirs.leader.is_some()
+                && !theirs.voters.iter().any(|voter| is_ours(&voter.name))
+                && (theirs.voters.len(), theirs.decided) >= weight
+                && !is_superseded(theirs.term, metrics.current_term)
+        };
+        if !self.statuses(card.voters.iter().cloned()).await.iter().any(prevails) {
+            return false;
+        }
+        let problem = format!(
+            "{} has the Raft log of another cluster, and this cluster's voters are {}; if it belongs in this cluster, \
+             stop the agent, move its data directory aside, and start it again",
+            self.member.name(),
+            card.voters.join(",")
+        );
+        tracing::error!(target: "thane::order", kind = "order_foreign_log", "this voter has stopped ordering writes: {problem}");
+        self.member.suspend_publishing(Some(problem));
+        true
+    }
+
+    /// The status of each of these voters that responds.
+    async fn statuses(&self, voters: impl Iterator<Item = String>) -> Vec<(String, Box<VoterStatus>)> {
+        let mut statuses = JoinSet::new();
+        for name in voters {
+            let (member, group) = (self.member.clone(), self.group);
+            statuses.spawn(Box::pin(async move {
+                let response =
+                    member.call(&name, service(group), Question::Status.encode(), RPC_TIMEOUT).await;
+                let Ok(Answer::Status(status)) = Answer::decode(&response.ok()?) else { return None };
+                Some((name, status))
+            }));
+        }
+        statuses.join_all().await.into_iter().flatten().collect()
     }
 }
