@@ -483,6 +483,24 @@ async fn a_voter_with_the_log_of_another_cluster_yields_to_the_voters_that_it_jo
 }
 
 #[tokio::test(start_paused = true)]
+async fn a_single_voter_keeps_serving_when_another_with_a_longer_log_joins() {
+    let net = Network::new(1);
+    let voter = Member::start(&net, "a", &Order::voters(["a"]), None).await;
+    let stranger = Member::start(&net, "e", &Order::voters(["e"]), None).await;
+    for (member, writes) in [(&voter, 1), (&stranger, 50)] {
+        member.takes_part().await;
+        for number in 0..writes {
+            member.node.consistent_kv().await.unwrap().put("count", number.to_string()).await.unwrap();
+        }
+    }
+    stranger.node.join(voter.node.local_addr()).await.unwrap();
+    tokio::time::sleep(PATIENCE).await;
+    assert_eq!(voter.node.held_authority(), None);
+    stranger.stop().await;
+    voter.stop().await;
+}
+
+#[tokio::test(start_paused = true)]
 async fn a_single_member_delivers_a_topic_whose_earlier_deletion_is_forgotten() {
     let net = Network::new(1);
     let member = Member::start(&net, "a", &Order::voters(["a"]), None).await;

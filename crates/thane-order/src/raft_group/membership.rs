@@ -194,6 +194,9 @@ impl<M: Member> RaftGroup<M> {
         let mut voters =
             metrics.membership_config.membership().get_joint_config().last().cloned().unwrap_or_default();
         change(&mut voters);
+        if voters.is_empty() {
+            return Err(Error::conflict("the last voter cannot be removed; add another one first"));
+        }
         let reached = self.count_reached(&metrics, &voters).await;
         if reached <= voters.len() / 2 {
             // Without a quorum the change could not even be undone.

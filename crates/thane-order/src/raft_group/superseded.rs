@@ -35,10 +35,10 @@ impl<M: Member> RaftGroup<M> {
         true
     }
 
-    /// Stops serving members if the cluster uses unrelated voters that outnumber this group, or are as many and have
-    /// committed at least as much. Returns whether it did.
+    /// Stops serving members if the cluster uses unrelated voters that outnumber this group. Returns whether it did.
     ///
     /// Both leaders would otherwise keep announcing their own voters, and members would split their writes between two logs.
+    /// In a tie, neither side stops, because nothing shows which of them is the newcomer.
     pub(super) async fn yields_to_other_voters(&self, metrics: &Metrics) -> bool {
         let nodes = || metrics.membership_config.membership().nodes();
         let is_ours = |name: &String| nodes().any(|(_, node)| node.addr == *name);
@@ -46,11 +46,10 @@ impl<M: Member> RaftGroup<M> {
             Ok(Reply::Routes { card: Some(card), .. }) if !card.voters.iter().any(is_ours) => card,
             _ => return false,
         };
-        let weight = (nodes().count(), metrics.last_applied.map_or(0, |entry| entry.index));
         let prevails = |(_, theirs): &(String, Box<VoterStatus>)| {
             theirs.leader.is_some()
                 && !theirs.voters.iter().any(|voter| is_ours(&voter.name))
-                && (theirs.voters.len(), theirs.decided) >= weight
+                && theirs.voters.iter().filter(|voter| voter.has_vote).count() > nodes().count()
                 && !is_superseded(theirs.term, metrics.current_term)
         };
         if !self.statuses(card.voters.iter().cloned()).await.iter().any(prevails) {
