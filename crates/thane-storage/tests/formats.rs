@@ -3,6 +3,7 @@
 #![allow(clippy::unwrap_used, reason = "tests should panic on unexpected results")]
 
 use std::fs;
+use std::path::PathBuf;
 
 use bytes::Bytes;
 use thane::Node;
@@ -37,6 +38,11 @@ const JOURNAL_BYTES: usize = 4096 + (4 << 20);
 const FIRST_CELLS: [&[u8]; 2] =
     [include_bytes!("data/first-cells.redb"), include_bytes!("data/first-cells.journal")];
 
+/// The same files from the first version that records where a draft began. On `thane agent -voters=first`, the totally
+/// ordered topic `batch` was created, deleted and created again, and then "new" was published.
+const FIRST_DRAFT: [&[u8]; 2] =
+    [include_bytes!("data/first-draft.redb"), include_bytes!("data/first-draft.journal")];
+
 /// Written by a release in which external services were records of the agent that had accepted them. It has the node `hosted` with the
 /// services `db-1` and `mail`, and the agent's own service `web`.
 const OWN_EXTERNAL: [&[u8]; 2] =
@@ -65,6 +71,17 @@ const FIRST_SERVICES: &[(&[u8], &[u8])] = &[
           , slow, slow, \xc4\x00",
     ),
 ];
+
+/// Creates a data directory from a database and the start of its journal.
+fn directory_with(name: &str, [database, journal]: [&[u8]; 2]) -> PathBuf {
+    let folder = std::env::temp_dir().join(format!("thane-{name}-{}", std::process::id()));
+    let mut journal = journal.to_vec();
+    journal.resize(JOURNAL_BYTES, 0);
+    fs::create_dir_all(&folder).unwrap();
+    fs::write(folder.join("thane.redb"), database).unwrap();
+    fs::write(folder.join("thane.journal"), journal).unwrap();
+    folder
+}
 
 /// The text of the next message, and the number that identifies its sender's run.
 async fn next(messages: &mut Messages) -> (String, u32) {
@@ -100,13 +117,7 @@ async fn the_first_versions_directory_opens_with_all_its_data() {
 
 #[tokio::test]
 async fn the_first_journal_opens_with_all_that_is_in_it() {
-    let folder = std::env::temp_dir().join(format!("thane-first-journal-{}", std::process::id()));
-    fs::create_dir_all(&folder).unwrap();
-    let [database, journal] = FIRST_JOURNAL;
-    let mut whole = journal.to_vec();
-    whole.resize(JOURNAL_BYTES, 0);
-    fs::write(folder.join("thane.redb"), database).unwrap();
-    fs::write(folder.join("thane.journal"), whole).unwrap();
+    let folder = directory_with("first-journal", FIRST_JOURNAL);
     let builder = Node::builder().name("first").bind("127.0.0.1:0").kv(true).topics(true);
     let node = builder.storage(DataDir::open(&folder).unwrap()).start().await.unwrap();
     let values: Vec<(String, Value)> =
@@ -116,6 +127,26 @@ async fn the_first_journal_opens_with_all_that_is_in_it() {
     for text in ["v1", "v2"] {
         assert_eq!(next(&mut messages).await.0, text);
     }
+    node.shutdown().await;
+    fs::remove_dir_all(&folder).unwrap();
+}
+
+#[tokio::test]
+async fn the_first_recreated_draft_opens_and_gives_way_to_the_topic_of_a_cluster() {
+    let folder = directory_with("first-draft", FIRST_DRAFT);
+    let builder = |name: &str| Node::builder().name(name).bind("127.0.0.1:0").topics(true);
+    let [other, witness] = [builder("b").start().await.unwrap(), builder("c").start().await.unwrap()];
+    witness.join(other.local_addr()).await.unwrap();
+    other.create_topic("batch", [("order", "none")]).await.unwrap();
+    other.topic("batch").publish("kept").await.unwrap();
+
+    let node = builder("first").storage(DataDir::open(&folder).unwrap()).start().await.unwrap();
+    assert_eq!(next(&mut node.topic("batch").subscribe(StartAt::Oldest)).await.0, "new");
+    node.join(other.local_addr()).await.unwrap();
+    while node.topics().await.unwrap().iter().all(|topic| topic.by != "b") {
+        tokio::time::sleep(std::time::Duration::from_millis(10)).await;
+    }
+    assert_eq!(next(&mut node.topic("batch").subscribe(StartAt::Oldest)).await.0, "kept");
     node.shutdown().await;
     fs::remove_dir_all(&folder).unwrap();
 }
@@ -238,12 +269,7 @@ async fn a_damaged_message_is_left_out_and_hinders_nothing() {
 #[tokio::test]
 async fn the_first_shared_store_opens_for_its_own_fleet_alone() {
     for (fleet, color) in [("prod", Some(Value::Register("blue".into()))), ("test", None)] {
-        let folder = std::env::temp_dir().join(format!("thane-first-cells-{fleet}-{}", std::process::id()));
-        let mut journal = FIRST_CELLS[1].to_vec();
-        journal.resize(JOURNAL_BYTES, 0);
-        fs::create_dir_all(&folder).unwrap();
-        fs::write(folder.join("thane.redb"), FIRST_CELLS[0]).unwrap();
-        fs::write(folder.join("thane.journal"), journal).unwrap();
+        let folder = directory_with(&format!("first-cells-{fleet}"), FIRST_CELLS);
         let builder = Node::builder().name("first").bind("127.0.0.1:0").cell("eu").fleet(fleet);
         let node = builder.storage(DataDir::open(&folder).unwrap()).start().await.ok();
         assert_eq!(node.as_ref().map(|node| node.shared().get("config/color").unwrap().value), color);
@@ -257,12 +283,7 @@ async fn the_first_shared_store_opens_for_its_own_fleet_alone() {
 #[tokio::test]
 async fn a_directory_that_does_not_record_its_cell_is_set_aside_only_for_another_cell() {
     for (cell, is_set_aside) in [("eu", false), ("us", true)] {
-        let folder = std::env::temp_dir().join(format!("thane-first-move-{cell}-{}", std::process::id()));
-        let mut journal = FIRST_CELLS[1].to_vec();
-        journal.resize(JOURNAL_BYTES, 0);
-        fs::create_dir_all(&folder).unwrap();
-        fs::write(folder.join("thane.redb"), FIRST_CELLS[0]).unwrap();
-        fs::write(folder.join("thane.journal"), journal).unwrap();
+        let folder = directory_with(&format!("first-move-{cell}"), FIRST_CELLS);
         let builder = Node::builder().name("first").bind("127.0.0.1:0").cell(cell).fleet("prod");
         let node = builder.storage(DataDir::open(&folder).unwrap()).start().await.unwrap();
         assert!(node.shared().get("config/color").is_some());
@@ -274,12 +295,7 @@ async fn a_directory_that_does_not_record_its_cell_is_set_aside_only_for_another
 
 #[tokio::test]
 async fn external_services_of_an_earlier_release_are_imported_once() {
-    let folder = std::env::temp_dir().join(format!("thane-own-external-{}", std::process::id()));
-    let mut journal = OWN_EXTERNAL[1].to_vec();
-    journal.resize(JOURNAL_BYTES, 0);
-    fs::create_dir_all(&folder).unwrap();
-    fs::write(folder.join("thane.redb"), OWN_EXTERNAL[0]).unwrap();
-    fs::write(folder.join("thane.journal"), journal).unwrap();
+    let folder = directory_with("own-external", OWN_EXTERNAL);
     for expected in [&["web", "db-1", "mail"][..], &["web", "db-1"]] {
         let builder = Node::builder().name("first").bind("127.0.0.1:0").services(true);
         let node = builder.storage(DataDir::open(&folder).unwrap()).start().await.unwrap();
