@@ -2,6 +2,7 @@
 
 use std::time::Duration;
 
+use thane::topics::authority;
 use thane_term::format::span;
 use thane_wire::rpc::MemberStatus;
 
@@ -368,6 +369,12 @@ fn topics(view: &View) -> Vec<Finding> {
              token=ed25519",
             if super::identity::is_required(view) {
                 format!("The key is trusted once the identity of {member} has signed it. If that does not happen, restart {member}.")
+            } else if (0..authority::GROUPS_MAX).any(|group| authority::name(group) == *member) {
+                format!(
+                    "If you have started the voters over with empty disks, run \"thane topics trust '{member}'\". Otherwise, \
+                     do not trust this key: an agent has joined with the Raft log of another cluster. Stop that agent, and \
+                     move its data directory aside."
+                )
             } else {
                 format!(
                     "If {member} was reinstalled, run \"thane topics trust '{member}'\", and give it a -data-dir so that \

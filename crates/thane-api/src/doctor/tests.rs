@@ -78,6 +78,15 @@ fn with_identities_the_topic_key_of_a_departed_member_is_no_finding() {
 }
 
 #[test]
+fn a_new_key_of_the_voters_may_come_from_another_cluster() {
+    for (name, is_voters) in [("(order)", true), ("(order 7)", true), ("b", false)] {
+        let view = view("a", &[("a", 1, "alive")], &[("keys_doubted", name, "0")]);
+        let finding = checks::all(&view, &[], &[]).into_iter().find(|finding| finding.kind == "member-key");
+        assert_eq!(finding.unwrap().remedy.contains("another cluster"), is_voters, "{name}");
+    }
+}
+
+#[test]
 fn recent_counts_keep_their_severity_and_old_counts_are_notes() {
     for (counter, kind, severity) in [
         ("packets_undecryptable", "undecryptable", Severity::Error),

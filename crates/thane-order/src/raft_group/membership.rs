@@ -290,7 +290,7 @@ impl<M: Member> RaftGroup<M> {
     }
 
     pub(super) async fn maintain(self: Arc<Self>) {
-        let mut logged = String::new();
+        let (mut logged, mut rivals) = (String::new(), Vec::new());
         loop {
             tokio::time::sleep(Duration::from_millis(if self.shared.sequencer().keys().is_empty() {
                 50
@@ -302,7 +302,7 @@ impl<M: Member> RaftGroup<M> {
             if !self.leads(&metrics) {
                 continue;
             }
-            if self.group == 0 && self.yields_to_other_voters(&metrics).await {
+            if self.group == 0 && self.yields_to_other_voters(&metrics, &mut rivals).await {
                 return;
             }
             if let Err(problem) = self.maintain_as_leader(&metrics).await

@@ -38,28 +38,35 @@ impl<M: Member> RaftGroup<M> {
     /// Stops serving members if the cluster uses unrelated voters that outnumber this group. Returns whether it did.
     ///
     /// Both leaders would otherwise keep announcing their own voters, and members would split their writes between two logs.
-    /// In a tie, neither side stops, because nothing shows which of them is the newcomer.
-    pub(super) async fn yields_to_other_voters(&self, metrics: &Metrics) -> bool {
+    /// In a tie, neither side stops, because nothing shows which of them is the newcomer. `reported` has the other voters
+    /// that were last logged.
+    pub(super) async fn yields_to_other_voters(&self, metrics: &Metrics, reported: &mut Vec<String>) -> bool {
         let nodes = || metrics.membership_config.membership().nodes();
         let is_ours = |name: &String| nodes().any(|(_, node)| node.addr == *name);
         let card = match self.member.tell_topics(Request::Routes(Vec::new())).await {
             Ok(Reply::Routes { card: Some(card), .. }) if !card.voters.iter().any(is_ours) => card,
             _ => return false,
         };
-        let prevails = |(_, theirs): &(String, Box<VoterStatus>)| {
+        let is_rival = |(_, theirs): &(String, Box<VoterStatus>)| {
             theirs.leader.is_some()
                 && !theirs.voters.iter().any(|voter| is_ours(&voter.name))
-                && theirs.voters.iter().filter(|voter| voter.has_vote).count() > nodes().count()
                 && !is_superseded(theirs.term, metrics.current_term)
         };
-        if !self.statuses(card.voters.iter().cloned()).await.iter().any(prevails) {
+        let Some((_, rival)) = self.statuses(card.voters.iter().cloned()).await.into_iter().find(is_rival)
+        else {
+            return false;
+        };
+        let theirs = card.voters.join(",");
+        if rival.voters.iter().filter(|voter| voter.has_vote).count() <= nodes().count() {
+            if std::mem::replace(reported, card.voters) != *reported {
+                tracing::error!(target: "thane::order", kind = "order_foreign_log", "members may split their writes between two logs, because the leader of {theirs} has the Raft log of another cluster; stop the voters that do not belong here, and move their data directories aside");
+            }
             return false;
         }
         let problem = format!(
-            "{} has the Raft log of another cluster, and this cluster's voters are {}; if it belongs in this cluster, \
+            "{} has the Raft log of another cluster, and this cluster's voters are {theirs}; if it belongs in this cluster, \
              stop the agent, move its data directory aside, and start it again",
-            self.member.name(),
-            card.voters.join(",")
+            self.member.name()
         );
         tracing::error!(target: "thane::order", kind = "order_foreign_log", "this voter has stopped ordering writes: {problem}");
         self.member.suspend_publishing(Some(problem));
