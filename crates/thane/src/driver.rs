@@ -52,6 +52,7 @@ use crate::secure::Secure;
 use crate::snapshot::{self, SnapshotWriter};
 use crate::sockets::Sockets;
 use crate::streams::Streams;
+use crate::write_pacer::WritePacer;
 
 /// Maximum number of long-running commands in progress. At this limit, the driver stops accepting commands.
 const PENDING_MAX: usize = 1024;
@@ -156,6 +157,7 @@ struct Driver {
     writer: DiskWriter,
     /// Persists the records of Thane's own layers.
     storage: DiskWriter,
+    pacer: Arc<WritePacer>,
     layers: BTreeMap<u8, Arc<dyn LayerHandle>>,
     /// The node's handle for responders. It does not keep the node running.
     handles: Weak<Inner>,

@@ -134,6 +134,7 @@ mod system;
 #[cfg(feature = "testing")]
 pub mod testing;
 pub mod topics;
+mod write_pacer;
 
 pub use addr::DEFAULT_PORT;
 pub use builder::{Builder, Profile};

@@ -30,7 +30,6 @@ mod orderer;
 mod voters;
 
 use std::collections::VecDeque;
-use std::sync::atomic::AtomicBool;
 use std::sync::{Arc, OnceLock, Weak};
 use std::time::Duration;
 
@@ -88,15 +87,13 @@ struct Shared {
     highest_revision: OnceLock<Box<dyn Fn() -> u64 + Send + Sync>>,
 }
 
-/// Returns the flag that shows whether a caller is waiting for the next disk write.
-pub(crate) fn register(registry: &mut Registry, view: View, has_storage: bool) -> Arc<AtomicBool> {
+pub(crate) fn register(registry: &mut Registry, view: View, has_storage: bool) {
     registry.state(view);
     registry.state(Shared::default());
     registry.state(Orderer::default());
     let notifier = Notifier::default();
-    let notifications = registry.state(notifier.subscribe(has_storage));
+    registry.state(notifier.subscribe(has_storage, Arc::clone(&registry.pacer)));
     registry.layer(thane_core::topics::NUMBER, Arc::new(notifier));
-    Arc::clone(&notifications.is_awaited)
 }
 
 /// The error of [`Topic::try_publish`] for a topic with a total order.
@@ -296,7 +293,7 @@ impl Node {
 
     /// Runs a command that changes persisted state, and waits for the disk.
     async fn change_topics(&self, command: TopicCommand) -> Result<TopicAnswer, CommandError> {
-        self.feature::<Notifications>().expedite_write();
+        self.feature::<Notifications>().pacer.expedite();
         let answer = self.ask_topics(command).await?;
         self.commit_topics("the change was applied").await?;
         Ok(answer)
@@ -307,7 +304,7 @@ impl Node {
     async fn commit_topics(&self, done: &str) -> Result<(), CommandError> {
         let Some(persisted) = &self.feature::<Notifications>().persisted else { return Ok(()) };
         // An earlier write may have used up the first request.
-        self.feature::<Notifications>().expedite_write();
+        self.feature::<Notifications>().pacer.expedite();
         let number = match self.ask_topics(TopicCommand::Commit).await? {
             TopicAnswer::Committing(number) => number,
             other => return Err(unexpected(&other)),
@@ -404,7 +401,7 @@ impl Topic {
         {
             return outcome;
         }
-        self.node.feature::<Notifications>().expedite_write();
+        self.node.feature::<Notifications>().pacer.expedite();
         let send = || async { Some(self.send(self.publish_command(payloads.clone())).await) };
         let sent = self.node.in_turn(&self.node.feature::<Shared>().turn, send).await;
         if let Some(published) = sent.unwrap_or(Err(CommandError::Stopped))? {
@@ -596,10 +593,9 @@ impl Messages {
             self.read_unread(PortableCursor { cursor, read: Some(seen.clone()) }).await?;
             return Ok(!self.read.is_empty());
         }
-        let node = Node::upgrade(&self.node).ok_or(CommandError::Stopped)?;
         let (count, bytes) = AT_ONCE;
         let read = TopicCommand::Read { topic: self.topic.to_string(), from: self.from, count, bytes };
-        let (items, next) = match node.ask_topics(read).await? {
+        let (items, next) = match self.ask(read).await? {
             TopicAnswer::Read { items, next } => (items, next),
             other => return Err(unexpected(&other)),
         };
@@ -643,14 +639,16 @@ impl Messages {
         from: PortableCursor,
         (count, bytes): (u32, u32),
     ) -> Result<Resumed, CommandError> {
-        let node = Node::upgrade(&self.node).ok_or(CommandError::Stopped)?;
-        match node
-            .ask_topics(TopicCommand::Resume { topic: self.topic.to_string(), from, count, bytes })
-            .await?
-        {
+        match self.ask(TopicCommand::Resume { topic: self.topic.to_string(), from, count, bytes }).await? {
             TopicAnswer::Resumed { start, moved, items, next } => Ok(Resumed { start, moved, items, next }),
             other => Err(unexpected(&other)),
         }
+    }
+
+    async fn ask(&self, read: TopicCommand) -> Result<TopicAnswer, CommandError> {
+        let node = Node::upgrade(&self.node).ok_or(CommandError::Stopped)?;
+        node.feature::<Notifications>().pacer.note_read();
+        node.ask_topics(read).await
     }
 }
 

@@ -1,9 +1,6 @@
 //! Registers the features, and starts the driver.
 
 use std::sync::Arc;
-use std::sync::atomic::{AtomicBool, Ordering};
-use std::thread::sleep;
-use std::time::{Duration, Instant};
 
 use thane_core::Error;
 use thane_core::layer::rows::changes;
@@ -16,10 +13,8 @@ use crate::error::StartError;
 use crate::layer::Record;
 use crate::node::Node;
 use crate::storage::{Changes, Storage};
+use crate::write_pacer::{PACED_LAYER, WritePacer};
 use crate::{access, calls, cells, consistent, kv, services, topics};
-
-/// Minimum interval between two writes of topic records.
-const STORAGE_GAP: Duration = Duration::from_millis(10);
 
 pub(super) fn start(
     restored: Restored,
@@ -37,9 +32,9 @@ pub(super) fn start(
     if let Some(view) = operator {
         access::register(&mut registry, view);
     }
-    let is_awaited = topics::register(&mut registry, core.topics_view(), storage.is_some());
-    let gap = if core.host.is_simulated() { Duration::ZERO } else { STORAGE_GAP };
-    let storage = storage.map(|storage| write_behind(storage, is_awaited, gap));
+    topics::register(&mut registry, core.topics_view(), storage.is_some());
+    let pacer = (!core.host.is_simulated()).then(|| Arc::clone(&registry.pacer));
+    let storage = storage.map(|storage| write_behind(storage, pacer));
 
     let has_services = core.config().services;
     let (inner, events, driver) = driver::prepare(core, transport, tls, files, storage, registry)?;
@@ -57,20 +52,20 @@ pub(super) fn start(
     Ok((node, events))
 }
 
-/// Writes the records of Thane's own layers to the storage.
-fn write_behind(mut storage: Box<dyn Storage>, is_awaited: Arc<AtomicBool>, gap: Duration) -> Keep {
-    let mut last_write: Option<Instant> = None;
+/// Writes the records of Thane's own layers to the storage. A test network has no pacer, because it must not block.
+fn write_behind(mut storage: Box<dyn Storage>, pacer: Option<Arc<WritePacer>>) -> Keep {
     Box::new(move |records: &[Record]| {
-        // Batch topic records into the next write, so that a busy topic does not monopolize the disk. Writes that a
-        // caller is waiting for are not delayed, which includes all those of the store and the services.
-        let is_awaited = is_awaited.swap(false, Ordering::Relaxed);
-        if !is_awaited && records.iter().all(|record| record.layer == thane_core::topics::NUMBER) {
-            sleep(last_write.map_or(Duration::ZERO, |last| gap.saturating_sub(last.elapsed())));
+        let mut write = || {
+            let decode =
+                |record: &Record| changes(&record.bytes).map(|rows| Changes::new(record.layer, rows));
+            let changes: Result<Vec<_>, _> = records.iter().map(decode).collect();
+            changes.map_err(|error| error.to_string()).and_then(|changes| storage.write(&changes))
+        };
+        let can_wait = records.iter().all(|record| record.layer == PACED_LAYER);
+        match &pacer {
+            Some(pacer) => pacer.pace(can_wait, write),
+            None => write(),
         }
-        let decode = |record: &Record| changes(&record.bytes).map(|rows| Changes::new(record.layer, rows));
-        let changes: Result<Vec<_>, _> = records.iter().map(decode).collect();
-        let result = changes.map_err(|error| error.to_string()).and_then(|changes| storage.write(&changes));
-        last_write = Some(Instant::now());
-        result.map_err(Error::internal)
+        .map_err(Error::internal)
     })
 }

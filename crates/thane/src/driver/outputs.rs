@@ -11,6 +11,7 @@ use super::events::Event;
 use super::{Driver, Found, Stopped};
 use crate::error::describe;
 use crate::layer::{self, APPLICATIONS};
+use crate::write_pacer::PACED_LAYER;
 use crate::{addr, keyring_file, log, sockets};
 
 /// Maximum number of send or write failures reported to the core after one input.
@@ -96,6 +97,9 @@ impl Driver {
             Output::Done { op, outcome } => self.done(op, outcome),
             Output::LookUpSeeds => self.look_up_seeds(),
             Output::Keep { layer, record, bytes } => {
+                if layer != PACED_LAYER && !APPLICATIONS.contains(&layer) {
+                    self.pacer.expedite();
+                }
                 let writer = if APPLICATIONS.contains(&layer) { &mut self.writer } else { &mut self.storage };
                 if let Err(refused) = writer.keep(layer, record, bytes) {
                     self.failures.others.push_back(refused.into());

@@ -11,6 +11,7 @@ use tokio::time::Instant;
 
 use super::{Admission, Inner};
 use crate::host::Host;
+use crate::write_pacer::WritePacer;
 
 /// Receives the notifications of one built-in layer. Its methods run on the driver's task, so they must not block.
 pub(crate) trait LayerHandle: Send + Sync + 'static {
@@ -30,6 +31,7 @@ pub(crate) struct Registry {
     pub(crate) start: Instant,
     pub(crate) host: Host,
     pub(crate) admission: Arc<Admission>,
+    pub(crate) pacer: Arc<WritePacer>,
     pub(super) features: Features,
     /// The handles of the built-in layers, by layer number.
     pub(super) layers: BTreeMap<u8, Arc<dyn LayerHandle>>,
@@ -37,8 +39,15 @@ pub(crate) struct Registry {
 
 impl Registry {
     pub(crate) fn new(host: Host, admission: Admission) -> Self {
-        let admission = Arc::new(admission);
-        Self { start: Instant::now(), host, admission, features: Features::new(), layers: BTreeMap::new() }
+        let (admission, pacer) = (Arc::new(admission), Arc::default());
+        Self {
+            start: Instant::now(),
+            host,
+            admission,
+            pacer,
+            features: Features::new(),
+            layers: BTreeMap::new(),
+        }
     }
 
     /// Adds a feature's state, which lives as long as the node's handles. `Node::feature` returns it.

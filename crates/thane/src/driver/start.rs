@@ -34,7 +34,7 @@ pub(crate) fn prepare(
     tls: Option<Tls>,
     files: Files,
     storage: Option<Keep>,
-    Registry { start, host, admission, features, layers }: Registry,
+    Registry { start, host, admission, pacer, features, layers }: Registry,
 ) -> Result<(Arc<Inner>, Events, impl Future<Output = ()> + Send), StartError> {
     let flush_max = core.config().tcp_timeout;
     let writer = DiskWriter::start(&host, files.records)?;
@@ -92,6 +92,7 @@ pub(crate) fn prepare(
         snapshot,
         writer,
         storage,
+        pacer,
         layers,
         handles: Arc::downgrade(&inner),
         names,

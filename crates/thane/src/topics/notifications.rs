@@ -1,6 +1,5 @@
 //! The topics layer's notifications: new messages for subscribers, and completed disk writes for publishers.
 
-use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::{Arc, Weak};
 
 use bytes::Bytes;
@@ -9,6 +8,7 @@ use tokio::sync::watch;
 
 use crate::driver::LayerHandle;
 use crate::node::Inner;
+use crate::write_pacer::WritePacer;
 
 /// The driver's end. It is dropped when the node stops, which wakes everything that waits.
 #[derive(Debug, Default)]
@@ -27,25 +27,16 @@ pub(crate) struct Notifications {
     pub(crate) redefined: watch::Receiver<()>,
     /// `None` on a node without storage.
     pub(crate) persisted: Option<watch::Receiver<OnDisk>>,
-    /// Whether a caller waits for the next disk write. The disk writer clears it.
-    pub(crate) is_awaited: Arc<AtomicBool>,
-}
-
-impl Notifications {
-    /// Makes the disk writer skip its pause before the next write. Call this before the command, since the write can
-    /// begin before the command returns.
-    pub(crate) fn expedite_write(&self) {
-        self.is_awaited.store(true, Ordering::Relaxed);
-    }
+    pub(crate) pacer: Arc<WritePacer>,
 }
 
 impl Notifier {
-    pub(crate) fn subscribe(&self, has_storage: bool) -> Notifications {
+    pub(crate) fn subscribe(&self, has_storage: bool, pacer: Arc<WritePacer>) -> Notifications {
         Notifications {
             news: self.news.subscribe(),
             redefined: self.redefined.subscribe(),
             persisted: has_storage.then(|| self.persisted.subscribe()),
-            is_awaited: Arc::default(),
+            pacer,
         }
     }
 }

@@ -131,6 +131,7 @@ impl Topic {
             let mut news = notifications.news.clone();
             loop {
                 news.borrow_and_update();
+                notifications.pacer.note_read();
                 let progress = Request::Progress(vec![(group, topic)]);
                 let Reply::Progress(progress) = self.node.tell_from_authority(progress).await? else { break };
                 if progress.first().is_none_or(|first| first.told >= end) {

@@ -1,0 +1,131 @@
+//! Spaces out the disk writes of topic records, so that a busy topic does not monopolize the disk.
+//!
+//! Subscribers receive a message only once it is on disk, so the gap is short while any of them reads. Otherwise, each
+//! sync would only compete with those of the Raft log. A write that a caller waits for ends the gap.
+
+use std::sync::{Condvar, Mutex, PoisonError};
+use std::time::{Duration, Instant};
+
+use crate::sync::lock;
+
+/// The only layer whose writes are spaced out. Callers wait for every write of the other layers.
+pub(crate) const PACED_LAYER: u8 = thane_core::topics::NUMBER;
+/// The interval between two writes.
+const GAP: Duration = Duration::from_millis(10);
+/// The interval once records have kept arriving for [`UNREAD_AFTER`] without a subscriber or a waiting caller.
+const UNREAD_GAP: Duration = Duration::from_millis(50);
+const UNREAD_AFTER: Duration = Duration::from_secs(1);
+
+/// Shared by the disk's thread and the callers that can end its pause.
+#[derive(Debug, Default)]
+pub(crate) struct WritePacer {
+    state: Mutex<State>,
+    changed: Condvar,
+}
+
+#[derive(Debug, Default)]
+struct State {
+    is_awaited: bool,
+    is_pausing: bool,
+    last_write: Option<Instant>,
+    /// Since when records have kept arriving without a subscriber or a waiting caller.
+    unread_since: Option<Instant>,
+}
+
+impl State {
+    /// Records that a write is ready, and returns whether it pauses first.
+    fn begin(&mut self, now: Instant) -> bool {
+        if self.last_write.is_none_or(|last| now - last > UNREAD_GAP) {
+            self.unread_since = None;
+        }
+        self.unread_since.get_or_insert(now);
+        !std::mem::take(&mut self.is_awaited)
+    }
+
+    fn is_unread(&self, now: Instant) -> bool {
+        self.unread_since.is_some_and(|since| now - since >= UNREAD_AFTER)
+    }
+
+    /// The rest of the pause. A caller that ends it waits for a later write, so that write skips its pause too.
+    fn remaining(&self, now: Instant) -> Option<Duration> {
+        let gap = if self.is_unread(now) { UNREAD_GAP } else { GAP };
+        gap.checked_sub(now - self.last_write?).filter(|_| !self.is_awaited)
+    }
+}
+
+impl WritePacer {
+    /// Makes the next write skip its pause. Call this before the change, since its write can begin immediately.
+    pub(crate) fn expedite(&self) {
+        let mut state = lock(&self.state);
+        (state.is_awaited, state.unread_since) = (true, None);
+        if state.is_pausing {
+            self.changed.notify_one();
+        }
+    }
+
+    /// Keeps the gap short, because a subscriber is reading.
+    pub(crate) fn note_read(&self) {
+        let mut state = lock(&self.state);
+        if state.is_unread(Instant::now()) {
+            self.changed.notify_one();
+        }
+        state.unread_since = None;
+    }
+
+    /// Blocks until a write is due, and runs it.
+    pub(crate) fn pace<T>(&self, can_wait: bool, write: impl FnOnce() -> T) -> T {
+        let mut state = lock(&self.state);
+        state.is_pausing = state.begin(Instant::now()) && can_wait;
+        while let Some(remaining) = state.remaining(Instant::now()).filter(|_| state.is_pausing) {
+            state = self.changed.wait_timeout(state, remaining).unwrap_or_else(PoisonError::into_inner).0;
+        }
+        state.is_pausing = false;
+        drop(state);
+        let result = write();
+        lock(&self.state).last_write = Some(Instant::now());
+        result
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    /// Makes a write that is ready at `now`, and returns its pause.
+    fn write(pacer: &WritePacer, now: &mut Instant) -> Duration {
+        let mut state = lock(&pacer.state);
+        let pause = state.begin(*now).then(|| state.remaining(*now)).flatten().unwrap_or_default();
+        *now += pause;
+        state.last_write = Some(*now);
+        pause
+    }
+
+    #[test]
+    fn the_gap_grows_only_during_a_long_burst_that_has_no_reader() {
+        let (pacer, mut now) = (WritePacer::default(), Instant::now());
+        assert_eq!(write(&pacer, &mut now), Duration::ZERO);
+        let burst = |now: &mut Instant| {
+            let pauses: Vec<_> = (0..200).map(|_| write(&pacer, now)).collect();
+            assert_eq!(pauses, [[GAP; 100], [UNREAD_GAP; 100]].concat());
+        };
+        burst(&mut now);
+        pacer.note_read();
+        burst(&mut now);
+        pacer.expedite();
+        assert_eq!(write(&pacer, &mut now), Duration::ZERO);
+        burst(&mut now);
+        now += 2 * UNREAD_GAP;
+        assert_eq!(write(&pacer, &mut now), Duration::ZERO);
+        burst(&mut now);
+    }
+
+    #[test]
+    fn a_caller_ends_the_current_pause_and_skips_the_next() {
+        let (pacer, mut now) = (WritePacer::default(), Instant::now());
+        write(&pacer, &mut now);
+        assert!(lock(&pacer.state).begin(now));
+        pacer.expedite();
+        assert_eq!(lock(&pacer.state).remaining(now), None);
+        assert_eq!([write(&pacer, &mut now), write(&pacer, &mut now)], [Duration::ZERO, GAP]);
+    }
+}
