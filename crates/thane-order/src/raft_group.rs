@@ -1,6 +1,7 @@
 //! One Raft group on this voter: elections, replication, and the proposals of members while this voter leads.
 
 mod access_control;
+mod callbacks;
 mod client_write;
 mod compaction;
 mod confirmation;
@@ -89,7 +90,7 @@ pub(crate) struct RaftGroup<M> {
     waiting_callers: Mutex<BTreeMap<(Sender, u64), Vec<Respond>>>,
     /// A reference count: each uncommitted write holds a clone.
     pending_writes: Arc<()>,
-    /// Set during a leadership transfer: no heartbeats, no new proposals.
+    /// Set during a leadership transfer: no heartbeats, no new proposals, and no campaign to win it back.
     transfers_leadership: AtomicBool,
     /// Whether this member's topics layer is known to have the group's signing keys.
     has_shared_keys: AtomicBool,
@@ -183,6 +184,7 @@ impl<M: Member> RaftGroup<M> {
         tasks.spawn(Arc::clone(&raft_group).serve_members());
         tasks.spawn(Arc::clone(&raft_group).order(waiting));
         tasks.spawn(Arc::clone(&raft_group).run_elections());
+        tasks.spawn(Arc::clone(&raft_group).step_down_if_unreachable());
         tasks.spawn(Arc::clone(&raft_group).maintain());
         tasks.spawn(Arc::clone(&raft_group).keep_log_short());
         tasks.spawn(Arc::clone(&raft_group).maintain_followers());
@@ -260,7 +262,7 @@ impl<M: Member> RaftGroup<M> {
                     Ok((_, request)) if !raft_group.may_call(&by, &request).await => {
                         VoterResponse::Failed(format!("{by} is not a known voter"))
                     }
-                    Ok((_, request)) => raft_group.handle_in_time(request).await,
+                    Ok((_, request)) => raft_group.handle_in_time(&by, request).await,
                     Err(error) => VoterResponse::Failed(error.to_string()),
                 };
                 answer(response.encode());
@@ -268,8 +270,8 @@ impl<M: Member> RaftGroup<M> {
         }
     }
 
-    async fn handle_in_time(self: &Arc<Self>, request: VoterRequest) -> VoterResponse {
-        if let Ok(response) = timeout(HANDLER_TIMEOUT, self.handle(request)).await {
+    async fn handle_in_time(self: &Arc<Self>, by: &str, request: VoterRequest) -> VoterResponse {
+        if let Ok(response) = timeout(HANDLER_TIMEOUT, self.handle(by, request)).await {
             return response;
         }
         let why = format!("no response within {HANDLER_TIMEOUT:?}");
@@ -279,7 +281,7 @@ impl<M: Member> RaftGroup<M> {
         VoterResponse::Failed(why)
     }
 
-    async fn handle(self: &Arc<Self>, request: VoterRequest) -> VoterResponse {
+    async fn handle(self: &Arc<Self>, by: &str, request: VoterRequest) -> VoterResponse {
         let term = self.raft.metrics().borrow().current_term;
         let failed = |error| VoterResponse::Failed(error);
         match request {
@@ -351,6 +353,7 @@ impl<M: Member> RaftGroup<M> {
                 tokio::spawn(Arc::clone(self).campaign());
                 VoterResponse::Yes
             }
+            VoterRequest::CallBack => self.call_back(by).await,
             VoterRequest::EndLease { term } => self.end_lease(term).await,
             VoterRequest::Campaign => {
                 if !self.leads(&self.metrics()) {

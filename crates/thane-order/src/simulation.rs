@@ -57,7 +57,7 @@ struct Run {
 async fn fault(world: &Arc<World>, rng: &mut SimRng, may_lose_a_disk: &mut bool) {
     let name = world.members[rng.below(world.members.len())];
     let while_it_lasts = Duration::from_millis(rng.between(50, 3000) as u64);
-    let what = rng.below(23);
+    let what = rng.below(24);
     world.note(&|| format!("fault {what} at {name} for {while_it_lasts:?}"));
     match what {
         0..=2 => {
@@ -142,6 +142,12 @@ async fn fault(world: &Arc<World>, rng: &mut SimRng, may_lose_a_disk: &mut bool)
             world.cut(&[&leader], &others);
             world.cut(world.members, &[&leader]);
             tokio::time::sleep(while_it_lasts).await;
+            world.heal();
+        }
+        22 => {
+            let leader = leader(world).await.map_or(name.to_owned(), |it| it.0);
+            world.firewall(world.members, &leader);
+            tokio::time::sleep(while_it_lasts * 2).await;
             world.heal();
         }
         _ => {

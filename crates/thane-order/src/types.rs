@@ -168,6 +168,8 @@ pub(crate) enum VoterRequest {
     EndLease {
         term: u64,
     },
+    /// Can the receiver call the sender? Earlier releases reject it.
+    CallBack,
     /// A part of a snapshot that is too long for one call. The last part installs it.
     SnapshotPart {
         vote: Vote<DiskId>,
@@ -240,7 +242,8 @@ wire! {
         6 TimeoutNow,
         7 SnapshotPart { vote: RaftForm, meta: RaftForm, offset, size, part },
         8 Campaign,
-        9 EndLease { term }
+        9 EndLease { term },
+        10 CallBack
     }
     enum VoterResponse {
         4 Vote(response: RaftForm),

@@ -61,6 +61,7 @@ impl<M: Member> RaftGroup<M> {
                 }
             } else if self.network.last_contact.leader_silence() > ELECTION_TIMEOUT
                 && Instant::now() >= rests_until
+                && !self.transfers_leadership.load(Ordering::Relaxed)
                 && self.disk.busy_for() < RPC_TIMEOUT
             {
                 // The check waits for voters that are down, so an ordinary failover skips it.

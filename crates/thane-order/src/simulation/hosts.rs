@@ -81,6 +81,8 @@ struct State {
     cut_off: Option<String>,
     /// Pairs of sender and receiver between which nothing arrives.
     cuts: BTreeSet<(String, String)>,
+    /// Pairs of caller and callee between which no connection can be opened. Calls in the other direction still work.
+    firewalled: BTreeSet<(String, String)>,
     loss: f64,
     /// The voters' names, as gossiped to all members.
     card: Option<Card>,
@@ -133,6 +135,7 @@ impl World {
             hosts,
             cut_off: None,
             cuts: BTreeSet::new(),
+            firewalled: BTreeSet::new(),
             loss: 0.0,
             card: None,
             rate: None,
@@ -205,6 +208,12 @@ impl World {
         self.state().cuts.extend(pairs);
     }
 
+    /// Drops the connections that `callers` open to a member.
+    pub(super) fn firewall(&self, callers: &[&str], name: &str) {
+        let others = callers.iter().filter(|caller| **caller != name);
+        self.state().firewalled.extend(others.map(|caller| ((*caller).to_owned(), name.to_owned())));
+    }
+
     /// Sets how far a member's clock is ahead.
     pub(super) fn set_clock(&self, name: &str, ahead: Duration) {
         if let Some(host) = self.state().hosts.get_mut(name) {
@@ -213,7 +222,9 @@ impl World {
     }
 
     pub(super) fn heal(&self) {
-        self.state().cuts.clear();
+        let mut state = self.state();
+        state.cuts.clear();
+        state.firewalled.clear();
     }
 
     /// The voters, as gossip has announced them.
@@ -307,6 +318,9 @@ impl World {
         let is_doubled = self.state().rng.chance(0.02) && !is_proposal;
         let (world, names) = (Arc::clone(self), (from.to_owned(), to.to_owned()));
         let deliver = async move {
+            if world.state().firewalled.contains(&names) {
+                return None;
+            }
             let (from, to) = names;
             let way = world.way(&from, &to, question.len())?;
             tokio::time::sleep(way).await;

@@ -12,6 +12,7 @@ use super::{FIVE_VOTERS, VOTERS, change, in_virtual_time, leader, three_voters};
 
 /// Less than the leader lease, which the transfer must not wait for.
 const PAUSE_MAX: Duration = Duration::from_millis(350);
+const STEP_DOWN_MAX: Duration = Duration::from_secs(7);
 const ADD_TIMEOUT: Duration = Duration::from_secs(30);
 
 #[test]
@@ -47,6 +48,33 @@ fn transfer_under_writes(seed: u64, voters: &'static [&str]) {
             assert_eq!(leader(&world).await.map(|it| it.0).as_deref(), Some(successor));
         }
     });
+}
+
+#[test]
+fn a_leader_that_accepts_no_connections_hands_over_unless_a_follower_can_relay() {
+    for (seed, voters) in (1..=10).zip([&VOTERS[..], &FIVE_VOTERS].into_iter().cycle()) {
+        in_virtual_time(async {
+            let world = World::new(seed, Bug::None, voters, voters);
+            for name in voters {
+                world.start(name);
+            }
+            let mut publisher = Publisher::new(&world, "publisher");
+            assert!(publisher.commits("first").await);
+            change(&world, Change::Lead("a".to_owned())).await;
+
+            world.firewall(&["publisher", "b", "d", "e"], "a");
+            tokio::time::sleep(STEP_DOWN_MAX).await;
+            assert_eq!(leader(&world).await.map(|it| it.0).as_deref(), Some("a"), "seed {seed}");
+
+            world.firewall(&["c"], "a");
+            tokio::time::sleep(STEP_DOWN_MAX).await;
+            for number in 0..20 {
+                assert!(leader(&world).await.is_some_and(|it| it.0 != "a"), "seed {seed}");
+                assert!(publisher.commits(&number.to_string()).await, "seed {seed}");
+                tokio::time::sleep(Duration::from_secs(1)).await;
+            }
+        });
+    }
 }
 
 #[test]
