@@ -70,6 +70,8 @@ use crate::{Error, Freshness};
 
 /// Maximum number of items and bytes that a subscription reads in one batch.
 const AT_ONCE: (u32, u32) = (1024, 1 << 20);
+/// Maximum time that the first read after an unread burst waits for the rest of that burst to reach the disk.
+const FLUSH_TIMEOUT: Duration = Duration::from_millis(100);
 /// The delay between attempts to publish while gossip is backlogged.
 const RETRY: Duration = Duration::from_millis(20);
 /// The delay between polls for other members' verdicts on a new key.
@@ -647,7 +649,10 @@ impl Messages {
 
     async fn ask(&self, read: TopicCommand) -> Result<TopicAnswer, CommandError> {
         let node = Node::upgrade(&self.node).ok_or(CommandError::Stopped)?;
-        node.feature::<Notifications>().pacer.note_read();
+        if node.feature::<Notifications>().pacer.note_read() {
+            // Messages that wait for the disk are not readable yet. If the disk is slow or failing, the read continues without them.
+            node.within(FLUSH_TIMEOUT, Box::pin(node.commit_topics("nothing was changed"))).await;
+        }
         node.ask_topics(read).await
     }
 }

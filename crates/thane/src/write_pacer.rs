@@ -63,13 +63,15 @@ impl WritePacer {
         }
     }
 
-    /// Keeps the gap short, because a subscriber is reading.
-    pub(crate) fn note_read(&self) {
+    /// Keeps the gap short, because a subscriber is reading. Returns whether the gap was long until now.
+    pub(crate) fn note_read(&self) -> bool {
         let mut state = lock(&self.state);
-        if state.is_unread(Instant::now()) {
+        let was_unread = state.is_unread(Instant::now());
+        if was_unread {
             self.changed.notify_one();
         }
         state.unread_since = None;
+        was_unread
     }
 
     /// Blocks until a write is due, and runs it.
