@@ -372,8 +372,8 @@ fn topics(view: &View) -> Vec<Finding> {
             } else if (0..authority::GROUPS_MAX).any(|group| authority::name(group) == *member) {
                 format!(
                     "If you have started the voters over with empty disks, run \"thane topics trust '{member}'\". Otherwise, \
-                     do not trust this key: an agent has joined with the Raft log of another cluster. Stop that agent, and \
-                     move its data directory aside."
+                     do not trust this key: an agent has joined with the Raft log of another cluster. If it still has that \
+                     log, stop it and move its data directory aside. Then reject the key with 'thane topics distrust'."
                 )
             } else {
                 format!(

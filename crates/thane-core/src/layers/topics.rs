@@ -232,8 +232,13 @@ impl Topics {
             self.send_key_verdict(cx, &claim.member);
             cx.notice(Level::Warn, "topic_key_doubted", || {
                 let member = &claim.member;
+                let condition = if authority::is_authority(member) {
+                    "Do not trust the key of another cluster's voters. If you have started this cluster's voters over"
+                } else {
+                    "If it was reinstalled"
+                };
                 format!("{member} has a new key that its previous key did not sign, so its messages to topics with \
-                    token=ed25519 are dropped here. If it was reinstalled, run 'thane topics trust {member}'")
+                    token=ed25519 are dropped here. {condition}, run 'thane topics trust {member}'")
             });
         }
         self.has_news(cx);
