@@ -1,19 +1,19 @@
 //! Replaces a leader that can call the other voters, but that they cannot call.
 //!
-//! A firewall that blocks only new incoming connections has this effect. Raft sees nothing wrong, because the leader
+//! A firewall that blocks only incoming connections has this effect. Raft sees nothing wrong, because the leader
 //! opens all of its connections, but no other member's request reaches the leader.
 
 use std::sync::Arc;
 use std::time::Duration;
 
-use thane::topics::authority::Change;
+use bytes::Bytes;
+use thane::topics::authority::{Change, service};
 use tokio::task::JoinSet;
 use tokio::time::sleep;
 
 use super::{REACHABLE_FOR, RaftGroup};
 use crate::member::Member;
-use crate::network::service;
-use crate::types::{ANY_DISK, DiskId, VoterRequest, VoterResponse};
+use crate::types::{DiskId, VoterRequest, VoterResponse};
 
 /// How often the leader asks one follower to call it. The connection stays open for longer than this.
 const CHECK_INTERVAL: Duration = Duration::from_secs(2);
@@ -73,10 +73,10 @@ impl<M: Member> RaftGroup<M> {
         blocked
     }
 
-    /// Reports whether this follower can call the leader.
+    /// Reports whether this follower can call the leader, which rejects the empty request immediately. The call uses the same
+    /// connection as relayed requests, so it also keeps that connection open if the leader accepts no new ones.
     pub(super) async fn call_back(&self, leader: &str) -> VoterResponse {
-        let hello = VoterRequest::Hello { joins: false, groups: self.setup.groups }.encode(ANY_DISK);
-        let response = self.member.call(leader, service(self.group), hello, CALL_TIMEOUT).await;
+        let response = self.member.call(leader, service(self.group), Bytes::new(), CALL_TIMEOUT).await;
         if response.is_ok() { VoterResponse::Yes } else { VoterResponse::No }
     }
 }

@@ -63,7 +63,11 @@ fn a_leader_that_accepts_no_connections_hands_over_unless_a_follower_can_relay()
             change(&world, Change::Lead("a".to_owned())).await;
 
             world.firewall(&["publisher", "b", "d", "e"], "a");
-            tokio::time::sleep(STEP_DOWN_MAX).await;
+            // Long enough for the publisher to try the leader again several times.
+            for number in 0..100 {
+                assert!(publisher.commits(&format!("relayed {number}")).await, "seed {seed}, write {number}");
+                tokio::time::sleep(Duration::from_secs(1)).await;
+            }
             assert_eq!(leader(&world).await.map(|it| it.0).as_deref(), Some("a"), "seed {seed}");
 
             world.firewall(&["c"], "a");

@@ -1,5 +1,6 @@
 //! The state machine that finds the leader of a group, and routes around voters that do not respond.
 
+use std::collections::BTreeMap;
 use std::time::Duration;
 
 use bytes::Bytes;
@@ -19,8 +20,12 @@ pub(super) struct LeaderRoute {
     leader: Option<String>,
     /// The position of the last voter that was tried without a hint.
     rotation: usize,
-    /// The last voter that did not respond, and when.
-    unreachable: Option<(String, Instant)>,
+    /// The voter that has just named the leader. It can probably relay if the leader does not respond.
+    referrer: Option<String>,
+    /// The voters that recently did not respond, and when.
+    silent: BTreeMap<String, Instant>,
+    /// The one of them that requests report as unreachable, and that the rotation skips.
+    unreachable: Option<String>,
     /// The last report that there is no quorum, and the number of voters that were tried since the first.
     no_quorum: Option<(Answer, usize)>,
 }
@@ -46,7 +51,7 @@ impl LeaderRoute {
         highest_revision: u64,
     ) -> (String, Bytes) {
         let voter = self.choose(voters, now);
-        let unreachable = self.unreachable.as_ref().map(|(name, _)| name.clone());
+        let unreachable = self.unreachable.clone();
         (voter, Hints { highest_revision, unreachable, ..Hints::default() }.after(question))
     }
 
@@ -61,7 +66,13 @@ impl LeaderRoute {
         voter: String,
         response: Result<Bytes, CallError>,
     ) -> Option<Result<Answer, Failed>> {
-        let (result, tried) = match (self.decode(now, voter, response), self.no_quorum.take()) {
+        let is_listed = voters.contains(&voter);
+        let result = self.decode(now, voter, response);
+        if matches!(result, Err(Failed::Refused(_))) && !is_listed {
+            // A voter that has yielded to the cluster's voters rejects everything.
+            self.leader = None;
+        }
+        let (result, tried) = match (result, self.no_quorum.take()) {
             (Err(Failed::Silent { may_have_arrived: false, .. }), Some((report, tried))) => {
                 (Ok(report), tried + 1)
             }
@@ -82,6 +93,7 @@ impl LeaderRoute {
         voter: String,
         response: Result<Bytes, CallError>,
     ) -> Result<Answer, Failed> {
+        let referrer = self.referrer.take();
         let unknown = |problem| Failed::Silent { problem, may_have_arrived: true };
         let answer = match response {
             Ok(bytes) if bytes == Answer::UNKNOWN => {
@@ -92,7 +104,8 @@ impl LeaderRoute {
             }
             Err(CallError::Busy(_)) => return Ok(Answer::Busy),
             Err(error) => {
-                self.unreachable = Some((voter, now));
+                self.silent.insert(voter.clone(), now);
+                (self.unreachable, self.leader) = (Some(voter), referrer);
                 return Err(Failed::Silent {
                     problem: error.to_string(),
                     may_have_arrived: !error.is_certain(),
@@ -104,11 +117,11 @@ impl LeaderRoute {
     }
 
     fn choose(&mut self, voters: &[String], now: Instant) -> String {
-        self.unreachable.take_if(|(_, since)| now.saturating_duration_since(*since) > AVOID_FOR);
+        self.silent.retain(|_, since| now.saturating_duration_since(*since) <= AVOID_FOR);
+        self.unreachable.take_if(|name| !self.silent.contains_key(name));
         self.leader.take().unwrap_or_else(|| {
             self.rotation += 1;
-            let is_avoided =
-                |voter: &String| self.unreachable.as_ref().is_some_and(|(name, _)| name == voter);
+            let is_avoided = |voter| self.unreachable.as_ref() == Some(voter);
             // If the avoided voter is the leader and has recovered, the others relay to it or name it.
             self.rotation += usize::from(is_avoided(&voters[self.rotation % voters.len()]));
             voters[self.rotation % voters.len()].clone()
@@ -116,10 +129,19 @@ impl LeaderRoute {
     }
 
     fn responded(&mut self, voter: String, answer: Option<&Answer>) {
-        self.unreachable.take_if(|(name, _)| *name == voter);
+        self.silent.remove(&voter);
         match answer {
-            Some(Answer::Led(leader)) => self.leader.clone_from(leader),
-            Some(Answer::NoQuorum { .. }) => {}
+            // A failed relay has displaced the leader from the request, so this voter did not know that it should relay.
+            Some(Answer::Led(Some(leader)))
+                if self.silent.contains_key(leader) && self.unreachable.as_ref() != Some(leader) =>
+            {
+                (self.unreachable, self.leader) = (Some(leader.clone()), Some(voter));
+            }
+            Some(Answer::Led(Some(leader))) => {
+                self.referrer = (!self.silent.contains_key(leader)).then_some(voter);
+                self.leader = Some(leader.clone());
+            }
+            Some(Answer::Led(None) | Answer::NoQuorum { .. }) => {}
             _ => self.leader = Some(voter),
         }
     }
@@ -132,13 +154,22 @@ mod tests {
     #[test]
     fn a_voter_that_hangs_is_only_tried_again_after_a_hint_or_a_while() {
         let (voters, now) = (["a", "b", "c"].map(str::to_owned), Instant::now());
-        let mut route = LeaderRoute { unreachable: Some(("b".into(), now)), ..LeaderRoute::default() };
+        let mut route = LeaderRoute::default();
+        route.receive(now, &voters, "b".into(), Err(CallError::NoAnswer("b".into())));
         assert_eq!([(); 4].map(|()| route.choose(&voters, now)), ["c", "a", "c", "a"]);
         route.responded("a".into(), Some(&Answer::Led(Some("b".into()))));
         assert_eq!(route.choose(&voters, now), "b");
         assert_eq!(route.choose(&voters, now + 2 * AVOID_FOR), "b");
-        route.unreachable = Some(("a".into(), now));
+        route.receive(now, &voters, "a".into(), Err(CallError::NoAnswer("a".into())));
         assert_eq!(route.choose(&voters[..1], now), "a", "a single voter has no substitute");
+    }
+
+    #[test]
+    fn a_former_voter_that_rejects_a_request_is_not_asked_again() {
+        let (voters, now) = (["a".to_owned()], Instant::now());
+        let mut route = LeaderRoute::default();
+        route.receive(now, &voters, "stranger".into(), Ok(Answer::Refused("stopped".into()).encode()));
+        assert_eq!(route.choose(&voters, now), "a");
     }
 
     #[test]
