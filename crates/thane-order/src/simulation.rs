@@ -144,12 +144,7 @@ async fn fault(world: &Arc<World>, rng: &mut SimRng, may_lose_a_disk: &mut bool)
             tokio::time::sleep(while_it_lasts).await;
             world.heal();
         }
-        22 => {
-            let leader = leader(world).await.map_or(name.to_owned(), |it| it.0);
-            world.firewall(world.members, &leader);
-            tokio::time::sleep(while_it_lasts * 2).await;
-            world.heal();
-        }
+        22 => firewall_leader(world, while_it_lasts * 2).await,
         _ => {
             world.lose(rng.unit() * 0.3);
             tokio::time::sleep(while_it_lasts).await;
@@ -157,6 +152,15 @@ async fn fault(world: &Arc<World>, rng: &mut SimRng, may_lose_a_disk: &mut bool)
         }
     }
     tokio::time::sleep(Duration::from_millis(rng.between(0, 1500) as u64)).await;
+}
+
+/// The other voters cannot connect to the leader.
+async fn firewall_leader(world: &Arc<World>, duration: Duration) {
+    if let Some((leader, _)) = leader(world).await {
+        world.firewall(world.members, &leader);
+        tokio::time::sleep(duration).await;
+        world.heal();
+    }
 }
 
 /// A voter that is far behind receives a snapshot. The power can fail during any write of the snapshot.
