@@ -1,6 +1,7 @@
 //! Decision logic for one session that is trying to acquire a lock. This is a state machine without I/O; `acquire.rs`
 //! drives it.
 
+use std::ops::RangeInclusive;
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -25,6 +26,9 @@ const CHANGING_HANDS_MS: u64 = 100;
 const SLACK: Duration = Duration::from_micros(250);
 /// Maximum delay of joining, and so the longest time by which another member's waiter can overtake this one.
 const SLACK_MAX: Duration = Duration::from_millis(25);
+/// A waiter renews its claim while this many waiters are ahead of it. Any earlier, the claim might expire again. Any later,
+/// the renewal might miss the waiter's turn.
+const RENEWAL_PLACES: RangeInclusive<usize> = 8..=32;
 /// Maximum time that a contender waits past its deadline when the lock is free but it is another waiter's turn.
 pub(super) const OVERTIME: Duration = Duration::from_secs(3);
 
@@ -153,13 +157,24 @@ impl Contender {
         let is_overdue = self.deadline.is_some_and(|deadline| now >= deadline);
         // An entry from an earlier request is written again, which cancels its pending removal.
         let must_join = if place.is_some() { self.joined.is_none() } else { self.has_room(store, 0) };
+        let age_ms = |holder: Holder| leader_time.saturating_sub(holder.since);
+        let is_busy = holder.is_none_or(|holder| age_ms(holder) <= CHANGING_HANDS_MS);
         if must_join && !is_overdue {
-            let is_recent = |holder: Holder| leader_time.saturating_sub(holder.since) <= CHANGING_HANDS_MS;
-            if ahead.is_empty() || !holder.is_none_or(is_recent) {
+            if ahead.is_empty() || !is_busy {
                 return self.join(None, Duration::ZERO);
             }
-            let claim = handover::claim(&self.value).filter(|claim| self.has_room(store, claim.len()));
-            return self.join(claim, SLACK_MAX.min(SLACK * ahead.len() as u32));
+            return self.join(self.claim(store), SLACK_MAX.min(SLACK * ahead.len() as u32));
+        }
+        if let Some(own) = place.map(|place| queue[place])
+            && RENEWAL_PLACES.contains(&ahead.len())
+            && is_busy
+            && !is_overdue
+            && !store.is_delayed(&self.lock)
+            && self.joined == Some(own.pair.modified)
+            && age_ms(own.holder) > handover::CLAIM_TTL_MS / 2
+            && let Some(claim) = self.claim(store)
+        {
+            return self.renew(claim, own.pair.modified);
         }
         let stagger = if is_overdue { Duration::ZERO } else { STAGGER * ahead.len() as u32 };
         let mut pause = STALL + stagger;
@@ -172,7 +187,9 @@ impl Contender {
         } else {
             self.stall = None;
         }
-        let predecessor = ahead.last().filter(|_| place.is_some() && !is_overdue);
+        // In a long queue, this waiter first has to wake when it reaches the places for a renewal.
+        let predecessor = ahead.iter().nth_back(*RENEWAL_PLACES.end()).or(ahead.last());
+        let predecessor = predecessor.filter(|_| place.is_some() && !is_overdue);
         let watched = predecessor.map_or(&self.lock, |entry| &entry.pair.key);
         let wake = if is_overdue { deadline } else { self.deadline };
         Action::Watch(Arc::clone(watched), wake.map_or(pause, |wake| pause.min(wake - now)))
@@ -207,9 +224,26 @@ impl Contender {
 
     fn join(&mut self, claim: Option<Bytes>, slack: Duration) -> Action {
         (self.has_claimed, self.slack) = (claim.is_some(), slack);
+        Action::Submit(Purpose::Join, vec![self.write_entry(claim.unwrap_or_default())])
+    }
+
+    /// Replaces the entry with a new one in the same place, because only a new entry starts a claim. The check fails if the lock
+    /// has been handed over in the meantime.
+    fn renew(&mut self, claim: Bytes, joined: u64) -> Action {
+        // The revision is unknown until the outcome arrives. A caller that gives up meanwhile removes whichever entry exists.
+        (self.joined, self.has_claimed, self.slack) = (None, true, SLACK_MAX);
+        let check = Step::Check { key: Arc::clone(&self.entry), is: Check::Modified(joined) };
+        let delete = Step::Delete { key: Arc::clone(&self.entry), expects: None };
+        Action::Submit(Purpose::Join, vec![check, delete, self.write_entry(claim)])
+    }
+
+    fn write_entry(&self, value: Bytes) -> Step {
         let (key, flags) = (Arc::clone(&self.entry), self.ticket.unwrap_or_default());
-        let step = Step::Acquire { key, value: claim.unwrap_or_default(), flags, session: self.session };
-        Action::Submit(Purpose::Join, vec![step])
+        Step::Acquire { key, value, flags, session: self.session }
+    }
+
+    fn claim(&self, store: &ConsistentStore) -> Option<Bytes> {
+        handover::claim(&self.value).filter(|claim| self.has_room(store, claim.len()))
     }
 
     fn acquire(&self, store: &ConsistentStore) -> Action {

@@ -32,7 +32,8 @@ pub struct LockStatus {
 pub struct Waiter {
     /// The session. [`ConsistentStore::session`] has its name and member.
     pub session: SessionId,
-    /// When it joined the queue, in milliseconds since 1970.
+    /// When it joined the queue, in milliseconds since 1970. Near the front of a fast-moving queue, a waiter may join again in the
+    /// same place.
     pub since: u64,
 }
 

@@ -10,8 +10,10 @@ const LOCK: &str = "locks/job";
 struct World {
     store: ConsistentStore,
     now: Instant,
-    /// The age of every command, in milliseconds.
+    /// The leader's clock, in milliseconds.
     time: u64,
+    /// The timestamp of the next command.
+    timestamp: u64,
 }
 
 fn id(number: u8) -> SessionId {
@@ -20,11 +22,11 @@ fn id(number: u8) -> SessionId {
 
 impl World {
     fn new() -> Self {
-        Self { store: ConsistentStore::default(), now: Instant::now(), time: 60_000 }
+        Self { store: ConsistentStore::default(), now: Instant::now(), time: 60_000, timestamp: 0 }
     }
 
     fn apply(&mut self, command: &Command) -> Outcome {
-        self.store.apply(self.store.revision() + 1, 0, command).outcome
+        self.store.apply(self.store.revision() + 1, self.timestamp, command).outcome
     }
 
     fn open(&mut self, number: u8, on_end: OnEnd) {
@@ -131,6 +133,61 @@ fn a_busy_lock_is_handed_over_without_a_write_by_the_waiter() {
     let holder = Holder { session: id(2), fence: world.store.revision(), since: 0 };
     assert_eq!(waiter.next(&world.store, world.time, world.now), Action::Acquired(holder));
     assert_eq!((&world.store.get(LOCK).unwrap().value[..], world.store.len()), (&b"second"[..], 1));
+}
+
+/// Passes a lock down a queue that is several times too long for a claim to last. A waiter runs only when a key that it watches changes.
+#[test]
+fn waiters_renew_their_claims_in_a_long_queue_and_keep_their_places() {
+    let mut world = World::new();
+    world.arrive(200);
+    let mut queue: Vec<_> = (1..=150).rev().map(|number| (world.arrive(number), None)).collect();
+    let (mut holder, mut unclaimed, before) = (id(200), 0, world.store.revision());
+    while !queue.is_empty() {
+        world.time += 20;
+        world.timestamp = world.time;
+        let release = Command::End(holder);
+        let handover = handover::after(&release, &world.store, world.time);
+        world.apply(&release);
+        match handover {
+            Some(handover) => assert!(matches!(world.apply(&handover), Outcome::Done(_))),
+            None => unclaimed += 1,
+        }
+        let (mut first, _) = queue.remove(0);
+        assert!(matches!(world.run(&mut first), Action::Acquired(_)));
+        holder = first.session;
+        for (contender, watched) in &mut queue {
+            let revision = |world: &World, key: &Arc<str>| world.store.get(key).map(|pair| pair.modified);
+            if watched.as_ref().is_none_or(|(key, seen)| revision(&world, key) != *seen) {
+                let Action::Watch(key, _) = world.run(contender) else {
+                    panic!("{contender:?} is not first")
+                };
+                *watched = Some((Arc::clone(&key), revision(&world, &key)));
+            }
+        }
+    }
+    assert_eq!(unclaimed, 1 + RENEWAL_PLACES.start(), "only the waiters that were at the front had no claim");
+    assert!(world.store.revision() - before <= 3 * 150, "a waiter renews its claim once");
+}
+
+#[test]
+fn a_late_renewal_does_not_put_the_holder_back_in_the_queue() {
+    let mut world = World { time: 0, ..World::new() };
+    let mut queue: Vec<Contender> = (1..=12).map(|number| world.arrive(number)).collect();
+    let mut last = queue.pop().unwrap();
+    world.apply(&Command::End(id(1)));
+    let later = handover::CLAIM_TTL_MS - 1;
+    let Action::Submit(purpose, renewal) = last.next(&world.store, later, world.now) else { panic!() };
+    assert_eq!(last.joined(), None, "a canceled request must remove the renewed entry too");
+    world.run(&mut queue[1]);
+    for number in 2..=11 {
+        let release = Command::End(id(number));
+        let handover = handover::after(&release, &world.store, later).unwrap();
+        world.apply(&release);
+        world.apply(&handover);
+    }
+    world.submit(&mut last, purpose, renewal);
+    assert!(matches!(world.run(&mut last), Action::Acquired(_)));
+    assert_eq!(world.queue(), []);
 }
 
 #[test]
