@@ -181,6 +181,37 @@ fn check_member_events(cluster: &Cluster, machines: &[Agent], failures: usize) {
     }
 }
 
+/// Until Serf has announced itself, the other members assume that the machine still runs Thane.
+fn tolerate_extensions(cluster: &Cluster) {
+    cluster.tolerate("[ERR] memberlist: msg type (128) not supported ");
+    cluster.tolerate("[ERR] memberlist: msg type (129) not supported ");
+    cluster.tolerate("[ERR] memberlist: Received invalid msgType (128) ");
+}
+
+#[test]
+fn serf_without_seeds_or_a_snapshot_is_rejoined_after_it_has_replaced_thane_unnoticed() {
+    with_cluster(Profile::Local, |cluster| {
+        tolerate_extensions(cluster);
+        cluster.tolerate_lost_members();
+        cluster.tolerate("[WARN] memberlist: Refuting an alive message for ");
+        cluster.tolerate("responds over TCP but not over UDP");
+        cluster.tolerate("the peer closed the stream after 0 bytes");
+        let [stayer, moved] = ["stayer", "moved"].map(|name| cluster.machine(Kind::Thane, name).start());
+        moved.join(&stayer);
+        cluster.wait_until_settled(&[&stayer, &moved]);
+        stayer.signal("STOP");
+        moved.kill();
+        moved.hand_over_to(Kind::Serf);
+        moved.start();
+        stayer.signal("CONT");
+        cluster.wait_for_members_within(
+            RETURN_MAX,
+            &[&stayer, &moved],
+            &[("moved", "alive"), ("stayer", "alive")],
+        );
+    });
+}
+
 #[test]
 fn a_running_cluster_is_moved_from_serf_to_thane_and_back_one_machine_at_a_time() {
     with_cluster(Profile::Lan, |cluster| {
@@ -189,8 +220,7 @@ fn a_running_cluster_is_moved_from_serf_to_thane_and_back_one_machine_at_a_time(
         // earlier announcements.
         cluster.tolerate("[WARN] memberlist: Refuting an alive message for ");
         cluster.tolerate("[WARN] memberlist: refuting an announcement that this node did not make");
-        // A member that pings a machine just as its binary changes still assumes the old binary.
-        cluster.tolerate("[ERR] memberlist: msg type (129) not supported ");
+        tolerate_extensions(cluster);
         // A client that has all responses disconnects before the query ends.
         cluster.tolerate("[ERR] agent.ipc: Failed to stream ");
         let machines: Vec<Agent> = (1..=4)

@@ -535,7 +535,15 @@ impl Node {
             Purpose::Ping { .. } | Purpose::Look { .. } => self.cx.counters.tcp_pings_failed += 1,
             // Gossip will deliver the move instead.
             Purpose::HandOver => self.cx.counters.streams_failed += 1,
-            Purpose::Compare { .. } | Purpose::Talk { .. } | Purpose::Inbound => {
+            Purpose::Compare { target, .. } => {
+                let is_closed =
+                    matches!(error, ExchangeError::Broken(_)) || error == StreamError::Ended(0).into();
+                self.talk_over(id, stream, Err(error));
+                if is_closed && stream.bytes_received == 0 {
+                    self.rejoin_without_digest(target, stream.peer);
+                }
+            }
+            Purpose::Talk { .. } | Purpose::Inbound => {
                 self.talk_over(id, stream, Err(error));
             }
             // The packets that waited are counted as dropped, and a probe acts on the silence.

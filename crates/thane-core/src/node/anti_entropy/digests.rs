@@ -11,6 +11,7 @@
 use std::collections::BTreeSet;
 use std::net::SocketAddr;
 use std::ops::Range;
+use std::sync::Arc;
 
 use bytes::Bytes;
 use thane_wire::exchange::{Body, Digest, MemberDigest};
@@ -52,6 +53,13 @@ impl Move {
 }
 
 impl Node {
+    /// Handles a member that has closed the stream instead of responding to a digest, as Serf does. If Serf has replaced Thane
+    /// on that host before any member noticed, only a full exchange makes it refute the capabilities of its predecessor.
+    pub(in crate::node) fn rejoin_without_digest(&mut self, name: &Arc<str>, addr: SocketAddr) {
+        let purpose = Purpose::Ask { seq: self.cx.next_seq(), target: name.clone(), op: None };
+        self.cx.dial(addr, Receiver::Named(name), purpose);
+    }
+
     /// Returns whether an exchange may begin with a digest. A full exchange is needed for a delegate, which must see
     /// all members; for a command, which may need to know which members were found; and for a leave, which has special
     /// rules.
