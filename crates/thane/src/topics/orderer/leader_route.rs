@@ -7,11 +7,15 @@ use bytes::Bytes;
 use thane_core::Error;
 use tokio::time::Instant;
 
+use crate::Backoff;
 use crate::calls::CallError;
 use crate::topics::authority::{Answer, Hints, Question};
 
 /// How long an unreachable voter is avoided. If it is the leader, another voter relays this member's requests meanwhile.
-const AVOID_FOR: Duration = Duration::from_secs(30);
+/// The time grows, because each futile attempt can stall this member's writes until the call times out.
+const AVOID_FOR: Backoff = Backoff::new(Duration::from_secs(30), Duration::from_secs(600));
+/// How long after the end of that time a failure still extends the next one.
+const REMEMBERED_FOR: Duration = Duration::from_secs(60);
 
 /// One member's route to the leader of a group. It has one request in flight at a time.
 #[derive(Debug, Clone, Default)]
@@ -22,12 +26,18 @@ pub(super) struct LeaderRoute {
     rotation: usize,
     /// The voter that has just named the leader. It can probably relay if the leader does not respond.
     referrer: Option<String>,
-    /// The voters that recently did not respond, and when.
-    silent: BTreeMap<String, Instant>,
+    /// The voters that recently did not respond.
+    silent: BTreeMap<String, Silence>,
     /// The one of them that requests report as unreachable, and that the rotation skips.
     unreachable: Option<String>,
     /// The last report that there is no quorum, and the number of voters that were tried since the first.
     no_quorum: Option<(Answer, usize)>,
+}
+
+#[derive(Debug, Clone)]
+struct Silence {
+    avoided_until: Instant,
+    next: Backoff,
 }
 
 /// Why a request to a voter failed.
@@ -104,7 +114,11 @@ impl LeaderRoute {
             }
             Err(CallError::Busy(_)) => return Ok(Answer::Busy),
             Err(error) => {
-                self.silent.insert(voter.clone(), now);
+                let first = Silence { avoided_until: now, next: AVOID_FOR };
+                let silence = self.silent.entry(voter.clone()).or_insert(first);
+                if silence.avoided_until <= now {
+                    silence.avoided_until = now + silence.next.advance();
+                }
                 (self.unreachable, self.leader) = (Some(voter), referrer);
                 return Err(Failed::Silent {
                     problem: error.to_string(),
@@ -112,13 +126,13 @@ impl LeaderRoute {
                 });
             }
         };
-        self.responded(voter, answer.as_ref().ok());
+        self.responded(now, voter, answer.as_ref().ok());
         answer.map_err(Failed::Refused)
     }
 
     fn choose(&mut self, voters: &[String], now: Instant) -> String {
-        self.silent.retain(|_, since| now.saturating_duration_since(*since) <= AVOID_FOR);
-        self.unreachable.take_if(|name| !self.silent.contains_key(name));
+        self.silent.retain(|_, silence| now < silence.avoided_until + REMEMBERED_FOR);
+        self.unreachable = self.unreachable.take().filter(|voter| self.avoids(voter, now));
         self.leader.take().unwrap_or_else(|| {
             self.rotation += 1;
             let is_avoided = |voter| self.unreachable.as_ref() == Some(voter);
@@ -128,17 +142,21 @@ impl LeaderRoute {
         })
     }
 
-    fn responded(&mut self, voter: String, answer: Option<&Answer>) {
+    fn avoids(&self, voter: &str, now: Instant) -> bool {
+        self.silent.get(voter).is_some_and(|silence| now < silence.avoided_until)
+    }
+
+    fn responded(&mut self, now: Instant, voter: String, answer: Option<&Answer>) {
         self.silent.remove(&voter);
         match answer {
             // A failed relay has displaced the leader from the request, so this voter did not know that it should relay.
             Some(Answer::Led(Some(leader)))
-                if self.silent.contains_key(leader) && self.unreachable.as_ref() != Some(leader) =>
+                if self.avoids(leader, now) && self.unreachable.as_ref() != Some(leader) =>
             {
                 (self.unreachable, self.leader) = (Some(leader.clone()), Some(voter));
             }
             Some(Answer::Led(Some(leader))) => {
-                self.referrer = (!self.silent.contains_key(leader)).then_some(voter);
+                self.referrer = (!self.avoids(leader, now)).then_some(voter);
                 self.leader = Some(leader.clone());
             }
             Some(Answer::Led(None) | Answer::NoQuorum { .. }) => {}
@@ -157,11 +175,33 @@ mod tests {
         let mut route = LeaderRoute::default();
         route.receive(now, &voters, "b".into(), Err(CallError::NoAnswer("b".into())));
         assert_eq!([(); 4].map(|()| route.choose(&voters, now)), ["c", "a", "c", "a"]);
-        route.responded("a".into(), Some(&Answer::Led(Some("b".into()))));
+        route.responded(now, "a".into(), Some(&Answer::Led(Some("b".into()))));
         assert_eq!(route.choose(&voters, now), "b");
-        assert_eq!(route.choose(&voters, now + 2 * AVOID_FOR), "b");
+        assert_eq!(route.choose(&voters, now + 2 * AVOID_FOR.delay()), "b");
         route.receive(now, &voters, "a".into(), Err(CallError::NoAnswer("a".into())));
         assert_eq!(route.choose(&voters[..1], now), "a", "a single voter has no substitute");
+    }
+
+    #[test]
+    fn a_leader_behind_a_firewall_is_tried_less_and_less_often_until_it_responds() {
+        let (voters, start) = (["a", "b", "c"].map(str::to_owned), Instant::now());
+        let (mut route, mut failures) = (LeaderRoute::default(), Vec::new());
+        for second in 0..3000 {
+            let now = start + Duration::from_secs(second);
+            let (voter, is_open) = (route.choose(&voters, now), (2000..2500).contains(&second));
+            let response = match (voter.as_str(), route.unreachable.as_deref()) {
+                ("a", _) if !is_open => {
+                    failures.push(second);
+                    Err(CallError::NoAnswer(voter.clone()))
+                }
+                ("a", _) | (_, Some("a")) => Ok(Answer::Done.encode()),
+                _ => Ok(Answer::Led(Some("a".into())).encode()),
+            };
+            route.receive(now, &voters, voter, response);
+        }
+        let gaps: Vec<u64> = failures.windows(2).map(|pair| pair[1] - pair[0]).collect();
+        assert_eq!(gaps[..6], [31, 61, 121, 241, 481, 601]);
+        assert_eq!(gaps[7..9], [31, 61], "a response resets the delay");
     }
 
     #[test]
