@@ -6,7 +6,7 @@ use thane_wire::rpc::{Member, MemberStatus, OrderVoter, VoterState};
 
 use super::finding::{Finding, Severity};
 use super::view::View;
-use crate::quorum::{NEW_DISK, Outlook};
+use crate::quorum::{NEW_DISK, Outlook, is_unreached_leader};
 
 /// Maximum acceptable disk write latency in microseconds. A slower disk delays all publishers.
 const SLOW: u64 = 50_000;
@@ -43,7 +43,8 @@ pub(super) fn check(voters: &[OrderVoter], members: &[Member]) -> Vec<Finding> {
                 "no quorum ({there} of the {needed} required voters available), so locks, consistent keys and topics \
                  with order=total are unavailable"
             ),
-            "Restart the other voters with their -data-dir. Voters cannot be added or removed without a quorum. If \
+            "If the other voters are running, check the firewalls between this host and theirs, and run 'thane doctor' on \
+             one of them. Otherwise, restart them with their -data-dir. Voters cannot be added or removed without a quorum. If \
              the others are permanently lost, recover from one remaining voter: see 'thane voters recover -h'.",
         )),
     }
@@ -105,6 +106,12 @@ fn one(name: &str, voter: &OrderVoter, outlook: &Outlook, is_alive: bool) -> Vec
     };
     let mut findings: Vec<Finding> = Vec::new();
     match VoterState::from_name(state) {
+        _ if is_unreached_leader(voter) => findings.push(warning(
+            "order-link",
+            "is the leader, but this agent cannot reach it, so another voter relays this agent's writes".to_owned(),
+            "Every member must be able to open TCP connections to the gossip port of every voter. Check the firewalls \
+             and routes from this host to the leader.",
+        )),
         Some(VoterState::Follows | VoterState::Unreachable) if !problem.is_empty() => findings.push(warning(
             "order-link",
             format!("is a voter, and {problem}, so the cluster tolerates fewer failures"),
@@ -217,6 +224,8 @@ mod tests {
         );
         let cut = [good[0].clone(), good[1].clone(), voter("c", "unreachable")];
         let alive = Member { status: MemberStatus::Alive.into(), ..member("c", 3) };
+        let unreached = OrderVoter { behind: -1, ..good[0].clone() };
+        assert_eq!(kinds(&[unreached, good[1].clone(), good[2].clone()], &[]), ["order-link"]);
         assert!(check(&cut, &[alive])[0].remedy.contains("firewalls"));
         for (bad, kind) in [
             (voter("c", "unreachable"), "order-voter"),

@@ -2,7 +2,7 @@
 
 use std::io;
 
-use thane_api::quorum::Outlook;
+use thane_api::quorum::{Outlook, is_unreached_leader};
 use thane_term::output::Output;
 use thane_wire::rpc::{OrderVoter, VoterState};
 
@@ -20,6 +20,9 @@ pub(super) fn print(voters: &[OrderVoter], outlook: &Outlook, output: &mut Outpu
     let is_missing = |voter: &OrderVoter| outlook.missing(voters).any(|missing| missing == voter);
     for voter in voters.iter().filter(|voter| !voter.problem.is_empty() && !is_missing(voter)) {
         output.line(&format!("{}: {}", name(voter), voter.problem))?;
+    }
+    for leader in voters.iter().filter(|voter| is_unreached_leader(voter)) {
+        output.line(&format!("{}: this agent cannot reach it, but the followers can", name(leader)))?;
     }
     output.line(&summary(outlook))
 }

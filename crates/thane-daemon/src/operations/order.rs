@@ -8,6 +8,7 @@ use std::time::Duration;
 use thane::access::{Kind, Level};
 use thane::topics::authority::{Answer, Card, Change, Question};
 use thane::{Error, ErrorCode, ErrorKind, Node};
+use thane_api::quorum::is_unreached_leader;
 use thane_wire::rpc::{ChangeOrder, OrderStatus, OrderVoter, VoterState};
 use tokio::task::JoinSet;
 use tokio::time::Instant;
@@ -130,7 +131,8 @@ async fn change_voters(node: &Node, card: &Card, group: u32, change: &Change) ->
 
 fn has_taken_effect(change: &Change, voters: &[OrderVoter]) -> bool {
     let state = |name: &str| voters.iter().find(|voter| voter.member == name).map(|voter| &voter.state);
-    voters.iter().any(|voter| voter.state == VoterState::Leads)
+    // A follower's list may include a change that is not committed.
+    voters.iter().any(|voter| voter.state == VoterState::Leads && !is_unreached_leader(voter))
         && match change {
             Change::Add(name) => {
                 state(name).is_some_and(|it| *it == VoterState::Follows || *it == VoterState::Leads)

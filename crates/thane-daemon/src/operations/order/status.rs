@@ -31,8 +31,12 @@ pub(super) async fn status_of(node: &Node, card: &Card, group: u32) -> Vec<Order
     reports.describe(group)
 }
 
-/// The status that each voter has reported, or `None` if it did not respond.
-struct Reports(BTreeMap<String, Option<VoterStatus>>);
+struct Reports {
+    /// The status that each voter has reported, or `None` if it did not respond.
+    statuses: BTreeMap<String, Option<VoterStatus>>,
+    /// Whether the leader's status was reconstructed from the followers' reports.
+    is_leader_inferred: bool,
+}
 
 impl Reports {
     async fn collect(node: &Node, card: &Card, group: u32) -> Self {
@@ -44,25 +48,48 @@ impl Reports {
             };
             (name.clone(), status)
         };
-        Self(join_all(card.voters.iter().map(request)).await.into_iter().collect())
+        Self::new(join_all(card.voters.iter().map(request)).await.into_iter().collect())
+    }
+
+    fn new(statuses: BTreeMap<String, Option<VoterStatus>>) -> Self {
+        let mut reports = Self { statuses, is_leader_inferred: false };
+        let inferred = reports.all().find_map(|(_, status)| reports.infer_leader(status));
+        if let Some((name, status)) = inferred.filter(|_| reports.leader().is_none()) {
+            reports.statuses.insert(name, Some(status));
+            reports.is_leader_inferred = true;
+        }
+        reports
+    }
+
+    /// Reconstructs the status of this follower's leader, if that leader has not responded but has a majority of working
+    /// followers. The cluster then works, and only this agent's connection does not.
+    fn infer_leader(&self, follower: &VoterStatus) -> Option<(String, VoterStatus)> {
+        let leader = follower.leader.as_ref().filter(|leader| self.of(leader).is_none())?;
+        let follows = |status: &VoterStatus| {
+            (&status.leader, status.term) == (&follower.leader, follower.term) && status.problem.is_none()
+        };
+        let voter = |voter: &Voter| {
+            let is_reached = self.of(&voter.name).map_or(voter.is_reached, follows);
+            Voter { is_reached, behind: None, ..voter.clone() }
+        };
+        let (leader, term) = (leader.clone(), follower.term);
+        let voters = follower.voters.iter().map(voter).collect();
+        let status = VoterStatus { leader: Some(leader.clone()), term, voters, ..VoterStatus::default() };
+        (reaches(follower, &leader) && has_majority(&status)).then_some((leader, status))
     }
 
     fn of(&self, name: &str) -> Option<&VoterStatus> {
-        self.0.get(name)?.as_ref()
+        self.statuses.get(name)?.as_ref()
     }
 
     fn all(&self) -> impl Iterator<Item = (&str, &VoterStatus)> {
-        self.0.iter().filter_map(|(name, status)| Some((name.as_str(), status.as_ref()?)))
+        self.statuses.iter().filter_map(|(name, status)| Some((name.as_str(), status.as_ref()?)))
     }
 
     /// The leader that can reach a majority. A partitioned leader may not know yet that it has been replaced.
     fn leader(&self) -> Option<(&str, &VoterStatus)> {
         let leads = |(name, status): &(&str, &VoterStatus)| {
-            let votes = || status.voters.iter().filter(|it| it.has_vote);
-            let reached = votes().filter(|it| it.is_reached).count();
-            status.leader.as_deref() == Some(name)
-                && status.problem.is_none()
-                && reached > votes().count() / 2
+            status.leader.as_deref() == Some(name) && status.problem.is_none() && has_majority(status)
         };
         self.all().filter(leads).max_by_key(|(_, status)| status.term)
     }
@@ -70,7 +97,7 @@ impl Reports {
     /// Whether there is no leader although a majority could vote. That is an outage only if it lasts.
     fn is_electing(&self) -> bool {
         let working = self.all().filter(|(name, status)| problem(name, status).is_none());
-        self.leader().is_none() && working.count() > self.0.len() / 2
+        self.leader().is_none() && working.count() > self.statuses.len() / 2
     }
 
     /// Whether a voter seems to be up from one side and down from another. That is a broken connection, unless the
@@ -81,7 +108,9 @@ impl Reports {
             None => voter.is_reached,
             Some(status) => !voter.is_reached && problem(&voter.name, status).is_none(),
         };
-        leader.voters.iter().filter(|it| it.has_vote).any(is_disputed) || !self.cut_links().is_empty()
+        self.is_leader_inferred
+            || leader.voters.iter().filter(|it| it.has_vote).any(is_disputed)
+            || !self.cut_links().is_empty()
     }
 
     /// The pairs of working followers that cannot reach each other, in one direction or in both.
@@ -120,7 +149,7 @@ impl Reports {
         let unknown = |name: &String| Voter { name: name.clone(), has_vote: true, ..Voter::default() };
         let disks = match leader.or(latest) {
             Some((_, status)) => status.voters.clone(),
-            None => self.0.keys().map(unknown).collect(),
+            None => self.statuses.keys().map(unknown).collect(),
         };
         let (leader, cut) = (leader.map(|(name, _)| name), self.cut_voters());
         let row = |Voter { name, has_vote, is_reached, behind }: &Voter| {
@@ -165,6 +194,12 @@ impl Reports {
     }
 }
 
+/// Whether a majority of the voters is reachable, according to this status.
+fn has_majority(status: &VoterStatus) -> bool {
+    let votes = || status.voters.iter().filter(|it| it.has_vote);
+    votes().filter(|it| it.is_reached).count() > votes().count() / 2
+}
+
 /// Whether a voter has a vote and is reachable, according to this status.
 fn reaches(status: &VoterStatus, name: &str) -> bool {
     distinct_voters(&status.voters).any(|it| it.name == name && it.has_vote && it.is_reached)
@@ -178,7 +213,7 @@ fn problem<'a>(name: &str, status: &'a VoterStatus) -> Option<&'a str> {
 
 #[cfg(test)]
 mod tests {
-    use thane_api::quorum::Outlook;
+    use thane_api::quorum::{Outlook, is_unreached_leader};
 
     use super::*;
 
@@ -197,7 +232,7 @@ mod tests {
     /// The reports of `a`, `b` and so on, while `a` leads. A voter with `-` does not respond.
     fn reports(lists: &[&str]) -> Reports {
         let statuses = lists.iter().map(|disks| (*disks != "-").then(|| status("a", 1, disks)));
-        Reports(('a'..).map(String::from).zip(statuses).collect())
+        Reports::new(('a'..).map(String::from).zip(statuses).collect())
     }
 
     fn summary(reports: &Reports) -> (String, usize) {
@@ -213,7 +248,7 @@ mod tests {
         assert_eq!(summary(&reports(&["a b! c!", "", ""])), ("follows rests rests".into(), 0));
         // The old leader was partitioned, and does not know about the new leader yet.
         let mut partitioned = reports(&["a b! c!"]);
-        partitioned.0.extend(["b", "c"].map(|name| (name.to_owned(), Some(status("b", 2, "a! b c")))));
+        partitioned.statuses.extend(["b", "c"].map(|name| (name.to_owned(), Some(status("b", 2, "a! b c")))));
         assert_eq!(summary(&partitioned), ("unreachable leads follows".into(), 0));
     }
 
@@ -237,10 +272,23 @@ mod tests {
     #[test]
     fn an_election_is_awaited_only_if_a_majority_can_vote() {
         assert!(reports(&["-", "a! b c", "a! b c"]).is_electing());
+        assert!(!reports(&["-", "a b c", "a b c"]).is_electing());
         assert!(reports(&["a b! c!", "a b c", "-"]).is_electing());
         assert!(!reports(&["a b c"; 3]).is_electing());
         assert!(!reports(&["a b! c!", "-", "-"]).is_electing());
         assert!(!reports(&["a b! c!", "", ""]).is_electing());
+    }
+
+    #[test]
+    fn a_leader_that_only_the_followers_reach_still_leads() {
+        for lists in [["-", "a b c", "a b c"], ["-", "a! b c", "a b c"], ["-", "a b c", "-"]] {
+            let reports = reports(&lists);
+            assert_eq!(summary(&reports), ("leads follows follows".into(), 1), "{lists:?}");
+            assert!(is_unreached_leader(&reports.describe(0)[0]));
+            assert!(reports.disagree(), "the leader may have stopped a moment ago");
+        }
+        let minority = reports(&["-", "a b c! d! e!", "-", "-", "-"]);
+        assert!(!Outlook::of(&minority.describe(0)).works);
     }
 
     #[test]
