@@ -62,8 +62,9 @@ const OUTAGE_READ_TIMEOUT: Duration = Duration::from_secs(1);
 /// waiting and at most four otherwise.
 const PAUSE: Duration = Duration::from_millis(30);
 const PAUSE_DOUBLINGS_MAX: [u32; 2] = [2, 4];
-/// Minimum time between two attempts to return to the local voter.
-const LOCAL_BACKOFF: Backoff = Backoff::new(Duration::from_millis(50), REVIEW_INTERVAL);
+/// Minimum time between two attempts to return to the local voter. If that voter cannot reach the leader, each attempt stalls
+/// this member's writes.
+const LOCAL_BACKOFF: Backoff = Backoff::new(Duration::from_millis(50), Duration::from_secs(600));
 /// How often the list of voters is refreshed when there are no failures.
 const REVIEW_INTERVAL: Duration = Duration::from_secs(10);
 
@@ -311,7 +312,7 @@ impl Follower {
         if is_settled && self.voters.contains(&self.name) {
             if self.follows_local_voter() {
                 self.local_backoff.reset();
-            } else {
+            } else if now >= self.local_retry_at {
                 self.switch_to(Some(self.name.clone()));
                 self.local_retry_at = now + self.local_backoff.advance();
             }
@@ -414,7 +415,11 @@ impl Follower {
             self.replica.apply(commands);
         }
         match self.local.upgrade() {
-            Some(local) if self.follows_local_voter() => self.replica.mirror(&local),
+            Some(local) if self.follows_local_voter() => {
+                self.replica.mirror(&local);
+                // The attempt has worked. A later failure is probably due to load, and does not deserve a long delay.
+                self.local_retry_at = self.local_retry_at.min(now + REVIEW_INTERVAL);
+            }
             // The local voter is keeping up again, and is much cheaper to follow.
             Some(local) if self.voters.contains(&self.name) && local.read(|store| store.includes(before)) => {
                 self.review_at = self.review_at.min(self.local_retry_at);

@@ -233,3 +233,18 @@ fn the_follower_returns_to_the_local_voter_as_soon_as_that_voter_keeps_up() {
     assert_eq!(script.follower.replica.revision(), 7, "a mirror needs no poll");
     assert_eq!(script.after(MIRROR_POLL_GAP), ["Poll a"]);
 }
+
+#[test]
+fn a_local_voter_that_cannot_reach_the_leader_is_tried_less_and_less_often() {
+    let (mut script, mut attempts) = (Script::loaded(3), Vec::new());
+    for second in 0..1500 {
+        script.after(Duration::from_secs(1));
+        if script.follower.follows_local_voter() {
+            attempts.push(second);
+            script.respond(Lane::Poll, Answer::Led(None).encode());
+        }
+        script.respond(Lane::Poll, assured(&Answer::Commands(Vec::new()), 3));
+    }
+    let gaps: Vec<u32> = attempts.windows(2).map(|pair| pair[1] - pair[0]).collect();
+    assert!(gaps.is_sorted() && gaps.len() < 16 && gaps.last() >= Some(&400), "{gaps:?}");
+}
