@@ -69,7 +69,8 @@ impl Reports {
             (&status.leader, status.term) == (&follower.leader, follower.term) && status.problem.is_none()
         };
         let voter = |voter: &Voter| {
-            let is_reached = self.of(&voter.name).map_or(voter.is_reached, follows);
+            // A follower needs seconds to notice that another follower has stopped, so only responses count.
+            let is_reached = voter.name == *leader || self.of(&voter.name).is_some_and(follows);
             Voter { is_reached, behind: None, ..voter.clone() }
         };
         let (leader, term) = (leader.clone(), follower.term);
@@ -281,14 +282,15 @@ mod tests {
 
     #[test]
     fn a_leader_that_only_the_followers_reach_still_leads() {
-        for lists in [["-", "a b c", "a b c"], ["-", "a! b c", "a b c"], ["-", "a b c", "-"]] {
+        for lists in [["-", "a b c", "a b c"], ["-", "a! b c", "a b c"]] {
             let reports = reports(&lists);
             assert_eq!(summary(&reports), ("leads follows follows".into(), 1), "{lists:?}");
             assert!(is_unreached_leader(&reports.describe(0)[0]));
             assert!(reports.disagree(), "the leader may have stopped a moment ago");
         }
-        let minority = reports(&["-", "a b c! d! e!", "-", "-", "-"]);
-        assert!(!Outlook::of(&minority.describe(0)).works);
+        assert_eq!(summary(&reports(&["-", "a b c", "-"])), ("leads follows unreachable".into(), 0));
+        let just_stopped = reports(&["-", "a b c d e", "-", "-", "-"]);
+        assert!(!Outlook::of(&just_stopped.describe(0)).works);
     }
 
     #[test]
