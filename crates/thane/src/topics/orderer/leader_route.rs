@@ -142,7 +142,8 @@ impl LeaderRoute {
         })
     }
 
-    fn avoids(&self, voter: &str, now: Instant) -> bool {
+    /// Whether this voter has recently failed to respond.
+    pub(super) fn avoids(&self, voter: &str, now: Instant) -> bool {
         self.silent.get(voter).is_some_and(|silence| now < silence.avoided_until)
     }
 

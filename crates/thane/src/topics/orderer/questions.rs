@@ -55,6 +55,11 @@ impl<'a> Asker<'a> {
                 {
                     self.node.pause(RETRY_DELAY).await;
                 }
+                Ok(Answer::Led(Some(leader))) if self.route.avoids(&leader, Instant::now()) => {
+                    break Error::unavailable(format!(
+                        "this member cannot reach {leader}, which leads the voters; run the command on another agent"
+                    ));
+                }
                 Ok(Answer::Led(_)) => break Error::unavailable(NO_LEADER),
                 Ok(Answer::NoQuorum { reached, voters }) => break no_quorum(reached, voters),
                 Ok(answer) => return Ok(answer),
