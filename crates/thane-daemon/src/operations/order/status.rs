@@ -159,7 +159,8 @@ impl Reports {
                 _ if leader == Some(name) => {
                     (VoterState::Leads, (!has_vote).then(|| "it is being removed".to_owned()))
                 }
-                _ if status.is_none() && !is_reached => (VoterState::Unreachable, None),
+                // Without a leader, the list may come from a follower, which needs seconds to notice a failure.
+                _ if status.is_none() && (!is_reached || leader.is_none()) => (VoterState::Unreachable, None),
                 (Some(NEW_DISK), _) if !has_vote => (VoterState::Learns, None),
                 (Some(problem), _) => (VoterState::Rests, Some(problem.to_owned())),
                 _ if !has_vote => (VoterState::Learns, None),
@@ -247,6 +248,8 @@ mod tests {
         assert_eq!(summary(&reports(&["a b c"; 3])), ("leads follows follows".into(), 1));
         assert_eq!(summary(&reports(&["a b! c!", "-", "-"])), ("follows unreachable unreachable".into(), 0));
         assert_eq!(summary(&reports(&["a b! c!", "", ""])), ("follows rests rests".into(), 0));
+        let just_stopped = reports(&["a b c! d! e!", "a b c d e", "-", "-", "-"]);
+        assert_eq!(summary(&just_stopped).0, "follows follows unreachable unreachable unreachable");
         // The old leader was partitioned, and does not know about the new leader yet.
         let mut partitioned = reports(&["a b! c!"]);
         partitioned.statuses.extend(["b", "c"].map(|name| (name.to_owned(), Some(status("b", 2, "a! b c")))));
