@@ -110,7 +110,7 @@ fn one(name: &str, voter: &OrderVoter, outlook: &Outlook, is_alive: bool) -> Vec
             "order-link",
             "is the leader, but this agent cannot reach it, so another voter relays this agent's writes".to_owned(),
             "Every member must be able to open TCP connections to the gossip port of every voter. Check the firewalls \
-             and routes from this host to the leader.",
+             and routes from this host to the leader. A voter does not report itself as ready until this is fixed.",
         )),
         Some(VoterState::Follows | VoterState::Unreachable) if !problem.is_empty() => findings.push(warning(
             "order-link",
