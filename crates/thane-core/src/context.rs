@@ -10,6 +10,7 @@ pub(crate) mod held;
 pub(crate) mod identities;
 mod members;
 pub(crate) mod near;
+pub(crate) mod observers;
 pub(crate) mod packets;
 pub(crate) mod queues;
 pub(crate) mod recent_intents;
@@ -26,6 +27,7 @@ use thane_wire::packet::Codec;
 
 use self::fleet::Fleet;
 use self::near::Near;
+use self::observers::Mark;
 use crate::api::event::DroppedPacket;
 use crate::api::event::{Cause, Change, Event};
 use crate::api::measure::{Measure, Measurements};
@@ -86,6 +88,8 @@ pub(crate) struct Context {
     pub(crate) own: MemberId,
     pub(crate) awareness: Awareness,
     pub(crate) recent_intents: RecentIntents,
+    /// The live members that are marked unreachable.
+    pub(crate) marks: BTreeMap<MemberId, Mark>,
     /// Leaving members that will be erased once they have left.
     pub(crate) awaiting_prune: BTreeSet<Arc<str>>,
     /// Whether this node has exchanged state with another member, in this run or a previous run.
@@ -104,6 +108,8 @@ pub(crate) struct Context {
     pub(crate) sealing: Sealing,
     /// Set while packets cannot be sent.
     pub(crate) held: Option<Held>,
+    /// When the last valid packet arrived.
+    pub(crate) last_packet: Time,
     /// Lets operators see whose packets cannot be decoded.
     pub(crate) last_dropped_packet: Option<DroppedPacket>,
     pub(crate) streams: BTreeMap<StreamId, Stream>,
@@ -114,6 +120,8 @@ pub(crate) struct Context {
     // Gossip.
     /// Statements about members, at most one per member.
     pub(crate) statements: BroadcastQueue,
+    /// Unreachable marks. They have a separate queue, because Serf members and earlier releases must not receive them.
+    pub(crate) mark_queue: BroadcastQueue,
     /// Serf's three queues. Their messages already include memberlist's user message type byte.
     pub(crate) intents: BroadcastQueue,
     pub(crate) queries: BroadcastQueue,
@@ -159,6 +167,7 @@ impl Context {
         Self {
             awareness: Awareness::new(worst),
             recent_intents: RecentIntents::new(seed),
+            marks: BTreeMap::new(),
             awaiting_prune: BTreeSet::new(),
             gone: Vec::new(),
             changes: has_layers.then(Vec::new),
@@ -185,6 +194,7 @@ impl Context {
             spread: Spread::default(),
             send_rate: SendRate::default(),
             next_seq,
+            last_packet: now,
             last_dropped_packet: None,
             vivaldi,
             near: Near::default(),
@@ -193,6 +203,7 @@ impl Context {
             next_stream: 0,
             identities: None,
             statements: BroadcastQueue::new(seed),
+            mark_queue: BroadcastQueue::new(seed),
             intents: BroadcastQueue::new(seed),
             queries: BroadcastQueue::new(seed),
             events: BroadcastQueue::new(seed),

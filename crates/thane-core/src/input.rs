@@ -51,6 +51,8 @@ pub enum Input {
     SendsHeld,
     /// [`Node::handle_sends_resumed`].
     SendsResumed,
+    /// [`Node::handle_stopping`].
+    Stopping,
     /// [`Node::handle_address_changed`].
     AddressChanged {
         /// The address to advertise from now on.

@@ -484,7 +484,9 @@ impl Node {
     /// If an invariant is violated, which is a bug in Thane.
     pub fn check_invariants(&self) {
         self.cx.table.check_invariants();
-        for queue in [&self.cx.statements, &self.cx.intents, &self.cx.queries, &self.cx.events] {
+        for queue in
+            [&self.cx.statements, &self.cx.mark_queue, &self.cx.intents, &self.cx.queries, &self.cx.events]
+        {
             queue.check_invariants();
         }
         let own = &self.cx.table[self.cx.own];
@@ -501,6 +503,7 @@ impl Node {
         for stream in self.cx.streams.values() {
             stream.check_invariants();
         }
+        assert!(self.cx.marks.keys().all(|id| self.cx.table[*id].is_live()), "only live members are marked");
         self.detector.check_invariants(own);
     }
 
@@ -553,7 +556,13 @@ impl Node {
 
     fn fire(&mut self, timer: Timer) {
         match timer {
-            Timer::ProbeTick => self.detector.probe_tick(&mut self.cx),
+            Timer::ProbeTick => {
+                self.detector.probe_tick(&mut self.cx);
+                self.detector.observation_tick(&mut self.cx);
+            }
+            Timer::Heartbeat => self.detector.observation.beat(&mut self.cx),
+            Timer::HeartbeatLate { member } => self.detector.heartbeat_is_late(&mut self.cx, member),
+            Timer::Verification { member } => self.detector.verification_step(&mut self.cx, member),
             Timer::ProbeLook { seq } => self.detector.probe_look(&mut self.cx, seq),
             Timer::ProbeTimeout { seq } => self.detector.probe_timeout(&mut self.cx, seq),
             Timer::ProbeDeadline { seq } => self.detector.probe_deadline(&mut self.cx, seq),

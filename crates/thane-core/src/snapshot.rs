@@ -136,7 +136,11 @@ impl Record {
             }
             Event::Left(change) | Event::Reaped(change) => Some(Self::Gone(Arc::clone(&change.member.name))),
             Event::User(event) => Some(Self::Seen(SeenEvent::of(event.ltime, &event.name, &event.payload))),
-            Event::Suspected(_) | Event::Refuted(_) | Event::Query(_) => None,
+            Event::Suspected(_)
+            | Event::Refuted(_)
+            | Event::Unreachable(_)
+            | Event::Reachable(_)
+            | Event::Query(_) => None,
         }
     }
 }

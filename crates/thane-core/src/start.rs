@@ -98,5 +98,8 @@ fn complete(
         taken = taken | Capabilities::layer(kv::SHARED_NUMBER) | Capabilities::layer(cells::NUMBER);
     }
     config.abilities = config.abilities | taken;
+    if !config.detector.refusals || !config.tcp_pings || config.probe_interval.is_zero() {
+        config.abilities = config.abilities.without(Capabilities::OBSERVERS);
+    }
     Ok(layers)
 }

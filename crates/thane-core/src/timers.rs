@@ -19,6 +19,12 @@ pub(crate) enum Timer {
     ProbeDeadline { seq: u32 },
     /// The current stage of check `seq` has ended.
     LookStep { seq: u32 },
+    /// Send the heartbeat that falls between two probes.
+    Heartbeat,
+    /// A heartbeat of this member has not arrived.
+    HeartbeatLate { member: MemberId },
+    /// The current stage of this member's verification has ended.
+    Verification { member: MemberId },
     /// Send the next ping of a trial, or finish the trial.
     TrialStep { number: u32 },
     /// Update the state of unsteady members.

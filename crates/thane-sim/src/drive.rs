@@ -42,6 +42,11 @@ impl<O: Observer> World<O> {
             Happening::Resume { process, until } => self.resume(process, until),
             Happening::Syn { conn, attempt } => self.syn_arrives(conn, attempt),
             Happening::DialDeadline { conn } => self.dial_deadline(conn),
+            Happening::Reset { conn } => self.reset(conn),
+            Happening::AddressGone { host } => {
+                let it = &mut self.hosts[host.index()];
+                it.machine_down |= it.node.is_none();
+            }
             Happening::Pipe { conn, from } => self.pipe_moves(conn, from),
             Happening::Unblock { process, until } => self.unblock(process, until),
             Happening::CatchUp { process } => self.catch_up(process),

@@ -37,7 +37,7 @@
 //! | `world`, `schedule`, `drive`, `tally` | hosts, the event queue, a node driver that strictly follows the core's contract, and counters |
 //! | `network` | overall link [`Quality`], latency between hosts, and link faults, as plain data that is read from TOML and JSON |
 //! | `streams` | connections that are refused, time out, deliver data in chunks, or break midway |
-//! | `slow`, `clock`, `disk`, `gate` | slow machines, drifting clocks, full disks and torn writes, and processes whose network I/O is blocked |
+//! | `slow`, `clock`, `disk`, `gate`, `kernel` | slow machines, drifting clocks, full disks and torn writes, proxies, and processes whose network I/O is blocked |
 //! | `layers`, `rows`, `topics`, `kv`, `services` | layers on the nodes, the records that they persist, and application access to the built-in layers |
 //! | `identities` | handshakes and datagram keys for members with identities, without cryptography |
 //! | `byzantine` | peers that corrupt, replay and forge messages and impersonate members, with or without the key |
@@ -61,6 +61,7 @@ pub mod fleet;
 mod gate;
 pub mod healing;
 mod identities;
+mod kernel;
 mod kv;
 pub mod lab;
 mod layers;
@@ -91,6 +92,7 @@ pub use clock::Clock;
 pub use disk::DiskFault;
 pub use estimate::Estimate;
 pub use identities::{HostIdentity, TransportBug};
+pub use kernel::Kernel;
 pub use layers::Kept;
 pub use network::{
     Bandwidth, Bursts, Effect, FaultId, Flapping, Hosts, LATENCY_MAX, Latency, LinkFault, Loss, Matrix,

@@ -18,7 +18,7 @@ const RETRY_MAX: Duration = Duration::from_secs(10);
 /// The initial delay before a connection request is retried. It doubles with each attempt, as in Linux.
 const SYN_RETRY: Duration = Duration::from_secs(1);
 /// Maximum number of connections that the kernel queues for a process that is not accepting.
-const BACKLOG: usize = 128;
+const BACKLOG: usize = 1025;
 /// Retransmissions after which the kernel abandons a connection that both processes have closed.
 const ORPHAN_TRIES: u32 = 8;
 
@@ -87,6 +87,8 @@ pub(crate) struct Connection {
     pipes: [Pipe; 2],
     hosts: [HostId; 2],
     dial_deadline: Time,
+    /// Whether a firewall has forgotten the connection, and drops its segments.
+    pub(crate) is_expired: bool,
 }
 
 impl Connection {
@@ -125,6 +127,7 @@ impl<O: Observer> World<O> {
                 pipes: [Pipe::default(), Pipe::default()],
                 hosts: [process.host, target.unwrap_or(process.host)],
                 dial_deadline: deadline,
+                is_expired: false,
             },
         );
         self.schedule(deadline, Happening::DialDeadline { conn });
@@ -186,7 +189,11 @@ impl<O: Observer> World<O> {
         let [dialer, target] = it.hosts;
         let deadline = it.dial_deadline;
         let lost = self.network.loses(&mut self.rng, self.now, dialer, target).is_some();
-        if lost || !self.network.connects(dialer, target) {
+        let is_cut = !self.network.connects(dialer, target);
+        if is_cut && [dialer, target].iter().any(|host| self.hosts[host.index()].kernel.rejects) {
+            return self.refuse(conn);
+        }
+        if lost || is_cut {
             let next = self.now + SYN_RETRY * 2_u32.pow(attempt.min(10));
             if next < deadline {
                 self.schedule(next, Happening::Syn { conn, attempt: attempt + 1 });
@@ -194,16 +201,18 @@ impl<O: Observer> World<O> {
             return;
         }
         let host = &self.hosts[target.index()];
-        if host.machine_down {
-            return;
-        }
         let Some(process) = self.process(target) else {
-            self.tally.streams_refused += 1;
-            self.fail(conn, Side::Dialer, StreamFailure::Refused("connect: connection refused".into()));
-            self.conns.remove(&conn);
+            if host.kernel.is_proxied {
+                self.accept_without_process(conn, deadline);
+            } else if !host.machine_down && self.now < host.listens_until {
+                self.accept_without_process(conn, host.listens_until);
+            } else if !host.machine_down {
+                self.refuse(conn);
+            }
             return;
         };
-        if host.deferred.len() >= BACKLOG && host.paused_until.is_some() {
+        let waiting = host.deferred.iter().filter(|input| matches!(input, Input::Accept { .. }));
+        if host.deferred.len() >= BACKLOG && waiting.count() >= BACKLOG {
             return;
         }
         self.tally.streams_opened += 1;
@@ -215,6 +224,23 @@ impl<O: Observer> World<O> {
         }
         self.push(conn, Side::Acceptor, Segment::Accepted);
         self.give(target, Input::Accept { conn, from });
+    }
+
+    fn refuse(&mut self, conn: ConnId) {
+        self.tally.streams_refused += 1;
+        self.fail(conn, Side::Dialer, StreamFailure::Refused("connect: connection refused".into()));
+        self.conns.remove(&conn);
+    }
+
+    /// Completes a handshake that no process will accept, and resets the connection at `until`.
+    fn accept_without_process(&mut self, conn: ConnId, until: Time) {
+        self.deliver(conn, Side::Acceptor, Segment::Accepted);
+        self.schedule(until, Happening::Reset { conn });
+    }
+
+    pub(crate) fn reset(&mut self, conn: ConnId) {
+        self.fail(conn, Side::Dialer, StreamFailure::Other("connection reset by peer".into()));
+        self.conns.remove(&conn);
     }
 
     pub(crate) fn dial_deadline(&mut self, conn: ConnId) {
@@ -263,9 +289,10 @@ impl<O: Observer> World<O> {
         let to = from.other();
         let Some(it) = self.conns.get_mut(&conn) else { return };
         let host = it.hosts[to.index()];
+        let is_expired = it.is_expired;
         let Some(end) = it.ends[to.index()].as_ref() else { return };
         let (process, stream, open) = (end.process, end.stream, end.open);
-        if self.hosts[host.index()].machine_down {
+        if is_expired || self.hosts[host.index()].machine_down {
             return;
         }
         if !open || self.process(host) != Some(process) {
@@ -330,10 +357,13 @@ impl<O: Observer> World<O> {
         }
     }
 
-    /// Ends all connections of a process. If the machine is still up, its kernel resets them. If the machine is down,
-    /// they go silent.
+    /// Ends all connections of a process. If the machine is still up, its kernel closes them, or resets those that
+    /// the process had not accepted yet. If the machine is down, they go silent.
     pub(crate) fn drop_streams(&mut self, host: HostId, ending: Ending) {
-        self.hosts[host.index()].streams.clear();
+        let it = &mut self.hosts[host.index()];
+        let close_delay = it.kernel.close_delay;
+        it.streams.clear();
+        it.listens_until = self.now + close_delay + it.kernel.listener_delay;
         let machine_down = ending == Ending::Crashed(Crash::Machine);
         let mine: Vec<(ConnId, Side)> = self
             .conns
@@ -347,13 +377,13 @@ impl<O: Observer> World<O> {
             .collect();
         for (conn, side) in mine {
             let Some(it) = self.conns.get_mut(&conn) else { continue };
-            if let Some(end) = it.ends[side.index()].as_mut() {
-                end.open = false;
-            }
+            let Some(end) = it.ends[side.index()].as_mut() else { continue };
+            end.open = false;
+            let last = if end.stream.is_some() { Segment::End } else { Segment::Reset };
             if machine_down {
                 it.pipes[side.index()].waiting.clear();
             } else {
-                self.push(conn, side, Segment::Reset);
+                self.push_after(conn, side, last, close_delay);
             }
             self.forget_if_over(conn);
         }
@@ -362,6 +392,10 @@ impl<O: Observer> World<O> {
     // ---- pipes ----
 
     fn push(&mut self, conn: ConnId, from: Side, segment: Segment) {
+        self.push_after(conn, from, segment, Duration::ZERO);
+    }
+
+    fn push_after(&mut self, conn: ConnId, from: Side, segment: Segment, wait: Duration) {
         let Some(it) = self.conns.get_mut(&conn) else { return };
         let bytes = match &segment {
             Segment::Bytes(bytes) | Segment::Rest(bytes) => bytes.len(),
@@ -373,7 +407,7 @@ impl<O: Observer> World<O> {
             let (here, there) = (it.hosts[from.index()], it.hosts[from.other().index()]);
             let bytes = bytes + HEADER_BYTES;
             let delay = self.network.stream_delay(&mut self.rng, self.now, here, there, bytes);
-            self.keep_moving(conn, from, delay);
+            self.keep_moving(conn, from, wait + delay);
         }
     }
 

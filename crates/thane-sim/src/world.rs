@@ -21,6 +21,7 @@ use crate::disk::{Disk, WriteError};
 use crate::drive::Input;
 use crate::gate::Gate;
 use crate::identities::{HostIdentity, SecureDriver};
+use crate::kernel::Kernel;
 use crate::layers::{HostLayers, Kept};
 use crate::network::{Effect, FaultId, LinkFault, Network, Quality};
 use crate::rng::{SimRng, node_seed};
@@ -171,6 +172,14 @@ pub(crate) enum Happening {
     DialDeadline {
         conn: ConnId,
     },
+    /// A connection is reset at the dialer's end.
+    Reset {
+        conn: ConnId,
+    },
+    /// The address of a removed container disappears.
+    AddressGone {
+        host: HostId,
+    },
     /// The next chunk of a stream arrives.
     Pipe {
         conn: ConnId,
@@ -256,6 +265,9 @@ pub(crate) struct Host {
     pub(crate) life: u32,
     pub(crate) node: Option<Box<Node>>,
     pub(crate) machine_down: bool,
+    pub(crate) kernel: Kernel,
+    /// When the listener of the last process closes.
+    pub(crate) listens_until: Time,
     pub(crate) paused_until: Option<Time>,
     /// Input that arrived during a pause, in order.
     pub(crate) deferred: VecDeque<Input>,
@@ -383,6 +395,8 @@ impl<O: Observer> World<O> {
             life: 0,
             node: None,
             machine_down: false,
+            kernel: Kernel::default(),
+            listens_until: Time::ZERO,
             paused_until: None,
             deferred: VecDeque::new(),
             disk: None,

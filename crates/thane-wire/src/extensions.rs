@@ -2,7 +2,15 @@
 //! with fixed little-endian fields.
 
 use crate::DecodeError;
-use crate::gossip::kind;
+use crate::gossip::{decode_accusation, encode_accusation, kind};
+
+/// The sequence number of a TCP ping whose sender wants to keep the connection, as an observer.
+pub const OBSERVE_SEQ: u32 = 0x6f62_7376;
+/// The sequence number of the ack that accepts an observer. Other members repeat [`OBSERVE_SEQ`], and close.
+pub const ACCEPT_OBSERVER_SEQ: u32 = OBSERVE_SEQ + 1;
+/// The byte that follows a death notice whose author has proof. Serf ignores trailing bytes. A plain notice ends with a
+/// name, and this byte never occurs in UTF-8.
+pub const CRASH_SUFFIX: u8 = 0xff;
 
 /// A message from a layer on top of membership.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -32,6 +40,46 @@ pub struct ShortAck<'a> {
     /// The payload of the layer above, as in an [`crate::gossip::Ack`]; `None` if the sender of the ping already has
     /// it.
     pub payload: Option<&'a [u8]>,
+}
+
+/// A sign of life for one of the sender's observers. It gets no response.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub struct Heartbeat {
+    /// The [`fingerprint`] of the sender's name.
+    pub sender: u16,
+    /// Maximum time until this observer's next heartbeat.
+    pub next_ms: u16,
+}
+
+/// An observer's or a witness's statement about a member.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub struct Report<'a> {
+    /// The statement.
+    pub finding: Finding,
+    /// The member's incarnation.
+    pub incarnation: u32,
+    /// The member.
+    pub node: &'a str,
+    /// The author.
+    pub from: &'a str,
+}
+
+/// The statement of a [`Report`].
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+#[non_exhaustive]
+pub enum Finding {
+    /// An observer cannot reach the member, and asks the receiver to try.
+    Missing = 0,
+    /// The member has not responded to the witness so far.
+    Silent = 1,
+    /// The member's port has refused the witness.
+    Refused = 2,
+    /// The member or its kernel has responded to the witness.
+    Responded = 3,
+    /// The member is marked unreachable. Only this finding is gossiped.
+    Unreachable = 4,
+    /// The member itself is shutting down.
+    Stopping = 5,
 }
 
 /// A stable hash of a name. It is not cryptographic.
@@ -99,6 +147,38 @@ impl<'a> ShortAck<'a> {
     }
 }
 
+impl Heartbeat {
+    pub(crate) fn decode(body: &[u8]) -> Result<Self, DecodeError> {
+        let (fields, _rest) = take_u32(body)?;
+        Ok(Self { sender: fields as u16, next_ms: (fields >> 16) as u16 })
+    }
+
+    /// Appends the message, type byte first.
+    pub fn encode(&self, out: &mut Vec<u8>) {
+        out.push(kind::HEARTBEAT);
+        out.extend(self.sender.to_le_bytes());
+        out.extend(self.next_ms.to_le_bytes());
+    }
+}
+
+impl<'a> Report<'a> {
+    pub(crate) fn decode(body: &'a [u8]) -> Result<Self, DecodeError> {
+        use Finding::{Missing, Refused, Responded, Silent, Stopping, Unreachable};
+        let (&number, rest) = body.split_first().ok_or(TOO_SHORT)?;
+        let findings = [Missing, Silent, Refused, Responded, Unreachable, Stopping];
+        let finding =
+            *findings.get(usize::from(number)).ok_or(DecodeError::OutOfRange { field: "finding" })?;
+        let (incarnation, node, from) = decode_accusation("report", rest)?;
+        Ok(Self { finding, incarnation, node, from })
+    }
+
+    /// Appends the message: the type byte, the finding, and the body of an accusation.
+    pub fn encode(&self, out: &mut Vec<u8>) {
+        out.push(kind::REPORT);
+        encode_accusation(self.finding as u8, self.incarnation, self.node, self.from, out);
+    }
+}
+
 fn take_u32(bytes: &[u8]) -> Result<(u32, &[u8]), DecodeError> {
     let (number, rest) = bytes.split_first_chunk().ok_or(TOO_SHORT)?;
     Ok((u32::from_le_bytes(*number), rest))
@@ -107,7 +187,7 @@ fn take_u32(bytes: &[u8]) -> Result<(u32, &[u8]), DecodeError> {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::gossip::Message;
+    use crate::gossip::{Dead, Message};
 
     #[test]
     fn messages_round_trip() {
@@ -117,6 +197,16 @@ mod tests {
             Message::ShortPing(ShortPing { seq: 7, target: short_name("node1"), coordinate: 0xfffe }),
             Message::ShortAck(ShortAck { seq: u32::MAX, payload: None }),
             Message::ShortAck(ShortAck { seq: 1, payload: Some(b"place") }),
+            Message::Heartbeat(Heartbeat { sender: 0xfffe, next_ms: 1500 }),
+            Message::Report(Report { finding: Finding::Missing, incarnation: 1, node: "a", from: "b" }),
+            Message::Report(Report {
+                finding: Finding::Stopping,
+                incarnation: u32::MAX,
+                node: "a",
+                from: "a",
+            }),
+            Message::Dead(Dead { incarnation: 0xff, node: "ÿ", from: "b" }),
+            Message::Crashed(Dead { incarnation: 2, node: "a", from: "b" }),
         ];
         for message in messages {
             let mut bytes = Vec::new();

@@ -4,7 +4,10 @@
 
 use std::net::IpAddr;
 
-pub use crate::extensions::{LayerMessage, ShortAck, ShortPing, digest, fingerprint, short_name};
+pub use crate::extensions::{
+    ACCEPT_OBSERVER_SEQ, CRASH_SUFFIX, Finding, Heartbeat, LayerMessage, OBSERVE_SEQ, Report, ShortAck,
+    ShortPing, digest, fingerprint, short_name,
+};
 use crate::msgpack::{Reader, Writer, fields};
 use crate::{DecodeError, limits};
 
@@ -25,11 +28,13 @@ pub mod kind {
     pub const NACK: u8 = 11;
     pub const HAS_CRC: u8 = 12;
     pub const ERROR: u8 = 13;
-    /// This and the following two types are sent only to Thane members that have announced support. Serf would log them
+    /// This and the following four types are sent only to Thane members that have announced support. Serf would log them
     /// as unknown.
     pub const LAYER: u8 = 128;
     pub const SHORT_PING: u8 = 129;
     pub const SHORT_ACK: u8 = 130;
+    pub const HEARTBEAT: u8 = 131;
+    pub const REPORT: u8 = 132;
     pub const HAS_LABEL: u8 = 244;
 }
 
@@ -59,6 +64,12 @@ pub enum Message<'a> {
     ShortPing(ShortPing),
     /// Type 130.
     ShortAck(ShortAck<'a>),
+    /// Type 131.
+    Heartbeat(Heartbeat),
+    /// Type 132.
+    Report(Report<'a>),
+    /// Type 5 followed by [`CRASH_SUFFIX`]: a death notice whose author has proof.
+    Crashed(Dead<'a>),
 }
 
 impl<'a> Message<'a> {
@@ -75,12 +86,15 @@ impl<'a> Message<'a> {
             kind::ACK => Self::Ack(Ack::decode(body)?),
             kind::SUSPECT => Self::Suspect(Suspect::decode(body)?),
             kind::ALIVE => Self::Alive(Alive::decode(body)?),
+            kind::DEAD if body.ends_with(&[CRASH_SUFFIX]) => Self::Crashed(Dead::decode(body)?),
             kind::DEAD => Self::Dead(Dead::decode(body)?),
             kind::USER => Self::User(body),
             kind::NACK => Self::Nack(Nack::decode(body)?),
             kind::LAYER => Self::Layer(LayerMessage::decode(body)?),
             kind::SHORT_PING => Self::ShortPing(ShortPing::decode(body)?),
             kind::SHORT_ACK => Self::ShortAck(ShortAck::decode(body)?),
+            kind::HEARTBEAT => Self::Heartbeat(Heartbeat::decode(body)?),
+            kind::REPORT => Self::Report(Report::decode(body)?),
             other => return Err(DecodeError::UnknownType(other)),
         })
     }
@@ -90,7 +104,7 @@ impl<'a> Message<'a> {
         match self {
             Self::Alive(alive) => Some(alive.node),
             Self::Suspect(suspect) => Some(suspect.node),
-            Self::Dead(dead) => Some(dead.node),
+            Self::Dead(dead) | Self::Crashed(dead) => Some(dead.node),
             _ => None,
         }
     }
@@ -109,6 +123,12 @@ impl<'a> Message<'a> {
             Self::Layer(message) => message.encode(out),
             Self::ShortPing(ping) => ping.encode(out),
             Self::ShortAck(ack) => ack.encode(out),
+            Self::Heartbeat(heartbeat) => heartbeat.encode(out),
+            Self::Report(report) => report.encode(out),
+            Self::Crashed(dead) => {
+                dead.encode(out);
+                out.push(CRASH_SUFFIX);
+            }
         }
     }
 }
@@ -411,7 +431,10 @@ impl<'a> Dead<'a> {
 }
 
 /// Suspect and dead messages have the same body: incarnation, accused member and accuser.
-fn decode_accusation<'a>(what: &'static str, body: &'a [u8]) -> Result<(u32, &'a str, &'a str), DecodeError> {
+pub(crate) fn decode_accusation<'a>(
+    what: &'static str,
+    body: &'a [u8],
+) -> Result<(u32, &'a str, &'a str), DecodeError> {
     let (mut incarnation, mut node, mut from) = (0, "", "");
     fields!(Reader::new(body), what, |r, key| {
         "Incarnation" => incarnation = r.u32(key)?,
@@ -421,7 +444,7 @@ fn decode_accusation<'a>(what: &'static str, body: &'a [u8]) -> Result<(u32, &'a
     Ok((incarnation, node, from))
 }
 
-fn encode_accusation(kind: u8, incarnation: u32, node: &str, from: &str, out: &mut Vec<u8>) {
+pub(crate) fn encode_accusation(kind: u8, incarnation: u32, node: &str, from: &str, out: &mut Vec<u8>) {
     out.push(kind);
     let mut w = Writer::gossip(out);
     w.map(3).str("From").str(from).str("Incarnation").uint(incarnation).str("Node").str(node);

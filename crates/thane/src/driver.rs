@@ -198,6 +198,7 @@ impl Driver {
         }
         self.drain();
         let stopped = self.serve().await;
+        self.handle(Input::Stopping);
         // Pending callers will get no response.
         self.askers.clear();
         self.layers.values().for_each(|layer| layer.close());

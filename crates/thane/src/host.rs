@@ -117,6 +117,8 @@ impl Host {
         if let Some(machine) = &self.machine {
             return machine.connect(to).await;
         }
-        TcpStream::connect(to).await
+        let socket = TcpStream::connect(to).await?;
+        sockets::keep_alive(&socket, sockets::DIALER_KEEPALIVE);
+        Ok(socket)
     }
 }

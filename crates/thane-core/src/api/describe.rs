@@ -116,6 +116,19 @@ impl Cause {
             Self::DeclaredDead { by, incarnation, via } => {
                 format!("{by} declared it failed (incarnation {incarnation}), received {}", told.heard(*via))
             }
+            Self::Crashed { by, incarnation, via } => format!(
+                "{by} declared it failed (incarnation {incarnation}) because its port refuses connections, received {}",
+                told.heard(*via)
+            ),
+            Self::Silent { observers, via: Path::Local } => {
+                format!("its host did not respond to pings or connections from {}", observers.join(", "))
+            }
+            Self::Silent { observers, via } => format!(
+                "{} reports that its host does not respond, received {}",
+                observers.join(", "),
+                told.heard(*via)
+            ),
+            Self::MarkExpired => "its unreachable mark expired, because no member suspects it".to_owned(),
             Self::SaidGoodbye { via } => format!("it announced that it left, received {}", told.heard(*via)),
             Self::LeaveIntent { ltime, via } => told.leave_intent(*ltime, *via),
             Self::Missed => "the events that explain this change were missed".to_owned(),

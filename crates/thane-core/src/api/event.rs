@@ -31,6 +31,12 @@ pub enum Event {
     Suspected(Change),
     /// A suspect refuted its suspicion. Serf has no such event.
     Refuted(Change),
+    /// A member's host does not respond to its observers. The member is still alive, and may only be cut off for a
+    /// moment. Serf has no such event.
+    Unreachable(Change),
+    /// An unreachable member responds again. If it fails or leaves instead, only that event follows. Serf has no such
+    /// event.
+    Reachable(Change),
     /// A user event.
     User(UserEvent),
     /// A query for the application, which can respond with [`crate::Node::respond`].
@@ -112,10 +118,10 @@ pub enum Cause {
         /// The final suspicion timeout.
         timeout: Duration,
     },
-    /// The member repeatedly refused connections, and other members accuse it too. Its process has died, but its host
-    /// is up.
+    /// The member refused connections from this node, and other members confirm it. Its process has died, but its host is
+    /// up.
     Refused {
-        /// The number of refused connections, spaced apart and with no acknowledged ping in between.
+        /// The number of refused connections, with no acknowledged ping in between.
         refusals: u32,
         /// When the first connection was refused.
         since: Time,
@@ -179,6 +185,31 @@ pub enum Cause {
     /// The operator has revoked the member's [identity](crate::identity), or closed its join token without listing the
     /// member.
     Revoked,
+    /// Like [`Cause::DeclaredDead`], but the author has proof that the member's process is gone.
+    Crashed {
+        /// The author of the death notice.
+        by: Arc<str>,
+        /// The incarnation that was declared dead.
+        incarnation: u32,
+        /// How the notice arrived.
+        via: Path,
+    },
+    /// Neither the member nor its kernel responds to its observers.
+    Silent {
+        /// The observer that reached this conclusion. If that is this node, its witnesses follow.
+        observers: Vec<Arc<str>>,
+        /// How the mark arrived.
+        via: Path,
+    },
+    /// The member did not refute its unreachable mark, but no member suspects it.
+    MarkExpired,
+}
+
+impl Cause {
+    /// Returns whether this cause proves that the member's process is gone, as opposed to inferring it from silence.
+    pub fn is_proof(&self) -> bool {
+        matches!(self, Self::Refused { .. } | Self::Crashed { .. })
+    }
 }
 
 /// The attempts made during a failed probe.

@@ -77,6 +77,8 @@ impl OutputHash {
             Event::Reaped(change) => self.change(5, change),
             Event::Suspected(change) => self.change(6, change),
             Event::Refuted(change) => self.change(7, change),
+            Event::Unreachable(change) => self.change(9, change),
+            Event::Reachable(change) => self.change(10, change),
             Event::User(user) => {
                 self.word(8);
                 self.word(user.ltime);

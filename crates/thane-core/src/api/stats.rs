@@ -110,7 +110,7 @@ counters! {
     probes_failed,
     /// Probes that were acknowledged only over TCP, which suggests that UDP is blocked.
     probes_answered_by_tcp_only,
-    /// Unscheduled checks of a member that was accused, refused a connection, failed to relay a probe, or was picked at random.
+    /// Unscheduled checks of a member that was accused or refused a connection.
     looks,
     /// Unscheduled checks that found the member alive.
     looks_answered,
@@ -120,6 +120,12 @@ counters! {
     verdicts_by_refusal,
     /// Members declared failed because several peers got no response from them.
     verdicts_by_silence,
+    /// Heartbeats of observed members that did not arrive in time.
+    heartbeats_missed,
+    /// Times that a member was marked unreachable, by this node or by another member.
+    members_marked_unreachable,
+    /// Unreachable marks that expired because no member suspected the marked member.
+    marks_expired,
     /// Times that this node switched to another address of a member after the previous one stopped responding.
     ways_changed,
     /// Reports that a member responds only intermittently, counted once per reporter.

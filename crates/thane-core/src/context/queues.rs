@@ -18,7 +18,7 @@ use crate::context::packets::Receiver;
 use crate::gossip::broadcast_queue::BroadcastQueue;
 use crate::gossip::broadcast_queue::{Message, PART_BYTES};
 use crate::util::formulas::retransmit_limit;
-use crate::util::member_id::MEMBERS_MAX;
+use crate::util::member_id::{MEMBERS_MAX, MemberId};
 
 /// Size of a compound message's header, in bytes.
 const COMPOUND_BYTES: usize = 2;
@@ -119,6 +119,14 @@ impl Context {
         let used = self.statements.take(PART_BYTES, room, limit, COMPOUND_PARTS_MAX, out);
         self.measure_sent(&out[before..]);
         used
+    }
+
+    /// Takes unreachable marks for a member, if it understands them.
+    pub(crate) fn take_marks(&mut self, to: MemberId, room: usize, out: &mut Vec<Arc<Message>>) {
+        if !self.mark_queue.is_empty() && self.is_observer(to) {
+            let limit = retransmit_limit(self.config.retransmit_mult, self.table.known());
+            self.mark_queue.take(PART_BYTES, room, limit, COMPOUND_PARTS_MAX, out);
+        }
     }
 
     /// Records the size of each Serf message among these.

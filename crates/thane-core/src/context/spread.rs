@@ -12,6 +12,8 @@ pub(crate) struct Spread {
     pub(crate) last: Option<Time>,
     /// Whether a queued update still needs more transmissions.
     pub(crate) is_wanted: bool,
+    /// Whether a pending update reports a crash or an unreachable member, which shortens the time between waves.
+    pub(crate) is_urgent: bool,
     /// Whether a timer is set for the next wave.
     pub(crate) is_set: bool,
     /// The input that produced the latest update.
@@ -35,6 +37,12 @@ impl Context {
             self.spread.knew_before = self.spread.is_wanted.then_some(knew);
         }
         self.spread.is_wanted = true;
+    }
+
+    /// Like [`Self::spread_at_once`], but with less time between the waves.
+    pub(crate) fn spread_urgently(&mut self) {
+        self.spread_at_once();
+        self.spread.is_urgent = self.spread.is_wanted;
     }
 
     /// Records that the sender of the current packet already has the updates in it.

@@ -49,6 +49,12 @@ pub(crate) enum Purpose {
     Talk { layer: u8, first: Bytes },
     /// A handshake that is made only for its datagram keys.
     Handshake,
+    /// A TCP ping that asks to keep the connection, so that this node can observe the target (see `observers`).
+    Observe { target: Arc<str> },
+    /// The established connection between an observer and its subject, on either side.
+    Idle,
+    /// Shows whether a member's kernel completes a handshake (see `verification`).
+    PortTest { member: MemberId },
 }
 
 /// The condition that a peer's member list must meet before this node reconnects to the peer.
@@ -130,8 +136,7 @@ impl Context {
     /// Closes an outgoing stream if it has not connected yet. A connected stream stays open.
     pub(crate) fn give_up_dialing(&mut self, id: StreamId) {
         if self.streams.get(&id).is_some_and(|stream| !stream.connected) {
-            self.take_stream(id);
-            self.close(id);
+            self.drop_stream(id);
         }
     }
 

@@ -61,6 +61,16 @@ impl LayerContext<'_> {
         self.cx.table.find(name).is_some_and(|id| self.cx.table[id].is_live())
     }
 
+    /// Whether a live member with this name is marked unreachable.
+    pub(crate) fn is_unreachable(&self, name: &str) -> bool {
+        self.cx.is_unreachable(name)
+    }
+
+    /// When the last packet arrived from any peer, or when this node started.
+    pub(crate) fn last_packet(&self) -> Time {
+        self.cx.last_packet
+    }
+
     /// Whether a member with this name has failed, and has not been reaped yet.
     pub(crate) fn is_failed(&self, name: &str) -> bool {
         self.cx.table.find(name).is_some_and(|id| self.cx.table[id].status == Some(Status::Failed))

@@ -231,7 +231,10 @@ impl Layer for Cells {
         if matches!(event, Event::Failed(_)) {
             self.mass_failure.member_failed(cx);
         }
-        if !matches!(event, Event::Suspected(_) | Event::Refuted(_)) {
+        if !matches!(
+            event,
+            Event::Suspected(_) | Event::Refuted(_) | Event::Unreachable(_) | Event::Reachable(_)
+        ) {
             self.placement.review_soon(cx);
         }
         if !cx.is_alive() {

@@ -35,6 +35,9 @@ impl Capabilities {
     /// Checks that a peer belongs to the same cluster before it reconnects, and tells a reconnecting peer whether it remembers
     /// that peer.
     pub const RECONNECT_GUARD: Self = Self(1 << 6);
+    /// Observes other members through idle connections and heartbeats, and understands unreachable marks. A node withdraws this
+    /// capability if it does not probe, or if [`Detector::refusals`](crate::Detector::refusals) or TCP pings are off.
+    pub const OBSERVERS: Self = Self(1 << 7);
     /// Checks its clients' tokens against the cluster's policies.
     pub const ENFORCES_ACL: Self = Self(1 << 8);
     /// Replicates policies, but does not apply them to its clients. Earlier releases announce neither this nor
@@ -46,7 +49,8 @@ impl Capabilities {
             | Self::DIGESTS.0
             | Self::REACH_CHECK.0
             | Self::FORGETS.0
-            | Self::RECONNECT_GUARD.0,
+            | Self::RECONNECT_GUARD.0
+            | Self::OBSERVERS.0,
     );
 
     /// Returns the capability of running a layer. The layer's number is its bit; layers use bits 16 and up.
@@ -57,6 +61,12 @@ impl Capabilities {
     /// Returns whether this set contains every capability in `others`.
     pub const fn has(self, others: Self) -> bool {
         self.0 & others.0 == others.0
+    }
+
+    /// Returns this set without the capabilities in `others`.
+    #[must_use]
+    pub const fn without(self, others: Self) -> Self {
+        Self(self.0 & !others.0)
     }
 
     /// Returns the version bytes of an announcement: `versions` followed by these capabilities.

@@ -40,19 +40,17 @@ pub struct Detector {
     /// Treats a refused connection as evidence that the process has died while its host is still up. If a ping gets no
     /// ack within a few round trips, a TCP ping follows immediately, and a refusal triggers an accusation. If refusals
     /// repeat and other members confirm them, the member is declared failed without waiting for the suspicion timeout.
-    /// Requires [`crate::Config::tcp_pings`]. Thane only.
+    ///
+    /// With [`Capabilities::OBSERVERS`](crate::Capabilities::OBSERVERS), three members also observe each member, and notice a
+    /// crash within milliseconds. Requires [`crate::Config::tcp_pings`]. Thane only.
     pub refusals: bool,
     /// Makes a member that receives an accusation check the accused directly, over UDP and TCP, and notify it of the
     /// accusation. Requires [`crate::Config::tcp_pings`]. Thane only.
     pub look_for_yourself: bool,
-    /// Makes a member become an accuser too if its own check gets no response over UDP, through relays or over TCP.
-    /// With four accusers, the accused is declared failed immediately. An accuser counts only if it can trust its own
-    /// observation: its health score is 0, or a relay has just confirmed that it cannot reach the target either. After
-    /// an accusation, a member also sends an unscheduled ping to one other member, and checks any relays that stayed
-    /// silent while others responded.
-    ///
-    /// Unresponsive members fail in about two seconds. That includes members that are merely paused for that long; they
-    /// return once they respond. Requires [`Self::look_for_yourself`]. Thane only, and off by default.
+    /// Makes an observer declare a silent host failed, instead of marking it unreachable. That takes less than two
+    /// seconds, and includes hosts that are merely cut off or frozen for that long; they return once they respond. A
+    /// paused process is spared, because its kernel still responds. Requires [`Self::refusals`]. Thane only, and off by
+    /// default.
     pub silent_witnesses: bool,
     /// Reports an unsteady member as failed. An unsteady member responds only intermittently, because it loses most of
     /// its packets or receives nothing half of the time.
@@ -116,7 +114,7 @@ impl Detector {
         }
     }
 
-    /// Like [`Detector::thane`], but detects dead members sooner, at the cost of also declaring paused members failed.
+    /// Like [`Detector::thane`], but declares a silent host failed where the default only marks it unreachable.
     pub const fn eager() -> Self {
         Self { silent_witnesses: true, ..Self::thane() }
     }

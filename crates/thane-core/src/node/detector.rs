@@ -7,6 +7,9 @@
 //! | `pings` | acknowledging pings, and relaying them for other members |
 //! | `reach` | withholding accusations until another member has reached this node |
 //! | `look` | direct checks of members that are accused or refuse connections |
+//! | `observers` | the ring of observers, their idle connections and heartbeats |
+//! | `verification` | telling a crash from a pause and from silence |
+//! | `marks` | members that are marked unreachable |
 //! | `steady` | members that respond only intermittently |
 //! | `claims` | names that move to another address |
 //! | `coordinates` | network coordinates carried in acks |
@@ -15,24 +18,29 @@
 pub(in crate::node) mod claims;
 pub(in crate::node) mod coordinates;
 pub(in crate::node) mod look;
+mod marks;
 pub(in crate::node) mod membership;
+pub(in crate::node) mod observers;
 pub(in crate::node) mod pings;
 pub(in crate::node) mod probe;
 pub(in crate::node) mod reach;
 pub(in crate::node) mod steady;
+pub(in crate::node) mod verification;
 pub(in crate::node) mod ways;
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, VecDeque};
 use std::time::Duration;
 
 use bytes::Bytes;
 
 use self::claims::Claims;
 use self::look::{Look, Looks};
+use self::observers::Observation;
 use self::pings::RelayedPing;
 use self::probe::Prober;
 use self::reach::Reach;
 use self::steady::Steadiness;
+use self::verification::Verifications;
 use self::ways::Ways;
 use crate::api::member::State;
 use crate::membership::entry::Entry;
@@ -48,14 +56,18 @@ const FORMER_OWNER: Duration = Duration::from_secs(60);
 pub(in crate::node) struct FailureDetector {
     prober: Prober,
     looks: Looks,
+    pub(in crate::node) observation: Observation,
+    pub(in crate::node) verifications: Verifications,
+    /// When the latest proven crashes became known, for the guard against mass refusals.
+    recent_crashes: VecDeque<Time>,
+    /// The marked member that was last reminded of its mark.
+    last_reminded: Option<MemberId>,
     steadiness: Steadiness,
     ways: Ways,
     claims: Claims,
     pub(in crate::node) reach: Reach,
     relayed_pings: BTreeMap<u32, RelayedPing>,
     next_suspicion: u64,
-    /// When the last unscheduled ping was sent.
-    last_glance: Option<Time>,
     /// When each member was last notified that this node considers it suspect or dead (see `membership`). Limits these
     /// reminders to one per interval.
     reminded: BTreeMap<MemberId, Time>,

@@ -7,8 +7,10 @@ use crate::context::recent_intents::RECENT_INTENTS_MAX;
 use crate::layer::limits::{KEEPING_MAX, SPREADING_MAX, TIMERS_MAX};
 use crate::node::detector::look::{LOOK_STREAMS_MAX, LOOKS_MAX};
 use crate::node::detector::membership::REMINDED_MAX;
+use crate::node::detector::observers::{OBSERVERS, OBSERVERS_MAX};
 use crate::node::detector::pings::RELAYED_PINGS_MAX;
 use crate::node::detector::steady::{TRIALS_MAX, WATCHED_MAX};
+use crate::node::detector::verification::VERIFICATIONS_MAX;
 use crate::node::detector::ways::{ASKED_ELSEWHERE_MAX, DOUBTED_MAX};
 use crate::node::identities::{HELD_MAX, KEYS_MAX};
 use crate::node::serf::keys::PERSISTING_MAX;
@@ -57,6 +59,9 @@ impl Node {
             ("inbound streams", self.inbound_streams(), INBOUND_STREAMS_MAX),
             ("pings relayed for others", relayed, RELAYED_PINGS_MAX),
             ("looks", looks, LOOKS_MAX),
+            ("observers", self.observers().len(), OBSERVERS_MAX),
+            ("verifications", self.detector.verifications.len(), VERIFICATIONS_MAX + OBSERVERS),
+            ("unreachable marks", self.cx.marks.len(), MEMBERS_MAX),
             ("members watched", watched, WATCHED_MAX),
             ("trials", trials, TRIALS_MAX),
             ("members asked at another address", elsewhere, ASKED_ELSEWHERE_MAX),

@@ -27,6 +27,7 @@ impl Node {
     pub(super) fn packet_opened(&mut self, from: SocketAddr, opened: Result<OpenedPacket, PacketError>) {
         match opened {
             Ok(opened) => {
+                self.cx.last_packet = self.cx.now;
                 for error in &opened.dropped {
                     self.cx.packet_dropped(from, error);
                 }
@@ -105,7 +106,7 @@ impl Node {
                 self.detector.indirect_ping_arrived(&mut self.cx, from, &request);
             }
             Message::Ack(ack) => self.ack_arrived(&ack),
-            Message::Nack(nack) => self.detector.nack_arrived(&mut self.cx, from, nack.seq),
+            Message::Nack(nack) => self.detector.nack_arrived(from, nack.seq),
             Message::Alive(alive) => self.announced(&alive, via),
             Message::Suspect(suspect) if self.detector.is_complaint(&mut self.cx, &suspect, &via) => {}
             Message::Suspect(suspect) => {
@@ -116,7 +117,15 @@ impl Node {
                 };
                 self.detector.suspect(&mut self.cx, &suspect, cause, via);
             }
-            Message::Dead(dead) => {
+            Message::Crashed(dead) if dead.node != dead.from => {
+                let cause = Cause::Crashed {
+                    by: self.cx.table.intern(dead.from),
+                    incarnation: dead.incarnation,
+                    via,
+                };
+                self.detector.dead(&mut self.cx, &dead, cause, via);
+            }
+            Message::Dead(dead) | Message::Crashed(dead) => {
                 let cause = if dead.node == dead.from {
                     Cause::SaidGoodbye { via }
                 } else {
@@ -133,6 +142,8 @@ impl Node {
             Message::Layer(message) => self.layers.message_arrived(&mut self.cx, from, message),
             Message::ShortPing(ping) => FailureDetector::short_ping_arrived(&mut self.cx, from, ping),
             Message::ShortAck(ack) => self.short_ack_arrived(ack),
+            Message::Heartbeat(heartbeat) => self.detector.heartbeat_arrived(&mut self.cx, heartbeat),
+            Message::Report(report) => self.detector.report_arrived(&mut self.cx, from, &report),
             Message::User(payload) => {
                 self.cx.measure(Measure::MessageReceived, payload.len() as f64);
                 self.serf_message(payload, via);
@@ -168,6 +179,7 @@ impl Node {
             self.contest_name();
         } else if !self.serf.lost.answered(&mut self.cx, ack.seq)
             && !self.detector.look_answered(&mut self.cx, ack.seq, AnswerWay::Direct)
+            && !self.detector.verification_acked(&mut self.cx, ack.seq)
             && !self.detector.trial_answered(&mut self.cx, ack.seq)
             && !self.detector.answered_elsewhere(&mut self.cx, ack.seq)
         {
@@ -180,7 +192,13 @@ impl Node {
 fn is_gossip(message: &Message<'_>) -> bool {
     matches!(
         message,
-        Message::Alive(_) | Message::Suspect(_) | Message::Dead(_) | Message::Layer(_) | Message::User(_)
+        Message::Alive(_)
+            | Message::Suspect(_)
+            | Message::Dead(_)
+            | Message::Crashed(_)
+            | Message::Report(_)
+            | Message::Layer(_)
+            | Message::User(_)
     )
 }
 

@@ -4,12 +4,13 @@ use std::net::SocketAddr;
 
 use bytes::Bytes;
 use thane_wire::exchange::{Body, Turn};
-use thane_wire::gossip::{Ack, Ping};
+use thane_wire::gossip::{ACCEPT_OBSERVER_SEQ, Ack, OBSERVE_SEQ, Ping};
 use thane_wire::packet::PacketError;
 use thane_wire::secure::{RECORDS_LAYER, says_identities_required};
 use thane_wire::stream::{self, PushPull, Role, StreamError, StreamMessage};
 
 use super::anti_entropy::digests::Move;
+use super::detector::verification::Ending;
 use super::reconnect_guard::{self, REMEMBERED};
 use super::{Node, StreamFailure};
 use crate::api::event::{AnswerWay, Path};
@@ -36,7 +37,8 @@ impl Node {
             return;
         }
         let purpose = stream.purpose.clone();
-        let is_probe = matches!(purpose, Purpose::Ping { .. } | Purpose::Look { .. });
+        let is_probe =
+            matches!(purpose, Purpose::Ping { .. } | Purpose::Look { .. } | Purpose::PortTest { .. });
         // Connecting does not extend a probe's deadline.
         if !is_probe && !matches!(purpose, Purpose::HandOver | Purpose::Handshake | Purpose::Inbound) {
             self.cx.rearm(id, self.cx.config.tcp_timeout);
@@ -63,7 +65,9 @@ impl Node {
                 framed_turn(&Turn { body, sections })
             }
             Purpose::Talk { layer, first } => encoded(|out| stream::encode_talk(*layer, first, out)),
-            Purpose::Inbound => return,
+            Purpose::Observe { target } => self.cx.encode_ping(OBSERVE_SEQ, target),
+            Purpose::PortTest { member } => return self.detector.port_is_open(&mut self.cx, id, *member),
+            Purpose::Inbound | Purpose::Idle => return,
         };
         self.cx.write(id, Role::Dialer, &message);
     }
@@ -105,6 +109,9 @@ impl Node {
         if !self.admits_data(id, bytes) {
             return;
         }
+        if self.cx.streams.get(&id).is_some_and(|stream| stream.purpose == Purpose::Idle) {
+            return self.abort_stream(id, ExchangeError::Unexpected);
+        }
         let mut pushed = self.take_in(id, bytes);
         if self.retries_with_tls(id, &pushed, bytes) {
             return;
@@ -122,12 +129,38 @@ impl Node {
         }
         match pushed {
             Ok(None) => {}
+            Ok(Some(message)) if self.becomes_idle(id, &message) => {}
             Ok(Some(message)) => {
                 if let Some(stream) = self.cx.take_stream(id) {
                     self.stream_message(id, &stream, message);
                 }
             }
             Err(error) => self.stream_bad(id, error),
+        }
+    }
+
+    /// Returns whether this message establishes the connection between an observer and its subject.
+    fn becomes_idle(&mut self, id: StreamId, message: &StreamMessage) -> bool {
+        match (self.cx.streams.get(&id).map(|stream| &stream.purpose), message) {
+            (Some(Purpose::Observe { .. }), StreamMessage::Ack(body))
+                if is_ack_of(ACCEPT_OBSERVER_SEQ, body) =>
+            {
+                self.detector.observation.connected(&mut self.cx, id);
+                true
+            }
+            (Some(Purpose::Inbound), StreamMessage::Ping(body)) => {
+                let Ok(Ping { seq: OBSERVE_SEQ, node, source_node, .. }) = Ping::decode(body) else {
+                    return false;
+                };
+                let is_genuine = *node == *self.cx.own_name() && !self.cx.is_from_another(source_node);
+                let observer = self.detector.observation.admissible(&self.cx, source_node);
+                let Some(observer) = observer.filter(|_| is_genuine) else { return false };
+                let ack = encoded(|out| Ack { seq: ACCEPT_OBSERVER_SEQ, payload: None }.encode(out));
+                self.cx.write(id, Role::Acceptor, &ack);
+                self.detector.observation.admit(&mut self.cx, observer, id);
+                true
+            }
+            _ => false,
         }
     }
 
@@ -341,7 +374,7 @@ impl Node {
             }
             // Ignore the reply, since the peer's state predates the move.
             (Purpose::HandOver, StreamMessage::PushPull(_)) => self.arrival.listed(),
-            (Purpose::HandOver | Purpose::Handshake, _) => {}
+            (Purpose::HandOver | Purpose::Handshake | Purpose::Observe { .. }, _) => {}
             (Purpose::Ping { seq, .. } | Purpose::Look { seq, .. }, answer) => {
                 self.tcp_ping_over(stream, *seq, &answer);
             }
@@ -489,6 +522,9 @@ impl Node {
                 }
                 return;
             }
+            Purpose::PortTest { member } if refused => {
+                return self.detector.port_test_ended(&mut self.cx, *member, Ending::Refused);
+            }
             Purpose::Talk { .. } if refused => self.note_fault(id, StreamFault::PortClosed),
             _ => {}
         }
@@ -547,7 +583,16 @@ impl Node {
                 self.talk_over(id, stream, Err(error));
             }
             // The packets that waited are counted as dropped, and a probe acts on the silence.
-            Purpose::Handshake => {}
+            // An observer dials again with its next probe.
+            Purpose::Handshake | Purpose::Observe { .. } => {}
+            Purpose::Idle => {
+                let is_closed = matches!(error, ExchangeError::Stream(StreamError::Ended(_)));
+                let ending = if is_closed { Ending::Closed } else { Ending::Broken };
+                self.detector.idle_stream_ended(&mut self.cx, id, ending);
+            }
+            Purpose::PortTest { member } => {
+                self.detector.port_test_ended(&mut self.cx, *member, Ending::Broken)
+            }
         }
     }
 

@@ -27,6 +27,13 @@ pub enum Happening {
         /// The member, and the cause.
         change: Change,
     },
+    /// A member was marked unreachable, or its mark was lifted.
+    Reachability {
+        /// Whether the mark was lifted.
+        is_reachable: bool,
+        /// The member, and the cause.
+        change: Change,
+    },
     /// A user event was delivered.
     UserEvent {
         /// The event's name.
@@ -108,6 +115,10 @@ impl Happening {
                 Event::Reaped(change) => member(MemberChange::Reaped, change),
                 Event::Suspected(change) => member(MemberChange::Suspected, change),
                 Event::Refuted(change) => member(MemberChange::Refuted, change),
+                Event::Unreachable(change) | Event::Reachable(change) => Some(Self::Reachability {
+                    is_reachable: matches!(event, Event::Reachable(_)),
+                    change: change.clone(),
+                }),
                 Event::User(event) => Some(Self::UserEvent {
                     name: event.name.clone(),
                     ltime: event.ltime,
@@ -144,6 +155,7 @@ variants! {
         4 Notice { level, kind, member, text },
         5 Done(text),
         6 Stop(text),
+        7 Reachability { is_reachable, change },
         else Self::Heard { .. } => skip,
     }
 }
@@ -261,5 +273,8 @@ variants! {
         16 TimedOut { after },
         17 Missed,
         18 Revoked,
+        19 Crashed { by, incarnation, via },
+        20 Silent { observers, via },
+        21 MarkExpired,
     }
 }

@@ -30,6 +30,7 @@ variants! {
         16 Kept { layer, record, result },
         17 Identity(input),
         18 AddressChanged { addr },
+        19 Stopping,
         64 Join { addrs, replay },
         65 Leave,
         66 ForceLeave { name, prune },

@@ -263,8 +263,8 @@ impl Checker for NobodyIsGivenUp {
 /// An accusation within this time after the faults end may still be caused by those faults.
 const COMPLAINTS_COUNT: Duration = Duration::from_secs(30);
 
-/// **There are no false accusations without faults**: while no fault is active, no running member is suspected or
-/// declared failed.
+/// **There are no false accusations without faults**: while no fault is active, no running member is suspected, marked
+/// unreachable or declared failed.
 #[derive(Debug, Default)]
 pub struct PeaceIsQuiet {
     calm_since: Option<Time>,
@@ -285,7 +285,9 @@ impl Checker for PeaceIsQuiet {
             Observation::Stopped(_) => {
                 self.running.remove(&process);
             }
-            Observation::Told(Event::Suspected(change) | Event::Failed(change)) => {
+            Observation::Told(
+                Event::Suspected(change) | Event::Failed(change) | Event::Unreachable(change),
+            ) => {
                 let name = &change.member.name;
                 let Some(since) = self.calm_since else { return Ok(()) };
                 let is_late: bool =

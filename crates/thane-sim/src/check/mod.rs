@@ -399,6 +399,8 @@ fn in_short(event: &Event) -> String {
         Event::Reaped(it) => change("reaped", it),
         Event::Suspected(it) => change("suspected", it),
         Event::Refuted(it) => change("refuted", it),
+        Event::Unreachable(it) => change("unreachable", it),
+        Event::Reachable(it) => change("reachable", it),
         other => format!("{other:?}"),
     }
 }

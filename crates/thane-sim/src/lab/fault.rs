@@ -31,6 +31,10 @@ pub enum FaultKind {
     Crash,
     /// Whole machines go down, and connections to them time out.
     PowerLoss,
+    /// Containers are removed: their processes crash, and their addresses disappear 100 ms later.
+    Remove,
+    /// Whole machines are suspended, so that not even their kernels respond.
+    Freeze,
     /// Members leave gracefully. If the fault has a duration, they then rejoin.
     Leave,
     /// Processes pause, as if stopped, swapped out or starved of CPU.
@@ -133,6 +137,8 @@ impl FaultKind {
         match self {
             Self::Crash => "crash",
             Self::PowerLoss => "power-loss",
+            Self::Remove => "remove",
+            Self::Freeze => "freeze",
             Self::Leave => "leave",
             Self::Pause => "pause",
             Self::RollingRestart => "rolling-restart",
@@ -172,9 +178,14 @@ impl FaultKind {
 pub const FAULT_KINDS: &[(&str, &str)] = &[
     ("crash 10 at 10s", "Processes crash; with 'for TIME', they restart after that time."),
     ("power-loss node-3 at 10s for 1m", "Machines lose power and stop responding entirely."),
+    (
+        "remove 2 at 10s",
+        "Containers are removed: processes crash, and their addresses disappear 100 ms later.",
+    ),
     ("leave 2 at 10s", "Members leave gracefully."),
     ("rolling-restart all at 10s for 3s every 5s", "One member leaves every 5 s and returns 3 s later."),
-    ("pause 5 at 10s for 8s every 30s", "Processes freeze."),
+    ("pause 5 at 10s for 8s every 30s", "Processes stop running, while their kernels still respond."),
+    ("freeze 1 at 10s for 3s", "Machines are suspended, so that not even their kernels respond."),
     ("slow 50ms of 5 at 10s for 1m", "Each message and timer takes this long to handle."),
     ("block 5 at 10s for 8s", "The members' traffic is held back, while their timers keep running."),
     ("partition 30% at 10s for 1m", "The members are cut off from the rest of the cluster."),
@@ -218,6 +229,8 @@ impl Fault {
         let kind = match word {
             "crash" => FaultKind::Crash,
             "power-loss" => FaultKind::PowerLoss,
+            "remove" => FaultKind::Remove,
+            "freeze" => FaultKind::Freeze,
             "leave" => FaultKind::Leave,
             "pause" => FaultKind::Pause,
             "rolling-restart" => FaultKind::RollingRestart,
@@ -274,7 +287,8 @@ impl Fault {
     fn check(&self) -> Result<(), SetupError> {
         let word = self.kind.word();
         let needs_beat = matches!(self.kind, FaultKind::RollingRestart | FaultKind::Flapping);
-        let needs_span = needs_beat || matches!(self.kind, FaultKind::Pause | FaultKind::Block);
+        let needs_span =
+            needs_beat || matches!(self.kind, FaultKind::Pause | FaultKind::Freeze | FaultKind::Block);
         if needs_span && self.lasting.is_none() {
             return Err(SetupError(format!("'{word}' needs 'for TIME'")));
         }

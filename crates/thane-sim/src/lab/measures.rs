@@ -144,6 +144,9 @@ const fn lower(
     Measure { key, group, title, unit, better: Better::Lower, of }
 }
 
+/// The Ethernet, IPv4 and UDP headers of one packet.
+const FRAME_HEADER_BYTES: f64 = 42.0;
+
 const START: &str = "Cluster formation";
 const CRASHES: &str = "Crash detection";
 const ALARMS: &str = "False alarms";
@@ -176,6 +179,9 @@ pub const MEASURES: &[Measure] = &[
     ),
     lower(CRASHES, "crash_suspected", "first suspicion after", Unit::Seconds, |report| {
         median_or_never(&report.crashes, |crash| crash.suspected)
+    }),
+    lower(CRASHES, "crash_avoided", "out of discovery everywhere after", Unit::Seconds, |report| {
+        report.alarms.avoided_after_ms_median.map(|millis| millis as f64 / 1e3)
     }),
     lower(CRASHES, "crash_first", "first member knows after", Unit::Seconds, |report| {
         median_or_never(&report.crashes, |crash| crash.first)
@@ -235,6 +241,9 @@ pub const MEASURES: &[Measure] = &[
     }),
     lower(ALARMS, "suspicions_of_the_living", "suspicions of running members", Unit::Count, |report| {
         Some(report.alarms.suspicions_of_the_living as f64)
+    }),
+    lower(ALARMS, "marks_of_the_living", "unreachable marks of running members", Unit::Count, |report| {
+        if_any(report.alarms.marks_of_the_living > 0, report.alarms.marks_of_the_living)
     }),
     lower(SPREAD, "event_half", "time to reach half of the members", Unit::Seconds, |report| {
         median_or_never(&report.events, |event| event.half)
@@ -324,6 +333,9 @@ pub const MEASURES: &[Measure] = &[
     lower(TRAFFIC, "packets", "UDP packets sent", Unit::PerSecond, |report| Some(report.traffic.packets)),
     lower(TRAFFIC, "packet_bytes", "bytes in UDP packets", Unit::BytesPerSecond, |report| {
         Some(report.traffic.packet_bytes)
+    }),
+    lower(TRAFFIC, "wire_bytes", "the same with all headers", Unit::BytesPerSecond, |report| {
+        Some(report.traffic.packet_bytes + report.traffic.packets * FRAME_HEADER_BYTES)
     }),
     lower(TRAFFIC, "stream_bytes", "bytes sent over TCP", Unit::BytesPerSecond, |report| {
         Some(report.traffic.stream_bytes)

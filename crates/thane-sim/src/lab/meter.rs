@@ -72,6 +72,9 @@ pub(super) struct CrashRecord {
     pub(super) silent: bool,
     pub(super) suspected: Option<Time>,
     pub(super) delays: Vec<f32>,
+    /// The members that have marked it unreachable or declared it failed, and when the latest of them did so.
+    pub(super) avoiding: BTreeSet<u32>,
+    pub(super) avoided: Option<Time>,
     /// The number of members that never detected the crash. Set when the crash is over.
     pub(super) unaware: Option<usize>,
 }
@@ -191,6 +194,7 @@ pub(super) struct Meter {
     pub(super) right_alarms: u64,
     pub(super) suspicions_of_the_living: u64,
     pub(super) suspicions_of_the_dead: u64,
+    pub(super) marks_of_the_living: u64,
     pub(super) logs: Logs,
     /// The invariant checkers, if enabled.
     pub(super) rules: Option<Watch>,
@@ -234,6 +238,7 @@ impl Meter {
         self.doubtful.clear();
         self.wronged.clear();
         self.suspicions_of_the_living = 0;
+        self.marks_of_the_living = 0;
         (self.bytes, self.since, self.between) = (0, Sample::default(), Crossed::default());
         self.logs.clear();
     }
@@ -246,7 +251,16 @@ impl Meter {
             self.seats[member as usize].crash = Some(self.crashes.len());
             let (suspected, unaware) = (None, None);
             let delays = Vec::new();
-            self.crashes.push(CrashRecord { member, at, silent, suspected, delays, unaware });
+            self.crashes.push(CrashRecord {
+                member,
+                at,
+                silent,
+                suspected,
+                delays,
+                avoiding: BTreeSet::new(),
+                avoided: None,
+                unaware,
+            });
         }
         self.logs.add(at, member, member, EntryKind::Down, || "its process stopped".to_owned());
     }
@@ -562,6 +576,12 @@ impl Meter {
                     self.logs.add(at, by, about, EntryKind::Refuted, || in_words(&change.cause));
                 }
             }
+            Event::Unreachable(change) => {
+                if let Some(about) = self.member(&change.member.name) {
+                    self.marks_of_the_living += u64::from(self.seats[about as usize].is_up);
+                    self.avoids(at, by, about);
+                }
+            }
             Event::User(event) => {
                 let number = event.name.strip_prefix("lab-").and_then(|number| number.parse::<usize>().ok());
                 self.false_events += u64::from(number.is_none_or(|number| number >= self.sent));
@@ -586,7 +606,17 @@ impl Meter {
         }
     }
 
+    /// Records that a member has taken another member out of discovery.
+    fn avoids(&mut self, at: Time, by: u32, about: u32) {
+        if let Some(crash) = self.seats[about as usize].crash
+            && self.crashes[crash].avoiding.insert(by)
+        {
+            self.crashes[crash].avoided = Some(at);
+        }
+    }
+
     fn failed(&mut self, at: Time, by: u32, about: u32, change: &Change) {
+        self.avoids(at, by, about);
         self.set_listed(by, about, false);
         let seat = &self.seats[about as usize];
         if seat.is_up {

@@ -138,6 +138,10 @@ pub struct Alarms {
     pub suspicions_of_the_living: u64,
     /// The number of suspicions about members that were down.
     pub suspicions_of_the_dead: u64,
+    /// The number of times that a member marked a running member unreachable.
+    pub marks_of_the_living: u64,
+    /// The median time from a crash until every member had marked it unreachable or declared it failed, in milliseconds.
+    pub avoided_after_ms_median: Option<u64>,
 }
 
 /// The cost of messages to a topic, and how many members gossip missed.

@@ -200,7 +200,8 @@ pub(super) fn in_words(cause: &Cause) -> String {
             let others = accusers.len().saturating_sub(1);
             format!("not refuted within {:.1} s; confirmations: {others}", timeout.as_secs_f64())
         }
-        Cause::DeclaredDead { by, .. } => format!("{by} declares it dead"),
+        Cause::Silent { .. } => cause.to_string(),
+        Cause::DeclaredDead { by, .. } | Cause::Crashed { by, .. } => format!("{by} declares it dead"),
         Cause::Announced { incarnation, .. } => format!("it refutes with incarnation {incarnation}"),
         other => format!("{other:?}"),
     }

@@ -24,6 +24,7 @@ mod moved;
 mod nat;
 mod near;
 mod network;
+mod observers;
 mod operator;
 mod ordered;
 mod papers;

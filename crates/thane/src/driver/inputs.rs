@@ -124,6 +124,7 @@ impl Driver {
             }
         };
         self.accept_pause.clear();
+        sockets::keep_alive(&socket, sockets::ACCEPTOR_KEEPALIVE);
         let from = sockets::canonical(from);
         match self.secure.as_mut() {
             None => self.accept_plain(socket, from),

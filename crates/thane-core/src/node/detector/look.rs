@@ -47,13 +47,10 @@ const TRIES_MAX: u32 = 6;
 const SPACING: f64 = 0.275;
 /// Number of members that are sent an accusation directly.
 const WITNESSES: usize = 6;
-/// Number of other members that must also get no response.
-const SILENT_WITNESSES: usize = 3;
-/// Minimum time between unscheduled pings, as a fraction of the probe interval.
-const GLANCE_GAP: f64 = 0.5;
-/// With `silent_witnesses`, the number of probe intervals after which a member checks the accused itself if the
-/// accusation is still open.
-const LATE_LOOK: u32 = 3;
+/// Maximum number of members that may refuse connections at the same time, in a large cluster.
+pub(super) const REFUSING_MAX: usize = LOOKS_MAX / 2;
+/// Number of probe intervals without any packet after which this node may be cut off.
+const QUIET_INTERVALS: u32 = 3;
 /// Expected number of members across the cluster that check a member after learning of its accusation by gossip.
 const HEARSAY_LOOKERS: f64 = 3.0;
 
@@ -81,14 +78,10 @@ pub(in crate::node) struct Look {
     relays: Vec<Relay>,
     /// The connection of the latest attempt, which may have closed. `None` if too many connections were open.
     stream: Option<StreamId>,
-    /// Whether the member was completely silent, in which case it is not retried.
-    silent: bool,
 }
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 enum Stage {
-    /// A single ping is in flight. The full check follows only if it gets no ack.
-    Glancing,
     /// Waiting for the next attempt.
     Waiting,
     /// A ping and a connection attempt are in flight.
@@ -143,11 +136,6 @@ impl FailureDetector {
             // Add jitter, so that members do not all check at the same instant.
             let delay = (cx.config.probe_timeout / 20).mul_f64(cx.rng.unit());
             self.begin_look(cx, id, Stage::Waiting, delay);
-        } else if cx.config.detector.silent_witnesses
-            && self.looks.len() < LOOKS_MAX / 2
-            && !self.is_to_be_looked_at(cx, id)
-        {
-            self.begin_look(cx, id, Stage::Waiting, cx.config.probe_interval * LATE_LOOK);
         }
     }
 
@@ -158,12 +146,6 @@ impl FailureDetector {
         if cx.config.detector.look_for_yourself && cx.rng.unit() < HEARSAY_LOOKERS / others as f64 {
             self.begin_look(cx, id, Stage::Waiting, cx.config.probe_timeout / 20);
         }
-    }
-
-    /// Returns whether a check of this member is scheduled or in progress.
-    fn is_to_be_looked_at(&self, cx: &Context, id: MemberId) -> bool {
-        let name = &cx.table[id].name;
-        self.looks.values().any(|look| look.target == *name)
     }
 
     /// Returns whether `from` is the address of the named member.
@@ -193,28 +175,6 @@ impl FailureDetector {
         }
     }
 
-    /// With `silent_witnesses`, pings one other member right after an accusation, because machines often fail together.
-    pub(in crate::node) fn glance_around(&mut self, cx: &mut Context) {
-        let next =
-            self.last_glance.map_or(cx.now, |last| last + cx.config.probe_interval.mul_f64(GLANCE_GAP));
-        if !cx.config.detector.silent_witnesses || cx.now < next {
-            return;
-        }
-        let own = cx.own;
-        let chosen = cx.choose_with_keys(1, |id, entry| id != own && entry.state == State::Alive);
-        let Some(id) = chosen.first().copied() else { return };
-        if let Some(seq) = self.begin_look(cx, id, Stage::Glancing, Self::look_after(cx, id)) {
-            self.last_glance = Some(cx.now);
-            if let Some(look) = self.looks.get_mut(&seq) {
-                look.pings = 1;
-            }
-            let entry = &cx.table[id];
-            let (to, ping) = (entry.reached_at(), cx.encode_ping(seq, &entry.name));
-            let checksum = cx.checksum_for(id);
-            cx.send_with_gossip(to, Receiver::Member(id), checksum, ping);
-        }
-    }
-
     fn begin_look(&mut self, cx: &mut Context, id: MemberId, stage: Stage, lasts: Duration) -> Option<u32> {
         let entry = &cx.table[id];
         let (target, addr) = (entry.name.clone(), entry.reached_at());
@@ -222,7 +182,7 @@ impl FailureDetector {
         if !fits || cx.held.is_some() {
             return None;
         }
-        // Replace a check that has not started, since it may be scheduled for much later.
+        // Replace a check that has not started, since the caller may already have a refusal.
         let begun = |look: &Look| look.tries > 0 || look.stage != Stage::Waiting;
         if let Some((seq, look)) = self.looks.iter().find(|(_, look)| look.target == target) {
             if begun(look) {
@@ -253,7 +213,6 @@ impl FailureDetector {
             pings: 0,
             relays: Vec::new(),
             stream: None,
-            silent: false,
         };
         self.looks.insert(seq, look);
         Some(seq)
@@ -269,16 +228,7 @@ impl FailureDetector {
             return;
         };
         match look.stage {
-            Stage::Glancing => self.look_once(cx, seq, id),
             Stage::Waiting if look.tries < TRIES_MAX => self.look_once(cx, seq, id),
-            // Silence only counts if TCP was actually tried.
-            Stage::Asking
-                if cx.config.detector.silent_witnesses
-                    && look.stream.is_some()
-                    && Self::hears_well(cx, &look.relays) =>
-            {
-                self.silence_counts(cx, seq, id);
-            }
             // There was neither an ack nor a refusal, so leave the decision to probes and the suspicion timeout.
             Stage::Waiting | Stage::Asking => {
                 self.end_look(cx, seq);
@@ -313,9 +263,6 @@ impl FailureDetector {
         } else {
             cx.send_to_member(id, addr, &[ping]);
         }
-        if cx.config.detector.silent_witnesses {
-            self.ask_relays(cx, seq, id);
-        }
         self.ask_elsewhere(cx, id);
         let stream = if cx.look_streams() < LOOK_STREAMS_MAX {
             Some(cx.dial(addr, Receiver::Member(id), Purpose::Look { seq, target }))
@@ -349,13 +296,11 @@ impl FailureDetector {
         });
         let mut named = Vec::with_capacity(relays.len());
         for relay in &relays {
-            // With `silent_witnesses`, also request nacks. They confirm that this node is reachable and that the target
-            // is silent.
-            let nack = cx.config.detector.silent_witnesses && Self::sends_nacks(cx, *relay);
             let target = &cx.table[id];
-            let message = cx.encode_indirect_ping(seq, &target.name, (target.ip, target.port).into(), nack);
+            let message = cx.encode_indirect_ping(seq, &target.name, (target.ip, target.port).into(), false);
             cx.send_to_member(*relay, cx.table[*relay].reached_at(), &[message]);
-            named.push(Relay { name: cx.table[*relay].name.clone(), asked_to_nack: nack, nacked: false });
+            // A refusal counts long before a nack could arrive.
+            named.push(Relay { name: cx.table[*relay].name.clone(), asked_to_nack: false, nacked: false });
         }
         if let Some(look) = self.looks.get_mut(&seq) {
             look.relays = named;
@@ -369,101 +314,23 @@ impl FailureDetector {
         look.refusals += 1;
         if look.refusals == 1 {
             look.refused_since = cx.now;
-            self.accuse_by_look(cx, seq, id, TcpProbe::Refused);
+            self.accuse_by_look(cx, seq, id);
         }
         self.judge(cx, id);
     }
 
-    /// Returns whether this node can trust its own observation: it is healthy, or a relay has just reported that it
-    /// cannot reach the target either. If many relays are silent too, the problem is more likely local.
-    fn hears_well(cx: &Context, relays: &[Relay]) -> bool {
-        cx.awareness.score() == 0 || relays.iter().any(|relay| relay.nacked)
-    }
-
-    /// Records that one of a check's relays got no ack either.
-    pub(in crate::node) fn look_nacked(&mut self, cx: &mut Context, from: SocketAddr, seq: u32) {
-        if let Some(look) = self.looks.get_mut(&seq) {
-            let from_there = |relay: &&mut Relay| {
-                cx.table.find(&relay.name).is_some_and(|id| cx.table[id].reached_at() == from)
-            };
-            if let Some(relay) = look.relays.iter_mut().find(from_there) {
-                relay.nacked = true;
-            }
-        }
-    }
-
-    /// Counts the target's silence, when nothing has responded and this node can trust its own observation.
-    fn silence_counts(&mut self, cx: &mut Context, seq: u32, id: MemberId) {
-        self.enter(cx, seq, Stage::Waiting, cx.config.probe_interval);
-        let Some(look) = self.looks.get_mut(&seq) else { return };
-        (look.silent, look.tries) = (true, TRIES_MAX);
-        let relays = look.relays.clone();
-        self.accuse_by_look(cx, seq, id, TcpProbe::NoAnswer);
-        self.look_at_silent_relays(cx, &relays);
-        self.judge(cx, id);
-    }
-
-    /// Checks relays that sent neither an ack nor a nack while another relay did, since they may have failed too. If
-    /// all relays are silent, the fault is more likely local. Relays that cannot send nacks are always silent.
-    fn look_at_silent_relays(&mut self, cx: &mut Context, relays: &[Relay]) {
-        if !relays.iter().any(|relay| relay.nacked) {
-            return;
-        }
-        for relay in relays.iter().filter(|relay| relay.asked_to_nack && !relay.nacked) {
-            if let Some(id) = cx.table.find(&relay.name).filter(|id| cx.table[*id].state == State::Alive) {
-                self.begin_look(cx, id, Stage::Waiting, cx.config.probe_timeout / 20);
-            }
-        }
-    }
-
-    /// With `silent_witnesses`, counts a failed probe as a check and directly notifies the members that should check
-    /// too.
-    pub(in crate::node) fn probe_was_silent(
-        &mut self,
-        cx: &mut Context,
-        id: MemberId,
-        accusation: &Suspect<'_>,
-        relays: &[Relay],
-    ) {
-        if !cx.config.detector.silent_witnesses || !Self::hears_well(cx, relays) {
-            return;
-        }
-        let lasts = cx.config.probe_interval;
-        if let Some(look) =
-            self.begin_look(cx, id, Stage::Waiting, lasts).and_then(|seq| self.looks.get_mut(&seq))
-        {
-            (look.silent, look.tries) = (true, TRIES_MAX);
-            look.relays = relays.to_vec();
-            Self::tell_witnesses(cx, id, accusation);
-            self.look_at_silent_relays(cx, relays);
-            self.judge(cx, id);
-        }
-    }
-
-    fn accuse_by_look(&mut self, cx: &mut Context, seq: u32, id: MemberId, tcp: TcpProbe) {
+    fn accuse_by_look(&mut self, cx: &mut Context, seq: u32, id: MemberId) {
         let Some(look) = self.looks.get(&seq) else { return };
-        let mut relays = look.relays.clone();
-        if tcp == TcpProbe::Refused {
-            // The refusal counts long before a nack could arrive, so a missing nack means nothing.
-            for relay in &mut relays {
-                relay.asked_to_nack = false;
-            }
-        }
         let failure = ProbeFailure {
             sent: look.begun,
-            nacks: relays.iter().filter(|relay| relay.nacked).count() as u32,
-            relays,
-            tcp,
+            nacks: 0,
+            relays: look.relays.clone(),
+            tcp: TcpProbe::Refused,
             health: cx.awareness.score(),
         };
-        let (target, addr) = (look.target.clone(), look.addr);
+        let target = look.target.clone();
         cx.notice(Level::Info, Subsystem::Memberlist, "probe_failed", Some(target.clone()), || {
-            let what = if tcp == TcpProbe::Refused {
-                "refuses connections and"
-            } else {
-                "does not respond over TCP and"
-            };
-            format!("suspecting {target}: {addr} {what} does not respond to pings")
+            format!("suspecting {target}: {} refuses connections and does not respond to pings", look.addr)
         });
         let own = cx.own_name();
         let accusation = Suspect { incarnation: cx.table[id].incarnation, node: &target, from: &own };
@@ -475,10 +342,6 @@ impl FailureDetector {
     fn tell_witnesses(cx: &mut Context, id: MemberId, accusation: &Suspect<'_>) {
         let own = cx.own;
         let Some(suspicion) = cx.table[id].suspicion() else { return };
-        if cx.config.detector.silent_witnesses && suspicion.accusers().len() > SILENT_WITNESSES {
-            // Enough members are already checking.
-            return;
-        }
         let alive =
             |other: &MemberId| *other != own && *other != id && cx.table[*other].state == State::Alive;
         let mut notified: Vec<MemberId> =
@@ -515,11 +378,15 @@ impl FailureDetector {
     /// Ends any check of the member at this address, since a packet from it proves that it is alive.
     pub(in crate::node) fn heard_from(&mut self, cx: &mut Context, from: SocketAddr) {
         self.end_looks(cx, |look| look.addr == from);
+        self.subject_sent_packet(cx, from);
     }
 
     /// Ends all checks, since observations from before a pause prove nothing after it.
     pub(in crate::node) fn abandon_looks(&mut self, cx: &mut Context) {
         self.end_looks(cx, |_look| true);
+        while let Some(&id) = self.verifications.keys().next() {
+            self.end_verification(cx, id);
+        }
     }
 
     fn end_looks(&mut self, cx: &mut Context, is_over: impl Fn(&Look) -> bool) {
@@ -551,13 +418,10 @@ impl FailureDetector {
         let own = cx.own_name();
         let others = suspicion.accusers().iter().filter(|accuser| **accuser != own).count();
         let (refusals, since) = (look.refusals, look.refused_since);
-        if look.silent {
-            if Self::hears_well(cx, &look.relays) {
-                self.judge_silent(cx, id, others);
-            }
-            return;
-        }
-        if refusals < Self::refusals_needed(cx, id, others) || self.too_many_refuse(cx) {
+        if refusals < Self::refusals_needed(cx, id, others)
+            || self.too_many_refuse(cx)
+            || self.may_be_cut_off(cx, id, since)
+        {
             return;
         }
         let accusers = suspicion.accusers().to_vec();
@@ -569,26 +433,18 @@ impl FailureDetector {
         self.dead(cx, &Dead { incarnation, node: &name, from: &own }, cause, Path::Local);
     }
 
-    /// Declares a silent member failed once three other members accuse it, or all possible witnesses if there are
-    /// fewer.
-    fn judge_silent(&mut self, cx: &mut Context, id: MemberId, others: usize) {
-        let possible = Self::able_witnesses(cx, id, SILENT_WITNESSES);
-        let Some(suspicion) = cx.table[id].suspicion() else { return };
-        if possible == 0 || others < possible {
-            return;
+    /// Returns whether the refusals of a member that began at `since` may come from a firewall that rejects all of this
+    /// node's traffic. They are then no better than silence.
+    fn may_be_cut_off(&self, cx: &Context, id: MemberId, since: Time) -> bool {
+        if !cx.observes() || cx.last_packet >= since {
+            return false;
         }
-        let (since, accusers) = (suspicion.since(), suspicion.accusers().to_vec());
-        let timeout = cx.now.since(since);
-        let (name, incarnation, own) = (cx.table[id].name.clone(), cx.table[id].incarnation, cx.own_name());
-        cx.counters.verdicts_by_silence += 1;
-        cx.notice(Level::Info, Subsystem::Memberlist, "silent_verdict", Some(name.clone()), || {
-            format!("declaring {name} failed: it does not respond to this node or to {others} other members")
-        });
-        let cause = Cause::SuspicionExpired { accusers, since, timeout };
-        self.dead(cx, &Dead { incarnation, node: &name, from: &own }, cause, Path::Local);
+        // No packet can arrive if this is the only other member. But a crash would have closed the idle connection.
+        let was_quiet = since.since(cx.last_packet) > cx.config.probe_interval * QUIET_INTERVALS;
+        cx.table.live() > 2 || was_quiet || self.observation.is_connected_to(cx, id)
     }
 
-    /// The number of members that could report the target as silent, up to `most`.
+    /// The number of members that could confirm a refusal, up to `most`.
     fn able_witnesses(cx: &Context, id: MemberId, most: usize) -> usize {
         let able =
             |other: &&MemberId| **other != cx.own && **other != id && cx.table[**other].state == State::Alive;
@@ -610,8 +466,12 @@ impl FailureDetector {
     }
 
     /// Returns whether so many members refuse connections that a network problem is more likely than dead processes.
-    fn too_many_refuse(&self, cx: &Context) -> bool {
+    pub(super) fn too_many_refuse(&self, cx: &Context) -> bool {
         let refusing = self.looks.values().filter(|look| look.refusals > 0).count();
-        refusing > (cx.table.known() / 3).clamp(2, LOOKS_MAX / 2)
+        refusing > Self::refusing_max(cx)
+    }
+
+    pub(super) fn refusing_max(cx: &Context) -> usize {
+        (cx.table.known() / 3).clamp(2, REFUSING_MAX)
     }
 }

@@ -7,7 +7,7 @@ use std::net::{IpAddr, SocketAddr};
 use std::sync::Arc;
 use std::time::Duration;
 
-use thane_wire::gossip::{Alive, Dead, Suspect, ip_bytes, ip_from_bytes};
+use thane_wire::gossip::{self, Alive, Dead, Report, Suspect, ip_bytes, ip_from_bytes};
 use thane_wire::packet::Checksum;
 
 use crate::api::delegate::{Candidate, Veto};
@@ -25,6 +25,7 @@ use crate::membership::networks;
 use crate::membership::suspicion::{Suspicion, SuspicionTerms};
 use crate::node::detector::FailureDetector;
 use crate::node::detector::claims::Holder;
+use crate::node::detector::look::REFUSING_MAX;
 use crate::timers::Timer;
 use crate::trust::announcement::Proof;
 use crate::util::encoded;
@@ -231,6 +232,7 @@ impl FailureDetector {
         cx.counters.alive_accepted += 1;
         Self::clear_suspicion(cx, id);
         self.look_over(cx, alive.node);
+        self.end_verification(cx, id);
         let port = cx.port_of(alive.port);
         let meta = alive.meta.unwrap_or_default();
         let before = cx.table[id].state;
@@ -264,6 +266,12 @@ impl FailureDetector {
             self.lives(cx, alive.node);
         }
         let cause = Cause::Announced { incarnation: alive.incarnation, via };
+        if Self::lift_refuted_mark(cx, id) {
+            if before == State::Alive {
+                cx.record(id, &cause);
+            }
+            cx.emit(id, Event::Reachable, cause.clone());
+        }
         match before {
             State::Dead | State::Forgotten if self.unsteady_returns(cx, id) => cx.record(id, &cause),
             State::Dead | State::Left | State::Forgotten => cx.member_joined(id, cause),
@@ -476,7 +484,6 @@ impl FailureDetector {
         cx.emit(id, Event::Suspected, cause);
         self.consider_looking(cx, id, suspect.from, via);
         self.watch_accused(cx, id);
-        self.glance_around(cx);
     }
 
     /// Returns whether this node would refute a statement about itself with this incarnation.
@@ -485,7 +492,7 @@ impl FailureDetector {
     }
 
     /// Returns whether identities are required, and the member is not known to have reached this incarnation.
-    fn is_unannounced_incarnation(&self, cx: &Context, id: MemberId, incarnation: u32) -> bool {
+    pub(super) fn is_unannounced_incarnation(&self, cx: &Context, id: MemberId, incarnation: u32) -> bool {
         let is_known =
             if id == cx.own { self.may_outbid(incarnation) } else { incarnation <= cx.table[id].incarnation };
         !is_known && cx.requires_identities()
@@ -621,9 +628,21 @@ impl FailureDetector {
             return;
         }
         Self::clear_suspicion(cx, id);
-        Self::gossip_dead(cx, id, dead, None);
+        let is_crash = cause.is_proof() && cx.observes();
+        Self::gossip_dead(
+            cx,
+            id,
+            &if is_crash { gossip::Message::Crashed(*dead) } else { gossip::Message::Dead(*dead) },
+            None,
+        );
         self.bury(cx, id, dead, cause);
-        cx.spread_at_once();
+        if is_crash {
+            self.recent_crashes.truncate(REFUSING_MAX);
+            self.recent_crashes.push_front(cx.now);
+            cx.spread_urgently();
+        } else {
+            cx.spread_at_once();
+        }
     }
 
     /// Announces this node's leave, in the same steps as for any member. The command waits for the broadcast.
@@ -632,7 +651,7 @@ impl FailureDetector {
         let name = cx.own_name();
         let incarnation = cx.table[cx.own].incarnation;
         let dead = Dead { incarnation, node: &name, from: &name };
-        Self::gossip_dead(cx, cx.own, &dead, Some(op));
+        Self::gossip_dead(cx, cx.own, &gossip::Message::Dead(dead), Some(op));
         cx.spread_at_once();
         self.bury(cx, cx.own, &dead, Cause::SaidGoodbye { via: Path::Local });
     }
@@ -642,7 +661,7 @@ impl FailureDetector {
     ///
     /// Differs from Serf: it gossips the two separately. In a small cluster, the intent may reach its transmit limit
     /// before every member has it, and a member that receives only the leave message reports a failure.
-    fn gossip_dead(cx: &mut Context, id: MemberId, dead: &Dead<'_>, op: Option<OpId>) {
+    fn gossip_dead(cx: &mut Context, id: MemberId, dead: &gossip::Message<'_>, op: Option<OpId>) {
         let message = encoded(|out| dead.encode(out));
         let escort =
             if cx.table[id].status == Some(Status::Leaving) { cx.leave_intent_held(id) } else { None };
@@ -655,7 +674,7 @@ impl FailureDetector {
         let state = if dead.node == dead.from { State::Left } else { State::Dead };
         cx.table[id].incarnation = dead.incarnation;
         cx.table.set_state(id, state, cx.now);
-        self.look_over(cx, dead.node);
+        self.stop_tracking(cx, id);
         cx.member_gone(id, cause);
         self.probe_is_settled(cx, dead.node);
     }
@@ -671,9 +690,18 @@ impl FailureDetector {
         if cx.table[id].status.is_some_and(|status| status != Status::Left) {
             cx.member_left(id, cause);
         }
-        self.look_over(cx, &name);
+        self.stop_tracking(cx, id);
         self.probe_is_settled(cx, &name);
         cx.gone.push(name);
+    }
+
+    /// Ends all checks and observation of a member that is no longer live.
+    fn stop_tracking(&mut self, cx: &mut Context, id: MemberId) {
+        let name = cx.table[id].name.clone();
+        self.look_over(cx, &name);
+        self.end_verification(cx, id);
+        self.observation.forget(cx, id);
+        cx.unmark(id);
     }
 
     // ---- this node ----
@@ -746,6 +774,19 @@ impl FailureDetector {
             let message = encode_alive(&cx.table[cx.own], &versions);
             cx.send(from, Receiver::Sender, Checksum::Omit, &[message]);
         }
+    }
+
+    /// Refutes an unreachable mark. The sender always gets the announcement directly, since it may have missed an earlier
+    /// refutation.
+    pub(super) fn refute_mark(&mut self, cx: &mut Context, from: SocketAddr, mark: &Report<'_>) {
+        if self.sent_leave || self.is_unannounced() {
+            return;
+        }
+        if mark.incarnation >= self.own_incarnation {
+            self.refute(cx, mark.incarnation, "an unreachable mark", Some(mark.from), Path::Packet(from));
+        }
+        let message = encode_alive(&cx.table[cx.own], &cx.announced_versions(cx.own));
+        cx.send(from, Receiver::Sender, Checksum::Omit, &[message]);
     }
 
     /// Repeats this node's announcement to an authenticated member that accuses an earlier incarnation.

@@ -48,9 +48,6 @@ pub(in crate::node) struct Probe {
     /// The target's incarnation at the start of the probe. A failed probe accuses that incarnation.
     incarnation: u32,
     sent: Time,
-    /// The deadline if the probe waits for every relay.
-    due: Time,
-    /// The actual deadline.
     deadline: Time,
     /// Whether indirect pings have been sent.
     indirect: bool,
@@ -70,11 +67,6 @@ impl Probe {
     /// The number of relays that have sent a nack.
     fn nacks(&self) -> u32 {
         self.relays.iter().filter(|(_, relay)| relay.nacked).count() as u32
-    }
-
-    /// Returns whether the probe ends early because no further response can change the result.
-    fn is_cut_short(&self) -> bool {
-        self.deadline < self.due
     }
 
     pub(in crate::node) fn check_invariants(&self) {
@@ -136,7 +128,6 @@ impl FailureDetector {
             addr,
             incarnation,
             sent: cx.now,
-            due: deadline,
             deadline,
             indirect: false,
             unsendable: false,
@@ -303,23 +294,14 @@ impl FailureDetector {
 
     /// Handles a nack, which shows that this node's own network works. Only the probe's relays count, and each only
     /// once.
-    pub(in crate::node) fn nack_arrived(&mut self, cx: &mut Context, from: SocketAddr, seq: u32) {
+    pub(in crate::node) fn nack_arrived(&mut self, from: SocketAddr, seq: u32) {
         if let Some(probe) = &mut self.prober.current
             && probe.seq == seq
         {
             let asked = |(at, relay): &&mut (SocketAddr, Relay)| *at == from && relay.asked_to_nack;
-            let Some((_, relay)) = probe.relays.iter_mut().find(asked) else { return };
-            let news = !std::mem::replace(&mut relay.nacked, true);
-            // Two relays can reach this node but not the target. With `silent_witnesses`, waiting longer would reveal
-            // nothing more, even if this node is in poor health.
-            let soon = cx.now + cx.config.probe_timeout / 20;
-            if news && probe.nacks() == 2 && cx.config.detector.silent_witnesses && soon < probe.deadline {
-                probe.deadline = soon;
-                cx.timers.cancel(probe.timers[1]);
-                probe.timers[1] = cx.timers.set(soon, Timer::ProbeDeadline { seq });
+            if let Some((_, relay)) = probe.relays.iter_mut().find(asked) {
+                relay.nacked = true;
             }
-        } else {
-            self.look_nacked(cx, from, seq);
         }
     }
 
@@ -393,9 +375,8 @@ impl FailureDetector {
         cx.counters.probes_failed += 1;
         let nacks = probe.nacks();
         let refused = probe.tcp == TcpProbe::Refused && cx.config.detector.refusals;
-        let missing = if refused || probe.is_cut_short() {
-            // Either the target's host responded, or two relays responded and the third had no time to respond. Both
-            // show that this node's own network works.
+        let missing = if refused {
+            // The target's host responded, so this node's own network works.
             0
         } else if probe.nacks_expected > 0 {
             (probe.nacks_expected - nacks) as i32
@@ -405,7 +386,6 @@ impl FailureDetector {
         cx.awareness.apply(missing);
         let health = cx.awareness.score();
         let relays: Vec<Relay> = probe.relays.iter().map(|(_, relay)| relay.clone()).collect();
-        let asked = relays.clone();
         let failure = ProbeFailure { sent: probe.sent, relays, nacks, tcp: probe.tcp, health };
         let target = probe.target.clone();
         if cx.table.find(&target).is_some_and(|id| cx.table[id].is_live()) {
@@ -419,9 +399,6 @@ impl FailureDetector {
         let own = cx.own_name();
         let accusation = Suspect { incarnation: probe.incarnation, node: &target, from: &own };
         self.suspect(cx, &accusation, Cause::ProbeFailed(failure), Path::Local);
-        if let Some(id) = cx.table.find(&target) {
-            self.probe_was_silent(cx, id, &accusation, &asked);
-        }
     }
 
     /// Drops the current probe without a verdict.

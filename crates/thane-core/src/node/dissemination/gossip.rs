@@ -63,8 +63,11 @@ impl Dissemination {
     /// Returns whether gossip rounds are needed. Rounds are always needed while there is a suspect, because a late
     /// round reveals that this node was paused and must extend its suspicions.
     pub(in crate::node) fn gossip_is_wanted(cx: &Context, layers: &Layers) -> bool {
-        let is_silent = cx.nothing_to_gossip() && layers.are_silent();
-        cx.table.known() > 1 && !is_silent || cx.table.suspect() > 0
+        cx.table.known() > 1 && !Self::is_silent(cx, layers) || cx.table.suspect() > 0
+    }
+
+    fn is_silent(cx: &Context, layers: &Layers) -> bool {
+        cx.nothing_to_gossip() && cx.mark_queue.is_empty() && layers.are_silent()
     }
 
     /// The number of skipped rounds that have not been counted yet.
@@ -102,7 +105,7 @@ impl Dissemination {
     }
 
     fn gossip_once(cx: &mut Context, layers: &mut Layers) {
-        if cx.nothing_to_gossip() && layers.are_silent() {
+        if Self::is_silent(cx, layers) {
             return;
         }
         let (own, now, window) = (cx.own, cx.now, cx.config.gossip_to_the_dead_time);
@@ -138,6 +141,7 @@ impl Dissemination {
             }
             let left = room - bytes_of(&messages);
             cx.take_gossip(left, &mut messages);
+            cx.take_marks(id, room - bytes_of(&messages), &mut messages);
             if layers_first == Some(false) {
                 layers.take_gossip(cx, id, room - bytes_of(&messages), &mut messages);
             }

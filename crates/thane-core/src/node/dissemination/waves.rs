@@ -9,6 +9,7 @@
 
 use crate::api::member::State;
 use crate::context::Context;
+use crate::context::queues::CALM_MAX;
 use crate::layer::registry::Layers;
 use crate::node::dissemination::Dissemination;
 use crate::timers::Timer;
@@ -18,6 +19,8 @@ use crate::util::time::Time;
 
 /// Time between waves, as a fraction of the gossip interval.
 const GAP: f64 = 0.1;
+/// The same for urgent updates. It does not apply to a backlog, for which fuller packets matter more.
+const URGENT_GAP: f64 = 0.02;
 /// Share of a message's transmissions that waves may use, in eighths. The rest are left to the regular rounds, which
 /// come late enough to make up for a brief outage.
 const WAVES_SHARE: u32 = 5;
@@ -30,9 +33,11 @@ impl Dissemination {
         }
         if !Self::gossip_is_wanted(cx, layers) {
             cx.spread.is_wanted = false;
+            cx.spread.is_urgent = false;
             return;
         }
-        let gap = cx.config.gossip_interval.mul_f64(GAP);
+        let is_urgent = cx.spread.is_urgent && cx.statements.len() + cx.mark_queue.len() <= CALM_MAX;
+        let gap = cx.config.gossip_interval.mul_f64(if is_urgent { URGENT_GAP } else { GAP });
         let next = cx.spread.last.map_or(cx.now, |last: Time| last + gap);
         if next > cx.now {
             cx.spread.is_set = true;
@@ -44,6 +49,8 @@ impl Dissemination {
             Self::wave(cx, layers);
         }
         cx.spread.is_wanted = Self::is_behind(cx, layers);
+        // Urgency ends when no member is left to send to, as with a mark among members that do not understand it.
+        cx.spread.is_urgent &= cx.spread.is_wanted && cx.spread.knowing.len() + 1 < cx.table.live();
         if cx.spread.is_wanted {
             cx.spread.is_set = true;
             cx.timers.set(cx.now + gap, Timer::SpreadNow);
@@ -73,7 +80,7 @@ impl Dissemination {
     /// Returns whether any queued message has been sent to too few members so far.
     fn is_behind(cx: &Context, layers: &Layers) -> bool {
         let limit = retransmit_limit(cx.config.retransmit_mult, cx.table.known());
-        let queues = [&cx.statements, &cx.intents, &cx.queries, &cx.events];
+        let queues = [&cx.statements, &cx.mark_queue, &cx.intents, &cx.queries, &cx.events];
         let fewest = queues.iter().filter_map(|queue| queue.fewest_transmits());
         fewest.chain(layers.fewest_transmits()).any(|sent: u32| sent * 8 < limit * WAVES_SHARE)
     }

@@ -20,6 +20,9 @@ use crate::world::{Crash, HostId, Observer as _, World};
 /// Maximum time to wait for gossip to settle before the clock starts.
 const FORMING_MAX: Duration = Duration::from_secs(60);
 
+/// How long the address of a removed container outlives its process.
+const ADDRESS_LINGERS: Duration = Duration::from_millis(100);
+
 impl<'a> Play<'a> {
     pub(super) fn new(setup: &'a Setup, seed: u64) -> Self {
         let meter = Meter::new(setup);
@@ -154,17 +157,24 @@ impl<'a> Play<'a> {
         let hosts = if fault.kind.brings_hosts() { Vec::new() } else { self.pick(&fault.target) };
         self.mark(fault, now);
         match fault.kind {
-            FaultKind::Crash | FaultKind::PowerLoss | FaultKind::Leave => {
+            FaultKind::Crash | FaultKind::PowerLoss | FaultKind::Remove | FaultKind::Leave => {
                 let crash = if fault.kind == FaultKind::PowerLoss { Crash::Machine } else { Crash::Process };
                 self.meter().changed(fault.title(), now);
                 for host in hosts {
                     self.take_away(host, fault.kind == FaultKind::Leave, crash, fault.lasting);
+                    if fault.kind == FaultKind::Remove {
+                        self.world.remove_address(host, ADDRESS_LINGERS);
+                    }
                 }
             }
-            FaultKind::Pause => {
+            FaultKind::Pause | FaultKind::Freeze => {
                 let span = fault.lasting.unwrap_or_default();
                 for host in hosts {
-                    self.world.pause(host, span);
+                    if fault.kind == FaultKind::Freeze {
+                        self.world.freeze(host, span);
+                    } else {
+                        self.world.pause(host, span);
+                    }
                     self.meter().seats[host.index()].paused_until = Some(now + span);
                 }
                 self.plan(now + span, Step::Over);
@@ -307,7 +317,11 @@ impl<'a> Play<'a> {
     fn mark(&mut self, fault: &Fault, now: Time) {
         let from = now.since(self.zero).as_secs_f64();
         let until = match fault.kind {
-            FaultKind::Crash | FaultKind::PowerLoss | FaultKind::Leave | FaultKind::Join => from,
+            FaultKind::Crash
+            | FaultKind::PowerLoss
+            | FaultKind::Remove
+            | FaultKind::Leave
+            | FaultKind::Join => from,
             _ => from + fault.over_after(self.setup.nodes).unwrap_or(self.setup.duration).as_secs_f64(),
         };
         let until = until.min(self.setup.duration.as_secs_f64());

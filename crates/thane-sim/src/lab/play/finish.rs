@@ -19,6 +19,7 @@ impl Play<'_> {
             self.samples.push(last);
         }
         let trace = format!("{:016x}", self.world.trace_hash().value());
+        self.alarms.avoided_after_ms_median = avoided_after_ms(self.meter());
         let crashes = crashes(self.meter(), zero);
         let alarms = self.all_alarms();
         let lies = self.lied();
@@ -130,6 +131,7 @@ impl Play<'_> {
             not_back: meter.wronged.len() as u64,
             suspicions_of_the_living: meter.suspicions_of_the_living,
             suspicions_of_the_dead: meter.suspicions_of_the_dead,
+            marks_of_the_living: meter.marks_of_the_living,
             ..self.alarms
         }
     }
@@ -157,10 +159,22 @@ impl Play<'_> {
     }
 }
 
+/// The median time until all members avoided a crashed member. Crashes that some members never noticed sort last.
+fn avoided_after_ms(meter: &Meter) -> Option<u64> {
+    let times = meter.crashes.iter().map(|record| {
+        let members = record.delays.len() + record.unaware.unwrap_or_else(|| meter.listed(record.member));
+        let avoided = record.avoided.filter(|_| record.avoiding.len() >= members);
+        avoided.map_or(u64::MAX, |moment| moment.since(record.at).as_millis() as u64)
+    });
+    let mut times: Vec<_> = times.collect();
+    times.sort_unstable();
+    times.get(times.len() / 2).copied().filter(|time| *time < u64::MAX)
+}
+
 fn crashes(meter: &mut Meter, zero: Time) -> Vec<Crash> {
     let records = std::mem::take(&mut meter.crashes);
     let entries = records.into_iter().map(|record| {
-        let CrashRecord { member, at, silent, suspected, mut delays, unaware } = record;
+        let CrashRecord { member, at, silent, suspected, mut delays, unaware, .. } = record;
         delays.sort_by(f32::total_cmp);
         let unaware = unaware.unwrap_or_else(|| meter.listed(member));
         let aware = delays.len();

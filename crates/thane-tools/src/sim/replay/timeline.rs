@@ -313,6 +313,7 @@ fn input(input: &Input) -> Option<Description<'_>> {
         }
         Input::Identity(input) => ordinary("identity", input.describe()),
         Input::SendsHeld => notable("unsent", "sending packets is paused".to_owned()),
+        Input::Stopping => notable("stop", "the agent is shutting down".to_owned()),
         Input::SendsResumed => notable("unsent", "sending packets has resumed".to_owned()),
         Input::AddressChanged { addr } => ordinary("command", format!("advertise the new address {addr}")),
     }

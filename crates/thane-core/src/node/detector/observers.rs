@@ -1,0 +1,306 @@
+//! Observers: every member is watched by the next three members on a ring, through an idle connection and a heartbeat.
+//!
+//! A process that dies closes its connections, and a host that dies stops its heartbeats. Either is only a hint, which
+//! starts a [verification](super::verification). This module maintains the ring, the connections and the heartbeats.
+//!
+//! The connection begins as an ordinary TCP ping with a reserved sequence number. A Serf member or an earlier release
+//! that has taken over the address therefore acknowledges it, closes it, and logs nothing.
+
+use std::collections::{BTreeMap, VecDeque};
+use std::net::SocketAddr;
+use std::sync::Arc;
+use std::time::Duration;
+
+use thane_wire::gossip::{Finding, Heartbeat, digest, fingerprint};
+use thane_wire::packet::Checksum;
+
+use crate::api::output::StreamId;
+use crate::context::packets::Receiver;
+use crate::context::streams::Purpose;
+use crate::context::{Context, LifeState};
+use crate::node::Node;
+use crate::node::detector::FailureDetector;
+use crate::node::detector::verification::Ending;
+use crate::timers::{Timer, TimerKey};
+use crate::util::encoded;
+use crate::util::member_id::MemberId;
+use crate::util::time::Time;
+
+/// Number of observers of each member.
+pub(in crate::node) const OBSERVERS: usize = 3;
+/// Maximum number of observers that a member accepts. There are more than three while members disagree on the ring.
+pub(in crate::node) const OBSERVERS_MAX: usize = 8;
+/// Number of probe intervals by which a heartbeat may be late before an observer connects again. The subject has probably
+/// lost the connection without closing it, or UDP is blocked.
+const RECONNECT_AFTER: u32 = 4;
+
+/// Both roles of this node: it observes its subjects, and sends heartbeats to its own observers.
+#[derive(Debug, Default)]
+pub(in crate::node) struct Observation {
+    /// The members before and after this node on the ring, nearest first.
+    before: Vec<MemberId>,
+    after: Vec<MemberId>,
+    /// The version of the member table from which they were computed.
+    table_version: u64,
+    subjects: BTreeMap<MemberId, Subject>,
+    /// This node's observers with their connections, in the order of their next heartbeats.
+    pub(super) observers: VecDeque<(MemberId, StreamId)>,
+}
+
+/// A member that this node observes.
+#[derive(Debug)]
+struct Subject {
+    addr: SocketAddr,
+    /// The latest connection, which may still be opening or already be closed.
+    stream: StreamId,
+    /// When it was dialed.
+    dialed: Time,
+    /// The round-trip time, measured on that connection.
+    rtt: Duration,
+    expected: Option<Expected>,
+    /// Whether the subject has announced its shutdown, so that the end of the connection is no sign of a crash.
+    is_stopping: bool,
+}
+
+/// The next heartbeat of a subject.
+#[derive(Debug)]
+struct Expected {
+    timer: TimerKey,
+    period: Duration,
+    last: Time,
+}
+
+/// A member's position on the ring. Similar names have similar digests, so the bits are mixed once more.
+fn position(name: &str) -> u64 {
+    let hash = digest(name.as_bytes());
+    (hash ^ hash >> 32).wrapping_mul(0x9e37_79b9_7f4a_7c15)
+}
+
+/// Returns the members with the smallest distances, nearest first.
+fn nearest(mut distances: Vec<(u64, MemberId)>) -> Vec<MemberId> {
+    if distances.len() > OBSERVERS {
+        distances.select_nth_unstable(OBSERVERS);
+        distances.truncate(OBSERVERS);
+    }
+    distances.sort_unstable();
+    distances.iter().map(|(_, id)| *id).collect()
+}
+
+impl Observation {
+    fn update_ring(&mut self, cx: &Context) {
+        if std::mem::replace(&mut self.table_version, cx.table.version()) == cx.table.version() {
+            return;
+        }
+        let own = position(&cx.table[cx.own].name);
+        let members = cx.table.ring().iter().filter(|id| cx.is_observer(**id));
+        let ahead: Vec<_> =
+            members.map(|id| (position(&cx.table[*id].name).wrapping_sub(own), *id)).collect();
+        self.before = nearest(ahead.iter().map(|(distance, id)| (distance.wrapping_neg(), *id)).collect());
+        self.after = nearest(ahead);
+    }
+
+    /// Returns the other two observers of a subject.
+    pub(super) fn fellow_observers(&self, cx: &Context, subject: MemberId) -> Vec<MemberId> {
+        let between = self.before.iter().position(|id| *id == subject).unwrap_or(0);
+        let mut fellows = Vec::new();
+        for &id in self.before[..between].iter().rev().chain(&self.after) {
+            if id != subject && cx.is_observer(id) && !fellows.contains(&id) {
+                fellows.push(id);
+            }
+        }
+        fellows.truncate(OBSERVERS - 1);
+        fellows
+    }
+
+    /// Returns how long a subject may take to respond: four round trips, but at least `minimum`.
+    pub(super) fn response_time(&self, cx: &Context, id: MemberId, minimum: Duration) -> Duration {
+        let rtt = self.subjects.get(&id).map_or(Duration::ZERO, |subject| subject.rtt);
+        (rtt * 4).min(cx.config.probe_timeout).max(minimum)
+    }
+
+    /// Returns whether this node's connection to a subject is established and still open.
+    pub(super) fn is_connected_to(&self, cx: &Context, id: MemberId) -> bool {
+        let stream = self.subjects.get(&id).and_then(|subject| cx.streams.get(&subject.stream));
+        stream.is_some_and(|stream| stream.purpose == Purpose::Idle)
+    }
+
+    /// Closes all connections with a member, in both roles.
+    pub(super) fn forget(&mut self, cx: &mut Context, id: MemberId) {
+        self.stop_observing(cx, id);
+        self.dismiss_observer(cx, id);
+    }
+
+    fn stop_observing(&mut self, cx: &mut Context, id: MemberId) {
+        let Some(subject) = self.subjects.remove(&id) else { return };
+        cx.drop_stream(subject.stream);
+        if let Some(expected) = subject.expected {
+            cx.timers.cancel(expected.timer);
+        }
+    }
+
+    fn dismiss_observer(&mut self, cx: &mut Context, id: MemberId) {
+        let at = self.observers.iter().position(|(observer, _)| *observer == id);
+        if let Some((_, stream)) = at.and_then(|at| self.observers.remove(at)) {
+            cx.drop_stream(stream);
+        }
+    }
+
+    /// Moves at most one connection, so that a mass join does not make every member dial constantly.
+    fn move_connection(&mut self, cx: &mut Context) {
+        let former = self.subjects.keys().find(|id| !self.before.contains(id));
+        if let Some(&id) = former {
+            self.stop_observing(cx, id);
+        }
+        let is_unconnected =
+            |id: &MemberId| self.subjects.get(id).is_none_or(|it| !cx.streams.contains_key(&it.stream));
+        // The oldest attempt goes first, so that a member that always refuses cannot block the other two.
+        let unconnected = self.before.iter().copied().filter(is_unconnected);
+        let Some(id) = unconnected.min_by_key(|id| self.subjects.get(id).map(|it| it.dialed)) else { return };
+        if self.subjects.len() >= OBSERVERS && !self.subjects.contains_key(&id) {
+            return;
+        }
+        let addr = cx.table[id].reached_at();
+        let stream =
+            cx.dial(addr, Receiver::Member(id), Purpose::Observe { target: cx.table[id].name.clone() });
+        let first =
+            Subject { addr, stream, dialed: cx.now, rtt: Duration::ZERO, expected: None, is_stopping: false };
+        let subject = self.subjects.entry(id).or_insert(first);
+        subject.stream = stream;
+        subject.dialed = cx.now;
+    }
+
+    /// Sends the next heartbeat.
+    pub(in crate::node) fn beat(&mut self, cx: &mut Context) {
+        self.observers.retain(|(_, stream)| cx.streams.contains_key(stream));
+        if !self.observers.is_empty() {
+            self.observers.rotate_left(1);
+            self.send_heartbeat(cx);
+        }
+    }
+
+    /// Sends a heartbeat to the last observer in the queue. New observers join behind it, so its next heartbeat can
+    /// only come earlier than announced.
+    fn send_heartbeat(&self, cx: &mut Context) {
+        let Some(&(id, _)) = self.observers.back() else { return };
+        let sender = fingerprint(cx.table[cx.own].name.as_bytes());
+        let next = cx.config.probe_interval / 2 * self.observers.len() as u32;
+        let next_ms = u16::try_from(next.as_millis()).unwrap_or(u16::MAX);
+        let message = encoded(|out| Heartbeat { sender, next_ms }.encode(out));
+        cx.send(cx.table[id].reached_at(), Receiver::Member(id), Checksum::Omit, &[message]);
+    }
+
+    /// Returns the member with this name, if it may become an observer of this node.
+    pub(in crate::node) fn admissible(&self, cx: &Context, name: &str) -> Option<MemberId> {
+        let has_room = cx.observes() && self.observers.len() < OBSERVERS_MAX;
+        cx.table.find(name).filter(|id| has_room && cx.is_observer(*id))
+    }
+
+    /// Keeps the connection of a new observer, in place of any earlier one.
+    pub(in crate::node) fn admit(&mut self, cx: &mut Context, id: MemberId, stream: StreamId) {
+        self.dismiss_observer(cx, id);
+        cx.keep_idle(stream);
+        self.observers.push_back((id, stream));
+        self.send_heartbeat(cx);
+    }
+
+    /// Keeps a connection that its subject has accepted.
+    pub(in crate::node) fn connected(&mut self, cx: &mut Context, stream: StreamId) {
+        cx.keep_idle(stream);
+        if let Some(subject) = self.subjects.values_mut().find(|subject| subject.stream == stream) {
+            // The handshake and the ping take a round trip each.
+            subject.rtt = cx.now.since(subject.dialed) / 2;
+            subject.is_stopping = false;
+        }
+    }
+
+    pub(super) fn note_stopping(&mut self, id: MemberId) {
+        if let Some(subject) = self.subjects.get_mut(&id) {
+            subject.is_stopping = true;
+        }
+    }
+}
+
+impl FailureDetector {
+    /// Runs with every probe, so that the ring and every second heartbeat cost no additional wake-up.
+    pub(in crate::node) fn observation_tick(&mut self, cx: &mut Context) {
+        if !cx.observes() {
+            return;
+        }
+        self.observation.beat(cx);
+        if cx.detector_has_company() {
+            cx.timers.set(cx.now + cx.config.probe_interval / 2, Timer::Heartbeat);
+        }
+        self.review_marks(cx);
+
+        let subjects = self.observation.subjects.iter();
+        let moved =
+            subjects.filter(|(id, it)| !cx.is_observer(**id) || cx.table[**id].reached_at() != it.addr);
+        for id in moved.map(|(id, _)| *id).collect::<Vec<_>>() {
+            self.observation.stop_observing(cx, id);
+        }
+        if cx.life == LifeState::Alive && !cx.is_in_crowd() {
+            self.observation.update_ring(cx);
+            self.observation.move_connection(cx);
+        }
+    }
+
+    pub(in crate::node) fn heartbeat_arrived(&mut self, cx: &mut Context, heartbeat: Heartbeat) {
+        let is_sender = |id: &MemberId| {
+            let name = &cx.table[*id].name;
+            fingerprint(name.as_bytes()) == heartbeat.sender && !cx.is_from_another(name)
+        };
+        let Some(id) = self.observation.subjects.keys().copied().find(is_sender) else { return };
+        let period = Duration::from_millis(heartbeat.next_ms.into()).max(cx.config.probe_interval / 2);
+        let timer = cx.timers.set(cx.now + period + Self::grace(cx), Timer::HeartbeatLate { member: id });
+        let expected = Expected { timer, period, last: cx.now };
+        let previous = self.observation.subjects.get_mut(&id).and_then(|it| it.expected.replace(expected));
+        if let Some(previous) = previous {
+            cx.timers.cancel(previous.timer);
+        }
+        Self::remind_of_mark(cx, id);
+    }
+
+    pub(in crate::node) fn heartbeat_is_late(&mut self, cx: &mut Context, id: MemberId) {
+        let subject = self.observation.subjects.get_mut(&id);
+        let Some(expected) = subject.and_then(|subject| subject.expected.as_mut()) else { return };
+        cx.counters.heartbeats_missed += 1;
+        let is_marked = cx.marks.contains_key(&id);
+        if !is_marked
+            && cx.now.since(expected.last + expected.period) > cx.config.probe_interval * RECONNECT_AFTER
+        {
+            return self.observation.stop_observing(cx, id);
+        }
+        expected.timer = cx.timers.set(cx.now + expected.period, Timer::HeartbeatLate { member: id });
+        if !is_marked {
+            self.verify(cx, id, None);
+        }
+    }
+
+    /// Handles the end of an idle connection that this node did not close itself.
+    pub(in crate::node) fn idle_stream_ended(&mut self, cx: &mut Context, stream: StreamId, ending: Ending) {
+        let subject = self.observation.subjects.iter().find(|(_, subject)| subject.stream == stream);
+        if let Some((&id, Subject { is_stopping: false, .. })) = subject {
+            self.verify(cx, id, Some(ending));
+        }
+    }
+}
+
+impl Node {
+    /// Reports that the driver is about to drop this node without a leave. The node notifies its observers, which would
+    /// otherwise declare it failed within milliseconds, even during a quick restart.
+    pub fn handle_stopping(&mut self, now: Time) {
+        self.input(now, |node| {
+            let own = node.cx.own;
+            for (observer, _) in &node.detector.observation.observers {
+                node.cx.report(*observer, own, Finding::Stopping);
+            }
+        });
+    }
+
+    /// Returns the members that currently observe this node.
+    pub fn observers(&self) -> Vec<Arc<str>> {
+        let observers = self.detector.observation.observers.iter();
+        let connected = observers.filter(|(_, stream)| self.cx.streams.contains_key(stream));
+        connected.map(|(id, _)| self.cx.table[*id].name.clone()).collect()
+    }
+}
