@@ -87,7 +87,9 @@ pub use ready::*;
 pub use record::{EventName, MemberEvent, QueryEvent, QueryRecord, QueryRecordKind, Record, UserEvent};
 pub use reload::*;
 pub use request::{Query, Request, RequestHeader};
-pub use response::{KeyReply, Member, MemberStatus, Response, ResponseBody, ResponseHeader, Stats};
+pub use response::{
+    KeyReply, Member, MemberList, MemberStatus, Response, ResponseBody, ResponseHeader, Stats,
+};
 pub use services::*;
 pub use thane::{Forwarding, Handler, RpcCommand, Service, ThaneRequest, TimeoutClass};
 pub use topics::*;

@@ -8,7 +8,7 @@ use thane_wire::coordinate::Coordinate;
 use thane_wire::limits::RPC_BODY_BYTES_MAX;
 use thane_wire::rpc::{
     Answered, Command, EventName, EvidenceRecord, Explanation, Incoming, KeyReply, LIST_ENTRIES_MAX, Member,
-    MemberEvent, Query, Record, Request, RequestDecoder, Response, ResponseBody, ResponseDecoder,
+    MemberEvent, MemberList, Query, Record, Request, RequestDecoder, Response, ResponseBody, ResponseDecoder,
     ValueDecoder, error_text,
 };
 
@@ -301,5 +301,23 @@ fn an_invalid_value_ends_the_stream() {
     values.push(&[0xc1, 0xc0]);
     for _time in 0..2 {
         assert!(matches!(values.next_value(), Err(DecodeError::Malformed(_))));
+    }
+}
+
+#[test]
+fn only_an_unreachable_member_has_an_additional_key() {
+    let members = ResponseBody::Members(vec![member("a"), member("b")]);
+    let mut serfs = Vec::new();
+    members.encode(&mut serfs);
+    for is_unreachable in [false, true] {
+        let mut list = MemberList::default();
+        list.push(member("a"), false);
+        list.push(member("b"), is_unreachable);
+        let mut bytes = Vec::new();
+        list.encode(&mut bytes);
+        assert_eq!(bytes == serfs, !is_unreachable);
+        assert_eq!(bytes.ends_with(b"\xabUnreachable\xc3"), is_unreachable);
+        assert_eq!(MemberList::decode(&bytes), Ok(list));
+        assert_eq!(ResponseBody::decode(&Command::Members, &bytes).as_ref(), Ok(&members));
     }
 }

@@ -22,8 +22,9 @@ type List = Option<Arc<[Member]>>;
 
 /// The live members, ordered by name: see [`Node::watch_members`].
 ///
-/// The list changes when a member joins, leaves or fails, or changes its address or tags. A suspected member stays in
-/// the list. A slow reader skips to the latest list. Clones are cheap, and do not keep the node running.
+/// The list changes when a member joins, leaves or fails, or changes its address or tags. A member that is suspected or
+/// [unreachable](Node::unreachable_members) stays in the list, so that a brief outage does not move work that is assigned by
+/// this list. A slow reader skips to the latest list. Clones are cheap, and do not keep the node running.
 #[derive(Debug, Clone)]
 pub struct MemberWatch(watch::Receiver<List>);
 
@@ -134,8 +135,10 @@ fn identities(members: &[Member]) -> impl Iterator<Item = impl PartialEq> {
 
 /// Waits until the list may have changed. Returns `None` if the node has stopped.
 async fn next_change(mut events: Events) -> Option<()> {
-    use Event::{Query, Refuted, Suspected, Told, User};
-    while let User(_) | Query(_) | Told(_) | Suspected(_) | Refuted(_) = events.next().await? {}
+    use Event::{Query, Reachable, Refuted, Suspected, Told, Unreachable, User};
+    while let User(_) | Query(_) | Told(_) | Suspected(_) | Refuted(_) | Unreachable(_) | Reachable(_) =
+        events.next().await?
+    {}
     Some(())
 }
 

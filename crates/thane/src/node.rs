@@ -404,6 +404,21 @@ impl Node {
         self.read_member(name, Core::member).await
     }
 
+    /// Whether this member is marked as [unreachable](crate::Event::Unreachable).
+    pub async fn is_unreachable(&self, name: &str) -> bool {
+        self.read_member(name, Core::is_unreachable).await
+    }
+
+    /// The names of the members that are marked as [unreachable](crate::Event::Unreachable), in order.
+    pub async fn unreachable_members(&self) -> Vec<Arc<str>> {
+        self.read(Core::unreachable_members).await.unwrap_or_default()
+    }
+
+    /// The names of the members that observe this node, and so notice first if it crashes.
+    pub async fn observers(&self) -> Vec<Arc<str>> {
+        self.read(Core::observers).await.unwrap_or_default()
+    }
+
     /// This node's own entry in the member list.
     pub async fn local_member(&self) -> Member {
         self.read(Core::local).await.unwrap_or_else(|| self.inner.first_self.clone())

@@ -89,16 +89,35 @@ impl LayerContext<'_> {
         all.filter(|entry| entry.is_live() && has_layer(entry, self.number))
     }
 
-    /// Returns up to `count` random live members that run the same layer, excluding this node.
+    /// Returns up to `count` random live members that run the same layer, excluding this node. Members that are marked
+    /// unreachable come last, and are chosen only if there are too few others.
     pub fn choose(&mut self, count: usize) -> Vec<Arc<str>> {
-        let chosen = self.cx.choose_with_keys(count, self.is_listener());
-        chosen.into_iter().map(|id| self.cx.table[id].name.clone()).collect()
+        let chosen = self.cx.choose_with_keys(count, self.is_reachable_listener());
+        self.complete_choice(chosen, count)
     }
 
     /// Like [`LayerContext::choose`], but prefers nearby members if some are much nearer than others.
     pub fn choose_near(&mut self, count: usize) -> Vec<Arc<str>> {
-        let chosen = self.cx.choose_near(count, self.is_listener());
+        let chosen = self.cx.choose_near(count, self.is_reachable_listener());
+        self.complete_choice(chosen, count)
+    }
+
+    /// Adds unreachable members until `count` are chosen, and returns the names.
+    fn complete_choice(&mut self, mut chosen: Vec<MemberId>, count: usize) -> Vec<Arc<str>> {
+        if chosen.len() < count && !self.cx.marks.is_empty() {
+            let is_listener = self.is_listener();
+            let is_other = |id, entry: &Entry| is_listener(id, entry) && !chosen.contains(&id);
+            let others = self.cx.choose_with_keys(count - chosen.len(), is_other);
+            chosen.extend(others);
+        }
         chosen.into_iter().map(|id| self.cx.table[id].name.clone()).collect()
+    }
+
+    /// Like [`LayerContext::is_listener`], but rejects unreachable members.
+    fn is_reachable_listener(&self) -> impl Fn(MemberId, &Entry) -> bool + use<> {
+        let is_listener = self.is_listener();
+        let marked: Vec<MemberId> = self.cx.marks.keys().copied().collect();
+        move |id, entry| is_listener(id, entry) && marked.binary_search(&id).is_err()
     }
 
     /// Returns a test for whether an entry is another live member that runs this layer.

@@ -110,6 +110,8 @@ impl Command {
             | Self::ListKeys
             | Self::Members
             | Self::MembersFiltered
+            // A client that decodes the body as a `MemberList` expects the command in this form.
+            | Self::Thane("members-filtered")
             | Self::Stats
             | Self::GetCoordinate => {
                 !matches!(error, AUTH_REQUIRED | HANDSHAKE_REQUIRED | UNSUPPORTED_COMMAND)

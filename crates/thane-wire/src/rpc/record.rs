@@ -40,18 +40,24 @@ pub enum EventName {
     MemberReap,
     /// `member-suspect`: suspected of having failed. Thane-only, and sent only to streams that request it by name.
     MemberSuspect,
+    /// `member-unreachable`: its observers get no response, but it has not failed. Sent only on request, like `member-suspect`.
+    MemberUnreachable,
+    /// `member-reachable`: no longer unreachable. Sent only on request, like `member-suspect`.
+    MemberReachable,
     /// A name that this version does not know.
     Other(String),
 }
 
 impl EventName {
-    const KNOWN: [Self; 6] = [
+    const KNOWN: [Self; 8] = [
         Self::MemberJoin,
         Self::MemberLeave,
         Self::MemberFailed,
         Self::MemberUpdate,
         Self::MemberReap,
         Self::MemberSuspect,
+        Self::MemberUnreachable,
+        Self::MemberReachable,
     ];
 
     /// Looks up an event by name.
@@ -71,6 +77,8 @@ impl EventName {
             Self::MemberUpdate => "member-update",
             Self::MemberReap => "member-reap",
             Self::MemberSuspect => "member-suspect",
+            Self::MemberUnreachable => "member-unreachable",
+            Self::MemberReachable => "member-reachable",
             Self::Other(name) => name,
         }
     }

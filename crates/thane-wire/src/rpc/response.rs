@@ -1,6 +1,6 @@
 //! Responses: written by an agent, read by a client.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 
 use super::Command;
 use super::explain::{Diagnose, Explain, Explanation};
@@ -136,6 +136,59 @@ pub struct Member {
     pub versions: [u8; 6],
 }
 
+/// The response to `members` and `members-filtered`. Unlike [`ResponseBody::Members`], it includes the Thane-only key
+/// `Unreachable`, which only unreachable members have.
+#[derive(Debug, Clone, PartialEq, Eq, Default)]
+#[non_exhaustive]
+pub struct MemberList {
+    /// The members.
+    pub members: Vec<Member>,
+    /// The names of the members that are marked as unreachable.
+    pub unreachable: BTreeSet<String>,
+}
+
+impl MemberList {
+    /// Adds a member.
+    pub fn push(&mut self, member: Member, is_unreachable: bool) {
+        if is_unreachable {
+            self.unreachable.insert(member.name.clone());
+        }
+        self.members.push(member);
+    }
+
+    /// Reads the body of a response.
+    ///
+    /// # Errors
+    /// If the body is malformed.
+    pub fn decode(body: &[u8]) -> Result<Self, DecodeError> {
+        Reader::new(body).only("members", "Members", Self::read)
+    }
+
+    fn read(reader: &mut Reader<'_>, field: &'static str) -> Result<Self, DecodeError> {
+        let mut read = Self::default();
+        for (member, is_unreachable) in
+            list(reader, field, LIST_ENTRIES_MAX, Member::read)?.unwrap_or_default()
+        {
+            read.push(member, is_unreachable);
+        }
+        Ok(read)
+    }
+
+    /// Appends the body of a response.
+    pub fn encode(&self, out: &mut Vec<u8>) {
+        let mut w = Writer::rpc(out);
+        w.map(1).str("Members").array(self.members.len());
+        for member in &self.members {
+            if self.unreachable.contains(&member.name) {
+                member.write_fields(w.map(Member::FIELDS + 1));
+                w.str("Unreachable").bool(true);
+            } else {
+                member.write_fields(w.map(Member::FIELDS));
+            }
+        }
+    }
+}
+
 /// The members' combined responses to a key command.
 #[derive(Debug, Clone, PartialEq, Eq, Default)]
 pub struct KeyReply {
@@ -235,25 +288,31 @@ fn read_coordinate(reader: &mut Reader<'_>) -> Result<Option<Coordinate>, Decode
 }
 
 pub(super) fn read_members(reader: &mut Reader<'_>, field: &'static str) -> Result<Vec<Member>, DecodeError> {
-    Ok(list(reader, field, LIST_ENTRIES_MAX, Member::read)?.unwrap_or_default())
+    Ok(list(reader, field, LIST_ENTRIES_MAX, |r| Ok(Member::read(r)?.0))?.unwrap_or_default())
 }
 
 pub(super) fn write_members(w: &mut Writer<'_>, members: &[Member]) {
     w.array(members.len());
     for member in members {
-        member.write(w);
+        member.write_fields(w.map(Member::FIELDS));
     }
 }
 
 impl Member {
-    fn read(reader: &mut Reader<'_>) -> Result<Self, DecodeError> {
+    /// The number of keys that Serf writes.
+    const FIELDS: usize = 11;
+
+    /// Reads a member, and whether it is unreachable.
+    fn read(reader: &mut Reader<'_>) -> Result<(Self, bool), DecodeError> {
         let mut member = Self::default();
+        let mut is_unreachable = false;
         fields!(reader, "member", |r, key| {
             "Name" => member.name = lossy(r, key)?,
             "Addr" => member.addr = Wire::read(r, key)?,
             "Port" => member.port = r.u16(key)?,
             "Tags" => member.tags = read_texts(r, key)?,
             "Status" => member.status = lossy(r, key)?,
+            "Unreachable" => is_unreachable = r.bool(key)?,
             // The names are in the order of the six version bytes.
             "ProtocolMin" => member.versions[0] = r.u8("protocol version")?,
             "ProtocolMax" => member.versions[1] = r.u8("protocol version")?,
@@ -262,13 +321,13 @@ impl Member {
             "DelegateMax" => member.versions[4] = r.u8("protocol version")?,
             "DelegateCur" => member.versions[5] = r.u8("protocol version")?,
         })?;
-        Ok(member)
+        Ok((member, is_unreachable))
     }
 
-    fn write(&self, w: &mut Writer<'_>) {
+    fn write_fields(&self, w: &mut Writer<'_>) {
         let [protocol_min, protocol_max, protocol_cur, delegate_min, delegate_max, delegate_cur] =
             self.versions;
-        w.map(11).str("Addr").opt_bytes(self.addr.as_deref()).str("DelegateCur").uint(delegate_cur);
+        w.str("Addr").opt_bytes(self.addr.as_deref()).str("DelegateCur").uint(delegate_cur);
         w.str("DelegateMax").uint(delegate_max).str("DelegateMin").uint(delegate_min);
         w.str("Name").str(&self.name).str("Port").uint(self.port).str("ProtocolCur").uint(protocol_cur);
         w.str("ProtocolMax").uint(protocol_max).str("ProtocolMin").uint(protocol_min);

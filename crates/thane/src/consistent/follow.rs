@@ -5,10 +5,12 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use thane_core::{CommandError, Error, ErrorKind, Freshness};
+use tokio::sync::watch;
 
 use super::{ConsistentError, Lane, Link, Replica, View};
 use crate::calls::CallError;
 use crate::driver::Registry;
+use crate::driver::events::Marks;
 use crate::member_watch::NOT_JOINED;
 use crate::node::{Inner, Node};
 use crate::sync::{read_lock, write_lock};
@@ -73,7 +75,8 @@ impl Node {
             let view = View::new(self.name());
             let replica = view.clone();
             self.track_highest_revision(move || replica.highest_revision());
-            self.inner.runtime.spawn(view.clone().run(NodeLink(Arc::downgrade(&self.inner))));
+            let link = NodeLink(Arc::downgrade(&self.inner), self.inner.hub.marks());
+            self.inner.runtime.spawn(view.clone().run(link));
             view
         })
     }
@@ -132,7 +135,7 @@ impl Node {
 }
 
 /// A weak reference, so that the view does not keep a dropped node running.
-struct NodeLink(Weak<Inner>);
+struct NodeLink(Weak<Inner>, watch::Receiver<Marks>);
 
 impl Link for NodeLink {
     async fn voters(&self) -> Option<Vec<String>> {
@@ -155,5 +158,9 @@ impl Link for NodeLink {
         if let Some(node) = Node::upgrade(&self.0) {
             node.reconnect(voters).await;
         }
+    }
+
+    fn marks(&self) -> watch::Receiver<Marks> {
+        self.1.clone()
     }
 }

@@ -28,6 +28,7 @@ use super::replica::WeakReplica;
 use super::{REPLICA_TIMEOUT, Replica};
 use crate::Backoff;
 use crate::calls::CallError;
+use crate::driver::events::Marks;
 use crate::topics::authority::{Answer, Assurance, Decided, Hints, KEYS_TOPIC, Question};
 
 /// Maximum time that a voter holds a poll. The empty response renews the replica's freshness.
@@ -136,6 +137,8 @@ pub(super) struct Follower {
     voters: Vec<String>,
     /// When to read the list of voters again.
     review_at: Instant,
+    /// The members that the failure detector has marked as unreachable.
+    marks: Marks,
     source: Option<String>,
     /// The position in `voters` of the voter that was last followed (the source). Members start at different positions
     /// to spread the load.
@@ -185,6 +188,7 @@ impl Follower {
             local_retry_at: now,
             voters: Vec::new(),
             review_at: now,
+            marks: Marks::default(),
             source: None,
             rotation: thane_wire::gossip::digest(name.as_bytes()) as u16 as usize,
             failures: Failures::default(),
@@ -323,6 +327,28 @@ impl Follower {
         }
     }
 
+    /// Replaces the members that are marked as unreachable. If the source has just been marked, this cancels its requests and
+    /// switches to a voter that is not marked. Both requests only read, so they are safe to repeat.
+    pub(super) fn set_marks(&mut self, marks: Marks, now: Instant) {
+        let before = std::mem::replace(&mut self.marks, marks);
+        let Some(source) = self.source.as_deref() else { return };
+        let has_choice = self.voters.iter().any(|voter| !self.marks.contains(voter.as_str()));
+        if has_choice && self.marks.contains(source) && !before.contains(source) {
+            self.fail(Error::unavailable(format!("voter {source} is unreachable")), None, now);
+        }
+    }
+
+    /// Returns the next voter in the rotation. Marked voters are skipped until a voter fails to respond in this round.
+    fn next_voter(&mut self) -> String {
+        let count = self.voters.len();
+        let is_usable = |step: &usize| {
+            self.failures.has_unreachable
+                || !self.marks.contains(self.voters[(self.rotation + step) % count].as_str())
+        };
+        self.rotation += (1..=count).find(is_usable).unwrap_or(1);
+        self.voters[self.rotation % count].clone()
+    }
+
     /// Returns the next action. The caller must then cancel requests that are no longer [in
     /// flight](Self::is_in_flight).
     pub(super) fn next(&mut self, now: Instant) -> Action {
@@ -337,11 +363,8 @@ impl Follower {
         if now >= self.review_at || self.voters.is_empty() {
             return Action::FetchVoters;
         }
-        let voter = self.source.get_or_insert_with(|| {
-            self.rotation += 1;
-            self.voters[self.rotation % self.voters.len()].clone()
-        });
-        let voter = voter.clone();
+        let voter = self.source.take().unwrap_or_else(|| self.next_voter());
+        self.source = Some(voter.clone());
         self.next_poll.take_if(|due| *due <= now);
         if self.poll.is_none() && self.next_poll.is_none() {
             return Action::Call { lane: Lane::Poll, voter, request: self.start_poll(now) };

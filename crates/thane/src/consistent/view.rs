@@ -12,6 +12,7 @@ use tokio::time::Instant;
 use super::Replica;
 use super::follower::{Action, Follower, Lane, Tickets};
 use crate::calls::CallError;
+use crate::driver::events::Marks;
 use crate::sync::lock;
 
 /// The network operations that a [`View`] needs. The Raft simulation has its own implementation.
@@ -29,6 +30,11 @@ pub trait Link: Send + Sync {
 
     /// Starts rejoining unreachable voters.
     fn reconnect(&self, voters: Vec<String>) -> impl Future<Output = ()> + Send;
+
+    /// Watches the members that are marked as unreachable. By default, there are none.
+    fn marks(&self) -> watch::Receiver<Marks> {
+        watch::channel(Marks::default()).1
+    }
 }
 
 /// [`Freshness`] without the age, so that watchers wake only on a real change.
@@ -179,6 +185,8 @@ impl View {
         let _stopped = Stopped(&self);
         let (mut poll, mut confirm): (Response<'_>, Response<'_>) = (None, None);
         let mut timer = std::pin::pin!(tokio::time::sleep(Duration::ZERO));
+        let mut marks = link.marks();
+        self.follower().set_marks(marks.borrow().clone(), Instant::now());
         loop {
             let action = {
                 let (mut follower, now) = (self.follower(), Instant::now());
@@ -205,6 +213,11 @@ impl View {
                         biased;
                         result = response(&mut confirm) => (Lane::Confirm, result),
                         result = response(&mut poll) => (Lane::Poll, result),
+                        Ok(()) = marks.changed() => {
+                            let marks = marks.borrow_and_update().clone();
+                            self.follower().set_marks(marks, Instant::now());
+                            continue;
+                        }
                         () = self.0.wake.notified() => continue,
                         () = &mut timer => continue,
                     };

@@ -5,13 +5,13 @@
 //! because only the driver knows the current member list. A queue therefore holds at most one marker, and every event
 //! after the marker is newer than the state in it.
 
-use std::collections::VecDeque;
+use std::collections::{BTreeSet, VecDeque};
 use std::fmt;
 use std::sync::{Arc, Mutex};
 use std::time::{Duration, Instant};
 
 use thane_core::{Change, Coalescable, Member, MemberEventKind, UserEvent};
-use tokio::sync::{Notify, mpsc};
+use tokio::sync::{Notify, mpsc, watch};
 
 use super::Command;
 use super::query::IncomingQuery;
@@ -22,6 +22,9 @@ use crate::sync::lock;
 pub const EVENT_QUEUE_MAX: usize = 1024;
 /// Minimum interval between warnings about subscribers that are not reading.
 const WARNING_INTERVAL: Duration = Duration::from_secs(60);
+
+/// The names of the members that are marked as unreachable.
+pub(crate) type Marks = Arc<BTreeSet<Arc<str>>>;
 
 /// A cluster event. Events are delivered in the order in which this node observed them.
 #[derive(Debug, Clone, PartialEq)]
@@ -41,6 +44,12 @@ pub enum Event {
     Suspected(Change),
     /// A suspect member refuted the suspicion.
     Refuted(Change),
+    /// A member's observers get no response from its host. Its status stays [`Alive`](crate::Status::Alive), because the
+    /// silence may be brief: prefer other members, but do nothing that is expensive to undo. The mark ends with
+    /// [`Event::Reachable`], [`Event::Failed`] or [`Event::Left`].
+    Unreachable(Change),
+    /// A live member is no longer [unreachable](Event::Unreachable).
+    Reachable(Change),
     /// A user event.
     User(UserEvent),
     /// A query. Respond with [`IncomingQuery::respond`]. Several subscribers may receive it, but only the first
@@ -65,6 +74,8 @@ impl Event {
             Core::Reaped(change) => Self::Reaped(change),
             Core::Suspected(change) => Self::Suspected(change),
             Core::Refuted(change) => Self::Refuted(change),
+            Core::Unreachable(change) => Self::Unreachable(change),
+            Core::Reachable(change) => Self::Reachable(change),
             Core::User(event) => Self::User(event),
             Core::Query(event) => Self::Query(IncomingQuery::new(event, commands.clone())),
             _ => return None,
@@ -72,7 +83,8 @@ impl Event {
     }
 }
 
-/// Delays events so that several can be merged into one; see [`thane_core::Coalescer`].
+/// Delays events so that several can be merged into one; see [`thane_core::Coalescer`]. It never delays
+/// [`Event::Unreachable`] and [`Event::Reachable`].
 pub type Coalescer = thane_core::Coalescer<Event>;
 
 /// An output of a [`Coalescer`].
@@ -101,6 +113,8 @@ pub struct Missed {
     /// The current members, ordered by name. Subsequent events are relative to this list. Empty if the node has failed
     /// ([`crate::Stopped::Failed`]).
     pub members: Vec<Member>,
+    /// The names of the members that are currently [unreachable](Event::Unreachable), in order.
+    pub unreachable: Vec<Arc<str>>,
 }
 
 /// An event subscription. Drop it to unsubscribe. It does not keep the node running.
@@ -211,10 +225,11 @@ impl Queue {
     }
 
     /// Adds a marker for missed events if the subscriber has requested one, or if the subscription is ending.
-    fn mark(&self, members: &mut dyn FnMut() -> Vec<Member>, at_the_end: bool) {
+    fn mark(&self, members: &mut dyn FnMut() -> Vec<Member>, marks: &Marks, at_the_end: bool) {
         let mut state = lock(&self.state);
         if state.missed > 0 && (state.marker_wanted || at_the_end) {
-            let missed = Missed { count: std::mem::take(&mut state.missed), members: members() };
+            let unreachable = marks.iter().cloned().collect();
+            let missed = Missed { count: std::mem::take(&mut state.missed), members: members(), unreachable };
             state.events.push_back(Event::Missed(missed));
             state.marker_wanted = false;
         } else if !at_the_end {
@@ -232,6 +247,8 @@ pub(crate) struct Hub {
     inner: Mutex<HubInner>,
     /// Notified when a subscriber has drained its queue and is waiting for a marker.
     pub(crate) marker_wanted: Notify,
+    /// The unreachable members according to the events so far, for tasks that cannot wait for the driver.
+    marks: watch::Sender<Marks>,
 }
 
 #[derive(Debug, Default)]
@@ -271,8 +288,27 @@ impl Hub {
         Events { queue, hub: Arc::clone(self) }
     }
 
+    /// Watches the unreachable members.
+    pub(crate) fn marks(&self) -> watch::Receiver<Marks> {
+        self.marks.subscribe()
+    }
+
+    fn update_marks(&self, event: &Event) {
+        self.marks.send_if_modified(|marks| match event {
+            Event::Unreachable(change) => Arc::make_mut(marks).insert(Arc::clone(&change.member.name)),
+            Event::Reachable(change)
+            | Event::Failed(change)
+            | Event::Left(change)
+            | Event::Reaped(change) => {
+                marks.contains(&change.member.name) && Arc::make_mut(marks).remove(&change.member.name)
+            }
+            _ => false,
+        });
+    }
+
     /// Sends an event to every subscriber.
     pub(crate) fn publish(&self, event: Event) {
+        self.update_marks(&event);
         let mut inner = lock(&self.inner);
         // Move the event into the last queue, so that the common case of one subscriber needs no clone.
         let Some((last, others)) = inner.queues.split_last() else { return };
@@ -306,7 +342,7 @@ impl Hub {
     /// Adds a marker for each subscriber that is waiting for one. Calls `members` only when needed.
     pub(crate) fn mark(&self, members: &mut dyn FnMut() -> Vec<Member>) {
         for queue in &lock(&self.inner).queues {
-            queue.mark(members, false);
+            queue.mark(members, &self.marks.borrow(), false);
         }
     }
 
@@ -315,7 +351,7 @@ impl Hub {
         let mut inner = lock(&self.inner);
         inner.ended = true;
         for queue in std::mem::take(&mut inner.queues) {
-            queue.mark(members, true);
+            queue.mark(members, &self.marks.borrow(), true);
         }
     }
 }

@@ -21,8 +21,10 @@ use tokio::time::Instant;
 
 use self::proposer::{RETRY_DELAY, TIMEOUT};
 use self::routing::route_all;
-use super::authority::{Card, KEYS, Reply, Request};
+use super::authority::{Card, KEYS, Reply, Request, service};
 use super::{Published, Topic, unexpected, voters};
+use crate::calls::CallError;
+use crate::driver::events::Marks;
 use crate::node::Node;
 use crate::sync::lock;
 
@@ -237,6 +239,32 @@ impl Node {
             CommandError::Stopped
         } else {
             CommandError::NotYet { what, retry_after: RETRY_DELAY }
+        }
+    }
+
+    fn marks(&self) -> Marks {
+        self.inner.hub.marks().borrow().clone()
+    }
+
+    /// Calls one of these voters. The call times out early if that voter becomes unreachable while another is not. This is as
+    /// safe as any other timeout, since the caller must assume that the request has arrived.
+    async fn call_voter(
+        &self,
+        voter: &str,
+        voters: &[String],
+        group: u32,
+        request: Bytes,
+        timeout: Duration,
+    ) -> Result<Bytes, CallError> {
+        let mut marks = self.inner.hub.marks();
+        let is_last_resort = marks.borrow().contains(voter);
+        let marked = marks.wait_for(|marks| {
+            marks.contains(voter) && voters.iter().any(|other| !marks.contains(other.as_str()))
+        });
+        tokio::select! {
+            biased;
+            response = self.call(voter, service(group), request, timeout) => response,
+            true = async { marked.await.is_ok() }, if !is_last_resort => Err(CallError::NoAnswer(voter.to_owned())),
         }
     }
 

@@ -2,11 +2,12 @@
 
 use std::time::Duration;
 
+use thane::layer::{Bytes, Layer, LayerContext};
 use thane::testing::Network;
-use thane::{Node, StartError, Status};
+use thane::{Event, Node, StartError, Status};
 use tokio::time::{Instant, sleep};
 
-use super::{builder, cluster_on, status, wait_for_status};
+use super::{builder, cluster_of, cluster_on, status, wait_for_status};
 
 const MINUTE: Duration = Duration::from_secs(60);
 
@@ -21,6 +22,59 @@ async fn a_partition_separates_two_sides_until_it_heals() {
     assert!(a.join(["b"]).await.unwrap_err().to_string().contains("timeout"));
     net.heal();
     wait_for_status(&a, "b", Status::Alive).await;
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_silent_member_is_unreachable_but_stays_alive_and_watched() {
+    let net = Network::new(1);
+    let [a, _b, _c, d] = cluster_on(&net, ["a", "b", "c", "d"]).await;
+    while d.observers().await.len() < 3 {
+        sleep(Duration::from_secs(1)).await;
+    }
+    let mut watch = a.watch_members(&[]);
+    assert_eq!(watch.changed().await.unwrap().len(), 4);
+    let mut events = a.events();
+
+    net.partition(["d"], ["a", "b", "c"]);
+    while !matches!(events.next().await.unwrap(), Event::Unreachable(_)) {}
+    assert_eq!(a.unreachable_members().await, ["d".into()]);
+    assert_eq!(status(&a, "d").await, Some(Status::Alive));
+
+    net.heal();
+    while !matches!(events.next().await.unwrap(), Event::Reachable(_)) {}
+    assert!(!a.is_unreachable("d").await);
+    assert!(tokio::time::timeout(MINUTE, watch.changed()).await.is_err(), "the list never changes");
+}
+
+/// Chooses as many peers as its command has bytes.
+#[derive(Debug)]
+struct Chooser;
+
+impl Layer for Chooser {
+    fn number(&self) -> u8 {
+        40
+    }
+
+    fn command(&mut self, cx: &mut LayerContext<'_>, command: &[u8]) -> Result<Bytes, String> {
+        Ok(cx.choose(command.len()).concat().into())
+    }
+}
+
+#[tokio::test(start_paused = true)]
+async fn layers_choose_an_unreachable_peer_last() {
+    let net = Network::new(1);
+    let [a, _b, _c, d] =
+        cluster_of(["a", "b", "c", "d"], |name| builder(name).test_network(&net).layer(Chooser)).await;
+    while d.observers().await.len() < 3 {
+        sleep(Duration::from_secs(1)).await;
+    }
+    let mut events = a.events();
+    net.partition(["d"], ["a", "b", "c"]);
+    while !matches!(events.next().await.unwrap(), Event::Unreachable(_)) {}
+    for _ in 0..20 {
+        assert!(!a.command_layer(40, "..").await.unwrap().contains(&b'd'));
+        assert!(a.command_layer(40, "...").await.unwrap().ends_with(b"d"));
+    }
 }
 
 #[tokio::test(start_paused = true)]

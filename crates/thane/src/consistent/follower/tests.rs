@@ -248,3 +248,30 @@ fn a_local_voter_that_cannot_reach_the_leader_is_tried_less_and_less_often() {
     let gaps: Vec<u32> = attempts.windows(2).map(|pair| pair[1] - pair[0]).collect();
     assert!(gaps.is_sorted() && gaps.len() < 16 && gaps.last() >= Some(&400), "{gaps:?}");
 }
+
+fn marks(names: &[&str]) -> Marks {
+    Marks::new(names.iter().map(|name| (*name).into()).collect())
+}
+
+#[test]
+fn a_read_moves_on_when_its_voter_becomes_unreachable() {
+    let mut script = Script::loaded(3);
+    let ticket = script.follower.start_read(script.now);
+    assert_eq!(script.calls(), ["Confirm a"]);
+    script.follower.set_marks(marks(&["b"]), script.now);
+    assert_eq!(script.calls(), [""; 0], "only the source's mark matters");
+    script.follower.set_marks(marks(&["a", "b"]), script.now);
+    assert_eq!(script.calls(), ["Poll c", "Confirm c"]);
+    script.respond(Lane::Confirm, assured(&Answer::Ends(vec![4]), 3));
+    assert!(script.follower.tickets().confirmed >= ticket);
+}
+
+#[test]
+fn marked_voters_are_tried_when_no_other_voter_responds() {
+    let mut script = Script::loaded(3);
+    script.follower.set_marks(marks(&["a", "b", "c"]), script.now);
+    assert_eq!(script.calls(), [""; 0], "there is no better voter");
+    script.follower.set_marks(marks(&["b", "c"]), script.now);
+    script.follower.receive(Lane::Poll, Err(CallError::NoAnswer("a".into())), script.now);
+    assert_eq!(script.calls(), ["Poll b"]);
+}

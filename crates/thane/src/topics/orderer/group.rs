@@ -14,7 +14,7 @@ use super::batching::Batching;
 use super::proposer::{Action, CALL_TIMEOUT, OUTAGE_TIMEOUT, Proposal, Proposer, RETRY_DELAY};
 use super::{BATCH_BYTES_MAX, POLL_INTERVAL, Waiting};
 use crate::node::{Inner, Node};
-use crate::topics::authority::{Card, KEYS_TOPIC, Past, Reply, Request, name, service};
+use crate::topics::authority::{Card, KEYS_TOPIC, Past, Reply, Request, name};
 use crate::topics::{Published, Sender};
 
 /// How long the result of a check for a distrusted key or for reused numbers is valid.
@@ -84,11 +84,14 @@ impl Client {
             BTreeMap::new()
         };
         self.proposer.propose(sender, card.voters.clone(), batch);
-        while let Some(action) = self.proposer.poll(Instant::now(), node.highest_revision(), || entropy(node))
-        {
+        loop {
+            self.proposer.set_marks(node.marks());
+            let action = self.proposer.poll(Instant::now(), node.highest_revision(), || entropy(node));
+            let Some(action) = action else { return };
             match action {
                 Action::Call(voter, request) => {
-                    let response = node.call(&voter, service(self.group), request, CALL_TIMEOUT).await;
+                    let response =
+                        node.call_voter(&voter, &card.voters, self.group, request, CALL_TIMEOUT).await;
                     self.proposer.receive(Instant::now(), voter, response);
                 }
                 Action::ReplaceSender(sender) => {

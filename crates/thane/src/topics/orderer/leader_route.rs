@@ -9,6 +9,7 @@ use tokio::time::Instant;
 
 use crate::Backoff;
 use crate::calls::CallError;
+use crate::driver::events::Marks;
 use crate::topics::authority::{Answer, Hints, Question};
 
 /// How long an unreachable voter is avoided. If it is the leader, another voter relays this member's requests meanwhile.
@@ -30,6 +31,8 @@ pub(super) struct LeaderRoute {
     silent: BTreeMap<String, Silence>,
     /// The one of them that requests report as unreachable, and that the rotation skips.
     unreachable: Option<String>,
+    /// The members that the failure detector has marked as unreachable.
+    marks: Marks,
     /// The last report that there is no quorum, and the number of voters that were tried since the first.
     no_quorum: Option<(Answer, usize)>,
 }
@@ -52,6 +55,11 @@ pub(super) enum Failed {
 }
 
 impl LeaderRoute {
+    /// Replaces the members that are marked as unreachable.
+    pub(super) fn set_marks(&mut self, marks: Marks) {
+        self.marks = marks;
+    }
+
     /// Returns the leader, or a voter that may know it, and the request to send there.
     pub(super) fn request(
         &mut self,
@@ -133,18 +141,27 @@ impl LeaderRoute {
     fn choose(&mut self, voters: &[String], now: Instant) -> String {
         self.silent.retain(|_, silence| now < silence.avoided_until + REMEMBERED_FOR);
         self.unreachable = self.unreachable.take().filter(|voter| self.avoids(voter, now));
+        let has_choice = voters.iter().any(|voter| !self.avoids(voter, now));
+        let is_marked = |voter: &String| has_choice && self.marks.contains(voter.as_str());
+        // Another voter relays to a marked leader or names its successor. If it declines to relay, the leader is tried.
+        if self.leader.as_ref().is_some_and(is_marked) && self.leader != self.unreachable {
+            self.unreachable = self.leader.take();
+        }
         self.leader.take().unwrap_or_else(|| {
-            self.rotation += 1;
-            let is_avoided = |voter| self.unreachable.as_ref() == Some(voter);
             // If the avoided voter is the leader and has recovered, the others relay to it or name it.
-            self.rotation += usize::from(is_avoided(&voters[self.rotation % voters.len()]));
+            let is_usable = |step: &usize| {
+                let voter = &voters[(self.rotation + step) % voters.len()];
+                self.unreachable.as_ref() != Some(voter) && !is_marked(voter)
+            };
+            self.rotation += (1..=voters.len()).find(is_usable).unwrap_or(1);
             voters[self.rotation % voters.len()].clone()
         })
     }
 
-    /// Whether this voter has recently failed to respond.
+    /// Whether this voter is marked as unreachable, or has recently failed to respond.
     pub(super) fn avoids(&self, voter: &str, now: Instant) -> bool {
-        self.silent.get(voter).is_some_and(|silence| now < silence.avoided_until)
+        self.marks.contains(voter)
+            || self.silent.get(voter).is_some_and(|silence| now < silence.avoided_until)
     }
 
     fn responded(&mut self, now: Instant, voter: String, answer: Option<&Answer>) {
@@ -225,5 +242,36 @@ mod tests {
         assert!(receive(no_quorum()).is_none());
         let timeout = receive(Err(CallError::NoAnswer("b".into())));
         assert!(matches!(timeout, Some(Err(Failed::Silent { may_have_arrived: true, .. }))));
+    }
+
+    fn marks(names: &[&str]) -> Marks {
+        Marks::new(names.iter().map(|name| (*name).into()).collect())
+    }
+
+    #[test]
+    fn a_marked_voter_is_skipped_only_while_another_is_available() {
+        let voters = ["a", "b", "c"].map(str::to_owned);
+        let now = Instant::now();
+        let mut route = LeaderRoute::default();
+        route.set_marks(marks(&["a", "b"]));
+        assert_eq!([(); 2].map(|()| route.choose(&voters, now)), ["c", "c"]);
+        route.receive(now, &voters, "c".into(), Err(CallError::NoAnswer("c".into())));
+        assert_eq!([(); 3].map(|()| route.choose(&voters, now)), ["a", "b", "a"]);
+    }
+
+    #[test]
+    fn a_marked_leader_is_reached_through_another_voter_until_the_mark_is_lifted() {
+        let voters = ["a", "b", "c"].map(str::to_owned);
+        let now = Instant::now();
+        let mut route = LeaderRoute::default();
+        route.responded(now, "b".into(), Some(&Answer::Done));
+        route.set_marks(marks(&["b"]));
+        assert_eq!(route.choose(&voters, now), "c");
+        assert_eq!(route.unreachable.as_deref(), Some("b"));
+        route.responded(now, "c".into(), Some(&Answer::Led(Some("b".into()))));
+        assert_eq!(route.choose(&voters, now), "b", "c has declined to relay");
+        route.set_marks(marks(&[]));
+        route.choose(&voters, now);
+        assert_eq!(route.unreachable, None);
     }
 }

@@ -20,6 +20,7 @@ use tokio::time::Instant;
 
 use super::leader_route::{Failed, LeaderRoute};
 use crate::calls::CallError;
+use crate::driver::events::Marks;
 use crate::topics::Sender;
 use crate::topics::authority::{Answer, Item, KEYS_TOPIC, Question};
 
@@ -152,6 +153,11 @@ impl<T> Proposer<T> {
     /// Replaces the voters for the remaining attempts.
     pub fn set_voters(&mut self, voters: Vec<String>) {
         self.voters = voters;
+    }
+
+    /// Replaces the members that are marked as unreachable. They are avoided while another voter is available.
+    pub fn set_marks(&mut self, marks: Marks) {
+        self.route.set_marks(marks);
     }
 
     fn set_sender(&mut self, sender: Sender) {

@@ -11,7 +11,7 @@ use super::leader_route::{Failed, LeaderRoute};
 use super::proposer::{CALL_TIMEOUT, NO_LEADER, RETRY_DELAY, TIMEOUT, in_doubt_if, no_quorum};
 use super::routing::group_of_topic;
 use crate::node::Node;
-use crate::topics::authority::{Answer, Card, Question, Reply, Request, Route, service};
+use crate::topics::authority::{Answer, Card, Question, Reply, Request, Route};
 use crate::topics::{Notifications, Topic};
 
 /// The timeout for changing the voters. A new voter must first receive the whole log.
@@ -32,10 +32,11 @@ impl<'a> Asker<'a> {
 
     async fn ask(&mut self, question: &Question, timeout: Duration) -> Result<Answer, Failed> {
         loop {
+            self.route.set_marks(self.node.marks());
             let highest_revision = self.node.highest_revision();
             let (voter, request) =
                 self.route.request(Instant::now(), self.voters, question, highest_revision);
-            let response = self.node.call(&voter, service(self.group), request, timeout).await;
+            let response = self.node.call_voter(&voter, self.voters, self.group, request, timeout).await;
             if let Some(result) = self.route.receive(Instant::now(), self.voters, voter, response) {
                 return result;
             }
