@@ -28,6 +28,14 @@ pub(super) struct Tick {
     pub(super) done: Option<(Duration, String)>,
 }
 
+/// Formats the duration of a step, in milliseconds if it is below a second.
+fn duration(took: Duration) -> String {
+    match took.as_millis() {
+        millis @ ..1000 => format!("{millis}ms"),
+        _ => format!("{:.1}s", took.as_secs_f64()),
+    }
+}
+
 /// Where the story is shown.
 #[derive(Debug)]
 pub(super) struct Show {
@@ -105,7 +113,7 @@ impl Show {
             tick.done = Some((took, proof.to_owned()));
         }
         match self.mode {
-            Mode::Plain => self.plain_line(&format!("ok   {name}: {proof} ({:.1}s)", took.as_secs_f64())),
+            Mode::Plain => self.plain_line(&format!("ok   {name}: {proof} ({})", duration(took))),
             Mode::Live { .. } => {
                 proof.clone_into(&mut self.headline);
                 self.redraw(world)

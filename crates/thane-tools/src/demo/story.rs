@@ -6,8 +6,10 @@ use std::sync::mpsc::{self, Receiver, RecvTimeoutError, Sender};
 use std::time::{Duration, Instant};
 
 use thane_api::client::{Client, RpcError};
+use thane_api::doctor::WireForm as _;
+use thane_api::doctor::diagnosis::Diagnosis;
 use thane_term::browser;
-use thane_wire::rpc::EventName;
+use thane_wire::rpc::{Diagnose, EventName};
 use thiserror::Error;
 
 use super::ports;
@@ -41,8 +43,8 @@ const POLL_INTERVAL: Duration = Duration::from_millis(50);
 const STEPS: [(&str, Duration); 8] = [
     ("started", Duration::from_secs(20)),
     ("joined", Duration::from_secs(20)),
+    ("observed", Duration::from_secs(20)),
     ("stopped", Duration::from_secs(20)),
-    ("suspected", Duration::from_secs(20)),
     ("failed", Duration::from_secs(40)),
     ("back", Duration::from_secs(30)),
     ("event", Duration::from_secs(30)),
@@ -197,6 +199,7 @@ impl<'a> Story<'a> {
         let last = if keep { STEPS.len() - 1 } else { STEPS.len() };
         story.show.plan(&STEPS.map(|(name, _)| name)[..last]);
         story.begin()?;
+        story.observe()?;
         story.lose_one()?;
         story.get_it_back()?;
         story.send_event()?;
@@ -246,29 +249,38 @@ impl<'a> Story<'a> {
         self.rest()
     }
 
+    fn observe(&mut self) -> Result<(), Problem> {
+        self.announce("ash and birch each open an idle connection to cedar.")?;
+        let began = Instant::now();
+        self.request(CEDAR, "report two observers", began, step_named("observed"), |client| {
+            while Diagnosis::from_wire(client.call(&Diagnose)?).observers.len() < OF_CEDAR.len() {
+                std::thread::sleep(POLL_INTERVAL);
+            }
+            Ok(())
+        })?;
+        self.ticked("observed", began, "ash and birch observe cedar")?;
+        self.rest()
+    }
+
     fn lose_one(&mut self) -> Result<(), Problem> {
         let name = self.world.name(CEDAR);
         let id = self.processes[CEDAR].as_ref().map_or(0, AgentProcess::id);
         self.announce(&format!("Killing {name} (process {id}) without warning."))?;
-        let (began, mark) = (Instant::now(), self.world.mark());
+        let began = Instant::now();
+        let mark = self.world.mark();
         if let Some(mut process) = self.processes[CEDAR].take() {
             process.kill().map_err(|source| Problem::System { what: format!("kill {name}"), source })?;
         }
         self.world.end_life(CEDAR, Sight::Nothing);
-        self.ticked("stopped", began, &format!("{name} is dead, and the others do not know yet"))?;
+        self.ticked("stopped", began, &format!("{name} is dead"))?;
 
-        self.announce(&format!("Waiting for the others to detect that {name} has failed."))?;
-        self.wait(STEPS[3], began, |world| match accusation(world, mark, CEDAR) {
-            Some(_) => None,
-            None => Some("no agent suspects it".to_owned()),
-        })?;
-        let proof = accusation(&self.world, mark, CEDAR).unwrap_or_default();
-        self.ticked("suspected", began, &proof)?;
-
-        self.wait_for("failed", began, "both other agents declared it failed", |world| {
-            not_yet(world, OF_CEDAR, Sight::Failed)
-                .or_else(|| unreported(world, mark, OF_CEDAR, &EventName::MemberFailed))
-        })?;
+        // Events arrive immediately, whereas member lists are polled.
+        let step = step_named("failed");
+        self.wait(step, began, |world| unreported(world, mark, OF_CEDAR, &EventName::MemberFailed))?;
+        let took = began.elapsed();
+        self.wait(step, began, |world| not_yet(world, OF_CEDAR, Sight::Failed))?;
+        let proof = format!("both other agents declared it failed in {} ms", took.as_millis());
+        self.show.tick("failed", took, &proof, &self.world)?;
         self.show.table(&self.world)?;
         self.rest()
     }
@@ -469,18 +481,6 @@ fn step_named(name: &'static str) -> (&'static str, Duration) {
 /// Returns all pairs of an observer and a member.
 fn pairs(world: &World) -> impl Iterator<Item = Pair> {
     world.numbers().flat_map(move |observer| world.numbers().map(move |member| (observer, member)))
-}
-
-/// Describes the first accusation against a member since the mark.
-fn accusation(world: &World, mark: usize, accused: usize) -> Option<String> {
-    let name = world.name(accused);
-    world.since(mark).find_map(|seen| match &seen.what {
-        Happening::Member { event: EventName::MemberSuspect, member, accuser } if member == name => {
-            let accuser = accuser.as_deref().unwrap_or(world.name(seen.by));
-            Some(format!("{accuser} suspects that {name} has failed"))
-        }
-        _ => None,
-    })
 }
 
 /// Describes the first observer that does not see its member as `wanted`.

@@ -180,7 +180,7 @@ fn summary_lines(ticks: &[Tick], colours: Colours, size: Size) -> Vec<String> {
         let Some((took, proof)) = &tick.done else {
             return vec![colours.paint(Style::Dim, &format!("  [ ] {name}"))];
         };
-        let took = colours.paint(Style::Dim, &format!("{:5.1}s", took.as_secs_f64()));
+        let took = colours.paint(Style::Dim, &format!("{:>6}", super::duration(*took)));
         let indent = width + 16;
         let line = |(index, proof): (usize, &String)| match index {
             0 => format!("  {} {name}  {took}  {proof}", colours.paint(Style::Good, "[x]")),
@@ -238,7 +238,7 @@ mod tests {
             world.observe(0, 1, word, Duration::from_secs(100));
         }
         let ticks =
-            ["started", "joined", "stopped", "suspected", "failed", "back", "event", "left"].map(|name| {
+            ["started", "joined", "observed", "stopped", "failed", "back", "event", "left"].map(|name| {
                 let proof = match name {
                     "left" => "all three left one by one, with exit code 0",
                     _ => "each agent sees three members alive again",
