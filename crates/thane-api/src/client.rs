@@ -16,8 +16,8 @@ use thane_term::hostport;
 use thane_wire::DecodeError;
 use thane_wire::coordinate::Coordinate;
 use thane_wire::rpc::{
-    Command, Incoming, KeyReply, Member, Query, Record, Request, Response, ResponseBody, ResponseDecoder,
-    RpcCommand, Stats, TimeoutClass, encode_typed_handshake,
+    Command, Incoming, KeyReply, Member, MemberList, Query, Record, Request, Response, ResponseBody,
+    ResponseDecoder, RpcCommand, Stats, TimeoutClass, encode_typed_handshake,
 };
 use thiserror::Error;
 
@@ -178,6 +178,19 @@ impl Client {
     pub fn members_filtered(&mut self, filter: &MemberFilter) -> Result<Vec<Member>, RpcError> {
         let MemberFilter { tags, status, name } = filter.clone();
         self.ask_for_members(&Request::MembersFiltered { tags: Some(tags), status, name })
+    }
+
+    /// Like [`Client::members_filtered`], but also reports which of the members are unreachable.
+    pub fn member_list(&mut self, filter: &MemberFilter) -> Result<MemberList, RpcError> {
+        let MemberFilter { tags, status, name } = filter.clone();
+        let request = Request::MembersFiltered { tags: Some(tags), status, name };
+        // `Command::Thane` makes the decoder leave the body undecoded.
+        let encode = |seq, bytes: &mut Vec<u8>| request.encode(seq, bytes);
+        let response = self.exchange(Command::Thane("members-filtered"), encode, TimeoutClass::Short)?;
+        match self.body_of(response)? {
+            Some(ResponseBody::Thane(body)) => Ok(MemberList::decode(&body)?),
+            _ => Err(RpcError::Unexpected),
+        }
     }
 
     fn ask_for_members(&mut self, request: &Request) -> Result<Vec<Member>, RpcError> {

@@ -74,6 +74,11 @@ fn as_text(why: &Explanation, zone: &TimeZone, width: usize) -> String {
         let (at, network) = (&why.reached_at, &why.network);
         lines.push(wrap(&format!("{agent} reaches it at {at}, on network {network}."), width, 0));
     }
+    if let Some(at) = why.unreachable_since_ns() {
+        let mark =
+            format!("It has been marked as unreachable since {} ({} ago).", clock(at), ago(at, why.now_ns));
+        lines.push(wrap(&mark, width, 0));
+    }
     if let Some(verdict) = why.verdict_ns {
         let left = ago(why.now_ns, verdict);
         lines.push(wrap(

@@ -4,6 +4,7 @@ use std::collections::BTreeMap;
 
 use thane::MemberFilter;
 use thane_api::documents::members::{Members, Protocol, address, protocol};
+use thane_term::format::one_line;
 use thane_term::goflags::{FlagSet, Parsed};
 use thane_term::output::{Failure, Output, complain};
 use thane_term::terminal::Style;
@@ -20,8 +21,8 @@ pub fn flags() -> FlagSet {
     with_format(with_cells(with_connection(FlagSet::new(
         "members [flags]", "List the members of the cluster",
         "Lists the members of the cluster as the agent sees them, with their name, address, status and tags. The status \
-         is alive, leaving, left or failed. A filter is a regular expression that must match the whole value; put \
-         alternatives in parentheses.",
+         is alive, leaving, left or failed. An unreachable member is still alive, and is named in a note on standard \
+         error. A filter is a regular expression that must match the whole value; put alternatives in parentheses.",
     ))))
     .bool("detailed", false, "Also show each member's protocol versions.")
     .string("name", "", "List only members whose name matches.")
@@ -54,14 +55,19 @@ pub fn run(parsed: &Parsed, output: &mut Output) -> Result<(), Failure> {
     if fan_out::is_wanted(parsed)? {
         return of_cells(parsed, filter, output);
     }
-    let mut members =
-        connect(parsed)?.members_filtered(&filter).map_err(|error| failed("retrieving members", &error))?;
+    let mut list =
+        connect(parsed)?.member_list(&filter).map_err(|error| failed("retrieving members", &error))?;
     // Serf lists members in the order of its internal table, so no script can rely on the order.
-    members.sort_by(|a, b| a.name.cmp(&b.name));
+    list.members.sort_by(|a, b| a.name.cmp(&b.name));
+    let members = &list.members;
     match Format::of(parsed)? {
-        Format::Text if parsed.bool("detailed") => output.table(&detailed_rows(&members), TAGS, colour)?,
+        Format::Text if parsed.bool("detailed") => output.table(&detailed_rows(members), TAGS, colour)?,
         Format::Text => output.table(&members.iter().map(columns).collect::<Vec<_>>(), TAGS, colour)?,
-        Format::Json => output.line(&as_json(&Members::of(&members))?)?,
+        Format::Json => return Ok(output.line(&as_json(&Members::of(&list))?)?),
+    }
+    // Scripts parse the table, so the mark goes to standard error.
+    for name in &list.unreachable {
+        complain(&format!("Note: {} is unreachable, but has not been declared failed.\n", one_line(name)));
     }
     Ok(())
 }

@@ -20,15 +20,17 @@ pub fn flags() -> FlagSet {
          stops. The level can be more verbose than the agent's own log level.",
     ))
     .string("log-level", "INFO", "Minimum log level: trace, debug, info, warn or err.")
+    .string("filter", "*", "Events to print, separated by commas, as for handlers. '*' excludes member-suspect, member-unreachable and member-reachable.")
     .string("format", "text", "Output format: text, or json (one document per line).")
     .example("thane monitor -log-level=debug")
+    .example("thane monitor -log-level=err -filter=member-unreachable,member-reachable")
     .example("thane monitor -log-level=err -format=json | jq 'select(.event == \"member-failed\")'")
 }
 
 pub fn run(parsed: &Parsed, output: &mut Output) -> Result<(), Failure> {
     let format = Format::of(parsed)?;
     let mut client = connect(parsed)?;
-    client.stream("*").map_err(|error| failed("starting stream", &error))?;
+    client.stream(parsed.string("filter")).map_err(|error| failed("starting stream", &error))?;
     client.monitor(parsed.string("log-level")).map_err(|error| failed("starting monitor", &error))?;
     when_interrupted(Exit::Success, None);
     while let Ok(record) = client.next_record(None) {

@@ -18,6 +18,8 @@ export function aboutMember(app, name) {
   function make() {
     if (!it) return h('p', {}, `No member is named ${name}. It may have been removed from the member list.`);
     const level = levelOf(it.state, model.ailing().has(name));
+    const marked = it.state === 'unreachable' && found?.member.unreachable_since;
+    const since = marked ? Date.parse(marked) : it.since;
     return h(
       'div',
       {},
@@ -28,7 +30,7 @@ export function aboutMember(app, name) {
         mark(level),
         it.state === 'alive'
           ? `alive for ${span(model.now() - it.since)}${level === 'ok' ? '' : ', with a failing check'}`
-          : `${it.state} ${ago(model.now() - it.since)}`,
+          : `${it.state} ${ago(model.now() - since)}`,
       ),
       found && [
         found.advice.map((advice) => h('p.advice', {}, advice)),
@@ -99,7 +101,7 @@ function answered({ agent, last_answer: { at, rtt_ms: ms, way } }) {
 /** Renders a state change, with the time since the previous one. */
 function step(piece, before) {
   const level = /** @type {import('./marks.js').Level} */ (
-    { alive: 'ok', suspect: 'warn', dead: 'bad' }[piece.state] ?? 'gone'
+    { alive: piece.kind === 'silent' ? 'warn' : 'ok', suspect: 'warn', dead: 'bad' }[piece.state] ?? 'gone'
   );
   const gap = before && piece.at - before.at < 600_000 ? `+${span(piece.at - before.at)}` : '';
   return h('li', {}, mark(level), h('time', {}, clock(piece.at), gap && h('small', {}, gap)), h('p', {}, piece.text));

@@ -11,7 +11,7 @@ import { levelOf } from './model.js';
 import { Pen } from './pen.js';
 import { count, many, trip } from './words.js';
 
-const STATES = ['alive', 'suspect', 'failed', 'left'];
+const STATES = ['alive', 'suspect', 'unreachable', 'failed', 'left'];
 /** The height of a location's clickable title, in pixels. */
 const TITLE_HEIGHT = 40;
 /** Maximum width of a name in pixels. Longer names are truncated. */

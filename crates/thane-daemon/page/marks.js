@@ -15,6 +15,7 @@ export const SHAPES = {
 export const LEVELS = {
   alive: 'ok',
   suspect: 'warn',
+  unreachable: 'warn',
   failed: 'bad',
   left: 'gone',
   passing: 'ok',
@@ -24,7 +25,6 @@ export const LEVELS = {
   follows: 'ok',
   learns: 'gone',
   rests: 'warn',
-  unreachable: 'bad',
 };
 
 const SVG = 'http://www.w3.org/2000/svg';

@@ -23,6 +23,8 @@ const BECOMES = {
   back: 'alive',
   cleared: 'alive',
   suspect: 'suspect',
+  unreachable: 'unreachable',
+  reachable: 'alive',
   failed: 'failed',
   left: 'left',
   forgotten: 'forgotten',
@@ -33,10 +35,15 @@ const WAS = {
   back: 'failed',
   cleared: 'suspect',
   suspect: 'alive',
+  unreachable: 'alive',
+  reachable: 'unreachable',
   failed: 'alive',
   left: 'alive',
   forgotten: 'failed',
 };
+
+/** These changes happen while a member is listed as alive, so they do not reset the time of its last change. */
+const TRANSIENT = ['suspect', 'cleared', 'unreachable', 'reachable'];
 
 /** A change of tags leaves the member's state as it was. */
 const SAME_STATE = 'updated';
@@ -140,8 +147,7 @@ export class Model {
     for (const name of kind === SAME_STATE ? [] : members) {
       const member = this.members.get(name);
       if (state === 'forgotten') this.members.delete(name);
-      else if (member)
-        Object.assign(member, { state, since: kind === 'suspect' || kind === 'cleared' ? member.since : at });
+      else if (member) Object.assign(member, { state, since: TRANSIENT.includes(kind) ? member.since : at });
     }
     if (this.members.size !== known) this.roster++;
   }

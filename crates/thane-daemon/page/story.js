@@ -28,7 +28,7 @@ export function story(history) {
   for (const change of history) {
     if (SILENT.includes(change.kind) || change.quiet) continue;
     const about = change.members ?? [change.member ?? change.name ?? ''];
-    const returned = change.kind === 'back' || (change.kind === 'check' && change.state === 'passing');
+    const returned = ['back', 'reachable'].includes(change.kind) || (change.kind === 'check' && change.state === 'passing');
     const rest = returned ? about.filter((name) => !close(items, change, name)) : about;
     if (!rest.length) continue;
     const last = items.at(-1);
@@ -49,7 +49,7 @@ export function story(history) {
       });
     }
     const item = /** @type {Item} */ (items.at(-1));
-    if (['failed', 'left', 'check'].includes(change.kind) && !returned)
+    if (['failed', 'unreachable', 'left', 'check'].includes(change.kind) && !returned)
       for (const name of rest) item.away.set(who(change, name), change.at);
   }
   return items.reverse();
@@ -95,6 +95,12 @@ export function tell(item, model) {
       return over
         ? { level: 'ok', what: `${them} failed and came back after ${after}`, why: item.why }
         : { level: 'bad', what: `${them} failed`, why: item.why + some };
+    case 'unreachable':
+      return over
+        ? { level: 'ok', what: `${them} ${several ? 'were' : 'was'} unreachable for ${after}`, why: item.why }
+        : { level: 'warn', what: `${them} became unreachable`, why: item.why + some };
+    case 'reachable':
+      return { level: 'ok', what: `${them} became reachable again`, why: item.why };
     case 'left':
       return over
         ? { level: 'ok', what: `${them} restarted`, why: `down for ${after}` }

@@ -53,7 +53,7 @@ export function voters(app) {
               h('a', { href: app.href({ show: `member/${it.member}` }) }, it.member),
               hasGroups && h('small', {}, ` group ${it.group}`),
             ],
-            [mark(it.problem && it.state === 'follows' ? 'warn' : LEVELS[it.state]), ` ${it.state}${it.problem ? `: ${it.problem}` : ''}`],
+            [mark(level(it)), ` ${it.state}${it.problem ? `: ${it.problem}` : ''}`],
             it.behind == null ? '–' : count(it.behind),
             it.write_100us ? `${(it.write_100us / 10).toFixed(1)} ms` : '–',
           ],
@@ -63,4 +63,10 @@ export function voters(app) {
   }
 
   return { element: h('div', {}, present, absent), draw };
+}
+
+/** Returns a voter's level. An unreachable voter does not count toward the quorum. @param {import('./model.js').Voter} voter */
+function level({ state, problem }) {
+  if (state === 'unreachable') return 'bad';
+  return problem && state === 'follows' ? 'warn' : LEVELS[state];
 }

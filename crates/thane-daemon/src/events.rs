@@ -8,6 +8,7 @@ pub(crate) mod event;
 pub mod filter;
 pub(crate) mod hub;
 pub(crate) mod kv;
+mod reachability;
 pub(crate) mod topics;
 
 pub(crate) use delivery::deliver_events;

@@ -8,6 +8,9 @@
 //! takes only user events or queries gets a separate lane, and so does each handler with `own-lane` among its filters.
 //! RPC streams do not wait for scripts.
 //!
+//! Handlers with `immediate` among their filters get each event before it is coalesced. Those for membership events share a
+//! second lane.
+//!
 //! A hung script blocks its lane, whose queue is bounded, and is logged once a minute. `event_handler_timeout` kills
 //! it. Without that key, scripts can run indefinitely and outlive the agent, as in Serf.
 
@@ -29,7 +32,7 @@ use tokio::task::JoinSet;
 
 use crate::events::event::AgentEvent;
 use crate::events::filter::EventFilter;
-use crate::events::hub::{News, Subscriber};
+use crate::events::hub::{News, Subscriber, Timing};
 use crate::faults;
 use crate::operations::Agent;
 
@@ -37,6 +40,8 @@ use crate::operations::Agent;
 const OWN_LANE: &str = "own-lane";
 /// A pseudo-filter that passes the exact payload or value on standard input.
 const RAW_INPUT: &str = "raw-input";
+/// A pseudo-filter that runs a handler for each event as it happens, without coalescing.
+const IMMEDIATE: &str = "immediate";
 
 /// A handler as configured: `FILTER[,FILTER...]=SCRIPT` or `SCRIPT`.
 #[derive(Debug, Clone, PartialEq, Eq)]
@@ -45,13 +50,15 @@ pub(crate) struct HandlerSpec {
     script: Arc<str>,
     own_lane: bool,
     payload: Payload,
+    timing: Timing,
 }
 
 /// The error for a handler with an invalid filter.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
 #[error(
     "Invalid event script: Event '{filter}' invoking '{script}'; valid events are {}; add {OWN_LANE} to run the script \
-     without waiting for other scripts, or {RAW_INPUT} to pass it payloads without a trailing newline",
+     without waiting for other scripts, {IMMEDIATE} to run it without batching events, or {RAW_INPUT} to pass it \
+     payloads without a trailing newline",
     EventFilter::SYNTAX
 )]
 pub(crate) struct InvalidHandler {
@@ -70,11 +77,13 @@ impl HandlerSpec {
         let own_lane = filters.split(',').any(|part| part == OWN_LANE);
         let is_raw = filters.split(',').any(|part| part == RAW_INPUT);
         let payload = if is_raw { Payload::Exact } else { Payload::WithNewline };
+        let is_immediate = filters.split(',').any(|part| part == IMMEDIATE);
+        let timing = if is_immediate { Timing::Immediate } else { Timing::Coalesced };
         let events: Vec<&str> =
-            filters.split(',').filter(|part| ![OWN_LANE, RAW_INPUT].contains(part)).collect();
+            filters.split(',').filter(|part| ![OWN_LANE, RAW_INPUT, IMMEDIATE].contains(part)).collect();
         let filters = EventFilter::parse_list(&events.join(","))
             .map_err(|filter| InvalidHandler { filter: filter.to_owned(), script: script.to_owned() })?;
-        Ok(Self { filters, script: script.into(), own_lane, payload })
+        Ok(Self { filters, script: script.into(), own_lane, payload, timing })
     }
 
     /// Returns `TYPE:NAME` and the script for each filter, as `stats` lists them.
@@ -145,10 +154,11 @@ impl Handlers {
         self.limit.send_replace(limit);
         faults::keep_scripts(|script| specs.iter().any(|spec| &*spec.script == script));
         let (shared, alone): (Vec<_>, Vec<_>) = specs.iter().cloned().partition(HandlerSpec::shares_lane);
+        let (immediate, coalesced) = shared.into_iter().partition(|spec| spec.timing == Timing::Immediate);
         let mut marks: Vec<Mark> = self.marks.iter().filter(|mark| mark.is_at_work()).cloned().collect();
         let earlier = marks.clone();
         let mut lanes = Vec::new();
-        for specs in std::iter::once(shared).chain(alone.into_iter().map(|spec| vec![spec])) {
+        for specs in [coalesced, immediate].into_iter().chain(alone.into_iter().map(|spec| vec![spec])) {
             if !specs.is_empty() {
                 let (lane, mark) = Lane::start(specs, &earlier, self.limit.subscribe(), agent, tasks);
                 lanes.push(lane);
@@ -162,7 +172,15 @@ impl Handlers {
 /// Queues an event in each lane that has a handler for it.
 impl Subscriber for Handlers {
     fn take(&self, news: &News) {
-        for lane in &*self.lanes {
+        // Messages and key changes are never held, so they are published only once.
+        let is_only_delivery = matches!(*news.event, AgentEvent::Message(_) | AgentEvent::Key(_));
+        for lane in self.lanes.iter().filter(|lane| is_only_delivery || lane.timing() == Timing::Coalesced) {
+            lane.deliver(&news.event);
+        }
+    }
+
+    fn take_early(&self, news: &News) {
+        for lane in self.lanes.iter().filter(|lane| lane.timing() == Timing::Immediate) {
             lane.deliver(&news.event);
         }
     }
@@ -199,6 +217,9 @@ mod tests {
             ("user,query=x", "user,query", false),
             // Suspicions are delivered immediately, ahead of earlier events.
             ("member-suspect=x", "member-suspect", false),
+            ("member-unreachable=x", "member-unreachable", true),
+            ("immediate,member-failed=x", "member-failed", true),
+            ("immediate=x", "*", true),
             ("own-lane,member-failed=x", "member-failed", false),
             ("member-failed,own-lane=x", "member-failed", false),
             ("own-lane=x", "*", false),

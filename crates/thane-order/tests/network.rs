@@ -55,6 +55,28 @@ async fn the_leader_moves_to_the_majority_of_a_partition() {
 }
 
 #[tokio::test(start_paused = true)]
+async fn a_write_leaves_an_unreachable_leader_before_its_call_times_out_and_locks_stay() {
+    let net = Network::new(7);
+    let _voters = start_all(&net).await;
+    let client = Node::builder().name("client").test_network(&net).seeds(VOTERS).locks(true);
+    let client = client.start().await.unwrap();
+    let lock = lead(&client).await;
+    // Observers connect one per second.
+    sleep(Duration::from_secs(10)).await;
+    let keys = client.consistent_kv().await.unwrap();
+    keys.put("key", "0").await.unwrap();
+    let leader = client.consistent_leader().unwrap();
+    net.partition([&*leader], VOTERS.into_iter().filter(|voter| *voter != leader).chain(["client"]));
+
+    sleep(Duration::from_secs(1)).await;
+    let began = Instant::now();
+    keys.put("key", "1").await.unwrap();
+    assert!(began.elapsed() < thane::topics::proposer::CALL_TIMEOUT, "{:?}", began.elapsed());
+    assert!(client.is_unreachable(&leader).await);
+    assert!(!lock.is_lost());
+}
+
+#[tokio::test(start_paused = true)]
 async fn both_key_spaces_survive_a_crash_of_every_node() {
     let net = Network::new(7);
     let [a, _b, _c] = start_all(&net).await;

@@ -14,12 +14,16 @@ from ._transport import Transport, escape, to_bytes
 
 @dataclass(frozen=True)
 class Member:
-    """A member of the cluster. `status` is "alive", "leaving", "left" or "failed"."""
+    """A member of the cluster. `status` is "alive", "leaving", "left" or "failed".
+
+    `unreachable` is true while the member's observers get no response from it. Its status is still "alive".
+    """
 
     name: str
     addr: str
     status: str
     tags: dict[str, str]
+    unreachable: bool = False
 
 
 class Client:
@@ -51,7 +55,10 @@ class Client:
         """List the members. The filters are regular expressions."""
         patterns = [f"{key}={pattern}" for key, pattern in (tags or {}).items()]
         found = self._transport.call("GET", "members", {"name": name, "status": status, "tag": patterns})["members"]
-        return [Member(member["name"], member["addr"], member["status"], member["tags"]) for member in found or []]
+        return [
+            Member(member["name"], member["addr"], member["status"], member["tags"], member.get("unreachable", False))
+            for member in found or []
+        ]
 
     def create_topic(self, topic: str, **settings: str | int) -> None:
         """Create a topic, unless it exists with the same settings.

@@ -312,6 +312,20 @@ tests:
 
   - interval: 1m
     input_series:
+      - { series: 'thane_members_marked_unreachable_total{job="thane",instance="a"}', values: 0+0x10 1+1x40 }
+      - { series: 'thane_members_marked_unreachable_total{job="thane",cluster="one-outage",instance="b"}', values: 0+0x10 50+0x40 }
+    alert_rule_test:
+      - { alertname: ThaneMembersOftenUnreachable, eval_time: 10m, exp_alerts: [] }
+      - alertname: ThaneMembersOftenUnreachable
+        eval_time: 30m
+        exp_alerts:
+          - exp_labels: { severity: warning, job: thane }
+            exp_annotations:
+              summary: "Members are repeatedly marked as unreachable."
+              description: "Search the log for EventMemberUnreachable, and check those hosts for link outages and paused virtual machines."
+
+  - interval: 1m
+    input_series:
       - { series: 'thane_health_score{job="thane",instance="a"}', values: 0+0x5 3+0x2 0+0x1 2+0x40 }
     alert_rule_test:
       - { alertname: ThaneAgentOverloaded, eval_time: 10m, exp_alerts: [] }

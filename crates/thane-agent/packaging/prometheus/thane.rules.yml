@@ -207,6 +207,16 @@ groups:
           summary: "Members are repeatedly failing and returning."
           description: "Look for packet loss, overloaded hosts and agents in a restart loop."
 
+      # A single mark needs no alert: within seconds, it is lifted or the member fails.
+      - alert: ThaneMembersOftenUnreachable
+        expr: max by (job, cluster) (increase(thane_members_marked_unreachable_total[10m])) > 5
+        for: 10m
+        labels:
+          severity: warning
+        annotations:
+          summary: "Members are repeatedly marked as unreachable."
+          description: "Search the log for EventMemberUnreachable, and check those hosts for link outages and paused virtual machines."
+
       - alert: ThaneAgentOverloaded
         expr: thane_health_score > 0
         for: 10m

@@ -68,6 +68,25 @@ fn a_script_sees_its_event_in_environment_and_input() {
 }
 
 #[test]
+fn an_immediate_handler_runs_once_for_each_event_that_coalescing_would_merge() {
+    let file = Scratch::new("immediate");
+    let merged = Scratch::new("merged");
+    let agent = Agent::start(&[
+        "-node=alpha",
+        &format!("-event-handler=immediate,member-update,user=cut -f4 >> {}", file.path()),
+        &format!("-event-handler=member-join,member-update=cut -f4 >> {}", merged.path()),
+    ]);
+    let mut client = agent.client();
+    for (seq, version) in [(2, "1"), (3, "2")] {
+        let tags = Some([("v".to_owned(), version.to_owned())].into());
+        client.ask(seq, &Request::Tags { tags, delete: None }, 1);
+    }
+    merged.wait_for("v=2");
+    client.ask(4, &event("marker", "end"), 1);
+    assert_eq!(file.wait_for("end"), "v=1\nv=2\nend\n");
+}
+
+#[test]
 fn members_are_passed_as_lines_and_a_failing_script_is_logged() {
     let file = Scratch::new("members");
     let script = format!("-event-handler=member-join=cat >> {}; exit 7", file.path());

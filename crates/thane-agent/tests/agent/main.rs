@@ -68,4 +68,6 @@ mod stress;
 mod topics;
 mod topics_kept;
 mod unix_sockets;
+#[cfg(target_os = "linux")]
+mod unreachable;
 mod voters;

@@ -32,6 +32,7 @@ pub(super) fn all(own: &View, troubled: &[Explanation], peers: &[View]) -> Vec<F
         return identity::of_agent(own);
     }
     let mut findings = members(own, troubled);
+    findings.extend(unreachable_members(own));
     findings.extend(places::checks(own));
     findings.extend(services::of_cluster(own));
     findings.extend(super::cells::of_fleet(own));
@@ -109,6 +110,21 @@ fn members(own: &View, troubled: &[Explanation]) -> Vec<Finding> {
         findings.push(Finding::new(Severity::Error, "member-failed", some_of(&more), what, ONE_CAUSE));
     }
     findings
+}
+
+/// Reports all unreachable members in one finding, since a partition marks many at once.
+fn unreachable_members(own: &View) -> Option<Finding> {
+    let names: Vec<&str> = own.diagnosis.unreachable.iter().map(String::as_str).collect();
+    let first = *names.first()?;
+    let what = "marked as unreachable: the observers get no response over UDP or TCP, so discovery prefers other members";
+    let advice = "Check the power and the network. The mark ends when the member responds again or is declared failed.";
+    let remedy = format!("{advice} Run 'thane explain {first}' for details.");
+    let headline = match names.len() {
+        1 => format!("{first} is unreachable"),
+        count => format!("{count} members are unreachable"),
+    };
+    let finding = Finding::new(Severity::Warning, "member-unreachable", some_of(&names), what, remedy);
+    Some(finding.in_short(first, headline, advice, None))
 }
 
 fn troubled_member(why: &Explanation) -> Option<Finding> {

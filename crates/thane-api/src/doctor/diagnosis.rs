@@ -24,6 +24,10 @@ wire_form! {
         recent: Numbers,
         /// The addresses of the members that are currently suspected.
         suspect: Texts,
+        /// The members that are marked as unreachable.
+        unreachable: Names,
+        /// The members that observe this agent.
+        observers: Names,
         /// The addresses of the members that responded to our last probe only over TCP.
         tcp_only: Texts,
         /// The addresses of the members that keep responding to our probes only through other members.

@@ -571,3 +571,13 @@ fn agents_that_disagree_about_http_kv_are_named() {
     assert_eq!(kinds(&findings), [("http-kv-differs", Severity::Error)]);
     assert!(findings[0].what.ends_with("'consistent' on a, c, but 'store' on b"), "{findings:?}");
 }
+
+#[test]
+fn unreachable_members_are_one_warning() {
+    let mut own = view("a", ALIVE, &[]);
+    own.diagnosis.unreachable = ["b".to_owned(), "c".to_owned()].into();
+    let findings = checks::all(&own, &[], &[]);
+    assert_eq!(kinds(&findings), [("member-unreachable", Severity::Warning)]);
+    assert!(findings[0].remedy.ends_with("Run 'thane explain b' for details."), "{findings:?}");
+    assert_eq!(findings[0].entry().what, "2 members are unreachable");
+}

@@ -3,7 +3,7 @@
 use base64::Engine as _;
 use base64::engine::general_purpose::STANDARD;
 use serde::Serialize;
-use thane_wire::rpc::Record;
+use thane_wire::rpc::{EventName, MemberEvent, Record};
 
 use crate::documents::members::MemberEntry;
 
@@ -58,11 +58,11 @@ impl<'a> EventDocument<'a> {
     pub fn of(record: &'a Record) -> Self {
         Self::Event(match record {
             Record::Log(line) => return Self::Log { line },
-            Record::Members(event) => EventEntry {
-                event: event.event.name(),
-                members: Some(event.members.iter().map(MemberEntry::of).collect()),
-                ..EventEntry::default()
-            },
+            Record::Members(MemberEvent { event, members, .. }) => {
+                let is_unreachable = *event == EventName::MemberUnreachable;
+                let members = members.iter().map(|member| MemberEntry::of(member, is_unreachable)).collect();
+                EventEntry { event: event.name(), members: Some(members), ..EventEntry::default() }
+            }
             Record::User(event) => EventEntry {
                 event: "user",
                 ltime: Some(event.ltime),

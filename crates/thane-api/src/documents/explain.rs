@@ -32,6 +32,8 @@ struct MemberEntry<'a> {
     incarnation: u32,
     /// When the member will be declared failed, if it is a suspect.
     verdict_at: Option<String>,
+    unreachable: bool,
+    unreachable_since: Option<String>,
 }
 
 #[derive(Serialize)]
@@ -71,6 +73,7 @@ struct ProbeEntry<'a> {
 
 impl<'a> ExplanationDocument<'a> {
     pub fn of(why: &'a Explanation) -> Self {
+        let unreachable_since = why.unreachable_since_ns().map(utc);
         Self {
             agent: &why.agent,
             agent_health_score: why.health,
@@ -85,6 +88,8 @@ impl<'a> ExplanationDocument<'a> {
                 since: utc(why.since_ns),
                 incarnation: why.incarnation,
                 verdict_at: why.verdict_ns.map(utc),
+                unreachable: unreachable_since.is_some(),
+                unreachable_since,
             },
             last_answer: why.answered.as_ref().map(|answered| AnswerEntry {
                 at: utc(answered.at_ns),

@@ -5,7 +5,7 @@ use std::net::{IpAddr, Ipv4Addr, Ipv6Addr, SocketAddr};
 
 use serde::Serialize;
 use thane::Coordinate;
-use thane_wire::rpc::Member;
+use thane_wire::rpc::{Member, MemberList};
 
 use crate::distance::round_trip_ms;
 
@@ -26,6 +26,9 @@ pub struct MemberEntry<'a> {
     port: u16,
     tags: &'a BTreeMap<String, String>,
     status: &'a str,
+    /// Omitted unless it is set, so that the entry is otherwise the same as Serf's.
+    #[serde(skip_serializing_if = "std::ops::Not::not")]
+    unreachable: bool,
     protocol: Protocol,
 }
 
@@ -52,7 +55,7 @@ pub fn protocol(member: &Member) -> Protocol {
 }
 
 impl<'a> MemberEntry<'a> {
-    pub fn of(member: &'a Member) -> Self {
+    pub fn of(member: &'a Member, unreachable: bool) -> Self {
         Self {
             cell: None,
             name: &member.name,
@@ -60,6 +63,7 @@ impl<'a> MemberEntry<'a> {
             port: member.port,
             tags: &member.tags,
             status: &member.status,
+            unreachable,
             protocol: protocol(member),
         }
     }
@@ -68,13 +72,14 @@ impl<'a> MemberEntry<'a> {
 impl<'a> Members<'a> {
     pub fn of_cells(cells: &'a BTreeMap<String, Vec<Member>>) -> Self {
         let members = cells.iter().flat_map(|(cell, all)| {
-            all.iter().map(|member| MemberEntry { cell: Some(cell), ..MemberEntry::of(member) })
+            all.iter().map(|member| MemberEntry { cell: Some(cell), ..MemberEntry::of(member, false) })
         });
         Self { members: Some(members.collect()) }
     }
 
-    pub fn of(members: &'a [Member]) -> Self {
-        let entries: Vec<_> = members.iter().map(MemberEntry::of).collect();
+    pub fn of(list: &'a MemberList) -> Self {
+        let entry = |member: &'a Member| MemberEntry::of(member, list.unreachable.contains(&member.name));
+        let entries: Vec<_> = list.members.iter().map(entry).collect();
         Self { members: Some(entries).filter(|entries| !entries.is_empty()) }
     }
 }

@@ -10,6 +10,7 @@ use tracing::{debug, info, warn};
 
 use super::event::{self, AgentEvent};
 use super::hub::{Hub, News, Timing};
+use super::reachability::Reachability;
 
 /// The coalescing periods. (Serf: the agent's `config.go`, and `agent.go`, Create.)
 const HELD: CoalesceConfig = CoalesceConfig { members: Some(Periods::AGENT), user: Some(Periods::AGENT) };
@@ -24,8 +25,14 @@ const BATCH_MAX: usize = 128;
 /// A coalesced event is the difference from the last delivery, so a change that is undone while events are held
 /// produces no event. A new subscriber could miss such a change, so held events are flushed whenever one subscribes.
 pub(crate) async fn deliver_events(mut events: Events, hub: Arc<Hub>, own_name: String, catalog: Catalog) {
-    let mut delivery =
-        Delivery { own_name, catalog, hub, coalescer: Coalescer::new(HELD), start: Instant::now() };
+    let mut delivery = Delivery {
+        own_name,
+        catalog,
+        hub,
+        coalescer: Coalescer::new(HELD),
+        reachability: Reachability::default(),
+        start: Instant::now(),
+    };
     let mut at_once = 0;
     // Discard any pending notification: no events are held yet, so there is nothing to flush for existing subscribers.
     tokio::select! {
@@ -66,6 +73,7 @@ struct Delivery {
     /// The catalog, used to match events that target this member's services.
     catalog: Catalog,
     coalescer: Coalescer,
+    reachability: Reachability,
     /// The coalescer's time zero.
     start: Instant,
 }
@@ -100,8 +108,16 @@ impl Delivery {
             },
             other => other,
         };
+        let follow_ups = self.reachability.follow_ups(&event);
+        self.deliver(event);
+        for event in follow_ups {
+            self.deliver(event);
+        }
+    }
+
+    fn deliver(&mut self, event: Event) {
         if let Some(line) = event::log_line(&event, &self.own_name) {
-            if is_ours(&event) {
+            if is_suspicion(&event) {
                 debug!(target: "thane::serf", "{line}");
             } else {
                 info!(target: "thane::serf", "{line}");
@@ -121,7 +137,8 @@ impl Delivery {
     /// Delivers the events that are due.
     fn publish(&mut self) {
         while let Some(event) = self.coalescer.poll(self.now()) {
-            let ours = matches!(&event, CoalescedEvent::Pass(event) if is_ours(event));
+            // Queries are the only events of Serf's that are never held.
+            let ours = matches!(&event, CoalescedEvent::Pass(event) if !matches!(event, Event::Query(_)));
             let Some(event) = AgentEvent::from_coalesced(event, &self.own_name) else { continue };
             if ours {
                 debug!(target: "agent", "Received event: {}", one_line(&event.describe()));
@@ -133,8 +150,8 @@ impl Delivery {
     }
 }
 
-/// Whether the event is specific to Thane. Serf does not log suspicions, so we log them at debug level to avoid
+/// Whether the event starts or ends a suspicion. Serf does not log suspicions, so we log them at debug level to avoid
 /// confusing scripts that count Serf's lines.
-fn is_ours(event: &Event) -> bool {
+fn is_suspicion(event: &Event) -> bool {
     matches!(event, Event::Suspected(_) | Event::Refuted(_))
 }

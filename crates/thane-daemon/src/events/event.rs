@@ -47,6 +47,8 @@ impl AgentEvent {
             Event::Updated(change) => (EventName::MemberUpdate, change),
             Event::Reaped(change) => (EventName::MemberReap, change),
             Event::Suspected(change) => (EventName::MemberSuspect, change),
+            Event::Unreachable(change) => (EventName::MemberUnreachable, change),
+            Event::Reachable(change) => (EventName::MemberReachable, change),
             Event::User(event) => return Some(Self::User(event.clone())),
             Event::Query(query) => return Some(Self::Query(query.clone())),
             _ => return None,
@@ -192,6 +194,8 @@ pub(crate) fn log_line(event: &Event, own_name: &str) -> Option<String> {
             format!("{} by {by}", line("EventMemberSuspect", change))
         }
         Event::Refuted(change) => line("EventMemberRefute", change),
+        Event::Unreachable(change) => line("EventMemberUnreachable", change),
+        Event::Reachable(change) => line("EventMemberReachable", change),
         _ => return None,
     })
 }
@@ -268,6 +272,11 @@ pub(crate) mod tests {
                 "EventMemberLeave (forced): beta 10.0.0.2",
             ),
             (Event::Updated(change(Cause::Announced { incarnation: 2, via })), "EventMemberUpdate: beta"),
+            (
+                Event::Unreachable(change(Cause::Silent { observers: Vec::new(), via })),
+                "EventMemberUnreachable: beta 10.0.0.2",
+            ),
+            (Event::Reachable(change(Cause::MarkExpired)), "EventMemberReachable: beta 10.0.0.2"),
             (Event::Reaped(change(Cause::Pruned)), "EventMemberReap (forced): beta 10.0.0.2"),
             (
                 Event::Reaped(change(Cause::TimedOut { after: Duration::from_secs(9) })),

@@ -27,11 +27,11 @@ enum Kind {
 impl EventFilter {
     /// The valid filters, for messages.
     pub(crate) const SYNTAX: &str = "*, member-join, member-leave, member-failed, member-update, member-reap, \
-                                     member-suspect, user, user:NAME, query, query:NAME, topic:NAME, kv:KEY, \
-                                     kv:PREFIX*, or the last two with store, consistent or shared in place of kv";
+                                     member-suspect, member-unreachable, member-reachable, user, user:NAME, query, \
+                                     query:NAME, topic:NAME, kv:KEY, kv:PREFIX*, or the last two with store, consistent \
+                                     or shared in place of kv";
 
-    /// Parses one filter. Matching is case-sensitive, and whitespace is not trimmed. `member-suspect` is specific to
-    /// Thane, and `*` excludes it because Serf's users do not expect it.
+    /// Parses one filter. Matching is case-sensitive, and whitespace is not trimmed.
     pub(crate) fn parse(text: &str) -> Option<Self> {
         let kind = match text {
             "*" => Kind::All,
@@ -73,7 +73,7 @@ impl EventFilter {
         }
     }
 
-    /// Whether the filter matches any of Serf's member events.
+    /// Whether the filter matches member events whose order matters. A suspicion has no event that undoes it.
     pub(crate) fn wants_members(&self) -> bool {
         match &self.kind {
             Kind::All => true,
@@ -101,7 +101,11 @@ impl EventFilter {
     /// Whether the filter matches this kind of member event.
     pub(crate) fn wants_member_event(&self, event: &EventName) -> bool {
         match &self.kind {
-            Kind::All => *event != EventName::MemberSuspect,
+            // Existing handlers and streams expect only Serf's events.
+            Kind::All => !matches!(
+                event,
+                EventName::MemberSuspect | EventName::MemberUnreachable | EventName::MemberReachable
+            ),
             Kind::Member(wanted) => wanted == event,
             Kind::User(_) | Kind::Query(_) | Kind::Topic(_) | Kind::Keys(_) => false,
         }
@@ -245,6 +249,17 @@ mod tests {
             [("*", "*:"), ("member-join", "member-join:"), ("user", "user:"), ("user:deploy", "user:deploy")]
         {
             assert_eq!(EventFilter::parse(text).unwrap().listing(), listing);
+        }
+    }
+
+    #[test]
+    fn only_filters_that_name_a_change_of_reachability_match_it() {
+        for event in [EventName::MemberUnreachable, EventName::MemberReachable] {
+            for (text, matches) in [(event.name(), true), ("*", false), ("", false), ("member-failed", false)]
+            {
+                let filters = EventFilter::parse_list(text).unwrap();
+                assert_eq!(filters[0].wants_member_event(&event), matches, "{event} and {text:?}");
+            }
         }
     }
 }

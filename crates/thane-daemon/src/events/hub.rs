@@ -25,6 +25,9 @@ pub(crate) trait Subscriber: Send + Sync {
     /// Accepts an event if the subscriber wants it. Must not block.
     fn take(&self, news: &News);
 
+    /// Offers a subscriber to coalesced events each event before it is held. Must not block.
+    fn take_early(&self, _news: &News) {}
+
     /// Whether the receiver is gone, in which case the hub removes it.
     fn is_gone(&self) -> bool {
         false
@@ -135,6 +138,8 @@ impl Hub {
             }
             if *wanted == timing {
                 subscriber.take(news);
+            } else if timing == Timing::Immediate {
+                subscriber.take_early(news);
             }
             true
         });

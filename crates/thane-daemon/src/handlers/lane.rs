@@ -14,6 +14,7 @@ use super::invoke::{self, Run};
 use super::{HandlerSpec, OWN_LANE};
 use crate::drop_counters::{self, NOTICE_INTERVAL, NoticeLimit};
 use crate::events::event::AgentEvent;
+use crate::events::hub::Timing;
 use crate::faults;
 use crate::metrics::Metrics;
 use crate::operations::Agent;
@@ -135,6 +136,11 @@ impl Lane {
         });
         let mark = Mark { specs: Arc::clone(&specs), at_work };
         (Self { specs, queue, load, metrics: agent.metrics.clone(), drops: Mutex::default() }, mark)
+    }
+
+    /// When the lane receives events. All its handlers have the same timing.
+    pub(super) fn timing(&self) -> Timing {
+        self.specs[0].timing
     }
 
     /// Queues an event if any handler in this lane wants it. Does not block.

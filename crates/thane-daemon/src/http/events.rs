@@ -41,7 +41,7 @@ pub(super) fn routes(api: &mut Routes) {
         .query(
             "filter",
             string(),
-            "Comma-separated event filters, such as `member-join,user:deploy`. Defaults to all events.",
+            "Comma-separated event filters, such as `member-join,user:deploy`. Defaults to `*`, which is all of Serf's events.",
         )
         .query("immediate", boolean(), "Deliver each event immediately instead of coalescing events.")
         .query(

@@ -104,9 +104,9 @@ pub(super) fn member_filters(route: &mut Route) {
 }
 
 async fn list_members(mut caller: Caller, request: Request) -> Reply {
-    let mut members = caller.call(FindMembers(request.member_filter()?)).await?;
-    members.sort_by(|a, b| a.name.cmp(&b.name));
-    document(&Members::of(&members))
+    let mut list = caller.call(FindMembers(request.member_filter()?)).await?;
+    list.members.sort_by(|a, b| a.name.cmp(&b.name));
+    document(&Members::of(&list))
 }
 
 async fn force_leave(mut caller: Caller, Path(name): Path<String>, request: Request) -> Reply {
@@ -213,6 +213,11 @@ fn membership(api: &mut Document) {
             .field("port", integer(), "")
             .field("tags", map(string()), "")
             .field("status", one_of("alive leaving left failed"), "")
+            .optional(
+                "unreachable",
+                boolean(),
+                "Present, and true, only while the member is marked as unreachable.",
+            )
             .field("protocol", protocol, "The Serf protocol versions that the member supports and uses."),
     );
     api.schema(
@@ -267,7 +272,9 @@ fn explanation(api: &mut Document) {
         )
         .field("since", timestamp(), "")
         .field("incarnation", integer(), "")
-        .field("verdict_at", timestamp().nullable(), "When a suspect member will be declared failed.");
+        .field("verdict_at", timestamp().nullable(), "When a suspect member will be declared failed.")
+        .field("unreachable", boolean(), "Whether the member is marked as unreachable.")
+        .field("unreachable_since", timestamp().nullable(), "");
     let last_answer = object()
         .field("at", timestamp(), "")
         .field("way", string(), "`direct`, `relayed`, `tcp` or `tcp-only`.")

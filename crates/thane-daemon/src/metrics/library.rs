@@ -19,6 +19,8 @@ pub(super) struct Numbers {
     pub(super) counters: Counters,
     pub(super) io: IoCounters,
     pub(super) stats: Stats,
+    /// The number of members that are marked as unreachable.
+    pub(super) unreachable: usize,
     /// The status of the key-value store.
     pub(super) kv: Status,
     /// The number of tasks in the runtime.
@@ -31,16 +33,20 @@ impl Numbers {
         // Send the requests together, so that each thread has to wake up only once. Wakeups account for much of an idle
         // agent's CPU time.
         let store = node.kv();
-        let (counters, io, stats, kv, measurements) = tokio::join!(
+        let (counters, io, stats, unreachable, kv, measurements) = tokio::join!(
             node.counters(),
             node.io_counters(),
             node.stats(),
+            node.unreachable_members(),
             store.status(),
             node.take_measurements()
         );
         let tasks = agent.metrics().num_alive_tasks();
         // A node without a store reports an empty one.
-        (Self { counters, io, stats, kv: kv.unwrap_or_default(), tasks }, measurements)
+        (
+            Self { counters, io, stats, unreachable: unreachable.len(), kv: kv.unwrap_or_default(), tasks },
+            measurements,
+        )
     }
 }
 

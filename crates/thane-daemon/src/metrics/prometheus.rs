@@ -261,6 +261,8 @@ fn stats(text: &mut Text, reading: &Reading) {
     );
     let suspects = "Members that are suspected of having failed.";
     text.gauge("thane_suspects", suspects, stats.suspect);
+    let unreachable = "Members that are marked as unreachable. They also count as alive.";
+    text.gauge("thane_unreachable_members", unreachable, reading.last.unreachable);
     let state = "Size of the state that this node sent in its last state exchange, or 0 before the first.";
     text.gauge("thane_local_state_bytes", state, stats.local_state_bytes);
     let queues = [

@@ -56,7 +56,14 @@ fn numbers() -> Numbers {
     let mut stats = Stats::default();
     (stats.members, stats.live, stats.suspect, stats.failed, stats.health_score) = (4, 3, 1, 1, 1);
     stats.local_state_bytes = 500;
-    Numbers { counters, io: thane::IoCounters::default(), stats, kv: thane::kv::Status::default(), tasks: 9 }
+    Numbers {
+        counters,
+        io: thane::IoCounters::default(),
+        stats,
+        unreachable: 1,
+        kv: thane::kv::Status::default(),
+        tasks: 9,
+    }
 }
 
 /// Records every metric that the recorded Serf run reported and that Thane supports.

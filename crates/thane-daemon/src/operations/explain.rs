@@ -97,13 +97,18 @@ impl Known {
             verdict_ns: suspicion_ends.map(|end| clock.unix_ns(end)),
             answered,
             evidence: Vec::new(),
-            advice: advice::behind_nat(member, evidence, *joined_from)
-                .unwrap_or_else(|| advice::advice(member, evidence, *health, agent)),
+            advice: Vec::new(),
         };
         let mut before = None;
         for piece in evidence {
             explanation.evidence.push(record(piece, before, &member_names, clock));
             before = Some(piece.state);
+        }
+        let is_marked = explanation.unreachable_since_ns().is_some();
+        explanation.advice = advice::behind_nat(member, evidence, *joined_from)
+            .unwrap_or_else(|| advice::advice(member, evidence, *health, agent));
+        if is_marked {
+            explanation.advice.push(advice::WHILE_MARKED.to_owned());
         }
         Ok(explanation)
     }
@@ -160,7 +165,13 @@ pub fn record(
         Cause::Refused { accusers, .. } => {
             record.by = accusers.iter().map(ToString::to_string).collect();
         }
-        Cause::Unsteady { by } => record.by = by.iter().map(ToString::to_string).collect(),
+        Cause::Crashed { by, .. } => {
+            record.by = vec![by.to_string()];
+            tcp_name(TcpProbe::Refused).clone_into(&mut record.tcp);
+        }
+        Cause::Unsteady { by } | Cause::Silent { observers: by, .. } => {
+            record.by = by.iter().map(ToString::to_string).collect()
+        }
         Cause::LeaveIntent { ltime, .. } | Cause::JoinIntent { ltime, .. } => record.ltime = *ltime,
         _ => {}
     }
@@ -185,7 +196,9 @@ fn kind(cause: &Cause, before: Option<State>) -> &'static str {
         Cause::Unsteady { .. } => "unsteady",
         Cause::Steady { .. } => "steady-again",
         Cause::Rerouted { .. } => "rerouted",
-        Cause::DeclaredDead { .. } => "declared-dead",
+        Cause::DeclaredDead { .. } | Cause::Crashed { .. } => "declared-dead",
+        Cause::Silent { .. } => "silent",
+        Cause::MarkExpired => "mark-expired",
         Cause::SaidGoodbye { .. } => "said-goodbye",
         Cause::LeaveIntent { .. } => "leave-intent",
         Cause::JoinIntent { .. } => "join-intent",
@@ -202,10 +215,13 @@ fn via(cause: &Cause) -> Option<Path> {
         | Cause::Refuted { via, .. }
         | Cause::Accused { via, .. }
         | Cause::DeclaredDead { via, .. }
+        | Cause::Crashed { via, .. }
+        | Cause::Silent { via, .. }
         | Cause::SaidGoodbye { via }
         | Cause::LeaveIntent { via, .. }
         | Cause::JoinIntent { via, .. } => Some(*via),
         Cause::Started
+        | Cause::MarkExpired
         | Cause::ProbeFailed(_)
         | Cause::SuspicionExpired { .. }
         | Cause::Refused { .. }

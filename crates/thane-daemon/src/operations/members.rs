@@ -13,7 +13,6 @@ use tracing::{info, warn};
 use self::list::Listed;
 pub(super) use self::list::MemberList;
 use super::{Agent, Context, Operation, View};
-use crate::events::event::rpc_member;
 
 /// How long a member that has left is expected back. A graceful stop before a reboot counts as leaving.
 const RETURN_WINDOW: Duration = Duration::from_secs(3600);
@@ -67,7 +66,7 @@ impl Operation for ListAllMembers {
 pub(crate) struct FindMembers(pub(crate) MemberFilter);
 
 impl Operation for FindMembers {
-    type Output = Vec<rpc::Member>;
+    type Output = rpc::MemberList;
     const VIEW: View = View::Cluster;
 
     fn needs(&self, _agent: &Agent) -> Vec<Need<'_>> {
@@ -76,8 +75,7 @@ impl Operation for FindMembers {
 
     async fn run(self, cx: Context<'_>) -> Result<Self::Output, Error> {
         let matches = compile(&self.0)?;
-        let listed = ListMembers.run(cx).await?;
-        Ok(listed.members.iter().filter(|member| matches(member)).map(rpc_member).collect())
+        Ok(ListMembers.run(cx).await?.select(matches))
     }
 }
 

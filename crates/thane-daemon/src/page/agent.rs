@@ -95,7 +95,7 @@ impl Source for AgentSource {
                 played: None,
                 until: None,
             };
-            Snapshot { about, clock, members, measured }
+            Snapshot { about, clock, members, unreachable: node.unreachable_members().await, measured }
         })
     }
 
@@ -190,7 +190,7 @@ struct Recorder {
 impl Recorder {
     async fn run(mut self) {
         let members = self.node.members().await;
-        self.follower.catch_up(&members);
+        self.follower.catch_up(&members, &self.node.unreachable_members().await);
         loop {
             tokio::select! {
                 event = self.events.next() => match event {
@@ -223,7 +223,7 @@ impl Recorder {
                 self.log.add(self.now(), Kind::Event, What::Event { name: event.name.to_string(), payload });
             }
             Event::Missed(missed) => {
-                self.follower.catch_up(&missed.members);
+                self.follower.catch_up(&missed.members, &missed.unreachable);
                 self.log.begin_anew(self.now());
             }
             event => {

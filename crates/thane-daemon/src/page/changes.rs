@@ -36,6 +36,8 @@ pub(crate) enum Kind {
     Joined,
     Suspect,
     Cleared,
+    Unreachable,
+    Reachable,
     Failed,
     Back,
     Left,

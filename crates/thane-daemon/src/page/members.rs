@@ -11,11 +11,14 @@ use thane_api::places::Spot;
 use super::changes::{Batch, ChangeLog, Kind, MemberEntry, What};
 use crate::operations::explain::Clock;
 
-/// Returns the state that the page shows for a member.
-pub(super) fn state(member: &Member) -> &'static str {
+const UNREACHABLE: &str = "unreachable";
+
+/// Returns the state that the page shows for a member. `unreachable` is sorted.
+fn state(member: &Member, unreachable: &[Arc<str>]) -> &'static str {
     match (member.status, member.state) {
         (Status::Failed, _) => "failed",
         (Status::Left, _) => "left",
+        _ if unreachable.binary_search(&member.name).is_ok() => UNREACHABLE,
         (Status::Alive | Status::Leaving, State::Suspect) => "suspect",
         (Status::Alive | Status::Leaving, _) => "alive",
     }
@@ -26,11 +29,17 @@ pub(super) fn millis(unix_ns: i64) -> u64 {
     u64::try_from(unix_ns / 1_000_000).unwrap_or_default()
 }
 
-pub(super) fn entry<T>(member: &Member, spot: Spot, tags: T, clock: &Clock) -> MemberEntry<T> {
+pub(super) fn entry<T>(
+    member: &Member,
+    unreachable: &[Arc<str>],
+    spot: Spot,
+    tags: T,
+    clock: &Clock,
+) -> MemberEntry<T> {
     MemberEntry {
         name: Arc::clone(&member.name),
         addr: member.addr.to_string(),
-        state: Some(state(member)).filter(|state| *state != "alive"),
+        state: Some(state(member, unreachable)).filter(|state| *state != "alive"),
         since: millis(clock.unix_ns(member.state_since)),
         spot,
         tags,
@@ -53,22 +62,38 @@ struct Known {
 
 impl Known {
     fn is_there(&self) -> bool {
-        matches!(self.state, "alive" | "suspect")
+        matches!(self.state, "alive" | "suspect" | UNREACHABLE)
     }
 }
 
 /// Returns the kind and details of a member event, or `None` for other events.
-pub(super) fn member_change(event: &Event) -> Option<(MemberChange, &Change)> {
+pub(super) fn member_change(event: &Event) -> Option<(Kind, &Change)> {
     Some(match event {
-        Event::Joined(change) => (MemberChange::Joined, change),
-        Event::Left(change) => (MemberChange::Left, change),
-        Event::Failed(change) => (MemberChange::Failed, change),
-        Event::Updated(change) => (MemberChange::Updated, change),
-        Event::Reaped(change) => (MemberChange::Reaped, change),
-        Event::Suspected(change) => (MemberChange::Suspected, change),
-        Event::Refuted(change) => (MemberChange::Refuted, change),
+        Event::Joined(change) => (Kind::Joined, change),
+        Event::Left(change) => (Kind::Left, change),
+        Event::Failed(change) => (Kind::Failed, change),
+        Event::Updated(change) => (Kind::Updated, change),
+        Event::Reaped(change) => (Kind::Forgotten, change),
+        Event::Suspected(change) => (Kind::Suspect, change),
+        Event::Refuted(change) => (Kind::Cleared, change),
+        Event::Unreachable(change) => (Kind::Unreachable, change),
+        Event::Reachable(change) => (Kind::Reachable, change),
         _ => return None,
     })
+}
+
+impl From<MemberChange> for Kind {
+    fn from(what: MemberChange) -> Self {
+        match what {
+            MemberChange::Joined => Self::Joined,
+            MemberChange::Left => Self::Left,
+            MemberChange::Failed => Self::Failed,
+            MemberChange::Updated => Self::Updated,
+            MemberChange::Reaped => Self::Forgotten,
+            MemberChange::Suspected => Self::Suspect,
+            MemberChange::Refuted => Self::Cleared,
+        }
+    }
 }
 
 /// A member's services arrive within this time after it joins.
@@ -76,9 +101,10 @@ const ARRIVAL: Duration = Duration::from_secs(5);
 
 impl Follower {
     /// Records the current members as already known.
-    pub(crate) fn catch_up(&mut self, members: &[Member]) {
-        let known =
-            |member: &Member| (Arc::clone(&member.name), Known { state: state(member), changed: None });
+    pub(crate) fn catch_up(&mut self, members: &[Member], unreachable: &[Arc<str>]) {
+        let known = |member: &Member| {
+            (Arc::clone(&member.name), Known { state: state(member, unreachable), changed: None })
+        };
         self.known = members.iter().map(known).collect();
     }
 
@@ -93,32 +119,32 @@ impl Follower {
     /// Adds a change to the log. `spot` looks up the member's location.
     pub(crate) fn take(
         &mut self,
-        what: MemberChange,
+        kind: Kind,
         Change { member, cause }: &Change,
         log: &ChangeLog,
         clock: &Clock,
         spot: impl FnOnce(&str) -> Spot,
     ) {
-        let kind = match (what, self.known.get(&member.name)) {
+        let before = self.known.get(&member.name);
+        let was_marked = before.is_some_and(|known| known.state == UNREACHABLE);
+        let kind = match (kind, before) {
             // The agent's own join event arrives after we have already listed its members.
-            (MemberChange::Joined, Some(known)) if known.is_there() => return,
-            (MemberChange::Joined, Some(_)) => Kind::Back,
-            (MemberChange::Joined, None) => Kind::Joined,
-            (MemberChange::Left, _) => Kind::Left,
-            (MemberChange::Failed, _) => Kind::Failed,
-            (MemberChange::Updated, _) => Kind::Updated,
-            (MemberChange::Reaped, _) => Kind::Forgotten,
-            (MemberChange::Suspected, _) => Kind::Suspect,
-            (MemberChange::Refuted, _) => Kind::Cleared,
+            (Kind::Joined, Some(known)) if known.is_there() => return,
+            (Kind::Joined, Some(_)) => Kind::Back,
+            // The page shows one state for each member, and the mark takes precedence.
+            (Kind::Suspect | Kind::Cleared, _) if was_marked => return,
+            _ => kind,
         };
+        let is_marked = kind == Kind::Unreachable || (was_marked && kind == Kind::Updated);
+        let unreachable = if is_marked { std::slice::from_ref(&member.name) } else { &[] };
         if kind == Kind::Forgotten {
             self.known.remove(&member.name);
         } else {
-            let known = Known { state: state(member), changed: Some(Instant::now()) };
+            let known = Known { state: state(member, unreachable), changed: Some(Instant::now()) };
             self.known.insert(Arc::clone(&member.name), known);
         }
         let is_needed = matches!(kind, Kind::Joined | Kind::Back | Kind::Updated);
-        let present = is_needed.then(|| entry(member, spot(&member.name), member.tags(), clock));
+        let present = is_needed.then(|| entry(member, unreachable, spot(&member.name), member.tags(), clock));
         let what = Batch {
             members: vec![Arc::clone(&member.name)],
             why: reason(kind, cause),
@@ -131,9 +157,11 @@ impl Follower {
 
 fn accusers(cause: &Cause) -> &[Arc<str>] {
     match cause {
-        Cause::Accused { by, .. } | Cause::DeclaredDead { by, .. } => std::slice::from_ref(by),
+        Cause::Accused { by, .. } | Cause::DeclaredDead { by, .. } | Cause::Crashed { by, .. } => {
+            std::slice::from_ref(by)
+        }
         Cause::SuspicionExpired { accusers, .. } | Cause::Refused { accusers, .. } => accusers,
-        Cause::Unsteady { by } => by,
+        Cause::Unsteady { by } | Cause::Silent { observers: by, .. } => by,
         _ => &[],
     }
 }
@@ -141,13 +169,21 @@ fn accusers(cause: &Cause) -> &[Arc<str>] {
 /// Describes the cause in a few words. `thane explain` has the full sentence.
 fn reason(kind: Kind, cause: &Cause) -> &'static str {
     match cause {
-        Cause::Refused { .. } => "connection refused: the host is up, but the agent is not running",
+        Cause::Refused { .. } | Cause::Crashed { .. } => {
+            "connection refused: the host is up, but the agent is not running"
+        }
         Cause::SuspicionExpired { .. } => "no response to probes from any member",
+        Cause::Silent { .. } => "its observers get no response from its host",
+        Cause::MarkExpired => "no member has confirmed the silence",
         Cause::Unsteady { .. } => "most pings to it are lost",
         Cause::DeclaredDead { .. } => "reported by other members",
         Cause::ProbeFailed(_) | Cause::Accused { .. } => "no response to a probe",
         Cause::Steady { .. } => "responding again",
-        Cause::Announced { .. } | Cause::JoinIntent { .. } if kind == Kind::Back => "responding again",
+        Cause::Announced { .. } | Cause::JoinIntent { .. }
+            if matches!(kind, Kind::Back | Kind::Reachable) =>
+        {
+            "responding again"
+        }
         Cause::SaidGoodbye { .. } => "left gracefully",
         Cause::LeaveIntent { .. } => "removed with force-leave",
         Cause::Pruned => "removed with force-leave -prune",
@@ -184,7 +220,7 @@ mod tests {
             (MemberChange::Reaped, of(Status::Failed, Cause::Pruned)),
             (MemberChange::Joined, announced()),
         ] {
-            follower.take(what, &change, &log, &clock, |_name| Spot::default());
+            follower.take(what.into(), &change, &log, &clock, |_name| Spot::default());
         }
         let (changes, _) = log.after(start).unwrap();
         let kinds: Vec<_> = changes.iter().map(|change| change.kind).collect();
@@ -194,5 +230,26 @@ mod tests {
             "number": 2, "at": 7, "kind": "failed", "members": ["b"], "why": "reported by other members", "by": ["c"],
         });
         assert_eq!(failed, wanted);
+    }
+
+    #[test]
+    fn the_mark_takes_precedence_over_a_suspicion_until_it_is_lifted() {
+        let log = ChangeLog::new(0);
+        let start = log.end();
+        let clock = Clock::at(Time::ZERO, 0);
+        let cause = Cause::Silent { observers: vec!["c".into()], via: Path::Local };
+        let change = Change { member: member("b", "10.0.0.2", &[]), cause };
+        let mut follower = Follower::default();
+        for kind in
+            [Kind::Unreachable, Kind::Suspect, Kind::Updated, Kind::Cleared, Kind::Reachable, Kind::Suspect]
+        {
+            follower.take(kind, &change, &log, &clock, |_name| Spot::default());
+        }
+        let (changes, _) = log.after(start).unwrap();
+        let kinds: Vec<_> = changes.iter().map(|change| change.kind).collect();
+        assert_eq!(kinds, [Kind::Unreachable, Kind::Updated, Kind::Reachable, Kind::Suspect]);
+        let changes = serde_json::to_value(&changes).unwrap();
+        assert_eq!(changes[0]["by"][0], "c");
+        assert_eq!(changes[1]["new"][0]["state"], "unreachable");
     }
 }

@@ -31,6 +31,8 @@ pub trait View {
     fn evidence(&self, name: &str) -> Vec<Evidence>;
     /// Lists all members.
     fn members(&self) -> Vec<Member>;
+    /// Lists the names of the unreachable members, in order.
+    fn unreachable(&self) -> Vec<Arc<str>>;
 
     /// Returns a member's last response to a probe.
     fn last_answer(&self, _name: &str) -> Option<LastAnswer> {
@@ -59,6 +61,10 @@ impl View for Node {
 
     fn members(&self) -> Vec<Member> {
         self.members().collect()
+    }
+
+    fn unreachable(&self) -> Vec<Arc<str>> {
+        self.unreachable_members()
     }
 
     fn last_answer(&self, name: &str) -> Option<LastAnswer> {
@@ -156,6 +162,7 @@ impl Source for Played {
             about: about.clone(),
             clock,
             members: view.members(),
+            unreachable: view.unreachable(),
             measured: view.measured(),
         })
     }
@@ -169,6 +176,7 @@ impl Source for Played {
             let suspects = members.iter().filter(|member| member.state == State::Suspect);
             let suspects = suspects.map(|member| (member.name.to_string(), member.addr.to_string()));
             diagnosis.suspect = suspects.collect();
+            diagnosis.unreachable = view.unreachable().iter().map(ToString::to_string).collect();
             diagnosis.agent.name.clone_from(&about.name);
             let own = DoctorView::new("", diagnosis, members.iter().map(rpc_member).collect());
             let troubled: Vec<_> = own
@@ -190,25 +198,26 @@ impl Player {
     pub fn watch(&mut self, name: &str, view: &dyn View, clock: Clock) {
         if self.about.name != name {
             name.clone_into(&mut self.about.name);
-            self.follower.catch_up(&view.members());
+            self.follower.catch_up(&view.members(), &view.unreachable());
             self.log.begin_anew(millis(clock.unix_now_ns));
         }
     }
 
     /// Records the initial members as already known.
     pub fn begin(&mut self, view: &dyn View) {
-        self.follower.catch_up(&view.members());
+        self.follower.catch_up(&view.members(), &view.unreachable());
     }
 
     pub fn take(&mut self, happening: &Happening, clock: Clock) {
-        match happening {
-            Happening::Member { what, change } => {
-                let spot = lock(&self.places).spot(&change.member.name);
-                self.follower.take(*what, change, &self.log, &clock, |_name| spot);
-            }
-            Happening::UserEvent { name, .. } => self.note(name, "", clock),
-            _ => {}
-        }
+        let (kind, change) = match happening {
+            Happening::Member { what, change } => ((*what).into(), change),
+            Happening::Reachability { is_reachable: true, change } => (Kind::Reachable, change),
+            Happening::Reachability { is_reachable: false, change } => (Kind::Unreachable, change),
+            Happening::UserEvent { name, .. } => return self.note(name, "", clock),
+            _ => return,
+        };
+        let spot = lock(&self.places).spot(&change.member.name);
+        self.follower.take(kind, change, &self.log, &clock, |_name| spot);
     }
 
     /// Adds an event to the history.

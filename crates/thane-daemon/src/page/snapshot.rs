@@ -1,5 +1,7 @@
 //! The initial state that a page receives.
 
+use std::sync::Arc;
+
 use serde::Serialize;
 use thane::access::Principal;
 use thane::{Member, Tags};
@@ -20,6 +22,8 @@ pub(crate) struct Snapshot {
     pub(crate) about: About,
     pub(crate) clock: Clock,
     pub(crate) members: Vec<Member>,
+    /// The names of the unreachable members, in order.
+    pub(crate) unreachable: Vec<Arc<str>>,
     pub(crate) measured: Measured,
 }
 
@@ -62,7 +66,7 @@ impl Page {
     pub(super) async fn everything(&self, viewer: &Principal) -> (Everything, Cursor) {
         // Changes after this point may also be in the snapshot. Sending them again is harmless.
         let end = self.source().log().end();
-        let Snapshot { about, clock, members, .. } = self.source().snapshot().await;
+        let Snapshot { about, clock, members, unreachable, .. } = self.source().snapshot().await;
         let (mut history, known_since) = self.source().log().history(HISTORY_MAX);
         history.retain(|change| change.is_visible_to(viewer));
         let services = self.source().services();
@@ -70,7 +74,7 @@ impl Page {
         let mut tags = SharedTags::default();
         let members = members.iter();
         let members = members
-            .map(|member| entry(member, places.spot(&member.name), tags.number(member), &clock))
+            .map(|member| entry(member, &unreachable, places.spot(&member.name), tags.number(member), &clock))
             .collect();
         let everything = Everything {
             now: millis(clock.unix_now_ns),
@@ -87,7 +91,7 @@ impl Page {
 
     /// Recomputes the members' locations, and logs any that have changed.
     pub(super) async fn locate(&self) {
-        let Snapshot { about, clock, members, measured } = self.source().snapshot().await;
+        let Snapshot { about, clock, members, measured, .. } = self.source().snapshot().await;
         let mut places = self.places();
         places.update(&about.name, &members, &measured);
         let moved = places.take_moved();

@@ -247,7 +247,9 @@ impl Session {
                     .await;
                 let found = found
                     .inspect_err(|error| error!(target: "agent.ipc", "Failed to evaluate request: {error}"));
-                Some(ResponseBody::Members(found?))
+                let mut body = Vec::new();
+                found?.encode(&mut body);
+                Some(ResponseBody::Thane(body))
             }
             Request::GetCoordinate { node } => {
                 Some(ResponseBody::Coordinate(self.call(ReadCoordinate(&node)).await?))

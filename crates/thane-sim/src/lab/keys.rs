@@ -360,8 +360,9 @@ pub const KEYS: &[Key] = &[
     Key {
         name: "detector",
         group: "settings",
-        help: "Failure detection rules: thane, eager (fails silent members sooner), steady (removes members that \
-             respond only intermittently), serf (same as lifeguard), swim, lha-probe, lha-suspicion, buddy.",
+        help: "Failure detection rules: thane, eager (fails a silent host instead of marking it as unreachable), steady \
+             (removes members that respond only intermittently), serf (same as lifeguard), swim, \
+             lha-probe, lha-suspicion, buddy.",
         has_flag: true,
         set: Set::Config(|config, text| {
             config.detector =

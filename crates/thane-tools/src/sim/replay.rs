@@ -403,6 +403,7 @@ fn explanation(playback: &Playback<'_>, of: &Recording<'_>, name: &str) -> Resul
 /// Formats the member list at the time reached.
 fn members(playback: &Playback<'_>) -> String {
     let members = playback.view().map(View::members).unwrap_or_default();
+    let unreachable = playback.view().map(View::unreachable).unwrap_or_default();
     let rows: Vec<[String; 4]> = members
         .into_iter()
         .map(|member| {
@@ -410,7 +411,8 @@ fn members(playback: &Playback<'_>) -> String {
                 State::Suspect => "suspect".to_owned(),
                 _ => member.status.to_string(),
             };
-            let since = format!("for {}", span(playback.reached.at.since(member.state_since)));
+            let mark = if unreachable.contains(&member.name) { ", unreachable" } else { "" };
+            let since = format!("for {}{mark}", span(playback.reached.at.since(member.state_since)));
             [member.name.to_string(), member.addr.to_string(), status, since]
         })
         .collect();

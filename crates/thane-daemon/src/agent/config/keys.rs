@@ -264,7 +264,8 @@ pub(super) const KEYS: &[Key] = &[
         "event_handlers",
         Kind::List,
         "Command to run on events, as 'COMMAND' or 'EVENT[,EVENT...]=COMMAND'. Add 'own-lane' to the events to run it \
-         without waiting for other handlers, or 'raw-input' to pass its input without an added newline.",
+         without waiting for other handlers, 'immediate' to run it for each event without batching, or 'raw-input' to \
+         pass its input without an added newline.",
     )
     .flag(Topic::Handlers, "event-handler")
     .also(&["handlers"])
@@ -352,8 +353,9 @@ pub(super) const KEYS: &[Key] = &[
     Key::new(
         "detector",
         Kind::Text,
-        "Failure detector: 'thane', 'eager' (fails a member after 2s of silence, even if it is only paused), 'steady' \
-         (also fails a member that responds only intermittently) or 'serf'. Members can use different detectors.",
+        "Failure detector: 'thane', 'eager' (fails a silent host after about 1.4s instead of marking it as unreachable; a \
+         paused process is not affected), 'steady' (also fails a member that responds only intermittently) or 'serf'. \
+         Members can use different detectors.",
     )
     .flag(Topic::Gossip, "detector")
     .default("thane"),

@@ -280,6 +280,8 @@ fn numbers(readings: &Readings) -> Numbers {
 }
 
 async fn add_members(node: &Node, diagnosis: &mut Diagnosis) {
+    diagnosis.unreachable = node.unreachable_members().await.iter().map(ToString::to_string).collect();
+    diagnosis.observers = node.observers().await.iter().map(ToString::to_string).collect();
     let answers = node.last_answers().await;
     for member in node.members().await {
         if member.state == State::Suspect {

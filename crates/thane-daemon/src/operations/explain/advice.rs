@@ -8,6 +8,10 @@ use thane::{Cause, Evidence, Member, ProbeFailure, State, Status, TcpProbe};
 /// For this long after startup, an agent may still receive updates about its previous run.
 const START: Duration = Duration::from_secs(30);
 
+/// The consequences of the unreachable mark.
+pub(super) const WHILE_MARKED: &str = "While it is unreachable, discovery prefers other instances of its services. Its \
+    sessions and locks are not affected. The mark ends when it responds again or is declared failed.";
+
 /// Returns short sentences, most useful first. A member that is simply alive needs no advice.
 pub(super) fn advice(member: &Member, evidence: &[Evidence], health: u32, own: &str) -> Vec<String> {
     let mut advice = match (member.status, member.state) {
@@ -18,7 +22,9 @@ pub(super) fn advice(member: &Member, evidence: &[Evidence], health: u32, own: &
             member.name, member.name
         )],
         (Status::Left, _) => left(member, evidence),
-        (Status::Alive, _) => alive(member, evidence, own),
+        (Status::Alive, _) => {
+            silent(member, evidence).map_or_else(|| alive(member, evidence, own), |it| vec![it])
+        }
     };
     if health > 0 {
         advice.push(format!(
@@ -69,7 +75,7 @@ fn unreachable(member: &Member, evidence: &[Evidence], own: &str) -> Vec<String>
     }
     // Consider only events since the member was last alive.
     let recent = evidence.iter().rev().take_while(|piece| piece.state != State::Alive);
-    if recent.clone().any(|piece| matches!(piece.cause, Cause::Refused { .. })) {
+    if recent.clone().any(|piece| piece.cause.is_proof()) {
         return vec![refused(&addr)];
     }
     let probe = recent.clone().find_map(|piece| match &piece.cause {
@@ -80,6 +86,9 @@ fn unreachable(member: &Member, evidence: &[Evidence], own: &str) -> Vec<String>
         Cause::DeclaredDead { by, .. } | Cause::Accused { by, .. } => Some(by.clone()),
         _ => None,
     });
+    if let Some(advice) = silent(member, evidence).filter(|_| probe.is_none()) {
+        return vec![advice];
+    }
     match (probe, accuser) {
         (Some(failure), _) => by_probe(failure, name, &addr),
         (None, Some(by)) => vec![format!(
@@ -92,6 +101,20 @@ fn unreachable(member: &Member, evidence: &[Evidence], own: &str) -> Vec<String>
             )]
         }
     }
+}
+
+/// Returns advice for a member that has not responded since its observers found it silent.
+fn silent(member: &Member, evidence: &[Evidence]) -> Option<String> {
+    let current = evidence.iter().rev();
+    let mut current =
+        current.take_while(|it| it.incarnation == member.incarnation && it.cause != Cause::MarkExpired);
+    current.any(|piece| matches!(piece.cause, Cause::Silent { .. })).then(|| {
+        format!(
+            "Its observers got no response from {} over UDP or TCP: the host is down, frozen or cut off. A process that is \
+             only paused would still accept connections. Ping the host, and check its power, link and firewall.",
+            member.addr
+        )
+    })
 }
 
 fn refused(addr: &str) -> String {
@@ -157,6 +180,10 @@ fn alive(member: &Member, evidence: &[Evidence], own: &str) -> Vec<String> {
     let was_restarted =
         *own == **name && evidence.windows(2).find_map(since_start).is_some_and(|elapsed| elapsed <= START);
     match (refuted.count(), came_back) {
+        (0, 0) if evidence.iter().any(|piece| matches!(piece.cause, Cause::Silent { .. })) => vec![format!(
+            "{name} was unreachable for a short time. If this keeps happening, check its link, and whether its virtual \
+             machine is being paused or migrated."
+        )],
         (0, 0) => Vec::new(),
         (1, 0) if was_restarted => {
             vec![

@@ -219,3 +219,48 @@ fn a_member_that_joined_from_another_address_is_suspected_of_being_behind_nat() 
         "it has not been probed yet"
     );
 }
+
+#[test]
+fn a_death_notice_with_proof_keeps_its_kind() {
+    let crashed = evidence(State::Dead, Cause::Crashed { by: "b".into(), incarnation: 4, via: Path::Local });
+    let record = record(&crashed, Some(State::Alive), &member_names(), &Clock::at(Time::ZERO, 0));
+    assert_eq!((record.kind.as_str(), record.by.concat().as_str()), ("declared-dead", "b"));
+    let failed = Member { status: Status::Failed, state: State::Dead, ..member("c", "10.0.0.3", &[]) };
+    let advice = advice::advice(&failed, &[crashed], 0, "a").concat();
+    assert!(advice.contains("was refused: the host is up"), "{advice}");
+}
+
+#[test]
+fn the_mark_is_explained_until_it_ends() {
+    let via = Path::Local;
+    let mark = evidence(State::Alive, Cause::Silent { observers: vec!["a".into(), "b".into()], via });
+    let accused = evidence(State::Suspect, Cause::Accused { by: "b".into(), incarnation: 4, via });
+    let refuted =
+        Evidence { incarnation: 5, ..evidence(State::Alive, Cause::Announced { incarnation: 5, via }) };
+    let dead = evidence(State::Dead, Cause::DeclaredDead { by: "b".into(), incarnation: 4, via });
+    for (later, is_marked, advice) in [
+        (None, true, "Its observers got no response"),
+        (Some(accused), true, "Its observers got no response"),
+        (Some(refuted), false, "c was unreachable for a short time"),
+        (Some(evidence(State::Alive, Cause::MarkExpired)), false, "c was unreachable for a short time"),
+        (Some(dead), false, "Its observers got no response"),
+    ] {
+        let Evidence { state, incarnation, .. } = *later.as_ref().unwrap_or(&mark);
+        let status = if state == State::Dead { Status::Failed } else { Status::Alive };
+        let known = Known {
+            agent: "a".to_owned(),
+            clock: Clock::at(Time::ZERO, 7),
+            members: vec![Member { status, state, incarnation, ..member("c", "10.0.0.3", &[]) }],
+            evidence: [mark.clone()].into_iter().chain(later).collect(),
+            health: 0,
+            answered: None,
+            suspicion_ends: None,
+            joined_from: None,
+        };
+        let why = known.explain("c").unwrap();
+        assert_eq!(why.unreachable_since_ns(), is_marked.then_some(7), "{why:?}");
+        assert_eq!((why.evidence[0].kind.as_str(), why.evidence[0].by.len()), ("silent", 2));
+        assert!(why.advice[0].starts_with(advice), "{why:?}");
+        assert_eq!(why.advice.contains(&advice::WHILE_MARKED.to_owned()), is_marked);
+    }
+}

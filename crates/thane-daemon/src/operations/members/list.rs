@@ -6,7 +6,7 @@ use bytes::Bytes;
 use thane::access::{Kind, Level, Need, Principal};
 use thane::sync::lock;
 use thane::{Member, Node};
-use thane_wire::rpc::ResponseBody;
+use thane_wire::rpc;
 
 use crate::events::event::rpc_member;
 
@@ -29,6 +29,8 @@ pub(crate) struct Listed {
     /// The [`Node::revision`], read before the list was built.
     revision: u64,
     pub(crate) members: Vec<Member>,
+    /// The names of the unreachable members, in order.
+    unreachable: Vec<Arc<str>>,
     /// The encoded response that lists all members.
     body: OnceLock<Bytes>,
 }
@@ -45,13 +47,15 @@ impl MemberList {
         if let Some(listed) = before.as_ref().filter(|listed| listed.revision == revision) {
             return Arc::clone(listed);
         }
-        let members = node.members().await;
+        let (members, unreachable) = tokio::join!(node.members(), node.unreachable_members());
         // Most state changes leave the list as it was, and encoding a large cluster is slow.
         let body = match before {
-            Some(before) if looks_same(&before.members, &members) => before.body.clone(),
+            Some(before) if looks_same(&before.members, &members) && before.unreachable == unreachable => {
+                before.body.clone()
+            }
             _ => OnceLock::new(),
         };
-        let listed = Arc::new(Listed { revision, members, body });
+        let listed = Arc::new(Listed { revision, members, unreachable, body });
         lock(&self.cache).list = Some(Arc::clone(&listed));
         listed
     }
@@ -72,14 +76,29 @@ impl Listed {
             return self;
         }
         let visible = self.members.iter().filter(|member| principal.sees(Kind::Node, &member.name));
-        Arc::new(Self { revision: self.revision, members: visible.cloned().collect(), body: OnceLock::new() })
+        let members = visible.cloned().collect();
+        Arc::new(Self {
+            revision: self.revision,
+            members,
+            unreachable: self.unreachable.clone(),
+            body: OnceLock::new(),
+        })
+    }
+
+    /// Returns the RPC form of the members that match.
+    pub(super) fn select(&self, matches: impl Fn(&Member) -> bool) -> rpc::MemberList {
+        let mut list = rpc::MemberList::default();
+        for member in self.members.iter().filter(|member| matches(member)) {
+            list.push(rpc_member(member), self.unreachable.binary_search(&member.name).is_ok());
+        }
+        list
     }
 
     /// Returns the encoded response that lists all members.
     pub(crate) fn body(&self) -> Bytes {
         let encoded = || {
             let mut bytes: Vec<u8> = Vec::new();
-            ResponseBody::Members(self.members.iter().map(rpc_member).collect()).encode(&mut bytes);
+            self.select(|_| true).encode(&mut bytes);
             bytes.into()
         };
         self.body.get_or_init(encoded).clone()

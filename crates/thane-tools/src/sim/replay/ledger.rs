@@ -20,6 +20,7 @@ pub(super) struct Ledger {
 struct Known {
     member: Member,
     evidence: Vec<Evidence>,
+    is_unreachable: bool,
 }
 
 impl Ledger {
@@ -31,6 +32,12 @@ impl Ledger {
                     self.members.remove(&change.member.name);
                 }
                 Happening::Member { change, .. } => self.change(passage.at, change.clone()),
+                Happening::Reachability { is_reachable, change } => {
+                    self.change(passage.at, change.clone());
+                    if let Some(known) = self.members.get_mut(&change.member.name) {
+                        known.is_unreachable = !is_reachable;
+                    }
+                }
                 heard @ Happening::Heard { .. } => {
                     if let Some(change) = self.believed(passage.at, heard) {
                         self.change(passage.at, change);
@@ -44,10 +51,12 @@ impl Ledger {
     fn change(&mut self, at: Time, Change { member, cause }: Change) {
         let (state, incarnation) = (member.state, member.incarnation);
         let piece = Evidence { at, state, incarnation, cause, health: 0, rtt: None };
-        let known = self
-            .members
-            .entry(member.name.clone())
-            .or_insert_with(|| Known { member: member.clone(), evidence: Vec::new() });
+        let known = self.members.entry(member.name.clone()).or_insert_with(|| Known {
+            member: member.clone(),
+            evidence: Vec::new(),
+            is_unreachable: false,
+        });
+        known.is_unreachable &= !matches!(member.status, Status::Failed | Status::Left);
         known.member = member;
         if known.evidence.len() == EVIDENCE_MAX {
             known.evidence.remove(0);
@@ -95,5 +104,9 @@ impl View for Ledger {
 
     fn members(&self) -> Vec<Member> {
         self.members.values().map(|known| known.member.clone()).collect()
+    }
+
+    fn unreachable(&self) -> Vec<Arc<str>> {
+        self.members.iter().filter(|(_, known)| known.is_unreachable).map(|(name, _)| name.clone()).collect()
     }
 }

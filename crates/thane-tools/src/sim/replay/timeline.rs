@@ -59,8 +59,8 @@ impl Line {
     pub(super) fn style(&self) -> Option<Style> {
         Style::of_status(match &*self.kind {
             "failed" => "failed",
-            "suspected" | "accused" => "leaving",
-            "joined" | "refuted" => "alive",
+            "suspected" | "accused" | "unreachable" => "leaving",
+            "joined" | "refuted" | "reachable" => "alive",
             _ => return None,
         })
     }
@@ -144,8 +144,17 @@ impl<'a> Timeline<'a> {
         for part in parts {
             match part {
                 Part::Happened(Happening::Member { what, change }) => {
-                    let text = self.change(at, what, &change, view);
+                    let text = self.change(at, &change, view);
+                    if what == MemberChange::Reaped {
+                        self.states.remove(&*change.member.name);
+                    } else {
+                        self.states.insert(change.member.name.to_string(), change.member.state);
+                    }
                     line(word(what).into(), Some(&change.member.name), text, false);
+                }
+                Part::Happened(Happening::Reachability { is_reachable, change }) => {
+                    let kind = if is_reachable { "reachable" } else { "unreachable" };
+                    line(kind.into(), Some(&change.member.name), self.change(at, &change, view), false);
                 }
                 Part::Happened(Happening::Notice { level, kind, member, text }) => {
                     line(kind.to_string().into(), member.as_deref(), text, level < Level::Warn);
@@ -169,13 +178,7 @@ impl<'a> Timeline<'a> {
         lines
     }
 
-    fn change(
-        &mut self,
-        at: Time,
-        what: MemberChange,
-        Change { member, cause }: &Change,
-        view: &dyn View,
-    ) -> String {
+    fn change(&mut self, at: Time, Change { member, cause }: &Change, view: &dyn View) -> String {
         let evidence = Evidence {
             at,
             state: member.state,
@@ -191,11 +194,6 @@ impl<'a> Timeline<'a> {
             self.suspects.insert(name.clone(), view.evidence(&name).pop());
         } else {
             self.suspects.remove(&name);
-        }
-        if what == MemberChange::Reaped {
-            self.states.remove(&name);
-        } else {
-            self.states.insert(name, member.state);
         }
         text
     }
