@@ -73,6 +73,8 @@ function close(items, change, name) {
 }
 
 function belongs(item, change) {
+  // Each mark of the same member is a separate outage.
+  if (change.kind === 'unreachable' && change.members.some((name) => item.about.has(name))) return false;
   const same = ['kind', 'why', 'service', 'state', 'key'].every((field) => item.change[field] === change[field]);
   return same && change.kind !== 'event' && change.kind !== 'leader' && change.at - item.until < TOGETHER_MS;
 }

@@ -36,7 +36,10 @@ async fn a_full_queue_counts_and_ends_with_one_marker_in_its_place() {
     hub.mark(&mut nobody);
     hub.publish(user(overflow + 1));
     let (marker, mut slow) = marker.await.unwrap();
-    assert_eq!(marker, Some(Event::Missed(Missed { count: 11, members: Vec::new() })));
+    assert_eq!(
+        marker,
+        Some(Event::Missed(Missed { count: 11, members: Vec::new(), unreachable: Vec::new() }))
+    );
     assert_eq!(ltime(slow.next().await), overflow + 1);
 }
 
