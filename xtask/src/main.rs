@@ -175,6 +175,25 @@ Usage: cargo xtask TASK [OPTIONS]
              --logs DIR          save the agents' logs
              --program PATH      use this binary instead of the release build
 
+  bench detection hosts
+           Puts each agent on its own host, and compares Thane with Serf: the milliseconds until all members know of a killed
+           process, a removed container and a silent host, the false alarms during pauses and blackouts, and idle traffic.
+           Fails if a target is missed. Has the same requirements as bench.
+             --agents N          number of agents in each cluster (16)
+             --rounds N          number of measurements of each kind of loss (7)
+             --repeats N         number of times each pause and blackout is tried (3)
+             --idle N            seconds during which idle traffic is measured (30)
+             --seed N            seed for the choice of members (1)
+             --program PATH      use this binary instead of the release build
+
+  bench detection haproxy
+           Counts the requests through HAProxy that fail when a backend's host loses power, with Thane and with real Consul.
+           HAProxy uses the configuration in the manual. Has the same requirements as bench.
+             --rounds N          number of power losses (7)
+             --rate N            requests per second (200)
+             --consul PATH       use this binary instead of installing Consul from conda-forge
+             --program PATH      use this binary instead of the release build
+
   chaos    Runs real agents, half of them Serf, in separate network namespaces. Sends events while injecting loss, delay (if
            the kernel has netem), one-way cuts, partitions, kills and pauses, and applies the simulator's checkers.
            Requires root or unprivileged user namespaces. Leaves nothing behind, however it exits.

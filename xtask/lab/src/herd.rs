@@ -38,6 +38,8 @@ pub(crate) enum What {
     Left(String),
     /// A user event was delivered.
     Event(String),
+    /// A member's instance disappeared from a query for passing instances. A watcher reports this, not the log.
+    OutOfDiscovery(String),
 }
 
 /// A timestamped event from one agent's log.
@@ -80,6 +82,9 @@ pub(crate) enum Place {
     /// Each in an existing network namespace that is named after the agent. The last byte of its address is the agent's
     /// number plus one.
     Namespaces([u8; 3]),
+    /// Each in an existing [namespace](host_namespace) on the network with this number, so that several herds can run
+    /// concurrently. This is for benchmarks, so agents log at the default level.
+    Hosts(u8),
 }
 
 impl fmt::Debug for Herd {
@@ -107,6 +112,7 @@ impl Place {
             Self::Crowd(second) => [127, second, (agent / AGENTS_MAX) as u8],
             Self::Apart(third) => [127, 0, third],
             Self::Namespaces(network) => network,
+            Self::Hosts(network) => [10, 78, network],
         };
         Ipv4Addr::new(a, b, c, (agent % AGENTS_MAX) as u8 + 1)
     }
@@ -115,17 +121,22 @@ impl Place {
     pub(crate) fn rpc(self, agent: usize) -> Ipv4Addr {
         match self {
             Self::Loopback(..) | Self::Crowd(_) | Self::Apart(_) => self.ip(agent),
-            Self::Namespaces(_) => Ipv4Addr::LOCALHOST,
+            Self::Namespaces(_) | Self::Hosts(_) => Ipv4Addr::LOCALHOST,
         }
     }
 
     /// A command that runs in an agent's namespace.
-    fn command(self, agent: usize, program: &Path, tied: bool) -> Command {
+    pub(crate) fn command(self, agent: usize, program: &Path, tied: bool) -> Command {
         let start = if tied { tied_to_us } else { |program: &Path| Command::new(program) };
         match self {
             Self::Loopback(..) | Self::Crowd(_) => start(program),
             // When this process exits, the kernel kills everything in the namespace.
             Self::Apart(_) => Command::new(program),
+            Self::Hosts(network) => {
+                let mut command = Command::new("ip");
+                command.args(["netns", "exec", &host_namespace(network, agent)]).arg(program);
+                command
+            }
             Self::Namespaces(_) => {
                 let mut command = start(Path::new("ip"));
                 command.args(["netns", "exec", &name(agent)]).arg(program);
@@ -246,7 +257,7 @@ impl Herd {
         let mut command = self.place.command(agent, &program, true);
         command.arg("agent").arg(format!("-node={}", name(agent))).arg(format!("-bind={ip}"));
         command.arg(format!("-rpc-addr={}:7373", self.place.rpc(agent)));
-        if !matches!(self.place, Place::Apart(_) | Place::Crowd(_)) {
+        if !matches!(self.place, Place::Apart(_) | Place::Crowd(_) | Place::Hosts(_)) {
             command.arg("-log-level=debug");
         }
         if let Some(seed) = self.oldest_but(agent) {
@@ -296,6 +307,11 @@ impl Herd {
     pub(crate) fn signal(&self, agent: usize, signal: &str) -> Result<()> {
         let Some(process) = &self.agents[agent].process else { return Ok(()) };
         succeeds_quietly(Command::new("kill").arg(format!("-{signal}")).arg(process.0.id().to_string()))
+    }
+
+    /// Returns a sender for events that are observed elsewhere than in the logs.
+    pub(crate) fn sender(&self) -> Sender<News> {
+        self.teller.clone()
     }
 
     /// Takes the events logged since the last call.
@@ -379,6 +395,11 @@ fn own_byte() -> u8 {
 /// The name of the agent with this number.
 pub(crate) fn name(agent: usize) -> String {
     format!("agent-{agent:03}")
+}
+
+/// The name of an agent's network namespace in [`Place::Hosts`].
+pub(crate) fn host_namespace(network: u8, agent: usize) -> String {
+    format!("host-{network}-{agent}")
 }
 
 pub(crate) fn joined(agent: usize) -> What {

@@ -4,6 +4,9 @@
 //! Three clusters of the same size (Serf, Thane and mixed) run concurrently, so that machine load affects them equally.
 //! They all get the same faults in the same order.
 
+mod haproxy;
+mod hosts;
+mod lan;
 mod report;
 mod storm;
 
@@ -65,6 +68,14 @@ enum Blow {
 }
 
 pub(super) fn run(mut arguments: Arguments) -> Result<Outcome> {
+    if arguments.is_next("hosts") {
+        arguments.chore();
+        return hosts::run(arguments);
+    }
+    if arguments.is_next("haproxy") {
+        arguments.chore();
+        return haproxy::run(arguments);
+    }
     let agents: usize = arguments.value("--agents", 16)?;
     let kills: usize = arguments.value("--kills", 8)?;
     let pauses: usize = arguments.value("--pauses", 3)?;
@@ -148,7 +159,7 @@ fn strike(clusters: &mut [Cluster], blow: Blow, victim: usize) -> Result<()> {
         kept.add(since, times);
         let after = |at: Instant| at.duration_since(since).as_secs_f64();
         println!(
-            "    {:5}: first member after {:.2} s, last after {:.2} s",
+            "    {:5}: first member after {:.3} s, last after {:.3} s",
             cluster.kind,
             after(times.0),
             after(times.1)

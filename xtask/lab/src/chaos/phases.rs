@@ -345,7 +345,7 @@ impl Chaos {
                         ));
                     }
                 }
-                What::Joined(_) | What::Left(_) => {}
+                What::Joined(_) | What::Left(_) | What::OutOfDiscovery(_) => {}
             }
         }
         self.wrong.extend(self.witness.take_wrong());

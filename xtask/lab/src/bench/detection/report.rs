@@ -64,13 +64,13 @@ impl<'a> Report<'a> {
     pub(super) fn table(&self) -> String {
         let mut out = String::from("==> detection time in seconds: median (minimum to maximum)\n");
         let columns = ["killed: first", "killed: all", "paused: first", "paused: all"];
-        _ = writeln!(out, "    {:6}{}", "", columns.map(|column| format!("{column:>22}")).concat());
+        _ = writeln!(out, "    {:6}{}", "", columns.map(|column| format!("{column:>27}")).concat());
         for Cluster { kind, killed, paused, .. } in self.clusters {
             let figures = [&killed.first, &killed.last, &paused.first, &paused.last];
             _ = writeln!(
                 out,
                 "    {kind:6}{}",
-                figures.map(|seconds| format!("{:>22}", summary(seconds))).concat()
+                figures.map(|seconds| format!("{:>27}", summary(seconds))).concat()
             );
         }
         let stops = self.spells.iter().filter(|spell| !spell.starved).count();
@@ -135,18 +135,18 @@ impl<'a> Report<'a> {
 }
 
 /// Whether `ours` is statistically no greater than `serfs`, allowing two standard deviations of their difference.
-fn no_more(ours: usize, serfs: usize) -> bool {
+pub(super) fn no_more(ours: usize, serfs: usize) -> bool {
     ours as f64 <= serfs as f64 + 2.0 * ((ours + serfs) as f64).sqrt()
 }
 
 fn summary(values: &[f64]) -> String {
     let least = values.iter().copied().fold(f64::INFINITY, f64::min);
     let most = values.iter().copied().fold(f64::NEG_INFINITY, f64::max);
-    if values.is_empty() { "-".into() } else { format!("{:.2} ({least:.2} to {most:.2})", median(values)) }
+    if values.is_empty() { "-".into() } else { format!("{:.3} ({least:.3} to {most:.3})", median(values)) }
 }
 
 /// The median, or NaN if there are no values.
-fn median(values: &[f64]) -> f64 {
+pub(super) fn median(values: &[f64]) -> f64 {
     let mut sorted = values.to_vec();
     sorted.sort_unstable_by(f64::total_cmp);
     match (sorted.len() / 2, sorted.len() % 2) {
