@@ -111,15 +111,15 @@ fn compare(haproxy: &Path, consul: &Path, thane: &Path, options: Options) -> Res
     let title =
         format!("after a backend's host loses power: median (minimum to maximum) of {}", options.rounds);
     println!("==> {title:<72}{:>24}{:>24}", "Consul", "Thane");
-    let rows: [(&str, fn(&Outage) -> f64); 2] = [
-        ("requests without a successful response within 1 s", |outage| outage.failed as f64),
-        ("milliseconds until the last of them was sent", |outage| outage.duration.as_secs_f64() * 1e3),
-    ];
-    for (title, figure) in rows {
-        let [consul, thane] = [&consul, &thane].map(|outages| spread(outages.iter().map(figure).collect()));
-        println!("    {title:<72}{consul:>24}{thane:>24}");
-    }
+    let outages = [consul, thane];
+    print_row("requests without a successful response within 1 s", &outages, |it| it.failed as f64);
+    print_row("milliseconds until the last of them was sent", &outages, |it| it.duration.as_secs_f64() * 1e3);
     Ok(Outcome::Held)
+}
+
+fn print_row(title: &str, outages: &[Vec<Outage>; 2], figure: fn(&Outage) -> f64) {
+    let [consul, thane] = outages.each_ref().map(|rounds| spread(rounds.iter().map(figure).collect()));
+    println!("    {title:<72}{consul:>24}{thane:>24}");
 }
 
 fn spread(mut values: Vec<f64>) -> String {
