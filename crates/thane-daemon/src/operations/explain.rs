@@ -170,7 +170,7 @@ pub fn record(
             tcp_name(TcpProbe::Refused).clone_into(&mut record.tcp);
         }
         Cause::Unsteady { by } | Cause::Silent { observers: by, .. } => {
-            record.by = by.iter().map(ToString::to_string).collect()
+            record.by = by.iter().map(ToString::to_string).collect();
         }
         Cause::LeaveIntent { ltime, .. } | Cause::JoinIntent { ltime, .. } => record.ltime = *ltime,
         _ => {}
