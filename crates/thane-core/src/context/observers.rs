@@ -2,7 +2,7 @@
 
 use std::sync::Arc;
 
-use thane_wire::gossip::{Finding, Report};
+use thane_wire::gossip::{Finding, Message, Report};
 use thane_wire::stream::Role;
 
 use super::Context;
@@ -13,6 +13,9 @@ use crate::membership::entry::Entry;
 use crate::util::encoded;
 use crate::util::member_id::MemberId;
 use crate::util::time::Time;
+
+/// Maximum number of members that receive a verdict directly from its author.
+const NOTIFIED_MAX: usize = 8;
 
 /// An observer's statement that a member is unreachable.
 #[derive(Debug)]
@@ -71,6 +74,15 @@ impl Context {
         let report = Report { finding, incarnation: entry.incarnation, node: &entry.name, from };
         let message = encoded(|out| report.encode(out));
         self.send_to_member(to, self.table[to].reached_at(), &[message]);
+    }
+
+    /// Sends this node's verdict directly to some members. Gossip alone can miss a member of a small cluster until the
+    /// next round, because it sends each message only four times there.
+    pub(crate) fn announce_verdict(&mut self, subject: MemberId, verdict: &Message<'_>) {
+        let message = encoded(|out| verdict.encode(out));
+        for id in self.choose_observers(NOTIFIED_MAX, |id| id != subject) {
+            self.send_to_member(id, self.table[id].reached_at(), &[&message]);
+        }
     }
 
     /// Opens a connection that carries no data. It never uses TLS, which a paused process could not complete.

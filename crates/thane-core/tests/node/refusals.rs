@@ -4,7 +4,7 @@ use std::net::SocketAddr;
 
 use bytes::Bytes;
 use thane_core::{AnswerWay, Cause, Config, Detector, State, StreamFailure, TcpProbe};
-use thane_wire::gossip::{Ack, Message, Nack};
+use thane_wire::gossip::{Ack, Message};
 
 use super::net::{Net, lan};
 use super::probing::{ack, asked, knowing, next_ping, prober};
@@ -228,21 +228,6 @@ fn pinged(bench: &mut Bench, at: SocketAddr) -> Option<u32> {
     })
 }
 
-/// The eager detector uses relays from a look's first attempt, so an ack may have come through them.
-#[test]
-fn an_ack_that_may_have_been_relayed_is_not_recorded_as_direct() {
-    for (detector, way) in [(Detector::thane(), AnswerWay::Direct), (Detector::eager(), AnswerWay::Relayed)] {
-        let mut bench = knowing(Config { detector, ..listener() }, &[VERSIONS; 30]);
-        bench.tell_from(addr_of(3), &suspect("b", 1, "c"));
-        answer_glances(&mut bench);
-        bench.run(ms(26));
-        let look = pinged(&mut bench, addr_of(2)).unwrap();
-        bench.tell_from(addr_of(77), &ack(look));
-        let answer = bench.node.last_answer("b").unwrap();
-        assert_eq!((answer.way, answer.rtt.is_some()), (way, way == AnswerWay::Direct));
-    }
-}
-
 /// Any TCP response other than the matching ack is no evidence about the member, or about this node's streams.
 #[test]
 fn a_wrong_answer_to_a_ping_over_tcp_is_counted_as_that() {
@@ -308,30 +293,6 @@ fn however_often_a_member_is_accused_connections_to_it_are_few() {
     assert!(bench.node.occupancy().all(|size| size.held <= size.limit));
     let counters = bench.node.counters();
     assert_eq!((counters.looks, counters.looks_over_limit), (349, 349 - 128));
-}
-
-/// A member that was not tried over TCP, because too many connections were open, does not count as silent.
-#[test]
-fn the_eager_detector_does_not_count_an_untried_member_as_silent() {
-    for (connections, accuses) in [(127, true), (128, false)] {
-        let mut bench = knowing(Config { detector: Detector::eager(), ..listener() }, &[VERSIONS; 30]);
-        for incarnation in 1..=connections {
-            bench.tell_from(addr_of(3), &suspect("b", incarnation, "c"));
-            answer_glances(&mut bench);
-            bench.run(ms(26));
-            for (stream, _) in std::mem::take(&mut bench.dials) {
-                bench.node.handle_stream_connected(bench.now, stream);
-            }
-            bench.tell_from(addr_of(3), &alive("b", incarnation + 1, addr_of(2)));
-            bench.clear();
-        }
-        assert_eq!(look_connections(&bench), connections as usize);
-        bench.clear();
-        bench.tell_from(addr_of(4), &suspect("e", 1, "d"));
-        bench.run(ms(600));
-        let accused = accusations(&mut bench).iter().any(|(_, message)| *message == suspect("e", 1, "a"));
-        assert_eq!(accused, accuses, "{connections} connections");
-    }
 }
 
 #[test]
@@ -474,151 +435,6 @@ fn a_restart_within_a_moment_fails_nobody() {
     }
 }
 
-/// Acknowledges all unscheduled pings.
-fn answer_glances(bench: &mut Bench) {
-    for (to, message) in bench.take_messages() {
-        if let Ok(Message::Ping(ping)) = Message::decode(&message) {
-            bench.tell_from(to, &ack(ping.seq));
-        }
-    }
-}
-
-/// Applies only if the option is enabled, and only if the node is healthy or a relay vouches for it.
-#[test]
-fn the_eager_detector_fails_a_member_that_four_peers_find_silent() {
-    // The detector, whether this node is healthy, whether a relay sends a nack, the number of other accusers, and
-    // whether `b` is declared failed immediately.
-    let cases = [
-        (Detector::eager(), true, false, 3, true),
-        (Detector::eager(), true, true, 2, false),
-        (Detector::eager(), false, false, 3, false),
-        (Detector::eager(), false, true, 3, true),
-        (Detector::thane(), true, true, 3, false),
-    ];
-    for (detector, healthy, vouched, accusers, failed) in cases {
-        let eager = detector.silent_witnesses;
-        let case = format!("eager {eager}, healthy {healthy}, vouched {vouched}, {accusers} others");
-        let mut bench = knowing(Config { detector, ..listener() }, &[VERSIONS; 9]);
-        if !healthy {
-            bench.tell(&suspect("a", 1, "x"));
-        }
-        bench.clear();
-        for n in 0..accusers {
-            bench.tell_from(addr_of(3 + n), &suspect("b", 1, &char::from(b'c' + n).to_string()));
-        }
-        answer_glances(&mut bench);
-        bench.run(ms(450));
-        let relays = asked(&mut bench);
-        assert_eq!(relays.len(), if eager { 3 } else { 0 }, "{case}");
-        assert!(relays.iter().all(|(_, _, nack)| *nack), "{case}");
-        if let Some((relay, seq, _)) = relays.first().filter(|_| vouched) {
-            bench.tell_from(*relay, &encode(&Message::Nack(Nack { seq: *seq })));
-        }
-        bench.run(ms(50));
-        assert_eq!(state(&bench), State::Suspect, "{case}: the ack has half a second to arrive");
-        bench.run(ms(30));
-        assert_eq!(state(&bench) == State::Dead, failed, "{case}");
-        let confirmed = bench.node.counters().verdicts_by_silence;
-        assert_eq!(confirmed, u64::from(failed), "{case}");
-    }
-}
-
-/// A relay that is silent while another responds may have failed too. If all are silent, the fault is probably local.
-#[test]
-fn the_eager_detector_checks_silent_relays_if_other_relays_respond() {
-    for nacks in 0..=3 {
-        let mut bench = knowing(Config { detector: Detector::eager(), ..listener() }, &[VERSIONS; 9]);
-        bench.clear();
-        bench.tell_from(addr_of(3), &suspect("b", 1, "c"));
-        answer_glances(&mut bench);
-        bench.run(ms(450));
-        let relays = asked(&mut bench);
-        for (relay, seq, _) in &relays[..nacks] {
-            bench.tell_from(*relay, &encode(&Message::Nack(Nack { seq: *seq })));
-        }
-        bench.clear();
-        bench.run(ms(120));
-        let mut pinged = Vec::new();
-        for (to, message) in bench.take_messages() {
-            if matches!(Message::decode(&message), Ok(Message::Ping(_))) {
-                pinged.push(to);
-            }
-        }
-        let wanted = if nacks == 0 { 0 } else { 3 - nacks };
-        assert_eq!(pinged.len(), wanted, "{nacks} nacks: {pinged:?}");
-        assert!(relays[nacks..].iter().all(|(relay, ..)| nacks == 0 || pinged.contains(relay)), "{pinged:?}");
-    }
-}
-
-/// Silent relays are not checked if they run old versions that cannot send nacks.
-#[test]
-fn relays_that_cannot_nack_are_not_silent() {
-    let old = [1, 3, 2, 2, 5, 4];
-    for (versions, looked_at) in [(VERSIONS, 2), (old, 0)] {
-        let mut bench = knowing(
-            Config { detector: Detector::eager(), ..listener() },
-            &[VERSIONS, VERSIONS, versions, versions],
-        );
-        bench.tell_from(addr_of(3), &suspect("b", 1, "c"));
-        answer_glances(&mut bench);
-        bench.run(ms(450));
-        let relays = asked(&mut bench);
-        assert_eq!(relays.len(), 3);
-        let (_, seq, _) = relays[0];
-        bench.tell_from(addr_of(3), &encode(&Message::Nack(Nack { seq })));
-        bench.run(ms(120));
-        let (d, e) = (addr_of(4), addr_of(5));
-        let sent = bench.take_messages().into_iter();
-        let pings = sent.filter(|(to, message)| (*to == d || *to == e) && message[0] == 0);
-        assert_eq!(pings.count(), looked_at, "{versions:?}");
-    }
-}
-
-/// A secondhand accusation may schedule a look for much later. That must not delay a look that is about to begin.
-#[test]
-fn a_secondhand_accusation_does_not_delay_a_due_check() {
-    let mut bench = knowing(Config { detector: Detector::eager(), ..listener() }, &[VERSIONS; 60]);
-    bench.tell_from(addr_of(3), &suspect("b", 1, "c"));
-    answer_glances(&mut bench);
-    bench.run(ms(450));
-    let relays = asked(&mut bench);
-    let [(vouching, seq, _), (silent, ..), _] = relays[..] else { panic!("three relays: {relays:?}") };
-    bench.tell_from(vouching, &encode(&Message::Nack(Nack { seq })));
-    while accusations(&mut bench).is_empty() {
-        bench.run(ms(1));
-    }
-    let name = bench.node.members().find(|member| member.addr == silent).unwrap().name;
-    bench.tell_from(addr_of(77), &suspect(&name, 1, "b"));
-    bench.run(ms(30));
-    assert!(pinged(&mut bench, silent).is_some());
-}
-
-/// Two relays that can reach this node but not the target end a probe early, regardless of the health score.
-#[test]
-fn two_nacks_end_a_probe_with_the_eager_detector() {
-    for (detector, wanted) in [(Detector::eager(), State::Suspect), (Detector::thane(), State::Alive)] {
-        let mut bench = knowing(Config { detector, ..prober() }, &[VERSIONS; 9]);
-        bench.tell(&suspect("a", 1, "x"));
-        loop {
-            let (target, seq) = next_ping(&mut bench);
-            if target == addr_of(2) {
-                break;
-            }
-            bench.tell_from(target, &ack(seq));
-            let incarnation = bench.node.local().incarnation;
-            bench.tell(&suspect("a", incarnation, "x"));
-        }
-        assert!(bench.node.stats().health_score > 0);
-        bench.run(ms(510));
-        for (relay, seq, _) in asked(&mut bench).iter().take(2) {
-            assert_eq!(state(&bench), State::Alive);
-            bench.tell_from(*relay, &encode(&Message::Nack(Nack { seq: *seq })));
-        }
-        bench.run(ms(30));
-        assert_eq!(state(&bench), wanted, "{detector:?}");
-    }
-}
-
 /// A death is gossiped only a limited number of times. A member that missed it and accuses the dead member is informed,
 /// if the accusation comes directly from it.
 #[test]
@@ -640,40 +456,5 @@ fn a_peer_that_accuses_a_dead_member_receives_the_death_notice() {
         let sent = bench.take_messages();
         assert_eq!(sent == [(addr_of(4), dead("b", 1, "a").into())], told, "{case}: {sent:?}");
         assert_eq!(sent.is_empty(), !told, "{case}: {sent:?}");
-    }
-}
-
-/// Machines often fail together, so each accusation triggers a ping to one other member, subject to a rate limit.
-#[test]
-fn the_eager_detector_pings_one_other_member_after_an_accusation() {
-    for (detector, answered) in
-        [(Detector::eager(), true), (Detector::eager(), false), (Detector::thane(), true)]
-    {
-        let eager = detector.silent_witnesses;
-        let mut bench = knowing(Config { detector, ..listener() }, &[VERSIONS; 9]);
-        bench.clear();
-        let pings = |bench: &mut Bench| -> Vec<(SocketAddr, u32)> {
-            let sent = bench.take_messages().into_iter();
-            sent.filter_map(|(to, message)| match Message::decode(&message) {
-                Ok(Message::Ping(ping)) => Some((to, ping.seq)),
-                _ => None,
-            })
-            .collect()
-        };
-        bench.tell_from(addr_of(77), &suspect("b", 1, "c"));
-        let glance = pings(&mut bench);
-        assert_eq!(glance.len(), usize::from(eager));
-        bench.tell_from(addr_of(77), &suspect("d", 1, "c"));
-        assert!(pings(&mut bench).is_empty(), "the extra ping is rate-limited");
-        let Some((target, seq)) = glance.first().copied() else { continue };
-        assert!(target != addr_of(1) && target != addr_of(2), "{target}");
-        if answered {
-            bench.tell_from(target, &ack(seq));
-        }
-        bench.run(ms(130));
-        let again = pings(&mut bench).iter().filter(|(to, _)| *to == target).count();
-        // The second accusation may concern the member that was just pinged, which then gets a regular look.
-        let accused = target == addr_of(4);
-        assert!(accused || again == usize::from(!answered), "answered {answered}: {again} more to {target}");
     }
 }

@@ -306,7 +306,8 @@ fn assert_told_how(bench: &Bench) {
             assert!(*refusals >= 2 && *since < verdict.at);
             assert!((2..=4).contains(&accusers.len()), "{accusers:?}");
         }
-        Cause::DeclaredDead { by, via: Path::Packet(_), .. } => assert!(by.starts_with('n')),
+        Cause::DeclaredDead { by, via: Path::Packet(_), .. }
+        | Cause::Crashed { by, via: Path::Packet(_), .. } => assert!(by.starts_with('n')),
         other => panic!("{other:?}"),
     }
 }

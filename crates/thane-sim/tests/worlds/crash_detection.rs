@@ -223,13 +223,13 @@ fn paused_and_starved_members_are_failed_no_more_often_than_by_serfs_rules() {
     assert!(thane.1 <= serf.1, "{thane:?}, with Serf's rules {serf:?}");
 }
 
-/// A member whose process is down for a fifth of a second is not declared failed.
+/// A member that shuts down for a fifth of a second is not declared failed.
 #[test]
 fn a_fast_restart_is_no_failure() {
     for seed in 0..20 {
         let mut world = cluster(seed, 8, Quality::good(), |_| Detector::thane());
         let all: Vec<HostId> = world.hosts().collect();
-        world.crash(all[7], Crash::Process);
+        world.terminate(all[7]);
         world.run_for(ms(200));
         world.start(all[7]);
         let seed_addr = world.addr(all[0]);

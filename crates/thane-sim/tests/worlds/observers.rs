@@ -375,6 +375,20 @@ fn pauses_short_blackouts_and_loss_raise_no_mark() {
     }
 }
 
+/// The isolated member suspects others, and its gossip about that is lost. A later pause must not confirm such a suspicion.
+#[test]
+fn no_suspicion_outlives_a_blackout() {
+    for seed in 0..SEEDS {
+        let mut world = cluster(seed, 16);
+        blackout(&mut world, &[host(VICTIM)], ms(3_000));
+        assert!(world.node(host(VICTIM)).unwrap().stats().suspect > 0, "seed {seed}");
+        world.run_for(ms(1_500));
+        let suspects: usize =
+            world.hosts().filter_map(|it| world.node(it)).map(|node| node.stats().suspect).sum();
+        assert_eq!(suspects, 0, "seed {seed}");
+    }
+}
+
 #[test]
 fn a_member_that_only_its_observers_cannot_reach_is_not_marked() {
     let mut world = cluster(1, 8);
@@ -448,34 +462,23 @@ fn a_thousand_members_know_of_a_crash_in_100_ms_and_of_a_silent_host_in_two_seco
     assert!(crashed < ms(100) && silent < ms(2_000));
 }
 
-/// Cuts a cluster of 1,000 in half for 3 s. Returns the bytes that it sends until 20 s later, and the number of failures.
-fn cost_of_partition(capabilities: Capabilities) -> (u64, usize) {
-    let mut world = cluster_with(1, 1_000, |_, config| config.abilities = capabilities);
-    let half: Vec<_> = world.hosts().take(500).collect();
-    blackout(&mut world, &half, ms(3_000));
-    let healed_at = world.now();
-    let marks = count(&world, Sign::Unreachable);
-    assert!(world.run_until(ms(20_000), has_no_marks), "marks remain");
-    let lifted = world.now().since(healed_at);
-    world.run_to(healed_at + ms(20_000));
-
-    let log = world.observer();
-    println!(
-        "{marks} marks, lifted after {lifted:?}; {} packets, {} bytes, {} dials, {} failures",
-        log.packets,
-        log.packet_bytes,
-        log.dials,
-        count(&world, Sign::Failed)
-    );
-    (log.packet_bytes, count(&world, Sign::Failed))
-}
-
+/// Without observers, the same partition costs each member about 600 packets, for suspicions and their refutations.
 #[test]
 #[cfg_attr(debug_assertions, ignore = "long")]
 fn a_partition_of_a_thousand_members_heals_without_a_storm() {
-    let (bytes, failures) = cost_of_partition(Capabilities::CORE);
-    let (bytes_without, failures_without) =
-        cost_of_partition(Capabilities::CORE.without(Capabilities::OBSERVERS));
-    assert!(bytes <= 2 * bytes_without);
-    assert!(failures <= failures_without);
+    let mut world = cluster(1, 1_000);
+    let half: Vec<_> = world.hosts().take(500).collect();
+    blackout(&mut world, &half, ms(3_000));
+    assert!(count(&world, Sign::Unreachable) > 250_000, "most members are marked by the other half");
+
+    assert!(world.run_until(ms(5_000), has_no_marks), "marks remain");
+    let is_quiet = |world: &Cluster| {
+        let mut stats = world.hosts().filter_map(|it| world.node(it)).map(thane_core::Node::stats);
+        stats.all(|stats| stats.suspect == 0 && stats.membership_queue == 0)
+    };
+    assert!(world.run_until(ms(20_000), is_quiet), "gossip does not end");
+    let packets = world.observer().packets / 1_000;
+    println!("quiet at {}, after {packets} packets from each member", world.now());
+    assert!(packets < 1_500);
+    assert_eq!(count(&world, Sign::Failed), 0);
 }

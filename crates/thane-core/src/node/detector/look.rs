@@ -149,7 +149,7 @@ impl FailureDetector {
     }
 
     /// Returns whether `from` is the address of the named member.
-    fn speaks_from(cx: &Context, name: &str, from: SocketAddr) -> bool {
+    pub(super) fn speaks_from(cx: &Context, name: &str, from: SocketAddr) -> bool {
         cx.table.find(name).is_some_and(|id| cx.table[id].reached_at() == from)
     }
 
@@ -420,7 +420,7 @@ impl FailureDetector {
         let (refusals, since) = (look.refusals, look.refused_since);
         if refusals < Self::refusals_needed(cx, id, others)
             || self.too_many_refuse(cx)
-            || self.may_be_cut_off(cx, id, since)
+            || others == 0 && self.may_be_cut_off(cx, id, since)
         {
             return;
         }

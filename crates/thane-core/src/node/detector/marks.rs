@@ -7,7 +7,7 @@ use std::net::SocketAddr;
 use std::ops::Bound;
 use std::sync::Arc;
 
-use thane_wire::gossip::{Dead, Finding, Report};
+use thane_wire::gossip::{Dead, Finding, Message, Report};
 
 use crate::api::event::{Cause, Event, Path};
 use crate::api::member::State;
@@ -36,15 +36,14 @@ impl FailureDetector {
         });
         let cause = Cause::Silent { observers, via: Path::Local };
         if is_eager {
+            let dead = Dead { incarnation, node: &name, from: &own };
             cx.counters.verdicts_by_silence += 1;
-            self.dead(cx, &Dead { incarnation, node: &name, from: &own }, cause, Path::Local);
+            cx.announce_verdict(id, &Message::Dead(dead));
+            self.dead(cx, &dead, cause, Path::Local);
         } else {
-            self.mark(
-                cx,
-                id,
-                &Report { finding: Finding::Unreachable, incarnation, node: &name, from: &own },
-                cause,
-            );
+            let report = Report { finding: Finding::Unreachable, incarnation, node: &name, from: &own };
+            cx.announce_verdict(id, &Message::Report(report));
+            self.mark(cx, id, &report, cause);
         }
     }
 

@@ -34,6 +34,11 @@ use crate::util::member_id::{MEMBERS_MAX, MemberId};
 /// Maximum number of members notified of an accusation per probe interval (see `remind`).
 pub(in crate::node) const REMINDED_MAX: usize = 1024;
 
+/// Maximum number of suspects that receive their accusation again per probe interval.
+const SUSPECTS_REMINDED_MAX: usize = 8;
+/// Number of probe intervals after which every member repeats an accusation, and not only the accusers.
+const LINGERING_INTERVALS: u32 = 3;
+
 /// Fraction of a dead member's retention time after which its name is free. It is less than 1 because members learn of
 /// a death at different times.
 const NEARLY_FORGOTTEN: f64 = 0.9;
@@ -402,6 +407,27 @@ impl FailureDetector {
         cx.send_to_member(id, to, &[message]);
     }
 
+    /// Repeats accusations directly to the accused.
+    ///
+    /// Gossip sends an accusation only a few times, and an outage can swallow all of them, or the refutation. The
+    /// suspicion then lingers for up to half a minute. A confirmation shortens its timeout as measured from its start,
+    /// so the suspect's next brief stall would make it expire immediately.
+    pub(super) fn remind_suspects(cx: &mut Context) {
+        if cx.table.suspect() == 0 || cx.held.is_some() {
+            return;
+        }
+        let own = cx.own_name();
+        let lingering = cx.config.probe_interval * LINGERING_INTERVALS;
+        let suspects = cx.table.choose(&mut cx.rng, SUSPECTS_REMINDED_MAX, |_, entry| {
+            entry
+                .suspicion()
+                .is_some_and(|it| it.accusers().contains(&own) || cx.now.since(it.since()) >= lingering)
+        });
+        for id in suspects {
+            Self::say_what_is_held(cx, id, cx.table[id].reached_at());
+        }
+    }
+
     /// Rate-limits work that peers can trigger at will: once per member per interval, for a bounded number of members.
     fn may_remind(&mut self, cx: &mut Context, id: MemberId) -> bool {
         let now = cx.now;
@@ -432,7 +458,7 @@ impl FailureDetector {
         let Some(id) = cx.table.find(suspect.node) else { return };
         let entry = &cx.table[id];
         if entry.state == State::Forgotten || suspect.incarnation < entry.incarnation {
-            return self.correct_outdated_accusation(cx, id, via);
+            return self.correct_outdated_accusation(cx, id, suspect.from, via);
         }
         if self.is_unannounced_incarnation(cx, id, suspect.incarnation) {
             return Self::ignore_accusation(cx, suspect.node, suspect.incarnation);
@@ -602,7 +628,7 @@ impl FailureDetector {
         let Some(id) = cx.table.find(dead.node) else { return };
         let entry = &cx.table[id];
         if entry.state == State::Forgotten || dead.incarnation < entry.incarnation {
-            return self.correct_outdated_accusation(cx, id, via);
+            return self.correct_outdated_accusation(cx, id, dead.from, via);
         }
         let dead = &if !self.is_unannounced_incarnation(cx, id, dead.incarnation) {
             *dead
@@ -789,16 +815,16 @@ impl FailureDetector {
         cx.send(from, Receiver::Sender, Checksum::Omit, &[message]);
     }
 
-    /// Repeats this node's announcement to an authenticated member that accuses an earlier incarnation.
+    /// Repeats this node's announcement to a member that accuses an earlier incarnation.
     ///
-    /// A member that has restarted cannot decrypt packets until its next handshake, so it can miss every copy of an
-    /// announcement. It would then declare this node failed, and learn better only from a state exchange.
-    fn correct_outdated_accusation(&self, cx: &mut Context, accused: MemberId, via: Path) {
+    /// A member can miss every copy of an announcement while it is cut off or, after a restart, lacks its keys. It would
+    /// then declare this node failed, and learn better only from a state exchange.
+    fn correct_outdated_accusation(&self, cx: &mut Context, accused: MemberId, accuser: &str, via: Path) {
         let is_running = !self.sent_leave && !self.is_unannounced();
         if let Path::Packet(from) = via
             && accused == cx.own
             && is_running
-            && cx.sender().is_some()
+            && (cx.sender().is_some() || cx.observes() && Self::speaks_from(cx, accuser, from))
         {
             let message = encode_alive(&cx.table[cx.own], &cx.announced_versions(cx.own));
             cx.send(from, Receiver::Sender, Checksum::Omit, &[message]);

@@ -231,6 +231,7 @@ impl FailureDetector {
             cx.timers.set(cx.now + cx.config.probe_interval / 2, Timer::Heartbeat);
         }
         self.review_marks(cx);
+        Self::remind_suspects(cx);
 
         let subjects = self.observation.subjects.iter();
         let moved =

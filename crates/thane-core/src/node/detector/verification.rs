@@ -16,7 +16,7 @@ use std::net::SocketAddr;
 use std::sync::Arc;
 use std::time::Duration;
 
-use thane_wire::gossip::{Dead, Finding, Report};
+use thane_wire::gossip::{Dead, Finding, Message, Report};
 
 use crate::api::event::{Cause, Path};
 use crate::api::notice::{Level, Subsystem};
@@ -241,6 +241,7 @@ impl FailureDetector {
         });
         let cause = Cause::Refused { refusals: accusers.len() as u32, since, accusers };
         let dead = Dead { incarnation: cx.table[id].incarnation, node: &name, from: &cx.own_name() };
+        cx.announce_verdict(id, &Message::Crashed(dead));
         self.dead(cx, &dead, cause, Path::Local);
     }
 
