@@ -626,6 +626,8 @@ impl Meter {
         }
         if let Some(crash) = seat.crash {
             let record = &mut self.crashes[crash];
+            // A proven crash needs no suspicion.
+            record.suspected.get_or_insert(at);
             record.delays.push(at.since(record.at).as_secs_f32());
         }
         self.logs.add(at, by, about, EntryKind::Failed, || in_words(&change.cause));

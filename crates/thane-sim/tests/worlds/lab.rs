@@ -26,8 +26,8 @@ fn where_nothing_happens_nothing_is_measured() {
             .iter()
             .all(|sample| sample.up == 20 && sample.differing == 0 && sample.wrong_entries == 0)
     );
-    // Each member sends one ping and one ack per second, and has nothing to gossip.
-    assert!((1.9..2.6).contains(&report.traffic.packets), "{:?}", report.traffic);
+    // Each member sends one ping, one ack and two heartbeats per second, and has nothing to gossip.
+    assert!((3.9..4.6).contains(&report.traffic.packets), "{:?}", report.traffic);
     // There is an exchange about every 30 s, and both ends send.
     assert!(report.traffic.stream_bytes > 0.0 && report.traffic.busiest_bytes >= report.traffic.packet_bytes);
     let sent: u64 = report.samples.iter().map(|sample| sample.packets).sum();
@@ -37,7 +37,7 @@ fn where_nothing_happens_nothing_is_measured() {
 
 #[test]
 fn every_live_member_knows_of_a_crash_and_the_times_are_in_order() {
-    let report = run("nodes=30, loss=2%, fault=crash 3 at 5s, watch=1, duration=60s", 2);
+    let report = run("nodes=30, loss=2%, fault=power-loss 3 at 5s, watch=1, duration=60s", 2);
     assert_eq!(report.crashes.len(), 3);
     for crash in &report.crashes {
         // Members that crashed at the same time do not count.
@@ -56,8 +56,25 @@ fn every_live_member_knows_of_a_crash_and_the_times_are_in_order() {
 }
 
 #[test]
+fn the_time_until_all_members_avoid_a_host_counts_marks_and_failures() {
+    for (fault, expected_ms) in [("remove 1", 0..50), ("power-loss 1", 1_100..2_000)] {
+        let report = run(&format!("nodes=12, fault={fault} at 6s, duration=25s"), 1);
+        assert!(
+            expected_ms.contains(&report.alarms.avoided_after_ms_median.unwrap()),
+            "{fault}: {:?}",
+            report.alarms
+        );
+        assert!(report.crashes[0].suspected.is_some());
+        assert_eq!(report.alarms.marks_of_the_living, 0);
+    }
+
+    let frozen = run("nodes=12, fault=freeze 1 at 6s for 2s, duration=15s", 1).alarms;
+    assert_eq!((frozen.marks_of_the_living, frozen.paused, frozen.wrong), (11, 0, 0));
+}
+
+#[test]
 fn the_timeline_of_a_crash_says_who_accused_and_who_confirmed() {
-    let report = run("nodes=30, fault=crash node-7 at 5s, watch=node-7, duration=40s", 3);
+    let report = run("nodes=30, fault=power-loss node-7 at 5s, watch=node-7, duration=40s", 3);
     let timeline = report.timeline.unwrap();
     assert_eq!(timeline.member, "node-7");
     let count = |kind: EntryKind| timeline.entries.iter().filter(|entry| entry.kind == kind).count();
