@@ -1,24 +1,46 @@
-"""A client for Thane's HTTP API: members, keys, topics and locks."""
+"""A client for Thane's HTTP API: services, members, keys, topics and locks. For asyncio, see `thane.aio`."""
 
-from ._client import Client, Member
-from ._errors import ConflictError, DeniedError, InDoubtError, NotFoundError, ThaneError, UnavailableError
-from ._keys import Change, Entry, Keys
-from ._locks import Lock
+from ._blocking import Client, Keys, Lock, Registration, Services, Stream
+from ._errors import (
+    ClosedError,
+    ConflictError,
+    DeniedError,
+    InDoubtError,
+    NotFoundError,
+    ThaneError,
+    TLSError,
+    UnavailableError,
+)
+from ._keys import Change, Delete, DeleteTree, Edit, Entry, Put
+from ._locks import Holder
+from ._members import Member
+from ._services import Instance
 from ._topics import Gap, Message
 
 __all__ = [
     "Change",
     "Client",
+    "ClosedError",
     "ConflictError",
+    "Delete",
+    "DeleteTree",
     "DeniedError",
+    "Edit",
     "Entry",
     "Gap",
+    "Holder",
     "InDoubtError",
+    "Instance",
     "Keys",
     "Lock",
     "Member",
     "Message",
     "NotFoundError",
+    "Put",
+    "Registration",
+    "Services",
+    "Stream",
+    "TLSError",
     "ThaneError",
     "UnavailableError",
 ]

@@ -1,6 +1,7 @@
 """A subscriber's position, and the file that persists it."""
 
 import os
+import threading
 from contextlib import suppress
 from pathlib import Path
 
@@ -12,8 +13,10 @@ class Position:
     """
 
     def __init__(self, start: str, path: Path | None) -> None:
-        self._path = path
+        self.path = path
         self._saved = ""
+        # The write of a canceled task keeps running in its thread.
+        self._writing = threading.Lock()
         self.cursor = start
         ids: list[str] = []
         if path:
@@ -26,19 +29,23 @@ class Position:
 
     def save(self) -> None:
         """Replace the file atomically and durably, if its content has changed."""
-        text = "".join(f"{line}\n" for line in [self.cursor, *sorted(self.unacknowledged)])
-        if self._path is None or text == self._saved:
-            return
-        partial = self._path.with_name(f"{self._path.name}.new")
-        with partial.open("wb") as file:
-            file.write(text.encode())
-            file.flush()
-            os.fsync(file.fileno())
-        partial.replace(self._path)
-        if os.name == "posix":
-            directory = os.open(self._path.parent, os.O_RDONLY)
-            try:
-                os.fsync(directory)
-            finally:
-                os.close(directory)
-        self._saved = text
+        with self._writing:
+            text = "".join(f"{line}\n" for line in [self.cursor, *sorted(self.unacknowledged)])
+            if self.path and text != self._saved:
+                _replace(self.path, text)
+                self._saved = text
+
+
+def _replace(path: Path, text: str) -> None:
+    partial = path.with_name(f"{path.name}.new")
+    with partial.open("wb") as file:
+        file.write(text.encode())
+        file.flush()
+        os.fsync(file.fileno())
+    partial.replace(path)
+    if os.name == "posix":
+        directory = os.open(path.parent, os.O_RDONLY)
+        try:
+            os.fsync(directory)
+        finally:
+            os.close(directory)

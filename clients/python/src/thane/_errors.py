@@ -33,6 +33,14 @@ class NotFoundError(ThaneError):
     """The topic, key or session does not exist."""
 
 
+class TLSError(ThaneError):
+    """A certificate is not trusted, or the agent does not serve HTTPS at this address. It is never retried."""
+
+
+class ClosedError(ThaneError):
+    """The client was closed while it waited for a lock or a registration."""
+
+
 TRANSIENT = (UnavailableError, InDoubtError)
 
 _CLASSES: dict[str, type[ThaneError]] = {
@@ -44,8 +52,8 @@ _CLASSES: dict[str, type[ThaneError]] = {
     "unreachable": UnavailableError,
 }
 
-# For responses without a kind, which come from the server's guard or from a proxy.
-_KINDS = {403: "denied", 408: "unavailable", 429: "overloaded"}
+# For responses without a kind, which come from the server's guard, from Consul's API or from a proxy.
+_KINDS = {403: "denied", 408: "unavailable", 429: "overloaded", 501: "disabled"}
 
 
 def undecided(method: str, message: str, kind: str = "in-doubt", code: str = "") -> ThaneError:

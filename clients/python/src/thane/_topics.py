@@ -5,16 +5,15 @@ cursor could not be resumed exactly.
 """
 
 from base64 import b64decode
-from collections.abc import Callable, Generator
+from collections import deque
+from collections.abc import Callable
 from dataclasses import dataclass
 from typing import Any
 
 from ._cursor import Position
 from ._errors import NotFoundError, ThaneError, UnavailableError
-from ._transport import Backoff, Transport, duration, escape, log
-
-# Seconds that the agent waits for a message before it responds with none.
-_WAIT = 25.0
+from ._streams import Stream
+from ._transport import LONG_POLL, Backoff, Transport, duration, escape, log
 
 
 @dataclass(frozen=True)
@@ -50,51 +49,76 @@ def log_gap(gap: Gap) -> None:
     log.warning("Gap in topic %r: %s", gap.topic, gap.detail)
 
 
-class Subscription:
+class Subscription(Stream[Message]):
     """Reads one topic from a position."""
 
     def __init__(self, transport: Transport, topic: str, position: Position, on_gap: Callable[[Gap], None]) -> None:
-        self._transport = transport
+        super().__init__(transport)
         self._topic = topic
         self._position = position
         self._on_gap = on_gap
-        # Resolve "now" before the first iteration, so that no later message is missed.
-        if position.cursor == "now":
-            try:
-                position.cursor = self._poll(0, retry_on=(UnavailableError,))["cursor"]
-            except NotFoundError:
-                position.cursor = "oldest"
-        position.save()
+        self._repeats = frozenset(position.unacknowledged)
+        self._items: deque[Any] = deque()
+        self._delivered: Message | None = None
 
-    def messages(self) -> Generator[Message, None, None]:
+    async def __aenter__(self) -> "Subscription":
+        await self._resolve_now()
+        await self._save()
+        return self
+
+    async def _next(self) -> Message:
         position = self._position
-        while True:
-            # The topic may not exist yet, or a restarted agent may not have copied it.
-            batch = self._poll(_WAIT, retry_on=(UnavailableError, NotFoundError))
-            if note := batch.get("note"):
-                self._on_gap(Gap(self._topic, "reset", 0, note))
-            for item in batch["messages"]:
-                if "payload" in item:
-                    redelivered = item["id"] in position.unacknowledged
-                    # One write acknowledges the previous message and records the delivery of this one.
-                    position.unacknowledged.add(item["id"])
-                    position.save()
-                    payload = b64decode(item["payload"]["base64"])
-                    yield Message(item["id"], item["member"], payload, item["cursor"], redelivered)
-                    position.unacknowledged.remove(item["id"])
-                else:
-                    reason, missing = item["why"], item["missing"]
-                    self._on_gap(Gap(self._topic, reason, missing, f"{missing} messages were {reason}"))
-                position.cursor = item["cursor"]
-            position.cursor = batch["cursor"]
-            position.save()
+        if self._delivered:
+            position.unacknowledged.remove(self._delivered.id)
+            position.cursor = self._delivered.cursor
+            self._delivered = None
+        await self._resolve_now()
 
-    def _poll(self, wait: float, retry_on: tuple[type[ThaneError], ...]) -> Any:
+        while True:
+            if not self._items or self._transport.runtime.is_stopped():
+                # Even a closed subscription saves its last acknowledgment.
+                await self._save()
+                await self._fetch()
+            item = self._items[0]
+            if "payload" in item:
+                # One write acknowledges the previous message and records the delivery of this one.
+                position.unacknowledged.add(item["id"])
+                await self._save()
+                self._items.popleft()
+                payload, is_repeat = b64decode(item["payload"]["base64"]), item["id"] in self._repeats
+                self._delivered = Message(item["id"], item["member"], payload, item["cursor"], is_repeat)
+                return self._delivered
+            if "why" in item:
+                reason, missing = item["why"], item["missing"]
+                self._on_gap(Gap(self._topic, reason, missing, f"{missing} messages were {reason}"))
+            position.cursor = self._items.popleft()["cursor"]
+
+    async def _resolve_now(self) -> None:
+        """Replace "now" with a cursor, so that a reconnection cannot skip messages."""
+        if self._position.cursor == "now":
+            try:
+                self._position.cursor = (await self._poll(0, retry_on=(UnavailableError,)))["cursor"]
+            except NotFoundError:
+                self._position.cursor = "oldest"
+
+    async def _fetch(self) -> None:
+        # The topic may not exist yet, or a restarted agent may not have copied it.
+        batch = await self._poll(LONG_POLL, retry_on=(UnavailableError, NotFoundError))
+        if note := batch.get("note"):
+            self._on_gap(Gap(self._topic, "reset", 0, note))
+        self._items.extend([*batch["messages"], {"cursor": batch["cursor"]}])
+
+    async def _poll(self, wait: float, retry_on: tuple[type[ThaneError], ...]) -> Any:
+        self._transport.runtime.check()
         backoff = Backoff(f"the subscription to {self._topic!r}")
         path = f"topics/{escape(self._topic)}/messages"
         query = {"from": self._position.cursor, "portable": "true", "count": "256", "wait": duration(wait)}
         while True:
             try:
-                return self._transport.call("GET", path, query, timeout=wait + self._transport.timeout)
+                return await self._transport.call("GET", path, query, timeout=wait + self._transport.timeout)
             except retry_on as error:
-                backoff.sleep(error)
+                await self._transport.runtime.sleep(backoff.next_delay(error))
+
+    async def _save(self) -> None:
+        if self._position.path:
+            await self._transport.runtime.offload(self._position.save)

@@ -1,24 +1,31 @@
-"""HTTP requests, event streams and backoff."""
+"""Requests, event streams and backoff."""
 
 import json
 import logging
 import random
-import socket
-import time
+import ssl
+from collections import deque
 from collections.abc import Iterator, Mapping
-from contextlib import closing, contextmanager
-from http.client import HTTPConnection, HTTPException, HTTPResponse, HTTPSConnection
+from contextlib import contextmanager
+from dataclasses import dataclass, field, replace
 from typing import Any
-from urllib.parse import quote, urlencode, urlsplit
+from urllib.parse import quote, urlencode
 
-from ._errors import ThaneError, UnavailableError, from_response, undecided
+from ._connection import Connection, Pool
+from ._errors import TRANSIENT, NotFoundError, ThaneError, TLSError, UnavailableError, from_response, undecided
+from ._runtime import Runtime, now
+from ._settings import Settings
 
 log = logging.getLogger("thane")
 
 Query = Mapping[str, str | list[str] | None]
 
+# Seconds that the agent waits for a message, a lock or a change before it responds.
+LONG_POLL = 25.0
 # The agent sends a comment every 15 s, so a stream that is silent for this many seconds is dead.
 _SILENCE_MAX = 45.0
+# Maximum number of seconds for releasing a lock or deregistering a service.
+_CLEANUP_MAX = 5.0
 
 
 def escape(name: str) -> str:
@@ -32,7 +39,12 @@ def duration(seconds: float) -> str:
 
 
 def to_bytes(value: bytes | str) -> bytes:
-    return value.encode() if isinstance(value, str) else value
+    if isinstance(value, str):
+        return value.encode()
+    try:
+        return bytes(memoryview(value))
+    except TypeError:
+        raise TypeError(f"expected str or bytes, not {type(value).__name__}") from None
 
 
 class Backoff:
@@ -53,85 +65,156 @@ class Backoff:
         self._delay = min(max(self._delay * 2, 0.1), self._maximum)
         return random.uniform(self._delay / 2, self._delay)
 
-    def sleep(self, reason: object) -> None:
-        time.sleep(self.next_delay(reason))
 
-
-class _UnixConnection(HTTPConnection):
-    def __init__(self, path: str, timeout: float) -> None:
-        super().__init__("localhost", timeout=timeout)
-        self._path = path
-
-    def connect(self) -> None:
-        self.sock = socket.socket(socket.AF_UNIX)
-        self.sock.settimeout(self.timeout)
-        self.sock.connect(self._path)
-
-
+@dataclass(frozen=True)
 class Transport:
-    """Sends requests to one agent.
+    """Sends requests to one agent. A path is relative to /v1/thane/, unless it starts with a slash."""
 
-    Each request has its own connection. If a reused connection turned out to be closed, there would be no way to tell
-    whether the agent had received the write.
-    """
+    settings: Settings
+    timeout: float
+    runtime: Runtime
+    """Runs the requests. The client never stops the runtime of its own transport."""
+    closing: Runtime
+    """Stopped when the client is closed."""
+    pool: Pool = field(default_factory=Pool)
 
-    def __init__(self, address: str, token: str, timeout: float) -> None:
-        self.timeout = timeout
-        self._address = address
-        self._url = url = urlsplit(address if "://" in address else f"http://{address}")
-        is_tcp = url.scheme in ("http", "https") and url.hostname and url.port != 0 and url.path in ("", "/")
-        if not (is_tcp or (url.scheme == "unix" and url.path and not url.netloc)):
-            raise ValueError(f"invalid address {address!r}: use HOST:PORT, https://HOST:PORT or unix:///PATH")
-        self._headers = {"Authorization": f"Bearer {token}"} if token else {}
+    def detached(self) -> "Transport":
+        """Return a transport with a separate runtime, which keeps running if the client is closed."""
+        return replace(self, runtime=type(self.runtime)())
 
-    def call(
+    def closable(self) -> "Transport":
+        """Return a transport with a separate runtime, which stops if the client is closed."""
+        return replace(self, runtime=type(self.runtime)(self.closing))
+
+    async def call(
         self, method: str, path: str, query: Query | None = None, body: bytes = b"", *, timeout: float | None = None
     ) -> Any:
         """Send a request once. Return the JSON of its response, or None if the response is empty."""
-        with self._request(method, path, query or {}, body, "application/json", timeout or self.timeout) as response:
-            return json.loads(response.read() or "null")
+        document, _headers = await self.exchange(method, path, query or {}, body, timeout or self.timeout)
+        return document
 
-    def stream(self, path: str, query: Query) -> Iterator[Any]:
-        """Yield the JSON of each server-sent event. The end of the stream raises `UnavailableError`.
+    async def exchange(
+        self, method: str, path: str, query: Query, body: bytes, timeout: float
+    ) -> tuple[Any, dict[str, str]]:
+        """Like `call`, but also return the headers."""
+        connection = await self._request(method, path, query, body, "application/json", timeout)
+        with self.failures(connection, method):
+            response = json.loads(await connection.read_all() or "null"), connection.headers
+        self.pool.put(connection)
+        return response
 
-        If the agent is stale, `{"stale": True}` comes first.
-        """
-        with self._request("GET", path, query, b"", "text/event-stream", _SILENCE_MAX) as response:
-            if response.headers.get_content_type() != "text/event-stream":
-                raise ThaneError(f"the agent at {self._address} cannot stream {path!r}; upgrade it", "disabled")
-            if response.getheader("X-Thane-Stale-Ms"):
-                yield {"stale": True}
-            for line in response:
-                # The agent writes each document on one line.
-                if line.startswith(b"data:"):
-                    yield json.loads(line.removeprefix(b"data:"))
-        raise UnavailableError(f"the agent at {self._address} closed the stream", "unavailable")
+    async def stream(self, path: str, query: Query | None = None) -> "Events":
+        connection = await self._request("GET", path, query or {}, b"", "text/event-stream", self.timeout)
+        if not connection.headers.get("content-type", "").startswith("text/event-stream"):
+            connection.close()
+            raise ThaneError(f"the agent at {self.settings.address} cannot stream {path!r}; upgrade it", "disabled")
+        connection.timeout = _SILENCE_MAX
+        return Events(self, connection)
+
+    async def clean_up(self, activity: str, method: str, path: str, lease: float) -> None:
+        """Remove something that would otherwise expire after `lease` seconds. A failure is only logged."""
+        backoff = Backoff(activity, maximum=0.5)
+        deadline = now() + min(lease / 3, _CLEANUP_MAX)
+        while True:
+            try:
+                await self.call(method, path, timeout=max(deadline - now(), 0.1))
+                return
+            except NotFoundError:
+                return
+            except ThaneError as error:
+                if not isinstance(error, TRANSIENT) or now() >= deadline:
+                    log.warning("Giving up %s: %s", activity, error)
+                    return
+                await self.runtime.sleep(backoff.next_delay(error))
 
     @contextmanager
-    def _request(
-        self, method: str, path: str, query: Query, body: bytes, accept: str, timeout: float
-    ) -> Iterator[HTTPResponse]:
-        parameters = urlencode({name: value for name, value in query.items() if value is not None}, doseq=True)
-        headers = {**self._headers, "Accept": accept}
-        with closing(self._connection(timeout)) as connection:
-            try:
-                connection.connect()
-            except OSError as error:
-                message = f"cannot connect to the agent at {self._address}: {error}"
-                raise UnavailableError(message, "unavailable") from error
-            try:
-                connection.request(method, f"/v1/thane/{path}?{parameters}", body or None, headers)
-                with connection.getresponse() as response:
-                    if response.status >= 300:
-                        message = response.read().decode(errors="replace").strip() or response.reason
-                        kind, code = (response.getheader(name, "") for name in ("X-Thane-Error", "X-Thane-Error-Code"))
-                        raise from_response(method, response.status, message, kind, code)
-                    yield response
-            except (OSError, HTTPException, json.JSONDecodeError, UnicodeDecodeError) as error:
-                raise undecided(method, f"no complete response from the agent at {self._address}: {error}") from error
+    def failures(self, connection: Connection, method: str | None) -> Iterator[None]:
+        """Close the connection after any exception, and classify the network's. `method` is None until it is open."""
+        try:
+            yield
+        except BaseException as error:
+            connection.close()
+            if not isinstance(error, OSError | ValueError):
+                raise
+            self.runtime.check()
+            # If the agent's host has restarted, the other connections are dead too, but do not show it.
+            self.pool.clear()
+            agent = f"the agent at {self.settings.address}"
+            # With TLS 1.3, the rejection of a client certificate arrives after the handshake.
+            if isinstance(error, ssl.SSLError) and (method is None or _rejects_certificate(error)):
+                raise TLSError(f"TLS with {agent} failed: {error}; check the address and the CA", "invalid") from error
+            if method is None:
+                raise UnavailableError(f"cannot connect to {agent}: {error}", "unavailable") from error
+            raise undecided(method, f"no complete response from {agent}: {error}") from error
 
-    def _connection(self, timeout: float) -> HTTPConnection:
-        if self._url.scheme == "unix":
-            return _UnixConnection(self._url.path, timeout)
-        connection = HTTPSConnection if self._url.scheme == "https" else HTTPConnection
-        return connection(self._url.netloc, timeout=timeout)
+    async def _request(
+        self, method: str, path: str, query: Query, body: bytes, accept: str, timeout: float
+    ) -> Connection:
+        """Return a connection that is ready to read the body of a successful response."""
+        is_consul = path.startswith("/")
+        parameters = urlencode({name: value for name, value in query.items() if value is not None}, doseq=True)
+        target = f"{path if is_consul else '/v1/thane/' + path}?{parameters}"
+        headers = {"Host": self.settings.authority, "Accept": accept}
+        if self.settings.token:
+            headers["Authorization"] = f"Bearer {self.settings.token}"
+
+        if connection := self.pool.take():
+            connection.runtime = self.runtime
+            connection.timeout = timeout
+        else:
+            connection = Connection(self.runtime, timeout)
+            with self.failures(connection, None):
+                await connection.open(self.settings)
+        with self.failures(connection, method):
+            await connection.request(method, target, headers, body)
+            if connection.status < 300:
+                return connection
+            message = (await connection.read_all()).decode(errors="replace").strip() or f"status {connection.status}"
+
+        # Thane's own routes respond with a bare 404 only if the route does not exist.
+        kind = "not-found" if is_consul and connection.status == 404 else connection.headers.get("x-thane-error", "")
+        error = from_response(
+            method, connection.status, message, kind, connection.headers.get("x-thane-error-code", "")
+        )
+        self.pool.put(connection)
+        raise error
+
+
+class Events:
+    """A stream of server-sent events. Use it in a `with` statement."""
+
+    def __init__(self, transport: Transport, connection: Connection) -> None:
+        self.is_stale = "x-thane-stale-ms" in connection.headers
+        self._transport = transport
+        self._connection = connection
+        self._lines: deque[bytes] = deque()
+        self._partial: list[bytes] = []
+
+    def __enter__(self) -> "Events":
+        return self
+
+    def __exit__(self, *exception: object) -> None:
+        self._connection.close()
+
+    async def next(self) -> Any:
+        """Return the JSON of the next event. The end of the stream raises `UnavailableError`."""
+        with self._transport.failures(self._connection, "GET"):
+            # The agent writes each document on one line.
+            while not (line := await self._line()).startswith(b"data:"):
+                pass
+            return json.loads(line.removeprefix(b"data:"))
+
+    async def _line(self) -> bytes:
+        while not self._lines:
+            if not (part := await self._connection.read()):
+                raise ConnectionError("the stream has ended")
+            self._partial.append(part)
+            if b"\n" in part:
+                *lines, rest = b"".join(self._partial).split(b"\n")
+                self._lines.extend(lines)
+                self._partial = [rest]
+        return self._lines.popleft()
+
+
+def _rejects_certificate(error: ssl.SSLError) -> bool:
+    return "ALERT" in str(error) and ("CERTIFICATE" in str(error) or "UNKNOWN_CA" in str(error))
