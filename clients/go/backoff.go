@@ -24,9 +24,7 @@ func (b *backoff) next(reason error) time.Duration {
 		b.client.logf("thane: retrying %s: %v", b.activity, reason)
 		b.delay = 50 * time.Millisecond
 	}
-	if b.delay *= 2; b.delay > b.maximum {
-		b.delay = b.maximum
-	}
+	b.delay = shorter(2*b.delay, b.maximum)
 	// Jitter keeps clients from all returning together. Before Go 1.20, math/rand gives every process the same numbers.
 	return b.delay/2 + time.Duration(time.Now().UnixNano())%(b.delay/2+1)
 }
@@ -47,4 +45,11 @@ func sleep(ctx context.Context, d time.Duration) error {
 	case <-ctx.Done():
 	}
 	return ctx.Err()
+}
+
+func shorter(a, b time.Duration) time.Duration {
+	if a < b {
+		return a
+	}
+	return b
 }

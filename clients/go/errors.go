@@ -1,8 +1,10 @@
 package thane
 
 import (
+	"context"
 	"errors"
 	"io"
+	"net"
 	"net/http"
 	"strings"
 )
@@ -17,8 +19,10 @@ var (
 	ErrConflict = errors.New("thane: conflict")
 	// ErrDenied means that the token is missing or invalid, or does not allow the request.
 	ErrDenied = errors.New("thane: denied")
-	// ErrNotFound means that the key or topic does not exist.
+	// ErrNotFound means that the key or topic does not exist, or that the lock is free.
 	ErrNotFound = errors.New("thane: not found")
+	// ErrTLS means that a certificate is not trusted, or that the agent does not serve HTTPS at this address. It is never retried.
+	ErrTLS = errors.New("thane: TLS failed")
 	// ErrLockLost means that a lock is no longer held.
 	ErrLockLost = errors.New("thane: the lock is no longer held")
 )
@@ -50,6 +54,30 @@ func (e *Error) Is(target error) bool { return target == e.class }
 // Unwrap returns the error of the network or the context, if there is one.
 func (e *Error) Unwrap() error { return e.cause }
 
+func invalid(message string) *Error { return &Error{Kind: "invalid", Message: message} }
+
+func tlsFailure(cause error) *Error {
+	message := "TLS with the agent failed: " + cause.Error() + "; check the address and the CA"
+	return &Error{Kind: "invalid", Message: message, class: ErrTLS, cause: cause}
+}
+
+// isInterruption reports whether the network or the context ended a handshake, rather than either side's TLS.
+func isInterruption(err error) bool {
+	var network *net.OpError
+	if errors.As(err, &network) {
+		return network.Op != "remote error" && network.Op != "local error"
+	}
+	return errors.Is(err, io.EOF) || errors.Is(err, io.ErrUnexpectedEOF) ||
+		errors.Is(err, context.Canceled) || errors.Is(err, context.DeadlineExceeded)
+}
+
+// rejectsCertificate recognizes the rejection of a client certificate, which TLS 1.3 reports after the handshake. Neither
+// crypto/tls nor net/http keeps the alert in a type.
+func rejectsCertificate(err error) bool {
+	_, alert, _ := strings.Cut(err.Error(), "remote error: tls: ")
+	return strings.Contains(alert, "certificate")
+}
+
 func unavailable(message string, cause error) *Error {
 	return &Error{Kind: "unavailable", Message: message + ": " + cause.Error(), class: ErrUnavailable, cause: cause}
 }
@@ -63,18 +91,18 @@ func undecided(method string, cause error) *Error {
 	return err
 }
 
-func responseError(method string, response *http.Response) *Error {
+func responseError(r request, response *http.Response) *Error {
 	// The headers classify the error, so a truncated message is acceptable.
 	text, _ := io.ReadAll(io.LimitReader(response.Body, 64<<10))
 	err := &Error{
-		Kind:    firstSet(response.Header.Get("X-Thane-Error"), kindOfStatus(response.StatusCode)),
+		Kind:    firstSet(response.Header.Get("X-Thane-Error"), kindOfStatus(r, response.StatusCode)),
 		Code:    response.Header.Get("X-Thane-Error-Code"),
 		Message: firstSet(strings.TrimSpace(string(text)), response.Status),
 	}
 	switch {
 	case err.Kind != "in-doubt" && err.Kind != "internal":
 		err.class = classes[err.Kind]
-	case method == http.MethodGet:
+	case r.method == http.MethodGet:
 		err.class = ErrUnavailable
 	default:
 		err.class = ErrInDoubt
@@ -82,9 +110,14 @@ func responseError(method string, response *http.Response) *Error {
 	return err
 }
 
-// kindOfStatus classifies a response without a kind, which comes from the server's guard or from a proxy.
-func kindOfStatus(status int) string {
+// kindOfStatus classifies a response without a kind, which comes from the server's guard, from Consul's API or from a proxy.
+func kindOfStatus(r request, status int) string {
 	switch {
+	// Thane's own routes respond with a bare 404 only if the route does not exist.
+	case status == http.StatusNotFound && r.isConsul():
+		return "not-found"
+	case status == http.StatusNotImplemented:
+		return "disabled"
 	case status == http.StatusForbidden:
 		return "denied"
 	case status == http.StatusRequestTimeout:

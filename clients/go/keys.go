@@ -8,15 +8,10 @@ import (
 	"time"
 )
 
-const (
-	storeSpace      = "kv"
-	consistentSpace = "consistent"
-)
-
-// Keys is one key space: Client.KV or Client.Consistent.
+// Keys is one key space: Client.Keys, Client.Store or Client.Consistent.
 type Keys struct {
 	client *Client
-	space  string
+	space  space
 }
 
 // Entry is a key with its value. The value of a counter, set or map is its JSON form.
@@ -42,15 +37,24 @@ func TTL(ttl time.Duration) WriteOption {
 
 // Get reads a key. It fails with [ErrNotFound] if the key does not exist.
 func (k Keys) Get(ctx context.Context, key string) (Entry, error) {
+	path, err := k.path(ctx, key)
+	if err != nil {
+		return Entry{}, err
+	}
 	var document keyDocument
-	err := k.client.call(ctx, request{method: http.MethodGet, path: k.path(key)}, &document)
+	err = k.client.call(ctx, request{method: http.MethodGet, path: path}, &document)
 	return document.entry(), err
 }
 
 // List reads all keys with a prefix.
 func (k Keys) List(ctx context.Context, prefix string) ([]Entry, error) {
+	route, err := k.route(ctx)
+	if err != nil {
+		return nil, err
+	}
 	var documents []keyDocument
-	if err := k.client.call(ctx, k.listing(prefix), &documents); err != nil {
+	listing := request{method: http.MethodGet, path: route, query: url.Values{"prefix": {prefix}}}
+	if err := k.client.call(ctx, listing, &documents); err != nil {
 		return nil, err
 	}
 	entries := make([]Entry, len(documents))
@@ -71,21 +75,32 @@ func (k Keys) Delete(ctx context.Context, key string, options ...WriteOption) er
 }
 
 func (k Keys) write(ctx context.Context, method, key string, value []byte, options []WriteOption) error {
+	query, err := writeQuery(options)
+	if err != nil {
+		return err
+	}
+	path, err := k.path(ctx, key)
+	if err != nil {
+		return err
+	}
+	return k.client.call(ctx, request{method: method, path: path, query: query, body: value}, nil)
+}
+
+func (k Keys) path(ctx context.Context, key string) (string, error) {
+	route, err := k.route(ctx)
+	return route + "/" + url.PathEscape(key), err
+}
+
+func writeQuery(options []WriteOption) (url.Values, error) {
 	query := url.Values{}
 	for _, option := range options {
 		option(query)
 	}
 	// The store would treat an empty version as no condition at all.
 	if query.Has("cas") && query.Get("cas") == "" {
-		return &Error{Kind: "invalid", Message: `the version is empty: pass the version of the key, or "0" for a new key`}
+		return nil, invalid(`the version is empty: pass the version of the key, or "0" for a new key`)
 	}
-	return k.client.call(ctx, request{method: method, path: k.path(key), query: query, body: value}, nil)
-}
-
-func (k Keys) path(key string) string { return k.space + "/" + url.PathEscape(key) }
-
-func (k Keys) listing(prefix string) request {
-	return request{method: http.MethodGet, path: k.space, query: url.Values{"prefix": {prefix}}}
+	return query, nil
 }
 
 // keyDocument is the JSON form of a key, or of a marker in a stream.

@@ -14,6 +14,8 @@ import (
 type LockOptions struct {
 	// Lease is how long the lock stays taken if this process dies: 2 s to 48 h. It defaults to 15 s.
 	Lease time.Duration
+	// Value describes the holder to other clients. It defaults to the process ID and the hostname.
+	Value string
 }
 
 // Lock is a lock that this process has acquired. It renews itself until it is released or lost.
@@ -31,12 +33,16 @@ func (c *Client) Lock(ctx context.Context, name string, options LockOptions) (*L
 	if options.Lease == 0 {
 		options.Lease = 15 * time.Second
 	}
+	if options.Value == "" {
+		host, _ := os.Hostname()
+		options.Value = fmt.Sprintf("process %d on %s", os.Getpid(), host)
+	}
 	// A waiter keeps its place for 2 s between requests.
 	retry := &backoff{client: c, activity: fmt.Sprintf("the request for the lock %q", name), maximum: time.Second}
 	for {
 		s, err := c.openSession(ctx, name, options.Lease)
 		if err == nil {
-			if err = s.acquire(ctx, retry); err == nil {
+			if err = s.acquire(ctx, options.Value, retry); err == nil {
 				return &Lock{Name: name, Fence: s.heldFence(), session: s}, nil
 			}
 			// An interrupted request may have acquired the lock. If the session cannot be ended, it expires.
@@ -73,26 +79,74 @@ func (l *Lock) Release(ctx context.Context) error {
 	return lost
 }
 
-type holder struct {
+// Holder is the holder of a lock.
+type Holder struct {
 	Session string
 	Fence   uint64
+	// Value is the holder's LockOptions.Value.
+	Value string
 }
+
+// Holder returns the holder of a lock. It fails with [ErrNotFound] if the lock is free.
+func (c *Client) Holder(ctx context.Context, name string) (Holder, error) {
+	var document lockDocument
+	err := c.call(ctx, request{method: http.MethodGet, path: lockPath(name)}, &document)
+	return document.holder(), err
+}
+
+// WatchHolder calls handle with the holder of a lock, now and after each change. While the lock is free, the holder is the
+// zero value. WatchHolder returns like [Keys.Watch].
+func (c *Client) WatchHolder(ctx context.Context, name string, handle func(Holder) error) error {
+	return watch(ctx, c, fmt.Sprintf("the lock %q", name), distinct(handle), func(retry *backoff, emit func(Holder) error) error {
+		events, err := c.stream(ctx, lockPath(name), nil)
+		if err != nil {
+			return err
+		}
+		defer events.close()
+		var holder Holder
+		for isComplete := false; ; {
+			var document lockDocument
+			if err := events.next(&document); err != nil {
+				return err
+			}
+			if document.Complete {
+				isComplete = true
+				retry.reset()
+			} else if document.Name != "" {
+				holder = document.holder()
+			}
+			if isComplete {
+				if err := emit(holder); err != nil {
+					return err
+				}
+			}
+		}
+	})
+}
+
+// lockDocument is the JSON form of a lock, or of a marker in a stream. A released lock has only its name.
+type lockDocument struct {
+	Name, Session string
+	Fence         uint64
+	Value         struct{ Base64 []byte }
+	Complete      bool
+}
+
+func (d lockDocument) holder() Holder { return Holder{d.Session, d.Fence, string(d.Value.Base64)} }
 
 func lockPath(name string) string { return "locks/" + url.PathEscape(name) }
 
 // acquire waits until the session holds its lock. A transient error means that the caller needs a new session.
-func (s *session) acquire(ctx context.Context, retry *backoff) error {
-	// The name only helps operators to find the holder.
-	host, _ := os.Hostname()
+func (s *session) acquire(ctx context.Context, value string, retry *backoff) error {
 	take := request{
 		method:  http.MethodPut,
 		path:    lockPath(s.lock),
 		query:   url.Values{"session": {s.id}, "wait": {formatDuration(longPoll)}},
-		body:    []byte(fmt.Sprintf("process %d on %s", os.Getpid(), host)),
+		body:    []byte(value),
 		timeout: silenceMax,
 	}
 	for {
-		var granted holder
+		var granted lockDocument
 		switch err := s.client.call(ctx, take, &granted); {
 		case s.lost() != nil || errors.Is(err, ErrNotFound):
 			return unavailable("the session ended during the wait", errExpired)

@@ -10,6 +10,9 @@ import (
 	"time"
 )
 
+// tick is the maximum time between two readings of the clock, because timers pause while the machine is suspended.
+const tick = 250 * time.Millisecond
+
 var (
 	errExpired  = errors.New("the lease could not be renewed in time")
 	errReplaced = errors.New("another session holds it")
@@ -28,47 +31,55 @@ type session struct {
 
 	mu sync.Mutex
 	// fence is 0 until the session holds the lock.
-	fence    uint64
-	deadline time.Time
-	expiry   *time.Timer
-	reason   error
+	fence uint64
+	// renewed is the time at which the latest successful request was sent.
+	renewed instant
+	reason  error
 }
 
 func (c *Client) openSession(ctx context.Context, lock string, lease time.Duration) (*session, error) {
 	// The voters start the lease after they receive the request, so counting from here errs on the safe side.
-	sent := time.Now()
+	sent := now()
 	var opened struct{ ID string }
 	query := url.Values{"lease": {formatDuration(lease)}}
 	if err := c.call(ctx, request{method: http.MethodPost, path: "sessions", query: query, timeout: silenceMax}, &opened); err != nil {
 		return nil, err
 	}
-	s := &session{client: c, id: opened.ID, lock: lock, lease: lease}
+	s := &session{client: c, id: opened.ID, lock: lock, lease: lease, renewed: sent}
 	s.ctx, s.cancel = context.WithCancel(context.Background())
-	s.trust(sent)
+	go s.expire()
 	go s.keepAlive(sent)
 	return s, nil
 }
 
-// trust moves the deadline to two thirds of the lease after a successful request was sent. The rest is the holder's time to stop.
-func (s *session) trust(sent time.Time) {
+func (s *session) trust(sent instant) {
 	s.mu.Lock()
 	defer s.mu.Unlock()
-	if s.expiry != nil {
-		s.expiry.Stop()
-	}
-	s.deadline = sent.Add(s.lease * 2 / 3)
-	s.expiry = time.AfterFunc(time.Until(s.deadline), func() { s.lose(errExpired) })
+	s.renewed = sent
 }
 
-// lost returns the reason why the session is lost, or nil. It reads the clock, because the timer may not have fired yet in a
-// process that has just been resumed.
-func (s *session) lost() error {
+// remaining returns the time until two thirds of the lease have passed. The rest is the holder's time to stop.
+func (s *session) remaining() time.Duration {
 	s.mu.Lock()
 	defer s.mu.Unlock()
-	if s.reason == nil && !time.Now().Before(s.deadline) {
-		s.reason = errExpired
-		s.cancel()
+	return s.lease*2/3 - s.renewed.elapsed()
+}
+
+// expire cancels the context on time, even if a renewal hangs.
+func (s *session) expire() {
+	for s.lost() == nil {
+		_ = sleep(s.ctx, shorter(s.remaining(), tick))
 	}
+}
+
+// lost returns the reason why the session is lost, or nil. It reads the clock, so it is correct even in a process that has
+// just been resumed.
+func (s *session) lost() error {
+	if s.remaining() <= 0 {
+		s.lose(errExpired)
+	}
+	s.mu.Lock()
+	defer s.mu.Unlock()
 	return s.reason
 }
 
@@ -78,7 +89,6 @@ func (s *session) lose(reason error) {
 	if s.reason == nil {
 		s.reason = reason
 	}
-	s.expiry.Stop()
 	s.cancel()
 }
 
@@ -95,19 +105,19 @@ func (s *session) heldFence() uint64 {
 }
 
 // keepAlive never ends a lost session: the lock must stay taken while the holder stops its work.
-func (s *session) keepAlive(opened time.Time) {
+func (s *session) keepAlive(opened instant) {
 	retry := backoff{client: s.client, activity: fmt.Sprintf("the renewal of the lock %q", s.lock), maximum: s.lease / 20}
 	interval := s.lease / 5
-	for due := opened.Add(interval); sleep(s.ctx, time.Until(due)) == nil; {
-		sent := time.Now()
+	for since, delay := opened, interval; s.pause(since, delay); {
+		sent := now()
 		switch err := s.renew(); {
 		case s.lost() != nil:
 		case err == nil:
 			s.trust(sent)
-			due = sent.Add(interval)
+			since, delay = sent, interval
 			retry.reset()
 		case isTransient(err):
-			due = time.Now().Add(retry.next(err))
+			since, delay = now(), retry.next(err)
 		default:
 			s.lose(err)
 		}
@@ -115,6 +125,14 @@ func (s *session) keepAlive(opened time.Time) {
 	if reason := s.lost(); s.heldFence() != 0 && reason != errReleased {
 		s.client.logf("thane: lost the lock %q: %v", s.lock, reason)
 	}
+}
+
+// pause waits until the delay has elapsed since an instant, and reports whether the session is still alive.
+func (s *session) pause(since instant, delay time.Duration) bool {
+	for s.lost() == nil && since.elapsed() < delay {
+		_ = sleep(s.ctx, shorter(delay-since.elapsed(), tick))
+	}
+	return s.lost() == nil
 }
 
 func (s *session) renew() error {
@@ -125,9 +143,9 @@ func (s *session) renew() error {
 		return err
 	}
 	// A session can still be renewed after an operator has deleted the key of its lock.
-	var current holder
+	var current lockDocument
 	err = s.client.call(s.ctx, request{method: http.MethodGet, path: lockPath(s.lock), timeout: timeout}, &current)
-	if err == nil && current != (holder{s.id, fence}) {
+	if err == nil && (current.Session != s.id || current.Fence != fence) {
 		return errReplaced
 	}
 	return err
@@ -136,25 +154,6 @@ func (s *session) renew() error {
 // close ends the session, which releases its lock. If that fails, the lock is released when the lease expires.
 func (s *session) close(ctx context.Context) error {
 	s.lose(errReleased)
-	limit := 5 * time.Second
-	if s.lease/3 < limit {
-		limit = s.lease / 3
-	}
-	ctx, cancel := context.WithTimeout(ctx, limit)
-	defer cancel()
-	retry := backoff{client: s.client, activity: fmt.Sprintf("the release of the lock %q", s.lock), maximum: time.Second / 2}
-	var doubt error
-	for {
-		err := s.client.call(ctx, request{method: http.MethodDelete, path: "sessions/" + s.id}, nil)
-		if err == nil || errors.Is(err, ErrNotFound) {
-			return nil
-		}
-		// A later failure does not remove the doubt about an earlier attempt.
-		if !errors.Is(doubt, ErrInDoubt) {
-			doubt = err
-		}
-		if !isTransient(err) || retry.wait(ctx, err) != nil {
-			return doubt
-		}
-	}
+	activity := fmt.Sprintf("the release of the lock %q", s.lock)
+	return s.client.cleanUp(ctx, activity, request{method: http.MethodDelete, path: "sessions/" + s.id}, s.lease)
 }

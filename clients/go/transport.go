@@ -4,7 +4,9 @@ import (
 	"bufio"
 	"bytes"
 	"context"
+	"crypto/tls"
 	"encoding/json"
+	"errors"
 	"fmt"
 	"io"
 	"net"
@@ -21,13 +23,15 @@ const (
 	longPoll = 25 * time.Second
 	// silenceMax is the time after which a silent agent counts as dead. A stream has a comment every 15 s.
 	silenceMax = 45 * time.Second
+	// cleanUpMax is the maximum time for releasing a lock or deregistering a service.
+	cleanUpMax = 5 * time.Second
 )
 
-// newHTTPClient returns a client for an address, and the URL of the API.
-func newHTTPClient(address string) (*http.Client, string, error) {
-	full := address
-	if !strings.Contains(address, "://") {
-		full = "http://" + address
+// newHTTPClient returns a client, and the agent's URL without a path.
+func newHTTPClient(config Config) (*http.Client, string, error) {
+	u, err := config.url()
+	if err != nil {
+		return nil, "", err
 	}
 	// The agent closes idle connections after 120 s. Closing them first avoids writes that are needlessly in doubt.
 	transport := &http.Transport{IdleConnTimeout: time.Minute, MaxIdleConnsPerHost: 16}
@@ -35,63 +39,103 @@ func newHTTPClient(address string) (*http.Client, string, error) {
 		Transport:     transport,
 		CheckRedirect: func(*http.Request, []*http.Request) error { return http.ErrUseLastResponse },
 	}
-	u, err := url.Parse(full)
-	switch {
-	case err == nil && u.Scheme == "unix" && u.Host == "" && u.Path != "":
+	switch u.Scheme {
+	case "unix":
 		transport.DialContext = func(ctx context.Context, _, _ string) (net.Conn, error) {
 			return new(net.Dialer).DialContext(ctx, "unix", u.Path)
 		}
-		return client, "http://localhost/v1/thane/", nil
-	case err == nil && (u.Scheme == "http" || u.Scheme == "https") && u.Hostname() != "" && (u.Path == "" || u.Path == "/"):
-		return client, u.Scheme + "://" + u.Host + "/v1/thane/", nil
-	default:
-		return nil, "", fmt.Errorf("thane: invalid address %q: use HOST:PORT, https://HOST:PORT or unix:///PATH", address)
+		return client, "http://localhost", nil
+	case "https":
+		dialer := tls.Dialer{NetDialer: &net.Dialer{Timeout: silenceMax}}
+		if dialer.Config, err = config.tlsConfig(u.Hostname()); err != nil {
+			return nil, "", err
+		}
+		transport.DialTLSContext = func(ctx context.Context, network, address string) (net.Conn, error) {
+			connection, err := dialer.DialContext(ctx, network, address)
+			if err != nil && !isInterruption(err) {
+				return nil, tlsFailure(err)
+			}
+			return connection, err
+		}
 	}
+	return client, u.Scheme + "://" + u.Host, nil
 }
 
 type request struct {
 	method string
-	path   string
-	query  url.Values
-	body   []byte
+	// path is relative to /v1/thane/, unless it starts with a slash.
+	path  string
+	query url.Values
+	body  []byte
 	// timeout applies in addition to the context, unless it is zero.
 	timeout time.Duration
-	// stale, unless it is nil, is set to whether the agent responded from a stale replica.
-	stale *bool
 }
+
+func (r request) isConsul() bool { return strings.HasPrefix(r.path, "/") }
 
 // call sends a request once, and decodes the response into result, unless that is nil.
 func (c *Client) call(ctx context.Context, r request, result any) error {
+	_, err := c.exchange(ctx, r, result)
+	return err
+}
+
+// exchange is like call, but also returns the headers.
+func (c *Client) exchange(ctx context.Context, r request, result any) (http.Header, error) {
 	if r.timeout > 0 {
 		var cancel context.CancelFunc
 		ctx, cancel = context.WithTimeout(ctx, r.timeout)
 		defer cancel()
 	}
-	body, err := c.send(ctx, r, "application/json")
+	response, err := c.send(ctx, r, "application/json")
 	if err != nil {
-		return err
+		return nil, err
 	}
-	defer body.Close()
-	text, err := io.ReadAll(body)
+	defer response.Body.Close()
+	text, err := io.ReadAll(response.Body)
 	if result == nil {
 		// The status has already confirmed the write.
-		return nil
+		return response.Header, nil
 	}
 	if err == nil {
 		err = json.Unmarshal(text, result)
 	}
 	if err != nil {
-		return undecided(r.method, err)
+		return nil, undecided(r.method, err)
 	}
-	return nil
+	return response.Header, nil
 }
 
-// send returns the body of a successful response.
-func (c *Client) send(ctx context.Context, r request, accept string) (io.ReadCloser, error) {
+// cleanUp removes something that would otherwise expire with its lease.
+func (c *Client) cleanUp(ctx context.Context, activity string, r request, lease time.Duration) error {
+	ctx, cancel := context.WithTimeout(ctx, shorter(lease/3, cleanUpMax))
+	defer cancel()
+	retry := backoff{client: c, activity: activity, maximum: time.Second / 2}
+	var doubt error
+	for {
+		err := c.call(ctx, r, nil)
+		if err == nil || errors.Is(err, ErrNotFound) {
+			return nil
+		}
+		// A later failure does not remove the doubt about an earlier attempt.
+		if !errors.Is(doubt, ErrInDoubt) {
+			doubt = err
+		}
+		if !isTransient(err) || retry.wait(ctx, err) != nil {
+			return doubt
+		}
+	}
+}
+
+// send returns a successful response.
+func (c *Client) send(ctx context.Context, r request, accept string) (*http.Response, error) {
+	path := r.path
+	if !r.isConsul() {
+		path = "/v1/thane/" + path
+	}
 	// Once the request has a connection, the agent may receive it.
 	var connected atomic.Bool
 	ctx = httptrace.WithClientTrace(ctx, &httptrace.ClientTrace{GotConn: func(httptrace.GotConnInfo) { connected.Store(true) }})
-	outgoing, err := http.NewRequestWithContext(ctx, r.method, c.base+r.path+"?"+r.query.Encode(), bytes.NewReader(r.body))
+	outgoing, err := http.NewRequestWithContext(ctx, r.method, c.base+path+"?"+r.query.Encode(), bytes.NewReader(r.body))
 	if err != nil {
 		return nil, err
 	}
@@ -99,50 +143,71 @@ func (c *Client) send(ctx context.Context, r request, accept string) (io.ReadClo
 	if c.token != "" {
 		outgoing.Header.Set("Authorization", "Bearer "+c.token)
 	}
+
 	response, err := c.http.Do(outgoing)
+	var handshake *Error
 	switch {
+	case errors.As(err, &handshake):
+		return nil, handshake
+	case err != nil && rejectsCertificate(err):
+		return nil, tlsFailure(err)
 	case err != nil && !connected.Load():
 		return nil, unavailable("cannot connect to the agent", err)
 	case err != nil:
 		return nil, undecided(r.method, err)
 	case response.StatusCode >= 300:
 		defer response.Body.Close()
-		return nil, responseError(r.method, response)
-	case accept == "text/event-stream" && !strings.HasPrefix(response.Header.Get("Content-Type"), accept):
-		response.Body.Close()
-		return nil, &Error{Kind: "disabled", Message: fmt.Sprintf("the agent cannot stream %q; upgrade it", r.path)}
+		return nil, responseError(r, response)
 	default:
-		if r.stale != nil {
-			*r.stale = response.Header.Get("X-Thane-Stale-Ms") != ""
-		}
-		return response.Body, nil
+		return response, nil
 	}
 }
 
-// stream passes the JSON of each server-sent event to handle. It returns the error that ended the stream.
-func (c *Client) stream(ctx context.Context, r request, handle func(data []byte) error) error {
+// events is a stream of server-sent events.
+type events struct {
+	isStale bool
+	lines   *bufio.Reader
+	silence *time.Timer
+	close   context.CancelFunc
+}
+
+func (c *Client) stream(ctx context.Context, path string, query url.Values) (*events, error) {
+	const contentType = "text/event-stream"
 	ctx, cancel := context.WithCancel(ctx)
-	defer cancel()
 	silence := time.AfterFunc(silenceMax, cancel)
 	defer silence.Stop()
-	body, err := c.send(ctx, r, "text/event-stream")
+	response, err := c.send(ctx, request{method: http.MethodGet, path: path, query: query}, contentType)
 	if err != nil {
-		return err
+		cancel()
+		return nil, err
 	}
-	defer body.Close()
-	lines := bufio.NewReader(body)
+	e := &events{isStale: response.Header.Get("X-Thane-Stale-Ms") != "", lines: bufio.NewReader(response.Body), silence: silence}
+	e.close = func() {
+		cancel()
+		response.Body.Close()
+	}
+	if !strings.HasPrefix(response.Header.Get("Content-Type"), contentType) {
+		e.close()
+		return nil, &Error{Kind: "disabled", Message: fmt.Sprintf("the agent cannot stream %q; upgrade it", path)}
+	}
+	return e, nil
+}
+
+// next decodes the next event into document. The end of the stream matches [ErrUnavailable].
+func (e *events) next(document any) error {
+	defer e.silence.Stop()
 	for {
-		silence.Reset(silenceMax)
-		line, err := lines.ReadBytes('\n')
-		silence.Stop()
+		e.silence.Reset(silenceMax)
+		line, err := e.lines.ReadBytes('\n')
 		if err != nil {
 			return unavailable("the stream has ended", err)
 		}
 		// The agent writes each document on one line.
 		if prefix := []byte("data:"); bytes.HasPrefix(line, prefix) {
-			if err := handle(line[len(prefix):]); err != nil {
-				return err
+			if err := json.Unmarshal(line[len(prefix):], document); err != nil {
+				return undecided(http.MethodGet, err)
 			}
+			return nil
 		}
 	}
 }

@@ -1,11 +1,13 @@
 package thane
 
 import (
+	"bytes"
 	"context"
 	"crypto/sha256"
 	"encoding/json"
 	"errors"
-	"fmt"
+	"net/url"
+	"strconv"
 )
 
 // Change is the new state of a watched key. If the key was deleted, the entry has no value and no version.
@@ -19,36 +21,70 @@ type Change struct {
 //
 // Watch returns when the context ends, when handle returns an error, or on a permanent error such as [ErrDenied].
 func (k Keys) Watch(ctx context.Context, prefix string, handle func(Change) error) error {
-	retry := backoff{client: k.client, activity: fmt.Sprintf("the watch on %q", prefix), maximum: reconnectDelayMax}
-	seen := watcher{known: map[string]fingerprint{}, handle: handle}
-	listing := k.listing(prefix)
-	listing.stale = new(bool)
-	for {
-		// The handler's errors end the watch, even if they come from another request and are transient.
-		var failure error
+	seen := watcher{known: map[string]fingerprint{}}
+	return watch(ctx, k.client, strconv.Quote(prefix), handle, func(retry *backoff, emit func(Change) error) error {
+		route, err := k.route(ctx)
+		if err != nil {
+			return err
+		}
+		events, err := k.client.stream(ctx, route, url.Values{"prefix": {prefix}})
+		if err != nil {
+			return err
+		}
+		defer events.close()
+		seen.handle = emit
 		seen.beginListing()
-		err := k.client.stream(ctx, listing, func(data []byte) error {
+		for {
 			var document keyDocument
-			if err := json.Unmarshal(data, &document); err != nil {
-				return undecided(listing.method, err)
+			if err := events.next(&document); err != nil {
+				return err
 			}
 			if document.Complete {
-				if len(seen.unlisted) > 0 && *listing.stale {
+				if len(seen.unlisted) > 0 && events.isStale {
 					return unavailable("keys may be missing", errors.New("the agent is stale"))
 				}
 				retry.reset()
 			}
-			if failure = ctx.Err(); failure == nil {
-				failure = seen.apply(document)
+			if err := seen.apply(document); err != nil {
+				return err
 			}
-			return failure
-		})
-		if failure != nil || !errors.Is(err, ErrUnavailable) {
+		}
+	})
+}
+
+// watch calls follow again whenever it returns nil or loses its connection. The function follow passes its items to emit,
+// and resets the backoff once it has caught up.
+func watch[T any](ctx context.Context, c *Client, subject string, handle func(T) error, follow func(*backoff, func(T) error) error) error {
+	retry := &backoff{client: c, activity: "the watch on " + subject, maximum: reconnectDelayMax}
+	// The handler's errors end the watch, even if they come from another request and are transient.
+	var failure error
+	emit := func(item T) error {
+		if failure = ctx.Err(); failure == nil {
+			failure = handle(item)
+		}
+		return failure
+	}
+	for {
+		err := follow(retry, emit)
+		if failure == nil && errors.Is(err, ErrUnavailable) {
+			err = retry.wait(ctx, err)
+		}
+		if err != nil {
 			return err
 		}
-		if err := retry.wait(ctx, err); err != nil {
+	}
+}
+
+// distinct skips an item that equals the previous one. It compares their JSON, because the handler may modify an item.
+func distinct[T any](handle func(T) error) func(T) error {
+	var previous []byte
+	return func(item T) error {
+		current, err := json.Marshal(item)
+		if err != nil || bytes.Equal(current, previous) {
 			return err
 		}
+		previous = current
+		return handle(item)
 	}
 }
 

@@ -1,0 +1,92 @@
+package thane
+
+import (
+	"context"
+	"fmt"
+	"net/http"
+	"net/url"
+	"sort"
+)
+
+// Services registers and finds services, through the agent's Consul API.
+type Services struct{ client *Client }
+
+// Instance is a healthy instance of a service.
+type Instance struct {
+	Name string
+	// ID identifies the instance among the services of its member.
+	ID     string
+	Member string
+	// Address is the address that the instance registered, or else its member's address.
+	Address string
+	Port    int
+	Tags    []string
+	Meta    map[string]string
+}
+
+// Lookup lists the instances that pass all their checks and have all these tags, sorted by member and ID.
+func (s Services) Lookup(ctx context.Context, name string, tags ...string) ([]Instance, error) {
+	instances, _, err := s.query(ctx, name, tags, "")
+	return instances, err
+}
+
+// Watch calls handle with the result of [Services.Lookup], now and after each change. It returns like [Keys.Watch].
+func (s Services) Watch(ctx context.Context, name string, handle func([]Instance) error, tags ...string) error {
+	subject := fmt.Sprintf("the service %q", name)
+	return watch(ctx, s.client, subject, distinct(handle), func(retry *backoff, emit func([]Instance) error) error {
+		for index := ""; ; {
+			poll, cancel := context.WithTimeout(ctx, silenceMax)
+			instances, next, err := s.query(poll, name, tags, index)
+			cancel()
+			if err != nil {
+				return err
+			}
+			retry.reset()
+			if err := emit(instances); err != nil {
+				return err
+			}
+			index = next
+		}
+	})
+}
+
+// query returns the instances and their index. Given an index, it waits until they differ from the ones that had it.
+func (s Services) query(ctx context.Context, name string, tags []string, index string) ([]Instance, string, error) {
+	query := url.Values{"passing": {"true"}, "tag": tags}
+	if index != "" {
+		query.Set("index", index)
+		query.Set("wait", formatDuration(longPoll))
+	}
+	var entries []struct {
+		Node    struct{ Node, Address string }
+		Service struct {
+			Service, ID, Address string
+			Port                 int
+			Tags                 []string
+			Meta                 map[string]string
+		}
+	}
+	path := "/v1/health/service/" + url.PathEscape(name)
+	header, err := s.client.exchange(ctx, request{method: http.MethodGet, path: path, query: query}, &entries)
+	if err != nil {
+		return nil, "", err
+	}
+
+	instances := make([]Instance, len(entries))
+	for i, entry := range entries {
+		instances[i] = Instance{
+			Name:    entry.Service.Service,
+			ID:      entry.Service.ID,
+			Member:  entry.Node.Node,
+			Address: firstSet(entry.Service.Address, entry.Node.Address),
+			Port:    entry.Service.Port,
+			Tags:    entry.Service.Tags,
+			Meta:    entry.Service.Meta,
+		}
+	}
+	sort.Slice(instances, func(i, j int) bool {
+		a, b := instances[i], instances[j]
+		return a.Member < b.Member || a.Member == b.Member && a.ID < b.ID
+	})
+	return instances, header.Get("X-Consul-Index"), nil
+}
