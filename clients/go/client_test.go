@@ -7,9 +7,7 @@ import (
 	"errors"
 	"fmt"
 	"os"
-	"os/exec"
 	"path/filepath"
-	"regexp"
 	"strings"
 	"testing"
 	"time"
@@ -22,6 +20,8 @@ const (
 	longLease = 10 * time.Minute
 	// shortLease is for locks whose lease must run out during the test.
 	shortLease = 6 * time.Second
+
+	readNodes = `node_prefix "" { policy = "read" }` + "\n"
 )
 
 var errEnough = errors.New("enough messages")
@@ -86,91 +86,129 @@ func TestMembersAreFiltered(t *testing.T) {
 	equal(t, len(must(a.Members(ctx, thane.MemberFilter{Name: "nobody"}))), 0)
 }
 
-func TestSettingsComeFromTheEnvironment(t *testing.T) {
-	for name, value := range map[string]string{
-		"THANE_HTTP_ADDR": "", "THANE_TOKEN": "", "CONSUL_HTTP_ADDR": a.unix(), "CONSUL_HTTP_TOKEN": rootToken,
-	} {
-		t.Setenv(name, value)
-	}
-	must(connect("", "").Members(ctx, thane.MemberFilter{}))
-	t.Setenv("THANE_TOKEN", "wrong")
-	if _, err := connect("", "").Members(ctx, thane.MemberFilter{}); err == nil {
-		t.Error("THANE_TOKEN was ignored")
-	}
-	for _, address := range []string{"ftp://host", "host:port", "unix://relative/path", "host:8500/v1"} {
-		if _, err := thane.New(thane.Config{Address: address}); err == nil {
-			t.Errorf("the address %q was accepted", address)
-		}
-	}
+func TestAMemberWatchReportsTagsAndFailuresAndSurvivesARestart(t *testing.T) {
+	settle()
+	lists, _ := follow(t, func(ctx context.Context, handle func([]thane.Member) error) error {
+		return a.WatchMembers(ctx, thane.MemberFilter{Status: "alive"}, handle)
+	})
+	receiveUntil(t, lists, func(members []thane.Member) bool { return len(members) == 3 })
+	c.whileKilled(func() {
+		receiveUntil(t, lists, func(members []thane.Member) bool { return len(members) == 2 && members[1].Name == "b" })
+	})
+	a.whileKilled(func() { must(b.run("tags", "-set=watched=yes")) })
+	receiveUntil(t, lists, func(members []thane.Member) bool { return len(members) == 3 && members[1].Tags["watched"] != "" })
+	must(b.run("tags", "-delete=watched"))
+	receiveUntil(t, lists, func(members []thane.Member) bool { return len(members) == 3 && members[1].Tags["watched"] == "" })
 }
 
 func TestAWriteIsInDoubtOnlyIfItWasSent(t *testing.T) {
 	settle()
-	a.whilePaused(func() {
-		// On a stalled machine, the context may end before there is a connection.
-		waitFor("a write that is in doubt", func() bool {
+	// Over HTTPS, a write can reach a paused agent only on an open connection. On a stalled machine, it may not get one in time.
+	waitFor("a write that is in doubt", func() bool {
+		list(a.Store, "sent")
+		var err error
+		a.whilePaused(func() {
 			ctx, cancel := context.WithTimeout(ctx, time.Second/2)
 			defer cancel()
-			err := a.KV.Put(ctx, "sent", nil)
-			failsWith(t, err, context.DeadlineExceeded)
-			return errors.Is(err, thane.ErrInDoubt)
+			err = a.Store.Put(ctx, "sent", nil)
 		})
+		failsWith(t, err, context.DeadlineExceeded)
+		return errors.Is(err, thane.ErrInDoubt)
 	})
 	a.whileKilled(func() {
-		failsWith(t, connect(a.http, rootToken).KV.Put(ctx, "unsent", nil), thane.ErrUnavailable)
+		failsWith(t, a.connect(a.token).Store.Put(ctx, "unsent", nil), thane.ErrUnavailable)
 	})
-	equal(t, len(list(a.KV, "unsent")), 0)
+	equal(t, len(list(a.Store, "unsent")), 0)
 }
 
 func TestARevokedTokenEndsSubscriptionsWatchesAndLocks(t *testing.T) {
 	settle()
-	client := connect(a.http, must(a.run("acl", "token", "create", "-operator-key="+operatorKey, "-policy=admin", "revoked")))
-	waitFor("the token", func() bool { return client.CreateTopic(ctx, "revoked", nil) == nil })
+	client := a.connect(createToken("revoked", readNodes+`
+		key_prefix "" { policy = "write" }
+		session_prefix "" { policy = "write" }
+		topic_prefix "" { policy = "write" }
+		service_prefix "" { policy = "write" }`, a))
+	check(client.CreateTopic(ctx, "revoked", nil))
+	registration := must(client.Services.Register(ctx, thane.Service{Name: "revoked", TTL: time.Second}))
 	publish(client, "revoked", "1")
-	put(client.KV, "revoked", "1")
+	put(client.Store, "revoked", "1")
 	messages, subscription := subscribe(t, client, "revoked", thane.SubscribeOptions{})
-	changes, watching := watch(t, client.KV, "revoked")
+	changes, watching := watch(t, client.Store, "revoked")
 	receive(t, messages)
 	receive(t, changes)
 	held := lock(client, "revoked", shortLease)
 
-	must(a.run("acl", "token", "revoke", "-operator-key="+operatorKey, "revoked"))
+	must(a.run("acl", "token", "revoke", "revoked"))
 	failsWith(t, receive(t, subscription), thane.ErrDenied)
 	failsWith(t, receive(t, watching), thane.ErrDenied)
 	receive(t, held.Context().Done())
 	failsWith(t, held.Release(ctx), thane.ErrLockLost)
 	_, err := client.Lock(ctx, "revoked", thane.LockOptions{})
 	failsWith(t, err, thane.ErrDenied)
+	waitFor("a denied heartbeat", func() bool { return errors.Is(registration.Err(), thane.ErrDenied) })
+	failsWith(t, registration.Deregister(ctx), thane.ErrDenied)
 }
 
-// The example is built as a user would build it: in a module outside the repository.
-func TestTheExampleOfTheManualRuns(t *testing.T) {
+func TestKeysAreTheOnesThatTheCommandUses(t *testing.T) {
 	settle()
-	manual := string(must(os.ReadFile("../../docs/how-to/clients.md")))
-	example := regexp.MustCompile("(?s)```sh\n(go mod edit [^\n]*)\n```\n\n```go\n(.*?)```\n\n```text\n(.*?)```").FindStringSubmatch(manual)
-	if example == nil {
-		t.Fatal("the manual has no Go example")
+	const rules = readNodes + `key_prefix "cli/" { policy = "read" }`
+	stored := initCluster(t.TempDir(), "s")[0]
+	stored.flags = append(stored.flags, "-kv=store")
+	stored.start()
+	defer stored.kill()
+	tokens := map[*agent][]string{dev: {""}, a: {a.token, createToken("cli", rules, a)}, stored: {createToken("cli", rules, stored)}}
+	for agent := range tokens {
+		agent.put("cli/color", "blue")
+		for _, token := range tokens[agent] {
+			keys := agent.connect(token).Keys
+			changes, _ := watch(t, keys, "cli/")
+			change := receive(t, changes)
+			equal(t, string(change.Value), "blue")
+			equal(t, list(keys, "cli/"), []thane.Entry{change.Entry})
+		}
 	}
-	directory := t.TempDir()
-	module := filepath.Join(directory, "app")
-	check(os.Mkdir(module, 0o700))
-	check(os.Symlink(must(filepath.Abs("../..")), filepath.Join(directory, "thane")))
-	check(os.WriteFile(filepath.Join(module, "main.go"), []byte(example[2]), 0o600))
-	command := exec.Command("sh", "-ec", "go mod init app; "+example[1]+"; go run .")
-	var stderr strings.Builder
-	command.Dir, command.Stderr = module, &stderr
-	command.Env = append(os.Environ(), "THANE_HTTP_ADDR="+a.http, "THANE_TOKEN="+rootToken, "GOPROXY=off")
-	output, err := command.Output()
-	if err != nil {
-		t.Fatalf("%v: %s", err, &stderr)
+}
+
+func TestKVIsTheStoreAndWarnsOnceIfTheAgentUsesTheConsistentKeys(t *testing.T) {
+	settle()
+	for agent, count := range map[*agent]int{dev: 0, a: 1} {
+		client, warnings := agent.logged()
+		put(client.KV, "deprecated", "1")
+		equal(t, list(client.KV, "deprecated"), []thane.Entry{must(client.Store.Get(ctx, "deprecated"))})
+		equal(t, len(warnings), count)
 	}
-	equal(t, string(output), example[3])
+}
+
+func TestATransactionAppliesAllEditsOrNone(t *testing.T) {
+	settle()
+	for _, agent := range []*agent{dev, a} {
+		transact := func(edits ...thane.Edit) (map[string]string, error) {
+			return retryValue(func() (map[string]string, error) { return agent.Transact(ctx, edits...) })
+		}
+		versions := must(transact(thane.Put("t/a", []byte("\xff")), thane.Put("t/b", nil), thane.Put("t/tree/c", nil)))
+		before := list(agent.Consistent, "t/")
+		equal(t, len(before), 3)
+		equal(t, before[0], thane.Entry{Key: "t/a", Value: []byte("\xff"), Version: versions["t/a"]})
+
+		for _, stale := range []thane.Edit{thane.Put("t/a", nil, thane.IfVersion("0")), thane.Delete("t/a", thane.IfVersion("1"))} {
+			_, err := transact(thane.Delete("t/b"), stale)
+			failsWith(t, err, thane.ErrConflict)
+		}
+		for _, invalid := range []thane.WriteOption{thane.IfVersion(""), thane.TTL(time.Hour)} {
+			if _, err := transact(thane.Put("t/a", nil, invalid)); err == nil {
+				t.Error("an invalid option was accepted")
+			}
+		}
+		equal(t, list(agent.Consistent, "t/"), before)
+		must(transact(thane.Delete("t/a", thane.IfVersion(versions["t/a"])), thane.DeleteTree("t/tree/")))
+		equal(t, list(agent.Consistent, "t/"), before[1:2])
+	}
 }
 
 func TestKeysRoundTripAndCheckVersions(t *testing.T) {
 	settle()
 	const key = "trip/../a b?c#d%2F+é/"
-	for _, keys := range []thane.Keys{a.KV, a.Consistent} {
+	for _, keys := range []thane.Keys{a.Store, a.Consistent, dev.Store, dev.Consistent} {
 		get := func() (thane.Entry, error) { return keys.Get(ctx, key) }
 		for _, value := range []string{"", `{"text": "a"}`, "\xff\x00"} {
 			put(keys, key, value)
@@ -191,14 +229,14 @@ func TestKeysRoundTripAndCheckVersions(t *testing.T) {
 
 func TestCountersAreJSONAndKeysExpire(t *testing.T) {
 	settle()
-	must(a.run("kv", "count", "-by=2", "visits"))
-	equal(t, string(list(a.KV, "visits")[0].Value), "2")
-	check(a.KV.Put(ctx, "brief", nil, thane.TTL(50*time.Millisecond)))
-	waitFor("the key to expire", func() bool { return len(list(a.KV, "brief")) == 0 })
+	must(a.run("kv", "count", "-store", "-by=2", "visits"))
+	equal(t, string(list(a.Store, "visits")[0].Value), "2")
+	check(a.Store.Put(ctx, "brief", nil, thane.TTL(50*time.Millisecond)))
+	waitFor("the key to expire", func() bool { return len(list(a.Store, "brief")) == 0 })
 }
 
 func TestAWatchReportsWhatChangedWhileItsAgentWasDown(t *testing.T) {
-	for _, space := range []struct{ near, far thane.Keys }{{a.KV, b.KV}, {a.Consistent, b.Consistent}} {
+	for _, space := range []struct{ near, far thane.Keys }{{a.Store, b.Store}, {a.Consistent, b.Consistent}} {
 		settle()
 		for _, key := range []string{"w/changed", "w/deleted", "w/same"} {
 			put(space.near, key, "old")
@@ -266,22 +304,52 @@ func TestACursorFileResumesOnAnotherAgentAndMarksTheRepeat(t *testing.T) {
 
 func TestTrimmedMessagesAndForeignCursorsAreReported(t *testing.T) {
 	settle()
-	check(a.CreateTopic(ctx, "trimmed", map[string]string{"keep": "2"}))
-	publish(a.Client, "trimmed", "0")
-	options := thane.SubscribeOptions{Start: read(t, a.Client, "trimmed", thane.SubscribeOptions{}, 1)[0].Cursor}
-	publish(a.Client, "trimmed", "12345")
-	waitFor("trimming", func() bool { return payloads(read(t, a.Client, "trimmed", options, 1)) == "4" })
+	check(dev.CreateTopic(ctx, "trimmed", map[string]string{"keep": "2"}))
+	publish(dev.Client, "trimmed", "0")
+	options := thane.SubscribeOptions{Start: read(t, dev.Client, "trimmed", thane.SubscribeOptions{}, 1)[0].Cursor}
+	publish(dev.Client, "trimmed", "12345")
+	waitFor("trimming", func() bool { return payloads(read(t, dev.Client, "trimmed", options, 1)) == "4" })
 	var gaps []string
 	options.OnGap = func(gap thane.Gap) error {
 		gaps = append(gaps, fmt.Sprint(gap.Reason, " ", gap.Missing))
 		return nil
 	}
-	equal(t, payloads(read(t, a.Client, "trimmed", options, 2)), "45")
+	equal(t, payloads(read(t, dev.Client, "trimmed", options, 2)), "45")
 
-	check(a.CreateTopic(ctx, "other", nil))
-	publish(a.Client, "other", "1")
-	read(t, a.Client, "other", options, 1)
+	check(dev.CreateTopic(ctx, "other", nil))
+	publish(dev.Client, "other", "1")
+	read(t, dev.Client, "other", options, 1)
 	equal(t, gaps, []string{"trimmed 3", "reset 0"})
+}
+
+func TestTheHolderCanBeReadAndFollowed(t *testing.T) {
+	settle()
+	const name = "seen/by all"
+	for near, far := range map[*agent]*agent{dev: dev, a: b} {
+		near := near
+		holders, _ := follow(t, func(ctx context.Context, handle func(thane.Holder) error) error {
+			return near.WatchHolder(ctx, name, handle)
+		})
+		read := func() (thane.Holder, error) { return near.Holder(ctx, name) }
+		equal(t, receive(t, holders), thane.Holder{})
+		held := must(far.Lock(ctx, name, thane.LockOptions{Lease: longLease, Value: "\xff"}))
+		holder := receive(t, holders)
+		equal(t, holder, thane.Holder{Session: holder.Session, Fence: held.Fence, Value: "\xff"})
+		equal(t, must(retryValue(read)), holder)
+		check(held.Release(ctx))
+		equal(t, receive(t, holders), thane.Holder{})
+		_, err := retryValue(read)
+		failsWith(t, err, thane.ErrNotFound)
+	}
+}
+
+func TestALockIsLostWhenTheMachineResumesAfterItsLease(t *testing.T) {
+	settle()
+	held := lock(dev.Client, "suspended", 10*longLease)
+	check(held.Err())
+	held.SimulateSuspension(10 * longLease)
+	receive(t, held.Context().Done())
+	failsWith(t, held.Release(ctx), thane.ErrLockLost)
 }
 
 func TestWaitersKeepTheirOrderWhenTheLeaderDies(t *testing.T) {
@@ -330,18 +398,17 @@ func TestACanceledWaiterLeavesTheQueue(t *testing.T) {
 	waitForWaiters("canceled", 0)
 }
 
+// The test of the peers covers an agent that is killed instead.
 func TestAHolderGivesUpBeforeTheNextOneStarts(t *testing.T) {
-	for name, fault := range map[string]func(func()){"killed": a.whileKilled, "paused": a.whilePaused} {
-		settle()
-		first := lock(a.Client, name, shortLease)
-		fault(func() {
-			second := lock(b.Client, name, longLease)
-			defer second.Release(ctx)
-			failsWith(t, first.Context().Err(), context.Canceled)
-			failsWith(t, first.Err(), thane.ErrLockLost)
-			equal(t, second.Fence > first.Fence, true)
-		})
-	}
+	settle()
+	first := lock(a.Client, "paused", shortLease)
+	a.whilePaused(func() {
+		second := lock(b.Client, "paused", longLease)
+		defer second.Release(ctx)
+		failsWith(t, first.Context().Err(), context.Canceled)
+		failsWith(t, first.Err(), thane.ErrLockLost)
+		equal(t, second.Fence > first.Fence, true)
+	})
 }
 
 func TestALockIsRenewedAcrossARestartUntilItsKeyIsDeleted(t *testing.T) {

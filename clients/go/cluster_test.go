@@ -4,6 +4,8 @@ package thane_test
 
 import (
 	"context"
+	"crypto/tls"
+	"crypto/x509"
 	"encoding/json"
 	"errors"
 	"fmt"
@@ -13,6 +15,7 @@ import (
 	"os/exec"
 	"path/filepath"
 	"reflect"
+	"regexp"
 	"strings"
 	"syscall"
 	"testing"
@@ -21,19 +24,19 @@ import (
 	"thane"
 )
 
-const (
-	// patience is the maximum time for any one step. It only catches hangs.
-	patience  = 2 * time.Minute
-	rootToken = "root-token-of-the-tests"
-)
+// patience is the maximum time for any one step. It only catches hangs.
+const patience = 2 * time.Minute
 
-// The tests share three voters with ACLs, and leave them running. Topics and keys outlive their test, so -count must be 1.
+// The tests share a -dev agent and three voters from "thane init", and leave them running. Topics and keys outlive their
+// test, so -count must be 1.
 var (
-	a, b, c     *agent
-	agents      []*agent
-	program     string
-	operatorKey string
-	ctx         = context.Background()
+	a, b, c, dev *agent
+	agents       []*agent
+	program      string
+	ctx          = context.Background()
+	// certificate is self-signed, for localhost and 127.0.0.1.
+	certificate = must(filepath.Abs("../../crates/thane-http/tests/tls/certificate.pem"))
+	privateKey  = filepath.Join(filepath.Dir(certificate), "key.pem")
 )
 
 func TestMain(m *testing.M) {
@@ -42,57 +45,116 @@ func TestMain(m *testing.M) {
 		os.Exit(2)
 	}
 	program = must(filepath.Abs(os.Getenv("THANE_PROGRAM")))
+	for _, variable := range os.Environ() {
+		if name := regexp.MustCompile(`^(CONSUL|SERF|THANE)_\w+`).FindString(variable); name != "" {
+			check(os.Unsetenv(name))
+		}
+	}
 	directory := must(os.MkdirTemp("", "thane-"))
 	defer os.RemoveAll(directory)
-	a, b, c = newAgent("a", directory), newAgent("b", directory), newAgent("c", directory)
-	agents, operatorKey = []*agent{a, b, c}, filepath.Join(directory, "operator.key")
-	config := must(json.Marshal(map[string]any{
-		"acl":                  true,
-		"rpc_auth":             rootToken,
-		"operator_public_keys": []string{must(a.run("operator", "keygen", operatorKey))},
-		"encrypt_key":          must(a.run("keygen")),
-		"retry_join":           []string{a.gossip, b.gossip, c.gossip},
-		"retry_interval":       "1s",
-	}))
-	check(os.WriteFile(filepath.Join(directory, "config.json"), config, 0o600))
-	for _, agent := range agents {
+	agents = initCluster(directory, "a", "b", "c")
+	a, b, c, dev = agents[0], agents[1], agents[2], newAgent("dev", directory, "-dev")
+	for _, agent := range []*agent{dev, a, b, c} {
 		agent.start()
 		defer agent.kill()
 	}
 	m.Run()
 }
 
-type agent struct {
-	*thane.Client
-	name, directory   string
-	gossip, rpc, http string
-	process           *exec.Cmd
+// initCluster configures voters with identities, ACLs and HTTPS.
+func initCluster(directory string, names ...string) (voters []*agent) {
+	files, https := filepath.Join(directory, "prod"), filepath.Join(directory, "https.json")
+	check(os.WriteFile(https, must(json.Marshal(map[string]string{"http_cert_file": certificate, "http_key_file": privateKey})), 0o600))
+	var seeds []string
+	for _, name := range names {
+		voter := newAgent(name, directory, "-config-file="+files+"/"+name+".toml", "-config-file="+https, "-data-dir=data",
+			"-retry-interval=1s", "-tag=role=role-"+name)
+		voters, seeds = append(voters, voter), append(seeds, voter.gossip)
+	}
+	must(voters[0].run("init", "-voters="+strings.Join(names, ","), "-seeds="+strings.Join(seeds, ","), files))
+	token := regexp.MustCompile(`THANE_TOKEN=(\w+)`).FindSubmatch(must(os.ReadFile(files + "/env")))[1]
+	for _, voter := range voters {
+		voter.token = string(token)
+		voter.Client = voter.connect(voter.token)
+	}
+	return voters
 }
 
-func newAgent(name, parent string) *agent {
+// createToken returns a token that all these agents accept.
+func createToken(name, rules string, agents ...*agent) string {
+	policy := filepath.Join(agents[0].directory, "policy.hcl")
+	check(os.WriteFile(policy, []byte(rules), 0o600))
+	must(agents[0].run("acl", "policy", "set", name, policy))
+	token := must(agents[0].run("acl", "token", "create", "-policy="+name, name))
+	for _, agent := range agents {
+		waitFor("the token", func() bool {
+			members, _ := agent.connect(token).Members(ctx, thane.MemberFilter{})
+			return len(members) > 0
+		})
+	}
+	return token
+}
+
+// agent serves HTTPS if it has a token, and plain HTTP otherwise.
+type agent struct {
+	*thane.Client
+	name, directory        string
+	gossip, rpc, http, dns string
+	token                  string
+	flags                  []string
+	process                *exec.Cmd
+}
+
+func newAgent(name, parent string, flags ...string) *agent {
 	// An address that no other test uses keeps the ports free while the agent is down.
 	random := rand.New(rand.NewSource(time.Now().UnixNano()))
 	host := fmt.Sprintf("127.%d.%d.%d", 250+random.Intn(5), random.Intn(256), 1+random.Intn(254))
-	n := &agent{name: name, directory: filepath.Join(parent, name)}
-	for _, address := range []*string{&n.gossip, &n.rpc, &n.http} {
+	n := &agent{name: name, directory: filepath.Join(parent, name), flags: flags}
+	for _, address := range []*string{&n.gossip, &n.rpc, &n.http, &n.dns} {
 		listener := must(net.Listen("tcp", host+":0"))
 		defer listener.Close()
 		*address = listener.Addr().String()
 	}
 	check(os.Mkdir(n.directory, 0o700))
-	n.Client = connect(n.http, rootToken)
+	n.Client = n.connect("")
 	return n
 }
 
-func connect(address, token string) *thane.Client {
-	return must(thane.New(thane.Config{Address: address, Token: token, Logf: func(string, ...any) {}}))
+func (n *agent) url() string {
+	if n.token == "" {
+		return "http://" + n.http
+	}
+	return "https://" + n.http
+}
+
+func (n *agent) config(token string) thane.Config {
+	config := thane.Config{Address: n.url(), Token: token, Logf: func(string, ...any) {}}
+	if n.token != "" {
+		config.TLS = &tls.Config{RootCAs: trusted(), ServerName: "localhost"}
+	}
+	return config
+}
+
+func trusted() *x509.CertPool {
+	pool := x509.NewCertPool()
+	pool.AppendCertsFromPEM(must(os.ReadFile(certificate)))
+	return pool
+}
+
+func (n *agent) connect(token string) *thane.Client { return must(thane.New(n.config(token))) }
+
+// environment returns the environment of an application that uses this agent.
+func (n *agent) environment(token string) []string {
+	return append(os.Environ(), "THANE_HTTP_ADDR="+n.url(), "THANE_TOKEN="+token, "CONSUL_CACERT="+certificate,
+		"CONSUL_TLS_SERVER_NAME=localhost")
 }
 
 // logged returns a client whose warnings arrive on a channel.
 func (n *agent) logged() (*thane.Client, chan string) {
 	lines := make(chan string, 1000)
-	logf := func(format string, args ...any) { lines <- fmt.Sprintf(format, args...) }
-	return must(thane.New(thane.Config{Address: n.http, Token: rootToken, Logf: logf})), lines
+	config := n.config(n.token)
+	config.Logf = func(format string, args ...any) { lines <- fmt.Sprintf(format, args...) }
+	return must(thane.New(config)), lines
 }
 
 func (n *agent) unix() string { return "unix://" + filepath.Join(n.directory, "http") }
@@ -100,8 +162,9 @@ func (n *agent) unix() string { return "unix://" + filepath.Join(n.directory, "h
 func (n *agent) start() {
 	log := must(os.Create(filepath.Join(n.directory, "log")))
 	defer log.Close()
-	n.process = exec.Command(program, "agent", "-node="+n.name, "-data-dir=data", "-config-file=../config.json", "-order-voters=a,b,c",
-		"-tag=role=role-"+n.name, "-bind="+n.gossip, "-rpc-addr="+n.rpc, "-http-addr="+n.http+","+n.unix())
+	flags := []string{"agent", "-node=" + n.name, "-bind=" + n.gossip, "-rpc-addr=" + n.rpc, "-dns-addr=" + n.dns,
+		"-http-addr=" + strings.TrimPrefix(n.url(), "http://") + "," + n.unix()}
+	n.process = exec.Command(program, append(flags, n.flags...)...)
 	n.process.Dir, n.process.Stdout, n.process.Stderr = n.directory, log, log
 	n.process.SysProcAttr = &syscall.SysProcAttr{Pdeathsig: syscall.SIGKILL}
 	check(n.process.Start())
@@ -130,16 +193,24 @@ func (n *agent) whilePaused(action func()) {
 
 func (n *agent) run(args ...string) (string, error) {
 	command := exec.Command(program, args...)
-	command.Env = []string{"SERF_RPC_ADDR=" + n.rpc, "SERF_RPC_AUTH=" + rootToken}
+	command.Env = []string{"THANE_RPC_ADDR=" + n.rpc, "THANE_TOKEN=" + n.token, "THANE_OPERATOR_KEY=" + n.directory + "/../prod/operator.key"}
 	output, err := command.Output()
 	return strings.TrimSpace(string(output)), err
 }
 
+// put writes a key as an operator would.
+func (n *agent) put(key, value string) {
+	waitFor("thane kv put", func() bool {
+		_, err := n.run("kv", "put", key, value)
+		return err == nil
+	})
+}
+
 // settle waits until every agent serves both key spaces, and returns a leader that the cluster can afford to lose.
 func settle() (leader *agent) {
-	for _, agent := range agents {
+	for _, agent := range []*agent{a, b, c, dev} {
 		list(agent.Consistent, "")
-		list(agent.KV, "")
+		list(agent.Store, "")
 	}
 	waitFor("a leader with two followers", func() bool {
 		var status struct {
@@ -224,6 +295,13 @@ func follow[T any](t *testing.T, run func(context.Context, func(T) error) error)
 		})
 	}()
 	return items, ended
+}
+
+// receiveUntil discards items until one meets the condition.
+func receiveUntil[T any](t *testing.T, items <-chan T, condition func(T) bool) {
+	t.Helper()
+	for !condition(receive(t, items)) {
+	}
 }
 
 func equal[T any](t *testing.T, got, want T) {

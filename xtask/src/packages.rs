@@ -128,7 +128,7 @@ fn go_steps(root: &Path, program: &Path) -> Result<Vec<Command>> {
     Ok(vec![
         // gofmt exits with status 0 even if it lists files.
         step("sh", &["-ec", r#"files=$(gofmt -l .); echo "$files"; test -z "$files""#]),
-        step("go", &["vet"]),
+        step("go", &["vet", "./..."]),
         step("go", &["test", "-vet=off", "-count=1"]),
     ])
 }

@@ -1,47 +1,63 @@
 """Tests against real agents. THANE_PROGRAM is the path of the agent binary."""
 
+import itertools
 import logging
-import os
 import re
 import shutil
+import signal
 import subprocess
 import sys
 import time
-import unittest
+from collections.abc import Callable, Iterator
 from functools import partial
-from pathlib import Path
 from unittest import mock
 
-from cluster import PATIENCE, ROOT_TOKEN, Agent, Background, Cluster, retry, take, wait_for
+from cluster import (
+    LONG_LEASE,
+    MANUAL,
+    PATIENCE,
+    REPOSITORY,
+    SHORT_LEASE,
+    Agent,
+    Background,
+    Cluster,
+    ClusterTest,
+    a,
+    b,
+    c,
+    cluster,
+    dev,
+    retry,
+    take,
+    take_until,
+    wait_for,
+    wait_for_waiters,
+)
 
 from thane import (
-    Client,
+    Change,
+    ClosedError,
     ConflictError,
+    Delete,
+    DeleteTree,
     DeniedError,
+    Edit,
     Gap,
+    Holder,
     InDoubtError,
-    Lock,
+    Instance,
     Message,
     NotFoundError,
+    Put,
     ThaneError,
     UnavailableError,
 )
 
-MANUAL = Path(__file__).absolute().parents[3] / "docs/how-to/clients.md"
-
-# For locks that must survive any stall of the machine.
-LONG_LEASE = 600.0
-# For locks whose lease must run out during the test.
-SHORT_LEASE = 6.0
-
-cluster = Cluster()
-a, b, c = cluster.agents
+READ_NODES = 'node_prefix "" { policy = "read" }\n'
 
 
-def setUpModule() -> None:
-    logging.getLogger("thane").addHandler(logging.NullHandler())
-    unittest.addModuleCleanup(cluster.stop)
-    cluster.start()
+def drain(items: Iterator[object]) -> Background[list[object]]:
+    return Background(lambda: list(items))
 
 
 def payloads(messages: list[Message]) -> list[bytes]:
@@ -52,15 +68,6 @@ def wait_for_topic(agent: Agent, topic: str, count: int) -> None:
     take(agent.client.subscribe(topic), count).result()
 
 
-def wait_for_waiters(lock: str, count: int) -> None:
-    wait_for(f"{count} waiters", lambda: len(c.client.consistent.list(f"waiters/locks/{lock}@")) == count)
-
-
-class ClusterTest(unittest.TestCase):
-    def setUp(self) -> None:
-        cluster.settle()
-
-
 class Requests(ClusterTest):
     def test_members_are_filtered(self) -> None:
         wait_for("three members", lambda: len(a.client.members(status="alive")) == 3)
@@ -68,72 +75,270 @@ class Requests(ClusterTest):
         self.assertEqual((member.name, member.addr, member.tags), ("b", b.gossip, {"role": "role-b"}))
         self.assertEqual(a.client.members(name="nobody"), [])
 
-    def test_settings_come_from_the_environment(self) -> None:
-        consul = {"CONSUL_HTTP_ADDR": a.unix, "CONSUL_HTTP_TOKEN": ROOT_TOKEN}
-        with mock.patch.dict(os.environ, consul, clear=True):
-            self.assertTrue(Client().members())
-            os.environ["THANE_TOKEN"] = "wrong"
-            self.assertRaises(ThaneError, Client().members)
-        for address in ["ftp://host", "host:port", "unix://relative/path", "host:8500/v1"]:
-            self.assertRaises(ValueError, Client, address)
+    def test_a_member_watch_reports_tags_and_failures_and_survives_a_restart(self) -> None:
+        with a.client.watch_members(status="alive") as watch:
+            take_until(watch, lambda members: len(members) == 3)
+            cluster.leader()
+            with c.killed():
+                take_until(watch, lambda members: [member.name for member in members] == ["a", "b"])
+            with a.killed():
+                b.run("tags", "-set=watched=yes")
+            take_until(watch, lambda members: len(members) == 3 and "watched" in members[1].tags)
+            b.run("tags", "-delete=watched")
+            take_until(watch, lambda members: len(members) == 3 and "watched" not in members[1].tags)
 
     def test_a_write_is_in_doubt_only_if_it_was_sent(self) -> None:
-        impatient = Client(a.http, ROOT_TOKEN, timeout=0.5)
+        impatient = a.connect(timeout=0.5)
+        # Without an open connection, the handshake would time out before the write is sent.
+        retry(impatient.members)
         with a.paused():
-            self.assertRaises(InDoubtError, impatient.kv.put, "sent", "1")
-            self.assertRaises(UnavailableError, impatient.kv.get, "sent")
+            self.assertRaises(InDoubtError, impatient.store.put, "sent", "1")
+            self.assertRaises(UnavailableError, impatient.store.get, "sent")
+        retry(impatient.members)
         with a.killed():
-            self.assertRaises(UnavailableError, impatient.kv.put, "unsent", "1")
-        self.assertIsNone(retry(lambda: a.client.kv.get("unsent")))
+            self.assertRaises(UnavailableError, impatient.store.put, "unsent", "1")
+        self.assertIsNone(retry(lambda: a.client.store.get("unsent")))
 
     def test_a_revoked_token_ends_subscriptions_watches_and_locks(self) -> None:
-        client = cluster.create_token("revoked")
+        rules = "".join(f'{kind}_prefix "" {{ policy = "write" }}\n' for kind in ["key", "session", "topic", "service"])
+        client = a.connect(cluster.create_token("revoked", READ_NODES + rules))
         client.create_topic("revoked")
         client.publish("revoked", "1")
-        client.kv.put("revoked", "1")
-        messages, changes = client.subscribe("revoked"), client.kv.watch("revoked")
+        client.store.put("revoked", "1")
+        messages, changes = client.subscribe("revoked"), client.store.watch("revoked")
         take(messages).result()
         take(changes).result()
-        with client.lock("revoked", lease=SHORT_LEASE) as lock:
+        with client.lock("revoked", lease=SHORT_LEASE) as lock, client.services.register("revoked", ttl=1) as instance:
             message, change = take(messages), take(changes)
             cluster.revoke_token("revoked")
             self.assertRaises(DeniedError, message.result)
             self.assertRaises(DeniedError, change.result)
             self.assertTrue(lock.lost.wait(PATIENCE))
+            wait_for("a denied heartbeat", lambda: isinstance(instance.error, DeniedError))
         self.assertRaises(DeniedError, client.lock, "revoked")
+        self.assertRaises(DeniedError, client.services.register, "revoked")
 
+    def test_closing_ends_what_other_threads_wait_for(self) -> None:
+        for agent in [a, dev]:
+            client = agent.connect()
+            client.create_topic("closed")
+            client.publish("closed", "1")
+            retry(partial(client.keys.put, "closed", "1"))
+            watch = client.keys.watch("closed")
+            take(watch).result()
+            reader = drain(watch)
+            with client.lock("closed", lease=LONG_LEASE) as lock:
+                streams: list[Iterator[object]] = [client.subscribe("closed"), client.watch_members(name="a")]
+                streams += [client.services.watch("closed"), client.watch_holder("closed")]
+                for stream in streams:
+                    take(stream).result()
+                readers = [drain(stream) for stream in streams]
+                waiter = Background(partial(client.lock, "closed"))
+                wait_for_waiters(agent, "closed", 1)
+
+                started = time.monotonic()
+                watch.close()
+                self.assertEqual(reader.result(), [])
+                client.close()
+                self.assertEqual([reader.result() for reader in readers], [[]] * 4)
+                self.assertLess(time.monotonic() - started, 14, "the readers were woken only by a keep-alive")
+                self.assertRaises(ClosedError, waiter.result)
+                wait_for_waiters(agent, "closed", 0)
+                self.assertFalse(lock.lost.is_set())
+            self.assertIsNone(retry(partial(client.holder, "closed")))
+
+    def test_a_forked_child_leaves_its_parents_lock_service_and_connections_alone(self) -> None:
+        program = """if True:
+            import os, pickle, sys, thane
+            with thane.Client() as client, client.lock("forked", lease=600) as lock:
+                with client.services.register("forked", ttl=600):
+                    client.store.put("forked", "parent")
+                    watch = client.store.watch("forked")
+                    next(watch)
+                    if os.fork() == 0:
+                        pickle.loads(pickle.dumps(client)).members()
+                        client.store.put("forked", "child")
+                        assert next(watch).value == b"child"
+                        sys.exit()
+                    assert os.wait()[1] == 0
+                    assert next(watch).value == b"child"
+                    assert next(client.watch_holder("forked")).fence == lock.fence
+                    assert client.services.lookup("forked")
+        """
+        subprocess.run([sys.executable, "-c", program], env=a.environment(), check=True, timeout=PATIENCE)
+
+
+class Examples(ClusterTest):
     def test_the_examples_of_the_manual_run(self) -> None:
-        [(program, output)] = re.findall(r"```python\n(.*?)```\n\n```text\n(.*?)```", MANUAL.read_text(), re.DOTALL)
-        wait_for("three members", lambda: len(a.client.members(status="alive")) == 3)
-        environment = {**os.environ, "THANE_HTTP_ADDR": a.http, "THANE_TOKEN": ROOT_TOKEN}
-        command = [sys.executable, "-c", program]
-        printed = subprocess.check_output(command, cwd=cluster.directory, env=environment, text=True, timeout=PATIENCE)
-        self.assertEqual(printed, output)
+        examples = re.findall(r"```python\n(.*?)```\n\n```text\n(.*?)```", MANUAL.read_text(), re.DOTALL)
+        self.assertEqual(len(examples), 3)
+        for agent, (program, output) in itertools.product([dev, a], examples):
+            run = [sys.executable, "-X", "dev", "-c", program]
+            environment = agent.environment()
+            done = subprocess.run(run, cwd=agent.directory, env=environment, capture_output=True, timeout=PATIENCE)
+            self.assertEqual((done.returncode, done.stdout.decode()), (0, output), done.stderr)
+            self.assertNotRegex(done.stderr, b"Warning|Traceback")
+
+    def test_peers_keep_working_while_agents_are_killed(self) -> None:
+        [policy] = re.findall(r"```hcl\n(.*?)```", MANUAL.read_text(), re.DOTALL)
+        token = cluster.create_token("peer", policy)
+        agents = {"8001": a, "8002": b, "8003": c}
+        # A single file keeps the order of all lines.
+        output = cluster.directory / "peers"
+        peers = {}
+        for port, agent in agents.items():
+            command = [sys.executable, str(REPOSITORY / "clients/python/examples/peer.py"), port]
+            with output.open("ab") as file:
+                peers[port] = subprocess.Popen(
+                    command,
+                    env=agent.environment(token),
+                    stdout=file,
+                    stderr=file,
+                    preexec_fn=partial(signal.signal, signal.SIGINT, signal.SIG_DFL),
+                )
+            self.addCleanup(peers[port].wait)
+            self.addCleanup(peers[port].kill)
+
+        def agree(ports: list[str], color: str) -> str:
+            """Wait until these peers see each other, a new color and the same leader. Return the leader."""
+            retry(lambda: agents[ports[0]].run("kv", "put", "config/color", color))
+            leaders: list[str] = []
+
+            def is_agreed() -> bool:
+                self.assertEqual([peer.poll() for peer in peers.values()], [None] * 3, output.read_text())
+                latest = dict(re.findall(r"(\d{4} \w+): (\w*)", output.read_text()))
+                leaders[:] = [port for port in ports if latest.get(f"{port} role") == "leader"]
+                views = {tuple(latest.get(f"{port} {it}") for it in ["peers", "color", "leader"]) for port in ports}
+                return views == {(str(len(ports)), color, *leaders)}
+
+            wait_for(f"the peers to agree on {color}", is_agreed)
+            return leaders[0]
+
+        leader = agree(list(agents), "red")
+        cluster.leader()
+        with agents[leader].killed():
+            leader = agree([port for port in agents if port != leader], "green")
+        agree(list(agents), "yellow")
+        for agent in cluster.agents:
+            agent.kill()
+        cluster.start()
+        agree(list(agents), "white")
+        roles = re.findall(r"role: (\w+)", output.read_text())
+        self.assertNotIn(("leader", "leader"), list(itertools.pairwise(roles)), output.read_text())
+
+        for peer in peers.values():
+            peer.send_signal(signal.SIGINT)
+        self.assertEqual([peer.wait(PATIENCE) for peer in peers.values()], [0] * 3, output.read_text())
+        for agent in cluster.agents:
+            self.assertNotIn("peer:", agent.run("checks"))
+        retry(lambda: a.run("kv", "delete", "config/color"))
+
+
+class Services(ClusterTest):
+    def test_instances_are_found_until_they_are_deregistered(self) -> None:
+        for near, far in [(dev, dev), (a, b)]:
+            with near.client.services.watch("db", tags=["v1", "eu"]) as watch:
+                self.assertEqual(take(watch).result(), [[]])
+                register = partial(far.client.services.register, "db", ttl=LONG_LEASE)
+                with (
+                    register(port=1, tags=["v1", "eu"], meta={"k": "v"}),
+                    register(id="a/b c", address="db.test", tags=["v1"]),
+                ):
+                    tagged = Instance("db", "db:1", far.name, far.http.partition(":")[0], 1, ["v1", "eu"], {"k": "v"})
+                    self.assertEqual(take(watch).result(), [[tagged]])
+                    both = [Instance("db", "a/b c", far.name, "db.test", 0, ["v1"], {}), tagged]
+                    wait_for(
+                        "both instances",
+                        partial(lambda near, both: near.client.services.lookup("db") == both, near, both),
+                    )
+                self.assertEqual(take(watch).result(), [[]])
+        self.assertRaises(ThaneError, a.client.services.register, "")
+        self.assertRaises(ValueError, a.client.services.register, "db", ttl=0)
+        self.assertRaises(TypeError, a.client.services.lookup, "db", tags="v1")
+
+    def test_heartbeats_keep_an_instance_healthy_and_bring_it_back(self) -> None:
+        agent = Agent("forgetful", cluster.directory)
+        self.addCleanup(agent.kill)
+        services = agent.client.services
+        self.assertRaises(UnavailableError, services.register, "web", timeout=0)
+        waiting = Background(lambda: services.register("web", ttl=1))
+        agent.start()
+        with waiting.result() as registration, services.watch("web") as watch:
+            with agent.killed():
+                wait_for("a failed heartbeat", lambda: registration.error)
+            take_until(watch, bool)
+            wait_for("a successful heartbeat", lambda: not registration.error)
+
+            # A process that dies leaves an instance without heartbeats, which started later than ours.
+            program = "import os, thane; thane.Client().services.register('web', port=1, ttl=1); os._exit(0)"
+            subprocess.run([sys.executable, "-c", program], env=agent.environment(), check=True, timeout=PATIENCE)
+            wait_for("the TTL", lambda: [instance.id for instance in services.lookup("web")] == [registration.id])
 
 
 class Keys(ClusterTest):
+    def test_keys_are_the_ones_that_the_command_uses(self) -> None:
+        rules = READ_NODES + 'key_prefix "cli/" { policy = "read" }'
+        stored = Cluster("s")
+        self.addCleanup(stored.stop)
+        stored.agents[0].flags.append("-kv=store")
+        stored.start()
+        cases = [(dev, ""), (a, ""), (a, cluster.create_token("cli", rules))]
+        cases.append((stored.agents[0], stored.create_token("cli", rules)))
+        for agent, token in cases:
+            retry(partial(agent.run, "kv", "put", "cli/color", "blue"))
+            keys = agent.connect(token).keys
+            [change] = take(keys.watch("cli/")).result()
+            self.assertEqual(
+                [Change(it.key, it.value, it.version) for it in retry(keys.list) if it.key == "cli/color"], [change]
+            )
+            self.assertEqual(change.value, b"blue")
+
+    def test_kv_is_the_store_and_warns_once_if_the_agent_uses_the_consistent_keys(self) -> None:
+        for agent, warnings in [(dev, 0), (a, 1)]:
+            client = agent.connect()
+            with mock.patch.object(logging.getLogger("thane"), "warning") as warning:
+                client.kv.put("deprecated", "1")
+                self.assertEqual(client.kv.list("deprecated"), [client.store.get("deprecated")])
+            self.assertEqual(str(warning.call_args_list).count("Client.kv is deprecated"), warnings)
+
+    def test_a_transaction_applies_all_edits_or_none(self) -> None:
+        for client in [dev.client, a.client]:
+            versions = retry(partial(client.transact, [Put("t/a", b"\xff"), Put("t/b", ""), Put("t/tree/c", "3")]))
+            before = retry(partial(client.consistent.list, "t/"))
+            self.assertEqual({entry.key: entry.version for entry in before}, versions)
+            self.assertEqual([entry.value for entry in before], [b"\xff", b"", b"3"])
+
+            stale_edits: list[Edit] = [Put("t/a", "new", cas="0"), Delete("t/a", cas="1")]
+            for stale in stale_edits:
+                self.assertRaises(ConflictError, retry, partial(client.transact, [Delete("t/b"), stale]))
+            self.assertEqual(retry(partial(client.consistent.list, "t/")), before)
+            retry(partial(client.transact, [Delete("t/a", cas=versions["t/a"]), DeleteTree("t/tree/")]))
+            self.assertEqual([entry.key for entry in retry(partial(client.consistent.list, "t/"))], ["t/b"])
+
     def test_keys_round_trip_and_check_versions(self) -> None:
         key = "trip/../a b?c#d%2F+é/"
-        for keys in [a.client.kv, a.client.consistent]:
+        for keys in [a.client.store, a.client.consistent, dev.client.store, dev.client.consistent]:
             self.assertIsNone(retry(partial(keys.get, key)))
-            for value in [b"", b'{"text": "a"}', b"\xff\x00"]:
+            for value in [b"", b'{"text": "a"}', b"\xff\x00" * 20_000]:
                 retry(partial(keys.put, key, value))
                 [entry] = retry(partial(keys.list, "trip/"))
                 self.assertEqual((entry.key, entry.value), (key, value))
                 self.assertEqual(retry(partial(keys.get, key)), entry)
             self.assertRaises(ConflictError, retry, partial(keys.put, key, "new", cas="0"))
             self.assertRaises(ValueError, keys.put, key, "new", cas="")
+            for invalid in [0, 5, None, [1]]:
+                self.assertRaises(TypeError, keys.put, key, invalid)
             retry(partial(keys.delete, key, cas=entry.version))
             self.assertIsNone(retry(partial(keys.get, key)))
 
     def test_counters_are_json_and_keys_expire(self) -> None:
-        a.run("kv", "count", "-by=2", "visits")
-        self.assertEqual([entry.value for entry in a.client.kv.list("visits")], [b"2"])
-        a.client.kv.put("brief", "1", ttl=0.05)
-        wait_for("the key to expire", lambda: a.client.kv.get("brief") is None)
+        a.run("kv", "count", "-store", "-by=2", "visits")
+        self.assertEqual([entry.value for entry in a.client.store.list("visits")], [b"2"])
+        a.client.store.put("brief", "1", ttl=0.05)
+        wait_for("the key to expire", lambda: a.client.store.get("brief") is None)
 
     def test_a_watch_reports_what_changed_while_its_agent_was_down(self) -> None:
-        spaces = [(a.client.kv, b.client.kv), (a.client.consistent, b.client.consistent)]
+        spaces = [(a.client.store, b.client.store), (a.client.consistent, b.client.consistent)]
         for near, far in spaces:
             for key in ["w/changed", "w/deleted", "w/same"]:
                 retry(partial(near.put, key, "old"))
@@ -148,7 +353,7 @@ class Keys(ClusterTest):
                 retry(partial(far.put, "w/changed", "new"))
                 retry(partial(far.delete, "w/deleted"))
         # The deletion must arrive before the watch reconnects, or the stream would report it as an ordinary change.
-        wait_for("the deletion", lambda: a.client.kv.get("w/deleted") is None)
+        wait_for("the deletion", lambda: a.client.store.get("w/deleted") is None)
         for watch, (near, _) in zip(watches, spaces, strict=True):
             changes = {change.key: change.value for change in take(watch, 2).result()}
             self.assertEqual(changes, {"w/changed": b"new", "w/deleted": None})
@@ -157,19 +362,17 @@ class Keys(ClusterTest):
             watch.close()
 
     def test_a_wiped_agent_that_is_cut_off_does_not_make_keys_look_deleted(self) -> None:
-        agent = Agent("wiped", cluster.directory)
-        (agent.directory / "auth.toml").write_text(f'rpc_auth = "{ROOT_TOKEN}"')
-        agent.flags = ["-config-file=auth.toml"]
+        agent = Agent("wiped", cluster.directory, "-data-dir=data")
         self.addCleanup(agent.kill)
         agent.start()
-        agent.client.kv.put("old", "1")
-        watch = agent.client.kv.watch()
+        agent.client.store.put("old", "1")
+        watch = agent.client.store.watch()
         take(watch).result()
         with agent.killed():
             shutil.rmtree(agent.directory / "data")
             agent.flags.append(f"-retry-join={Agent('absent', cluster.directory).gossip}")
         for key in ["first", "second"]:
-            retry(partial(agent.client.kv.put, key, "1"))
+            retry(partial(agent.client.store.put, key, "1"))
             self.assertEqual([change.key for change in take(watch).result()], [key])
         watch.close()
 
@@ -214,27 +417,60 @@ class Topics(ClusterTest):
             take(a.client.subscribe("resumed", cursor_file=path)).result()
         self.assertEqual(raised.exception.code, "invalid-cursor")
 
+    def test_a_closed_subscription_acknowledges_the_message_that_was_handled(self) -> None:
+        subscribe = partial(dev.client.subscribe, "stopped", cursor_file=cluster.directory / "stopped.cursor")
+        dev.client.create_topic("stopped")
+        for payload in "12":
+            dev.client.publish("stopped", payload)
+        messages = subscribe()
+        take(messages).result()
+        messages.close()
+        self.assertEqual(list(messages), [])
+        [message] = take(subscribe()).result()
+        self.assertEqual((message.payload, message.redelivered), (b"2", False))
+
     def test_trimmed_messages_and_foreign_cursors_are_reported(self) -> None:
-        a.client.create_topic("trimmed", keep=2)
-        a.client.publish("trimmed", "0")
-        [first] = take(a.client.subscribe("trimmed")).result()
+        dev.client.create_topic("trimmed", keep=2)
+        dev.client.publish("trimmed", "0")
+        [first] = take(dev.client.subscribe("trimmed")).result()
         for payload in "12345":
-            a.client.publish("trimmed", payload)
-        resume = partial(a.client.subscribe, "trimmed", start=first.cursor)
+            dev.client.publish("trimmed", payload)
+        resume = partial(dev.client.subscribe, "trimmed", start=first.cursor)
         wait_for("trimming", lambda: payloads(take(resume()).result()) == [b"4"])
         gaps: list[Gap] = []
         received = take(resume(on_gap=gaps.append), 2).result()
         self.assertEqual(payloads(received), [b"4", b"5"])
         self.assertEqual([(gap.reason, gap.missing) for gap in gaps], [("trimmed", 3)])
 
-        a.client.create_topic("other")
-        a.client.publish("other", "1")
+        dev.client.create_topic("other")
+        dev.client.publish("other", "1")
         with self.assertLogs("thane") as logged:
-            take(a.client.subscribe("other", start=first.cursor)).result()
+            take(dev.client.subscribe("other", start=first.cursor)).result()
         self.assertIn("Gap in topic 'other'", "".join(logged.output))
 
 
 class Locks(ClusterTest):
+    def test_the_holder_can_be_read_and_followed(self) -> None:
+        for near, far in [(dev, dev), (a, b)]:
+            with near.client.watch_holder("seen/by all") as watch:
+                self.assertEqual(take(watch).result(), [None])
+                with far.client.lock("seen/by all", lease=LONG_LEASE, value=b"\xff") as lock:
+                    [holder] = take(watch).result()
+                    self.assertEqual(holder, Holder(mock.ANY, lock.fence, b"\xff"))
+                    self.assertEqual(retry(partial(near.client.holder, "seen/by all")), holder)
+                self.assertEqual(take(watch).result(), [None])
+                self.assertIsNone(retry(partial(near.client.holder, "seen/by all")))
+
+    def test_a_lock_is_lost_when_the_machine_resumes_after_its_lease(self) -> None:
+        def resumed(clock: int, read: Callable[[int], float] = time.clock_gettime) -> float:
+            return read(clock) + (10 * LONG_LEASE if clock == time.CLOCK_BOOTTIME else 0)
+
+        with dev.client.lock("suspended", lease=10 * LONG_LEASE) as lock:
+            waiter = Background(lock.lost.wait)
+            self.assertFalse(lock.lost.wait(0.1))
+            with mock.patch("time.clock_gettime", resumed):
+                self.assertTrue(waiter.result())
+
     def test_waiters_keep_their_order_when_the_leader_dies(self) -> None:
         leader = cluster.leader()
         client = next(agent for agent in cluster.agents if agent is not leader).client
@@ -248,11 +484,11 @@ class Locks(ClusterTest):
 
         with client.lock("fair", lease=LONG_LEASE) as first:
             self.assertRaises(ConflictError, retry, lambda: client.lock("fair", timeout=0))
-            wait_for_waiters("fair", 0)
+            wait_for_waiters(c, "fair", 0)
             waiters = []
             for number in range(3):
                 waiters.append(Background(partial(work, number)))
-                wait_for_waiters("fair", number + 1)
+                wait_for_waiters(c, "fair", number + 1)
             with leader.killed():
                 retry(lambda: client.consistent.put("fair", "elected"))
                 self.assertFalse(first.lost.is_set())
@@ -266,19 +502,19 @@ class Locks(ClusterTest):
         self.assertEqual(fences, sorted(set(fences)))
 
     def test_a_holder_gives_up_before_the_next_one_starts(self) -> None:
-        for name, fault in [("killed", a.killed), ("paused", a.paused)]:
-            cluster.leader()
-            with self.subTest(name), a.client.lock(name, lease=SHORT_LEASE) as first:
+        # The test of the peers covers an agent that is killed instead.
+        cluster.leader()
+        with a.client.lock("paused", lease=SHORT_LEASE) as first:
 
-                def succeed(first: Lock = first) -> tuple[bool, int]:
-                    with b.client.lock(first.name) as second:
-                        return first.lost.is_set(), second.fence
+            def succeed() -> tuple[bool, int]:
+                with b.client.lock(first.name) as second:
+                    return first.lost.is_set(), second.fence
 
-                successor = Background(succeed)
-                with fault():
-                    had_given_up, fence = successor.result()
-                self.assertTrue(had_given_up)
-                self.assertGreater(fence, first.fence)
+            successor = Background(succeed)
+            with a.paused():
+                had_given_up, fence = successor.result()
+            self.assertTrue(had_given_up)
+            self.assertGreater(fence, first.fence)
 
     def test_a_lock_is_renewed_across_a_restart_until_its_key_is_deleted(self) -> None:
         # A slow restart rightly costs a short lease, so try longer ones.
