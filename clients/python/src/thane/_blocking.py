@@ -1,5 +1,6 @@
 """The blocking API. Its methods take their signatures and documentation from the coroutines that they run."""
 
+import inspect
 import os
 import ssl
 import threading
@@ -31,6 +32,9 @@ def _adapt(
     def adapted(self: _Wrapper[Inner], /, *args: P.args, **kwargs: P.kwargs) -> U:
         return convert(method(self._inner, *args, **kwargs))
 
+    if not inspect.iscoroutinefunction(method):
+        # Keep `help` from showing the asynchronous result type.
+        vars(adapted)["__signature__"] = inspect.signature(method).replace(return_annotation=inspect.Signature.empty)
     return adapted
 
 

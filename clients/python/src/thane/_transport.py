@@ -140,8 +140,7 @@ class Transport:
             # If the agent's host has restarted, the other connections are dead too, but do not show it.
             self.pool.clear()
             agent = f"the agent at {self.settings.address}"
-            # With TLS 1.3, the rejection of a client certificate arrives after the handshake.
-            if isinstance(error, ssl.SSLError) and (method is None or _rejects_certificate(error)):
+            if isinstance(error, ssl.SSLError) and _is_permanent(error, is_handshake=method is None):
                 raise TLSError(f"TLS with {agent} failed: {error}; check the address and the CA", "invalid") from error
             if method is None:
                 raise UnavailableError(f"cannot connect to {agent}: {error}", "unavailable") from error
@@ -216,5 +215,8 @@ class Events:
         return self._lines.popleft()
 
 
-def _rejects_certificate(error: ssl.SSLError) -> bool:
+def _is_permanent(error: ssl.SSLError, *, is_handshake: bool) -> bool:
+    if is_handshake:
+        return not isinstance(error, ssl.SSLZeroReturnError)
+    # With TLS 1.3, the rejection of a client certificate arrives after the handshake.
     return "ALERT" in str(error) and ("CERTIFICATE" in str(error) or "UNKNOWN_CA" in str(error))
