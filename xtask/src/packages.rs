@@ -23,6 +23,7 @@ pub const PYTHON_TOOLS: &[&str] = &[
     "librt==0.17.0",
     "mypy-extensions==1.2.0",
     "pathspec==1.1.1",
+    "tomli==2.5.0",
     "typing-extensions==4.16.0",
     "flit-core==4.2.0",
 ];
