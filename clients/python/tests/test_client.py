@@ -172,7 +172,8 @@ class Examples(ClusterTest):
     def test_the_examples_of_the_manual_run(self) -> None:
         examples = re.findall(r"```python\n(.*?)```\n\n```text\n(.*?)```", MANUAL.read_text(), re.DOTALL)
         self.assertEqual(len(examples), 3)
-        for agent, (program, output) in itertools.product([dev, a], examples):
+        program, output = ("".join(parts) for parts in zip(*examples, strict=True))
+        for agent in [dev, a]:
             run = [sys.executable, "-X", "dev", "-c", program]
             environment = agent.environment()
             done = subprocess.run(run, cwd=agent.directory, env=environment, capture_output=True, timeout=PATIENCE)
