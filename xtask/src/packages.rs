@@ -23,6 +23,7 @@ pub const PYTHON_TOOLS: &[&str] = &[
     "librt==0.17.0",
     "mypy-extensions==1.2.0",
     "pathspec==1.1.1",
+    "tomli==2.5.0",
     "typing-extensions==4.16.0",
     "flit-core==4.2.0",
 ];
@@ -128,7 +129,7 @@ fn go_steps(root: &Path, program: &Path) -> Result<Vec<Command>> {
     Ok(vec![
         // gofmt exits with status 0 even if it lists files.
         step("sh", &["-ec", r#"files=$(gofmt -l .); echo "$files"; test -z "$files""#]),
-        step("go", &["vet"]),
+        step("go", &["vet", "./..."]),
         step("go", &["test", "-vet=off", "-count=1"]),
     ])
 }
