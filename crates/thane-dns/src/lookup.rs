@@ -1,5 +1,6 @@
 //! Looks up the records for a name in the catalog.
 
+use std::borrow::Cow;
 use std::cell::Cell;
 use std::collections::BTreeSet;
 use std::net::IpAddr;
@@ -50,7 +51,7 @@ pub(crate) fn reply_with(
 ) -> Reply {
     let records_max = query.answer_bytes_max / RECORD_BYTES_MIN + 1;
     let lookup = Lookup { index, zone, principal, turn: 0, records_max, visits: Cell::new(0) };
-    let instances = matches.iter().map(|found| (&found.instance, found.instance.health()));
+    let instances = matches.iter().map(|found| &found.instance);
     lookup.reply_of(lookup.instances(instances, query.rtype, 0))
 }
 
@@ -74,6 +75,18 @@ enum Found {
     Records(Vec<Record>),
     /// The name does not exist, or has no healthy instances.
     Nothing,
+}
+
+/// The health of the last node. Instances are ordered by node, so the checks of a node with many instances are evaluated only once.
+#[derive(Debug, Default)]
+struct HealthMemo(Option<(Arc<Node>, Health)>);
+
+impl HealthMemo {
+    fn health(&mut self, Instance { node, service, .. }: &Instance) -> Health {
+        self.0.take_if(|(last, _)| !Arc::ptr_eq(last, node));
+        let (_, of_node) = self.0.get_or_insert_with(|| (Arc::clone(node), Health::worst(&node.checks)));
+        Health::worst(&service.checks).max(*of_node)
+    }
 }
 
 impl Lookup<'_> {
@@ -151,14 +164,18 @@ impl Lookup<'_> {
             QueryName::Node(name) => self.nodes().any(|node| is_below(&node.name, &name)),
             QueryName::Service { name, tag } if tag.is_empty() && name.starts_with('_') => {
                 let tag = &name[1..];
-                tag.eq_ignore_ascii_case("tcp") || self.healthy(self.index.instances(), tag).next().is_some()
+                tag.eq_ignore_ascii_case("tcp") || !self.healthy(self.index.instances(), tag).is_empty()
             }
             QueryName::Service { name, tag } if is_short_form => {
-                self.healthy(self.index.service(&name), &tag).next().is_some()
+                !self.healthy(self.index.service(&name), &tag).is_empty()
             }
-            QueryName::Service { name, tag } if !tag.is_empty() => self
-                .healthy(self.index.service(&name), "")
-                .any(|(instance, _)| instance.service.tags.iter().any(|longer| is_below(longer, &tag))),
+            QueryName::Service { name, tag } if !tag.is_empty() => {
+                let below = self
+                    .index
+                    .service(&name)
+                    .filter(|instance| instance.service.tags.iter().any(|longer| is_below(longer, &tag)));
+                !self.healthy(below, "").is_empty()
+            }
             _ => false,
         }
     }
@@ -171,7 +188,7 @@ impl Lookup<'_> {
                 self.visit();
             }
         });
-        let found = self.instances(self.healthy(instances, tag), rtype, aliases);
+        let found = self.instances(self.healthy(instances, tag).iter().map(AsRef::as_ref), rtype, aliases);
         if self.principal.is_restricted()
             && matches!(found, Found::Nothing)
             && let Some(Instance { service, node, .. }) = self.index.service(name).next()
@@ -187,7 +204,7 @@ impl Lookup<'_> {
 
     fn instances<'i>(
         &self,
-        healthy: impl Iterator<Item = (&'i Instance, Health)>,
+        healthy: impl Iterator<Item = &'i Instance>,
         rtype: Rtype,
         aliases: usize,
     ) -> Found {
@@ -198,7 +215,7 @@ impl Lookup<'_> {
         if rtype == Rtype::SRV {
             return Found::Records(self.places(healthy, aliases));
         }
-        let hosts: Vec<_> = healthy.map(|(instance, _)| instance.address()).collect();
+        let hosts: Vec<_> = healthy.map(Instance::address).collect();
         Found::Records(self.host(&hosts, rtype, aliases))
     }
 
@@ -207,21 +224,17 @@ impl Lookup<'_> {
         &self,
         instances: impl Iterator<Item = &'i Instance>,
         tag: &str,
-    ) -> impl Iterator<Item = (&'i Instance, Health)> {
+    ) -> Vec<Cow<'i, Instance>> {
         let worst = if self.zone.settings.only_passing { Health::Passing } else { Health::Warning };
         let has_tag = move |instance: &&Instance| {
             tag.is_empty() || instance.service.tags.iter().any(|other| other.eq_ignore_ascii_case(tag))
         };
-        // Instances are ordered by node, so the checks of a node with many instances are evaluated only once.
-        let mut judged: Option<(&'i Arc<Node>, Health)> = None;
         let visible = instances.filter(|instance| self.principal.sees_instance(instance));
-        visible.filter(has_tag).filter_map(move |instance| {
-            let node = &instance.node;
-            let known = judged.filter(|(last, _)| Arc::ptr_eq(last, node));
-            let (_, of_node) = *judged.insert(known.unwrap_or_else(|| (node, Health::worst(&node.checks))));
-            let health = of_node.max(Health::worst(&instance.service.checks));
-            (health <= worst).then_some((instance, health))
-        })
+        let mut memo = HealthMemo::default();
+        // The responder turns NXDOMAIN into SERVFAIL if the catalog is incomplete.
+        self.index
+            .select(visible.filter(has_tag), |instance| memo.health(instance) <= worst)
+            .unwrap_or_default()
     }
 
     fn visit(&self) {
@@ -229,14 +242,11 @@ impl Lookup<'_> {
     }
 
     /// Returns the SRV records of instances in a stable order, so that load balancers do not reload.
-    fn places<'i>(
-        &self,
-        healthy: impl Iterator<Item = (&'i Instance, Health)>,
-        aliases: usize,
-    ) -> Vec<Record> {
+    fn places<'i>(&self, healthy: impl Iterator<Item = &'i Instance>, aliases: usize) -> Vec<Record> {
         let (mut places, mut targets) = (BTreeSet::new(), BTreeSet::new());
         let mut records = Vec::new();
-        for (instance, health) in healthy {
+        let mut memo = HealthMemo::default();
+        for instance in healthy {
             if records.len() == self.records_max {
                 break;
             }
@@ -254,7 +264,8 @@ impl Lookup<'_> {
             };
             let Some(target) = target else { continue };
             let weights = instance.service.weights;
-            let weight = if health == Health::Passing { weights.passing } else { weights.warning };
+            let weight =
+                if memo.health(instance) == Health::Passing { weights.passing } else { weights.warning };
             let weight = weight.clamp(0, u16::MAX.into()) as u16;
             let mut record = Record::new(Data::Srv(Srv::new(PRIORITY, weight, port, target.clone())));
             match ip {

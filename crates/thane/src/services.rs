@@ -12,15 +12,15 @@
 //! // After a start, the catalog first has to be copied from another member.
 //! services.loaded().await?;
 //! let catalog = services.catalog().read();
-//! let found: Vec<_> = catalog.service("web").filter(|it| it.health() == Health::Passing).collect();
+//! let found = catalog.select(catalog.service("web"), |it| it.health() == Health::Passing)?;
 //! assert_eq!((found[0].address(), found[0].service.port), ("127.0.0.1", 8080));
 //! # Ok(())
 //! # }
 //! ```
 //!
 //! Every member with [`Builder::services`](crate::Builder::services) has the whole [`Catalog`], and only the owner of a
-//! service can change it. When a member fails, its services become critical immediately. When the member leaves, its
-//! services are removed. Services on machines without an agent are [`external`], and belong to the whole cluster.
+//! service can change it. When a member fails or is unreachable, its services become critical, but mere silence
+//! [never empties a result](Index::select). When the member leaves, its services are removed. Services on machines without an agent are [`external`], and belong to the whole cluster.
 //! [`prepared`] queries also belong to the whole cluster.
 
 mod absence;

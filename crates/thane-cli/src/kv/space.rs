@@ -86,15 +86,21 @@ impl Keys {
 
     /// Sends a command that earlier releases do not know, and returns the default response for them.
     fn call_if_known<C: RpcCommand>(&mut self, command: &C) -> Result<C::Answer, RpcError> {
-        if !self.is_old {
-            match self.client.call(command) {
-                Err(error) if is_unsupported(&self.parsed, &error) => self.is_old = true,
-                response => return response,
+        let response = if self.is_old { None } else { self.try_call(command)? };
+        self.is_old = response.is_none();
+        Ok(response.unwrap_or_default())
+    }
+
+    /// Sends a command, and returns `None` if the agent does not know it.
+    pub(crate) fn try_call<C: RpcCommand>(&mut self, command: &C) -> Result<Option<C::Answer>, RpcError> {
+        match self.client.call(command) {
+            Err(error) if is_unsupported(&self.parsed, &error) => {
+                // An agent closes the connection after a command that it does not know.
+                self.client = connection::try_connect(&self.parsed).map_err(|_refused| RpcError::Closed)?;
+                Ok(None)
             }
-            // An agent closes the connection after a command that it does not know.
-            self.client = connection::try_connect(&self.parsed).map_err(|_refused| RpcError::Closed)?;
+            response => response.map(Some),
         }
-        Ok(C::Answer::default())
     }
 
     /// Sends a command to the store, or with `-shared` to the store that all cells share.

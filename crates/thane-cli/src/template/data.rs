@@ -16,7 +16,7 @@ use thane_api::documents::store::shown;
 use thane_services::definition::validate_address;
 use thane_term::goflags::Parsed;
 use thane_term::output::Failure;
-use thane_wire::rpc::{KeyEntry, ListServices, ReadKeys, ServiceEntry, WaitForServices};
+use thane_wire::rpc::{KeyEntry, ListServices, ListTagged, ReadKeys, ServiceEntry, WaitForServices};
 
 use super::jinja;
 use crate::kv::space::Keys;
@@ -207,7 +207,7 @@ fn service(session: &mut Session, name: &str, options: &Kwargs) -> Result<Value,
         let problem = format!("invalid health '{health}': use any, passing, warning or critical");
         return Err(Error::new(ErrorKind::InvalidOperation, problem));
     }
-    let entries = answered(session.keys.client.call(&ListServices { name: name.to_owned() }))?;
+    let entries = answered(list(&mut session.keys, name, tag.as_ref()))?;
     session.note_staleness("services");
     let is_wanted = |entry: &ServiceEntry| {
         (health == "any" || entry.health == health) && tag.as_ref().is_none_or(|tag| entry.tags.contains(tag))
@@ -220,6 +220,17 @@ fn service(session: &mut Session, name: &str, options: &Kwargs) -> Result<Value,
         }
     }
     Ok(Value::from_serialize(instances))
+}
+
+/// Lists at least the instances of a service that have this tag.
+fn list(keys: &mut Keys, name: &str, tag: Option<&String>) -> Result<Vec<ServiceEntry>, RpcError> {
+    let all = keys.client.call(&ListServices { name: name.to_owned() })?;
+    let Some(tag) = tag else { return Ok(all) };
+    if all.iter().any(|entry| entry.health == "passing" && entry.tags.contains(tag)) {
+        return Ok(all);
+    }
+    // The instances with this tag may be merely unreachable, which only the agent knows.
+    Ok(keys.try_call(&ListTagged { name: name.to_owned(), tag: tag.clone() })?.unwrap_or(all))
 }
 
 fn services(session: &mut Session) -> Result<Value, Error> {

@@ -2,6 +2,8 @@
 //!
 //! A replica without peers has to know whether peers are still expected, were unreachable, or do not exist.
 
+use std::collections::BTreeSet;
+use std::sync::Arc;
 use std::time::Duration;
 
 use super::Context;
@@ -16,6 +18,8 @@ pub(crate) struct Search {
     pub(crate) seeds: Attempt,
     /// The search through the members of the previous run.
     pub(crate) rejoin: Attempt,
+    /// The members of the previous run, until the service catalog no longer misses them.
+    pub(crate) former: BTreeSet<Arc<str>>,
     /// The progress that the layers were last notified of.
     pub(crate) reported: Progress,
 }

@@ -14,7 +14,7 @@ mod schedule;
 pub(crate) use self::comparisons::{Comparisons, Incoming, respond};
 pub use self::freshness::expect_join;
 pub(crate) use self::freshness::{
-    Behind, Judge, Judged, PeerState, Published, Quorum, Verdict, execute_judged,
+    Behind, Judge, Judged, PeerState, Published, Quorum, Verdict, execute_judged, has_majority,
 };
 pub use self::journal::OnDisk;
 pub(crate) use self::journal::{Journal, Notices, RECORD_BYTES_MAX, VERSION_ROW};

@@ -11,7 +11,7 @@
 //!   then fetched (`replica`). Anti-entropy repairs anything that gossip missed (`anti_entropy`).
 //! * With storage, a member's own records survive restarts (`persistence`). Other members' records are
 //!   fetched from peers again.
-//! * A replica knows whether it is loading, current or stale.
+//! * A replica knows whether it is loading, current or stale, and which failures may only mean that it is cut off (`outage`).
 //! * Each member independently removes the records of members that have left or have been reaped.
 //!
 //! Applications write with [commands](command), and read through a [`View`].
@@ -24,6 +24,7 @@ mod execute;
 mod golden;
 pub mod limits;
 mod messages;
+mod outage;
 mod owner;
 mod pacing;
 mod persistence;
@@ -40,11 +41,11 @@ use self::command::ServicesCommand;
 use self::contents::Contents;
 pub(crate) use self::persistence::remove_external_records;
 use self::replica::Replica;
-pub use self::view::{Change, View};
+pub use self::view::{Change, Doubts, View};
 use crate::api::event::Event;
 use crate::api::output::StreamId;
 use crate::layer::{Heard, Layer, LayerContext, Talk};
-use crate::layers::replication::{Judged, execute_judged};
+use crate::layers::replication::{Judged, Verdict, execute_judged};
 
 /// The layer's number on the wire.
 pub const NUMBER: u8 = 19;
@@ -71,6 +72,8 @@ mod timer {
     pub(super) const JOINED: u64 = OWN + 3;
     pub(super) const BEGIN: u64 = OWN + 4;
     pub(super) const FRESHNESS: u64 = OWN + 5;
+    pub(super) const OUTAGE: u64 = OWN + 6;
+    pub(super) const FORMER_MEMBERS: u64 = OWN + 7;
 }
 
 /// A replica as it is in memory, so that simulations can restore a machine to a snapshot.
@@ -139,8 +142,52 @@ impl Services {
         let result = run(&mut self.replica, cx, contents);
         self.replica.persist(cx, contents);
         self.replica.judge.review_comparisons(cx, CATALOG);
-        self.view.publish(contents, self.replica.judge.verdict());
+        self.replica.publish_freshness(cx, contents, &self.view);
         result
+    }
+}
+
+impl Replica {
+    fn publish_freshness(&self, cx: &mut LayerContext<'_>, contents: &mut Contents, view: &View) {
+        let verdict = self.judge.verdict();
+        if verdict != Verdict::Loading {
+            let is_incomplete = !self.judge.has_ever_matched && outage::misses_former_members(cx);
+            if is_incomplete {
+                // Neither a force-leave of an unlisted member nor the timeout causes an event.
+                _ = cx.set_timer(timer::FORMER_MEMBERS, cx.config().probe_interval);
+            } else {
+                cx.cx.search.former.clear();
+            }
+            if std::mem::replace(&mut contents.doubts.is_incomplete, is_incomplete) != is_incomplete {
+                contents.notify_reader();
+            }
+        }
+        view.publish(contents, verdict);
+    }
+
+    fn review_outage(&mut self, cx: &mut LayerContext<'_>, contents: &mut Contents) {
+        if self.outage.review(cx) {
+            _ = cx.set_timer(timer::OUTAGE, cx.config().probe_interval);
+        }
+        for name in contents.member_names() {
+            contents.set_silent(&name, self.outage.is_silent(cx, &name));
+        }
+    }
+
+    fn track_silence(&mut self, cx: &mut LayerContext<'_>, contents: &mut Contents, event: &Event) {
+        if self.outage.member_changed(cx.now(), cx.config().probe_interval, event) {
+            self.review_outage(cx, contents);
+        }
+        if let Event::Joined(change)
+        | Event::Failed(change)
+        | Event::Left(change)
+        | Event::Reaped(change)
+        | Event::Unreachable(change)
+        | Event::Reachable(change) = event
+        {
+            let name = &change.member.name;
+            contents.set_silent(name, self.outage.is_silent(cx, name));
+        }
     }
 }
 
@@ -169,6 +216,10 @@ impl Layer for Services {
             timer::JOINED => replica.meet_newcomers(cx, contents),
             timer::COMPARE => replica.compare(cx, contents),
             timer::FRESHNESS => replica.freshness_round(cx, contents),
+            timer::OUTAGE => {
+                replica.review_outage(cx, contents);
+                replica.outage.seek(cx);
+            }
             _ => {}
         });
     }
@@ -184,32 +235,35 @@ impl Layer for Services {
     fn member_changed(&mut self, cx: &mut LayerContext<'_>, event: &Event) {
         self.replica.judge.member_changed(cx, CATALOG, event);
         if !self.replica.is_alive() {
-            self.view.publish(&mut self.view.change(), self.replica.judge.verdict());
+            self.replica.publish_freshness(cx, &mut self.view.change(), &self.view);
             // Records from a previous run may still be restored, so wait briefly before publishing this
             // member's records.
             _ = cx.set_timer(timer::BEGIN, BEGIN_AFTER);
             return;
         }
-        self.with(cx, |replica, cx, contents| match event {
-            Event::Joined(change) | Event::Failed(change) | Event::Updated(change) => {
-                let name = &change.member.name;
-                if cx.lacks_layer(name) {
-                    contents.forget_records(name);
+        self.with(cx, |replica, cx, contents| {
+            replica.track_silence(cx, contents, event);
+            match event {
+                Event::Joined(change) | Event::Failed(change) | Event::Updated(change) => {
+                    let name = &change.member.name;
+                    if cx.lacks_layer(name) {
+                        contents.forget_records(name);
+                    }
+                    contents.member_is(change.member.clone());
+                    if matches!(event, Event::Joined(_)) && name != contents.own_name() {
+                        replica.member_joined(cx, name);
+                        replica.anti_entropy.member_joined(cx, name);
+                    }
                 }
-                contents.member_is(change.member.clone());
-                if matches!(event, Event::Joined(_)) && name != contents.own_name() {
-                    replica.member_joined(cx, name);
-                    replica.anti_entropy.member_joined(cx, name);
-                }
+                Event::Left(change) | Event::Reaped(change) => contents.member_gone(&change.member.name),
+                _ => {}
             }
-            Event::Left(change) | Event::Reaped(change) => contents.member_gone(&change.member.name),
-            _ => {}
         });
     }
 
     fn search_changed(&mut self, cx: &mut LayerContext<'_>) {
         self.replica.judge.review(cx, CATALOG);
-        self.view.publish(&mut self.view.change(), self.replica.judge.verdict());
+        self.replica.publish_freshness(cx, &mut self.view.change(), &self.view);
     }
 
     fn on_stream(&mut self, cx: &mut LayerContext<'_>, stream: StreamId, what: Talk<'_>) {

@@ -29,6 +29,7 @@ const COUNTERPARTS: &[(&str, Counterpart)] = &[
     ("kv-find", Exempt("only the hints of the command line need it")),
     ("reload", Consul(&["PUT /v1/agent/reload"])),
     ("list-services", Consul(&["GET /v1/catalog/services", "GET /v1/health/service/x"])),
+    ("list-tagged", Consul(&["GET /v1/health/service/x"])),
     ("list-checks", Consul(&["GET /v1/health/state/any"])),
     ("wait-for-services", Consul(&["GET /v1/catalog/services"])),
     ("register-services", Consul(&["PUT /v1/agent/service/register", "PUT /v1/agent/check/register"])),

@@ -9,8 +9,8 @@ use thane::services::{Check, Instance, Subject};
 use thane_services::definition::{self, Problem};
 use thane_services::{RegistryError, Source};
 use thane_wire::rpc::{
-    CheckEntry, DeregisterService, ListChecks, ListServices, MaintainService, RegisterServices, ServiceEntry,
-    ServicesChanged, WaitForServices,
+    CheckEntry, DeregisterService, ListChecks, ListServices, ListTagged, MaintainService, RegisterServices,
+    ServiceEntry, ServicesChanged, WaitForServices,
 };
 
 use super::{Agent, Context, Operation, View};
@@ -44,17 +44,29 @@ impl Operation for ListServices {
         let Self { name } = self;
         let services = cx.node().services();
         let catalog = services.catalog().read_loaded()?;
-        let is_visible = |instance: &&Instance| cx.principal.sees_instance(instance);
-        Ok(if name.is_empty() {
-            catalog
-                .instances()
-                .filter(|instance| !instance.service.is_agent_api())
-                .filter(is_visible)
-                .map(entry)
-                .collect()
-        } else {
-            catalog.service(&name).filter(is_visible).map(entry).collect()
-        })
+        let is_visible = |instance: &Instance| cx.principal.sees_instance(instance);
+        if name.is_empty() {
+            catalog.ensure_complete()?;
+            let listed = catalog.instances().filter(|it| !it.service.is_agent_api() && is_visible(it));
+            return Ok(listed.map(entry).collect());
+        }
+        Ok(catalog.list(catalog.service(&name), is_visible)?.iter().map(|it| entry(it)).collect())
+    }
+}
+
+impl Operation for ListTagged {
+    type Output = Vec<ServiceEntry>;
+    const VIEW: View = View::Catalog;
+
+    fn needs(&self, _agent: &Agent) -> Vec<Need<'_>> {
+        vec![Need::list(Kind::Service, &self.name)]
+    }
+
+    async fn run(self, cx: Context<'_>) -> Result<Self::Output, Error> {
+        let services = cx.node().services();
+        let catalog = services.catalog().read_loaded()?;
+        let is_wanted = |it: &Instance| it.service.tags.contains(&self.tag) && cx.principal.sees_instance(it);
+        Ok(catalog.list(catalog.service(&self.name), is_wanted)?.iter().map(|it| entry(it)).collect())
     }
 }
 

@@ -112,8 +112,10 @@ impl Responder {
             }
         }
         let principal = self.authorizer.dns(client);
+        let mut is_complete = true;
         let reply = match (&principal, self.catalog.read_loaded()) {
             (Ok(principal), Ok(index)) => {
+                is_complete = index.ensure_complete().is_ok();
                 lookup::reply(&query, &index, &self.zone, principal, self.turns.next(&query))
             }
             // The agent may be the machine's only resolver, and other domains do not depend on the catalog.
@@ -140,6 +142,9 @@ impl Responder {
                 subnet,
                 principal,
             }));
+        }
+        if reply.rcode == Rcode::NXDOMAIN && !is_complete {
+            return Next::Answer(self.failure(&query));
         }
         if !self.recursors.is_empty() {
             let is_foreign = || {

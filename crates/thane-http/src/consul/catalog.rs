@@ -58,6 +58,8 @@ async fn services(State(api): State<Api>, read: Read) -> Result<Response, ApiErr
     let selection = Selection::read(&read.params, &read.principal);
     let filter = reads::filter(&read.params, &fields::CATALOG_SERVICE)?;
     let find = |index: &Index| {
+        // Load balancers remove the services that are missing from this list.
+        index.ensure_complete().map_err(ApiError::internal)?;
         let mut names: BTreeMap<&str, Vec<&str>> = BTreeMap::new();
         for instance in index.services().flat_map(|(_, instances)| instances) {
             let entry = || CatalogEntry::new(index, instance, &api.settings().datacenter);
@@ -130,6 +132,7 @@ async fn node(api: Api, name: String, read: Read, form: Form) -> Result<Response
     let filter = reads::filter(&read.params, &fields::SERVICE)?;
     let find = |index: &Index| {
         let Some(node) = index.node(&name).filter(|node| read.principal.sees(Kind::Node, &node.name)) else {
+            index.ensure_complete().map_err(ApiError::internal)?;
             let nothing = NodeWithServices::<()> { node: None, services: None };
             return Found::one(&matches!(form, Form::List).then_some(nothing), 0);
         };

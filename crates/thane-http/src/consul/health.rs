@@ -1,19 +1,21 @@
 //! `/v1/health/…`: instances with their checks, and checks alone.
 
+use std::borrow::Cow;
+
 use axum::Router;
 use axum::extract::State;
 use axum::response::Response;
 use axum::routing::get;
-use thane::access::Kind;
+use thane::access::{Kind, Principal};
 use thane::services::{Health, Index, Instance, Service, Subject, catalog};
 
-use super::filter::fields;
+use super::filter::{Filter, fields};
 use super::fingerprint::Fingerprint;
 use super::reads::{self, Found, Read};
 use super::records::{CheckEntry, HealthEntry};
 use super::selection::{Near, Selection};
 use crate::params::{Name, ensure_given};
-use crate::{Api, ApiError};
+use crate::{Api, ApiError, Params};
 
 pub(crate) fn routes() -> Router<Api> {
     Router::new()
@@ -37,21 +39,49 @@ pub(crate) fn digest(instance: &Instance) -> u64 {
     of_node.number(*digest).number(*health_digest).finish()
 }
 
+/// The parameters that select instances: `tag`, `node-meta`, `passing` and `filter`.
+#[derive(Debug)]
+pub(super) struct Criteria<'a> {
+    selection: Selection,
+    only_passing: bool,
+    filter: Option<Filter>,
+    datacenter: &'a str,
+}
+
+impl<'a> Criteria<'a> {
+    pub(super) fn read(api: &'a Api, params: &Params, principal: &Principal) -> Result<Self, ApiError> {
+        Ok(Self {
+            selection: Selection::read(params, principal),
+            only_passing: params.flag("passing")?.unwrap_or(false),
+            filter: reads::filter(params, &fields::INSTANCE)?,
+            datacenter: &api.settings().datacenter,
+        })
+    }
+
+    pub(super) fn instances<'i>(
+        &self,
+        index: &'i Index,
+        service: &str,
+    ) -> Result<Vec<Cow<'i, Instance>>, ApiError> {
+        let found = index.list(index.service(service), |instance| {
+            let entry = || HealthEntry::new(index, instance, self.datacenter);
+            self.selection.has(instance)
+                && (!self.only_passing || instance.health() == Health::Passing)
+                && reads::fits(self.filter.as_ref(), entry).unwrap_or(false)
+        });
+        found.map_err(ApiError::internal)
+    }
+}
+
 async fn service(State(api): State<Api>, Name(name): Name, mut read: Read) -> Result<Response, ApiError> {
     ensure_given(&name, "service name")?;
-    let selection = Selection::read(&read.params, &read.principal);
-    let only_passing = read.params.flag("passing")?.unwrap_or(false);
-    let filter = reads::filter(&read.params, &fields::INSTANCE)?;
+    let criteria = Criteria::read(&api, &read.params, &read.principal)?;
     let near = Near::read(&api, &mut read).await;
     let find = |index: &Index| {
-        let is_wanted = |instance: &&Instance| {
-            selection.has(instance) && (!only_passing || instance.health() == Health::Passing)
-        };
-        let mut found: Vec<_> = index.service(&name).filter(is_wanted).collect();
+        let mut found = criteria.instances(index, &name)?;
         near.sort(&mut found, |it| &it.node);
-        let datacenter = &api.settings().datacenter;
-        let entry = |instance| (digest(instance), HealthEntry::new(index, instance, datacenter));
-        Found::list(found.into_iter().map(entry), filter.as_ref())
+        let entries = found.iter().map(|it| (digest(it), HealthEntry::new(index, it, criteria.datacenter)));
+        Found::list(entries, None)
     };
     read.respond(&api, &[Subject::service(&name)], find).await
 }
@@ -125,6 +155,7 @@ async fn state(State(api): State<Api>, Name(state): Name, mut read: Read) -> Res
     let filter = reads::filter(&read.params, &fields::CHECK)?;
     let near = Near::read(&api, &mut read).await;
     let find = |index: &Index| {
+        index.ensure_complete().map_err(ApiError::internal)?;
         let is_wanted = |health_of: Health| state == "any" || health == Some(health_of);
         let mut nodes: Vec<_> = index.nodes().filter(|node| selection.has_node(node)).collect();
         near.sort(&mut nodes, |it| it);

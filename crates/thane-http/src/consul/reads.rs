@@ -59,12 +59,14 @@ pub(crate) struct Found {
     body: Bytes,
     /// A hash that does not depend on the order of the elements, so that reordering wakes no client.
     hash: u64,
+    /// Whether the response says that nothing matches.
+    is_empty: bool,
 }
 
 impl Found {
     /// Encodes a single value.
     pub(crate) fn one(value: &impl Serialize, hash: u64) -> Result<Self, ApiError> {
-        Ok(Self { body: size::json(value)?, hash })
+        Ok(Self { body: size::json(value)?, hash, is_empty: false })
     }
 
     /// Encodes the elements that match the filter. Each comes with a hash of its contents.
@@ -85,8 +87,9 @@ impl Found {
             serde_json::to_writer(&mut body, &element).map_err(ApiError::internal)?;
             size::check(body.len())?;
         }
+        let is_empty = body.len() == 1;
         body.push(b']');
-        Ok(Self { body: body.into(), hash })
+        Ok(Self { body: body.into(), hash, is_empty })
     }
 }
 
@@ -137,7 +140,10 @@ impl Read {
             if let Some(answer) = self.key.as_ref().and_then(|key| api.answers().get(key, version)) {
                 return Ok(answer);
             }
-            let Found { body, hash } = find(&index)?;
+            let Found { body, hash, is_empty } = find(&index)?;
+            if is_empty {
+                index.ensure_complete().map_err(ApiError::internal)?;
+            }
             drop(index);
             let answer = Answer::new(axum::http::StatusCode::OK, crate::JSON, body, hash, changed);
             let answer = answer.filtered_by(&self.principal);

@@ -11,6 +11,16 @@ pub struct ListServices {
     pub name: String,
 }
 
+/// Lists the instances of a service that have a tag. Unlike a filter in the client, this keeps unreachable instances if no others
+/// have the tag.
+#[derive(Debug, Clone, PartialEq, Eq, Default)]
+pub struct ListTagged {
+    /// The name of the service.
+    pub name: String,
+    /// The tag, which is case-sensitive.
+    pub tag: String,
+}
+
 /// An instance of a service.
 #[derive(Debug, Clone, PartialEq, Eq, Default)]
 pub struct ServiceEntry {
@@ -109,6 +119,7 @@ pub struct MaintainService {
 
 wire! {
     map ListServices { name: "Name" }
+    map ListTagged { name: "Name", tag: "Tag" }
     map ServiceEntry {
         address: "Address", health: "Health", id: "ID", meta: "Meta", name: "Name", node: "Node", port: "Port", tags: "Tags",
     }

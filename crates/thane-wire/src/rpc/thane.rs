@@ -33,8 +33,8 @@ use super::page::PageAddress;
 use super::ready::CheckReady;
 use super::reload::{Reload, Reloaded};
 use super::services::{
-    CheckEntry, DeregisterService, ListChecks, ListServices, MaintainService, RegisterServices, ServiceEntry,
-    ServicesChanged, WaitForServices,
+    CheckEntry, DeregisterService, ListChecks, ListServices, ListTagged, MaintainService, RegisterServices,
+    ServiceEntry, ServicesChanged, WaitForServices,
 };
 use super::topics::{CreateTopic, DeleteTopic, ListTopics, Publish, Published, ReadTopic, Topic, TopicPart};
 use super::{Command, Request, RequestHeader, ResponseHeader, Stats};
@@ -269,6 +269,7 @@ commands! {
     "consistent-watch"    WatchConsistentKeys -> KeyUpdates, Long;
     "consistent-status"   ConsistentKeysStatus -> BTreeMap<String, String>, Long => NeedsLocks;
     "ready"               CheckReady        -> bool as "Ready", Long;
+    "list-tagged"         ListTagged        -> Vec<ServiceEntry> as "Services" => Allowed;
 }
 
 fn response<C: RpcCommand>(seq: u64, answer: Result<C::Answer, String>) -> Vec<u8> {

@@ -171,12 +171,15 @@ impl Catalog {
     pub(crate) fn refresh(&self) {
         let mut writer = self.0.index.writer();
         let (is_compared, loads) = (self.0.view.is_compared(), self.0.view.loads());
-        let changes = self.0.view.take_changes();
+        let (changes, doubts) = self.0.view.take_changes_and_doubts();
         let (updates, system_loads) = self.0.system.take();
         let has_changes = !(changes.is_empty() && updates.is_empty());
         let records_of = |owner: &str| self.0.view.of(owner);
         let applied = has_changes.then(|| {
-            writer.change(|index| index.apply_all(changes, updates, records_of, self.0.host.unix_ms()))
+            writer.change(|index| {
+                index.doubts = doubts;
+                index.apply_all(changes, updates, records_of, self.0.host.unix_ms())
+            })
         });
         self.0.loads_applied.store(loads, Ordering::Release);
         self.0.system.applied(system_loads);

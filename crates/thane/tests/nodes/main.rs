@@ -4,6 +4,7 @@
 
 mod calls;
 mod clusters;
+mod cut_off;
 mod delegate;
 mod directory;
 #[cfg(feature = "dns")]

@@ -28,6 +28,7 @@ const FILTERED_COMMANDS: &[&str] = &[
     "consistent-watch",
     "kv-find",
     "list-services",
+    "list-tagged",
     "list-checks",
     "wait-for-services",
     "list-sessions",

@@ -187,12 +187,19 @@ pub(crate) enum Quorum {
 
 impl Quorum {
     pub(crate) fn find(cx: &mut LayerContext<'_>) -> Self {
+        Self::assuming(cx, |_| false)
+    }
+
+    /// Like [`Quorum::find`], but also counts the live members that are `is_lost` as failed.
+    pub(crate) fn assuming(cx: &mut LayerContext<'_>, is_lost: impl Fn(&str) -> bool) -> Self {
         let voters = cx.call(CALLS_LAYER, Layer::voters).unwrap_or_default();
         let table = &cx.cx.table;
         let entries = || voters.iter().filter_map(|name| table.find(name)).map(|id| &table[id]);
-        if entries().filter(|entry| entry.is_live()).count() > voters.len() / 2 {
+        let alive = entries().filter(|entry| entry.is_live() && !is_lost(&entry.name));
+        let failed = entries().filter(|entry| entry.status == Some(Status::Failed) || is_lost(&entry.name));
+        if alive.count() > voters.len() / 2 {
             Self::Alive
-        } else if entries().filter(|entry| entry.status == Some(Status::Failed)).count() > voters.len() / 2 {
+        } else if failed.count() > voters.len() / 2 {
             Self::Failed
         } else {
             Self::Nowhere
@@ -208,6 +215,8 @@ pub(crate) struct Judge {
     has_loaded: bool,
     /// A comparison with a current replica has completed since the last decision.
     has_matched: bool,
+    /// Such a comparison has completed at least once since the process started.
+    pub(crate) has_ever_matched: bool,
     /// The peers that were behind, and had nothing that this replica is missing.
     exhausted: BTreeSet<Arc<str>>,
     /// The time since which this replica has had live peers but has received no data from them.
@@ -233,6 +242,7 @@ impl Judge {
 
     /// Records that this replica has everything that `peer` had.
     pub(crate) fn compared(&mut self, peer: &str, state: PeerState) {
+        self.has_ever_matched |= state == PeerState::Current;
         if self.is_settled() {
             return;
         }
@@ -296,6 +306,19 @@ impl Judge {
 fn lost_together(failures: &[Time]) -> usize {
     let Some(latest) = failures.iter().max() else { return 0 };
     failures.iter().filter(|at| latest.since(**at) <= OUTAGE_WINDOW).count()
+}
+
+/// Whether this node would not be cut off, even if these live members failed too.
+pub(crate) fn has_majority(cx: &mut LayerContext<'_>, silent: &BTreeSet<Arc<str>>) -> bool {
+    match Quorum::assuming(cx, |name| silent.contains(name)) {
+        Quorum::Alive => true,
+        Quorum::Failed => false,
+        Quorum::Nowhere => {
+            let silent_peers = cx.peers().filter(|peer| silent.contains(&peer.name)).take(silent.len());
+            let lost = lost_together(&cx.peer_failures()) + silent_peers.count();
+            cx.peers().filter(|peer| !silent.contains(&peer.name)).take(lost).count() == lost
+        }
+    }
 }
 
 /// The methods that connect the decisions to the node.
@@ -380,14 +403,8 @@ impl Judge {
 
     fn reach(&self, cx: &mut LayerContext<'_>, judged: Judged) -> Reach {
         let lost = lost_together(&cx.peer_failures());
-        let peers = cx.peers().take(lost + 1).count();
-        if peers > 0 {
-            let is_minority = lost > 0
-                && match Quorum::find(cx) {
-                    Quorum::Alive => false,
-                    Quorum::Failed => true,
-                    Quorum::Nowhere => peers < lost,
-                };
+        if cx.peers().next().is_some() {
+            let is_minority = lost > 0 && !has_majority(cx, &BTreeSet::new());
             return if is_minority { Reach::Minority } else { Reach::Connected };
         }
         if !self.has_loaded && is_searching(cx, judged) {

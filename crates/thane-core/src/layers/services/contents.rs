@@ -34,6 +34,7 @@ pub(super) struct Contents {
     sums: [u64; GROUPS],
     /// The total size of other members' records.
     bytes: usize,
+    pub(super) doubts: view::Doubts,
     news: News,
     is_compared: bool,
     pub(super) is_over: bool,
@@ -59,6 +60,7 @@ impl Default for Contents {
             counted: BTreeMap::new(),
             sums: [0; GROUPS],
             bytes: 0,
+            doubts: view::Doubts::default(),
             news: News::default(),
             is_compared: false,
             is_over: false,
@@ -221,6 +223,21 @@ impl Contents {
         self.recount(name);
     }
 
+    pub(super) fn member_names(&self) -> Vec<Arc<str>> {
+        self.members.keys().cloned().collect()
+    }
+
+    pub(super) fn set_silent(&mut self, name: &Arc<str>, is_silent: bool) {
+        if self.doubts.silent.contains(name) == is_silent {
+            return;
+        }
+        let silent = Arc::make_mut(&mut self.doubts.silent);
+        if !silent.remove(name) {
+            silent.insert(Arc::clone(name));
+        }
+        self.news.member_changed(name);
+    }
+
     pub(super) fn forget_records(&mut self, name: &Arc<str>) {
         if *name == self.own_name {
             return;
@@ -304,7 +321,7 @@ impl Contents {
     /// Returns the unread changes. Records whose owner is not a member are omitted until it joins.
     pub(super) fn take_news(&mut self) -> Vec<view::Change> {
         if !std::mem::replace(&mut self.news.has_reader, true) {
-            let members: Vec<_> = self.members.keys().cloned().collect();
+            let members = self.member_names();
             for member in &members {
                 self.all_changed(member);
             }

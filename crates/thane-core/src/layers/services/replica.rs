@@ -8,6 +8,7 @@ use super::anti_entropy::{AntiEntropy, Session};
 use super::contents::Contents;
 use super::limits::BYTES_MAX;
 use super::messages::{Message, Part};
+use super::outage::Outage;
 use super::owner::{Change, Dot};
 use super::pacing::Pacing;
 use super::timer;
@@ -43,6 +44,7 @@ pub(super) struct Replica {
     pub(super) comparisons: Comparisons<Session>,
     pub(super) anti_entropy: AntiEntropy,
     pub(super) judge: Judge,
+    pub(super) outage: Outage,
     /// The names of the records that have changed.
     pub(super) journal: Journal<Arc<str>>,
     pub(super) pacing: Pacing,

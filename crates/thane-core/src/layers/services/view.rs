@@ -1,5 +1,6 @@
 //! Lock-based read access to the catalog from any thread.
 
+use std::collections::BTreeSet;
 use std::ops::Bound;
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::task::{Context, Poll};
@@ -43,6 +44,17 @@ pub enum Change {
         /// The name of the record.
         id: Arc<str>,
     },
+}
+
+/// The limits of a replica's knowledge about other members.
+#[derive(Debug, Clone, Default)]
+#[non_exhaustive]
+pub struct Doubts {
+    /// The members that are unreachable, or that have failed while this node may be cut off. A member that enters or leaves this set is
+    /// reported with [`Change::Member`].
+    pub silent: Arc<BTreeSet<Arc<str>>>,
+    /// Whether this node has restarted and misses most of its former members, along with their records.
+    pub is_incomplete: bool,
 }
 
 impl View {
@@ -102,6 +114,12 @@ impl View {
     /// Returns all changes since the last call. The first call returns everything. Intended for a single reader.
     pub fn take_changes(&self) -> Vec<Change> {
         self.change().take_news()
+    }
+
+    /// Like [`View::take_changes`], but also returns the doubts at the same moment.
+    pub fn take_changes_and_doubts(&self) -> (Vec<Change>, Doubts) {
+        let mut contents = self.change();
+        (contents.take_news(), contents.doubts.clone())
     }
 
     /// Waits for changes. Returns `None` once the node has stopped.

@@ -72,6 +72,7 @@ impl Node {
         }
         let earlier = self.rejoin.known.iter().map(|peer| (Arc::clone(&peer.name), peer.addr));
         self.rejoin.earlier = earlier.collect();
+        self.cx.search.former = self.earlier_names().cloned().collect();
         self.cx.has_cluster |= !self.rejoin.known.is_empty();
         self.shuffle_known();
         self.rejoin_step();
@@ -218,6 +219,7 @@ impl Node {
 
     /// Stops looking for a member that was removed on purpose. Without this, the last member of a cluster would stay stale.
     pub(in crate::node) fn stop_seeking(&mut self, name: &str) {
+        self.cx.search.former.remove(name);
         let Some(at) = self.rejoin.known.iter().position(|peer| *peer.name == *name) else { return };
         self.rejoin.known.remove(at);
         self.rejoin.failed_from -= usize::from(at < self.rejoin.failed_from);

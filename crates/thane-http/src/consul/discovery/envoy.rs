@@ -100,7 +100,7 @@ pub(super) async fn endpoints(
     let index = services.catalog().read_loaded().map_err(ApiError::internal)?;
     let mut seen = BTreeSet::new();
     let names = request.resource_names.into_iter().filter(|name| seen.insert(name.clone()));
-    let resources: Vec<_> = names.map(|name| assignment(&index, &principal, name)).collect();
+    let resources = names.map(|name| assignment(&index, &principal, name)).collect::<Result<Vec<_>, _>>()?;
     drop(index);
     // Envoy applies a response only if its version has changed.
     let contents = serde_json::to_vec(&resources).map_err(ApiError::internal)?;
@@ -114,21 +114,23 @@ pub(super) async fn endpoints(
 ///
 /// Critical instances are omitted rather than marked as unhealthy. If they were the majority, Envoy would enter its
 /// panic mode and send traffic to them.
-fn assignment(index: &Index, principal: &Principal, cluster_name: String) -> Assignment {
+fn assignment(index: &Index, principal: &Principal, cluster_name: String) -> Result<Assignment, ApiError> {
     let visible = index.service(&cluster_name).filter(|instance| principal.sees_instance(instance));
-    let mut usable: Vec<_> = visible.filter(|instance| instance.health() != Health::Critical).collect();
+    let usable = index
+        .select(visible, |instance| instance.health() != Health::Critical && address(instance).is_some());
+    let mut usable = usable.map_err(ApiError::internal)?;
     // Envoy keeps only one entry per address, so put the healthiest instance first.
     usable.sort_by_key(|instance| instance.health());
     let mut addresses = BTreeSet::new();
     let mut localities: BTreeMap<Locality, Vec<LbEndpoint>> = BTreeMap::new();
-    for instance in usable {
+    for instance in &usable {
         if let Some(address) = address(instance).filter(|address| addresses.insert(*address)) {
             localities.entry(locality(instance)).or_default().push(endpoint(instance, address));
         }
     }
     let endpoints = localities.into_iter();
     let endpoints = endpoints.map(|(locality, lb_endpoints)| LocalityEndpoints { locality, lb_endpoints });
-    Assignment { kind: ASSIGNMENT, cluster_name, endpoints: endpoints.collect() }
+    Ok(Assignment { kind: ASSIGNMENT, cluster_name, endpoints: endpoints.collect() })
 }
 
 /// Returns `None` if the instance has a hostname instead of an IP address, or has no port. In either case, Envoy would

@@ -6,14 +6,13 @@ use std::net::IpAddr;
 
 use axum::response::Response;
 use serde::Serialize;
-use thane::services::{Health, Index, Instance};
+use thane::services::{Index, Instance};
 
-use crate::consul::filter::fields::INSTANCE;
-use crate::consul::records::{HealthEntry, tagged_addresses_of};
-use crate::consul::selection::Selection;
+use crate::ApiError;
+use crate::consul::health::Criteria;
+use crate::consul::records::tagged_addresses_of;
 use crate::consul::{blocking, reads};
 use crate::params::ApiRequest;
-use crate::{ApiError, Params};
 
 #[derive(Debug, Serialize)]
 struct Target {
@@ -25,37 +24,27 @@ struct Target {
 pub(super) async fn targets(
     ApiRequest { api, principal, params, .. }: ApiRequest,
 ) -> Result<Response, ApiError> {
-    let selection = Selection::read(&params, &principal);
-    let is_passing = params.flag("passing")?.unwrap_or_default();
-    let filter = reads::filter(&params, &INSTANCE)?;
-    let datacenter = &api.settings().datacenter;
+    let criteria = Criteria::read(&api, &params, &principal)?;
     let services = api.node().services();
     services.loaded().await.map_err(ApiError::internal)?;
     let index = services.catalog().read_loaded().map_err(ApiError::internal)?;
+    let is_named = params.has("service");
+    let names: Vec<&str> = if is_named {
+        let mut seen = BTreeSet::new();
+        params.all("service").filter(|name| seen.insert(name.to_lowercase())).collect()
+    } else {
+        index.ensure_complete().map_err(ApiError::internal)?;
+        index.services().map(|(name, _)| &**name).collect()
+    };
+
     let mut targets = Vec::new();
-    for instance in wanted(&index, &params) {
-        let is_wanted = selection.has(instance) && (!is_passing || instance.health() == Health::Passing);
-        if is_wanted && reads::fits(filter.as_ref(), || HealthEntry::new(&index, instance, datacenter))? {
-            targets.push(target(&index, instance, datacenter));
-        }
+    for name in names {
+        let instances = criteria.instances(&index, name)?;
+        let listed = instances.iter().filter(|instance| is_named || !instance.service.is_agent_api());
+        targets.extend(listed.map(|instance| target(&index, instance, &api.settings().datacenter)));
     }
     drop(index);
     Ok(reads::with_age(blocking::json(&targets)?, services.catalog()))
-}
-
-fn wanted<'a>(index: &'a Index, params: &'a Params) -> Box<dyn Iterator<Item = &'a Instance> + 'a> {
-    if params.has("service") {
-        let mut seen = BTreeSet::new();
-        let names = params.all("service").filter(move |name| seen.insert(name.to_lowercase()));
-        Box::new(names.flat_map(|name| index.service(name)))
-    } else {
-        Box::new(
-            index
-                .services()
-                .flat_map(|(_, instances)| instances)
-                .filter(|instance| !instance.service.is_agent_api()),
-        )
-    }
 }
 
 fn target(index: &Index, instance: &Instance, datacenter: &str) -> Target {

@@ -1,12 +1,13 @@
 //! The contents of the catalog.
 
 mod external;
+mod lookup;
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
 use bytes::Bytes;
-use thane_core::services::Change;
+use thane_core::services::{Change, Doubts};
 use thane_core::{Member, Status};
 use thane_wire::gossip::digest;
 
@@ -120,6 +121,9 @@ pub struct Index {
     external: Records,
     /// The members that have failed. Other members may deregister their records.
     failed: BTreeMap<Arc<str>, Member>,
+    pub(super) doubts: Doubts,
+    /// The silent members, each with a passing [`MEMBER_CHECK`].
+    kept_nodes: BTreeMap<Arc<str>, Arc<Node>>,
 }
 
 impl Index {
@@ -182,6 +186,9 @@ impl Index {
     }
 
     /// The instances of a service, ordered by node and ID. Case does not matter.
+    ///
+    /// Instances on unreachable members are critical, unless the service has no others. To apply that rule to a subset, such as the
+    /// instances with a tag, use [`Index::select`].
     pub fn service(&self, name: &str) -> impl Iterator<Item = &Instance> {
         let keys = self.names.get(&*name.to_lowercase()).into_iter().flatten();
         keys.filter_map(|key| self.instances.get(key))
@@ -227,6 +234,7 @@ impl Index {
                 self.apply_change(Change::Written { owner: Arc::clone(&owner), id, record }, &mut touched);
             }
         }
+        self.keep_last_instances(&touched);
         let Touched { mut subjects, events, needs_upkeep, .. } = touched;
         if !subjects.is_empty() {
             subjects.insert(Subject::Any);
@@ -307,9 +315,11 @@ impl Index {
             return self.remove_node(&key, touched);
         }
         let own_checks = self.nodes.get(&key).map(|node| node.checks[1..].to_vec()).unwrap_or_default();
-        let (health, output) = match member.status {
-            Status::Alive | Status::Leaving => (Health::Passing, "Agent alive and reachable"),
-            Status::Left | Status::Failed => (Health::Critical, "Agent not live or unreachable"),
+        let is_live = matches!(member.status, Status::Alive | Status::Leaving);
+        let (health, output) = if is_live && !self.doubts.silent.contains(&member.name) {
+            (Health::Passing, "Agent alive and reachable")
+        } else {
+            (Health::Critical, "Agent not live or unreachable")
         };
         let alive = Check {
             id: MEMBER_CHECK.to_owned(),
@@ -345,7 +355,7 @@ impl Index {
         let node = Node { name, owner, address, meta, checks, created, changed, digest, health_digest };
         let node = Arc::new(node);
         self.nodes.insert(key.clone(), Arc::clone(&node));
-        let has_changed = has_moved || is_healthy_otherwise;
+        let has_changed = self.track_silence(&node) || has_moved || is_healthy_otherwise;
         if !has_changed {
             self.outputs_changed = self.now;
         }
@@ -436,7 +446,7 @@ impl Index {
         let created = before.map_or(self.now, |before| before.created);
         let mut changed = before.map_or(self.now, |before| before.changed);
         let name: Arc<str> = service.name.to_lowercase().into();
-        if is_other || is_healthy_otherwise {
+        if is_other || is_healthy_otherwise || self.kept_nodes.contains_key(&node.name) {
             changed = self.now;
             if let Some(before) =
                 before.map(|it| it.service.name.to_lowercase()).filter(|former| **former != *name)
@@ -509,6 +519,9 @@ impl Index {
 
     fn remove_node(&mut self, key: &NodeKey, touched: &mut Touched) {
         let Some(node) = self.nodes.remove(key) else { return };
+        if node.is_member() {
+            self.kept_nodes.remove(&node.name);
+        }
         let keys: Vec<_> = self.on_node(&node).map(Instance::key).collect();
         for key in &keys {
             self.remove_instance(key, touched);

@@ -1,5 +1,6 @@
 //! Executes a query: in the local catalog first, and then in other cells.
 
+use std::borrow::Cow;
 use std::collections::BTreeMap;
 use std::hash::{BuildHasher as _, RandomState};
 use std::net::IpAddr;
@@ -15,6 +16,9 @@ use crate::Error;
 use crate::services::external::ExternalNode;
 use crate::services::{Index, Instance};
 use crate::sync::lock;
+
+/// Maximum time for a failover if the local cell has last known instances. A member that is cut off often cannot reach other cells either.
+const LAST_RESORT_AFTER: Duration = Duration::from_secs(3);
 
 /// The options of one execution.
 #[derive(Debug, Clone, PartialEq, Eq)]
@@ -148,12 +152,17 @@ impl PreparedQueries {
         is_visible: impl Fn(&Instance) -> bool + Sync,
     ) -> Result<Outcome, Error> {
         let services = self.node.services();
-        let mut matches = select(&*services.catalog().read_loaded()?, query);
-        matches.retain(|found| is_visible(&found.instance));
+        let (matches, last_resort) = select(&*services.catalog().read_loaded()?, query, &is_visible);
         let mut outcome = if matches.is_empty() {
             #[expect(deprecated, reason = "a field cannot have two names")]
             let timeout = options.patience;
-            Box::pin(self.fail_over(query, timeout, &is_visible)).await?
+            let has_last_resort = last_resort.as_ref().is_ok_and(|matches| !matches.is_empty());
+            let timeout = if has_last_resort { timeout.min(LAST_RESORT_AFTER) } else { timeout };
+            match Box::pin(self.fail_over(query, timeout, &is_visible)).await {
+                Ok(outcome) if !outcome.matches.is_empty() => outcome,
+                _ if has_last_resort => Outcome { matches: last_resort?, cell: None, failovers: 0 },
+                nothing => last_resort.and(nothing)?,
+            }
         } else {
             Outcome { matches, cell: None, failovers: 0 }
         };
@@ -245,10 +254,21 @@ impl PreparedQueries {
     }
 }
 
-/// Returns the instances in a catalog that match a query.
-pub(super) fn select(index: &Index, query: &ServiceQuery) -> Vec<Match> {
-    let instances = index.service(&query.name).filter(|instance| query.matches(instance));
-    instances
-        .map(|instance| Match::new(instance.clone(), index.external_node(&instance.node).cloned()))
-        .collect()
+/// Returns the reachable instances in a catalog that match a query, and the result to use if no cell has any.
+pub(super) fn select(
+    index: &Index,
+    query: &ServiceQuery,
+    is_visible: impl Fn(&Instance) -> bool,
+) -> (Vec<Match>, Result<Vec<Match>, Error>) {
+    let is_wanted = |instance: &Instance| query.matches(instance) && is_visible(instance);
+    let (reachable, last_known) = index.partition(index.service(&query.name), is_wanted);
+    (to_matches(index, reachable), index.conclusive(to_matches(index, last_known)))
+}
+
+fn to_matches(index: &Index, instances: Vec<Cow<'_, Instance>>) -> Vec<Match> {
+    let matches = instances.into_iter().map(|instance| {
+        let external = index.external_node(&instance.node).cloned();
+        Match::new(instance.into_owned(), external)
+    });
+    matches.collect()
 }

@@ -15,7 +15,7 @@ use super::execute::select;
 use super::{Failover, Match, PreparedQueries, ServiceQuery};
 use crate::Error;
 use crate::access::{Authorizer, Client, Interface, Origin};
-use crate::cells::{CallError, Cells, FleetError, is_cut_off, service};
+use crate::cells::{CUT_OFF, CallError, Cells, FleetError, is_cut_off, service};
 use crate::node::Node;
 use crate::services::{Instance, NodeRecord, Record, catalog};
 
@@ -126,12 +126,16 @@ pub(crate) async fn serve(node: &Node, request: &Bytes) -> Result<Bytes, CallErr
     let principal = authorizer
         .dns(&Origin { interface: Interface::Cell, client: Client::Unknown })
         .map_err(|_loading| declined("is still loading its DNS policy"))?;
-    let mut matches = services
-        .catalog()
-        .read_loaded()
-        .map(|index| select(&index, &query))
-        .map_err(|_loading| declined("is still loading the service catalog"))?;
-    matches.retain(|found| principal.sees_instance(&found.instance));
+    let matches = {
+        let index = services.catalog().read_loaded();
+        let index = index.map_err(|_loading| declined("is still loading the service catalog"))?;
+        match select(&index, &query, |instance| principal.sees_instance(instance)) {
+            (reachable, _) if !reachable.is_empty() => reachable,
+            // Instances that are merely unreachable count. Those on failed members must not win over a healthy cell.
+            (_, Ok(silent)) if !silent.iter().any(|it| index.has_failed(&it.instance.node.name)) => silent,
+            _ => return Err(declined(CUT_OFF)),
+        }
+    };
     if matches.is_empty() {
         node.cells().confirm_absence().await.map_err(CallError::Unreached)?;
     }

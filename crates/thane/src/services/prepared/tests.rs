@@ -168,7 +168,7 @@ fn a_response_between_cells_keeps_its_instances_and_no_damage_causes_a_panic() {
     let service =
         Service { id: "web-1".into(), name: "web".into(), checks: vec![check], ..Service::default() };
     let index = Index::of([("a".to_owned(), node, vec![service])]);
-    let mut matches = execute::select(&index, &Definition::new("", "web").service);
+    let (mut matches, _) = execute::select(&index, &Definition::new("", "web").service, |_| true);
     matches[0].external = Some(ExternalNode::new("a", "192.0.2.1"));
 
     let response = remote::encode(&matches);

@@ -1,0 +1,222 @@
+//! Decides whether a member that failed by silence is really gone, or this node is the one that is cut off.
+//!
+//! The member list reveals a partition only slowly, because members fail one at a time. A silent failure therefore counts only
+//! once this node has evidence that it still reaches the majority. Until then, the member is *lost*, and lookups may fall back on its
+//! last known services.
+
+use std::collections::BTreeSet;
+use std::sync::Arc;
+use std::time::Duration;
+
+use crate::api::event::{Cause, Event};
+use crate::api::member::State;
+use crate::context::packets::Receiver;
+use crate::context::streams::Purpose;
+use crate::layer::LayerContext;
+use crate::layers::replication::{Quorum, has_majority};
+use crate::util::time::Time;
+
+/// Probe intervals that lost members get to return after a sign that the partition is healing.
+const HEALING_INTERVALS: u32 = 10;
+/// Probe intervals within which two failures count as simultaneous. The `eager` detector fails the first members of a
+/// partition before there is any other sign of it.
+const SIMULTANEOUS_INTERVALS: u32 = 2;
+
+/// This node's contact with the rest of the cluster.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Default)]
+enum Contact {
+    #[default]
+    Majority,
+    /// Packets arrive, but possibly only from a minority.
+    Uncertain,
+    /// No packets arrive.
+    Isolated,
+}
+
+impl Contact {
+    /// Assesses the responses to this node's probes since this time.
+    fn since(cx: &mut LayerContext<'_>, since: Time) -> Self {
+        let mut responsive = BTreeSet::from([cx.own_name()]);
+        let mut silent = BTreeSet::new();
+        for (_, entry) in cx.cx.table.iter().filter(|(id, entry)| *id != cx.cx.own && entry.is_live()) {
+            if entry.state == State::Suspect || cx.is_unreachable(&entry.name) {
+                silent.insert(Arc::clone(&entry.name));
+            } else if entry.answered().is_some_and(|answer| answer.at > since) {
+                responsive.insert(Arc::clone(&entry.name));
+            }
+        }
+
+        let reaches_voters = Quorum::assuming(cx, |name| !responsive.contains(name)) == Quorum::Alive;
+        // Most members of a large cluster have not been probed recently, so those that have serve as a sample.
+        let is_sample_healthy = responsive.len() - 1 > silent.len();
+        if reaches_voters || is_sample_healthy && has_majority(cx, &silent) {
+            Self::Majority
+        } else if cx.last_packet() > since {
+            Self::Uncertain
+        } else {
+            Self::Isolated
+        }
+    }
+}
+
+#[derive(Debug, Default)]
+pub(super) struct Outage {
+    lost: BTreeSet<Arc<str>>,
+    /// The members that were given up most recently, and when.
+    dropped: Vec<(Arc<str>, Time)>,
+    /// The earliest time at which the lost members may be given up.
+    due: Time,
+    /// The result of the last review.
+    contact: Contact,
+}
+
+impl Outage {
+    /// Whether a member does not respond, although its services may still be running.
+    pub(super) fn is_silent(&self, cx: &LayerContext<'_>, name: &str) -> bool {
+        let is_out_of_reach =
+            self.contact == Contact::Isolated && cx.is_live(name) && *name != *cx.own_name();
+        is_out_of_reach || self.lost.contains(name) || cx.is_unreachable(name)
+    }
+
+    /// Handles a change of the membership, and returns whether to call [`Outage::review`] now.
+    pub(super) fn member_changed(&mut self, now: Time, interval: Duration, event: &Event) -> bool {
+        self.dropped.retain(|(_, at)| now.since(*at) <= SIMULTANEOUS_INTERVALS * interval);
+        match event {
+            Event::Failed(change) if is_silence(&change.cause) => {
+                self.lost.insert(Arc::clone(&change.member.name));
+                self.due = self.due.max(now);
+                // Otherwise, a review is already scheduled.
+                self.contact == Contact::Majority
+            }
+            Event::Joined(change) | Event::Refuted(change) | Event::Reachable(change) => {
+                if self.forget(&change.member.name) || self.contact != Contact::Majority {
+                    self.due = now + HEALING_INTERVALS * interval;
+                }
+                self.contact == Contact::Isolated
+            }
+            Event::Left(change) | Event::Reaped(change) => {
+                self.forget(&change.member.name) && self.lost.is_empty()
+            }
+            _ => false,
+        }
+    }
+
+    /// Returns whether the member was lost.
+    fn forget(&mut self, name: &str) -> bool {
+        self.dropped.retain(|(other, _)| **other != *name);
+        self.lost.remove(name)
+    }
+
+    /// Gives up the lost members if this node reaches the majority. Returns whether any are left.
+    pub(super) fn review(&mut self, cx: &mut LayerContext<'_>) -> bool {
+        // No suspicion is shorter, so a response within this time was sent after the latest failure began.
+        let window = cx.config().suspicion_mult * cx.config().probe_interval;
+        let since = Time::from_start(self.due.min(cx.now()).since_start().saturating_sub(window));
+        let contact = if self.lost.is_empty() { Contact::Majority } else { Contact::since(cx, since) };
+        self.decide(cx.now(), contact);
+        !self.lost.is_empty()
+    }
+
+    fn decide(&mut self, now: Time, contact: Contact) {
+        self.contact = contact;
+        if contact != Contact::Majority {
+            self.lost.extend(self.dropped.drain(..).map(|(name, _)| name));
+        } else if now >= self.due {
+            self.dropped.extend(std::mem::take(&mut self.lost).into_iter().map(|name| (name, now)));
+        }
+    }
+
+    /// Contacts a lost member while the partition heals. Serf's reconnection would often come after the member was given up.
+    pub(super) fn seek(&self, cx: &mut LayerContext<'_>) {
+        if self.lost.is_empty() || cx.now() >= self.due {
+            return;
+        }
+        let cx = &mut *cx.cx;
+        let chosen = self.lost.iter().nth(cx.rng.below(self.lost.len()));
+        let Some(id) = chosen.and_then(|name| cx.table.find(name)) else { return };
+        let purpose = Purpose::Ask { seq: cx.next_seq(), target: cx.table[id].name.clone(), op: None };
+        cx.dial(cx.table[id].reached_at(), Receiver::Member(id), purpose);
+    }
+}
+
+fn is_silence(cause: &Cause) -> bool {
+    matches!(cause, Cause::SuspicionExpired { .. } | Cause::DeclaredDead { .. } | Cause::Silent { .. })
+}
+
+/// Whether this node has restarted while cut off, so that it does not know the services of most of its former members.
+pub(super) fn misses_former_members(cx: &mut LayerContext<'_>) -> bool {
+    let missing = cx.cx.search.former.iter().filter(|name| !cx.cx.is_listed(name)).count();
+    missing >= cx.live().max(1)
+        && cx.now().since_start() < cx.config().reconnect_timeout
+        && Quorum::find(cx) != Quorum::Alive
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::api::event::{Change, Path};
+    use crate::api::member::Member;
+
+    const SECOND: Duration = Duration::from_secs(1);
+
+    fn at(seconds: u32) -> Time {
+        Time::from_start(seconds * SECOND)
+    }
+
+    fn change(name: &str, cause: Cause) -> Change {
+        let config = crate::Config::lan(name, ([10, 0, 0, 1], 7946).into());
+        let member: Member = crate::Node::new(config, 7.into(), Time::ZERO).unwrap().local();
+        Change { member, cause }
+    }
+
+    fn silence(name: &str) -> Event {
+        Event::Failed(change(name, Cause::DeclaredDead { by: "x".into(), incarnation: 1, via: Path::Local }))
+    }
+
+    /// Reports an event, and returns the members that are lost after a review.
+    fn lost_after(outage: &mut Outage, second: u32, event: &Event, contact: Contact) -> String {
+        outage.member_changed(at(second), SECOND, event);
+        outage.decide(at(second), contact);
+        outage.lost.iter().map(|name| &**name).collect()
+    }
+
+    #[test]
+    fn only_silent_failures_without_a_majority_are_doubted() {
+        let outage = &mut Outage::default();
+        let refused = Cause::Refused { refusals: 2, since: at(0), accusers: Vec::new() };
+        assert_eq!(lost_after(outage, 1, &silence("a"), Contact::Majority), "");
+        assert_eq!(lost_after(outage, 6, &silence("b"), Contact::Isolated), "b");
+        assert_eq!(lost_after(outage, 7, &Event::Failed(change("c", refused)), Contact::Isolated), "b");
+        assert_eq!(lost_after(outage, 8, &Event::Left(change("b", Cause::Pruned)), Contact::Isolated), "");
+    }
+
+    #[test]
+    fn simultaneous_failures_share_their_fate() {
+        let outage = &mut Outage::default();
+        assert_eq!(lost_after(outage, 1, &silence("a"), Contact::Majority), "");
+        assert_eq!(lost_after(outage, 2, &silence("b"), Contact::Uncertain), "ab");
+        assert_eq!(lost_after(outage, 3, &silence("c"), Contact::Majority), "");
+    }
+
+    #[test]
+    fn lost_members_get_time_to_return() {
+        let outage = &mut Outage::default();
+        for name in ["a", "b", "c"] {
+            lost_after(outage, 1, &silence(name), Contact::Isolated);
+        }
+        assert_eq!(
+            lost_after(outage, 50, &Event::Joined(change("a", Cause::Missed)), Contact::Majority),
+            "bc"
+        );
+        assert_eq!(
+            lost_after(outage, 59, &Event::Joined(change("b", Cause::Missed)), Contact::Majority),
+            "c"
+        );
+        assert_eq!(
+            lost_after(outage, 68, &Event::Joined(change("new", Cause::Missed)), Contact::Majority),
+            "c"
+        );
+        outage.decide(at(69), Contact::Majority);
+        assert!(outage.lost.is_empty());
+    }
+}

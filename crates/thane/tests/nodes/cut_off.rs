@@ -1,0 +1,195 @@
+//! Lookups while members are silent, in virtual time and with the default timing.
+
+use std::time::Duration;
+
+use thane::services::prepared::{Definition, Options};
+use thane::services::{Health, Instance, Service};
+use thane::testing::Network;
+use thane::{Builder, ErrorKind, Freshness, Node, Prune, Status};
+use tokio::time::{Instant, sleep};
+
+use super::status;
+
+/// Long enough for an isolated node to fail every other member.
+const PATIENCE: Duration = Duration::from_secs(900);
+const STEP: Duration = Duration::from_millis(20);
+
+fn builder(net: &Network, name: &str) -> Builder {
+    Node::builder().name(name).test_network(net).services(true)
+}
+
+/// Starts `n0`, `n1` and so on. Each has a service that is named after it, and all but `n0` have an instance of `web`.
+async fn cluster(net: &Network, size: usize, builder: impl Fn(&Network, &str) -> Builder) -> Vec<Node> {
+    let mut nodes = Vec::new();
+    for number in 0..size {
+        let name = format!("n{number}");
+        let node = builder(net, &name).start().await.unwrap();
+        register(&node, &name).await;
+        if number > 0 {
+            node.join(["n0"]).await.unwrap();
+            register(&node, "web").await;
+        }
+        nodes.push(node);
+    }
+    until("all instances are known", async || nodes.iter().all(|node| web(node).len() == size - 1)).await;
+    // Observers connect gradually.
+    sleep(Duration::from_secs(10)).await;
+    nodes
+}
+
+async fn register(node: &Node, name: &str) {
+    let tags = vec![node.name().to_owned()];
+    let service = Service { id: name.to_owned(), name: name.to_owned(), tags, ..Service::default() };
+    node.services().register(service, &[]).await.unwrap();
+}
+
+async fn until(what: &str, mut condition: impl AsyncFnMut() -> bool) {
+    let deadline = Instant::now() + PATIENCE;
+    while !condition().await {
+        assert!(Instant::now() < deadline, "timed out waiting until {what}");
+        sleep(STEP).await;
+    }
+}
+
+/// The nodes of a service's passing instances, as an application finds them without `select`.
+fn passing(node: &Node, service: &str) -> Vec<String> {
+    let services = node.services();
+    let index = services.catalog().read();
+    let instances = index.service(service).filter(|instance| instance.health() == Health::Passing);
+    instances.map(|instance| instance.node.name.to_string()).collect()
+}
+
+fn web(node: &Node) -> Vec<String> {
+    passing(node, "web")
+}
+
+fn count_tagged(node: &Node, tag: &str) -> Result<usize, ErrorKind> {
+    let services = node.services();
+    let index = services.catalog().read();
+    let is_wanted = |it: &Instance| it.health() == Health::Passing && it.service.tags == [tag];
+    index.select(index.service("web"), is_wanted).map(|found| found.len()).map_err(|error| error.kind())
+}
+
+fn names(nodes: &[Node]) -> Vec<&str> {
+    nodes.iter().map(Node::name).collect()
+}
+
+async fn count(node: &Node, wanted: Status) -> usize {
+    node.members().await.iter().filter(|member| member.status == wanted).count()
+}
+
+/// Cuts off the first `side` members and reconnects them. No service may ever look empty to them.
+async fn survives_partition(seed: u64, size: usize, side: usize, failures: usize) {
+    let net = Network::new(seed);
+    let nodes = cluster(&net, size, builder).await;
+    let (minority, majority) = nodes.split_at(side);
+    let assert_complete = || {
+        for other in names(&nodes) {
+            assert_eq!(passing(&nodes[0], other), [other], "seed {seed}, {side} of {size}");
+        }
+    };
+
+    net.partition(names(minority), names(majority));
+    until("members have failed", async || {
+        assert_complete();
+        count(&nodes[0], Status::Failed).await >= failures
+    })
+    .await;
+    if failures == majority.len() {
+        let preferred = if side == 1 { majority } else { &minority[1..] };
+        until("reachable instances are preferred", async || web(&nodes[0]).len() == preferred.len()).await;
+        assert!(matches!(nodes[0].services().catalog().freshness(), Freshness::Stale { .. }));
+    }
+
+    net.heal();
+    until("all members are back", async || {
+        assert_complete();
+        count(&nodes[0], Status::Alive).await == size && web(&nodes[0]).len() == size - 1
+    })
+    .await;
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_small_side_never_loses_a_service() {
+    for (size, side) in [(2, 1), (3, 1), (4, 1), (4, 2), (5, 2)] {
+        survives_partition(1, size, side, 1).await;
+        survives_partition(2, size, side, size - side).await;
+    }
+}
+
+#[tokio::test(start_paused = true)]
+#[cfg_attr(debug_assertions, ignore = "long")]
+async fn a_small_side_of_a_large_cluster_never_loses_a_service() {
+    for (size, side, failures) in [(7, 3, 4), (16, 7, 2), (16, 3, 13), (50, 1, 3), (50, 5, 8)] {
+        survives_partition(3, size, side, failures).await;
+    }
+}
+
+#[tokio::test(start_paused = true)]
+async fn the_mark_removes_an_instance_unless_it_is_the_last() {
+    let net = Network::new(1);
+    let nodes = cluster(&net, 5, builder).await;
+    let node = &nodes[0];
+    let queries = node.services().prepared_queries();
+    queries.create(Definition::new("last", "n4")).await.unwrap();
+
+    net.partition(names(&nodes[..4]), ["n4"]);
+    until("the member is marked", async || web(node) == ["n1", "n2", "n3"]).await;
+    assert_eq!(status(node, "n4").await, Some(Status::Alive));
+    assert_eq!(passing(node, "n4"), ["n4"]);
+    assert_eq!(count_tagged(node, "n4"), Ok(1));
+    assert_eq!(queries.execute("last", &Options::default()).await.unwrap().matches.len(), 1);
+
+    until("the member has failed", async || status(node, "n4").await == Some(Status::Failed)).await;
+    sleep(STEP).await;
+    assert!(passing(node, "n4").is_empty());
+    assert_eq!(count_tagged(node, "n4"), Ok(0));
+
+    net.partition(["n0"], names(&nodes[1..4]));
+    until("all have failed", async || count(node, Status::Failed).await == 4).await;
+    assert_eq!(web(node), ["n1", "n2", "n3"], "an instance that was dropped stays out");
+    node.force_leave("n1", Prune::Keep).await.unwrap();
+    until("the member is removed", async || web(node) == ["n2", "n3"]).await;
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_member_that_died_during_the_partition_is_dropped_after_it() {
+    let net = Network::new(1);
+    let nodes = cluster(&net, 4, builder).await;
+    net.partition(["n0"], names(&nodes[1..]));
+    until("all have failed", async || count(&nodes[0], Status::Failed).await == 3).await;
+    net.crash("n3").await;
+    net.heal();
+    until("the dead member is dropped", async || passing(&nodes[0], "n3").is_empty()).await;
+    assert_eq!(web(&nodes[0]), ["n1", "n2"]);
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_restarted_node_does_not_deny_the_services_of_its_former_members() {
+    const TIMEOUT: Duration = Duration::from_secs(120);
+    let builder = |net: &Network, name: &str| {
+        let builder = builder(net, name).snapshot(net.data_dir(name).join("snapshot"));
+        builder.configure(|config| config.reconnect_timeout = TIMEOUT)
+    };
+    let net = Network::new(1);
+    let _nodes = cluster(&net, 3, builder).await;
+    let restart = async || {
+        let node = net.restart("n0", async || builder(&net, "n0").start().await.unwrap()).await;
+        until("the search has ended", async || node.services().catalog().freshness().is_loaded()).await;
+        assert_eq!(count_tagged(&node, "n1"), Err(ErrorKind::Unavailable));
+        node
+    };
+    net.partition(["n0"], ["n1", "n2"]);
+
+    let node = restart().await;
+    let started = Instant::now();
+    until("the timeout expires", async || count_tagged(&node, "n1") == Ok(0)).await;
+    assert!(started.elapsed() > TIMEOUT / 2);
+
+    let node = restart().await;
+    for name in ["n1", "n2"] {
+        node.force_leave(name, Prune::Keep).await.unwrap();
+    }
+    sleep(Duration::from_secs(2)).await;
+    assert_eq!(count_tagged(&node, "n1"), Ok(0));
+}
