@@ -77,6 +77,10 @@ impl Agent {
     /// Like [`Agent::start`], but with this backend for `/v1/kv`.
     pub(crate) async fn start_with(keys: KeysFrom) -> Self {
         let builder = thane::Node::builder().name("a").tag("zone", "z1").bind("127.0.0.1:0");
+        Self::start_from(builder, keys).await
+    }
+
+    pub(crate) async fn start_from(builder: thane::Builder, keys: KeysFrom) -> Self {
         let node = builder.kv(true).services(true).start().await.unwrap();
         let registry = Registry::start(&node).await.unwrap();
         let api = Api::new(node, registry, Arc::new(Idle), Settings { keys, ..Settings::default() });

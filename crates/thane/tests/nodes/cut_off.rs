@@ -168,7 +168,7 @@ async fn a_member_that_died_during_the_partition_is_dropped_after_it() {
 async fn a_restarted_node_does_not_deny_the_services_of_its_former_members() {
     const TIMEOUT: Duration = Duration::from_secs(120);
     let builder = |net: &Network, name: &str| {
-        let builder = builder(net, name).snapshot(net.data_dir(name).join("snapshot"));
+        let builder = builder(net, name).snapshot_path(net.data_dir(name).join("snapshot"));
         builder.configure(|config| config.reconnect_timeout = TIMEOUT)
     };
     let net = Network::new(1);

@@ -1,6 +1,11 @@
+use std::time::Duration;
+
 use serde_json::{Value, json};
 use thane::services::{Check, Health, Locality, Service, Weights};
 
+use thane::testing::Network;
+
+use crate::KeysFrom;
 use crate::testing::Agent;
 
 fn service(id: &str, address: &str, health: Health) -> Service {
@@ -127,4 +132,60 @@ async fn envoy_gets_each_address_once_and_no_critical_instance() {
     assert_eq!(endpoints().await, ["10.0.0.1 DEGRADED"]);
     agent.register(service("d", "10.0.0.1", Health::Passing)).await;
     assert_eq!(endpoints().await, ["10.0.0.1 HEALTHY"]);
+}
+
+/// Returns each instance of `web` as its ID and the status of its node check.
+async fn listed(agent: &Agent, query: &str) -> String {
+    let entries = agent.get(&format!("/v1/health/service/web?{query}")).await.json();
+    let describe = |entry: &Value| format!("{}={}", entry["Service"]["ID"], entry["Checks"][0]["Status"]);
+    let described: Vec<_> = entries.as_array().unwrap().iter().map(describe).collect();
+    described.join(" ").replace('"', "")
+}
+
+async fn until_listed(agent: &Agent, expected: &str) {
+    for _ in 0..1000 {
+        if listed(agent, "").await == expected {
+            return;
+        }
+        tokio::time::sleep(Duration::from_millis(50)).await;
+    }
+    assert_eq!(listed(agent, "").await, expected);
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_silent_instance_is_kept_only_where_no_other_matches() {
+    let net = Network::new(1);
+    let builder = |name: &str| thane::Node::builder().name(name).tag("host", name).test_network(&net);
+    let a = Agent::start_from(builder("a"), KeysFrom::Store).await;
+    let b = Agent::start_from(builder("b").seeds(["a"]), KeysFrom::Store).await;
+    a.register(service("near", "", Health::Passing)).await;
+    b.register(service("far", "", Health::Passing)).await;
+    b.register(service("ill", "", Health::Critical)).await;
+    until_listed(&a, "near=passing far=passing ill=passing").await;
+
+    net.partition(["a"], ["b"]);
+    until_listed(&a, "near=passing far=critical ill=critical").await;
+    for (query, expected) in [
+        ("passing", "near=passing"),
+        ("tag=far", "far=passing"),
+        ("tag=far&passing", "far=passing"),
+        ("tag=ill&passing", ""),
+        ("node-meta=host:b", "far=passing ill=critical"),
+        ("filter=Service.ID==far&passing", "far=passing"),
+    ] {
+        assert_eq!(listed(&a, query).await, expected, "{query}");
+    }
+    let targets = a.get("/v1/sd/prometheus?tag=far&passing").await.json();
+    assert_eq!(targets[0]["labels"]["__meta_consul_health"], "passing");
+
+    a.register(service("near", "", Health::Warning)).await;
+    assert_eq!(listed(&a, "").await, "near=passing far=passing ill=critical");
+    assert_eq!(listed(&a, "passing").await, "far=passing");
+    for (health, status) in [(Health::Warning, "DEGRADED"), (Health::Critical, "HEALTHY")] {
+        a.register(service("near", "", health)).await;
+        let response =
+            a.ask("POST", "/v3/discovery:endpoints", r#"{"resource_names": ["web"]}"#).await.json();
+        let endpoints = response["resources"][0]["endpoints"][0]["lb_endpoints"].as_array().unwrap();
+        assert_eq!(endpoints.iter().map(|it| &it["health_status"]).collect::<Vec<_>>(), [status]);
+    }
 }
