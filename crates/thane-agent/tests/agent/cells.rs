@@ -319,7 +319,10 @@ fn a_gateway_that_has_lost_most_of_its_cell_does_not_report_services_as_gone() {
     }
     for lookup in lookups {
         let answer = http(&web, lookup, "");
-        assert!(answer.contains(" 500 ") && answer.contains("lost most of its cell"), "{answer}");
+        let is_declined = answer.contains(" 500 ") && answer.contains("lost most of its cell");
+        // Whether the gateway has proof of the first crash depends on how soon the second one follows.
+        let is_last_known = lookup == lookups[0] && answer.contains(r#""Service":"web""#);
+        assert!(is_declined || is_last_known, "{answer}");
     }
     assert!(http(&web, "GET /v1/health/service/proxy?dc=us", "").contains(r#""Service":"proxy""#));
 

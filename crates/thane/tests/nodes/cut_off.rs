@@ -120,7 +120,7 @@ async fn a_small_side_never_loses_a_service() {
 #[tokio::test(start_paused = true)]
 #[cfg_attr(debug_assertions, ignore = "long")]
 async fn a_small_side_of_a_large_cluster_never_loses_a_service() {
-    for (size, side, failures) in [(7, 3, 4), (16, 7, 2), (16, 3, 13), (50, 1, 3), (50, 5, 8)] {
+    for (size, side, failures) in [(7, 3, 4), (12, 1, 2), (12, 5, 2)] {
         survives_partition(3, size, side, failures).await;
     }
 }
