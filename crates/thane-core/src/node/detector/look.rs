@@ -50,7 +50,7 @@ const WITNESSES: usize = 6;
 /// Maximum number of members that may refuse connections at the same time, in a large cluster.
 pub(super) const REFUSING_MAX: usize = LOOKS_MAX / 2;
 /// Number of probe intervals without any packet after which this node may be cut off.
-const QUIET_INTERVALS: u32 = 3;
+pub(super) const QUIET_INTERVALS: u32 = 3;
 /// Expected number of members across the cluster that check a member after learning of its accusation by gossip.
 const HEARSAY_LOOKERS: f64 = 3.0;
 

@@ -227,7 +227,9 @@ impl FailureDetector {
             return;
         };
         let accusers = verification.reporters(cx, |finding| finding == Finding::Refused);
-        let is_confirmed = accusers.len() > 1 || cx.table.live() == 2;
+        // A firewall that rejects packets eventually resets the idle connection too, but the heartbeats stop well before.
+        let was_quiet = since.since(cx.last_packet) > cx.config.probe_interval * super::look::QUIET_INTERVALS;
+        let is_confirmed = accusers.len() > 1 || cx.table.live() == 2 && !was_quiet;
         if !is_confirmed || cx.now.since(since) < self.proof_time(cx, id) || self.too_many_crash(cx) {
             return;
         }
