@@ -20,8 +20,8 @@
 //!
 //! Every member with [`Builder::services`](crate::Builder::services) has the whole [`Catalog`], and only the owner of a
 //! service can change it. When a member fails or is unreachable, its services become critical, but mere silence
-//! [never empties a result](Index::select). When the member leaves, its services are removed. Services on machines without an agent are [`external`], and belong to the whole cluster.
-//! [`prepared`] queries also belong to the whole cluster.
+//! [never empties a result](Index::select). When the member leaves, its services are removed. Services on machines without an agent
+//! are [`external`], and belong to the whole cluster. [`prepared`] queries also belong to the whole cluster.
 
 mod absence;
 pub mod catalog;
