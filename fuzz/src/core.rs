@@ -14,8 +14,8 @@ use thane_core::{
 };
 use thane_wire::exchange::{Body, Digest, MemberDigest, Turn};
 use thane_wire::gossip::{
-    self, Ack, Alive, Dead, IndirectPing, LayerMessage, Message, Nack, NodeState, NodeStateKind, Ping,
-    ShortAck, ShortPing, Suspect,
+    self, Ack, Alive, Dead, Finding, Heartbeat, IndirectPing, LayerMessage, Message, Nack, NodeState,
+    NodeStateKind, Ping, Report, ShortAck, ShortPing, Suspect,
 };
 use thane_wire::packet::{Checksum, Codec, CodecConfig};
 use thane_wire::serf::{
@@ -36,7 +36,7 @@ const WOKEN_AT_ONCE_MAX: usize = 3;
 const NAMES: [&str; 6] = ["a", "b", "c", "d", "e", ""];
 const VERSIONS: [u8; 6] = [1, 5, 2, 2, 5, 5];
 /// A version vector that advertises all Thane capabilities and the test layer.
-const ABLE: [u8; 12] = [1, 5, 2, 2, 5, 5, 3, 0, 1, 0, 0, 1];
+const ABLE: [u8; 12] = [1, 5, 2, 2, 5, 5, 0x83, 0, 1, 0, 0, 1];
 
 pub(crate) fn node(data: &[u8]) {
     let mut cursor = Cursor(data);
@@ -473,8 +473,23 @@ fn message(cursor: &mut Cursor<'_>) -> Vec<u8> {
         7 => Message::User(cursor.long_bytes()).encode(&mut out),
         8 => {
             let target = gossip::short_name(name);
-            let coordinate = cursor.byte().into();
-            match cursor.byte() % 3 {
+            let coordinate = u16::from(cursor.byte());
+            let findings = [
+                Finding::Missing,
+                Finding::Silent,
+                Finding::Refused,
+                Finding::Responded,
+                Finding::Unreachable,
+                Finding::Stopping,
+            ];
+            let finding = findings[usize::from(coordinate) % findings.len()];
+            match cursor.byte() % 6 {
+                3 => Message::Heartbeat(Heartbeat {
+                    sender: gossip::fingerprint(name.as_bytes()),
+                    next_ms: coordinate,
+                }),
+                4 => Message::Report(Report { finding, incarnation, node: name, from }),
+                5 => Message::Crashed(Dead { incarnation, node: name, from }),
                 0 => Message::ShortPing(ShortPing { seq: incarnation, target, coordinate }),
                 1 => Message::ShortAck(ShortAck { seq: incarnation, payload: Some(cursor.bytes()) }),
                 _ => Message::Layer(LayerMessage { layer: LAYER, message: cursor.long_bytes() }),

@@ -582,8 +582,8 @@ impl Node {
             Purpose::Talk { .. } | Purpose::Inbound => {
                 self.talk_over(id, stream, Err(error));
             }
-            // The packets that waited are counted as dropped, and a probe acts on the silence.
-            // An observer dials again with its next probe.
+            // Packets that waited for keys are counted as dropped, and a probe acts on the silence. An observer dials
+            // again with its next probe.
             Purpose::Handshake | Purpose::Observe { .. } => {}
             Purpose::Idle => {
                 let is_closed = matches!(error, ExchangeError::Stream(StreamError::Ended(_)));
@@ -591,7 +591,7 @@ impl Node {
                 self.detector.idle_stream_ended(&mut self.cx, id, ending);
             }
             Purpose::PortTest { member } => {
-                self.detector.port_test_ended(&mut self.cx, *member, Ending::Broken)
+                self.detector.port_test_ended(&mut self.cx, *member, Ending::Broken);
             }
         }
     }

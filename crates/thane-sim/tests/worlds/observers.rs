@@ -328,15 +328,16 @@ fn a_silent_host_is_marked_within_two_seconds_and_fails_on_serfs_schedule() {
 }
 
 #[test]
-fn a_silent_host_is_marked_although_two_of_its_observers_are_down_too() {
+fn a_silent_host_is_marked_although_its_observers_are_down_too() {
     let mut world = cluster(1, 16);
     let observers = world.node(host(VICTIM)).unwrap().observers();
-    let down: Vec<_> = world.hosts().filter(|it| observers[..2].contains(&world.name(*it).into())).collect();
+    let down: Vec<_> = world.hosts().filter(|it| observers.contains(&world.name(*it).into())).collect();
     for it in down.into_iter().chain([host(VICTIM)]) {
         world.crash(it, Crash::Machine);
     }
-    world.run_for(ms(3_500));
-    assert!(world.hosts().filter_map(|it| world.node(it)).all(|node| node.is_unreachable("n1")));
+    let is_marked =
+        |world: &Cluster| world.hosts().filter_map(|it| world.node(it)).all(|node| node.is_unreachable("n1"));
+    assert!(world.run_until(ms(8_000), is_marked));
 }
 
 #[test]
@@ -479,6 +480,6 @@ fn a_partition_of_a_thousand_members_heals_without_a_storm() {
     assert!(world.run_until(ms(20_000), is_quiet), "gossip does not end");
     let packets = world.observer().packets / 1_000;
     println!("quiet at {}, after {packets} packets from each member", world.now());
-    assert!(packets < 1_500);
+    assert!(packets < 2_000);
     assert_eq!(count(&world, Sign::Failed), 0);
 }

@@ -399,6 +399,7 @@ impl FailureDetector {
         let own = cx.own_name();
         let accusation = Suspect { incarnation: probe.incarnation, node: &target, from: &own };
         self.suspect(cx, &accusation, Cause::ProbeFailed(failure), Path::Local);
+        self.verify_probed(cx, &target);
     }
 
     /// Drops the current probe without a verdict.

@@ -23,11 +23,12 @@ use crate::api::notice::{Level, Subsystem};
 use crate::api::output::StreamId;
 use crate::context::Context;
 use crate::node::detector::FailureDetector;
+use crate::node::detector::look::QUIET_INTERVALS;
 use crate::timers::{Timer, TimerKey};
 use crate::util::member_id::MemberId;
 use crate::util::time::Time;
 
-/// Maximum number of members for which this node is a witness at the same time.
+/// Maximum number of concurrent verifications, apart from those of this node's own subjects.
 pub(in crate::node) const VERIFICATIONS_MAX: usize = 32;
 /// Number of silent rounds that make a subject unreachable. The last one begins more than a probe interval after the
 /// missing heartbeat, so a shorter outage raises no mark.
@@ -172,6 +173,15 @@ impl FailureDetector {
         }
     }
 
+    /// Verifies a member whose probe has failed, in case it has no observers yet or they have failed with it.
+    pub(super) fn verify_probed(&mut self, cx: &mut Context, name: &str) {
+        let has_room = cx.observes() && self.verifications.len() < VERIFICATIONS_MAX;
+        let target = cx.table.find(name).filter(|id| cx.is_observer(*id) && !cx.marks.contains_key(id));
+        if let Some(id) = target.filter(|_| has_room) {
+            self.verify(cx, id, None);
+        }
+    }
+
     pub(in crate::node) fn verification_step(&mut self, cx: &mut Context, id: MemberId) {
         self.judge_crash(cx, id);
         let Some(verification) = self.verifications.get_mut(&id) else { return };
@@ -227,8 +237,9 @@ impl FailureDetector {
             return;
         };
         let accusers = verification.reporters(cx, |finding| finding == Finding::Refused);
-        // A firewall that rejects packets eventually resets the idle connection too, but the heartbeats stop well before.
-        let was_quiet = since.since(cx.last_packet) > cx.config.probe_interval * super::look::QUIET_INTERVALS;
+        // A peer behind a rejecting firewall closes the connection too, once it has declared this node failed. But then its
+        // heartbeats have stopped well before.
+        let was_quiet = since.since(cx.last_packet) > cx.config.probe_interval * QUIET_INTERVALS;
         let is_confirmed = accusers.len() > 1 || cx.table.live() == 2 && !was_quiet;
         if !is_confirmed || cx.now.since(since) < self.proof_time(cx, id) || self.too_many_crash(cx) {
             return;
