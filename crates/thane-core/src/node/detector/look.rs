@@ -50,7 +50,7 @@ const WITNESSES: usize = 6;
 /// Maximum number of members that may refuse connections at the same time, in a large cluster.
 pub(super) const REFUSING_MAX: usize = LOOKS_MAX / 2;
 /// Number of probe intervals without any packet after which this node may be cut off.
-const QUIET_INTERVALS: u32 = 3;
+pub(super) const QUIET_INTERVALS: u32 = 3;
 /// Expected number of members across the cluster that check a member after learning of its accusation by gossip.
 const HEARSAY_LOOKERS: f64 = 3.0;
 
@@ -149,7 +149,7 @@ impl FailureDetector {
     }
 
     /// Returns whether `from` is the address of the named member.
-    fn speaks_from(cx: &Context, name: &str, from: SocketAddr) -> bool {
+    pub(super) fn speaks_from(cx: &Context, name: &str, from: SocketAddr) -> bool {
         cx.table.find(name).is_some_and(|id| cx.table[id].reached_at() == from)
     }
 
@@ -420,7 +420,7 @@ impl FailureDetector {
         let (refusals, since) = (look.refusals, look.refused_since);
         if refusals < Self::refusals_needed(cx, id, others)
             || self.too_many_refuse(cx)
-            || self.may_be_cut_off(cx, id, since)
+            || others == 0 && self.may_be_cut_off(cx, id, since)
         {
             return;
         }
