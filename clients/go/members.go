@@ -19,8 +19,6 @@ type Member struct {
 	// Status is "alive", "leaving", "left" or "failed".
 	Status string
 	Tags   map[string]string
-	// Unreachable is true while the member's observers get no response from it. Its status is still "alive".
-	Unreachable bool
 }
 
 // MemberFilter selects members by regular expressions. The zero value selects all members.

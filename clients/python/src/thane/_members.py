@@ -12,16 +12,12 @@ _SETTLE = 0.1
 
 @dataclass(frozen=True)
 class Member:
-    """A member of the cluster. `status` is "alive", "leaving", "left" or "failed".
-
-    `unreachable` is true while the member's observers get no response from it. Its status is still "alive".
-    """
+    """A member of the cluster. `status` is "alive", "leaving", "left" or "failed"."""
 
     name: str
     addr: str
     status: str
     tags: dict[str, str]
-    unreachable: bool = False
 
 
 def member_filter(name: str | None, status: str | None, tags: Mapping[str, str] | None) -> Query:
@@ -30,10 +26,7 @@ def member_filter(name: str | None, status: str | None, tags: Mapping[str, str] 
 
 async def list_members(transport: Transport, query: Query) -> list[Member]:
     found = (await transport.call("GET", "members", query))["members"] or []
-    members = [
-        Member(member["name"], member["addr"], member["status"], member["tags"], member.get("unreachable", False))
-        for member in found
-    ]
+    members = [Member(member["name"], member["addr"], member["status"], member["tags"]) for member in found]
     return sorted(members, key=lambda member: member.name)
 
 
