@@ -148,10 +148,11 @@ impl Services {
 }
 
 impl Replica {
-    fn publish_freshness(&self, cx: &mut LayerContext<'_>, contents: &mut Contents, view: &View) {
+    fn publish_freshness(&mut self, cx: &mut LayerContext<'_>, contents: &mut Contents, view: &View) {
         let verdict = self.judge.verdict();
         if verdict != Verdict::Loading {
             let is_incomplete = !self.judge.has_ever_matched && outage::misses_former_members(cx);
+            self.judge.is_incomplete = is_incomplete;
             if is_incomplete {
                 // Neither a force-leave of an unlisted member nor the timeout causes an event.
                 _ = cx.set_timer(timer::FORMER_MEMBERS, cx.config().probe_interval);

@@ -193,3 +193,25 @@ async fn a_restarted_node_does_not_deny_the_services_of_its_former_members() {
     sleep(Duration::from_secs(2)).await;
     assert_eq!(count_tagged(&node, "n1"), Ok(0));
 }
+
+#[tokio::test(start_paused = true)]
+async fn nodes_that_restart_in_a_minority_do_not_convince_each_other() {
+    let builder =
+        |net: &Network, name: &str| builder(net, name).snapshot_path(net.data_dir(name).join("snapshot"));
+    let net = Network::new(1);
+    let _nodes = cluster(&net, 5, builder).await;
+    net.partition(["n0", "n1"], ["n2", "n3", "n4"]);
+    net.partition(["n0"], ["n1"]);
+    let first = net.restart("n0", async || builder(&net, "n0").start().await.unwrap()).await;
+    let second = net.restart("n1", async || builder(&net, "n1").start().await.unwrap()).await;
+    net.heal();
+    net.partition(["n0", "n1"], ["n2", "n3", "n4"]);
+
+    until("they find each other", async || count_tagged(&first, "n1") == Ok(1)).await;
+    sleep(Duration::from_secs(60)).await;
+    for node in [&first, &second] {
+        assert_eq!(count_tagged(node, "n4"), Err(ErrorKind::Unavailable));
+    }
+    net.heal();
+    until("the partition heals", async || count_tagged(&second, "n4") == Ok(1)).await;
+}

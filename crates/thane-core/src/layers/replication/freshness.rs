@@ -217,6 +217,8 @@ pub(crate) struct Judge {
     has_matched: bool,
     /// Such a comparison has completed at least once since the process started.
     pub(crate) has_ever_matched: bool,
+    /// This replica misses members of its previous run, so no peer may conclude from it that nothing is missing.
+    pub(crate) is_incomplete: bool,
     /// The peers that were behind, and had nothing that this replica is missing.
     exhausted: BTreeSet<Arc<str>>,
     /// The time since which this replica has had live peers but has received no data from them.
@@ -326,7 +328,7 @@ impl Judge {
     /// Returns what to tell other replicas while this one is not current.
     pub(crate) fn report(&self) -> Option<Behind> {
         let has_own_data = self.has_own_data || self.has_loaded;
-        (self.verdict != Verdict::Current).then_some(Behind { has_own_data })
+        (self.verdict != Verdict::Current || self.is_incomplete).then_some(Behind { has_own_data })
     }
 
     /// Returns the state of a peer whose message carried `report`.
