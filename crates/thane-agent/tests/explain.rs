@@ -92,11 +92,9 @@ fn a_killed_and_a_suspended_member_are_explained_and_found() {
     wait_for_status(1, "n2", "failed");
     wait_for_status(1, "n3", "failed");
 
-    // The agent that detected the failure has the probe details, and it must be one of these two.
+    // The agent that detected the failure has the details, and it must be one of these two.
     let killed = [explain(1, "n2"), explain(4, "n2")];
-    let probes = killed.iter().flat_map(|why| why["evidence"].as_array().unwrap());
-    let refused = probes.filter(|record| record["kind"] == "probe-failed");
-    assert!(refused.filter(|record| record["probe"]["tcp"] == "refused").count() > 0, "{killed:?}");
+    assert!(killed.iter().any(|why| kinds(why).contains(&"connections-refused")), "{killed:?}");
     let suspended = [explain(1, "n3"), explain(4, "n3")];
     let probes = suspended.iter().flat_map(|why| why["evidence"].as_array().unwrap());
     let silent = probes.filter(|record| record["kind"] == "probe-failed");

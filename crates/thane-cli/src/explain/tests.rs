@@ -120,7 +120,9 @@ fn json_has_the_documented_shape() {
     "state": "dead",
     "since": "2026-11-21T03:12:08.000Z",
     "incarnation": 1,
-    "verdict_at": null
+    "verdict_at": null,
+    "unreachable": false,
+    "unreachable_since": null
   },
   "last_answer": {
     "at": "2026-11-21T03:12:02.000Z",

@@ -95,8 +95,9 @@ impl Cause {
             Self::Refused { refusals, since, accusers } => {
                 let within =
                     told.at.map(|at| format!(" within {}", span(at.since(*since)))).unwrap_or_default();
+                let noun = if *refusals == 1 { "connection" } else { "connections" };
                 format!(
-                    "it refused {refusals} connections{within} and did not respond to pings, so {own} declared it \
+                    "it refused {refusals} {noun}{within} and did not respond to pings, so {own} declared it \
                      failed; accused by {}",
                     accusers.join(", ")
                 )

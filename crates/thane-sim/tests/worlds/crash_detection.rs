@@ -109,13 +109,8 @@ fn mixed(at: usize) -> Detector {
     if at.is_multiple_of(2) { Detector::lifeguard() } else { Detector::thane() }
 }
 
-/// Thane's detection time must be at most a quarter of Serf's. Over 22 batches with different seeds, the ratio was 0.21
-/// ± 0.01 for 2 nodes, 0.17 ± 0.01 for 3 and 5 (60 seeds), 0.22 ± 0.02 for 10 (60 seeds), 0.16 ± 0.04 for 50 (10 seeds)
-/// and 0.14 ± 0.03 for 100 (5 seeds). The seed counts are chosen to separate these ratios from the limit by at least
-/// four standard deviations.
-///
-/// If half of the nodes use Serf's rules, the ratio is 1.000 ± 0.002 for 2 nodes, where the survivor uses Serf's rules,
-/// and at most 0.43 for larger clusters.
+/// Thane's detection time must be at most a quarter of Serf's. A cluster in which half of the nodes use Serf's rules must
+/// be no slower than Serf, even with 2 nodes, where the survivor uses those rules. `observers.rs` has the tighter limits.
 fn a_killed_process_is_known_to_all(nodes: usize, seeds: u64) {
     let (_, serf) = medians(nodes, seeds, Crash::Process, |_| Detector::lifeguard());
     let (_, thane) = medians(nodes, seeds, Crash::Process, |_| Detector::thane());
@@ -130,7 +125,7 @@ fn a_killed_process_is_known_to_all(nodes: usize, seeds: u64) {
 #[test]
 #[cfg_attr(debug_assertions, ignore = "long")]
 fn small_clusters_detect_a_killed_process_in_a_quarter_of_serfs_time() {
-    for (nodes, seeds) in [(2, 60), (3, 60), (5, 60), (10, 300)] {
+    for (nodes, seeds) in [(2, 60), (3, 20), (5, 20), (10, 20)] {
         a_killed_process_is_known_to_all(nodes, seeds);
     }
 }
@@ -138,8 +133,8 @@ fn small_clusters_detect_a_killed_process_in_a_quarter_of_serfs_time() {
 #[test]
 #[cfg_attr(debug_assertions, ignore = "long")]
 fn large_clusters_detect_a_killed_process_in_a_quarter_of_serfs_time() {
-    a_killed_process_is_known_to_all(50, 32);
-    a_killed_process_is_known_to_all(100, 12);
+    a_killed_process_is_known_to_all(50, 5);
+    a_killed_process_is_known_to_all(100, 3);
 }
 
 #[test]

@@ -57,7 +57,7 @@ fn every_live_member_knows_of_a_crash_and_the_times_are_in_order() {
 
 #[test]
 fn the_time_until_all_members_avoid_a_host_counts_marks_and_failures() {
-    for (fault, expected_ms) in [("remove 1", 0..50), ("power-loss 1", 1_100..2_000)] {
+    for (fault, expected_ms) in [("remove 1", 0..50), ("power-loss 1", 1_000..2_000)] {
         let report = run(&format!("nodes=12, fault={fault} at 6s, duration=25s"), 1);
         assert!(
             expected_ms.contains(&report.alarms.avoided_after_ms_median.unwrap()),

@@ -315,7 +315,7 @@ fn a_silent_host_is_marked_within_two_seconds_and_fails_on_serfs_schedule() {
         for mut world in [cluster(seed, 3), cluster(seed, 16), cluster_with_identities(seed, 5)] {
             world.crash(host(VICTIM), Crash::Machine);
             let marked = time_until_all_show(&mut world, Sign::Unreachable);
-            assert!((ms(1_100)..ms(1_800)).contains(&marked), "seed {seed}: {marked:?}");
+            assert!((ms(1_000)..ms(1_800)).contains(&marked), "seed {seed}: {marked:?}");
             assert!(world.node(host(0)).unwrap().is_unreachable("n1"));
 
             world.run_for(ms(2_500));

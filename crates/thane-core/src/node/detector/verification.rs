@@ -30,9 +30,11 @@ use crate::util::time::Time;
 
 /// Maximum number of concurrent verifications, apart from those of this node's own subjects.
 pub(in crate::node) const VERIFICATIONS_MAX: usize = 32;
-/// Number of silent rounds that make a subject unreachable. The last one begins more than a probe interval after the
-/// missing heartbeat, so a shorter outage raises no mark.
+/// Number of silent rounds that make a subject unreachable.
 const SILENT_ROUNDS: u32 = 6;
+/// The length of a round, as a fraction of the probe interval. The last silent round begins just over one interval after
+/// the missing heartbeat, so a shorter outage raises no mark.
+const ROUND_SHARE: f64 = 0.185;
 /// Maximum number of rounds. The next missing heartbeat starts a new verification.
 const ROUNDS_MAX: u32 = 12;
 /// Maximum number of witnesses of one verification, and of observers that wait for one witness.
@@ -134,7 +136,7 @@ impl FailureDetector {
     }
 
     fn round_time(cx: &Context) -> Duration {
-        cx.config.probe_interval / 5
+        cx.config.probe_interval.mul_f64(ROUND_SHARE)
     }
 
     /// How long a live subject has to contradict the refusals.

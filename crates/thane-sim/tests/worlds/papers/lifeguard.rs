@@ -62,12 +62,14 @@ fn swim_and_lifeguard_come_out_as_published_and_our_rules_accuse_nobody_falsely(
 
     let grid = Grid { interval: cells(32).split_off(4), ..grid };
     let collected = collect(&[ROWS[5], ROWS[6]], &grid, &options, &|_, _| {});
-    for (name, it, median, latest) in
-        [("Thane", &collected[0], 12.44 + 0.5, 20.0), ("eager", &collected[1], 2.5, 6.0)]
-    {
+    // The kernels of stalled members still respond, so `eager` has no reason to fail them any sooner.
+    for (name, it) in [("Thane", &collected[0]), ("eager", &collected[1])] {
         assert!(in_all_cells(it) < 0.5, "{name}: {} false positives", in_all_cells(it));
         let (first, last) = (it.first(0.5).unwrap(), it.first(1.0).unwrap());
-        assert!(first < median && last < latest, "{name}: first detection {first} s, at most {last} s");
+        assert!(
+            (11.5..13.0).contains(&first) && last < 20.0,
+            "{name}: first detection {first} s, at most {last} s"
+        );
         // Occasionally a member misses the update and gets it in the next state exchange, which happens every 90 s with
         // 128 members.
         let (most, last) = (it.back(0.9).unwrap(), it.back(1.0).unwrap());
