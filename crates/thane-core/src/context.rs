@@ -110,6 +110,8 @@ pub(crate) struct Context {
     pub(crate) held: Option<Held>,
     /// When the last valid packet arrived.
     pub(crate) last_packet: Time,
+    /// When a member last responded to a probe or a check, which shows that packets pass in both directions.
+    pub(crate) last_response: Time,
     /// Lets operators see whose packets cannot be decoded.
     pub(crate) last_dropped_packet: Option<DroppedPacket>,
     pub(crate) streams: BTreeMap<StreamId, Stream>,
@@ -195,6 +197,7 @@ impl Context {
             send_rate: SendRate::default(),
             next_seq,
             last_packet: now,
+            last_response: now,
             last_dropped_packet: None,
             vivaldi,
             near: Near::default(),

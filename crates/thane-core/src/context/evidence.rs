@@ -24,6 +24,7 @@ impl Context {
 
     /// Records a member's response to a probe that was sent at `sent`.
     pub(crate) fn note_answer(&mut self, target: &Arc<str>, sent: Time, way: AnswerWay) {
+        self.last_response = self.now;
         if let Some(id) = self.table.find(target) {
             let rtt = match way {
                 AnswerWay::Direct => Some(self.now.since(sent)),

@@ -153,13 +153,16 @@ impl Replica {
         if verdict != Verdict::Loading {
             let is_incomplete = !self.judge.has_ever_matched && outage::misses_former_members(cx);
             self.judge.is_incomplete = is_incomplete;
+            self.judge.has_settled_losses = self.outage.has_settled_losses(cx);
             if is_incomplete {
                 // Neither a force-leave of an unlisted member nor the timeout causes an event.
                 _ = cx.set_timer(timer::FORMER_MEMBERS, cx.config().probe_interval);
             } else {
                 cx.cx.search.former.clear();
             }
-            if std::mem::replace(&mut contents.doubts.is_incomplete, is_incomplete) != is_incomplete {
+            let missing = outage::missing_members(cx);
+            if missing != contents.doubts.missing {
+                contents.doubts.missing = missing;
                 contents.notify_reader();
             }
         }

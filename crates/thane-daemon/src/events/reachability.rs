@@ -8,6 +8,9 @@ use std::sync::Arc;
 
 use thane::{Cause, Change, Event, Member, Status};
 
+/// Maximum number of members that are remembered after they were reaped, in case they return.
+const REAPED_MAX: usize = 4096;
+
 /// The members that subscribers consider unreachable.
 #[derive(Debug, Default)]
 pub(super) struct Reachability {
@@ -19,7 +22,10 @@ impl Reachability {
     pub(super) fn follow_ups(&mut self, event: &Event) -> Vec<Event> {
         match event {
             Event::Unreachable(change) => _ = self.reported.insert(Arc::clone(&change.member.name)),
-            Event::Reachable(change) | Event::Reaped(change) => _ = self.reported.remove(&change.member.name),
+            Event::Reachable(change) => _ = self.reported.remove(&change.member.name),
+            Event::Reaped(change) if self.reported.len() > REAPED_MAX => {
+                _ = self.reported.remove(&change.member.name)
+            }
             Event::Joined(change) if self.reported.remove(&change.member.name) => {
                 return vec![Event::Reachable(change.clone())];
             }
@@ -70,7 +76,7 @@ mod tests {
             (Event::Joined, false),
             (Event::Unreachable, false),
             (Event::Reaped, false),
-            (Event::Joined, false),
+            (Event::Joined, true),
         ] {
             let event = event(change("a"));
             let expected = Vec::from_iter(is_followed.then(|| Event::Reachable(change("a"))));

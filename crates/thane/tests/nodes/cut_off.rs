@@ -215,3 +215,25 @@ async fn nodes_that_restart_in_a_minority_do_not_convince_each_other() {
     net.heal();
     until("the partition heals", async || count_tagged(&second, "n4") == Ok(1)).await;
 }
+
+#[tokio::test(start_paused = true)]
+async fn a_cluster_that_has_shrunk_is_not_cut_off() {
+    let builder =
+        |net: &Network, name: &str| builder(net, name).snapshot_path(net.data_dir(name).join("snapshot"));
+    let net = Network::new(1);
+    let nodes = cluster(&net, 9, builder).await;
+    for name in ["n8", "n7", "n6", "n5", "n4"] {
+        net.crash(name).await;
+        until("its instance is dropped", async || count_tagged(&nodes[0], name) == Ok(0)).await;
+        sleep(Duration::from_secs(5)).await;
+    }
+
+    net.partition(["n3"], ["n0", "n1", "n2"]);
+    until("a silent host is dropped too", async || count_tagged(&nodes[0], "n3") == Ok(0)).await;
+
+    let node = net.restart("n0", async || builder(&net, "n0").start().await.unwrap()).await;
+    let restarted = Instant::now();
+    until("the catalog is loaded", async || count_tagged(&node, "n1") == Ok(1)).await;
+    until("the catalog is complete", async || count_tagged(&node, "n8") == Ok(0)).await;
+    assert!(restarted.elapsed() < Duration::from_secs(60));
+}

@@ -219,6 +219,8 @@ pub(crate) struct Judge {
     pub(crate) has_ever_matched: bool,
     /// This replica misses members of its previous run, so no peer may conclude from it that nothing is missing.
     pub(crate) is_incomplete: bool,
+    /// This replica is stale only because of members that are known to be gone, so a restarted peer may rely on it.
+    pub(crate) has_settled_losses: bool,
     /// The peers that were behind, and had nothing that this replica is missing.
     exhausted: BTreeSet<Arc<str>>,
     /// The time since which this replica has had live peers but has received no data from them.
@@ -310,14 +312,14 @@ fn lost_together(failures: &[Time]) -> usize {
     failures.iter().filter(|at| latest.since(**at) <= OUTAGE_WINDOW).count()
 }
 
-/// Whether this node would not be cut off, even if these live members failed too.
-pub(crate) fn has_majority(cx: &mut LayerContext<'_>, silent: &BTreeSet<Arc<str>>) -> bool {
+/// Whether this node would not be cut off by the loss of `failed` peers, even if these live members failed too.
+pub(crate) fn has_majority(cx: &mut LayerContext<'_>, failed: usize, silent: &BTreeSet<Arc<str>>) -> bool {
     match Quorum::assuming(cx, |name| silent.contains(name)) {
         Quorum::Alive => true,
         Quorum::Failed => false,
         Quorum::Nowhere => {
             let silent_peers = cx.peers().filter(|peer| silent.contains(&peer.name)).take(silent.len());
-            let lost = lost_together(&cx.peer_failures()) + silent_peers.count();
+            let lost = failed + silent_peers.count();
             cx.peers().filter(|peer| !silent.contains(&peer.name)).take(lost).count() == lost
         }
     }
@@ -328,7 +330,8 @@ impl Judge {
     /// Returns what to tell other replicas while this one is not current.
     pub(crate) fn report(&self) -> Option<Behind> {
         let has_own_data = self.has_own_data || self.has_loaded;
-        (self.verdict != Verdict::Current || self.is_incomplete).then_some(Behind { has_own_data })
+        let is_current = self.verdict == Verdict::Current || self.has_loaded && self.has_settled_losses;
+        (!is_current || self.is_incomplete).then_some(Behind { has_own_data })
     }
 
     /// Returns the state of a peer whose message carried `report`.
@@ -406,7 +409,7 @@ impl Judge {
     fn reach(&self, cx: &mut LayerContext<'_>, judged: Judged) -> Reach {
         let lost = lost_together(&cx.peer_failures());
         if cx.peers().next().is_some() {
-            let is_minority = lost > 0 && !has_majority(cx, &BTreeSet::new());
+            let is_minority = lost > 0 && !has_majority(cx, lost, &BTreeSet::new());
             return if is_minority { Reach::Minority } else { Reach::Connected };
         }
         if !self.has_loaded && is_searching(cx, judged) {

@@ -22,6 +22,9 @@ const HEALING_INTERVALS: u32 = 10;
 /// partition before there is any other sign of it.
 const SIMULTANEOUS_INTERVALS: u32 = 2;
 
+/// Maximum number of missing members that an error message names.
+const NAMED_MEMBERS_MAX: usize = 10;
+
 /// This node's contact with the rest of the cluster.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Default)]
 enum Contact {
@@ -34,8 +37,9 @@ enum Contact {
 }
 
 impl Contact {
-    /// Assesses the responses to this node's probes since this time.
-    fn since(cx: &mut LayerContext<'_>, since: Time) -> Self {
+    /// Assesses the responses to this node's probes since this time. `failed` counts the members that may be on the other
+    /// side. Those that crashed, or that were given up with a majority, are not among them.
+    fn since(cx: &mut LayerContext<'_>, since: Time, failed: usize) -> Self {
         let mut responsive = BTreeSet::from([cx.own_name()]);
         let mut silent = BTreeSet::new();
         for (_, entry) in cx.cx.table.iter().filter(|(id, entry)| *id != cx.cx.own && entry.is_live()) {
@@ -49,7 +53,7 @@ impl Contact {
         let reaches_voters = Quorum::assuming(cx, |name| !responsive.contains(name)) == Quorum::Alive;
         // Most members of a large cluster have not been probed recently, so those that have serve as a sample.
         let is_sample_healthy = responsive.len() - 1 > silent.len();
-        if reaches_voters || is_sample_healthy && has_majority(cx, &silent) {
+        if reaches_voters || is_sample_healthy && has_majority(cx, failed, &silent) {
             Self::Majority
         } else if cx.last_packet() > since {
             Self::Uncertain
@@ -76,6 +80,11 @@ impl Outage {
         let is_out_of_reach =
             self.contact == Contact::Isolated && cx.is_live(name) && *name != *cx.own_name();
         is_out_of_reach || self.lost.contains(name) || cx.is_unreachable(name)
+    }
+
+    /// Whether there are failed members, but none that may merely be out of reach.
+    pub(super) fn has_settled_losses(&self, cx: &LayerContext<'_>) -> bool {
+        self.lost.is_empty() && !cx.cx.table.failed().is_empty()
     }
 
     /// Handles a change of the membership, and returns whether to call [`Outage::review`] now.
@@ -112,7 +121,9 @@ impl Outage {
         // No suspicion is shorter, so a response within this time was sent after the latest failure began.
         let window = cx.config().suspicion_mult * cx.config().probe_interval;
         let since = Time::from_start(self.due.min(cx.now()).since_start().saturating_sub(window));
-        let contact = if self.lost.is_empty() { Contact::Majority } else { Contact::since(cx, since) };
+        let failed = self.lost.len() + self.dropped.len();
+        let contact =
+            if self.lost.is_empty() { Contact::Majority } else { Contact::since(cx, since, failed) };
         self.decide(cx.now(), contact);
         !self.lost.is_empty()
     }
@@ -149,6 +160,12 @@ pub(super) fn misses_former_members(cx: &mut LayerContext<'_>) -> bool {
     missing >= cx.live().max(1)
         && cx.now().since_start() < cx.config().reconnect_timeout
         && Quorum::find(cx) != Quorum::Alive
+}
+
+/// Returns some of the former members that this node misses, for an error message.
+pub(super) fn missing_members(cx: &LayerContext<'_>) -> Vec<Arc<str>> {
+    let missing = cx.cx.search.former.iter().filter(|name| !cx.cx.is_listed(name));
+    missing.take(NAMED_MEMBERS_MAX).cloned().collect()
 }
 
 #[cfg(test)]

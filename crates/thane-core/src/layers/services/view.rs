@@ -53,8 +53,9 @@ pub struct Doubts {
     /// The members that are unreachable, or that have failed while this node may be cut off. A member that enters or leaves this set is
     /// reported with [`Change::Member`].
     pub silent: Arc<BTreeSet<Arc<str>>>,
-    /// Whether this node has restarted and misses most of its former members, along with their records.
-    pub is_incomplete: bool,
+    /// Empty, unless this node has restarted and misses most of its former members, along with their records. It then
+    /// names up to ten of them.
+    pub missing: Vec<Arc<str>>,
 }
 
 impl View {

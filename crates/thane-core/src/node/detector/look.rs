@@ -49,7 +49,7 @@ const SPACING: f64 = 0.275;
 const WITNESSES: usize = 6;
 /// Maximum number of members that may refuse connections at the same time, in a large cluster.
 pub(super) const REFUSING_MAX: usize = LOOKS_MAX / 2;
-/// Number of probe intervals without any packet after which this node may be cut off.
+/// Number of probe intervals without any response after which this node may be cut off.
 pub(super) const QUIET_INTERVALS: u32 = 3;
 /// Expected number of members across the cluster that check a member after learning of its accusation by gossip.
 const HEARSAY_LOOKERS: f64 = 3.0;
@@ -436,11 +436,11 @@ impl FailureDetector {
     /// Returns whether the refusals of a member that began at `since` may come from a firewall that rejects all of this
     /// node's traffic. They are then no better than silence.
     fn may_be_cut_off(&self, cx: &Context, id: MemberId, since: Time) -> bool {
-        if !cx.observes() || cx.last_packet >= since {
+        if !cx.observes() || cx.last_response >= since {
             return false;
         }
-        // No packet can arrive if this is the only other member. But a crash would have closed the idle connection.
-        let was_quiet = since.since(cx.last_packet) > cx.config.probe_interval * QUIET_INTERVALS;
+        // No response can arrive if this is the only other member. But a crash would have closed the idle connection.
+        let was_quiet = since.since(cx.last_response) > cx.config.probe_interval * QUIET_INTERVALS;
         cx.table.live() > 2 || was_quiet || self.observation.is_connected_to(cx, id)
     }
 

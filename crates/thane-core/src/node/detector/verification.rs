@@ -240,8 +240,8 @@ impl FailureDetector {
         };
         let accusers = verification.reporters(cx, |finding| finding == Finding::Refused);
         // A peer behind a rejecting firewall closes the connection too, once it has declared this node failed. But then its
-        // heartbeats have stopped well before.
-        let was_quiet = since.since(cx.last_packet) > cx.config.probe_interval * QUIET_INTERVALS;
+        // responses have stopped well before.
+        let was_quiet = since.since(cx.last_response) > cx.config.probe_interval * QUIET_INTERVALS;
         let is_confirmed = accusers.len() > 1 || cx.table.live() == 2 && !was_quiet;
         if !is_confirmed || cx.now.since(since) < self.proof_time(cx, id) || self.too_many_crash(cx) {
             return;

@@ -54,13 +54,14 @@ impl Index {
     /// # Errors
     /// [`ErrorKind::Unavailable`](crate::ErrorKind::Unavailable) if this member has restarted, and has not reached its cluster since.
     pub fn ensure_complete(&self) -> Result<(), Error> {
-        if !self.doubts.is_incomplete {
+        if self.doubts.missing.is_empty() {
             return Ok(());
         }
-        Err(Error::unavailable(
+        Err(Error::unavailable(format!(
             "this agent has not reached its former members since it restarted, so it does not know their services; \
-             restore the connection, or remove those members with 'thane force-leave'",
-        ))
+             restore the connection, or remove those members with 'thane force-leave', starting with {}",
+            self.doubts.missing.join(", ")
+        )))
     }
 
     pub(crate) fn conclusive<T>(&self, found: Vec<T>) -> Result<Vec<T>, Error> {
