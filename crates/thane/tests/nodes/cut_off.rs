@@ -204,6 +204,7 @@ async fn nodes_that_restart_in_a_minority_do_not_convince_each_other() {
     net.partition(["n0"], ["n1"]);
     let first = net.restart("n0", async || builder(&net, "n0").start().await.unwrap()).await;
     let second = net.restart("n1", async || builder(&net, "n1").start().await.unwrap()).await;
+    register(&second, "web").await;
     net.heal();
     net.partition(["n0", "n1"], ["n2", "n3", "n4"]);
 
