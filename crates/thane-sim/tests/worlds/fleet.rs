@@ -116,7 +116,8 @@ fn churn_in_a_cell_costs_others_a_few_summaries_a_minute() {
         fleet.run_for(Duration::from_secs(5));
     }
     assert_eq!(fleet.verdict(), Ok(()));
-    assert!((1..=30).contains(&changes(&fleet)), "{} in five minutes", changes(&fleet));
+    // Five members crash together 30 times, and return 30 times.
+    assert!((1..=60).contains(&changes(&fleet)), "{} in five minutes", changes(&fleet));
 }
 
 /// Loses every gossiped change of the shared store, and every comparison that another member starts. Offers still arrive.
