@@ -102,7 +102,7 @@ fn keys_that_were_deleted_during_a_partition_are_not_copied_back() {
 #[test]
 #[cfg_attr(debug_assertions, ignore = "long")]
 fn a_burst_does_not_wait_for_the_periodic_comparisons() {
-    // Known fault: with about half of all seeds, some member does wait, for 6 to 20 s.
+    // Known fault: with many seeds, some member does wait, for 6 to 20 s.
     assert!((1..=4).map(time_to_spread_a_burst).any(|took| took < Duration::from_secs(1)));
 }
 
