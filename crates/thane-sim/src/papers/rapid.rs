@@ -486,6 +486,9 @@ mod tests {
     fn a_start_through_one_seed_is_complete() {
         let (took, sizes) = bootstrap(Detector::thane(), 40, 3);
         assert!(took.is_some_and(|seconds| seconds <= 2.0), "{took:?}");
-        assert!(sizes <= 2, "only the first sample may catch an incomplete list, but there were {sizes} sizes");
+        assert!(
+            sizes <= 2,
+            "only the first sample may catch an incomplete list, but there were {sizes} sizes"
+        );
     }
 }
