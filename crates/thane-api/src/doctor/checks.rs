@@ -37,7 +37,7 @@ pub(super) fn all(own: &View, troubled: &[Explanation], peers: &[View]) -> Vec<F
     findings.extend(services::of_cluster(own));
     findings.extend(super::cells::of_fleet(own));
     findings.extend(std::iter::once(own).chain(peers).filter_map(super::reach::check));
-    findings.extend(alone(own));
+    findings.extend(former_members(own).or_else(|| alone(own)));
     findings.extend(tcp_only(own));
     findings.extend(relayed_only(own));
     findings.extend(versions(own));
@@ -183,6 +183,20 @@ fn in_short(why: &Explanation) -> &'static str {
     } else {
         ""
     }
+}
+
+fn former_members(own: &View) -> Option<Finding> {
+    let names: Vec<_> = own.diagnosis.former_members.iter().map(String::as_str).collect();
+    if names.is_empty() {
+        return None;
+    }
+    let what = format!(
+        "has not reached most of its former members since it restarted, including {}; lookups of their services fail",
+        names.join(", ")
+    );
+    let remedy = "Check the network and firewall between this host and those members. If they are gone permanently, \
+        run 'thane force-leave NAME' on this agent for each of them.";
+    Some(Finding::new(Severity::Error, "alone", own.name(), what, remedy))
 }
 
 fn alone(own: &View) -> Option<Finding> {

@@ -26,6 +26,8 @@ wire_form! {
         suspect: Texts,
         /// The members that are marked as unreachable.
         unreachable: Names,
+        /// Some of the members of the previous run, if this agent has restarted while cut off from most of them.
+        former_members: Names,
         /// The members that observe this agent.
         observers: Names,
         /// The addresses of the members that responded to our last probe only over TCP.

@@ -488,7 +488,8 @@ fn streams(view: &View) -> Option<Finding> {
     // The first agent of a cluster tries its seeds before they run. Once it has found members, that proves nothing.
     let count =
         if view.is_alone() { count } else { count.saturating_sub(view.recent.streams_seed_unreachable) };
-    if count < STREAMS_FAILED_MIN {
+    // An agent that is cut off from its former members has a separate finding too.
+    if count < STREAMS_FAILED_MIN || !view.diagnosis.former_members.is_empty() {
         return None;
     }
     let mut what = format!("{count} TCP connections with members failed in the last {}", span(view.window()));

@@ -307,6 +307,38 @@ fn a_member_that_all_others_refuse_has_no_proof() {
     }
 }
 
+#[test]
+fn a_firewall_that_rejects_traffic_proves_no_crash() {
+    for (size, side) in [(3, 1), (5, 2), (6, 3), (16, 1), (16, 8)] {
+        for seed in 0..SEEDS {
+            let mut world = cluster(seed, size);
+            let behind: Vec<_> = world.hosts().take(side).collect();
+            for host in &behind {
+                world.kernel_mut(*host).rejects = true;
+            }
+            blackout(&mut world, &behind, ms(2_000));
+            world.run_for(ms(10_000));
+            assert_eq!(count(&world, Sign::Failed), 0, "{side} of {size}, seed {seed}");
+
+            blackout(&mut world, &behind, ms(60_000));
+            assert!(count(&world, Sign::Failed) > 0);
+            let proof = world.observer().seen.iter().find(|seen| seen.cause.is_proof());
+            assert!(proof.is_none(), "{side} of {size}, seed {seed}: {proof:?}");
+        }
+    }
+}
+
+#[test]
+fn a_process_that_stays_down_after_a_shutdown_notice_fails_by_its_refusals() {
+    for seed in 0..SEEDS {
+        let mut world = cluster(seed, 30);
+        world.terminate(host(VICTIM));
+        time_until_all_show(&mut world, Sign::Failed);
+        let first = world.observer().seen.iter().find(|seen| seen.sign == Sign::Failed).unwrap();
+        assert!(first.cause.is_proof(), "seed {seed}: {first:?}");
+    }
+}
+
 // ---- silence ----
 
 #[test]

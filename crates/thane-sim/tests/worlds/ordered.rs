@@ -51,9 +51,11 @@ impl Cluster {
                 world.node(*host).is_some_and(|node: &Node| node.members().count() == MEMBERS)
             })
         };
-        while !all_know_all(&cluster.world, &cluster.hosts) {
-            cluster.world.run_for(Duration::from_secs(1));
-        }
+        let has_formed =
+            cluster.world.run_until(Duration::from_secs(300), |world| all_know_all(world, &cluster.hosts));
+        let counts: Vec<_> =
+            cluster.hosts.iter().map(|h| cluster.world.node(*h).map(|n| n.members().count())).collect();
+        assert!(has_formed, "seed {seed}: the cluster did not form {counts:?}");
         for at in 0..MEMBERS {
             cluster.ask(at, TopicCommand::Key { seed: [at as u8; 32], made: 1, renews: false });
         }

@@ -380,8 +380,7 @@ fn sf_465_joins_without_replay_and_partitions_cost_no_member_an_event() {
 #[test]
 #[cfg_attr(debug_assertions, ignore = "long")]
 fn sf_692_a_returning_member_gets_missed_events_and_a_new_member_gets_no_history() {
-    // Known fault: with seed 215, a member that restarts without a snapshot delivers old events.
-    holds(Story { joins: true, others: true, ..CRASHES }, 201..215);
+    holds(Story { joins: true, others: true, ..CRASHES }, 201..221);
 }
 
 /// Validates the checker: it must catch the effects of a snapshot that has only the latest time.

@@ -32,7 +32,7 @@ enum Contact {
     Majority,
     /// Packets arrive, but possibly only from a minority.
     Uncertain,
-    /// No packets arrive.
+    /// No packets arrive, or no member responds.
     Isolated,
 }
 
@@ -53,9 +53,11 @@ impl Contact {
         let reaches_voters = Quorum::assuming(cx, |name| !responsive.contains(name)) == Quorum::Alive;
         // Most members of a large cluster have not been probed recently, so those that have serve as a sample.
         let is_sample_healthy = responsive.len() - 1 > silent.len();
+        // Packets still arrive if only the outgoing ones are lost, but then every peer becomes suspect.
+        let has_contact = cx.last_packet() > since && silent.len() + 1 < cx.live();
         if reaches_voters || is_sample_healthy && has_majority(cx, failed, &silent) {
             Self::Majority
-        } else if cx.last_packet() > since {
+        } else if has_contact {
             Self::Uncertain
         } else {
             Self::Isolated

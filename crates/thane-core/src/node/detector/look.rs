@@ -29,6 +29,7 @@ use crate::context::packets::Receiver;
 use crate::context::streams::Purpose;
 use crate::membership::entry::Answered;
 use crate::node::detector::FailureDetector;
+use crate::node::detector::observers::observers_of;
 use crate::node::detector::probe::TCP_PING_PROTOCOL_MIN;
 use crate::timers::{Timer, TimerKey};
 use crate::util::encoded;
@@ -338,14 +339,16 @@ impl FailureDetector {
         Self::tell_witnesses(cx, id, &accusation);
     }
 
-    /// Sends the accusation to the other accusers and to some more members, so that they check too.
+    /// Sends the accusation to the member's observers, its other accusers and some more members, so that they check too.
     fn tell_witnesses(cx: &mut Context, id: MemberId, accusation: &Suspect<'_>) {
         let own = cx.own;
         let Some(suspicion) = cx.table[id].suspicion() else { return };
         let alive =
             |other: &MemberId| *other != own && *other != id && cx.table[*other].state == State::Alive;
-        let mut notified: Vec<MemberId> =
-            suspicion.accusers().iter().filter_map(|name| cx.table.find(name)).filter(alive).collect();
+        let observers = observers_of(cx, id);
+        let accusers = suspicion.accusers().iter().filter_map(|name| cx.table.find(name));
+        let accusers = accusers.filter(|accuser| !observers.contains(accuser));
+        let mut notified: Vec<_> = observers.iter().copied().chain(accusers).filter(alive).collect();
         notified.truncate(WITNESSES);
         let more = cx.choose_with_keys(WITNESSES - notified.len(), |other, entry| {
             other != own && other != id && entry.state == State::Alive && !notified.contains(&other)
@@ -420,7 +423,8 @@ impl FailureDetector {
         let (refusals, since) = (look.refusals, look.refused_since);
         if refusals < Self::refusals_needed(cx, id, others)
             || self.too_many_refuse(cx)
-            || others == 0 && self.may_be_cut_off(cx, id, since)
+            || others == 0 && Self::may_be_cut_off(cx, since)
+            || !self.observation.trusts_refusals(cx, id)
         {
             return;
         }
@@ -435,13 +439,13 @@ impl FailureDetector {
 
     /// Returns whether the refusals of a member that began at `since` may come from a firewall that rejects all of this
     /// node's traffic. They are then no better than silence.
-    fn may_be_cut_off(&self, cx: &Context, id: MemberId, since: Time) -> bool {
+    fn may_be_cut_off(cx: &Context, since: Time) -> bool {
         if !cx.observes() || cx.last_response >= since {
             return false;
         }
-        // No response can arrive if this is the only other member. But a crash would have closed the idle connection.
+        // No response can arrive if this is the only other member. But its responses would have lasted until it crashed.
         let was_quiet = since.since(cx.last_response) > cx.config.probe_interval * QUIET_INTERVALS;
-        cx.table.live() > 2 || was_quiet || self.observation.is_connected_to(cx, id)
+        cx.table.live() > 2 || was_quiet
     }
 
     /// The number of members that could confirm a refusal, up to `most`.

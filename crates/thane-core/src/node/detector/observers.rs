@@ -58,6 +58,8 @@ struct Subject {
     /// The round-trip time, measured on that connection.
     rtt: Duration,
     expected: Option<Expected>,
+    /// Whether the subject has ever accepted a connection.
+    was_connected: bool,
     /// Whether the subject has announced its shutdown, so that the end of the connection is no sign of a crash.
     is_stopping: bool,
 }
@@ -84,6 +86,17 @@ fn nearest(mut distances: Vec<(u64, MemberId)>) -> Vec<MemberId> {
     }
     distances.sort_unstable();
     distances.iter().map(|(_, id)| *id).collect()
+}
+
+/// Returns the members that observe a subject according to this node's ring, which may include this node.
+pub(super) fn observers_of(cx: &Context, subject: MemberId) -> Vec<MemberId> {
+    if !cx.observes() || !cx.is_observer(subject) {
+        return Vec::new();
+    }
+    let start = position(&cx.table[subject].name);
+    let peers = cx.table.ring().iter().copied().filter(|id| *id != subject && cx.is_observer(*id));
+    let candidates = peers.chain([cx.own]);
+    nearest(candidates.map(|id| (position(&cx.table[id].name).wrapping_sub(start), id)).collect())
 }
 
 impl Observation {
@@ -118,10 +131,17 @@ impl Observation {
         (rtt * 4).min(cx.config.probe_timeout).max(minimum)
     }
 
-    /// Returns whether this node's connection to a subject is established and still open.
-    pub(super) fn is_connected_to(&self, cx: &Context, id: MemberId) -> bool {
-        let stream = self.subjects.get(&id).and_then(|subject| cx.streams.get(&subject.stream));
-        stream.is_some_and(|stream| stream.purpose == Purpose::Idle)
+    /// Returns whether a member's refusals may count toward a verdict by this node.
+    ///
+    /// A firewall can refuse new connections, but a crash also ends the idle ones. If a member has observers, only they
+    /// can tell the difference.
+    pub(super) fn trusts_refusals(&self, cx: &Context, id: MemberId) -> bool {
+        if let Some(subject) = self.subjects.get(&id).filter(|subject| subject.was_connected) {
+            return cx.streams.get(&subject.stream).is_none_or(|stream| stream.purpose != Purpose::Idle);
+        }
+        // Without a connection, a mark shows that silence came before the refusals.
+        let observers = observers_of(cx, id);
+        observers.is_empty() || observers.contains(&cx.own) && !cx.marks.contains_key(&id)
     }
 
     /// Closes all connections with a member, in both roles.
@@ -162,8 +182,15 @@ impl Observation {
         let addr = cx.table[id].reached_at();
         let stream =
             cx.dial(addr, Receiver::Member(id), Purpose::Observe { target: cx.table[id].name.clone() });
-        let first =
-            Subject { addr, stream, dialed: cx.now, rtt: Duration::ZERO, expected: None, is_stopping: false };
+        let first = Subject {
+            addr,
+            stream,
+            dialed: cx.now,
+            rtt: Duration::ZERO,
+            expected: None,
+            was_connected: false,
+            is_stopping: false,
+        };
         let subject = self.subjects.entry(id).or_insert(first);
         subject.stream = stream;
         subject.dialed = cx.now;
@@ -209,6 +236,7 @@ impl Observation {
         if let Some(subject) = self.subjects.values_mut().find(|subject| subject.stream == stream) {
             // The handshake and the ping take a round trip each.
             subject.rtt = cx.now.since(subject.dialed) / 2;
+            subject.was_connected = true;
             subject.is_stopping = false;
         }
     }

@@ -203,6 +203,7 @@ fn add_services(agent: &Agent, diagnosis: &mut Diagnosis) {
     let services = agent.node.services();
     // A partial copy could make a healthy service look as if all its instances were failing.
     let Ok(index) = services.catalog().read_loaded() else { return };
+    diagnosis.former_members = index.missing_members().iter().map(ToString::to_string).collect();
     let failing = index.services().filter_map(|(_, instances)| unhealthy(&instances.collect::<Vec<_>>()));
     diagnosis.service_failing = failing.take(UNHEALTHY_MAX).collect();
 }

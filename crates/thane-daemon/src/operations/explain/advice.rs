@@ -187,8 +187,8 @@ fn alive(member: &Member, evidence: &[Evidence], own: &str) -> Vec<String> {
         (0, 0) => Vec::new(),
         (1, 0) if was_restarted => {
             vec![
-                "Other members had marked this agent's previous run as gone. No action is needed if the restart was \
-                 intended."
+                "This agent refuted an accusation soon after it started, which is normal after a restart. If it was not \
+                 restarted, check this host's load and network."
                     .to_owned(),
             ]
         }

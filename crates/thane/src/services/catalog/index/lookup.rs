@@ -64,6 +64,11 @@ impl Index {
         )))
     }
 
+    /// Returns some of the former members whose absence makes [`Index::ensure_complete`] fail.
+    pub fn missing_members(&self) -> &[Arc<str>] {
+        &self.doubts.missing
+    }
+
     pub(crate) fn conclusive<T>(&self, found: Vec<T>) -> Result<Vec<T>, Error> {
         if found.is_empty() {
             self.ensure_complete()?;
