@@ -1,5 +1,14 @@
 # See docs/operations/kubernetes.md.
 
+# `false` installs nothing. Unset by default, so that a parent chart's tags and other conditions apply.
+# enabled: true
+
+# Resources and voters are named after the release. Set these two only before you install, because the volumes have the same name.
+# Sets the label app.kubernetes.io/name, and changes the name to RELEASE-NAME unless the release's name contains it.
+nameOverride: ""
+# Replaces the name.
+fullnameOverride: ""
+
 image:
   # Required: the repository that you pushed the image to.
   repository: ""
@@ -8,7 +17,7 @@ image:
   pullPolicy: IfNotPresent
   pullSecrets: []
 
-# The Secret with the hosts' files from `thane init`. Defaults to the name of the release.
+# The Secret with the hosts' files from `thane init`. Defaults to the name of the StatefulSet.
 secretName: ""
 
 # A Secret of type kubernetes.io/tls. If it is set, port 8500 serves HTTPS instead of HTTP.

@@ -1,7 +1,18 @@
 {{/* Templates that depend on `.component` ("voters" or "agents") take the root context with that key added. */}}
+{{/* `helm upgrade --reuse-values` keeps the previous chart's defaults, so any value that 0.1.1 did not have may be missing. */}}
 
+{{- define "thane.enabled" -}}
+{{ if ne (toString .Values.enabled) "false" }}true{{ end }}
+{{- end }}
+
+{{- define "thane.fullname" -}}
+{{- $name := .Values.nameOverride | default "" }}
+{{- .Values.fullnameOverride | default (contains $name .Release.Name | ternary .Release.Name (print .Release.Name "-" $name)) }}
+{{- end }}
+
+{{- /* Selectors are immutable. In a renamed subchart, `.Chart.Name` is the alias, which keeps two copies in one release apart. */}}
 {{- define "thane.selector" -}}
-app.kubernetes.io/name: thane
+app.kubernetes.io/name: {{ .Values.nameOverride | default (eq (include "thane.fullname" .) .Release.Name | ternary "thane" .Chart.Name) | quote }}
 app.kubernetes.io/instance: {{ .Release.Name | quote }}
 {{- with .component }}
 app.kubernetes.io/component: {{ . }}
@@ -15,7 +26,7 @@ app.kubernetes.io/managed-by: {{ .Release.Service }}
 {{- end }}
 
 {{- define "thane.secretName" -}}
-{{ .Values.secretName | default .Release.Name }}
+{{ .Values.secretName | default (include "thane.fullname" .) }}
 {{- end }}
 
 {{- define "thane.clientPorts" -}}
@@ -45,7 +56,7 @@ app.kubernetes.io/managed-by: {{ .Release.Service }}
 apiVersion: v1
 kind: ConfigMap
 metadata:
-  name: {{ .Release.Name }}-{{ .component }}
+  name: {{ include "thane.fullname" . }}-{{ .component }}
   labels: {{- include "thane.labels" . | nindent 4 }}
 data:
   thane.json: {{ include "thane.config" . | quote }}

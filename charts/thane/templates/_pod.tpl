@@ -22,9 +22,9 @@ spec:
         - -config-file=/etc/thane/config/thane.json
         - -node=$(MEMBER_NAME)
         - -bind=$(POD_IP)
-        - -retry-join={{ .Release.Name }}-voters
+        - -retry-join={{ include "thane.fullname" . }}-voters
         # Pod addresses are reused. The label keeps two installations apart, even if they have the same Secret.
-        - -label={{ .Release.Namespace }}/{{ .Release.Name }}
+        - -label={{ .Release.Namespace }}/{{ include "thane.fullname" . }}
         # If the Secret is incomplete, the agent fails instead of running unprotected.
         - -identity=required
         - -acl
@@ -84,7 +84,7 @@ spec:
         items: [{key: {{ quote $values.file }}, path: host.toml}]
         {{- end }}
     - name: config
-      configMap: {name: {{ .Release.Name }}-{{ .component }}}
+      configMap: {name: {{ include "thane.fullname" . }}-{{ .component }}}
     {{- with .Values.tlsSecretName }}
     - name: tls
       secret: {secretName: {{ quote . }}, defaultMode: 0440}

@@ -1,9 +1,9 @@
-{{- if .Values.agents.enabled }}
+{{- if and (include "thane.enabled" .) .Values.agents.enabled }}
 {{- $agents := dict "component" "agents" "Values" .Values "Release" .Release "Chart" .Chart }}
 apiVersion: apps/v1
 kind: DaemonSet
 metadata:
-  name: {{ .Release.Name }}-agents
+  name: {{ include "thane.fullname" . }}-agents
   labels: {{- include "thane.labels" $agents | nindent 4 }}
 spec:
   updateStrategy: {{ toJson .Values.agents.updateStrategy }}
@@ -17,7 +17,7 @@ spec:
 apiVersion: v1
 kind: Service
 metadata:
-  name: {{ .Release.Name }}-agents
+  name: {{ include "thane.fullname" . }}-agents
   labels: {{- include "thane.labels" $agents | nindent 4 }}
 spec:
   internalTrafficPolicy: Local

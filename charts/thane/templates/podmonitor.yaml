@@ -1,8 +1,8 @@
-{{- if .Values.metrics.podMonitor }}
+{{- if and (include "thane.enabled" .) .Values.metrics.podMonitor }}
 apiVersion: monitoring.coreos.com/v1
 kind: PodMonitor
 metadata:
-  name: {{ .Release.Name }}
+  name: {{ include "thane.fullname" . }}
   labels:
     {{- include "thane.labels" . | nindent 4 }}
     {{- with .Values.metrics.podMonitorLabels }}

@@ -1,9 +1,10 @@
-{{- /* A ConfigMap reaches every pod that restarts, so an invalid setting could cost the quorum although the rollout stops at the first voter. */}}
+{{- if include "thane.enabled" . }}
+{{- /* A ConfigMap reaches every pod that restarts, so an invalid setting could cost the quorum even if the rollout stops. */}}
 {{- $components := ternary (list "voters" "agents") (list "voters") .Values.agents.enabled }}
 apiVersion: v1
 kind: Pod
 metadata:
-  name: {{ .Release.Name }}-validate
+  name: {{ include "thane.fullname" . }}-validate
   annotations:
     helm.sh/hook: pre-upgrade
     helm.sh/hook-delete-policy: before-hook-creation,hook-succeeded
@@ -32,9 +33,10 @@ spec:
         defaultMode: 0440
         sources:
           {{- range $components }}
+          {{- $file := eq . "voters" | ternary (print (include "thane.fullname" $) "-0.toml") $.Values.agents.file }}
           - secret:
               name: {{ include "thane.secretName" $ | quote }}
-              items: [{key: {{ eq . "voters" | ternary (print $.Release.Name "-0.toml") $.Values.agents.file | quote }}, path: {{ . }}.toml}]
+              items: [{key: {{ quote $file }}, path: {{ . }}.toml}]
           - downwardAPI:
               items: [{path: {{ . }}.json, fieldRef: {fieldPath: "metadata.annotations['{{ . }}']"}}]
           {{- end }}
@@ -42,3 +44,4 @@ spec:
     - name: tls
       secret: {secretName: {{ quote . }}, defaultMode: 0440}
     {{- end }}
+{{- end }}

@@ -1,12 +1,13 @@
+{{- if include "thane.enabled" . }}
 {{- $voters := dict "component" "voters" "Values" .Values "Release" .Release "Chart" .Chart }}
 {{- $selector := dict "matchLabels" (include "thane.selector" $voters | fromYaml) | toJson }}
 apiVersion: apps/v1
 kind: StatefulSet
 metadata:
-  name: {{ .Release.Name }}
+  name: {{ include "thane.fullname" . }}
   labels: {{- include "thane.labels" $voters | nindent 4 }}
 spec:
-  serviceName: {{ .Release.Name }}-voters
+  serviceName: {{ include "thane.fullname" . }}-voters
   replicas: {{ .Values.voters.replicas }}
   # Voters need each other to become ready, so they start together. Updates still replace one pod at a time.
   podManagementPolicy: Parallel
@@ -40,7 +41,7 @@ spec:
 apiVersion: policy/v1
 kind: PodDisruptionBudget
 metadata:
-  name: {{ .Release.Name }}
+  name: {{ include "thane.fullname" . }}
   labels: {{- include "thane.labels" $voters | nindent 4 }}
 spec:
   maxUnavailable: 1
@@ -50,7 +51,7 @@ spec:
 apiVersion: v1
 kind: Service
 metadata:
-  name: {{ .Release.Name }}-voters
+  name: {{ include "thane.fullname" . }}-voters
   labels: {{- include "thane.labels" $voters | nindent 4 }}
 spec:
   clusterIP: None
@@ -63,8 +64,9 @@ spec:
 apiVersion: v1
 kind: Service
 metadata:
-  name: {{ .Release.Name }}
+  name: {{ include "thane.fullname" . }}
   labels: {{- include "thane.labels" $voters | nindent 4 }}
 spec:
   selector: {{- include "thane.selector" $voters | nindent 4 }}
   ports: {{- include "thane.clientPorts" . | nindent 4 }}
+{{- end }}
