@@ -31,6 +31,28 @@ expose:
   rpc: false
   dns: false
 
+# The Service through which clients reach the voters. Empty fields have Kubernetes' defaults.
+service:
+  # ClusterIP, NodePort or LoadBalancer. The last two also publish the ports in `expose`.
+  type: ""
+  # The HTTP port, and its port on the nodes.
+  port: 8500
+  nodePort: 0
+  clusterIP: ""
+  externalTrafficPolicy: ""
+  loadBalancerClass: ""
+  loadBalancerSourceRanges: []
+  labels: {}
+  annotations: {}
+
+serviceAccount:
+  create: false
+  # Defaults to the name of the StatefulSet with `create`, and otherwise to the namespace's default account.
+  name: ""
+  annotations: {}
+  # Thane itself does not use the Kubernetes API.
+  automountServiceAccountToken: false
+
 metrics:
   # Create a PodMonitor for the Prometheus Operator. Pods always have `prometheus.io` annotations.
   podMonitor: false
@@ -55,8 +77,20 @@ voters:
   nodeSelector: {}
   tolerations: []
   priorityClassName: ""
+  podLabels: {}
+  # A `podAntiAffinity` here replaces the rules of `antiAffinity`.
+  affinity: {}
+  # A constraint without a `labelSelector` selects the voters.
+  topologySpreadConstraints: []
+  # Merged into the chart's restricted contexts. To remove fields, list them in `omit`: {omit: [runAsUser, runAsGroup, fsGroup]}.
+  podSecurityContext: {}
+  containerSecurityContext: {}
+  # Entries for the container's `env`, the pod's `volumes` and the container's `volumeMounts`.
+  extraEnvVars: []
+  extraVolumes: []
+  extraVolumeMounts: []
 
-# One non-voting agent on each node.
+# One non-voting agent on each node. Values without a comment work as they do for voters.
 agents:
   enabled: false
   # The agents' file in the Secret.
@@ -71,3 +105,10 @@ agents:
   nodeSelector: {}
   tolerations: []
   priorityClassName: ""
+  podLabels: {}
+  affinity: {}
+  podSecurityContext: {}
+  containerSecurityContext: {}
+  extraEnvVars: []
+  extraVolumes: []
+  extraVolumeMounts: []

@@ -29,8 +29,21 @@ app.kubernetes.io/managed-by: {{ .Release.Service }}
 {{ .Values.secretName | default (include "thane.fullname" .) }}
 {{- end }}
 
+{{- define "thane.serviceAccountName" -}}
+{{- $account := .Values.serviceAccount | default dict }}
+{{- $account.name | default (empty $account.create | ternary "" (include "thane.fullname" .)) }}
+{{- end }}
+
+{{- /* `.service` optionally holds the settings of the Service. */}}
 {{- define "thane.clientPorts" -}}
-- {name: http, port: 8500}
+- name: http
+  port: {{ (.service).port | default 8500 }}
+  {{- if ne (int ((.service).port | default 8500)) 8500 }}
+  targetPort: http
+  {{- end }}
+  {{- with (.service).nodePort }}
+  nodePort: {{ . }}
+  {{- end }}
 {{- if .Values.expose.rpc }}
 - {name: rpc, port: 7373}
 {{- end }}

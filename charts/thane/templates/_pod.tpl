@@ -3,7 +3,11 @@
 {{- $values := get .Values .component }}
 {{- $isVoter := eq .component "voters" -}}
 metadata:
-  labels: {{- include "thane.labels" . | nindent 4 }}
+  labels:
+    {{- include "thane.labels" . | nindent 4 }}
+    {{- with $values.podLabels }}
+    {{- toYaml . | nindent 4 }}
+    {{- end }}
   annotations:
     checksum/config: {{ include "thane.config" . | sha256sum }}
     prometheus.io/scrape: "true"
@@ -13,6 +17,10 @@ metadata:
     {{- end }}
 spec:
   {{- include "thane.podSettings" . | nindent 2 }}
+  {{- with include "thane.serviceAccountName" . }}
+  serviceAccountName: {{ quote . }}
+  {{- end }}
+  automountServiceAccountToken: {{ (.Values.serviceAccount).automountServiceAccountToken | default false }}
   containers:
     - name: thane
       {{- include "thane.containerSettings" . | nindent 6 }}
@@ -44,6 +52,9 @@ spec:
         - name: POD_IP
           valueFrom:
             fieldRef: {fieldPath: status.podIP}
+        {{- range $values.extraEnvVars }}
+        - {{ toJson . }}
+        {{- end }}
       ports:
         - {name: gossip-tcp, containerPort: 7946}
         - {name: gossip-udp, containerPort: 7946, protocol: UDP}
@@ -75,6 +86,9 @@ spec:
         {{- if .Values.tlsSecretName }}
         - {name: tls, mountPath: /etc/thane/tls, readOnly: true}
         {{- end }}
+        {{- range $values.extraVolumeMounts }}
+        - {{ toJson . }}
+        {{- end }}
   volumes:
     - name: hosts
       secret:
@@ -96,31 +110,50 @@ spec:
     - name: data
       emptyDir: {}
     {{- end }}
+    {{- range $values.extraVolumes }}
+    - {{ toJson . }}
+    {{- end }}
 {{- end }}
 
 {{- define "thane.podSettings" -}}
 {{- $values := get .Values .component -}}
-automountServiceAccountToken: false
 enableServiceLinks: false
 imagePullSecrets: {{ toJson .Values.image.pullSecrets }}
 nodeSelector: {{ toJson $values.nodeSelector }}
 tolerations: {{ toJson $values.tolerations }}
 priorityClassName: {{ quote $values.priorityClassName }}
-securityContext:
-  runAsNonRoot: true
-  runAsUser: 7946
-  runAsGroup: 7946
-  fsGroup: 7946
-  fsGroupChangePolicy: OnRootMismatch
-  seccompProfile: {type: RuntimeDefault}
+securityContext: {{ include "thane.override" (list "thane.podSecurityContext" $values.podSecurityContext) }}
 {{- end }}
 
 {{- define "thane.containerSettings" -}}
 {{- $repository := required "image.repository is not set; push the image to your registry, and name it here" .Values.image.repository -}}
 image: "{{ $repository }}:{{ .Values.image.tag | default .Chart.AppVersion }}"
 imagePullPolicy: {{ .Values.image.pullPolicy }}
-securityContext:
-  readOnlyRootFilesystem: true
-  allowPrivilegeEscalation: false
-  capabilities: {drop: [ALL]}
+securityContext: {{ include "thane.override" (list "thane.containerSecurityContext" (get .Values .component).containerSecurityContext) }}
+{{- end }}
+
+{{- /* These defaults are not in values.yaml, because `--reuse-values` would drop them. */}}
+{{- define "thane.podSecurityContext" -}}
+runAsNonRoot: true
+runAsUser: 7946
+runAsGroup: 7946
+fsGroup: 7946
+fsGroupChangePolicy: OnRootMismatch
+seccompProfile: {type: RuntimeDefault}
+{{- end }}
+
+{{- define "thane.containerSecurityContext" -}}
+readOnlyRootFilesystem: true
+allowPrivilegeEscalation: false
+capabilities: {drop: [ALL]}
+{{- end }}
+
+{{- /* Takes the name of a template and a map. Merges the map into the template's fields, and removes those in its list `omit`. */}}
+{{- define "thane.override" -}}
+{{- $changes := last . | default dict }}
+{{- $fields := mergeOverwrite (include (first .) dict | fromYaml) (deepCopy $changes) }}
+{{- range append ($changes.omit | default list) "omit" }}
+{{- $_ := unset $fields . }}
+{{- end }}
+{{- toJson $fields }}
 {{- end }}

@@ -9,7 +9,11 @@ spec:
   updateStrategy: {{ toJson .Values.agents.updateStrategy }}
   selector:
     matchLabels: {{- include "thane.selector" $agents | nindent 6 }}
-  template: {{- include "thane.pod" $agents | nindent 4 }}
+  template:
+    {{- include "thane.pod" $agents | nindent 4 }}
+      {{- with .Values.agents.affinity }}
+      affinity: {{ toJson . }}
+      {{- end }}
 ---
 {{ include "thane.configMap" $agents }}
 ---

@@ -8,6 +8,40 @@
   {{- fail (printf "the name '%s' is longer than a StatefulSet's maximum of 52 characters; set a shorter fullnameOverride" $name) }}
 {{- end }}
 
+{{- range $component := list "voters" "agents" }}
+  {{- $values := get $.Values . }}
+  {{- range $label, $_ := include "thane.labels" (set (pick $ "Values" "Release" "Chart") "component" .) | fromYaml }}
+    {{- if hasKey ($values.podLabels | default dict) $label }}
+      {{- fail (printf "%s.podLabels contains '%s', which the chart sets; remove it" $component $label) }}
+    {{- end }}
+  {{- end }}
+  {{- range $values.extraEnvVars }}
+    {{- if has .name (list "MEMBER_NAME" "POD_IP") }}
+      {{- fail (printf "%s.extraEnvVars contains '%s', which the chart sets; remove it" $component .name) }}
+    {{- end }}
+  {{- end }}
+  {{- $volumes := list }}
+  {{- range $values.extraVolumes }}
+    {{- if has .name (concat $volumes (list "hosts" "config" "data" "tls")) }}
+      {{- fail (printf "the name '%s' in %s.extraVolumes is already in use; choose a different name" .name $component) }}
+    {{- end }}
+    {{- $volumes = append $volumes .name }}
+  {{- end }}
+  {{- range $values.extraVolumeMounts }}
+    {{- if not (has .name $volumes) }}
+      {{- fail (printf "%s.extraVolumeMounts names the unknown volume '%s'; add it to %s.extraVolumes" $component .name $component) }}
+    {{- end }}
+  {{- end }}
+{{- end }}
+
+{{- $service := .Values.service | default dict }}
+{{- range $field := list "nodePort" "externalTrafficPolicy" "loadBalancerClass" "loadBalancerSourceRanges" }}
+  {{- $types := hasPrefix "loadBalancer" . | ternary (list "LoadBalancer") (list "NodePort" "LoadBalancer") }}
+  {{- if and (get $service .) (not (has $service.type $types)) }}
+    {{- fail (printf "service.%s does not apply to this type of Service; set service.type to %s" . (join " or " $types)) }}
+  {{- end }}
+{{- end }}
+
 {{- with (lookup "v1" "Secret" .Release.Namespace $secret).data }}
   {{- $files := . }}
   {{- range list "operator.key" "env" }}

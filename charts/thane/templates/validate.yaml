@@ -1,6 +1,15 @@
 {{- if include "thane.enabled" . }}
 {{- /* A ConfigMap reaches every pod that restarts, so an invalid setting could cost the quorum even if the rollout stops. */}}
 {{- $components := ternary (list "voters" "agents") (list "voters") .Values.agents.enabled }}
+{{- /* Settings may name files in extra volumes. Claims are skipped, because a running pod may hold them. */}}
+{{- $volumes := dict }}
+{{- range $component := $components }}
+  {{- range (get $.Values .).extraVolumes }}
+    {{- if not .persistentVolumeClaim }}
+      {{- $_ := set $volumes (print $component "-" .name) . }}
+    {{- end }}
+  {{- end }}
+{{- end }}
 apiVersion: v1
 kind: Pod
 metadata:
@@ -14,10 +23,18 @@ metadata:
 spec:
   restartPolicy: Never
   {{- include "thane.podSettings" (dict "component" "voters" "Values" .Values) | nindent 2 }}
+  {{- /* This pod runs before Helm creates anything, so it can use only an existing service account. */}}
+  {{- if and (.Values.serviceAccount).name (not .Values.serviceAccount.create) }}
+  serviceAccountName: {{ quote .Values.serviceAccount.name }}
+  {{- end }}
+  automountServiceAccountToken: false
+  {{- with (.Values.voters.affinity).nodeAffinity }}
+  affinity: {nodeAffinity: {{ toJson . }}}
+  {{- end }}
   containers:
-    {{- range $components }}
+    {{- range $component := $components }}
     - name: {{ . }}
-      {{- include "thane.containerSettings" $ | nindent 6 }}
+      {{- include "thane.containerSettings" (dict "component" . "Values" $.Values "Chart" $.Chart) | nindent 6 }}
       args: [validate, /etc/thane/config/{{ . }}.toml, /etc/thane/config/{{ . }}.json]
       resources:
         limits: {cpu: 100m, memory: 64Mi}
@@ -25,6 +42,11 @@ spec:
         - {name: config, mountPath: /etc/thane/config, readOnly: true}
         {{- if $.Values.tlsSecretName }}
         - {name: tls, mountPath: /etc/thane/tls, readOnly: true}
+        {{- end }}
+        {{- range (get $.Values .).extraVolumeMounts }}
+        {{- if hasKey $volumes (print $component "-" .name) }}
+        - {{ set (omit . "subPathExpr") "name" (print $component "-" .name) | toJson }}
+        {{- end }}
         {{- end }}
     {{- end }}
   volumes:
@@ -43,5 +65,8 @@ spec:
     {{- with .Values.tlsSecretName }}
     - name: tls
       secret: {secretName: {{ quote . }}, defaultMode: 0440}
+    {{- end }}
+    {{- range $name, $volume := $volumes }}
+    - {{ set (deepCopy $volume) "name" $name | toJson }}
     {{- end }}
 {{- end }}

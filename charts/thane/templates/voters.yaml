@@ -15,7 +15,12 @@ spec:
   selector: {{ $selector }}
   template:
     {{- include "thane.pod" $voters | nindent 4 }}
+      {{- $affinity := .Values.voters.affinity | default dict }}
       affinity:
+        {{- with $affinity }}
+        {{- toYaml . | nindent 8 }}
+        {{- end }}
+        {{- if not (hasKey $affinity "podAntiAffinity") }}
         podAntiAffinity:
           {{- if eq .Values.voters.antiAffinity "required" }}
           requiredDuringSchedulingIgnoredDuringExecution:
@@ -26,6 +31,13 @@ spec:
             - weight: 100
               podAffinityTerm: {topologyKey: {{ . }}, labelSelector: {{ $selector }}}
             {{- end }}
+        {{- end }}
+      {{- with .Values.voters.topologySpreadConstraints }}
+      topologySpreadConstraints:
+        {{- range . }}
+        - {{ set (deepCopy .) "labelSelector" (.labelSelector | default (fromJson $selector)) | toJson }}
+        {{- end }}
+      {{- end }}
   volumeClaimTemplates:
     - metadata: {name: data}
       spec:
@@ -60,13 +72,22 @@ spec:
   ports:
     - {name: gossip, port: 7946}
 ---
+{{- $service := .Values.service | default dict }}
 # For clients: any voter that is ready.
 apiVersion: v1
 kind: Service
 metadata:
   name: {{ include "thane.fullname" . }}
-  labels: {{- include "thane.labels" $voters | nindent 4 }}
+  labels: {{- merge (include "thane.labels" $voters | fromYaml) ($service.labels | default dict) | toYaml | nindent 4 }}
+  {{- with $service.annotations }}
+  annotations: {{ toJson . }}
+  {{- end }}
 spec:
+  {{- range $field, $value := omit $service "labels" "annotations" "port" "nodePort" }}
+  {{- if $value }}
+  {{ $field }}: {{ toJson $value }}
+  {{- end }}
+  {{- end }}
   selector: {{- include "thane.selector" $voters | nindent 4 }}
-  ports: {{- include "thane.clientPorts" . | nindent 4 }}
+  ports: {{- include "thane.clientPorts" (dict "Values" .Values "service" $service) | nindent 4 }}
 {{- end }}
