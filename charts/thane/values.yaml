@@ -53,6 +53,16 @@ serviceAccount:
   # Thane itself does not use the Kubernetes API.
   automountServiceAccountToken: false
 
+# Restricts incoming traffic. Gossip and Raft are open to the chart's pods, and to pods labeled NAME-member=true.
+networkPolicy:
+  enabled: false
+  # If false, the client ports are open only to the chart's pods, and to pods labeled NAME-client=true.
+  allowExternal: true
+  # The peers that may read the metrics, as in a rule's `from`. Defaults to any peer.
+  metricsFrom: []
+  # Additional ingress rules, such as for other namespaces or cells.
+  extraIngress: []
+
 metrics:
   # Create a PodMonitor for the Prometheus Operator. Pods always have `prometheus.io` annotations.
   podMonitor: false
