@@ -67,6 +67,12 @@ metrics:
   # Create a PodMonitor for the Prometheus Operator. Pods always have `prometheus.io` annotations.
   podMonitor: false
   podMonitorLabels: {}
+  # Create a PrometheusRule with Thane's alerts.
+  prometheusRule:
+    enabled: false
+    labels: {}
+    # PromQL label matchers for this installation's targets, such as 'job="thane"'. Defaults to the PodMonitor's job.
+    selector: ""
 
 voters:
   replicas: 3

@@ -1,0 +1,1 @@
+../../crates/thane-agent/packaging/prometheus/thane.rules.yml
