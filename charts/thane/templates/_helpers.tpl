@@ -12,7 +12,8 @@
 
 {{- /* Selectors are immutable. In a renamed subchart, `.Chart.Name` is the alias, which keeps two copies in one release apart. */}}
 {{- define "thane.selector" -}}
-app.kubernetes.io/name: {{ .Values.nameOverride | default (eq (include "thane.fullname" .) .Release.Name | ternary "thane" .Chart.Name) | quote }}
+{{- $name := eq (include "thane.fullname" .) .Release.Name | ternary "thane" .Chart.Name -}}
+app.kubernetes.io/name: {{ .Values.nameOverride | default $name | quote }}
 app.kubernetes.io/instance: {{ .Release.Name | quote }}
 {{- with .component }}
 app.kubernetes.io/component: {{ . }}

@@ -6,7 +6,12 @@
 {{- range $component := $components }}
   {{- range (get $.Values .).extraVolumes }}
     {{- if not .persistentVolumeClaim }}
-      {{- $_ := set $volumes (print $component "-" .name) . }}
+      {{- $volume := deepCopy . }}
+      {{- /* The same upgrade may create the ConfigMap or Secret, after this pod has run. */}}
+      {{- range pick $volume "configMap" "secret" }}
+        {{- $_ := set . "optional" true }}
+      {{- end }}
+      {{- $_ := set $volumes (print $component "-" .name) $volume }}
     {{- end }}
   {{- end }}
 {{- end }}
@@ -67,6 +72,6 @@ spec:
       secret: {secretName: {{ quote . }}, defaultMode: 0440}
     {{- end }}
     {{- range $name, $volume := $volumes }}
-    - {{ set (deepCopy $volume) "name" $name | toJson }}
+    - {{ set $volume "name" $name | toJson }}
     {{- end }}
 {{- end }}
