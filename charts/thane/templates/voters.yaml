@@ -1,12 +1,13 @@
+{{- if include "thane.enabled" . }}
 {{- $voters := dict "component" "voters" "Values" .Values "Release" .Release "Chart" .Chart }}
 {{- $selector := dict "matchLabels" (include "thane.selector" $voters | fromYaml) | toJson }}
 apiVersion: apps/v1
 kind: StatefulSet
 metadata:
-  name: {{ .Release.Name }}
+  name: {{ include "thane.fullname" . }}
   labels: {{- include "thane.labels" $voters | nindent 4 }}
 spec:
-  serviceName: {{ .Release.Name }}-voters
+  serviceName: {{ include "thane.fullname" . }}-voters
   replicas: {{ .Values.voters.replicas }}
   # Voters need each other to become ready, so they start together. Updates still replace one pod at a time.
   podManagementPolicy: Parallel
@@ -14,7 +15,12 @@ spec:
   selector: {{ $selector }}
   template:
     {{- include "thane.pod" $voters | nindent 4 }}
+      {{- $affinity := .Values.voters.affinity | default dict }}
       affinity:
+        {{- with $affinity }}
+        {{- toYaml . | nindent 8 }}
+        {{- end }}
+        {{- if not (hasKey $affinity "podAntiAffinity") }}
         podAntiAffinity:
           {{- if eq .Values.voters.antiAffinity "required" }}
           requiredDuringSchedulingIgnoredDuringExecution:
@@ -25,6 +31,13 @@ spec:
             - weight: 100
               podAffinityTerm: {topologyKey: {{ . }}, labelSelector: {{ $selector }}}
             {{- end }}
+        {{- end }}
+      {{- with .Values.voters.topologySpreadConstraints }}
+      topologySpreadConstraints:
+        {{- range . }}
+        - {{ set (deepCopy .) "labelSelector" (.labelSelector | default (fromJson $selector)) | toJson }}
+        {{- end }}
+      {{- end }}
   volumeClaimTemplates:
     - metadata: {name: data}
       spec:
@@ -40,7 +53,7 @@ spec:
 apiVersion: policy/v1
 kind: PodDisruptionBudget
 metadata:
-  name: {{ .Release.Name }}
+  name: {{ include "thane.fullname" . }}
   labels: {{- include "thane.labels" $voters | nindent 4 }}
 spec:
   maxUnavailable: 1
@@ -50,7 +63,7 @@ spec:
 apiVersion: v1
 kind: Service
 metadata:
-  name: {{ .Release.Name }}-voters
+  name: {{ include "thane.fullname" . }}-voters
   labels: {{- include "thane.labels" $voters | nindent 4 }}
 spec:
   clusterIP: None
@@ -59,12 +72,22 @@ spec:
   ports:
     - {name: gossip, port: 7946}
 ---
+{{- $service := .Values.service | default dict }}
 # For clients: any voter that is ready.
 apiVersion: v1
 kind: Service
 metadata:
-  name: {{ .Release.Name }}
-  labels: {{- include "thane.labels" $voters | nindent 4 }}
+  name: {{ include "thane.fullname" . }}
+  labels: {{- merge (include "thane.labels" $voters | fromYaml) ($service.labels | default dict) | toYaml | nindent 4 }}
+  {{- with $service.annotations }}
+  annotations: {{ toJson . }}
+  {{- end }}
 spec:
+  {{- range $field, $value := omit $service "labels" "annotations" "port" "nodePort" }}
+  {{- if $value }}
+  {{ $field }}: {{ toJson $value }}
+  {{- end }}
+  {{- end }}
   selector: {{- include "thane.selector" $voters | nindent 4 }}
-  ports: {{- include "thane.clientPorts" . | nindent 4 }}
+  ports: {{- include "thane.clientPorts" (dict "Values" .Values "service" $service) | nindent 4 }}
+{{- end }}
