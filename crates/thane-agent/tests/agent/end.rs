@@ -17,7 +17,8 @@ fn an_interrupt_leaves_and_exits_with_0() {
     assert_eq!(status.code(), Some(0), "{output}");
     let mut rest = output.as_str();
     for text in [
-        "==> Caught signal: interrupt\n==> Gracefully shutting down agent...\n",
+        "==> Caught signal: interrupt\n",
+        "==> Gracefully shutting down agent...\n",
         "[INFO] agent: requesting graceful leave from Serf\n",
         "[INFO] serf: EventMemberLeave: alone 127.0.0.1\n",
         "[INFO] agent: requesting serf shutdown\n",

@@ -125,7 +125,7 @@ fn the_web_ui_shows_what_happens_and_why() {
     browser.js(
         "[...document.querySelectorAll('.wrong a')].find((it) => it.textContent.includes('db-1')).click()",
     );
-    says(&mut browser, SIDE, "TCP was refused");
+    says(&mut browser, SIDE, "was refused: the host is up");
     browser.wait("location.hash === '#/map?show=member/db-1'", "location.hash");
     browser.js("history.back()");
     browser.wait("location.hash === '#/map'", "location.hash");

@@ -51,11 +51,15 @@ impl Cluster {
                 world.node(*host).is_some_and(|node: &Node| node.members().count() == MEMBERS)
             })
         };
-        let has_formed =
-            cluster.world.run_until(Duration::from_secs(300), |world| all_know_all(world, &cluster.hosts));
-        let counts: Vec<_> =
-            cluster.hosts.iter().map(|h| cluster.world.node(*h).map(|n| n.members().count())).collect();
-        assert!(has_formed, "seed {seed}: the cluster did not form {counts:?}");
+        let mut attempts = 0;
+        while !cluster.world.run_until(Duration::from_secs(60), |world| all_know_all(world, &cluster.hosts)) {
+            attempts += 1;
+            assert!(attempts < 5, "seed {seed}: the cluster did not form");
+            // Packet loss can make a join fail.
+            for host in &cluster.hosts[1..] {
+                cluster.world.command(*host, |node, now| node.join(now, &[first], Replay::Ignore));
+            }
+        }
         for at in 0..MEMBERS {
             cluster.ask(at, TopicCommand::Key { seed: [at as u8; 32], made: 1, renews: false });
         }

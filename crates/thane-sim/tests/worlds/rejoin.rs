@@ -51,14 +51,14 @@ struct Watch {
     disks: BTreeMap<HostId, Disk>,
     delivered: Vec<(Time, ProcessId, String)>,
     crashed: BTreeMap<ProcessId, Time>,
-    /// The processes whose join reached at least one peer.
-    joined: BTreeSet<ProcessId>,
+    /// Whether each process's first join reached a peer.
+    joined: BTreeMap<ProcessId, bool>,
 }
 
 impl Observer for Watch {
     fn output(&mut self, at: Time, process: ProcessId, output: &Output) {
-        if let Output::Done { outcome: Outcome::Join { contacted: 1.., .. }, .. } = output {
-            self.joined.insert(process);
+        if let Output::Done { outcome: Outcome::Join { contacted, .. }, .. } = output {
+            self.joined.entry(process).or_insert(*contacted > 0);
         }
         let Output::Event(event) = output else { return };
         if let Event::User(event) = event {
@@ -318,7 +318,7 @@ impl Run {
         }
         for (_, life, event) in &watch.delivered {
             // A member whose join failed has declined nothing. Peers find it and send it all events.
-            let has_declined = life.host.index() == FORGETFUL && watch.joined.contains(life);
+            let has_declined = life.host.index() == FORGETFUL && watch.joined.get(life) == Some(&true);
             let Some(from) = self.follows_from.get(life).filter(|_| has_declined) else { continue };
             if self.sent_at[event] + 60 * SECOND < *from {
                 wrong.push(format!("{life} has no snapshot, but delivered the old event {event}"));
