@@ -34,6 +34,9 @@ pub(in crate::node) const OBSERVERS_MAX: usize = 8;
 /// lost the connection without closing it, or UDP is blocked.
 const RECONNECT_AFTER: u32 = 4;
 
+/// Number of probe intervals after the last mark in which more members of the same partition may still be found.
+const PARTITION_INTERVALS: u32 = 30;
+
 /// Both roles of this node: it observes its subjects, and sends heartbeats to its own observers.
 #[derive(Debug, Default)]
 pub(in crate::node) struct Observation {
@@ -43,6 +46,8 @@ pub(in crate::node) struct Observation {
     /// The version of the member table from which they were computed.
     table_version: u64,
     subjects: BTreeMap<MemberId, Subject>,
+    /// Until this time, a partition may be in progress, because some member was marked recently.
+    partition_until: Time,
     /// This node's observers with their connections, in the order of their next heartbeats.
     pub(super) observers: VecDeque<(MemberId, StreamId)>,
 }
@@ -139,9 +144,10 @@ impl Observation {
         if let Some(subject) = self.subjects.get(&id).filter(|subject| subject.was_connected) {
             return cx.streams.get(&subject.stream).is_none_or(|stream| stream.purpose != Purpose::Idle);
         }
-        // Without a connection, a mark shows that silence came before the refusals.
+        // Failures in a partition change the ring, so the new subjects may be behind the same firewall.
+        let is_calm = cx.marks.is_empty() && cx.now >= self.partition_until;
         let observers = observers_of(cx, id);
-        observers.is_empty() || observers.contains(&cx.own) && !cx.marks.contains_key(&id)
+        observers.is_empty() || observers.contains(&cx.own) && is_calm
     }
 
     /// Closes all connections with a member, in both roles.
@@ -257,6 +263,9 @@ impl FailureDetector {
         self.observation.beat(cx);
         if cx.detector_has_company() {
             cx.timers.set(cx.now + cx.config.probe_interval / 2, Timer::Heartbeat);
+        }
+        if !cx.marks.is_empty() {
+            self.observation.partition_until = cx.now + cx.config.probe_interval * PARTITION_INTERVALS;
         }
         self.review_marks(cx);
         Self::remind_suspects(cx);
