@@ -117,7 +117,9 @@ impl AntiEntropySchedule {
 
     /// Records that another replica had the same digest.
     pub(crate) fn matched(&mut self) {
-        self.wanted = self.wanted.saturating_sub(1);
+        // Gossip has not announced a burst, so a member that no comparison reaches would wait for a state exchange.
+        let minimum = u32::from(self.missed >= MISSED_PER_QUICK);
+        self.wanted = self.wanted.saturating_sub(1).max(minimum);
         if self.wanted == 0 {
             self.missed = 0;
         }
