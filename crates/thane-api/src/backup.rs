@@ -23,7 +23,7 @@ use self::records::Record;
 pub use self::summary::{Keys, Summary};
 
 /// The version of the format that this release writes.
-const FORMAT: u64 = 3;
+const FORMAT: u64 = 4;
 /// Maximum size of a backup's data before compression. A restore holds all of it in memory.
 pub const BYTES_MAX: u64 = 4 << 30;
 /// The store has this key while a restore is incomplete.
@@ -44,6 +44,15 @@ pub struct Backup {
     pub queries: Option<Vec<StoreKey>>,
     /// The signed policies, tokens and revocations.
     pub operator: Option<Vec<thane::access::Record>>,
+    pub histories: Histories,
+}
+
+/// For each section that comes from a store, the writes that its replica had seen. Formats before 4 have none.
+#[derive(Debug, Clone, Default, PartialEq, Eq)]
+pub struct Histories {
+    pub store: Option<Bytes>,
+    pub catalog: Option<Bytes>,
+    pub queries: Option<Bytes>,
 }
 
 /// Where and when a backup was taken.
@@ -68,6 +77,8 @@ pub struct StoreKey {
     pub value: Value,
     /// When the key expires, in milliseconds since 1970.
     pub expires: Option<u64>,
+    /// The writes that make up the value, as the store encodes them. Empty in formats before 4.
+    pub writes: Bytes,
 }
 
 /// A topic with the messages that it has retained.

@@ -1,4 +1,4 @@
-//! Years of member churn, which show whether a cluster's cost follows its live state or its history.
+//! Years of member churn, which show whether a cluster loses data, and how its cost grows.
 //!
 //! Four *residents* with disks stay, three of them as voters. Short-lived *visitors* with new names join, publish, count,
 //! write, register a service, get a token, and then leave or crash. A visitor is gone before it has copied the cluster's
@@ -103,6 +103,14 @@ pub fn spread(monthly: &[u64]) -> Option<f64> {
     settled.iter().map(|figure| (*figure as f64 / mean - 1.0).abs() * 100.0).reduce(f64::max)
 }
 
+/// Returns by how much a figure grows in a year, ignoring the [`WARM_UP_MONTHS`]. Returns `None` if the run was too short
+/// to tell.
+pub fn growth_per_year(monthly: &[u64]) -> Option<u64> {
+    let [first, later @ .., last] = monthly.get(WARM_UP_MONTHS..)? else { return None };
+    let days = (later.len() as u64 + 1) * u64::from(MONTH_DAYS);
+    Some(last.saturating_sub(*first) * 365 / days)
+}
+
 /// A cluster that ages one month at a time.
 #[derive(Debug)]
 pub struct Aging {
@@ -177,7 +185,7 @@ impl Aging {
             sums.disk_bytes += self.world.rows(self.residents[0]).bytes();
             on_day(self.day);
         }
-        // The median, because a sample can include the moment at which the store forgets a day's writers.
+        // The median, because a sample can include the moment at which a topic begins a new era.
         idle.sort_unstable();
         Ok(Month {
             members: self.members,

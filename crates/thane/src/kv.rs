@@ -28,6 +28,9 @@
 //! wins, and [`Entry::others`] holds the other values. If all members must agree on the order of writes, use
 //! [topics](crate::topics) with `order=total` instead.
 
+#[doc(hidden)]
+pub mod backup;
+
 use std::sync::Arc;
 use std::sync::atomic::Ordering;
 use std::time::Duration;
@@ -37,7 +40,7 @@ use bytes::Bytes;
 pub use thane_core::kv::Update;
 pub use thane_core::kv::command::{Action, Edit, Status};
 use thane_core::kv::command::{KvAnswer, KvCommand, OnDisk};
-pub use thane_core::kv::{Entry, Kind, Value, limits};
+pub use thane_core::kv::{Entry, Kind, SET_ASIDE_PREFIX, Value, limits};
 use thane_core::kv::{NUMBER, SHARED_NUMBER, SYSTEM_NUMBER, View};
 use thane_core::{Answer, CommandError, Input};
 use thiserror::Error;

@@ -130,7 +130,7 @@ fn snapshots(consul: &Consul, folder: &Folder) {
     let file = folder.path().join("nightly.snap").display().to_string();
     consul.run(&["kv", "put", "-flags=42", "saved", "before"]);
     consul.says(&format!("snapshot save {file}"), "Saved and verified snapshot");
-    consul.says(&format!("snapshot inspect {file}"), "Version 1003");
+    consul.says(&format!("snapshot inspect {file}"), "Version 1004");
     consul.run(&["kv", "put", "saved", "after"]);
     consul.fails(&format!("snapshot restore -datacenter=other {file}"), "No path to datacenter");
     consul.says(&format!("snapshot restore {file}"), "Restored snapshot");

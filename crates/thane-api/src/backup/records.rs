@@ -12,7 +12,7 @@ use thane::services::{external, prepared};
 use thane::topics::Words;
 use thane_wire::DecodeError;
 use thane_wire::rpc::KeyValue;
-use thane_wire::wire::{self, Form, Reader, Wire as _, Writer, wire};
+use thane_wire::wire::{self, Form, Last, Reader, Wire as _, Writer, wire};
 
 use super::{Backup, Message, StoreKey, TopicHistory};
 use crate::documents::store;
@@ -47,6 +47,9 @@ pub(super) enum Record {
     /// Starts the section of operator records.
     Operator,
     Signed(thane::access::Record),
+    StoreHistory(Bytes),
+    CatalogHistory(Bytes),
+    QueriesHistory(Bytes),
 }
 
 wire! {
@@ -63,9 +66,12 @@ wire! {
         10 Queries,
         11 Query(key),
         12 Operator,
-        13 Signed(record)
+        13 Signed(record),
+        14 StoreHistory(history),
+        15 CatalogHistory(history),
+        16 QueriesHistory(history)
     }
-    struct StoreKey { key, value: Typed, expires }
+    struct StoreKey { key, value: Typed, expires, writes: Last }
     struct Message { publisher, number, time, payload }
 }
 
@@ -102,6 +108,7 @@ pub(super) fn of(backup: Backup) -> Vec<Record> {
     }
     if let Some(keys) = backup.store {
         records.push(Record::Store);
+        records.extend(backup.histories.store.map(Record::StoreHistory));
         records.extend(keys.into_iter().map(Record::StoreKey));
     }
     if let Some(topics) = backup.topics {
@@ -113,10 +120,12 @@ pub(super) fn of(backup: Backup) -> Vec<Record> {
     }
     if let Some(keys) = backup.catalog {
         records.push(Record::Catalog);
+        records.extend(backup.histories.catalog.map(Record::CatalogHistory));
         records.extend(keys.into_iter().map(Record::CatalogEntry));
     }
     if let Some(keys) = backup.queries {
         records.push(Record::Queries);
+        records.extend(backup.histories.queries.map(Record::QueriesHistory));
         records.extend(keys.into_iter().map(Record::Query));
     }
     if let Some(signed) = backup.operator {
@@ -154,6 +163,9 @@ impl Record {
             }
             Self::Operator => backup.operator = Some(Vec::new()),
             Self::Signed(record) => started(backup.operator.as_mut())?.push(record),
+            Self::StoreHistory(history) => backup.histories.store = Some(history),
+            Self::CatalogHistory(history) => backup.histories.catalog = Some(history),
+            Self::QueriesHistory(history) => backup.histories.queries = Some(history),
             Self::Queries => backup.queries = Some(Vec::new()),
             Self::Query(key) => {
                 started(backup.queries.as_mut().filter(|_| key.key.starts_with(prepared::PREFIX)))?.push(key);

@@ -23,7 +23,7 @@ fn sample() -> Backup {
         lock_index: 3,
         holder: None,
     };
-    let key = |key: &str, value, expires| StoreKey { key: key.into(), value, expires };
+    let key = |key: &str, value, expires| StoreKey { key: key.into(), value, expires, writes: Bytes::new() };
     let message = Message { publisher: "b".into(), number: 7, time: 1_798_000_000_000, payload: "v2".into() };
     let settings = [("order".to_owned(), "causal".to_owned())].into();
     Backup {
@@ -49,17 +49,27 @@ fn sample() -> Backup {
         catalog: None,
         queries: None,
         operator: None,
+        histories: Histories::default(),
     }
 }
 
 fn sample_with_catalog() -> Backup {
-    let node =
-        StoreKey { key: "catalog/db/node".into(), value: Value::Register("opaque".into()), expires: None };
+    let node = StoreKey {
+        key: "catalog/db/node".into(),
+        value: Value::Register("opaque".into()),
+        expires: None,
+        writes: Bytes::new(),
+    };
     Backup { manifest: Manifest { format: 2, ..sample().manifest }, catalog: Some(vec![node]), ..sample() }
 }
 
 fn sample_with_queries() -> Backup {
-    let query = StoreKey { key: "query/1".into(), value: Value::Register("opaque".into()), expires: None };
+    let query = StoreKey {
+        key: "query/1".into(),
+        value: Value::Register("opaque".into()),
+        expires: None,
+        writes: Bytes::new(),
+    };
     Backup {
         manifest: Manifest { format: 3, ..sample().manifest },
         queries: Some(vec![query]),
@@ -114,6 +124,16 @@ fn the_first_records_of_prepared_queries_are_still_read() {
     let section = b"\xf0\xc6\0\0\0\x01\x0a\xf0\xc6\0\0\0\x18\x0b\xa7query/1\x81\xa5Value\xa6opaque\xc0";
     let backup = read_unverified(&[&records::header(0), &section[..]].concat()).unwrap();
     assert_eq!(backup.queries, sample_with_queries().queries);
+}
+
+#[test]
+fn the_first_records_with_history_are_still_read() {
+    let start = b"\xf0\xc6\0\0\0\x01\x03\xf0\xc6\0\0\0\x04\x0e\xc4\x01h";
+    let key = b"\xf0\xc6\0\0\0\x11\x04\xa1k\x81\xa7Counter\x05\xc0\xc4\x01w";
+    let backup = read_unverified(&[&records::header(0), &start[..], key].concat()).unwrap();
+    assert_eq!(backup.histories.store, Some("h".into()));
+    let saved = StoreKey { key: "k".into(), value: Value::Counter(5), expires: None, writes: "w".into() };
+    assert_eq!(backup.store, Some(vec![saved]));
 }
 
 #[test]
@@ -177,7 +197,7 @@ fn other_kinds_of_files_are_recognized() {
         (&b""[..], "empty"),
         (br#"{"key":"a","value":"1"}"#, "thane kv import"),
         (&of_consul, "consul kv export"),
-        (&later, "format 4"),
+        (&later, "format 5"),
     ] {
         assert!(refusal(file).contains(advice), "{}", refusal(file));
     }

@@ -40,6 +40,8 @@ wire_form! {
         files_failed: Texts,
         handler_failed: Vec<HandlerFailure>,
         kv: Option<StoreNumbers>,
+        /// The first keys of the store that hold a value which was set aside.
+        kv_set_aside: Names,
         replica_consistent: Replica,
         replica_store: Replica,
         replica_shared: Replica,

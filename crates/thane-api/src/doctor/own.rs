@@ -2,6 +2,7 @@
 
 use std::time::Duration;
 
+use thane::kv::SET_ASIDE_PREFIX;
 use thane::topics::authority;
 use thane_term::format::span;
 use thane_wire::rpc::MemberStatus;
@@ -249,6 +250,7 @@ pub(super) fn checks(view: &View) -> Vec<Finding> {
     findings.extend(streams(view));
     findings.extend(topics(view));
     findings.extend(store(view));
+    findings.extend(set_aside(view));
     findings.extend(services::checks(view));
     findings.extend(restart(view));
     findings.extend(files(view));
@@ -337,6 +339,20 @@ fn store(view: &View) -> Option<Finding> {
     let remedy = "Members synchronize their stores over TCP. Check for refused connections, and search the agents' \
         logs for 'kv'.";
     (since >= DIFFERS).then(|| Finding::new(Severity::Warning, "kv-differs", "the store", what(), remedy))
+}
+
+fn set_aside(view: &View) -> Option<Finding> {
+    let keys: Vec<_> = view.diagnosis.kv_set_aside.iter().map(|key| format!("{key:?}")).collect();
+    if keys.is_empty() {
+        return None;
+    }
+    let what = format!("has set aside values that may have been deleted, such as {}", keys.join(", "));
+    let remedy = format!(
+        "A member returned with old values, and Thane 0.1.1 had not recorded whether they were deleted. Review them with \
+         'thane kv -store export {SET_ASIDE_PREFIX}', write back those that you need, and then run \
+         'thane kv -store delete -recurse {SET_ASIDE_PREFIX}'."
+    );
+    Some(Finding::new(Severity::Warning, "kv-set-aside", "the store", what, remedy))
 }
 
 /// Reports topics that do not converge, and members whose messages are rejected.

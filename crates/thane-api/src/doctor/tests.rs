@@ -130,6 +130,7 @@ fn health_queues_ports_and_packet_sizes_are_looked_at() {
     check(&[("health", "event_queue", "129")], &[("queue-depth", Severity::Warning)]);
     check(&[("tcp_only", "b", "10.0.0.2:7946")], &[("udp-blocked", Severity::Warning)]);
     check(&[("former_members", "c", "")], &[("alone", Severity::Error)]);
+    check(&[("kv_set_aside", ".thane/set-aside/a", "")], &[("kv-set-aside", Severity::Warning)]);
     check(&[("relayed_only", "b", "10.0.0.2:7946")], &[("link-broken", Severity::Warning)]);
     check(&[("settings", "udp_buffer_size", "1400")], &[]);
     check(&[("settings", "udp_buffer_size", "9000")], &[("packet-size", Severity::Note)]);

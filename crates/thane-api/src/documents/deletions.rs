@@ -1,21 +1,28 @@
 //! A summary of the data that a restore has deleted. The restore reports it as its last progress message (activity).
 
 const SUMMARY_START: &str = "Deleted what the backup does not contain: ";
+const EXPIRED_START: &str = "Skipped the keys whose TTL has ended since the backup, by the agent's clock: ";
+const NO_HISTORY: &str = "Warning: this backup's format does not record which writes it had seen. If you have rebuilt the cluster, \
+    wipe the data directory of each member that was away, or it will double counters and revive deleted keys.";
 
 #[derive(Debug, Default)]
 pub struct Deletions {
     pub keys: u64,
     pub external_records: u64,
     pub prepared_queries: u64,
+    /// The number of saved keys that were not restored, because they have expired.
+    pub expired: u64,
+    /// Whether the backup has keys of the store, but not their history.
+    pub lacks_history: bool,
 }
 
 impl Deletions {
     /// Whether the activity of a finished restore is a summary of deletions.
     pub fn is_summary(activity: &str) -> bool {
-        activity.starts_with(SUMMARY_START)
+        [SUMMARY_START, EXPIRED_START, NO_HISTORY].iter().any(|start| activity.starts_with(start))
     }
 
-    /// Returns `None` if nothing was deleted.
+    /// Returns `None` if there is nothing to report.
     pub fn summary(&self) -> Option<String> {
         let parts: Vec<_> = [
             (self.keys, "key of the store", "keys of the store"),
@@ -26,6 +33,10 @@ impl Deletions {
         .filter(|(count, ..)| *count > 0)
         .map(|(count, one, many)| format!("{count} {}", if count == 1 { one } else { many }))
         .collect();
-        (!parts.is_empty()).then(|| format!("{SUMMARY_START}{}.", parts.join(", ")))
+        let mut lines = Vec::new();
+        lines.extend((!parts.is_empty()).then(|| format!("{SUMMARY_START}{}.", parts.join(", "))));
+        lines.extend((self.expired > 0).then(|| format!("{EXPIRED_START}{}.", self.expired)));
+        lines.extend(self.lacks_history.then(|| NO_HISTORY.to_owned()));
+        (!lines.is_empty()).then(|| lines.join("\n"))
     }
 }

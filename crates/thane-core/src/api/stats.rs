@@ -214,13 +214,13 @@ counters! {
     kv_conflicts_dropped,
     /// Writes from other members rejected because the store is far over its capacity.
     kv_refused,
-    /// Writers evicted from the store's version vector because there were too many.
+    /// Deprecated, and always 0: the store evicts no writers.
     kv_writers_given_up,
-    /// Writers removed from the store's version vector because all of their writes were deleted long ago.
+    /// Deprecated, and always 0: the store forgets no writers.
     kv_writers_forgotten,
-    /// Parts of counters that this member folded into a sum.
+    /// Deprecated, and always 0: the store folds no counters.
     kv_parts_folded,
-    /// Store writes rejected because they were deleted while the member that sent them was away.
+    /// Store writes that were set aside, because Thane 0.1.1 did not record whether they were deleted.
     kv_writes_outdated,
     /// Times that this member took a new writer identity because its previous one was used twice.
     kv_identities_renewed,

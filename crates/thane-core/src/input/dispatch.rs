@@ -63,7 +63,9 @@ impl Node {
                 return Answer::Op(self.keys(now, &command, relay_factor));
             }
             // These stores have no dedicated input, and `Layer::command` would lose the kinds of their errors.
-            Input::Layer { layer: layer @ (kv::SHARED_NUMBER | kv::SYSTEM_NUMBER), command } => {
+            Input::Layer { layer: layer @ (kv::SHARED_NUMBER | kv::SYSTEM_NUMBER), command }
+                if !kv::backup::is_command(&command) =>
+            {
                 let answer =
                     self.ask_layer(now, layer, |target, cx| execute_bytes::<KvCommand>(target, cx, &command));
                 return Answer::Layer(answer);

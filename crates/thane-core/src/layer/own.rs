@@ -82,12 +82,6 @@ impl LayerContext<'_> {
         failed.filter(|entry| has_layer(entry, self.number)).map(Entry::gone_since).collect()
     }
 
-    /// Whether every failed member with the same layer also runs another layer.
-    pub(crate) fn failed_peers_have_layer(&self, other: u8) -> bool {
-        let mut failed = self.cx.table.failed().iter().map(|id| &self.cx.table[*id]);
-        failed.all(|entry| !has_layer(entry, self.number) || has_layer(entry, other))
-    }
-
     /// All members that applications see, in any status.
     pub(crate) fn all_members(&self) -> Vec<Member> {
         let all = self.cx.table.iter().filter(|(_, entry)| entry.status.is_some());
@@ -99,12 +93,6 @@ impl LayerContext<'_> {
     pub(crate) fn lacks_layer(&self, name: &str) -> bool {
         let abilities = self.cx.table.find(name).map(|id| self.cx.table[id].abilities).unwrap_or_default();
         abilities != Capabilities::NONE && !abilities.has(Capabilities::layer(self.number))
-    }
-
-    /// Returns whether a member runs this layer, but does not have a capability.
-    pub(crate) fn runs_without(&self, name: &str, ability: Capabilities) -> bool {
-        let entry = self.cx.table.find(name).map(|id| &self.cx.table[id]);
-        entry.is_some_and(|entry| has_layer(entry, self.number) && !entry.abilities.has(ability))
     }
 
     /// Whether the driver has seed names.

@@ -8,34 +8,36 @@
 //!   tombstones: if a replica has seen a write but no longer has it, the write was deleted.
 //! * Changes are gossiped until a [stop rule](crate::stop) ends their spread. Large values are fetched instead.
 //!   Anti-entropy repairs anything that gossip missed (`anti_entropy`) by comparing hash trees of the keys.
-//! * Writers whose writes were all deleted long ago are forgotten (`retention`), and old contributions to a counter are
-//!   merged (`folding`). Both follow the time for which replicas have run together (`timeline`), not wall clocks.
+//! * No writer is ever forgotten, so nothing depends on how long a member was away. Writes name the writes that they
+//!   replaced (`lineage`), and deleted counters leave resets (`counters`).
 //! * A replica knows whether it is loading, current or stale.
 //! * With storage, replicas survive restarts (`persistence`).
 //!
 //! Applications write with [commands](command), and read through a [`View`].
 
 mod anti_entropy;
+#[doc(hidden)]
+pub mod backup;
 pub mod command;
 mod contents;
+mod counters;
 mod entry;
 mod execute;
-mod folding;
 #[cfg(test)]
 mod golden;
 mod hash_tree;
 mod identity;
 mod key_table;
+mod legacy;
 pub mod limits;
+mod lineage;
 mod messages;
 mod overflow;
 mod persistence;
 mod replica;
-mod retention;
 mod session;
 mod shared;
 mod steps;
-mod timeline;
 mod version_vector;
 mod view;
 mod watches;
@@ -46,22 +48,25 @@ use std::net::SocketAddr;
 use bytes::Bytes;
 use thane_wire::Error;
 
+use self::backup::BackupCommand;
 use self::command::KvCommand;
 use self::contents::Contents;
+pub use self::counters::RESETS_PREFIX;
 pub use self::entry::{Entry, Value};
 use self::identity::Identity;
+pub use self::legacy::SET_ASIDE_PREFIX;
 pub(crate) use self::messages::Digests;
 pub(crate) use self::persistence::{persisted_values, remove_all};
 use self::replica::Replica;
 pub use self::shared::DIRECTORY_PREFIX;
 use self::shared::Scope;
-use self::timeline::Timeline;
 use self::version_vector::VersionVector;
 pub use self::view::{Update, View, Watch};
 pub use self::write::{Dot, Kind};
 use crate::api::event::Event;
 use crate::api::output::StreamId;
 use crate::layer::{Heard, Layer, LayerContext, Talk};
+use crate::layers::command::execute_encoded;
 pub use crate::layers::replication::expect_join;
 use crate::layers::replication::{PeerState, execute_judged};
 
@@ -79,7 +84,6 @@ mod timer {
     pub(super) const END: u64 = crate::layers::replication::timer::OWN;
     pub(super) const IDENTITY: u64 = END + 1;
     pub(super) const FRESHNESS: u64 = END + 2;
-    pub(super) const CONFIRMED: u64 = END + 3;
 }
 
 /// A replica as it is in memory, so that simulations can restore a machine to a snapshot.
@@ -90,7 +94,6 @@ pub struct Memory {
     seen: VersionVector,
     identity: Identity,
     latest: u64,
-    timeline: Timeline,
 }
 
 /// The key-value store of one member.
@@ -127,9 +130,13 @@ impl Kv {
     /// Returns a copy of the replica's in-memory state.
     #[doc(hidden)]
     pub fn memory(&self) -> Memory {
-        let Replica { seen, identity, latest, timeline, .. } = &self.replica;
-        let (seen, identity, latest, timeline) = (seen.clone(), identity.clone(), *latest, timeline.clone());
-        Memory { contents: self.view.read().clone(), seen, identity, latest, timeline }
+        let Replica { seen, identity, latest, .. } = &self.replica;
+        Memory {
+            contents: self.view.read().clone(),
+            seen: seen.clone(),
+            identity: identity.clone(),
+            latest: *latest,
+        }
     }
 
     /// Restores the replica in memory, as when a virtual machine is restored from a snapshot.
@@ -141,7 +148,6 @@ impl Kv {
         contents.watches = watches;
         let Replica { seen, identity, latest, .. } = &mut self.replica;
         (*seen, *identity, *latest) = (memory.seen, memory.identity, memory.latest);
-        self.replica.timeline = memory.timeline;
         self.replica.break_off_sessions();
         self.replica.forget_news();
     }
@@ -169,11 +175,10 @@ impl Kv {
     ) -> R {
         let contents = &mut self.view.change();
         contents.now = cx.now();
-        self.replica.begin_input(cx);
         let result = run(&mut self.replica, cx, contents);
         self.replica.correct_counters(cx, contents);
+        self.replica.delete_needless_resets(cx, contents);
         contents.epoch = self.replica.epoch;
-        self.replica.forget_oldest_writers(cx);
         self.replica.persist(cx, contents);
         self.replica.judge.review_comparisons(cx, self.replica.judged());
         self.view.publish(contents, self.replica.judge.verdict());
@@ -200,7 +205,6 @@ impl Layer for Kv {
         self.with(cx, |replica, cx, contents| match timer {
             timer::ROUND => replica.round(cx),
             timer::DISK => replica.persistence.journal.retry(),
-            timer::CONFIRMED => replica.persistence.save_confirmed(),
             timer::IDENTITY => replica.ask_for_fingerprints(cx, contents),
             timer::FRESHNESS => replica.freshness_round(cx, contents),
             timer::END => {
@@ -212,7 +216,12 @@ impl Layer for Kv {
     }
 
     fn command(&mut self, cx: &mut LayerContext<'_>, command: &[u8]) -> Result<Bytes, String> {
-        execute_judged::<KvCommand>(self, cx, command).map_err(|error| error.to_string())
+        let answer = if backup::is_command(command) {
+            execute_encoded::<BackupCommand>(self, cx, command)
+        } else {
+            execute_judged::<KvCommand>(self, cx, command)
+        };
+        answer.map_err(|error| error.to_string())
     }
 
     fn on_persisted(&mut self, cx: &mut LayerContext<'_>, _record: u64, result: Result<(), String>) {
@@ -224,7 +233,6 @@ impl Layer for Kv {
         if matches!(event, Event::Joined(_)) {
             self.replica.members_joined(cx);
         }
-        self.replica.review_membership(cx, event);
         self.replica.judge.member_changed(cx, self.replica.judged(), event);
         self.view.publish(&mut self.view.change(), self.replica.judge.verdict());
     }

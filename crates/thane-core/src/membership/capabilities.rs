@@ -30,7 +30,8 @@ impl Capabilities {
     /// Has an [identity](crate::identity): accepts TLS, and signs its announcements. The node sets this capability
     /// automatically.
     pub const IDENTITY: Self = Self(1 << 4);
-    /// Forgets the state that members leave behind, and compares only live state with members that do the same.
+    /// Forgets the store's old writers, as Thane 0.1.1 does. Such a member stops forgetting while it sees a member without
+    /// this capability, so a node should not announce it.
     pub const FORGETS: Self = Self(1 << 5);
     /// Checks that a peer belongs to the same cluster before it reconnects, and tells a reconnecting peer whether it remembers
     /// that peer.
@@ -43,12 +44,15 @@ impl Capabilities {
     /// Replicates policies, but does not apply them to its clients. Earlier releases announce neither this nor
     /// [`Self::ENFORCES_ACL`].
     pub const IGNORES_ACL: Self = Self(1 << 9);
+    /// Never forgets a writer of the store, and records what each write replaces. With members that do the same, it compares
+    /// only the live state of topics.
+    pub const KEEPS_WRITERS: Self = Self(1 << 10);
     /// The capabilities of the core itself.
     pub const CORE: Self = Self(
         Self::SHORT_PINGS.0
             | Self::DIGESTS.0
             | Self::REACH_CHECK.0
-            | Self::FORGETS.0
+            | Self::KEEPS_WRITERS.0
             | Self::RECONNECT_GUARD.0
             | Self::OBSERVERS.0,
     );

@@ -4,6 +4,8 @@
 mod aging;
 mod bulk;
 mod freshness;
+mod legacy;
+mod oracle;
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::net::SocketAddr;
@@ -511,7 +513,10 @@ fn a_member_that_returns_after_a_month_resurrects_nothing() {
     cluster.crash(2, Crash::Machine);
     cluster.change(1, "old", true);
     cluster.change(0, "new", false);
-    cluster.world.run_for(Duration::from_secs(30 * 24 * 3600));
+    for _ in 0..30 {
+        cluster.world.run_for(Duration::from_secs(60));
+        cluster.world.skip(Duration::from_secs(24 * 3600));
+    }
     cluster.restart(2);
     cluster.judge();
 }

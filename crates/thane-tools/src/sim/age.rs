@@ -1,29 +1,27 @@
-//! `thane sim age`: runs a cluster through years of member churn, and checks that its cost stays flat.
+//! `thane sim age`: runs a cluster through years of member churn, and reports how its cost grows.
 
 use std::fs;
 
 use thane_cli::progress::Progress;
-use thane_sim::age::{Aging, MONTH_DAYS, Setup, Violation, WARM_UP_MONTHS, spread};
+use thane_sim::age::{Aging, MONTH_DAYS, Setup, Violation, WARM_UP_MONTHS, growth_per_year, spread};
 use thane_term::goflags::{FlagSet, Parsed};
 use thane_term::output::{Failure, Output};
 
 use super::asked::{count, count_up_to, no_arguments, number};
 
-/// Maximum deviation of a figure from its mean, in percent.
+/// Maximum deviation of the idle traffic from its mean, in percent.
 const FLAT: f64 = 10.0;
-/// The additional months that resident memory needs to settle, because the allocator keeps the pages of earlier peaks.
-const MEMORY_SETTLING_MONTHS: usize = 3;
 const MEMBERS_PER_DAY_MAX: usize = 5000;
-const FIGURES: [&str; 4] = ["memory", "disk", "idle traffic", "join"];
+const GROWING: [&str; 3] = ["memory", "disk", "join"];
 
 pub(super) fn flags() -> FlagSet {
     FlagSet::new(
-        "sim age [flags]", "Simulate years of member churn, and check that costs stay flat",
+        "sim age [flags]", "Simulate years of member churn, and check that no data is lost",
         "Simulates years of churn in a cluster with four permanent members. Short-lived members publish, count, write,\n\
          register a service and get a token, and some return after months. For each month, the command prints the memory\n\
          of the whole simulation, the disk use and idle traffic of a member, and the bytes that a new member receives,\n\
-         without compression. It fails if acknowledged data is lost, deleted data returns, or a figure varies by more than\n\
-         10% after three months (memory: six).",
+         without compression. It fails if acknowledged data is lost, deleted data returns, or the idle traffic varies by more\n\
+         than 10% after three months.",
     )
     .int("months", 36, "Number of months of 30 days.")
     .int("members", 200, "Number of short-lived members per day.")
@@ -43,7 +41,8 @@ pub(super) fn run(parsed: &Parsed, output: &mut Output) -> Result<(), Failure> {
     let mut aging = Aging::new(Setup::new(seed, members as u32)).map_err(|violation| violated(&violation))?;
     output.line("month   members   memory kB   disk kB   idle B/s   join kB")?;
     let progress = Progress::start("starting");
-    let mut figures = FIGURES.map(|_| Vec::new());
+    let mut figures = GROWING.map(|_| Vec::new());
+    let mut idle_traffic = Vec::new();
     for number in 1..=months {
         let month = aging
             .run_month(|day| {
@@ -56,26 +55,26 @@ pub(super) fn run(parsed: &Parsed, output: &mut Output) -> Result<(), Failure> {
         progress.clear();
         output
             .line(&format!("{number:>5} {:>9} {shown:>11} {disk:>9} {idle:>10} {join:>9}", month.members))?;
-        let memory = memory.filter(|_| number > MEMORY_SETTLING_MONTHS);
-        let values = [memory, Some(month.disk_bytes), Some(month.idle_bytes), Some(month.join_bytes)];
+        idle_traffic.push(month.idle_bytes);
+        let values = [memory, Some(disk), Some(join)];
         figures.iter_mut().zip(values).for_each(|(figure, value)| figure.extend(value));
     }
     output.line("Nothing acknowledged was lost, and nothing deleted or revoked came back.")?;
-    let spreads =
-        FIGURES.into_iter().zip(figures).filter_map(|(name, monthly)| Some((name, spread(&monthly)?)));
-    let spreads: Vec<_> = spreads.collect();
-    if spreads.is_empty() {
-        return Ok(output.line(&format!(
-            "Run at least {} months to see whether the figures stay flat.",
-            WARM_UP_MONTHS + 2
-        ))?);
+    let Some(percent) = spread(&idle_traffic) else {
+        return Ok(output
+            .line(&format!("Run at least {} months to see how the figures grow.", WARM_UP_MONTHS + 2))?);
+    };
+    let growth = GROWING
+        .into_iter()
+        .zip(figures)
+        .filter_map(|(name, monthly)| Some((name, growth_per_year(&monthly)?)));
+    let shown: Vec<_> = growth.map(|(name, kilobytes)| format!("{name} {kilobytes} kB")).collect();
+    output.line(&format!("Growth per year after the warm-up: {}.", shown.join(", ")))?;
+    output.line(&format!("Largest deviation of the idle traffic from its mean: {percent:.1}%."))?;
+    if percent > FLAT {
+        return Err(Failure::Aside(format!("The idle traffic varies by more than {FLAT}%.")));
     }
-    let shown: Vec<_> = spreads.iter().map(|(name, percent)| format!("{name} {percent:.1}%")).collect();
-    output.line(&format!("Largest deviation from the mean after the warm-up: {}.", shown.join(", ")))?;
-    match spreads.iter().find(|(_, percent)| *percent > FLAT) {
-        Some((name, _)) => Err(Failure::Aside(format!("The figure for {name} varies by more than {FLAT}%."))),
-        None => Ok(()),
-    }
+    Ok(())
 }
 
 /// The private memory of this process, where the operating system reports it.

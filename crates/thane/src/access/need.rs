@@ -4,6 +4,7 @@ use std::borrow::Cow;
 use std::fmt;
 
 use super::{Kind, Level, Rules};
+use crate::kv::SET_ASIDE_PREFIX;
 
 /// The prefix of the keys that hold Consul's flags. `.consul-flags/KEY` follows the rule for `KEY`.
 pub const FLAGS_PREFIX: &str = ".consul-flags/";
@@ -111,13 +112,15 @@ impl<'a> Need<'a> {
     pub(super) fn is_met_by(&self, rules: &Rules) -> bool {
         let name = self.name();
         match self.demand {
-            Demand::Name(Kind::Key, level) => rules.allows(Kind::Key, flags_owner(name), level),
+            Demand::Name(Kind::Key, level) => rules.allows(Kind::Key, ruling_key(name), level),
             Demand::Name(kind, level) => rules.allows(kind, name, level),
-            // A prefix such as `.` includes the flags of every key.
-            Demand::Prefix(Kind::Key, level) if FLAGS_PREFIX.starts_with(name) => {
+            // A prefix such as `.` includes the flags or the set-aside values of every key.
+            Demand::Prefix(Kind::Key, level)
+                if FLAGS_PREFIX.starts_with(name) || SET_ASIDE_PREFIX.starts_with(name) =>
+            {
                 rules.allows_prefix(Kind::Key, "", level)
             }
-            Demand::Prefix(Kind::Key, level) => rules.allows_prefix(Kind::Key, flags_owner(name), level),
+            Demand::Prefix(Kind::Key, level) => rules.allows_prefix(Kind::Key, ruling_key(name), level),
             Demand::Prefix(kind, level) => rules.allows_prefix(kind, name, level),
             Demand::List(_) => true,
             Demand::Root => false,
@@ -138,6 +141,22 @@ impl fmt::Display for Need<'_> {
     }
 }
 
-fn flags_owner(key: &str) -> &str {
+/// Returns the key whose rule applies: flags and set-aside values are as confidential as the key that they belong to.
+fn ruling_key(key: &str) -> &str {
+    let key = key.strip_prefix(SET_ASIDE_PREFIX).unwrap_or(key);
     key.strip_prefix(FLAGS_PREFIX).unwrap_or(key)
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::access::{Grant, Scope};
+
+    #[test]
+    fn a_value_that_was_set_aside_follows_the_rule_of_its_key() {
+        let rules = Rules::default().with(Kind::Key, Scope::Prefix, "", Grant::Write);
+        let rules = rules.with(Kind::Key, Scope::Prefix, "secret/", Grant::Deny);
+        assert!(Need::read(Kind::Key, ".thane/set-aside/color").is_met_by(&rules));
+        assert!(!Need::read(Kind::Key, ".thane/set-aside/secret/password").is_met_by(&rules));
+    }
 }

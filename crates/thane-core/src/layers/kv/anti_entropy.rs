@@ -7,13 +7,12 @@ use std::time::Duration;
 
 use super::contents::Contents;
 use super::hash_tree::HashRange;
+use super::legacy::{Branches, reported_branches};
 use super::messages::{Digests, Message, Part};
 use super::replica::Replica;
-use super::retention::reported_branches;
 use super::session::Purpose;
 use super::shared::Scope;
 use super::steps::Step;
-use super::timeline::Branches;
 use super::timer;
 use crate::layer::LayerContext;
 use crate::layers::replication::{Judged, PeerState};
@@ -76,22 +75,22 @@ impl Replica {
         }
     }
 
-    /// Adds this replica's timeline to `message`, and its state unless the replica is current.
+    /// Adds this replica's horizons to `message`, and its state unless the replica is current.
     pub(super) fn report_state(&self, message: &mut Message) {
-        self.report_timeline(message);
+        self.legacy.report(message);
         message.push_state(&self.judge);
     }
 
-    /// Decodes a message on a stream, and checks its stamps and fingerprints.
+    /// Decodes a message on a stream, and checks its fingerprints and branches.
     pub(super) fn receive<'a>(
         &mut self,
         cx: &mut LayerContext<'_>,
         contents: &mut Contents,
         message: &'a [u8],
     ) -> Option<(&'a str, Vec<Part>)> {
-        let (by, mut parts) = Message::receive(cx, message)?;
+        let (by, parts) = Message::receive(cx, message)?;
         self.check_identity(cx, contents, &parts);
-        self.read_stamps(cx, contents, by, &mut parts);
+        self.read_branches(cx, contents, &parts);
         Some((by, parts))
     }
 
@@ -154,14 +153,14 @@ impl Replica {
     pub(super) fn handle_compare(
         &mut self,
         cx: &mut LayerContext<'_>,
-        contents: &mut Contents,
+        contents: &Contents,
         peer: &Peer<'_>,
         theirs: Digests,
     ) {
         let (by, ours) = (peer.name, self.digests(contents));
         let result = if theirs == ours {
             self.identity.compares();
-            self.is_same(cx, contents, peer);
+            self.is_same(cx, peer);
             Part::Same
         } else if theirs == Digests::default() {
             // The peer is empty, and copies everything at its own pace.
@@ -179,14 +178,14 @@ impl Replica {
     }
 
     /// Records that another replica has the same digests.
-    pub(super) fn is_same(&mut self, cx: &mut LayerContext<'_>, contents: &mut Contents, peer: &Peer<'_>) {
+    pub(super) fn is_same(&mut self, cx: &LayerContext<'_>, peer: &Peer<'_>) {
         self.judge.compared(peer.name, peer.state);
         self.comparisons.schedule.matched();
         (self.anti_entropy.differs, self.anti_entropy.without_vector) = (None, 0);
         self.anti_entropy.is_complete = true;
-        self.identity.is_same();
-        self.advance(cx, contents, &peer.branches);
-        self.confirm_shared(cx, contents);
+        self.identity.is_same(cx.now());
+        self.adopt_horizons(&peer.branches);
+        self.confirm_bases();
     }
 
     /// This layer's part of a state exchange: digests, and the reply to them.
@@ -204,7 +203,7 @@ impl Replica {
                 Part::Compare(_) if self.objects(&parts, &mut aside) => Part::Differ(ours),
                 Part::Compare(theirs) if *theirs == ours => {
                     self.identity.compares();
-                    self.is_same(cx, contents, &peer);
+                    self.is_same(cx, &peer);
                     Part::Same
                 }
                 Part::Compare(_) => Part::Differ(ours),
@@ -213,7 +212,7 @@ impl Replica {
                     return None;
                 }
                 Part::Same => {
-                    self.is_same(cx, contents, &peer);
+                    self.is_same(cx, &peer);
                     return None;
                 }
                 _ => return None,

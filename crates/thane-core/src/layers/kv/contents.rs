@@ -7,16 +7,14 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::ops::{Bound, RangeInclusive};
 use std::sync::Arc;
 
+use super::counters::{AFTER_RESETS, RESETS_PREFIX, Reset};
 use super::entry::Entry;
 use super::hash_tree::{self, HashRange, HashTree};
 use super::key_table::{Key, KeyId, KeyTable, hash_of};
 use super::limits::{CONFLICTS_MAX, WRITE_COST};
-use super::timeline::Stamp;
 use super::watches::Watches;
-use super::write::{Base, Dot, Kind, Payload, Write};
+use super::write::{Dot, Kind, Payload, Write};
 use crate::util::copy_on_write::CopyOnWrite;
-use crate::util::digest::mix;
-use crate::util::sorted_list::SortedList;
 use crate::util::time::{Time, milliseconds};
 
 #[derive(Debug, Clone, Default)]
@@ -28,11 +26,8 @@ pub(crate) struct Contents {
     ending: CopyOnWrite<BTreeSet<(Time, KeyId, Dot)>>,
     /// Expiry times of leases, by key and dot.
     ends: CopyOnWrite<BTreeMap<(KeyId, Dot), Time>>,
-    /// The number of live writes of each writer.
-    writers: CopyOnWrite<BTreeMap<u64, usize>>,
-    /// The [tag] and the key of each write that is [pending](Stamp::PENDING). On a member without peers, all writes are.
-    pending: SortedList<(u32, KeyId)>,
-    bases: BTreeMap<Dot, Base>,
+    /// The number of keys that are [resets](super::counters).
+    resets: usize,
     /// The time of the current input, and the wall-clock time of time zero in milliseconds. Together they determine the
     /// remaining time of leases.
     pub(super) now: Time,
@@ -41,11 +36,6 @@ pub(crate) struct Contents {
     /// The number of writes that are concurrent with their predecessor.
     clashes: usize,
     pub(crate) watches: Watches,
-}
-
-/// A short form of a dot. It is rarely shared with another dot, and keeps each writer's dots in order.
-fn tag(dot: Dot) -> u32 {
-    mix(dot.writer).wrapping_add(dot.number) as u32
 }
 
 fn cost(key: &str, write: &Write) -> u64 {
@@ -69,9 +59,26 @@ fn digest(key: Key<'_>) -> u64 {
 }
 
 impl Contents {
-    /// The number of keys.
+    /// The number of keys, including resets.
     pub(crate) fn len(&self) -> usize {
         self.keys.len()
+    }
+
+    /// The number of keys that applications see.
+    pub(crate) fn visible_len(&self) -> usize {
+        self.keys.len() - self.resets
+    }
+
+    pub(crate) fn has_resets(&self) -> bool {
+        self.resets > 0
+    }
+
+    pub(crate) fn find(&self, key: &str) -> Option<Key<'_>> {
+        self.keys.find(key)
+    }
+
+    pub(crate) fn with_hash(&self, hash: u64) -> Option<Key<'_>> {
+        self.within(hash..=hash).next()
     }
 
     /// The total size of the keys and values, as [`super::limits::BYTES_MAX`] counts it.
@@ -98,12 +105,14 @@ impl Contents {
     }
 
     pub(crate) fn entry(&self, key: &str) -> Option<Entry> {
-        self.keys.find(key).map(|key| self.shown(key))
+        self.keys.find(key).filter(|_| !key.starts_with(RESETS_PREFIX)).map(|key| self.shown(key))
     }
 
     /// A key as applications see it. Its expiry time is on this member's clock.
     pub(crate) fn shown(&self, key: Key<'_>) -> Entry {
-        Entry::new(key.name, &key.writes(), |write| self.expiry(key, write.dot).filter(|_| write.until > 0))
+        let writes = key.writes();
+        let total = || self.total(key.name, &writes);
+        Entry::new(key.name, &writes, total, |write| self.expiry(key, write.dot).filter(|_| write.until > 0))
     }
 
     pub(crate) fn has(&self, key: &str, dot: Dot) -> bool {
@@ -115,21 +124,39 @@ impl Contents {
         self.keys.from(start)
     }
 
+    /// Like [`Self::from`], but skips the resets.
+    pub(crate) fn visible<'a>(&'a self, start: Bound<&str>) -> impl Iterator<Item = Key<'a>> + use<'a> {
+        let second_start = match start {
+            Bound::Included(key) | Bound::Excluded(key) if key >= AFTER_RESETS => start,
+            _ => Bound::Included(AFTER_RESETS),
+        };
+        self.from(start).take_while(|key| key.name < RESETS_PREFIX).chain(self.from(second_start))
+    }
+
     // ---- changes ----
+
+    /// Notifies the watches of a key, or those of the counter that it resets.
+    fn changed(&mut self, key: &str) {
+        if !key.starts_with(RESETS_PREFIX) {
+            return self.watches.changed(key);
+        }
+        let counter = Reset::parse(key).and_then(|reset| self.with_hash(reset.counter));
+        if let Some(counter) = counter.map(|counter| counter.name.to_owned()) {
+            self.watches.changed(&counter);
+        }
+    }
 
     /// Adds a write that is not present yet.
     pub(crate) fn add(&mut self, key: &str, write: Write) {
         self.restore(key, write);
-        self.watches.changed(key);
+        self.changed(key);
     }
 
     /// Like [`Self::add`], but does not notify watches.
     pub(crate) fn restore(&mut self, key: &str, write: Write) {
-        let Write { dot, stamp, .. } = write;
         self.bytes += cost(key, &write);
-        self.sums.add(hash_of(key), dot.digest());
-        *self.writers.entry(dot.writer).or_default() += 1;
-        let id = if let Some(Key { id, .. }) = self.keys.find(key) {
+        self.sums.add(hash_of(key), write.dot.digest());
+        if let Some(Key { id, .. }) = self.keys.find(key) {
             self.keys.update(id, |writes| {
                 let place = (write.what.place(), write.age());
                 let at = writes.partition_point(|other| (other.what.place(), other.age()) < place);
@@ -137,12 +164,9 @@ impl Contents {
                 writes.insert(at, write);
                 self.clashes = self.clashes + clashes_at(writes, at) + clashes_at(writes, at + 1) - before;
             });
-            id
         } else {
-            self.keys.insert(key, write)
-        };
-        if stamp == Stamp::PENDING {
-            self.pending.insert((tag(dot), id), |other| other < (tag(dot), id));
+            self.keys.insert(key, write);
+            self.resets += usize::from(key.starts_with(RESETS_PREFIX));
         }
         if self.sums.is_coarse(self.keys.len()) {
             self.sums.refine(self.keys.from(Bound::Unbounded).map(|key| (key.hash(), digest(key))));
@@ -163,13 +187,7 @@ impl Contents {
         })?;
         self.bytes -= cost(key, &write);
         self.sums.add(hash_of(key), dot.digest().wrapping_neg());
-        match self.writers.get_mut(&dot.writer) {
-            Some(count @ 2..) => *count -= 1,
-            _ => _ = self.writers.remove(&dot.writer),
-        }
-        if write.stamp == Stamp::PENDING {
-            self.end_pending(id, dot);
-        }
+        self.resets -= usize::from(key.starts_with(RESETS_PREFIX) && self.keys.find(key).is_none());
         if write.until > 0
             && let Some(at) = self.ends.remove(&(id, dot))
         {
@@ -178,7 +196,7 @@ impl Contents {
         if is_hidden {
             self.watches.conflict_ended(key);
         } else {
-            self.watches.changed(key);
+            self.changed(key);
         }
         Some(write)
     }
@@ -193,57 +211,6 @@ impl Contents {
         (same.clone().count() > CONFLICTS_MAX)
             .then(|| same.map(Write::age).min().map(|(_, dot)| dot))
             .flatten()
-    }
-
-    // ---- stamps ----
-
-    pub(crate) fn has_writer(&self, writer: u64) -> bool {
-        self.writers.contains_key(&writer)
-    }
-
-    pub(crate) fn pending(&self) -> impl Iterator<Item = Dot> {
-        self.pending.from(|_| false).filter_map(|(wanted, id)| {
-            let writes = self.keys.key(id).writes();
-            let is_meant = |write: &&Write| write.stamp == Stamp::PENDING && tag(write.dot) == wanted;
-            writes.iter().find(is_meant).map(|write| write.dot)
-        })
-    }
-
-    /// The key of a pending write.
-    fn pending_key(&self, dot: Dot) -> Option<Key<'_>> {
-        let mut keys = self.pending.tagged(tag(dot)).map(|id| self.keys.key(id));
-        keys.find(|key| key.write(dot).is_some_and(|write| write.stamp == Stamp::PENDING))
-    }
-
-    fn end_pending(&mut self, id: KeyId, dot: Dot) {
-        self.pending.remove(|other| other < (tag(dot), id));
-        self.bases.remove(&dot);
-    }
-
-    /// Stamps a pending write, and returns its key.
-    pub(crate) fn confirm(&mut self, dot: Dot, stamp: Stamp) -> Option<Arc<str>> {
-        let (id, name) = self.pending_key(dot).map(|key| (key.id, key.name.into()))?;
-        self.keys.update(id, |writes| {
-            writes.iter_mut().rfind(|write| write.dot == dot).map(|write| write.stamp = stamp)
-        })?;
-        self.end_pending(id, dot);
-        Some(name)
-    }
-
-    pub(crate) fn base(&self, dot: Dot) -> Option<Base> {
-        self.bases.get(&dot).copied()
-    }
-
-    pub(crate) fn set_base(&mut self, dot: Dot, base: Base) {
-        if self.pending_key(dot).is_some() {
-            self.bases.insert(dot, base);
-        }
-    }
-
-    /// The pending counter parts that continue a confirmed subtotal whose stamp matches `filter`.
-    pub(crate) fn bases(&self, filter: impl Fn(Stamp) -> bool) -> Vec<(Arc<str>, Dot, Base)> {
-        let bases = self.bases.iter().filter(|(_, base)| filter(base.stamp));
-        bases.filter_map(|(dot, base)| Some((self.pending_key(*dot)?.name.into(), *dot, *base))).collect()
     }
 
     // ---- leases ----
@@ -315,6 +282,7 @@ impl Contents {
 #[cfg(test)]
 mod tests {
     use super::*;
+    use crate::util::digest::mix;
 
     fn write(number: u64, what: Payload) -> Write {
         Write::new(Dot { writer: 1, number }, number, 0, what)

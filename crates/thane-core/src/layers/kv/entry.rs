@@ -5,7 +5,7 @@ use std::sync::Arc;
 
 use bytes::Bytes;
 
-use super::write::{Kind, Write};
+use super::write::{Dot, Kind, Write};
 use crate::util::digest::mix;
 
 /// A key with its value.
@@ -64,18 +64,27 @@ impl Value {
 
 /// The version of a state, for compare-and-set.
 pub(crate) fn version(writes: &[Write]) -> u64 {
-    mix(writes.iter().map(|write| write.dot.digest()).fold(0, u64::wrapping_add))
+    version_of(writes.iter().map(|write| write.dot))
+}
+
+pub(super) fn version_of(dots: impl Iterator<Item = Dot>) -> u64 {
+    mix(dots.map(Dot::digest).fold(0, u64::wrapping_add))
 }
 
 impl Entry {
-    /// Builds an entry. `ends` returns the time at which a write's lease expires.
-    pub(crate) fn new(key: &str, writes: &[Write], ends: impl Fn(&Write) -> Option<u64>) -> Self {
+    /// Builds an entry. `total` returns the value of its counter, and `ends` the time at which a write's lease expires.
+    pub(crate) fn new(
+        key: &str,
+        writes: &[Write],
+        total: impl Fn() -> i64,
+        ends: impl Fn(&Write) -> Option<u64>,
+    ) -> Self {
         let newest = writes.iter().max_by_key(|write| write.age());
         let kind = newest.and_then(|write| write.what.kind()).unwrap_or(Kind::Register);
-        let (value, mut others) = read(kind, writes);
+        let (value, mut others) = read(kind, writes, &total);
         for other in [Kind::Register, Kind::Counter, Kind::Set, Kind::Map] {
             if other != kind && writes.iter().any(|write| write.what.kind() == Some(other)) {
-                let (first, more) = read(other, writes);
+                let (first, more) = read(other, writes, &total);
                 others.push(first);
                 others.extend(more);
             }
@@ -85,20 +94,17 @@ impl Entry {
             value,
             others,
             version: version(writes),
-            time: newest.map_or(0, |write| write.time / 1000),
+            time: writes.iter().map(Write::written_at).max().unwrap_or_default() / 1000,
             ends: writes.iter().map(ends).reduce(|one, other| Some(one?.max(other?))).flatten(),
         }
     }
 }
 
 /// Merges the writes of one kind into a value. Also returns the concurrent values that lost.
-fn read(kind: Kind, writes: &[Write]) -> (Value, Vec<Value>) {
+fn read(kind: Kind, writes: &[Write], total: impl Fn() -> i64) -> (Value, Vec<Value>) {
     let mut same: Vec<_> = writes.iter().filter(|write| write.what.kind() == Some(kind)).collect();
     match kind {
-        Kind::Counter => {
-            let sums = same.iter().map(|write| write.what.count());
-            (Value::Counter(sums.fold(0, i64::saturating_add)), Vec::new())
-        }
+        Kind::Counter => (Value::Counter(total()), Vec::new()),
         Kind::Set => {
             (Value::Set(same.iter().map(|write| write.what.name().to_owned()).collect()), Vec::new())
         }
@@ -133,7 +139,7 @@ fn read(kind: Kind, writes: &[Write]) -> (Value, Vec<Value>) {
 mod tests {
     use super::*;
     use crate::layers::kv::contents::Contents;
-    use crate::layers::kv::write::{Dot, Payload};
+    use crate::layers::kv::write::Payload;
 
     fn entry(writes: &[Payload]) -> Entry {
         let mut contents = Contents::default();

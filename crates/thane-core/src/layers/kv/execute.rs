@@ -7,13 +7,16 @@ use std::time::Duration;
 use super::Kv;
 use super::command::{Action, Edit, KvAnswer, KvCommand, Status};
 use super::contents::Contents;
+use super::counters::RESETS_PREFIX;
 use super::entry::version;
-use super::folding::WRITER_PREFIX;
-use super::limits::{COUNTER_PARTS_MAX, EDITS_MAX, KEY_BYTES_MAX, NAME_BYTES_MAX, PARTS_MAX, WRITE_COST};
+use super::identity::keeps_writers;
+use super::legacy::{DAY, FOLD_PREFIX};
+use super::limits::{
+    COUNTER_PARTS_MAX, EDITS_MAX, KEY_BYTES_MAX, NAME_BYTES_MAX, PARTS_MAX, WRITE_COST, WRITERS_MAX,
+};
 use super::messages::{Change, is_key};
 use super::replica::Replica;
 use super::shared::{DIRECTORY_PREFIX, Scope, Terms};
-use super::timeline::DAY;
 use super::write::{Dot, Kind, Payload, Write};
 use crate::Error;
 use crate::layer::LayerContext;
@@ -71,7 +74,7 @@ impl Replica {
 
     fn status(&self, cx: &LayerContext<'_>, contents: &Contents) -> Status {
         Status {
-            keys: contents.len() as u64,
+            keys: contents.visible_len() as u64,
             bytes: contents.bytes(),
             conflicts: contents.clashes() as u64,
             writers: self.seen.writers() as u64,
@@ -122,7 +125,7 @@ impl Replica {
         let Terms { name: store, keys_max, bytes_max, value_bytes_max, .. } = self.scope.terms();
         // The kind and the number of parts of each key, after the edits so far.
         let mut keys = BTreeMap::new();
-        let (mut count, mut bytes) = (contents.len(), contents.bytes());
+        let (mut count, mut bytes) = (contents.visible_len(), contents.bytes());
         for Edit { key, action, lasts, .. } in edits {
             if lasts.is_some_and(|lasts| lasts < LASTS_MIN) {
                 return Err(Error::invalid(format!(
@@ -132,6 +135,11 @@ impl Replica {
             if !is_key(key) {
                 return Err(Error::invalid(format!(
                     "{key:?} is not a valid key: it must have 1 to {KEY_BYTES_MAX} bytes and no control characters"
+                )));
+            }
+            if key.starts_with(RESETS_PREFIX) {
+                return Err(Error::invalid(format!(
+                    "{key:?} is reserved for deleted counters; choose a key that does not begin with {RESETS_PREFIX:?}"
                 )));
             }
             if self.scope == Scope::Fleet && key.starts_with(DIRECTORY_PREFIX) && *action != Action::Delete {
@@ -178,6 +186,14 @@ impl Replica {
                 action,
                 Action::Put(_) | Action::Count(_) | Action::Insert(_) | Action::PutField(..)
             );
+            if adds
+                && self.seen.writers() >= WRITERS_MAX
+                && self.seen.of(self.identity.author.writer).is_none()
+            {
+                return Err(Error::overloaded(format!(
+                    "{store} has the maximum of {WRITERS_MAX} writers; write through an agent that has written since it started"
+                )));
+            }
             if adds {
                 count += usize::from(before.0.is_none());
                 bytes += (key.len() + name.len() + value.len()) as u64 + WRITE_COST;
@@ -200,7 +216,7 @@ impl Replica {
             if adds && (count > keys_max || bytes > bytes_max && bytes > contents.bytes() + 64) {
                 return Err(Error::overloaded(format!(
                     "{store} is full: {} of {keys_max} keys, and {} of {} MiB; delete keys that are no longer needed",
-                    contents.len(),
+                    contents.visible_len(),
                     contents.bytes() >> 20,
                     bytes_max >> 20
                 )));
@@ -250,9 +266,8 @@ impl Replica {
                 // A PN-counter: each writer has its own subtotal, and the value is their sum.
                 let ours = self.own_part(present);
                 let before = ours.map_or(0, |write| write.what.count());
-                let others = present.iter().filter(|write| Some(*write) != ours);
                 let sum = before.saturating_add(by);
-                sums.push(others.map(|write| write.what.count()).fold(sum, i64::saturating_add));
+                sums.push(contents.total(key, present).saturating_add(sum.saturating_sub(before)));
                 (Some(Payload::counter(sum)), ours.map(|write| write.dot).into_iter().collect())
             }
             Action::Insert(text) => put_in_place(Payload::element(&text)),
@@ -268,7 +283,11 @@ impl Replica {
             // Measured from the write's timestamp, so that every replica knows the duration regardless of its own
             // clock.
             let until = lasts.map_or(0, |lasts| (time / 1000).saturating_add(milliseconds(lasts)));
-            Write::new(self.next_dot(cx), time, until, what)
+            let mut write = Write::new(self.next_dot(cx), time, until, what);
+            if write.what.kind() == Some(Kind::Counter) && keeps_writers(cx) {
+                self.identify_part(&mut write, self.own_part(present));
+            }
+            write
         });
         Some(Change { key: Arc::from(key), write, replaces, prints: Vec::new() })
     }
@@ -282,7 +301,7 @@ impl Replica {
             // Clones of one memory image draw the same random number, but are unlikely to do so at the same time.
             let chance =
                 mix(random ^ mix(milliseconds(cx.now().since_start()) ^ self.clock(cx.now()) << 20)) >> 16;
-            self.identity.author.writer = day.min((WRITER_PREFIX >> 48) - 1) << 48 | chance;
+            self.identity.author.writer = day.min((FOLD_PREFIX >> 48) - 1) << 48 | chance;
         }
         self.judge.has_own_data = true;
         let author = &mut self.identity.author;

@@ -5,8 +5,9 @@ use std::time::Duration;
 
 use super::command::{Action, Edit, KvCommand, OnDisk};
 use super::hash_tree::HashRange;
+use super::legacy::{Branch, Period, Stamp};
+use super::lineage::{Ancestor, Lineage};
 use super::messages::{Change, ChangeId, Digests, Message, Part, SHORT, WriteRef};
-use super::timeline::{Branch, Period, Stamp};
 use super::version_vector::PARTS;
 use super::write::{Dot, Payload, Write};
 use crate::util::drawn::{Drawn, hash_of};
@@ -120,14 +121,18 @@ fn messages_keep_their_bytes() {
 }
 
 #[test]
-fn stamps_keep_their_bytes() {
+fn later_parts_keep_their_bytes() {
     let (dot, stamp) = (Dot { writer: 1, number: 2 }, Stamp { branch: 5, time: 6 });
     let write = Write { stamp, period: Period { bits: 9 }, ..Write::new(dot, 3, 4, Payload::register(b"")) };
+    let lineage = Lineage { continued_at: 7, ancestors: vec![Ancestor { dot, print: 8 }] };
+    let descendant = Write { lineage, ..Write::new(dot, 3, 4, Payload::register(b"")) };
     let branches = vec![(5, Branch { complete: 7, age: 8 })];
     for (part, bytes) in [
         (Part::Timeline { now: stamp, branches }, &b"\x93\x15\x92\x05\x06\x92\x05\x92\x07\x08"[..]),
-        (Part::Receipts(vec![(dot, stamp)]), b"\x92\x16\x93\x01\x02\x92\x05\x06"),
-        (Part::WriterStamps(vec![Stamp::PINNED, Stamp::PENDING]), b"\x92\x18\x92\x92\0\0\x92\0\x01"),
+        (
+            Part::Writes { key: "k".into(), writes: vec![descendant], left: vec![] },
+            b"\x93\x10\xa1k\x91\x95\x01\x02\x03\x04\xc4\x01\0\x92\x1d\x91\x92\x07\x91\x93\x01\x02\x08",
+        ),
         (Part::KeyCount(7), b"\x92\x19\x07"),
         (Part::Overflow { writer: 1, numbers: std::iter::once(2..4).collect() }, b"\x93\x1b\x01\x92\x02\x04"),
         (Part::OverflowFrom(dot), b"\x93\x1c\x01\x02"),

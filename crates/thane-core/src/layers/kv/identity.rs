@@ -17,16 +17,19 @@ use std::time::Duration;
 
 use super::command::Action;
 use super::contents::Contents;
+use super::counters::RESETS_PREFIX;
 use super::key_table::hash_of;
+use super::lineage::{Lineage, ancestors};
 use super::messages::{Change, Message, Part, WriteRef};
 use super::replica::Replica;
 use super::session::Purpose;
-use super::timeline::Period;
 use super::timer;
-use super::write::{Base, Dot, Kind, Write};
+use super::write::{Dot, Kind, Write};
 use crate::api::notice::Level;
 use crate::layer::LayerContext;
+use crate::membership::capabilities::Capabilities;
 use crate::util::digest::mix;
+use crate::util::time::Time;
 
 /// Maximum number of local writes that are retained so that they can be repeated if their dots were reused.
 const OWN_MAX: usize = 8192;
@@ -38,6 +41,8 @@ const OWN_BYTES_MAX: usize = 16 << 20;
 const PRINTS_MAX: usize = 1 << 15;
 /// Maximum number of daily [trims](Identity::trim) that a fingerprint survives.
 const PRINT_TRIMS_MAX: u32 = 14;
+/// Minimum time between two trims.
+const TRIM_INTERVAL: Duration = Duration::from_secs(86_400);
 /// The number of local fingerprints in each comparison.
 const SAMPLE: usize = 6;
 /// The number of members that must report their fingerprints, if the cluster has enough. Each may have missed writes.
@@ -65,6 +70,10 @@ pub(super) fn print_of(hash: u64, write: &Write) -> u64 {
 /// The bits of a fingerprint that come from the value and its time.
 pub(super) fn short(print: u64) -> u32 {
     (print & !KEY) as u32
+}
+
+pub(super) fn short_print(key: &str, write: &Write) -> u32 {
+    short(print_of(hash_of(key), write))
 }
 
 /// Fingerprints of recent writes of all members.
@@ -185,7 +194,9 @@ impl Author {
         let write = |key: &str, write: &Write| {
             let is_ours = write.dot.writer == self.writer;
             let print = is_ours.then(|| (print_of(hash_of(key), write), u64::MAX));
-            self.is_foreign(write.dot, print).then_some(write.dot.number)
+            let mut ancestors = write.lineage.ancestors.iter().map(|ancestor| ancestor.dot);
+            let unused = ancestors.find(|dot| self.is_foreign(*dot, None));
+            self.is_foreign(write.dot, print).then_some(write.dot).or(unused).map(|dot| dot.number)
         };
         match part {
             Part::Change { change, .. } => {
@@ -250,6 +261,7 @@ pub(super) struct Identity {
     twice: BTreeMap<Arc<str>, (u64, i64)>,
     /// The number of replicas whose digests have matched since that rewrite.
     same: u32,
+    trimmed_at: Time,
     /// Disables the detection, as a planted bug for tests.
     pub(super) is_blind: bool,
 }
@@ -362,23 +374,8 @@ impl Identity {
         Part::Known { writer, prints }
     }
 
-    /// Whether this process made a write after the last comparison that found equal digests.
-    pub(super) fn is_unshared(&self, dot: Dot) -> bool {
-        dot.writer == self.author.writer && dot.number > self.author.shared
-    }
-
-    /// The key of a recent local write.
-    pub(super) fn key_of(&self, dot: Dot) -> Option<&Arc<str>> {
-        self.author.recent.get(&dot.number).filter(|_| dot.writer == self.author.writer).map(|own| &own.key)
-    }
-
-    /// The subtotal of the local write `earlier`, if the local write `number` continues it.
-    pub(super) fn subtotal_before(&self, number: u64, earlier: u64) -> Option<i64> {
-        self.author.base(number, earlier).filter(|(found, _)| *found == earlier).map(|(_, sum)| sum)
-    }
-
     /// Drops old fingerprints, and the local writes that other replicas had at the last call.
-    pub(super) fn trim(&mut self) {
+    fn trim(&mut self) {
         self.prints.trims += 1;
         self.prints.drop_oldest();
         let shared = std::mem::replace(&mut self.author.shared_at_trim, self.author.shared);
@@ -391,7 +388,11 @@ impl Identity {
     }
 
     /// Records that another replica had the same digests.
-    pub(super) fn is_same(&mut self) {
+    pub(super) fn is_same(&mut self, now: Time) {
+        if now.since(self.trimmed_at) >= TRIM_INTERVAL {
+            self.trimmed_at = now;
+            self.trim();
+        }
         self.author.shared = self.author.shared.max(self.author.compared);
         self.author.accused.clear();
         self.same += 1;
@@ -399,6 +400,11 @@ impl Identity {
             self.twice.clear();
         }
     }
+}
+
+/// Returns false for a node that replays the recording of an earlier release, and must behave like that release.
+pub(super) fn keeps_writers(cx: &LayerContext<'_>) -> bool {
+    cx.config().abilities.has(Capabilities::KEEPS_WRITERS)
 }
 
 impl Replica {
@@ -414,25 +420,20 @@ impl Replica {
             reused.author.replaced(&change.replaces);
         }
         self.identity.author.wrote(&present, &change);
-        let count = change.write.as_ref().filter(|write| write.what.kind() == Some(Kind::Counter));
-        let base = count.filter(|write| write.until == 0).and_then(|write| {
-            let mut own = present.iter().filter(|part| part.dot.writer == write.dot.writer);
-            let Write { dot, what, stamp, .. } = own.find(|part| change.replaces.contains(&part.dot))?;
-            let confirmed = Base { number: dot.number, sum: what.count(), stamp: *stamp };
-            Some((write.dot, if stamp.is_dated() { confirmed } else { contents.base(*dot)? }))
-        });
-        if count.is_none() && change.replaces.len() == present.len() {
-            self.delete_folds(&change.key, &present);
+        let dots: BTreeSet<_> = change.replaces.iter().collect();
+        let replaced: Vec<_> = present.iter().filter(|write| dots.contains(&write.dot)).cloned().collect();
+        let is_count = change.write.as_ref().is_some_and(|write| write.what.kind() == Some(Kind::Counter));
+        if is_count || change.key.starts_with(RESETS_PREFIX) || !keeps_writers(cx) {
+            return self.apply(cx, contents, &change, None);
         }
         if let Some(write) = &mut change.write {
-            write.stamp = self.stamp();
-            write.period =
-                if write.what.kind() == Some(Kind::Counter) { Period::of(write.stamp) } else { Period::NONE };
+            write.lineage.ancestors = ancestors(&change.key, &replaced);
         }
         self.apply(cx, contents, &change, None);
-        if let Some((dot, base)) = base {
-            contents.set_base(dot, base);
+        for write in &replaced {
+            self.delete_fold(write);
         }
+        self.write_resets(cx, contents, &change.key, &replaced);
     }
 
     /// Looks for dots that have this writer's ID but were written by another process.
@@ -541,7 +542,6 @@ impl Replica {
         }
         self.seen.forget(writer, parted + 1..end.min(last) + 1);
         self.persistence.writer_changed(writer);
-        self.timeline.reset();
         let given_up = since.iter().filter(|(number, _)| is_taken(*number));
         self.identity.given_up =
             given_up.map(|(number, own)| (Dot { writer, number: *number }, short(own.print))).collect();
@@ -565,7 +565,7 @@ impl Replica {
                     self.identity.twice.insert(Arc::clone(&own.key), (writer, sum));
                 }
             }
-            let write = Write { dot: self.next_dot(cx), ..write.clone() };
+            let write = Write { dot: self.next_dot(cx), lineage: Lineage::default(), ..write.clone() };
             let change = Change { key: Arc::clone(&own.key), write: Some(write), replaces, prints };
             self.write(cx, contents, change);
         }

@@ -7,10 +7,11 @@ use std::borrow::Cow;
 use std::collections::BTreeMap;
 use std::ops::{Bound, RangeInclusive};
 
-use thane_wire::wire::{Reader, Writer};
+use thane_wire::wire::{self, Reader, Wire, Writer};
 
+use super::legacy::{Period, Stamp};
 use super::limits::KEY_BYTES_MAX;
-use super::timeline::{Period, Stamp};
+use super::lineage::Lineage;
 use super::write::{Dot, Payload, Write};
 use crate::util::arena::{Arena, RECORD_BYTES_MAX, RecordId};
 use crate::util::digest::mix;
@@ -84,11 +85,16 @@ impl<'a> Key<'a> {
     }
 
     fn unpack(self) -> Write {
-        let ([writer, number, time, until, branch, stamp, period], value) = unpack_numbers(self.packed);
+        let ([writer, number, time, until, branch, stamp, period, lineage_bytes], rest) =
+            unpack_numbers(self.packed);
+        let (lineage, value) = rest.split_at(lineage_bytes as usize);
+        let lineage =
+            (!lineage.is_empty()).then(|| Lineage::read(&mut Reader::new(lineage), "lineage").expect(INTACT));
         Write {
             dot: Dot { writer: self.table.interner.value(writer as u32), number },
             time,
             until,
+            lineage: lineage.unwrap_or_default(),
             stamp: Stamp { branch: self.table.interner.value(branch as u32), time: stamp },
             period: Period { bits: period as u32 },
             what: Payload::from_encoded(value),
@@ -168,21 +174,23 @@ impl KeyTable {
         let packed = writes.first().filter(|write| writes.len() == 1 && write.what.len() <= PACKED_BYTES_MAX);
         let mut record = Vec::with_capacity(64 + key.len() + packed.map_or(0, |write| write.what.len()));
         Writer::rpc(&mut record).str(key);
-        let Some(Write { dot, time, until, what, stamp, period }) = packed else {
+        let Some(Write { dot, time, until, what, lineage, stamp, period }) = packed else {
             return (record, Some(writes));
         };
         let [writer, branch] = [dot.writer, stamp.branch].map(|value| self.interner.acquire(value).into());
+        let lineage = if lineage.is_empty() { Vec::new() } else { wire::encode(lineage) };
         pack_numbers(
-            [writer, dot.number, *time, *until, branch, stamp.time, period.bits.into()],
+            [writer, dot.number, *time, *until, branch, stamp.time, period.bits.into(), lineage.len() as u64],
             &mut record,
         );
+        record.extend_from_slice(&lineage);
         record.extend_from_slice(what.bytes());
         (record, None)
     }
 }
 
 /// Writes a byte that marks the nonzero numbers, followed by those numbers.
-fn pack_numbers(numbers: [u64; 7], record: &mut Vec<u8>) {
+fn pack_numbers(numbers: [u64; 8], record: &mut Vec<u8>) {
     record.push(numbers.iter().rfold(0, |mask, number| mask << 1 | u8::from(*number != 0)));
     for number in numbers.into_iter().filter(|number| *number != 0) {
         varint::write(number, record);
@@ -227,6 +235,7 @@ mod tests {
             time: mix(drawn) >> 8,
             until: step % 2 * drawn,
             what: Payload::register(&value),
+            lineage: Lineage { continued_at: step % 3, ancestors: Vec::new() },
             stamp: Stamp { branch: mix(step / 70), time: step },
             period: Period { bits: drawn as u32 },
         }

@@ -17,24 +17,23 @@ pub const NAME_BYTES_MAX: usize = 1024;
 pub const VALUE_BYTES_MAX: usize = 1 << 20;
 /// Maximum number of elements in a set, or fields in a map.
 pub const PARTS_MAX: usize = 4096;
-/// Maximum number of parts in a counter. Each process that has changed the counter has a part, until that part is
-/// older than [`RETENTION`] and is folded.
+/// Maximum number of parts in a counter. Each process that has changed the counter has a part.
 pub const COUNTER_PARTS_MAX: usize = 10 * PARTS_MAX;
 /// Maximum number of concurrent values for one key. Beyond this limit, the oldest are dropped.
 pub const CONFLICTS_MAX: usize = 8;
 /// Maximum number of edits in one command.
 pub const EDITS_MAX: usize = 4096;
-/// Maximum number of entries in the version vector. Beyond this limit, the oldest writers are forgotten, and their
-/// deleted writes may reappear when a member that was offline returns.
-pub const WRITERS_MAX: usize = 1 << 18;
-/// Maximum number of ranges that do not fit in the entries of the version vector. Beyond this limit, the oldest writers
-/// with such ranges are forgotten, as with [`WRITERS_MAX`].
+/// Maximum number of entries in the version vector. Beyond this limit, new processes cannot write. Up to twice as many are
+/// accepted from other replicas.
+pub const WRITERS_MAX: usize = 1 << 21;
+/// Maximum number of ranges from one comparison that do not fit in the entries of the version vector. A replica keeps up
+/// to twice as many.
 pub const OVERFLOW_MAX: usize = 2 * KEYS_MAX;
-/// How long the version vector keeps a writer that has no live writes, and how long a counter keeps an unchanged part.
-/// Only the time in which replicas run together counts.
+/// How long Thane 0.1.1 keeps a writer that has no live writes.
+#[deprecated(note = "the store never forgets a writer")]
 pub const RETENTION: Duration = Duration::from_secs(14 * 86_400);
-/// Maximum number of branches that a replica tracks. A branch is a period in which a cluster ran without interruption.
-/// The writers of earlier branches stay in the version vector.
+/// Maximum number of periods of uninterrupted operation that Thane 0.1.1 tracks.
+#[deprecated(note = "the store never forgets a writer")]
 pub const BRANCHES_MAX: usize = 32;
 /// Maximum number of open watches on one member.
 pub const WATCHES_MAX: usize = 4096;

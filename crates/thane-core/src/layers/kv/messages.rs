@@ -7,8 +7,9 @@ use thane_wire::msgpack::Kind;
 use thane_wire::wire::{self, Flat, Form, Last, Reader, Unbounded, Wire, Writer, wire};
 
 use super::hash_tree::{self, HashRange};
+use super::legacy::{Branches, Period, Stamp};
 use super::limits::{KEY_BYTES_MAX, TURN_BYTES_MAX};
-use super::timeline::{Branches, Period, Stamp};
+use super::lineage::Lineage;
 use super::version_vector;
 use super::write::{Dot, Write};
 use crate::layers::replication::{self, Behind, MessagePart};
@@ -76,19 +77,17 @@ pub(crate) enum Part {
     Known { writer: u64, prints: Vec<(u64, u64)> },
     /// The sender is loading or stale. `has_own_data` is false if all of its data was copied from other members.
     Behind { has_own_data: bool },
-    /// The sender's present moment, and its progress on each branch.
+    /// The sender's [horizons](super::legacy). Only Thane 0.1.1 reads `now`.
     Timeline { now: Stamp, branches: Branches },
-    /// The sender has received these writes from their author, and has given them these stamps.
-    Receipts(Vec<(Dot, Stamp)>),
     /// The stamps and periods of the writes in the preceding part. Decoding moves them into those writes.
     Stamps(Vec<(Stamp, Period)>),
+    /// Like [`Part::Stamps`], but with the lineage of each write.
+    Lineages(Vec<Lineage>),
     // ---- in sessions ----
     /// Hashes of the parts of the version vector. The reply has the parts that differ.
     VersionVectorHashes(Vec<u64>),
     /// Parts of the version vector.
     VersionVector(Vec<(u64, IntervalSet)>),
-    /// The stamps of the entries in the preceding [`Part::VersionVector`].
-    WriterStamps(Vec<Stamp>),
     /// A page of a writer's [overflow](super::overflow). An empty page is the last.
     Overflow { writer: u64, numbers: IntervalSet },
     /// Requests the page of the overflow that begins at this dot. In a reply, the request must be repeated.
@@ -118,6 +117,7 @@ pub(crate) enum Part {
     Writes { key: Arc<str>, writes: Vec<Write>, left: Vec<u64> },
 }
 
+// Thane 0.1.1 also sends the parts 22 and 24, so those numbers must not be reused.
 wire! {
     struct Digests { contents, seen }
     struct ChangeId { dot, deletes }
@@ -144,18 +144,17 @@ wire! {
         19 Known { writer, prints: Flat<2> },
         20 Behind { has_own_data },
         21 Timeline { now, branches: Flat<2> },
-        22 Receipts(receipts: Flat<3>),
         23 Stamps(stamps: Flat<2>),
-        24 WriterStamps(stamps: Unbounded),
         25 KeyCount(keys),
         26 Bulk { after, keys },
         27 Overflow { writer, numbers },
-        28 OverflowFrom(dot)
+        28 OverflowFrom(dot),
+        29 Lineages(lineages: Unbounded)
     }
 }
 
 impl Part {
-    pub(crate) fn writes_mut(&mut self) -> &mut [Write] {
+    fn writes_mut(&mut self) -> &mut [Write] {
         match self {
             Self::Change { change, .. } => change.write.as_mut_slice(),
             Self::Writes { writes, .. } => writes,
@@ -178,7 +177,7 @@ impl MessagePart for Part {
         if let Self::Behind { has_own_data } = *self { Some(Behind { has_own_data }) } else { None }
     }
 
-    /// Appends the part, followed by the stamps of its writes.
+    /// Appends the part, followed by the stamps and lineages of its writes.
     fn encode(&self, bytes: &mut Vec<u8>) {
         wire::write_part(self, bytes);
         let writes = match self {
@@ -186,19 +185,34 @@ impl MessagePart for Part {
             Self::Writes { writes, .. } => writes,
             _ => &[],
         };
-        if writes.iter().any(|write| write.stamp != Stamp::PINNED) {
+        if writes.iter().any(|write| write.stamp != Stamp::NONE) {
             let stamps = writes.iter().map(|write| (write.stamp, write.period)).collect();
             wire::write_part(&Self::Stamps(stamps), bytes);
         }
+        if writes.iter().any(|write| !write.lineage.is_empty()) {
+            let lineages = writes.iter().map(|write| write.lineage.clone()).collect();
+            wire::write_part(&Self::Lineages(lineages), bytes);
+        }
     }
 
-    /// Moves each list of stamps into the writes that precede it.
+    /// Moves each list of stamps or lineages into the writes that precede it.
     fn read_all(r: &mut Reader<'_>) -> Result<Vec<Self>, DecodeError> {
         let mut parts: Vec<Self> = wire::read_parts(r)?;
         parts.dedup_by(|part, previous| {
-            let Self::Stamps(stamps) = part else { return false };
-            for (write, stamp) in previous.writes_mut().iter_mut().zip(stamps) {
-                (write.stamp, write.period) = *stamp;
+            let writes = previous.writes_mut().iter_mut();
+            match part {
+                Self::Stamps(stamps) => {
+                    // A pending stamp would make Thane 0.1.1 date the write.
+                    for (write, stamp) in writes.zip(stamps).filter(|(_, (stamp, _))| stamp.branch != 0) {
+                        (write.stamp, write.period) = *stamp;
+                    }
+                }
+                Self::Lineages(lineages) => {
+                    for (write, lineage) in writes.zip(lineages) {
+                        write.lineage = std::mem::take(lineage);
+                    }
+                }
+                _ => return false,
             }
             true
         });

@@ -25,8 +25,9 @@ impl Overflow {
         self.ends.len()
     }
 
-    pub(crate) fn first_writer(&self) -> Option<u64> {
-        self.ends.first_key_value().map(|(first, _)| first.writer)
+    /// Iterates over the first dot and the end of each range, in order.
+    pub(crate) fn ranges(&self) -> impl Iterator<Item = (Dot, u64)> {
+        self.ends.iter().map(|(first, end)| (*first, *end))
     }
 
     pub(crate) fn has(&self, dot: Dot) -> bool {

@@ -1,19 +1,18 @@
 //! Persistence of a replica: a row for each write, for each entry of the version vector, and for each range in its overflow.
 
 use std::sync::Arc;
-use std::time::Duration;
 
 use bytes::Bytes;
 use thane_wire::wire::{Flat, Form, Reader, Wire, Writer};
 use thane_wire::{DecodeError, Error};
 
 use super::contents::Contents;
+use super::legacy::{Base, Horizons, Legacy, Period, Stamp};
 use super::limits::KEY_BYTES_MAX;
+use super::lineage::Lineage;
 use super::replica::Replica;
 use super::steps::STEPS_MAX;
-use super::timeline::{Period, Stamp};
-use super::timer;
-use super::write::{Base, Dot, Write};
+use super::write::{Dot, Write};
 use crate::api::notice::Level;
 use crate::layer::LayerContext;
 use crate::layer::rows::Changes;
@@ -27,13 +26,11 @@ const BEHIND: usize = 2048;
 /// Maximum number of individual writes in the backlog. Rewriting a whole key costs the database more, so this leaves room for
 /// the message that makes anti-entropy wait.
 const SINGLE_WRITES_MAX: usize = BEHIND + STEPS_MAX;
-/// How long a stamp waits before it is written, so that receipts do not double the number of disk syncs.
-const CONFIRMED_DELAY: Duration = Duration::from_millis(100);
 const NOTICES: Notices = Notices { what: "the store", failed: "kv_disk", recovered: "kv_disk_again" };
 
 /// The first byte of each row's key. Rows are restored in this order, after the version.
 mod row {
-    /// The progress on each branch of the timeline.
+    /// The [horizons](super::super::legacy).
     pub(super) const BRANCHES: u8 = b'b';
     /// One range in the overflow of the version vector.
     pub(super) const OVERFLOW: u8 = b'o';
@@ -69,8 +66,6 @@ impl Item {
 #[derive(Debug, Default)]
 pub(super) struct Persistence {
     pub(super) journal: Journal<Item>,
-    /// Writes whose stamp or base has changed, and that are not in the journal yet.
-    confirmed: Vec<(Arc<str>, Dot)>,
 }
 
 impl Persistence {
@@ -85,29 +80,8 @@ impl Persistence {
         self.journal.changed(|| Item::Writes(key.into()));
     }
 
-    pub(super) fn write_confirmed(&mut self, cx: &mut LayerContext<'_>, key: Arc<str>, dot: Dot) {
-        if self.journal.is_on() {
-            if self.confirmed.is_empty() {
-                // The number of timers is far below the limit.
-                _ = cx.set_timer(timer::CONFIRMED, CONFIRMED_DELAY);
-            }
-            self.confirmed.push((key, dot));
-        }
-    }
-
-    pub(super) fn save_confirmed(&mut self) {
-        for (key, dot) in std::mem::take(&mut self.confirmed) {
-            self.write_changed(&key, dot);
-        }
-    }
-
-    pub(super) fn timeline_changed(&mut self) {
+    pub(super) fn horizons_changed(&mut self) {
         self.journal.changed(|| Item::Branches);
-    }
-
-    /// Marks the restored branches as obsolete.
-    pub(super) fn timeline_outdated(&mut self) {
-        self.journal.restored_outdated(Item::Branches);
     }
 
     /// Marks a restored row as obsolete.
@@ -118,11 +92,6 @@ impl Persistence {
 
     pub(super) fn writer_changed(&mut self, writer: u64) {
         self.journal.changed(|| Item::Seen(writer));
-    }
-
-    /// The number of changes that wait for a working disk.
-    pub(super) fn waiting(&self) -> usize {
-        if self.journal.is_healthy() { self.confirmed.len() + self.journal.backlog() } else { 0 }
     }
 
     pub(super) fn is_behind(&self) -> bool {
@@ -155,16 +124,23 @@ fn read_write_key(key: &[u8]) -> Option<(&str, Dot)> {
 }
 
 /// Writes the value of a write's row. A lease is followed by its expiry time on this member's clock, because the
-/// writer's clock may differ. The stamp, the period and the base come last. Earlier releases ignore these fields.
-fn write_row(contents: &Contents, key: &str, write: &Write, w: &mut Writer<'_>) {
+/// writer's clock may differ. The stamp, the period, and the base or the lineage come last. Earlier releases ignore the
+/// fields that they do not know.
+fn write_row(contents: &Contents, legacy: &Legacy, key: &str, write: &Write, w: &mut Writer<'_>) {
     write.write(w);
     let ends = (write.until > 0).then(|| contents.local_expiry(key, write.dot)).flatten();
-    if write.stamp != Stamp::PINNED {
-        write.stamp.write(w.uint(ends.unwrap_or(write.until)));
-        write.period.write(w);
-        contents.base(write.dot).inspect(|base| base.write(w));
-    } else if let Some(ends) = ends {
-        w.uint(ends);
+    let base = legacy.bases.get(&write.dot);
+    if write.stamp == Stamp::NONE && base.is_none() && write.lineage.is_empty() {
+        ends.inspect(|ends| _ = w.uint(*ends));
+        return;
+    }
+    let stamp = if base.is_some() { Stamp::PENDING } else { write.stamp };
+    stamp.write(w.uint(ends.unwrap_or(write.until)));
+    write.period.write(w);
+    if let Some((_, base)) = base {
+        base.write(w);
+    } else if !write.lineage.is_empty() {
+        write.lineage.write(w);
     }
 }
 
@@ -189,7 +165,7 @@ pub(crate) fn persisted_values(rows: &[(Bytes, Bytes)]) -> impl Iterator<Item = 
 impl Replica {
     /// Starts the next record, unless one is in flight.
     pub(super) fn persist(&mut self, cx: &mut LayerContext<'_>, contents: &Contents) {
-        let Self { persistence, seen, timeline, .. } = self;
+        let Self { persistence, seen, legacy, .. } = self;
         for first in seen.overflow.take_changed() {
             persistence.journal.changed(|| Item::Overflow(first));
         }
@@ -198,13 +174,15 @@ impl Replica {
                 Item::Writes(key) => {
                     changes.remove_all(&writes_prefix(key));
                     for write in &*contents.get(key) {
-                        changes.put_with(&write_key(key, write.dot), |w| write_row(contents, key, write, w));
+                        changes.put_with(&write_key(key, write.dot), |w| {
+                            write_row(contents, legacy, key, write, w);
+                        });
                     }
                 }
                 Item::Write(key, dot) => {
                     let row = write_key(key, *dot);
                     match &contents.write(key, *dot) {
-                        Some(write) => changes.put_with(&row, |w| write_row(contents, key, write, w)),
+                        Some(write) => changes.put_with(&row, |w| write_row(contents, legacy, key, write, w)),
                         None => changes.remove_one(&row),
                     }
                 }
@@ -217,17 +195,13 @@ impl Replica {
                 }
                 Item::Seen(writer) => {
                     let row = [&[row::SEEN][..], &writer.to_be_bytes()].concat();
-                    let stamp = seen.stamp(*writer).filter(|stamp| *stamp != Stamp::PINNED);
                     match seen.of(*writer) {
-                        Some(numbers) => changes.put_with(&row, |w| {
-                            numbers.write(w);
-                            stamp.inspect(|stamp| stamp.write(w));
-                        }),
+                        Some(numbers) => changes.put_with(&row, |w| numbers.write(w)),
                         None => changes.remove_one(&row),
                     }
                 }
                 Item::Branches => {
-                    changes.put_with(&[row::BRANCHES], |w| Flat::<2>::write(&timeline.branches(), w));
+                    changes.put_with(&[row::BRANCHES], |w| Flat::<2>::write(&legacy.horizons.branches(), w));
                 }
             }
             true
@@ -253,9 +227,8 @@ impl Replica {
             let r = &mut Reader::new(value);
             let restored = match key.split_first() {
                 Some((&VERSION_ROW, _)) => self.persistence.journal.restore_version(value, NOTICES.what)?,
-                Some((&row::BRANCHES, _)) => {
-                    Flat::<2>::read(r, "branches").map(|branches| self.timeline.merge(&branches))
-                }
+                Some((&row::BRANCHES, _)) => Flat::<2>::read(r, "branches")
+                    .map(|branches: Vec<_>| _ = self.legacy.horizons.merge(&branches)),
                 Some((&row::OVERFLOW, first)) => self.restore_overflow(first, r),
                 Some((&row::SEEN, writer)) => self.restore_seen(writer, r),
                 Some((&row::WRITE, rest)) => self.restore_write_row(cx.now(), contents, rest, r),
@@ -286,7 +259,6 @@ impl Replica {
         let numbers = IntervalSet::read(r, "numbers")?;
         let writer = writer.try_into().map(u64::from_be_bytes).or(Err(DecodeError::Truncated))?;
         self.seen.add_all(writer, &numbers);
-        self.seen.set_stamp(writer, Stamp::read(r, "stamp").unwrap_or(Stamp::PINNED));
         Ok(())
     }
 
@@ -300,22 +272,26 @@ impl Replica {
         match (read_write_key(key), Write::read(r, "write")) {
             (Some((key, dot)), Ok(write)) if write.dot == dot => {
                 let ends = if r.is_empty() { None } else { r.u64("expiry").ok() };
-                let stamp = Stamp::read(r, "stamp").unwrap_or(Stamp::PINNED);
-                let period = Period::read(r, "period").unwrap_or(Period::NONE);
-                self.restore_write(now, contents, key, Write { stamp, period, ..write }, ends);
-                if let Ok(base) = Base::read(r, "base") {
-                    contents.set_base(dot, base);
+                let stamp =
+                    Stamp::read(r, "stamp").ok().filter(|stamp| stamp.branch != 0).unwrap_or_default();
+                let period = Period::read(r, "period").unwrap_or_default();
+                if let Ok(base) = Base::read(&mut r.clone(), "base") {
+                    self.legacy.bases.insert(dot, (key.into(), base));
                 }
+                let lineage = Lineage::read(r, "lineage").unwrap_or_default();
+                self.restore_write(now, contents, key, Write { lineage, stamp, period, ..write }, ends);
                 Ok(())
             }
             (found, write) => {
                 // Forget the write's dot. Otherwise this replica would report the write as deleted, and its peers would
                 // delete it too.
-                match found {
-                    Some((_, Dot { writer, number })) => self.seen.forget(writer, number..number + 1),
-                    None => self.seen.clear(),
+                if let Some((_, dot)) = found {
+                    self.seen.forget(dot.writer, dot.number..dot.number + 1);
+                    self.legacy.awaited.insert(dot);
+                } else {
+                    self.seen.clear();
+                    self.legacy.horizons = Horizons::default();
                 }
-                self.timeline.reset();
                 write.and(Err(DecodeError::Malformed("its key does not match its row")))
             }
         }
@@ -324,7 +300,11 @@ impl Replica {
 
 #[cfg(test)]
 mod tests {
+    use std::time::Duration;
+
     use super::*;
+    use crate::layers::kv::lineage::Ancestor;
+    use crate::layers::kv::write::Payload;
 
     #[test]
     fn rows_are_found_by_key_and_write() {
@@ -348,26 +328,46 @@ mod tests {
     #[test]
     fn the_row_of_a_lease_ends_with_its_local_expiry_time() {
         let (mut contents, dot) = (Contents::default(), Dot { writer: 1, number: 2 });
-        let write = Write::new(dot, 3, 4, super::super::write::Payload::register(b"x"));
+        let write = Write::new(dot, 3, 4, Payload::register(b"x"));
         contents.add("key", write.clone());
         contents.end_at("key", dot, Time::from_start(Duration::from_millis(9)));
         contents.epoch = 100;
         let mut row = Vec::new();
-        write_row(&contents, "key", &write, &mut Writer::rpc(&mut row));
+        write_row(&contents, &Legacy::default(), "key", &write, &mut Writer::rpc(&mut row));
         assert_eq!(row, [&thane_wire::wire::encode(&write)[..], &[109]].concat());
     }
 
+    /// Restores a counter's row that ends with these bytes, and checks that it is written back unchanged.
+    fn restore_row(ending: &[u8]) -> (Legacy, Write) {
+        let dot = Dot { writer: 1, number: 2 };
+        let row =
+            [&thane_wire::wire::encode(&Write::new(dot, 3, 0, Payload::counter(8)))[..], ending].concat();
+        let mut replica = Replica::default();
+        let mut contents = Contents::default();
+        let key = write_key("key", dot);
+        replica.restore_write_row(Time::ZERO, &mut contents, &key[1..], &mut Reader::new(&row)).unwrap();
+
+        let write = contents.write("key", dot).unwrap();
+        let mut again = Vec::new();
+        write_row(&contents, &replica.legacy, "key", &write, &mut Writer::rpc(&mut again));
+        assert_eq!(again, row);
+        (replica.legacy, write)
+    }
+
     #[test]
-    fn the_row_of_a_pending_count_ends_with_its_stamp_and_its_base() {
-        let (mut contents, dot) = (Contents::default(), Dot { writer: 1, number: 2 });
-        let what = super::super::write::Payload::counter(8);
-        let write = Write { stamp: Stamp::PENDING, ..Write::new(dot, 3, 0, what) };
-        contents.add("key", write.clone());
-        contents.set_base(dot, Base { number: 1, sum: 5, stamp: Stamp { branch: 6, time: 7 } });
-        let mut row = Vec::new();
-        write_row(&contents, "key", &write, &mut Writer::rpc(&mut row));
-        let added = [0, 0x92, 0, 1, 0, 0x93, 1, 5, 0x92, 6, 7];
-        assert_eq!(row, [&thane_wire::wire::encode(&write)[..], &added].concat());
+    fn the_first_format_of_a_base_is_restored() {
+        let (legacy, write) = restore_row(&[0, 0x92, 0, 1, 0, 0x93, 1, 5, 0x92, 6, 7]);
+        assert_eq!(
+            legacy.bases[&write.dot].1,
+            Base { number: 1, sum: 5, stamp: Stamp { branch: 6, time: 7 } }
+        );
+    }
+
+    #[test]
+    fn the_first_format_of_a_lineage_is_restored() {
+        let (_, write) = restore_row(&[0, 0x92, 0, 0, 0, 0x92, 9, 0x91, 0x93, 4, 5, 6]);
+        let ancestors = vec![Ancestor { dot: Dot { writer: 4, number: 5 }, print: 6 }];
+        assert_eq!(write.lineage, Lineage { continued_at: 9, ancestors });
     }
 
     #[test]

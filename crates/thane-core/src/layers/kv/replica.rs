@@ -6,17 +6,18 @@
 use std::time::Duration;
 
 use super::anti_entropy::AntiEntropy;
+use super::backup::Restoring;
 use super::contents::Contents;
-use super::folding::Folding;
-use super::identity::{Identity, print_of, short};
+use super::counters::{OwnParts, Reset};
+use super::identity::{Identity, short_print};
 use super::key_table::hash_of;
+use super::legacy::Legacy;
+use super::limits::WRITERS_MAX;
 use super::messages::{Change, ChangeId, Digests, Message, Part, WriteRef};
 use super::persistence::Persistence;
-use super::retention::Retention;
 use super::session::Session;
 use super::shared::{DIRECTORY_PREFIX, Imports, Scope, Terms};
 use super::steps::find;
-use super::timeline::{Stamp, Timeline};
 use super::timer;
 use super::version_vector::VersionVector;
 use super::write::{Dot, TIME_MAX, Write};
@@ -66,11 +67,9 @@ pub(super) struct Replica {
     pub(super) anti_entropy: AntiEntropy,
     pub(super) judge: Judge,
     pub(super) persistence: Persistence,
-    pub(super) timeline: Timeline,
-    pub(super) retention: Retention,
-    /// The timeline's [mark](Timeline::expiry_mark) when expired records were last dropped.
-    pub(super) swept_at: u64,
-    pub(super) folding: Folding,
+    pub(super) own_parts: OwnParts,
+    pub(super) restoring: Restoring,
+    pub(super) legacy: Legacy,
     /// Some writes were rejected because the store is full.
     pub(super) leaves_out: bool,
 }
@@ -88,9 +87,23 @@ impl Replica {
         self.epoch = shown.saturating_sub(milliseconds(now.since_start()));
     }
 
-    /// Returns the timestamp for a new write: a hybrid of wall clock and logical clock, later than any seen so far.
+    /// The latest timestamp that is plausible by this member's clock.
+    fn time_max(&self, now: Time) -> u64 {
+        self.clock(now).saturating_mul(1000).saturating_add(AHEAD_MAX)
+    }
+
+    /// Advances the logical clock to a write's timestamp, unless that comes from a clock that is far ahead.
+    fn witness(&mut self, now: Time, write: &Write) {
+        if write.written_at() < self.time_max(now) {
+            self.latest = self.latest.max(write.written_at());
+        }
+    }
+
+    /// Returns the timestamp for a new write: a hybrid of wall clock and logical clock, later than any plausible one so far.
     pub(super) fn next_time(&mut self, now: Time) -> u64 {
-        self.latest = (self.latest + 1).max(self.clock(now).saturating_mul(1000)).min(TIME_MAX);
+        // This member's own clock may have been ahead, and corrected since.
+        let after = if self.latest < self.time_max(now) { self.latest } else { 0 };
+        self.latest = (after + 1).max(self.clock(now).saturating_mul(1000)).min(TIME_MAX);
         self.latest
     }
 
@@ -131,39 +144,32 @@ impl Replica {
 
     /// Removes a write that was replaced or deleted. Returns true if this replica did not know that yet.
     pub(super) fn remove(&mut self, contents: &mut Contents, key: &str, dot: Dot) -> bool {
-        let Some(Write { stamp, .. }) = self.discard(contents, key, dot) else {
-            return self.mark_seen(dot, self.stamp());
-        };
-        self.touch(dot.writer, if self.timeline.is_stranded(stamp) { Stamp::PINNED } else { self.stamp() });
-        true
+        self.discard(contents, key, dot).is_some() || !self.seen.is_exhausted() && self.mark_seen(dot)
     }
 
-    /// Like [`Self::remove`], but does not extend the retention of the writer. Returns the write if it was present.
+    /// Like [`Self::remove`], but does nothing if the write is not present. Otherwise, returns the write.
     pub(super) fn discard(&mut self, contents: &mut Contents, key: &str, dot: Dot) -> Option<Write> {
         let write = contents.remove(key, dot)?;
         self.persistence.write_changed(key, dot);
-        self.mark_seen(dot, write.stamp);
+        self.mark_seen(dot);
+        self.end_ancestors(contents, key, &write.lineage.ancestors);
+        self.part_removed(contents, key, &write);
         Some(write)
     }
 
     /// Adds a dot to the version vector. Returns true if it is new.
-    pub(super) fn mark_seen(&mut self, dot: Dot, stamp: Stamp) -> bool {
+    pub(super) fn mark_seen(&mut self, dot: Dot) -> bool {
         let is_news = self.seen.add(dot);
         if is_news {
             self.persistence.writer_changed(dot.writer);
-            self.touch(dot.writer, stamp);
         }
         is_news
     }
 
     /// Adds a set of a writer's numbers to the version vector.
-    pub(super) fn mark_all_seen(&mut self, writer: u64, numbers: &IntervalSet, stamp: Stamp) {
-        let is_news = self.seen.add_all(writer, numbers);
-        if is_news {
+    pub(super) fn mark_all_seen(&mut self, writer: u64, numbers: &IntervalSet) {
+        if !self.seen.is_exhausted() && self.seen.add_all(writer, numbers) {
             self.persistence.writer_changed(writer);
-        }
-        if is_news || stamp != Stamp::PENDING {
-            self.touch(writer, stamp);
         }
     }
 
@@ -178,47 +184,53 @@ impl Replica {
         is_covered: bool,
         left: Option<Duration>,
     ) -> bool {
-        let Write { dot, stamp, .. } = write;
+        let dot = write.dot;
         if self.has_seen(contents, key, dot) {
             return false;
         }
-        if self.timeline.is_behind_horizon(stamp) {
-            cx.counters().kv_writes_outdated += 1;
+        let Terms { keys_max, bytes_max, .. } = self.scope.terms();
+        let is_full = contents.bytes() > 2 * bytes_max || contents.visible_len() > 2 * keys_max;
+        let is_own = dot.writer == self.identity.author.writer;
+        if (is_full || self.seen.is_exhausted()) && !is_own {
+            self.refuse(cx);
             return false;
         }
         let lasts = (write.until > 0).then(|| {
             let whole = self.lasts(cx.now(), &write);
             left.map_or(whole, |left| left.min(whole))
         });
-        if lasts.is_some_and(|lasts| lasts.is_zero()) {
-            return self.mark_seen(dot, stamp);
+        let has_expired = lasts.is_some_and(|lasts| lasts.is_zero());
+        if has_expired || contents.has_descendant(key, &write) || contents.is_reset(key, &write) {
+            self.mark_seen(dot);
+            self.end_ancestors(contents, key, &write.lineage.ancestors);
+            return has_expired;
         }
-        let Terms { keys_max, bytes_max, .. } = self.scope.terms();
-        if contents.bytes() > 2 * bytes_max || contents.len() > 2 * keys_max {
-            self.refuse(cx);
+        if self.legacy.is_ambiguous(&write) || !self.admit_fold(contents, key, &write) {
             return false;
         }
-        if !self.admit_fold(contents, key, &write) {
-            return false;
-        }
-        if write.time < self.clock(cx.now()).saturating_mul(1000).saturating_add(AHEAD_MAX) {
-            self.latest = self.latest.max(write.time);
-        }
+
+        self.witness(cx.now(), &write);
         self.identity.took(hash_of(key), &write);
         let what = write.what.clone();
+        let ancestors = write.lineage.ancestors.clone();
         contents.add(key, write);
         self.persistence.write_changed(key, dot);
         // A live write needs no entry in the overflow: its dot is recorded when it is removed.
         if !is_covered && !self.seen.is_full(dot.writer) {
-            self.mark_seen(dot, stamp);
-        }
-        if let Some(oldest) = contents.surplus(key, &what) {
-            cx.counters().kv_conflicts_dropped += 1;
-            self.remove(contents, key, oldest);
+            self.mark_seen(dot);
         }
         if let Some(lasts) = lasts {
             contents.end_at(key, dot, cx.now() + lasts);
             Self::schedule_expiry(cx, contents);
+        }
+
+        self.remove_ancestors(contents, key, &ancestors);
+        if let Some(reset) = Reset::parse(key) {
+            self.apply_reset(contents, reset);
+        }
+        if let Some(oldest) = contents.surplus(key, &what) {
+            cx.counters().kv_conflicts_dropped += 1;
+            self.remove(contents, key, oldest);
         }
         true
     }
@@ -229,7 +241,7 @@ impl Replica {
         if !std::mem::replace(&mut self.leaves_out, true) {
             cx.notice(Level::Error, "kv_full", || {
                 format!(
-                    "{name} has reached twice its capacity ({keys_max} keys, {} MiB), so writes from other \
+                    "{name} has reached twice its capacity ({keys_max} keys, {} MiB, {WRITERS_MAX} writers), so writes from other \
                     members are dropped here; delete some keys",
                     bytes_max >> 20
                 )
@@ -257,19 +269,15 @@ impl Replica {
             let left = left.max(self.scope.restored_lease_min(key));
             if left.is_zero() {
                 self.expired_while_down(key, dot);
-                if self.timeline.is_behind_horizon(write.stamp) {
-                    self.timeline.reset();
-                    self.persistence.timeline_outdated();
-                }
                 return;
             }
             let at = now + left.min(self.lasts(now, &write));
-            self.latest = self.latest.max(write.time);
+            self.witness(now, &write);
             contents.restore(key, write);
             contents.end_at(key, dot, at);
             return;
         }
-        self.latest = self.latest.max(write.time);
+        self.witness(now, &write);
         self.identity.restored(hash_of(key), &write);
         contents.restore(key, write);
     }
@@ -278,21 +286,10 @@ impl Replica {
     /// replicas still have the lease, so it must not be reported to them as deleted.
     fn expired_while_down(&mut self, key: &str, dot: Dot) {
         self.persistence.is_over(key, dot);
+        self.legacy.awaited.insert(dot);
         // Members that run earlier releases forget the first ranges of an entry with too many gaps.
         if self.seen.of(dot.writer).is_some_and(|seen| seen.ranges().len() < GAPS_MAX / 2) {
             self.seen.forget(dot.writer, dot.number..dot.number + 1);
-        }
-    }
-
-    /// Bounds the version vector, in case too many of its writers are pinned.
-    pub(super) fn forget_oldest_writers(&mut self, cx: &mut LayerContext<'_>) {
-        while let Some(writer) = self.seen.evict_oldest() {
-            self.persistence.writer_changed(writer);
-            cx.counters().kv_writers_given_up += 1;
-            cx.notice(Level::Warn, "kv_writers", || {
-                "the store's version vector is full; deleted values from the oldest writers may reappear when a member \
-                    that was offline returns".to_owned()
-            });
         }
     }
 
@@ -323,7 +320,7 @@ impl Replica {
         for (dot, print) in change.replaced() {
             let here = contents.write(&change.key, dot);
             let is_meant = match &here {
-                Some(here) => print == 0 || print == short(print_of(hash_of(&change.key), here)),
+                Some(here) => print == 0 || print == short_print(&change.key, here),
                 None => !self.identity.is_given_up(dot, print),
             };
             if is_meant {
@@ -332,9 +329,7 @@ impl Replica {
             }
         }
         if let Some(write) = &change.write {
-            // The stamp of a local write is only a proposal until a receipt arrives.
-            let stamp = if by.is_none() && write.stamp.is_dated() { Stamp::PENDING } else { write.stamp };
-            is_news |= self.add(cx, contents, &change.key, Write { stamp, ..write.clone() }, false, None);
+            is_news |= self.add(cx, contents, &change.key, write.clone(), false, None);
         }
         contents.watches.is_first_copy = false;
         let announced = self.rumors.arrived(&id);
@@ -406,7 +401,7 @@ impl Replica {
 
     /// Whether a write was made before this member started. Gossip may still be spreading it.
     pub(super) fn is_older(&self, write: &Write) -> bool {
-        write.time / 1000 < self.epoch
+        write.written_at() / 1000 < self.epoch
     }
 
     /// Whether a large write was announced and is being fetched.
@@ -450,9 +445,9 @@ impl Replica {
         contents: &mut Contents,
         message: &[u8],
     ) -> Heard {
-        let Ok((by, mut parts)) = cx.check_sender(Message::read(message)) else { return Heard::Malformed };
+        let Ok((by, parts)) = cx.check_sender(Message::read(message)) else { return Heard::Malformed };
         self.check_identity(cx, contents, &parts);
-        self.read_stamps(cx, contents, by, &mut parts);
+        self.read_branches(cx, contents, &parts);
         let peer = self.peer(by, &parts);
         for part in parts {
             match part {
@@ -471,13 +466,13 @@ impl Replica {
                 }
                 Part::Compare(theirs) => self.handle_compare(cx, contents, &peer, theirs),
                 Part::Differ(theirs) => self.begin(cx, contents, by, theirs),
-                Part::Same => self.is_same(cx, contents, &peer),
+                Part::Same => self.is_same(cx, &peer),
                 Part::Fingerprints { writer, prints } => {
                     if let Some(objection) = self.identity.objection(writer, &prints) {
                         Message::of(cx, &objection).send(cx, by);
                     }
                 }
-                Part::Known { .. } | Part::Behind { .. } | Part::Timeline { .. } | Part::Receipts(_) => {}
+                Part::Known { .. } | Part::Behind { .. } | Part::Timeline { .. } => {}
                 _ => return Heard::Malformed,
             }
         }

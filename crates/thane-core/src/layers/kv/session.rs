@@ -3,6 +3,8 @@
 //! One rule applies to each write that only one side has: **if the other side has seen it, it was deleted; otherwise
 //! the other side receives it.**
 //!
+//! A key's new writes are added before its old writes are removed, so a session can break off at any point.
+//!
 //! Only the side that opened the session keeps state. When the session ends, that side has every write that its peer
 //! had at the start, so it can safely merge the peer's version vector from that time.
 //!
@@ -17,14 +19,14 @@ use std::time::Duration;
 use super::contents::Contents;
 use super::hash_tree::HashRange;
 use super::key_table::hash_of;
+use super::legacy::{Branches, reported_branches};
 use super::limits::{FETCHES_MAX, LISTED_MAX, OVERFLOW_MAX};
 use super::messages::{ChangeId, Message, Part, WriteRef};
 use super::replica::Replica;
-use super::retention::reported_branches;
 use super::steps::{
-    DOTS_MAX, STEPS_MAX, Step, copy, copy_in_bulk, descend, find, key_refs, refs, write_steps,
+    DOTS_MAX, STEPS_MAX, Step, copy, copy_in_bulk, descend, find, key_refs, offer_successors, refs,
+    write_steps,
 };
-use super::timeline::{Branches, Stamp};
 use super::write::{Dot, Write};
 use crate::api::notice::Level;
 use crate::api::output::StreamId;
@@ -65,8 +67,10 @@ pub(super) struct Session {
     wanted: BTreeSet<WriteRef>,
     /// The peer's version vector at the start of the session, if it was requested.
     seen: Option<BTreeMap<u64, IntervalSet>>,
-    /// The stamps of the entries in `seen`.
-    writer_stamps: Vec<Stamp>,
+    /// Writes that the peer has deleted. They stay until the other writes of their keys have arrived.
+    to_remove: BTreeSet<WriteRef>,
+    /// Writes that this replica has deleted. They are reported once the peer has the other writes of their keys.
+    to_report: Vec<WriteRef>,
     /// The number of ranges that `seen` has received from the peer's overflow.
     overflow: usize,
     /// The peer's branches at its first reply.
@@ -203,10 +207,10 @@ impl Replica {
         }
         let (before, left) = (contents.digest(), session.wanted.len() + session.todo.len());
         let (to_come, overflow) = (session.to_come, session.overflow);
+        let earlier_steps = session.todo.len();
         for part in parts {
             match part {
                 Part::VersionVector(seen) => session.seen = Some(seen.into_iter().collect()),
-                Part::WriterStamps(stamps) => session.writer_stamps = stamps,
                 Part::Overflow { writer, numbers } => session.add_overflow(writer, &numbers),
                 Part::OverflowFrom(dot) => session.todo.push_back(Step::Overflow(dot)),
                 Part::Later(span) => session.todo.push_back(Step::Look(span)),
@@ -232,9 +236,9 @@ impl Replica {
                 Part::Dead(refs) => {
                     for it in refs {
                         if session.wanted.remove(&it) && !self.identity.is_reused(it.dot) {
-                            self.mark_seen(it.dot, self.stamp());
+                            self.mark_seen(it.dot);
                         }
-                        self.accept_deletion(cx, contents, it);
+                        session.to_remove.insert(it);
                     }
                 }
                 // The peer has nothing in this range, and can later request any writes that are not sent now. A replica
@@ -251,6 +255,10 @@ impl Replica {
         // Repeat the request for the writes that did not fit in the reply.
         let wanted = std::mem::take(&mut session.wanted);
         session.todo.extend(wanted.into_iter().map(Step::Want));
+        session.withhold_deletions(contents, earlier_steps);
+        for it in session.release_deletions() {
+            self.accept_deletion(cx, contents, it);
+        }
         if session.todo.is_empty() && session.bulk_after.is_none() {
             self.finish(cx, contents, session);
             return None;
@@ -291,7 +299,7 @@ impl Replica {
     }
 
     /// Merges the peer's version vector from the start of the session, since this replica now has all of those writes.
-    fn finish(&mut self, cx: &mut LayerContext<'_>, contents: &mut Contents, session: Session) {
+    fn finish(&mut self, cx: &mut LayerContext<'_>, contents: &Contents, session: Session) {
         if session.about != Purpose::All {
             return;
         }
@@ -301,18 +309,15 @@ impl Replica {
         // The dropped writes may belong to a session that is still running.
         self.leaves_out &= self.comparisons.sessions.values().any(|other| other.about == Purpose::All);
         if has_all {
-            let stamps = session.writer_stamps.into_iter().chain(std::iter::repeat(Stamp::PINNED));
-            for ((writer, numbers), stamp) in session.seen.into_iter().flatten().zip(stamps) {
-                let is_forgotten =
-                    self.seen.of(writer).is_none() && self.is_obsolete(contents, writer, stamp);
-                if !is_forgotten && !self.identity.is_reused_writer(writer) {
-                    self.mark_all_seen(writer, &numbers, stamp);
+            for (writer, numbers) in session.seen.into_iter().flatten() {
+                if !self.identity.is_reused_writer(writer) {
+                    self.mark_all_seen(writer, &numbers);
                 }
             }
-            self.advance(cx, contents, &session.branches);
+            self.adopt_horizons(&session.branches);
         }
         if !std::mem::replace(&mut self.anti_entropy.is_complete, true) {
-            let (store, keys, with) = (self.scope.terms().name, contents.len(), &session.with);
+            let (store, keys, with) = (self.scope.terms().name, contents.visible_len(), &session.with);
             cx.notice(Level::Info, "kv_complete", || {
                 format!("{store} is complete: {keys} keys, compared with {with}")
             });
@@ -385,17 +390,22 @@ impl Replica {
                 other => self.consider(contents, &other, &mut steps),
             }
         }
+        offer_successors(contents, &mut steps);
         write_steps(contents, &mut steps, &mut message, |_| ());
         // List the writes that did not fit, so that the peer can request them. Deletions are never left out, because
         // the peer would end the session without them.
-        let (mut offered, mut dead) = (Vec::new(), Vec::new());
+        let [mut wanted, mut offered, mut dead]: [Vec<WriteRef>; 3] = Default::default();
         for step in steps {
             match step {
                 Step::Look(span) => message.push(&Part::Later(span)),
                 Step::Give(it) | Step::Offer(it) => offered.push(it),
+                Step::Want(it) => wanted.push(it),
                 Step::Dead(it) => dead.push(it),
                 _ => {}
             }
+        }
+        if !wanted.is_empty() {
+            message.push(&Part::Want(wanted));
         }
         if !dead.is_empty() {
             message.push(&Part::Dead(dead));
@@ -412,10 +422,6 @@ impl Replica {
         let entries = self.seen.others(theirs, WRITERS_PER_REPLY);
         let writers: Vec<_> = entries.iter().map(|(writer, _)| *writer).collect();
         message.push(&Part::VersionVector(entries));
-        let stamps: Vec<_> = writers.iter().filter_map(|writer| self.seen.stamp(*writer)).collect();
-        if stamps.iter().any(|stamp| *stamp != Stamp::PINNED) {
-            message.push(&Part::WriterStamps(stamps));
-        }
         for first in writers.into_iter().map(|writer| Dot { writer, number: 0 }) {
             if self.seen.overflow.from(first).next().is_some() && !message.is_full() {
                 message.push(&self.seen.overflow_page(first));
@@ -479,7 +485,6 @@ impl Replica {
         mut report: impl FnMut(Step),
     ) {
         let (dot, size) = (write.dot, write.what.len());
-        let is_outdated = self.timeline.is_behind_horizon(write.stamp);
         contents.watches.is_first_copy =
             !self.anti_entropy.is_complete && (self.is_older(&write) || !self.is_asked_for(dot));
         let is_news = self.add(cx, contents, key, write.clone(), is_covered, left);
@@ -498,10 +503,16 @@ impl Replica {
             self.was_fetched(cx, hash_of(key), dot, size);
             self.has_news(cx);
             self.comparisons.schedule.missed_by_gossip(cx, 1);
-        } else if (is_outdated || self.seen.has(dot))
-            && !contents.has(key, dot)
-            && !self.identity.is_reused(dot)
+            return;
+        }
+        if !self.has_seen(contents, key, dot)
+            && self.legacy.is_ambiguous(&write)
+            && let Some(copy) = self.set_aside(cx, contents, key, &write, left)
         {
+            self.mark_seen(dot);
+            report(Step::Give(copy));
+        }
+        if self.seen.has(dot) && !contents.has(key, dot) && !self.identity.is_reused(dot) {
             report(Step::Dead(WriteRef { hash: hash_of(key), dot }));
         }
     }
@@ -513,12 +524,11 @@ impl Replica {
         }
         contents.watches.is_first_copy = !self.anti_entropy.is_complete;
         // If the write is not present, its dot may belong to a different write.
-        if let Some(key) = find(contents, it).map(|key| Arc::<str>::from(key.name))
-            && let Some(removed) = self.discard(contents, &key, it.dot)
+        let found = find(contents, it).and_then(|key| Some((Arc::<str>::from(key.name), key.write(it.dot)?)));
+        if let Some((key, write)) = found
+            && self.secure_before_deletion(cx, contents, &key, &write)
         {
-            // The replica that deleted the write decides how long its writer is retained.
-            self.forget_if_expired(cx, contents, it.dot.writer);
-            self.note_removed(&removed);
+            self.discard(contents, &key, it.dot);
             if let Some(import) = self.imports.of(&key) {
                 import.removed.push(it.dot);
             }
@@ -542,6 +552,33 @@ impl Session {
     fn has_seen(&self, dot: Dot) -> bool {
         let numbers = self.seen.as_ref().and_then(|seen| seen.get(&dot.writer));
         numbers.is_some_and(|numbers| numbers.has_all(&(dot.number..dot.number + 1)))
+    }
+
+    /// Takes the reports of deletions out of the steps from `first` on, and offers the successors instead.
+    fn withhold_deletions(&mut self, contents: &Contents, first: usize) {
+        let mut steps = self.todo.split_off(first);
+        offer_successors(contents, &mut steps);
+        for step in steps {
+            match step {
+                Step::Dead(it) => self.to_report.push(it),
+                // If each side has deleted a write of the other, they would keep offering those to each other.
+                Step::Offer(it) if self.to_remove.contains(&it) => {}
+                other => self.todo.push_back(other),
+            }
+        }
+    }
+
+    /// Releases the deletions of the keys that have no writes left to transfer. Returns those that apply to this replica.
+    fn release_deletions(&mut self) -> BTreeSet<WriteRef> {
+        if self.to_report.is_empty() && self.to_remove.is_empty() {
+            return BTreeSet::new();
+        }
+        let busy: BTreeSet<_> = self.todo.iter().filter_map(|step| step.transfers()).collect();
+        self.todo.extend(self.to_report.extract_if(.., |it| !busy.contains(&it.hash)).map(Step::Dead));
+        let (waiting, released) =
+            std::mem::take(&mut self.to_remove).into_iter().partition(|it| busy.contains(&it.hash));
+        self.to_remove = waiting;
+        released
     }
 
     /// Adds a page of the peer's overflow to its version vector. A later page may cover writes that the peer received

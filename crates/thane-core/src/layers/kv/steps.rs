@@ -1,21 +1,21 @@
 //! The steps of an anti-entropy session, and how they are packed into messages.
 
-use std::collections::VecDeque;
+use std::collections::{BTreeSet, VecDeque};
 use std::ops::Bound;
 
 use super::contents::Contents;
 use super::hash_tree::HashRange;
 use super::key_table::Key;
-use super::limits::{LISTED_MAX, TURN_BYTES_MAX};
+use super::limits::{CONFLICTS_MAX, LISTED_MAX, TURN_BYTES_MAX};
 use super::messages::{Message, Part, SHORT, WriteRef};
-use super::write::{Dot, Write};
+use super::write::{Dot, Kind, Write};
 
 /// Larger values are offered before they are sent, since the peer may already have seen them.
 const OFFERED_FROM: usize = 16 << 10;
 /// Maximum number of writes in one list. A key may have thousands, so even a few keys can overflow a message.
 pub(super) const DOTS_MAX: usize = 4096;
 /// Maximum size of a write in bytes, excluding its value.
-const WRITE_BYTES: usize = 64;
+const WRITE_BYTES: usize = 192;
 /// Maximum number of steps that one reply may leave pending.
 pub(super) const STEPS_MAX: usize = 8192;
 
@@ -37,6 +37,33 @@ pub(super) enum Step {
     Send(WriteRef),
     Offer(WriteRef),
     Dead(WriteRef),
+}
+
+impl Step {
+    /// The hash of the key, if this step moves one of its writes to the other side.
+    pub(super) fn transfers(self) -> Option<u64> {
+        match self {
+            Self::Want(it) | Self::Give(it) | Self::Send(it) | Self::Offer(it) => Some(it.hash),
+            _ => None,
+        }
+    }
+}
+
+/// Offers the writes that may have replaced those that these steps report as deleted. A peer waits for them before it
+/// removes anything, so that a comparison that breaks off leaves no key without a value.
+pub(super) fn offer_successors(contents: &Contents, steps: &mut VecDeque<Step>) {
+    let mut successors = BTreeSet::new();
+    for step in &*steps {
+        let Step::Dead(WriteRef { hash, dot }) = *step else { continue };
+        let Some(writes) = contents.with_hash(hash).map(Key::writes) else { continue };
+        let may_succeed = |write: &&Write| {
+            writes.len() <= CONFLICTS_MAX
+                || write.what.kind() == Some(Kind::Counter) && write.dot.writer == dot.writer
+                || write.lineage.ancestors.iter().any(|ancestor| ancestor.dot == dot)
+        };
+        successors.extend(writes.iter().filter(may_succeed).map(|write| WriteRef { hash, dot: write.dot }));
+    }
+    steps.extend(successors.into_iter().map(Step::Offer));
 }
 
 pub(super) fn refs(contents: &Contents, span: HashRange) -> impl Iterator<Item = WriteRef> {

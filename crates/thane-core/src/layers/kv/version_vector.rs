@@ -9,7 +9,6 @@ use std::ops::Range;
 use super::limits::{OVERFLOW_MAX, WRITERS_MAX};
 use super::messages::{Part, SHORT};
 use super::overflow::Overflow;
-use super::timeline::Stamp;
 use super::write::Dot;
 use crate::util::copy_on_write::CopyOnWrite;
 use crate::util::digest::mix;
@@ -19,21 +18,8 @@ use crate::util::interval_set::{GAPS_MAX, IntervalSet};
 pub(crate) const PARTS: usize = 64;
 
 #[derive(Debug, Clone)]
-struct Seen {
-    numbers: IntervalSet,
-    /// When a write of this writer was last added or deleted. It is not part of the hashes.
-    stamp: Stamp,
-}
-
-impl Default for Seen {
-    fn default() -> Self {
-        Self { numbers: IntervalSet::NONE, stamp: Stamp::PENDING }
-    }
-}
-
-#[derive(Debug, Clone)]
 pub(crate) struct VersionVector {
-    by_writer: CopyOnWrite<BTreeMap<u64, Seen>>,
+    by_writer: CopyOnWrite<BTreeMap<u64, IntervalSet>>,
     /// A hash of each part.
     sums: [u64; PARTS],
     /// The lowest ranges of entries with too many gaps. They are not part of the hashes, because earlier releases drop them.
@@ -75,7 +61,7 @@ impl VersionVector {
 
     /// Changes a writer's entry. Returns true if it is different afterward.
     fn change(&mut self, writer: u64, change: impl FnOnce(&mut IntervalSet)) -> bool {
-        let seen = &mut self.by_writer.entry(writer).or_default().numbers;
+        let seen = self.by_writer.entry(writer).or_default();
         let before = digest_of_all(writer, seen);
         change(seen);
         let after = digest_of_all(writer, seen);
@@ -85,7 +71,7 @@ impl VersionVector {
     /// Updates the hashes after a writer's entry has changed by `by`. Returns false if the hashes are the same,
     /// for example because the whole change went to the overflow.
     fn has_changed(&mut self, writer: u64, mut by: u64) -> bool {
-        if let Some(Seen { numbers: seen, .. }) = self.by_writer.get_mut(&writer) {
+        if let Some(seen) = self.by_writer.get_mut(&writer) {
             if seen.ranges().len() > GAPS_MAX {
                 for range in seen.keep_last(GAPS_MAX) {
                     by = by.wrapping_sub(digest(writer, &range));
@@ -108,7 +94,7 @@ impl VersionVector {
         }
         let one = dot.number..dot.number + 1;
         let by = digest(dot.writer, &one);
-        self.by_writer.entry(dot.writer).or_default().numbers.add(one);
+        self.by_writer.entry(dot.writer).or_default().add(one);
         self.has_changed(dot.writer, by);
         true
     }
@@ -117,7 +103,7 @@ impl VersionVector {
     pub(crate) fn add_all(&mut self, writer: u64, numbers: &IntervalSet) -> bool {
         let is_new =
             self.change(writer, |seen| numbers.ranges().iter().cloned().for_each(|range| seen.add(range)));
-        for range in self.by_writer.get(&writer).into_iter().flat_map(|seen| seen.numbers.ranges()) {
+        for range in self.by_writer.get(&writer).into_iter().flat_map(IntervalSet::ranges) {
             self.overflow.remove(writer, range);
         }
         is_new
@@ -139,38 +125,23 @@ impl VersionVector {
         self.by_writer.len()
     }
 
-    /// Forgets the oldest writer if there are too many, or the oldest writer in the overflow if that is too large.
-    pub(crate) fn evict_oldest(&mut self) -> Option<u64> {
-        let writer = if self.writers() > WRITERS_MAX {
-            *self.by_writer.first_key_value()?.0
-        } else {
-            self.overflow.first_writer().filter(|_| self.overflow.len() > OVERFLOW_MAX)?
-        };
-        self.remove(writer);
-        Some(writer)
-    }
-
-    pub(crate) fn remove(&mut self, writer: u64) {
-        self.forget(writer, 0..u64::MAX);
+    /// Whether the vector has reached twice its limits. It then accepts no more dots from other replicas, because
+    /// forgetting any would revive deleted writes.
+    pub(crate) fn is_exhausted(&self) -> bool {
+        self.writers() >= 2 * WRITERS_MAX || self.overflow.len() >= 2 * OVERFLOW_MAX
     }
 
     pub(crate) fn of(&self, writer: u64) -> Option<&IntervalSet> {
-        self.by_writer.get(&writer).map(|seen| &seen.numbers)
+        self.by_writer.get(&writer)
     }
 
-    pub(crate) fn stamp(&self, writer: u64) -> Option<Stamp> {
-        self.by_writer.get(&writer).map(|seen| seen.stamp)
-    }
-
-    pub(crate) fn set_stamp(&mut self, writer: u64, stamp: Stamp) {
-        if let Some(seen) = self.by_writer.get_mut(&writer) {
-            seen.stamp = stamp;
+    /// Returns every dot that was seen.
+    pub(crate) fn all(&self) -> Overflow {
+        let mut all = self.overflow.clone();
+        for (writer, numbers) in self.by_writer.iter() {
+            numbers.ranges().iter().for_each(|range| all.add(*writer, range.clone()));
         }
-    }
-
-    /// Returns every writer with its stamp.
-    pub(crate) fn stamps(&self) -> Vec<(u64, Stamp)> {
-        self.by_writer.iter().map(|(writer, seen)| (*writer, seen.stamp)).collect()
+        all
     }
 
     /// The page of a writer's overflow that begins at this dot.
@@ -201,7 +172,7 @@ impl VersionVector {
             }
         }
         let writers = self.by_writer.iter().filter(|(writer, _)| taken[part_of(**writer)]);
-        writers.map(|(writer, seen)| (*writer, seen.numbers.clone())).collect()
+        writers.map(|(writer, seen)| (*writer, seen.clone())).collect()
     }
 }
 
@@ -255,15 +226,5 @@ mod tests {
         assert!(seen.has(first) && !seen.has(second) && seen.has(Dot { writer: 1, number: 3 }));
         assert!(seen.add_all(1, &std::iter::once(1..9999).collect()));
         assert_eq!(seen.overflow.len(), 0);
-    }
-
-    #[test]
-    fn the_oldest_writer_is_given_up_first() {
-        let mut seen = VersionVector::default();
-        for writer in (1..=WRITERS_MAX as u64 + 1).rev() {
-            seen.add(Dot { writer, number: 1 });
-        }
-        assert_eq!([seen.evict_oldest(), seen.evict_oldest()], [Some(1), None]);
-        assert!(!seen.has(Dot { writer: 1, number: 1 }) && seen.has(Dot { writer: 2, number: 1 }));
     }
 }

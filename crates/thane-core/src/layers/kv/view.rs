@@ -62,7 +62,7 @@ impl View {
 
     /// The number of keys.
     pub fn len(&self) -> usize {
-        self.read().len()
+        self.read().visible_len()
     }
 
     /// Whether there are no keys.
@@ -83,7 +83,7 @@ impl View {
             _ => Bound::Included(prefix),
         };
         let contents = self.read();
-        let entries = contents.from(start).take_while(|key| key.name.starts_with(prefix)).take(most);
+        let entries = contents.visible(start).take_while(|key| key.name.starts_with(prefix)).take(most);
         entries.map(|key| contents.shown(key)).collect()
     }
 
@@ -106,13 +106,13 @@ impl View {
 
     /// The number of keys with this prefix.
     pub(crate) fn count(&self, prefix: &str) -> usize {
-        self.read().from(Bound::Included(prefix)).take_while(|key| key.name.starts_with(prefix)).count()
+        self.read().visible(Bound::Included(prefix)).take_while(|key| key.name.starts_with(prefix)).count()
     }
 
     /// The entry at this index among those with this prefix.
     pub(crate) fn nth(&self, prefix: &str, index: usize) -> Option<Entry> {
         let contents = self.read();
-        let key = contents.from(Bound::Included(prefix)).nth(index)?;
+        let key = contents.visible(Bound::Included(prefix)).nth(index)?;
         key.name.starts_with(prefix).then(|| contents.shown(key))
     }
 

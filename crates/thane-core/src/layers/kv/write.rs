@@ -7,8 +7,9 @@ use bytes::Bytes;
 use thane_wire::DecodeError;
 use thane_wire::wire::{Reader, Wire, Writer, wire};
 
+use super::legacy::{Period, Stamp};
 use super::limits::{NAME_BYTES_MAX, VALUE_BYTES_MAX};
-use super::timeline::{Period, Stamp};
+use super::lineage::Lineage;
 use crate::util::digest::mix;
 use crate::util::interval_set::NUMBER_MAX;
 
@@ -193,36 +194,20 @@ impl Wire for Payload {
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub(crate) struct Write {
     pub(crate) dot: Dot,
-    /// The timestamp, in microseconds since 1970. It is later than any timestamp that its writer had seen.
+    /// The timestamp, in microseconds since 1970. It orders concurrent writes, and identifies a counter's
+    /// [part](super::counters).
     pub(crate) time: u64,
     /// When the lease expires, in milliseconds since 1970; 0 if it never does.
     pub(crate) until: u64,
     pub(crate) what: Payload,
-    /// When the write first reached a second replica. It is encoded separately, because earlier releases reject
-    /// additional fields.
+    /// This field and the next two are encoded separately, because earlier releases reject additional fields.
+    pub(crate) lineage: Lineage,
     pub(crate) stamp: Stamp,
-    /// Decides when a counter part is folded. It is encoded separately too.
     pub(crate) period: Period,
-}
-
-/// The last subtotal that another replica is known to have, for a counter part that is still pending.
-#[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub(crate) struct Base {
-    /// The sequence number of that subtotal's write.
-    pub(crate) number: u64,
-    pub(crate) sum: i64,
-    pub(crate) stamp: Stamp,
 }
 
 wire! {
     struct Dot { writer, number } => is_possible
-    struct Base[3] { number, sum, stamp } => is_possible
-}
-
-impl Base {
-    fn is_possible(&self) -> bool {
-        self.number < NUMBER_MAX
-    }
 }
 
 impl Wire for Write {
@@ -244,9 +229,21 @@ impl Wire for Write {
 }
 
 impl Write {
-    /// Creates a write that has no stamp yet.
     pub(crate) fn new(dot: Dot, time: u64, until: u64, what: Payload) -> Self {
-        Self { dot, time, until, what, stamp: Stamp::PINNED, period: Period::NONE }
+        Self {
+            dot,
+            time,
+            until,
+            what,
+            lineage: Lineage::default(),
+            stamp: Stamp::NONE,
+            period: Period::default(),
+        }
+    }
+
+    /// When the write was made, in microseconds since 1970.
+    pub(crate) fn written_at(&self) -> u64 {
+        self.time.max(self.lineage.continued_at)
     }
 
     /// Orders concurrent writes: the last writer wins, on all replicas.

@@ -38,7 +38,8 @@ pub(super) fn fetch(cx: &mut LayerContext<'_>, from: &str, wanted: MessageRange)
 
 /// Returns false for a node that replays the recording of an older release, and must behave like that release.
 fn forgets(cx: &LayerContext<'_>) -> bool {
-    cx.config().abilities.has(Capabilities::FORGETS)
+    let abilities = cx.config().abilities;
+    abilities.has(Capabilities::KEEPS_WRITERS) || abilities.has(Capabilities::FORGETS)
 }
 
 impl SyncMessage {

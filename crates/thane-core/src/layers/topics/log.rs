@@ -350,10 +350,9 @@ impl Log {
             self.by_short.entry(sender.short()).or_default().push(sender.clone());
         }
         let era = self.era();
-        self.senders.entry(sender.clone()).or_insert_with(|| PublisherState {
-            delivered: 1,
-            era,
-            ..PublisherState::default()
+        self.senders.entry(sender.clone()).or_insert_with(|| {
+            let known = self.eras.forgotten.get(&sender.digest());
+            PublisherState::new(known.cloned().unwrap_or_default(), era)
         })
     }
 

@@ -11,7 +11,7 @@ use thane_wire::{DecodeError, Error};
 use super::command::ON_DISK;
 use super::keys::OwnKey;
 use super::limits::TOPICS_MAX;
-use super::log::disk::{self, ENTRY, ERA, NEXT, SENDER};
+use super::log::disk::{self, ENTRY, ERA, FORGOTTEN, NEXT, SENDER};
 use super::registry::Definition;
 use super::settings::Settings;
 use super::{Topic, Topics, archive};
@@ -279,6 +279,9 @@ impl Topics {
                 // This row would mark dropped messages as known. Skip it, so that they are fetched from other members.
                 let it = self.by_id.get_mut(&topic).filter(|_| !self.persistence.damaged.contains(&topic));
                 it.map_or(Ok(()), |topic| topic.log.restore_sender(&sender, value))
+            }),
+            FORGOTTEN => disk::entry_of(name).ok_or(DecodeError::Truncated).and_then(|(topic, digest)| {
+                self.by_id.get_mut(&topic).map_or(Ok(()), |topic| topic.log.restore_forgotten(digest, value))
             }),
             ERA => disk::topic_of(name).ok_or(DecodeError::Truncated).and_then(|topic| {
                 self.by_id.get_mut(&topic).map_or(Ok(()), |topic| topic.log.restore_era(value))

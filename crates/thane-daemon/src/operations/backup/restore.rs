@@ -8,7 +8,7 @@ use thane::consistent::{ConsistentKv, KeysBackup};
 use thane::kv::Kv;
 use thane::services::{external, prepared};
 use thane::{Error, ErrorKind, Node};
-use thane_api::backup::{self, Backup, StoreKey, TopicHistory};
+use thane_api::backup::{self, Backup, TopicHistory};
 use thane_api::documents::deletions::Deletions;
 use thane_wire::rpc::{RestoreBackup, RestoreReport, RestoreStatus};
 use tokio::sync::{OwnedSemaphorePermit, watch};
@@ -17,6 +17,7 @@ use tokio::time::timeout;
 use tracing::{error, info};
 
 use super::operator::{self, OpenOperatorRecords};
+use super::store::Section;
 use super::{
     OpenCatalog, OpenConsistentKeys, OpenNode, OpenTopics, Reserve, has_voters, in_background, store, topics,
 };
@@ -80,9 +81,9 @@ struct Plan {
     above: u64,
     /// The system store, if the restore rolls back data that may have been copied from Consul.
     migrated: Option<Kv>,
-    store: Option<(Kv, Vec<StoreKey>)>,
-    catalog: Option<(Kv, Vec<StoreKey>)>,
-    queries: Option<(Kv, Vec<StoreKey>)>,
+    store: Option<Section>,
+    catalog: Option<Section>,
+    queries: Option<Section>,
     operator: Option<(Access, Vec<Record>)>,
     topics: Option<(Node, Vec<TopicHistory>)>,
 }
@@ -137,21 +138,29 @@ impl Caller {
         let mut plan = Plan::default();
         if let Some(keys) = backup.store {
             match self.call_if_enabled(InspectStore(Kv::clone)).await? {
-                Some(kv) => plan.store = Some((connected(kv)?, keys)),
+                Some(kv) => {
+                    plan.store = Some(Section { kv: connected(kv)?, keys, history: backup.histories.store })
+                }
                 None if keys.is_empty() => {}
                 None => return Err(unsupported("keys of the store", "this agent runs with disable_kv")),
             }
         }
         if let Some(keys) = backup.catalog {
             match self.call_if_enabled(OpenCatalog).await? {
-                Some(system) => plan.catalog = Some((connected(system)?, keys)),
+                Some(system) => {
+                    plan.catalog =
+                        Some(Section { kv: connected(system)?, keys, history: backup.histories.catalog })
+                }
                 None if keys.is_empty() => {}
                 None => return Err(unsupported("external services", "this agent runs without services")),
             }
         }
         if let Some(keys) = backup.queries {
             match self.call_if_enabled(OpenCatalog).await? {
-                Some(system) => plan.queries = Some((connected(system)?, keys)),
+                Some(system) => {
+                    plan.queries =
+                        Some(Section { kv: connected(system)?, keys, history: backup.histories.queries })
+                }
                 None if keys.is_empty() => {}
                 None => return Err(unsupported("prepared queries", "this agent runs without services")),
             }
@@ -271,7 +280,7 @@ impl Plan {
             present.extend(kv.backup().pairs.into_iter().map(|pair| pair.key));
             saved.extend(keys.pairs.iter().map(|pair| &*pair.key));
         }
-        if let Some((kv, keys)) = &self.store {
+        if let Some(Section { kv, keys, .. }) = &self.store {
             let lasting =
                 kv.list("").filter(|entry| entry.ends.is_none() && &*entry.key != backup::RESTORE_MARKER);
             present.extend(lasting.map(|entry| entry.key));
@@ -316,20 +325,22 @@ impl Plan {
         if let Some(system) = &self.migrated {
             migration::record_restore(system).await?;
         }
-        if let Some((kv, keys)) = &self.store {
-            store::mark_incomplete(kv).await?;
+        if let Some(section) = &self.store {
+            store::mark_incomplete(&section.kv).await?;
             let progress = |percent| show(format!("Restoring the store: {percent}%"));
-            let tally = store::restore(kv, "", keys, progress).await?;
+            let tally = store::restore(section, "", progress).await?;
             (report.store_keys, deletions.keys) = (Some(tally.restored), tally.deleted);
+            deletions.expired = tally.expired;
+            deletions.lacks_history = section.history.is_none() && !section.keys.is_empty();
         }
-        if let Some((system, keys)) = &self.catalog {
+        if let Some(section) = &self.catalog {
             let progress = |percent| show(format!("Restoring external services: {percent}%"));
-            let tally = store::restore(system, external::PREFIX, keys, progress).await?;
+            let tally = store::restore(section, external::PREFIX, progress).await?;
             (report.catalog_entries, deletions.external_records) = (Some(tally.restored), tally.deleted);
         }
-        if let Some((system, keys)) = &self.queries {
+        if let Some(section) = &self.queries {
             let progress = |percent| show(format!("Restoring prepared queries: {percent}%"));
-            let tally = store::restore(system, prepared::PREFIX, keys, progress).await?;
+            let tally = store::restore(section, prepared::PREFIX, progress).await?;
             (report.prepared_queries, deletions.prepared_queries) = (Some(tally.restored), tally.deleted);
         }
         if let Some((access, records)) = &self.operator {
@@ -339,11 +350,11 @@ impl Plan {
         if let Some((node, saved)) = &self.topics {
             topics::restore(node, saved, report, show).await?;
         }
-        if let Some((kv, _)) = &self.store {
-            store::mark_complete(kv).await?;
+        if let Some(section) = &self.store {
+            store::mark_complete(&section.kv).await?;
         }
         if let Some(summary) = deletions.summary() {
-            info!(target: "agent", "{summary}");
+            summary.lines().for_each(|line| info!(target: "agent", "{line}"));
             show(summary);
         }
         Ok(())

@@ -2,6 +2,7 @@
 
 use thane::access::{Access, Level, Need};
 use thane::kv::Kv;
+use thane::kv::backup::history;
 use thane::services::{external, prepared};
 use thane::{Error, Freshness};
 use thane_api::backup::{Backup, BackupFile, Manifest};
@@ -64,18 +65,22 @@ impl Caller {
             backup.consistent =
                 self.call_if_enabled(OpenConsistentKeys(consistency)).await?.map(|kv| kv.backup());
         }
-        if let Some(entries) = self.call_if_enabled(ReadAtOneMoment(vec![String::new()])).await? {
-            backup.store = Some(store::saved(entries)?);
+        if let Some(kv) = &kv {
+            backup.histories.store = Some(history(kv, "").await?);
+            let entries = self.call(ReadAtOneMoment(vec![String::new()])).await?;
+            backup.store = Some(store::saved(kv, entries).await?);
         }
         if let Some(node) = &node {
             backup.topics = Some(topics::saved(node, consistency).await?);
         }
         if let Some(system) = &system {
+            backup.histories.catalog = Some(history(system, external::PREFIX).await?);
+            backup.histories.queries = Some(history(system, prepared::PREFIX).await?);
             let mut entries = ReadAtOneMoment(vec![external::PREFIX.to_owned()]).read(system).await?;
             entries.values_mut().for_each(external::resolve_conflict);
-            backup.catalog = Some(store::saved(entries)?);
+            backup.catalog = Some(store::saved(system, entries).await?);
             let entries = ReadAtOneMoment(vec![prepared::PREFIX.to_owned()]).read(system).await?;
-            backup.queries = Some(store::saved(entries)?);
+            backup.queries = Some(store::saved(system, entries).await?);
         }
         backup.operator = access.as_ref().map(operator::saved);
         if backup.store.is_none() && backup.topics.is_none() && backup.catalog.is_none() && access.is_none() {

@@ -1,13 +1,15 @@
 //! The store's section of a backup.
 //!
-//! The store has no transactions across members, so a restore is a series of ordinary writes. A marker key exists while they are in
-//! progress. If the agent dies halfway, the marker stays, and keeps a half-restored store from being saved as a good backup.
+//! The store has no transactions across members, so a restore merges the backup and then writes what still differs. A marker
+//! key exists meanwhile. If the agent dies halfway, the marker stays, and keeps a half-restored store from being saved as a good backup.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 use std::time::Duration;
 
+use bytes::Bytes;
 use thane::Error;
+use thane::kv::backup::{self, RESETS_PREFIX, SavedKey};
 use thane::kv::{Action, Edit, Entry, Kv, Value};
 use thane_api::backup::{RESTORE_MARKER, StoreKey};
 use thane_term::local_time::unix_ms;
@@ -32,14 +34,21 @@ pub(super) async fn wait_for_restore(kv: &Kv) -> Result<(), Error> {
     Ok(())
 }
 
-pub(super) fn saved(entries: BTreeMap<Arc<str>, Entry>) -> Result<Vec<StoreKey>, Error> {
+pub(super) async fn saved(kv: &Kv, entries: BTreeMap<Arc<str>, Entry>) -> Result<Vec<StoreKey>, Error> {
     if entries.contains_key(RESTORE_MARKER) {
         return Err(Error::conflict(format!(
             "a restore is in progress or was interrupted; let it finish, run it again, or accept the current data with 'thane kv -store delete {RESTORE_MARKER}'"
         )));
     }
-    let key = |Entry { key, value, ends, .. }| StoreKey { key, value, expires: ends };
-    Ok(entries.into_values().map(key).collect())
+    let mut keys = Vec::with_capacity(entries.len());
+    for Entry { key, value, ends, .. } in entries.into_values() {
+        let writes = backup::writes(kv, &key, &value);
+        keys.push(StoreKey { key, value, expires: ends, writes });
+        if keys.len() % KEYS_PER_TURN == 0 {
+            yield_now().await;
+        }
+    }
+    Ok(keys)
 }
 
 pub(super) async fn mark_incomplete(kv: &Kv) -> Result<(), Error> {
@@ -50,23 +59,41 @@ pub(super) async fn mark_complete(kv: &Kv) -> Result<(), Error> {
     Ok(kv.delete(RESTORE_MARKER).await?)
 }
 
+/// A section of a backup, with the store to restore it to.
+pub(super) struct Section {
+    pub(super) kv: Kv,
+    pub(super) keys: Vec<StoreKey>,
+    pub(super) history: Option<Bytes>,
+}
+
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(super) struct Tally {
     /// The number of unexpired keys in the backup.
     pub(super) restored: u64,
     pub(super) deleted: u64,
+    pub(super) expired: u64,
 }
 
-/// Makes the keys under `prefix` equal to `keys`. Keys that already match are not written, so they trigger no watchers
-/// or handlers.
+/// Makes the keys under `prefix` equal to the section's keys. Keys that already match are not written, so they trigger no
+/// watchers or handlers.
 pub(super) async fn restore(
-    kv: &Kv,
+    section: &Section,
     prefix: &str,
-    keys: &[StoreKey],
     progress: impl Fn(usize),
 ) -> Result<Tally, Error> {
+    let Section { kv, keys, history } = section;
+    if let Some(history) = history {
+        backup::merge(kv, history.clone(), keys.iter().map(saved_key)).await?;
+    }
+
+    // An earlier release shows resets as keys, and saves them.
+    let keys = keys.iter().filter(|key| !key.key.starts_with(RESETS_PREFIX));
+    // A lease that the store still has cannot have expired, whatever the clocks say.
     let started = unix_ms();
-    let keys: Vec<&StoreKey> = keys.iter().filter(|key| key.expires.is_none_or(|at| at > started)).collect();
+    let (keys, expired): (Vec<_>, Vec<_>) = keys.partition(|key| {
+        key.expires.is_none_or(|at| at > started)
+            || kv.get(&key.key).is_some_and(|entry| matches(&entry, key))
+    });
     let wanted: BTreeSet<&str> = keys.iter().map(|key| &*key.key).chain([RESTORE_MARKER]).collect();
     let mut batch = Batch { kv, edits: Vec::new(), bytes: 0 };
     let mut deleted = 0;
@@ -83,10 +110,9 @@ pub(super) async fn restore(
         }
     }
     for (index, key) in keys.iter().enumerate() {
-        let matches =
-            |entry: Entry| entry.value == key.value && entry.ends == key.expires && entry.others.is_empty();
-        if !kv.get(&key.key).is_some_and(matches) {
-            batch.add(edits(key, unix_ms())).await?;
+        let entry = kv.get(&key.key);
+        if !entry.as_ref().is_some_and(|entry| matches(entry, key)) {
+            batch.add(edits(key, entry.as_ref(), unix_ms())).await?;
         }
         if index % KEYS_PER_TURN == 0 {
             progress(index * 100 / keys.len());
@@ -94,14 +120,36 @@ pub(super) async fn restore(
         }
     }
     batch.write().await?;
-    Ok(Tally { restored: keys.len() as u64, deleted })
+    Ok(Tally { restored: keys.len() as u64, deleted, expired: expired.len() as u64 })
+}
+
+fn saved_key(key: &StoreKey) -> SavedKey {
+    let value = key.value.bytes().cloned().unwrap_or_default();
+    SavedKey { key: key.key.to_string(), value, writes: key.writes.clone() }
+}
+
+fn matches(entry: &Entry, saved: &StoreKey) -> bool {
+    let is_equivalent = entry.ends == saved.expires && entry.others.is_empty();
+    entry.value == saved.value && (is_equivalent || backup::version(&saved.writes) == Some(entry.version))
+}
+
+/// Returns the amount that turns a counter into the saved one. Unlike a deletion, adding it cannot collide with a
+/// concurrent increment, even on an earlier release.
+fn difference(entry: &Entry, saved: &StoreKey) -> Option<i64> {
+    let (Value::Counter(present), Value::Counter(wanted)) = (&entry.value, &saved.value) else { return None };
+    let is_plain = entry.ends.is_none() && saved.expires.is_none() && entry.others.is_empty();
+    wanted.checked_sub(*present).filter(|_| is_plain)
 }
 
 /// Returns the edits that restore a key's saved value, regardless of its current type.
-fn edits(StoreKey { key, value, expires }: &StoreKey, now: u64) -> Vec<Edit> {
+fn edits(saved: &StoreKey, entry: Option<&Entry>, now: u64) -> Vec<Edit> {
+    let StoreKey { key, value, expires, .. } = saved;
     let mut actions = vec![Action::Delete];
     match value {
-        Value::Counter(sum) => actions.push(Action::Count(*sum)),
+        Value::Counter(sum) => match entry.and_then(|entry| difference(entry, saved)) {
+            Some(difference) => actions = vec![Action::Count(difference)],
+            None => actions.push(Action::Count(*sum)),
+        },
         Value::Set(elements) => actions.extend(elements.iter().cloned().map(Action::Insert)),
         Value::Map(fields) => {
             actions.extend(fields.iter().map(|(name, value)| Action::PutField(name.clone(), value.clone())));
@@ -152,13 +200,43 @@ mod tests {
 
     use super::*;
 
-    fn entries(kv: &Kv) -> BTreeMap<Arc<str>, Entry> {
-        kv.list("").map(|entry| (Arc::clone(&entry.key), entry)).collect()
+    async fn start(name: &str) -> Node {
+        Node::builder().name(name).bind("127.0.0.1:0").kv(true).start().await.unwrap()
+    }
+
+    async fn save(kv: &Kv) -> Result<Vec<StoreKey>, Error> {
+        saved(kv, kv.list("").map(|entry| (Arc::clone(&entry.key), entry)).collect()).await
+    }
+
+    fn without_history(kv: &Kv, keys: Vec<StoreKey>) -> Section {
+        Section { kv: kv.clone(), keys, history: None }
+    }
+
+    #[tokio::test]
+    async fn a_restore_to_an_empty_store_brings_back_the_original_writes() {
+        let (old, new) = (start("old").await, start("new").await);
+        let kv = old.kv();
+        kv.put("color", "blue").await.unwrap();
+        kv.count("stock", 500).await.unwrap();
+        kv.insert("hosts", "web-1").await.unwrap();
+        kv.put_for("license", "valid", Duration::from_secs(3600)).await.unwrap();
+        let history = Some(backup::history(&kv, "").await.unwrap());
+        let mut section = Section { kv: new.kv(), keys: save(&kv).await.unwrap(), history };
+        let state =
+            |kv: &Kv| kv.list("").map(|entry| (entry.key, entry.value, entry.version)).collect::<Vec<_>>();
+
+        assert_eq!(restore(&section, "", drop).await, Ok(Tally { restored: 4, deleted: 0, expired: 0 }));
+        assert_eq!(state(&new.kv()), state(&kv));
+
+        // The same backup, as a machine whose clock is still in 1970 would have saved it.
+        section.keys.iter_mut().filter_map(|key| key.expires.as_mut()).for_each(|at| *at = 3_600_000);
+        assert_eq!(restore(&section, "", drop).await, Ok(Tally { restored: 4, deleted: 0, expired: 0 }));
+        assert_eq!(state(&new.kv()), state(&kv));
     }
 
     #[tokio::test]
     async fn a_restore_replaces_keys_of_every_type_and_leaves_equal_ones_alone() {
-        let node = Node::builder().name("a").bind("127.0.0.1:0").kv(true).start().await.unwrap();
+        let node = start("a").await;
         let kv = node.kv();
         kv.put("added", "later").await.unwrap();
         kv.count("counter", 100).await.unwrap();
@@ -167,7 +245,7 @@ mod tests {
         kv.insert("set", "later").await.unwrap();
         let version = kv.get("same").unwrap().version;
 
-        let key = |key: &str, value| StoreKey { key: key.into(), value, expires: None };
+        let key = |key: &str, value| StoreKey { key: key.into(), value, expires: None, writes: Bytes::new() };
         let lasting = vec![
             key("counter", Value::Counter(-2)),
             key("map", Value::Map([("field".to_owned(), "value".into())].into())),
@@ -177,9 +255,13 @@ mod tests {
         let lease = |name, at| StoreKey { expires: Some(at), ..key(name, Value::Register("web-1".into())) };
         let all = [lasting.clone(), vec![lease("ttl/over", 1), lease("ttl/running", unix_ms() + 3_600_000)]]
             .concat();
-        assert_eq!(restore(&kv, "", &all, drop).await, Ok(Tally { restored: 5, deleted: 1 }));
+        assert_eq!(
+            restore(&without_history(&kv, all), "", drop).await,
+            Ok(Tally { restored: 5, deleted: 1, expired: 1 })
+        );
 
-        let mut found = saved(entries(&kv)).unwrap();
+        let mut found = save(&kv).await.unwrap();
+        found.iter_mut().for_each(|key| key.writes.clear());
         let running = found.pop().unwrap();
         assert!(&*running.key == "ttl/running" && running.expires.is_some(), "{running:?}");
         assert_eq!((found, kv.get("same").unwrap().version), (lasting, version));
@@ -187,12 +269,12 @@ mod tests {
 
     #[tokio::test]
     async fn a_half_restored_store_cannot_be_saved() {
-        let node = Node::builder().name("a").bind("127.0.0.1:0").kv(true).start().await.unwrap();
+        let node = start("a").await;
         let kv = node.kv();
         mark_incomplete(&kv).await.unwrap();
-        restore(&kv, "", &[], drop).await.unwrap();
-        assert_eq!(saved(entries(&kv)).unwrap_err().kind(), ErrorKind::Conflict);
+        restore(&without_history(&kv, Vec::new()), "", drop).await.unwrap();
+        assert_eq!(save(&kv).await.unwrap_err().kind(), ErrorKind::Conflict);
         mark_complete(&kv).await.unwrap();
-        assert_eq!(saved(entries(&kv)), Ok(Vec::new()));
+        assert_eq!(save(&kv).await, Ok(Vec::new()));
     }
 }

@@ -7,6 +7,7 @@ use std::time::{Duration, Instant};
 
 use anyhow::bail;
 use thane::cells::CallError;
+use thane::kv::SET_ASIDE_PREFIX;
 use thane::services::{Health, Instance};
 use thane::topics::{MemberKey, Summary, Trust};
 use thane::{AnswerWay, KeyReport, Node, State};
@@ -27,6 +28,8 @@ use crate::{drop_counters, faults};
 
 /// Maximum number of unhealthy services reported.
 const UNHEALTHY_MAX: usize = 20;
+/// Maximum number of set-aside keys reported.
+const SET_ASIDE_MAX: usize = 5;
 /// Maximum time to wait for members to list their keys. A paused member would otherwise delay the response further.
 const KEYS_TIMEOUT: Duration = Duration::from_secs(30);
 
@@ -109,6 +112,8 @@ impl Diagnostics {
             kv: node.kv().status().await.ok().map(|status| store::numbers(&status)),
             ..Diagnosis::default()
         };
+        let set_aside = node.kv().list_after(SET_ASIDE_PREFIX, None, SET_ASIDE_MAX);
+        diagnosis.kv_set_aside = set_aside.iter().map(|entry| entry.key.to_string()).collect();
         diagnosis.order.missing = node.missing_authority().await;
         add_members(node, &mut diagnosis).await;
         self.add_keys(node, &mut diagnosis, ask).await;

@@ -1,14 +1,12 @@
-//! The store over months: writers are forgotten and counters are folded, but no write is lost or comes back.
+//! The store over months: however long members are away or apart, no write is lost or comes back.
 
 use std::time::Duration;
 
-use bytes::Bytes;
-use thane_core::kv::command::{Action, KvAnswer, KvCommand};
+use thane_core::kv::command::Action;
 use thane_core::kv::{NUMBER, Value};
-use thane_core::{Capabilities, Config, Replay, calls};
+use thane_core::{Capabilities, Config, Replay};
 use thane_sim::{Crash, Quality, SimRng};
 
-use super::freshness::announce_voters;
 use super::{Cluster, edit, lossy, seeds};
 
 const DAY: Duration = Duration::from_secs(86_400);
@@ -89,16 +87,10 @@ impl Aging {
         self.run(20);
     }
 
-    fn writers(&mut self, at: usize) -> u64 {
-        let host = self.cluster.hosts[at];
-        match self.cluster.world.command(host, |node, now| node.command_kv(now, KvCommand::Status)) {
-            Some(Ok(KvAnswer::Status(status))) => status.writers,
-            other => panic!("{other:?}"),
-        }
-    }
-
-    fn rows(&mut self, at: usize) -> usize {
-        self.cluster.world.rows(self.cluster.hosts[at]).of(NUMBER).len()
+    /// The number of resets on a member's disk.
+    fn resets(&mut self, at: usize) -> usize {
+        let rows = self.cluster.world.rows(self.cluster.hosts[at]).of(NUMBER);
+        rows.keys().filter(|key| key.starts_with(b"w.thane/resets/")).count()
     }
 
     /// Waits for the members to agree, and returns the violations.
@@ -122,29 +114,10 @@ impl Aging {
     }
 }
 
-/// Makes the last of four members behave like a release that knows nothing of stamps.
+/// Makes the last of four members behave like a release that knows nothing of lineages and resets.
 fn last_is_old(at: usize, config: Config) -> Config {
     let old = Capabilities::SHORT_PINGS | Capabilities::DIGESTS | Capabilities::REACH_CHECK;
     if at == 3 { Config { abilities: old, ..config } } else { config }
-}
-
-#[test]
-fn tables_stop_growing_while_members_come_and_go() {
-    let mut aging = Aging::new(1, Quality::good(), 3);
-    let sizes = |aging: &mut Aging| (aging.writers(0), aging.cluster.view(0).parts(COUNTER), aging.rows(0));
-    aging.age(30, &[2]);
-    let early = sizes(&mut aging);
-    aging.age(30, &[2]);
-    // Thirty writers have come and gone since. Whether the oldest few are already forgotten depends on the timing.
-    let late = sizes(&mut aging);
-    assert!(
-        late.0 <= early.0 + 3 && late.1 <= early.1 + 3 && late.2 <= early.2 + 6,
-        "{early:?}, then {late:?}"
-    );
-    aging.run(20);
-    aging.judge();
-    // Replicas that disagreed on what to forget would keep opening sessions.
-    assert_eq!([aging.writers(1), aging.writers(2)], [aging.writers(0); 2]);
 }
 
 /// Member 3 leaves with values that are then deleted, and with writes that no other member has received.
@@ -168,7 +141,6 @@ fn leave_for_weeks(seed: u64) -> Aging {
     }
     aging.cluster.change(1, "replaced", false);
     aging.age(24, &[2]);
-    assert!(aging.cluster.view(0).parts(COUNTER) < 22, "the counter was folded");
     aging
 }
 
@@ -184,25 +156,11 @@ fn a_member_that_returns_with_any_clock_brings_only_its_unseen_writes() {
 }
 
 #[test]
-fn a_returning_member_without_stamps_is_caught() {
-    let mut aging = leave_for_weeks(1);
-    let rows = aging.cluster.world.rows(aging.cluster.hosts[3]).of(NUMBER);
-    for (_, value) in rows.iter_mut().filter(|(key, _)| key.starts_with(b"w") && !key.starts_with(b"whits")) {
-        // The row of a register ends with its stamp, and one byte for its period.
-        value.truncate(value.len() - 2);
-    }
-    aging.reunite();
-    let wrong = aging.violations();
-    assert!(wrong.iter().any(|violation| violation.contains("is back")), "{wrong:?}");
-}
-
-#[test]
 fn a_member_that_keeps_counting_while_cut_off_is_counted_once() {
     let mut aging = Aging::new(4, Quality::good(), 4);
     aging.age(2, &[2]);
     aging.cluster.change(0, "deleted here", false);
     aging.cluster.change(2, "deleted there", false);
-    // Each subtotal is replaced before its receipt arrives.
     aging.count(3, 1000);
     aging.cluster.world.run_for(Duration::from_micros(10));
     aging.count(3, 300);
@@ -232,76 +190,76 @@ fn two_halves_that_run_apart_for_weeks_lose_nothing() {
     aging.cluster.change(2, "new left", false);
     aging.cluster.change(4, "new right", false);
     aging.age(28, &[2, 4]);
-    for at in [0, 3] {
-        assert!(aging.cluster.view(at).parts(COUNTER) < 42, "n{at} has folded");
-    }
     aging.reunite();
     aging.judge();
 }
 
-/// Five members, of which the first is the only voter.
-fn with_one_voter(seed: u64) -> Aging {
-    let with_topics = |_, config| Config { topics: true, ..config };
-    let mut aging = Aging::of(Cluster::configured(seed, Quality::good(), &[true; 5], with_topics));
-    let Cluster { world, hosts, .. } = &mut aging.cluster;
-    for host in hosts.iter() {
-        world.command(*host, |node, now| {
-            node.command_layer(now, calls::NUMBER, calls::DEFER_TO_VOTERS).unwrap()
-        });
-    }
-    announce_voters(world, hosts[0], 1);
-    aging.age(4, &[]);
-    aging
-}
-
 #[test]
-fn a_cluster_with_a_quorum_folds_the_counts_of_workers_that_are_killed_together() {
-    let (mut aging, workers, rounds) = (with_one_voter(9), [2, 3, 4], 20);
-    for _ in 0..rounds {
-        for at in workers {
-            aging.count(at, 1);
-        }
-        aging.run(2);
-        for at in workers {
-            aging.cluster.crash(at, Crash::Machine);
-        }
-        aging.run(60);
-        aging.skip(2 * DAY);
-        aging.reunite();
-    }
-    let parts = aging.cluster.view(0).parts(COUNTER);
-    assert!(parts <= 33, "{parts} parts are left of {}", rounds * workers.len());
-    aging.judge();
-}
-
-#[test]
-fn the_larger_side_of_a_partition_loses_nothing_if_the_voters_are_on_the_smaller_side() {
-    let mut aging = with_one_voter(10);
-    aging.split(&[2, 3, 4]);
-    for (at, key) in [(1, "with the voter"), (3, "without it")] {
+fn a_laptop_that_visits_both_sites_costs_neither_a_write() {
+    let mut aging = Aging::new(9, Quality::good(), 5);
+    aging.cluster.cut(&[3, 4]);
+    for (at, key) in [(0, "left"), (3, "right")] {
         aging.cluster.change(at, key, false);
-        aging.count(at, 1);
+        aging.count(at, 1000);
     }
-    aging.age(28, &[]);
+    aging.age(30, &[]);
+    aging.cluster.heal();
+    aging.cluster.cut(&[2, 3, 4]);
+    let world = &mut aging.cluster.world;
+    let other_site = world.addr(aging.cluster.hosts[3]);
+    world.command(aging.cluster.hosts[2], |node, now| node.join(now, &[other_site], Replay::Ignore));
+    aging.age(4, &[]);
     aging.reunite();
     aging.judge();
 }
 
 #[test]
-fn a_fold_does_not_bring_back_a_counter_that_was_deleted_concurrently() {
-    for days_before in [6, 20] {
-        let mut aging = Aging::new(6, Quality::good(), 4);
-        aging.age(days_before, &[1, 2]);
-        aging.age(4, &[1, 2]);
-        aging.split(&[3]);
-        aging.cluster.write(3, vec![edit(COUNTER, Action::Delete)]).unwrap();
-        aging.sum = 0;
-        let parts = aging.cluster.view(0).parts(COUNTER);
-        aging.age(12, &[1]);
-        aging.sum = (0..12).map(|back| aging.cluster.written as i64 - back).sum();
-        assert!(aging.cluster.view(0).parts(COUNTER) < parts + 12, "the counter was folded");
-        aging.reunite();
-        aging.judge();
+fn a_deleted_counter_keeps_only_concurrent_increments_and_needs_resets_only_for_processes_that_are_gone() {
+    let mut aging = Aging::new(6, Quality::good(), 4);
+    aging.churn(1);
+    aging.count(2, 100);
+    aging.count(3, 100_000);
+    aging.run(3);
+    aging.cluster.cut(&[3]);
+    aging.cluster.write(0, vec![edit(COUNTER, Action::Delete)]).unwrap();
+    aging.sum = 0;
+    aging.count(3, 7);
+    aging.age(20, &[]);
+    aging.reunite();
+    aging.judge();
+    assert_eq!(aging.resets(0), 2, "one for the process that is gone, and one for the continued part");
+
+    aging.count(3, 1);
+    aging.cluster.write(3, vec![edit(COUNTER, Action::Delete)]).unwrap();
+    aging.sum = 0;
+    aging.count(3, 20);
+    aging.run(10);
+    aging.judge();
+    assert_eq!(aging.resets(0), 1);
+}
+
+#[test]
+fn a_clock_that_was_a_year_ahead_does_not_make_older_writes_win() {
+    let mut aging = Aging::new(3, Quality::good(), 3);
+    aging.cluster.world.set_wall_clock(aging.cluster.hosts[1], YEAR_MS);
+    aging.cluster.change(1, "from the future", false);
+    aging.cluster.world.set_wall_clock(aging.cluster.hosts[1], 0);
+    aging.run(3);
+    aging.cluster.crash(0, Crash::Process);
+    aging.reunite();
+
+    aging.cluster.cut(&[0, 1]);
+    for at in 0..2 {
+        aging.cluster.change(at, &format!("key/{at}"), false);
+    }
+    aging.run(5);
+    for at in 0..2 {
+        aging.cluster.change(2, &format!("key/{at}"), false);
+    }
+    aging.reunite();
+    aging.judge();
+    for entry in aging.cluster.view(0).all("key/") {
+        assert!(entry.value.bytes().unwrap().ends_with(b"by n2"), "{entry:?}");
     }
 }
 
@@ -324,42 +282,16 @@ fn a_cluster_that_was_switched_off_and_a_lonely_member_lose_nothing() {
 }
 
 #[test]
-fn an_earlier_release_postpones_forgetting_and_can_return_later() {
+fn an_earlier_release_can_return_after_weeks() {
     let mut aging = Aging::of(Cluster::configured(8, Quality::good(), &[true; 4], last_is_old));
     aging.count(3, 1000);
-    aging.age(20, &[2]);
-    assert_eq!((aging.writers(0), aging.cluster.view(0).parts(COUNTER)), (21, 21));
+    aging.age(4, &[2]);
     aging.cluster.crash(3, Crash::Machine);
     aging.run(30);
-    aging.age(26, &[2]);
-    assert!(aging.writers(0) < 44, "{} writers", aging.writers(0));
+    aging.age(20, &[2]);
     aging.reunite();
     aging.count(3, 5);
     aging.judge();
-}
-
-#[test]
-#[cfg_attr(debug_assertions, ignore = "long")]
-fn a_counter_that_an_earlier_release_filled_is_folded() {
-    const PARTS: u16 = 4200;
-    let mut aging = Aging::new(9, Quality::good(), 2);
-    (0..2).for_each(|at| aging.cluster.crash(at, Crash::Machine));
-    for (host, writer) in (1000..1000 + PARTS).flat_map(|writer| [(0, writer), (1, writer)]) {
-        let id = u64::from(writer).to_be_bytes();
-        let key = [b"whits\0", &id[..], &1_u64.to_be_bytes()].concat();
-        let write = [b"\x95\xcd", &id[6..], b"\x01\x01\0\xc4\x09\x01", &3_i64.to_be_bytes()].concat();
-        let rows = aging.cluster.world.rows(aging.cluster.hosts[host]).of(NUMBER);
-        rows.insert(key.into(), write.into());
-        rows.insert([b"s", &id[..]].concat().into(), Bytes::from_static(b"\x92\x01\x02"));
-    }
-    aging.sum = 3 * i64::from(PARTS);
-    aging.reunite();
-    for _ in 0..7 {
-        aging.skip(3 * DAY);
-        aging.run(40);
-    }
-    aging.judge();
-    assert_eq!(aging.cluster.view(1).parts(COUNTER), 1);
 }
 
 /// Members leave and return at random for months, with wrong clocks, packet loss and partitions.

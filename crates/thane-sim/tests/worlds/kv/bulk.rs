@@ -102,8 +102,8 @@ fn keys_that_were_deleted_during_a_partition_are_not_copied_back() {
 #[test]
 #[cfg_attr(debug_assertions, ignore = "long")]
 fn a_burst_does_not_wait_for_the_periodic_comparisons() {
-    // Known fault: with many seeds, some member does wait, for 6 to 20 s.
-    assert!((1..=4).map(time_to_spread_a_burst).any(|took| took < Duration::from_secs(1)));
+    let times: Vec<_> = (1..=6).map(time_to_spread_a_burst).collect();
+    assert!(times.iter().all(|took| *took < Duration::from_secs(1)), "{times:?}");
 }
 
 fn time_to_spread_a_burst(seed: u64) -> Duration {
@@ -112,9 +112,7 @@ fn time_to_spread_a_burst(seed: u64) -> Duration {
     fill(&mut cluster, 2 * KEYS, "v");
     let start = cluster.world.now();
     step_until(&mut cluster, |cluster| (0..8).all(|at| cluster.view(at).len() == 2 * KEYS));
-    let took = cluster.world.now().since(start);
-    println!("seed {seed}: {took:?}");
-    took
+    cluster.world.now().since(start)
 }
 
 /// Member 0 fails while member 1 is copying its writes in the order of their hashes, and member 1 deletes the keys that it has.
@@ -163,4 +161,34 @@ fn a_new_member_learns_of_scattered_deletions() {
     cluster.restart(0);
     cluster.world.run_for(MINUTE);
     assert_eq!([cluster.view(0).len(), cluster.view(2).len()], [remaining; 2]);
+}
+
+#[test]
+fn deleting_a_partial_copy_does_not_bring_back_the_values_that_it_had_replaced() {
+    let mut cluster = Cluster::new(1, Quality::good(), &[true; 3]);
+    cluster.world.crash(cluster.hosts[1], Crash::Process);
+    fill(&mut cluster, KEYS, "old");
+    cluster.world.run_for(MINUTE);
+    cluster.world.crash(cluster.hosts[2], Crash::Process);
+    fill(&mut cluster, KEYS, &"new".repeat(200));
+    cluster.world.run_for(MINUTE);
+
+    cluster.world.restart(cluster.hosts[1]);
+    let seed = cluster.world.addr(cluster.hosts[0]);
+    cluster.world.command(cluster.hosts[1], |node, now| node.join(now, &[seed], Replay::Ignore).unwrap());
+    step_until(&mut cluster, |cluster| cluster.view(1).len() > KEYS / 10);
+    cluster.world.crash(cluster.hosts[0], Crash::Process);
+    cluster.world.run_for(MINUTE);
+    // The ancestors must come from the disk.
+    cluster.world.crash(cluster.hosts[1], Crash::Process);
+    cluster.restart(1);
+    let copied = cluster.view(1).list("", None, KEYS);
+    assert!(copied.len() < KEYS);
+    for entries in copied.chunks(1000) {
+        cluster.write(1, entries.iter().map(|entry| edit(&entry.key, Action::Delete)).collect()).unwrap();
+    }
+
+    cluster.restart(2);
+    cluster.world.run_for(MINUTE);
+    assert_eq!([cluster.view(1).len(), cluster.view(2).len()], [KEYS - copied.len(); 2]);
 }

@@ -224,7 +224,7 @@ fn with_voters(members: usize, voters: usize) -> (World, Vec<HostId>) {
     (world, hosts)
 }
 
-pub(super) fn announce_voters(world: &mut World, host: HostId, voters: usize) {
+fn announce_voters(world: &mut World, host: HostId, voters: usize) {
     let card = Card { voters: (0..voters).map(|at| format!("n{at}")).collect(), groups: 1 };
     let command = TopicCommand::Authority(Request::Announce(card));
     world.command(host, |node, now| node.command_topics(now, command).unwrap());

@@ -183,6 +183,29 @@ fn a_member_that_returns_after_months_delivers_only_what_never_left_it() {
 
 #[test]
 #[cfg_attr(debug_assertions, ignore = "long")]
+fn a_member_that_offers_the_messages_of_forgotten_publishers_causes_no_duplicates() {
+    // The messages expire everywhere, except on the member that is cut off.
+    let (mut aging, mut from) =
+        (Aging::new(0, 3, &[("keep", "50"), ("keep-seconds", "30000000")]), StartAt::Oldest);
+    let mut read = aging.age(2, &mut from);
+    let away = aging.host(2);
+    aging.cluster.world.partition(&[away]);
+    read.extend(aging.age(LONG, &mut from));
+    assert!(aging.counters(1).topic_publishers_forgotten >= 2 * CHURN as u64);
+    aging.cluster.world.run_for(SETTLING);
+    aging.cluster.world.crash(aging.host(1), Crash::Process);
+    aging.cluster.restart(1);
+
+    aging.cluster.world.network_mut().heal();
+    let seed = aging.cluster.world.addr(aging.host(1));
+    aging.cluster.world.command(away, |node, now| node.join(now, &[seed], thane_core::Replay::Ignore));
+    aging.assert_converges();
+    read.extend(read_all(&mut aging.cluster, 1, &mut from, 999));
+    assert_eq!(sorted(payloads(&read)), sorted(aging.published.clone()));
+}
+
+#[test]
+#[cfg_attr(debug_assertions, ignore = "long")]
 fn a_short_absence_is_reported_exactly_and_a_long_partition_loses_nothing() {
     let (mut aging, mut from) = (Aging::new(0, 4, &[("keep-seconds", "30000")]), StartAt::Oldest);
     let mut read = aging.age(LONG, &mut from);

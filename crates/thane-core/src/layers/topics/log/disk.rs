@@ -30,6 +30,8 @@ pub(super) struct Disk {
     removed: u64,
     /// Publishers whose state has changed.
     changed: BTreeSet<Sender>,
+    /// The digests of the forgotten publishers whose rows must be written.
+    forgotten: BTreeSet<u64>,
     is_era_changed: bool,
 }
 
@@ -48,6 +50,8 @@ pub(in crate::layers::topics) const ENTRY: u8 = b'e';
 pub(in crate::layers::topics) const SENDER: u8 = b's';
 /// The row that holds the log's era, unless that is 0.
 pub(in crate::layers::topics) const ERA: u8 = b'g';
+/// The known numbers of a forgotten publisher.
+pub(in crate::layers::topics) const FORGOTTEN: u8 = b'h';
 /// The row that holds an empty log's next position.
 pub(in crate::layers::topics) const NEXT: u8 = b'n';
 
@@ -59,13 +63,17 @@ fn sender_key(topic: u64, Sender { member, life }: &Sender) -> Vec<u8> {
     [&[SENDER][..], &topic.to_be_bytes(), &life.to_be_bytes(), member.as_bytes()].concat()
 }
 
+fn forgotten_key(topic: u64, digest: u64) -> Vec<u8> {
+    [&[FORGOTTEN][..], &topic.to_be_bytes(), &digest.to_be_bytes()].concat()
+}
+
 fn topic_key(kind: u8, topic: u64) -> Vec<u8> {
     [&[kind][..], &topic.to_be_bytes()].concat()
 }
 
 /// Deletes all rows of a topic.
 pub(in crate::layers::topics) fn forget(topic: u64, changes: &mut Changes) {
-    for kind in [ENTRY, ERA, SENDER, NEXT] {
+    for kind in [ENTRY, ERA, FORGOTTEN, SENDER, NEXT] {
         changes.remove_all(&topic_key(kind, topic));
     }
 }
@@ -173,9 +181,10 @@ impl Log {
 
     /// Marks the whole log to be rewritten.
     pub(in crate::layers::topics) fn rewrite(&mut self) {
-        let Self { disk, senders, first, .. } = self;
+        let Self { disk, senders, eras, first, .. } = self;
         (disk.has, disk.given, disk.removed) = (*first, *first, *first);
         disk.is_era_changed = true;
+        disk.forgotten = eras.forgotten.keys().copied().collect();
         disk.changed = senders.keys().cloned().collect();
     }
 
@@ -183,6 +192,12 @@ impl Log {
         if self.disk.is_there && !self.disk.changed.contains(sender) {
             self.disk.changed.insert(sender.clone());
         }
+    }
+
+    /// Keeps the numbers of a publisher that is no longer compared.
+    pub(super) fn remember_forgotten(&mut self, sender: &Sender, known: IntervalSet) {
+        self.eras.forgotten.insert(sender.digest(), known);
+        self.disk.forgotten.extend(self.disk.is_there.then(|| sender.digest()));
     }
 
     /// Notes that the log is about to leave its current era. Rows of era 0 have no stamps, so they are all rewritten.
@@ -240,6 +255,9 @@ impl Log {
                 None => changes.remove_one(&key),
             }
         }
+        for digest in std::mem::take(&mut self.disk.forgotten) {
+            changes.put_with(&forgotten_key(topic, digest), |w| self.eras.forgotten[&digest].write(w));
+        }
         true
     }
 
@@ -264,9 +282,10 @@ impl Log {
 
     /// Notes that the last record failed, so that subscribers stop waiting for the disk.
     pub(in crate::layers::topics) fn not_written(&mut self) {
-        let Self { disk, senders, .. } = self;
+        let Self { disk, senders, eras, .. } = self;
         (disk.given, disk.removed, disk.is_awaited) = (disk.has, 0, false);
         disk.is_era_changed = true;
+        disk.forgotten = eras.forgotten.keys().copied().collect();
         disk.changed = senders.keys().cloned().collect();
     }
 
@@ -318,6 +337,15 @@ impl Log {
         let era = Reader::new(value).u32("era")?;
         self.eras.current = era;
         self.senders.values_mut().for_each(|publisher| publisher.era = era);
+        Ok(())
+    }
+
+    pub(in crate::layers::topics) fn restore_forgotten(
+        &mut self,
+        digest: u64,
+        value: &Bytes,
+    ) -> Result<(), DecodeError> {
+        self.eras.forgotten.insert(digest, IntervalSet::read(&mut Reader::new(value), "known")?);
         Ok(())
     }
 
@@ -384,7 +412,7 @@ pub(in crate::layers::topics) fn sender_of(key: &[u8]) -> Option<(u64, Sender)> 
     Some((u64::from_be_bytes(*topic), Sender { member: member.into(), life: u32::from_be_bytes(*life) }))
 }
 
-/// Reads the topic and the index of an entry from a key without its first byte.
+/// Reads the topic, and the index of an entry or the digest of a publisher, from a key without its first byte.
 pub(in crate::layers::topics) fn entry_of(key: &[u8]) -> Option<(u64, u64)> {
     let (topic, number) = key.split_first_chunk()?;
     Some((u64::from_be_bytes(*topic), u64::from_be_bytes(number.try_into().ok()?)))

@@ -1,12 +1,15 @@
-//! Eras: how all members forget the same publishers, without consulting a clock.
+//! Eras: how all members stop comparing the same publishers, without consulting a clock.
 //!
 //! Every process that publishes leaves an entry in the log, which recognizes its messages when a peer offers them again.
-//! The entry must outlive the messages on every member, but not forever.
+//! Comparing all these entries would cost more every year.
 //!
 //! A topic counts eras, and each publisher is stamped with the last era in which it was running or some member retained
 //! its messages. Members merge both numbers by taking the maximum. A publisher whose stamp is more than [`ERAS_KEPT`] eras
 //! old is forgotten, and a peer cannot bring it back with that stamp. An era ends only when many publishers have ended, so
 //! a topic with few publishers stays in era 0.
+//!
+//! A member that was away may still offer a forgotten publisher's messages. Each log therefore keeps the numbers that it
+//! knew in a local table, which it never sends.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
@@ -18,6 +21,7 @@ use crate::layers::topics::batch::Sender;
 use crate::layers::topics::limits::{
     ENDED_PUBLISHERS_MIN, ERA, ERA_CROWDED, ERAS_KEPT, PUBLISHERS_MAX, RETAINED_PUBLISHERS_MAX, SENDERS_MAX,
 };
+use crate::util::interval_set::IntervalSet;
 use crate::util::time::Time;
 
 #[derive(Debug, Default)]
@@ -29,6 +33,8 @@ pub(super) struct Eras {
     local: Option<Sender>,
     /// For messages published on this member, the first number that no peer is known to have.
     pub(super) unshared: BTreeMap<Sender, u64>,
+    /// The known numbers of each forgotten publisher, by its digest.
+    pub(super) forgotten: BTreeMap<u64, IntervalSet>,
 }
 
 /// The eras that accompany a list of [`KnownMessages`]. Older releases send none.
@@ -57,6 +63,14 @@ impl Stamps {
 }
 
 impl PublisherState {
+    /// The state of a publisher that is new to the log, or that was forgotten with these numbers.
+    pub(super) fn new(known: IntervalSet, era: u32) -> Self {
+        let delivered = known.end();
+        let all: IntervalSet = std::iter::once(1..delivered).filter(|range| !range.is_empty()).collect();
+        let lost = all.without(&known).into_iter().collect();
+        Self { known, lost, delivered, era, ..Self::default() }
+    }
+
     /// Whether none of its messages is in this member's history.
     fn is_drained(&self) -> bool {
         self.batches.is_empty() && self.rejected.ranges().is_empty()
@@ -166,6 +180,10 @@ impl Log {
             merged.is_ahead |= stamps.is_some() && ours.is_some_and(|ours| ours > stamp);
             match ours {
                 Some(_) => self.stamp(&known.sender, stamp),
+                None if self.eras.forgotten.contains_key(&known.sender.digest()) => {
+                    self.sender(&known.sender).era = stamp;
+                    self.changed(&known.sender);
+                }
                 None => self.adopt(known, stamp, before),
             }
             merged.current.push(known.clone());
@@ -297,7 +315,8 @@ impl Log {
         let forgotten = self.senders.iter().filter(|(_, it)| it.era < horizon && it.is_drained());
         let forgotten: Vec<_> = forgotten.map(|(sender, _)| sender.clone()).collect();
         for sender in &forgotten {
-            self.senders.remove(sender);
+            let known = self.senders.remove(sender).map(|publisher| publisher.known).unwrap_or_default();
+            self.remember_forgotten(sender, known);
             self.eras.unshared.remove(sender);
             self.changed(sender);
             let mut same = self.by_short.remove(&sender.short()).unwrap_or_default();

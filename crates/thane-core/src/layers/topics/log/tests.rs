@@ -376,6 +376,15 @@ proptest! {
     }
 }
 
+#[test]
+fn the_first_format_of_a_forgotten_publisher_keeps_its_messages_from_returning() {
+    let mut log = log(Order::Sender);
+    log.restore_forgotten(sender("a").digest(), &Bytes::from_static(&[0x92, 1, 3])).unwrap();
+    assert_eq!(log.insert(&batch_of("a", 1, &["one", "two"], &[]), Time::ZERO), Insertion::Duplicate);
+    assert_eq!(log.insert(&batch_of("a", 3, &["three"], &[]), Time::ZERO), Insertion::Delivered);
+    assert_eq!(told(&log), ["three"]);
+}
+
 /// Rows in the first format have no generation.
 #[test]
 fn entries_of_the_first_version_are_read() {

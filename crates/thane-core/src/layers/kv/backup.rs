@@ -1,0 +1,284 @@
+//! The part of a backup that makes it a replica: the dots of its values, and its version vector.
+//!
+//! A restore merges the backup like a peer's replica before it writes anything. A member that was away then finds the
+//! writes that it knows, so it neither doubles a counter nor revives a deleted key. This module is for Thane's own crates.
+
+use std::ops::Bound;
+use std::time::Duration;
+
+use bytes::Bytes;
+use thane_wire::wire::{self, Flat, Unbounded, wire};
+use thane_wire::{DecodeError, Error};
+
+use super::contents::Contents;
+use super::counters::Reset;
+use super::entry::{Value, version_of};
+use super::key_table::Key;
+use super::legacy::Branches;
+use super::lineage::Lineage;
+use super::messages::is_key;
+use super::overflow::Overflow;
+use super::replica::Replica;
+use super::write::{Dot, Kind, Payload, Write};
+use super::{Kv, View};
+use crate::layer::LayerContext;
+use crate::layers::command::Command;
+use crate::util::interval_set::{IntervalSet, NUMBER_MAX};
+
+/// A command for [`crate::Node::command_layer`]. A restore consists of `Begin`, any number of `Merge`, and `Finish`.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub enum BackupCommand {
+    /// Returns the history of the keys with this prefix. Read the keys afterward, so that none that it covers is missing.
+    Save {
+        /// The wall-clock time, in milliseconds since 1970.
+        now: u64,
+        /// The prefix.
+        prefix: String,
+    },
+    /// Starts a restore.
+    Begin {
+        /// A result of `Save`.
+        history: Bytes,
+    },
+    /// Merges some of the saved keys.
+    Merge {
+        /// The wall-clock time, in milliseconds since 1970.
+        now: u64,
+        /// The keys.
+        keys: Vec<SavedKey>,
+    },
+    /// Merges the version vector. Every saved key must have been merged.
+    Finish,
+}
+
+/// The result of a [`BackupCommand`].
+#[derive(Debug, Clone, PartialEq, Eq, Default)]
+pub struct BackupAnswer {
+    /// The result of `Save`.
+    pub history: Bytes,
+    /// The command is durable once [`OnDisk::number`](super::command::OnDisk::number) has reached this number.
+    pub number: u64,
+}
+
+/// A key in a backup.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub struct SavedKey {
+    /// The key.
+    pub key: String,
+    /// The bytes of the value that was passed to [`View::saved_writes`].
+    pub value: Bytes,
+    /// The result of that call.
+    pub writes: Bytes,
+}
+
+#[derive(Debug)]
+struct SavedWrites {
+    writes: Vec<SavedWrite>,
+}
+
+#[derive(Debug)]
+struct SavedWrite {
+    write: Write,
+    lineage: Lineage,
+    /// When the lease expires, in milliseconds since 1970 by the clock of the member that saved it, or 0.
+    expires: u64,
+    /// Whether the write has the key's value, which the backup stores only once.
+    has_value: bool,
+}
+
+#[derive(Debug)]
+struct History {
+    seen: Vec<DotRange>,
+    resets: Vec<SavedKey>,
+    branches: Branches,
+}
+
+#[derive(Debug)]
+struct DotRange {
+    first: Dot,
+    end: u64,
+}
+
+impl DotRange {
+    fn is_possible(&self) -> bool {
+        self.first.number < self.end && self.end <= NUMBER_MAX
+    }
+}
+
+wire! {
+    enum BackupCommand { 96 Save { now, prefix }, 97 Begin { history }, 98 Merge { now, keys: Unbounded }, 99 Finish }
+    struct BackupAnswer { history, number }
+    struct SavedKey[3] { key, value, writes }
+    struct SavedWrites { writes: Unbounded }
+    struct SavedWrite[4] { write, lineage, expires, has_value }
+    struct History { seen: Unbounded, resets: Unbounded, branches: Flat<2> }
+    struct DotRange[3] { first, end } => is_possible
+}
+
+/// What a restore in progress needs until it finishes.
+#[derive(Debug, Default)]
+pub(super) struct Restoring {
+    seen: Overflow,
+    branches: Branches,
+    /// Whether the store was too full for a write, which the version vector then must not claim.
+    is_incomplete: bool,
+}
+
+/// Whether these bytes are a [`BackupCommand`] rather than another command of the store.
+pub(crate) fn is_command(bytes: &[u8]) -> bool {
+    matches!(bytes.first(), Some(96..=99))
+}
+
+/// Returns the [version](super::Entry::version) of a key that has exactly these saved writes.
+pub fn version(writes: &Bytes) -> Option<u64> {
+    let SavedWrites { writes } = wire::decode(writes).ok()?;
+    Some(version_of(writes.iter().map(|saved| saved.write.dot)))
+}
+
+fn save_writes(contents: &Contents, key: Key<'_>, value: Option<&Bytes>) -> Bytes {
+    let mut writes = Vec::new();
+    for write in key.writes().iter() {
+        let has_value = write.what.kind() == Some(Kind::Register) && value == Some(&write.what.value());
+        let what = if has_value { Payload::register(&[]) } else { write.what.clone() };
+        writes.push(SavedWrite {
+            write: Write::new(write.dot, write.time, write.until, what),
+            lineage: write.lineage.clone(),
+            expires: contents.local_expiry(key.name, write.dot).unwrap_or_default(),
+            has_value,
+        });
+    }
+    wire::encode(&SavedWrites { writes }).into()
+}
+
+impl View {
+    /// Encodes the writes of a key, for a backup that also stores `value`.
+    #[doc(hidden)]
+    pub fn saved_writes(&self, key: &str, value: &Value) -> Bytes {
+        let contents = self.read();
+        contents.find(key).map(|key| save_writes(&contents, key, value.bytes())).unwrap_or_default()
+    }
+}
+
+#[expect(clippy::needless_pass_by_value, reason = "it is an argument of `map_err`")]
+fn damaged(error: DecodeError) -> Error {
+    Error::invalid(format!("the backup's history is damaged: {error}"))
+}
+
+impl Command for BackupCommand {
+    type Layer = Kv;
+    type Answer = BackupAnswer;
+
+    fn execute(self, kv: &mut Kv, cx: &mut LayerContext<'_>) -> Result<BackupAnswer, Error> {
+        kv.with(cx, |replica, cx, contents| {
+            match self {
+                Self::Save { now, prefix } => {
+                    // The clock may have been set since the last write, and expiry times are saved on that clock.
+                    replica.set_clock(cx.now(), now);
+                    let history = wire::encode(&replica.history(contents, &prefix)).into();
+                    return Ok(BackupAnswer { history, number: 0 });
+                }
+                Self::Begin { history } => replica.begin_restore(cx, contents, &history)?,
+                Self::Merge { now, keys } => {
+                    replica.set_clock(cx.now(), now);
+                    keys.iter().try_for_each(|key| replica.merge_saved(cx, contents, key))?;
+                }
+                Self::Finish => replica.finish_restore(cx),
+            }
+            let has_changed = replica.persistence.journal.backlog() > 0;
+            let number = replica.persistence.journal.commit_and_report(cx, has_changed);
+            Ok(BackupAnswer { history: Bytes::new(), number })
+        })
+    }
+}
+
+impl Replica {
+    fn history(&self, contents: &Contents, prefix: &str) -> History {
+        let mut seen = self.seen.all();
+        let mut resets = Vec::new();
+        let mut branches = Vec::new();
+        if prefix.is_empty() {
+            resets.extend(contents.resets(&[]).map(|(_, key)| SavedKey {
+                key: key.name.to_owned(),
+                value: Bytes::new(),
+                writes: save_writes(contents, key, None),
+            }));
+            branches = self.legacy.horizons.branches();
+        } else {
+            // A restore would otherwise report the live writes of other keys as deleted.
+            let others = contents.from(Bound::Unbounded).filter(|key| !key.name.starts_with(prefix));
+            for dot in others.flat_map(Key::dots) {
+                seen.remove(dot.writer, &(dot.number..dot.number + 1));
+            }
+        }
+        History {
+            seen: seen.ranges().map(|(first, end)| DotRange { first, end }).collect(),
+            resets,
+            branches,
+        }
+    }
+
+    fn begin_restore(
+        &mut self,
+        cx: &mut LayerContext<'_>,
+        contents: &mut Contents,
+        history: &Bytes,
+    ) -> Result<(), Error> {
+        let History { seen, resets, branches } = wire::decode(history).map_err(damaged)?;
+        self.restoring = Restoring { branches, ..Restoring::default() };
+        for DotRange { first, end } in seen {
+            self.restoring.seen.add(first.writer, first.number..end);
+        }
+        let mut resets = resets.iter().filter(|saved| Reset::parse(&saved.key).is_some());
+        resets.try_for_each(|saved| self.merge_saved(cx, contents, saved))
+    }
+
+    fn merge_saved(
+        &mut self,
+        cx: &mut LayerContext<'_>,
+        contents: &mut Contents,
+        saved: &SavedKey,
+    ) -> Result<(), Error> {
+        if saved.writes.is_empty() || !is_key(&saved.key) {
+            return Ok(());
+        }
+        let SavedWrites { writes } = wire::decode(&saved.writes).map_err(damaged)?;
+        let mut replaced: Vec<_> = contents.get(&saved.key).iter().map(|write| write.dot).collect();
+        replaced.retain(|dot| self.restoring.seen.has(*dot) && writes.iter().all(|it| it.write.dot != *dot));
+
+        for SavedWrite { write, lineage, expires, has_value } in writes {
+            let dot = write.dot;
+            let left = Duration::from_millis(expires.saturating_sub(self.clock(cx.now())));
+            // This process knows its own writes best, and must never find its next dots taken.
+            if dot.writer == self.identity.author.writer || write.until > 0 && left.is_zero() {
+                continue;
+            }
+            let what = if has_value { Payload::register(&saved.value) } else { write.what };
+            let write = Write { what, lineage, ..write };
+            if self.add(cx, contents, &saved.key, write, self.restoring.seen.has(dot), Some(left)) {
+                self.judge.has_own_data = true;
+                self.comparisons.schedule.missed_by_gossip(cx, 1);
+            } else {
+                self.restoring.is_incomplete |= !self.has_seen(contents, &saved.key, dot);
+            }
+        }
+        for dot in replaced {
+            self.discard(contents, &saved.key, dot);
+        }
+        Ok(())
+    }
+
+    fn finish_restore(&mut self, cx: &mut LayerContext<'_>) {
+        let Restoring { seen, branches, is_incomplete } = std::mem::take(&mut self.restoring);
+        self.has_news(cx);
+        if is_incomplete {
+            return;
+        }
+        let ranges: Vec<_> =
+            seen.ranges().filter(|(first, _)| first.writer != self.identity.author.writer).collect();
+        for ranges in ranges.chunk_by(|(one, _), (next, _)| one.writer == next.writer) {
+            let numbers: IntervalSet = ranges.iter().map(|(first, end)| first.number..*end).collect();
+            self.mark_all_seen(ranges[0].0.writer, &numbers);
+        }
+        self.adopt_horizons(&branches);
+    }
+}
