@@ -47,7 +47,11 @@ fn a_force_leave_reports_whether_the_agent_knows_the_name() {
     assert_eq!((quiet.exit_code, quiet.stdout.as_str(), quiet.stderr.as_str()), (Some(0), "", ""));
     let told = ask(&address, &["force-leave", "-prune", "alhpa"]);
     assert_eq!((told.exit_code, told.stdout.as_str()), (Some(0), ""));
-    assert_eq!(told.stderr, "The agent has no member named \"alhpa\"; 'thane members' lists the names.\n");
+    assert_eq!(
+        told.stderr,
+        "The agent has no member named \"alhpa\"; 'thane members' lists the names. If the agent knew that member before a \
+                 restart, it has stopped looking for it.\n"
+    );
     for (name, known) in [("alpha", true), ("alhpa", false)] {
         let answer = ask(&address, &["force-leave", "-format=json", name]);
         assert_eq!((answer.exit_code, answer.stderr.as_str()), (Some(0), ""), "{answer:?}");

@@ -35,7 +35,8 @@ pub fn run(parsed: &Parsed, output: &mut Output) -> Result<(), Failure> {
         // Serf prints nothing here, so keep standard output empty.
         Format::Text if known == Some(false) => {
             complain(&format!(
-                "The agent has no member named {}; 'thane members' lists the names.\n",
+                "The agent has no member named {}; 'thane members' lists the names. If the agent knew that member before a \
+                 restart, it has stopped looking for it.\n",
                 go_quote(name)
             ));
             Ok(())

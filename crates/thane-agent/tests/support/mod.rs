@@ -106,7 +106,8 @@ pub(crate) fn check_stderr(answer: &Answer, golden: &Golden) {
             "force_leave" | "force_leave_prune" | "force_leave_unknown"
                 if golden.argv.ends_with(&["nosuch".to_owned()]) =>
             {
-                "The agent has no member named \"nosuch\"; 'thane members' lists the names.\n"
+                "The agent has no member named \"nosuch\"; 'thane members' lists the names. If the agent knew that member before a \
+                 restart, it has stopped looking for it.\n"
             }
             "join_partial" => {
                 "Could not reach 1 of the 2 addresses. Run 'thane join' with each address separately to see why.\n"

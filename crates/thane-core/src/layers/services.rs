@@ -46,6 +46,7 @@ use crate::api::event::Event;
 use crate::api::output::StreamId;
 use crate::layer::{Heard, Layer, LayerContext, Talk};
 use crate::layers::replication::{Judged, Verdict, execute_judged};
+use crate::util::time::Time;
 
 /// The layer's number on the wire.
 pub const NUMBER: u8 = 19;
@@ -149,19 +150,21 @@ impl Services {
 
 impl Replica {
     fn publish_freshness(&mut self, cx: &mut LayerContext<'_>, contents: &mut Contents, view: &View) {
-        let verdict = self.judge.verdict();
+        let mut verdict = self.judge.verdict();
         if verdict != Verdict::Loading {
-            let is_incomplete = !self.judge.has_ever_matched && outage::misses_former_members(cx);
+            let is_incomplete = !self.judge.has_ever_matched && self.outage.lacks_former_services(cx);
             self.judge.is_incomplete = is_incomplete;
             self.judge.has_settled_losses = self.outage.has_settled_losses(cx);
             if is_incomplete {
                 // Neither a force-leave of an unlisted member nor the timeout causes an event.
                 _ = cx.set_timer(timer::FORMER_MEMBERS, cx.config().probe_interval);
+                verdict = Verdict::StaleSince(Time::ZERO);
             } else {
                 cx.cx.search.former.clear();
             }
             let missing = outage::missing_members(cx);
-            if missing != contents.doubts.missing {
+            let is_catching_up = is_incomplete && missing.is_empty();
+            if missing != contents.doubts.missing && !is_catching_up {
                 contents.doubts.missing = missing;
                 contents.notify_reader();
             }

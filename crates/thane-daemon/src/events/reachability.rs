@@ -24,7 +24,7 @@ impl Reachability {
             Event::Unreachable(change) => _ = self.reported.insert(Arc::clone(&change.member.name)),
             Event::Reachable(change) => _ = self.reported.remove(&change.member.name),
             Event::Reaped(change) if self.reported.len() > REAPED_MAX => {
-                _ = self.reported.remove(&change.member.name)
+                _ = self.reported.remove(&change.member.name);
             }
             Event::Joined(change) if self.reported.remove(&change.member.name) => {
                 return vec![Event::Reachable(change.clone())];

@@ -320,6 +320,10 @@ fn a_firewall_that_rejects_traffic_proves_no_crash() {
             world.run_for(ms(10_000));
             assert_eq!(count(&world, Sign::Failed), 0, "{side} of {size}, seed {seed}");
 
+            // The firewall also resets the idle connections, at their next keepalive.
+            for host in &behind {
+                world.expire_connections(*host);
+            }
             blackout(&mut world, &behind, ms(60_000));
             assert!(count(&world, Sign::Failed) > 0);
             let proof = world.observer().seen.iter().find(|seen| seen.cause.is_proof());

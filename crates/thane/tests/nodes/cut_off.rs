@@ -190,7 +190,7 @@ async fn a_restarted_node_does_not_deny_the_services_of_its_former_members() {
     for name in ["n1", "n2"] {
         node.force_leave(name, Prune::Keep).await.unwrap();
     }
-    sleep(Duration::from_secs(2)).await;
+    sleep(Duration::from_secs(3)).await;
     assert_eq!(count_tagged(&node, "n1"), Ok(0));
 }
 
@@ -212,9 +212,15 @@ async fn nodes_that_restart_in_a_minority_do_not_convince_each_other() {
     sleep(Duration::from_secs(60)).await;
     for node in [&first, &second] {
         assert_eq!(count_tagged(node, "n4"), Err(ErrorKind::Unavailable));
+        assert!(matches!(node.services().catalog().freshness(), Freshness::Stale { .. }));
     }
     net.heal();
-    until("the partition heals", async || count_tagged(&second, "n4") == Ok(1)).await;
+    let healed = Instant::now();
+    while count_tagged(&second, "n4") != Ok(1) {
+        assert_eq!(count_tagged(&second, "n4"), Err(ErrorKind::Unavailable));
+        assert!(healed.elapsed() < PATIENCE);
+        sleep(Duration::from_millis(1)).await;
+    }
 }
 
 #[tokio::test(start_paused = true)]

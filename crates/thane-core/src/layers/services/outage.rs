@@ -74,6 +74,8 @@ pub(super) struct Outage {
     due: Time,
     /// The result of the last review.
     contact: Contact,
+    /// When the services of the former members count as known, if no comparison shows that earlier.
+    complete_at: Time,
 }
 
 impl Outage {
@@ -87,6 +89,17 @@ impl Outage {
     /// Whether there are failed members, but none that may merely be out of reach.
     pub(super) fn has_settled_losses(&self, cx: &LayerContext<'_>) -> bool {
         self.lost.is_empty() && !cx.cx.table.failed().is_empty()
+    }
+
+    /// Whether this node misses most of its former members, or has found them so recently that their services may still
+    /// be on their way.
+    pub(super) fn lacks_former_services(&mut self, cx: &mut LayerContext<'_>) -> bool {
+        if misses_former_members(cx) {
+            self.complete_at = Time::NEVER;
+        } else if self.complete_at == Time::NEVER {
+            self.complete_at = cx.now() + cx.config().probe_interval;
+        }
+        cx.now() < self.complete_at
     }
 
     /// Handles a change of the membership, and returns whether to call [`Outage::review`] now.
@@ -157,7 +170,7 @@ fn is_silence(cause: &Cause) -> bool {
 }
 
 /// Whether this node has restarted while cut off, so that it does not know the services of most of its former members.
-pub(super) fn misses_former_members(cx: &mut LayerContext<'_>) -> bool {
+fn misses_former_members(cx: &mut LayerContext<'_>) -> bool {
     let missing = cx.cx.search.former.iter().filter(|name| !cx.cx.is_listed(name)).count();
     missing >= cx.live().max(1)
         && cx.now().since_start() < cx.config().reconnect_timeout

@@ -63,8 +63,8 @@ struct Subject {
     /// The round-trip time, measured on that connection.
     rtt: Duration,
     expected: Option<Expected>,
-    /// Whether the subject has ever accepted a connection.
-    was_connected: bool,
+    /// Whether the end of the last accepted connection suggests that the process is gone. `None` if none was accepted.
+    has_exited: Option<bool>,
     /// Whether the subject has announced its shutdown, so that the end of the connection is no sign of a crash.
     is_stopping: bool,
 }
@@ -138,11 +138,11 @@ impl Observation {
 
     /// Returns whether a member's refusals may count toward a verdict by this node.
     ///
-    /// A firewall can refuse new connections, but a crash also ends the idle ones. If a member has observers, only they
+    /// A firewall can refuse new connections, but a crash also closes the idle ones. If a member has observers, only they
     /// can tell the difference.
     pub(super) fn trusts_refusals(&self, cx: &Context, id: MemberId) -> bool {
-        if let Some(subject) = self.subjects.get(&id).filter(|subject| subject.was_connected) {
-            return cx.streams.get(&subject.stream).is_none_or(|stream| stream.purpose != Purpose::Idle);
+        if let Some(has_exited) = self.subjects.get(&id).and_then(|subject| subject.has_exited) {
+            return has_exited;
         }
         // Failures in a partition change the ring, so the new subjects may be behind the same firewall.
         let is_calm = cx.marks.is_empty() && cx.now >= self.partition_until;
@@ -194,7 +194,7 @@ impl Observation {
             dialed: cx.now,
             rtt: Duration::ZERO,
             expected: None,
-            was_connected: false,
+            has_exited: None,
             is_stopping: false,
         };
         let subject = self.subjects.entry(id).or_insert(first);
@@ -242,7 +242,7 @@ impl Observation {
         if let Some(subject) = self.subjects.values_mut().find(|subject| subject.stream == stream) {
             // The handshake and the ping take a round trip each.
             subject.rtt = cx.now.since(subject.dialed) / 2;
-            subject.was_connected = true;
+            subject.has_exited = Some(false);
             subject.is_stopping = false;
         }
     }
@@ -316,9 +316,17 @@ impl FailureDetector {
 
     /// Handles the end of an idle connection that this node did not close itself.
     pub(in crate::node) fn idle_stream_ended(&mut self, cx: &mut Context, stream: StreamId, ending: Ending) {
-        let subject = self.observation.subjects.iter().find(|(_, subject)| subject.stream == stream);
-        if let Some((&id, Subject { is_stopping: false, .. })) = subject {
-            self.verify(cx, id, Some(ending));
+        let subject = self.observation.subjects.iter_mut().find(|(_, subject)| subject.stream == stream);
+        let Some((&id, subject)) = subject else { return };
+        // A firewall can forge a reset. And a member behind a firewall closes the connection once it has declared this
+        // node failed, but by then it is marked.
+        if cx.marks.contains_key(&id) {
+            return;
+        }
+        let is_closed = ending == Ending::Closed;
+        subject.has_exited = Some(is_closed || subject.is_stopping);
+        if !subject.is_stopping {
+            self.verify(cx, id, is_closed.then_some(ending));
         }
     }
 }

@@ -362,7 +362,7 @@ impl FailureDetector {
             for witness in rounds.witnesses.keys() {
                 cx.report(*witness, id, Finding::Missing);
             }
-            // The slower rule needs neither a witness with this capability nor a cleanly closed connection.
+            // The slower rule needs no witness with this capability.
             self.probe_was_refused(cx, id);
             self.judge_crash(cx, id);
         }

@@ -120,7 +120,7 @@ fn silent(member: &Member, evidence: &[Evidence]) -> Option<String> {
 fn refused(addr: &str) -> String {
     format!(
         "TCP to {addr} was refused: the host is up, but nothing is listening on that port. Check the agent's log on \
-         that host, then restart the agent."
+         that host, then restart the agent. If it is running, a firewall is rejecting the connections."
     )
 }
 
