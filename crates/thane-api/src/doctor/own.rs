@@ -349,8 +349,9 @@ fn set_aside(view: &View) -> Option<Finding> {
     let what = format!("has set aside values that may have been deleted, such as {}", keys.join(", "));
     let remedy = format!(
         "A member returned with old values, and Thane 0.1.1 had not recorded whether they were deleted. Review them with \
-         'thane kv -store export {SET_ASIDE_PREFIX}', write back those that you need, and then run \
-         'thane kv -store delete -recurse {SET_ASIDE_PREFIX}'."
+         'thane kv -store export {SET_ASIDE_PREFIX}', but do not import them over the live keys: a set or map has only \
+         the missing elements or fields, and a counter's amount may already be in the live counter. Write back what you need, \
+         and then run 'thane kv -store delete -recurse {SET_ASIDE_PREFIX}'."
     );
     Some(Finding::new(Severity::Warning, "kv-set-aside", "the store", what, remedy))
 }

@@ -97,6 +97,10 @@ impl KeyDocument {
         }
     }
 
+    pub fn key(&self) -> &str {
+        &self.key
+    }
+
     /// Creates the document for a counter with this sum.
     pub fn counter(key: &str, sum: i64) -> Self {
         Self { key: key.to_owned(), counter: Some(sum), ..Self::default() }

@@ -7,6 +7,7 @@ use std::fs::File;
 use std::io::{self, BufRead, BufReader, Cursor, Read as _};
 
 use thane::Error;
+use thane::kv::backup::RESETS_PREFIX;
 use thane_api::client::RpcError;
 use thane_api::documents::store::KeyDocument;
 use thane_api::key_space::KeySpace;
@@ -71,8 +72,11 @@ pub(super) fn run(parsed: &Parsed, output: &mut Output) -> Result<(), Failure> {
             import.add_consul_keys(name, keys)?;
         } else if !line.is_empty() {
             has_consul_lines = has_consul_lines || consul_export::resembles_entry(line);
-            import
-                .add(number, serde_json::from_str(line).map_err(|error| Error::invalid(error.to_string())))?;
+            let document = serde_json::from_str::<KeyDocument>(line);
+            // Earlier releases export the resets of counters, which only apply to the cluster that they come from.
+            if !document.as_ref().is_ok_and(|document| document.key().starts_with(RESETS_PREFIX)) {
+                import.add(number, document.map_err(|error| Error::invalid(error.to_string())))?;
+            }
         }
     }
     import.write()?;

@@ -109,6 +109,7 @@ impl Caller {
         let slot = self.call(Reserve::Restore).await?;
         let mut backup = in_background(move || Backup::read(&upload.file[..])).await??;
         select(&mut backup, &options.only)?;
+        store::limit_lifetimes(&mut backup);
         if options.only.is_empty() {
             ensure_same_cell(&self.call(OpenNode).await?, &backup)?;
         }
@@ -139,7 +140,7 @@ impl Caller {
         if let Some(keys) = backup.store {
             match self.call_if_enabled(InspectStore(Kv::clone)).await? {
                 Some(kv) => {
-                    plan.store = Some(Section { kv: connected(kv)?, keys, history: backup.histories.store })
+                    plan.store = Some(Section { kv: connected(kv)?, keys, history: backup.histories.store });
                 }
                 None if keys.is_empty() => {}
                 None => return Err(unsupported("keys of the store", "this agent runs with disable_kv")),
@@ -149,7 +150,7 @@ impl Caller {
             match self.call_if_enabled(OpenCatalog).await? {
                 Some(system) => {
                     plan.catalog =
-                        Some(Section { kv: connected(system)?, keys, history: backup.histories.catalog })
+                        Some(Section { kv: connected(system)?, keys, history: backup.histories.catalog });
                 }
                 None if keys.is_empty() => {}
                 None => return Err(unsupported("external services", "this agent runs without services")),
@@ -159,7 +160,7 @@ impl Caller {
             match self.call_if_enabled(OpenCatalog).await? {
                 Some(system) => {
                     plan.queries =
-                        Some(Section { kv: connected(system)?, keys, history: backup.histories.queries })
+                        Some(Section { kv: connected(system)?, keys, history: backup.histories.queries });
                 }
                 None if keys.is_empty() => {}
                 None => return Err(unsupported("prepared queries", "this agent runs without services")),

@@ -11,7 +11,7 @@ use bytes::Bytes;
 use thane::Error;
 use thane::kv::backup::{self, RESETS_PREFIX, SavedKey};
 use thane::kv::{Action, Edit, Entry, Kv, Value};
-use thane_api::backup::{RESTORE_MARKER, StoreKey};
+use thane_api::backup::{Backup, RESTORE_MARKER, StoreKey};
 use thane_term::local_time::unix_ms;
 use tokio::task::yield_now;
 use tokio::time::timeout;
@@ -88,13 +88,13 @@ pub(super) async fn restore(
 
     // An earlier release shows resets as keys, and saves them.
     let keys = keys.iter().filter(|key| !key.key.starts_with(RESETS_PREFIX));
-    // A lease that the store still has cannot have expired, whatever the clocks say.
     let started = unix_ms();
-    let (keys, expired): (Vec<_>, Vec<_>) = keys.partition(|key| {
-        key.expires.is_none_or(|at| at > started)
-            || kv.get(&key.key).is_some_and(|entry| matches(&entry, key))
-    });
-    let wanted: BTreeSet<&str> = keys.iter().map(|key| &*key.key).chain([RESTORE_MARKER]).collect();
+    let (keys, overdue): (Vec<_>, Vec<_>) = keys.partition(|key| key.expires.is_none_or(|at| at > started));
+    // Either clock may be wrong, so a lease that is still running is left to expire by itself.
+    let (running, expired): (Vec<_>, Vec<_>) =
+        overdue.into_iter().partition(|key| kv.get(&key.key).is_some_and(|entry| entry.ends.is_some()));
+    let wanted: BTreeSet<&str> =
+        keys.iter().chain(&running).map(|key| &*key.key).chain([RESTORE_MARKER]).collect();
     let mut batch = Batch { kv, edits: Vec::new(), bytes: 0 };
     let mut deleted = 0;
     // Delete first, to free up space in a store that is nearly full.
@@ -120,7 +120,16 @@ pub(super) async fn restore(
         }
     }
     batch.write().await?;
-    Ok(Tally { restored: keys.len() as u64, deleted, expired: expired.len() as u64 })
+    Ok(Tally { restored: (keys.len() + running.len()) as u64, deleted, expired: expired.len() as u64 })
+}
+
+/// Moves expiry times back if the backup seems to be from the future, so that no key gets more time than it had left.
+pub(super) fn limit_lifetimes(backup: &mut Backup) {
+    let created = backup.manifest.created.parse().map_or(0, jiff::Timestamp::as_millisecond);
+    let ahead = u64::try_from(created).unwrap_or_default().saturating_sub(unix_ms());
+    for at in backup.store.iter_mut().flatten().filter_map(|key| key.expires.as_mut()) {
+        *at = at.saturating_sub(ahead);
+    }
 }
 
 fn saved_key(key: &StoreKey) -> SavedKey {
@@ -261,10 +270,40 @@ mod tests {
         );
 
         let mut found = save(&kv).await.unwrap();
-        found.iter_mut().for_each(|key| key.writes.clear());
+        for key in &mut found {
+            key.writes.clear();
+        }
         let running = found.pop().unwrap();
         assert!(&*running.key == "ttl/running" && running.expires.is_some(), "{running:?}");
         assert_eq!((found, kv.get("same").unwrap().version), (lasting, version));
+    }
+
+    /// The file has an overwritten value, a counter with two parts, and the reset of a deleted counter.
+    #[tokio::test]
+    async fn the_first_file_of_format_4_restores_its_writes_and_its_history() {
+        let file = concat!(env!("CARGO_MANIFEST_DIR"), "/../thane-api/tests/vectors/backup/format-4.backup");
+        let backup = Backup::read(&std::fs::read(file).unwrap()[..]).unwrap();
+        let node = start("a").await;
+        let section = Section { kv: node.kv(), keys: backup.store.unwrap(), history: backup.histories.store };
+        restore(&section, "", drop).await.unwrap();
+
+        let found: Vec<_> = node.kv().list("").map(|entry| (entry.value, entry.version)).collect();
+        let color = (Value::Register("blue".into()), 18_283_962_367_834_265_167);
+        assert_eq!(found, [color, (Value::Counter(8), 5_790_395_234_043_361_814)]);
+        assert_eq!(node.kv().status().await.unwrap().writers, 2);
+    }
+
+    #[test]
+    fn a_backup_from_the_future_extends_no_lease() {
+        let created: jiff::Timestamp = "2999-01-01T00:00:00Z".parse().unwrap();
+        let expires = Some(created.as_millisecond() as u64 + 60_000);
+        let key = StoreKey { key: "lease".into(), value: Value::Counter(1), expires, writes: Bytes::new() };
+        let mut backup = Backup { store: Some(vec![key]), ..Backup::default() };
+        backup.manifest.created = created.to_string();
+        let before = unix_ms();
+        limit_lifetimes(&mut backup);
+        let expires = backup.store.unwrap()[0].expires.unwrap();
+        assert!((before..=unix_ms()).contains(&(expires - 60_000)));
     }
 
     #[tokio::test]

@@ -28,7 +28,7 @@ fn put_row(cluster: &mut Cluster, at: usize, key: Vec<u8>, write: impl FnOnce(&m
 /// Records that a member has followed the branch for 30 days, so its horizon is on day 16.
 fn put_horizon(cluster: &mut Cluster, at: usize) {
     put_row(cluster, at, b"b".to_vec(), |w| {
-        _ = w.array(2).uint(BRANCH).array(2).uint(30 * DAY).uint(30 * DAY)
+        _ = w.array(2).uint(BRANCH).array(2).uint(30 * DAY).uint(30 * DAY);
     });
 }
 
@@ -46,7 +46,7 @@ fn put_write(
         ending(w.array(5).uint(writer).uint(number).uint(1_u8).uint(0_u8).bytes(payload).uint(0_u8));
     });
     put_row(cluster, at, [&b"s"[..], &writer.to_be_bytes()].concat(), |w| {
-        _ = w.array(2).uint(1_u8).uint(number + 1)
+        _ = w.array(2).uint(1_u8).uint(number + 1);
     });
 }
 
