@@ -247,8 +247,8 @@ impl Replica {
         }
     }
 
-    /// Handles the branches in a message. If they show that the base of a pending counter part may have been folded,
-    /// the later increments become a new part, and the base comes back from the peer, folded or not.
+    /// Handles the branches in a message, and splits each pending counter part whose base may have been folded. Its
+    /// later increments become a new part. The base comes back from the peer, folded or not.
     pub(super) fn read_branches(
         &mut self,
         cx: &mut LayerContext<'_>,
