@@ -10,6 +10,7 @@ pub(crate) mod interner;
 pub(crate) mod interval_set;
 pub(crate) mod member_id;
 pub(crate) mod name_index;
+pub(crate) mod packed_table;
 pub(crate) mod pattern;
 pub(crate) mod rng;
 pub(crate) mod sorted_list;

@@ -91,6 +91,14 @@ impl<O: Observer> World<O> {
         self.shared_store(host).blind();
     }
 
+    /// Plants a bug in the store of the process that is running on this host.
+    ///
+    /// # Panics
+    /// If the host has no store.
+    pub fn plant_store_bug(&mut self, host: HostId, bug: thane_core::kv::PlantedBug) {
+        self.shared_store(host).plant(bug);
+    }
+
     fn shared_store(&self, host: HostId) -> MutexGuard<'_, Kv> {
         let store = self.hosts[host.index()].kv.as_ref();
         store.unwrap_or_else(|| panic!("{host:?} has no store")).lock()

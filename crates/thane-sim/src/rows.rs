@@ -29,7 +29,7 @@ impl Rows {
     }
 
     /// The total size of all keys and values.
-    pub(crate) fn bytes(&self) -> u64 {
+    pub fn bytes(&self) -> u64 {
         self.0.values().flatten().map(|(key, value)| (key.len() + value.len()) as u64).sum()
     }
 

@@ -360,7 +360,8 @@ impl Kv {
         }
     }
 
-    pub(crate) fn view(&self) -> &View {
+    #[doc(hidden)]
+    pub fn view(&self) -> &View {
         &self.store().view
     }
 

@@ -42,6 +42,10 @@ wire_form! {
         kv: Option<StoreNumbers>,
         /// The first keys of the store that hold a value which was set aside.
         kv_set_aside: Names,
+        /// The number of parts of each counter that has hundreds.
+        kv_large_counters: Numbers,
+        /// The number of resets that deleted counters have left.
+        kv_resets: u64,
         replica_consistent: Replica,
         replica_store: Replica,
         replica_shared: Replica,

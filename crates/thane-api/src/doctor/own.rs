@@ -251,6 +251,7 @@ pub(super) fn checks(view: &View) -> Vec<Finding> {
     findings.extend(topics(view));
     findings.extend(store(view));
     findings.extend(set_aside(view));
+    findings.extend(store_history(view));
     findings.extend(services::checks(view));
     findings.extend(restart(view));
     findings.extend(files(view));
@@ -339,6 +340,33 @@ fn store(view: &View) -> Option<Finding> {
     let remedy = "Members synchronize their stores over TCP. Check for refused connections, and search the agents' \
         logs for 'kv'.";
     (since >= DIFFERS).then(|| Finding::new(Severity::Warning, "kv-differs", "the store", what(), remedy))
+}
+
+/// Reports a store whose writers, counter parts and resets take much memory.
+fn store_history(view: &View) -> Option<Finding> {
+    const WRITER_BYTES: u64 = 8;
+    const PART_BYTES: u64 = 14;
+    const RESET_BYTES: u64 = 130;
+    const REPORTED_BYTES: u64 = 16 << 20;
+
+    let writers = view.diagnosis.kv.as_ref()?.writers;
+    let resets = view.diagnosis.kv_resets;
+    let mut counters: Vec<_> = view.diagnosis.kv_large_counters.iter().collect();
+    let parts: u64 = counters.iter().map(|(_, parts)| **parts).sum();
+    let bytes = writers * WRITER_BYTES + parts * PART_BYTES + resets * RESET_BYTES;
+    if bytes <= REPORTED_BYTES {
+        return None;
+    }
+
+    counters.sort_by_key(|(_, parts)| std::cmp::Reverse(**parts));
+    let mut sources = vec![format!("{writers} writers"), format!("{resets} resets of deleted counters")];
+    sources
+        .extend(counters.iter().take(3).map(|(key, parts)| format!("{parts} parts of the counter {key:?}")));
+    let what = format!("keeps {} MiB of history on every member: {}", bytes >> 20, sources.join(", "));
+    let remedy = "Each run of an agent that writes adds to the history, and deleting a counter does not shrink it. Write \
+        through long-lived agents. To start over, run 'thane kv -store export', and import the keys into a new cluster \
+        with a different gossip key.";
+    Some(Finding::new(Severity::Note, "kv-history", "the store", what, remedy))
 }
 
 fn set_aside(view: &View) -> Option<Finding> {

@@ -131,6 +131,11 @@ fn health_queues_ports_and_packet_sizes_are_looked_at() {
     check(&[("tcp_only", "b", "10.0.0.2:7946")], &[("udp-blocked", Severity::Warning)]);
     check(&[("former_members", "c", "")], &[("alone", Severity::Error)]);
     check(&[("kv_set_aside", ".thane/set-aside/a", "")], &[("kv-set-aside", Severity::Warning)]);
+    check(&[("kv", "writers", "730000"), ("kv_large_counters", "jobs", "730000")], &[]);
+    check(
+        &[("kv", "writers", "800000"), ("kv_large_counters", "jobs", "800000")],
+        &[("kv-history", Severity::Note)],
+    );
     check(&[("relayed_only", "b", "10.0.0.2:7946")], &[("link-broken", Severity::Warning)]);
     check(&[("settings", "udp_buffer_size", "1400")], &[]);
     check(&[("settings", "udp_buffer_size", "9000")], &[("packet-size", Severity::Note)]);

@@ -33,10 +33,12 @@ pub mod limits;
 mod lineage;
 mod messages;
 mod overflow;
+mod packed_counter;
 mod persistence;
 mod replica;
 mod session;
 mod shared;
+mod slices;
 mod steps;
 mod version_vector;
 mod view;
@@ -57,6 +59,7 @@ use self::identity::Identity;
 pub use self::legacy::SET_ASIDE_PREFIX;
 pub(crate) use self::messages::Digests;
 pub(crate) use self::persistence::{persisted_values, remove_all};
+pub use self::replica::PlantedBug;
 use self::replica::Replica;
 pub use self::shared::DIRECTORY_PREFIX;
 use self::shared::Scope;
@@ -165,6 +168,12 @@ impl Kv {
     #[doc(hidden)]
     pub fn blind(&mut self) {
         self.replica.identity.is_blind = true;
+    }
+
+    /// Makes the store faulty.
+    #[doc(hidden)]
+    pub fn plant(&mut self, bug: PlantedBug) {
+        self.replica.planted_bug = Some(bug);
     }
 
     /// Runs a closure on the replica, and persists its changes.

@@ -8,6 +8,17 @@ pub(crate) fn write(mut value: u64, out: &mut Vec<u8>) {
     out.push(value as u8);
 }
 
+/// Like [`write()`], but keeps small negative values short too.
+pub(crate) fn write_signed(value: i64, out: &mut Vec<u8>) {
+    write((value << 1 ^ value >> 63) as u64, out);
+}
+
+/// The inverse of [`write_signed`].
+pub(crate) fn read_signed(bytes: &mut &[u8]) -> Option<i64> {
+    let value = read(bytes)?;
+    Some((value >> 1) as i64 ^ -((value & 1) as i64))
+}
+
 /// Removes an integer from the front of `bytes`. Returns `None` if it is truncated or has more than 64 bits.
 pub(crate) fn read(bytes: &mut &[u8]) -> Option<u64> {
     let mut value = 0;

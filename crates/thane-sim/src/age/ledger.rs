@@ -21,15 +21,14 @@ const SIGNED: &str = "audit";
 const ORDERED: &str = "orders";
 /// One member in this many also publishes to the signed topic and the ordered topic.
 const SIGNING: u64 = 10;
-/// The number of members that share a counter, which keeps it well below its limit of parts.
-const MEMBERS_PER_COUNTER: u64 = 1000;
+const COUNTER: &str = "jobs";
 const KEY_PREFIX: &str = "result/";
 /// The number of keys that stay in the store. Older keys are deleted.
 const KEYS: usize = 100;
 /// The first byte of the rows that hold topic definitions.
 const DEFINITION_ROW: u8 = b'd';
 
-/// The state that every member must end up with. Only its counters grow with history.
+/// The state that every member must end up with.
 #[derive(Debug, Default)]
 pub(super) struct Ledger {
     /// The subscribers' positions on the first resident.
@@ -40,24 +39,24 @@ pub(super) struct Ledger {
     latest: [Option<Bytes>; TOPICS.len()],
     /// The number of ordered messages.
     ordered: u64,
-    /// The total of each counter. The last one is in use.
-    counts: BTreeMap<String, i64>,
+    /// The value of the counter.
+    count: i64,
     keys: VecDeque<String>,
     /// The members that were killed before they could pass on their last message, increment and key.
-    stranded: BTreeMap<String, (Bytes, String)>,
+    stranded: BTreeMap<String, Bytes>,
 }
 
 impl Ledger {
-    fn note(&mut self, message: Bytes, counter: String, key: String) {
+    fn note(&mut self, message: Bytes, key: String) {
         self.unread.insert(message);
-        *self.counts.entry(counter).or_default() += 1;
+        self.count += 1;
         self.keys.push_back(key);
     }
 
     /// Expects the writes that a returning member took with it.
     pub(super) fn expect_return(&mut self, member: &str) {
-        if let Some((message, counter)) = self.stranded.remove(member) {
-            self.note(message, counter, format!("{KEY_PREFIX}{member}/alone"));
+        if let Some(message) = self.stranded.remove(member) {
+            self.note(message, format!("{KEY_PREFIX}{member}/alone"));
         }
     }
 }
@@ -121,7 +120,7 @@ impl Aging {
         let name = self.world.name(host).to_owned();
         let key = format!("{KEY_PREFIX}{name}");
         let message = self.write(host, &key)?;
-        self.ledger.note(message, self.counter(), key);
+        self.ledger.note(message, key);
         if self.members.is_multiple_of(SIGNING) {
             let signed = self.publish(host, SIGNED, format!("{name} signed"))?;
             self.ledger.unread.insert(signed);
@@ -136,16 +135,12 @@ impl Aging {
     pub(super) fn work_alone(&mut self, host: HostId) -> Result<(), Violation> {
         let name = self.world.name(host).to_owned();
         let message = self.write(host, &format!("{KEY_PREFIX}{name}/alone"))?;
-        self.ledger.stranded.insert(name, (message, self.counter()));
+        self.ledger.stranded.insert(name, message);
         Ok(())
     }
 
-    fn counter(&self) -> String {
-        format!("jobs/{:06}", self.members / MEMBERS_PER_COUNTER)
-    }
-
     fn write(&mut self, host: HostId, key: &str) -> Result<Bytes, Violation> {
-        let edits = vec![edit(&self.counter(), Action::Count(1)), edit(key, Action::Put("done".into()))];
+        let edits = vec![edit(COUNTER, Action::Count(1)), edit(key, Action::Put("done".into()))];
         let answer = self.world.write_store(host, edits);
         self.accepted(host, answer)?;
         self.publish(host, PLAIN, format!("wrote {key}"))
@@ -211,8 +206,7 @@ impl Aging {
     pub(super) fn wait_until_complete(&mut self, host: HostId) -> Result<(), Violation> {
         self.wait_until_delivered(&[])?;
         self.settle(|aging| {
-            let problem = aging.store_problem(host).or_else(|| aging.counter_problem(host, usize::MAX));
-            let problem = problem.or_else(|| aging.token_problem(host));
+            let problem = aging.store_problem(host).or_else(|| aging.token_problem(host));
             Ok(problem.or_else(|| aging.topic_problem(host)))
         })?;
         // The member may have brought something back.
@@ -256,26 +250,16 @@ impl Aging {
         Some(format!("{} does not receive the messages of the topic {topic:?}", self.world.name(host)))
     }
 
-    /// Checks the newest `count` counters.
-    fn counter_problem(&self, host: HostId, count: usize) -> Option<String> {
-        let store = self.world.store(host)?;
-        self.ledger.counts.iter().rev().take(count).find_map(|(key, expected)| {
-            let found = store.get(key).map_or(Value::Counter(0), |entry| entry.value);
-            let name = self.world.name(host);
-            (found != Value::Counter(*expected))
-                .then(|| format!("{name} has {found:?} after {expected} increments of {key:?}"))
-        })
-    }
-
     fn store_problem(&self, host: HostId) -> Option<String> {
         let (name, store) = (self.world.name(host), self.world.store(host)?);
-        if let Some(problem) = self.counter_problem(host, 2) {
-            return Some(problem);
+        let count = store.get(COUNTER).map_or(Value::Counter(0), |entry| entry.value);
+        if count != Value::Counter(self.ledger.count) {
+            return Some(format!("{name} has {count:?} after {} increments", self.ledger.count));
         }
         if let Some(key) = self.ledger.keys.iter().find(|key| store.get(key).is_none()) {
             return Some(format!("{name} has lost the key {key:?}"));
         }
-        let deleted = store.len().saturating_sub(self.ledger.keys.len() + self.ledger.counts.len());
+        let deleted = store.len().saturating_sub(self.ledger.keys.len() + 1);
         (deleted > 0).then(|| format!("{name} has {deleted} deleted keys"))
     }
 }

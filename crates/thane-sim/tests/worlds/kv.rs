@@ -6,6 +6,7 @@ mod bulk;
 mod freshness;
 mod legacy;
 mod oracle;
+mod packing;
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::net::SocketAddr;

@@ -3,6 +3,7 @@
 //! A restore merges the backup like a peer's replica before it writes anything. A member that was away then finds the
 //! writes that it knows, so it neither doubles a counter nor revives a deleted key. This module is for Thane's own crates.
 
+use std::collections::BTreeSet;
 use std::ops::Bound;
 use std::time::Duration;
 
@@ -242,8 +243,9 @@ impl Replica {
             return Ok(());
         }
         let SavedWrites { writes } = wire::decode(&saved.writes).map_err(damaged)?;
-        let mut replaced: Vec<_> = contents.get(&saved.key).iter().map(|write| write.dot).collect();
-        replaced.retain(|dot| self.restoring.seen.has(*dot) && writes.iter().all(|it| it.write.dot != *dot));
+        let saved_dots: BTreeSet<_> = writes.iter().map(|saved| saved.write.dot).collect();
+        let mut replaced = contents.dots(&saved.key);
+        replaced.retain(|dot| self.restoring.seen.has(*dot) && !saved_dots.contains(dot));
 
         for SavedWrite { write, lineage, expires, has_value } in writes {
             let dot = write.dot;

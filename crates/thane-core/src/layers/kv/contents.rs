@@ -20,8 +20,10 @@ use crate::util::time::{Time, milliseconds};
 #[derive(Debug, Clone, Default)]
 pub(crate) struct Contents {
     /// The writes of each key, ordered by slot and then by age.
-    keys: CopyOnWrite<KeyTable>,
-    sums: HashTree,
+    pub(super) keys: CopyOnWrite<KeyTable>,
+    pub(super) sums: HashTree,
+    /// The blocks of packed counters that have not been passed to the journal since they changed.
+    pub(super) changed_blocks: BTreeSet<(Arc<str>, u64)>,
     /// Leases, by the local time at which they expire.
     ending: CopyOnWrite<BTreeSet<(Time, KeyId, Dot)>>,
     /// Expiry times of leases, by key and dot.
@@ -32,9 +34,9 @@ pub(crate) struct Contents {
     /// remaining time of leases.
     pub(super) now: Time,
     pub(super) epoch: u64,
-    bytes: u64,
+    pub(super) bytes: u64,
     /// The number of writes that are concurrent with their predecessor.
-    clashes: usize,
+    pub(super) clashes: usize,
     pub(crate) watches: Watches,
 }
 
@@ -52,10 +54,6 @@ fn clash(pair: &[Write]) -> bool {
 /// 1 if the write at this index conflicts with the one before it.
 fn clashes_at(writes: &[Write], at: usize) -> usize {
     usize::from(at > 0 && writes.get(at - 1..=at).is_some_and(clash))
-}
-
-fn digest(key: Key<'_>) -> u64 {
-    key.dots().map(Dot::digest).fold(0, u64::wrapping_add)
 }
 
 impl Contents {
@@ -96,8 +94,18 @@ impl Contents {
         self.sums.all()
     }
 
-    pub(crate) fn get(&self, key: &str) -> Cow<'_, [Write]> {
-        self.keys.find(key).map(Key::writes).unwrap_or_default()
+    /// See [`Key::loose`].
+    pub(crate) fn loose(&self, key: &str) -> Cow<'_, [Write]> {
+        self.keys.find(key).map(Key::loose).unwrap_or_default()
+    }
+
+    /// See [`Key::writes_around`].
+    pub(crate) fn writes_around(&self, key: &str, writer: u64) -> Cow<'_, [Write]> {
+        self.keys.find(key).map(|key| key.writes_around(writer)).unwrap_or_default()
+    }
+
+    pub(crate) fn dots(&self, key: &str) -> Vec<Dot> {
+        self.keys.find(key).into_iter().flat_map(Key::dots).collect()
     }
 
     pub(crate) fn write(&self, key: &str, dot: Dot) -> Option<Write> {
@@ -110,13 +118,17 @@ impl Contents {
 
     /// A key as applications see it. Its expiry time is on this member's clock.
     pub(crate) fn shown(&self, key: Key<'_>) -> Entry {
-        let writes = key.writes();
-        let total = || self.total(key.name, &writes);
-        Entry::new(key.name, &writes, total, |write| self.expiry(key, write.dot).filter(|_| write.until > 0))
+        let ends = |write: &Write| self.expiry(key, write.dot).filter(|_| write.until > 0);
+        let mut entry = Entry::new(key.name, &key.summary(), || self.total(key), ends);
+        if let Some(subtotals) = key.subtotals() {
+            entry.version = key.version();
+            entry.time = entry.time.max(subtotals.latest() / 1000);
+        }
+        entry
     }
 
     pub(crate) fn has(&self, key: &str, dot: Dot) -> bool {
-        self.keys.find(key).is_some_and(|key| key.dots().any(|other| other == dot))
+        self.keys.find(key).is_some_and(|key| key.has(dot))
     }
 
     /// Iterates over the keys in order, beginning at `start`.
@@ -154,40 +166,65 @@ impl Contents {
 
     /// Like [`Self::add`], but does not notify watches.
     pub(crate) fn restore(&mut self, key: &str, write: Write) {
-        self.bytes += cost(key, &write);
-        self.sums.add(hash_of(key), write.dot.digest());
-        if let Some(Key { id, .. }) = self.keys.find(key) {
-            self.keys.update(id, |writes| {
-                let place = (write.what.place(), write.age());
-                let at = writes.partition_point(|other| (other.what.place(), other.age()) < place);
-                let before = clashes_at(writes, at);
-                writes.insert(at, write);
-                self.clashes = self.clashes + clashes_at(writes, at) + clashes_at(writes, at + 1) - before;
-            });
-        } else {
-            self.keys.insert(key, write);
-            self.resets += usize::from(key.starts_with(RESETS_PREFIX));
+        let dot = write.dot;
+        let share = self.share(key, dot);
+        self.sums.add(hash_of(key), dot.digest());
+        match self.keys.find(key).map(|key| key.id) {
+            Some(id) if self.add_packed(id, &write) => {}
+            Some(id) => {
+                self.add_loose(id, key, write);
+                self.pack_if_large(id, dot);
+            }
+            None => {
+                self.bytes += cost(key, &write);
+                self.add_key(key, vec![write]);
+            }
         }
+        self.recount(share);
         if self.sums.is_coarse(self.keys.len()) {
-            self.sums.refine(self.keys.from(Bound::Unbounded).map(|key| (key.hash(), digest(key))));
+            self.sums.refine(self.keys.from(Bound::Unbounded).map(|key| (key.hash(), key.digest())));
         }
     }
 
-    pub(crate) fn remove(&mut self, key: &str, dot: Dot) -> Option<Write> {
-        let id = self.keys.find(key)?.id;
-        let (write, is_hidden) = self.keys.update(id, |writes| {
+    pub(super) fn add_key(&mut self, key: &str, writes: Vec<Write>) -> KeyId {
+        self.resets += usize::from(key.starts_with(RESETS_PREFIX));
+        self.keys.insert(key, writes)
+    }
+
+    fn add_loose(&mut self, id: KeyId, key: &str, write: Write) {
+        self.bytes += cost(key, &write);
+        self.keys.update(id, |writes| {
+            let place = (write.what.place(), write.age());
+            let at = writes.partition_point(|other| (other.what.place(), other.age()) < place);
+            let before = clashes_at(writes, at);
+            writes.insert(at, write);
+            self.clashes = self.clashes + clashes_at(writes, at) + clashes_at(writes, at + 1) - before;
+        });
+    }
+
+    /// Returns the write, and whether a newer write to its slot was hiding it.
+    pub(super) fn remove_loose(&mut self, id: KeyId, key: &str, dot: Dot) -> Option<(Write, bool)> {
+        self.keys.update(id, |writes| {
             let at = writes.iter().rposition(|write| write.dot == dot)?;
             let before = clashes_at(writes, at) + clashes_at(writes, at + 1);
             let write = writes.remove(at);
             self.clashes = self.clashes + clashes_at(writes, at) - before;
+            self.bytes -= cost(key, &write);
             // Writes to one slot are sorted by age, and the newest is visible.
             let is_hidden = write.what.kind() != Some(Kind::Counter)
                 && writes.get(at).is_some_and(|next| next.what.place() == write.what.place());
             Some((write, is_hidden))
-        })?;
-        self.bytes -= cost(key, &write);
+        })
+    }
+
+    pub(crate) fn remove(&mut self, key: &str, dot: Dot) -> Option<Write> {
+        let id = self.keys.find(key)?.id;
+        let share = self.share(key, dot);
+        let packed = self.remove_packed(id, dot).map(|write| (write, false));
+        let (write, is_hidden) = packed.or_else(|| self.remove_loose(id, key, dot))?;
         self.sums.add(hash_of(key), dot.digest().wrapping_neg());
         self.resets -= usize::from(key.starts_with(RESETS_PREFIX) && self.keys.find(key).is_none());
+        self.recount(share);
         if write.until > 0
             && let Some(at) = self.ends.remove(&(id, dot))
         {
@@ -206,7 +243,7 @@ impl Contents {
         if self.clashes < CONFLICTS_MAX || what.kind() == Some(Kind::Counter) {
             return None;
         }
-        let writes = self.get(key);
+        let writes = self.loose(key);
         let same = writes.iter().filter(|write| write.what.place() == what.place());
         (same.clone().count() > CONFLICTS_MAX)
             .then(|| same.map(Write::age).min().map(|(_, dot)| dot))
@@ -218,7 +255,7 @@ impl Contents {
     /// Marks a write as a lease that expires at this time.
     pub(crate) fn end_at(&mut self, key: &str, dot: Dot, at: Time) {
         // An entry for a missing write would outlive the key, whose ID is then reused.
-        if let Some(key) = self.keys.find(key).filter(|key| key.dots().any(|other| other == dot)) {
+        if let Some(key) = self.keys.find(key).filter(|key| key.has(dot)) {
             self.ends.insert((key.id, dot), at);
             self.ending.insert((at, key.id, dot));
         }
@@ -273,7 +310,7 @@ impl Contents {
         let mut sums = vec![0_u64; hash_tree::PARTS];
         for key in self.within(span.hashes()) {
             let sum = &mut sums[span.part_of(key.hash())];
-            *sum = sum.wrapping_add(digest(key));
+            *sum = sum.wrapping_add(key.digest());
         }
         sums
     }
@@ -308,7 +345,7 @@ mod tests {
         .map(|(what, number)| write(number, what))
         .collect();
         let reckoned =
-            |contents: &Contents| contents.get("key").windows(2).filter(|pair| clash(pair)).count();
+            |contents: &Contents| contents.loose("key").windows(2).filter(|pair| clash(pair)).count();
         for turn in 0..20 {
             let mut order: Vec<_> = (0..writes.len()).collect();
             order.sort_by_key(|at| mix(turn << 8 | *at as u64));

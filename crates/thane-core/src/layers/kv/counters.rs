@@ -8,6 +8,7 @@
 //! knows that the part will never be continued, so only that writer removes the part's resets.
 
 use std::collections::BTreeSet;
+use std::fmt::Write as _;
 use std::ops::Bound;
 
 use super::command::Action;
@@ -15,8 +16,8 @@ use super::contents::Contents;
 use super::key_table::{Key, hash_of};
 use super::legacy::FOLD_PREFIX;
 use super::messages::Change;
-use super::replica::Replica;
-use super::write::{Kind, Payload, Write};
+use super::replica::{PlantedBug, Replica};
+use super::write::{Dot, Kind, Payload, Write};
 use crate::layer::LayerContext;
 use crate::util::digest::mix;
 
@@ -24,6 +25,7 @@ use crate::util::digest::mix;
 pub const RESETS_PREFIX: &str = ".thane/resets/";
 /// The first key after all resets.
 pub(super) const AFTER_RESETS: &str = ".thane/resets0";
+const RESET_KEY_BYTES: usize = RESETS_PREFIX.len() + 4 * 17;
 
 /// The subtotals of a part have the same timestamp, except for this many low bits. The rest identifies the part, even if
 /// an earlier release forwards it. The low bits vary, so that fingerprints can detect a writer that was rolled back.
@@ -47,7 +49,7 @@ fn is_resettable(write: &Write) -> bool {
 pub(super) struct Reset {
     /// The hash of the counter's key.
     pub(super) counter: u64,
-    writer: u64,
+    pub(super) writer: u64,
     part: u64,
     /// The sequence number of the deleted subtotal.
     number: u64,
@@ -55,7 +57,12 @@ pub(super) struct Reset {
 
 /// Returns the common prefix of the resets whose first fields are these.
 fn reset_prefix(fields: &[u64]) -> String {
-    fields.iter().fold(RESETS_PREFIX.to_owned(), |prefix, field| format!("{prefix}{field:016x}/"))
+    let mut prefix = String::with_capacity(RESET_KEY_BYTES);
+    prefix.push_str(RESETS_PREFIX);
+    for field in fields {
+        _ = write!(prefix, "{field:016x}/");
+    }
+    prefix
 }
 
 impl Reset {
@@ -65,8 +72,16 @@ impl Reset {
         Some(Self { counter: next()?, writer: next()?, part: next()?, number: next()? })
     }
 
-    fn key(self) -> String {
-        format!("{}{:016x}", reset_prefix(&[self.counter, self.writer, self.part]), self.number)
+    /// The reset that deletes this subtotal of a counter.
+    pub(super) fn of(key: &str, subtotal: &Write) -> Self {
+        let Dot { writer, number } = subtotal.dot;
+        Self { counter: hash_of(key), writer, part: part_id(subtotal), number }
+    }
+
+    pub(super) fn key(self) -> String {
+        let mut key = reset_prefix(&[self.counter, self.writer, self.part, self.number]);
+        key.pop();
+        key
     }
 
     fn is_of(self, write: &Write) -> bool {
@@ -88,7 +103,7 @@ impl Contents {
             return None;
         }
         let (reset, key) = self.resets(&[counter, write.dot.writer, part_id(write)]).last()?;
-        Some((reset, key.writes().first()?.what.count()))
+        Some((reset, key.summary().first()?.what.count()))
     }
 
     /// Whether a reset has deleted this subtotal or a later one.
@@ -96,17 +111,23 @@ impl Contents {
         self.reset_of(hash_of(key), write).is_some_and(|(reset, _)| write.dot.number <= reset.number)
     }
 
-    /// Returns the value of the counter among the writes of a key.
-    pub(super) fn total(&self, key: &str, writes: &[Write]) -> i64 {
+    /// Returns the value of a key's counter.
+    pub(super) fn total(&self, key: Key<'_>) -> i64 {
+        let total = self.sum(key.name, &key.loose()) + key.counter().map_or(0, |counter| counter.total);
+        total.clamp(i64::MIN.into(), i64::MAX.into()) as i64
+    }
+
+    /// Returns what these writes of a key add to its counter. The subtotals of a part must be adjacent.
+    pub(super) fn sum(&self, key: &str, writes: &[Write]) -> i128 {
         let counter = hash_of(key);
-        let has_resets = self.has_resets() && self.resets(&[counter]).next().is_some();
-        let mut total = 0_i64;
+        let has_resets = !writes.is_empty() && self.has_resets() && self.resets(&[counter]).next().is_some();
+        let mut total = 0;
         for peers in writes.chunk_by(|one, next| part_id(one) == part_id(next)) {
             // A subtotal can arrive before the removal of an earlier one.
             for write in peers.iter().filter(|write| is_subtotal(write) && !is_continued(write, peers)) {
                 let reset = has_resets.then(|| self.reset_of(counter, write)).flatten();
                 let deleted = reset.map_or(0, |(_, amount)| amount);
-                total = total.saturating_add(write.what.count().saturating_sub(deleted));
+                total += i128::from(write.what.count()) - i128::from(deleted);
             }
         }
         total
@@ -160,12 +181,7 @@ impl Replica {
             if part.dot.writer == self.identity.author.writer {
                 continue;
             }
-            let reset = Reset {
-                counter: hash_of(key),
-                writer: part.dot.writer,
-                part: part_id(part),
-                number: part.dot.number,
-            };
+            let reset = Reset::of(key, part);
             // Members may write the same reset concurrently, and subtotals are the only values that never conflict.
             let amount = Payload::counter(part.what.count());
             let write = Write::new(self.next_dot(cx), self.next_time(cx.now()), 0, amount);
@@ -186,7 +202,7 @@ impl Replica {
         }
         let Some(counter) = contents.with_hash(reset.counter) else { return };
         let key = counter.name.to_owned();
-        let writes = counter.writes();
+        let writes = counter.writes_around(reset.writer);
         let deleted = writes.iter().filter(|write| reset.is_of(write) && write.dot.number <= reset.number);
         for dot in deleted.map(|write| write.dot).collect::<Vec<_>>() {
             self.discard(contents, &key, dot);
@@ -206,9 +222,11 @@ impl Replica {
     /// Deletes the resets of the parts that this process no longer has.
     pub(super) fn delete_needless_resets(&mut self, cx: &mut LayerContext<'_>, contents: &mut Contents) {
         for counter in std::mem::take(&mut self.own_parts.to_review) {
-            let mut resets: Vec<_> =
-                contents.resets(&[counter, self.identity.author.writer]).map(|(reset, _)| reset).collect();
-            if let Some(parts) = contents.with_hash(counter).filter(|_| !resets.is_empty()).map(Key::writes) {
+            let writer = self.identity.author.writer;
+            let mut resets: Vec<_> = contents.resets(&[counter, writer]).map(|(reset, _)| reset).collect();
+            if let Some(key) = contents.with_hash(counter).filter(|_| !self.has_bug(PlantedBug::EarlyCleanup))
+            {
+                let parts = key.writes_around(writer);
                 resets.retain(|reset| !parts.iter().any(|part| reset.is_of(part)));
             }
             for reset in resets {
@@ -221,7 +239,6 @@ impl Replica {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::layers::kv::write::Dot;
 
     fn subtotal(writer: u64, number: u64, sum: i64) -> Write {
         let mut write =
@@ -244,13 +261,13 @@ mod tests {
         for write in [subtotal(1, 1, 10), subtotal(1, 5, 50), subtotal(2, 1, 300)] {
             contents.add("hits", write);
         }
-        assert_eq!(contents.total("hits", &contents.get("hits")), 350);
+        assert_eq!(contents.total(contents.find("hits").unwrap()), 350);
 
         for (number, amount) in [(3, 30), (2, 20)] {
             let reset = Reset { counter: hash_of("hits"), writer: 1, part: 7, number };
             contents.add(&reset.key(), subtotal(9, number, amount));
         }
-        assert_eq!(contents.total("hits", &contents.get("hits")), 320);
+        assert_eq!(contents.total(contents.find("hits").unwrap()), 320);
         assert!(
             contents.is_reset("hits", &subtotal(1, 3, 30)) && !contents.is_reset("hits", &subtotal(1, 4, 40))
         );

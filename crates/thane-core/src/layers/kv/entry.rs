@@ -5,6 +5,7 @@ use std::sync::Arc;
 
 use bytes::Bytes;
 
+use super::key_table::Key;
 use super::write::{Dot, Kind, Write};
 use crate::util::digest::mix;
 
@@ -62,11 +63,14 @@ impl Value {
     }
 }
 
-/// The version of a state, for compare-and-set.
-pub(crate) fn version(writes: &[Write]) -> u64 {
-    version_of(writes.iter().map(|write| write.dot))
+impl Key<'_> {
+    /// The version of the key's state, for compare-and-set.
+    pub(super) fn version(self) -> u64 {
+        mix(self.digest())
+    }
 }
 
+/// Like [`Key::version`], but for a key with these dots.
 pub(super) fn version_of(dots: impl Iterator<Item = Dot>) -> u64 {
     mix(dots.map(Dot::digest).fold(0, u64::wrapping_add))
 }
@@ -93,7 +97,7 @@ impl Entry {
             key: key.into(),
             value,
             others,
-            version: version(writes),
+            version: version_of(writes.iter().map(|write| write.dot)),
             time: writes.iter().map(Write::written_at).max().unwrap_or_default() / 1000,
             ends: writes.iter().map(ends).reduce(|one, other| Some(one?.max(other?))).flatten(),
         }

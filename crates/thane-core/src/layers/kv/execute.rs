@@ -8,8 +8,8 @@ use super::Kv;
 use super::command::{Action, Edit, KvAnswer, KvCommand, Status};
 use super::contents::Contents;
 use super::counters::RESETS_PREFIX;
-use super::entry::version;
 use super::identity::keeps_writers;
+use super::key_table::Key;
 use super::legacy::{DAY, FOLD_PREFIX};
 use super::limits::{
     COUNTER_PARTS_MAX, EDITS_MAX, KEY_BYTES_MAX, NAME_BYTES_MAX, PARTS_MAX, WRITE_COST, WRITERS_MAX,
@@ -22,6 +22,7 @@ use crate::Error;
 use crate::layer::LayerContext;
 use crate::layers::command::Command;
 use crate::layers::replication::Verdict;
+use crate::membership::capabilities::Capabilities;
 use crate::util::digest::mix;
 use crate::util::time::{Time, milliseconds};
 
@@ -101,13 +102,14 @@ impl Replica {
             )));
         }
         for (at, edit) in (0..).zip(&edits) {
-            let present = &*contents.get(&edit.key);
-            let found = if present.is_empty() { 0 } else { version(present) };
-            if edit.expects.is_some_and(|expected: u64| expected != found) {
+            if edit
+                .expects
+                .is_some_and(|expected| expected != contents.find(&edit.key).map_or(0, Key::version))
+            {
                 return Ok(KvAnswer::Differs { edit: at });
             }
         }
-        self.check(contents, &edits)?;
+        self.check(cx, contents, &edits)?;
         let mut sums = Vec::new();
         let mut has_changed = false;
         for Edit { key, action, lasts, .. } in edits {
@@ -120,54 +122,62 @@ impl Replica {
         Ok(KvAnswer::Written { number, sums })
     }
 
+    /// Checks an edit regardless of the store's contents, and returns the size of its key, name and value.
+    fn check_form(&self, key: &str, action: &Action, lasts: Option<Duration>) -> Result<usize, Error> {
+        let value_bytes_max = self.scope.terms().value_bytes_max;
+        if lasts.is_some_and(|lasts| lasts < LASTS_MIN) {
+            return Err(Error::invalid(format!(
+                "{key:?} would expire too soon: its lifetime must be at least {LASTS_MIN:?}"
+            )));
+        }
+        if !is_key(key) {
+            return Err(Error::invalid(format!(
+                "{key:?} is not a valid key: it must have 1 to {KEY_BYTES_MAX} bytes and no control characters"
+            )));
+        }
+        if key.starts_with(RESETS_PREFIX) {
+            return Err(Error::invalid(format!(
+                "{key:?} is reserved for deleted counters; choose a key that does not begin with {RESETS_PREFIX:?}"
+            )));
+        }
+        if self.scope == Scope::Fleet && key.starts_with(DIRECTORY_PREFIX) && *action != Action::Delete {
+            return Err(Error::invalid(format!(
+                "{key:?} is reserved for the directory of cells; choose a key that does not begin with {DIRECTORY_PREFIX:?}"
+            )));
+        }
+        let (name, value): (&str, &[u8]) = match action {
+            Action::Put(value) => ("", value),
+            Action::Insert(name) | Action::Remove(name) | Action::RemoveField(name) => (name, &[]),
+            Action::PutField(name, value) => (name, value),
+            Action::Delete | Action::Count(_) => ("", &[]),
+        };
+        if value.len() > value_bytes_max {
+            return Err(Error::invalid(format!(
+                "the value of {key:?} has {} bytes, but the limit is {value_bytes_max}",
+                value.len()
+            )));
+        }
+        if name.len() > NAME_BYTES_MAX {
+            return Err(Error::invalid(format!(
+                "an element or field of {key:?} has {} bytes, but the limit is {NAME_BYTES_MAX}",
+                name.len()
+            )));
+        }
+        Ok(key.len() + name.len() + value.len())
+    }
+
     /// Checks that the edits can be applied in sequence.
-    fn check(&self, contents: &Contents, edits: &[Edit]) -> Result<(), Error> {
-        let Terms { name: store, keys_max, bytes_max, value_bytes_max, .. } = self.scope.terms();
+    fn check(&self, cx: &LayerContext<'_>, contents: &Contents, edits: &[Edit]) -> Result<(), Error> {
+        let Terms { name: store, keys_max, bytes_max, .. } = self.scope.terms();
         // The kind and the number of parts of each key, after the edits so far.
         let mut keys = BTreeMap::new();
         let (mut count, mut bytes) = (contents.visible_len(), contents.bytes());
         for Edit { key, action, lasts, .. } in edits {
-            if lasts.is_some_and(|lasts| lasts < LASTS_MIN) {
-                return Err(Error::invalid(format!(
-                    "{key:?} would expire too soon: its lifetime must be at least {LASTS_MIN:?}"
-                )));
-            }
-            if !is_key(key) {
-                return Err(Error::invalid(format!(
-                    "{key:?} is not a valid key: it must have 1 to {KEY_BYTES_MAX} bytes and no control characters"
-                )));
-            }
-            if key.starts_with(RESETS_PREFIX) {
-                return Err(Error::invalid(format!(
-                    "{key:?} is reserved for deleted counters; choose a key that does not begin with {RESETS_PREFIX:?}"
-                )));
-            }
-            if self.scope == Scope::Fleet && key.starts_with(DIRECTORY_PREFIX) && *action != Action::Delete {
-                return Err(Error::invalid(format!(
-                    "{key:?} is reserved for the directory of cells; choose a key that does not begin with {DIRECTORY_PREFIX:?}"
-                )));
-            }
-            let (name, value): (&str, &[u8]) = match action {
-                Action::Put(value) => ("", value),
-                Action::Insert(name) | Action::Remove(name) | Action::RemoveField(name) => (name, &[]),
-                Action::PutField(name, value) => (name, value),
-                Action::Delete | Action::Count(_) => ("", &[]),
-            };
-            if value.len() > value_bytes_max {
-                return Err(Error::invalid(format!(
-                    "the value of {key:?} has {} bytes, but the limit is {value_bytes_max}",
-                    value.len()
-                )));
-            }
-            if name.len() > NAME_BYTES_MAX {
-                return Err(Error::invalid(format!(
-                    "an element or field of {key:?} has {} bytes, but the limit is {NAME_BYTES_MAX}",
-                    name.len()
-                )));
-            }
-            let present = &*contents.get(key);
+            let size = self.check_form(key, action, *lasts)?;
             let before = keys.entry(key).or_insert_with(|| {
-                (present.iter().max_by_key(|it| it.age()).and_then(|it| it.what.kind()), present.len())
+                let Some(key) = contents.find(key) else { return (None, 0) };
+                let kind = key.summary().iter().max_by_key(|it| it.age()).and_then(|it| it.what.kind());
+                (kind, limited_parts(cx, key))
             });
             let needed = match action {
                 Action::Put(_) | Action::Delete => None,
@@ -196,11 +206,11 @@ impl Replica {
             }
             if adds {
                 count += usize::from(before.0.is_none());
-                bytes += (key.len() + name.len() + value.len()) as u64 + WRITE_COST;
+                bytes += size as u64 + WRITE_COST;
                 let parts_max = if needed == Some(Kind::Counter) { COUNTER_PARTS_MAX } else { PARTS_MAX };
                 if needed.is_some()
                     && before.1 >= parts_max
-                    && !has_place(present, action, self.identity.author.writer)
+                    && !has_place(contents, key, action, self.identity.author.writer)
                 {
                     return Err(Error::conflict(format!(
                         "{key:?} already has the maximum of {parts_max} parts"
@@ -249,7 +259,7 @@ impl Replica {
         lasts: Option<Duration>,
         sums: &mut Vec<i64>,
     ) -> Option<Change> {
-        let present = &*contents.get(key);
+        let present = &*contents.writes_around(key, self.identity.author.writer);
         let at_place = |what: &Payload| -> Vec<Dot> {
             let same = present.iter().filter(|write: &&Write| write.what.place() == what.place());
             same.map(|write| write.dot).collect()
@@ -258,16 +268,16 @@ impl Replica {
             let replaces = at_place(&what);
             (Some(what), replaces)
         };
-        let all = || present.iter().map(|write| write.dot).collect::<Vec<Dot>>();
         let (what, replaces) = match action {
-            Action::Put(value) => (Some(Payload::register(&value)), all()),
-            Action::Delete => (None, all()),
+            Action::Put(value) => (Some(Payload::register(&value)), contents.dots(key)),
+            Action::Delete => (None, contents.dots(key)),
             Action::Count(by) => {
                 // A PN-counter: each writer has its own subtotal, and the value is their sum.
                 let ours = self.own_part(present);
                 let before = ours.map_or(0, |write| write.what.count());
                 let sum = before.saturating_add(by);
-                sums.push(contents.total(key, present).saturating_add(sum.saturating_sub(before)));
+                let total = contents.find(key).map_or(0, |key| contents.total(key));
+                sums.push(total.saturating_add(sum.saturating_sub(before)));
                 (Some(Payload::counter(sum)), ours.map(|write| write.dot).into_iter().collect())
             }
             Action::Insert(text) => put_in_place(Payload::element(&text)),
@@ -310,8 +320,16 @@ impl Replica {
     }
 }
 
+/// The number of a key's writes that count toward its limit. Earlier releases compare all of them in one message.
+fn limited_parts(cx: &LayerContext<'_>, key: Key<'_>) -> usize {
+    let is_upgraded = key.len() >= COUNTER_PARTS_MAX
+        && cx.entries().all(|entry| entry.abilities.has(Capabilities::KEEPS_WRITERS));
+    if is_upgraded { key.loose().len() } else { key.len() }
+}
+
 /// Whether the slot that the action writes to exists.
-fn has_place(present: &[Write], action: &Action, writer: u64) -> bool {
+fn has_place(contents: &Contents, key: &str, action: &Action, writer: u64) -> bool {
+    let present = contents.writes_around(key, writer);
     match action {
         Action::Count(_) => present.iter().any(|write| write.dot.writer == writer),
         Action::Insert(name) | Action::PutField(name, _) => {

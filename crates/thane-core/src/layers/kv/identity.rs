@@ -21,7 +21,7 @@ use super::counters::RESETS_PREFIX;
 use super::key_table::hash_of;
 use super::lineage::{Lineage, ancestors};
 use super::messages::{Change, Message, Part, WriteRef};
-use super::replica::Replica;
+use super::replica::{PlantedBug, Replica};
 use super::session::Purpose;
 use super::timer;
 use super::write::{Dot, Kind, Write};
@@ -148,13 +148,12 @@ impl Author {
         }
     }
 
-    fn wrote(&mut self, present: &[Write], Change { key, write, replaces, .. }: &Change) {
+    fn wrote(&mut self, replaced: &[Write], Change { key, write, replaces, .. }: &Change) {
         self.replaced(replaces);
         let Some(write) = write else { return };
-        let ours = replaces.iter().filter(|dot| dot.writer == self.writer);
-        let continued = present.iter().find(|earlier| {
-            earlier.what.kind() == Some(Kind::Counter) && ours.clone().any(|dot| *dot == earlier.dot)
-        });
+        let continued = replaced
+            .iter()
+            .find(|earlier| earlier.what.kind() == Some(Kind::Counter) && earlier.dot.writer == self.writer);
         let own = OwnWrite {
             key: Arc::clone(key),
             print: print_of(hash_of(key), write),
@@ -210,7 +209,19 @@ impl Author {
                 writes.iter().filter_map(|written| write(key, written)).collect()
             }
             Part::Notice { id, .. } if self.is_foreign(id.dot, None) => vec![id.dot.number],
-            Part::Dots { refs: it, .. } | Part::Offer(it) | Part::Dead(it) | Part::Want(it) => refs(it),
+            Part::PackedWrites { key, subtotals } => {
+                let ours = subtotals.iter().filter(|subtotal| subtotal.dot.writer == self.writer);
+                ours.filter_map(|subtotal| write(key, &subtotal.into())).collect()
+            }
+            Part::Dots { refs: it, .. }
+            | Part::SliceDots { refs: it, .. }
+            | Part::Offer(it)
+            | Part::Dead(it)
+            | Part::Want(it) => refs(it),
+            Part::PackedEntries(entries) => {
+                let ours = entries.iter().filter(|entry| entry.writer == self.writer);
+                ours.map(|entry| entry.end - 1).filter(|highest| *highest > self.last).collect()
+            }
             Part::VersionVector(writers) => {
                 let ours = writers.iter().filter(|(writer, _)| *writer == self.writer);
                 ours.map(|(_, seen)| seen.end() - 1).filter(|highest| *highest > self.last).collect()
@@ -407,33 +418,40 @@ pub(super) fn keeps_writers(cx: &LayerContext<'_>) -> bool {
     cx.config().abilities.has(Capabilities::KEEPS_WRITERS)
 }
 
+fn has_part(contents: &Contents, key: &str, writer: u64) -> bool {
+    let writes = contents.writes_around(key, writer);
+    writes.iter().any(|write| write.dot.writer == writer && write.what.kind() == Some(Kind::Counter))
+}
+
 impl Replica {
     /// Applies a local change.
     pub(super) fn write(&mut self, cx: &mut LayerContext<'_>, contents: &mut Contents, mut change: Change) {
-        let (hash, present) = (hash_of(&change.key), contents.get(&change.key));
-        let print = |(dot, print)| match present.iter().find(|write| write.dot == dot) {
-            Some(write) => short(print_of(hash, write)),
-            None => print,
-        };
-        change.prints = change.replaced().map(print).collect();
+        let mut replaced = Vec::new();
+        change.prints.resize(change.replaces.len(), 0);
+        for (dot, print) in change.replaces.iter().zip(&mut change.prints) {
+            if let Some(write) = contents.write(&change.key, *dot) {
+                *print = short_print(&change.key, &write);
+                replaced.push(write);
+            }
+        }
         if let Some(reused) = &mut self.identity.reused {
             reused.author.replaced(&change.replaces);
         }
-        self.identity.author.wrote(&present, &change);
-        let dots: BTreeSet<_> = change.replaces.iter().collect();
-        let replaced: Vec<_> = present.iter().filter(|write| dots.contains(&write.dot)).cloned().collect();
+        self.identity.author.wrote(&replaced, &change);
         let is_count = change.write.as_ref().is_some_and(|write| write.what.kind() == Some(Kind::Counter));
         if is_count || change.key.starts_with(RESETS_PREFIX) || !keeps_writers(cx) {
             return self.apply(cx, contents, &change, None);
         }
-        if let Some(write) = &mut change.write {
+        if let Some(write) = change.write.as_mut().filter(|_| !self.has_bug(PlantedBug::NoLineage)) {
             write.lineage.ancestors = ancestors(&change.key, &replaced);
         }
         self.apply(cx, contents, &change, None);
         for write in &replaced {
             self.delete_fold(write);
         }
-        self.write_resets(cx, contents, &change.key, &replaced);
+        if !self.has_bug(PlantedBug::NoResets) {
+            self.write_resets(cx, contents, &change.key, &replaced);
+        }
     }
 
     /// Looks for dots that have this writer's ID but were written by another process.
@@ -580,16 +598,13 @@ impl Replica {
         if self.identity.twice.is_empty() {
             return;
         }
-        let is_by = |writes: &[Write], writer| {
-            writes.iter().any(|write| write.dot.writer == writer && write.what.kind() == Some(Kind::Counter))
-        };
         let twice = std::mem::take(&mut self.identity.twice);
         let (found, open) =
-            twice.into_iter().partition(|(key, (writer, _))| is_by(&contents.get(key), *writer));
+            twice.into_iter().partition(|(key, (writer, _))| has_part(contents, key, *writer));
         self.identity.twice = open;
         for (key, (_, sum)) in found {
             // If the counter was deleted meanwhile, there is nothing to correct.
-            if is_by(&contents.get(&key), self.identity.author.writer) {
+            if has_part(contents, &key, self.identity.author.writer) {
                 self.perform(cx, contents, &key, Action::Count(sum.saturating_neg()), None);
             }
         }

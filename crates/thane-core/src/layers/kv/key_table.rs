@@ -2,6 +2,8 @@
 //!
 //! Nearly all keys have one small write. Such a key is packed into one record of an [`Arena`], and costs about 40 bytes
 //! more than its name and value. The record of any other key has only the name, and its writes are stored separately.
+//!
+//! A key can also have a [`PackedCounter`]. Its other writes are then called *loose*.
 
 use std::borrow::Cow;
 use std::collections::BTreeMap;
@@ -12,10 +14,12 @@ use thane_wire::wire::{self, Reader, Wire, Writer};
 use super::legacy::{Period, Stamp};
 use super::limits::KEY_BYTES_MAX;
 use super::lineage::Lineage;
-use super::write::{Dot, Payload, Write};
+use super::packed_counter::{PackedCounter, Subtotal};
+use super::write::{Dot, Kind, Payload, Write};
 use crate::util::arena::{Arena, RECORD_BYTES_MAX, RecordId};
 use crate::util::digest::mix;
 use crate::util::interner::Interner;
+use crate::util::packed_table::PackedTable;
 use crate::util::sorted_list::SortedList;
 use crate::util::varint;
 
@@ -40,6 +44,7 @@ pub(super) struct KeyTable {
     /// Ordered by hash and then by name. The upper half of the hash decides nearly all comparisons without a record.
     by_hash: SortedList<(u32, KeyId)>,
     unpacked: BTreeMap<KeyId, Vec<Write>>,
+    pub(super) counters: BTreeMap<KeyId, PackedCounter>,
     /// The writers and branches of packed writes.
     interner: Interner,
 }
@@ -59,12 +64,66 @@ impl<'a> Key<'a> {
         hash_of(self.name)
     }
 
-    pub(crate) fn writes(self) -> Cow<'a, [Write]> {
+    /// The number of writes.
+    pub(crate) fn len(self) -> usize {
+        let loose = if self.packed.is_empty() { self.unpacked().len() } else { 1 };
+        loose + self.subtotals().map_or(0, PackedTable::len)
+    }
+
+    /// The sum of the digests of the key's dots.
+    pub(crate) fn digest(self) -> u64 {
+        let packed = self.subtotals().map_or(0, PackedTable::digest);
+        self.loose_dots().map(Dot::digest).fold(packed, u64::wrapping_add)
+    }
+
+    pub(super) fn counter(self) -> Option<&'a PackedCounter> {
+        self.table.counters.get(&self.id)
+    }
+
+    pub(super) fn subtotals(self) -> Option<&'a PackedTable<Subtotal>> {
+        self.counter().map(|counter| &counter.subtotals)
+    }
+
+    /// The writes outside the packed counter, ordered by slot and then by age.
+    pub(crate) fn loose(self) -> Cow<'a, [Write]> {
         if self.packed.is_empty() { Cow::Borrowed(self.unpacked()) } else { Cow::Owned(vec![self.unpack()]) }
     }
 
-    /// The dots of the key's writes. Unlike [`Self::writes`], this copies no value.
-    pub(crate) fn dots(self) -> impl Iterator<Item = Dot> + use<'a> {
+    fn loose_and(self, subtotals: impl IntoIterator<Item = Subtotal>) -> Cow<'a, [Write]> {
+        let mut writes = self.loose();
+        for subtotal in subtotals {
+            writes.to_mut().push(subtotal.into());
+        }
+        writes
+    }
+
+    /// All writes. This is slow for a packed counter.
+    pub(crate) fn writes(self) -> Cow<'a, [Write]> {
+        self.loose_and(self.subtotals().into_iter().flat_map(PackedTable::iter))
+    }
+
+    /// The loose writes, and the packed subtotals of one writer.
+    pub(crate) fn writes_around(self, writer: u64) -> Cow<'a, [Write]> {
+        self.loose_and(self.subtotals().into_iter().flat_map(|subtotals| subtotals.get(writer)))
+    }
+
+    /// The loose writes, and a subtotal that stands for the packed counter. The newest of them has the key's type.
+    pub(crate) fn summary(self) -> Cow<'a, [Write]> {
+        let Some(subtotals) = self.subtotals() else { return self.loose() };
+        if self.loose().iter().all(|write| write.what.kind() == Some(Kind::Counter)) {
+            return self.loose_and(subtotals.iter().next());
+        }
+        self.loose_and(subtotals.iter().max_by_key(|subtotal| (subtotal.time, subtotal.dot)))
+    }
+
+    /// Whether there are loose writes, none of which belongs to a counter.
+    pub(super) fn is_mixed(self) -> bool {
+        let loose = self.loose();
+        !loose.is_empty() && loose.iter().all(|write| write.what.kind() != Some(Kind::Counter))
+    }
+
+    /// Unlike [`Self::loose`], this copies no value.
+    pub(super) fn loose_dots(self) -> impl Iterator<Item = Dot> + use<'a> {
         let packed = (!self.packed.is_empty()).then(|| {
             let ([writer, number], _) = unpack_numbers(self.packed);
             Dot { writer: self.table.interner.value(writer as u32), number }
@@ -72,12 +131,32 @@ impl<'a> Key<'a> {
         packed.into_iter().chain(self.unpacked().iter().map(|write| write.dot))
     }
 
+    pub(crate) fn dots(self) -> impl Iterator<Item = Dot> + use<'a> {
+        self.dots_of(0..=u64::MAX)
+    }
+
+    pub(super) fn dots_of(self, writers: RangeInclusive<u64>) -> impl Iterator<Item = Dot> + use<'a> {
+        // The iterator of a table is large, and most keys have none.
+        let packed = self.subtotals().map(|subtotals| Box::new(subtotals.range(writers.clone())));
+        let loose = self.loose_dots().filter(move |dot| writers.contains(&dot.writer));
+        loose.chain(packed.into_iter().flatten().map(|subtotal| subtotal.dot))
+    }
+
+    pub(crate) fn has(self, dot: Dot) -> bool {
+        self.loose_dots().any(|other| other == dot) || self.subtotal(dot).is_some()
+    }
+
     pub(crate) fn write(self, dot: Dot) -> Option<Write> {
-        if self.packed.is_empty() {
+        let loose = if self.packed.is_empty() {
             self.unpacked().iter().find(|write| write.dot == dot).cloned()
         } else {
             Some(self.unpack()).filter(|write| write.dot == dot)
-        }
+        };
+        loose.or_else(|| self.subtotal(dot).map(Write::from))
+    }
+
+    pub(super) fn subtotal(self, dot: Dot) -> Option<Subtotal> {
+        self.subtotals()?.get(dot.writer).find(|subtotal| subtotal.dot == dot)
     }
 
     fn unpacked(self) -> &'a [Write] {
@@ -137,8 +216,8 @@ impl KeyTable {
     }
 
     /// Adds a key that is not in the table.
-    pub(super) fn insert(&mut self, key: &str, write: Write) -> KeyId {
-        let (record, unpacked) = self.pack(key, vec![write]);
+    pub(super) fn insert(&mut self, key: &str, writes: Vec<Write>) -> KeyId {
+        let (record, unpacked) = self.pack(key, writes);
         let (id, hash) = (self.records.insert(&record), hash_of(key));
         self.unpacked.extend(unpacked.map(|writes| (id, writes)));
         self.by_name.insert(id, |other| name(&self.records, other) < key.as_bytes());
@@ -146,7 +225,7 @@ impl KeyTable {
         id
     }
 
-    /// Changes the writes of a key, and removes the key if none remain.
+    /// Changes the loose writes of a key, and removes the key if it has no writes left.
     pub(super) fn update<R>(&mut self, id: KeyId, change: impl FnOnce(&mut Vec<Write>) -> R) -> R {
         let key = self.key(id).name.to_owned();
         let mut writes = self.unpacked.remove(&id).unwrap_or_else(|| {
@@ -156,7 +235,7 @@ impl KeyTable {
             vec![write]
         });
         let result = change(&mut writes);
-        if writes.is_empty() {
+        if writes.is_empty() && !self.counters.contains_key(&id) {
             let hash = hash_of(&key);
             self.by_name.remove(|other| name(&self.records, other) < key.as_bytes());
             self.by_hash.remove(|other| precedes(&self.records, other, hash, &key));
@@ -252,7 +331,7 @@ mod tests {
             };
             match table.find(&name) {
                 Some(Key { id, .. }) => table.update(id, change),
-                None => _ = table.insert(&name, drawn_write(step)),
+                None => _ = table.insert(&name, vec![drawn_write(step)]),
             }
             change(model.entry(name.clone()).or_default());
             model.retain(|other, writes| *other != name || !writes.is_empty());
@@ -278,7 +357,7 @@ mod tests {
         let [low, high] = [0, 1].map(|at| hash_of(&names[at]));
         for order in [[0, 1], [1, 0]] {
             let mut table = KeyTable::default();
-            let ids = order.map(|at| table.insert(&names[at], drawn_write(1)));
+            let ids = order.map(|at| table.insert(&names[at], vec![drawn_write(1)]));
             let within = |hashes| table.within(hashes).map(|key| key.name).collect::<Vec<_>>();
             assert_eq!(within(low..=high), names);
             assert_eq!(within(low + 1..=u64::MAX), names[1..]);

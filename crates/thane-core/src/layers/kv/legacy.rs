@@ -29,7 +29,7 @@ pub const SET_ASIDE_PREFIX: &str = ".thane/set-aside/";
 
 pub(super) const DAY: u64 = 86_400_000;
 /// The distance between a branch's age and its horizon, in milliseconds.
-const RETENTION: u64 = 14 * DAY;
+pub(super) const RETENTION: u64 = 14 * DAY;
 /// Maximum number of branches that a replica keeps.
 const BRANCHES_MAX: usize = 32;
 /// The high bits of the writer ID of a fold. No process has such an ID.
@@ -231,7 +231,7 @@ impl Replica {
         // The gaps between the numbers of successive folds would accumulate in the version vector.
         self.mark_all_seen(write.dot.writer, &std::iter::once(1..write.dot.number + 1).collect());
         let rival =
-            contents.get(key).iter().find(|other| fold_tag(other) == Some(tag)).map(|rival| rival.dot);
+            contents.loose(key).iter().find(|other| fold_tag(other) == Some(tag)).map(|rival| rival.dot);
         let Some(rival) = rival else { return true };
         let is_larger = (write.dot.number, write.dot.writer) > (rival.number, rival.writer);
         if is_larger {

@@ -17,7 +17,8 @@ pub const NAME_BYTES_MAX: usize = 1024;
 pub const VALUE_BYTES_MAX: usize = 1 << 20;
 /// Maximum number of elements in a set, or fields in a map.
 pub const PARTS_MAX: usize = 4096;
-/// Maximum number of parts in a counter. Each process that has changed the counter has a part.
+/// Maximum number of parts in a counter while a member runs Thane 0.1.1 or earlier. Otherwise, only parts with a lease and
+/// parts from those releases count. Each process that has changed the counter has a part.
 pub const COUNTER_PARTS_MAX: usize = 10 * PARTS_MAX;
 /// Maximum number of concurrent values for one key. Beyond this limit, the oldest are dropped.
 pub const CONFLICTS_MAX: usize = 8;

@@ -62,7 +62,7 @@ pub(super) fn ancestors(key: &str, replaced: &[Write]) -> Vec<Ancestor> {
 impl Contents {
     /// Whether a live write of this key names `write` as an ancestor.
     pub(super) fn has_descendant(&self, key: &str, write: &Write) -> bool {
-        let present = self.get(key);
+        let present = self.loose(key);
         let mut ancestors = present.iter().flat_map(|other| &other.lineage.ancestors);
         ancestors.any(|ancestor| ancestor.dot == write.dot && ancestor.print == short_print(key, write))
     }

@@ -4,16 +4,19 @@ use std::sync::Arc;
 
 use thane_wire::DecodeError;
 use thane_wire::msgpack::Kind;
-use thane_wire::wire::{self, Flat, Form, Last, Reader, Unbounded, Wire, Writer, wire};
+use thane_wire::wire::{self, Flat, Form, Last, Most, Reader, Unbounded, Wire, Writer, wire};
 
 use super::hash_tree::{self, HashRange};
 use super::legacy::{Branches, Period, Stamp};
 use super::limits::{KEY_BYTES_MAX, TURN_BYTES_MAX};
 use super::lineage::Lineage;
-use super::version_vector;
+use super::packed_counter::Subtotal;
+use super::slices::{RangeHash, Slice, Writers};
+use super::version_vector::{self, Gapless};
 use super::write::{Dot, Write};
 use crate::layers::replication::{self, Behind, MessagePart};
 use crate::util::interval_set::IntervalSet;
+use crate::util::packed_table::{FANOUT, PackedRows};
 
 /// Hashes of ranges are truncated on the wire. The root digest is not.
 pub(crate) const SHORT: u64 = (1 << 48) - 1;
@@ -115,6 +118,24 @@ pub(crate) enum Part {
     /// Writes of one key. If some are leases, `left` has the remaining time of each in milliseconds, or 0.
     /// Clocks differ between members, but time passes at the same rate.
     Writes { key: Arc<str>, writes: Vec<Write>, left: Vec<u64> },
+    // ---- in sessions, for large tables ----
+    /// The sender understands the following parts. Earlier releases skip them, and would miss differences.
+    Slices,
+    /// Hashes of the gapless entries of the version vector.
+    EntryHashes(Vec<RangeHash>),
+    /// Requests the gapless entries of these writers, or their hashes if the sender has some. In a reply, the request must
+    /// be repeated.
+    WantEntries { writers: Writers, has_some: bool },
+    /// Gapless entries of the version vector.
+    PackedEntries(PackedRows<Gapless>),
+    /// Like [`Part::Hashes`], but divides the smallest range of keys by writer.
+    SliceHashes { span: HashRange, hashes: Vec<RangeHash> },
+    /// All writes in a slice.
+    SliceDots { slice: Slice, refs: Vec<WriteRef> },
+    /// Like [`Part::Later`], but for a slice.
+    LaterSlice(Slice),
+    /// Like [`Part::Writes`], but for a packed counter.
+    PackedWrites { key: Arc<str>, subtotals: PackedRows<Subtotal> },
 }
 
 // Thane 0.1.1 also sends the parts 22 and 24, so those numbers must not be reused.
@@ -149,11 +170,25 @@ wire! {
         26 Bulk { after, keys },
         27 Overflow { writer, numbers },
         28 OverflowFrom(dot),
-        29 Lineages(lineages: Unbounded)
+        29 Lineages(lineages: Unbounded),
+        30 Slices,
+        31 EntryHashes(hashes: Most<FANOUT>),
+        32 WantEntries { writers, has_some },
+        33 PackedEntries(entries),
+        34 SliceHashes { span, hashes: Most<FANOUT> },
+        35 SliceDots { slice, refs: Flat<3> },
+        36 LaterSlice(slice),
+        37 PackedWrites { key: Key, subtotals }
     }
 }
 
 impl Part {
+    /// Turns packed writes into ordinary ones. Decoding leaves that for later, because it multiplies their size.
+    pub(super) fn unpacked(self) -> Self {
+        let Self::PackedWrites { key, subtotals } = self else { return self };
+        Self::Writes { key, writes: subtotals.iter().map(Write::from).collect(), left: Vec::new() }
+    }
+
     fn writes_mut(&mut self) -> &mut [Write] {
         match self {
             Self::Change { change, .. } => change.write.as_mut_slice(),

@@ -1,4 +1,7 @@
 //! Persistence of a replica: a row for each write, for each entry of the version vector, and for each range in its overflow.
+//!
+//! A store with a long history switches to [`BLOCKS_VERSION`], in which gapless entries and packed counters have a row for each
+//! block instead. An earlier release would skip those rows, and report their writes as deleted.
 
 use std::sync::Arc;
 
@@ -7,17 +10,20 @@ use thane_wire::wire::{Flat, Form, Reader, Wire, Writer};
 use thane_wire::{DecodeError, Error};
 
 use super::contents::Contents;
+use super::key_table::{Key, hash_of};
 use super::legacy::{Base, Horizons, Legacy, Period, Stamp};
 use super::limits::KEY_BYTES_MAX;
 use super::lineage::Lineage;
 use super::replica::Replica;
 use super::steps::STEPS_MAX;
+use super::version_vector::VersionVector;
 use super::write::{Dot, Write};
 use crate::api::notice::Level;
 use crate::layer::LayerContext;
 use crate::layer::rows::Changes;
 use crate::layers::replication::{Journal, Notices, VERSION_ROW};
 use crate::util::interval_set::{IntervalSet, NUMBER_MAX};
+use crate::util::packed_table::{PackedRows, PackedTable, Row};
 use crate::util::time::Time;
 
 /// With more unwritten changes than this, anti-entropy waits for the disk, unless the disk has failed. A longer backlog
@@ -26,6 +32,10 @@ const BEHIND: usize = 2048;
 /// Maximum number of individual writes in the backlog. Rewriting a whole key costs the database more, so this leaves room for
 /// the message that makes anti-entropy wait.
 const SINGLE_WRITES_MAX: usize = BEHIND + STEPS_MAX;
+/// The format version that has blocks.
+const BLOCKS_VERSION: u32 = 2;
+/// Maximum number of writers, or parts of one counter, before the format changes.
+const FIRST_FORMAT_ROWS_MAX: usize = 1 << 15;
 const NOTICES: Notices = Notices { what: "the store", failed: "kv_disk", recovered: "kv_disk_again" };
 
 /// The first byte of each row's key. Rows are restored in this order, after the version.
@@ -34,6 +44,10 @@ mod row {
     pub(super) const BRANCHES: u8 = b'b';
     /// One range in the overflow of the version vector.
     pub(super) const OVERFLOW: u8 = b'o';
+    /// A block of gapless entries of the version vector.
+    pub(super) const SEEN_BLOCK: u8 = b'p';
+    /// A block of a packed counter.
+    pub(super) const COUNTER_BLOCK: u8 = b'r';
     /// The entry of one writer in the version vector.
     pub(super) const SEEN: u8 = b's';
     pub(super) const WRITE: u8 = b'w';
@@ -44,40 +58,63 @@ mod row {
 /// unpersisted write for a deleted write.
 #[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord)]
 pub(super) enum Item {
-    /// All writes of this key. Individual writes would pile up in the backlog if a key changes often while the disk
-    /// fails.
-    Writes(Arc<str>),
-    /// One write of this key, which may since have been removed. A set may have thousands of other, unchanged writes.
-    Write(Arc<str>, Dot),
+    Key(Arc<str>, KeyItem),
     /// The range in the overflow that begins with this dot.
     Overflow(Dot),
-    /// This writer's entry in the version vector.
-    Seen(u64),
+    Seen(SeenItem),
     Branches,
+}
+
+#[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
+pub(super) enum KeyItem {
+    /// All writes. Individual writes would pile up in the backlog if a key changes often while the disk fails.
+    All,
+    /// One write, which may since have been removed. A set may have thousands of other, unchanged writes.
+    Write(Dot),
+    Block(u64),
+}
+
+/// A part of the version vector.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
+pub(super) enum SeenItem {
+    All,
+    Writer(u64),
+    Block(u64),
 }
 
 impl Item {
     /// The writes of a key share a record. Otherwise a crash could persist the removal of a value without its replacement.
-    fn has_same_key(&self, other: &Self) -> bool {
-        matches!((self, other), (Self::Write(ours, _), Self::Write(theirs, _)) if ours == theirs)
+    /// The same goes for entries of the version vector, which move between rows.
+    fn shares_record(&self, other: &Self) -> bool {
+        match (self, other) {
+            (Self::Key(ours, _), Self::Key(theirs, _)) => ours == theirs,
+            (Self::Seen(_), Self::Seen(_)) => true,
+            _ => false,
+        }
     }
 }
 
 #[derive(Debug, Default)]
 pub(super) struct Persistence {
     pub(super) journal: Journal<Item>,
+    /// A damaged row had unknown dots, so the persisted version vector must not be restored.
+    has_lost_dots: bool,
 }
 
 impl Persistence {
+    fn has_blocks(&self) -> bool {
+        self.journal.version() == BLOCKS_VERSION
+    }
+
     pub(super) fn write_changed(&mut self, key: &str, dot: Dot) {
         let piles_up = !self.journal.is_healthy() || self.journal.backlog() > SINGLE_WRITES_MAX;
-        let item = || if piles_up { Item::Writes(key.into()) } else { Item::Write(key.into(), dot) };
-        self.journal.changed(item);
+        let item = if piles_up { KeyItem::All } else { KeyItem::Write(dot) };
+        self.journal.changed(|| Item::Key(key.into(), item));
     }
 
     /// Writes all rows of a key in one record.
     pub(super) fn key_changed(&mut self, key: &str) {
-        self.journal.changed(|| Item::Writes(key.into()));
+        self.journal.changed(|| Item::Key(key.into(), KeyItem::All));
     }
 
     pub(super) fn horizons_changed(&mut self) {
@@ -86,12 +123,12 @@ impl Persistence {
 
     /// Marks a restored row as obsolete.
     pub(super) fn is_over(&mut self, key: &str, dot: Dot) {
-        self.journal.restored_outdated(Item::Writes(key.into()));
-        self.journal.restored_outdated(Item::Seen(dot.writer));
+        self.journal.restored_outdated(Item::Key(key.into(), KeyItem::All));
+        self.journal.restored_outdated(Item::Seen(SeenItem::Writer(dot.writer)));
     }
 
     pub(super) fn writer_changed(&mut self, writer: u64) {
-        self.journal.changed(|| Item::Seen(writer));
+        self.journal.changed(|| Item::Seen(SeenItem::Writer(writer)));
     }
 
     pub(super) fn is_behind(&self) -> bool {
@@ -102,6 +139,18 @@ impl Persistence {
 /// The prefix of the rows of a key's writes. Keys contain no control characters, so a zero byte terminates them.
 fn writes_prefix(key: &str) -> Vec<u8> {
     [&[row::WRITE], key.as_bytes(), &[0]].concat()
+}
+
+fn blocks_prefix(key: &str) -> Vec<u8> {
+    [&[row::COUNTER_BLOCK], key.as_bytes(), &[0]].concat()
+}
+
+fn with_number(prefix: &[u8], number: u64) -> Vec<u8> {
+    [prefix, &number.to_be_bytes()].concat()
+}
+
+fn read_number(row: &[u8]) -> Result<u64, DecodeError> {
+    row.try_into().map(u64::from_be_bytes).or(Err(DecodeError::Truncated))
 }
 
 fn with_dot(prefix: &[u8], Dot { writer, number }: Dot) -> Vec<u8> {
@@ -147,10 +196,9 @@ fn write_row(contents: &Contents, legacy: &Legacy, key: &str, write: &Write, w: 
 /// Removes a replica's contents.
 pub(crate) fn remove_all() -> Changes {
     let mut changes = Changes::default();
-    changes.remove_all(&[row::BRANCHES]);
-    changes.remove_all(&[row::OVERFLOW]);
-    changes.remove_all(&[row::SEEN]);
-    changes.remove_all(&[row::WRITE]);
+    for kind in [row::BRANCHES, row::OVERFLOW, row::SEEN_BLOCK, row::COUNTER_BLOCK, row::SEEN, row::WRITE] {
+        changes.remove_all(&[kind]);
+    }
     changes
 }
 
@@ -162,30 +210,136 @@ pub(crate) fn persisted_values(rows: &[(Bytes, Bytes)]) -> impl Iterator<Item = 
     })
 }
 
+fn write_block<R: Row>(prefix: &[u8], table: Option<&PackedTable<R>>, start: u64, changes: &mut Changes) {
+    let row = with_number(prefix, start);
+    match table.and_then(|table| table.block(start)) {
+        Some(rows) => changes.put_with(&row, |w| rows.write(w)),
+        None => changes.remove_one(&row),
+    }
+}
+
+fn write_all_blocks<R: Row>(prefix: &[u8], table: Option<&PackedTable<R>>, changes: &mut Changes) {
+    changes.remove_all(prefix);
+    for start in table.into_iter().flat_map(PackedTable::block_starts) {
+        write_block(prefix, table, start, changes);
+    }
+}
+
+/// The state that a record is written from.
+struct Source<'a> {
+    contents: &'a Contents,
+    seen: &'a VersionVector,
+    legacy: &'a Legacy,
+    has_blocks: bool,
+}
+
+impl Source<'_> {
+    fn write_key(&self, name: &str, item: KeyItem, changes: &mut Changes) {
+        let key = self.contents.find(name);
+        let blocks = key.and_then(Key::subtotals).filter(|_| self.has_blocks);
+        match item {
+            KeyItem::All => {
+                changes.remove_all(&writes_prefix(name));
+                let writes = if blocks.is_some() { key.map(Key::loose) } else { key.map(Key::writes) };
+                for write in &*writes.unwrap_or_default() {
+                    self.put_write(name, write, changes);
+                }
+                if self.has_blocks {
+                    write_all_blocks(&blocks_prefix(name), blocks, changes);
+                }
+            }
+            KeyItem::Write(dot) => {
+                let key = key.filter(|key| blocks.is_none() || key.subtotal(dot).is_none());
+                match key.and_then(|key| key.write(dot)) {
+                    Some(write) => self.put_write(name, &write, changes),
+                    None => changes.remove_one(&write_key(name, dot)),
+                }
+            }
+            KeyItem::Block(start) => write_block(&blocks_prefix(name), blocks, start, changes),
+        }
+    }
+
+    fn put_write(&self, key: &str, write: &Write, changes: &mut Changes) {
+        changes
+            .put_with(&write_key(key, write.dot), |w| write_row(self.contents, self.legacy, key, write, w));
+    }
+
+    fn write_seen(&self, item: SeenItem, changes: &mut Changes) {
+        let blocks = Some(self.seen.gapless());
+        match item {
+            SeenItem::All => {
+                changes.remove_all(&[row::SEEN]);
+                for writer in self.seen.with_gaps().keys() {
+                    self.write_seen(SeenItem::Writer(*writer), changes);
+                }
+                write_all_blocks(&[row::SEEN_BLOCK], blocks, changes);
+            }
+            SeenItem::Writer(writer) => {
+                let row = with_number(&[row::SEEN], writer);
+                let has_row = !self.has_blocks || self.seen.with_gaps().contains_key(&writer);
+                match self.seen.of(writer).filter(|_| has_row) {
+                    Some(numbers) => changes.put_with(&row, |w| numbers.write(w)),
+                    None => changes.remove_one(&row),
+                }
+            }
+            SeenItem::Block(start) => write_block(&[row::SEEN_BLOCK], blocks, start, changes),
+        }
+    }
+}
+
 impl Replica {
+    /// Whether a writer's entry is persisted outside the blocks.
+    pub(super) fn has_own_row(&self, writer: u64) -> bool {
+        self.seen.writers() <= FIRST_FORMAT_ROWS_MAX || self.seen.with_gaps().contains_key(&writer)
+    }
+
+    fn switch_to_blocks_if_due(&mut self, cx: &mut LayerContext<'_>, contents: &Contents) {
+        if self.persistence.has_blocks() || !self.persistence.journal.is_on() {
+            return;
+        }
+        let mut changed = contents.changed_blocks.iter().filter_map(|(key, _)| contents.find(key));
+        if self.seen.writers() <= FIRST_FORMAT_ROWS_MAX
+            && changed.all(|key| key.len() <= FIRST_FORMAT_ROWS_MAX)
+        {
+            return;
+        }
+        self.persistence.journal.raise_version(BLOCKS_VERSION);
+        self.persistence.journal.changed(|| Item::Seen(SeenItem::All));
+        for key in contents.packed_keys() {
+            self.persistence.key_changed(key.name);
+        }
+        let store = self.scope.terms().name;
+        cx.notice(Level::Info, "kv_packed", || {
+            format!(
+                "{store} has more than {FIRST_FORMAT_ROWS_MAX} writers, so it now uses a compact format on disk, which \
+                Thane 0.1.1 cannot open"
+            )
+        });
+    }
+
+    /// Returns the blocks that have changed since the last call, if the format has blocks.
+    fn take_changed_blocks(&mut self, contents: &mut Contents) -> Vec<Item> {
+        let counters = std::mem::take(&mut contents.changed_blocks).into_iter();
+        let counters = counters.map(|(key, start)| Item::Key(key, KeyItem::Block(start)));
+        let seen = std::mem::take(&mut self.seen.changed_blocks).into_iter();
+        let seen = seen.map(|start| Item::Seen(SeenItem::Block(start)));
+        counters.chain(seen).filter(|_| self.persistence.has_blocks()).collect()
+    }
+
     /// Starts the next record, unless one is in flight.
-    pub(super) fn persist(&mut self, cx: &mut LayerContext<'_>, contents: &Contents) {
+    pub(super) fn persist(&mut self, cx: &mut LayerContext<'_>, contents: &mut Contents) {
+        self.switch_to_blocks_if_due(cx, contents);
+        for block in self.take_changed_blocks(contents) {
+            self.persistence.journal.changed(|| block);
+        }
         let Self { persistence, seen, legacy, .. } = self;
         for first in seen.overflow.take_changed() {
             persistence.journal.changed(|| Item::Overflow(first));
         }
-        persistence.journal.flush_in_groups(cx, Item::has_same_key, |item, changes| {
+        let source = Source { contents, seen, legacy, has_blocks: persistence.has_blocks() };
+        persistence.journal.flush_in_groups(cx, Item::shares_record, |item, changes| {
             match item {
-                Item::Writes(key) => {
-                    changes.remove_all(&writes_prefix(key));
-                    for write in &*contents.get(key) {
-                        changes.put_with(&write_key(key, write.dot), |w| {
-                            write_row(contents, legacy, key, write, w);
-                        });
-                    }
-                }
-                Item::Write(key, dot) => {
-                    let row = write_key(key, *dot);
-                    match &contents.write(key, *dot) {
-                        Some(write) => changes.put_with(&row, |w| write_row(contents, legacy, key, write, w)),
-                        None => changes.remove_one(&row),
-                    }
-                }
+                Item::Key(key, item) => source.write_key(key, *item, changes),
                 Item::Overflow(first) => {
                     let row = with_dot(&[row::OVERFLOW], *first);
                     match seen.overflow.end_of(*first) {
@@ -193,13 +347,7 @@ impl Replica {
                         None => changes.remove_one(&row),
                     }
                 }
-                Item::Seen(writer) => {
-                    let row = [&[row::SEEN][..], &writer.to_be_bytes()].concat();
-                    match seen.of(*writer) {
-                        Some(numbers) => changes.put_with(&row, |w| numbers.write(w)),
-                        None => changes.remove_one(&row),
-                    }
-                }
+                Item::Seen(item) => source.write_seen(*item, changes),
                 Item::Branches => {
                     changes.put_with(&[row::BRANCHES], |w| Flat::<2>::write(&legacy.horizons.branches(), w));
                 }
@@ -226,10 +374,17 @@ impl Replica {
         for (key, value) in rows {
             let r = &mut Reader::new(value);
             let restored = match key.split_first() {
-                Some((&VERSION_ROW, _)) => self.persistence.journal.restore_version(value, NOTICES.what)?,
+                Some((&VERSION_ROW, _)) => {
+                    self.persistence.journal.restore_version_up_to(BLOCKS_VERSION, value, NOTICES.what)?
+                }
                 Some((&row::BRANCHES, _)) => Flat::<2>::read(r, "branches")
                     .map(|branches: Vec<_>| _ = self.legacy.horizons.merge(&branches)),
                 Some((&row::OVERFLOW, first)) => self.restore_overflow(first, r),
+                Some((&row::SEEN_BLOCK, start)) => self.restore_seen_block(start, r),
+                Some((&row::COUNTER_BLOCK, rest)) => {
+                    self.restore_counter_block(cx.now(), contents, rest, r).inspect_err(|_| self.lose_dots())
+                }
+                Some((&row::SEEN, _)) if self.persistence.has_lost_dots => Ok(()),
                 Some((&row::SEEN, writer)) => self.restore_seen(writer, r),
                 Some((&row::WRITE, rest)) => self.restore_write_row(cx.now(), contents, rest, r),
                 // A row from a later release, which this release can ignore.
@@ -241,6 +396,44 @@ impl Replica {
                     format!("skipped the damaged row {row:?} of the persisted store: {damaged}; other members may still have it")
                 });
             }
+        }
+        for block in self.take_changed_blocks(contents) {
+            self.persistence.journal.restored_outdated(block);
+        }
+        Ok(())
+    }
+
+    /// Empties the version vector, because it may cover the writes of a damaged row.
+    fn lose_dots(&mut self) {
+        self.seen.clear();
+        self.legacy.horizons = Horizons::default();
+        self.persistence.has_lost_dots = true;
+        if self.persistence.has_blocks() {
+            self.persistence.journal.restored_outdated(Item::Seen(SeenItem::All));
+        }
+    }
+
+    fn restore_seen_block(&mut self, start: &[u8], r: &mut Reader<'_>) -> Result<(), DecodeError> {
+        self.persistence.journal.raise_version(BLOCKS_VERSION);
+        self.seen.restore_block(read_number(start)?, &PackedRows::read(r, "entries")?)
+    }
+
+    fn restore_counter_block(
+        &mut self,
+        now: Time,
+        contents: &mut Contents,
+        row: &[u8],
+        r: &mut Reader<'_>,
+    ) -> Result<(), DecodeError> {
+        self.persistence.journal.raise_version(BLOCKS_VERSION);
+        let Some(([key @ .., 0], start)) = row.split_last_chunk() else { return Err(DecodeError::Truncated) };
+        let key = str::from_utf8(key).ok().filter(|key| key.len() <= KEY_BYTES_MAX);
+        let key = key.ok_or(DecodeError::Malformed("invalid key"))?;
+        let subtotals = PackedRows::read(r, "subtotals")?;
+        contents.restore_block(key, u64::from_be_bytes(*start), &subtotals)?;
+        for write in subtotals.iter().map(Write::from) {
+            self.witness(now, &write);
+            self.identity.restored(hash_of(key), &write);
         }
         Ok(())
     }
@@ -257,8 +450,12 @@ impl Replica {
 
     fn restore_seen(&mut self, writer: &[u8], r: &mut Reader<'_>) -> Result<(), DecodeError> {
         let numbers = IntervalSet::read(r, "numbers")?;
-        let writer = writer.try_into().map(u64::from_be_bytes).or(Err(DecodeError::Truncated))?;
+        let writer = read_number(writer)?;
         self.seen.add_all(writer, &numbers);
+        // The switch to blocks was interrupted.
+        if self.persistence.has_blocks() && !self.seen.with_gaps().contains_key(&writer) {
+            self.persistence.journal.restored_outdated(Item::Seen(SeenItem::All));
+        }
         Ok(())
     }
 
@@ -289,8 +486,7 @@ impl Replica {
                     self.seen.forget(dot.writer, dot.number..dot.number + 1);
                     self.legacy.awaited.insert(dot);
                 } else {
-                    self.seen.clear();
-                    self.legacy.horizons = Horizons::default();
+                    self.lose_dots();
                 }
                 write.and(Err(DecodeError::Malformed("its key does not match its row")))
             }
@@ -323,6 +519,16 @@ mod tests {
         assert!(replica.restore_overflow(first, &mut Reader::new(&[9])).is_ok());
         let has = |number| replica.seen.has(Dot { writer: 5, number });
         assert_eq!([6, 7, 8, 9].map(has), [false, true, true, false]);
+    }
+
+    #[test]
+    fn the_first_format_of_a_block_of_entries_is_restored() {
+        let mut replica = Replica::default();
+        replica.restore_seen_block(&[0; 8], &mut Reader::new(&[0xa4, 5, 3, 2, 2])).unwrap();
+        let seen =
+            [(5, 2), (5, 3), (7, 1), (2, 1)].map(|(writer, number)| replica.seen.has(Dot { writer, number }));
+        assert_eq!(seen, [true, false, true, false]);
+        assert!(replica.persistence.has_blocks());
     }
 
     #[test]

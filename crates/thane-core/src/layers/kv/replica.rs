@@ -11,7 +11,7 @@ use super::contents::Contents;
 use super::counters::{OwnParts, Reset};
 use super::identity::{Identity, short_print};
 use super::key_table::hash_of;
-use super::legacy::Legacy;
+use super::legacy::{Legacy, RETENTION};
 use super::limits::WRITERS_MAX;
 use super::messages::{Change, ChangeId, Digests, Message, Part, WriteRef};
 use super::persistence::Persistence;
@@ -51,6 +51,24 @@ pub(super) enum News {
     Announced(u64),
 }
 
+/// A deliberate fault, with which tests prove that their checker works.
+#[doc(hidden)]
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub enum PlantedBug {
+    /// An unseen write counts as deleted after 14 days.
+    Retention,
+    /// Deleting a counter leaves no resets.
+    NoResets,
+    /// A writer removes the reset of a part that it still has.
+    EarlyCleanup,
+    /// Writes name no ancestors.
+    NoLineage,
+    /// Comparisons remove writes before they add their successors.
+    RemoveFirst,
+    /// Comparisons merge the version vector before they end.
+    VectorFirst,
+}
+
 #[derive(Debug, Default)]
 pub(super) struct Replica {
     pub(super) scope: Scope,
@@ -72,9 +90,14 @@ pub(super) struct Replica {
     pub(super) legacy: Legacy,
     /// Some writes were rejected because the store is full.
     pub(super) leaves_out: bool,
+    pub(super) planted_bug: Option<PlantedBug>,
 }
 
 impl Replica {
+    pub(super) fn has_bug(&self, bug: PlantedBug) -> bool {
+        self.planted_bug == Some(bug)
+    }
+
     // ---- time ----
 
     /// The wall clock, in milliseconds since 1970.
@@ -93,7 +116,7 @@ impl Replica {
     }
 
     /// Advances the logical clock to a write's timestamp, unless that comes from a clock that is far ahead.
-    fn witness(&mut self, now: Time, write: &Write) {
+    pub(super) fn witness(&mut self, now: Time, write: &Write) {
         if write.written_at() < self.time_max(now) {
             self.latest = self.latest.max(write.written_at());
         }
@@ -168,7 +191,11 @@ impl Replica {
 
     /// Adds a set of a writer's numbers to the version vector.
     pub(super) fn mark_all_seen(&mut self, writer: u64, numbers: &IntervalSet) {
-        if !self.seen.is_exhausted() && self.seen.add_all(writer, numbers) {
+        let had_row = self.has_own_row(writer);
+        if !self.seen.is_exhausted()
+            && self.seen.add_all(writer, numbers)
+            && (had_row || self.has_own_row(writer))
+        {
             self.persistence.writer_changed(writer);
         }
     }
@@ -199,7 +226,9 @@ impl Replica {
             let whole = self.lasts(cx.now(), &write);
             left.map_or(whole, |left| left.min(whole))
         });
-        let has_expired = lasts.is_some_and(|lasts| lasts.is_zero());
+        let has_expired = lasts.is_some_and(|lasts| lasts.is_zero())
+            || self.has_bug(PlantedBug::Retention)
+                && write.written_at() / 1000 + RETENTION < self.clock(cx.now());
         if has_expired || contents.has_descendant(key, &write) || contents.is_reset(key, &write) {
             self.mark_seen(dot);
             self.end_ancestors(contents, key, &write.lineage.ancestors);

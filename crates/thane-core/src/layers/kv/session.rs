@@ -18,13 +18,15 @@ use std::time::Duration;
 
 use super::contents::Contents;
 use super::hash_tree::HashRange;
+use super::identity::keeps_writers;
 use super::key_table::hash_of;
 use super::legacy::{Branches, reported_branches};
-use super::limits::{FETCHES_MAX, LISTED_MAX, OVERFLOW_MAX};
+use super::limits::{FETCHES_MAX, LISTED_MAX, OVERFLOW_MAX, WRITERS_MAX};
 use super::messages::{ChangeId, Message, Part, WriteRef};
-use super::replica::Replica;
+use super::replica::{PlantedBug, Replica};
+use super::slices::{FetchedEntries, Slice, Writers};
 use super::steps::{
-    DOTS_MAX, STEPS_MAX, Step, copy, copy_in_bulk, descend, find, key_refs, offer_successors, refs,
+    DOTS_MAX, STEPS_MAX, Slicing, Step, copy, copy_in_bulk, descend, find, give_key, offer_successors, refs,
     write_steps,
 };
 use super::write::{Dot, Write};
@@ -40,6 +42,10 @@ const GIVEN_MAX: usize = 4 * LISTED_MAX;
 const WRITERS_PER_REPLY: usize = 1 << 14;
 /// Maximum number of replies without progress before the session is abandoned.
 const FRUITLESS_MAX: u32 = 4;
+/// Maximum number of replies in one session that count as progress because they deal with slices.
+const SLICE_ROUNDS_MAX: u32 = 1 << 14;
+/// A version vector with more gapless entries than this is compared in slices.
+const UNSLICED_ENTRIES_MAX: usize = 512;
 /// A replica needs a bulk copy if its peer has [`BULK_FACTOR`] times as many keys, and this many more.
 const BULK_KEYS_MIN: u64 = 4096;
 const BULK_FACTOR: u64 = 4;
@@ -67,6 +73,10 @@ pub(super) struct Session {
     wanted: BTreeSet<WriteRef>,
     /// The peer's version vector at the start of the session, if it was requested.
     seen: Option<BTreeMap<u64, IntervalSet>>,
+    /// The rest of that vector, if it is large. The contents are compared only after all of it has arrived.
+    fetched: FetchedEntries,
+    slicing: Slicing,
+    slice_rounds: u32,
     /// Writes that the peer has deleted. They stay until the other writes of their keys have arrived.
     to_remove: BTreeSet<WriteRef>,
     /// Writes that this replica has deleted. They are reported once the peer has the other writes of their keys.
@@ -108,7 +118,7 @@ impl Replica {
         let (with, todo) = (format!("cell {cell:.64}").into(), [Step::Look(HashRange::ALL)].into());
         let mut session = Session { with, about: Purpose::All, todo, ..Session::default() };
         let mut first = Message::of(cx, &Part::VersionVectorHashes(self.seen.short_sums()));
-        session.write_next(contents, &mut first);
+        session.write_next(cx, contents, &mut first);
         if self.comparisons.sessions.len() < FETCHES_MAX && cx.answer(stream, &first.into_bytes()).is_ok() {
             self.comparisons.sessions.insert(stream, session);
         } else {
@@ -125,6 +135,10 @@ impl Replica {
         hash: u64,
         id: ChangeId,
     ) {
+        // The first message would list every part, since the peer may not support slices.
+        if contents.with_hash(hash).is_some_and(|key| key.subtotals().is_some()) {
+            return self.compare_soon(cx);
+        }
         // Descending to the key finds the writes that this write replaces.
         let mut todo: VecDeque<Step> = [Step::Look(HashRange::around(hash))].into();
         if !id.deletes {
@@ -146,7 +160,7 @@ impl Replica {
         about: Purpose,
     ) {
         let mut session = Session { with: with.into(), about, todo, ..Session::default() };
-        session.write_next(contents, &mut first);
+        session.write_next(cx, contents, &mut first);
         self.report_state(&mut first);
         self.comparisons.open(cx, with, &first.into_bytes(), session);
     }
@@ -154,7 +168,9 @@ impl Replica {
     /// Prevents running sessions from merging version vectors, after the replica was rolled back.
     pub(super) fn break_off_sessions(&mut self) {
         for session in self.comparisons.sessions.values_mut() {
-            (session.about, session.seen) = (Purpose::OneKey, None);
+            session.about = Purpose::OneKey;
+            session.seen = None;
+            session.fetched = FetchedEntries::default();
         }
     }
 
@@ -208,9 +224,19 @@ impl Replica {
         let (before, left) = (contents.digest(), session.wanted.len() + session.todo.len());
         let (to_come, overflow) = (session.to_come, session.overflow);
         let earlier_steps = session.todo.len();
-        for part in parts {
+        session.slicing = Slicing::of(&parts);
+        for part in parts.into_iter().map(Part::unpacked) {
             match part {
+                Part::VersionVector(seen) if self.has_bug(PlantedBug::VectorFirst) => {
+                    for (writer, numbers) in &seen {
+                        self.mark_all_seen(*writer, numbers);
+                    }
+                }
                 Part::VersionVector(seen) => session.seen = Some(seen.into_iter().collect()),
+                Part::EntryHashes(_) | Part::WantEntries { .. } | Part::PackedEntries(_) => {
+                    session.fetched.receive(&self.seen, &part);
+                }
+                Part::LaterSlice(slice) => session.todo.push_back(Step::LookAtSlice(slice)),
                 Part::Overflow { writer, numbers } => session.add_overflow(writer, &numbers),
                 Part::OverflowFrom(dot) => session.todo.push_back(Step::Overflow(dot)),
                 Part::Later(span) => session.todo.push_back(Step::Look(span)),
@@ -239,6 +265,9 @@ impl Replica {
                             self.mark_seen(it.dot);
                         }
                         session.to_remove.insert(it);
+                        if self.has_bug(PlantedBug::RemoveFirst) {
+                            self.accept_deletion(cx, contents, it);
+                        }
                     }
                 }
                 // The peer has nothing in this range, and can later request any writes that are not sent now. A replica
@@ -247,9 +276,9 @@ impl Replica {
                 Part::Copy { from, until } if from <= until => {
                     let most = if self.judge.is_settled() { GIVEN_MAX } else { usize::MAX };
                     let keys = contents.within(from..=until).take(most);
-                    session.todo.extend(keys.flat_map(key_refs).map(Step::Give));
+                    session.todo.extend(keys.flat_map(|key| give_key(key, session.slicing)));
                 }
-                other => self.consider(contents, &other, &mut session.todo),
+                other => self.consider(contents, &other, session.slicing, &mut session.todo),
             }
         }
         // Repeat the request for the writes that did not fit in the reply.
@@ -259,7 +288,7 @@ impl Replica {
         for it in session.release_deletions() {
             self.accept_deletion(cx, contents, it);
         }
-        if session.todo.is_empty() && session.bulk_after.is_none() {
+        if session.todo.is_empty() && session.bulk_after.is_none() && session.fetched.is_complete() {
             self.finish(cx, contents, session);
             return None;
         }
@@ -267,16 +296,18 @@ impl Replica {
         let is_further = contents.digest() != before
             || session.todo.len() < left
             || session.to_come < to_come
-            || session.overflow > overflow;
+            || session.overflow > overflow
+            || session.counts_slice_round();
         session.fruitless = if is_further { 0 } else { session.fruitless + 1 };
-        if session.fruitless > FRUITLESS_MAX + u32::from(session.about == Purpose::All) * 10 {
+        let is_stuck = session.fruitless > FRUITLESS_MAX + u32::from(session.about == Purpose::All) * 10;
+        if is_stuck || session.fetched.len() > 2 * WRITERS_MAX {
             self.comparisons.schedule.extend(cx);
             return None;
         }
         session.is_paused = self.persistence.is_behind();
         if !session.is_paused {
             let mut message = Message::by(&cx.own_name());
-            session.write_next(contents, &mut message);
+            session.write_next(cx, contents, &mut message);
             cx.answer(stream, &message.into_bytes()).ok()?;
         }
         self.comparisons.sessions.insert(stream, session);
@@ -291,7 +322,7 @@ impl Replica {
         for (stream, session) in &mut self.comparisons.sessions {
             if std::mem::take(&mut session.is_paused) {
                 let mut message = Message::by(&cx.own_name());
-                session.write_next(contents, &mut message);
+                session.write_next(cx, contents, &mut message);
                 // If the stream is closed, an event follows.
                 _ = cx.answer(*stream, &message.into_bytes());
             }
@@ -309,7 +340,8 @@ impl Replica {
         // The dropped writes may belong to a session that is still running.
         self.leaves_out &= self.comparisons.sessions.values().any(|other| other.about == Purpose::All);
         if has_all {
-            for (writer, numbers) in session.seen.into_iter().flatten() {
+            let gapless = session.fetched.entries.iter().map(|entry| (entry.writer, entry.numbers()));
+            for (writer, numbers) in session.seen.into_iter().flatten().chain(gapless) {
                 if !self.identity.is_reused_writer(writer) {
                     self.mark_all_seen(writer, &numbers);
                 }
@@ -338,7 +370,12 @@ impl Replica {
         self.judge.sender_state(by, &parts);
         let mut message = Message::by(&cx.own_name());
         let (mut steps, mut offers_bulk, mut has_copied) = (VecDeque::new(), false, false);
-        for part in parts {
+        let slicing = if keeps_writers(cx) { Slicing::of(&parts) } else { Slicing::Unsupported };
+        if slicing == Slicing::Supported {
+            message.push(&Part::Slices);
+        }
+        let mut slices_vector = false;
+        for part in parts.into_iter().map(Part::unpacked) {
             match part {
                 Part::KeyCount(theirs) => {
                     let keys = contents.len() as u64;
@@ -352,6 +389,9 @@ impl Replica {
                 }
                 // The bulk copy ends with a request to repeat this comparison.
                 Part::Hashes { .. } | Part::Dots { .. } | Part::Copy { .. } if offers_bulk => {}
+                Part::Hashes { .. } | Part::Dots { .. } | Part::Copy { .. } if slices_vector => {
+                    message.push(&Part::Later(HashRange::ALL));
+                }
                 // Each of these parts can visit many keys, so a request gets only one.
                 Part::Bulk { after, keys } if !has_copied => {
                     has_copied = true;
@@ -359,7 +399,15 @@ impl Replica {
                 }
                 // The version vector is read before the contents, so that the contents sent later are at least as new
                 // as the vector.
-                Part::VersionVectorHashes(sums) => self.report_vector(&sums, &mut message),
+                Part::VersionVectorHashes(sums) => {
+                    slices_vector = self.report_vector(&sums, slicing, &mut message);
+                }
+                Part::WantEntries { writers, has_some } => {
+                    self.seen.report_entries(writers, has_some, &mut message)
+                }
+                Part::SliceDots { slice, .. } if steps.len() > STEPS_MAX => {
+                    message.push(&Part::LaterSlice(slice))
+                }
                 Part::OverflowFrom(_) if message.is_full() => message.push(&part),
                 Part::OverflowFrom(dot) => message.push(&self.seen.overflow_page(dot)),
                 Part::Fingerprints { writer, .. } => {
@@ -374,7 +422,7 @@ impl Replica {
                 Part::Hashes { span, sums } if !span.is_smallest() => {
                     descend(contents, span, &sums, &mut steps);
                 }
-                Part::Copy { from, until } => copy(contents, from, until, &mut message, &mut steps),
+                Part::Copy { from, until } => copy(contents, from, until, slicing, &mut message, &mut steps),
                 Part::Writes { key, writes, left } => {
                     for (write, left) in with_left(writes, left) {
                         self.take_compared(cx, contents, (&key, write, left), false, |step| {
@@ -387,17 +435,18 @@ impl Replica {
                         self.accept_deletion(cx, contents, write);
                     }
                 }
-                other => self.consider(contents, &other, &mut steps),
+                other => self.consider(contents, &other, slicing, &mut steps),
             }
         }
         offer_successors(contents, &mut steps);
-        write_steps(contents, &mut steps, &mut message, |_| ());
+        write_steps(contents, &mut steps, &mut message, slicing, |_| ());
         // List the writes that did not fit, so that the peer can request them. Deletions are never left out, because
         // the peer would end the session without them.
         let [mut wanted, mut offered, mut dead]: [Vec<WriteRef>; 3] = Default::default();
         for step in steps {
             match step {
                 Step::Look(span) => message.push(&Part::Later(span)),
+                Step::LookAtSlice(slice) | Step::SendSlice(slice) => message.push(&Part::LaterSlice(slice)),
                 Step::Give(it) | Step::Offer(it) => offered.push(it),
                 Step::Want(it) => wanted.push(it),
                 Step::Dead(it) => dead.push(it),
@@ -418,8 +467,18 @@ impl Replica {
     }
 
     /// Adds the entries of the version vector that differ from the peer's, and the first page of each overflow.
-    fn report_vector(&self, theirs: &[u64], message: &mut Message) {
-        let entries = self.seen.others(theirs, WRITERS_PER_REPLY);
+    /// Returns true if the peer has to fetch the gapless entries in slices.
+    fn report_vector(&self, theirs: &[u64], slicing: Slicing, message: &mut Message) -> bool {
+        let is_sliced = slicing == Slicing::Supported
+            && self.seen.gapless().len() > UNSLICED_ENTRIES_MAX
+            && self.seen.short_sums() != theirs;
+        let entries = match is_sliced.then(|| self.seen.entry_hashes(Writers::ALL)).flatten() {
+            Some(hashes) => {
+                message.push(&hashes);
+                self.seen.others_with_gaps(theirs, WRITERS_PER_REPLY)
+            }
+            None => self.seen.others(theirs, WRITERS_PER_REPLY),
+        };
         let writers: Vec<_> = entries.iter().map(|(writer, _)| *writer).collect();
         message.push(&Part::VersionVector(entries));
         for first in writers.into_iter().map(|writer| Dot { writer, number: 0 }) {
@@ -427,25 +486,36 @@ impl Replica {
                 message.push(&self.seen.overflow_page(first));
             }
         }
+        is_sliced
     }
 
     // ---- both sides ----
 
     /// Derives the next steps from the writes that the peer has or wants.
-    fn consider(&mut self, contents: &Contents, part: &Part, steps: &mut VecDeque<Step>) {
+    fn consider(&mut self, contents: &Contents, part: &Part, slicing: Slicing, steps: &mut VecDeque<Step>) {
         match part {
             Part::Dots { span, refs: theirs } => {
                 let count = contents.within(span.hashes()).take(GIVEN_MAX + 1).count();
                 let lacks_most = count > GIVEN_MAX && theirs.len() <= LISTED_MAX;
                 let is_long = refs(contents, *span).take(DOTS_MAX + 1).count() > DOTS_MAX;
-                if (lacks_most || is_long) && !span.is_smallest() {
-                    steps.push_back(Step::Look(*span));
-                    return;
+                let is_sliced = is_long && contents.within(span.hashes()).any(|key| slicing.applies_to(key));
+                if (lacks_most || is_long) && !span.is_smallest() || is_sliced {
+                    return steps.push_back(Step::Look(*span));
                 }
-                let ours: BTreeSet<_> = refs(contents, *span).collect();
-                let theirs = theirs.iter().copied().collect();
-                steps.extend(ours.difference(&theirs).copied().map(Step::Give));
-                steps.extend(theirs.difference(&ours).filter_map(|write| self.want(*write)));
+                self.exchange_missing(refs(contents, *span), theirs, steps);
+            }
+            Part::SliceHashes { span, hashes } if span.is_smallest() => {
+                steps.extend(Slice::differing(contents, *span, hashes).into_iter().map(Step::LookAtSlice));
+            }
+            Part::SliceDots { slice, refs: theirs } if theirs.is_empty() => {
+                steps.push_back(Step::SendSlice(*slice));
+            }
+            Part::SliceDots { slice, refs: theirs } => {
+                let is_long = slice.refs(contents).nth(theirs.len() + GIVEN_MAX).is_some();
+                if is_long && slice.hashes(contents).is_some() {
+                    return steps.push_back(Step::LookAtSlice(*slice));
+                }
+                self.exchange_missing(slice.refs(contents), theirs, steps);
             }
             Part::Offer(theirs) => {
                 let new = theirs.iter().filter(|write| find(contents, **write).is_none());
@@ -463,6 +533,18 @@ impl Replica {
             }
             _ => {}
         }
+    }
+
+    fn exchange_missing(
+        &self,
+        ours: impl Iterator<Item = WriteRef>,
+        theirs: &[WriteRef],
+        steps: &mut VecDeque<Step>,
+    ) {
+        let ours: BTreeSet<_> = ours.collect();
+        let theirs = theirs.iter().copied().collect();
+        steps.extend(ours.difference(&theirs).copied().map(Step::Give));
+        steps.extend(theirs.difference(&ours).filter_map(|write| self.want(*write)));
     }
 
     /// Decides how to handle a write that only the peer has: request it, or report that it was deleted. Returns `None`
@@ -552,6 +634,15 @@ impl Session {
     fn has_seen(&self, dot: Dot) -> bool {
         let numbers = self.seen.as_ref().and_then(|seen| seen.get(&dot.writer));
         numbers.is_some_and(|numbers| numbers.has_all(&(dot.number..dot.number + 1)))
+            || self.fetched.entries.get(dot.writer).any(|entry| dot.number < entry.end)
+    }
+
+    /// Whether the next message deals with slices, whose progress does not show in the digest.
+    fn counts_slice_round(&mut self) -> bool {
+        let is_slicing = !self.fetched.is_complete()
+            || self.todo.iter().any(|step| matches!(step, Step::LookAtSlice(_) | Step::SendSlice(_)));
+        self.slice_rounds += u32::from(is_slicing);
+        is_slicing && self.slice_rounds < SLICE_ROUNDS_MAX
     }
 
     /// Takes the reports of deletions out of the steps from `first` on, and offers the successors instead.
@@ -596,11 +687,17 @@ impl Session {
     }
 
     /// Writes as many pending steps as fit in one message.
-    fn write_next(&mut self, contents: &Contents, message: &mut Message) {
+    fn write_next(&mut self, cx: &LayerContext<'_>, contents: &Contents, message: &mut Message) {
+        if keeps_writers(cx) {
+            message.push(&Part::Slices);
+        }
+        if !self.fetched.is_complete() {
+            return self.fetched.request(message);
+        }
         if let Some(after) = self.bulk_after.take() {
             message.push(&Part::Bulk { after, keys: self.to_come });
         }
         let wanted = &mut self.wanted;
-        write_steps(contents, &mut self.todo, message, |write| _ = wanted.insert(write));
+        write_steps(contents, &mut self.todo, message, self.slicing, |write| _ = wanted.insert(write));
     }
 }

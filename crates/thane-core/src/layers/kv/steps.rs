@@ -8,6 +8,7 @@ use super::hash_tree::HashRange;
 use super::key_table::Key;
 use super::limits::{CONFLICTS_MAX, LISTED_MAX, TURN_BYTES_MAX};
 use super::messages::{Message, Part, SHORT, WriteRef};
+use super::slices::{Slice, Writers};
 use super::write::{Dot, Kind, Write};
 
 /// Larger values are offered before they are sent, since the peer may already have seen them.
@@ -19,6 +20,25 @@ const WRITE_BYTES: usize = 192;
 /// Maximum number of steps that one reply may leave pending.
 pub(super) const STEPS_MAX: usize = 8192;
 
+/// Whether both sides of a session can compare [slices](super::slices).
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Default)]
+pub(super) enum Slicing {
+    #[default]
+    Unsupported,
+    Supported,
+}
+
+impl Slicing {
+    pub(super) fn of(parts: &[Part]) -> Self {
+        if parts.contains(&Part::Slices) { Self::Supported } else { Self::Unsupported }
+    }
+
+    /// Whether this key is compared and sent in slices.
+    pub(super) fn applies_to(self, key: Key<'_>) -> bool {
+        self == Self::Supported && key.subtotals().is_some()
+    }
+}
+
 /// A pending step of a session.
 #[derive(Debug, Clone, Copy)]
 pub(super) enum Step {
@@ -29,6 +49,10 @@ pub(super) enum Step {
         from: u64,
         until: u64,
     },
+    /// Like [`Step::Look`], but for a slice.
+    LookAtSlice(Slice),
+    /// Send all writes of a slice in which the peer has none.
+    SendSlice(Slice),
     /// Request the next page of the peer's overflow.
     Overflow(Dot),
     Want(WriteRef),
@@ -55,9 +79,10 @@ pub(super) fn offer_successors(contents: &Contents, steps: &mut VecDeque<Step>) 
     let mut successors = BTreeSet::new();
     for step in &*steps {
         let Step::Dead(WriteRef { hash, dot }) = *step else { continue };
-        let Some(writes) = contents.with_hash(hash).map(Key::writes) else { continue };
+        let Some(key) = contents.with_hash(hash) else { continue };
+        let writes = key.writes_around(dot.writer);
         let may_succeed = |write: &&Write| {
-            writes.len() <= CONFLICTS_MAX
+            key.len() <= CONFLICTS_MAX
                 || write.what.kind() == Some(Kind::Counter) && write.dot.writer == dot.writer
                 || write.lineage.ancestors.iter().any(|ancestor| ancestor.dot == dot)
         };
@@ -70,14 +95,22 @@ pub(super) fn refs(contents: &Contents, span: HashRange) -> impl Iterator<Item =
     contents.within(span.hashes()).flat_map(key_refs)
 }
 
-pub(super) fn key_refs(key: Key<'_>) -> impl Iterator<Item = WriteRef> {
+/// The steps that hand all writes of a key to a peer that has none.
+pub(super) fn give_key(key: Key<'_>, slicing: Slicing) -> Vec<Step> {
+    if slicing.applies_to(key) {
+        return vec![Step::SendSlice(Slice::whole(key))];
+    }
+    key_refs(key).map(Step::Give).collect()
+}
+
+fn key_refs(key: Key<'_>) -> impl Iterator<Item = WriteRef> {
     let hash = key.hash();
     key.dots().map(move |dot| WriteRef { hash, dot })
 }
 
 /// Returns the key that has a write.
 pub(super) fn find(contents: &Contents, WriteRef { hash, dot }: WriteRef) -> Option<Key<'_>> {
-    contents.within(hash..=hash).find(|key| key.dots().any(|other| other == dot))
+    contents.within(hash..=hash).find(|key| key.has(dot))
 }
 
 /// Descends into the parts of a range whose hashes differ from the peer's.
@@ -92,10 +125,15 @@ pub(super) fn write_steps(
     contents: &Contents,
     steps: &mut VecDeque<Step>,
     message: &mut Message,
+    slicing: Slicing,
     mut wants: impl FnMut(WriteRef),
 ) {
     let [mut wanted, mut offered, mut dead]: [Vec<WriteRef>; 3] = Default::default();
-    while let Some(step) = steps.pop_front() {
+    // The peer may reply with a reference to each packed write.
+    let mut packed = 0;
+    while packed + wanted.len() + offered.len() + dead.len() <= 2 * STEPS_MAX
+        && let Some(step) = steps.pop_front()
+    {
         let part = match step {
             Step::Want(it) => {
                 wants(it);
@@ -125,8 +163,23 @@ pub(super) fn write_steps(
             }
             Step::Copy { from, until } => Part::Copy { from, until },
             Step::Overflow(dot) => Part::OverflowFrom(dot),
+            Step::SendSlice(slice) => {
+                if packed >= STEPS_MAX || message.is_full() {
+                    steps.push_front(step);
+                    break;
+                }
+                packed += send_slice(contents, slice, STEPS_MAX - packed, message, steps);
+                continue;
+            }
+            Step::LookAtSlice(slice) => look_at_slice(contents, slice),
+            Step::Look(span)
+                if span.is_smallest()
+                    && contents.within(span.hashes()).any(|key| slicing.applies_to(key)) =>
+            {
+                look_at_slice(contents, Slice { span, writers: Writers::ALL })
+            }
             Step::Look(span) => {
-                let sizes = contents.within(span.hashes()).map(|key| key.dots().count());
+                let sizes = contents.within(span.hashes()).map(Key::len);
                 let (keys, dots) =
                     sizes.take(LISTED_MAX + 1).fold((0, 0), |(keys, dots), size| (keys + 1, dots + size));
                 match keys {
@@ -155,11 +208,44 @@ pub(super) fn write_steps(
     }
 }
 
+fn look_at_slice(contents: &Contents, slice: Slice) -> Part {
+    slice.hashes(contents).unwrap_or_else(|| Part::SliceDots { slice, refs: slice.refs(contents).collect() })
+}
+
+/// Writes about `count` packed writes of a slice into a message, and adds steps for the rest. Returns how many it wrote.
+fn send_slice(
+    contents: &Contents,
+    slice: Slice,
+    count: usize,
+    message: &mut Message,
+    steps: &mut VecDeque<Step>,
+) -> usize {
+    let keys = || contents.within(slice.span.hashes());
+    let pages = keys().filter_map(|key| key.subtotals()?.range(slice.writers.ids()).nth(count));
+    let last = pages.map(|subtotal| subtotal.dot.writer).min().unwrap_or(*slice.writers.ids().end());
+    let (writers, rest) = slice.writers.split_after(last);
+    if let Some(writers) = rest {
+        steps.push_front(Step::SendSlice(Slice { writers, ..slice }));
+    }
+
+    let mut written = 0;
+    for key in keys() {
+        let loose = key.loose_dots().filter(|dot| writers.ids().contains(&dot.writer));
+        steps.extend(loose.map(|dot| Step::Give(WriteRef { hash: key.hash(), dot })));
+        if let Some(subtotals) = key.subtotals() {
+            let subtotals = subtotals.range(writers.ids()).inspect(|_| written += 1).collect();
+            message.push(&Part::PackedWrites { key: key.name.into(), subtotals });
+        }
+    }
+    written
+}
+
 /// Writes the keys between two hashes into a message. If not all of them fit, records where to continue.
 pub(super) fn copy(
     contents: &Contents,
     from: u64,
     until: u64,
+    slicing: Slicing,
     message: &mut Message,
     steps: &mut VecDeque<Step>,
 ) {
@@ -167,6 +253,10 @@ pub(super) fn copy(
         return;
     }
     for key in contents.within(from..=until) {
+        if slicing.applies_to(key) && steps.len() <= STEPS_MAX {
+            steps.extend(give_key(key, slicing));
+            continue;
+        }
         let (hash, writes) = (key.hash(), key.writes());
         // Many small writes can add up to more than the limit.
         let size = writes.iter().map(|write| write.what.len() + WRITE_BYTES).sum::<usize>();
@@ -190,9 +280,9 @@ pub(super) fn copy(
 pub(super) fn copy_in_bulk(contents: &Contents, after: &str, keys: u64, message: &mut Message) {
     let mut last = after;
     for (count, key) in contents.from(Bound::Excluded(after)).enumerate() {
-        let writes = key.writes();
-        let is_large =
-            writes.iter().map(|write| write.what.len() + WRITE_BYTES).sum::<usize>() > OFFERED_FROM;
+        let writes = key.loose();
+        let is_large = key.subtotals().is_some()
+            || writes.iter().map(|write| write.what.len() + WRITE_BYTES).sum::<usize>() > OFFERED_FROM;
         let part = || Part::Writes {
             left: contents.left(key, &writes),
             key: key.name.into(),

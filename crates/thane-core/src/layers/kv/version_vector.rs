@@ -3,8 +3,11 @@
 //! It makes tombstones unnecessary: if a peer has a write whose dot was seen here but which is no longer present, the
 //! write was deleted.
 
-use std::collections::BTreeMap;
+use std::borrow::Cow;
+use std::collections::{BTreeMap, BTreeSet};
 use std::ops::Range;
+
+use thane_wire::DecodeError;
 
 use super::limits::{OVERFLOW_MAX, WRITERS_MAX};
 use super::messages::{Part, SHORT};
@@ -12,14 +15,53 @@ use super::overflow::Overflow;
 use super::write::Dot;
 use crate::util::copy_on_write::CopyOnWrite;
 use crate::util::digest::mix;
-use crate::util::interval_set::{GAPS_MAX, IntervalSet};
+use crate::util::interval_set::{GAPS_MAX, IntervalSet, NUMBER_MAX};
+use crate::util::packed_table::{PackedRows, PackedTable, Row};
+use crate::util::varint;
 
 /// The number of parts in which replicas compare their vectors.
 pub(crate) const PARTS: usize = 64;
 
+/// An entry without gaps, as nearly all entries are.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub(crate) struct Gapless {
+    pub(super) writer: u64,
+    /// One above the writer's highest number.
+    pub(super) end: u64,
+}
+
+impl Gapless {
+    pub(super) fn numbers(self) -> IntervalSet {
+        std::iter::once(1..self.end).collect()
+    }
+}
+
+impl Row for Gapless {
+    fn key(&self) -> u64 {
+        self.writer
+    }
+
+    fn digest(&self) -> u64 {
+        digest(self.writer, &(1..self.end))
+    }
+
+    fn write(&self, out: &mut Vec<u8>) {
+        varint::write(self.end, out);
+    }
+
+    fn read(writer: u64, bytes: &mut &[u8]) -> Option<Self> {
+        let end = varint::read(bytes).filter(|end| (2..=NUMBER_MAX).contains(end))?;
+        Some(Self { writer, end })
+    }
+}
+
 #[derive(Debug, Clone)]
 pub(crate) struct VersionVector {
-    by_writer: CopyOnWrite<BTreeMap<u64, IntervalSet>>,
+    /// Each writer is in one of these two.
+    gapless: CopyOnWrite<PackedTable<Gapless>>,
+    with_gaps: CopyOnWrite<BTreeMap<u64, IntervalSet>>,
+    /// The blocks of gapless entries that have not been passed to the journal since they changed.
+    pub(super) changed_blocks: BTreeSet<u64>,
     /// A hash of each part.
     sums: [u64; PARTS],
     /// The lowest ranges of entries with too many gaps. They are not part of the hashes, because earlier releases drop them.
@@ -28,7 +70,13 @@ pub(crate) struct VersionVector {
 
 impl Default for VersionVector {
     fn default() -> Self {
-        Self { by_writer: CopyOnWrite::default(), sums: [0; PARTS], overflow: Overflow::default() }
+        Self {
+            gapless: CopyOnWrite::default(),
+            with_gaps: CopyOnWrite::default(),
+            changed_blocks: BTreeSet::new(),
+            sums: [0; PARTS],
+            overflow: Overflow::default(),
+        }
     }
 }
 
@@ -50,41 +98,58 @@ fn part_of(writer: u64) -> usize {
 
 impl VersionVector {
     pub(crate) fn has(&self, dot: Dot) -> bool {
-        let numbers = dot.number..dot.number + 1;
-        self.of(dot.writer).is_some_and(|seen| seen.has_all(&numbers)) || self.overflow.has(dot)
+        let is_in_entry = match self.with_gaps.get(&dot.writer) {
+            Some(seen) => seen.has_all(&(dot.number..dot.number + 1)),
+            None => self.gapless.get(dot.writer).any(|entry| dot.number < entry.end),
+        };
+        is_in_entry || self.overflow.has(dot)
     }
 
     /// Whether another gap in this writer's entry would overflow.
     pub(crate) fn is_full(&self, writer: u64) -> bool {
-        self.of(writer).is_some_and(|seen| seen.ranges().len() >= GAPS_MAX)
+        self.with_gaps.get(&writer).is_some_and(|seen| seen.ranges().len() >= GAPS_MAX)
     }
 
     /// Changes a writer's entry. Returns true if it is different afterward.
     fn change(&mut self, writer: u64, change: impl FnOnce(&mut IntervalSet)) -> bool {
-        let seen = self.by_writer.entry(writer).or_default();
-        let before = digest_of_all(writer, seen);
-        change(seen);
-        let after = digest_of_all(writer, seen);
-        self.has_changed(writer, after.wrapping_sub(before))
+        let mut seen = self.take(writer);
+        let before = digest_of_all(writer, &seen);
+        change(&mut seen);
+        let by = digest_of_all(writer, &seen).wrapping_sub(before);
+        self.store(writer, seen, by)
     }
 
-    /// Updates the hashes after a writer's entry has changed by `by`. Returns false if the hashes are the same,
-    /// for example because the whole change went to the overflow.
-    fn has_changed(&mut self, writer: u64, mut by: u64) -> bool {
-        if let Some(seen) = self.by_writer.get_mut(&writer) {
-            if seen.ranges().len() > GAPS_MAX {
-                for range in seen.keep_last(GAPS_MAX) {
-                    by = by.wrapping_sub(digest(writer, &range));
-                    self.overflow.add(writer, range);
-                }
-            }
-            if seen.ranges().is_empty() {
-                self.by_writer.remove(&writer);
+    /// Returns a writer's entry, which must be passed to [`Self::store`] next.
+    fn take(&mut self, writer: u64) -> IntervalSet {
+        let with_gaps = self.with_gaps.remove(&writer);
+        with_gaps.or_else(|| self.gapless.get(writer).next().map(Gapless::numbers)).unwrap_or_default()
+    }
+
+    /// Stores an entry whose hash has changed by `by`. Returns false if the hashes are the same as before, for example
+    /// because the whole change went to the overflow.
+    fn store(&mut self, writer: u64, mut seen: IntervalSet, mut by: u64) -> bool {
+        if seen.ranges().len() > GAPS_MAX {
+            for range in seen.keep_last(GAPS_MAX) {
+                by = by.wrapping_sub(digest(writer, &range));
+                self.overflow.add(writer, range);
             }
         }
+        let gapless = match *seen.ranges() {
+            [] => None,
+            [Range { start: 1, end }] => Some(Gapless { writer, end }),
+            _ => {
+                self.with_gaps.insert(writer, seen);
+                None
+            }
+        };
+        self.changed_blocks.extend(self.gapless.set(writer, gapless.as_slice()));
+        self.add_to_hash(writer, by);
+        by != 0
+    }
+
+    fn add_to_hash(&mut self, writer: u64, by: u64) {
         let sum = &mut self.sums[part_of(writer)];
         *sum = sum.wrapping_add(by);
-        by != 0
     }
 
     /// Adds a dot. Returns true if it is new.
@@ -94,8 +159,9 @@ impl VersionVector {
         }
         let one = dot.number..dot.number + 1;
         let by = digest(dot.writer, &one);
-        self.by_writer.entry(dot.writer).or_default().add(one);
-        self.has_changed(dot.writer, by);
+        let mut seen = self.take(dot.writer);
+        seen.add(one);
+        self.store(dot.writer, seen, by);
         true
     }
 
@@ -103,10 +169,25 @@ impl VersionVector {
     pub(crate) fn add_all(&mut self, writer: u64, numbers: &IntervalSet) -> bool {
         let is_new =
             self.change(writer, |seen| numbers.ranges().iter().cloned().for_each(|range| seen.add(range)));
-        for range in self.by_writer.get(&writer).into_iter().flat_map(IntervalSet::ranges) {
-            self.overflow.remove(writer, range);
+        if self.overflow.len() > 0 {
+            for range in self.of(writer).unwrap_or_default().into_owned().ranges() {
+                self.overflow.remove(writer, range);
+            }
         }
         is_new
+    }
+
+    /// Appends a persisted block of gapless entries.
+    pub(super) fn restore_block(
+        &mut self,
+        start: u64,
+        entries: &PackedRows<Gapless>,
+    ) -> Result<(), DecodeError> {
+        self.gapless.restore(start, entries)?;
+        for entry in entries.iter() {
+            self.add_to_hash(entry.writer, entry.digest());
+        }
+        Ok(())
     }
 
     /// Marks dots as unseen.
@@ -122,7 +203,7 @@ impl VersionVector {
     }
 
     pub(crate) fn writers(&self) -> usize {
-        self.by_writer.len()
+        self.gapless.len() + self.with_gaps.len()
     }
 
     /// Whether the vector has reached twice its limits. It then accepts no more dots from other replicas, because
@@ -131,14 +212,26 @@ impl VersionVector {
         self.writers() >= 2 * WRITERS_MAX || self.overflow.len() >= 2 * OVERFLOW_MAX
     }
 
-    pub(crate) fn of(&self, writer: u64) -> Option<&IntervalSet> {
-        self.by_writer.get(&writer)
+    pub(crate) fn of(&self, writer: u64) -> Option<Cow<'_, IntervalSet>> {
+        let with_gaps = self.with_gaps.get(&writer).map(Cow::Borrowed);
+        with_gaps.or_else(|| self.gapless.get(writer).next().map(|entry| Cow::Owned(entry.numbers())))
+    }
+
+    pub(super) fn gapless(&self) -> &PackedTable<Gapless> {
+        &self.gapless
+    }
+
+    pub(super) fn with_gaps(&self) -> &BTreeMap<u64, IntervalSet> {
+        &self.with_gaps
     }
 
     /// Returns every dot that was seen.
     pub(crate) fn all(&self) -> Overflow {
         let mut all = self.overflow.clone();
-        for (writer, numbers) in self.by_writer.iter() {
+        for entry in self.gapless.iter() {
+            all.add(entry.writer, 1..entry.end);
+        }
+        for (writer, numbers) in self.with_gaps.iter() {
             numbers.ranges().iter().for_each(|range| all.add(*writer, range.clone()));
         }
         all
@@ -161,18 +254,37 @@ impl VersionVector {
 
     /// Returns the entries of the parts whose hashes differ, adding whole parts until there are `many` entries.
     pub(crate) fn others(&self, sums: &[u64], many: usize) -> Vec<(u64, IntervalSet)> {
-        let differs = |part: usize| sums.get(part) != Some(&(self.sums[part] & SHORT));
+        self.differing(sums, many, &self.gapless)
+    }
+
+    /// Like [`Self::others`], but leaves out the gapless entries.
+    pub(super) fn others_with_gaps(&self, sums: &[u64], many: usize) -> Vec<(u64, IntervalSet)> {
+        self.differing(sums, many, &PackedTable::default())
+    }
+
+    fn differing(
+        &self,
+        sums: &[u64],
+        many: usize,
+        gapless: &PackedTable<Gapless>,
+    ) -> Vec<(u64, IntervalSet)> {
         let mut count = [0; PARTS];
-        self.by_writer.keys().for_each(|writer| count[part_of(*writer)] += 1);
+        for writer in gapless.iter().map(|entry| entry.writer).chain(self.with_gaps.keys().copied()) {
+            count[part_of(writer)] += 1;
+        }
         let mut taken = [false; PARTS];
         let mut all = 0;
-        for part in (0..PARTS).filter(|part| differs(*part)) {
-            if all < many {
-                (taken[part], all) = (true, all + count[part]);
-            }
+        for part in (0..PARTS).filter(|part| sums.get(*part) != Some(&(self.sums[*part] & SHORT))) {
+            taken[part] = all < many;
+            all += count[part];
         }
-        let writers = self.by_writer.iter().filter(|(writer, _)| taken[part_of(**writer)]);
-        writers.map(|(writer, seen)| (*writer, seen.clone())).collect()
+
+        let gapless = gapless.iter().filter(|entry| taken[part_of(entry.writer)]);
+        let mut entries: Vec<_> = gapless.map(|entry| (entry.writer, entry.numbers())).collect();
+        let with_gaps = self.with_gaps.iter().filter(|(writer, _)| taken[part_of(**writer)]);
+        entries.extend(with_gaps.map(|(writer, seen)| (*writer, seen.clone())));
+        entries.sort_by_key(|(writer, _)| *writer);
+        entries
     }
 }
 

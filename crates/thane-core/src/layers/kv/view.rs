@@ -9,6 +9,7 @@ use std::time::Duration;
 
 use super::contents::Contents;
 use super::entry::Entry;
+use super::key_table::Key;
 use super::limits::WATCHES_MAX;
 use super::watches::{Changed, Wanted};
 use crate::api::freshness::Freshness;
@@ -73,7 +74,20 @@ impl View {
     /// The number of writes that make up a key, such as the parts of a counter.
     #[doc(hidden)]
     pub fn parts(&self, key: &str) -> usize {
-        self.read().get(key).len()
+        self.read().find(key).map_or(0, Key::len)
+    }
+
+    /// The counters that have hundreds of parts, each with its number of parts.
+    #[doc(hidden)]
+    pub fn large_counters(&self) -> Vec<(String, usize)> {
+        self.read().packed_keys().map(|key| (key.name.to_owned(), key.len())).collect()
+    }
+
+    /// The number of resets that deleted counters have left.
+    #[doc(hidden)]
+    pub fn resets(&self) -> usize {
+        let contents = self.read();
+        contents.len() - contents.visible_len()
     }
 
     /// Returns up to `most` entries with this prefix, ordered by key, starting after the key `after`.

@@ -16,8 +16,8 @@ use crate::api::notice::Level;
 use crate::layer::LayerContext;
 use crate::layer::rows::Changes;
 
-/// The format version of all rows.
-const VERSION: u32 = 1;
+/// The format version of all rows, until a layer [raises](Journal::raise_version) it.
+const FIRST_VERSION: u32 = 1;
 /// The key of the version row. It sorts before all other keys, so it is restored first.
 pub(crate) const VERSION_ROW: u8 = b'0';
 /// Approximate maximum size of a record. Anything that does not fit goes into the next record.
@@ -60,7 +60,10 @@ impl OnDisk {
 pub(crate) struct Journal<Item> {
     /// Whether the application has a disk.
     is_on: bool,
-    version_is_written: bool,
+    version: u32,
+    /// The version on disk, or 0.
+    written_version: u32,
+    version_in_flight: u32,
     /// Items that have changed since they were last written.
     dirty: BTreeSet<Item>,
     /// The items of the record that is being written.
@@ -100,7 +103,9 @@ impl<Item> Default for Journal<Item> {
     fn default() -> Self {
         Self {
             is_on: false,
-            version_is_written: false,
+            version: FIRST_VERSION,
+            written_version: 0,
+            version_in_flight: 0,
             dirty: BTreeSet::new(),
             in_flight: None,
             disk: Disk::default(),
@@ -117,6 +122,15 @@ impl<Item: Ord + Clone> Journal<Item> {
 
     pub(crate) fn is_on(&self) -> bool {
         self.is_on
+    }
+
+    pub(crate) fn version(&self) -> u32 {
+        self.version
+    }
+
+    /// Makes the next record declare a later format, which earlier releases refuse to open.
+    pub(crate) fn raise_version(&mut self, version: u32) {
+        self.version = version;
     }
 
     /// Whether the last write succeeded.
@@ -209,9 +223,10 @@ impl<Item: Ord + Clone> Journal<Item> {
         }
         // Each record costs a disk sync, so skip empty records.
         if !changes.is_empty() {
-            if !self.version_is_written {
-                changes.put_with(&[VERSION_ROW], |w| _ = w.uint(VERSION));
+            if self.written_version != self.version {
+                changes.put_with(&[VERSION_ROW], |w| _ = w.uint(self.version));
             }
+            self.version_in_flight = self.version;
             // The layer has only one record at a time, which always fits the node's queue.
             self.in_flight = cx.keep(changes.record()).ok().map(|_record| written);
         }
@@ -232,7 +247,8 @@ impl<Item: Ord + Clone> Journal<Item> {
         let items = self.in_flight.take()?;
         let (was_healthy, what) = (self.is_healthy(), notices.what);
         let Err(reason) = result else {
-            (self.disk, self.version_is_written) = (Disk::Healthy, true);
+            self.disk = Disk::Healthy;
+            self.written_version = self.version_in_flight;
             self.commits.durable = self.commits.in_flight;
             if !was_healthy {
                 cx.notice(Level::Info, notices.recovered, || format!("{what} can be written to disk again"));
@@ -257,22 +273,33 @@ impl<Item: Ord + Clone> Journal<Item> {
         self.disk = Disk::Retrying;
     }
 
-    /// Restores the version row. The inner error means that the row is corrupt.
-    ///
-    /// # Errors
-    /// Fails if this release cannot read the rows, in which case the member must not start.
+    /// Like [`Self::restore_version_up_to`], for a layer that has only one format.
     pub(crate) fn restore_version(
         &mut self,
         value: &Bytes,
         what: &str,
     ) -> Result<Result<(), DecodeError>, Error> {
+        self.restore_version_up_to(FIRST_VERSION, value, what)
+    }
+
+    /// Restores the version row. The inner error means that the row is corrupt.
+    ///
+    /// # Errors
+    /// Fails if this release cannot read the rows, in which case the member must not start.
+    pub(crate) fn restore_version_up_to(
+        &mut self,
+        latest: u32,
+        value: &Bytes,
+        what: &str,
+    ) -> Result<Result<(), DecodeError>, Error> {
         match Reader::new(value).u32("version") {
-            Ok(VERSION) => {
-                self.version_is_written = true;
+            Ok(version) if (FIRST_VERSION..=latest).contains(&version) => {
+                self.version = version;
+                self.written_version = version;
                 Ok(Ok(()))
             }
             Ok(later) => Err(Error::internal(format!(
-                "a later version of thane wrote {what} (format version {later}; this version reads {VERSION}); run \
+                "a later version of thane wrote {what} (format version {later}; this version reads {latest}); run \
                  that version, or give this member a different data directory"
             ))),
             Err(damaged) => Ok(Err(damaged)),

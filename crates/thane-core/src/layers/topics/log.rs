@@ -7,6 +7,7 @@
 mod anti_entropy;
 pub(crate) mod disk;
 mod eras;
+mod forgotten;
 mod read;
 
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
@@ -351,8 +352,8 @@ impl Log {
         }
         let era = self.era();
         self.senders.entry(sender.clone()).or_insert_with(|| {
-            let known = self.eras.forgotten.get(&sender.digest());
-            PublisherState::new(known.cloned().unwrap_or_default(), era)
+            let known = self.eras.forgotten.get(sender.digest());
+            PublisherState::new(known.unwrap_or_default(), era)
         })
     }
 

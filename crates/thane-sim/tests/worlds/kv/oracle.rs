@@ -9,12 +9,13 @@ use std::time::Duration;
 use bytes::Bytes;
 use thane_core::kv::backup::{BackupAnswer, BackupCommand, SavedKey};
 use thane_core::kv::command::Action;
-use thane_core::kv::{Entry, NUMBER, Value};
-use thane_core::{Capabilities, Config, Replay};
+use thane_core::kv::{Entry, NUMBER, PlantedBug, Value};
+use thane_core::{Config, Replay};
 use thane_sim::check::values;
-use thane_sim::{Crash, Loss, Quality, Rows, SimRng};
+use thane_sim::{Crash, Latency, Loss, Quality, Rows, SimRng};
 use thane_wire::wire;
 
+use super::packing::{add_history, last_is_old};
 use super::{Cluster, edit, put, seeds};
 
 const MEMBERS: usize = 5;
@@ -23,6 +24,10 @@ const COUNTERS: [&str; 2] = ["hits", "hits, never deleted"];
 /// Maximum number of increments whose sum fits in a counter twice.
 const INCREMENTS_MAX: u32 = 38;
 const SECOND: Duration = Duration::from_secs(1);
+/// Shorter than a round trip, so that the oracle sees comparisons in progress.
+const STEP: Duration = Duration::from_millis(40);
+/// The number of overwritten values that a write keeps from returning.
+const ANCESTORS_MAX: usize = 4;
 const MONTH: Duration = Duration::from_secs(30 * 86_400);
 
 /// A planted bug that the oracle must catch.
@@ -32,10 +37,22 @@ enum Bug {
     ForgetsWriters,
     /// A data directory keeps its writer ID.
     SameWriter,
-    /// Deleted counters leave no resets, and writes name no ancestors.
-    NoLineage,
+    /// Any member replaces the parts of a counter with their sum.
+    Folds,
     /// A backup has only the values.
     PlainBackup,
+    InStore(PlantedBug),
+}
+
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+enum Variant {
+    Plain,
+    /// The counters have thousands of parts with an amount of zero, so everything is packed.
+    LongHistory,
+    /// One member writes no ancestors and no resets, and does not identify its parts. The oracle excuses only what those
+    /// are for: an overwritten value or subtotal can show until its removal arrives, and no counter is deleted.
+    OlderAgent,
+    Faulty(Bug),
 }
 
 type Token = (&'static str, u32);
@@ -43,12 +60,14 @@ type Token = (&'static str, u32);
 struct Run {
     cluster: Cluster,
     rng: SimRng,
-    bug: Option<Bug>,
+    variant: Variant,
     made: BTreeSet<Token>,
     ended: BTreeSet<Token>,
+    /// All values that each value has overwritten, directly or not.
+    ancestors: BTreeMap<Token, BTreeSet<Token>>,
     /// The tokens that each process showed last.
     shown: BTreeMap<usize, BTreeSet<Token>>,
-    /// The values that each process has dropped.
+    /// The values that each process has dropped, or whose successors it has shown.
     dropped: BTreeMap<usize, BTreeSet<Token>>,
     images: Vec<Rows>,
 }
@@ -70,22 +89,45 @@ fn forget_writers(rows: &mut Rows) {
     rows.retain(|key, _| key[0] != b's' || live.contains(&key[1..]));
 }
 
+fn slow_network() -> Quality {
+    Quality { latency: Latency::Uniform { from: STEP / 2, to: STEP }, ..Quality::good() }
+}
+
 impl Run {
-    fn new(seed: u64, bug: Option<Bug>) -> Self {
-        let adjust: fn(usize, Config) -> Config = if bug == Some(Bug::NoLineage) {
-            |_, config| Config { abilities: config.abilities.without(Capabilities::KEEPS_WRITERS), ..config }
-        } else {
-            |_, config| config
+    fn new(seed: u64, variant: Variant) -> Self {
+        let adjust: fn(usize, Config) -> Config = match variant {
+            Variant::OlderAgent => last_is_old,
+            _ => |_, config| config,
         };
-        Self {
-            cluster: Cluster::configured(seed, Quality::good(), &[true; MEMBERS], adjust),
+        let mut run = Self {
+            cluster: Cluster::configured(seed, slow_network(), &[true; MEMBERS], adjust),
             rng: SimRng::new(seed, "oracle", 0),
-            bug,
+            variant,
             made: BTreeSet::new(),
             ended: BTreeSet::new(),
+            ancestors: BTreeMap::new(),
             shown: BTreeMap::new(),
             dropped: BTreeMap::new(),
             images: Vec::new(),
+        };
+        if variant == Variant::LongHistory {
+            run.restart(0, |rows| {
+                add_history(rows, COUNTERS[0], 5000, 0);
+                add_history(rows, COUNTERS[1], 30_000, 0);
+            });
+            run.join_all();
+        }
+        (0..MEMBERS).for_each(|at| run.plant(at));
+        run
+    }
+
+    fn has(&self, bug: Bug) -> bool {
+        self.variant == Variant::Faulty(bug)
+    }
+
+    fn plant(&mut self, at: usize) {
+        if let Variant::Faulty(Bug::InStore(bug)) = self.variant {
+            self.cluster.world.plant_store_bug(self.cluster.hosts[at], bug);
         }
     }
 
@@ -108,7 +150,10 @@ impl Run {
     /// Checks what must hold at every moment.
     fn watch(&mut self) -> Result<(), String> {
         for at in 0..MEMBERS {
-            let now = self.read_all(at)?;
+            let now = match self.read_all(at) {
+                Err(_) if self.variant == Variant::OlderAgent => continue,
+                now => now?,
+            };
             let before = self.shown.insert(at, now.clone()).unwrap_or_default();
             if let Some(token) = before.difference(&now).find(|token| !self.ended.contains(token)) {
                 return Err(format!("{token:?} has vanished on n{at}"));
@@ -119,6 +164,10 @@ impl Run {
             }
             let dropped = self.dropped.entry(at).or_default();
             dropped.extend(before.difference(&now).filter(|(key, _)| REGISTERS.contains(key)));
+            if self.variant != Variant::OlderAgent {
+                let ancestors = now.iter().filter_map(|token| self.ancestors.get(token));
+                dropped.extend(ancestors.filter(|ancestors| ancestors.len() <= ANCESTORS_MAX).flatten());
+            }
             if let Some(token) = now.intersection(dropped).next() {
                 return Err(format!("{token:?} has returned on n{at}"));
             }
@@ -126,10 +175,9 @@ impl Run {
         Ok(())
     }
 
-    /// Lets time pass in short steps, so that the oracle sees comparisons in progress.
     fn pass(&mut self, span: Duration) -> Result<(), String> {
-        for _ in 0..8 {
-            self.cluster.world.run_for(span / 8);
+        for _ in 0..span.as_millis().div_ceil(STEP.as_millis()) {
+            self.cluster.world.run_for(span.min(STEP));
             self.watch()?;
         }
         Ok(())
@@ -141,17 +189,18 @@ impl Run {
         self.cluster.world.run_for(SECOND / 4);
         self.cluster.world.crash(host, Crash::Process);
         change(self.cluster.world.rows(host));
-        if self.bug == Some(Bug::SameWriter) {
+        if self.has(Bug::SameWriter) {
             self.cluster.world.reuse_store_writer(host, at as u64 + 1);
         }
         self.cluster.world.restart(host);
+        self.plant(at);
         self.shown.remove(&at);
         self.dropped.remove(&at);
     }
 
     fn skip_month(&mut self) {
         self.cluster.world.skip(MONTH);
-        if self.bug == Some(Bug::ForgetsWriters) {
+        if self.has(Bug::ForgetsWriters) {
             (0..MEMBERS).for_each(|at| self.restart(at, forget_writers));
         }
     }
@@ -167,7 +216,7 @@ impl Run {
     /// Heals the network, and waits until every write is on every disk.
     fn converge(&mut self) -> Result<(), String> {
         self.cluster.heal();
-        self.cluster.world.network_mut().quality = Quality::good();
+        self.cluster.world.network_mut().quality = slow_network();
         self.join_all();
         self.pass(40 * SECOND)?;
         self.cluster.settle(180 * SECOND);
@@ -205,7 +254,7 @@ impl Run {
         for at in 0..3 {
             self.restart(at, |rows| rows.of(NUMBER).clear());
         }
-        if self.bug == Some(Bug::PlainBackup) {
+        if self.has(Bug::PlainBackup) {
             for Entry { key, value, .. } in entries {
                 let action = match value {
                     Value::Counter(total) => Action::Count(total),
@@ -227,13 +276,17 @@ impl Run {
         let which = self.rng.below(2);
         let change = match self.rng.below(6) {
             0 => {
-                let key = [REGISTERS[0], COUNTERS[0]][which];
+                let is_counter = which == 1 && self.variant != Variant::OlderAgent;
+                let key = if is_counter { COUNTERS[0] } else { REGISTERS[0] };
                 self.ended.extend(self.read(at, key)?);
                 edit(key, Action::Delete)
             }
             1 | 2 => {
                 let token = self.next_token(REGISTERS[which]);
-                self.ended.extend(self.read(at, token.0)?);
+                let mut replaced = self.read(at, token.0)?;
+                self.ended.extend(&replaced);
+                replaced.extend(replaced.clone().iter().flat_map(|parent| &self.ancestors[parent]));
+                self.ancestors.insert(token, replaced);
                 self.made.insert(token);
                 put(token.0, &token.1.to_string())
             }
@@ -248,6 +301,15 @@ impl Run {
         };
         self.cluster.write(at, vec![change]).unwrap();
         Ok(())
+    }
+
+    fn fold(&mut self, at: usize) {
+        if let Some(Entry { key, value: Value::Counter(total), .. }) = self.cluster.view(at).get(COUNTERS[1])
+        {
+            self.cluster
+                .write(at, vec![edit(&key, Action::Delete), edit(&key, Action::Count(total))])
+                .unwrap();
+        }
     }
 
     fn step(&mut self) -> Result<(), String> {
@@ -278,6 +340,12 @@ impl Run {
                 self.restart(at, |rows| *rows = image);
             }
             77 => self.rebuild()?,
+            78..80 => {
+                let span = self.rng.span(SECOND, 30 * SECOND);
+                self.cluster.world.freeze(self.cluster.hosts[at], span);
+                self.pass(span + STEP)?;
+            }
+            80 if self.has(Bug::Folds) => self.fold(at),
             _ => {
                 let span = self.rng.span(Duration::from_millis(2), 3 * SECOND);
                 self.pass(span)?;
@@ -303,20 +371,44 @@ impl Run {
     }
 }
 
-#[test]
-#[cfg_attr(debug_assertions, ignore = "long")]
-fn every_replica_ends_with_exactly_the_tokens_that_no_client_has_ended() {
-    let faults =
-        seeds(20).filter_map(|seed| Some(format!("seed {seed}: {}", Run::new(seed, None).finish().err()?)));
+fn check(variant: Variant, count: u64) {
+    let faults = seeds(count)
+        .filter_map(|seed| Some(format!("seed {seed}: {}", Run::new(seed, variant).finish().err()?)));
     assert_eq!(faults.collect::<Vec<_>>(), [""; 0]);
 }
 
 #[test]
 #[cfg_attr(debug_assertions, ignore = "long")]
+fn every_replica_ends_with_exactly_the_tokens_that_no_client_has_ended() {
+    check(Variant::Plain, 20);
+}
+
+#[test]
+#[cfg_attr(debug_assertions, ignore = "long")]
+fn packed_writers_and_counters_are_just_as_exact() {
+    check(Variant::LongHistory, 2);
+}
+
+#[test]
+#[cfg_attr(debug_assertions, ignore = "long")]
+fn an_older_agent_loses_nothing_and_brings_nothing_back() {
+    check(Variant::OlderAgent, 10);
+}
+
+#[test]
+#[cfg_attr(debug_assertions, ignore = "long")]
 fn the_oracle_catches_planted_bugs() {
-    for bug in [Bug::ForgetsWriters, Bug::SameWriter, Bug::NoLineage, Bug::PlainBackup] {
-        let fault = (0..60).find_map(|seed| Some((seed, Run::new(seed, Some(bug)).finish().err()?)));
+    use PlantedBug::{EarlyCleanup, NoLineage, NoResets, RemoveFirst, Retention, VectorFirst};
+
+    let in_store = [Retention, NoResets, EarlyCleanup, NoLineage, RemoveFirst, VectorFirst].map(Bug::InStore);
+    let mut missed = Vec::new();
+    for bug in
+        [Bug::ForgetsWriters, Bug::SameWriter, Bug::Folds, Bug::PlainBackup].into_iter().chain(in_store)
+    {
+        let fault =
+            (0..60).find_map(|seed| Some((seed, Run::new(seed, Variant::Faulty(bug)).finish().err()?)));
         println!("{bug:?}: {fault:?}");
-        assert!(fault.is_some(), "{bug:?}");
+        missed.extend(fault.is_none().then_some(bug));
     }
+    assert_eq!(missed, []);
 }

@@ -184,7 +184,7 @@ impl Log {
         let Self { disk, senders, eras, first, .. } = self;
         (disk.has, disk.given, disk.removed) = (*first, *first, *first);
         disk.is_era_changed = true;
-        disk.forgotten = eras.forgotten.keys().copied().collect();
+        disk.forgotten = eras.forgotten.publishers().collect();
         disk.changed = senders.keys().cloned().collect();
     }
 
@@ -195,7 +195,7 @@ impl Log {
     }
 
     /// Keeps the numbers of a publisher that is no longer compared.
-    pub(super) fn remember_forgotten(&mut self, sender: &Sender, known: IntervalSet) {
+    pub(super) fn remember_forgotten(&mut self, sender: &Sender, known: &IntervalSet) {
         self.eras.forgotten.insert(sender.digest(), known);
         self.disk.forgotten.extend(self.disk.is_there.then(|| sender.digest()));
     }
@@ -256,7 +256,8 @@ impl Log {
             }
         }
         for digest in std::mem::take(&mut self.disk.forgotten) {
-            changes.put_with(&forgotten_key(topic, digest), |w| self.eras.forgotten[&digest].write(w));
+            let known = self.eras.forgotten.get(digest).unwrap_or_default();
+            changes.put_with(&forgotten_key(topic, digest), |w| known.write(w));
         }
         true
     }
@@ -285,7 +286,7 @@ impl Log {
         let Self { disk, senders, eras, .. } = self;
         (disk.given, disk.removed, disk.is_awaited) = (disk.has, 0, false);
         disk.is_era_changed = true;
-        disk.forgotten = eras.forgotten.keys().copied().collect();
+        disk.forgotten = eras.forgotten.publishers().collect();
         disk.changed = senders.keys().cloned().collect();
     }
 
@@ -345,7 +346,7 @@ impl Log {
         digest: u64,
         value: &Bytes,
     ) -> Result<(), DecodeError> {
-        self.eras.forgotten.insert(digest, IntervalSet::read(&mut Reader::new(value), "known")?);
+        self.eras.forgotten.insert(digest, &IntervalSet::read(&mut Reader::new(value), "known")?);
         Ok(())
     }
 

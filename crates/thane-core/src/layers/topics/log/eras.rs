@@ -16,6 +16,7 @@ use std::time::Duration;
 
 use bytes::Bytes;
 
+use super::forgotten::Forgotten;
 use super::{EntryKind, GapReason, KnownMessages, Log, PublisherState};
 use crate::layers::topics::batch::Sender;
 use crate::layers::topics::limits::{
@@ -33,8 +34,7 @@ pub(super) struct Eras {
     local: Option<Sender>,
     /// For messages published on this member, the first number that no peer is known to have.
     pub(super) unshared: BTreeMap<Sender, u64>,
-    /// The known numbers of each forgotten publisher, by its digest.
-    pub(super) forgotten: BTreeMap<u64, IntervalSet>,
+    pub(super) forgotten: Forgotten,
 }
 
 /// The eras that accompany a list of [`KnownMessages`]. Older releases send none.
@@ -180,7 +180,7 @@ impl Log {
             merged.is_ahead |= stamps.is_some() && ours.is_some_and(|ours| ours > stamp);
             match ours {
                 Some(_) => self.stamp(&known.sender, stamp),
-                None if self.eras.forgotten.contains_key(&known.sender.digest()) => {
+                None if self.eras.forgotten.get(known.sender.digest()).is_some() => {
                     self.sender(&known.sender).era = stamp;
                     self.changed(&known.sender);
                 }
@@ -316,7 +316,7 @@ impl Log {
         let forgotten: Vec<_> = forgotten.map(|(sender, _)| sender.clone()).collect();
         for sender in &forgotten {
             let known = self.senders.remove(sender).map(|publisher| publisher.known).unwrap_or_default();
-            self.remember_forgotten(sender, known);
+            self.remember_forgotten(sender, &known);
             self.eras.unshared.remove(sender);
             self.changed(sender);
             let mut same = self.by_short.remove(&sender.short()).unwrap_or_default();
