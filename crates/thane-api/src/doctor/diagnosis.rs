@@ -44,8 +44,8 @@ wire_form! {
         kv_set_aside: Names,
         /// The number of parts of each counter that has hundreds.
         kv_large_counters: Numbers,
-        /// The number of resets that deleted counters have left.
-        kv_resets: u64,
+        /// The number of `resets` that deleted counters have left.
+        kv_history: Numbers,
         replica_consistent: Replica,
         replica_store: Replica,
         replica_shared: Replica,

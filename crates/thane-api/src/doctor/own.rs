@@ -350,7 +350,7 @@ fn store_history(view: &View) -> Option<Finding> {
     const REPORTED_BYTES: u64 = 16 << 20;
 
     let writers = view.diagnosis.kv.as_ref()?.writers;
-    let resets = view.diagnosis.kv_resets;
+    let resets = view.diagnosis.kv_history.get("resets").copied().unwrap_or_default();
     let mut counters: Vec<_> = view.diagnosis.kv_large_counters.iter().collect();
     let parts: u64 = counters.iter().map(|(_, parts)| **parts).sum();
     let bytes = writers * WRITER_BYTES + parts * PART_BYTES + resets * RESET_BYTES;

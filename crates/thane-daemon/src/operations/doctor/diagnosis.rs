@@ -116,7 +116,7 @@ impl Diagnostics {
         diagnosis.kv_set_aside = set_aside.iter().map(|entry| entry.key.to_string()).collect();
         let counters = node.kv().view().large_counters().into_iter();
         diagnosis.kv_large_counters = counters.map(|(key, parts)| (key, parts as u64)).collect();
-        diagnosis.kv_resets = node.kv().view().resets() as u64;
+        diagnosis.kv_history.insert("resets".to_owned(), node.kv().view().resets() as u64);
         diagnosis.order.missing = node.missing_authority().await;
         add_members(node, &mut diagnosis).await;
         self.add_keys(node, &mut diagnosis, ask).await;
