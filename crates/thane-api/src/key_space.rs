@@ -1,7 +1,7 @@
 //! The two key spaces, and the limits of their keys.
 
 use thane::Error;
-use thane::consistent::limits::{KEY_BYTES_MAX, VALUE_BYTES_MAX};
+use thane::consistent::limits::{LONG_KEY_BYTES_MAX, VALUE_BYTES_MAX};
 use thane::kv::limits;
 use thane_http::FLAGS_PREFIX;
 
@@ -81,9 +81,9 @@ pub fn is_internal(key: &str) -> bool {
 
 /// The voters enforce these limits too, but their error does not say which limit was exceeded.
 pub fn check_size(key: &str, value: &[u8]) -> Result<(), Error> {
-    if !(1..=KEY_BYTES_MAX).contains(&key.len()) {
+    if !(1..=LONG_KEY_BYTES_MAX).contains(&key.len()) {
         return Err(Error::invalid(format!(
-            "invalid key length of {} bytes: it must be between 1 and {KEY_BYTES_MAX}",
+            "invalid key length of {} bytes: it must be between 1 and {LONG_KEY_BYTES_MAX}",
             key.len()
         )));
     }

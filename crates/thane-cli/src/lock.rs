@@ -14,11 +14,11 @@ use std::io;
 use std::os::unix::ffi::OsStrExt as _;
 use std::os::unix::process::ExitStatusExt as _;
 use std::process::{self, Command, ExitStatus};
-use std::sync::mpsc::{self, Receiver};
+use std::sync::mpsc::{self, Receiver, RecvTimeoutError};
 use std::thread;
 use std::time::{Duration, Instant};
 
-use thane::ErrorCode;
+use thane::{ErrorCode, suspension};
 use thane_api::documents::locks::{LEASE_DEFAULT, LEASE_MIN};
 use thane_term::format::for_terminal;
 use thane_term::goflags::{FlagSet, Parsed};
@@ -80,7 +80,7 @@ pub fn run(parsed: &Parsed, _output: &mut Output) -> Result<(), Failure> {
         }
     };
     let wait = parsed.duration("wait").to_std().ok_or(Failure::Usage("-wait must not be negative."))?;
-    let claim = Claim::new(lease, Some(wait).filter(|wait| !wait.is_zero()), Instant::now());
+    let claim = Claim::new(lease, Some(wait).filter(|wait| !wait.is_zero()), lease_time());
     let holder = format!("{program} (process {} on {})", process::id(), host::name());
     let (sender, events) = mpsc::channel();
     signals::listen(sender.clone())
@@ -92,7 +92,7 @@ pub fn run(parsed: &Parsed, _output: &mut Output) -> Result<(), Failure> {
     let mut command = Command::new(OsStr::from_bytes(parsed.arg_bytes(1)));
     command.args((2..parsed.args().len()).map(|at| OsStr::from_bytes(parsed.arg_bytes(at))));
     let background = if parsed.bool("ignore-background") { Background::Ignored } else { Background::Awaited };
-    let limit = lock.claim.last_safe_moment().unwrap_or_else(Instant::now);
+    let limit = lock.claim.last_safe_moment().unwrap_or_else(lease_time);
     let code = match Job::start(command, name, fence, background, lock.claim.kill_grace(), limit) {
         Ok(job) => {
             let status = lock.supervise(job);
@@ -103,7 +103,7 @@ pub fn run(parsed: &Parsed, _output: &mut Output) -> Result<(), Failure> {
             if error.kind() == io::ErrorKind::NotFound { NOT_FOUND } else { NOT_RUN }
         }
     };
-    if lock.claim.is_lost(Instant::now()) {
+    if lock.claim.is_lost(lease_time()) {
         lock.end_session(WITHDRAW_MAX);
     } else if !lock.end_session(RELEASE_MAX) {
         report("The lock could not be released, so it stays held until its lease expires.\n");
@@ -133,7 +133,7 @@ impl Lock<'_> {
     fn acquire(&mut self, parsed: &Parsed) -> Result<u64, Failure> {
         let (name, mut is_outage_reported) = (for_terminal(self.name), false);
         let outcome = loop {
-            if let Some(outcome) = self.claim.poll_outcome(Instant::now()) {
+            if let Some(outcome) = self.claim.poll_outcome(lease_time()) {
                 break outcome;
             }
             if let Some(error) = self.claim.problem().filter(|_| !is_outage_reported) {
@@ -173,7 +173,7 @@ impl Lock<'_> {
     fn supervise(&mut self, mut job: Job) -> ExitStatus {
         let (mut is_lost, mut limit) = (false, None);
         loop {
-            let now = Instant::now();
+            let now = lease_time();
             if let Some(until) =
                 self.claim.last_safe_moment().filter(|until| limit.replace(*until) != Some(*until))
             {
@@ -197,12 +197,12 @@ impl Lock<'_> {
 
     /// Sends the requests that are due, and waits for an event until `until`. Responses go to the claim.
     fn next_event(&mut self, until: Option<Instant>) -> Option<Event> {
-        while let Some(request) = self.claim.poll_request(Instant::now()) {
+        while let Some(request) = self.claim.poll_request(lease_time()) {
             self.requests.send(request);
         }
         match self.receive(earliest([until, self.claim.poll_timeout()]))? {
             Event::Response(response) => {
-                self.claim.handle(response, Instant::now());
+                self.claim.handle(response, lease_time());
                 None
             }
             event => Some(event),
@@ -210,9 +210,12 @@ impl Lock<'_> {
     }
 
     fn receive(&self, until: Option<Instant>) -> Option<Event> {
-        match until {
-            Some(until) => self.events.recv_timeout(until.saturating_duration_since(Instant::now())).ok(),
-            None => self.events.recv().ok(),
+        loop {
+            let left = until.map_or(Duration::MAX, |until| until.saturating_duration_since(lease_time()));
+            match self.events.recv_timeout(left.min(suspension::CHECK_INTERVAL)) {
+                Err(RecvTimeoutError::Timeout) if left > suspension::CHECK_INTERVAL => {}
+                received => return received.ok(),
+            }
         }
     }
 
@@ -221,7 +224,7 @@ impl Lock<'_> {
     fn end_session(&mut self, timeout: Duration) -> bool {
         let Some(session) = self.claim.session() else { return true };
         self.requests.send(Request::End(session.to_owned()));
-        let until = Instant::now() + timeout;
+        let until = lease_time() + timeout;
         while let Some(event) = self.receive(Some(until)) {
             let Event::Response(Response { request: request @ Request::End(_), result, .. }) = event else {
                 continue;
@@ -229,7 +232,7 @@ impl Lock<'_> {
             match result {
                 Ok(_) => return true,
                 Err(error) if error.code() == Some(ErrorCode::UnknownSession) => return true,
-                Err(_) if Instant::now() + RETRY >= until => break,
+                Err(_) if lease_time() + RETRY >= until => break,
                 Err(_) => thread::sleep(RETRY),
             }
             self.requests.send(request);
@@ -250,6 +253,11 @@ fn report(text: &str) {
     if thread::Builder::new().spawn(print).is_ok() {
         _ = printed.recv_timeout(WAIT_MAX);
     }
+}
+
+/// The time by which leases run out. It counts the suspension of this machine.
+fn lease_time() -> Instant {
+    Instant::now() + suspension::total()
 }
 
 fn earliest<const N: usize>(moments: [Option<Instant>; N]) -> Option<Instant> {

@@ -1,5 +1,6 @@
 //! `thane voters`: manages the members that run Raft.
 
+mod resize;
 mod table;
 
 use std::io;
@@ -23,6 +24,7 @@ pub const COMMANDS: &[Command] = &[
     Command { flags: add_flags, run: Run::Parsed(add) },
     Command { flags: recover_flags, run: Run::Parsed(recover) },
     Command { flags: remove_flags, run: Run::Parsed(remove) },
+    Command { flags: resize::flags, run: Run::Parsed(resize::run) },
     Command { flags: status_flags, run: Run::Parsed(status) },
     Command { flags: transfer_flags, run: Run::Parsed(transfer) },
 ];

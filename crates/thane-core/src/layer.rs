@@ -163,6 +163,12 @@ pub trait Layer: Any + fmt::Debug + Send + Sync {
         Vec::new()
     }
 
+    /// Returns the cluster's Raft log, if this layer knows it.
+    #[doc(hidden)]
+    fn raft_log(&self) -> Option<RaftLog> {
+        None
+    }
+
     /// Called when the node has switched from optional to required identities.
     #[doc(hidden)]
     fn identities_required(&mut self, _cx: &mut LayerContext<'_>) {}
@@ -220,3 +226,19 @@ macro_rules! forward_deprecated {
     ($($method:ident),+) => { $($crate::layer::forward_deprecated!($method);)+ };
 }
 pub(crate) use forward_deprecated;
+
+/// What tells one cluster's Raft log from another's.
+#[doc(hidden)]
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub struct RaftLog {
+    pub(crate) id: u64,
+    pub(crate) voters: Vec<String>,
+}
+
+thane_wire::wire::wire! {
+    struct RaftLog { id, voters: thane_wire::wire::Most<VOTERS_MAX> }
+}
+
+/// Maximum number of voters in a cluster.
+#[doc(hidden)]
+pub const VOTERS_MAX: usize = 9;

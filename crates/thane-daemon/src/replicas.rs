@@ -36,6 +36,7 @@ pub(crate) struct ConsistentUsage {
     pub(crate) revision: u64,
     pub(crate) keys: usize,
     pub(crate) bytes: usize,
+    pub(crate) bytes_max: usize,
     pub(crate) sessions: usize,
     /// Locks that are held.
     pub(crate) locks: usize,
@@ -102,6 +103,7 @@ impl ConsistentUsage {
             revision: store.revision(),
             keys: store.len(),
             bytes: store.bytes(),
+            bytes_max: store.bytes_max(),
             sessions: store.sessions().count(),
             locks: locks.iter().filter(|lock| lock.holder.is_some()).count(),
             waiters: locks.iter().map(|lock| lock.waiters.len()).sum(),

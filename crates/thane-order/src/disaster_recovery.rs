@@ -1,20 +1,18 @@
 //! Disaster recovery after all voters have lost their disks. One voter starts a new log with numbers above any that
 //! other members remember, so that fencing tokens never decrease.
 
-use std::collections::BTreeMap;
 use std::path::Path;
 
-use openraft::{BasicNode, LeaderId, LogId, Membership, Vote};
 use thane_wire::wire;
 
 use crate::disk::{File, Store as _, Write};
 use crate::forms::encode;
 use crate::log::{PURGED, VOTE};
-use crate::recovery::RECOVERED_TERM_MIN;
+use crate::recovery::{RECOVERED_TERM_MIN, sole_member};
 use crate::sequencer::Sequencer;
 use crate::service::{has_members, identity};
 use crate::state_machine::{SNAPSHOT, StoredSnapshot};
-use crate::types::{SnapshotMeta, StoredMembership};
+use crate::types::{LogId, SnapshotMeta, StoredMembership, Vote, leader_id};
 
 /// The first term of the new log. The lost log's last term is unknown, but lower than this.
 const TERM: u64 = RECOVERED_TERM_MIN;
@@ -39,9 +37,8 @@ pub fn begin_anew(folder: &Path, name: &str, reserved: u64) -> Result<(), String
     if has_members(&content) {
         return Err("this voter still has its Raft log; recover from that log by omitting -above".to_owned());
     }
-    let log_id = LogId::new(LeaderId::new(TERM, own), 0);
-    let nodes: BTreeMap<_, _> = [(own, BasicNode::new(name))].into();
-    let members = StoredMembership::new(Some(log_id), Membership::new(vec![[own].into()], nodes));
+    let log_id = LogId::new(leader_id(TERM, own), 0);
+    let members = StoredMembership::new(Some(log_id), sole_member(own, name));
     let meta =
         SnapshotMeta { last_log_id: Some(log_id), last_membership: members, snapshot_id: log_id.to_string() };
     // Make it look like a compacted log, so that new voters receive the snapshot with the reserved numbers rather than

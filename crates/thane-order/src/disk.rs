@@ -94,7 +94,7 @@ pub(crate) trait Store: Send + 'static {
 
     /// Like [`Store::commit`], but may return early, and let later commits become durable first.
     fn commit_in_background(&mut self, writes: Vec<Write>, done: Done) {
-        _ = done.send(self.commit(&writes));
+        done(self.commit(&writes));
     }
 }
 
@@ -278,25 +278,26 @@ impl Store for File {
 
     fn commit_in_background(&mut self, writes: Vec<Write>, done: Done) {
         let ([Write::Set { group, name, value }], false) = (&writes[..], self.is_simulated) else {
-            _ = done.send(self.commit(&writes));
+            done(self.commit(&writes));
             return;
         };
         let (name, value) = ((*group, *name), value.clone());
         self.journal.commit_in_background(
             move |transaction| set(transaction, name, &value),
-            |result| _ = done.send(result.map_err(DiskError::from)),
+            |result| done(result.map_err(DiskError::from)),
         );
     }
 }
 
-type Done = oneshot::Sender<Result<(), DiskError>>;
+/// Receives the result of a write, on the thread that has made it.
+type Done = Box<dyn FnOnce(Result<(), DiskError>) + Send>;
 /// A token that is held while the file is open. The receiver waits until all clones are dropped.
 pub(crate) type OpenToken = mpsc::Sender<()>;
 
 /// A handle to the writer thread.
 #[derive(Debug, Clone)]
 pub(crate) struct Disk {
-    /// Unbounded, because each group waits for its writes and so has only a few in flight.
+    /// Unbounded, because the log that these writes belong to is bounded, and is not compacted until they are done.
     writes: mpsc::UnboundedSender<(Vec<Write>, Done)>,
     times: Arc<Mutex<WriteTimes>>,
     folder: Option<Arc<Path>>,
@@ -314,12 +315,13 @@ impl Disk {
     /// Spawns the writer thread. When the last handle is dropped, the thread closes the file and drops `open`.
     pub(crate) fn start(
         host: &Host,
-        mut store: impl Store,
+        store: impl Store,
         folder: &Path,
         open: OpenToken,
     ) -> std::io::Result<Self> {
         let times = Arc::<Mutex<WriteTimes>>::default();
         let recorded = Arc::clone(&times);
+        let mut store = Latching::new(store);
         let write = move |batch: &mut Vec<_>| commit(&mut store, batch, &recorded);
         let writes = host.spawn_writer("thane-order-disk", BATCH_MAX, write, open)?;
         Ok(Self { writes, times, folder: Some(folder.into()) })
@@ -327,14 +329,12 @@ impl Disk {
 
     /// Uses a task instead of a thread, and delays each write in virtual time.
     #[cfg(test)]
-    pub(crate) fn simulate(
-        mut store: impl Store,
-        mut delay: impl FnMut() -> Duration + Send + 'static,
-    ) -> Self {
+    pub(crate) fn simulate(store: impl Store, mut delay: impl FnMut() -> Duration + Send + 'static) -> Self {
         let (writes, mut waiting) = mpsc::unbounded_channel::<(Vec<Write>, Done)>();
         let disk = Self { writes, times: Arc::default(), folder: None };
         let times = Arc::clone(&disk.times);
         tokio::spawn(async move {
+            let mut store = Latching::new(store);
             let mut batch = Vec::new();
             while waiting.recv_many(&mut batch, BATCH_MAX).await > 0 {
                 lock(&times).since = Some(Instant::now());
@@ -345,16 +345,19 @@ impl Disk {
         disk
     }
 
-    /// Queues writes. The receiver gets the result when they are durable.
-    pub(crate) fn write(&self, writes: Vec<Write>) -> oneshot::Receiver<Result<(), DiskError>> {
-        let (done, answer) = oneshot::channel();
-        // If the writer has exited, the receiver sees a closed channel.
-        _ = self.writes.send((writes, done));
-        answer
+    /// Queues writes. `done` gets the result when they are durable, and is dropped if the writer has exited.
+    pub(crate) fn write(
+        &self,
+        writes: Vec<Write>,
+        done: impl FnOnce(Result<(), DiskError>) + Send + 'static,
+    ) {
+        _ = self.writes.send((writes, Box::new(done)));
     }
 
     pub(crate) async fn write_and_wait(&self, writes: Vec<Write>) -> Result<(), DiskError> {
-        self.write(writes).await.unwrap_or(Err(DiskError::Stopped))
+        let (done, result) = oneshot::channel();
+        self.write(writes, |result| _ = done.send(result));
+        result.await.unwrap_or(Err(DiskError::Stopped))
     }
 
     /// How long the current write has been running, or zero if there is none.
@@ -374,14 +377,41 @@ impl Disk {
         (used, free)
     }
 
-    /// The median and maximum write latency in the last minute.
+    /// The median and maximum write latency in the last minute, including the write that is still running.
     pub(crate) fn times(&self) -> (Duration, Duration) {
         let mut times: Vec<Duration> = {
             let times = lock(&self.times);
-            times.last.iter().filter(|(at, _)| at.elapsed() < MINUTE).map(|(_, took)| *took).collect()
+            let recent = times.last.iter().filter(|(at, _)| at.elapsed() < MINUTE).map(|(_, took)| *took);
+            recent.chain(times.since.map(|since| since.elapsed())).collect()
         };
         times.sort_unstable();
         (times.get(times.len() / 2).copied().unwrap_or_default(), times.last().copied().unwrap_or_default())
+    }
+}
+
+/// Rejects all writes after a failed one. Those are often queued already, and would leave a hole in the log.
+struct Latching<S> {
+    store: S,
+    health: Result<(), DiskError>,
+}
+
+impl<S> Latching<S> {
+    const fn new(store: S) -> Self {
+        Self { store, health: Ok(()) }
+    }
+}
+
+impl<S: Store> Store for Latching<S> {
+    fn commit(&mut self, writes: &[Write]) -> Result<(), DiskError> {
+        self.health = self.health.clone().and_then(|()| self.store.commit(writes));
+        self.health.clone()
+    }
+
+    fn commit_in_background(&mut self, writes: Vec<Write>, done: Done) {
+        match &self.health {
+            Ok(()) => self.store.commit_in_background(writes, done),
+            Err(error) => done(Err(error.clone())),
+        }
     }
 }
 
@@ -391,11 +421,13 @@ fn commit(store: &mut impl Store, batch: &mut Vec<(Vec<Write>, Done)>, times: &M
         [Write::Set { value, .. }] => value.len() > JOURNALED_BYTES_MAX,
         _ => false,
     };
-    for (writes, done) in batch.extract_if(.., is_large_snapshot) {
-        store.commit_in_background(writes, done);
-    }
+    let snapshots: Vec<_> = batch.extract_if(.., is_large_snapshot).collect();
     let (writes, done): (Vec<Vec<Write>>, Vec<Done>) = batch.drain(..).unzip();
     let result = if writes.is_empty() { Ok(()) } else { store.commit(&writes.concat()) };
+    // A snapshot must not become durable before the truncations that preceded it.
+    for (writes, done) in snapshots {
+        store.commit_in_background(writes, done);
+    }
     {
         let mut times = lock(times);
         times.since = None;
@@ -405,8 +437,7 @@ fn commit(store: &mut impl Store, batch: &mut Vec<(Vec<Write>, Done)>, times: &M
         }
     }
     for done in done {
-        // The receiver may be gone.
-        _ = done.send(result.clone());
+        done(result.clone());
     }
 }
 
@@ -457,7 +488,7 @@ mod tests {
                     // This shares its name with the writes above, so it shows that the order is kept.
                     let write = Write::Set { group: 0, name: "vote", value: vec![step as u8; 50_000].into() };
                     expected.apply(&write);
-                    file.commit_in_background(vec![write], oneshot::channel().0);
+                    file.commit_in_background(vec![write], Box::new(drop));
                 }
                 if rng.chance(0.05) {
                     drop(file);

@@ -6,16 +6,19 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
 use bytes::Bytes;
+use openraft::BasicNode;
 use openraft::entry::EntryPayload;
-use openraft::raft::{AppendEntriesRequest, AppendEntriesResponse, VoteRequest, VoteResponse};
-use openraft::{BasicNode, LeaderId, Membership, Vote};
+use openraft::raft::{AppendEntriesRequest, VoteRequest, VoteResponse};
 use thane::topics::Sender;
 use thane_wire::DecodeError;
 use thane_wire::wire::{
-    Form, Maybe, Plain, Reader, SHORT_MESSAGE_BYTES, UNKNOWN, Unbounded, Wire as _, Writer,
+    Form, Last, Maybe, Plain, Reader, SHORT_MESSAGE_BYTES, UNKNOWN, Unbounded, Wire as _, Writer,
 };
 
-use crate::types::{DiskId, Entry, LogCommand, LogId, SnapshotMeta, StoredMembership, TypeConfig};
+use crate::types::{
+    AppendEntriesResponse, Entry, LeaderId, LogCommand, LogId, Membership, SnapshotMeta, StoredMembership,
+    TypeConfig, Vote,
+};
 
 /// Encodes an openraft value for storage.
 pub(crate) fn encode<T>(value: &T) -> Bytes
@@ -68,10 +71,10 @@ macro_rules! structs {
 }
 
 structs! {
-    LeaderId<DiskId> { term: Plain, node_id: Plain }
-    Vote<DiskId> { leader_id: RaftForm, committed: Plain }
-    VoteRequest<DiskId> { vote: RaftForm, last_log_id: RaftForm }
-    VoteResponse<DiskId> { vote: RaftForm, vote_granted: Plain, last_log_id: RaftForm }
+    LeaderId { term: Plain, node_id: Plain }
+    Vote { leader_id: RaftForm, committed: Plain }
+    VoteRequest<TypeConfig> { vote: RaftForm, last_log_id: RaftForm, leadership_transfer_from: Last<RaftForm> }
+    VoteResponse<TypeConfig> { vote: RaftForm, vote_granted: Plain, last_log_id: RaftForm }
     AppendEntriesRequest<TypeConfig> {
         vote: RaftForm, prev_log_id: RaftForm, leader_commit: RaftForm, entries: Unbounded<RaftForm>
     }
@@ -102,12 +105,22 @@ impl Form<Option<LogId>> for RaftForm {
     }
 }
 
-impl Form<Membership<DiskId, BasicNode>> for RaftForm {
-    fn values(_members: &Membership<DiskId, BasicNode>) -> usize {
+impl Form<Option<Vote>> for RaftForm {
+    fn write(vote: &Option<Vote>, w: &mut Writer<'_>) {
+        Maybe::<Self>::write(vote, w);
+    }
+
+    fn read(r: &mut Reader<'_>, field: &'static str) -> Result<Option<Vote>, DecodeError> {
+        Maybe::<Self>::read(r, field)
+    }
+}
+
+impl Form<Membership> for RaftForm {
+    fn values(_members: &Membership) -> usize {
         2
     }
 
-    fn write(members: &Membership<DiskId, BasicNode>, w: &mut Writer<'_>) {
+    fn write(members: &Membership, w: &mut Writer<'_>) {
         w.array(members.get_joint_config().len());
         for voters in members.get_joint_config() {
             w.array(voters.len());
@@ -121,14 +134,11 @@ impl Form<Membership<DiskId, BasicNode>> for RaftForm {
         }
     }
 
-    fn read(r: &mut Reader<'_>, _field: &'static str) -> Result<Membership<DiskId, BasicNode>, DecodeError> {
+    fn read(r: &mut Reader<'_>, _field: &'static str) -> Result<Membership, DecodeError> {
         let voters = r.list(|r| Ok(r.list(|r| r.u64("voter"))?.into_iter().collect::<BTreeSet<_>>()))?;
         let nodes = r.list(|r| Ok((r.u64("disk")?, BasicNode::new(r.str("name")?))))?;
         let nodes: BTreeMap<_, _> = nodes.into_iter().collect();
-        if voters.iter().flatten().any(|voter| !nodes.contains_key(voter)) {
-            return Err(DecodeError::Malformed("a voter has no name"));
-        }
-        Ok(Membership::new(voters, nodes))
+        Membership::new(voters, nodes).or(Err(DecodeError::Malformed("a voter has no name")))
     }
 }
 
@@ -186,8 +196,8 @@ impl Form<Entry> for RaftForm {
     }
 }
 
-impl Form<AppendEntriesResponse<DiskId>> for RaftForm {
-    fn values(response: &AppendEntriesResponse<DiskId>) -> usize {
+impl Form<AppendEntriesResponse> for RaftForm {
+    fn values(response: &AppendEntriesResponse) -> usize {
         match response {
             AppendEntriesResponse::Success | AppendEntriesResponse::Conflict => 1,
             AppendEntriesResponse::PartialSuccess(_) => 2,
@@ -195,7 +205,7 @@ impl Form<AppendEntriesResponse<DiskId>> for RaftForm {
         }
     }
 
-    fn write(response: &AppendEntriesResponse<DiskId>, w: &mut Writer<'_>) {
+    fn write(response: &AppendEntriesResponse, w: &mut Writer<'_>) {
         match response {
             AppendEntriesResponse::Success => _ = w.uint(0_u8),
             AppendEntriesResponse::PartialSuccess(log_id) => Self::write(log_id, w.uint(1_u8)),
@@ -204,7 +214,7 @@ impl Form<AppendEntriesResponse<DiskId>> for RaftForm {
         }
     }
 
-    fn read(r: &mut Reader<'_>, field: &'static str) -> Result<AppendEntriesResponse<DiskId>, DecodeError> {
+    fn read(r: &mut Reader<'_>, field: &'static str) -> Result<AppendEntriesResponse, DecodeError> {
         Ok(match r.u8(field)? {
             0 => AppendEntriesResponse::Success,
             1 => AppendEntriesResponse::PartialSuccess(Self::read(r, "last")?),

@@ -5,9 +5,9 @@ use std::fmt::Debug;
 use std::sync::Arc;
 
 use bytes::Bytes;
+use openraft::BasicNode;
 use openraft::entry::EntryPayload;
-use openraft::raft::{AppendEntriesRequest, AppendEntriesResponse, VoteRequest, VoteResponse};
-use openraft::{BasicNode, LeaderId, Membership, Vote};
+use openraft::raft::{AppendEntriesRequest, VoteRequest, VoteResponse};
 use thane::topics::Sender;
 use thane::topics::authority::Item;
 use thane_sim::SimRng;
@@ -17,8 +17,8 @@ use crate::forms::{decode, encode};
 use crate::sequencer::Sequencer;
 use crate::state_machine::StoredSnapshot;
 use crate::types::{
-    DiskId, Entry, LogCommand, LogId, Proposal, Setup, SnapshotMeta, StoredMembership, VoterRequest,
-    VoterResponse,
+    AppendEntriesResponse, Entry, LogCommand, LogId, Membership, Proposal, Setup, SnapshotMeta,
+    StoredMembership, Vote, VoterRequest, VoterResponse, leader_id,
 };
 
 /// The number of values generated for each type.
@@ -38,21 +38,21 @@ fn list<T>(rng: &mut SimRng, one: impl Fn(&mut SimRng) -> T) -> Vec<T> {
 }
 
 fn log_id(rng: &mut SimRng) -> LogId {
-    LogId::new(LeaderId::new(number(rng), number(rng)), number(rng))
+    LogId::new(leader_id(number(rng), number(rng)), number(rng))
 }
 
 fn some_log_id(rng: &mut SimRng) -> Option<LogId> {
     rng.chance(0.5).then(|| log_id(rng))
 }
 
-fn vote(rng: &mut SimRng) -> Vote<DiskId> {
-    Vote { leader_id: LeaderId::new(number(rng), number(rng)), committed: rng.chance(0.5) }
+fn vote(rng: &mut SimRng) -> Vote {
+    Vote { leader_id: leader_id(number(rng), number(rng)), committed: rng.chance(0.5) }
 }
 
-fn membership(rng: &mut SimRng) -> Membership<DiskId, BasicNode> {
+fn membership(rng: &mut SimRng) -> Membership {
     let nodes = list(rng, |rng| (number(rng), BasicNode::new(text(rng))));
     let voters = nodes.iter().filter(|_| rng.chance(0.8)).map(|(disk, _)| *disk).collect();
-    Membership::new(vec![voters], nodes.into_iter().collect::<std::collections::BTreeMap<_, _>>())
+    Membership::new(vec![voters], nodes.into_iter().collect::<std::collections::BTreeMap<_, _>>()).unwrap()
 }
 
 fn stored_membership(rng: &mut SimRng) -> StoredMembership {
@@ -97,7 +97,7 @@ fn meta(rng: &mut SimRng) -> SnapshotMeta {
 
 fn request(rng: &mut SimRng) -> VoterRequest {
     match rng.below(9) {
-        0 => VoterRequest::Vote(VoteRequest { vote: vote(rng), last_log_id: some_log_id(rng) }),
+        0 => VoterRequest::Vote(VoteRequest::new(vote(rng), some_log_id(rng))),
         1 => VoterRequest::InstallSnapshot { vote: vote(rng), meta: meta(rng), state: text(rng).into() },
         2 => VoterRequest::Heartbeat { term: number(rng) },
         3 => VoterRequest::PreVote { last: some_log_id(rng) },

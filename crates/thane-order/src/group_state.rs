@@ -15,6 +15,8 @@ use crate::sequencer::Sequencer;
 const VERSION_WITH_KEYS: u8 = 3;
 /// The encoding version used while a backup is being uploaded.
 const VERSION_WITH_UPLOAD: u8 = 4;
+/// Like [`VERSION_WITH_UPLOAD`], but for keys that were resized. Earlier voters would apply the wrong limits.
+const VERSION_WITH_CAPACITY: u8 = 5;
 
 /// The state of a group at one log entry.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
@@ -38,7 +40,7 @@ impl GroupState {
         for Decided { revision, time, command } in take_commands(&mut batches) {
             self.keys.apply_encoded(revision, time, &command);
         }
-        if let Some(committed) = self.upload.apply(command)
+        if let Some(committed) = self.upload.apply(command, || self.keys.bytes_max_with_reserve())
             && let Ok(restored) = committed.restore(&self.keys, &mut self.sequencer, entry)
         {
             self.keys = restored;
@@ -50,9 +52,15 @@ impl GroupState {
         if self.keys.revision() == 0 && self.upload.is_empty() {
             return sequencer;
         }
-        let version = if self.upload.is_empty() { VERSION_WITH_KEYS } else { VERSION_WITH_UPLOAD };
+        let version = if self.keys.is_resized() {
+            VERSION_WITH_CAPACITY
+        } else if self.upload.is_empty() {
+            VERSION_WITH_KEYS
+        } else {
+            VERSION_WITH_UPLOAD
+        };
         let mut out = wrap(|w| _ = w.uint(version).bytes(&sequencer), self.keys.encode());
-        if version == VERSION_WITH_UPLOAD {
+        if version >= VERSION_WITH_UPLOAD {
             self.upload.write(&mut Writer::rpc(&mut out));
         }
         out.into()
@@ -61,7 +69,7 @@ impl GroupState {
     pub(crate) fn decode(bytes: &[u8]) -> Result<Self, DecodeError> {
         let r = &mut Reader::new(bytes);
         let version = r.u8("version")?;
-        if !(VERSION_WITH_KEYS..=VERSION_WITH_UPLOAD).contains(&version) {
+        if !(VERSION_WITH_KEYS..=VERSION_WITH_CAPACITY).contains(&version) {
             return Ok(Self { sequencer: Sequencer::decode(bytes)?, ..Self::default() });
         }
         let sequencer = Sequencer::decode(r.bytes("sequencer")?.unwrap_or_default())?;
@@ -71,7 +79,7 @@ impl GroupState {
             _ => DecodeError::Malformed("the data was written by a later version of thane"),
         })?;
         let upload =
-            if version == VERSION_WITH_UPLOAD { Upload::read(r, "upload")? } else { Upload::default() };
+            if version >= VERSION_WITH_UPLOAD { Upload::read(r, "upload")? } else { Upload::default() };
         Ok(Self { sequencer, keys, upload })
     }
 }

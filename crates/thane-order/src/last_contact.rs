@@ -1,4 +1,4 @@
-//! A voter's knowledge of the other voters: which ones respond, and which ones are waiting for a commit.
+//! A voter's knowledge of the other voters: which ones respond, how far they are, and which ones are waiting for a commit.
 
 use std::collections::BTreeMap;
 use std::sync::{Arc, Mutex, MutexGuard};
@@ -8,55 +8,44 @@ use openraft::EntryPayload;
 use thane::sync::lock;
 use tokio::time::Instant;
 
-use crate::types::{DiskId, Entry, StoredMembership};
+use crate::types::{DiskId, Entry, LeaderId, LogId, StoredMembership};
 
 /// A replica that is being written to polls its voter at least this often.
 const POLLED_WITHIN: Duration = Duration::from_millis(100);
-/// A voter that has been silent for this long gets one request without entries per such period. Each linearizable read
-/// sends such a request, and each would otherwise occupy a connection.
-const SILENT_AFTER: Duration = Duration::from_millis(300);
 /// How long a voter is remembered after the last contact. Disks that were replaced never respond again.
 const REMEMBERED_FOR: Duration = Duration::from_secs(60);
 
-/// The state machine that tracks the responses of voters, and limits the probes of silent ones.
+/// When each voter last responded.
 #[derive(Debug, Default)]
-struct Reachability(BTreeMap<DiskId, Contact>);
-
-#[derive(Debug, Default)]
-struct Contact {
-    responded: Option<Instant>,
-    /// When the voter was last sent a request without entries.
-    probed: Option<Instant>,
-}
+struct Reachability(BTreeMap<DiskId, Instant>);
 
 fn is_recent(at: Option<Instant>, within: Duration, now: Instant) -> bool {
     at.is_some_and(|at| now - at < within)
 }
 
 impl Reachability {
-    fn contact(&mut self, voter: DiskId, now: Instant) -> &mut Contact {
-        if !self.0.contains_key(&voter) {
-            self.0.retain(|_, it| is_recent(it.responded.max(it.probed), REMEMBERED_FOR, now));
-        }
-        self.0.entry(voter).or_default()
-    }
-
     fn responded(&mut self, voter: DiskId, now: Instant) {
-        self.contact(voter, now).responded = Some(now);
+        if self.0.insert(voter, now).is_none() {
+            self.0.retain(|_, at| now - *at < REMEMBERED_FOR);
+        }
     }
 
     fn is_reached(&self, voter: DiskId, within: Duration, now: Instant) -> bool {
-        self.0.get(&voter).is_some_and(|it| is_recent(it.responded, within, now))
+        is_recent(self.0.get(&voter).copied(), within, now)
     }
+}
 
-    fn starts_probe(&mut self, voter: DiskId, now: Instant) -> bool {
-        let Contact { responded, probed } = self.contact(voter, now);
-        let is_due = is_recent(*responded, SILENT_AFTER, now) || !is_recent(*probed, SILENT_AFTER, now);
-        if is_due {
-            *probed = Some(now);
-        }
-        is_due
-    }
+/// What a leader has learned about a follower in its term.
+#[derive(Debug, Clone, Copy, Default)]
+pub(crate) struct FollowerState {
+    /// The last entry that the follower has acknowledged.
+    pub(crate) acknowledged: Option<LogId>,
+    /// The last entry of the snapshot that it is receiving.
+    pub(crate) receiving: Option<LogId>,
+    /// When it last acknowledged entries, and how long that took.
+    pub(crate) last_append: Option<(Instant, Duration)>,
+    /// It has lost an entry that it had acknowledged, so its disk was restored from an older copy.
+    pub(crate) is_reverted: bool,
 }
 
 /// When the leader last called, and when each voter last responded.
@@ -66,6 +55,10 @@ pub(crate) struct LastContact(Mutex<State>);
 #[derive(Debug, Default)]
 struct State {
     leader: Option<Instant>,
+    /// The latest leader that has called, or this voter if it leads.
+    latest_leader: Option<LeaderId>,
+    /// Empty unless the latest leader is this voter.
+    followers: BTreeMap<DiskId, FollowerState>,
     voters: Reachability,
     /// When this member's own replica of the consistent keys last polled this voter.
     own_replica: Option<Instant>,
@@ -73,8 +66,6 @@ struct State {
     membership: Arc<StoredMembership>,
     /// Whether a lock has waiters. They may be on any member, and need every commit immediately.
     has_waiters: bool,
-    /// The term in which this voter requests no votes.
-    silent_term: Option<u64>,
 }
 
 impl LastContact {
@@ -96,12 +87,42 @@ impl LastContact {
     }
 
     pub(crate) fn is_reached(&self, voter: DiskId, within: Duration) -> bool {
-        self.state().voters.is_reached(voter, within, Instant::now())
+        let state = self.state();
+        let is_reverted = state.followers.get(&voter).is_some_and(|follower| follower.is_reverted);
+        !is_reverted && state.voters.is_reached(voter, within, Instant::now())
     }
 
-    /// Returns whether to send this voter a request without entries now, and if so, records that.
-    pub(crate) fn starts_probe(&self, voter: DiskId) -> bool {
-        self.state().voters.starts_probe(voter, Instant::now())
+    pub(crate) fn latest_leader(&self) -> Option<LeaderId> {
+        self.state().latest_leader
+    }
+
+    pub(crate) fn saw_leader(&self, leader: LeaderId) {
+        let mut state = self.state();
+        if Some(leader) > state.latest_leader {
+            state.latest_leader = Some(leader);
+            state.followers.clear();
+        }
+    }
+
+    pub(crate) fn follower(&self, voter: DiskId) -> FollowerState {
+        self.state().followers.get(&voter).copied().unwrap_or_default()
+    }
+
+    /// Changes a follower's state, unless a later leader is known.
+    pub(crate) fn update_follower(
+        &self,
+        leader: LeaderId,
+        voter: DiskId,
+        update: impl FnOnce(&mut FollowerState),
+    ) {
+        let mut state = self.state();
+        if state.latest_leader == Some(leader) {
+            update(state.followers.entry(voter).or_default());
+        }
+    }
+
+    pub(crate) fn retain_followers(&self, is_member: impl Fn(DiskId) -> bool) {
+        self.state().followers.retain(|voter, _| is_member(*voter));
     }
 
     pub(crate) fn polled_by_own_replica(&self) {
@@ -130,33 +151,11 @@ impl LastContact {
             proposal.has_commands() && (state.has_waiters || !reads_elsewhere)
         })
     }
-
-    /// Returns false if this was already requested.
-    pub(crate) fn request_no_votes_in(&self, term: u64) -> bool {
-        self.state().silent_term.replace(term) != Some(term)
-    }
-
-    pub(crate) fn requests_no_votes_in(&self, term: u64) -> bool {
-        self.state().silent_term == Some(term)
-    }
 }
 
 #[cfg(test)]
 mod tests {
     use super::*;
-
-    #[test]
-    fn only_the_probes_of_a_silent_voter_are_limited() {
-        let (mut voters, start) = (Reachability::default(), Instant::now());
-        let mut probes = [0, 0];
-        for now in (0..3000).map(|ms| start + Duration::from_millis(ms)) {
-            voters.responded(0, now);
-            for voter in [0, 1] {
-                probes[voter] += u32::from(voters.starts_probe(voter as DiskId, now));
-            }
-        }
-        assert_eq!(probes, [3000, 10]);
-    }
 
     #[test]
     fn replaced_disks_are_forgotten() {
@@ -165,7 +164,7 @@ mod tests {
             let now = start + REMEMBERED_FOR * disk;
             voters.responded(0, now);
             voters.responded(disk.into(), now);
-            assert!(voters.0.len() == 2 && voters.is_reached(0, SILENT_AFTER, now));
+            assert!(voters.0.len() == 2 && voters.is_reached(0, POLLED_WITHIN, now));
         }
     }
 }

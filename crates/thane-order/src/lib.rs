@@ -43,7 +43,7 @@
 //! | `state_machine`, `log`, `disk` | Raft's storage: snapshots, the log, and one writer for all groups |
 //! | `network`, `member` | Raft's requests, as calls between members |
 //! | `raft_group` | one group: elections with pre-vote, proposals, membership changes, log compaction |
-//! | `types`, `forms` | messages between voters, and their encoding |
+//! | `types`, `forms`, `validation` | messages between voters, their encoding, and their rules |
 //! | `service` | the lifecycle of a voter: bootstrap, and restarts when the disk fails |
 //! | `recovery`, `disaster_recovery` | recovery from the loss of a quorum, or of all disks |
 
@@ -72,6 +72,7 @@ mod simulation;
 mod start;
 mod state_machine;
 mod types;
+mod validation;
 
 use std::path::PathBuf;
 

@@ -83,6 +83,11 @@ pub(crate) trait Member: Clone + Send + Sync + std::fmt::Debug + 'static {
         std::future::ready(Ok(()))
     }
 
+    /// The listed members whose release cannot apply a new capacity of the consistent keys.
+    fn members_with_fixed_capacity(&self) -> impl Future<Output = BTreeSet<String>> + Send {
+        std::future::ready(BTreeSet::new())
+    }
+
     /// Runs slow or blocking work away from the member's thread, which also runs gossip.
     fn offload<T: Send + 'static>(
         &self,
@@ -121,14 +126,8 @@ pub(crate) enum Lineage {
 pub(crate) enum PlantedBug {
     /// Voters accept requests from any member.
     AnswersAnyone,
-    /// A write has no time limit.
-    WaitsForever,
     /// A new leader does not complete joint consensus.
     LeavesChangesHalfDone,
-    /// A voter that was removed votes only for candidates that know of its removal.
-    KeepsItsVote,
-    /// Every openraft retry resends the entries.
-    SendsCopies,
     /// A former leader serves linearizable reads without contacting the other voters.
     ReadsWithoutQuorum,
     /// The leader expires sessions by the wall clock instead of the time since their renewal.
@@ -137,12 +136,10 @@ pub(crate) enum PlantedBug {
     FencesFall,
     /// A leader that stops rejects the proposals that it has appended.
     RejectsAppended,
-    /// A leader counts its own copy of an entry before it has synced it.
+    /// A voter counts its copy of an entry before it has synced it.
     CountsUnsynced,
-    /// A follower acknowledges an entry before it has synced it.
-    AcknowledgesUnsynced,
-    /// A leader that restarts resumes its term.
-    ResumesTerm,
+    /// A voter votes without asking the others whether its disk is an older copy.
+    TrustsItsDisk,
 }
 
 /// Rejects a member's request before it reaches the voter, if the caller uses another member's name or proposals are
@@ -238,6 +235,10 @@ impl Member for Node {
 
     async fn ensure_may_vote(&self, member: &str) -> Result<(), Error> {
         Self::ensure_may_vote(self, member).await
+    }
+
+    async fn members_with_fixed_capacity(&self) -> BTreeSet<String> {
+        Self::members_with_fixed_capacity(self).await
     }
 
     fn suspend_publishing(&self, why: Option<String>) {

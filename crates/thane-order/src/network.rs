@@ -1,28 +1,38 @@
 //! Raft's network: requests between the voters of a group, as calls between their members.
 
+use std::fmt::Display;
 use std::sync::Arc;
 use std::time::Duration;
 
 use bytes::Bytes;
-use openraft::error::{NetworkError, RPCError, RaftError, ReplicationClosed, StreamingError, Unreachable};
+use futures_util::{Stream, StreamExt as _, stream};
+use openraft::base::{BoxFuture, BoxStream};
+use openraft::errors::{RPCError, ReplicationClosed, StreamingError, Unreachable};
 use openraft::network::{Backoff, RPCOption};
 use openraft::raft::{
-    AppendEntriesRequest, AppendEntriesResponse, SnapshotResponse, VoteRequest, VoteResponse,
+    AppendEntriesRequest, AppendError, AppendResult, SnapshotResponse, VoteRequest, VoteResponse,
 };
-use openraft::storage::Snapshot;
-use openraft::{AnyError, BasicNode, RaftNetwork, RaftNetworkFactory, Vote};
+use openraft::{BasicNode, RaftNetworkFactory, RaftNetworkV2};
 use thane::Error;
 use thane::topics::authority::RAFT_SERVICE;
-use tokio::task::JoinHandle;
+use tokio::time::Instant;
 
-use crate::last_contact::LastContact;
+use crate::last_contact::{FollowerState, LastContact};
 use crate::log::Log;
-use crate::member::{Member, PlantedBug};
-use crate::raft_group::DISK_TIMEOUT;
-use crate::types::{DiskId, LogId, SnapshotMeta, TypeConfig, VoterRequest, VoterResponse};
+use crate::member::Member;
+use crate::state_machine::{SharedState, Snapshot, SnapshotData};
+use crate::types::{
+    AppendEntriesResponse, DiskId, LogId, SnapshotMeta, TypeConfig, Vote, VoterRequest, VoterResponse,
+};
+use crate::validation::is_possible_vote;
 
-/// The timeout for sending and installing a snapshot.
+/// The timeout of a pre-vote or a heartbeat, and the first timeout of a request with entries.
+const REQUEST_TIMEOUT: Duration = Duration::from_millis(400);
+/// The longest timeout of a request with entries.
+const APPEND_TIMEOUT_MAX: Duration = Duration::from_secs(20);
+/// The timeout for sending a part of a snapshot, and for installing each [`INSTALLED_BYTES`] of it.
 const SNAPSHOT_TIMEOUT: Duration = Duration::from_secs(10);
+const INSTALLED_BYTES: usize = 64 << 20;
 /// Maximum number of snapshot bytes in one call.
 pub(crate) const PART_BYTES: usize = 512 << 10;
 /// Minimum bandwidth that voters tolerate, in bytes per second. Timeouts grow with the size of a request accordingly.
@@ -46,10 +56,11 @@ pub(crate) struct VoterNetwork<M> {
 }
 
 /// Connects openraft to the other voters.
-#[derive(Debug)]
+#[derive(Debug, Clone)]
 pub(crate) struct Replication<M> {
     pub(crate) network: VoterNetwork<M>,
     pub(crate) log: Log,
+    pub(crate) shared: Arc<SharedState>,
 }
 
 /// A connection to one voter.
@@ -57,30 +68,18 @@ pub(crate) struct Replication<M> {
 pub(crate) struct VoterConnection<M> {
     network: VoterNetwork<M>,
     log: Log,
+    shared: Arc<SharedState>,
     to: DiskId,
     name: String,
-    sending: Option<InFlight>,
-    /// The last entry that the voter has accepted, until its commit is announced.
-    accepted: Option<Accepted>,
+    /// Adapts to the voter's disk. A retry carries more entries, so a timeout that is too short would never be met.
+    append_timeout: Duration,
 }
 
+/// The last entry that a voter has accepted, until its commit is announced.
 #[derive(Debug, Clone, Copy)]
 struct Accepted {
     last: LogId,
     is_urgent: bool,
-}
-
-/// A request with entries that has no response yet.
-///
-/// Openraft cancels a request after one heartbeat interval and retries it. A slow connection would fill up with copies,
-/// none of which would ever complete in time. The request therefore keeps running, and the retry waits for its
-/// response.
-#[derive(Debug)]
-struct InFlight {
-    vote: Vote<DiskId>,
-    prev: Option<LogId>,
-    last: LogId,
-    answer: JoinHandle<Result<VoterResponse, Error>>,
 }
 
 impl<M: Member> VoterNetwork<M> {
@@ -109,77 +108,192 @@ impl<M: Member> VoterNetwork<M> {
 impl<M: Member> RaftNetworkFactory<TypeConfig> for Replication<M> {
     type Network = VoterConnection<M>;
 
-    async fn new_client(&mut self, target: DiskId, node: &BasicNode) -> VoterConnection<M> {
-        let (network, log) = (self.network.clone(), self.log.clone());
-        VoterConnection { network, log, to: target, name: node.addr.clone(), sending: None, accepted: None }
+    async fn new_client(&mut self, to: DiskId, node: &BasicNode) -> VoterConnection<M> {
+        let Self { network, log, shared } = self.clone();
+        VoterConnection { network, log, shared, to, name: node.addr.clone(), append_timeout: REQUEST_TIMEOUT }
     }
 }
 
+type Append = AppendEntriesRequest<TypeConfig>;
+type Failed = RPCError<TypeConfig>;
+
+fn unreachable(problem: impl Display) -> Unreachable<TypeConfig> {
+    Unreachable::from_string(problem.to_string())
+}
+
+fn unexpected(response: &VoterResponse) -> Unreachable<TypeConfig> {
+    unreachable(format!("unexpected response: {response:?}"))
+}
+
+/// Returns a vote from a response as Raft may adopt it. It could name this voter, if this disk has forgotten its term.
+fn adopted(vote: Vote) -> Vote {
+    Vote { committed: false, ..vote }
+}
+
 impl<M: Member> VoterConnection<M> {
-    async fn call(&self, what: VoterRequest, timeout: Duration) -> Result<VoterResponse, Error> {
-        self.network.call(&self.name, self.to, &what, timeout).await
+    async fn call(
+        &self,
+        what: VoterRequest,
+        timeout: Duration,
+    ) -> Result<VoterResponse, Unreachable<TypeConfig>> {
+        self.network.call(&self.name, self.to, &what, timeout).await.map_err(unreachable)
     }
 
-    /// Sends entries, and returns the response once this voter has synced them too, because Raft then counts both copies.
-    fn append(
+    fn update(&self, vote: Vote, update: impl FnOnce(&mut FollowerState)) {
+        self.network.last_contact.update_follower(vote.leader_id, self.to, update);
+    }
+
+    /// Sends a request that only announces a commit. If it fails, the next heartbeat repeats the commit index.
+    fn announce(&self, request: Append) {
+        let (network, name, to) = (self.network.clone(), self.name.clone(), self.to);
+        let request = VoterRequest::AppendEntries(request);
+        tokio::spawn(Box::pin(async move { network.call(&name, to, &request, REQUEST_TIMEOUT).await }));
+    }
+
+    /// Sends a request, and waits for its response.
+    async fn append(
         &self,
-        request: AppendEntriesRequest<TypeConfig>,
+        mut request: Append,
         timeout: Duration,
-    ) -> impl Future<Output = Result<VoterResponse, Error>> + use<M> {
-        let last = request.entries.last().map(|entry| entry.log_id).or(request.prev_log_id);
-        let (network, log, to, name) = (self.network.clone(), self.log.clone(), self.to, self.name.clone());
-        async move {
-            let response = network.call(&name, to, &VoterRequest::AppendEntries(request), timeout).await?;
-            if let Some(last) = last.filter(|_| !network.member.has_bug(PlantedBug::CountsUnsynced)) {
-                log.synced(last.index).await.map_err(|error| Error::unavailable(error.to_string()))?;
+    ) -> Result<AppendResult<TypeConfig>, Failed> {
+        let vote = request.vote;
+        self.network.last_contact.saw_leader(vote.leader_id);
+        let follower = self.network.last_contact.follower(self.to);
+        if follower.is_reverted {
+            return Err(unreachable("the voter's disk was restored from an older copy").into());
+        }
+        // The voter's snapshot can be more recent than Raft knows.
+        let known = request.entries.partition_point(|entry| Some(entry.log_id) <= follower.acknowledged);
+        let prev =
+            request.entries.drain(..known).next_back().map(|entry| entry.log_id).or(request.prev_log_id);
+        let last = request.entries.last().map(|entry| entry.log_id).or(prev);
+        request.prev_log_id = prev;
+
+        let began = Instant::now();
+        match (self.call(VoterRequest::AppendEntries(request), timeout).await?, prev) {
+            (VoterResponse::AppendEntries(AppendEntriesResponse::Success), _) => {
+                self.update(vote, |follower| {
+                    follower.acknowledged = follower.acknowledged.max(last);
+                    follower.last_append =
+                        (last > prev).then(|| (began, began.elapsed())).or(follower.last_append);
+                });
+                Ok(Ok(last))
             }
-            Ok(response)
+            (VoterResponse::AppendEntries(AppendEntriesResponse::Conflict), Some(_))
+                if prev <= follower.acknowledged =>
+            {
+                self.update(vote, |follower| follower.is_reverted = true);
+                Err(unreachable("the voter has lost entries that it had acknowledged").into())
+            }
+            (VoterResponse::AppendEntries(AppendEntriesResponse::Conflict), Some(log_id)) => {
+                Ok(Err(AppendError::Conflict { log_id, hint: None }))
+            }
+            (VoterResponse::AppendEntries(AppendEntriesResponse::HigherVote(higher)), _)
+                if is_possible_vote(higher) && higher.leader_id > vote.leader_id =>
+            {
+                Ok(Err(AppendError::HigherVote(adopted(higher))))
+            }
+            (other, _) => Err(unexpected(&other).into()),
         }
     }
 
-    /// Tells the voter that the entries that it has accepted are committed, unless the next entry will do so in time. Waiting
-    /// for the response would delay that entry.
-    async fn announce_commit(
-        &self,
-        request: AppendEntriesRequest<TypeConfig>,
-        is_urgent: bool,
-        timeout: Duration,
-    ) {
-        let next_entry = self.log.grows_past(request.prev_log_id);
-        if is_urgent || tokio::time::timeout(COMMIT_DELAY, next_entry).await.is_err() {
-            // If the request fails, the next heartbeat repeats the commit index.
-            tokio::spawn(Box::pin(self.append(request, timeout)));
-        }
-    }
-
-    /// Returns a future that announces the commit of this entry as soon as other voters have synced it. Raft would
-    /// wait for this voter's response first.
-    fn announce_early(
-        &self,
-        vote: Vote<DiskId>,
+    /// Sends entries. If other voters commit them first, announces that without waiting for this voter's response.
+    async fn replicate(
+        &mut self,
+        request: Append,
         last: LogId,
-        timeout: Duration,
-    ) -> impl Future<Output = ()> + use<M> {
-        let request = AppendEntriesRequest {
-            vote,
-            prev_log_id: Some(last),
-            entries: Vec::new(),
-            leader_commit: Some(last),
+    ) -> Result<(AppendResult<TypeConfig>, Accepted), Failed> {
+        let leader = self.network.member.name();
+        let is_awaited = |entry| self.network.last_contact.is_awaited_at(&self.name, &leader, entry);
+        let mut is_urgent = request.leader_commit < Some(last) && request.entries.iter().any(is_awaited);
+        let vote = request.vote;
+        let announce_early = async {
+            if is_urgent {
+                self.log.commits(last).await;
+                self.announce(Append {
+                    vote,
+                    prev_log_id: Some(last),
+                    entries: Vec::new(),
+                    leader_commit: Some(last),
+                });
+                // It may overtake a large request, so it is repeated unless the next entry follows soon.
+                is_urgent = false;
+            }
+            std::future::pending().await
         };
-        let (log, announcement) = (self.log.clone(), self.append(request, timeout));
-        async move {
-            log.commits(last).await;
-            tokio::spawn(Box::pin(announcement));
+        let began = Instant::now();
+        let result = tokio::select! {
+            biased;
+            result = self.append(request, self.append_timeout) => result,
+            never = announce_early => never,
+        };
+        self.append_timeout = (2 * began.elapsed()).clamp(REQUEST_TIMEOUT, APPEND_TIMEOUT_MAX);
+        Ok((result?, Accepted { last, is_urgent }))
+    }
+
+    /// Sends requests until one has a response for Raft. Waiting for the response to the announcement of a commit would
+    /// delay the next entry, and Raft would count an invented response toward the quorum of a read.
+    async fn next_response(
+        &mut self,
+        requests: &mut (impl Stream<Item = Append> + Unpin),
+        accepted: &mut Option<Accepted>,
+    ) -> Option<Result<AppendResult<TypeConfig>, Failed>> {
+        loop {
+            let request = requests.next().await?;
+            if let Some(last) = request.entries.last().map(|entry| entry.log_id) {
+                let (result, sent) = match self.replicate(request, last).await {
+                    Ok(replicated) => replicated,
+                    Err(error) => return Some(Err(error)),
+                };
+                *accepted = result.is_ok().then_some(sent);
+                return Some(Ok(result));
+            }
+            let Some(Accepted { is_urgent, .. }) =
+                accepted.take().filter(|it| Some(it.last) == request.prev_log_id)
+            else {
+                return Some(self.append(request, REQUEST_TIMEOUT).await);
+            };
+            let next_entry = self.log.grows_past(request.prev_log_id);
+            if is_urgent || tokio::time::timeout(COMMIT_DELAY, next_entry).await.is_err() {
+                self.announce(request);
+            }
+        }
+    }
+
+    /// Sends the current state, and returns the voter's vote.
+    async fn send_state(&self, vote: Vote) -> Result<Vote, Unreachable<TypeConfig>> {
+        // The copy is expensive, so the voter must respond first.
+        self.call(VoterRequest::Heartbeat { term: vote.leader_id.term }, REQUEST_TIMEOUT).await?;
+        let (meta, state) = self.shared.capture(&self.network.member).await;
+        let last = meta.last_log_id;
+        if last.is_some_and(|last| last.leader_id > vote.leader_id) {
+            return Err(unreachable("this voter no longer leads"));
+        }
+        self.update(vote, |follower| follower.receiving = last);
+        let state = self.network.member.offload(move || state.encode()).await;
+        let response = self.install(vote, meta, state).await;
+        self.update(vote, |follower| follower.receiving = None);
+        match response? {
+            VoterResponse::InstallSnapshot(theirs) if theirs == vote => {
+                self.update(vote, |follower| follower.acknowledged = follower.acknowledged.max(last));
+                Ok(theirs)
+            }
+            VoterResponse::InstallSnapshot(theirs)
+                if is_possible_vote(theirs) && theirs.leader_id > vote.leader_id =>
+            {
+                Ok(adopted(theirs))
+            }
+            other => Err(unexpected(&other)),
         }
     }
 
     /// Sends a snapshot, in parts if it is too long for one call.
     async fn install(
         &self,
-        vote: Vote<DiskId>,
+        vote: Vote,
         meta: SnapshotMeta,
         state: Bytes,
-    ) -> Result<VoterResponse, Error> {
+    ) -> Result<VoterResponse, Unreachable<TypeConfig>> {
         if state.len() <= PART_BYTES {
             return self.call(VoterRequest::InstallSnapshot { vote, meta, state }, SNAPSHOT_TIMEOUT).await;
         }
@@ -189,139 +303,85 @@ impl<M: Member> VoterConnection<M> {
             let (part, size) = (state.slice(offset..end), state.len() as u64);
             let part =
                 VoterRequest::SnapshotPart { vote, meta: meta.clone(), offset: offset as u64, size, part };
-            let answer = self.call(part, SNAPSHOT_TIMEOUT).await?;
-            if end == state.len() || answer != VoterResponse::Yes {
-                return Ok(answer);
+            if end == state.len() {
+                return self.call(part, SNAPSHOT_TIMEOUT * end.div_ceil(INSTALLED_BYTES) as u32).await;
             }
-            offset = end;
-        }
-    }
-
-    /// Sends entries, or waits for the response if they were already sent. Cancel-safe: the next call receives the
-    /// response.
-    async fn replicate(
-        &mut self,
-        request: AppendEntriesRequest<TypeConfig>,
-        last: LogId,
-        timeout: Duration,
-    ) -> Result<AppendEntriesResponse<DiskId>, Failed> {
-        let sends_copies = self.network.member.has_bug(PlantedBug::SendsCopies);
-        let is_same = |pending: &InFlight| {
-            pending.vote == request.vote && pending.prev == request.prev_log_id && !sends_copies
-        };
-        let sending = self.sending.take().filter(is_same).unwrap_or_else(|| {
-            let (vote, prev) = (request.vote, request.prev_log_id);
-            let answer = tokio::spawn(Box::pin(self.append(request, timeout)));
-            InFlight { vote, prev, last, answer }
-        });
-        let sent = sending.last;
-        let answer = &mut self.sending.insert(sending).answer;
-        let answered = answer.await;
-        self.sending = None;
-        let response = answered.map_err(unreachable)?.map_err(unreachable)?;
-        match response {
-            // The log may have grown since the request was sent.
-            VoterResponse::AppendEntries(AppendEntriesResponse::Success) if sent < last => {
-                Ok(AppendEntriesResponse::PartialSuccess(Some(sent)))
+            match self.call(part, SNAPSHOT_TIMEOUT).await? {
+                VoterResponse::Yes => offset = end,
+                other => return Err(unexpected(&other)),
             }
-            VoterResponse::AppendEntries(answer) => Ok(answer),
-            other => Err(NetworkError::new(&unexpected(&other)).into()),
         }
     }
 }
 
-type Failed = RPCError<DiskId, BasicNode, RaftError<DiskId>>;
+impl<M: Member> RaftNetworkV2<TypeConfig> for VoterConnection<M> {
+    type SnapshotData = SnapshotData;
 
-fn unreachable(problem: impl ToString) -> Failed {
-    Unreachable::new(&AnyError::error(problem)).into()
-}
-
-fn unexpected(response: &VoterResponse) -> AnyError {
-    AnyError::error(format!("unexpected response: {response:?}"))
-}
-
-impl<M: Member> RaftNetwork<TypeConfig> for VoterConnection<M> {
     async fn append_entries(
         &mut self,
-        request: AppendEntriesRequest<TypeConfig>,
-        option: RPCOption,
-    ) -> Result<AppendEntriesResponse<DiskId>, Failed> {
-        if let Some(last) = request.entries.last().map(|it| it.log_id) {
-            let (leader, last_contact) = (self.network.member.name(), &self.network.last_contact);
-            let mut is_urgent = request.leader_commit < Some(last)
-                && request.entries.iter().any(|entry| last_contact.is_awaited_at(&self.name, &leader, entry));
-            let early = is_urgent.then(|| self.announce_early(request.vote, last, option.hard_ttl()));
-            let announce = async {
-                if let Some(early) = early {
-                    early.await;
-                    // It may overtake a large request, so it is repeated unless the next entry follows soon.
-                    is_urgent = false;
-                }
-                std::future::pending().await
-            };
-            let response = tokio::select! {
-                biased;
-                response = self.replicate(request, last, option.hard_ttl()) => response?,
-                never = announce => never,
-            };
-            self.accepted =
-                (response == AppendEntriesResponse::Success).then_some(Accepted { last, is_urgent });
-            return Ok(response);
-        }
-        if let Some(Accepted { is_urgent, .. }) =
-            self.accepted.take().filter(|it| Some(it.last) == request.prev_log_id)
-        {
-            self.announce_commit(request, is_urgent, option.hard_ttl()).await;
-            return Ok(AppendEntriesResponse::Success);
-        }
-        if self.log.busy_for() >= DISK_TIMEOUT {
-            // Silence lets the others elect a leader with a working disk.
-            return Err(unreachable("the leader's disk is not responding"));
-        }
-        if !self.network.last_contact.starts_probe(self.to) {
-            return Err(unreachable("the voter is not responding"));
-        }
-        match self.append(request, option.hard_ttl()).await.map_err(unreachable)? {
-            VoterResponse::AppendEntries(answer) => Ok(answer),
-            other => Err(NetworkError::new(&unexpected(&other)).into()),
+        request: Append,
+        _: RPCOption,
+    ) -> Result<AppendResult<TypeConfig>, Failed> {
+        self.append(request, self.append_timeout).await
+    }
+
+    fn stream_append<'s, S>(
+        &'s mut self,
+        requests: S,
+        _: RPCOption,
+    ) -> BoxFuture<'s, Result<BoxStream<'s, Result<AppendResult<TypeConfig>, Failed>>, Failed>>
+    where
+        S: Stream<Item = Append> + Send + Unpin + 'static,
+    {
+        let responses = stream::unfold(Some((self, requests, None)), |state| async move {
+            let (connection, mut requests, mut accepted) = state?;
+            let response = connection.next_response(&mut requests, &mut accepted).await?;
+            let state = matches!(response, Ok(Ok(_))).then_some((connection, requests, accepted));
+            Some((response, state))
+        });
+        let responses: BoxStream<'s, _> = Box::pin(responses);
+        Box::pin(std::future::ready(Ok(responses)))
+    }
+
+    async fn pre_vote(
+        &mut self,
+        request: VoteRequest<TypeConfig>,
+        _: RPCOption,
+    ) -> Result<VoteResponse<TypeConfig>, Failed> {
+        match self.call(VoterRequest::PreVote { last: request.last_log_id }, REQUEST_TIMEOUT).await? {
+            VoterResponse::Yes => Ok(VoteResponse::new(request.vote, None, true)),
+            _ => Ok(VoteResponse::new(Vote::new(0, 0), None, false)),
         }
     }
 
     async fn vote(
         &mut self,
-        request: VoteRequest<DiskId>,
-        option: RPCOption,
-    ) -> Result<VoteResponse<DiskId>, Failed> {
-        if self.network.last_contact.requests_no_votes_in(request.vote.leader_id.term) {
-            return Ok(VoteResponse::new(request.vote, None, false));
-        }
-        match self.call(VoterRequest::Vote(request), option.hard_ttl()).await.map_err(unreachable)? {
-            VoterResponse::Vote(answer) => Ok(answer),
-            other => Err(NetworkError::new(&unexpected(&other)).into()),
+        request: VoteRequest<TypeConfig>,
+        _: RPCOption,
+    ) -> Result<VoteResponse<TypeConfig>, Failed> {
+        // The voter syncs its vote first, however slow its disk is.
+        match self.call(VoterRequest::Vote(request), APPEND_TIMEOUT_MAX).await? {
+            VoterResponse::Vote(response) if is_possible_vote(response.vote) => Ok(response),
+            other => Err(unexpected(&other).into()),
         }
     }
 
     async fn full_snapshot(
         &mut self,
-        vote: Vote<DiskId>,
-        snapshot: Snapshot<TypeConfig>,
+        vote: Vote,
+        _saved: Snapshot,
         cancel: impl Future<Output = ReplicationClosed> + Send + 'static,
-        _option: RPCOption,
-    ) -> Result<SnapshotResponse<DiskId>, StreamingError<TypeConfig, openraft::error::Fatal<DiskId>>> {
-        let answer = tokio::select! {
+        _: RPCOption,
+    ) -> Result<SnapshotResponse<TypeConfig>, StreamingError<TypeConfig>> {
+        tokio::select! {
             biased;
-            answer = self.install(vote, snapshot.meta, *snapshot.snapshot) => answer,
-            closed = cancel => return Err(closed.into()),
-        };
-        match answer {
-            Ok(VoterResponse::InstallSnapshot(vote)) => Ok(SnapshotResponse::new(vote)),
-            Ok(other) => Err(StreamingError::Network(NetworkError::new(&unexpected(&other)))),
-            Err(problem) => Err(StreamingError::Unreachable(Unreachable::new(&AnyError::error(problem)))),
+            theirs = self.send_state(vote) => Ok(SnapshotResponse::new(theirs?)),
+            closed = cancel => Err(closed.into()),
         }
     }
 
-    fn backoff(&self) -> Backoff {
+    fn backoff(&self) -> Option<Backoff> {
         let mut backoff = BACKOFF;
-        Backoff::new(std::iter::repeat_with(move || backoff.advance()))
+        Some(Backoff::new(std::iter::repeat_with(move || backoff.advance())))
     }
 }

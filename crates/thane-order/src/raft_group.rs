@@ -13,6 +13,7 @@ mod membership;
 mod proposals;
 mod requests;
 mod restores;
+mod reverted;
 mod sessions;
 mod status;
 mod superseded;
@@ -20,13 +21,15 @@ mod transfer;
 mod versions;
 
 use std::collections::{BTreeMap, BTreeSet};
+use std::fmt::Display;
 use std::sync::atomic::AtomicBool;
 use std::sync::{Arc, Mutex};
 use std::time::Duration;
 
 use bytes::{Bytes, BytesMut};
-use openraft::storage::Snapshot;
-use openraft::{BasicNode, Config, RaftMetrics, SnapshotPolicy};
+use openraft::async_runtime::WatchReceiver as _;
+use openraft::raft::{AppendEntriesRequest, AppendError};
+use openraft::{Config, Raft, RaftMetrics, SnapshotPolicy};
 use thane::Error;
 use thane::consistent::limits;
 use thane::sync::lock;
@@ -40,24 +43,29 @@ pub(crate) use self::access_control::is_voter_elsewhere;
 use self::confirmation::Confirmations;
 use self::consistent_keys::KeysState;
 use self::followers::Snapshots;
+use self::reverted::VotingFloor;
 use self::versions::Admission;
 use crate::disk::{Content, Disk};
 use crate::last_contact::LastContact;
 use crate::log::Log;
 use crate::member::{IncomingCall, Member, PlantedBug};
 use crate::network::{Replication, VoterNetwork};
-use crate::state_machine::{SharedState, StateMachine};
-use crate::types::{ANY_DISK, DiskId, LOG_VERSION, Proposal, Raft, Setup, VoterRequest, VoterResponse};
+use crate::recovery::reverted_id;
+use crate::state_machine::{ReceivedState, SharedState, Snapshot, StateMachine};
+use crate::types::{
+    ANY_DISK, AppendEntriesResponse, DiskId, LOG_VERSION, Proposal, Setup, SnapshotMeta, TypeConfig, Vote,
+    VoterRequest, VoterResponse,
+};
 
 /// A follower campaigns after this long without a heartbeat.
 const ELECTION_TIMEOUT: Duration = Duration::from_millis(420);
 /// A follower grants a pre-vote after this long without a heartbeat. This is less than [`ELECTION_TIMEOUT`], because
 /// the candidate may have noticed first.
 const PRE_VOTE_SILENCE: Duration = ELECTION_TIMEOUT.saturating_sub(TICK.saturating_mul(2));
-/// How often each voter checks whether it has to send heartbeats, or to campaign.
+/// How often each voter checks whether it has to campaign, or to hand over the leadership.
 const TICK: Duration = Duration::from_millis(50);
-/// If one disk write takes longer than this, the leader stops sending heartbeats, so that another voter is elected.
-pub(crate) const DISK_TIMEOUT: Duration = Duration::from_secs(5);
+/// A disk whose current write has taken longer than this explains why requests get no response.
+const DISK_TIMEOUT: Duration = Duration::from_secs(5);
 /// A voter that has responded within this time counts as reachable.
 const REACHABLE_FOR: Duration = Duration::from_millis(1200);
 /// The timeout for short requests between voters.
@@ -67,22 +75,22 @@ const HANDLER_TIMEOUT: Duration = Duration::from_secs(30);
 /// Maximum number of concurrent requests from other voters.
 const REQUESTS_MAX: usize = 256;
 /// Maximum size of an incoming snapshot. This is more than a full store of consistent keys needs.
-const STATE_BYTES_MAX: u64 = 4 * limits::BYTES_MAX as u64;
+const STATE_BYTES_MAX: u64 = 2 * limits::CAPACITY_MAX as u64;
 /// Maximum number of queued proposals. Beyond that, members receive a busy response.
 const PROPOSALS_MAX: usize = 1024;
-type Metrics = RaftMetrics<DiskId, BasicNode>;
+type Metrics = RaftMetrics<TypeConfig>;
 /// Sends the response to the caller.
 type Respond = Box<dyn FnOnce(Bytes) + Send>;
 
 /// The state of a Raft group, shared by all its tasks.
-pub(crate) struct RaftGroup<M> {
+pub(crate) struct RaftGroup<M: Member> {
     pub(crate) group: u32,
     setup: Setup,
     member: M,
     pub(crate) own: DiskId,
     disk: Disk,
     log: Log,
-    pub(crate) raft: Raft,
+    pub(crate) raft: Raft<TypeConfig, StateMachine<M>>,
     shared: Arc<SharedState>,
     network: VoterNetwork<M>,
     proposals: mpsc::Sender<Proposal>,
@@ -90,8 +98,11 @@ pub(crate) struct RaftGroup<M> {
     waiting_callers: Mutex<BTreeMap<(Sender, u64), Vec<Respond>>>,
     /// A reference count: each uncommitted write holds a clone.
     pending_writes: Arc<()>,
-    /// Set during a leadership transfer: no heartbeats, no new proposals, and no campaign to win it back.
-    transfers_leadership: AtomicBool,
+    /// Set during a leadership transfer: no new proposals, and no campaign to win the leadership back.
+    successor: Mutex<Option<DiskId>>,
+    floor: Mutex<Option<VotingFloor>>,
+    /// Whether this disk has ever turned out to be an older copy.
+    was_reverted: bool,
     /// Whether this member's topics layer is known to have the group's signing keys.
     has_shared_keys: AtomicBool,
     callers: Callers,
@@ -111,11 +122,18 @@ pub(crate) struct RaftGroup<M> {
 fn config() -> Config {
     Config {
         cluster_name: "thane".to_owned(),
-        // Openraft's heartbeats and elections are replaced by `run_elections`: a slow disk must not delay heartbeats.
-        heartbeat_interval: 400,
-        election_timeout_min: 401,
-        election_timeout_max: 402,
+        heartbeat_interval: 100,
+        // Openraft would campaign an election timeout after the lease has expired, which doubles the time of a failover.
+        // `run_elections` decides when to campaign, so these two only set the lease, to just under `ELECTION_TIMEOUT`.
         enable_elect: false,
+        election_timeout_min: 379,
+        election_timeout_max: 380,
+        // A leader that gets no responses falls silent, so that the followers can elect one that they can reach.
+        quorum_loss_probe_interval: Some(760),
+        broadcast_submitted_on_append: Some(true),
+        // The defaults allocate megabytes for each group.
+        api_channel_size: Some(1024),
+        notification_channel_size: Some(1024),
         install_snapshot_timeout: 10_000,
         max_payload_entries: 1024,
         replication_lag_threshold: u64::MAX,
@@ -123,6 +141,10 @@ fn config() -> Config {
         max_in_snapshot_log_to_keep: u64::MAX,
         ..Config::default()
     }
+}
+
+fn stopped(reason: impl Display) -> Error {
+    Error::unavailable(reason.to_string())
 }
 
 impl<M: Member> RaftGroup<M> {
@@ -140,8 +162,8 @@ impl<M: Member> RaftGroup<M> {
         let load = {
             let (member, disk, content) = (member.clone(), disk.clone(), Arc::clone(content));
             move || {
-                let own = (!member.has_bug(PlantedBug::ResumesTerm)).then_some(own);
-                let log = Log::open(group, own, disk.clone(), &content)?;
+                let mut log = Log::open(group, own, disk.clone(), &content)?;
+                log.reports_early = member.has_bug(PlantedBug::CountsUnsynced);
                 StateMachine::open(group, member, (disk, log.clone()), &content).map(|it| (log, it))
             }
         };
@@ -150,10 +172,11 @@ impl<M: Member> RaftGroup<M> {
         let shared = Arc::clone(&state_machine.shared);
         let network =
             VoterNetwork { group, member: member.clone(), last_contact: Arc::new(LastContact::default()) };
-        let replication = Replication { network: network.clone(), log: log.clone() };
+        let replication =
+            Replication { network: network.clone(), log: log.clone(), shared: Arc::clone(&shared) };
         let raft = Raft::new(own, Arc::new(config()), replication, log.clone(), state_machine)
             .await
-            .map_err(|error| Error::unavailable(error.to_string()))?;
+            .map_err(stopped)?;
         let (proposals, waiting) = mpsc::channel(PROPOSALS_MAX);
         let raft_group = Arc::new(Self {
             group,
@@ -168,7 +191,9 @@ impl<M: Member> RaftGroup<M> {
             proposals,
             waiting_callers: Mutex::default(),
             pending_writes: Arc::default(),
-            transfers_leadership: AtomicBool::new(false),
+            successor: Mutex::default(),
+            floor: Mutex::default(),
+            was_reverted: reverted_id(content).is_some(),
             has_shared_keys: AtomicBool::new(false),
             callers: Callers::default(),
             keys: KeysState::default(),
@@ -183,6 +208,7 @@ impl<M: Member> RaftGroup<M> {
         tasks.spawn(Arc::clone(&raft_group).serve_voters());
         tasks.spawn(Arc::clone(&raft_group).serve_members());
         tasks.spawn(Arc::clone(&raft_group).order(waiting));
+        tasks.spawn(Arc::clone(&raft_group).learn_voting_floor());
         tasks.spawn(Arc::clone(&raft_group).run_elections());
         tasks.spawn(Arc::clone(&raft_group).step_down_if_unreachable());
         tasks.spawn(Arc::clone(&raft_group).maintain());
@@ -198,8 +224,8 @@ impl<M: Member> RaftGroup<M> {
     }
 
     /// Reads the metrics without copying them. The closure blocks Raft, so keep it short.
-    fn with_metrics<T>(&self, read: impl FnOnce(&Metrics) -> T) -> T {
-        read(&self.raft.metrics().borrow())
+    pub(crate) fn with_metrics<T>(&self, read: impl FnOnce(&Metrics) -> T) -> T {
+        read(&self.raft.metrics().borrow_watched())
     }
 
     fn give_up(&self, why: String) {
@@ -212,9 +238,8 @@ impl<M: Member> RaftGroup<M> {
         let (mut server, mut given_up) = (self.raft.server_metrics(), self.given_up.subscribe());
         tokio::select! {
             biased;
-            () = async { _ = server.wait_for(|_| false).await } => {}
+            () = async { while server.changed().await.is_ok() {} } => {}
             () = async { _ = given_up.wait_for(Option::is_some).await } => {}
-            error = self.log.failure() => return error.to_string(),
         }
         let fatal = self.metrics().running_state.err().map(|fatal| fatal.to_string());
         fatal.or_else(|| given_up.borrow().clone()).unwrap_or_else(|| "Raft has stopped".to_owned())
@@ -241,7 +266,18 @@ impl<M: Member> RaftGroup<M> {
     }
 
     fn leads(&self, metrics: &Metrics) -> bool {
-        metrics.current_leader == Some(self.own) && metrics.state.is_leader()
+        metrics.state.is_leader() && self.leader(metrics) == Some(self.own)
+    }
+
+    /// The leader that this voter knows. Raft's metrics do not change while it waits for its disk to save a vote.
+    fn leader(&self, metrics: &Metrics) -> Option<DiskId> {
+        let later =
+            self.network.last_contact.latest_leader().filter(|leader| *leader > metrics.vote.leader_id);
+        later.map(|leader| leader.node_id).or(metrics.current_leader)
+    }
+
+    fn term(&self) -> u64 {
+        self.with_metrics(|metrics| metrics.current_term)
     }
 
     async fn serve_voters(self: Arc<Self>) {
@@ -259,6 +295,9 @@ impl<M: Member> RaftGroup<M> {
                     Ok((to, _)) if to != ANY_DISK && to != raft_group.own => {
                         VoterResponse::Failed("this voter's disk has been replaced".to_owned())
                     }
+                    Ok((_, request)) if !request.is_possible() => {
+                        VoterResponse::Failed("the request breaks the rules of Raft".to_owned())
+                    }
                     Ok((_, request)) if !raft_group.may_call(&by, &request).await => {
                         VoterResponse::Failed(format!("{by} is not a known voter"))
                     }
@@ -271,70 +310,46 @@ impl<M: Member> RaftGroup<M> {
     }
 
     async fn handle_in_time(self: &Arc<Self>, by: &str, request: VoterRequest) -> VoterResponse {
-        if let Ok(response) = timeout(HANDLER_TIMEOUT, self.handle(by, request)).await {
-            return response;
+        // Installing a large snapshot takes longer.
+        let size =
+            if let VoterRequest::SnapshotPart { size, .. } = request { size.min(STATE_BYTES_MAX) } else { 0 };
+        let time_limit = HANDLER_TIMEOUT * (1 + size / limits::DEFAULT_CAPACITY as u64) as u32;
+        if let Ok(response) = timeout(time_limit, self.handle(by, request)).await {
+            return response.unwrap_or_else(|error| VoterResponse::Failed(error.to_string()));
         }
-        let why = format!("no response within {HANDLER_TIMEOUT:?}");
+        let why = format!("no response within {time_limit:?}");
         if self.disk.busy_for() < DISK_TIMEOUT {
             self.give_up(why.clone());
         }
         VoterResponse::Failed(why)
     }
 
-    async fn handle(self: &Arc<Self>, by: &str, request: VoterRequest) -> VoterResponse {
-        let term = self.raft.metrics().borrow().current_term;
-        let failed = |error| VoterResponse::Failed(error);
-        match request {
-            VoterRequest::AppendEntries(request) => {
-                if request.vote.leader_id.term >= term {
-                    self.network.last_contact.heard_from_leader();
-                }
-                let last = request.entries.last().map(|entry| entry.log_id).or(request.prev_log_id);
-                let response = self.raft.append_entries(request).await;
-                if let Some(last) = last.filter(|_| !self.member.has_bug(PlantedBug::AcknowledgesUnsynced))
-                    && let Err(error) = self.log.synced(last.index).await
-                {
-                    return failed(error.to_string());
-                }
-                response.map_or_else(|error| failed(error.to_string()), VoterResponse::AppendEntries)
-            }
-            VoterRequest::Vote(request) => {
-                self.vote(request).await.map_or_else(|error| failed(error.to_string()), VoterResponse::Vote)
-            }
-            VoterRequest::InstallSnapshot { vote, meta, state } => {
-                self.network.last_contact.heard_from_leader();
-                let snapshot = Snapshot { meta, snapshot: Box::new(state) };
-                let installed = self.raft.install_full_snapshot(vote, snapshot).await;
-                installed.map_or_else(
-                    |error| failed(error.to_string()),
-                    |response| VoterResponse::InstallSnapshot(response.vote),
-                )
-            }
+    async fn handle(self: &Arc<Self>, by: &str, request: VoterRequest) -> Result<VoterResponse, Error> {
+        if let Some(vote) = request.leader()
+            && self.with_metrics(|metrics| vote.leader_id >= metrics.vote.leader_id)
+        {
+            self.ensure_same_history(by, &request)?;
+            self.network.last_contact.saw_leader(vote.leader_id);
+            self.network.last_contact.heard_from_leader();
+        }
+        Ok(match request {
+            VoterRequest::AppendEntries(request) => VoterResponse::AppendEntries(self.append(request).await?),
+            VoterRequest::Vote(request) => VoterResponse::Vote(self.vote(request).await?),
+            VoterRequest::InstallSnapshot { vote, meta, state } => self.install(vote, meta, state).await?,
             VoterRequest::SnapshotPart { vote, meta, offset, size, part } => {
-                self.network.last_contact.heard_from_leader();
-                match self.assemble(&meta.snapshot_id, offset, size, &part) {
-                    Ok(None) => VoterResponse::Yes,
-                    Ok(Some(state)) => {
-                        let installed = self
-                            .raft
-                            .install_full_snapshot(vote, Snapshot { meta, snapshot: Box::new(state) })
-                            .await;
-                        installed.map_or_else(
-                            |error| failed(error.to_string()),
-                            |response| VoterResponse::InstallSnapshot(response.vote),
-                        )
-                    }
-                    Err(error) => failed(error.to_string()),
+                match self.assemble(&meta.snapshot_id, offset, size, &part)? {
+                    Some(state) => self.install(vote, meta, state).await?,
+                    None => VoterResponse::Yes,
                 }
             }
-            VoterRequest::Heartbeat { term: theirs } => {
-                if theirs >= term {
+            VoterRequest::Heartbeat { term } => {
+                if term >= self.term() {
                     self.network.last_contact.heard_from_leader();
                 }
                 VoterResponse::Yes
             }
             VoterRequest::PreVote { last } => {
-                if self.would_vote(last).await {
+                if self.would_vote(last).await? {
                     VoterResponse::Yes
                 } else {
                     VoterResponse::No
@@ -349,20 +364,33 @@ impl<M: Member> RaftGroup<M> {
                     commands: LOG_VERSION,
                 }
             }
-            VoterRequest::TimeoutNow => {
-                tokio::spawn(Arc::clone(self).campaign());
-                VoterResponse::Yes
-            }
+            VoterRequest::Campaign | VoterRequest::TimeoutNow => self.take_over(by).await?,
+            VoterRequest::EndLease { term } => self.end_lease(term).await?,
             VoterRequest::CallBack => self.call_back(by).await,
-            VoterRequest::EndLease { term } => self.end_lease(term).await,
-            VoterRequest::Campaign => {
-                if !self.leads(&self.metrics()) {
-                    // `failed` reports any error.
-                    _ = self.raft.trigger().elect().await;
-                }
-                VoterResponse::Yes
+            VoterRequest::Progress => {
+                VoterResponse::Progress { last: self.log.last(), committed: self.log.committed() }
             }
-        }
+            VoterRequest::Retire => self.retire(by).await?,
+        })
+    }
+
+    async fn append(
+        &self,
+        request: AppendEntriesRequest<TypeConfig>,
+    ) -> Result<AppendEntriesResponse, Error> {
+        Ok(match self.raft.append_entries(request).await.map_err(stopped)? {
+            Ok(_) => AppendEntriesResponse::Success,
+            Err(AppendError::Conflict { .. }) => AppendEntriesResponse::Conflict,
+            Err(AppendError::HigherVote(vote)) => AppendEntriesResponse::HigherVote(vote),
+        })
+    }
+
+    async fn install(&self, vote: Vote, meta: SnapshotMeta, state: Bytes) -> Result<VoterResponse, Error> {
+        let state = self.member.offload(|| ReceivedState::decode(state)).await;
+        let state = state.map_err(|error| Error::invalid(format!("the snapshot cannot be read: {error}")))?;
+        let snapshot = Snapshot { meta: meta.into(), snapshot: Some(state) };
+        let response = self.raft.install_full_snapshot(vote, snapshot).await.map_err(stopped)?;
+        Ok(VoterResponse::InstallSnapshot(response.vote))
     }
 
     /// Adds a part to the incoming snapshot, and returns the whole state when it is complete.

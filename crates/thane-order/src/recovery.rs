@@ -3,8 +3,8 @@
 use std::collections::BTreeMap;
 use std::path::Path;
 
+use openraft::BasicNode;
 use openraft::entry::EntryPayload;
-use openraft::{BasicNode, LeaderId, LogId, Membership, Vote};
 use thane_wire::DecodeError;
 use thane_wire::wire;
 
@@ -15,11 +15,14 @@ use crate::log::{COMMITTED, PURGED, VOTE};
 use crate::sequencer::Sequencer;
 use crate::service::{SETUP, identity, identity_row, random_disk_id};
 use crate::state_machine::{SNAPSHOT, StoredSnapshot};
-use crate::types::{DiskId, Entry, SnapshotMeta};
+use crate::types::{DiskId, Entry, LogId, Membership, SnapshotMeta, Vote, leader_id};
 
 /// Minimum term of a recovered log. A recovery skips this many terms, so that its term is above any term that a lost
 /// voter may have started.
 pub(crate) const RECOVERED_TERM_MIN: u64 = 1 << 20;
+
+/// The row with the ID of a disk that was restored from an older copy.
+pub(crate) const REVERTED: &str = "reverted";
 
 /// The state of a recovered voter.
 #[derive(Debug, Clone, PartialEq, Eq)]
@@ -71,7 +74,7 @@ pub fn voter_name(folder: &Path) -> Option<String> {
     // Opening a missing file would create it.
     let content = folder.join(crate::disk::FILE).exists().then(|| File::open(folder))?.ok()?.read().ok()?;
     let (own, _) = identity(&content).ok()??;
-    let name_in = |members: &Membership<DiskId, BasicNode>| Some(members.get_node(&own)?.addr.clone());
+    let name_in = |members: &Membership| Some(members.get_node(&own)?.addr.clone());
     let in_log = content.log.values().rev().find_map(|entry| match decode::<Entry>(entry).ok()?.payload {
         EntryPayload::Membership(members) => name_in(&members),
         _ => None,
@@ -88,7 +91,7 @@ pub fn voter_name(folder: &Path) -> Option<String> {
 fn lacks_snapshot(content: &Content, groups: u32) -> Result<bool, DecodeError> {
     for group in 0..groups {
         let log_id = |name: &str| {
-            content.state.get(&(group, name.to_owned())).map_or(Ok(None), decode::<Option<LogId<DiskId>>>)
+            content.state.get(&(group, name.to_owned())).map_or(Ok(None), decode::<Option<LogId>>)
         };
         // A snapshot starts with the ID of its last entry.
         if log_id(PURGED)?.map(|it| it.index) > log_id(SNAPSHOT)?.map(|it| it.index) {
@@ -98,15 +101,21 @@ fn lacks_snapshot(content: &Content, groups: u32) -> Result<bool, DecodeError> {
     Ok(false)
 }
 
-/// Clears a disk that is [missing a snapshot](lacks_snapshot) and gives it a new ID, so that it rejoins its groups as a
-/// new node. Such a disk never bootstraps a log.
+/// Returns the ID that this disk had when it turned out to be an older copy, if that has ever happened.
+pub(crate) fn reverted_id(content: &Content) -> Option<DiskId> {
+    wire::decode(content.state.get(&(0, REVERTED.to_owned()))?).ok()
+}
+
+/// Clears a disk that is [missing a snapshot](lacks_snapshot) or [was reverted](reverted_id), and gives it a new ID, so
+/// that it rejoins its groups as a new node. Such a disk never bootstraps a log.
 pub(crate) fn reset_incomplete_disk(content: &mut Content) -> Result<Vec<Write>, DiskError> {
-    let Some((_, groups)) = identity(content)? else { return Ok(Vec::new()) };
-    if !lacks_snapshot(content, groups)? {
+    let Some((own, groups)) = identity(content)? else { return Ok(Vec::new()) };
+    let is_reverted = reverted_id(content) == Some(own);
+    if !is_reverted && !lacks_snapshot(content, groups)? {
         return Ok(Vec::new());
     }
     let disk = random_disk_id(&thane::Host::default())?;
-    let nowhere = encode(&None::<LogId<DiskId>>);
+    let nowhere = encode(&None::<LogId>);
     let empty = StoredSnapshot { meta: SnapshotMeta::default(), state: Sequencer::default().encode() };
     let set = |group, name, value| Write::Set { group, name, value };
     let mut writes = vec![set(0, SETUP, identity_row(disk, groups))];
@@ -115,17 +124,26 @@ pub(crate) fn reset_incomplete_disk(content: &mut Content) -> Result<Vec<Write>,
             Write::Remove { group, from: 0, until: u64::MAX },
             set(group, PURGED, nowhere.clone()),
             set(group, COMMITTED, nowhere.clone()),
-            set(group, VOTE, encode(&Vote::<DiskId>::default())),
+            set(group, VOTE, encode(&Vote::new(0, 0))),
             set(group, SNAPSHOT, wire::encode(&empty).into()),
         ]);
     }
     for write in &writes {
         content.apply(write);
     }
+    let cause = if is_reverted {
+        "its disk was restored from an older copy"
+    } else {
+        "it stopped while writing them to disk"
+    };
     tracing::warn!(target: "thane::order", kind = "order_disk_incomplete", "this voter is missing committed \
-         entries, because it stopped while writing them to disk; waiting for the other voters to re-add it as a \
+         entries, because {cause}; waiting for the other voters to re-add it as a \
          new voter");
     Ok(writes)
+}
+
+pub(crate) fn sole_member(own: DiskId, name: &str) -> Membership {
+    BTreeMap::from([(own, BasicNode::new(name))]).into()
 }
 
 /// Returns the index of a group's last entry, and the writes that make this disk its only voter. Returns `None` if the
@@ -137,7 +155,7 @@ fn sole_voter(
     name: &str,
 ) -> Result<Option<(u64, Vec<Write>)>, DecodeError> {
     let state = |name: &str| content.state.get(&(group, name.to_owned()));
-    let purged = state(PURGED).map_or(Ok(None), decode)?;
+    let purged = state(PURGED).map_or(Ok(None), decode::<Option<LogId>>)?;
     let last = content.log.range((group, 0)..(group + 1, 0)).next_back();
     let last = match last {
         // An entry starts with its ID.
@@ -145,14 +163,12 @@ fn sole_voter(
         None => purged,
     };
     let Some(last) = last else { return Ok(None) };
-    let vote = state(VOTE).map(decode::<Vote<DiskId>>).transpose()?.map_or(0, |vote| vote.leader_id.term);
+    let vote = state(VOTE).map(decode::<Vote>).transpose()?.map_or(0, |vote| vote.leader_id.term);
     let term = vote.max(last.leader_id.term) + RECOVERED_TERM_MIN;
-    let nodes: BTreeMap<_, _> = [(own, BasicNode::new(name))].into();
-    let members = Membership::new(vec![[own].into()], nodes);
     let index = last.index + 1;
     let entry = Entry {
-        log_id: LogId::new(LeaderId::new(term, own), index),
-        payload: EntryPayload::Membership(members),
+        log_id: LogId::new(leader_id(term, own), index),
+        payload: EntryPayload::Membership(sole_member(own, name)),
     };
     let writes = vec![
         Write::Entry { group, index, entry: encode(&entry) },

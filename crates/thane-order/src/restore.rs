@@ -3,15 +3,15 @@
 //! Only voters have this state. Other members never see the upload. They load the result as a snapshot, which every release can do.
 
 use bytes::Bytes;
-use thane::consistent::{ConsistentStore, Epoch, KeysBackup, RestoreStep, Why, limits};
+use thane::consistent::{ConsistentStore, Epoch, KeysBackup, RestoreStep, Why};
 use thane::topics::authority::KEYS_TOPIC;
 use thane_wire::wire::{Unbounded, wire};
 
 use crate::sequencer::Sequencer;
 use crate::types::LogCommand;
 
-/// Maximum size of an upload. An encoded key is smaller than the size that it counts toward the store's capacity.
-const UPLOAD_BYTES_MAX: u64 = limits::BYTES_MAX as u64 + 1024;
+/// How much larger than the store's capacity an upload may be. An encoded key is smaller than the size that it counts as.
+const UPLOAD_HEADER_BYTES: u64 = 1024;
 /// An upload that has made no progress for this long is discarded.
 const ABANDONED_AFTER_MS: u64 = 10 * 60 * 1000;
 
@@ -47,10 +47,16 @@ impl Upload {
     }
 
     /// Applies any log entry. Repeated and misplaced steps are ignored.
-    pub(crate) fn apply(&mut self, command: &LogCommand) -> Option<Committed> {
+    pub(crate) fn apply(
+        &mut self,
+        command: &LogCommand,
+        capacity: impl FnOnce() -> usize,
+    ) -> Option<Committed> {
         match command {
             LogCommand::Restore { time, step: RestoreStep::Part { id, offset, bytes } } => {
-                if *offset == self.received(*id) && offset + bytes.len() as u64 <= UPLOAD_BYTES_MAX {
+                if *offset == self.received(*id)
+                    && offset + bytes.len() as u64 <= capacity() as u64 + UPLOAD_HEADER_BYTES
+                {
                     if *offset == 0 {
                         self.parts.clear();
                     }
@@ -70,7 +76,7 @@ impl Upload {
                     *self = Self::default();
                 }
             }
-            LogCommand::Key { .. } => {}
+            LogCommand::Key { .. } | LogCommand::Resize { .. } => {}
         }
         None
     }

@@ -125,6 +125,10 @@ impl Sequencer {
             LogCommand::Order { time, .. } | LogCommand::DecideLarge { time, .. } => {
                 self.time = self.time.max(*time);
             }
+            LogCommand::Resize { time, own, above } => {
+                self.time = self.time.max(*time);
+                batches.insert(KEYS_TOPIC, self.decide(group, entry, std::slice::from_ref(own), *above));
+            }
             LogCommand::Decide { time, own, above, .. } => {
                 self.time = self.time.max(*time);
                 if !own.is_empty() {

@@ -271,7 +271,7 @@ async fn bootstrap<M: Member>(member: M, own: DiskId, setup: Setup, raft_groups:
     let mut remembers = false;
     loop {
         let is_open = |raft_group: &&Arc<RaftGroup<M>>| {
-            raft_group.raft.metrics().borrow().membership_config.membership().nodes().next().is_none()
+            raft_group.with_metrics(|metrics| metrics.membership_config.membership().nodes().next().is_none())
         };
         let open: Vec<_> = raft_groups.iter().filter(is_open).collect();
         let Some(first) = open.first() else { return member.suspend_publishing(None) };

@@ -10,6 +10,8 @@ mod intruder;
 mod keys;
 mod proposers;
 mod publishers;
+mod reverted;
+mod slow_disks;
 mod transfer;
 mod unsynced;
 mod views;
@@ -57,7 +59,7 @@ struct Run {
 async fn fault(world: &Arc<World>, rng: &mut SimRng, may_lose_a_disk: &mut bool) {
     let name = world.members[rng.below(world.members.len())];
     let while_it_lasts = Duration::from_millis(rng.between(50, 3000) as u64);
-    let what = rng.below(24);
+    let what = rng.below(27);
     world.note(&|| format!("fault {what} at {name} for {while_it_lasts:?}"));
     match what {
         0..=2 => {
@@ -135,16 +137,14 @@ async fn fault(world: &Arc<World>, rng: &mut SimRng, may_lose_a_disk: &mut bool)
                 world.cut_off(None);
             }
         }
-        21 => {
-            // The leader's entries reach only one follower, so its successor may either commit or overwrite them.
-            let leader = leader(world).await.map_or(name.to_owned(), |it| it.0);
-            let others: Vec<_> = world.members.iter().copied().filter(|it| *it != name).collect();
-            world.cut(&[&leader], &others);
-            world.cut(world.members, &[&leader]);
-            tokio::time::sleep(while_it_lasts).await;
-            world.heal();
-        }
+        21 => reach_one_follower(world, name, while_it_lasts).await,
         22 => firewall_leader(world, while_it_lasts * 2).await,
+        23 if *may_lose_a_disk && is_whole(world).await => {
+            *may_lose_a_disk = false;
+            reverted::revert_after(world, name, while_it_lasts).await;
+        }
+        24 => slow_disks::hang_leader(world, while_it_lasts * 2).await,
+        25 => world.suspend(name, while_it_lasts * 2).await,
         _ => {
             world.lose(rng.unit() * 0.3);
             tokio::time::sleep(while_it_lasts).await;
@@ -152,6 +152,16 @@ async fn fault(world: &Arc<World>, rng: &mut SimRng, may_lose_a_disk: &mut bool)
         }
     }
     tokio::time::sleep(Duration::from_millis(rng.between(0, 1500) as u64)).await;
+}
+
+/// The leader's entries reach only one follower, so its successor may either commit or overwrite them.
+async fn reach_one_follower(world: &Arc<World>, name: &str, duration: Duration) {
+    let leader = leader(world).await.map_or(name.to_owned(), |it| it.0);
+    let others: Vec<_> = world.members.iter().copied().filter(|it| *it != name).collect();
+    world.cut(&[&leader], &others);
+    world.cut(world.members, &[&leader]);
+    tokio::time::sleep(duration).await;
+    world.heal();
 }
 
 /// The other voters cannot connect to the leader.
@@ -197,7 +207,7 @@ async fn leader(world: &Arc<World>) -> Option<(String, Vec<Voter>)> {
 /// lose its disk, because a change that leaves two voters needs both to complete.
 async fn is_whole(world: &Arc<World>) -> bool {
     let has_all = |voter: &Voter| {
-        let is_settled = world.disk(&voter.name).voter_sets() == 1;
+        let is_settled = world.disk(&voter.name).voter_sets().len() == 1;
         is_settled && voter.has_vote && voter.is_reached && voter.behind.is_some_and(|lag| lag < 3)
     };
     leader(world).await.is_some_and(|(_, voters)| voters.len() >= 3 && voters.iter().all(has_all))
@@ -215,7 +225,7 @@ async fn recovers(world: &Arc<World>) -> (Vec<Wanted>, Vec<String>) {
             wrong.push(format!("{name} did not rejoin its group"));
             continue;
         }
-        if world.disk(&name).voter_sets() != 1 {
+        if world.disk(&name).voter_sets().len() != 1 {
             wrong.push(format!("{name} still knows of a change of voters that is half done"));
         }
         let until = tokio::time::Instant::now() + LEADS_WITHIN;
@@ -320,6 +330,7 @@ async fn run(seed: u64, bug: Bug, voters: Names, faults: impl AsyncFnOnce(&Arc<W
     }
     let (operations, restores) = (seen.history.len(), seen.restores);
     wrong.extend(seen.wrong());
+    wrong.extend(world.problems().into_iter().filter(|problem| problem.contains("panic")));
     wrong.extend(world.views.wrong());
     if is_to_recover {
         wrong.extend(world.views.lagging());
@@ -379,7 +390,7 @@ fn simulate_all(seeds: Range<u64>, bug: Bug) -> impl Iterator<Item = (u64, Run)>
 #[cfg_attr(debug_assertions, ignore = "long")]
 fn total_order_holds_and_no_acknowledged_message_is_lost_under_any_fault() {
     let (mut acknowledged, mut operations, mut restores) = (0, 0, 0);
-    let seeds = seeds(120);
+    let seeds = seeds(200);
     for (seed, run) in simulate_all(seeds.clone(), Bug::None) {
         assert!(run.wrong.is_empty(), "THANE_SEEDS=1@{seed}: {}", run.wrong.join("\n"));
         acknowledged += run.acknowledged;
@@ -423,8 +434,6 @@ fn a_leader_that_was_cut_off_under_load_leads_again() {
     for seed in seeds(3) {
         let run = simulate_with(seed, Bug::None, leaders_cut_off);
         assert!(run.wrong.is_empty(), "THANE_SEEDS=1@{seed}: {}", run.wrong.join("\n"));
-        let run = simulate_with(seed, Bug::InVoters(PlantedBug::WaitsForever), leaders_cut_off);
-        assert!(!run.wrong.is_empty(), "THANE_SEEDS=1@{seed}: the planted bug was not caught");
     }
 }
 
@@ -453,14 +462,12 @@ fn planted_bugs_are_caught() {
 
 #[test]
 fn a_large_message_crosses_slow_links_and_small_messages_follow() {
-    let gets_through = async |bug| {
-        let (world, mut publisher) = three_voters(bug).await;
+    in_virtual_time(async {
+        let (world, mut publisher) = three_voters(Bug::None).await;
         world.slow_lines(1_000_000);
-        publisher.publish(vec![("x".repeat(900_000), Authority::Required)]).await
-            && publisher.commits("second").await
-    };
-    assert!(in_virtual_time(gets_through(Bug::None)));
-    assert!(!in_virtual_time(gets_through(Bug::InVoters(PlantedBug::SendsCopies))));
+        assert!(publisher.publish(vec![("x".repeat(900_000), Authority::Required)]).await);
+        assert!(publisher.commits("second").await);
+    });
 }
 
 #[test]
@@ -510,7 +517,7 @@ async fn three_voters(bug: Bug) -> (Arc<World>, Publisher) {
 }
 
 #[test]
-fn a_leader_that_removed_itself_and_failed_gives_the_others_its_vote() {
+fn a_leader_that_removed_itself_and_failed_does_not_block_the_others() {
     let goes_on = async |bug| {
         let (world, mut publisher) = three_voters(bug).await;
         change(&world, Change::Lead("b".to_owned())).await;
@@ -519,23 +526,21 @@ fn a_leader_that_removed_itself_and_failed_gives_the_others_its_vote() {
             let world = Arc::clone(&world);
             async move { change(&world, Change::Remove("b".to_owned())).await }
         });
-        // Wait until the entry that completes the change is on its own disk only.
-        for sets in [2, 1] {
-            while world.disk("b").voter_sets() != sets {
-                tokio::time::sleep(Duration::from_micros(100)).await;
-            }
+        world.disk("a").slow(Duration::from_secs(1));
+        while world.disk("b").voter_sets() != [1] {
+            tokio::time::sleep(Duration::from_micros(100)).await;
         }
         world.crash("a");
+        world.disk("a").slow(Duration::ZERO);
         tokio::time::sleep(Duration::from_millis(100)).await;
         world.crash("b");
-        assert_eq!(["a", "b"].map(|name| world.disk(name).voter_sets()), [2, 1], "only b has the entry");
+        assert_eq!(["a", "b"].map(|name| world.disk(name).voter_sets()), [[2], [1]], "only b has the entry");
         removal.await.expect("the operator gets a response");
         world.start("a");
         world.start("b");
         publisher.commits("second").await
     };
     assert!(in_virtual_time(goes_on(Bug::None)));
-    assert!(!in_virtual_time(goes_on(Bug::InVoters(PlantedBug::KeepsItsVote))));
 }
 
 /// Random faults can take hundreds of runs to reach this state.
@@ -546,15 +551,15 @@ fn a_new_leader_completes_a_change_that_its_predecessor_left_half_done() {
         change(&world, Change::Lead("a".to_owned())).await;
         // The change cannot proceed until `b` has synced its first entry.
         world.disk("b").slow(Duration::from_millis(300));
-        let operator = Arc::clone(&world);
-        let removal = tokio::spawn(async move { change(&operator, Change::Remove("c".to_owned())).await });
-        // Poll in virtual time until the leader has stored the joint configuration.
-        while world.disk("a").voter_sets() != 2 {
+        // Replacing a disk takes joint consensus.
+        world.crash("c");
+        world.disk("c").replace();
+        world.start("c");
+        while world.disk("a").voter_sets().len() != 2 {
             tokio::time::sleep(Duration::from_millis(1)).await;
         }
         // Long enough for the entry to reach the followers, but shorter than `b`'s sync.
         tokio::time::sleep(Duration::from_millis(50)).await;
-        removal.abort();
         world.crash("a");
         world.disk("b").slow(Duration::ZERO);
         world.start("a");

@@ -2,15 +2,18 @@
 //! ordered messages to this member's topics layer, and manages snapshots.
 
 use std::collections::{BTreeMap, VecDeque};
-use std::sync::atomic::{AtomicBool, Ordering};
+use std::io;
+use std::sync::atomic::{AtomicBool, AtomicUsize, Ordering};
 use std::sync::{Arc, Mutex, MutexGuard};
 use std::time::Duration;
 
 use bytes::Bytes;
+use futures_util::{Stream, TryStreamExt as _};
+use openraft::RaftSnapshotBuilder;
 use openraft::entry::EntryPayload;
-use openraft::storage::{RaftStateMachine, Snapshot};
-use openraft::{AnyError, RaftSnapshotBuilder, StorageError, StorageIOError};
-use thane::consistent::{Replica, Why};
+use openraft::storage::{EntryResponder, RaftStateMachine};
+use openraft::type_config::alias::{SnapshotMetaOf, SnapshotOf};
+use thane::consistent::{ConsistentStore, Replica, Why};
 use thane::sync::lock;
 use thane::topics::authority::{Reply, Request};
 use thane_wire::DecodeError;
@@ -22,8 +25,8 @@ use crate::group_state::{GroupState, take_commands};
 use crate::log::Log;
 use crate::member::Member;
 use crate::restore::{Committed, Upload};
-use crate::sequencer::{Outcome, Sequencer};
-use crate::types::{DiskId, Entry, LogId, SnapshotMeta, StoredMembership, TypeConfig};
+use crate::sequencer::Sequencer;
+use crate::types::{LogId, SnapshotMeta, StoredMembership, TypeConfig};
 
 pub(crate) const SNAPSHOT: &str = "snapshot";
 /// A pause after each batch, which applies backpressure while other members are behind.
@@ -40,6 +43,23 @@ type Unpersisted = (LogId, Vec<(u64, u64)>);
 /// A copy of the state at one entry. It shares the memory of the values with the live state.
 type Capture = (SnapshotMeta, Arc<GroupState>);
 
+/// The contents of a snapshot from the leader. A voter's own snapshots have none: keeping them would double its memory, and
+/// it sends its current state instead.
+pub(crate) type SnapshotData = Option<ReceivedState>;
+pub(crate) type Snapshot = SnapshotOf<TypeConfig, SnapshotData>;
+
+#[derive(Debug)]
+pub(crate) struct ReceivedState {
+    encoded: Bytes,
+    state: GroupState,
+}
+
+impl ReceivedState {
+    pub(crate) fn decode(encoded: Bytes) -> Result<Self, DecodeError> {
+        Ok(Self { state: GroupState::decode(&encoded)?, encoded })
+    }
+}
+
 /// The part of the state machine that the other tasks of the group read.
 #[derive(Debug, Default)]
 pub(crate) struct SharedState {
@@ -55,7 +75,9 @@ pub(crate) struct SharedState {
     /// Entries whose messages this member's topics layer may not have persisted yet.
     unpersisted: Mutex<VecDeque<Unpersisted>>,
     /// The last applied entry and membership. The lock is held while the state changes.
-    applied: tokio::sync::Mutex<SnapshotMeta>,
+    applied: tokio::sync::Mutex<SnapshotMetaOf<TypeConfig>>,
+    /// The size of the snapshot on disk.
+    pub(crate) saved_bytes: AtomicUsize,
     /// The state that the next snapshot will save.
     next_snapshot: Mutex<Option<Capture>>,
 }
@@ -86,13 +108,19 @@ impl SharedState {
         }
     }
 
-    /// Replaces the state with the contents of a snapshot, and returns them.
-    fn install(&self, state: &[u8]) -> Result<Arc<GroupState>, DecodeError> {
-        let state = GroupState::decode(state)?;
-        let GroupState { sequencer, keys, upload } = state.clone();
-        (*self.sequencer(), *self.upload()) = (sequencer, upload);
+    fn install(&self, GroupState { sequencer, keys, upload }: GroupState) {
+        *self.sequencer() = sequencer;
+        *self.upload() = upload;
         self.replica.install(keys);
-        Ok(Arc::new(state))
+    }
+
+    /// Returns a copy of the applied state.
+    pub(crate) async fn capture(self: &Arc<Self>, member: &impl Member) -> Capture {
+        let applied = self.applied.lock().await;
+        let shared = Arc::clone(self);
+        let keys = member.offload(move || shared.replica.read(Clone::clone)).await;
+        let state = GroupState { keys, sequencer: self.sequencer().clone(), upload: self.upload().clone() };
+        (applied.clone().into(), Arc::new(state))
     }
 
     /// Topics with messages that may not be persisted yet.
@@ -119,13 +147,8 @@ impl SharedState {
     /// Copies the state for the next snapshot, unless an earlier copy is still waiting. Returns whether it can be saved.
     pub(crate) async fn prepare_snapshot(self: &Arc<Self>, member: &impl Member) -> bool {
         if lock(&self.next_snapshot).is_none() {
-            let (applied, shared) = (self.applied.lock().await, Arc::clone(self));
-            let keys = member.offload(move || shared.replica.read(Clone::clone)).await;
-            let state =
-                GroupState { keys, sequencer: self.sequencer().clone(), upload: self.upload().clone() };
-            let snapshot_id = applied.last_log_id.map_or_else(String::new, |log_id| log_id.to_string());
-            *lock(&self.next_snapshot) =
-                Some((SnapshotMeta { snapshot_id, ..applied.clone() }, Arc::new(state)));
+            let capture = self.capture(member).await;
+            *lock(&self.next_snapshot) = Some(capture);
         }
         lock(&self.next_snapshot).as_ref().is_some_and(|capture| self.can_save(capture))
     }
@@ -148,8 +171,8 @@ pub(crate) struct StateMachine<M> {
     saving: Arc<SnapshotLock>,
 }
 
-/// The latest snapshot on disk.
-type SharedSnapshot = Arc<Mutex<Option<Capture>>>;
+/// The position of the latest snapshot on disk.
+type SharedSnapshot = Arc<Mutex<Option<SnapshotMeta>>>;
 /// Serializes snapshot writes, so that an older snapshot never replaces a newer one on disk.
 type SnapshotLock = tokio::sync::Mutex<()>;
 
@@ -176,9 +199,10 @@ impl<M: Member> StateMachine<M> {
         let (mut shared, mut snapshot) = (SharedState::default(), None);
         if let Some(bytes) = content.state.get(&(group, SNAPSHOT.to_owned())) {
             let StoredSnapshot { meta, state } = wire::decode(bytes)?;
-            snapshot = Some((meta.clone(), shared.install(&state)?));
-            log.saved(Ok(meta.last_log_id));
-            *shared.applied.get_mut() = meta;
+            shared.install(GroupState::decode(&state)?);
+            *shared.saved_bytes.get_mut() = state.len();
+            *shared.applied.get_mut() = meta.clone().into();
+            snapshot = Some(meta);
         }
         let (shared, snapshot) = (Arc::new(shared), Arc::new(Mutex::new(snapshot)));
         Ok(Self { group, member, disk, shared, log, snapshot, saving: Arc::default() })
@@ -207,47 +231,47 @@ impl<M: Member> StateMachine<M> {
         }
     }
 
-    /// Writes a [`StoredSnapshot`] to disk, in the same transaction as `changes`. Returns `state`.
+    /// Writes a [`StoredSnapshot`] to disk, in the same transaction as `changes`.
     async fn save(
         &self,
-        meta: &SnapshotMeta,
+        meta: SnapshotMeta,
         state: Bytes,
         changes: impl IntoIterator<Item = Write>,
-    ) -> Result<Bytes, StorageError<DiskId>> {
-        let (head, length) = (meta.clone(), state.len());
-        let value: Bytes =
-            self.member.offload(move || wrap(|w| RaftForm::write(&head, w), state).into()).await;
-        let state = value.slice(value.len() - length..);
+    ) -> io::Result<()> {
+        self.shared.saved_bytes.store(state.len(), Ordering::Relaxed);
+        let head = meta.clone();
+        let value = self.member.offload(move || wrap(|w| RaftForm::write(&head, w), state).into()).await;
         let write = Write::Set { group: self.group, name: SNAPSHOT, value };
-        let saved = self.disk.write_and_wait([write].into_iter().chain(changes).collect()).await;
-        self.log.saved(saved.clone().map(|()| meta.last_log_id));
-        saved
-            .map(|()| state)
-            .map_err(|problem| StorageIOError::write_snapshot(None, AnyError::error(problem)).into())
+        self.disk
+            .write_and_wait([write].into_iter().chain(changes).collect())
+            .await
+            .map_err(io::Error::other)?;
+        *lock(&self.snapshot) = Some(meta);
+        Ok(())
+    }
+
+    fn saved(&self) -> Option<Snapshot> {
+        lock(&self.snapshot).clone().map(|meta| Snapshot { meta: meta.into(), snapshot: None })
     }
 }
 
-fn unreadable(error: &DecodeError) -> StorageError<DiskId> {
-    StorageIOError::read_snapshot(None, AnyError::new(error)).into()
-}
-
 impl<M: Member> RaftStateMachine<TypeConfig> for StateMachine<M> {
+    type SnapshotData = SnapshotData;
     type SnapshotBuilder = Self;
 
-    async fn applied_state(&mut self) -> Result<(Option<LogId>, StoredMembership), StorageError<DiskId>> {
+    async fn applied_state(&mut self) -> io::Result<(Option<LogId>, StoredMembership)> {
         let applied = self.shared.applied.lock().await;
         Ok((applied.last_log_id, applied.last_membership.clone()))
     }
 
-    async fn apply<I>(&mut self, entries: I) -> Result<Vec<Vec<Outcome>>, StorageError<DiskId>>
+    async fn apply<S>(&mut self, mut entries: S) -> io::Result<()>
     where
-        I: IntoIterator<Item = Entry> + Send,
-        I::IntoIter: Send,
+        S: Stream<Item = io::Result<EntryResponder<TypeConfig>>> + Unpin + Send,
     {
         let (mut outcomes, mut batches) = (Vec::new(), Vec::new());
         let known_keys = self.shared.sequencer().keys().len();
         let (mut applied, mut messages) = (self.shared.applied.lock().await, 0);
-        for entry in entries {
+        while let Some((entry, responder)) = entries.try_next().await? {
             if messages >= MESSAGES_PER_TURN {
                 messages = 0;
                 tokio::task::yield_now().await;
@@ -264,7 +288,10 @@ impl<M: Member> RaftStateMachine<TypeConfig> for StateMachine<M> {
                         self.shared.sequencer().apply(self.group, entry.log_id.index, command);
                     messages += new.iter().map(|batch| batch.payloads.len()).sum::<usize>();
                     self.shared.replica.apply(take_commands(&mut new));
-                    let committed = self.shared.upload().apply(command);
+                    let committed = self
+                        .shared
+                        .upload()
+                        .apply(command, || self.shared.replica.read(ConsistentStore::bytes_max_with_reserve));
                     if let Some(committed) = committed {
                         let shared = Arc::clone(&self.shared);
                         self.member
@@ -282,7 +309,7 @@ impl<M: Member> RaftStateMachine<TypeConfig> for StateMachine<M> {
                     batches.extend(new);
                 }
             }
-            outcomes.push(outcome);
+            outcomes.extend(responder.map(|responder| (responder, outcome)));
         }
         drop(applied);
         if self.shared.sequencer().keys().len() > known_keys {
@@ -296,55 +323,56 @@ impl<M: Member> RaftStateMachine<TypeConfig> for StateMachine<M> {
                 tokio::time::sleep(BACK_PRESSURE).await;
             }
         }
-        Ok(outcomes)
+        for (responder, outcome) in outcomes {
+            responder.send(outcome);
+        }
+        Ok(())
     }
 
     async fn get_snapshot_builder(&mut self) -> Self::SnapshotBuilder {
         self.clone()
     }
 
-    async fn begin_receiving_snapshot(&mut self) -> Result<Box<Bytes>, StorageError<DiskId>> {
-        Ok(Box::default())
-    }
-
     async fn install_snapshot(
         &mut self,
-        meta: &SnapshotMeta,
-        state: Box<Bytes>,
-    ) -> Result<(), StorageError<DiskId>> {
+        meta: &SnapshotMetaOf<TypeConfig>,
+        data: SnapshotData,
+    ) -> io::Result<()> {
+        let ReceivedState { encoded, state } =
+            data.ok_or_else(|| io::Error::other("the snapshot has no contents"))?;
         let _one_at_a_time = self.saving.lock().await;
         let mut applied = self.shared.applied.lock().await;
         // Use one transaction, so that the log and the snapshot are consistent after a crash.
         let replaced = meta.last_log_id.into_iter().flat_map(|id| self.log.purge_writes(id));
-        let (state, shared) = (self.save(meta, *state, replaced).await?, Arc::clone(&self.shared));
-        let state = self.member.offload(move || shared.install(&state)).await;
-        *lock(&self.snapshot) = Some((meta.clone(), state.map_err(|error| unreadable(&error))?));
-        (*applied, *lock(&self.shared.next_snapshot)) = (meta.clone(), None);
+        self.save(meta.clone().into(), encoded, replaced).await?;
+        let shared = Arc::clone(&self.shared);
+        self.member.offload(move || shared.install(state)).await;
+        *applied = meta.clone();
+        *lock(&self.shared.next_snapshot) = None;
         lock(&self.shared.unpersisted).clear();
         self.tell_keys().await;
         Ok(())
     }
 
-    async fn get_current_snapshot(&mut self) -> Result<Option<Snapshot<TypeConfig>>, StorageError<DiskId>> {
-        let snapshot = lock(&self.snapshot).clone();
-        let encode =
-            |(meta, state): (_, Arc<GroupState>)| Snapshot { meta, snapshot: Box::new(state.encode()) };
-        Ok(self.member.offload(move || snapshot.map(encode)).await)
+    async fn get_current_snapshot(&mut self) -> io::Result<Option<Snapshot>> {
+        Ok(self.saved())
     }
 }
 
 impl<M: Member> RaftSnapshotBuilder<TypeConfig> for StateMachine<M> {
-    /// Saves the [prepared](SharedState::prepare_snapshot) state, or else the previous snapshot again.
-    async fn build_snapshot(&mut self) -> Result<Snapshot<TypeConfig>, StorageError<DiskId>> {
+    type SnapshotData = SnapshotData;
+
+    /// Saves the [prepared](SharedState::prepare_snapshot) state, or else returns the previous snapshot.
+    async fn build_snapshot(&mut self) -> io::Result<Snapshot> {
         let _one_at_a_time = self.saving.lock().await;
         let prepared =
             lock(&self.shared.next_snapshot).clone().filter(|capture| self.shared.can_save(capture));
-        let (meta, state) = prepared.or_else(|| lock(&self.snapshot).clone()).unwrap_or_default();
-        let (encoded, state) = self.member.offload(move || (state.encode(), state)).await;
-        let encoded = self.save(&meta, encoded, []).await?;
-        lock(&self.shared.next_snapshot).take_if(|(next, _)| *next == meta);
-        let previous = lock(&self.snapshot).replace((meta.clone(), state));
-        self.member.offload(|| drop(previous)).await;
-        Ok(Snapshot { meta, snapshot: Box::new(encoded) })
+        if let Some((meta, state)) = prepared {
+            let encoded = self.member.offload(move || state.encode()).await;
+            self.save(meta, encoded, []).await?;
+            let saved = lock(&self.shared.next_snapshot).take();
+            self.member.offload(|| drop(saved)).await;
+        }
+        Ok(self.saved().unwrap_or_else(|| Snapshot { meta: SnapshotMeta::default().into(), snapshot: None }))
     }
 }

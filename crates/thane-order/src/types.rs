@@ -2,12 +2,14 @@
 //!
 //! Appending fields to a list and adding new kinds are both compatible changes.
 
+use std::fmt;
 use std::sync::Arc;
 
 use bytes::Bytes;
+use openraft::BasicNode;
 use openraft::entry::EntryPayload;
-use openraft::raft::{AppendEntriesRequest, AppendEntriesResponse, VoteRequest, VoteResponse};
-use openraft::{BasicNode, Vote};
+use openraft::raft::{AppendEntriesRequest, VoteRequest, VoteResponse};
+use openraft::type_config::alias;
 use thane::consistent::{Command, RestoreStep};
 use thane::topics::Sender;
 use thane::topics::authority::{Item, KEYS_TOPIC};
@@ -30,15 +32,41 @@ openraft::declare_raft_types!(
         R = Vec<Outcome>,
         NodeId = DiskId,
         Node = BasicNode,
-        Entry = openraft::Entry<TypeConfig>,
-        SnapshotData = Bytes,
 );
 
-pub(crate) type Entry = openraft::Entry<TypeConfig>;
-pub(crate) type LogId = openraft::LogId<DiskId>;
-pub(crate) type Raft = openraft::Raft<TypeConfig>;
-pub(crate) type StoredMembership = openraft::StoredMembership<DiskId, BasicNode>;
-pub(crate) type SnapshotMeta = openraft::SnapshotMeta<DiskId, BasicNode>;
+pub(crate) type Entry = alias::EntryOf<TypeConfig>;
+pub(crate) type LeaderId = alias::LeaderIdOf<TypeConfig>;
+pub(crate) type LogId = alias::LogIdOf<TypeConfig>;
+pub(crate) type Membership = openraft::Membership<DiskId, BasicNode>;
+pub(crate) type StoredMembership = alias::StoredMembershipOf<TypeConfig>;
+pub(crate) type Vote = alias::VoteOf<TypeConfig>;
+
+/// The ID of a term's leader or candidate.
+pub(crate) const fn leader_id(term: u64, node_id: DiskId) -> LeaderId {
+    LeaderId { term, node_id }
+}
+
+/// The position of a snapshot in the log.
+#[derive(Debug, Clone, Default, PartialEq, Eq)]
+pub(crate) struct SnapshotMeta {
+    pub(crate) last_log_id: Option<LogId>,
+    pub(crate) last_membership: StoredMembership,
+    /// Identifies the snapshot that a part belongs to.
+    pub(crate) snapshot_id: String,
+}
+
+impl From<alias::SnapshotMetaOf<TypeConfig>> for SnapshotMeta {
+    fn from(meta: alias::SnapshotMetaOf<TypeConfig>) -> Self {
+        let snapshot_id = meta.last_log_id.map_or_else(String::new, |log_id| log_id.to_string());
+        Self { last_log_id: meta.last_log_id, last_membership: meta.last_membership, snapshot_id }
+    }
+}
+
+impl From<SnapshotMeta> for alias::SnapshotMetaOf<TypeConfig> {
+    fn from(SnapshotMeta { last_log_id, last_membership, .. }: SnapshotMeta) -> Self {
+        Self { last_log_id, last_membership }
+    }
+}
 
 /// A command of the replicated state machine.
 #[derive(Debug, Clone, PartialEq, Eq)]
@@ -66,6 +94,14 @@ pub(crate) enum LogCommand {
     /// Like [`LogCommand::Decide`], but with a large transaction. Voters before [`LOG_VERSION`] 3 cannot read it: they would refuse the
     /// transaction, and so diverge from the others.
     DecideLarge { time: u64, proposals: Vec<Proposal> },
+    /// The leader's command that starts an epoch with a new capacity. Voters before [`LOG_VERSION`] 4 cannot read it.
+    Resize { time: u64, own: Bytes, above: u64 },
+}
+
+impl fmt::Display for LogCommand {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        write!(f, "{} proposals", self.proposals().len())
+    }
 }
 
 impl LogCommand {
@@ -87,6 +123,7 @@ impl LogCommand {
             Self::Decide { .. } => COMMANDS,
             Self::Restore { .. } => RESTORES,
             Self::DecideLarge { .. } => LARGE_TRANSACTIONS,
+            Self::Resize { .. } => CAPACITIES,
         }
     }
 
@@ -96,7 +133,7 @@ impl LogCommand {
             Self::Order { proposals, .. }
             | Self::Decide { proposals, .. }
             | Self::DecideLarge { proposals, .. } => proposals,
-            Self::Key { .. } | Self::Restore { .. } => &[],
+            Self::Key { .. } | Self::Restore { .. } | Self::Resize { .. } => &[],
         }
     }
 }
@@ -140,14 +177,14 @@ impl Proposal {
 #[derive(Debug)]
 pub(crate) enum VoterRequest {
     AppendEntries(AppendEntriesRequest<TypeConfig>),
-    Vote(VoteRequest<DiskId>),
+    Vote(VoteRequest<TypeConfig>),
     /// Sent to a follower that needs entries which have been compacted.
     InstallSnapshot {
-        vote: Vote<DiskId>,
+        vote: Vote,
         meta: SnapshotMeta,
         state: Bytes,
     },
-    /// Shows that the leader is alive, even if its disk is slow.
+    /// Shows that the leader is alive. Leaders of earlier releases send it instead of frequent empty appends.
     Heartbeat {
         term: u64,
     },
@@ -164,15 +201,19 @@ pub(crate) enum VoterRequest {
     TimeoutNow,
     /// Leadership transfer: start one election immediately. (Section 3.10.) Earlier releases reject it.
     Campaign,
-    /// Leadership transfer: end the lease of this term's leader. Earlier releases reject it.
+    /// Leadership transfer: end the lease of this term's leader. Only Thane 0.1.1 sends it.
     EndLease {
         term: u64,
     },
     /// Can the receiver call the sender? Earlier releases reject it.
     CallBack,
+    /// How long is the receiver's log? Earlier releases reject it.
+    Progress,
+    /// The receiver has lost entries that it had acknowledged, so it must give up its disk ID. Earlier releases reject it.
+    Retire,
     /// A part of a snapshot that is too long for one call. The last part installs it.
     SnapshotPart {
-        vote: Vote<DiskId>,
+        vote: Vote,
         meta: SnapshotMeta,
         /// The offset of this part.
         offset: u64,
@@ -182,12 +223,21 @@ pub(crate) enum VoterRequest {
     },
 }
 
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub(crate) enum AppendEntriesResponse {
+    Success,
+    /// No release sends this.
+    PartialSuccess(Option<LogId>),
+    Conflict,
+    HigherVote(Vote),
+}
+
 /// The response to a [`VoterRequest`].
 #[derive(Debug, PartialEq, Eq)]
 pub(crate) enum VoterResponse {
-    AppendEntries(AppendEntriesResponse<DiskId>),
-    Vote(VoteResponse<DiskId>),
-    InstallSnapshot(Vote<DiskId>),
+    AppendEntries(AppendEntriesResponse),
+    Vote(VoteResponse<TypeConfig>),
+    InstallSnapshot(Vote),
     Yes,
     No,
     /// The response to [`VoterRequest::Hello`].
@@ -200,6 +250,11 @@ pub(crate) enum VoterResponse {
         commands: u32,
     },
     Failed(String),
+    /// The response to [`VoterRequest::Progress`].
+    Progress {
+        last: Option<LogId>,
+        committed: Option<LogId>,
+    },
 }
 
 /// The initial configuration of a voter.
@@ -211,13 +266,15 @@ pub(crate) struct Setup {
 }
 
 /// The version of the log entries that this release can apply. All voters must know the entries that are used.
-pub(crate) const LOG_VERSION: u32 = 3;
+pub(crate) const LOG_VERSION: u32 = 4;
 /// The first [`LOG_VERSION`] with [commands](Command) for consistent keys.
 pub(crate) const COMMANDS: u32 = 1;
 /// The first [`LOG_VERSION`] with restores.
 pub(crate) const RESTORES: u32 = 2;
 /// The first [`LOG_VERSION`] with [large transactions](Command::admit).
 pub(crate) const LARGE_TRANSACTIONS: u32 = 3;
+/// The first [`LOG_VERSION`] in which the consistent keys can be resized.
+pub(crate) const CAPACITIES: u32 = 4;
 
 /// Addresses a voter by its name alone. Other requests name the disk, so that a new disk does not respond in place of
 /// the old one.
@@ -229,7 +286,8 @@ wire! {
         3 Key { seed, made },
         4 Decide { time, above, own: Unbounded, proposals: Unbounded },
         5 Restore { time, step },
-        6 DecideLarge { time, proposals: Unbounded }
+        6 DecideLarge { time, proposals: Unbounded },
+        7 Resize { time, above, own }
     }
     struct Proposal { sender: Unchecked, number, is_again, items: Unbounded }
     enum VoterRequest {
@@ -243,7 +301,9 @@ wire! {
         7 SnapshotPart { vote: RaftForm, meta: RaftForm, offset, size, part },
         8 Campaign,
         9 EndLease { term },
-        10 CallBack
+        10 CallBack,
+        11 Progress,
+        12 Retire
     }
     enum VoterResponse {
         4 Vote(response: RaftForm),
@@ -252,6 +312,7 @@ wire! {
         7 No,
         8 Hello { disk, has_members, setup, commands: Last },
         9 Failed(why),
+        10 Progress { last: RaftForm, committed: RaftForm },
         else AppendEntries: RaftForm
     }
     struct Setup { groups, voters: Unbounded }
@@ -299,18 +360,16 @@ impl VoterResponse {
 mod tests {
     use std::collections::BTreeMap;
 
-    use openraft::{LeaderId, Membership};
-
     use super::*;
 
     fn log_id(index: u64) -> LogId {
-        LogId::new(LeaderId::new(3, 7), index)
+        LogId::new(leader_id(3, 7), index)
     }
 
-    fn members() -> Membership<DiskId, BasicNode> {
+    fn members() -> Membership {
         let nodes: BTreeMap<DiskId, BasicNode> =
             [(7, BasicNode::new("ada")), (8, BasicNode::new("ben"))].into();
-        Membership::new(vec![[7].into(), [7, 8].into()], nodes)
+        Membership::new(vec![[7].into(), [7, 8].into()], nodes).unwrap()
     }
 
     /// Requests and responses as the first version encoded them, in hexadecimal. All later versions must read and write
@@ -398,7 +457,7 @@ mod tests {
                 entries,
                 leader_commit: Some(log_id(1)),
             }),
-            VoterRequest::Vote(VoteRequest { vote, last_log_id: Some(log_id(1)) }),
+            VoterRequest::Vote(VoteRequest::new(vote, Some(log_id(1)))),
             VoterRequest::InstallSnapshot { vote, meta, state: "state".into() },
             VoterRequest::Heartbeat { term: 3 },
             VoterRequest::PreVote { last: None },

@@ -368,18 +368,22 @@ impl Registry {
         let now = self.0.shared.now();
         // Reset the TTL first, so that the check does not expire while this change is queued.
         self.0.shared.state().schedule.reported(id, health, now);
+        self.0.shared.node.ensure_admitted().map_err(WriteError::from)?;
         let mut renewed = None;
-        self.change(|draft| {
-            let unknown = || RegistryError::UnknownCheck(id.to_owned());
-            let definition = draft.definition(id).ok_or_else(unknown)?;
-            if !matches!(definition.probe, Probe::Ttl(_)) {
-                return Err(RegistryError::NotReported(id.to_owned()));
-            }
-            draft.set_result(id, health, output);
-            renewed = draft.renew(id, SystemTime::now());
-            Ok(())
-        })
-        .await?;
+        // A client that waited for a hung disk would miss its next heartbeat.
+        self.0
+            .shared
+            .change_soon(|draft| {
+                let unknown = || RegistryError::UnknownCheck(id.to_owned());
+                let definition = draft.definition(id).ok_or_else(unknown)?;
+                if !matches!(definition.probe, Probe::Ttl(_)) {
+                    return Err(RegistryError::NotReported(id.to_owned()));
+                }
+                draft.set_result(id, health, output);
+                renewed = draft.renew(id, SystemTime::now());
+                Ok(())
+            })
+            .await?;
         if let Some(record) = renewed {
             // The driver saves the expiries of many checks together, so that a heartbeat does not wait for the disk.
             self.0.shared.state().renewed.insert(record);

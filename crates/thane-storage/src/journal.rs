@@ -16,8 +16,8 @@ use std::time::{Duration, Instant};
 use std::{fmt, io};
 
 use redb::{
-    BackendError, Builder, Database, DatabaseError, ReadableDatabase as _, ReadableTable as _,
-    StorageBackend as _, TableDefinition, TableError, WriteTransaction,
+    BackendError, Builder, CompactionMode, Database, DatabaseError, ReadableDatabase as _,
+    ReadableTable as _, StorageBackend as _, TableDefinition, TableError, WriteTransaction,
 };
 use thiserror::Error;
 
@@ -48,6 +48,9 @@ const CHECKPOINT_BYTES: usize = 256 << 10;
 const URGENT_CHECKPOINT_BYTES: usize = 2 << 20;
 /// The pause after each transaction, as a multiple of its duration.
 const PAUSE_FACTOR: u32 = 3;
+/// A database is compacted when it opens if it has at least this size, and less than this share of it is in use.
+const COMPACTED_BYTES_MIN: u64 = 16 << 20;
+const COMPACTED_SHARE: u64 = 8;
 /// Maximum size of a database whose creation was interrupted.
 const UNFINISHED_MAX: u64 = 64 << 20;
 
@@ -524,6 +527,7 @@ impl Shared {
         // Without this check, reading a damaged page would abort the process.
         let mut builder = Builder::new();
         builder.set_cache_size(cache).set_check_integrity_on_open(true);
+        let length = database.len().map_err(failed)?;
         let database = builder.create_with_backend(database)?;
         let size = half.next_multiple_of(BLOCK);
         let mut shared = Self { database, file, checkpoint, id: 0, size, is_urgent: AtomicBool::new(false) };
@@ -531,6 +535,7 @@ impl Shared {
         if let Some((id, taken)) = known(&shared.database)? {
             shared.id = id;
             last = shared.checkpoint_all(taken)?;
+            shared.compact_if_sparse(length)?;
         } else if !is_new && shared.has_records()? {
             // A damaged database may fall back to its initial, empty state.
             return Err(JournalError::Damaged(
@@ -540,6 +545,20 @@ impl Shared {
             shared.begin()?;
         }
         Ok((shared, last))
+    }
+
+    /// Returns the space of deleted rows to the file system, if most of a large file is free.
+    fn compact_if_sparse(&mut self, file_bytes: u64) -> Result<(), redb::Error> {
+        if file_bytes < COMPACTED_BYTES_MIN {
+            return Ok(());
+        }
+        let transaction = self.database.begin_write()?;
+        let stats = transaction.stats()?;
+        transaction.abort()?;
+        if stats.stored_bytes() + stats.metadata_bytes() < file_bytes / COMPACTED_SHARE {
+            self.database.compact(CompactionMode::Balanced)?;
+        }
+        Ok(())
     }
 
     /// Whether the journal contains any record with its own ID.

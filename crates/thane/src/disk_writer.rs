@@ -3,9 +3,9 @@
 use std::collections::BTreeSet;
 use std::fmt;
 use std::panic::{self, AssertUnwindSafe};
-use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
-use std::time::Duration;
+use std::sync::{Arc, Mutex};
+use std::time::{Duration, Instant};
 
 use bytes::Bytes;
 use thane_core::layer::APPLICATIONS;
@@ -16,6 +16,7 @@ use tokio::sync::mpsc;
 use crate::error::StartError;
 use crate::host::Host;
 use crate::layer::Record;
+use crate::sync::lock;
 
 /// The application's store: it persists all of these records, in this order, or returns an error.
 pub(crate) type Keep = Box<dyn FnMut(&[Record]) -> Result<(), Error> + Send>;
@@ -45,6 +46,36 @@ impl From<Persisted> for Input {
     }
 }
 
+/// Measures the latest write, whether or not it has finished.
+#[derive(Debug, Default)]
+pub(crate) struct WriteTimer(Mutex<Timing>);
+
+#[derive(Debug, Default)]
+struct Timing {
+    running_since: Option<Instant>,
+    /// When the previous write finished, and how long it took.
+    previous: Option<(Instant, Duration)>,
+}
+
+impl WriteTimer {
+    /// For how long a finished write says something about the disk.
+    const RECENT: Duration = Duration::from_secs(60);
+
+    fn measure(&self, write: impl FnOnce()) {
+        let began = Instant::now();
+        lock(&self.0).running_since = Some(began);
+        write();
+        *lock(&self.0) = Timing { running_since: None, previous: Some((Instant::now(), began.elapsed())) };
+    }
+
+    pub(crate) fn latest(&self) -> Duration {
+        let Timing { running_since, previous } = *lock(&self.0);
+        let previous =
+            previous.filter(|(finished, _)| finished.elapsed() < Self::RECENT).map(|(_, took)| took);
+        running_since.map(|since| since.elapsed()).max(previous).unwrap_or_default()
+    }
+}
+
 /// The channels to and from the store's thread. Without a store, every record is rejected.
 pub(crate) struct DiskWriter {
     waiting: Option<mpsc::UnboundedSender<(u64, Record)>>,
@@ -58,6 +89,7 @@ pub(crate) struct DiskWriter {
     behind: BTreeSet<u8>,
     /// Whether `behind` is nonempty.
     pub(crate) is_behind: Arc<AtomicBool>,
+    pub(crate) timer: Arc<WriteTimer>,
 }
 
 impl fmt::Debug for DiskWriter {
@@ -70,12 +102,14 @@ impl DiskWriter {
     /// Starts the store's thread, if there is a store.
     pub(crate) fn start(host: &Host, keep: Option<Keep>) -> Result<Self, StartError> {
         let (results, persisted) = mpsc::unbounded_channel();
+        let timer = Arc::<WriteTimer>::default();
         let waiting = keep.map(|mut keep| {
             let open = results.clone();
+            let timer = Arc::clone(&timer);
             host.spawn_writer(
                 "thane-records",
                 AT_ONCE_MAX,
-                move |batch| write(&mut keep, batch, &results),
+                move |batch| timer.measure(|| write(&mut keep, batch, &results)),
                 open,
             )
         });
@@ -90,6 +124,7 @@ impl DiskWriter {
             lost: 0,
             behind: BTreeSet::new(),
             is_behind: Arc::default(),
+            timer,
         })
     }
 
@@ -203,6 +238,18 @@ mod tests {
         writer.keep(41, 0, "c".into()).unwrap();
         assert_eq!(writer.finish().await, 1);
         assert_eq!(stored.iter().collect::<Vec<_>>(), ["a", "b", "c"]);
+    }
+
+    #[test]
+    fn a_write_counts_while_it_runs_and_after_it_has_finished() {
+        let timer = WriteTimer::default();
+        assert_eq!(timer.latest(), Duration::ZERO);
+        let long = Duration::from_millis(5);
+        timer.measure(|| {
+            std::thread::sleep(long);
+            assert!(timer.latest() >= long);
+        });
+        assert!(timer.latest() >= long);
     }
 
     #[tokio::test]

@@ -129,6 +129,8 @@ mod sockets;
 pub mod storage;
 mod streams;
 #[doc(hidden)]
+pub mod suspension;
+#[doc(hidden)]
 pub mod sync;
 mod system;
 #[cfg(feature = "testing")]

@@ -120,6 +120,11 @@ impl Node {
         Time::from_start(self.inner.start.elapsed())
     }
 
+    /// How long the latest write to the node's storage took, or has taken so far. It is zero after an idle minute.
+    pub fn disk_write_time(&self) -> Duration {
+        self.inner.disk_timer.latest()
+    }
+
     /// Joins a cluster through these addresses. User events from before the join are not delivered.
     ///
     /// Each address has the form `[name/]host[:port]`, and the port defaults to this node's port. A host name expands

@@ -105,6 +105,25 @@ fn a_job_is_killed_in_time_even_if_thane_lock_is_suspended() {
 }
 
 #[test]
+fn a_full_cluster_still_grants_locks_and_accepts_deletions() {
+    let folders = Folders::new("lock-full");
+    let a = voter(&folders);
+    assert_eq!(output_of(&a, &["lock", "backup", "true"]).status.code(), Some(0));
+    assert_eq!(output_of(&a, &["voters", "resize", "1MiB"]).status.code(), Some(0));
+    for size in [100_000, 17_000] {
+        let value = "x".repeat(size);
+        let put =
+            |number| output_of(&a, &["kv", "-consistent", "put", &format!("f/{size}/{number}"), &value]);
+        let refused = (0..20).map(put).find(|output| !output.status.success()).expect("the keys fill up");
+        let error = String::from_utf8_lossy(&refused.stderr);
+        assert!(error.contains("voters resize"), "{error}");
+    }
+    assert_eq!(output_of(&a, &["lock", "-wait=20s", "backup", "echo", "ran"]).stdout, b"ran\n");
+    assert!(output_of(&a, &["kv", "-consistent", "delete", "f/100000/0"]).status.success());
+    assert!(output_of(&a, &["kv", "-consistent", "put", "f/again", &"x".repeat(50_000)]).status.success());
+}
+
+#[test]
 fn a_full_standard_error_does_not_delay_the_end_of_a_job() {
     let folders = Folders::new("lock-stderr");
     let mut a = voter(&folders);

@@ -38,6 +38,8 @@ wire_form! {
         sealed: Option<KeyUse>,
         /// The log message for each file that cannot be written.
         files_failed: Texts,
+        /// How long the latest write to the data directory took, or has taken so far.
+        disk: Numbers,
         handler_failed: Vec<HandlerFailure>,
         kv: Option<StoreNumbers>,
         /// The first keys of the store that hold a value which was set aside.

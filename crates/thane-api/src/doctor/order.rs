@@ -10,6 +10,8 @@ use crate::quorum::{NEW_DISK, Outlook, is_unreached_leader};
 
 /// Maximum acceptable disk write latency in microseconds. A slower disk delays all publishers.
 const SLOW: u64 = 50_000;
+/// The same for the slowest write, which may still be running.
+const STALLED: u64 = 2_000_000;
 /// Maximum acceptable lag in entries. A voter that is further behind needs a while to catch up.
 const BEHIND: i64 = 1000;
 /// Minimum free disk space. With less, a voter may soon have to stop participating.
@@ -144,7 +146,7 @@ fn one(name: &str, voter: &OrderVoter, outlook: &Outlook, is_alive: bool) -> Vec
         )),
         _ => {}
     }
-    if *sync > SLOW {
+    if *sync > SLOW || *slowest > STALLED {
         findings.push(warning(
             "order-disk-slow",
             format!("disk writes take {} ms, and up to {} ms at worst", sync / 1000, slowest / 1000),
@@ -235,6 +237,7 @@ mod tests {
                 "order-link",
             ),
             (OrderVoter { sync: 60_000, ..good[2].clone() }, "order-disk-slow"),
+            (OrderVoter { slowest: 9_000_000, ..good[2].clone() }, "order-disk-slow"),
             (OrderVoter { behind: 2000, ..good[2].clone() }, "order-behind"),
             (OrderVoter { free: 1 << 20, ..good[2].clone() }, "order-disk-full"),
         ] {

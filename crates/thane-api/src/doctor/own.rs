@@ -255,6 +255,7 @@ pub(super) fn checks(view: &View) -> Vec<Finding> {
     findings.extend(services::checks(view));
     findings.extend(restart(view));
     findings.extend(files(view));
+    findings.extend(slow_disk(view));
     findings.extend(handlers(view));
     findings
 }
@@ -293,6 +294,20 @@ fn files(view: &View) -> impl Iterator<Item = Finding> {
         };
         Finding::new(severity, "file-unwritable", view.name(), what, remedy)
     })
+}
+
+/// A write to the data directory that takes this long delays clients noticeably.
+const DISK_SLOW: Duration = Duration::from_secs(2);
+/// A write that takes this long makes clients' requests fail.
+const DISK_HUNG: Duration = Duration::from_secs(10);
+
+fn slow_disk(view: &View) -> Option<Finding> {
+    let time = Duration::from_millis(*view.diagnosis.disk.get("write_ms")?);
+    let severity = if time >= DISK_HUNG { Severity::Error } else { Severity::Warning };
+    let what = format!("has waited {} for a write to its disk", span(time));
+    let remedy = "Check the disk that holds -data-dir, and the kernel's log. Until it responds, writes to the store, to \
+        topics and to the catalog through this agent are slow or fail.";
+    (time >= DISK_SLOW).then(|| Finding::new(severity, "disk-slow", view.name(), what, remedy))
 }
 
 /// A handler failure older than this is only a note, not a warning.

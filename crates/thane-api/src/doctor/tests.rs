@@ -146,6 +146,13 @@ fn health_queues_ports_and_packet_sizes_are_looked_at() {
 }
 
 #[test]
+fn a_slow_or_hung_disk_is_reported() {
+    check(&[("disk", "write_ms", "300")], &[]);
+    check(&[("disk", "write_ms", "3000")], &[("disk-slow", Severity::Warning)]);
+    check(&[("disk", "write_ms", "40000")], &[("disk-slow", Severity::Error)]);
+}
+
+#[test]
 fn unwritable_files_and_failing_handlers_are_reported_with_the_reason() {
     for (file, severity) in
         [("key ring", Severity::Error), ("snapshot", Severity::Error), ("recording", Severity::Warning)]

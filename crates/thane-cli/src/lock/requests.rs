@@ -3,7 +3,6 @@
 use std::sync::mpsc::Sender;
 use std::sync::{Arc, Mutex};
 use std::thread;
-use std::time::Instant;
 
 use thane::consistent::lock_key;
 use thane::sync::lock;
@@ -12,8 +11,8 @@ use thane_api::documents::locks::WAIT_MAX;
 use thane_term::goflags::Parsed;
 use thane_wire::rpc::{ChangeSession, ReadConsistentKeys, SessionChange, TakeLock};
 
-use super::Event;
 use super::claim::{Reply, Request, Response};
+use super::{Event, lease_time};
 use crate::connection::{try_connect, unconnected};
 
 pub(super) struct Requests {
@@ -40,7 +39,7 @@ impl Requests {
     /// Starts a request. Its response arrives as an event.
     pub(super) fn send(&mut self, request: Request) {
         let (shared, is_first) = (Arc::clone(&self.shared), std::mem::take(&mut self.is_first));
-        let (unsent, sent) = (request.clone(), Instant::now());
+        let (unsent, sent) = (request.clone(), lease_time());
         let started = thread::Builder::new().spawn(move || {
             let open = lock(&shared.idle).pop().filter(Client::is_open);
             let address = shared.parsed.string("rpc-addr");

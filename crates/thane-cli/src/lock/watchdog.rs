@@ -15,6 +15,7 @@ use std::{env, fs, io, thread};
 
 use rustix::process::{RawPid, Signal};
 
+use super::lease_time;
 use super::process_tree::{ProcessTree, is_live_group, send};
 
 /// The job's environment variables.
@@ -66,7 +67,7 @@ impl Watchdog {
 
     /// Makes the helper kill the job at this time, unless a later call sets a new time.
     pub(super) fn allow(&mut self, until: Instant, command: Option<RawPid>) {
-        let time = until.saturating_duration_since(Instant::now());
+        let time = until.saturating_duration_since(lease_time());
         let command = command.map(|pid| pid.to_string()).unwrap_or_default();
         if let Some(pipe) = &mut self.0.stdin {
             // The write fails only if the helper was killed.
@@ -90,7 +91,7 @@ pub(super) fn run_if_requested() -> bool {
     };
     unrelated.insert(std::process::id() as RawPid);
     let (mut job, deadline) = watch_parent(parent, &unrelated);
-    let kill_at = deadline.into_iter().fold(Instant::now() + kill_grace, Instant::min);
+    let kill_at = deadline.into_iter().fold(lease_time() + kill_grace, Instant::min);
     // An orphan created since the last sample cannot be traced to the job, but has usually inherited its environment.
     let lock = env::var(LOCK_VARIABLE).unwrap_or_default();
     let markers = [format!("{LOCK_VARIABLE}={lock}"), format!("{FENCE_VARIABLE}={fence}")];
@@ -99,7 +100,7 @@ pub(super) fn run_if_requested() -> bool {
         let roots = tree.running().filter(|pid| job.contains(pid) || has_variables(*pid, &markers));
         let processes =
             tree.with_descendants(roots.chain(job.iter().copied().filter(|id| is_live_group(*id))));
-        let now = Instant::now();
+        let now = lease_time();
         if processes.is_empty() || now >= kill_at + KILLING_MAX {
             break;
         }
@@ -121,7 +122,7 @@ fn watch_parent(parent: u32, unrelated: &BTreeSet<RawPid>) -> (BTreeSet<RawPid>,
         let parse = |line: String| {
             let (time_ms, command) = line.split_once(' ')?;
             Some((
-                Instant::now() + Duration::from_millis(time_ms.parse().ok()?),
+                lease_time() + Duration::from_millis(time_ms.parse().ok()?),
                 command.parse::<RawPid>().ok(),
             ))
         };
@@ -141,7 +142,7 @@ fn watch_parent(parent: u32, unrelated: &BTreeSet<RawPid>) -> (BTreeSet<RawPid>,
                 .filter(|pid| !unrelated.contains(pid))
                 .collect();
         }
-        let left = deadline.map_or(SAMPLE, |at| at.saturating_duration_since(Instant::now()));
+        let left = deadline.map_or(SAMPLE, |at| at.saturating_duration_since(lease_time()));
         match deadlines.recv_timeout(left.min(SAMPLE)) {
             Ok((until, pid)) => (deadline, command) = (Some(until), pid),
             Err(RecvTimeoutError::Timeout) if !left.is_zero() => {}

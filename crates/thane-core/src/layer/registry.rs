@@ -82,6 +82,10 @@ impl Layers {
         self.slots.iter().find_map(|slot| (slot.layer.as_deref()? as &dyn std::any::Any).downcast_ref())
     }
 
+    pub(crate) fn raft_log(&self) -> Option<super::RaftLog> {
+        self.slots.iter().find_map(|slot| slot.layer.as_ref()?.raft_log())
+    }
+
     fn numbers(&self) -> Vec<u8> {
         self.slots.iter().map(|slot| slot.number).collect()
     }

@@ -41,6 +41,7 @@
 //! ```
 
 mod backup;
+mod capacity;
 mod command;
 mod epochs;
 #[cfg(test)]
@@ -83,6 +84,10 @@ pub struct ConsistentStore {
     locks: BTreeSet<(SessionId, Arc<str>)>,
     /// The size of all keys and values, with their overhead.
     bytes: usize,
+    /// The capacity in bytes, or 0 if the store has the fixed limits of earlier releases.
+    capacity: u64,
+    /// Whether a replica with those limits would have come to a different state.
+    has_outgrown_fixed_limits: bool,
 }
 
 /// The effects of applying a command.
@@ -149,6 +154,9 @@ impl ConsistentStore {
     /// Like [`ConsistentStore::apply`], but for an encoded command. A command that this release does not know is
     /// rejected.
     pub fn apply_encoded(&mut self, revision: u64, time: u64, command: &Bytes) -> Applied {
+        if let Some(capacity) = Command::capacity_in(command) {
+            self.resize(capacity);
+        }
         match Command::decode(command) {
             Ok(command) => self.execute(revision, time, command),
             Err(_unknown) => {

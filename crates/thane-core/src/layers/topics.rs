@@ -314,6 +314,10 @@ impl Layer for Topics {
         NUMBER
     }
 
+    fn raft_log(&self) -> Option<crate::layer::RaftLog> {
+        Some(crate::layer::RaftLog { id: self.log_id()?, voters: self.card()?.voters })
+    }
+
     fn on_message(&mut self, cx: &mut LayerContext<'_>, _from: SocketAddr, message: &[u8]) -> Heard {
         let heard = match Packet::read(&Bytes::copy_from_slice(message)) {
             Err(_malformed) => Heard::Malformed,

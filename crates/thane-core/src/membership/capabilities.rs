@@ -47,6 +47,8 @@ impl Capabilities {
     /// Never forgets a writer of the store, and records what each write replaces. With members that do the same, it compares
     /// only the live state of topics.
     pub const KEEPS_WRITERS: Self = Self(1 << 10);
+    /// Applies the capacity that the voters have set for the consistent keys. The same release introduced both.
+    pub const APPLIES_CAPACITY: Self = Self::KEEPS_WRITERS;
     /// The capabilities of the core itself.
     pub const CORE: Self = Self(
         Self::SHORT_PINGS.0

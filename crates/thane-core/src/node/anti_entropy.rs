@@ -4,6 +4,7 @@
 //! | --- | --- |
 //! | `push_pull` | encoding and merging full state |
 //! | `digests` | exchanges that begin with a digest |
+//! | `raft_log` | refusing a cluster that has another Raft log |
 //! | `newcomers` | unscheduled exchanges while many members are joining |
 //! | `own_roll` | full state that is encoded and decoded once for all nodes in a process |
 
@@ -11,11 +12,13 @@ pub(in crate::node) mod digests;
 mod newcomers;
 mod own_roll;
 mod push_pull;
+mod raft_log;
 
 use self::newcomers::Newcomers;
 use self::own_roll::OwnRoll;
 pub(in crate::node) use self::push_pull::encode_record;
 use crate::api::event::Comparison;
+use crate::layer::RaftLog;
 
 /// Anti-entropy state. Merging a peer's state touches every part, so it is implemented on the node itself.
 #[derive(Debug, Default)]
@@ -24,5 +27,7 @@ pub(in crate::node) struct AntiEntropy {
     /// The size of the local state when it was last sent.
     pub(in crate::node) local_state_bytes: usize,
     own_roll: OwnRoll,
+    /// The Raft log that the last admitted exchange named.
+    heard_log: Option<RaftLog>,
     pub(in crate::node) last_comparison: Option<Comparison>,
 }

@@ -3,7 +3,7 @@
 use std::time::Duration;
 
 use thane::Freshness;
-use thane::consistent::limits::{BYTES_MAX, SESSIONS_MAX};
+use thane::consistent::limits::SESSIONS_MAX;
 
 use super::text::Text;
 use crate::replicas::{ConsistentUsage, Replicas, StoreReplica};
@@ -34,7 +34,7 @@ pub(super) fn write(text: &mut Text, replicas: &Replicas) {
 }
 
 fn write_consistent(text: &mut Text, usage: &ConsistentUsage) {
-    let ConsistentUsage { revision, keys, bytes, sessions, locks, waiters, delays } = *usage;
+    let ConsistentUsage { revision, keys, bytes, bytes_max, sessions, locks, waiters, delays } = *usage;
     let help = "Revision of the last command that this agent's replica of the consistent keys has applied.";
     text.gauge("thane_consistent_revision", help, revision);
     for (name, help, value) in [
@@ -44,7 +44,7 @@ fn write_consistent(text: &mut Text, usage: &ConsistentUsage) {
             "Size of all consistent keys and values, including a fixed overhead per key.",
             bytes,
         ),
-        ("thane_consistent_max_bytes", "Size at which writes to consistent keys are rejected.", BYTES_MAX),
+        ("thane_consistent_max_bytes", "Size at which writes to consistent keys are rejected.", bytes_max),
         ("thane_consistent_sessions", "Open sessions in the cluster.", sessions),
         (
             "thane_consistent_max_sessions",

@@ -63,6 +63,7 @@ impl Metrics {
                 raft.write(&mut text);
             }
             replicas::write(&mut text, &replicas);
+            write_disk(&mut text, node.disk_write_time());
             if let Some(access) = node.access() {
                 operator::write(&mut text, &access.status());
             }
@@ -110,6 +111,11 @@ pub(super) fn write_links(text: &mut Text, links: &Links) {
     let help =
         "Longest smoothed round-trip time to a cell that this agent has called, or 0 if there is none.";
     text.gauge("thane_cell_round_trip_max_seconds", help, longest.as_secs_f64());
+}
+
+pub(super) fn write_disk(text: &mut Text, latest: std::time::Duration) {
+    let help = "How long the latest write to the data directory took, or has taken so far. It is 0 after an idle minute.";
+    text.gauge("thane_disk_write_seconds", help, latest.as_secs_f64());
 }
 
 pub(super) fn write_access(text: &mut Text, authorizer: &Authorizer) {

@@ -81,6 +81,7 @@ impl Operation for ChangeVoters {
                     }
                 }
                 change @ Change::Remove(_) => change_voters(node, &card, group, change).await?,
+                change @ Change::Resize(_) => return ask(node, group, change).await,
             }
         }
         Ok(())
@@ -98,9 +99,13 @@ impl Operation for ChangeOrder {
             "add" => Change::Add(self.member),
             "remove" => Change::Remove(self.member),
             "lead" => Change::Lead(self.member),
+            "resize" => {
+                let invalid = |_| Error::invalid(format!("{:?} is not a number of bytes", self.member));
+                Change::Resize(self.member.parse().map_err(invalid)?)
+            }
             other => {
                 return Err(Error::invalid(format!(
-                    "unknown voter change {other:?}: expected add, remove or lead"
+                    "unknown voter change {other:?}: expected add, remove, lead or resize"
                 )));
             }
         };
@@ -138,7 +143,7 @@ fn has_taken_effect(change: &Change, voters: &[OrderVoter]) -> bool {
                 state(name).is_some_and(|it| *it == VoterState::Follows || *it == VoterState::Leads)
             }
             Change::Remove(name) => state(name).is_none(),
-            Change::Lead(_) => false,
+            Change::Lead(_) | Change::Resize(_) => false,
         }
 }
 

@@ -2,7 +2,6 @@
 
 use serde::Serialize;
 use thane::access::{Kind, Principal};
-use thane::consistent::limits::BYTES_MAX;
 use thane::consistent::{ConsistentStore, Pair, SessionId};
 
 use super::store::{Editing, KeyList, text};
@@ -100,7 +99,7 @@ impl Contents {
         });
         Self {
             usage: ConsistentUsage::of(store),
-            bytes_max: BYTES_MAX,
+            bytes_max: store.bytes_max(),
             locks: entries.collect(),
             more_locks: locks.len().saturating_sub(LOCKS_MAX),
             list: KeyList::of_consistent(store, viewer, prefix),

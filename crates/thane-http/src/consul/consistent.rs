@@ -40,7 +40,7 @@ fn undecided(error: ConsistentError) -> ApiError {
         Some(Why::NoSession(id)) => ApiError::internal(format!("invalid session \"{id}\"")),
         Some(Why::Full) => ApiError::new(
             StatusCode::INSUFFICIENT_STORAGE,
-            "The consistent store is full: its limit is 64 MiB",
+            "The consistent store is full: delete keys, or run 'thane voters resize'",
         ),
         Some(why) => ApiError::bad_request(why.to_string()),
         None if thane::Error::from(error.clone()).kind() == thane::ErrorKind::Denied => {

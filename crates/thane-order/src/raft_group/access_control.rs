@@ -68,8 +68,8 @@ impl<M: Member> RaftGroup<M> {
         if self.member.has_bug(PlantedBug::AnswersAnyone) {
             return true;
         }
-        let metrics = self.raft.metrics();
-        let (stored, term) = (metrics.borrow().membership_config.clone(), metrics.borrow().current_term);
+        let stored = self.with_metrics(|metrics| metrics.membership_config.clone());
+        let term = self.term();
         let configuration = stored.membership();
         let is_other =
             |disk| disk == self.own || configuration.get_node(&disk).is_some_and(|node| node.addr != by);

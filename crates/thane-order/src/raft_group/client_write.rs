@@ -1,19 +1,17 @@
-//! Writes to the replicated log, with timeouts, because openraft may never respond for an entry that another leader has
-//! overwritten.
+//! Writes to the replicated log, with timeouts.
 
 use std::sync::Arc;
 use std::time::Duration;
 
-use openraft::error::{ClientWriteError, RaftError};
-use tokio::time::{Instant, timeout};
+use openraft::errors::{ClientWriteError, RaftError};
+use tokio::time::{Instant, sleep, timeout};
 
-use super::{ELECTION_TIMEOUT, Metrics, RaftGroup};
-use crate::member::{Member, PlantedBug};
+use super::{ELECTION_TIMEOUT, Metrics, RaftGroup, TICK};
+use crate::member::Member;
 use crate::sequencer::Outcome;
 use crate::types::LogCommand;
 
-/// How long a leader that has lost its quorum waits for the result of a write. Openraft never responds for entries that
-/// a snapshot has replaced.
+/// How long a leader that has lost its quorum waits for the result of a write.
 const COMMIT_TIMEOUT: Duration = Duration::from_secs(2);
 /// Maximum time that a leader with a quorum may go without committing anything while writes are pending.
 const STALL: Duration = Duration::from_secs(30);
@@ -44,33 +42,35 @@ impl<M: Member> RaftGroup<M> {
     /// Appends a command to the log, and waits until it is committed and applied.
     pub(super) async fn write(&self, command: LogCommand) -> Result<Vec<Outcome>, NotCommitted> {
         let _counted = Arc::clone(&self.pending_writes);
-        let term = self.with_metrics(|metrics| {
-            let voter_sets = metrics.membership_config.membership().get_joint_config();
-            if self.leads(metrics) && voter_sets.iter().all(|voters| voters.len() > 1) {
-                self.log.overlap(metrics.vote, metrics.last_applied);
-            }
-            metrics.current_term
-        });
-        let mut write = std::pin::pin!(self.raft.client_write(Arc::new(command)));
+        let term = self.term();
+        let mut write = std::pin::pin!(self.write_with_lease(Arc::new(command)));
         let mut had_quorum = Instant::now();
-        let written = loop {
+        loop {
             if let Ok(written) = timeout(ELECTION_TIMEOUT, &mut write).await {
-                break written;
+                return written;
             }
             let metrics = self.metrics();
             if self.can_commit(&metrics) && metrics.current_term == term {
                 had_quorum = Instant::now();
-            } else if had_quorum.elapsed() > COMMIT_TIMEOUT && !self.member.has_bug(PlantedBug::WaitsForever)
-            {
+            } else if had_quorum.elapsed() > COMMIT_TIMEOUT {
                 return Err(NotCommitted::Unknown);
             }
-        };
-        match written {
-            Ok(response) => Ok(response.data),
-            Err(RaftError::APIError(ClientWriteError::ForwardToLeader(leader))) => {
-                Err(NotCommitted::NotLeader(leader.leader_node.map(|it| it.addr)))
+        }
+    }
+
+    /// Raft rejects writes while the leader's lease has lapsed, which one late heartbeat can cause.
+    async fn write_with_lease(&self, command: Arc<LogCommand>) -> Result<Vec<Outcome>, NotCommitted> {
+        loop {
+            match self.raft.client_write(Arc::clone(&command)).await {
+                Ok(response) => return Ok(response.data),
+                Err(RaftError::APIError(ClientWriteError::ForwardToLeader(leader))) => {
+                    if !self.with_metrics(|metrics| self.can_commit(metrics)) || self.is_transferring() {
+                        return Err(NotCommitted::NotLeader(leader.leader_node.map(|node| node.addr)));
+                    }
+                }
+                Err(_) => return Err(NotCommitted::Unknown),
             }
-            Err(_) => Err(NotCommitted::Unknown),
+            sleep(TICK / 10).await;
         }
     }
 

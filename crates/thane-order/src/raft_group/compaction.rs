@@ -1,6 +1,7 @@
 //! Keeps the log short, by taking snapshots and purging the entries before them.
 
 use std::sync::Arc;
+use std::sync::atomic::Ordering;
 use std::time::Duration;
 
 use thane::Backoff;
@@ -8,7 +9,7 @@ use thane::consistent::ConsistentStore;
 use thane::topics::authority::{Reply, Request};
 use tokio::time::{sleep, timeout};
 
-use super::{Metrics, RPC_TIMEOUT, RaftGroup};
+use super::{Metrics, REACHABLE_FOR, RPC_TIMEOUT, RaftGroup};
 use crate::member::Member;
 
 /// The log is compacted when it exceeds this many entries or bytes.
@@ -20,6 +21,8 @@ const STATE_BYTES: usize = 16 << 20;
 /// The entries and bytes retained after compaction, so that slightly lagging followers do not need a snapshot.
 const LOG_ENTRIES_RETAINED: usize = LOG_ENTRIES_MAX / 8;
 const LOG_BYTES_RETAINED: usize = 4 << 20;
+/// How often the limits are computed again, because the keys may have shrunk.
+const REVIEW_INTERVAL: Duration = Duration::from_secs(5);
 /// The delay between attempts, while a compaction waits for the disk or for a follower.
 const RETRY: Backoff = Backoff::new(Duration::from_millis(20), Duration::from_secs(1));
 
@@ -29,8 +32,8 @@ impl<M: Member> RaftGroup<M> {
     pub(super) async fn keep_log_short(self: Arc<Self>) {
         loop {
             let (mut retry, (entries, bytes)) = (RETRY, self.log_limits());
-            self.log.exceeds(entries, bytes).await;
-            while self.is_log_too_long() {
+            _ = timeout(REVIEW_INTERVAL, self.log.exceeds(entries, bytes)).await;
+            while self.is_log_too_long() || self.has_shrunk() {
                 self.compact_log().await;
                 sleep(retry.advance()).await;
             }
@@ -49,6 +52,32 @@ impl<M: Member> RaftGroup<M> {
         entries > entries_max || bytes > bytes_max
     }
 
+    /// Whether the snapshot on disk consists mostly of keys that have been deleted since.
+    fn has_shrunk(&self) -> bool {
+        let saved = self.shared.saved_bytes.load(Ordering::Relaxed);
+        saved > STATE_BYTES + 4 * self.shared.replica.read(ConsistentStore::bytes)
+            && self.shared.upload().is_empty()
+    }
+
+    /// Maximum size to which the log grows for a follower that is catching up. A follower that has more than half of
+    /// its link to spare receives a snapshot before that much is written.
+    pub(super) fn held_bytes_max(&self) -> usize {
+        2 * LOG_BYTES_MAX + 3 * self.shared.replica.read(ConsistentStore::bytes)
+    }
+
+    /// The first entry that a follower is going to need, unless keeping it would make the log too long.
+    fn first_needed(&self, metrics: &Metrics) -> Option<u64> {
+        let contact = &self.network.last_contact;
+        let followers = metrics.membership_config.membership().nodes().map(|(disk, _)| *disk);
+        let states = followers
+            .filter(|disk| contact.is_reached(*disk, REACHABLE_FOR))
+            .map(|disk| contact.follower(disk));
+        // After a snapshot, Raft continues from the one on disk.
+        let positions = states.filter_map(|state| state.receiving.and(metrics.purged).or(state.acknowledged));
+        let first = positions.map(|last| last.index + 1).min();
+        first.filter(|_| self.log.size().1 <= self.held_bytes_max())
+    }
+
     /// Entries are retained until this member's topics layer has persisted their messages.
     async fn compact_log(&self) {
         let topics = self.shared.unpersisted_topics();
@@ -58,13 +87,20 @@ impl<M: Member> RaftGroup<M> {
         };
         let ends = topics.into_iter().zip(progress).map(|(topic, progress)| (topic, progress.kept)).collect();
         self.shared.set_persisted(&ends);
-        let Metrics { snapshot: saved, last_applied, .. } = self.metrics();
+        let metrics = self.metrics();
+        let saved = metrics.snapshot;
         let first_retained = self.log.first_to_keep(LOG_ENTRIES_RETAINED, LOG_BYTES_RETAINED);
-        let is_outdated = saved < last_applied && saved.is_none_or(|saved| saved.index + 1 < first_retained);
+        let first_retained = first_retained.min(self.first_needed(&metrics).unwrap_or(u64::MAX));
+        let is_outdated = saved < metrics.last_applied
+            && (saved.is_none_or(|saved| saved.index + 1 < first_retained) || self.has_shrunk());
         if is_outdated && self.shared.prepare_snapshot(&self.member).await {
             _ = self.raft.trigger().snapshot().await;
             // A large snapshot takes longer, and the next attempt purges its entries.
-            _ = timeout(RPC_TIMEOUT, self.raft.metrics().wait_for(|metrics| metrics.snapshot > saved)).await;
+            _ = self
+                .raft
+                .wait(Some(RPC_TIMEOUT))
+                .metrics(|metrics| metrics.snapshot > saved, "snapshot")
+                .await;
         }
         if let Some(saved) = self.metrics().snapshot {
             // Under load, a snapshot is always a bit older than the entries to keep.

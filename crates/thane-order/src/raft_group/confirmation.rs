@@ -7,6 +7,7 @@ use std::sync::atomic::{AtomicU64, Ordering};
 use std::sync::{Arc, Mutex};
 use std::time::Duration;
 
+use openraft::ReadPolicy;
 use thane::sync::lock;
 use thane::topics::authority::{Answer, Assurance, Hints, KEYS_TOPIC, Question, service};
 use tokio::time::{Instant, timeout};
@@ -110,8 +111,13 @@ impl<M: Member> RaftGroup<M> {
         }
     }
 
+    /// Whether a quorum confirms in time that this voter leads, and it has applied everything that was committed before.
+    pub(super) async fn is_up_to_date(&self, time_limit: Duration) -> bool {
+        matches!(timeout(time_limit, self.raft.ensure_linearizable(ReadPolicy::ReadIndex)).await, Ok(Ok(_)))
+    }
+
     async fn ask_quorum(self: &Arc<Self>) -> Result<u64, Answer> {
-        if !matches!(timeout(ROUND_TIMEOUT, self.raft.ensure_linearizable()).await, Ok(Ok(_))) {
+        if !self.is_up_to_date(ROUND_TIMEOUT).await {
             return Err(Answer::Led(None));
         }
         // After a restore, only a new epoch distinguishes the restored history from the lost history. No epoch is

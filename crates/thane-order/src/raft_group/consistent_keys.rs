@@ -4,17 +4,20 @@ use std::sync::atomic::{AtomicU64, Ordering};
 use std::sync::{Arc, Mutex};
 use std::time::Duration;
 
-use thane::consistent::Command;
+use thane::Error;
+use thane::consistent::limits::{CAPACITY_MAX, CAPACITY_MIN, DEFAULT_CAPACITY};
+use thane::consistent::{Command, ConsistentStore};
 use thane::sync::lock;
 use thane::topics::authority::Answer;
-use tokio::time::{Instant, timeout};
+use tokio::time::Instant;
 
+use super::versions::Support;
 use super::{RPC_TIMEOUT, RaftGroup};
 use crate::member::{Member, PlantedBug};
 use crate::recovery::RECOVERED_TERM_MIN;
 use crate::revisions::{GAP_MAX, History, epoch_floor};
 use crate::sequencer::REVISION_JUMP_MAX;
-use crate::types::{COMMANDS, LogCommand, VoterRequest, VoterResponse};
+use crate::types::{CAPACITIES, COMMANDS, LogCommand, VoterRequest, VoterResponse};
 
 /// How long a leader waits after its own start before it starts an epoch. If the leader was restored from a backup, the
 /// delay lets members report the higher revisions that they have seen.
@@ -35,6 +38,12 @@ pub(super) struct KeysState {
     begins: tokio::sync::Mutex<()>,
     /// The highest revision that any member has reported.
     reported: AtomicU64,
+}
+
+impl History {
+    const fn of_term(term: u64) -> Self {
+        if term >= RECOVERED_TERM_MIN { Self::Recovered } else { Self::Original }
+    }
 }
 
 impl<M: Member> RaftGroup<M> {
@@ -60,7 +69,7 @@ impl<M: Member> RaftGroup<M> {
         if self.group > 0 {
             return Some(Answer::Refused("only the first group handles consistent keys".to_owned()));
         }
-        let term = self.raft.metrics().borrow().current_term;
+        let term = self.term();
         if self.has_epoch(term) {
             return None;
         }
@@ -69,14 +78,15 @@ impl<M: Member> RaftGroup<M> {
         {
             return Some(Answer::Refused(problem.clone()));
         }
-        tokio::spawn(Arc::clone(self).begin_epoch(term));
+        let raft_group = Arc::clone(self);
+        tokio::spawn(async move { raft_group.begin_epoch(term).await });
         Some(Answer::Led(None))
     }
 
-    async fn begin_epoch(self: Arc<Self>, term: u64) {
+    async fn begin_epoch(&self, term: u64) {
         let Ok(_one_at_a_time) = self.keys.begins.try_lock() else { return };
         // The decisions below need every committed command.
-        let is_applied = matches!(timeout(APPLY_TIMEOUT, self.raft.ensure_linearizable()).await, Ok(Ok(_)));
+        let is_applied = self.is_up_to_date(APPLY_TIMEOUT).await;
         if !is_applied || self.has_epoch(term) {
             return;
         }
@@ -85,21 +95,88 @@ impl<M: Member> RaftGroup<M> {
             *lock(&self.keys.problem) = Some((problem, Instant::now()));
             return;
         }
-        let history = if term >= RECOVERED_TERM_MIN { History::Recovered } else { History::Original };
         // A leader that has confirmed the keys had already waited for the reports.
-        if (is_used || history == History::Recovered) && !self.was_confirmed() {
+        if (is_used || History::of_term(term) == History::Recovered) && !self.was_confirmed() {
             tokio::time::sleep_until(self.since + REPORTS_DUE).await;
         }
-        let clock = self.member.clock();
-        let id = [self.own, term, clock].map(u64::to_be_bytes).concat();
-        let lead = Command::Lead { epoch: thane_wire::gossip::digest(&id) };
-        let has_bug = self.member.has_bug(PlantedBug::FencesFall);
+        let capacity = (!is_used && self.ensure_resizable().await.is_ok()).then_some(DEFAULT_CAPACITY);
+        self.commit_epoch(term, capacity).await;
+    }
+
+    /// Returns whether the epoch was committed.
+    async fn commit_epoch(&self, term: u64, capacity: Option<usize>) -> bool {
+        let time = self.member.clock();
+        let epoch = thane_wire::gossip::digest(&[self.own, term, time].map(u64::to_be_bytes).concat());
         // If any revision exists, it is already above the numbers that an operator has reserved.
-        let reserved = if is_used { 0 } else { self.shared.sequencer().reserved() };
-        let above =
-            if has_bug { 0 } else { epoch_floor(clock, self.highest_revision().max(reserved), history) };
-        if self.decide(vec![lead], above).await {
+        let reserved =
+            if self.shared.replica.revision() > 0 { 0 } else { self.shared.sequencer().reserved() };
+        let floor = epoch_floor(time, self.highest_revision().max(reserved), History::of_term(term));
+        let above = if self.member.has_bug(PlantedBug::FencesFall) { 0 } else { floor };
+        let is_committed = match capacity {
+            Some(bytes) => {
+                let own = Command::lead_with_capacity(epoch, bytes);
+                self.write(LogCommand::Resize { time, own, above }).await.is_ok()
+            }
+            None => self.decide(vec![Command::Lead { epoch }], above).await,
+        };
+        if is_committed {
             self.keys.term.store(term, Ordering::Relaxed);
+        }
+        is_committed
+    }
+
+    /// Fails unless every voter and every listed member supports a capacity other than the first one.
+    async fn ensure_resizable(&self) -> Result<(), Error> {
+        let mut older = self.member.members_with_fixed_capacity().await;
+        match self.support_for(CAPACITIES).await {
+            Support::Complete => {}
+            Support::MissingOn(name) => _ = older.insert(name),
+            Support::Unknown => {
+                return Err(Error::unavailable("a voter has not reported its release; try again"));
+            }
+        }
+        if older.is_empty() {
+            return Ok(());
+        }
+        let names: Vec<_> = older.iter().take(5).map(String::as_str).collect();
+        Err(Error::conflict(format!(
+            "the capacity cannot change while members run an earlier release: {} ({} in total); upgrade them, or remove \
+             those that are gone with 'thane force-leave -prune'",
+            names.join(", "),
+            older.len()
+        )))
+    }
+
+    /// Changes the capacity of the consistent keys.
+    pub(super) async fn resize(&self, bytes: u64) -> Result<(), Error> {
+        let bytes = usize::try_from(bytes).unwrap_or(usize::MAX);
+        if !(CAPACITY_MIN..=CAPACITY_MAX).contains(&bytes) {
+            let [min, max] = [CAPACITY_MIN >> 20, CAPACITY_MAX >> 20];
+            return Err(Error::invalid(format!(
+                "a capacity of {} MiB is out of range; use {min} to {max} MiB",
+                bytes >> 20
+            )));
+        }
+        self.ensure_resizable().await?;
+        let term = self.term();
+        self.begin_epoch(term).await;
+        let _one_at_a_time = self.keys.begins.lock().await;
+        if !self.has_epoch(term) {
+            return Err(Error::unavailable(
+                "the consistent keys are not available yet; check 'thane voters status', and try again",
+            ));
+        }
+        let used = self.shared.replica.read(ConsistentStore::bytes);
+        if used > bytes {
+            return Err(Error::conflict(format!(
+                "the consistent keys already take {} MiB; delete keys first, or choose a larger capacity",
+                used.div_ceil(1 << 20)
+            )));
+        }
+        if self.commit_epoch(term, Some(bytes)).await {
+            Ok(())
+        } else {
+            Err(Error::in_doubt("the leader changed before the voters had agreed; try again"))
         }
     }
 

@@ -1,20 +1,21 @@
-//! Leader election: heartbeats, pre-votes and votes.
+//! Leader election: when to campaign, and whom to vote for.
 
 use std::sync::Arc;
 use std::sync::atomic::Ordering;
 use std::time::Duration;
 
-use openraft::error::{Fatal, RaftError};
 use openraft::raft::{VoteRequest, VoteResponse};
+use thane::Error;
 use tokio::task::JoinSet;
 use tokio::time::Instant;
 
 use super::client_write::CommitProgress;
 use super::{
     DISK_TIMEOUT, ELECTION_TIMEOUT, Metrics, PRE_VOTE_SILENCE, REACHABLE_FOR, RPC_TIMEOUT, RaftGroup, TICK,
+    stopped,
 };
-use crate::member::{Member, PlantedBug};
-use crate::types::{DiskId, LogId, VoterRequest, VoterResponse};
+use crate::member::Member;
+use crate::types::{ANY_DISK, LogId, TypeConfig, Vote};
 
 /// The state that was last logged, so that only changes are logged.
 #[derive(Debug, Default)]
@@ -24,63 +25,54 @@ struct LoggedState {
 }
 
 impl<M: Member> RaftGroup<M> {
-    /// Sends heartbeats as the leader, and campaigns after an election timeout. A pre-vote comes first, so that a voter that returns from a partition does not
+    /// Campaigns after an election timeout. A pre-vote comes first, so that a voter that returns from a partition does not
     /// depose a working leader.
     pub(super) async fn run_elections(self: Arc<Self>) {
         let mut ticks = tokio::time::interval(TICK);
         ticks.set_missed_tick_behavior(tokio::time::MissedTickBehavior::Delay);
-        let mut calls = JoinSet::new();
+        let mut handover = JoinSet::new();
         let mut rests_until = Instant::now();
-        let (mut logged, mut progress) = (LoggedState::default(), CommitProgress::default());
-        for tick in 0_u64.. {
+        let mut logged = LoggedState::default();
+        let mut progress = CommitProgress::default();
+        loop {
             ticks.tick().await;
-            while calls.try_join_next().is_some() {}
+            _ = handover.try_join_next();
             let metrics = self.metrics();
             let leads = self.leads(&metrics);
             self.shared.leads.store(leads, Ordering::Relaxed);
             self.log_changes(&metrics, leads, &mut logged);
-            if !self.is_voter(&metrics) {
-                continue;
-            }
             if leads {
                 self.detect_stall(&metrics, &mut progress);
-                if tick % 2 == 0
-                    && self.disk.busy_for() < DISK_TIMEOUT
-                    && !self.transfers_leadership.load(Ordering::Relaxed)
+                if handover.is_empty()
+                    && let Some(name) = self.faster_follower(&metrics)
                 {
-                    // An unreachable voter gets one heartbeat per second.
-                    let is_due =
-                        |id| tick % 20 == 0 || self.network.last_contact.is_reached(id, REACHABLE_FOR);
-                    for (id, name) in self.others(&metrics).into_iter().filter(|(id, _)| is_due(*id)) {
-                        let raft_group = Arc::clone(&self);
-                        let alive = VoterRequest::Heartbeat { term: metrics.current_term };
-                        calls.spawn(Box::pin(async move {
-                            drop(raft_group.network.call(&name, id, &alive, REACHABLE_FOR).await);
-                        }));
-                    }
+                    handover.spawn(Arc::clone(&self).hand_over_to_faster(name));
                 }
-            } else if self.network.last_contact.leader_silence() > ELECTION_TIMEOUT
-                && Instant::now() >= rests_until
-                && !self.transfers_leadership.load(Ordering::Relaxed)
-                && self.disk.busy_for() < RPC_TIMEOUT
-            {
-                // The check waits for voters that are down, so an ordinary failover skips it.
-                let is_outage = self.network.last_contact.leader_silence() > 5 * ELECTION_TIMEOUT;
-                if is_outage
-                    && self.stops_if_superseded(self.others(&metrics).into_iter().map(|it| it.1)).await
-                {
-                    return;
-                }
-                if self.wins_pre_vote(&metrics).await
-                    && self.network.last_contact.leader_silence() > ELECTION_TIMEOUT
-                {
-                    // `failed` reports any error.
-                    _ = self.raft.trigger().elect().await;
-                }
-                // Random backoff after a split vote.
-                let chance = self.member.clock() ^ self.own;
-                rests_until = Instant::now() + Duration::from_millis(150 + chance % 150);
+                continue;
             }
+            // A vote takes as long as a sync, and another campaign would cancel this one.
+            if self.disk.busy_for() >= RPC_TIMEOUT {
+                rests_until = Instant::now() + self.disk.busy_for().min(DISK_TIMEOUT) * 2;
+            }
+            let silence = self.network.last_contact.leader_silence();
+            if silence <= ELECTION_TIMEOUT || Instant::now() < rests_until || self.is_transferring() {
+                continue;
+            }
+            // The check waits for voters that are down, so an ordinary failover skips it.
+            let is_outage = silence > 5 * ELECTION_TIMEOUT && self.is_voter(&metrics);
+            if is_outage && self.stops_if_superseded(self.others(&metrics).into_iter().map(|it| it.1)).await {
+                return;
+            }
+            if !self.may_vote_for(self.log.last()) {
+                continue;
+            }
+            if self.network.last_contact.leader_silence() > ELECTION_TIMEOUT {
+                // Raft ignores this unless this voter may campaign, and `failed` reports any error.
+                _ = self.raft.trigger().elect(true).await;
+            }
+            // Random backoff after a split vote.
+            let chance = self.member.clock() ^ self.own;
+            rests_until = Instant::now() + Duration::from_millis(150 + chance % 150);
         }
     }
 
@@ -106,88 +98,32 @@ impl<M: Member> RaftGroup<M> {
         }
     }
 
-    /// Runs the pre-vote, which checks whether a majority would vote for this voter without changing any term.
-    async fn wins_pre_vote(&self, metrics: &Metrics) -> bool {
-        let others = self.others(metrics);
-        let voters = others.len() + 1;
-        let pre_vote = Arc::new(VoterRequest::PreVote { last: self.log.last() });
-        let mut answers = JoinSet::new();
-        for (id, name) in others {
-            let (network, pre_vote) = (self.network.clone(), Arc::clone(&pre_vote));
-            answers.spawn(async move {
-                network.call(&name, id, &pre_vote, RPC_TIMEOUT).await == Ok(VoterResponse::Yes)
-            });
-        }
-        let mut yes = 1;
-        while yes <= voters / 2 {
-            match answers.join_next().await {
-                Some(answer) => yes += usize::from(matches!(answer, Ok(true))),
-                None => return false,
-            }
-        }
-        true
-    }
-
-    /// Takes over from a leader that steps down. The others refuse to vote until their leader lease has expired.
-    pub(super) async fn campaign(self: Arc<Self>) {
-        let until = Instant::now() + 4 * ELECTION_TIMEOUT;
-        tokio::time::sleep(ELECTION_TIMEOUT).await;
-        while Instant::now() < until && !self.leads(&self.metrics()) {
-            _ = self.raft.trigger().elect().await;
-            tokio::time::sleep(2 * TICK).await;
-        }
-    }
-
     pub(super) async fn vote(
         &self,
-        mut request: VoteRequest<DiskId>,
-    ) -> Result<VoteResponse<DiskId>, RaftError<DiskId>> {
-        if self.is_recent_enough(request.last_log_id).await? {
-            request.last_log_id = request.last_log_id.max(self.log.last());
+        mut request: VoteRequest<TypeConfig>,
+    ) -> Result<VoteResponse<TypeConfig>, Error> {
+        let own_vote = self.with_metrics(|metrics| metrics.vote);
+        if !self.may_vote_for(request.last_log_id) {
+            return Ok(VoteResponse::new(own_vote, self.log.last(), false));
         }
-        let answer = self.raft.vote(request).await?;
-        if answer.vote_granted {
+        // A successor that runs an earlier release does not mention the transfer.
+        if self.successor() == Some(request.vote.leader_id.node_id) {
+            request.leadership_transfer_from = Some(own_vote);
+        }
+        let response = self.raft.vote(request).await.map_err(stopped)?;
+        if response.vote_granted {
             self.network.last_contact.heard_from_leader();
         }
-        Ok(answer)
+        Ok(response)
     }
 
-    /// Whether this voter grants a pre-vote.
-    pub(super) async fn would_vote(&self, last: Option<LogId>) -> bool {
-        let metrics = self.metrics();
-        let (reached, voters) = self.reached(&metrics);
-        let has_leader = if self.leads(&metrics) {
-            reached > voters / 2
-        } else {
-            self.network.last_contact.leader_silence() < PRE_VOTE_SILENCE
-        };
-        !has_leader && matches!(self.is_recent_enough(last).await, Ok(true))
-    }
-
-    /// Whether a candidate whose log ends here may get this vote.
-    ///
-    /// A departing voter may hold the only copy of the entry that removes it, as happens when a leader has just removed
-    /// itself. The other voters then cannot win an election without its vote. Raft lets the departing voter campaign
-    /// (section 4.2.2 of Ongaro's dissertation), but openraft does not. The departing voter therefore votes for any
-    /// candidate whose log has the configuration before that entry. This is safe, because such a candidate also needs a
-    /// majority of the remaining voters, which compare whole logs.
-    async fn is_recent_enough(&self, last: Option<LogId>) -> Result<bool, Fatal<DiskId>> {
-        if last >= self.log.last() {
-            return Ok(true);
-        }
-        if self.member.has_bug(PlantedBug::KeepsItsVote) {
+    /// Whether this voter grants a pre-vote to a candidate whose log ends here.
+    pub(super) async fn would_vote(&self, last: Option<LogId>) -> Result<bool, Error> {
+        // Raft's lease does not cover the heartbeats of an earlier release, or a vote that was just granted.
+        if self.network.last_contact.leader_silence() < PRE_VOTE_SILENCE || !self.may_vote_for(last) {
             return Ok(false);
         }
-        let own = self.own;
-        self.raft
-            .with_raft_state(move |state| {
-                let (committed, effective) =
-                    (state.membership_state.committed(), state.membership_state.effective());
-                committed.log_id() < effective.log_id()
-                    && committed.voter_ids().any(|id| id == own)
-                    && effective.voter_ids().all(|id| id != own)
-                    && last >= *committed.log_id()
-            })
-            .await
+        let request = VoteRequest::new(Vote::new(self.term() + 1, ANY_DISK), last);
+        Ok(self.raft.pre_vote(request).await.map_err(stopped)?.vote_granted)
     }
 }

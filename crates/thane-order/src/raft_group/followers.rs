@@ -6,7 +6,7 @@ use std::sync::{Arc, Mutex};
 use std::time::Duration;
 
 use bytes::Bytes;
-use thane::consistent::{Command, Position};
+use thane::consistent::{Command, ConsistentStore, Position};
 use thane::sync::lock;
 use thane::topics::authority::{Answer, Assurance, Hints};
 use tokio::time::{Instant, timeout};
@@ -51,7 +51,11 @@ impl Snapshot {
 }
 
 #[derive(Debug, Default)]
-pub(super) struct Snapshots(Mutex<VecDeque<Snapshot>>);
+pub(super) struct Snapshots {
+    encoded: Mutex<VecDeque<Snapshot>>,
+    /// Held while a snapshot is being encoded.
+    encoding: tokio::sync::Mutex<()>,
+}
 
 impl<M: Member> RaftGroup<M> {
     /// Frees unused snapshots, and starts this member's own view once the keys are in use.
@@ -60,12 +64,22 @@ impl<M: Member> RaftGroup<M> {
         self.member.mirror_consistent_keys(&self.shared.replica);
         loop {
             tokio::time::sleep(MAINTENANCE_INTERVAL).await;
-            lock(&self.snapshots.0).retain(|snapshot| snapshot.used.elapsed() < SNAPSHOT_TTL);
+            lock(&self.snapshots.encoded).retain(|snapshot| snapshot.used.elapsed() < SNAPSHOT_TTL);
         }
     }
 
     fn can_continue(&self, position: Position) -> bool {
         self.shared.replica.commands_after(position, 0).is_some()
+    }
+
+    /// Rejects a member whose release would refuse writes that the voters have applied.
+    fn ensure_can_follow(&self, hints: &Hints) -> Result<(), Answer> {
+        if hints.applies_capacity || self.shared.replica.read(ConsistentStore::suits_earlier_releases) {
+            return Ok(());
+        }
+        Err(Answer::Refused(
+            "the consistent keys exceed the limits of this agent's release; upgrade it".to_owned(),
+        ))
     }
 
     /// Responds to a poll with the commands after `position` once there are any, or with a snapshot.
@@ -76,11 +90,12 @@ impl<M: Member> RaftGroup<M> {
         hints: &Hints,
     ) -> Result<Bytes, Answer> {
         let replica = &self.shared.replica;
+        self.ensure_can_follow(hints)?;
         if !self.can_continue(position) {
             // The member may just be ahead of this voter, in which case a snapshot would roll it back.
             let confirmation = self.confirm().await?;
             if !self.can_continue(position) {
-                return Ok(confirmation.assurance().after(&self.first_part(0)));
+                return Ok(confirmation.assurance().after(&self.first_part(0).await));
             }
         }
         self.confirmed_within(CONFIRMATION_AGE_MAX).await?;
@@ -93,11 +108,15 @@ impl<M: Member> RaftGroup<M> {
         }
         // If a snapshot has replaced the commands meanwhile, the next poll gets it.
         let commands = replica.commands_after(position, POLL_BYTES).unwrap_or_default();
+        self.ensure_can_follow(hints)?;
+        if commands.last().is_some_and(|last| last.revision < replica.revision()) {
+            replica.extend_retention();
+        }
         // An earlier release would refuse a large transaction that the voters have applied, so it loads the result instead.
         let unreadable =
             commands.iter().rfind(|decided| !hints.applies_large && Command::is_admitted(&decided.command));
         let answer = match unreadable {
-            Some(decided) => self.first_part(decided.revision),
+            Some(decided) => self.first_part(decided.revision).await,
             None => Answer::Commands(commands),
         };
         Ok(confirmation.assurance().after(&answer))
@@ -113,33 +132,44 @@ impl<M: Member> RaftGroup<M> {
     }
 
     /// Returns a later part of a snapshot. If that snapshot is gone, the download starts over.
-    pub(super) fn snapshot_part(&self, revision: u64, offset: u64) -> Answer {
-        let mut snapshots = lock(&self.snapshots.0);
+    pub(super) async fn snapshot_part(&self, revision: u64, offset: u64) -> Answer {
         let is_wanted = |snapshot: &&mut Snapshot| {
             snapshot.position.revision == revision && offset < snapshot.bytes.len() as u64
         };
-        let part =
-            snapshots.iter_mut().find(is_wanted).map(|snapshot| snapshot.part(offset as usize, PART_BYTES));
-        drop(snapshots);
-        part.unwrap_or_else(|| self.first_part(0))
+        self.shared.replica.extend_retention();
+        let part = lock(&self.snapshots.encoded)
+            .iter_mut()
+            .find(is_wanted)
+            .map(|it| it.part(offset as usize, PART_BYTES));
+        match part {
+            Some(part) => part,
+            None => self.first_part(0).await,
+        }
     }
 
     /// Starts the download of a snapshot that includes `revision_min`. Members share the last snapshot for as long as this voter has the
     /// commands that follow it.
-    fn first_part(&self, revision_min: u64) -> Answer {
-        let mut snapshots = lock(&self.snapshots.0);
-        if let Some(snapshot) = snapshots.back_mut()
+    async fn first_part(&self, revision_min: u64) -> Answer {
+        let _one_at_a_time = self.snapshots.encoding.lock().await;
+        let replica = self.shared.replica.clone();
+        replica.retain_for_download();
+        if let Some(snapshot) = lock(&self.snapshots.encoded).back_mut()
             && snapshot.position.revision >= revision_min
             && self.can_continue(snapshot.position)
         {
             return snapshot.part(0, POLL_BYTES);
         }
+        let encode = move || {
+            let store = replica.read(Clone::clone);
+            (store.position(), store.encode())
+        };
+        let (position, bytes) = self.member.offload(encode).await;
+        let mut snapshot = Snapshot { position, bytes, used: Instant::now() };
+        let part = snapshot.part(0, POLL_BYTES);
+        let mut snapshots = lock(&self.snapshots.encoded);
         if snapshots.len() == SNAPSHOTS_MAX {
             snapshots.pop_front();
         }
-        let (position, bytes) = self.shared.replica.read(|store| (store.position(), store.encode()));
-        let mut snapshot = Snapshot { position, bytes, used: Instant::now() };
-        let part = snapshot.part(0, POLL_BYTES);
         snapshots.push_back(snapshot);
         part
     }

@@ -4,8 +4,9 @@ use std::collections::BTreeSet;
 use std::sync::Arc;
 use std::time::Duration;
 
-use openraft::error::{ClientWriteError, RaftError};
+use openraft::errors::{ClientWriteError, RaftError};
 use openraft::{BasicNode, ChangeMembers};
+use thane::consistent::ConsistentStore;
 use thane::topics::authority::{Answer, Card, Change, Question, Request, service};
 use thane::{Error, ErrorKind};
 use tokio::sync::MutexGuard;
@@ -14,7 +15,9 @@ use tokio::time::{Instant, timeout};
 
 use super::{DISK_TIMEOUT, Metrics, REACHABLE_FOR, RPC_TIMEOUT, RaftGroup, TICK};
 use crate::member::{Member, PlantedBug};
-use crate::types::{ANY_DISK, COMMANDS, DiskId, LogCommand, VoterRequest, VoterResponse};
+use crate::types::{
+    ANY_DISK, CAPACITIES, COMMANDS, DiskId, LogCommand, TypeConfig, VoterRequest, VoterResponse,
+};
 
 /// How long to wait for a learner to catch up before reporting to the operator that it needs more time.
 const CATCH_UP: Duration = Duration::from_secs(25);
@@ -64,6 +67,7 @@ impl<M: Member> RaftGroup<M> {
                     None => Ok(()),
                 }
             }
+            Change::Resize(bytes) => self.resize(bytes).await,
             Change::Lead(name) => {
                 let disk = named(&name).ok_or_else(|| Error::not_found(format!("{name} is no voter")))?;
                 if disk == self.own {
@@ -79,7 +83,7 @@ impl<M: Member> RaftGroup<M> {
     async fn remove_learners(&self, name: &str) -> Result<bool, Error> {
         let members = self.metrics().membership_config.membership().clone();
         let is_named = |id: &DiskId| members.get_node(id).is_some_and(|node| node.addr == name);
-        let learners: BTreeSet<_> = members.learner_ids().filter(is_named).collect();
+        let learners: BTreeSet<_> = members.non_write_voter_ids().filter(is_named).collect();
         if learners.is_empty() {
             return Ok(false);
         }
@@ -125,6 +129,13 @@ impl<M: Member> RaftGroup<M> {
                 {
                     return Err(Error::conflict(format!(
                         "{name} runs a version of thane without locks and consistent keys, which are in use; upgrade it"
+                    )));
+                }
+                Ok(VoterResponse::Hello { commands: ..CAPACITIES, .. })
+                    if self.shared.replica.read(ConsistentStore::is_resized) =>
+                {
+                    return Err(Error::conflict(format!(
+                        "{name} runs a release that does not support the capacity of this cluster's consistent keys; upgrade it"
                     )));
                 }
                 Ok(VoterResponse::Hello { commands, .. }) if commands < self.log.version() => {
@@ -180,7 +191,11 @@ impl<M: Member> RaftGroup<M> {
     /// Waits for the membership change or leadership transfer that is in progress. A transfer would leave a change half done.
     async fn begin_change(&self) -> Result<MutexGuard<'_, ()>, Error> {
         match timeout(CHANGE_TIMEOUT, self.membership_lock.lock()).await {
-            Ok(guard) if self.leads(&self.metrics()) => Ok(guard),
+            // Raft accepts no change until this leader has committed an entry, and a quorum has just responded.
+            Ok(guard) if self.is_up_to_date(CHANGE_TIMEOUT).await => Ok(guard),
+            Ok(_) if self.leads(&self.metrics()) => {
+                Err(Error::unavailable("the leader has no quorum; try again"))
+            }
             Ok(_) => Err(Error::unavailable("the leader has changed; try again")),
             Err(_late) => {
                 Err(Error::unavailable("another change of the voters is still in progress; try again"))
@@ -225,6 +240,11 @@ impl<M: Member> RaftGroup<M> {
         let card = Card { voters: names, groups: self.setup.groups };
         let announced = self.member.tell_topics(Request::Announce(card)).await;
         announced.map_err(|reason| Error::unavailable(reason.unwrap_or_default()))?;
+        // An agent that is its own only voter may still join a cluster while it has nothing to lose.
+        let created = self.shared.sequencer().keys().first().map(|(_seed, made)| *made);
+        if let Some(created) = created.filter(|_| voters.len() > 1 || !self.is_unused()) {
+            _ = self.member.tell_topics(Request::Identify(created)).await;
+        }
         Ok(())
     }
 
@@ -247,7 +267,7 @@ impl<M: Member> RaftGroup<M> {
 
     async fn in_time<T>(
         &self,
-        change: impl Future<Output = Result<T, RaftError<DiskId, ClientWriteError<DiskId, BasicNode>>>>,
+        change: impl Future<Output = Result<T, RaftError<TypeConfig, ClientWriteError<TypeConfig>>>>,
     ) -> Result<(), Error> {
         match timeout(CHANGE_TIMEOUT, change).await {
             Ok(Ok(_)) => Ok(()),
@@ -302,6 +322,8 @@ impl<M: Member> RaftGroup<M> {
             if !self.leads(&metrics) {
                 continue;
             }
+            let members = metrics.membership_config.membership();
+            self.network.last_contact.retain_followers(|disk| members.get_node(&disk).is_some());
             if self.group == 0 && self.yields_to_other_voters(&metrics, &mut rivals).await {
                 return;
             }
@@ -325,6 +347,12 @@ impl<M: Member> RaftGroup<M> {
         if self.stops_if_superseded(unreachable.iter().map(|(_, name)| name.clone())).await {
             return Ok(());
         }
+        for (disk, node) in metrics.membership_config.membership().nodes() {
+            if self.network.last_contact.follower(*disk).is_reverted {
+                // It fails if the voter has stopped already, or runs an earlier release.
+                _ = self.network.call(&node.addr, *disk, &VoterRequest::Retire, RPC_TIMEOUT).await;
+            }
+        }
         let voters = metrics.membership_config.membership().voter_ids().collect();
         self.announce_voters(metrics, &voters).await?;
         self.finish_joint_consensus(metrics).await?;
@@ -344,6 +372,13 @@ impl<M: Member> RaftGroup<M> {
             return Ok(());
         };
         let learns = self.metrics().membership_config.membership().get_node(&disk).is_some();
+        if disk == old && self.network.last_contact.follower(old).is_reverted {
+            return Err(Error::unavailable(format!(
+                "{name} was restored from an older copy of its disk, and its release cannot rejoin by itself; upgrade it, or \
+                 restart it without {}",
+                crate::disk::FILE
+            )));
+        }
         if disk == old || has_members && !learns {
             return Ok(());
         }

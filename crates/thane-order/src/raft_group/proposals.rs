@@ -2,7 +2,6 @@
 
 use std::collections::btree_map::Entry;
 use std::collections::{BTreeMap, BTreeSet};
-use std::sync::atomic::Ordering;
 use std::sync::{Arc, MutexGuard};
 use std::time::Duration;
 
@@ -29,8 +28,8 @@ const OVERLAP_AFTER: Duration = Duration::from_millis(10);
 const ENTRY_BYTES: usize = MESSAGE_BYTES_MAX / 2;
 /// Maximum number of callers waiting for one proposal. Members retry when a response is late.
 const RETRIES_MAX: usize = 8;
-/// Above this size, the log accepts no proposals until this member's topics layer has persisted messages and the log
-/// can be compacted.
+/// Once the log is this much larger than it should be, it accepts no proposals until this member's topics layer has
+/// persisted messages and the log can be compacted.
 const LOG_BYTES_FULL: usize = 256 << 20;
 
 /// The purpose of a proposal.
@@ -78,15 +77,14 @@ impl<M: Member> RaftGroup<M> {
     /// Returns why this voter cannot accept proposals, if it is not the leader or has no quorum.
     pub(super) fn cannot_lead(&self) -> Option<Answer> {
         if self.with_metrics(|metrics| self.can_commit(metrics)) {
-            let is_ready = !self.transfers_leadership.load(Ordering::Relaxed)
-                && !self.shared.sequencer().keys().is_empty();
+            let is_ready = !self.is_transferring() && !self.shared.sequencer().keys().is_empty();
             return if is_ready { None } else { Some(Answer::Led(None)) };
         }
         let metrics = self.metrics();
         let (reached, voters) = self.reached(&metrics);
         let has_leader =
             !self.leads(&metrics) && self.network.last_contact.leader_silence() < ELECTION_TIMEOUT;
-        let leader = metrics.current_leader.filter(|_| has_leader);
+        let leader = self.leader(&metrics).filter(|_| has_leader);
         let leader =
             leader.and_then(|id| Some(metrics.membership_config.membership().get_node(&id)?.addr.clone()));
         // A leader that has removed itself is no longer in the configuration.
@@ -107,7 +105,8 @@ impl<M: Member> RaftGroup<M> {
                 topics.len()
             )));
         }
-        if self.log.size().1 > LOG_BYTES_FULL {
+        let (_, log_bytes) = self.log.size();
+        if log_bytes > LOG_BYTES_FULL && log_bytes - LOG_BYTES_FULL > self.held_bytes_max() {
             return Some(Answer::Busy);
         }
         self.cannot_lead().or_else(|| if proposal.has_commands() { self.cannot_decide() } else { None })
@@ -124,8 +123,10 @@ impl<M: Member> RaftGroup<M> {
                 None => waiting.recv().await,
             };
             let Some(first) = first else { return };
-            // Proposals that arrive during a sync share the next one. If the disk has failed, the write reports that.
-            _ = self.log.synced(u64::MAX).await;
+            // Proposals that arrive during a sync share the next one, unless this voter's disk is too slow to wait for.
+            if self.disk.busy_for() < OVERLAP_AFTER {
+                _ = timeout(OVERLAP_AFTER, self.log.synced()).await;
+            }
             let (mut messages, mut bytes) = (first.messages(), first.bytes());
             let mut together = vec![first];
             while let Some(another) = batching.next(&mut waiting, together.len(), None).await {
@@ -154,8 +155,7 @@ impl<M: Member> RaftGroup<M> {
         let keys: Vec<(Sender, u64)> =
             proposals.iter().map(|proposal| (proposal.sender.clone(), proposal.number)).collect();
         let command = LogCommand::of_proposals(self.member.clock(), proposals);
-        let (membership, was_leader) =
-            self.with_metrics(|metrics| (Arc::clone(&metrics.membership_config), self.leads(metrics)));
+        let membership = self.with_metrics(|metrics| Arc::clone(&metrics.membership_config));
         self.network.last_contact.set_audience(membership, self.shared.replica.read(has_waiters));
         let written = self.write(command).await;
         let asked: Vec<Vec<Respond>> = {
@@ -168,11 +168,10 @@ impl<M: Member> RaftGroup<M> {
                     answer_all(asked, &answer_of(outcome));
                 }
             }
-            // Openraft also reports this for an entry that it has appended and then truncated, which another voter may still commit.
-            Err(NotCommitted::NotLeader(leader)) if !was_leader => {
+            Err(NotCommitted::NotLeader(leader)) => {
                 answer_all(asked.into_iter().flatten(), &Answer::Led(leader));
             }
-            Err(NotCommitted::NotLeader(_) | NotCommitted::Unknown) => drop(asked),
+            Err(NotCommitted::Unknown) => drop(asked),
         }
     }
 }

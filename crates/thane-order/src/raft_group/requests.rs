@@ -10,7 +10,6 @@ use thane::identity::Role;
 use thane::topics::authority::{Answer, Hints, KEYS_TOPIC, Question, relay, relayed, service};
 use thane_wire::wire;
 use tokio::task::JoinSet;
-use tokio::time::timeout;
 
 use super::proposals::IsFor;
 use super::{RaftGroup, Respond};
@@ -127,7 +126,9 @@ impl<M: Member> RaftGroup<M> {
     }
 
     fn is_in_group(&self, name: &str) -> bool {
-        self.raft.metrics().borrow().membership_config.membership().nodes().any(|(_, node)| node.addr == name)
+        self.with_metrics(|metrics| {
+            metrics.membership_config.membership().nodes().any(|(_, node)| node.addr == name)
+        })
     }
 
     /// Returns the leader to relay to, if the request needs the leader and the member has reported that it cannot reach
@@ -163,7 +164,7 @@ impl<M: Member> RaftGroup<M> {
             Question::Follow { position, wait_ms } => {
                 self.follow(position, Duration::from_millis(wait_ms), hints).await?
             }
-            Question::Snapshot { revision, offset } => self.snapshot_part(revision, offset).encode(),
+            Question::Snapshot { revision, offset } => self.snapshot_part(revision, offset).await.encode(),
             Question::Ends(topics) if topics == [KEYS_TOPIC] => {
                 // Voters do not send a position, so two voters that each believe the other is the leader never wait for
                 // each other.
@@ -174,7 +175,7 @@ impl<M: Member> RaftGroup<M> {
             }
             Question::Ends(topics) => {
                 require_leader()?;
-                if !matches!(timeout(READ_TIMEOUT, self.raft.ensure_linearizable()).await, Ok(Ok(_))) {
+                if !self.is_up_to_date(READ_TIMEOUT).await {
                     return Err(Answer::Led(None));
                 }
                 let end = |topic| match topic {

@@ -3,7 +3,7 @@
 use std::sync::Arc;
 
 use thane::Error;
-use thane::consistent::{RestoreReply, RestoreStep, Why, limits};
+use thane::consistent::{ConsistentStore, RestoreReply, RestoreStep, Why};
 use thane::topics::authority::Answer;
 use thane_wire::wire;
 
@@ -47,12 +47,12 @@ impl<M: Member> RaftGroup<M> {
             RestoreStep::Part { id, offset, .. } if self.shared.upload().received(id) > offset => {
                 Ok(RestoreReply::Accepted)
             }
-            RestoreStep::Part { .. } => Err(failure(None)),
+            RestoreStep::Part { .. } => Err(self.restore_failure(None)),
             RestoreStep::Commit { id, .. } => {
                 let revision = self.shared.replica.read(|keys| keys.start_of_epoch(id));
                 revision
                     .map(RestoreReply::Restored)
-                    .ok_or_else(|| failure(self.shared.refusal_of_restore(id)))
+                    .ok_or_else(|| self.restore_failure(self.shared.refusal_of_restore(id)))
             }
         }
     }
@@ -69,18 +69,19 @@ impl<M: Member> RaftGroup<M> {
             ))),
         }
     }
-}
 
-/// The error for a step that had no effect.
-fn failure(refusal: Option<Why>) -> Error {
-    match refusal {
-        Some(Why::Full) => Error::overloaded(format!(
-            "the backup and the keys that are held as locks exceed the capacity of {} MiB; release some locks",
-            limits::BYTES_MAX >> 20
-        )),
-        Some(_) => Error::invalid("the backup contains an invalid key"),
-        None => Error::conflict(
-            "the voters discarded the upload, because it stalled or another restore has started",
-        ),
+    /// The error for a step that had no effect.
+    fn restore_failure(&self, refusal: Option<Why>) -> Error {
+        match refusal {
+            Some(Why::Full) => Error::overloaded(format!(
+                "the backup and the keys that are held as locks exceed the capacity of {} MiB; release some locks, or \
+            run 'thane voters resize'",
+                self.shared.replica.read(ConsistentStore::bytes_max) >> 20
+            )),
+            Some(_) => Error::invalid("the backup contains an invalid key"),
+            None => Error::conflict(
+                "the voters discarded the upload, because it stalled or another restore has started",
+            ),
+        }
     }
 }

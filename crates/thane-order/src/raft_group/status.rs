@@ -41,7 +41,7 @@ impl<M: Member> RaftGroup<M> {
         let members = metrics.membership_config.membership();
         let leads = self.leads(&metrics);
         let has_leader = leads || self.network.last_contact.leader_silence() < ELECTION_TIMEOUT;
-        let leader = metrics.current_leader.filter(|_| has_leader).and_then(|id| members.get_node(&id));
+        let leader = self.leader(&metrics).filter(|_| has_leader).and_then(|id| members.get_node(&id));
         let within = if has_leader && !leads { PROBED_FOR } else { REACHABLE_FOR };
         let last = metrics.last_log_index.unwrap_or_default();
         let voter = |(id, node): (&DiskId, &BasicNode)| {
@@ -50,13 +50,20 @@ impl<M: Member> RaftGroup<M> {
                 Some(log_id) => Some(last - log_id.map_or(0, |it| it.index).min(last)),
                 None => (*id == self.own).then_some(0),
             };
+            // A voter that needs a snapshot cannot take part in a quorum until it has one.
+            let is_loading = self.network.last_contact.follower(*id).receiving.is_some();
             let is_reached = *id == self.own || self.network.last_contact.is_reached(*id, within);
             // During a change, both configurations need a quorum. A voter that is in only one of them is counted
             // if it is down, but not if it is up, so that the list is no more tolerant than either configuration.
             let mut memberships = members.get_joint_config().iter().map(|voters| voters.contains(id));
             let has_vote =
                 if leads && is_reached { memberships.all(|it| it) } else { memberships.any(|it| it) };
-            Voter { name: node.addr.clone(), has_vote, is_reached, behind: behind.filter(|_| leads) }
+            Voter {
+                name: node.addr.clone(),
+                has_vote,
+                is_reached: is_reached && !(is_loading && has_vote),
+                behind: behind.filter(|_| leads),
+            }
         };
         let mut voters: Vec<_> = members.nodes().map(voter).collect();
         voters.sort_by(|a, b| a.name.cmp(&b.name));
@@ -69,7 +76,9 @@ impl<M: Member> RaftGroup<M> {
             decided: metrics.last_applied.map_or(0, |it| it.index),
             sync: (median.as_micros() as u64, slowest.as_micros() as u64),
             disk: self.member.offload(move || disk.space()).await,
-            problem: None,
+            problem: (self.was_reverted && members.nodes().next().is_none()).then(|| {
+                "its disk was restored from an older copy, so it is waiting for the other voters to re-add it".to_owned()
+            }),
         }
     }
 }

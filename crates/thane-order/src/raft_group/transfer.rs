@@ -1,27 +1,30 @@
 //! Leadership transfer (section 3.10 of Ongaro's dissertation).
 //!
-//! Openraft's followers refuse to vote while the leader's lease lasts, which would pause writes for an election timeout.
-//! The leader itself does not refuse, so among up to three voters, its vote elects the successor immediately. In larger groups,
-//! the followers first end their leases. No read relies on the lease, so that is safe.
+//! The leader asks its successor to campaign. The successor's requests name the transfer, so voters grant them although the
+//! leader's lease is still running. Openraft's own trigger is not used: it sends requests that earlier releases reject, and
+//! leaves a leader that accepts no writes if the transfer fails.
 
 use std::sync::Arc;
-use std::sync::atomic::Ordering;
 use std::time::Duration;
 
+use openraft::raft::TransferLeaderRequest;
 use thane::Error;
 use thane::consistent::Position;
-use thane::topics::authority::{Hints, KEYS_TOPIC, Question, service};
-use tokio::task::JoinSet;
+use thane::sync::lock;
+use thane::topics::authority::{Change, Hints, KEYS_TOPIC, Question, service};
 use tokio::time::{Instant, sleep};
 
-use super::{ELECTION_TIMEOUT, RPC_TIMEOUT, RaftGroup, TICK};
+use super::{ELECTION_TIMEOUT, Metrics, REACHABLE_FOR, RPC_TIMEOUT, RaftGroup, stopped};
 use crate::member::Member;
-use crate::types::{DiskId, VoterRequest, VoterResponse};
+use crate::types::{ANY_DISK, DiskId, VoterRequest, VoterResponse};
 
 /// How often the leader checks the progress of a transfer.
 const POLL_INTERVAL: Duration = Duration::from_millis(2);
-/// Number of elections that the successor may start. Each gets twice the time of the previous one, for slow disks.
-const ELECTIONS_MAX: u32 = 4;
+/// A leader whose current sync has taken this long looks for a follower whose disk is [`FASTER_BY`] times as fast.
+const SLOW_SYNC: Duration = Duration::from_secs(2);
+const FASTER_BY: u32 = 4;
+/// The pause after such a handover, whether or not it has succeeded.
+const HANDOVER_PAUSE: Duration = Duration::from_secs(10);
 
 impl<M: Member> RaftGroup<M> {
     pub(super) async fn transfer_leadership(&self, successor: DiskId, name: &str) -> Result<(), Error> {
@@ -35,15 +38,14 @@ impl<M: Member> RaftGroup<M> {
             let confirm = hints.after(&Question::Ends(vec![KEYS_TOPIC]));
             _ = self.member.call(name, service(self.group), confirm, RPC_TIMEOUT).await;
         }
-        self.transfers_leadership.store(true, Ordering::Relaxed);
-        self.raft.runtime_config().heartbeat(false);
-        let is_current = wait_until(RPC_TIMEOUT, || self.has_replicated_everything(successor)).await;
-        let has_campaigned = is_current && self.elect_now(successor, name).await;
-        if !has_campaigned && self.agrees(name, successor, &VoterRequest::TimeoutNow).await {
+        *lock(&self.successor) = Some(successor);
+        wait_until(RPC_TIMEOUT, || self.has_replicated_everything(successor)).await;
+        if self.agrees(name, successor, &VoterRequest::Campaign).await
+            || self.agrees(name, successor, &VoterRequest::TimeoutNow).await
+        {
             wait_until(5 * ELECTION_TIMEOUT, || self.other_leader().is_some()).await;
         }
-        self.raft.runtime_config().heartbeat(true);
-        self.transfers_leadership.store(false, Ordering::Relaxed);
+        *lock(&self.successor) = None;
         if self.other_leader() == Some(successor) {
             Ok(())
         } else {
@@ -60,53 +62,65 @@ impl<M: Member> RaftGroup<M> {
             && self.waiting_callers().is_empty()
     }
 
-    /// Makes the successor campaign without waiting for the lease. Returns false if it could not win that way, or does not
-    /// support the request.
-    async fn elect_now(&self, successor: DiskId, name: &str) -> bool {
-        if self.others(&self.metrics()).len() > 2 && !self.end_leases(successor).await {
-            return false;
-        }
-        for election in 1..=ELECTIONS_MAX {
-            if !self.agrees(name, successor, &VoterRequest::Campaign).await {
-                return false;
-            }
-            if wait_until(TICK * (1 << election), || self.other_leader().is_some()).await {
-                break;
-            }
-        }
-        true
+    pub(super) fn successor(&self) -> Option<DiskId> {
+        *lock(&self.successor)
     }
 
-    /// Returns true once the successor and enough others for a majority are free to vote.
-    async fn end_leases(&self, successor: DiskId) -> bool {
-        let (metrics, mut calls) = (self.metrics(), JoinSet::new());
-        for (id, name) in self.others(&metrics) {
-            let (network, request) =
-                (self.network.clone(), VoterRequest::EndLease { term: metrics.current_term });
-            calls.spawn(async move { (id, network.call(&name, id, &request, RPC_TIMEOUT).await) });
-        }
-        let (voters, mut free) = (calls.len() + 1, vec![self.own]);
-        while free.len() <= voters / 2 || !free.contains(&successor) {
-            match calls.join_next().await {
-                Some(Ok((id, Ok(VoterResponse::Yes)))) => free.push(id),
-                Some(_) => {}
-                None => return false,
-            }
-        }
-        true
+    pub(super) fn is_transferring(&self) -> bool {
+        self.successor().is_some()
     }
 
-    /// Ends this follower's lease. Openraft does that only for a candidate, so this voter starts an election in which it
-    /// requests no votes. To Raft, the requests are simply lost.
-    pub(super) async fn end_lease(&self, term: u64) -> VoterResponse {
-        // The metrics lag while a vote is being saved, and a second election would compete with the successor's.
-        let current = self.raft.with_raft_state(|state| state.vote_ref().leader_id.term).await;
-        if current != Ok(term) || !self.network.last_contact.request_no_votes_in(term + 1) {
-            // This term's lease has already ended.
-            return VoterResponse::Yes;
+    /// Campaigns at the request of the leader.
+    pub(super) async fn take_over(&self, by: &str) -> Result<VoterResponse, Error> {
+        let metrics = self.metrics();
+        let leader = metrics.membership_config.membership().get_node(&metrics.vote.leader_id.node_id);
+        if !metrics.vote.committed {
+            self.raft.trigger().elect(false).await.map_err(stopped)?;
+        } else if leader.is_some_and(|leader| leader.addr == by) {
+            let request = TransferLeaderRequest::new(metrics.vote, self.own, None);
+            self.raft.handle_transfer_leader(request).await.map_err(stopped)?.map_err(stopped)?;
         }
-        self.network.last_contact.heard_from_leader();
-        self.raft.trigger().elect().await.map_or(VoterResponse::No, |()| VoterResponse::Yes)
+        Ok(VoterResponse::Yes)
+    }
+
+    /// Ends this follower's lease, so that it can vote for a successor that does not mention the transfer.
+    pub(super) async fn end_lease(&self, term: u64) -> Result<VoterResponse, Error> {
+        let vote = self.with_metrics(|metrics| metrics.vote);
+        if vote.leader_id.term == term {
+            let request = TransferLeaderRequest::new(vote, ANY_DISK, None);
+            self.raft.handle_transfer_leader(request).await.map_err(stopped)?.map_err(stopped)?;
+        }
+        Ok(VoterResponse::Yes)
+    }
+
+    /// Returns the follower with the fastest disk, if this leader's disk is slow and a majority is much faster.
+    pub(super) fn faster_follower(&self, metrics: &Metrics) -> Option<String> {
+        let busy = self.disk.busy_for();
+        if busy < SLOW_SYNC {
+            return None;
+        }
+        let others = self.others(metrics);
+        let voters = others.len() + 1;
+        let mut faster = Vec::new();
+        for (disk, name) in others {
+            // An append from before this sync says nothing about a storage system that all voters share.
+            if let Some((began, took)) = self.network.last_contact.follower(disk).last_append
+                && began.elapsed() < busy + POLL_INTERVAL
+                && took < busy / FASTER_BY
+                && self.network.last_contact.is_reached(disk, REACHABLE_FOR)
+            {
+                faster.push((took, name));
+            }
+        }
+        let is_majority = faster.len() > voters / 2;
+        faster.into_iter().min().filter(|_| is_majority).map(|(_, name)| name)
+    }
+
+    pub(super) async fn hand_over_to_faster(self: Arc<Self>, name: String) {
+        let busy = self.disk.busy_for().as_secs();
+        tracing::warn!(target: "thane::order", kind = "order_leader_disk_slow", "this leader's disk has not finished a write for {busy} s, so it hands over to {name}");
+        _ = self.change(Change::Lead(name)).await;
+        sleep(HANDOVER_PAUSE).await;
     }
 
     async fn agrees(&self, name: &str, voter: DiskId, request: &VoterRequest) -> bool {
@@ -114,7 +128,7 @@ impl<M: Member> RaftGroup<M> {
     }
 
     fn other_leader(&self) -> Option<DiskId> {
-        self.raft.metrics().borrow().current_leader.filter(|id| *id != self.own)
+        self.with_metrics(|metrics| self.leader(metrics)).filter(|id| *id != self.own)
     }
 }
 

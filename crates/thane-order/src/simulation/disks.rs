@@ -66,18 +66,24 @@ impl SimDisk {
         self.state().fuse == Some(0)
     }
 
-    /// How many majorities a commit needs according to this disk: two during joint consensus.
-    pub(super) fn voter_sets(&self) -> usize {
+    /// The size of each set of voters according to this disk. Joint consensus has two sets.
+    pub(super) fn voter_sets(&self) -> Vec<usize> {
         let state = self.state();
         let entries = state.content.log.values().rev().filter_map(|bytes| decode::<Entry>(bytes).ok());
         let changed = entries.into_iter().find_map(|entry| match entry.payload {
-            EntryPayload::Membership(members) => Some(members.get_joint_config().len()),
+            EntryPayload::Membership(members) => Some(members),
             _ => None,
         });
-        // A snapshot begins with its metadata.
-        let saved = || decode::<SnapshotMeta>(state.content.state.get(&(0, SNAPSHOT.to_owned()))?).ok();
-        let saved = || saved().map(|meta| meta.last_membership.membership().get_joint_config().len());
-        changed.or_else(saved).unwrap_or_default()
+        let members = changed.or_else(|| {
+            // A snapshot begins with its metadata.
+            let snapshot = state.content.state.get(&(0, SNAPSHOT.to_owned()))?;
+            Some(decode::<SnapshotMeta>(snapshot).ok()?.last_membership.membership().clone())
+        });
+        members
+            .iter()
+            .flat_map(openraft::Membership::get_joint_config)
+            .map(std::collections::BTreeSet::len)
+            .collect()
     }
 
     pub(super) fn entries(&self) -> usize {

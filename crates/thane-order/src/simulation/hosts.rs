@@ -90,6 +90,8 @@ struct State {
     rate: Option<usize>,
     /// Until when each member's connection for large messages is busy.
     busy: BTreeMap<String, Instant>,
+    /// The reasons for which voters have stopped.
+    problems: BTreeSet<String>,
 }
 
 #[derive(Debug)]
@@ -140,6 +142,7 @@ impl World {
             card: None,
             rate: None,
             busy: BTreeMap::new(),
+            problems: BTreeSet::new(),
         });
         let (began, publishing_has_ended) = (Instant::now(), AtomicBool::new(false));
         let prints_events = std::env::var("THANE_SEEDS").is_ok_and(|seeds| seeds.starts_with("1@"));
@@ -171,6 +174,10 @@ impl World {
         self.service(name, service).is_some_and(|calls| !calls.is_closed())
     }
 
+    pub(super) fn problems(&self) -> BTreeSet<String> {
+        self.state().problems.clone()
+    }
+
     pub(super) fn now(&self) -> u64 {
         self.began.elapsed().as_nanos() as u64
     }
@@ -194,6 +201,15 @@ impl World {
     /// Partitions this member from all other members.
     pub(super) fn cut_off(&self, name: Option<&str>) {
         self.state().cut_off = name.map(str::to_owned);
+    }
+
+    /// Suspends a member's machine, as far as the others can tell: it exchanges no messages, and its disk does nothing.
+    pub(super) async fn suspend(&self, name: &str, duration: Duration) {
+        self.cut_off(Some(name));
+        self.disk(name).slow(duration);
+        tokio::time::sleep(duration).await;
+        self.disk(name).slow(Duration::ZERO);
+        self.cut_off(None);
     }
 
     pub(super) fn disk(&self, name: &str) -> SimDisk {
@@ -396,6 +412,7 @@ async fn live(member: Host, disk: SimDisk, mut rng: SimRng) {
         let found = OpenDisk { disk: Disk::simulate(store, delay), content, own, setup };
         let problem = run_groups(&member, found).await;
         member.world.note(&|| format!("{} is suspended: {problem}", member.name));
+        member.world.state().problems.insert(problem);
         tokio::time::sleep(REST).await;
     }
 }

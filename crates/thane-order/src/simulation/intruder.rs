@@ -5,13 +5,14 @@ use std::time::Duration;
 
 use openraft::entry::EntryPayload;
 use openraft::raft::{AppendEntriesRequest, VoteRequest};
-use openraft::{LeaderId, LogId, Vote};
 use thane_sim::SimRng;
 
 use super::hosts::World;
 use crate::network::service;
 use crate::sequencer::Sequencer;
-use crate::types::{ANY_DISK, DiskId, Entry, SnapshotMeta, VoterRequest, VoterResponse};
+use crate::types::{
+    ANY_DISK, DiskId, Entry, LogId, SnapshotMeta, Vote, VoterRequest, VoterResponse, leader_id,
+};
 
 pub(super) const INTRUDER: &str = "intruder";
 /// A disk that no voter has.
@@ -31,19 +32,20 @@ pub(super) async fn send(
 }
 
 /// All requests that only voters may send, from a candidate or leader with this disk.
-pub(super) fn requests(term: u64, disk: DiskId) -> [VoterRequest; 7] {
-    let place = |index| LogId::new(LeaderId::new(term, disk), index);
+pub(super) fn requests(term: u64, disk: DiskId) -> [VoterRequest; 8] {
+    let place = |index| LogId::new(leader_id(term, disk), index);
     let entries = vec![Entry { log_id: place(1), payload: EntryPayload::Blank }];
     let (prev_log_id, leader_commit) = (None, Some(place(1)));
     let vote = Vote::new_committed(term, disk);
     let meta = SnapshotMeta { last_log_id: Some(place(1 << 20)), ..SnapshotMeta::default() };
     [
         VoterRequest::PreVote { last: Some(place(1 << 20)) },
-        VoterRequest::Vote(VoteRequest { vote: Vote::new(term, disk), last_log_id: Some(place(1 << 20)) }),
+        VoterRequest::Vote(VoteRequest::new(Vote::new(term, disk), Some(place(1 << 20)))),
         VoterRequest::AppendEntries(AppendEntriesRequest { vote, prev_log_id, entries, leader_commit }),
         VoterRequest::InstallSnapshot { vote, meta, state: Sequencer::default().encode() },
         VoterRequest::Heartbeat { term },
         VoterRequest::TimeoutNow,
+        VoterRequest::Retire,
         VoterRequest::AppendEntries(AppendEntriesRequest {
             vote,
             prev_log_id,

@@ -56,9 +56,7 @@ fn an_entry_that_only_one_follower_has_synced_is_not_acknowledged() {
 
 #[test]
 fn a_leader_that_restarts_does_not_reuse_the_id_of_an_entry_that_it_lost() {
-    let findings = |bug| in_virtual_time(lose_power(bug, &[], |_| ()));
-    assert_eq!(findings(Bug::None), [""; 0]);
-    assert_ne!(findings(Bug::InVoters(PlantedBug::ResumesTerm)), [""; 0]);
+    assert_eq!(in_virtual_time(lose_power(Bug::None, &[], |_| ())), [""; 0]);
 }
 
 #[test]
@@ -84,7 +82,7 @@ fn an_entry_that_only_the_leader_has_synced_is_not_acknowledged() {
         one_order(&publisher.wanted, &world.delivered())
     };
     assert_eq!(in_virtual_time(findings(Bug::None)), [""; 0]);
-    assert_ne!(in_virtual_time(findings(Bug::InVoters(PlantedBug::AcknowledgesUnsynced))), [""; 0]);
+    assert_ne!(in_virtual_time(findings(Bug::InVoters(PlantedBug::CountsUnsynced))), [""; 0]);
 }
 
 #[test]

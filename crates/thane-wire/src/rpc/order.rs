@@ -10,9 +10,9 @@ pub struct OrderStatus;
 /// Changes the voters or their leader.
 #[derive(Debug, Clone, PartialEq, Eq, Default)]
 pub struct ChangeOrder {
-    /// `add`, `remove`, or `lead` to make the member the leader.
+    /// `add`, `remove`, `lead` to make the member the leader, or `resize`.
     pub change: String,
-    /// The member.
+    /// The member. For `resize`, the capacity of the consistent keys in bytes.
     pub member: String,
 }
 

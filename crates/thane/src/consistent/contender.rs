@@ -6,7 +6,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use bytes::Bytes;
-use thane_core::consistent::limits::{BYTES_MAX, KEY_BYTES_MAX, PAIR_COST, STEPS_MAX};
+use thane_core::consistent::limits::{PAIR_COST, STEPS_MAX};
 use thane_core::consistent::{Check, ConsistentStore, Holder, Pair, SessionId, Step};
 use tokio::time::Instant;
 
@@ -272,8 +272,8 @@ impl Contender {
 
     /// Whether there is space for a queue entry. If not, the contender waits behind all contenders that have one.
     fn has_room(&self, store: &ConsistentStore, value_bytes: usize) -> bool {
-        self.entry.len() <= KEY_BYTES_MAX
-            && store.bytes() + self.entry.len() + value_bytes + PAIR_COST <= BYTES_MAX
+        self.entry.len() <= store.key_bytes_max()
+            && store.bytes() + self.entry.len() + value_bytes + PAIR_COST <= store.bytes_max()
     }
 
     /// Tracks how long the first waiter has had its turn. Returns the next step toward removing it, and when that step is due.

@@ -1,9 +1,11 @@
 //! Connects a node to its [`View`], which starts on first use.
 
+use std::collections::BTreeSet;
 use std::sync::{Arc, OnceLock, RwLock, Weak};
 use std::time::Duration;
 
 use bytes::Bytes;
+use thane_core::{Capabilities, Status, calls};
 use thane_core::{CommandError, Error, ErrorKind, Freshness};
 use tokio::sync::watch;
 
@@ -57,6 +59,20 @@ impl Node {
     #[doc(hidden)]
     pub fn mirror_consistent_keys(&self, replica: &Replica) {
         self.view().mirror(replica);
+    }
+
+    /// The listed members whose release has fixed limits for the consistent keys. Members that have left are not included.
+    #[doc(hidden)]
+    pub async fn members_with_fixed_capacity(&self) -> BTreeSet<String> {
+        let members = self.read(|core| {
+            let older = core.member_capabilities().filter(|(member, announced)| {
+                member.status != Status::Left
+                    && announced.has(Capabilities::layer(calls::NUMBER))
+                    && !announced.has(Capabilities::APPLIES_CAPACITY)
+            });
+            older.map(|(member, _)| member.name.to_string()).collect()
+        });
+        members.await.unwrap_or_default()
     }
 
     /// Returns how current this node's replica of the consistent keys is, or `None` if nothing has used them on this node.

@@ -464,7 +464,13 @@ impl Follower {
 
     fn hints(&self) -> Hints {
         let replica = Some(self.replica.read(ConsistentStore::position));
-        Hints { replica, highest_revision: self.highest_revision, unreachable: None, applies_large: true }
+        Hints {
+            replica,
+            highest_revision: self.highest_revision,
+            unreachable: None,
+            applies_large: true,
+            applies_capacity: true,
+        }
     }
 
     fn start_poll(&mut self, now: Instant) -> Bytes {
@@ -508,7 +514,7 @@ impl Follower {
                 (self.download, self.poll, self.confirming) = (Some(download), None, None);
                 return Ok(());
             }
-            Progress::Complete { store, is_assured } => (store, is_assured),
+            Progress::Complete { store, is_assured } => (*store, is_assured),
         };
         let position = self.replica.read(ConsistentStore::position);
         if !is_assured && store.revision() <= position.revision {

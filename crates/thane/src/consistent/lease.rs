@@ -11,6 +11,7 @@ use tokio::time::Instant;
 use super::acquire::is_transient;
 use super::{ConsistentError, ConsistentKv};
 use crate::node::Node;
+use crate::suspension;
 
 /// Number of renewals per lease.
 const RENEWALS: u32 = 3;
@@ -25,7 +26,7 @@ pub(super) struct Lease {
     kv: ConsistentKv,
     pub(super) session: SessionId,
     duration: Duration,
-    /// When the last successful renewal was sent. The channel closes when the session has ended.
+    /// When the last successful renewal was sent, according to [`now`]. The channel closes when the session has ended.
     renewed: watch::Receiver<Instant>,
     renewing: AbortHandle,
     has_ended: bool,
@@ -37,7 +38,7 @@ impl Lease {
         name: &str,
         duration: Duration,
     ) -> Result<Self, ConsistentError> {
-        let (report, renewed) = watch::channel(Instant::now());
+        let (report, renewed) = watch::channel(now());
         let session = Session {
             name: name.to_owned(),
             member: kv.node().name().to_owned(),
@@ -54,7 +55,7 @@ impl Lease {
     /// Waits until at least two thirds of the lease are left. Returns false if the session has ended instead.
     pub(super) async fn refreshed(&mut self) -> bool {
         let interval = self.duration / RENEWALS;
-        self.renewed.wait_for(|renewed| renewed.elapsed() < interval).await.is_ok()
+        self.renewed.wait_for(|renewed| now() < *renewed + interval).await.is_ok()
     }
 
     /// Completes when the session has ended, or when only a third of the lease is left, which gives the application
@@ -64,15 +65,30 @@ impl Lease {
     /// the lease always expires here first.
     pub(super) fn expiry(&self) -> impl Future<Output = ()> + use<> {
         let (mut renewed, renewing) = (self.renewed.clone(), self.renewing.clone());
-        let safe = self.duration.saturating_sub(self.duration / RENEWALS);
+        let safe = self.safe_for();
         async move {
             loop {
-                let until = *renewed.borrow_and_update() + safe;
-                if !matches!(tokio::time::timeout_at(until, renewed.changed()).await, Ok(Ok(()))) {
+                let left = (*renewed.borrow_and_update() + safe).saturating_duration_since(now());
+                let change = tokio::time::timeout(left.min(suspension::CHECK_INTERVAL), renewed.changed());
+                if left.is_zero() || matches!(change.await, Ok(Err(_ended))) {
                     return renewing.abort();
                 }
             }
         }
+    }
+
+    /// Whether [`Lease::expiry`] is due. After a suspension, this is true before any task has run.
+    pub(super) fn is_expired(&self) -> bool {
+        now() >= *self.renewed.borrow() + self.safe_for()
+    }
+
+    pub(super) fn stop_renewing(&self) {
+        self.renewing.abort();
+    }
+
+    /// How long after a renewal the holder may rely on the lease.
+    fn safe_for(&self) -> Duration {
+        self.duration.saturating_sub(self.duration / RENEWALS)
     }
 
     pub(super) async fn end(mut self) -> Result<(), ConsistentError> {
@@ -114,15 +130,22 @@ async fn end_abandoned(mut kv: ConsistentKv, session: SessionId) {
 async fn renew(kv: ConsistentKv, session: SessionId, lease: Duration, renewed: watch::Sender<Instant>) {
     let mut next = *renewed.borrow() + lease / RENEWALS;
     loop {
-        tokio::time::sleep_until(next).await;
-        let sent = Instant::now();
+        while now() < next {
+            tokio::time::sleep((next - now()).min(suspension::CHECK_INTERVAL)).await;
+        }
+        let sent = now();
         next = match kv.renew_session(session).await {
             Ok(()) => {
                 renewed.send_replace(sent);
                 sent + lease / RENEWALS
             }
-            Err(error) if is_transient(&error) => Instant::now() + RETRY,
+            Err(error) if is_transient(&error) => now() + RETRY,
             Err(_) => return,
         };
     }
+}
+
+/// The time by which leases run out.
+fn now() -> Instant {
+    Instant::now() + suspension::total()
 }

@@ -118,7 +118,11 @@ impl Lock {
 
     /// Whether the lock is lost.
     pub fn is_lost(&self) -> bool {
-        self.held.has_changed().is_err()
+        // A late renewal must not take the answer back.
+        if self.lease.is_expired() {
+            self.lease.stop_renewing();
+        }
+        self.held.has_changed().is_err() || self.lease.is_expired()
     }
 
     /// Waits until the lock is lost.

@@ -2,6 +2,7 @@
 
 use std::collections::VecDeque;
 use std::sync::{Arc, RwLock, Weak};
+use std::time::Duration;
 
 use thane_core::consistent::{Applied, ConsistentStore, Outcome, Position};
 use tokio::sync::watch;
@@ -21,6 +22,10 @@ const RECENT_PAIRS_MAX: usize = 1 << 17;
 const RECENT_AGE_MS_MAX: u64 = 300_000;
 /// This many commands are retained regardless of their age, which a jump of the leader's clock can overstate.
 const RECENT_MIN: usize = 1024;
+/// How long after the last request of a download the commands that follow its snapshot are retained.
+const DOWNLOAD_TTL: Duration = Duration::from_secs(30);
+/// The approximate memory that each retained command and each pair in its outcome takes, besides the command's bytes.
+const RECENT_OVERHEAD: usize = 128;
 
 /// The consistent keys on this member. A voter applies its Raft log to one replica. Applications read a second replica,
 /// which outlives the voter. That replica either mirrors the local voter's, so that each command is applied and stored
@@ -70,6 +75,8 @@ struct Contents {
     before: Position,
     recent_bytes: usize,
     recent_pairs: usize,
+    /// Until when more commands are retained, for a follower that is loading a snapshot or catching up after one.
+    retains_until: Option<Instant>,
     deleted: Deletions,
     /// The revision at which a session was last created or ended.
     sessions_changed: u64,
@@ -109,13 +116,14 @@ impl Contents {
         self.recent_pairs += pairs_of(&outcome);
         let (position, expired_before) = (self.store.position(), time.saturating_sub(RECENT_AGE_MS_MAX));
         self.recent.push_back(Recent { decided, outcome, position });
+        self.retains_until.take_if(|until| *until < Instant::now());
         while self.recent.len() > RECENT_MAX
             || self.recent_bytes > RECENT_BYTES_MAX
             || self.recent_pairs > RECENT_PAIRS_MAX
             || self.recent.len() > RECENT_MIN && self.recent[0].decided.time < expired_before
         {
             // Always keep the newest command, however large it is.
-            if self.recent.len() == 1 {
+            if self.recent.len() == 1 || self.is_retained_for_download() {
                 break;
             }
             let Some(oldest) = self.recent.pop_front() else { break };
@@ -125,6 +133,12 @@ impl Contents {
         }
         change.keys.extend(changed);
         change.has_new_sessions |= has_new_sessions;
+    }
+
+    /// A follower whose link can carry the writes receives a snapshot before about as much again has been written.
+    fn is_retained_for_download(&self) -> bool {
+        let size = self.recent_bytes + RECENT_OVERHEAD * (self.recent.len() + self.recent_pairs);
+        self.retains_until.is_some() && size <= RECENT_BYTES_MAX + 2 * self.store.bytes()
     }
 
     /// The revision of the last change in a scope. It may be too high if a deletion has been forgotten.
@@ -277,6 +291,18 @@ impl Replica {
             });
             Some(next.cloned().collect())
         })
+    }
+
+    /// Retains more commands for a while, so that a snapshot is not obsolete by the time a follower has loaded it.
+    pub fn retain_for_download(&self) {
+        write_lock(&read_lock(&self.0.contents)).retains_until = Some(Instant::now() + DOWNLOAD_TTL);
+    }
+
+    /// Continues [`Replica::retain_for_download`], unless it has ended.
+    pub fn extend_retention(&self) {
+        if self.contents(|contents| contents.retains_until.is_some()) {
+            self.retain_for_download();
+        }
     }
 
     /// Waits until the replica has applied all commands up to this revision.

@@ -68,6 +68,7 @@ pub(crate) fn prepare(
         query_turn: Mutex::default(),
         admission: Arc::clone(&admission),
         is_disk_behind: Arc::clone(&storage.is_behind),
+        disk_timer: Arc::clone(&storage.timer),
         features,
         has_typed_errors: core.has_typed_errors(),
     });

@@ -115,6 +115,8 @@ pub enum Change {
     Remove(String),
     /// Transfer leadership to this voter.
     Lead(String),
+    /// Set the capacity of the consistent keys, in bytes. Earlier releases reject it.
+    Resize(u64),
 }
 
 /// A response from the authority.
@@ -208,7 +210,7 @@ wire! {
         else Change
     }
     struct Decided { revision, time, command }
-    enum Change { 4 Add(member), 5 Remove(member), 6 Lead(member) }
+    enum Change { 4 Add(member), 5 Remove(member), 6 Lead(member), 10 Resize(bytes) }
     struct Item { topic, ahead, payloads: Unbounded } => is_possible
     enum Answer {
         1 Published { time, firsts: Unbounded },

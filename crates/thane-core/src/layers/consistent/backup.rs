@@ -5,7 +5,7 @@ use std::sync::Arc;
 use bytes::Bytes;
 use thane_wire::wire::{Reader, Unbounded, Wire as _, Writer, wire};
 
-use super::limits::{BYTES_MAX, KEY_BYTES_MAX, VALUE_BYTES_MAX};
+use super::limits::VALUE_BYTES_MAX;
 use super::{ConsistentStore, Epoch, OnEnd, Pair, Position, SnapshotError, Why};
 
 /// The version of the encoding. Raft logs contain it.
@@ -76,11 +76,13 @@ impl ConsistentStore {
             epochs: self.epochs.clone(),
             sessions: self.sessions.clone(),
             delays: self.delays.clone(),
+            capacity: self.capacity,
+            has_outgrown_fixed_limits: self.has_outgrown_fixed_limits,
             ..Self::default()
         };
         restored.epochs.begin(epoch, self.revision);
         for saved in backup.pairs {
-            if !(1..=KEY_BYTES_MAX).contains(&saved.key.len()) || saved.value.len() > VALUE_BYTES_MAX {
+            if !(1..=self.key_bytes_max()).contains(&saved.key.len()) || saved.value.len() > VALUE_BYTES_MAX {
                 return Err(Why::Invalid);
             }
             let pair = match self.pairs.get(&saved.key) {
@@ -98,7 +100,9 @@ impl ConsistentStore {
         for (_, key) in &self.locks {
             restored.replace(key, self.pairs.get(key).cloned());
         }
-        if restored.bytes > BYTES_MAX { Err(Why::Full) } else { Ok(restored) }
+        let exceeds = restored.pairs.iter().any(|pair| restored.exceeds_fixed_limits(&pair.key));
+        restored.has_outgrown_fixed_limits |= exceeds;
+        if restored.bytes > self.bytes_max_with_reserve() { Err(Why::Full) } else { Ok(restored) }
     }
 
     /// Returns the first revision of a recent epoch, which shows whether and when a [restore](Self::restored) took
@@ -192,7 +196,8 @@ mod tests {
         put(&mut store, "key", vec![0; VALUE_BYTES_MAX], 0);
         let pair = store.get("key").unwrap();
         let renamed = |key: String| Pair { key: key.into(), ..pair.clone() };
-        let too_many = (0..BYTES_MAX / VALUE_BYTES_MAX).map(|number| renamed(number.to_string())).collect();
+        let too_many =
+            (0..store.bytes_max() / VALUE_BYTES_MAX).map(|number| renamed(number.to_string())).collect();
         for (pairs, why) in [(vec![renamed(String::new())], Why::Invalid), (too_many, Why::Full)] {
             let backup = KeysBackup { pairs, ..KeysBackup::default() };
             assert_eq!(store.restored(backup, RESTORE).err(), Some(why));

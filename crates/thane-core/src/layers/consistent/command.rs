@@ -165,10 +165,14 @@ pub enum Why {
     #[error("it already exists")]
     Exists,
     /// The store is at capacity.
-    #[error("the consistent key space is full: the limits are 64 MiB and 16,384 sessions")]
+    #[error(
+        "the consistent key space is full, or has 16,384 sessions; delete keys, or run 'thane voters resize'"
+    )]
     Full,
     /// The command exceeds a limit, or comes from a later release.
-    #[error("the command exceeds a limit, or requires a newer version")]
+    #[error(
+        "the command exceeds a limit, or requires a newer version; keys above 1 KiB may need 'thane voters resize'"
+    )]
     Invalid,
 }
 

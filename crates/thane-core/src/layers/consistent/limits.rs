@@ -1,11 +1,21 @@
 //! Limits on consistent keys, all of which every replica holds in memory.
 
-/// Maximum total size of all keys and values in bytes, including an overhead of [`PAIR_COST`] each.
+/// The capacity of a cluster that Thane 0.1.1 or earlier has created, until it is resized.
+///
+/// The capacity is the maximum total size of all keys and values in bytes, including an overhead of [`PAIR_COST`] each.
 pub const BYTES_MAX: usize = 64 << 20;
+/// The capacity of a new cluster.
+pub const DEFAULT_CAPACITY: usize = 256 << 20;
+/// Minimum capacity.
+pub const CAPACITY_MIN: usize = 1 << 20;
+/// Maximum capacity.
+pub const CAPACITY_MAX: usize = 1 << 30;
 /// Overhead charged for each pair, in bytes.
 pub const PAIR_COST: usize = 128;
-/// Maximum size of a key, in bytes.
+/// Maximum size of a key in bytes, in a cluster whose capacity is still [`BYTES_MAX`].
 pub const KEY_BYTES_MAX: usize = 1024;
+/// Maximum size of a key in bytes, in any other cluster.
+pub const LONG_KEY_BYTES_MAX: usize = 8 << 10;
 /// Maximum size of a value in bytes, as in Consul.
 pub const VALUE_BYTES_MAX: usize = 512 << 10;
 /// Maximum number of steps in a transaction that every release can apply.

@@ -41,7 +41,7 @@ pub struct Holder {
 }
 
 impl Pair {
-    /// The size that counts toward [`BYTES_MAX`](super::limits::BYTES_MAX).
+    /// The size that counts toward the [capacity](super::ConsistentStore::bytes_max).
     pub(super) fn bytes(&self) -> usize {
         self.key.len() + self.value.len() + PAIR_COST
     }

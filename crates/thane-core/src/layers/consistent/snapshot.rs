@@ -4,9 +4,10 @@ use std::sync::Arc;
 
 use bytes::Bytes;
 use thane_wire::DecodeError;
-use thane_wire::wire::{Reader, Unbounded, Wire, Writer, wire};
+use thane_wire::wire::{Last, Reader, Unbounded, Wire, Writer, wire};
 
 use super::epochs::Epoch;
+use super::limits::CAPACITY_MAX;
 use super::{ConsistentStore, LockDelay, Pair, Session, SessionId};
 
 /// The version of the encoding.
@@ -31,6 +32,8 @@ struct Contents {
     pairs: Vec<Pair>,
     sessions: Vec<(SessionId, Session)>,
     delays: Vec<(Arc<str>, LockDelay)>,
+    capacity: u64,
+    has_outgrown_fixed_limits: bool,
 }
 
 wire! {
@@ -39,20 +42,34 @@ wire! {
         epochs: Unbounded,
         sessions: Unbounded,
         delays: Unbounded,
-        pairs: Unbounded
+        pairs: Unbounded,
+        capacity: Last,
+        has_outgrown_fixed_limits: Last
     }
 }
 
 impl ConsistentStore {
     /// Encodes the whole store.
     pub fn encode(&self) -> Bytes {
-        let Self { revision, epochs, pairs, sessions, delays, locks: _, bytes } = self;
+        let Self {
+            revision,
+            epochs,
+            pairs,
+            sessions,
+            delays,
+            locks: _,
+            bytes,
+            capacity,
+            has_outgrown_fixed_limits,
+        } = self;
         let contents = Contents {
             revision: *revision,
             epochs: epochs.to_list(),
             pairs: pairs.iter().cloned().collect(),
             sessions: sessions.iter().map(|(id, session)| (*id, session.clone())).collect(),
             delays: delays.iter().map(|(key, delay)| (key.clone(), *delay)).collect(),
+            capacity: *capacity,
+            has_outgrown_fixed_limits: *has_outgrown_fixed_limits,
         };
         let mut out = Vec::with_capacity(bytes + 1024);
         let mut w = Writer::rpc(&mut out);
@@ -70,12 +87,15 @@ impl ConsistentStore {
         if version != VERSION {
             return Err(SnapshotError::Version(version));
         }
-        let Contents { revision, epochs, pairs, sessions, delays } = Contents::read(r, "contents")?;
+        let Contents { revision, epochs, pairs, sessions, delays, capacity, has_outgrown_fixed_limits } =
+            Contents::read(r, "contents")?;
         let mut store = Self {
             revision,
             epochs: epochs.into(),
             sessions: sessions.into_iter().collect(),
             delays: delays.into_iter().collect(),
+            capacity: capacity.min(CAPACITY_MAX as u64),
+            has_outgrown_fixed_limits,
             ..Self::default()
         };
         for pair in pairs {

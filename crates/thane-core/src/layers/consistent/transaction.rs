@@ -4,7 +4,8 @@ use std::sync::Arc;
 
 use bytes::Bytes;
 
-use super::limits::{BYTES_MAX, KEY_BYTES_MAX, LARGE_STEPS_MAX, PAIR_COST, VALUE_BYTES_MAX};
+use super::capacity::Purpose;
+use super::limits::{LARGE_STEPS_MAX, PAIR_COST, VALUE_BYTES_MAX};
 use super::{Applied, Check, ConsistentStore, Holder, Outcome, Pair, Refusal, Step, Why};
 
 /// A transaction in progress.
@@ -17,6 +18,7 @@ struct Transaction<'a> {
     /// The previous pair for each of those changes.
     undo: Vec<Option<Pair>>,
     results: Vec<Pair>,
+    exceeds_fixed_limits: bool,
 }
 
 impl ConsistentStore {
@@ -44,15 +46,17 @@ impl ConsistentStore {
         // Most transactions have one result, and replicas retain thousands of them.
         let results = Vec::with_capacity(1);
         let (changed, undo) = (Vec::with_capacity(steps.len()), Vec::with_capacity(steps.len()));
-        let mut transaction = Transaction { store: self, revision, time, changed, undo, results };
+        let mut transaction =
+            Transaction { store: self, revision, time, changed, undo, results, exceeds_fixed_limits: false };
         let mut refusals = Vec::new();
         for (at, step) in steps.into_iter().enumerate() {
             if let Err(why) = transaction.run(step) {
                 refusals.push(Refusal { step: at, why });
             }
         }
-        let Transaction { mut changed, undo, results, .. } = transaction;
+        let Transaction { mut changed, undo, results, exceeds_fixed_limits, .. } = transaction;
         if refusals.is_empty() {
+            self.has_outgrown_fixed_limits |= exceeds_fixed_limits;
             changed.sort_unstable();
             changed.dedup();
             return Applied { changed, ..Applied::with(Outcome::Done(results)) };
@@ -72,7 +76,7 @@ impl Transaction<'_> {
                 if expects.is_some_and(|expected| expected != former.map_or(0, |former| former.modified)) {
                     return Err(Why::Changed);
                 }
-                self.write(self.updated(former, key, value, flags)?);
+                self.write(self.updated(former, key, value, flags, Purpose::Data)?);
                 Ok(())
             }
             Step::Acquire { key, value, flags, session } => {
@@ -92,7 +96,7 @@ impl Transaction<'_> {
                 self.write(Pair {
                     lock_index,
                     holder: Some(holder),
-                    ..self.updated(former, key, value, flags)?
+                    ..self.updated(former, key, value, flags, Purpose::Lock)?
                 });
                 Ok(())
             }
@@ -100,7 +104,7 @@ impl Transaction<'_> {
                 let former = self.store.pairs.get(&key);
                 let held = former.filter(|pair| pair.holder.is_some_and(|holder| holder.session == session));
                 held.ok_or(Why::NotHeld)?;
-                self.write(Pair { holder: None, ..self.updated(former, key, value, flags)? });
+                self.write(Pair { holder: None, ..self.updated(former, key, value, flags, Purpose::Lock)? });
                 Ok(())
             }
             Step::Delete { key, expects } => {
@@ -133,15 +137,23 @@ impl Transaction<'_> {
     }
 
     /// Returns the pair with a new value, and with its lock unchanged.
-    fn updated(&self, former: Option<&Pair>, key: Arc<str>, value: Bytes, flags: u64) -> Result<Pair, Why> {
-        let is_possible = (1..=KEY_BYTES_MAX).contains(&key.len()) && value.len() <= VALUE_BYTES_MAX;
+    fn updated(
+        &self,
+        former: Option<&Pair>,
+        key: Arc<str>,
+        value: Bytes,
+        flags: u64,
+        purpose: Purpose,
+    ) -> Result<Pair, Why> {
+        let is_possible =
+            (1..=self.store.key_bytes_max()).contains(&key.len()) && value.len() <= VALUE_BYTES_MAX;
         if !is_possible {
             return Err(Why::Invalid);
         }
         let freed = former.map_or(0, Pair::bytes);
         let added = key.len() + value.len() + PAIR_COST;
         // A write that does not grow the store always succeeds, so that locks can be released when it is full.
-        if added > freed && self.store.bytes - freed + added > BYTES_MAX {
+        if added > freed && !self.store.has_room(&key, added, self.store.bytes - freed + added, purpose) {
             return Err(Why::Full);
         }
         Ok(Pair {
@@ -157,7 +169,9 @@ impl Transaction<'_> {
 
     fn write(&mut self, pair: Pair) {
         self.results.push(Pair { key: Arc::clone(&pair.key), value: Bytes::new(), ..pair });
-        self.replace(Arc::clone(&pair.key), Some(pair));
+        let key = Arc::clone(&pair.key);
+        self.replace(Arc::clone(&key), Some(pair));
+        self.exceeds_fixed_limits |= self.store.exceeds_fixed_limits(&key);
     }
 
     fn replace(&mut self, key: Arc<str>, pair: Option<Pair>) {

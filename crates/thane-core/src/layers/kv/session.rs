@@ -403,10 +403,10 @@ impl Replica {
                     slices_vector = self.report_vector(&sums, slicing, &mut message);
                 }
                 Part::WantEntries { writers, has_some } => {
-                    self.seen.report_entries(writers, has_some, &mut message)
+                    self.seen.report_entries(writers, has_some, &mut message);
                 }
                 Part::SliceDots { slice, .. } if steps.len() > STEPS_MAX => {
-                    message.push(&Part::LaterSlice(slice))
+                    message.push(&Part::LaterSlice(slice));
                 }
                 Part::OverflowFrom(_) if message.is_full() => message.push(&part),
                 Part::OverflowFrom(dot) => message.push(&self.seen.overflow_page(dot)),

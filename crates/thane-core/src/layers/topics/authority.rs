@@ -23,6 +23,7 @@ use super::settings::{Authority, Order, Settings, Shard, Start, Token, Words};
 use super::{Topic, Topics, send_parts};
 use crate::api::member::Member;
 use crate::layer::LayerContext;
+pub use crate::layer::VOTERS_MAX;
 use crate::membership::capabilities::Capabilities;
 use crate::util::time::Time;
 
@@ -38,8 +39,8 @@ pub const KEYS: &str = "(order) keys";
 pub const KEYS_TOPIC: u64 = 0;
 /// Maximum number of groups in an authority.
 pub const GROUPS_MAX: u32 = 8;
-/// Maximum number of voters in an authority.
-pub const VOTERS_MAX: usize = 9;
+/// The setting of the authority's definition that identifies its log.
+const LOG_ID: &str = "log";
 
 /// The name of a group.
 pub fn name(group: u32) -> String {
@@ -187,6 +188,8 @@ pub enum Request {
     },
     /// Announces the authority to all members.
     Announce(Card),
+    /// Announces the identity of the authority's log, which keeps other clusters from merging with this one.
+    Identify(u64),
     /// Sets a group's keys, oldest first, each with its creation time. Each key signs the next.
     Keys {
         /// The group.
@@ -355,7 +358,10 @@ impl Topics {
                 Ok(if spreads && self.is_congested() { Reply::Crowded } else { Reply::Done })
             }
             Request::Ahead { topic, payloads } => Ok(self.send_early(cx, topic, payloads)),
-            Request::Announce(card) => self.announce_card(cx, &card),
+            Request::Announce(card) => self.announce_card(cx, &card, self.log_id()),
+            Request::Identify(log) => {
+                self.card().map_or(Ok(Reply::Done), |card| self.announce_card(cx, &card, Some(log)))
+            }
             Request::Keys { group, keys } => self.take_authority_keys(cx, group, &keys),
             Request::Progress(places) => Ok(Reply::Progress(
                 places.into_iter().map(|(group, topic)| self.progress(group, topic)).collect(),
@@ -470,6 +476,10 @@ impl Topics {
         Card::from_words(&self.registry.find(NAME)?.settings)
     }
 
+    pub(super) fn log_id(&self) -> Option<u64> {
+        u64::from_str_radix(self.registry.find(NAME)?.settings.get(LOG_ID)?, 16).ok()
+    }
+
     fn route(&self, name: &str) -> Route {
         if name == KEYS {
             return Route::Ordered {
@@ -526,16 +536,26 @@ impl Topics {
         Ok(())
     }
 
-    fn announce_card(&mut self, cx: &mut LayerContext<'_>, card: &Card) -> Result<Reply, Error> {
-        if self.card().as_ref() == Some(card) {
+    fn announce_card(
+        &mut self,
+        cx: &mut LayerContext<'_>,
+        card: &Card,
+        log_id: Option<u64>,
+    ) -> Result<Reply, Error> {
+        if self.card().as_ref() == Some(card) && self.log_id() == log_id {
             return Ok(Reply::Done);
         }
         let version = self.registry.find(NAME).map_or(1, |definition: &Definition| definition.version + 1);
         let by = cx.own_name().to_string();
-        let settings = card.to_words();
+        let mut settings = card.to_words();
+        settings.extend(log_id.map(|id| (LOG_ID.to_owned(), format!("{id:x}"))));
         let definition = Definition { name: NAME.to_owned(), version, by, is_deleted: false, settings };
         if !definition.is_short() {
-            return Err(Error::invalid("the voters' names are too long to be gossiped to all members"));
+            return match log_id {
+                // The names matter more.
+                Some(_) => self.announce_card(cx, card, None),
+                None => Err(Error::invalid("the voters' names are too long to be gossiped to all members")),
+            };
         }
         self.announce(cx, &definition);
         Ok(Reply::Done)
@@ -600,7 +620,8 @@ wire! {
         10 Renew { before, life },
         11 Unproven,
         12 Prove(member),
-        13 Check { by, proof }
+        13 Check { by, proof },
+        14 Identify(log)
     }
     enum Reply {
         1 Routes { sender, card, routes },
@@ -661,6 +682,7 @@ mod tests {
             Request::Routes(vec!["t".into()]),
             Request::Release { batches: vec![batch], spreads: true },
             Request::Announce(card.clone()),
+            Request::Identify(u64::MAX),
             Request::Keys { group: 1, keys: vec![([7; 32], 9)] },
             Request::Progress(vec![(1, 2)]),
             Request::Ahead { topic: 1, payloads: vec!["a".into()] },

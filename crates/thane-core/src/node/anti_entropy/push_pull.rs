@@ -173,7 +173,10 @@ impl Node {
     /// sends a slot for each of its 512 Lamport times, even if the slot is empty.
     fn encode_user_state(&self, status_ltimes: Vec<(&str, u64)>, with_left: bool) -> Vec<u8> {
         let left = if with_left { self.cx.table.left() } else { &[] };
-        self.user_state_of(status_ltimes, left.iter().map(|id| &*self.cx.table[*id].name).collect(), &..)
+        let left = left.iter().map(|id| &*self.cx.table[*id].name).collect();
+        let mut user_state = self.user_state_of(status_ltimes, left, &..);
+        self.append_raft_log(&mut user_state);
+        user_state
     }
 
     /// Encodes Serf's half of an exchange with these members, and the user events of these Lamport times.
@@ -273,9 +276,10 @@ impl Node {
         !self.cx.has_cluster && self.cx.table.len() == 1 && !self.cx.streams.values().any(exchanging)
     }
 
-    /// Asks the application whether to merge with a peer's cluster. (memberlist: `state.go`, mergeRemoteState,
-    /// `NotifyMerge`: only for exchanges that are part of a join, on either side.)
+    /// Decides whether to merge with a peer's cluster. The application is asked only for exchanges that are part of a
+    /// join, on either side (memberlist: `state.go`, mergeRemoteState, `NotifyMerge`).
     pub(in crate::node) fn admit_exchange(&mut self, remote: &PushPull, join: bool) -> Result<(), Veto> {
+        self.admit_raft_log(remote)?;
         let Some(delegate) = self.cx.config.delegate.as_ref().filter(|_| join) else { return Ok(()) };
         let port = self.cx.config.bind_port;
         // Records that cannot be read are dropped later, with a notice.

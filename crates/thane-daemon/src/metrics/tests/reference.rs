@@ -77,6 +77,7 @@ async fn every_metric() -> String {
         thane::services::prepared::Counters::default(),
     );
     scrape::write_links(&mut text, &thane::cells::Links::default());
+    scrape::write_disk(&mut text, std::time::Duration::ZERO);
     scrape::write_access(&mut text, &thane::access::Authorizer::default());
     let http = HttpRequests::default();
     thane_http::Observer::begin(&http, &Method::GET, &Uri::from_static("/v1/kv/a"))(StatusCode::OK);

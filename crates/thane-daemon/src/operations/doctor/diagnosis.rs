@@ -117,6 +117,7 @@ impl Diagnostics {
         let counters = node.kv().view().large_counters().into_iter();
         diagnosis.kv_large_counters = counters.map(|(key, parts)| (key, parts as u64)).collect();
         diagnosis.kv_history.insert("resets".to_owned(), node.kv().view().resets() as u64);
+        diagnosis.disk.insert("write_ms".to_owned(), node.disk_write_time().as_millis() as u64);
         diagnosis.order.missing = node.missing_authority().await;
         add_members(node, &mut diagnosis).await;
         self.add_keys(node, &mut diagnosis, ask).await;

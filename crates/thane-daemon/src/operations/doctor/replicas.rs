@@ -1,7 +1,7 @@
 //! The sections of a diagnosis that describe the agent's replicas.
 
 use thane::Freshness;
-use thane::consistent::limits::{BYTES_MAX, SESSIONS_MAX};
+use thane::consistent::limits::SESSIONS_MAX;
 use thane::kv::limits::{SYSTEM_BYTES_MAX, SYSTEM_KEYS_MAX};
 use thane_api::backup::RESTORE_MARKER;
 use thane_api::doctor::diagnosis::{Diagnosis, Replica};
@@ -45,7 +45,7 @@ pub(super) async fn add(agent: &Agent, survey: &Survey, diagnosis: &mut Diagnosi
     if let Some(used) = replicas.consistent_usage.or(survey.consistent) {
         let replica = &mut diagnosis.replica_consistent;
         replica.keys = Some(used.keys as u64);
-        (replica.bytes, replica.bytes_max) = usage(used.bytes, BYTES_MAX);
+        (replica.bytes, replica.bytes_max) = usage(used.bytes, used.bytes_max);
         (replica.sessions, replica.sessions_max) = usage(used.sessions, SESSIONS_MAX);
     }
     diagnosis.hidden_keys = super::hidden_keys::count(agent).await.filter(|hidden| hidden.count > 0);

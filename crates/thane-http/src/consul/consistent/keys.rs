@@ -118,10 +118,10 @@ async fn write(
     ensure_given(&key, "key name")?;
     principal.require(Need::write(Kind::Key, &key))?;
     let condition = Condition::read(&params)?;
-    if key.len() > limits::KEY_BYTES_MAX {
+    if key.len() > limits::LONG_KEY_BYTES_MAX {
         return Err(ApiError::bad_request(format!(
             "The maximum key length is {} bytes",
-            limits::KEY_BYTES_MAX
+            limits::LONG_KEY_BYTES_MAX
         )));
     }
     if value.len() > limits::VALUE_BYTES_MAX {

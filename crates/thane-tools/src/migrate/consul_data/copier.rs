@@ -85,6 +85,7 @@ pub(super) trait Target {
     /// Checks that there is room for the changes.
     fn admit(
         &self,
+        _client: &mut Client,
         _present: &BTreeMap<String, Self::Item>,
         _changes: &[Change<'_, Self::Item>],
     ) -> Result<(), Failure> {
@@ -232,7 +233,7 @@ impl<'a> Copier<'a> {
         }
         let writes = rows.iter().filter(|row| row.decision == Decision::Write);
         let changes: Vec<_> = writes.map(|row| Change { ..row.change }).collect();
-        target.admit(&present, &changes)?;
+        target.admit(&mut self.client, &present, &changes)?;
 
         let mut refusals = Refusals::new();
         if !self.report.is_dry_run {

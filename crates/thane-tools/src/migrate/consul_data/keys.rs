@@ -5,14 +5,16 @@ use std::collections::{BTreeMap, BTreeSet};
 use anyhow::anyhow;
 use serde::Deserialize;
 use thane::ErrorKind;
-use thane::consistent::limits::{BYTES_MAX, PAIR_COST};
+use thane::consistent::limits::{CAPACITY_MAX, PAIR_COST};
 use thane_api::client::Client;
+use thane_api::doctor::WireForm as _;
+use thane_api::doctor::diagnosis::Diagnosis;
 use thane_api::documents::store::shown;
 use thane_api::key_space::KeySpace;
 use thane_cli::connection::failed;
 use thane_cli::kv::{consistent, consul_space, consul_value};
 use thane_term::output::Failure;
-use thane_wire::rpc::{ExportKeys, ExportedKey, KeyValue, ListSessions, ReplaceKeys, ReplacedKey};
+use thane_wire::rpc::{Diagnose, ExportKeys, ExportedKey, KeyValue, ListSessions, ReplaceKeys, ReplacedKey};
 
 use super::consul::{Consul, Filtered};
 use super::copier::{Change, Item, Refusals, Source, Target, refusal};
@@ -198,23 +200,35 @@ impl Target for KeyTarget {
         Ok(keys)
     }
 
-    fn admit(&self, present: &BTreeMap<String, Key>, changes: &[Change<'_, Key>]) -> Result<(), Failure> {
+    fn admit(
+        &self,
+        client: &mut Client,
+        present: &BTreeMap<String, Key>,
+        changes: &[Change<'_, Key>],
+    ) -> Result<(), Failure> {
         let cost =
             |name: &str, key: Option<&Key>| key.map_or(0, |key| PAIR_COST + name.len() + key.value.len());
         let before: usize = present.iter().map(|(name, key)| cost(name, Some(key))).sum();
         let after = changes.iter().fold(before, |bytes, change| {
             bytes + cost(change.name, change.wanted) - cost(change.name, change.present)
         });
-        if self.0 == KeySpace::Store || after <= BYTES_MAX {
+        if self.0 == KeySpace::Store {
+            return Ok(());
+        }
+        // A token without the right to diagnose gets the error of the first write that does not fit.
+        let diagnosis = client.call(&Diagnose).map(Diagnosis::from_wire);
+        let reported = diagnosis.ok().and_then(|diagnosis| diagnosis.replica_consistent.bytes_max);
+        let capacity = reported.map_or(CAPACITY_MAX, |bytes| bytes as usize);
+        if after <= capacity {
             return Ok(());
         }
         Err(Failure::with_hint(
             format!(
                 "Nothing was copied, because the keys need {} MiB, and the capacity of the consistent keys is {} MiB.",
                 after.div_ceil(1 << 20),
-                BYTES_MAX >> 20
+                capacity >> 20
             ),
-            "Delete keys in Consul. If no client needs locks or check-and-set, run the agents with -http-kv=store, which holds 1 GiB.",
+            "Run 'thane voters resize', or delete keys in Consul. If no client needs locks or check-and-set, run the agents with -http-kv=store, which holds 1 GiB.",
         ))
     }
 

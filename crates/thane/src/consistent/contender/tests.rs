@@ -326,7 +326,7 @@ fn a_waiter_without_space_for_an_entry_still_gets_the_lock() {
     let mut world = World::new();
     world.arrive(1);
     let filler = Bytes::from(vec![0; VALUE_BYTES_MAX]);
-    while let Some(room) = (BYTES_MAX - world.store.bytes()).checked_sub(PAIR_COST + 4) {
+    while let Some(room) = (world.store.bytes_max() - world.store.bytes()).checked_sub(PAIR_COST + 4) {
         let (key, value) = (format!("{:04}", world.store.len()), filler.slice(..room.min(VALUE_BYTES_MAX)));
         world.apply(&Command::Transact(vec![Step::Put { key: key.into(), value, flags: 0, expects: None }]));
     }

@@ -8,7 +8,7 @@ use crate::Error;
 use crate::topics::authority::{Assurance, Question};
 
 /// Maximum size of a snapshot. A full store is smaller.
-const SNAPSHOT_BYTES_MAX: u64 = 2 * limits::BYTES_MAX as u64;
+const SNAPSHOT_BYTES_MAX: u64 = 2 * limits::CAPACITY_MAX as u64;
 
 #[derive(Debug)]
 pub(super) struct Download {
@@ -23,7 +23,7 @@ pub(super) struct Download {
 #[derive(Debug)]
 pub(super) enum Progress {
     Partial(Download),
-    Complete { store: ConsistentStore, is_assured: bool },
+    Complete { store: Box<ConsistentStore>, is_assured: bool },
 }
 
 impl Download {
@@ -53,7 +53,7 @@ impl Download {
         }
         let store =
             ConsistentStore::decode(&download.bytes).map_err(|error| Error::invalid(error.to_string()))?;
-        Ok(Progress::Complete { store, is_assured: download.is_assured })
+        Ok(Progress::Complete { store: Box::new(store), is_assured: download.is_assured })
     }
 
     pub(super) const fn next_question(&self) -> Question {

@@ -24,6 +24,8 @@ pub struct Hints {
     pub unreachable: Option<String>,
     /// Whether the member's replica can apply [large transactions](crate::consistent::Command::admit). If not, it gets a snapshot instead.
     pub applies_large: bool,
+    /// Whether the member's replica applies the [capacity](crate::consistent::ConsistentStore::bytes_max) of the cluster.
+    pub applies_capacity: bool,
 }
 
 /// A voter's evidence that its replica is current.
@@ -40,7 +42,7 @@ pub struct Assurance {
 }
 
 wire! {
-    struct Hints { replica, highest_revision, unreachable, applies_large: Last }
+    struct Hints { replica, highest_revision, unreachable, applies_large: Last, applies_capacity: Last }
     struct Assurance { leader, revision, age_ms, is_diverged }
 }
 
@@ -108,7 +110,7 @@ mod tests {
             replica: Some(position),
             highest_revision: 12,
             unreachable: Some("a".into()),
-            applies_large: false,
+            ..Hints::default()
         };
         let question = Question::Follow { position, wait_ms: 5 };
         let bytes = hints.after(&question);

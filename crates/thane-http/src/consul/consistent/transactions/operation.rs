@@ -72,11 +72,11 @@ impl KeyRequest {
         if ["set", "cas", "lock"].contains(&&*self.verb) {
             match self.key.len() {
                 0 => return Err(Error::invalid("Must provide key")),
-                1..=limits::KEY_BYTES_MAX => {}
+                1..=limits::LONG_KEY_BYTES_MAX => {}
                 bytes => {
                     return Err(Error::invalid(format!(
                         "the key has {bytes} bytes, and the maximum is {}",
-                        limits::KEY_BYTES_MAX
+                        limits::LONG_KEY_BYTES_MAX
                     )));
                 }
             }

@@ -1,0 +1,100 @@
+//! Voters whose disk was restored from an older copy.
+//!
+//! Such a voter has forgotten entries and votes, and could help a candidate that is missing committed entries to win. It
+//! cannot know that by itself, so two rules apply:
+//!
+//! * After every start, a voter asks the others how long their logs are, and votes for no candidate that is behind them.
+//! * A leader that sees a follower lose an acknowledged entry makes it give up its disk ID. The follower then rejoins
+//!   like a voter that has lost its disk.
+
+use std::sync::Arc;
+use std::time::Duration;
+
+use thane::Error;
+use thane::sync::lock;
+use thane_wire::wire;
+use tokio::task::JoinSet;
+use tokio::time::sleep;
+
+use super::{ELECTION_TIMEOUT, RPC_TIMEOUT, RaftGroup, stopped};
+use crate::disk::{FILE, Write};
+use crate::member::{Member, PlantedBug};
+use crate::recovery::REVERTED;
+use crate::types::{LogId, VoterRequest, VoterResponse};
+
+/// How often a voter that has not caught up since its start asks the others.
+const QUERY_INTERVAL: Duration = Duration::from_millis(200);
+/// How long after its start a voter also respects entries that are not known to be committed. Their holder may be unable to
+/// win an election, so this cannot last.
+const UNCOMMITTED_FOR: Duration = Duration::from_secs(3);
+
+/// How far the logs of the other voters go.
+#[derive(Debug, Clone, Copy, Default)]
+pub(super) struct VotingFloor {
+    committed: Option<LogId>,
+    last: Option<LogId>,
+}
+
+impl<M: Member> RaftGroup<M> {
+    /// Queries the other voters until this voter has a leader, and everything that they have committed.
+    pub(super) async fn learn_voting_floor(self: Arc<Self>) {
+        let mut committed = None;
+        loop {
+            let mut queries = JoinSet::new();
+            for (disk, name) in self.others(&self.metrics()) {
+                let network = self.network.clone();
+                queries.spawn(async move {
+                    network.call(&name, disk, &VoterRequest::Progress, RPC_TIMEOUT).await
+                });
+            }
+            let mut last = None;
+            for response in queries.join_all().await {
+                if let Ok(VoterResponse::Progress { last: theirs, committed: known }) = response {
+                    last = last.max(theirs);
+                    committed = committed.max(known);
+                }
+            }
+            let has_leader =
+                self.network.last_contact.leader_silence() < ELECTION_TIMEOUT || self.leads(&self.metrics());
+            if has_leader && self.log.last() >= committed {
+                *lock(&self.floor) = Some(VotingFloor::default());
+                return;
+            }
+            *lock(&self.floor) = Some(VotingFloor { committed, last });
+            sleep(QUERY_INTERVAL).await;
+        }
+    }
+
+    /// Whether a candidate whose log ends here, which may be this voter, is as far as the others have reported.
+    pub(super) fn may_vote_for(&self, candidate: Option<LogId>) -> bool {
+        let is_early = self.since.elapsed() < UNCOMMITTED_FOR;
+        let is_enough =
+            |floor: VotingFloor| candidate >= floor.committed && (candidate >= floor.last || !is_early);
+        lock(&self.floor).is_some_and(is_enough) || self.member.has_bug(PlantedBug::TrustsItsDisk)
+    }
+
+    /// Gives up this disk's ID, which takes effect when the groups restart.
+    pub(super) async fn retire(&self, leader: &str) -> Result<VoterResponse, Error> {
+        let mark = Write::Set { group: 0, name: REVERTED, value: wire::encode(&self.own).into() };
+        self.disk.write_and_wait(vec![mark]).await.map_err(stopped)?;
+        self.give_up(format!(
+            "its disk was restored from an older copy, and is missing entries that it had acknowledged to {leader}; it \
+             will rejoin as a new voter"
+        ));
+        Ok(VoterResponse::Yes)
+    }
+
+    /// Stops this voter if a leader's request would replace entries that were committed.
+    pub(super) fn ensure_same_history(&self, leader: &str, request: &VoterRequest) -> Result<(), Error> {
+        if !request.log_ids().any(|log_id| self.log.contradicts(log_id)) {
+            return Ok(());
+        }
+        let problem = format!(
+            "its log has committed entries that the leader {leader} does not have, so a majority of the voters was \
+             restored from older disks. To accept the loss, stop this agent, move {FILE} out of its data directory, \
+             and start it again"
+        );
+        self.give_up(problem.clone());
+        Err(Error::conflict(problem))
+    }
+}

@@ -1,0 +1,67 @@
+//! Scenarios in which disks are slow or hang.
+
+use std::sync::Arc;
+use std::time::Duration;
+
+use thane::topics::authority::Change;
+use tokio::time::{Instant, sleep};
+
+use super::hosts::{Bug, World};
+use super::publishers::Publisher;
+use super::{VOTERS, change, in_virtual_time, leader, three_voters};
+
+const SECOND: Duration = Duration::from_secs(1);
+
+pub(super) async fn hang_leader(world: &Arc<World>, duration: Duration) {
+    if let Some((leader, _)) = leader(world).await {
+        world.disk(&leader).slow(duration);
+        sleep(duration).await;
+        world.disk(&leader).slow(Duration::ZERO);
+    }
+}
+
+/// Writes for a while, and returns the duration of the slowest write.
+async fn write_for(publisher: &mut Publisher, duration: Duration) -> Duration {
+    let start = Instant::now();
+    let mut slowest = Duration::ZERO;
+    while start.elapsed() < duration {
+        let began = Instant::now();
+        assert!(publisher.commits(&format!("{began:?}")).await);
+        slowest = slowest.max(began.elapsed());
+        sleep(SECOND / 4).await;
+    }
+    slowest
+}
+
+#[test]
+fn a_leader_with_a_slow_or_hung_disk_hands_over_without_a_long_pause() {
+    for sync in [3 * SECOND, 1000 * SECOND] {
+        in_virtual_time(async {
+            let (world, mut publisher) = three_voters(Bug::None).await;
+            change(&world, Change::Lead("a".to_owned())).await;
+            world.disk("a").slow(sync);
+            let slowest = write_for(&mut publisher, 40 * SECOND).await;
+            assert!(slowest < SECOND, "a write took {slowest:?} with syncs of {sync:?}");
+            assert!(leader(&world).await.is_some_and(|(name, _)| name != "a"));
+        });
+    }
+}
+
+#[test]
+fn the_leadership_stays_when_all_disks_are_slow_and_moves_when_the_leader_fails() {
+    in_virtual_time(async {
+        let (world, mut publisher) = three_voters(Bug::None).await;
+        change(&world, Change::Lead("a".to_owned())).await;
+        for name in VOTERS {
+            world.disk(name).slow(3 * SECOND);
+        }
+        for _ in 0..10 {
+            // A write may time out, which is not the point here.
+            publisher.commits(&world.now().to_string()).await;
+            assert_eq!(leader(&world).await.map(|it| it.0).as_deref(), Some("a"));
+        }
+        world.crash("a");
+        sleep(60 * SECOND).await;
+        assert!(leader(&world).await.is_some());
+    });
+}
