@@ -207,10 +207,10 @@ Usage: cargo xtask TASK [OPTIONS]
            A black-box test of locks, consistent keys and total order with three voters and three non-voters. Clients use Consul's
            API, the RPC and `thane lock` while agents are killed, paused, cut off, wiped and replaced. Each check must first catch
            a planted bug. Has the same requirements as chaos, and exits with status 77 if they are not met.
-             --short             seven faults instead of 29, as in `test --all`
+             --short             nine faults instead of 36, as in `test --all`
              --identity          run the agents with -identity=required
-             --faults LIST       only these: kill, restart, pause, isolate, cut-outbound, cut-inbound, cut-from-voters,
-                                 fill-disk, wipe, replace-voter, kill-all
+             --faults LIST       only these: kill, restart, pause, suspend, isolate, cut-outbound, cut-inbound,
+                                 cut-from-voters, fill-disk, hang-disk, revert-disk, wipe, replace-voter, kill-all
              --seconds N         repeat the faults until this much time has passed
              --patience N        maximum seconds without progress for a client or a watcher (20; 40 with --short)
              --seed N            seed for the order, targets and durations of the faults (random)

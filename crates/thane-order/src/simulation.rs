@@ -546,7 +546,7 @@ fn a_leader_that_removed_itself_and_failed_does_not_block_the_others() {
 /// Random faults can take hundreds of runs to reach this state.
 #[test]
 fn a_new_leader_completes_a_change_that_its_predecessor_left_half_done() {
-    let findings = async |bug| {
+    let voter_sets = async |bug| {
         let (world, _) = three_voters(bug).await;
         change(&world, Change::Lead("a".to_owned())).await;
         // The change cannot proceed until `b` has synced its first entry.
@@ -561,15 +561,16 @@ fn a_new_leader_completes_a_change_that_its_predecessor_left_half_done() {
         // Long enough for the entry to reach the followers, but shorter than `b`'s sync.
         tokio::time::sleep(Duration::from_millis(50)).await;
         world.crash("a");
+        // Otherwise the new leader would simply replace the disk again.
+        world.crash("c");
         world.disk("b").slow(Duration::ZERO);
         world.start("a");
         // The same time to recover as after random faults.
         tokio::time::sleep(PEACE).await;
-        recovers(&world).await.1
+        world.disk("a").voter_sets()
     };
-    assert_eq!(in_virtual_time(findings(Bug::None)), [""; 0]);
-    let planted = in_virtual_time(findings(Bug::InVoters(PlantedBug::LeavesChangesHalfDone)));
-    assert!(planted.iter().any(|finding| finding.contains("half done")), "{planted:?}");
+    assert_eq!(in_virtual_time(voter_sets(Bug::None)), [3]);
+    assert_eq!(in_virtual_time(voter_sets(Bug::InVoters(PlantedBug::LeavesChangesHalfDone))), [3, 3]);
 }
 
 #[test]

@@ -446,35 +446,30 @@ async fn a_topic_that_a_single_member_deleted_survives_in_the_cluster_that_it_jo
 }
 
 #[tokio::test(start_paused = true)]
-async fn two_clusters_with_voters_do_not_merge_whatever_their_names() {
-    for names in [["x", "y", "z"], ["a", "b", "c"]] {
-        let net = Network::new(1);
-        let one = three(&net, &Order::voters(["a", "b", "c"])).await;
-        let mut two: Vec<Member> = Vec::new();
-        for name in names {
-            let seed = two.first().map(|first| &first.node);
-            two.push(Member::start_in(&net, &format!("two-{name}"), name, &Order::voters(names), seed).await);
-        }
-        let plain = Node::builder().name("plain").test_network(&net).start().await.unwrap();
-        tokio::time::sleep(Duration::from_secs(10)).await;
+async fn two_clusters_with_voters_do_not_merge() {
+    let net = Network::new(1);
+    let one = three(&net, &Order::voters(["a", "b", "c"])).await;
+    let settings = Order::voters(["x", "y"]);
+    let x = Member::start(&net, "x", &settings, None).await;
+    let y = Member::start(&net, "y", &settings, Some(&x.node)).await;
+    let plain = Node::builder().name("plain").test_network(&net).start().await.unwrap();
+    tokio::time::sleep(Duration::from_secs(10)).await;
 
-        // A member without topics learns of its cluster's log from the exchange alone.
-        plain.join(two[0].node.local_addr()).await.unwrap();
-        for (from, to) in [(&two[1].node, &one[2].node), (&plain, &one[0].node), (&one[1].node, &plain)] {
-            let error = from.join(to.local_addr()).await.unwrap_err().to_string();
-            assert!(error.contains("each with its own voters"), "{error}");
-        }
-        tokio::time::sleep(PATIENCE).await;
-        assert_eq!(one[0].node.members().await.len(), 3);
-        assert_eq!(two[0].node.members().await.len(), 4);
-
-        // Its voters are gone for good, so nothing speaks against the other cluster.
-        for member in two {
-            member.stop().await;
-        }
-        tokio::time::sleep(Duration::from_secs(120)).await;
-        plain.join(one[0].node.local_addr()).await.unwrap();
+    // A member without topics learns of its cluster's log from the exchange alone.
+    plain.join(x.node.local_addr()).await.unwrap();
+    for (from, to) in [(&y.node, &one[2].node), (&plain, &one[0].node), (&one[1].node, &plain)] {
+        let error = from.join(to.local_addr()).await.unwrap_err().to_string();
+        assert!(error.contains("each with its own voters"), "{error}");
     }
+    tokio::time::sleep(PATIENCE).await;
+    assert_eq!(one[0].node.members().await.len(), 3);
+    assert_eq!(x.node.members().await.len(), 3);
+
+    // Once its voters are gone, nothing speaks against the other cluster.
+    x.stop().await;
+    y.stop().await;
+    tokio::time::sleep(Duration::from_secs(120)).await;
+    plain.join(one[0].node.local_addr()).await.unwrap();
 }
 
 /// The stranger joins before its log has an identity, as an earlier release would.

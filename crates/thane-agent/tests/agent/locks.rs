@@ -124,6 +124,49 @@ fn a_full_cluster_still_grants_locks_and_accepts_deletions() {
 }
 
 #[test]
+#[cfg(all(target_os = "linux", target_env = "gnu"))]
+fn a_lease_runs_out_while_the_machine_is_suspended() {
+    const LEASE: Duration = Duration::from_secs(9);
+    let folders = Folders::new("lock-asleep");
+    let a = voter(&folders);
+    let library = Scratch::new("lock-asleep.so");
+    let faults = Scratch::new("lock-asleep");
+    let source = concat!(env!("CARGO_MANIFEST_DIR"), "/tests/support/faults.c");
+    assert!(
+        Command::new("cc")
+            .args(["-shared", "-fPIC", "-o"])
+            .arg(library.path())
+            .arg(source)
+            .status()
+            .unwrap()
+            .success()
+    );
+    let mut command = Command::new(env!("CARGO_BIN_EXE_thane"));
+    command.args(["lock", "-lease=9s", "backup", "sh", "-c", "echo $PPID; exec sleep 600"]);
+    command.env("SERF_RPC_ADDR", a.address("RPC addr")).env("LD_PRELOAD", library.path());
+    let mut holder = command.env("THANE_FAULTS", faults.path()).stdout(Stdio::piped()).spawn().unwrap();
+    BufReader::new(holder.stdout.as_mut().unwrap()).lines().next().unwrap().unwrap();
+
+    let tell_all = |signal: &str| {
+        let script = format!("kill -{signal} $(cat /proc/{0}/task/{0}/children) {0}", holder.id());
+        assert!(Command::new("sh").args(["-c", &script]).status().unwrap().success());
+    };
+    tell_all("STOP");
+    let began = Instant::now();
+    assert!(output_of(&a, &["lock", "backup", "true"]).status.success());
+    // The machine wakes up without a network, so only its clock can tell it that the lock has passed on.
+    a.signal("STOP");
+    let mut control = std::fs::File::options().write(true).open(faults.path()).unwrap();
+    std::io::Write::write_all(&mut control, &began.elapsed().as_secs().to_ne_bytes()).unwrap();
+    tell_all("CONT");
+    let resumed = Instant::now();
+    rest_of_output(&mut holder);
+    assert!(resumed.elapsed() < LEASE / 3, "the job ran on for {:?}", resumed.elapsed());
+    a.signal("CONT");
+    holder.wait().unwrap();
+}
+
+#[test]
 fn a_full_standard_error_does_not_delay_the_end_of_a_job() {
     let folders = Folders::new("lock-stderr");
     let mut a = voter(&folders);

@@ -16,23 +16,13 @@ pub struct Member {
 
 impl Member {
     pub async fn start(net: &Network, name: &str, settings: &Settings, seed: Option<&Node>) -> Self {
-        Self::start_in(net, name, name, settings, seed).await
-    }
-
-    pub async fn start_in(
-        net: &Network,
-        directory: &str,
-        name: &str,
-        settings: &Settings,
-        seed: Option<&Node>,
-    ) -> Self {
-        let storage = DataDir::open(net.data_dir(directory)).unwrap();
+        let storage = DataDir::open(net.data_dir(name)).unwrap();
         let builder = Node::builder().name(name).test_network(net).topics(true);
         let node = builder.storage(storage).start().await.unwrap();
         if let Some(seed) = seed {
             node.join(seed.local_addr()).await.unwrap();
         }
-        let order = settings.clone().data_dir(net.data_dir(directory)).start(&node).unwrap();
+        let order = settings.clone().data_dir(net.data_dir(name)).start(&node).unwrap();
         Self { node, order }
     }
 

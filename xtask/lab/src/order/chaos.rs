@@ -12,6 +12,7 @@ mod history;
 mod jobs;
 mod ledger;
 mod planted;
+mod preload;
 mod workload;
 
 use self::{
@@ -139,10 +140,10 @@ async fn inject_all(
         let mut remaining = options.plan.clone();
         while !remaining.is_empty() {
             let (kind, role) = remaining.swap_remove(rng.below(remaining.len()));
-            let fault = Fault::draw(kind, role, cluster, &mut rng);
+            let mut fault = Fault::draw(kind, role, cluster, &mut rng);
             let hold = rng.span(options.hold_max / 4, options.hold_max);
             let took_effect =
-                inject(cluster, workload, &fault, hold).await.with_context(|| fault.to_string())?;
+                inject(cluster, workload, &mut fault, hold).await.with_context(|| fault.to_string())?;
             *fired.entry(kind).or_default() += usize::from(took_effect);
         }
         if started.elapsed() >= options.duration_min {
@@ -152,7 +153,12 @@ async fn inject_all(
 }
 
 /// Injects one fault, repairs it, and waits until the cluster has recovered. Returns whether the fault took effect.
-async fn inject(cluster: &mut Cluster, workload: &Workload, fault: &Fault, hold: Duration) -> Result<bool> {
+async fn inject(
+    cluster: &mut Cluster,
+    workload: &Workload,
+    fault: &mut Fault,
+    hold: Duration,
+) -> Result<bool> {
     let served = fault.served();
     // A job that is running when its agent fails must be stopped before the lock passes on.
     let pin = if served.contains(&fault.target) { None } else { Some(workload.pin_job(fault.target).await?) };

@@ -1,6 +1,7 @@
 //! The agents under test, each with its own network namespace and a small disk, and the current set of voters.
 
 use super::client::TIMEOUT;
+use super::preload::{self, Control};
 use crate::{
     chaos::network::{self, PLACE},
     herd::{Extra, Herd, name},
@@ -68,7 +69,8 @@ impl Cluster {
         } else {
             folders.flags_with_http(PLACE, DISKS)
         };
-        let mut herd = Herd::start_with(&[program; AGENTS], PLACE, Some(logs), Some(flags))?;
+        let program = preload::wrap(program, &folders.0)?;
+        let mut herd = Herd::start_with(&[program.as_path(); AGENTS], PLACE, Some(logs), Some(flags))?;
         herd.wait_for_all(PATIENCE)?;
         let mut cluster = Self {
             herd,
@@ -102,6 +104,10 @@ impl Cluster {
 
     pub(super) fn disk(&self, agent: usize) -> Option<PathBuf> {
         (agent < DISKS).then(|| self.folders.of(agent))
+    }
+
+    pub(super) fn control(&self, agent: usize) -> Result<Control> {
+        Control::open(&self.folders.0, self.herd.pid(agent).context("the agent is not running")?)
     }
 
     pub(super) fn scratch_directory(&self) -> PathBuf {

@@ -1,10 +1,12 @@
 //! The faults: how each is injected, how it is repaired, and what shows that it took effect.
 
 use super::cluster::{AGENTS, Cluster, DISKS};
+use super::preload::Field;
 use crate::{
     chaos::network::{self, PLACE},
     herd::name,
     order::{Link, http::Http, retry},
+    process::succeeds_quietly,
 };
 use anyhow::{Context as _, Result, ensure};
 use http::Method;
@@ -13,6 +15,7 @@ use std::{
     fs::{self, File},
     io::{self, ErrorKind, Write as _},
     path::{Path, PathBuf},
+    process::Command,
     time::{Duration, Instant},
 };
 use thane_sim::SimRng;
@@ -33,6 +36,8 @@ pub(super) enum Kind {
     Restart,
     /// SIGSTOP. The kernel still accepts connections, so the agent appears to hang.
     Pause,
+    /// Like a pause, but the kernel is silent too, and the agent's monotonic clock misses the time.
+    Suspend,
     /// All packets between the target and the other agents are lost.
     Isolate,
     /// The target receives packets, but the packets that it sends are lost.
@@ -42,6 +47,10 @@ pub(super) enum Kind {
     /// A voter cannot reach the other voters, while the non-voters reach all of them.
     CutFromVoters,
     FillDisk,
+    /// No sync of the target's disk returns.
+    HangDisk,
+    /// SIGKILL, and a restart with an older copy of the data directory.
+    RevertDisk,
     /// SIGKILL, and a restart with an empty data directory.
     Wipe,
     /// A non-voter is added to the voters, and then the target is removed. It keeps running as a non-voter.
@@ -61,23 +70,28 @@ const ANY_AGENT: &[Role] = &[Role::Leader, Role::Follower, Role::NonVoter];
 const ANY_VOTER: &[Role] = &[Role::Leader, Role::Follower];
 
 /// Each kind of fault, with its name and its possible targets.
-const KINDS: [(Kind, &str, &[Role]); 11] = [
+const KINDS: [(Kind, &str, &[Role]); 14] = [
     (Kind::Kill, "kill", ANY_AGENT),
     (Kind::Restart, "restart", ANY_AGENT),
     (Kind::Pause, "pause", ANY_AGENT),
+    (Kind::Suspend, "suspend", ANY_AGENT),
     (Kind::Isolate, "isolate", ANY_AGENT),
     (Kind::CutOutbound, "cut-outbound", ANY_AGENT),
     (Kind::CutInbound, "cut-inbound", ANY_AGENT),
     (Kind::CutFromVoters, "cut-from-voters", ANY_VOTER),
     (Kind::FillDisk, "fill-disk", ANY_VOTER),
+    (Kind::HangDisk, "hang-disk", ANY_VOTER),
+    (Kind::RevertDisk, "revert-disk", ANY_VOTER),
     (Kind::Wipe, "wipe", ANY_AGENT),
     (Kind::ReplaceVoter, "replace-voter", ANY_VOTER),
     (Kind::KillAll, "kill-all", ANY_VOTER),
 ];
 
 /// The faults of `--short`.
-pub(super) const SHORT_PLAN: [(Kind, Role); 7] = [
-    (Kind::Pause, Role::Follower),
+pub(super) const SHORT_PLAN: [(Kind, Role); 9] = [
+    (Kind::Suspend, Role::Follower),
+    (Kind::HangDisk, Role::Leader),
+    (Kind::RevertDisk, Role::Follower),
     (Kind::Isolate, Role::NonVoter),
     (Kind::CutOutbound, Role::Leader),
     (Kind::CutFromVoters, Role::Leader),
@@ -112,6 +126,7 @@ pub(super) struct Fault {
     other_voters: Vec<usize>,
     /// The non-voter that [`Kind::ReplaceVoter`] adds.
     replacement: usize,
+    paused: Option<Instant>,
 }
 
 impl Fault {
@@ -128,7 +143,7 @@ impl Fault {
         };
         let target = pick(if kind == Kind::Wipe { DISKS } else { AGENTS }, role);
         let other_voters = cluster.voters().iter().copied().filter(|voter| *voter != target).collect();
-        Self { kind, role, target, other_voters, replacement: pick(DISKS, Role::NonVoter) }
+        Self { kind, role, target, other_voters, replacement: pick(DISKS, Role::NonVoter), paused: None }
     }
 
     /// The agents that are running and can reach a quorum while the fault is active.
@@ -147,7 +162,7 @@ impl Fault {
     /// The agents that stay down until the fault is repaired.
     fn stopped(&self) -> Vec<usize> {
         match self.kind {
-            Kind::Kill | Kind::Restart | Kind::Wipe => vec![self.target],
+            Kind::Kill | Kind::Restart | Kind::Wipe | Kind::RevertDisk => vec![self.target],
             Kind::KillAll => self.other_voters.clone(),
             _ => Vec::new(),
         }
@@ -161,21 +176,25 @@ impl Fault {
         match self.kind {
             Kind::CutOutbound => outbound,
             Kind::CutInbound => inbound,
-            Kind::Isolate | Kind::CutFromVoters => [outbound, inbound].concat(),
+            Kind::Isolate | Kind::CutFromVoters | Kind::Suspend => [outbound, inbound].concat(),
             _ => Vec::new(),
         }
     }
 
-    pub(super) async fn inject(&self, cluster: &mut Cluster) -> Result<()> {
+    pub(super) async fn inject(&mut self, cluster: &mut Cluster) -> Result<()> {
+        for (receiver, senders) in self.cuts() {
+            network::drop_incoming(receiver, &senders)?;
+        }
         match self.kind {
             Kind::Kill => cluster.herd.kill(self.target),
             Kind::Restart => shut_down(cluster, self.target).await?,
-            Kind::Pause => cluster.herd.signal(self.target, "STOP")?,
-            Kind::Isolate | Kind::CutOutbound | Kind::CutInbound | Kind::CutFromVoters => {
-                for (receiver, senders) in self.cuts() {
-                    network::drop_incoming(receiver, &senders)?;
-                }
+            Kind::Pause | Kind::Suspend => {
+                cluster.herd.signal(self.target, "STOP")?;
+                self.paused = Some(Instant::now());
             }
+            Kind::Isolate | Kind::CutOutbound | Kind::CutInbound | Kind::CutFromVoters => {}
+            Kind::HangDisk => cluster.control(self.target)?.set(Field::IsDiskHung, 1)?,
+            Kind::RevertDisk => self.revert_disk(cluster).await?,
             Kind::FillDisk => self.fill_disk(cluster).await?,
             Kind::Wipe => {
                 cluster.herd.kill(self.target);
@@ -201,7 +220,10 @@ impl Fault {
         let is_silent =
             async |agent| !matches!(timeout(HANDSHAKE_TIMEOUT, Link::to(PLACE.ip(agent))).await, Ok(Ok(_)));
         Ok(match self.kind {
-            Kind::Kill | Kind::Restart | Kind::Pause => is_silent(self.target).await,
+            Kind::Kill | Kind::Restart | Kind::Pause | Kind::Suspend | Kind::RevertDisk => {
+                is_silent(self.target).await
+            }
+            Kind::HangDisk => cluster.control(self.target)?.get(Field::HungSyncs)? > 0,
             Kind::Wipe => is_silent(self.target).await && fs::read_dir(self.disk(cluster)?)?.next().is_none(),
             Kind::KillAll => is_silent(self.other_voters[0]).await && is_silent(self.other_voters[1]).await,
             Kind::Isolate | Kind::CutOutbound | Kind::CutInbound | Kind::CutFromVoters => {
@@ -227,6 +249,13 @@ impl Fault {
         }
         match self.kind {
             Kind::Pause => cluster.herd.signal(self.target, "CONT"),
+            Kind::Suspend => {
+                let control = cluster.control(self.target)?;
+                let missed = self.paused.map_or(0, |since| since.elapsed().as_secs());
+                control.set(Field::SuspendedSeconds, control.get(Field::SuspendedSeconds)? + missed)?;
+                cluster.herd.signal(self.target, "CONT")
+            }
+            Kind::HangDisk => cluster.control(self.target)?.set(Field::IsDiskHung, 0),
             Kind::FillDisk => Ok(fs::remove_file(self.filler(cluster)?)?),
             Kind::ReplaceVoter => cluster.remove_voter(self.target).await,
             _ => Ok(()),
@@ -239,6 +268,21 @@ impl Fault {
 
     fn filler(&self, cluster: &Cluster) -> Result<PathBuf> {
         Ok(self.disk(cluster)?.join("filler"))
+    }
+
+    /// Copies the target's disk, lets it acknowledge more writes, kills it, and puts the copy back.
+    async fn revert_disk(&self, cluster: &mut Cluster) -> Result<()> {
+        let disk = self.disk(cluster)?;
+        let image = cluster.scratch_directory().join("image");
+        cluster.herd.signal(self.target, "STOP")?;
+        succeeds_quietly(Command::new("cp").arg("-aT").args([&disk, &image]))?;
+        cluster.herd.signal(self.target, "CONT")?;
+        retry(|| Cluster::write_ballast(self.target, "ballast")).await?;
+        cluster.settle().await?;
+        cluster.herd.kill(self.target);
+        wipe(&disk)?;
+        succeeds_quietly(Command::new("cp").arg("-aT").args([&image, &disk]))?;
+        Ok(fs::remove_dir_all(image)?)
     }
 
     /// Fills the target's disk, and writes enough to use up its preallocated journal, unless the voter is suspended earlier.
@@ -302,7 +346,15 @@ mod tests {
     #[test]
     fn cuts_drop_packets_only_between_the_intended_agents() {
         let cuts = |kind| {
-            Fault { kind, role: Role::Leader, target: 1, other_voters: vec![0, 2], replacement: 3 }.cuts()
+            Fault {
+                kind,
+                role: Role::Leader,
+                target: 1,
+                other_voters: vec![0, 2],
+                replacement: 3,
+                paused: None,
+            }
+            .cuts()
         };
         assert_eq!(cuts(Kind::CutFromVoters), [(0, vec![1]), (2, vec![1]), (1, vec![0, 2])]);
         assert_eq!(cuts(Kind::CutInbound), [(1, vec![0, 2, 3, 4, 5])]);
