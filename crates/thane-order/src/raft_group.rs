@@ -371,6 +371,8 @@ impl<M: Member> RaftGroup<M> {
                 VoterResponse::Progress { last: self.log.last(), committed: self.log.committed() }
             }
             VoterRequest::Retire => self.retire(by).await?,
+            VoterRequest::IsSaving if self.shared.has_next_snapshot() => VoterResponse::Yes,
+            VoterRequest::IsSaving => VoterResponse::No,
         })
     }
 

@@ -144,6 +144,10 @@ impl SharedState {
         }
     }
 
+    pub(crate) fn has_next_snapshot(&self) -> bool {
+        lock(&self.next_snapshot).is_some()
+    }
+
     /// Copies the state for the next snapshot, unless an earlier copy is still waiting. Returns whether it can be saved.
     pub(crate) async fn prepare_snapshot(self: &Arc<Self>, member: &impl Member) -> bool {
         if lock(&self.next_snapshot).is_none() {

@@ -211,6 +211,8 @@ pub(crate) enum VoterRequest {
     Progress,
     /// The receiver has lost entries that it had acknowledged, so it must give up its disk ID. Earlier releases reject it.
     Retire,
+    /// Is the receiver saving a large snapshot? Earlier releases reject it.
+    IsSaving,
     /// A part of a snapshot that is too long for one call. The last part installs it.
     SnapshotPart {
         vote: Vote,
@@ -303,7 +305,8 @@ wire! {
         9 EndLease { term },
         10 CallBack,
         11 Progress,
-        12 Retire
+        12 Retire,
+        13 IsSaving
     }
     enum VoterResponse {
         4 Vote(response: RaftForm),

@@ -157,7 +157,7 @@ fn a_lease_runs_out_while_the_machine_is_suspended() {
     // The machine wakes up without a network, so only its clock can tell it that the lock has passed on.
     a.signal("STOP");
     let mut control = std::fs::File::options().write(true).open(faults.path()).unwrap();
-    std::io::Write::write_all(&mut control, &began.elapsed().as_secs().to_ne_bytes()).unwrap();
+    std::io::Write::write_all(&mut control, &began.elapsed().as_secs().to_le_bytes()).unwrap();
     tell_all("CONT");
     let resumed = Instant::now();
     rest_of_output(&mut holder);

@@ -11,6 +11,7 @@ use tokio::time::{sleep, timeout};
 
 use super::{Metrics, REACHABLE_FOR, RPC_TIMEOUT, RaftGroup};
 use crate::member::Member;
+use crate::types::{DiskId, VoterRequest};
 
 /// The log is compacted when it exceeds this many entries or bytes.
 const LOG_ENTRIES_MAX: usize = if cfg!(test) { 64 } else { 4096 };
@@ -23,6 +24,12 @@ const LOG_ENTRIES_RETAINED: usize = LOG_ENTRIES_MAX / 8;
 const LOG_BYTES_RETAINED: usize = 4 << 20;
 /// How often the limits are computed again, because the keys may have shrunk.
 const REVIEW_INTERVAL: Duration = Duration::from_secs(5);
+/// The size of the keys from which voters take turns with their snapshots. The journal covers a shorter one.
+const TURNS_FROM_BYTES: usize = 4 * STATE_BYTES;
+/// Voters that want to save a snapshot at the same moment start this far apart, so that each sees the one before it.
+const TURN_GAP: Duration = Duration::from_millis(200);
+/// Maximum time that a voter waits for the others to save their snapshots.
+const TURN_WAIT_MAX: Duration = Duration::from_secs(20);
 /// The delay between attempts, while a compaction waits for the disk or for a follower.
 const RETRY: Backoff = Backoff::new(Duration::from_millis(20), Duration::from_secs(1));
 
@@ -78,6 +85,29 @@ impl<M: Member> RaftGroup<M> {
         first.filter(|_| self.log.size().1 <= self.held_bytes_max())
     }
 
+    /// Waits until no other voter is saving a large snapshot. That can stall a disk, and the rest must remain a majority.
+    async fn wait_for_turn(&self, metrics: &Metrics) {
+        if self.shared.replica.read(ConsistentStore::bytes) < TURNS_FROM_BYTES {
+            return;
+        }
+        let others = self.others(metrics);
+        let rank = others.iter().filter(|(disk, _)| *disk < self.own).count() as u32;
+        loop {
+            while self.is_any_saving(&others).await {
+                sleep(TURN_GAP / 4).await;
+            }
+            sleep(TURN_GAP * rank).await;
+            if !self.is_any_saving(&others).await {
+                return;
+            }
+        }
+    }
+
+    async fn is_any_saving(&self, voters: &[(DiskId, String)]) -> bool {
+        let responses = voters.iter().map(|(disk, name)| self.agrees(name, *disk, &VoterRequest::IsSaving));
+        futures_util::future::join_all(responses).await.contains(&true)
+    }
+
     /// Entries are retained until this member's topics layer has persisted their messages.
     async fn compact_log(&self) {
         let topics = self.shared.unpersisted_topics();
@@ -93,6 +123,9 @@ impl<M: Member> RaftGroup<M> {
         let first_retained = first_retained.min(self.first_needed(&metrics).unwrap_or(u64::MAX));
         let is_outdated = saved < metrics.last_applied
             && (saved.is_none_or(|saved| saved.index + 1 < first_retained) || self.has_shrunk());
+        if is_outdated && !self.shared.has_next_snapshot() {
+            _ = timeout(TURN_WAIT_MAX, self.wait_for_turn(&metrics)).await;
+        }
         if is_outdated && self.shared.prepare_snapshot(&self.member).await {
             _ = self.raft.trigger().snapshot().await;
             // A large snapshot takes longer, and the next attempt purges its entries.

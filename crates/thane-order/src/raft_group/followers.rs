@@ -95,7 +95,12 @@ impl<M: Member> RaftGroup<M> {
             // The member may just be ahead of this voter, in which case a snapshot would roll it back.
             let confirmation = self.confirm().await?;
             if !self.can_continue(position) {
-                return Ok(confirmation.assurance().after(&self.first_part(0).await));
+                let answer = if hints.can_share {
+                    Answer::Snapshot { revision: replica.revision(), offset: 0, size: 0, part: Bytes::new() }
+                } else {
+                    self.first_part(0).await
+                };
+                return Ok(confirmation.assurance().after(&answer));
             }
         }
         self.confirmed_within(CONFIRMATION_AGE_MAX).await?;

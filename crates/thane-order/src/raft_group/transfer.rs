@@ -123,7 +123,7 @@ impl<M: Member> RaftGroup<M> {
         sleep(HANDOVER_PAUSE).await;
     }
 
-    async fn agrees(&self, name: &str, voter: DiskId, request: &VoterRequest) -> bool {
+    pub(super) async fn agrees(&self, name: &str, voter: DiskId, request: &VoterRequest) -> bool {
         self.network.call(name, voter, request, RPC_TIMEOUT).await == Ok(VoterResponse::Yes)
     }
 

@@ -224,6 +224,10 @@ impl Follower {
         self.source.as_ref() == Some(&self.name)
     }
 
+    fn can_share(&self) -> bool {
+        self.follows_local_voter() && self.replica.revision() == 0
+    }
+
     fn mirrors_source(&self) -> bool {
         self.follows_local_voter() && self.replica.is_mirror()
     }
@@ -406,6 +410,13 @@ impl Follower {
                 self.apply(commands, response.len(), now);
                 return self.end_poll(assurance, now);
             }
+            (Lane::Poll, Ok((Answer::Snapshot { size: 0, .. }, Some(_)))) if self.can_share() => {
+                if let Some(local) = self.local.upgrade() {
+                    self.replica.adopt(&local);
+                    return self.end_poll(None, now);
+                }
+                Error::unavailable(format!("{voter} is still starting"))
+            }
             (Lane::Poll, Ok((Answer::Snapshot { revision, offset, size, part }, assurance))) => {
                 let progress =
                     Download::add(self.download.take(), (revision, offset, size), &part, assurance.as_ref());
@@ -470,6 +481,7 @@ impl Follower {
             unreachable: None,
             applies_large: true,
             applies_capacity: true,
+            can_share: self.can_share(),
         }
     }
 

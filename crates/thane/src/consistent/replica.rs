@@ -191,6 +191,15 @@ impl Replica {
         }
     }
 
+    /// Makes an empty replica a [mirror](Replica::mirror), which takes the place of loading a snapshot.
+    pub(super) fn adopt(&self, source: &Self) {
+        let shared = Arc::clone(&read_lock(&source.0.contents));
+        write_lock(&shared).mirror = Arc::downgrade(&self.0);
+        *write_lock(&self.0.contents) = shared;
+        self.0.scopes.all_changed();
+        self.0.notify(&Change::default(), self.revision());
+    }
+
     pub(super) fn is_mirror(&self) -> bool {
         self.contents(|contents| std::ptr::eq(contents.mirror.as_ptr(), Arc::as_ptr(&self.0)))
     }

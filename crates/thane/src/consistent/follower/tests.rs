@@ -235,6 +235,21 @@ fn the_follower_returns_to_the_local_voter_as_soon_as_that_voter_keeps_up() {
 }
 
 #[test]
+fn an_empty_replica_shares_the_keys_of_the_local_voter_instead_of_loading_a_snapshot() {
+    let mut script = Script::new();
+    let local = Replica::default();
+    local.apply(history(5));
+    script.follower.set_local(&local);
+    let empty = Answer::Snapshot { revision: 5, offset: 0, size: 0, part: Bytes::new() };
+    script.respond(Lane::Poll, assured(&empty, 5));
+    assert_eq!(script.freshness(), Freshness::Loading);
+    script.respond(Lane::Confirm, assured(&Answer::Ends(vec![6]), 5));
+    assert_eq!(script.freshness(), Freshness::Current);
+    local.apply(history(7));
+    assert_eq!(script.follower.replica.revision(), 7);
+}
+
+#[test]
 fn a_local_voter_that_cannot_reach_the_leader_is_tried_less_and_less_often() {
     let (mut script, mut attempts) = (Script::loaded(3), Vec::new());
     for second in 0..1500 {

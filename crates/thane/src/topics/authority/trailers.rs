@@ -26,6 +26,8 @@ pub struct Hints {
     pub applies_large: bool,
     /// Whether the member's replica applies the [capacity](crate::consistent::ConsistentStore::bytes_max) of the cluster.
     pub applies_capacity: bool,
+    /// Whether the replica is empty and in the voter's own process. An empty snapshot then tells it to share the voter's keys.
+    pub can_share: bool,
 }
 
 /// A voter's evidence that its replica is current.
@@ -42,7 +44,7 @@ pub struct Assurance {
 }
 
 wire! {
-    struct Hints { replica, highest_revision, unreachable, applies_large: Last, applies_capacity: Last }
+    struct Hints { replica, highest_revision, unreachable, applies_large: Last, applies_capacity: Last, can_share: Last }
     struct Assurance { leader, revision, age_ms, is_diverged }
 }
 

@@ -49,10 +49,10 @@ impl Control {
     pub(super) fn get(&self, field: Field) -> Result<u64> {
         let mut bytes = [0; 8];
         self.0.read_exact_at(&mut bytes, 8 * field as u64)?;
-        Ok(u64::from_ne_bytes(bytes))
+        Ok(u64::from_le_bytes(bytes))
     }
 
     pub(super) fn set(&self, field: Field, value: u64) -> Result<()> {
-        Ok(self.0.write_all_at(&value.to_ne_bytes(), 8 * field as u64)?)
+        Ok(self.0.write_all_at(&value.to_le_bytes(), 8 * field as u64)?)
     }
 }
