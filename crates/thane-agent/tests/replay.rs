@@ -105,6 +105,10 @@ fn a_replay_explains_why_a_member_was_declared_failed() {
     });
     let live = json(&["explain", "-format=json", "n3"]);
     // The file is readable both while the agent is running and after it was killed.
+    wait_for("the first chunk to be written", || match fs::metadata(&recording).unwrap().len() {
+        0 => Err("the file is empty".to_owned()),
+        _ => Ok(()),
+    });
     let so_far = json(&["sim", "replay", "-format=json", path]);
     assert_eq!((&so_far["same_as_recorded"], &so_far["end"]), (&Value::Bool(true), &Value::Null));
     assert_eq!(run(&["force-leave", "-prune", "n3"]).exit_code, Some(0));

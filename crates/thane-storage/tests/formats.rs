@@ -227,14 +227,14 @@ async fn data_from_a_later_version_is_left_unchanged() {
         let name = format!("thane-later-version-{layer}-{}", std::process::id());
         let folder = std::env::temp_dir().join(name);
         let mut later = DataDir::open(&folder).unwrap();
-        let version = Change::Put { key: "0".into(), value: "\u{2}".into() };
+        let version = Change::Put { key: "0".into(), value: "\u{3}".into() };
         later.write(&[Changes::new(layer, vec![version])]).unwrap();
         let builder = Node::builder().name("first").bind("127.0.0.1:0").topics(true).kv(true).services(true);
         let builder = builder.storage(later);
         let refused = builder.start().await.unwrap_err().to_string();
         assert!(refused.contains("a later version of thane wrote"), "{refused}");
         let rows = DataDir::open(&folder).unwrap().rows(layer).unwrap();
-        assert_eq!(rows, [("0".into(), "\u{2}".into())]);
+        assert_eq!(rows, [("0".into(), "\u{3}".into())]);
         fs::remove_dir_all(&folder).unwrap();
     }
 }

@@ -210,7 +210,8 @@ wire! {
         else Change
     }
     struct Decided { revision, time, command }
-    enum Change { 4 Add(member), 5 Remove(member), 6 Lead(member), 10 Resize(bytes) }
+    // Tag 10 marks a relayed question.
+    enum Change { 4 Add(member), 5 Remove(member), 6 Lead(member), 11 Resize(bytes) }
     struct Item { topic, ahead, payloads: Unbounded } => is_possible
     enum Answer {
         1 Published { time, firsts: Unbounded },

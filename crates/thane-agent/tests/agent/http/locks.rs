@@ -205,7 +205,7 @@ fn invalid_requests_for_locks_are_rejected_before_the_voters_are_asked() {
             "does not take \"session\"",
         ),
         ("POST", "consistent", r#"[{"key": "a", "action": "acquire", "cas": "0"}]"#, "does not take \"cas\""),
-        ("POST", "consistent", r#"[{"key": "", "action": "put"}]"#, "must be between 1 and 1024"),
+        ("POST", "consistent", r#"[{"key": "", "action": "put"}]"#, "must be between 1 and 8192"),
         (
             "POST",
             "consistent",

@@ -326,7 +326,7 @@ fn an_export_is_imported_into_the_keys_that_consul_clients_use() {
         1,
         &["keys.json", "not valid base64 at line 2", "Nothing was imported"],
     );
-    let too_long = export.replace("large/2", &"k".repeat(2000));
+    let too_long = export.replace("large/2", &"k".repeat(9000));
     expect(&import(too_long.as_bytes()), 1, &["keys.json: entry 5", "Nothing was imported"]);
     for (contents, reason) in [
         (export.replace("large/2", "binary"), "entries 1 and 5 give the key \"binary\" different contents"),

@@ -231,7 +231,7 @@ mod tests {
 
     #[test]
     fn the_first_format_of_a_block_is_read() {
-        let bytes = vec![0xab, 5, 2, 1, 4, 1, 7, 0x90, 3, 1, 0xc8, 1];
+        let bytes = vec![0xc4, 11, 5, 2, 1, 4, 1, 7, 0x90, 3, 1, 0xc8, 1];
         let subtotals: PackedRows<Subtotal> = wire::decode(&bytes.clone().into()).unwrap();
         let noon = 43_200_000_000;
         let expected = [
@@ -244,7 +244,7 @@ mod tests {
             },
         ];
         assert!(subtotals.iter().eq(expected));
-        assert_eq!(wire::encode(&PackedRows::from_iter(expected))[1..], bytes[1..]);
+        assert_eq!(wire::encode(&PackedRows::from_iter(expected)), bytes);
     }
 
     /// The model is the entry that the same writes give without any cache.
