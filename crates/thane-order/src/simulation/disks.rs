@@ -110,14 +110,17 @@ impl SimDisk {
         self.state().content.clone()
     }
 
+    /// Replaces the contents. A write that the crashed host still had in flight must not reach them.
     pub(super) fn restore(&self, backup: Content) {
-        self.state().content = backup;
+        let mut state = self.state();
+        state.content = backup;
+        state.fuse = Some(0);
     }
 
     /// Replaces the disk with an empty disk.
     pub(super) fn replace(&self) {
-        let mut state = self.state();
-        (state.content, state.generation) = (Content::default(), state.generation + 1);
+        self.restore(Content::default());
+        self.state().generation += 1;
     }
 
     /// The number of times that the disk was replaced.
