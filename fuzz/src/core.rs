@@ -374,6 +374,7 @@ impl Run {
             0 => Input::SendFailed { to: addr(cursor.byte()), error: "network is unreachable".to_owned() },
             1 => Input::SendsHeld,
             2 if cursor.flag() => Input::Stopping,
+            2 if cursor.flag() => Input::VisitSeeds,
             2 => Input::SendsResumed,
             3 => {
                 let Some(token) = recall(&self.persisting, cursor) else { return };

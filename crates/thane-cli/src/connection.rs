@@ -130,6 +130,10 @@ fn hint(address: &str, error: &ConnectError) -> String {
             "'{address}' accepts connections but does not respond: the agent is stalled, or this is not an agent. To \
              use a different address, set -rpc-addr."
         ),
+        ConnectError::Lost(RpcError::Closed) => format!(
+            "'{address}' closed the connection: the agent has too many RPC clients or is stopping, or this is not an agent. \
+             Check the agent's log, or set -rpc-addr."
+        ),
         ConnectError::Lost(_) => {
             format!(
                 "The server at '{address}' does not speak the agent's RPC protocol. To use a different address, set \

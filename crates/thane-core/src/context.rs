@@ -18,8 +18,10 @@ pub(crate) mod search;
 pub(crate) mod send_rate;
 pub(crate) mod spread;
 pub(crate) mod streams;
+pub(crate) mod tunnels;
 
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
+use std::net::IpAddr;
 use std::sync::Arc;
 
 use thane_wire::coordinate::Coordinate;
@@ -116,6 +118,9 @@ pub(crate) struct Context {
     pub(crate) last_dropped_packet: Option<DroppedPacket>,
     pub(crate) streams: BTreeMap<StreamId, Stream>,
     pub(crate) next_stream: u64,
+    pub(crate) tunnels: tunnels::Tunnels,
+    /// The last address that sent an HTTP request to the gossip port.
+    pub(crate) last_http_client: Option<IpAddr>,
     /// `None` while identities are off.
     pub(crate) identities: Option<Box<Identities>>,
 
@@ -204,6 +209,8 @@ impl Context {
             advertised: None,
             streams: BTreeMap::new(),
             next_stream: 0,
+            tunnels: tunnels::Tunnels::default(),
+            last_http_client: None,
             identities: None,
             statements: BroadcastQueue::new(seed),
             mark_queue: BroadcastQueue::new(seed),

@@ -53,6 +53,8 @@ pub enum Input {
     SendsResumed,
     /// [`Node::handle_stopping`].
     Stopping,
+    /// [`Node::visit_seeds`].
+    VisitSeeds,
     /// [`Node::handle_address_changed`].
     AddressChanged {
         /// The address to advertise from now on.

@@ -15,6 +15,7 @@
 //! | [`arrival`] | changes of this node's own address |
 //! | [`identities`] | admitting only members with a valid identity |
 //! | [`streams`] | TCP exchanges from dial to close |
+//! | [`tunnels`] | packets over TCP, where UDP is blocked |
 //! | [`held`] | periods in which packets cannot be sent |
 //! | [`layers`] | commands to the layers on top of the node |
 //! | [`occupancy`] | sizes and limits of internal tables |
@@ -34,6 +35,7 @@ mod packets;
 mod reconnect_guard;
 mod serf;
 mod streams;
+mod tunnels;
 
 use std::collections::{BTreeMap, VecDeque};
 use std::net::SocketAddr;
@@ -559,6 +561,7 @@ impl Node {
             Timer::ProbeTick => {
                 self.detector.probe_tick(&mut self.cx);
                 self.detector.observation_tick(&mut self.cx);
+                self.review_udp();
             }
             Timer::Heartbeat => self.detector.observation.beat(&mut self.cx),
             Timer::HeartbeatLate { member } => self.detector.heartbeat_is_late(&mut self.cx, member),

@@ -41,6 +41,8 @@ use crate::unix_listener::{self, SocketFile};
 /// Maximum number of connected clients. A new client evicts the one that has been silent longest. If all clients have
 /// sent a request, the new connection is closed immediately.
 const CLIENTS_MAX: usize = 256;
+/// The number of additional clients on this machine, so that remote clients cannot lock out the command line.
+const LOCAL_RESERVE: usize = 16;
 
 /// The delay after `accept` fails, for example because file descriptors have run out.
 const ACCEPT_PAUSE: Duration = Duration::from_millis(200);
@@ -89,6 +91,7 @@ impl RpcServer {
         let _for_cells = cells::serve(&backend);
         let mut clients = JoinSet::new();
         let mut limiter = ConnectionLimiter::new(CLIENTS_MAX);
+        let mut reserve = ConnectionLimiter::new(LOCAL_RESERVE);
         let mut notices = NoticeLimit::default();
         let mut maintenance = pin!(backend.maintain());
         loop {
@@ -100,7 +103,17 @@ impl RpcServer {
                 () = backend.drain().started() => break,
             };
             match accepted {
-                Ok((stream, peer)) if limiter.make_room() => {
+                Ok((stream, peer)) => {
+                    let slots = if limiter.make_room() {
+                        &mut limiter
+                    } else if peer.ip().to_canonical().is_loopback() && reserve.make_room() {
+                        &mut reserve
+                    } else {
+                        if notices.is_due(Instant::now()) {
+                            warn!(target: "agent.ipc", "Refused client {peer}: reached the limit of {CLIENTS_MAX} clients");
+                        }
+                        continue;
+                    };
                     info!(target: "agent.ipc", "Accepted client: {peer}");
                     if let Some(metrics) = backend.metrics() {
                         metrics.ipc_accepted();
@@ -108,12 +121,7 @@ impl RpcServer {
                     let activity = Activity::default();
                     let serving = serve(stream, peer, Arc::clone(&shared), activity.clone());
                     // Large tasks fragment glibc's heap. See "Memory" in the documentation of `thane_order`.
-                    limiter.take(clients.spawn(Box::pin(serving)), activity);
-                }
-                Ok((_refused, peer)) => {
-                    if notices.is_due(Instant::now()) {
-                        warn!(target: "agent.ipc", "Refused client {peer}: reached the limit of {CLIENTS_MAX} clients");
-                    }
+                    slots.take(clients.spawn(Box::pin(serving)), activity);
                 }
                 Err(reason) => {
                     if notices.is_due(Instant::now()) {

@@ -140,7 +140,7 @@ impl Lookup<'_> {
         match queried {
             QueryName::Service { name, tag } => self.service(name, tag, rtype, aliases),
             QueryName::Node(name) => self.node(name).map_or(Found::Nothing, |node| {
-                let mut records = self.host(&[&node.address], rtype, aliases);
+                let mut records = self.host(&self.node_hosts(node, rtype), rtype, aliases);
                 let is_alias = matches!(records[..], [Record { data: Data::Cname(_), .. }]);
                 if matches!(rtype, Rtype::TXT | Rtype::ANY) && !is_alias {
                     records.extend(texts(node));
@@ -215,7 +215,7 @@ impl Lookup<'_> {
         if rtype == Rtype::SRV {
             return Found::Records(self.places(healthy, aliases));
         }
-        let hosts: Vec<_> = healthy.map(Instance::address).collect();
+        let hosts: Vec<_> = healthy.flat_map(|instance| self.instance_hosts(instance, rtype)).collect();
         Found::Records(self.host(&hosts, rtype, aliases))
     }
 
@@ -288,6 +288,22 @@ impl Lookup<'_> {
     }
 
     // ---- addresses and host names ----
+
+    /// Returns the addresses of an instance that may suit a record type. As in Consul, `lan_ipv4` and `lan_ipv6` take
+    /// precedence over the main address, and a service without an address has its node's.
+    fn instance_hosts<'i>(&'i self, instance: &'i Instance, rtype: Rtype) -> [&'i str; 2] {
+        let service = &instance.service;
+        let fallback = match service.address.as_str() {
+            "" => self.node_hosts(&instance.node, rtype),
+            address => [address; 2],
+        };
+        with_tagged(fallback, rtype, |name| Some(&service.tagged_addresses.get(name)?.address))
+    }
+
+    fn node_hosts<'i>(&'i self, node: &'i Node, rtype: Rtype) -> [&'i str; 2] {
+        let external = self.index.external_node(node);
+        with_tagged([&node.address; 2], rtype, |name| external?.tagged_addresses.get(name))
+    }
 
     /// Returns the records for a name with these addresses. If they are all host names, the result is a CNAME to one of them.
     fn host(&self, hosts: &[&str], rtype: Rtype, aliases: usize) -> Vec<Record> {
@@ -394,6 +410,22 @@ impl Lookup<'_> {
 
     fn at_origin(&self, label: &str) -> Name {
         under(label, &self.zone.origin).unwrap_or_else(|| self.zone.origin.clone())
+    }
+}
+
+/// Replaces the hosts for IPv4 and IPv6 with the tagged addresses, if there are any. A query for one family gets that family's
+/// host twice.
+fn with_tagged<'a>(
+    hosts: [&'a str; 2],
+    rtype: Rtype,
+    tagged: impl Fn(&str) -> Option<&'a String>,
+) -> [&'a str; 2] {
+    let ipv4 = tagged("lan_ipv4").filter(|address| !address.is_empty()).map_or(hosts[0], String::as_str);
+    let ipv6 = tagged("lan_ipv6").filter(|address| !address.is_empty()).map_or(hosts[1], String::as_str);
+    match rtype {
+        Rtype::A => [ipv4; 2],
+        Rtype::AAAA => [ipv6; 2],
+        _ => [ipv4, ipv6],
     }
 }
 

@@ -37,7 +37,7 @@ pub use self::error::{ApiError, ERROR_KIND};
 pub use self::params::Params;
 pub use self::server::{
     Declaration, DeclaredRoute, Drain, EVENT_STREAM, InFlight, Limits, Listener, Observer, Refusal,
-    Responded, Site, Socket, Tls, serve, serve_all,
+    Responded, Silence, Site, Socket, Tls, serve, serve_all,
 };
 
 /// The media type of most responses.

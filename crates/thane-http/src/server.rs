@@ -29,7 +29,7 @@ use std::net::{IpAddr, SocketAddr};
 use std::path::Path;
 use std::sync::{Arc, Mutex, RwLock};
 use std::task::Poll;
-use std::time::Duration;
+use std::time::{Duration, Instant};
 
 use axum::http::{HeaderValue, StatusCode, header};
 use axum::response::IntoResponse as _;
@@ -39,6 +39,7 @@ use hyper_util::rt::{TokioIo, TokioTimer};
 use rustls::pki_types::pem::PemObject;
 use rustls::pki_types::{CertificateDer, PrivateKeyDer};
 use thane::access::Client;
+use thane::notice_limit::NoticeLimit;
 use thane::sync::{lock, read_lock, write_lock};
 use tokio::task::JoinSet;
 use tokio_rustls::TlsAcceptor;
@@ -46,7 +47,7 @@ use tokio_rustls::TlsAcceptor;
 use self::connection::{Connection, Transport};
 pub use self::declarations::{Declaration, DeclaredRoute};
 pub use self::drain::{Drain, InFlight};
-pub use self::exchange::EVENT_STREAM;
+pub use self::exchange::{EVENT_STREAM, Silence};
 use self::exchange::{Exchange, Phase};
 use self::guard::Caller;
 pub use self::observer::{Observer, Responded};
@@ -142,6 +143,7 @@ pub async fn serve_all(listeners: Vec<(Listener, Option<Tls>)>, site: Site, limi
     let mut listeners: Vec<_> =
         listeners.into_iter().map(|(listener, tls)| (listener, server(tls))).collect();
     let slots = Slots::default();
+    let mut notices = NoticeLimit::default();
     let mut connections = JoinSet::new();
     loop {
         let (accepted, server) = tokio::select! {
@@ -158,7 +160,9 @@ pub async fn serve_all(listeners: Vec<(Listener, Option<Tls>)>, site: Site, limi
         let (stream, client) = match accepted {
             Ok((stream, peer)) => (stream, peer.ip().to_canonical()),
             Err(error) => {
-                tracing::warn!(target: "thane::http", kind = "accept_failed", %error, "cannot accept HTTP connections at the moment: {error}");
+                if notices.is_due(Instant::now()) {
+                    tracing::warn!(target: "thane::http", kind = "accept_failed", %error, "cannot accept HTTP connections at the moment: {error}");
+                }
                 tokio::time::sleep(RETRY).await;
                 continue;
             }
@@ -241,9 +245,15 @@ impl Server {
 
     async fn converse(&self, transport: impl Transport, client: IpAddr) {
         let (exchange, caller) = (&Exchange::default(), &Caller::new(Client::Address(client)));
+        let silence = Silence::default();
         let service = service_fn(|mut request: hyper::Request<hyper::body::Incoming>| {
             if request.uri().path().starts_with(prepared::PATH) {
                 request.extensions_mut().insert(prepared::ClientIp(client));
+            }
+            let is_stream =
+                |accept: &HeaderValue| accept.to_str().is_ok_and(|text| text.contains("text/event-stream"));
+            if !request.method().is_safe() && request.headers().get(header::ACCEPT).is_some_and(is_stream) {
+                request.extensions_mut().insert(silence.clone());
             }
             exchange.begin(&request);
             let responded =
@@ -272,7 +282,7 @@ impl Server {
                 Ok::<_, Infallible>(exchange.respond(response))
             }
         });
-        let mut connection = Connection::new(transport, exchange.clone());
+        let mut connection = Connection::new(transport, exchange.clone(), silence.clone());
         let served = http1::Builder::new()
             .timer(TokioTimer::new())
             .header_read_timeout(self.limits.header_time)

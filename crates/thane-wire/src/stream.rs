@@ -131,6 +131,9 @@ pub fn encode_talk(layer: u8, message: &[u8], out: &mut Vec<u8>) {
 /// within a datacenter.
 const TALK_COMPRESSED_MAX: usize = 64 << 10;
 
+/// The layer number of packets that are sent over TCP, because UDP does not reach their receiver.
+pub const TUNNEL_LAYER: u8 = 3;
+
 /// The number of the calls layer. Its messages are never compressed, because callers are waiting for the responses.
 pub const CALLS_LAYER: u8 = 17;
 

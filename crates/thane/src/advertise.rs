@@ -123,8 +123,48 @@ pub(crate) fn private_ip(interfaces: &[Interface], default_route: Option<Ipv4Add
     candidates()
         .find(|(_, ip)| Some(*ip) == default_route)
         .or_else(|| candidates().find(|(candidate, _)| Some(device(candidate)) == interface))
+        .or_else(|| candidates().find(|(candidate, _)| !is_bridge(candidate)))
         .or_else(|| candidates().next())
         .map(|(_, ip)| ip)
+}
+
+/// Whether this interface is a bridge for local containers or virtual machines. It has the same address on every host.
+fn is_bridge(interface: &Interface) -> bool {
+    const PREFIXES: [&str; 9] =
+        ["docker", "br-", "podman", "cni", "virbr", "lxcbr", "lxdbr", "incusbr", "vboxnet"];
+    PREFIXES.iter().any(|prefix| interface.name.starts_with(prefix))
+}
+
+/// Returns the name of the bridge that has this address, unless the machine's default route uses it.
+pub(crate) fn bridge_with(ip: IpAddr) -> Option<String> {
+    let interfaces = if_addrs::get_if_addrs().ok()?;
+    let bridge = interfaces.into_iter().find(|interface| interface.ip() == ip && is_bridge(interface))?;
+    (default_route_ip().map(IpAddr::V4) != Some(ip)).then_some(bridge.name)
+}
+
+/// Returns the address to advertise in place of a bridge's, given the source address for each seed on another machine.
+/// Returns an error if the seeds are reached only from a public address.
+pub(crate) fn instead_of_bridge(bridge: &str, ip: IpAddr, sources: &[IpAddr]) -> Result<IpAddr, String> {
+    let private = sources.iter().find(|source| matches!(source, IpAddr::V4(source) if is_private(*source)));
+    match (private, sources.first()) {
+        (Some(source), _) => Ok(*source),
+        (None, Some(source)) => Err(format!(
+            "the only private address, {ip}, is on the local bridge {bridge}, and the seeds are reached from {source}"
+        )),
+        (None, None) => {
+            tracing::warn!(target: "thane::serf", kind = "bridge_advertised", "advertising {ip}, which is on the local bridge {bridge}; other machines cannot reach it, so set the address to advertise (-advertise)");
+            Ok(ip)
+        }
+    }
+}
+
+/// The source address of the route to a destination. Nothing is sent: connecting a UDP socket only consults the routing table.
+pub(crate) fn source_for(destination: SocketAddr) -> Option<IpAddr> {
+    let any: IpAddr =
+        if destination.is_ipv4() { Ipv4Addr::UNSPECIFIED.into() } else { Ipv6Addr::UNSPECIFIED.into() };
+    let socket = UdpSocket::bind((any, 0)).ok()?;
+    socket.connect(destination).ok()?;
+    Some(socket.local_addr().ok()?.ip()).filter(|ip| !ip.is_unspecified())
 }
 
 /// Selects the address of a machine that can be reached only over IPv6. It may be global, as it is for most pods.
@@ -166,22 +206,18 @@ pub(crate) fn is_public(ip: IpAddr) -> bool {
     }
 }
 
-/// The source address of the default route. Nothing is sent: connecting a UDP socket only consults the routing table.
-/// The destination is a documentation address (RFC 5737), which matches only a default route.
+/// The source address of the default route. The destination is a documentation address (RFC 5737), which matches only a
+/// default route.
 pub(crate) fn default_route_ip() -> Option<Ipv4Addr> {
-    let socket = UdpSocket::bind((Ipv4Addr::UNSPECIFIED, 0)).ok()?;
-    socket.connect((Ipv4Addr::new(192, 0, 2, 1), 9)).ok()?;
-    match socket.local_addr().ok()?.ip() {
-        IpAddr::V4(ip) if !ip.is_unspecified() => Some(ip),
-        _ => None,
+    match source_for((Ipv4Addr::new(192, 0, 2, 1), 9).into())? {
+        IpAddr::V4(ip) => Some(ip),
+        IpAddr::V6(_) => None,
     }
 }
 
 /// Like [`default_route_ip`], but for IPv6 (RFC 3849).
 pub(crate) fn default_ipv6_route_ip() -> Option<IpAddr> {
-    let socket = UdpSocket::bind((Ipv6Addr::UNSPECIFIED, 0)).ok()?;
-    socket.connect((Ipv6Addr::new(0x2001, 0xdb8, 0, 0, 0, 0, 0, 1), 9)).ok()?;
-    Some(socket.local_addr().ok()?.ip())
+    source_for((Ipv6Addr::new(0x2001, 0xdb8, 0, 0, 0, 0, 0, 1), 9).into())
 }
 
 /// Returns the address to bind to on the named interface. For `0.0.0.0` this is the interface's first usable address.
@@ -260,12 +296,8 @@ pub(crate) mod tests {
         let ip = |text: &str| Some(text.parse::<Ipv4Addr>().unwrap());
         for (case, interfaces, route, chosen) in [
             ("the default route takes precedence", vec![&lo, &docker, &eth], ip("10.1.2.3"), ip("10.1.2.3")),
-            (
-                "without a default route, the first address is used",
-                vec![&lo, &docker, &eth],
-                None,
-                ip("172.17.0.1"),
-            ),
+            ("without a default route, a bridge comes last", vec![&lo, &docker, &eth], None, ip("10.1.2.3")),
+            ("only a bridge", vec![&lo, &docker, &public], ip("203.0.113.9"), ip("172.17.0.1")),
             (
                 "public route, private on the same interface",
                 vec![&docker, &public, &eth],
@@ -278,6 +310,16 @@ pub(crate) mod tests {
             let interfaces: Vec<Interface> = interfaces.into_iter().cloned().collect();
             assert_eq!(private_ip(&interfaces, route), chosen, "{case}");
         }
+    }
+
+    #[test]
+    fn a_bridge_is_advertised_only_if_it_leads_to_the_seeds_or_there_are_none() {
+        let [bridge, other_bridge, public] =
+            ["172.17.0.1", "172.18.0.1", "203.0.113.9"].map(|ip| ip.parse().unwrap());
+        assert_eq!(instead_of_bridge("docker0", bridge, &[]), Ok(bridge));
+        assert_eq!(instead_of_bridge("docker0", bridge, &[public, other_bridge]), Ok(other_bridge));
+        let problem = instead_of_bridge("docker0", bridge, &[public]).unwrap_err();
+        assert!(problem.contains("docker0") && problem.contains("203.0.113.9"), "{problem}");
     }
 
     #[test]

@@ -7,7 +7,7 @@ mod restore;
 mod test_network;
 
 use std::fmt;
-use std::net::SocketAddr;
+use std::net::{IpAddr, SocketAddr};
 use std::panic::AssertUnwindSafe;
 use std::path::PathBuf;
 use std::sync::Arc;
@@ -82,6 +82,7 @@ pub struct Builder {
     record: Option<PathBuf>,
     record_limit: Option<u64>,
     seeds: Vec<String>,
+    expected_seeds: Vec<String>,
     dns_servers: Vec<String>,
     label: String,
     protocol: Option<u8>,
@@ -243,7 +244,8 @@ impl Builder {
 
     /// Sets the seed addresses for discovery, in the same forms as [`Node::join`]. The node tries them at startup until
     /// a member responds, and again whenever it knows no other live member. It retries indefinitely, with a backoff of
-    /// 1 s to 2 min. Every attempt re-resolves the names, so an isolated node can find a cluster that has moved.
+    /// 1 s to 2 min. Every attempt re-resolves the names, so an isolated node can find a cluster that has moved. In a
+    /// cluster, the members take turns to try the seeds that are not members, so groups with the same seeds merge.
     /// Default: none.
     pub fn seeds<I, Kind>(mut self, names: I) -> Self
     where
@@ -259,6 +261,13 @@ impl Builder {
     /// are stale until the node reaches another member.
     pub fn expect_join(mut self, timeout: Duration) -> Self {
         self.layers.join_timeout = Some(timeout);
+        self
+    }
+
+    /// Names the addresses that the application is about to join, which helps to choose the address to advertise.
+    #[doc(hidden)]
+    pub fn expect_seeds(mut self, names: Vec<String>) -> Self {
+        self.expected_seeds = names;
         self
     }
 
@@ -571,7 +580,10 @@ impl Builder {
         let resolver = Resolver::new(host.clone(), &self.dns_servers)?;
         let keyring_age = self.load_keyring().await?;
         let sockets = with_drivers(|| host.listen(bind))??;
-        let advertise = self.advertise_addr(sockets.addr).await?;
+        let mut advertise = self.advertise_addr(sockets.addr).await?;
+        if self.advertise.is_none() && sockets.addr.ip().is_unspecified() {
+            advertise.set_ip(self.avoid_bridge(advertise, sockets.addr.ip(), &resolver).await?);
+        }
         let advertise_choice = self.advertise.as_deref().map(|text| Choice::from(addr::selector_in(text)));
         let watch = AddressWatch::new((sockets.addr, bind_selector.into()), (advertise, advertise_choice));
         let networks = self.resolve_networks(advertise, sockets.addr.port()).await?;
@@ -600,7 +612,8 @@ impl Builder {
             move || restore(host, config, seed, layers, recording)
         };
         let restored = if uses_disk { host.offload(restore).await } else { restore() }?;
-        let transport = Transport { sockets, address_watch: watch, names: Names { resolver, seeds } };
+        let transport =
+            Transport { sockets, address_watch: watch, names: Names { resolver, seeds, source: None } };
         assemble::start(restored, transport, files)
     }
 
@@ -658,6 +671,24 @@ impl Builder {
             Some(text) => addr::resolve_listen("advertise", text, listening.port()).await,
             None => Ok(SocketAddr::new(advertise::ip_for(listening.ip())?, listening.port())),
         }
+    }
+
+    /// Returns the IP address to advertise, which is `chosen` unless that is on a bridge that does not lead to the seeds.
+    async fn avoid_bridge(
+        &self,
+        chosen: SocketAddr,
+        bind: IpAddr,
+        resolver: &Resolver,
+    ) -> Result<IpAddr, StartError> {
+        let Some(bridge) = advertise::bridge_with(chosen.ip()) else { return Ok(chosen.ip()) };
+        let names = [&self.seeds[..], &self.expected_seeds].concat();
+        let (seeds, _unresolved) = addr::resolve_join(resolver, &names, chosen.port()).await;
+        let remote = seeds.iter().map(|seed| seed.addr).filter(|seed| !seed.ip().is_loopback());
+        let sources: Vec<_> = remote
+            .filter_map(|seed| advertise::source_for(seed).filter(|source| *source != seed.ip()))
+            .collect();
+        advertise::instead_of_bridge(&bridge, chosen.ip(), &sources)
+            .map_err(|problem| StartError::NoAdvertiseAddress { bind, problem })
     }
 
     async fn resolve_networks(&self, advertise: SocketAddr, port: u16) -> Result<Vec<Network>, StartError> {

@@ -20,7 +20,9 @@ mod shared;
 mod start;
 
 use std::collections::BTreeMap;
+use std::fmt;
 use std::path::PathBuf;
+use std::pin::Pin;
 use std::sync::{Arc, Weak};
 use std::time::Duration;
 
@@ -46,6 +48,7 @@ use crate::addr::JoinTarget;
 use crate::address_watch::AddressWatch;
 use crate::disk_writer::{DiskWriter, Keep};
 use crate::keyring_file::KeyringWriter;
+use crate::notice_limit::NoticeLimit;
 use crate::recorded_node::RecordedNode;
 use crate::resolve::Resolver;
 use crate::secure::Secure;
@@ -120,11 +123,30 @@ pub(crate) struct Transport {
 }
 
 /// Seed names and their resolver.
-#[derive(Debug, Default)]
+#[derive(Debug, Clone, Default)]
 pub(crate) struct Names {
     pub(crate) resolver: Resolver,
     /// The configured seeds.
     pub(crate) seeds: Vec<String>,
+    pub(crate) source: Option<SeedSource>,
+}
+
+/// Produces more seeds for each lookup.
+#[derive(Clone)]
+pub(crate) struct SeedSource(pub(crate) Arc<dyn Fn() -> SeedsFuture + Send + Sync>);
+
+type SeedsFuture = Pin<Box<dyn Future<Output = Vec<String>> + Send>>;
+
+impl fmt::Debug for SeedSource {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.write_str("SeedSource")
+    }
+}
+
+impl Names {
+    pub(crate) fn count(&self) -> usize {
+        self.seeds.len() + usize::from(self.source.is_some())
+    }
 }
 
 /// The state of the driver task.
@@ -179,6 +201,7 @@ struct Driver {
     measurements: Option<Measurements>,
     receive_pause: Pause,
     accept_pause: Pause,
+    accept_notices: NoticeLimit,
     must_stop: Option<Stopped>,
 }
 

@@ -118,7 +118,7 @@ impl Host {
             return machine.connect(to).await;
         }
         let socket = TcpStream::connect(to).await?;
-        sockets::keep_alive(&socket, sockets::DIALER_KEEPALIVE);
+        sockets::keep_alive(&socket, crate::keepalive::DIALER_IDLE);
         Ok(socket)
     }
 }

@@ -107,6 +107,8 @@ mod error;
 pub mod files;
 mod host;
 pub mod identity;
+#[doc(hidden)]
+pub mod keepalive;
 mod keyring_file;
 mod keys;
 #[cfg(test)]
@@ -119,6 +121,8 @@ mod log;
 mod member_filter;
 mod member_watch;
 mod node;
+#[doc(hidden)]
+pub mod notice_limit;
 mod recorded_node;
 mod recorder;
 mod resolve;

@@ -27,6 +27,7 @@ use tokio::time::{Instant, sleep_until};
 use crate::addr::{self, JoinTarget};
 use crate::addresses::PeerAddresses;
 pub(crate) use crate::driver::Inner;
+use crate::driver::SeedSource;
 use crate::driver::events::Events;
 use crate::driver::query::{Query, QueryReplies};
 use crate::driver::{Command, IoCounters, Response, Search, Stopped};
@@ -246,7 +247,39 @@ impl Node {
     {
         let names = names.into_texts();
         // There is nothing to do if the node has stopped.
-        _ = self.ask(|reply| Command::SetSeeds { names, reply }).await;
+        _ = self.ask(|reply| Command::SetSeeds { names, source: None, reply }).await;
+    }
+
+    /// Like [`Node::set_seeds`], but each lookup also calls `source` for more addresses, for example from a cloud's API. The
+    /// members of a cluster take turns, so the total rate of calls does not grow with the cluster. A node that is alone calls
+    /// it with a backoff. `source` runs on the node's runtime, and must end within a bounded time.
+    pub async fn set_seeds_with<I, Kind, F>(&self, names: I, source: impl Fn() -> F + Send + Sync + 'static)
+    where
+        I: PeerAddresses<Kind>,
+        F: Future<Output = Vec<String>> + Send + 'static,
+    {
+        let names = names.into_texts();
+        let source = Some(SeedSource(Arc::new(move || Box::pin(source()))));
+        _ = self.ask(|reply| Command::SetSeeds { names, source, reply }).await;
+    }
+
+    /// The seeds that respond but belong to another cluster, each with the evidence. If this node has not tried its seeds
+    /// recently and `timeout` is not zero, it tries them first, and waits that long for the result.
+    pub async fn foreign_seeds(&self, timeout: Duration) -> Vec<(SocketAddr, String)> {
+        let deadline = Instant::now() + timeout;
+        if !timeout.is_zero() {
+            self.submit(Input::VisitSeeds).await;
+        }
+        while Instant::now() < deadline && self.read(Core::is_visiting_seeds).await == Some(true) {
+            self.pause_until(deadline.min(Instant::now() + SEARCH_CHECK)).await;
+        }
+        self.read(Core::foreign_seeds).await.unwrap_or_default()
+    }
+
+    /// The last address that sent an HTTP request to the gossip port.
+    #[doc(hidden)]
+    pub async fn last_http_client(&self) -> Option<IpAddr> {
+        self.read(Core::last_http_client).await.flatten()
     }
 
     /// Leaves the cluster gracefully: announces the leave and waits until it has propagated. The node keeps running

@@ -4,7 +4,7 @@ use std::io;
 use std::net::{IpAddr, SocketAddr};
 use std::time::Duration;
 
-use socket2::{Domain, Protocol, SockRef, Socket, TcpKeepalive, Type};
+use socket2::{Domain, Protocol, Socket, Type};
 #[cfg(not(feature = "testing"))]
 pub(crate) use tokio::net::{TcpListener, TcpStream, UdpSocket};
 
@@ -20,10 +20,6 @@ const PORT_ATTEMPTS_MAX: usize = 10;
 const RECEIVE_BUFFER_BYTES: usize = 2 * 1024 * 1024;
 /// Maximum number of connections waiting to be accepted.
 const BACKLOG: i32 = 1024;
-/// The idle time before a keepalive on a connection that this node has dialed.
-pub(crate) const DIALER_KEEPALIVE: Duration = Duration::from_secs(30);
-/// The same for an accepted connection. The dialer already keeps the path open, and keepalives cost 132 bytes each.
-pub(crate) const ACCEPTOR_KEEPALIVE: Duration = Duration::from_secs(300);
 
 /// Open sockets. Dropping them frees the port.
 #[derive(Debug)]
@@ -111,14 +107,10 @@ pub(crate) fn canonical(addr: SocketAddr) -> SocketAddr {
     }
 }
 
-/// Makes the kernel probe a connection that has been idle for this long. Firewalls then keep an observer's connection, and
-/// a connection to a peer that has vanished fails.
 pub(crate) fn keep_alive(socket: &TcpStream, idle: Duration) {
     #[cfg(feature = "testing")]
     let TcpStream::Real(socket) = socket else { return };
-    if let Err(error) = SockRef::from(socket).set_tcp_keepalive(&TcpKeepalive::new().with_time(idle)) {
-        tracing::debug!(target: "thane::driver", kind = "keepalive", %error, "cannot enable keepalives on a stream");
-    }
+    crate::keepalive::enable(socket, idle);
 }
 
 pub(crate) fn disable_nagle(socket: &TcpStream) {

@@ -6,6 +6,7 @@ use std::time::Duration;
 
 use anyhow::{anyhow, bail};
 use socket2::Socket;
+use thane::keepalive;
 use thane_term::{hostport, unix_socket};
 
 /// Connects to `address`, which is `host:port` or `unix:///path`. If the host has several addresses, each is tried in turn.
@@ -29,6 +30,7 @@ pub(super) fn dial(address: &str, timeout: Duration) -> anyhow::Result<Socket> {
             Ok(stream) => {
                 // Requests are small, and the client waits for each response.
                 _ = stream.set_nodelay(true);
+                keepalive::enable(&stream, keepalive::CLIENT_IDLE);
                 return Ok(stream.into());
             }
             Err(error) => {

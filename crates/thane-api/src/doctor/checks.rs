@@ -80,8 +80,8 @@ pub(super) fn unchecked(own: &View, peers: &[View]) -> Vec<String> {
     let size = own.diagnosis.settings.udp_buffer_size;
     if size > 0 && own.members.len() > 1 {
         unchecked.push(format!(
-            "the path MTU to other members: run 'ping -M do -s {size} ADDRESS' to test whether packets of \
-             udp_buffer_size pass without fragmentation"
+            "the path MTU to other members: run 'ping -M do -s {size} ADDRESS' to test whether the largest \
+             gossip packets pass without fragmentation"
         ));
     }
     unchecked
@@ -244,8 +244,8 @@ fn tcp_only(own: &View) -> Vec<Finding> {
             format!("{name} ({addr})"),
             format!("responds to {} over TCP but not over UDP", own.name()),
             format!(
-                "Open UDP port {port} between the two hosts, in both directions. Gossip and probes need UDP; TCP is \
-                 only enough to keep the member from being declared failed."
+                "Open UDP port {port} between the two hosts, in both directions. Until then, gossip uses TCP, which \
+                 costs more. Serf members and Thane 0.1.1 cannot do that, and learn of changes late."
             ),
         )
     };

@@ -28,6 +28,8 @@ wire_form! {
         unreachable: Names,
         /// Some of the members of the previous run, if this agent has restarted while cut off from most of them.
         former_members: Names,
+        /// By address: why a seed counts as part of another cluster.
+        foreign_seeds: Texts,
         /// The members that observe this agent.
         observers: Names,
         /// The addresses of the members that responded to our last probe only over TCP.
@@ -129,6 +131,8 @@ wire_form! {
         unreached_addr: Option<String>,
         /// An address that the agent uses, but that its machine no longer has.
         lost_addr: Option<String>,
+        /// The last address that sent an HTTP request to the gossip port.
+        http_client: Option<String>,
     }
 
     struct Health as Section {

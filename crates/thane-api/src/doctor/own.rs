@@ -88,6 +88,13 @@ const WATCHED: &[Watched] = &[
             and this agent has no key.",
     },
     Watched {
+        counter: |count| count.streams_http,
+        severity: Severity::Warning,
+        kind: "http-on-gossip-port",
+        what: "HTTP requests were sent to the gossip port",
+        remedy: "A scraper or a health check has the wrong port. Point it at -http-addr or -metrics-addr.",
+    },
+    Watched {
         counter: |count| count.name_conflicts,
         severity: Severity::Error,
         kind: "name-conflict",
@@ -244,6 +251,10 @@ const WATCHED: &[Watched] = &[
 /// Returns all findings about the agent with this view.
 pub(super) fn checks(view: &View) -> Vec<Finding> {
     let mut findings: Vec<Finding> = WATCHED.iter().filter_map(|watched| counted(view, watched)).collect();
+    if !view.diagnosis.foreign_seeds.is_empty() {
+        findings.retain(|finding| finding.kind != "other-cluster");
+        findings.extend(foreign_seeds(view));
+    }
     findings.extend(health(view));
     findings.extend(queues(view));
     findings.extend(packet_size(view));
@@ -508,7 +519,23 @@ fn counted(view: &View, watched: &Watched) -> Option<Finding> {
         let ago = span(Duration::from_secs(*seconds_ago));
         what = format!("{what}; the last dropped packet arrived {ago} ago from {from}: {error}");
     }
+    if watched.kind == "http-on-gossip-port"
+        && let Some(client) = &view.diagnosis.agent.http_client
+    {
+        what = format!("{what}; the last one came from {client}");
+    }
     Some(Finding::new(severity, watched.kind, view.name(), what, watched.remedy))
+}
+
+fn foreign_seeds(view: &View) -> impl Iterator<Item = Finding> {
+    view.diagnosis.foreign_seeds.iter().map(|(addr, reason)| {
+        let what = format!("is a seed of {}, but not a member: {reason}", view.name());
+        let remedy = format!(
+            "If the address now belongs to another cluster, remove it from -retry-join. If the two should be one cluster, \
+             give them the same seeds, gossip key and label, or run 'thane join {addr}'."
+        );
+        Finding::new(Severity::Warning, "other-cluster", addr, what, remedy)
+    })
 }
 
 fn health(view: &View) -> Option<Finding> {
@@ -562,6 +589,13 @@ fn streams(view: &View) -> Option<Finding> {
             running, the gossip port is blocked for TCP.";
         return Some(Finding::new(Severity::Note, "streams-failed", view.name(), what, remedy));
     }
+    if view.recent.streams_stalled * 2 > count {
+        let what = format!("{what}; most of them connected, and then stalled");
+        let remedy = "The port is open, so the network probably drops large TCP segments. Test the path with 'ping -M do -s 1472 \
+            ADDRESS'. If that fails, lower the interface's MTU, clamp the MSS, or let ICMP 'fragmentation needed' through. A \
+            paused or overloaded peer has the same effect.";
+        return Some(Finding::new(Severity::Warning, "streams-failed", view.name(), what, remedy));
+    }
     let remedy = "No member has failed, so UDP works. Unless agents were just restarted, the gossip port (7946 by default) \
         is probably blocked for TCP. Joins and state exchanges need TCP: open the port between all hosts, in both \
         directions. The agent's log shows the address and error for each failure. An address that is not a member's is \
@@ -577,7 +611,7 @@ fn packet_size(view: &View) -> Option<Finding> {
     let is_failing = view.recent.io_send_errors > 0 || view.recent.probes_answered_by_tcp_only > 0;
     let severity = if is_failing { Severity::Warning } else { Severity::Note };
     let what = format!("sends packets of up to {size} bytes, which most networks will fragment");
-    let remedy = "If healthy members suspect each other, set udp_buffer_size to 1400 on all agents. Fragmented \
-        packets are lost more often, and some networks drop them all.";
+    let remedy = "Fragmented packets are lost more often, and some networks drop them all. Agents send at most 1400 bytes, \
+        so if healthy members suspect each other, lower Config::udp_buffer_size in the program that embeds this node.";
     Some(Finding::new(severity, "packet-size", view.name(), what, remedy))
 }

@@ -233,6 +233,9 @@ pub enum ExchangeError {
     /// delegate is reported as [`ExchangeError::Remote`].
     #[error("{0}")]
     Vetoed(#[from] Veto),
+    /// The peer is a seed that must resolve its own seeds before the two clusters can be compared.
+    #[error("it is still resolving its own seeds")]
+    Resolving,
     /// The node is leaving or stopping.
     #[error("this node is leaving")]
     Leaving,

@@ -66,6 +66,8 @@ counters! {
     packets_sent,
     /// Bytes of UDP packets sent.
     packet_bytes_sent,
+    /// Packets that were sent over TCP, because UDP does not reach their receiver.
+    packets_tunneled,
     /// UDP packets that were sent encrypted.
     packets_sealed,
     /// UDP packets received.
@@ -92,6 +94,10 @@ counters! {
     streams_undecryptable,
     /// TCP streams for a join that failed to connect, as to a seed that is not running yet.
     streams_seed_unreachable,
+    /// TCP streams for a join or a state exchange that connected, and then timed out.
+    streams_stalled,
+    /// HTTP requests that were sent to the gossip port.
+    streams_http,
     /// TCP pings that got no response. A refused connection counts as a response from the host.
     tcp_pings_failed,
     /// TCP streams on which this node sent encrypted data.

@@ -25,7 +25,18 @@ impl Context {
     /// Records a member's response to a probe that was sent at `sent`.
     pub(crate) fn note_answer(&mut self, target: &Arc<str>, sent: Time, way: AnswerWay) {
         self.last_response = self.now;
+        match way {
+            AnswerWay::TcpOnly => {
+                self.tunnels.tcp_only_probes = self.tunnels.tcp_only_probes.saturating_add(1)
+            }
+            AnswerWay::Direct | AnswerWay::Relayed => self.tunnels.tcp_only_probes = 0,
+            AnswerWay::Tcp => {}
+        }
         if let Some(id) = self.table.find(target) {
+            // A check that TCP answers first says nothing about UDP.
+            let was_tcp_only =
+                self.table[id].answered().is_some_and(|answer| answer.way == AnswerWay::TcpOnly);
+            let way = if way == AnswerWay::Tcp && was_tcp_only { AnswerWay::TcpOnly } else { way };
             let rtt = match way {
                 AnswerWay::Direct => Some(self.now.since(sent)),
                 // The TCP ack merely beat the UDP ack, so it does not measure the round trip.

@@ -7,6 +7,7 @@ use thane_wire::packet::Checksum;
 
 use super::Context;
 use super::queues::frame;
+use super::tunnels::is_probe;
 use crate::api::member::State;
 use crate::api::output::Output;
 use crate::gossip::nonces::Sealed;
@@ -117,6 +118,24 @@ impl Context {
 
     /// Sends messages as one packet.
     pub(crate) fn send(
+        &mut self,
+        to: SocketAddr,
+        receiver: Receiver<'_>,
+        checksum: Checksum,
+        messages: &[impl AsRef<[u8]>],
+    ) {
+        let Some(id) = self.tunneled_receiver(to, receiver) else {
+            return self.send_datagram(to, receiver, checksum, messages);
+        };
+        let (probes, others): (Vec<_>, Vec<_>) =
+            messages.iter().partition(|message| is_probe(message.as_ref()));
+        self.send_tunneled(id, &others);
+        if !probes.is_empty() {
+            self.send_datagram(to, receiver, checksum, &probes);
+        }
+    }
+
+    fn send_datagram(
         &mut self,
         to: SocketAddr,
         receiver: Receiver<'_>,

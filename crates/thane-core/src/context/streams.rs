@@ -53,6 +53,8 @@ pub(crate) enum Purpose {
     Observe { target: Arc<str> },
     /// The established connection between an observer and its subject, on either side.
     Idle,
+    /// Carries packets to a member that UDP does not reach (see `tunnels`).
+    Tunnel { target: Arc<str> },
     /// Shows whether a member's kernel completes a handshake (see `verification`).
     PortTest { member: MemberId },
 }
@@ -64,6 +66,8 @@ pub(crate) enum Requirement {
     NoNamesakes,
     /// In addition, the list has something in common with this cluster, or the peer is alone.
     SharedMember,
+    /// The list has no namesakes, and the peer has a member or its seeds in common with this cluster.
+    CommonSeeds { has_live_seed: bool },
 }
 
 /// An open stream, or one that is being opened.
@@ -102,6 +106,11 @@ impl Stream {
     /// Returns whether the stream is a conversation of this layer.
     pub(crate) fn talks_of(&self, number: u8) -> bool {
         self.talk.is_some_and(|talk| talk.layer == number)
+    }
+
+    /// Whether this stream is the first step of a visit to a seed.
+    pub(crate) fn is_visit(&self) -> bool {
+        matches!(self.purpose, Purpose::Inspect { required: Requirement::CommonSeeds { .. }, .. })
     }
 
     pub(crate) fn compares(&self) -> bool {

@@ -35,6 +35,7 @@ impl Node {
             Input::SendFailed { to, error } => self.handle_send_failed(now, to, &error),
             Input::SendsHeld => self.handle_sends_held(now),
             Input::SendsResumed => self.handle_sends_resumed(now),
+            Input::VisitSeeds => self.visit_seeds(now),
             Input::Stopping => self.handle_stopping(now),
             Input::AddressChanged { addr } => self.handle_address_changed(now, addr),
             Input::StreamAccepted { from } => return Answer::Stream(self.handle_stream_accepted(now, from)),

@@ -49,6 +49,10 @@ impl Capabilities {
     pub const KEEPS_WRITERS: Self = Self(1 << 10);
     /// Applies the capacity that the voters have set for the consistent keys. The same release introduced both.
     pub const APPLIES_CAPACITY: Self = Self::KEEPS_WRITERS;
+    /// Accepts packets over TCP.
+    pub const TUNNELS: Self = Self(1 << 11);
+    /// Receives no UDP packets, so other members should use TCP. The node sets and withdraws this capability automatically.
+    pub const NO_UDP: Self = Self(1 << 12);
     /// The capabilities of the core itself.
     pub const CORE: Self = Self(
         Self::SHORT_PINGS.0
@@ -56,7 +60,8 @@ impl Capabilities {
             | Self::REACH_CHECK.0
             | Self::KEEPS_WRITERS.0
             | Self::RECONNECT_GUARD.0
-            | Self::OBSERVERS.0,
+            | Self::OBSERVERS.0
+            | Self::TUNNELS.0,
     );
 
     /// Returns the capability of running a layer. The layer's number is its bit; layers use bits 16 and up.

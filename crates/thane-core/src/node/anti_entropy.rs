@@ -13,6 +13,7 @@ mod newcomers;
 mod own_roll;
 mod push_pull;
 mod raft_log;
+pub(super) mod trailer;
 
 use self::newcomers::Newcomers;
 use self::own_roll::OwnRoll;

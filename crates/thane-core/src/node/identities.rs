@@ -140,7 +140,7 @@ impl Node {
         self.cx.counters.streams_failed = failed;
     }
 
-    fn announce_again(&mut self) {
+    pub(super) fn announce_again(&mut self) {
         if !self.detector.sent_leave && !self.detector.is_unannounced() {
             self.detector.announce_update(&mut self.cx, None);
         }

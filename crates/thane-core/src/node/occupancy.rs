@@ -4,6 +4,7 @@ use super::Node;
 use crate::context::identities::transport::{HANDSHAKES_MAX, HINTS_MAX};
 use crate::context::queues::QUEUE_SURGE;
 use crate::context::recent_intents::RECENT_INTENTS_MAX;
+use crate::context::tunnels::TUNNELS_MAX;
 use crate::layer::limits::{KEEPING_MAX, SPREADING_MAX, TIMERS_MAX};
 use crate::node::detector::look::{LOOK_STREAMS_MAX, LOOKS_MAX};
 use crate::node::detector::membership::REMINDED_MAX;
@@ -57,6 +58,7 @@ impl Node {
             ("queued user events", self.cx.events.len(), surge),
             ("queued queries", self.cx.queries.len(), surge),
             ("inbound streams", self.inbound_streams(), INBOUND_STREAMS_MAX),
+            ("tunnels", self.cx.tunnels.open.len(), TUNNELS_MAX),
             ("pings relayed for others", relayed, RELAYED_PINGS_MAX),
             ("looks", looks, LOOKS_MAX),
             ("observers", self.observers().len(), OBSERVERS_MAX),

@@ -27,34 +27,38 @@ impl Node {
     pub(super) fn packet_opened(&mut self, from: SocketAddr, opened: Result<OpenedPacket, PacketError>) {
         match opened {
             Ok(opened) => {
-                self.cx.last_packet = self.cx.now;
-                for error in &opened.dropped {
-                    self.cx.packet_dropped(from, error);
-                }
-                let messages: Vec<_> =
-                    opened.messages.iter().map(|message| Message::decode(message)).collect();
-                if messages.len() > 1 {
-                    self.cx.table.fetch(messages.iter().flatten().filter_map(whom));
-                }
-                self.cx.fleet.withholds_gossip = self.is_quarantined(from, &messages);
-                let is_for_another = self.is_for_another(from, &messages)
-                    || self.cx.fleet.withholds_gossip
-                    || self.is_from_lost_member(&messages);
-                if !is_for_another {
-                    self.detector.reach.packet_arrived(&self.cx, from, &messages);
-                }
-                for message in messages {
-                    if !is_for_another || message.as_ref().is_ok_and(|message| !is_gossip(message)) {
-                        self.message_arrived(from, message);
-                    }
-                }
-                self.cx.fleet.withholds_gossip = false;
-                self.detector.heard_from(&mut self.cx, from);
-                self.detector.speaks(&mut self.cx, from);
-                self.cx.received_from(from);
+                self.cx.tunnels.last_datagram = self.cx.now;
+                self.handle_messages(from, &opened);
             }
             Err(error) => self.cx.packet_dropped(from, &error),
         }
+    }
+
+    pub(super) fn handle_messages(&mut self, from: SocketAddr, opened: &OpenedPacket) {
+        self.cx.last_packet = self.cx.now;
+        for error in &opened.dropped {
+            self.cx.packet_dropped(from, error);
+        }
+        let messages: Vec<_> = opened.messages.iter().map(|message| Message::decode(message)).collect();
+        if messages.len() > 1 {
+            self.cx.table.fetch(messages.iter().flatten().filter_map(whom));
+        }
+        self.cx.fleet.withholds_gossip = self.is_quarantined(from, &messages);
+        let is_for_another = self.is_for_another(from, &messages)
+            || self.cx.fleet.withholds_gossip
+            || self.is_from_lost_member(&messages);
+        if !is_for_another {
+            self.detector.reach.packet_arrived(&self.cx, from, &messages);
+        }
+        for message in messages {
+            if !is_for_another || message.as_ref().is_ok_and(|message| !is_gossip(message)) {
+                self.message_arrived(from, message);
+            }
+        }
+        self.cx.fleet.withholds_gossip = false;
+        self.detector.heard_from(&mut self.cx, from);
+        self.detector.speaks(&mut self.cx, from);
+        self.cx.received_from(from);
     }
 
     /// Returns whether a packet is meant for the previous owner of this node's address, in which case its gossip may

@@ -8,19 +8,26 @@
 //!    whatever it receives.
 //! 3. The node joins the peer, unless the list shows a different cluster.
 //!
+//! A visit to a seed starts at the second step. The seed appends the addresses of its own seeds to the list, because two groups
+//! that have never met have nothing else in common.
+//!
 //! A join that the application requests is never checked.
 
+use std::collections::BTreeSet;
 use std::net::SocketAddr;
 
 use thane_wire::gossip::{Ping, ip_from_bytes};
 use thane_wire::serf::{PushPullState, SerfMessage};
-use thane_wire::stream::PushPull;
+use thane_wire::stream::{PushPull, Role};
+use thane_wire::wire::{Most, wire};
 
 use super::Node;
+use super::anti_entropy::trailer::{self, Trailer};
+use super::serf::seeds::PLACES_MAX;
 use crate::api::delegate::{Candidate, Veto};
-use crate::api::member::State;
+use crate::api::member::{State, Status};
 use crate::api::notice::{Level, Subsystem};
-use crate::api::output::OpId;
+use crate::api::output::{ExchangeError, OpId, StreamId};
 use crate::context::packets::Receiver;
 use crate::context::streams::{Purpose, Requirement};
 use crate::membership::networks;
@@ -38,6 +45,22 @@ struct Overlap<'a> {
     namesakes: Vec<Candidate<'a>>,
     /// The number of members that are live on the peer's side.
     live: usize,
+    /// Whether this node remembers the peer itself, by name and address.
+    knows_peer: bool,
+    has_peer_left: bool,
+    /// The addresses of the peer and of its live members.
+    addrs: BTreeSet<SocketAddr>,
+}
+
+/// The seeds of a node that is visited.
+#[derive(Debug, Default)]
+struct PeerSeeds {
+    is_resolving: bool,
+    addrs: Vec<String>,
+}
+
+wire! {
+    struct PeerSeeds { is_resolving, addrs: Most<PLACES_MAX> }
 }
 
 impl Node {
@@ -83,34 +106,91 @@ impl Node {
         required: Requirement,
         op: Option<OpId>,
     ) {
+        // Serf members and earlier releases report no seeds.
+        let seeds: PeerSeeds = trailer::read(remote, Trailer::Seeds).unwrap_or_default();
         // The cell guard rejects a peer in another cell, and learns from the attempt that the peer has moved there.
-        let difference =
-            self.difference_from(peer, remote, required).filter(|_| self.objection_to(remote).is_none());
+        let difference = self
+            .difference_from(peer, remote, &seeds, required)
+            .filter(|_| self.objection_to(remote).is_none());
         let Some(difference) = difference else {
             self.cx.dial(peer, Receiver::Sender, self.cx.join_purpose(op));
             return;
         };
+        if let Some(op) = op.filter(|_| seeds.is_resolving) {
+            return self.join_exchange_over(op, peer, Err(ExchangeError::Resolving));
+        }
         let reason = format!("it belongs to another cluster: {difference}");
         self.cx.counters.reconnects_refused += 1;
-        self.cx.notice(Level::Warn, Subsystem::Serf, "other_cluster", None, || {
-            format!("not reconnecting to {peer}, because {reason}; if the two clusters should be one, join that address")
-        });
+        // A visit logs each seed only once.
+        if !op.is_some_and(|op| self.is_visit(op)) {
+            self.cx.notice(Level::Warn, Subsystem::Serf, "other_cluster", None, || {
+                format!("not reconnecting to {peer}, because {reason}; if the two clusters should be one, join that address")
+            });
+        }
         if let Some(op) = op {
             self.join_exchange_over(op, peer, Err(Veto::new(reason).into()));
         }
     }
 
     /// Describes the evidence that a peer belongs to another cluster, if there is any.
-    fn difference_from(&self, peer: SocketAddr, remote: &PushPull, required: Requirement) -> Option<String> {
-        let Overlap { shared, namesakes, live } = self.overlap_with(peer, remote);
+    fn difference_from(
+        &self,
+        peer: SocketAddr,
+        remote: &PushPull,
+        seeds: &PeerSeeds,
+        required: Requirement,
+    ) -> Option<String> {
+        let overlap = self.overlap_with(peer, remote);
         // A member that has just moved is a namesake for a moment, and a second reassigned address looks like a shared
         // member. A tie counts as a different cluster, because a reconnection is retried and a merge cannot be undone.
-        if let Some(namesake) = namesakes.first().filter(|_| namesakes.len() >= shared) {
+        if let Some(namesake) =
+            overlap.namesakes.first().filter(|_| overlap.namesakes.len() >= overlap.shared)
+        {
             return Some(format!("it knows a different {}, at {}", namesake.name, namesake.addr));
         }
-        let is_unrelated =
-            required == Requirement::SharedMember && live > 0 && shared == 0 && !self.is_named_in(remote);
-        is_unrelated.then(|| "this node knows none of its other members".to_owned())
+        if overlap.shared > 0 {
+            return None;
+        }
+        let has_no_seeds = seeds.addrs.is_empty() && !seeds.is_resolving;
+        let is_seed = self.resolved_seeds().any(|addr| self.cx.is_own_address(addr));
+        let difference = match required {
+            Requirement::NoNamesakes => return None,
+            Requirement::SharedMember if overlap.live == 0 || self.is_named_in(remote) => return None,
+            Requirement::SharedMember => "this node knows none of its other members",
+            Requirement::CommonSeeds { .. } if self.shares_seeds(peer, seeds, &overlap) => return None,
+            Requirement::CommonSeeds { has_live_seed }
+                if overlap.has_peer_left && (has_live_seed || is_seed) =>
+            {
+                "it has left this cluster"
+            }
+            // The first member of a cluster often has no seeds, and may have restarted without its disk.
+            Requirement::CommonSeeds { has_live_seed: false }
+                if self.is_named_in(remote) || has_no_seeds && (overlap.live == 0 || overlap.knows_peer) =>
+            {
+                return None;
+            }
+            Requirement::CommonSeeds { .. } if has_no_seeds && overlap.live == 0 && overlap.knows_peer => {
+                return None;
+            }
+            Requirement::CommonSeeds { .. } if has_no_seeds => {
+                "it reports no seeds, and shares no member with this node"
+            }
+            Requirement::CommonSeeds { .. } => "it has other seeds, and shares no member with this node",
+        };
+        Some(difference.to_owned())
+    }
+
+    /// Whether the seeds of both sides lead to the same cluster.
+    ///
+    /// A common address inside the peer's cluster is not enough by itself: the other cluster may have taken that address over
+    /// from one of this node's seeds.
+    fn shares_seeds(&self, peer: SocketAddr, seeds: &PeerSeeds, overlap: &Overlap<'_>) -> bool {
+        let theirs: BTreeSet<SocketAddr> = seeds.addrs.iter().filter_map(|addr| addr.parse().ok()).collect();
+        let (common, only_ours): (Vec<_>, Vec<_>) =
+            self.resolved_seeds().partition(|addr| theirs.contains(addr));
+        // Some lists name all seeds except the node itself.
+        let has_all = !common.is_empty() && only_ours.iter().all(|addr| *addr == peer);
+        has_all || common.iter().any(|addr| *addr != peer && !overlap.addrs.contains(addr))
     }
 
     fn overlap_with<'a>(&self, peer: SocketAddr, remote: &'a PushPull) -> Overlap<'a> {
@@ -119,10 +199,14 @@ impl Node {
         for member in records.filter_map(|record| Candidate::recorded(&record, self.cx.config.bind_port)) {
             let route = networks::route(&self.cx.config.networks, member.meta).map(|(_network, addr)| addr);
             let is_at = |addr: SocketAddr| addr == member.addr || Some(addr) == route;
+            let is_live = matches!(member.state, State::Alive | State::Suspect);
+            overlap.addrs.extend(route.into_iter().chain([member.addr]).filter(|_| is_live));
             if is_at(peer) {
+                let status = self.cx.table.find(member.name).and_then(|id| self.cx.table[id].status);
+                overlap.knows_peer |= self.remembers(member.name, is_at);
+                overlap.has_peer_left |= status == Some(Status::Left);
                 continue;
             }
-            let is_live = matches!(member.state, State::Alive | State::Suspect);
             let is_live_here = self.cx.table.find(member.name).is_some_and(|id| self.cx.table[id].is_live());
             overlap.live += usize::from(is_live);
             if self.remembers(member.name, is_at) {
@@ -170,12 +254,22 @@ impl Node {
     pub(super) fn is_inspection(&self, remote: &PushPull) -> bool {
         self.cx.guards_reconnects() && remote.header.nodes == 0 && remote.user_state == empty_serf_state()
     }
+
+    /// Responds to a visit with this node's members and seeds.
+    pub(super) fn answer_visit(&mut self, id: StreamId) {
+        let current = self.refresh_seeds();
+        let addrs = current.iter().flatten().map(SocketAddr::to_string).collect();
+        let seeds = PeerSeeds { is_resolving: current.is_none(), addrs };
+        let message = self.state_with(false, &trailer::encode(Trailer::Seeds, &seeds));
+        self.cx.write_records(id, Role::Acceptor, &message);
+    }
 }
 
 /// Encodes the request of an inspection: a state exchange without members. Serf's part distinguishes it from the survey of
-/// a cell, to which a member responds with only its own record.
-pub(super) fn inspection() -> Vec<u8> {
-    encoded(|out| PushPull::encode(false, 0, &[], &empty_serf_state(), out))
+/// a cell, to which a member responds with only its own record. A visit sets the join flag.
+pub(super) fn inspection(required: Requirement) -> Vec<u8> {
+    let is_visit = matches!(required, Requirement::CommonSeeds { .. });
+    encoded(|out| PushPull::encode(is_visit, 0, &[], &empty_serf_state(), out))
 }
 
 fn empty_serf_state() -> Vec<u8> {

@@ -1,13 +1,13 @@
 //! TCP exchanges: one request and at most one reply, from dial or accept to close.
 
-use std::net::SocketAddr;
+use std::net::{IpAddr, SocketAddr};
 
 use bytes::Bytes;
 use thane_wire::exchange::{Body, Turn};
 use thane_wire::gossip::{ACCEPT_OBSERVER_SEQ, Ack, OBSERVE_SEQ, Ping};
 use thane_wire::packet::PacketError;
 use thane_wire::secure::{RECORDS_LAYER, says_identities_required};
-use thane_wire::stream::{self, PushPull, Role, StreamError, StreamMessage};
+use thane_wire::stream::{self, PushPull, Role, StreamError, StreamMessage, TUNNEL_LAYER};
 
 use super::anti_entropy::digests::Move;
 use super::detector::verification::Ending;
@@ -29,6 +29,8 @@ use crate::util::encoded;
 /// Maximum number of concurrent inbound streams. memberlist rejects the 128th, but the seed of a large cluster that
 /// starts all at once sees more than that, and streams are cheap here.
 pub(crate) const INBOUND_STREAMS_MAX: usize = 512;
+/// How an HTTP request can begin. HTTP/2 begins with `PRI`.
+const HTTP_METHODS: &str = "GET HEAD POST PUT DELETE OPTIONS PATCH CONNECT PRI ";
 
 impl Node {
     pub(super) fn stream_connected(&mut self, id: StreamId) {
@@ -40,13 +42,17 @@ impl Node {
         let is_probe =
             matches!(purpose, Purpose::Ping { .. } | Purpose::Look { .. } | Purpose::PortTest { .. });
         // Connecting does not extend a probe's deadline.
-        if !is_probe && !matches!(purpose, Purpose::HandOver | Purpose::Handshake | Purpose::Inbound) {
+        let keeps_deadline = matches!(
+            purpose,
+            Purpose::HandOver | Purpose::Handshake | Purpose::Inbound | Purpose::Tunnel { .. }
+        );
+        if !is_probe && !keeps_deadline {
             self.cx.rearm(id, self.cx.config.tcp_timeout);
         }
         let message = match &purpose {
             Purpose::PushPull { join, .. } => return self.write_state(id, Role::Dialer, *join),
             Purpose::Survey { .. } => empty_state(),
-            Purpose::Inspect { .. } => reconnect_guard::inspection(),
+            Purpose::Inspect { required, .. } => reconnect_guard::inspection(*required),
             Purpose::Ask { seq, target, .. }
             | Purpose::Ping { seq, target }
             | Purpose::Look { seq, target } => self.cx.encode_ping(*seq, target),
@@ -67,6 +73,7 @@ impl Node {
             Purpose::Talk { layer, first } => encoded(|out| stream::encode_talk(*layer, first, out)),
             Purpose::Observe { target } => self.cx.encode_ping(OBSERVE_SEQ, target),
             Purpose::PortTest { member } => return self.detector.port_is_open(&mut self.cx, id, *member),
+            Purpose::Tunnel { target } => return self.cx.tunnel_connected(id, target),
             Purpose::Inbound | Purpose::Idle => return,
         };
         self.cx.write(id, Role::Dialer, &message);
@@ -106,7 +113,7 @@ impl Node {
 
     pub(super) fn stream_data(&mut self, id: StreamId, bytes: &[u8]) {
         self.cx.counters.stream_bytes_received += bytes.len() as u64;
-        if !self.admits_data(id, bytes) {
+        if self.turns_away_http(id, bytes) || !self.admits_data(id, bytes) {
             return;
         }
         if self.cx.streams.get(&id).is_some_and(|stream| stream.purpose == Purpose::Idle) {
@@ -137,6 +144,32 @@ impl Node {
             }
             Err(error) => self.stream_bad(id, error),
         }
+    }
+
+    /// Closes an inbound stream that starts like an HTTP request, which would otherwise look like a peer without the key.
+    fn turns_away_http(&mut self, id: StreamId, bytes: &[u8]) -> bool {
+        let is_new = |stream: &&Stream| stream.purpose == Purpose::Inbound && stream.bytes_received == 0;
+        let Some(peer) = self.cx.streams.get(&id).filter(is_new).map(|stream| stream.peer) else {
+            return false;
+        };
+        if !HTTP_METHODS.split_inclusive(' ').any(|method| bytes.starts_with(method.as_bytes())) {
+            return false;
+        }
+        self.cx.drop_stream(id);
+        self.cx.counters.streams_http += 1;
+        self.cx.last_http_client = Some(peer.ip());
+        self.cx.notice(Level::Warn, Subsystem::Memberlist, "http_request", None, || {
+            format!(
+                "{} sent an HTTP request to the gossip port; point it at the HTTP or metrics address instead",
+                peer.ip()
+            )
+        });
+        true
+    }
+
+    /// Returns the last address that sent an HTTP request to the gossip port.
+    pub fn last_http_client(&self) -> Option<IpAddr> {
+        self.cx.last_http_client
     }
 
     /// Returns whether this message establishes the connection between an observer and its subject.
@@ -179,6 +212,9 @@ impl Node {
             return self.talk_failed(id, ExchangeError::Unexpected);
         }
         self.cx.rearm(id, self.cx.config.tcp_timeout);
+        if layer == TUNNEL_LAYER && is_inbound {
+            return self.tunneled_packet_arrived(id, message);
+        }
         if layer != 0 {
             return self.layers.talk(&mut self.cx, layer, id, Talk::Said(message));
         }
@@ -239,6 +275,8 @@ impl Node {
     /// Handles the end of a conversation that this node did not end itself.
     fn talk_over(&mut self, id: StreamId, stream: &Stream, result: Result<(), ExchangeError>) {
         match (&stream.talk, result) {
+            // Packets may be lost, and probes find out whether the member is gone.
+            (Some(Conversation { layer: TUNNEL_LAYER, .. }), _) => {}
             (Some(Conversation { layer: layer @ 1.., .. }), result) => {
                 // A layer that dials a member that has just gone simply tries another member. That is not a network
                 // failure.
@@ -321,7 +359,11 @@ impl Node {
         }
         match (&stream.purpose, message) {
             (Purpose::Inbound, StreamMessage::PushPull(remote)) if self.is_inspection(&remote) => {
-                self.write_state(id, Role::Acceptor, false);
+                if remote.header.join {
+                    self.answer_visit(id);
+                } else {
+                    self.write_state(id, Role::Acceptor, false);
+                }
                 self.cx.close(id);
             }
             (Purpose::Inbound, StreamMessage::PushPull(remote))
@@ -374,7 +416,10 @@ impl Node {
             }
             // Ignore the reply, since the peer's state predates the move.
             (Purpose::HandOver, StreamMessage::PushPull(_)) => self.arrival.listed(),
-            (Purpose::HandOver | Purpose::Handshake | Purpose::Observe { .. }, _) => {}
+            (
+                Purpose::HandOver | Purpose::Handshake | Purpose::Observe { .. } | Purpose::Tunnel { .. },
+                _,
+            ) => {}
             (Purpose::Ping { seq, .. } | Purpose::Look { seq, .. }, answer) => {
                 self.tcp_ping_over(stream, *seq, &answer);
             }
@@ -583,8 +628,8 @@ impl Node {
                 self.talk_over(id, stream, Err(error));
             }
             // Packets that waited for keys are counted as dropped, and a probe acts on the silence. An observer dials
-            // again with its next probe.
-            Purpose::Handshake | Purpose::Observe { .. } => {}
+            // again with its next probe, and a tunnel with its next packet.
+            Purpose::Handshake | Purpose::Observe { .. } | Purpose::Tunnel { .. } => {}
             Purpose::Idle => {
                 let is_closed = matches!(error, ExchangeError::Stream(StreamError::Ended(_)));
                 let ending = if is_closed { Ending::Closed } else { Ending::Broken };
@@ -601,7 +646,11 @@ impl Node {
         let took = self.cx.now.since(stream.begun);
         self.cx.measure(Measure::StateExchange, took.as_secs_f64());
         self.pause_after_exchange(took);
+        let is_stalled = stream.connected && matches!(result, Err(ExchangeError::TimedOut(_)));
+        self.cx.counters.streams_stalled += u64::from(is_stalled && !stream.is_visit());
         match (&result, op) {
+            // The search has its own report of seeds that are absent or in another cluster.
+            (Err(_), Some(_)) if stream.is_visit() => {}
             (Err(error), None) => self.exchange_failed(stream.peer, error),
             // A member of a cell constantly retries seeds and former contacts. Their absence is not a network failure.
             (Err(_), Some(_)) if self.cx.config.cell.is_some() && !stream.connected => {}

@@ -31,6 +31,7 @@ variants! {
         17 Identity(input),
         18 AddressChanged { addr },
         19 Stopping,
+        20 VisitSeeds,
         64 Join { addrs, replay },
         65 Leave,
         66 ForceLeave { name, prune },

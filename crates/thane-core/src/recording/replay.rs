@@ -249,6 +249,7 @@ fn describe(input: &Input) -> String {
         Input::SendFailed { to, error } => format!("a packet to {to} could not be sent: {error}"),
         Input::SendsHeld => "packets cannot be sent for now".to_owned(),
         Input::SendsResumed => "packets can be sent again".to_owned(),
+        Input::VisitSeeds => "check the seeds".to_owned(),
         Input::Stopping => "the node is stopping".to_owned(),
         Input::AddressChanged { addr } => format!("the address changed to {addr}"),
         Input::StreamAccepted { from } => format!("a stream from {from}"),

@@ -46,6 +46,7 @@ fn inputs() -> Vec<Input> {
         Input::SendsHeld,
         Input::SendsResumed,
         Input::Stopping,
+        Input::VisitSeeds,
         Input::AddressChanged { addr: "10.0.0.9:7946".parse().unwrap() },
         Input::StreamAccepted { from: addr("[fe80::1%3]:5") },
         Input::StreamConnected { stream },

@@ -18,6 +18,19 @@ fn next_lookup(net: &mut Net, at: usize, limit_ms: u64) -> Option<u64> {
     asked(net, at).then(|| net.now.since(start).as_millis() as u64)
 }
 
+/// Advances time, and resolves the seeds to these nodes whenever node `at` asks. Returns the number of lookups.
+fn count_lookups(net: &mut Net, at: usize, with: &[usize], seconds: u64) -> usize {
+    let mut lookups = 0;
+    for _ in 0..seconds {
+        net.run(ms(1_000));
+        if asked(net, at) {
+            answer(net, at, with);
+            lookups += 1;
+        }
+    }
+    lookups
+}
+
 fn answer(net: &mut Net, at: usize, with: &[usize]) {
     let addrs: Vec<_> = with.iter().map(|at| net.addr(*at)).collect();
     let now = net.now;
@@ -34,7 +47,7 @@ fn sf_305_a_cluster_that_moved_is_found_by_its_names() {
     }
     assert!(net.run_until(ms(20_000), |net| net.status(2, "n1") == Some(Status::Alive)));
     net.nodes[2].node.seeds_changed(net.now, 1);
-    assert_eq!(next_lookup(&mut net, 2, 60_000), None, "another member is alive");
+    assert!(count_lookups(&mut net, 2, &[0], 60) <= 2, "a seed is alive");
     net.down.extend([0, 1]);
     next_lookup(&mut net, 2, 300_000).expect("the node is now alone");
     // The names still resolve to the departed members, or to nothing.
@@ -49,7 +62,7 @@ fn sf_305_a_cluster_that_moved_is_found_by_its_names() {
     assert!(net.run_until(ms(5_000), |net| {
         net.status(2, "n3") == Some(Status::Alive) && net.status(3, "n2") == Some(Status::Alive)
     }));
-    assert_eq!(next_lookup(&mut net, 2, 60_000), None, "another member is alive again");
+    assert!(count_lookups(&mut net, 2, &[3], 60) <= 2, "a seed is alive again");
 }
 
 #[test]
@@ -157,8 +170,7 @@ fn connected_members_look_for_their_lost_seeds() {
     for at in 1..3 {
         net.nodes[at].node.seeds_changed(net.now, 1);
     }
-    net.run(ms(60_000));
-    assert!(!asked(&mut net, 1) && !asked(&mut net, 2), "the seed is there");
+    assert!(count_lookups(&mut net, 1, &[0], 60) <= 2, "the seed is there");
     net.down.insert(0);
     next_lookup(&mut net, 1, 20_000).expect("no seed is there");
     // The name still resolves to an unused address.
@@ -187,8 +199,7 @@ fn connected_members_look_for_their_lost_seeds() {
         answer(&mut net, 2, &[3]);
         assert!(!net.nodes[2].noticed("seeds_joined"));
     }
-    assert_eq!(next_lookup(&mut net, 1, 300_000), None);
-    assert_eq!(next_lookup(&mut net, 2, 300_000), None);
+    assert!(count_lookups(&mut net, 1, &[3], 300) <= 7);
 }
 
 /// The backoff grows while other members remain. Once they are gone too, the names are the only way back.
@@ -201,14 +212,14 @@ fn a_node_that_is_left_alone_skips_the_backoff() {
     assert!(net.run_until(ms(20_000), |net| net.status(2, "n1") == Some(Status::Alive)));
     net.nodes[1].node.seeds_changed(net.now, 1);
     net.down.insert(0);
-    while next_lookup(&mut net, 1, 300_000).expect("no seed is there") < 80_000 {
+    while next_lookup(&mut net, 1, 300_000).expect("no seed is there") < 35_000 {
         answer(&mut net, 1, &[0]);
     }
     answer(&mut net, 1, &[0]);
     net.run(ms(1_000));
     net.down.insert(2);
     let pause = next_lookup(&mut net, 1, 300_000).expect("there are no peers");
-    assert!(pause < 40_000, "{pause} ms");
+    assert!(pause < 25_000, "{pause} ms");
 }
 
 /// All members share one configuration, so the seed itself has no other seed to look for.
@@ -222,11 +233,10 @@ fn the_only_seed_does_not_look_for_itself() {
     answer(&mut net, 0, &[0]);
     net.join(1, 0);
     assert!(net.run_until(ms(5_000), |net| net.all_see(2)));
-    // At most the lookup that was due while it was alone.
-    while next_lookup(&mut net, 0, 10_000).is_some() {
-        answer(&mut net, 0, &[0]);
-    }
-    assert_eq!(next_lookup(&mut net, 0, 600_000), None);
+    let dialed = net.nodes[0].node.counters().streams_seed_unreachable;
+    assert!(count_lookups(&mut net, 0, &[0], 600) <= 21);
+    assert_eq!(net.nodes[0].node.counters().streams_seed_unreachable, dialed);
+    assert!(!net.nodes[0].noticed("seeds_joined") && net.nodes[0].node.foreign_seeds().is_empty());
 }
 
 /// A thousand members that lose their seeds do not all query the name servers simultaneously.
@@ -257,7 +267,7 @@ fn members_of_a_large_cluster_take_turns() {
     }
     let at_once = first_lookups.iter().filter(|seconds| **seconds <= 10).count();
     assert!(at_once <= 10, "{first_lookups:?}");
-    assert!(first_lookups.iter().all(|seconds| *seconds <= 300), "{first_lookups:?}");
+    assert!(first_lookups.iter().all(|seconds| *seconds <= 1_300), "{first_lookups:?}");
 }
 
 /// An application that waits for [`thane_core::Node::has_joined`] must neither wait forever nor continue too early.

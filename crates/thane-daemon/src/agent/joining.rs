@@ -1,4 +1,4 @@
-//! Joins the agent's seeds, and finds the cluster again if the agent is ever isolated.
+//! Joins the agent's seeds, and then hands them to the node, which keeps visiting them.
 
 use std::future::pending;
 use std::sync::atomic::Ordering;
@@ -86,31 +86,24 @@ async fn has_company(agent: &Agent) -> bool {
 
 async fn follow_seeds(agent: &Agent, settings: &Settings, start_seeds: Vec<String>, found: &Notify) {
     agent.is_joining.store(true, Ordering::Relaxed);
-    let Some(mut addresses) = retry_join(agent, settings, found).await else { return };
+    if !retry_join(agent, settings, found).await {
+        return;
+    }
     agent.is_joining.store(false, Ordering::Relaxed);
-    agent.node.set_seeds(start_seeds.iter().chain(&addresses)).await;
-    if !settings.retry_join.has_commands() {
-        return pending().await;
+    let names = start_seeds.iter().chain(&settings.retry_join.fixed);
+    if settings.retry_join.has_commands() {
+        let seeds = settings.retry_join.clone();
+        agent.node.set_seeds_with(names, move || seeds.clone().printed()).await;
+    } else {
+        agent.node.set_seeds(names).await;
     }
-    // Keep running the commands: the machines that they found may all be replaced, and the first machine to start finds
-    // only itself.
-    loop {
-        sleep(settings.retry_interval).await;
-        if has_company(agent).await {
-            continue;
-        }
-        let current = settings.retry_join.addresses().await;
-        if !current.is_empty() && current != addresses {
-            addresses = current;
-            agent.node.set_seeds(start_seeds.iter().chain(&addresses)).await;
-        }
-    }
+    pending().await
 }
 
-/// Tries to join until it succeeds, and returns the addresses of that attempt. Returns `None` after too many attempts.
-async fn retry_join(agent: &Agent, settings: &Settings, found: &Notify) -> Option<Vec<String>> {
+/// Tries to join until it succeeds. Returns false after too many attempts.
+async fn retry_join(agent: &Agent, settings: &Settings, found: &Notify) -> bool {
     if settings.retry_join.is_empty() {
-        return Some(Vec::new());
+        return true;
     }
     let interval =
         GoDuration::from_nanos(i64::try_from(settings.retry_interval.as_nanos()).unwrap_or(i64::MAX));
@@ -118,14 +111,14 @@ async fn retry_join(agent: &Agent, settings: &Settings, found: &Notify) -> Optio
     loop {
         info!(target: "agent", "Joining cluster...(replay: {})", settings.replay_on_join);
         match join(agent, &settings.retry_join, settings.replay_on_join).await {
-            Ok((contacted, addresses)) => {
+            Ok((contacted, _addresses)) => {
                 info!(target: "agent", "Join completed. Synced with {contacted} initial agents");
-                return Some(addresses);
+                return true;
             }
             Err(reason) => {
                 failures += 1;
                 if settings.retry_max > 0 && failures > settings.retry_max {
-                    return None;
+                    return false;
                 }
                 warn!(target: "agent", "Join failed: {reason}, retrying in {interval}");
             }

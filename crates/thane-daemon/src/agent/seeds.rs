@@ -94,9 +94,9 @@ impl Seeds {
         iter::once(ready(self.fixed.clone()).left_future()).chain(commands)
     }
 
-    /// Runs the commands, and returns the fixed addresses followed by the printed ones.
-    pub(super) async fn addresses(&self) -> Vec<String> {
-        join_all(self.sources()).await.concat()
+    /// Runs the commands, and returns the addresses that they print.
+    pub(super) async fn printed(self) -> Vec<String> {
+        join_all(self.commands.iter().map(|command| printed_by(command))).await.concat()
     }
 }
 
@@ -203,10 +203,10 @@ mod tests {
     }
 
     #[tokio::test]
-    async fn printed_addresses_follow_the_fixed_ones() {
+    async fn the_addresses_of_the_commands_that_succeed_are_used() {
         let entries = [r"exec=printf '10.0.0.1\t10.0.0.2:8301\r\nfd00::1, b\n'", "a", "exec=echo c; exit 1"];
         let seeds = Seeds::parse("join", &entries.map(String::from)).unwrap();
-        assert_eq!(seeds.addresses().await, ["a", "10.0.0.1", "10.0.0.2:8301", "[fd00::1]", "b"]);
+        assert_eq!(seeds.printed().await, ["10.0.0.1", "10.0.0.2:8301", "[fd00::1]", "b"]);
         assert_eq!(run("seq 1000", COMMAND_TIMEOUT).await.unwrap().len(), ADDRESSES_MAX);
     }
 

@@ -356,7 +356,8 @@ async fn start_node(settings: &Settings, place: &Place, tags: Tags) -> anyhow::R
         builder = builder.seeds(settings.start_join.fixed.iter().chain(&settings.retry_join.fixed));
     }
     if !(settings.start_join.is_empty() && settings.retry_join.is_empty()) {
-        builder = builder.expect_join(JOIN_TIMEOUT);
+        let seeds = [&settings.start_join.fixed[..], &settings.retry_join.fixed].concat();
+        builder = builder.expect_join(JOIN_TIMEOUT).expect_seeds(seeds);
     } else if settings.discovery.is_some() {
         builder = builder.expect_join(DISCOVERY_TIMEOUT);
     }

@@ -227,7 +227,8 @@ async fn hold(context: &Context, mut caller: Caller, name: &str, request: &Reque
     let (principal, backend) = (caller.principal()?, Arc::clone(&context.backend));
     let (lock, session) = caller.call(HoldLock { name, options }).await?;
     let acquired = event(&AcquiredLock { name, session: &session.to_string(), fence: lock.fence() });
-    context.stream(Holding { lock: Some(lock), acquired: Some(acquired), lease, principal, backend })
+    let silence = request.silence.clone().unwrap_or_default();
+    context.stream(Holding { lock: Some(lock), acquired: Some(acquired), lease, principal, silence, backend })
 }
 
 async fn release(

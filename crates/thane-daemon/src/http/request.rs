@@ -13,7 +13,7 @@ use bytes::Bytes;
 use serde::Deserialize;
 use serde::de::DeserializeOwned;
 use thane::{Error, MemberFilter, Tags};
-use thane_http::Params;
+use thane_http::{Params, Silence};
 use thane_term::goflags::{GoDuration, nearest, parse_duration};
 
 use super::response::HttpError;
@@ -32,16 +32,22 @@ pub(super) struct Request {
     params: Params,
     headers: HeaderMap,
     body: Bytes,
+    pub(super) silence: Option<Silence>,
 }
 
 impl<S: Sync> FromRequest<S> for Request {
     type Rejection = HttpError;
 
     async fn from_request(request: axum::extract::Request, _state: &S) -> Result<Self, HttpError> {
-        let (parts, body) = request.into_parts();
+        let (mut parts, body) = request.into_parts();
         let query = parts.uri.query().unwrap_or_default();
         let body = read_body(body).await?;
-        Ok(Self { params: Params::parse(query), headers: parts.headers, body })
+        Ok(Self {
+            params: Params::parse(query),
+            headers: parts.headers,
+            body,
+            silence: parts.extensions.remove(),
+        })
     }
 }
 

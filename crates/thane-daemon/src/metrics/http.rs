@@ -4,7 +4,7 @@
 //! TLS and authentication.
 
 use std::future::ready;
-use std::time::Duration;
+use std::time::{Duration, Instant};
 
 use axum::Router;
 use axum::extract::Request;
@@ -22,6 +22,7 @@ use tracing::{debug, warn};
 
 use super::Metrics;
 use crate::connection_limiter::{Activity, ConnectionLimiter};
+use crate::drop_counters::NoticeLimit;
 
 /// Maximum number of concurrent connections. A new connection evicts the one that has been idle longest, or else the
 /// slowest, so that idle connections cannot lock out a scraper.
@@ -54,6 +55,7 @@ pub(super) async fn serve(listener: TcpListener, metrics: Metrics) {
         });
     let mut limiter = ConnectionLimiter::new(CLIENTS_MAX);
     let mut clients = JoinSet::new();
+    let mut notices = NoticeLimit::default();
     loop {
         match listener.accept().await {
             Ok((stream, from)) => {
@@ -68,7 +70,9 @@ pub(super) async fn serve(listener: TcpListener, metrics: Metrics) {
                 limiter.take(client, activity);
             }
             Err(error) => {
-                warn!(target: "agent", "Failed to accept a request for metrics: {error}");
+                if notices.is_due(Instant::now()) {
+                    warn!(target: "agent", "Failed to accept a request for metrics: {error}");
+                }
                 sleep(ACCEPT_PAUSE).await;
             }
         }

@@ -175,7 +175,9 @@ impl Link {
     /// Connects to the first of these addresses that accepts.
     async fn open(kind: &str, addresses: &[SocketAddr]) -> io::Result<Self> {
         if kind == "statsite" {
-            return TcpStream::connect(addresses).await.map(Self::Statsite);
+            let stream = TcpStream::connect(addresses).await?;
+            thane::keepalive::enable(&stream, thane::keepalive::CLIENT_IDLE);
+            return Ok(Self::Statsite(stream));
         }
         let mut failure = io::Error::other("the name has no address");
         for address in addresses {

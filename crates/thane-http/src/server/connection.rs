@@ -15,7 +15,7 @@ use tokio::io::{AsyncRead, AsyncWrite, ReadBuf};
 use tokio::time::{Instant, Sleep, sleep};
 use tokio_rustls::server::TlsStream;
 
-use super::exchange::{Exchange, Phase};
+use super::exchange::{Exchange, Phase, Silence};
 use super::framing::Framing;
 use super::socket::Socket;
 use super::stall_budget::StallBudget;
@@ -59,10 +59,11 @@ pub(super) struct Connection<T> {
     is_probe_sent: bool,
     budget: StallBudget,
     has_timed_out: bool,
+    silence: Silence,
 }
 
 impl<T: Transport> Connection<T> {
-    pub(super) fn new(transport: T, exchange: Exchange) -> Self {
+    pub(super) fn new(transport: T, exchange: Exchange, silence: Silence) -> Self {
         Self {
             transport,
             exchange,
@@ -72,6 +73,7 @@ impl<T: Transport> Connection<T> {
             is_probe_sent: false,
             budget: StallBudget::new(WRITE_STALL_MAX),
             has_timed_out: false,
+            silence,
         }
     }
 
@@ -133,7 +135,10 @@ impl<T: Transport> AsyncRead for Connection<T> {
             let start = buffer.filled().len();
             match ready!(Pin::new(&mut this.transport).poll_read(context, buffer)) {
                 // Many TLS clients shut down their socket without a closing alert.
-                Err(error) if error.kind() != io::ErrorKind::UnexpectedEof => return Poll::Ready(Err(error)),
+                Err(error) if error.kind() != io::ErrorKind::UnexpectedEof => {
+                    this.silence.observe(&error);
+                    return Poll::Ready(Err(error));
+                }
                 _ if buffer.filled().len() == start => return this.poll_end_of_input(context),
                 _ => {}
             }
@@ -163,9 +168,10 @@ impl<T: Transport> AsyncWrite for Connection<T> {
             debug_assert!(parts.first().is_some_and(|head| head.starts_with(PROBE)));
             return Poll::Ready(Ok(PROBE.len()));
         }
-        let Poll::Ready(written) = Pin::new(&mut this.transport).poll_write_vectored(context, parts)? else {
+        let Poll::Ready(written) = Pin::new(&mut this.transport).poll_write_vectored(context, parts) else {
             return this.poll_stalled(context);
         };
+        let written = written.inspect_err(|error| this.silence.observe(error))?;
         this.budget.progress(written);
         Poll::Ready(Ok(written))
     }
@@ -176,9 +182,10 @@ impl<T: Transport> AsyncWrite for Connection<T> {
 
     fn poll_flush(self: Pin<&mut Self>, context: &mut Context<'_>) -> Poll<io::Result<()>> {
         let this = self.get_mut();
-        if Pin::new(&mut this.transport).poll_flush(context)?.is_pending() {
+        let Poll::Ready(flushed) = Pin::new(&mut this.transport).poll_flush(context) else {
             return this.poll_stalled(context);
-        }
+        };
+        flushed.inspect_err(|error| this.silence.observe(error))?;
         this.budget.progress(0);
         if this.exchange.flushed() {
             this.budget = StallBudget::new(WRITE_STALL_MAX);

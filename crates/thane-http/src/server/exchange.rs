@@ -1,6 +1,8 @@
 //! The progress of the current request on a connection, which hyper does not expose.
 
+use std::io;
 use std::pin::Pin;
+use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::{Arc, Mutex};
 use std::task::{Context, Poll};
 
@@ -60,6 +62,24 @@ impl Exchange {
             *phase = Phase::Idle;
         }
         is_complete
+    }
+}
+
+/// Whether a client stopped responding, rather than closing its connection. It is an extension of each request that both
+/// writes and asks for an event stream.
+#[derive(Debug, Clone, Default)]
+pub struct Silence(Arc<AtomicBool>);
+
+impl Silence {
+    /// Whether the connection has timed out. The client may not know that yet.
+    pub fn has_ended_connection(&self) -> bool {
+        self.0.load(Ordering::Relaxed)
+    }
+
+    pub(super) fn observe(&self, error: &io::Error) {
+        if !matches!(error.kind(), io::ErrorKind::ConnectionReset | io::ErrorKind::BrokenPipe) {
+            self.0.store(true, Ordering::Relaxed);
+        }
     }
 }
 

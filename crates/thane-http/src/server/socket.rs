@@ -6,6 +6,7 @@ use std::net::{Ipv4Addr, SocketAddr};
 use std::pin::Pin;
 use std::task::{Context, Poll};
 
+use thane::keepalive;
 use tokio::io::{AsyncRead, AsyncWrite, ReadBuf};
 use tokio::net::{TcpListener, TcpStream};
 #[cfg(unix)]
@@ -52,6 +53,7 @@ impl Listener {
             Self::Tcp(listener) => listener.poll_accept(cx).map_ok(|(stream, peer)| {
                 // Responses are written whole, and the client waits for their last packet.
                 _ = stream.set_nodelay(true);
+                keepalive::enable(&stream, keepalive::CLIENT_IDLE);
                 (Socket::Tcp(stream), peer)
             }),
             #[cfg(unix)]

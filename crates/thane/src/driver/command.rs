@@ -7,7 +7,7 @@ use tokio::sync::oneshot;
 
 use super::query::{Asker, QueryReplies};
 use super::start::COMMANDS_MAX;
-use super::{Driver, IoCounters};
+use super::{Driver, IoCounters, SeedSource};
 use crate::addr::JoinTarget;
 use crate::snapshot::SnapshotWriter;
 
@@ -21,6 +21,7 @@ pub(crate) enum Command {
     /// Replace the seed names.
     SetSeeds {
         names: Vec<String>,
+        source: Option<SeedSource>,
         reply: Reply<()>,
     },
     /// Report whether the cluster was found.
@@ -78,9 +79,10 @@ impl Driver {
         let now: Time = self.now();
         match command {
             Command::Submit { input, reply } => self.submit(now, input, reply),
-            Command::SetSeeds { names, reply } => {
-                self.core.handle(now, Input::SeedsChanged { count: names.len() });
+            Command::SetSeeds { names, source, reply } => {
                 self.names.seeds = names;
+                self.names.source = source;
+                self.core.handle(now, Input::SeedsChanged { count: self.names.count() });
                 answer(reply, ());
             }
             Command::Search { reply } => answer(reply, self.search()),
@@ -132,7 +134,7 @@ impl Driver {
     fn search(&self) -> Search {
         if self.core.life_state() != LifeState::Alive {
             Search::Left
-        } else if self.names.seeds.is_empty() || self.core.has_joined() {
+        } else if self.names.count() == 0 || self.core.has_joined() {
             Search::Over
         } else if self.core.has_met_somebody() {
             Search::Exchanging

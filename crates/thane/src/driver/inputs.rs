@@ -5,7 +5,9 @@ use std::net::SocketAddr;
 
 use thane_core::identity::IdentityInput;
 use thane_core::{Input, QueryId, StreamFailure, StreamId};
+use tokio::time::Instant;
 
+use crate::keepalive;
 use crate::sockets::{self, TcpStream};
 use crate::streams::{StreamEvent, What};
 
@@ -119,12 +121,14 @@ impl Driver {
             Err(error) => {
                 self.io.accept_errors += 1;
                 self.accept_pause.begin();
-                tracing::warn!(target: "thane::driver", kind = "accept_error", "Error accepting TCP connection: {error}; if there are too many open files, raise the limit (ulimit -n)");
+                if self.accept_notices.is_due(Instant::now().into_std()) {
+                    tracing::warn!(target: "thane::driver", kind = "accept_error", "Error accepting TCP connection: {error}; if there are too many open files, raise the limit (ulimit -n)");
+                }
                 return;
             }
         };
         self.accept_pause.clear();
-        sockets::keep_alive(&socket, sockets::ACCEPTOR_KEEPALIVE);
+        sockets::keep_alive(&socket, keepalive::ACCEPTOR_IDLE);
         let from = sockets::canonical(from);
         match self.secure.as_mut() {
             None => self.accept_plain(socket, from),

@@ -8,7 +8,7 @@ use thane_core::{Error, Input, Keyring, Output, QueryId, QueryReply, StreamFailu
 use tokio::task::JoinError;
 
 use super::events::Event;
-use super::{Driver, Found, Stopped};
+use super::{Driver, Found, Names, SeedSource, Stopped};
 use crate::error::describe;
 use crate::layer::{self, APPLICATIONS};
 use crate::write_pacer::PACED_LAYER;
@@ -163,9 +163,12 @@ impl Driver {
     }
 
     fn look_up_seeds(&mut self) {
-        let (resolver, seeds) = (self.names.resolver.clone(), self.names.seeds.clone());
+        let Names { resolver, mut seeds, source } = self.names.clone();
         let port = self.sockets.addr.port();
         self.lookups.spawn(async move {
+            if let Some(SeedSource(source)) = source {
+                seeds.extend(source().await);
+            }
             let (targets, unresolved) = addr::resolve_join(&resolver, &seeds, port).await;
             Found { targets, unresolved }
         });

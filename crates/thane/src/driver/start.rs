@@ -16,6 +16,7 @@ use crate::advertise;
 use crate::disk_writer::{DiskWriter, Keep};
 use crate::error::StartError;
 use crate::keyring_file::KeyringWriter;
+use crate::notice_limit::NoticeLimit;
 use crate::recorded_node::RecordedNode;
 use crate::secure::{Secure, Tls};
 use crate::snapshot::{self, SnapshotWriter};
@@ -72,7 +73,7 @@ pub(crate) fn prepare(
         features,
         has_typed_errors: core.has_typed_errors(),
     });
-    core.handle(Time::ZERO, Input::SeedsChanged { count: names.seeds.len() });
+    core.handle(Time::ZERO, Input::SeedsChanged { count: names.count() });
     let driver = Box::new(Driver {
         core,
         start,
@@ -107,6 +108,7 @@ pub(crate) fn prepare(
         measurements: None,
         receive_pause: Pause::NONE,
         accept_pause: Pause::NONE,
+        accept_notices: NoticeLimit::default(),
         must_stop: None,
     });
     Ok((inner, events, supervise(driver, Ending { hub, last, stopped: stopped_in })))

@@ -78,11 +78,15 @@ impl Node {
 
     /// Returns a push/pull message with the full state.
     pub(in crate::node) fn whole_state(&self, join: bool) -> Vec<u8> {
+        self.state_with(join, &self.raft_log_trailer())
+    }
+
+    pub(in crate::node) fn state_with(&self, join: bool, trailer: &[u8]) -> Vec<u8> {
         let members = self.cx.table.ring().iter().map(|id| &self.cx.table[*id]);
         let records = members.map(|entry| (&**entry.identity(), entry.incarnation, entry.state));
         let known = self.cx.table.iter().filter(|(_, entry)| entry.status.is_some());
         let status_ltimes = known.map(|(_, entry)| (&*entry.name, entry.status_ltime)).collect();
-        self.encode_state(join, records, status_ltimes)
+        self.encode_state(join, records, status_ltimes, trailer)
     }
 
     /// Returns the same message from the cache shared by the nodes in this process, if the cache applies.
@@ -95,12 +99,13 @@ impl Node {
         {
             return None;
         }
+        let trailer = self.raft_log_trailer();
         let form = Form {
             role,
             join,
             compression: config.compression,
             label: config.label.clone(),
-            user_state: self.encode_user_state(Vec::new(), false).into(),
+            user_state: self.encode_user_state(Vec::new(), false, &trailer).into(),
         };
         let (table, own_roll) = (&self.cx.table, &mut self.anti_entropy.own_roll);
         let roll = interner.states(|states| own_roll.update(table, states))?;
@@ -110,7 +115,7 @@ impl Node {
         let records = roll.iter().map(|held| (&*held.identity, held.incarnation, held.state));
         let known = roll.iter().filter(|held| held.status.is_some());
         let status_ltimes = known.map(|held| (&*held.identity.name, held.status_ltime)).collect();
-        let message = self.encode_state(join, records, status_ltimes);
+        let message = self.encode_state(join, records, status_ltimes, &trailer);
         // Nothing is encrypted here, so there is no nonce.
         let bytes = Bytes::from(self.cx.codec.seal_stream(role, &message, [0; 12]));
         interner.states(|states| states.add(roll, form, bytes.clone()));
@@ -157,13 +162,14 @@ impl Node {
         join: bool,
         members: impl Iterator<Item = (&'a Identity, u32, State)>,
         status_ltimes: Vec<(&'a str, u64)>,
+        trailer: &[u8],
     ) -> Vec<u8> {
         let count = self.cx.table.known();
         let mut records = Vec::with_capacity(128 * count);
         for (identity, incarnation, state) in members {
             encode_record(identity, self.cx.proof_of(&identity.name), incarnation, state, &mut records);
         }
-        let user_state = self.encode_user_state(status_ltimes, true);
+        let user_state = self.encode_user_state(status_ltimes, true, trailer);
         let mut message = Vec::with_capacity(records.len() + user_state.len() + 64);
         PushPull::encode(join, count, &records, &user_state, &mut message);
         message
@@ -171,11 +177,11 @@ impl Node {
 
     /// Encodes Serf's part: the clocks, status times, departed members and recent user events. Differs from Serf: it
     /// sends a slot for each of its 512 Lamport times, even if the slot is empty.
-    fn encode_user_state(&self, status_ltimes: Vec<(&str, u64)>, with_left: bool) -> Vec<u8> {
+    fn encode_user_state(&self, status_ltimes: Vec<(&str, u64)>, with_left: bool, trailer: &[u8]) -> Vec<u8> {
         let left = if with_left { self.cx.table.left() } else { &[] };
         let left = left.iter().map(|id| &*self.cx.table[*id].name).collect();
         let mut user_state = self.user_state_of(status_ltimes, left, &..);
-        self.append_raft_log(&mut user_state);
+        user_state.extend_from_slice(trailer);
         user_state
     }
 

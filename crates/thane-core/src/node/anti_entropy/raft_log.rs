@@ -1,34 +1,27 @@
 //! Keeps apart clusters that each have a Raft log. Merged, they would grant every lock twice.
 //!
-//! A full state exchange names the sender's log after Serf's state, where Serf and earlier releases ignore it. A log
-//! counts only while one of its voters is alive, so a member whose voters were replaced while it was away still gets in.
+//! A full state exchange names the sender's log in its [trailer](super::trailer). A log counts only while one of its voters
+//! is alive, so a member whose voters were replaced while it was away still gets in.
 
 use thane_wire::gossip::{NodeState, NodeStateKind, ip_from_bytes};
-use thane_wire::msgpack::Reader;
 use thane_wire::stream::PushPull;
-use thane_wire::wire;
 
+use super::trailer::{self, Trailer};
 use crate::api::delegate::Veto;
 use crate::layer::RaftLog;
 use crate::membership::entry::Entry;
 use crate::node::Node;
 
-/// The first byte after Serf's state.
-const VERSION: u8 = 1;
-
 impl Node {
-    /// Appends this cluster's log to Serf's state.
-    pub(super) fn append_raft_log(&self, user_state: &mut Vec<u8>) {
-        if let Some(log) = self.raft_log() {
-            user_state.push(VERSION);
-            user_state.extend(wire::encode(&log));
-        }
+    /// Encodes this cluster's log, if it has one.
+    pub(super) fn raft_log_trailer(&self) -> Vec<u8> {
+        self.raft_log().map(|log| trailer::encode(Trailer::RaftLog, &log)).unwrap_or_default()
     }
 
     /// Refuses a peer whose cluster has another log. Otherwise remembers the peer's log, because the topics that define it
     /// arrive only later.
     pub(super) fn admit_raft_log(&mut self, remote: &PushPull) -> Result<(), Veto> {
-        let Some(theirs) = raft_log_of(remote) else { return Ok(()) };
+        let Some(theirs) = trailer::read::<RaftLog>(remote, Trailer::RaftLog) else { return Ok(()) };
         // A log gets a new identity if its voters start over, and members learn of that at different times.
         let is_foreign = |ours: &RaftLog| ours.id != theirs.id && !self.lists_a_voter(remote, ours);
         let Some(ours) = self.raft_log().filter(is_foreign) else {
@@ -67,11 +60,4 @@ impl Node {
                 .is_some_and(|entry| Some(entry.addr().ip()) == ip && entry.port == port)
         })
     }
-}
-
-fn raft_log_of(remote: &PushPull) -> Option<RaftLog> {
-    let mut serfs_state = Reader::new(remote.user_state.get(1..)?);
-    serfs_state.skip().ok()?;
-    let encoded = serfs_state.rest().strip_prefix(&[VERSION])?;
-    wire::decode(&remote.user_state.slice_ref(encoded)).ok()
 }

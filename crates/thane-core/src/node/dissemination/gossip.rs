@@ -148,6 +148,10 @@ impl Dissemination {
             if messages.is_empty() {
                 continue;
             }
+            if cx.needs_tunnel(id) {
+                cx.send_tunneled(id, &parts(&messages));
+                continue;
+            }
             let (to, checksum) = (cx.table[id].reached_at(), cx.checksum_for(id));
             if cx.identities.is_some() && cx.send_secure(to, Receiver::Member(id), &parts(&messages)) {
                 continue;

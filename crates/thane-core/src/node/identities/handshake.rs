@@ -14,7 +14,7 @@ use crate::context::identities::keys::KeyPair;
 use crate::context::identities::refusals::is_ban;
 use crate::context::identities::transport::{StreamState, Transport};
 use crate::context::identities::{LastRefusal, Peer, Sender};
-use crate::context::streams::Purpose;
+use crate::context::streams::{Purpose, Stream};
 use crate::node::{Node, StreamFailure};
 use crate::trust::credential::{Admission, TokenRecord};
 use crate::trust::limits::PAGE_RECORDS_MAX;
@@ -183,7 +183,10 @@ impl Node {
         let greeting = match Hello::decode(hello) {
             Ok(Hello::Greeting(greeting)) => greeting,
             Ok(Hello::Refused(reason)) => {
-                self.refused_by(to, reason, is_layer);
+                // A seed in another cluster says nothing about this node's standing in its own.
+                if !self.cx.streams.get(&id).is_some_and(Stream::is_visit) {
+                    self.refused_by(to, reason, is_layer);
+                }
                 return Err(ExchangeError::Refused(reason));
             }
             Err(_malformed) => {

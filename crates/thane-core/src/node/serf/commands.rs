@@ -72,8 +72,8 @@ struct Target {
 enum Expected {
     /// Any node, because a user supplied the address.
     Anyone,
-    /// Any node that is not evidently in another cluster.
-    SameCluster,
+    /// Any node whose member list meets the requirement.
+    SameCluster(Requirement),
     Member(Arc<str>),
 }
 
@@ -215,8 +215,10 @@ impl Node {
     pub(in crate::node) fn start_rejoin_through(
         &mut self,
         seeds: &[SocketAddr],
+        required: Requirement,
     ) -> Result<OpId, CommandError> {
-        let targets = seeds.iter().map(|addr| Target { addr: *addr, expected: Expected::SameCluster });
+        let targets =
+            seeds.iter().map(|addr| Target { addr: *addr, expected: Expected::SameCluster(required) });
         self.begin_join(targets.collect(), Replay::Old)
     }
 
@@ -267,9 +269,8 @@ impl Node {
                 let op = Some(id);
                 let (receiver, purpose) = match &expected {
                     Expected::Anyone => (Receiver::Anyone, self.cx.join_purpose(op)),
-                    // The whole cluster may have moved, so it need not have an address in common with this node's list.
-                    Expected::SameCluster => {
-                        (Receiver::Anyone, Purpose::Inspect { required: Requirement::NoNamesakes, op })
+                    Expected::SameCluster(required) => {
+                        (Receiver::Anyone, Purpose::Inspect { required: *required, op })
                     }
                     Expected::Member(name) => (
                         Receiver::Named(name),
@@ -304,6 +305,7 @@ impl Node {
         addr: SocketAddr,
         result: Result<(), ExchangeError>,
     ) {
+        self.seed_visited(id, addr, result.as_ref().err());
         let Some(Op { stage: Stage::Joining(joining), .. }) = self.ops.get_mut(&id) else { return };
         joining.open -= 1;
         match result {

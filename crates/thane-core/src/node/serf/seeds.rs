@@ -1,19 +1,21 @@
-//! Discovery by DNS names, whenever no seed is a live member.
+//! The search for other members through the seeds.
 //!
-//! Failed members are constantly retried at their old addresses. That does not help if the whole cluster moved while
-//! this node was cut off, or if this node never knew another member; only the configured names lead anywhere then.
-//! Knowing some other members is not enough either, since they may have lost the seeds along with this node. The core
-//! decides when to search, and the driver resolves the names. Differs from Serf, which forgets the names once it has
-//! joined.
+//! Failed members are retried at their old addresses. That does not help if the cluster has moved, or if two groups formed
+//! before they could reach each other; only the seeds lead anywhere then. A node that is alone therefore keeps joining them.
+//! The members of a cluster take turns to *visit* the seeds that are not members, and merge with them if
+//! [`reconnect_guard`](crate::node::reconnect_guard) allows it. The core decides when, and the driver resolves the names.
+//!
+//! Differs from Serf, which forgets its seeds once it has joined.
 
-use std::collections::BTreeSet;
+use std::collections::{BTreeMap, BTreeSet};
 use std::net::SocketAddr;
 use std::time::Duration;
 
 use crate::api::notice::{Level, Subsystem};
-use crate::api::output::{JoinFailure, OpId, Outcome, Output};
+use crate::api::output::{ExchangeError, JoinFailure, OpId, Outcome, Output};
 use crate::context::LifeState;
 use crate::context::search::SEARCH_MAX;
+use crate::context::streams::Requirement;
 use crate::membership::capabilities::Capabilities;
 use crate::membership::entry::Entry;
 use crate::node::{Node, Replay};
@@ -28,35 +30,67 @@ const COMPANY_CHECK_INTERVAL: Duration = Duration::from_secs(5);
 /// Initial and maximum backoff after an attempt that found no member.
 const PAUSE_MIN: Duration = Duration::from_secs(1);
 const PAUSE_MAX: Duration = Duration::from_secs(120);
-/// Backoff after members were found behind an address that none of them announces, such as a load balancer's.
-const HIDDEN_PAUSE: Duration = Duration::from_secs(600);
-/// Number of members per second that search for lost seeds. Only one of them needs to succeed.
-const SEEKERS_A_SECOND: u32 = 8;
+/// Time between two visits of the seeds, for the cluster as a whole.
+const VISIT_INTERVAL: Duration = Duration::from_secs(20);
+/// Maximum size of a cluster whose members all search immediately when they lose their last seed.
+const SMALL_CLUSTER: usize = 8;
+/// How long the result of a lookup counts as current.
+const LOOKUP_LIFETIME: Duration = Duration::from_secs(30);
+/// Delay before a second visit to a seed that had to resolve its own seeds first.
+const REVISIT_DELAY: Duration = Duration::from_millis(500);
+/// How long an alias is trusted to lead to this node's cluster.
+const ALIAS_LIFETIME: Duration = Duration::from_secs(600);
 /// Interval at which one member of a cell contacts the seeds. They may be in other cells, so their absence from the
 /// member list means nothing.
 const CELL_PERIOD: Duration = Duration::from_secs(60);
 /// Maximum number of seed addresses remembered.
-const PLACES_MAX: usize = 256;
+pub(in crate::node) const PLACES_MAX: usize = 256;
 
-/// The search for other members by DNS names.
+/// The search for other members through the seeds.
 #[derive(Debug, Default)]
 pub(in crate::node) struct Seeds {
     step: Step,
     pause: Duration,
-    /// When to resolve the names again, provided that other members stay alive until then.
-    next: Time,
+    standing: Standing,
+    turn: Turn,
     /// Whether this node has been in a cluster, and therefore wants the events that it missed.
     has_met_others: bool,
     /// The seed addresses from the last lookup or, before the first lookup, from successful joins.
     places: BTreeSet<SocketAddr>,
     /// The seed that was last seen alive.
     seen: Option<MemberId>,
-    /// Whether other members are alive but no seed is.
-    is_astray: bool,
+    /// When the last lookup ended, and whether it found any address.
+    last_lookup: Option<(Time, bool)>,
+    /// Seed addresses that lead to this cluster although no member announces them, such as a load balancer's, and when
+    /// each expires.
+    aliases: BTreeMap<SocketAddr, Time>,
+    /// The seeds that responded to the last visit but were not merged with, and why.
+    foreign: BTreeMap<SocketAddr, String>,
+    /// The number of consecutive visits in which a seed was still resolving its own seeds.
+    postponed_visits: u32,
     /// Whether this node has completed a state exchange that included the layers.
     has_compared: bool,
     /// The failures of the last attempt, if it found no member.
     failed: Vec<JoinFailure>,
+}
+
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Default)]
+enum Standing {
+    /// No other member is alive.
+    #[default]
+    Alone,
+    /// Other members are alive, but no seed is.
+    Astray,
+    /// A seed is a live member.
+    Seeded,
+}
+
+/// When this node next visits the seeds. The wait is proportional to the number of members, so the load on the seeds and on
+/// the source of their addresses is the same at any size.
+#[derive(Debug, Clone, Copy, Default)]
+struct Turn {
+    since: Time,
+    per_member: Duration,
 }
 
 #[derive(Debug, Default)]
@@ -70,10 +104,9 @@ enum Step {
 }
 
 impl Node {
-    /// Sets the number of seed names that the driver can resolve. From then on, whenever no seed is a live member, this
-    /// node requests the seeds' addresses with [`Output::LookUpSeeds`] and joins them. A node that is alone does so
-    /// immediately, then backs off. Members that have peers but no seed take turns, so that a large cluster does not
-    /// resolve the names all at once.
+    /// Sets the number of seed names that the driver can resolve. From then on, this node requests the seeds' addresses with
+    /// [`Output::LookUpSeeds`], and tries the seeds that are not live members. A node that is alone does so immediately,
+    /// then backs off. The members of a cluster take turns.
     pub fn seeds_changed(&mut self, now: Time, count: usize) {
         self.advance(now);
         self.cx.has_seeds = count > 0;
@@ -84,7 +117,16 @@ impl Node {
             seeds.places.retain(|addr| !cx.is_own_address(*addr));
         }
         self.seeds.pause = Duration::ZERO;
-        self.seeds.next = self.cx.now;
+        self.seeds.standing = Standing::Alone;
+        self.seeds.last_lookup = None;
+        if count == 0 {
+            self.seeds.foreign.clear();
+        }
+        self.reconsider_seeds();
+        self.settle();
+    }
+
+    fn reconsider_seeds(&mut self) {
         match self.seeds.step {
             Step::Waiting(key) => {
                 self.cx.timers.cancel(key);
@@ -94,7 +136,55 @@ impl Node {
             // Let the current search finish first.
             Step::LookingUp | Step::Joining(_) => {}
         }
-        self.settle();
+    }
+
+    /// Visits the seeds now, unless their addresses are still current. [`Node::foreign_seeds`] has the result once
+    /// [`Node::is_visiting_seeds`] is false.
+    pub fn visit_seeds(&mut self, now: Time) {
+        self.input(now, |node| {
+            if node.cx.detector_has_company() {
+                node.refresh_seeds();
+            }
+        });
+    }
+
+    /// Returns whether a visit of the seeds is in progress or about to be repeated.
+    pub fn is_visiting_seeds(&self) -> bool {
+        let is_busy = matches!(self.seeds.step, Step::LookingUp | Step::Joining(_));
+        self.seeds.standing != Standing::Alone && (is_busy || self.seeds.postponed_visits == 1)
+    }
+
+    /// Returns the seeds that respond but belong to another cluster, each with the evidence.
+    pub fn foreign_seeds(&self) -> Vec<(SocketAddr, String)> {
+        let foreign = self.seeds.foreign.iter().filter(|(addr, _)| !self.is_member_at(**addr));
+        foreign.map(|(addr, reason)| (*addr, reason.clone())).collect()
+    }
+
+    /// Returns the addresses that the seeds currently resolve to. If they are not known, starts a lookup.
+    pub(in crate::node) fn refresh_seeds(&mut self) -> Option<Vec<SocketAddr>> {
+        if !self.cx.has_seeds || self.cx.life != LifeState::Alive || self.cx.config.cell.is_some() {
+            return Some(Vec::new());
+        }
+        let current = self.seeds.last_lookup.filter(|(at, _)| self.cx.now.since(*at) < LOOKUP_LIFETIME);
+        if current.is_some() {
+            return Some(self.resolved_seeds().collect());
+        }
+        if let Step::Waiting(key) = self.seeds.step {
+            self.cx.timers.cancel(key);
+            self.update_standing();
+            self.look_up_seeds(Level::Debug);
+        }
+        None
+    }
+
+    /// Returns the addresses from the last lookup.
+    pub(in crate::node) fn resolved_seeds(&self) -> impl Iterator<Item = SocketAddr> {
+        let has_addresses = self.seeds.last_lookup.is_some_and(|(_, has_addresses)| has_addresses);
+        self.seeds.places.iter().copied().filter(move |_| has_addresses)
+    }
+
+    fn is_member_at(&self, addr: SocketAddr) -> bool {
+        self.cx.live_members().any(|(_, entry)| [entry.addr(), entry.reached_at()].contains(&addr))
     }
 
     /// Returns whether there are addresses, and all are this node's own. A node that looks up or joins such addresses starts a
@@ -108,35 +198,55 @@ impl Node {
     pub fn handle_seeds_looked_up(&mut self, now: Time, addrs: &[SocketAddr]) {
         self.advance(now);
         if matches!(self.seeds.step, Step::LookingUp) {
-            if !addrs.is_empty() {
-                self.seeds.places = addrs.iter().copied().take(PLACES_MAX).collect();
-            }
-            // The names often resolve to all members, including this node.
-            let others: Vec<SocketAddr> =
-                addrs.iter().copied().filter(|addr| !self.cx.is_own_address(*addr)).collect();
-            if addrs.is_empty() {
-                self.cx.search.seeds.fail();
-            } else if others.is_empty() {
-                self.cx.search.seeds.succeed();
-            }
-            let replay = if self.seeds.has_met_others { Replay::Old } else { Replay::Ignore };
-            if self.cx.config.cell.is_some() {
-                self.visit_seeds(others);
-            } else if self.cx.detector_has_company() && self.knows_a_seed() {
-                self.seeds_step();
-            } else if others.is_empty() {
-                self.seeds_pause("they resolve only to this node's own address");
-            } else {
-                let begun = if self.seeds.has_met_others && self.cx.guards_reconnects() {
-                    self.start_rejoin_through(&others)
-                } else {
-                    self.start_join(&others, replay)
-                };
-                // A node that has left cannot join.
-                self.seeds.step = begun.map_or(Step::Off, Step::Joining);
-            }
+            self.seeds_looked_up(addrs);
         }
         self.settle();
+    }
+
+    fn seeds_looked_up(&mut self, addrs: &[SocketAddr]) {
+        self.seeds.last_lookup = Some((self.cx.now, !addrs.is_empty()));
+        if !addrs.is_empty() {
+            self.seeds.places = addrs.iter().copied().take(PLACES_MAX).collect();
+        }
+        let Seeds { places, aliases, foreign, .. } = &mut self.seeds;
+        aliases.retain(|addr, until| places.contains(addr) && self.cx.now < *until);
+        foreign.retain(|addr, _| places.contains(addr));
+
+        // The names often resolve to all members, including this node.
+        let mut others: Vec<_> =
+            addrs.iter().copied().filter(|addr| !self.cx.is_own_address(*addr)).collect();
+        if addrs.is_empty() {
+            self.cx.search.seeds.fail();
+        } else if others.is_empty() {
+            self.cx.search.seeds.succeed();
+        }
+        if self.cx.config.cell.is_some() {
+            return self.visit_fleet(others);
+        }
+
+        self.update_standing();
+        let requirement = match self.seeds.standing {
+            Standing::Alone => Requirement::NoNamesakes,
+            Standing::Astray => Requirement::CommonSeeds { has_live_seed: false },
+            Standing::Seeded => Requirement::CommonSeeds { has_live_seed: true },
+        };
+        if self.seeds.standing == Standing::Seeded {
+            let is_stranger =
+                |addr: &SocketAddr| !self.seeds.aliases.contains_key(addr) && !self.is_member_at(*addr);
+            others = others.into_iter().take(PLACES_MAX).filter(is_stranger).collect();
+            if others.is_empty() {
+                return self.end_visit(&[]);
+            }
+        } else if others.is_empty() {
+            return self.seeds_pause("they resolve only to this node's own address");
+        }
+        let begun = match (self.seeds.has_met_others, self.cx.guards_reconnects()) {
+            (true, true) => self.start_rejoin_through(&others, requirement),
+            (true, false) => self.start_join(&others, Replay::Old),
+            (false, _) => self.start_join(&others, Replay::Ignore),
+        };
+        // A node that has left cannot join.
+        self.seeds.step = begun.map_or(Step::Off, Step::Joining);
     }
 
     /// Returns whether this node is in a cluster: another member has responded, and any layers have exchanged their
@@ -195,10 +305,11 @@ impl Node {
         }
         let found = self.cx.table.iter().find(|(id, entry)| is_seed(*id, entry)).map(|(id, _)| id);
         self.seeds.seen = found;
-        found.is_some() || self.is_only_seed(&self.seeds.places)
+        let has_alias = self.seeds.aliases.values().any(|until| self.cx.now < *until);
+        found.is_some() || has_alias || self.is_only_seed(&self.seeds.places)
     }
 
-    /// Requests a lookup if no seed is alive, or schedules another check.
+    /// Requests a lookup if it is this node's turn, or schedules another check.
     pub(in crate::node) fn seeds_step(&mut self) {
         if self.cx.life != LifeState::Alive || !self.cx.has_seeds {
             self.seeds.step = Step::Off;
@@ -206,51 +317,100 @@ impl Node {
         }
         if self.detector.name_is_disputed() {
             // A dispute over this node's name is settled first.
-            self.seeds_wait(PAUSE_MIN);
-            return;
+            let delay = self.cx.rng.jitter(PAUSE_MIN);
+            return self.seeds_wait_until(self.cx.now + delay);
         }
         if self.cx.config.cell.is_some() {
             return self.cell_seeds_step();
         }
-        let has_company = self.cx.detector_has_company();
-        if has_company {
-            self.seeds.has_met_others = true;
-            if self.knows_a_seed() {
-                self.cx.search.seeds.succeed();
-                self.seeds.is_astray = false;
-                self.seeds.pause = Duration::ZERO;
-                self.seeds_wait(COMPANY_CHECK_INTERVAL);
-                return;
+        self.update_standing();
+        match self.seeds.standing {
+            // Without the guard, a visit could merge two clusters.
+            Standing::Seeded if !self.cx.guards_reconnects() => self.seeds_wait_until(Time::NEVER),
+            Standing::Seeded | Standing::Astray if self.cx.now < self.next_turn() => {
+                self.seeds_wait_until(self.next_turn());
             }
-            if !std::mem::replace(&mut self.seeds.is_astray, true) {
-                self.seeds.pause = Duration::ZERO;
-                let turn = self.seeds_turn();
-                if turn > PAUSE_MIN {
-                    let turn = turn.mul_f64(self.cx.rng.unit());
-                    self.seeds_wait_until(self.cx.now + turn);
-                    return;
-                }
-            } else if self.cx.now < self.seeds.next {
-                self.seeds_wait_until(self.seeds.next);
-                return;
-            }
-        } else if std::mem::take(&mut self.seeds.is_astray) {
-            self.seeds.pause = Duration::ZERO;
+            // Log at info level only once per outage.
+            _ if self.seeds.pause.is_zero() => self.look_up_seeds(Level::Info),
+            _ => self.look_up_seeds(Level::Debug),
         }
+    }
+
+    /// Checks whether other members and seeds are alive, and starts the schedule over if that has changed.
+    fn update_standing(&mut self) {
+        let standing = if !self.cx.detector_has_company() {
+            self.seeds.aliases.clear();
+            Standing::Alone
+        } else if self.knows_a_seed() {
+            self.cx.search.seeds.succeed();
+            Standing::Seeded
+        } else {
+            Standing::Astray
+        };
+        self.seeds.has_met_others |= standing != Standing::Alone;
+        if std::mem::replace(&mut self.seeds.standing, standing) == standing {
+            return;
+        }
+        self.seeds.pause = if standing == Standing::Seeded { VISIT_INTERVAL } else { Duration::ZERO };
+        // The other members probably notice the same change at the same time.
+        let spread = match standing {
+            Standing::Seeded => VISIT_INTERVAL,
+            Standing::Astray if self.cx.table.live() > SMALL_CLUSTER => PAUSE_MIN,
+            Standing::Astray | Standing::Alone => Duration::ZERO,
+        };
+        self.seeds.turn = Turn { since: self.cx.now, per_member: spread.mul_f64(self.cx.rng.unit()) };
+    }
+
+    fn next_turn(&self) -> Time {
+        self.seeds.turn.since + self.seeds.turn.per_member * self.cx.table.live() as u32
+    }
+
+    fn look_up_seeds(&mut self, level: Level) {
         self.seeds.step = Step::LookingUp;
-        // Log at info level only once per outage.
-        let level = if self.seeds.pause.is_zero() { Level::Info } else { Level::Debug };
-        self.cx.notice(level, Subsystem::Serf, "seeds", None, || {
-            let whom = if has_company { "seed" } else { "other member" };
-            format!("No {whom} is known to be alive; looking up the seeds")
-        });
+        let standing = self.seeds.standing;
+        if standing != Standing::Seeded {
+            self.cx.notice(level, Subsystem::Serf, "seeds", None, || {
+                let whom = if standing == Standing::Astray { "seed" } else { "other member" };
+                format!("No {whom} is known to be alive; looking up the seeds")
+            });
+        }
         self.cx.outputs.push_back(Output::LookUpSeeds);
     }
 
-    /// The period over which attempts to reach the seeds are spread, since other members may have lost the seeds at the
-    /// same time as this node.
-    fn seeds_turn(&self) -> Duration {
-        Duration::from_secs(1) * self.cx.table.live() as u32 / SEEKERS_A_SECOND
+    /// Records the result of a join at one address, if the join is a visit.
+    pub(in crate::node) fn seed_visited(
+        &mut self,
+        op: OpId,
+        addr: SocketAddr,
+        error: Option<&ExchangeError>,
+    ) {
+        if !self.is_visit(op) {
+            return;
+        }
+        match error {
+            None => {
+                self.seeds.foreign.remove(&addr);
+                if !self.is_member_at(addr) && self.seeds.places.contains(&addr) {
+                    self.seeds.aliases.insert(addr, self.cx.now + ALIAS_LIFETIME);
+                }
+            }
+            Some(ExchangeError::Resolving) => {}
+            Some(ExchangeError::Dial { .. } | ExchangeError::TimedOut(_) | ExchangeError::Broken(_)) => {
+                self.seeds.foreign.remove(&addr);
+            }
+            Some(error) => {
+                if self.seeds.foreign.insert(addr, error.to_string()).is_none() {
+                    self.cx.notice(Level::Warn, Subsystem::Serf, "other_cluster", None, || {
+                        format!("not merging with the seed {addr}: {error}; if the two clusters should be one, join that address")
+                    });
+                }
+            }
+        }
+    }
+
+    /// Whether this join is a visit of the seeds by a node that is already in a cluster.
+    pub(in crate::node) fn is_visit(&self, op: OpId) -> bool {
+        matches!(self.seeds.step, Step::Joining(ours) if ours == op) && self.seeds.standing != Standing::Alone
     }
 
     /// Records the result of joining seeds, whether this search or the application started the join.
@@ -276,58 +436,61 @@ impl Node {
             return true;
         }
         if *contacted > 0 && self.cx.detector_has_company() {
-            let level = if self.seeds.pause < HIDDEN_PAUSE { Level::Info } else { Level::Debug };
+            let level = if self.seeds.standing == Standing::Seeded { Level::Debug } else { Level::Info };
             self.cx.notice(level, Subsystem::Serf, "seeds_joined", None, || {
                 "Joined other members through the seeds".to_owned()
             });
-            if self.knows_a_seed() {
-                self.seeds_step();
-            } else {
-                self.seeds.is_astray = true;
-                self.seeds.pause = HIDDEN_PAUSE;
-                self.seeds_wait(HIDDEN_PAUSE.max(self.seeds_turn()));
-            }
-            return true;
         }
-        match failed.first() {
-            Some(failure) => self.seeds_pause(&failure.to_string()),
-            None => self.seeds_pause("the nodes that responded know no other members"),
-        }
+        self.end_visit(failed);
         true
     }
 
-    fn seeds_pause(&mut self, reason: &str) {
-        // Log repeated failures at debug level, so that a node whose seeds are permanently gone does not fill its log.
-        let is_logged =
-            if self.seeds.is_astray { self.seeds.pause.is_zero() } else { self.seeds.pause < PAUSE_MAX };
-        let level = match (is_logged, self.seeds.is_astray) {
-            (false, _) => Level::Debug,
-            // It is normal for seeds to leave while the rest of the cluster remains.
-            (true, true) => Level::Info,
-            (true, false) => Level::Warn,
-        };
-        self.seeds.pause = backoff(self.seeds.pause, PAUSE_MIN, PAUSE_MAX);
-        let turn = if self.seeds.is_astray { self.seeds_turn() } else { Duration::ZERO };
-        let pause = self.seeds_wait(self.seeds.pause.max(turn));
-        self.cx.notice(level, Subsystem::Serf, "seeds_failed", None, || {
-            format!(
-                "No members were found through the seeds: {reason}; the next attempt is in {} s",
-                pause.as_secs().max(1)
-            )
-        });
+    /// Schedules the next attempt.
+    fn end_visit(&mut self, failed: &[JoinFailure]) {
+        let was_alone = self.seeds.standing == Standing::Alone;
+        self.update_standing();
+        let is_postponed = failed.iter().any(|failure| failure.error == ExchangeError::Resolving);
+        self.seeds.postponed_visits =
+            if is_postponed { self.seeds.postponed_visits.saturating_add(1) } else { 0 };
+        if self.seeds.postponed_visits == 1 {
+            self.seeds.turn = Turn { since: self.cx.now + REVISIT_DELAY, per_member: Duration::ZERO };
+            return self.seeds_wait_until(self.next_turn());
+        }
+        match (self.seeds.standing, failed.first()) {
+            (Standing::Seeded | Standing::Astray, _) if was_alone => self.seeds_step(),
+            (Standing::Seeded, _) => {
+                self.seeds.turn = Turn { since: self.cx.now, per_member: self.cx.rng.jitter(VISIT_INTERVAL) };
+                self.seeds_wait_until(self.next_turn());
+            }
+            (_, Some(failure)) => self.seeds_pause(&failure.to_string()),
+            (_, None) => self.seeds_pause("the nodes that responded know no other members"),
+        }
     }
 
-    /// Waits for roughly this long. The jitter keeps nodes that were cut off together from retrying together.
-    fn seeds_wait(&mut self, about: Duration) -> Duration {
-        let pause = self.cx.rng.jitter(about);
-        self.seeds_wait_until(self.cx.now + pause);
-        pause
+    fn seeds_pause(&mut self, reason: &str) {
+        let is_astray = self.seeds.standing == Standing::Astray;
+        // Log repeated failures at debug level, so that a node whose seeds are permanently gone does not fill its log.
+        let level = match is_astray {
+            // It is normal for seeds to leave while the rest of the cluster remains.
+            true if self.seeds.pause.is_zero() => Level::Info,
+            false if self.seeds.pause < PAUSE_MAX => Level::Warn,
+            _ => Level::Debug,
+        };
+        let pause_max = if is_astray { VISIT_INTERVAL } else { PAUSE_MAX };
+        self.seeds.pause = backoff(self.seeds.pause, PAUSE_MIN, pause_max);
+        // The jitter keeps nodes that were cut off together from retrying together.
+        self.seeds.turn = Turn { since: self.cx.now, per_member: self.cx.rng.jitter(self.seeds.pause) };
+        let next = self.next_turn();
+        self.seeds_wait_until(next);
+        let seconds = next.since(self.cx.now).as_secs().max(1);
+        self.cx.notice(level, Subsystem::Serf, "seeds_failed", None, || {
+            format!("No members were found through the seeds: {reason}; the next attempt is in {seconds} s")
+        });
     }
 
     /// Waits until `next`, checking periodically that other members remain, since a node that is alone need not wait
     /// its turn.
     fn seeds_wait_until(&mut self, next: Time) {
-        self.seeds.next = next;
         let check = if self.cx.detector_has_company() {
             next.min(self.cx.now + COMPANY_CHECK_INTERVAL.mul_f64(1.25))
         } else {
@@ -353,10 +516,8 @@ impl Node {
     }
 
     /// Joins the seeds that are not live members. Seeds in other cells reject the join, but introduce their fleet.
-    fn visit_seeds(&mut self, mut seeds: Vec<SocketAddr>) {
-        seeds.retain(|seed| {
-            !self.cx.live_members().any(|(_, entry)| [entry.addr(), entry.reached_at()].contains(seed))
-        });
+    fn visit_fleet(&mut self, mut seeds: Vec<SocketAddr>) {
+        seeds.retain(|seed| !self.is_member_at(*seed));
         if seeds.is_empty() {
             if self.cx.detector_has_company() {
                 self.cx.search.seeds.succeed();

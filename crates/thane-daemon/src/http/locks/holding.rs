@@ -7,6 +7,7 @@ use axum::response::sse::Event;
 use serde_json::json;
 use thane::access::Principal;
 use thane::consistent::Lock;
+use thane_http::Silence;
 use tokio::time::sleep;
 
 use crate::http::stream::{Source, event};
@@ -22,6 +23,7 @@ pub(super) struct Holding {
     pub(super) acquired: Option<Event>,
     pub(super) lease: Duration,
     pub(super) principal: Principal,
+    pub(super) silence: Silence,
     pub(super) backend: Arc<Backend>,
 }
 
@@ -56,7 +58,8 @@ impl Drop for Holding {
     fn drop(&mut self) {
         // The server ends the stream of a client whose access has changed.
         let mut current = self.principal.clone();
-        if self.lock.is_some() && (current.refresh().is_err() || !current.has_same_rules(&self.principal)) {
+        let is_revoked = current.refresh().is_err() || !current.has_same_rules(&self.principal);
+        if self.lock.is_some() && (is_revoked || self.silence.has_ended_connection()) {
             self.release_later();
         }
     }

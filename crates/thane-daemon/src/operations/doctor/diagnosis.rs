@@ -32,6 +32,8 @@ const UNHEALTHY_MAX: usize = 20;
 const SET_ASIDE_MAX: usize = 5;
 /// Maximum time to wait for members to list their keys. A paused member would otherwise delay the response further.
 const KEYS_TIMEOUT: Duration = Duration::from_secs(30);
+/// Maximum time to wait for the seeds that are not members. A seed that is down never responds.
+const SEEDS_TIMEOUT: Duration = Duration::from_secs(2);
 
 /// When to query other members for their gossip keys and settings. An unresponsive member delays the result by a few
 /// seconds.
@@ -47,11 +49,14 @@ impl Backend {
     /// Collects every section of the diagnosis.
     pub(super) async fn diagnose(&self, ask: AskForKeys) -> Diagnosis {
         let (agent, node) = (&self.agent, &self.agent.node);
-        let (mut diagnosis, survey, unreachable) = tokio::join!(
+        let (mut diagnosis, survey, unreachable, foreign_seeds) = tokio::join!(
             self.diagnostics.diagnose(node, ask),
             self.diagnostics.surveys.get(agent, ask),
-            unreachable_cells(node, ask)
+            unreachable_cells(node, ask),
+            node.foreign_seeds(if ask == AskForKeys::Now { SEEDS_TIMEOUT } else { Duration::ZERO })
         );
+        diagnosis.foreign_seeds =
+            foreign_seeds.into_iter().map(|(addr, reason)| (addr.to_string(), reason)).collect();
         diagnosis.cells_unreachable = unreachable.unwrap_or_default();
         access::add(agent, &survey, &mut diagnosis).await;
         identity::add(agent, &survey, &mut diagnosis).await;
@@ -338,6 +343,7 @@ fn handler_failures() -> Vec<HandlerFailure> {
 
 async fn agent_section(node: &Node) -> diagnosis::Agent {
     diagnosis::Agent {
+        http_client: node.last_http_client().await.map(|ip| ip.to_string()),
         name: node.name().to_owned(),
         version: env!("CARGO_PKG_VERSION").to_owned(),
         addr: node.advertise_addr().to_string(),

@@ -142,6 +142,7 @@ async fn connect(endpoint: &Endpoint) -> io::Result<Sender> {
         Place::Unix(_) => return Err(io::ErrorKind::Unsupported.into()),
     };
     stream.set_nodelay(true)?;
+    thane::keepalive::enable(&stream, thane::keepalive::CLIENT_IDLE);
     match endpoint.tls.clone() {
         Some((config, name)) => handshake(TlsConnector::from(config).connect(name, stream).await?).await,
         None => handshake(stream).await,

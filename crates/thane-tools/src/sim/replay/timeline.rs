@@ -238,6 +238,7 @@ fn input(input: &Input) -> Option<Description<'_>> {
         | Input::Entropy(_)
         | Input::StreamConnected { .. }
         | Input::StreamEnded { .. }
+        | Input::VisitSeeds
         | Input::SeedsChanged { count: 0 } => None,
         Input::Packet { from, packet } => ordinary("received", format!("{} bytes from {from}", packet.len())),
         Input::SendFailed { to, error } => {
