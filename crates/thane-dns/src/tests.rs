@@ -8,7 +8,7 @@ use domain::base::name::ParsedName;
 use domain::base::{Message, MessageBuilder};
 use domain::rdata::{A, AllRecordData, Srv};
 use proptest::prelude::*;
-use thane::services::{Check, Health, Index, NodeRecord, Service, Weights};
+use thane::services::{Check, Health, Index, NodeRecord, Service, ServiceAddress, Weights};
 
 use super::*;
 
@@ -81,6 +81,26 @@ fn weights_depend_on_health_and_fit_into_a_record() {
     };
     assert_eq!(weights(false), [u16::MAX, 0]);
     assert_eq!(weights(true), [u16::MAX]);
+}
+
+#[test]
+fn tagged_addresses_replace_the_main_address_in_their_family() {
+    for (main, tagged, expected) in [
+        ("10.0.0.1", &[("lan_ipv4", "10.0.0.2"), ("lan_ipv6", "fd00::2")][..], ["A 10.0.0.2", "AAAA fd00::2"]),
+        ("", &[("lan_ipv6", "fd00::2"), ("wan_ipv4", "192.0.2.1")], ["A 10.0.0.9", "AAAA fd00::2"]),
+        ("fd00::1", &[("lan_ipv4", "10.0.0.2")], ["A 10.0.0.2", "AAAA fd00::1"]),
+        ("web.example", &[("lan_ipv6", "fd00::2")], ["CNAME web.example.", "AAAA fd00::2"]),
+    ] {
+        let mut web = service("web", "web", main, 80);
+        for (name, address) in tagged {
+            web.tagged_addresses.insert(name.to_string(), ServiceAddress { address: address.to_string(), port: 80 });
+        }
+        let index = Index::of([node("a", "10.0.0.9", vec![web])]);
+        for (rtype, record) in [Rtype::A, Rtype::AAAA].into_iter().zip(expected) {
+            let found = records(&index, &zone(Settings::default()), "web.service.consul", rtype);
+            assert!(matches!(&found[..], [only] if only.ends_with(record)), "{main}: {found:?}");
+        }
+    }
 }
 
 #[test]

@@ -246,7 +246,7 @@ fn a_client_that_does_not_read_is_disconnected_without_affecting_others() {
 #[test]
 fn a_client_over_the_limit_is_refused() {
     let agent = Agent::start(&["-node=alpha"]);
-    let clients: Vec<_> = (0..256).map(|_client| agent.client()).collect();
+    let clients: Vec<_> = (0..256 + 16).map(|_client| agent.client()).collect();
     assert_eq!(agent.connect().until_closed(), Vec::<Value>::new());
     agent.wait_for("reached the limit of 256 clients");
     drop(clients);

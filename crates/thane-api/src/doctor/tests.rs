@@ -146,6 +146,26 @@ fn health_queues_ports_and_packet_sizes_are_looked_at() {
 }
 
 #[test]
+fn foreign_seeds_scrapers_and_stalled_joins_are_named() {
+    let foreign = [
+        ("foreign_seeds", "10.0.0.9:7946", "it has other seeds"),
+        ("recent", "reconnects_refused", "3"),
+        ("total", "reconnects_refused", "3"),
+    ];
+    let scraped = [("recent", "streams_http", "5"), ("total", "streams_http", "5"), ("agent", "http_client", "10.0.0.8")];
+    let stalled = [("recent", "streams_failed", "4"), ("recent", "streams_stalled", "4"), ("total", "streams_failed", "4")];
+    for (values, kind, part) in [
+        (foreign, "other-cluster", "thane join 10.0.0.9:7946"),
+        (scraped, "http-on-gossip-port", "came from 10.0.0.8"),
+        (stalled, "streams-failed", "large TCP segments"),
+    ] {
+        check(&values, &[(kind, Severity::Warning)]);
+        let findings = checks::all(&view("a", ALIVE, &values), &[], &[]);
+        assert!(format!("{findings:?}").contains(part), "{findings:?}");
+    }
+}
+
+#[test]
 fn a_slow_or_hung_disk_is_reported() {
     check(&[("disk", "write_ms", "300")], &[]);
     check(&[("disk", "write_ms", "3000")], &[("disk-slow", Severity::Warning)]);

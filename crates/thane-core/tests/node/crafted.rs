@@ -238,3 +238,13 @@ fn a_flood_of_malformed_packets_is_counted_and_logged_a_few_times() {
     bench.tell(&alive("b", 1, addr_of(2)));
     assert_eq!(bench.node.members().count(), 2, "the node keeps working");
 }
+
+#[test]
+fn an_http_request_is_not_taken_for_a_peer_with_another_key() {
+    let keyring = Keyring::new([Key::new(&[7; 32]).unwrap()]);
+    let mut bench = Bench::new(Config { keyring, ..quiet("self", addr_of(1)) });
+    assert_eq!(bench.stream(b"GET /metrics HTTP/1.1\r\nHost: a\r\n\r\n"), Some(Vec::new()));
+    let counters = bench.node.counters();
+    assert_eq!((counters.streams_http, counters.streams_undecryptable, counters.streams_failed), (1, 0, 0));
+    assert_eq!(bench.node.last_http_client(), Some(addr_of(201).ip()));
+}

@@ -111,7 +111,7 @@ async fn retry_join(agent: &Agent, settings: &Settings, found: &Notify) -> bool 
     loop {
         info!(target: "agent", "Joining cluster...(replay: {})", settings.replay_on_join);
         match join(agent, &settings.retry_join, settings.replay_on_join).await {
-            Ok((contacted, _addresses)) => {
+            Ok((contacted, _)) => {
                 info!(target: "agent", "Join completed. Synced with {contacted} initial agents");
                 return true;
             }
