@@ -231,6 +231,7 @@ pub(crate) use forward_deprecated;
 #[doc(hidden)]
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct RaftLog {
+    /// Zero until the log has an identity.
     pub(crate) id: u64,
     pub(crate) voters: Vec<String>,
 }

@@ -595,6 +595,7 @@ impl Node {
             }
             Timer::PruneWait { name } => Serf::prune_wait_over(&mut self.cx, &name),
             Timer::RejoinTick => self.rejoin_step(),
+            Timer::JoinTurn => self.next_join_turn(),
             Timer::SeedsTick => self.seeds_step(),
             Timer::LostTick => self.serf.lost.tick(&mut self.cx),
             Timer::Layer { number, timer } => self.layers.timer_fired(&mut self.cx, number, timer),

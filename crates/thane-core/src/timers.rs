@@ -57,6 +57,8 @@ pub(crate) enum Timer {
     OpStage { op: OpId },
     /// A query sent by this node reaches its deadline.
     QueryEnd { ltime: u64, id: u32 },
+    /// A join has waited long enough for one peer.
+    JoinTurn,
     /// Retry the members known from a previous run.
     RejoinTick,
     /// Check for other members, or try the seeds again.

@@ -86,14 +86,19 @@ fn weights_depend_on_health_and_fit_into_a_record() {
 #[test]
 fn tagged_addresses_replace_the_main_address_in_their_family() {
     for (main, tagged, expected) in [
-        ("10.0.0.1", &[("lan_ipv4", "10.0.0.2"), ("lan_ipv6", "fd00::2")][..], ["A 10.0.0.2", "AAAA fd00::2"]),
+        (
+            "10.0.0.1",
+            &[("lan_ipv4", "10.0.0.2"), ("lan_ipv6", "fd00::2")][..],
+            ["A 10.0.0.2", "AAAA fd00::2"],
+        ),
         ("", &[("lan_ipv6", "fd00::2"), ("wan_ipv4", "192.0.2.1")], ["A 10.0.0.9", "AAAA fd00::2"]),
         ("fd00::1", &[("lan_ipv4", "10.0.0.2")], ["A 10.0.0.2", "AAAA fd00::1"]),
         ("web.example", &[("lan_ipv6", "fd00::2")], ["CNAME web.example.", "AAAA fd00::2"]),
     ] {
         let mut web = service("web", "web", main, 80);
         for (name, address) in tagged {
-            web.tagged_addresses.insert(name.to_string(), ServiceAddress { address: address.to_string(), port: 80 });
+            web.tagged_addresses
+                .insert(name.to_string(), ServiceAddress { address: address.to_string(), port: 80 });
         }
         let index = Index::of([node("a", "10.0.0.9", vec![web])]);
         for (rtype, record) in [Rtype::A, Rtype::AAAA].into_iter().zip(expected) {

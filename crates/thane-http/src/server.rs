@@ -252,7 +252,10 @@ impl Server {
             }
             let is_stream =
                 |accept: &HeaderValue| accept.to_str().is_ok_and(|text| text.contains("text/event-stream"));
-            if !request.method().is_safe() && request.headers().get(header::ACCEPT).is_some_and(is_stream) {
+            if !client.is_loopback()
+                && !request.method().is_safe()
+                && request.headers().get(header::ACCEPT).is_some_and(is_stream)
+            {
                 request.extensions_mut().insert(silence.clone());
             }
             exchange.begin(&request);

@@ -472,6 +472,23 @@ async fn two_clusters_with_voters_do_not_merge() {
     plain.join(one[0].node.local_addr()).await.unwrap();
 }
 
+#[tokio::test(start_paused = true)]
+async fn a_newcomer_with_an_address_in_each_cluster_joins_only_one() {
+    let net = Network::new(1);
+    let one = three(&net, &Order::voters(["a", "b", "c"])).await;
+    let other = Member::start(&net, "x", &Order::voters(["x"]), None).await;
+    other.takes_part().await;
+    other.node.consistent_kv().await.unwrap().put("origin", "x").await.unwrap();
+    tokio::time::sleep(Duration::from_secs(10)).await;
+
+    let newcomer = Node::builder().name("new").topics(true).test_network(&net).start().await.unwrap();
+    let report = newcomer.join([one[0].node.local_addr(), other.node.local_addr()]).await.unwrap();
+    assert_eq!(report.contacted, 1, "{report:?}");
+    tokio::time::sleep(PATIENCE).await;
+    let sizes = [one[0].node.members().await.len(), other.node.members().await.len()];
+    assert!(matches!(sizes, [4, 1] | [3, 2]), "{sizes:?}");
+}
+
 /// The stranger joins before its log has an identity, as an earlier release would.
 #[tokio::test(start_paused = true)]
 async fn a_voter_with_the_log_of_another_cluster_yields_to_the_voters_that_it_joins() {

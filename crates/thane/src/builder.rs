@@ -684,9 +684,13 @@ impl Builder {
         let names = [&self.seeds[..], &self.expected_seeds].concat();
         let (seeds, _unresolved) = addr::resolve_join(resolver, &names, chosen.port()).await;
         let remote = seeds.iter().map(|seed| seed.addr).filter(|seed| !seed.ip().is_loopback());
-        let sources: Vec<_> = remote
+        let mut sources: Vec<_> = remote
             .filter_map(|seed| advertise::source_for(seed).filter(|source| *source != seed.ip()))
             .collect();
+        // Seeds that are not known yet, such as those from a command, are most likely on other machines.
+        if seeds.is_empty() && (!names.is_empty() || self.layers.join_timeout.is_some()) {
+            sources.extend(advertise::default_route_ip().map(IpAddr::V4));
+        }
         advertise::instead_of_bridge(&bridge, chosen.ip(), &sources)
             .map_err(|problem| StartError::NoAdvertiseAddress { bind, problem })
     }

@@ -576,7 +576,10 @@ fn streams(view: &View) -> Option<Finding> {
     let count =
         if view.is_alone() { count } else { count.saturating_sub(view.recent.streams_seed_unreachable) };
     // An agent that is cut off from its former members has a separate finding too.
-    if count < STREAMS_FAILED_MIN || !view.diagnosis.former_members.is_empty() {
+    let is_stalled = view.recent.streams_stalled * 2 > count;
+    if count < STREAMS_FAILED_MIN && !(is_stalled && view.is_alone())
+        || !view.diagnosis.former_members.is_empty()
+    {
         return None;
     }
     let mut what = format!("{count} TCP connections with members failed in the last {}", span(view.window()));
@@ -589,7 +592,7 @@ fn streams(view: &View) -> Option<Finding> {
             running, the gossip port is blocked for TCP.";
         return Some(Finding::new(Severity::Note, "streams-failed", view.name(), what, remedy));
     }
-    if view.recent.streams_stalled * 2 > count {
+    if is_stalled {
         let what = format!("{what}; most of them connected, and then stalled");
         let remedy = "The port is open, so the network probably drops large TCP segments. Test the path with 'ping -M do -s 1472 \
             ADDRESS'. If that fails, lower the interface's MTU, clamp the MSS, or let ICMP 'fragmentation needed' through. A \

@@ -75,8 +75,8 @@ const REPLICAS: [Replica; 6] = [
             Capacity {
                 unit: Unit::Bytes,
                 kind: "consistent-full",
-                remedy: "At the limit, the voters reject new keys and new locks. Find unused keys with 'thane kv -consistent list', and \
-                         delete them.",
+                remedy: "At the limit, the voters reject writes other than locks and small records. Find unused keys with \
+                         'thane kv -consistent list' and delete them, or run 'thane voters resize'.",
             },
             Capacity {
                 unit: Unit::Sessions,

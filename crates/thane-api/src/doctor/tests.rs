@@ -152,8 +152,16 @@ fn foreign_seeds_scrapers_and_stalled_joins_are_named() {
         ("recent", "reconnects_refused", "3"),
         ("total", "reconnects_refused", "3"),
     ];
-    let scraped = [("recent", "streams_http", "5"), ("total", "streams_http", "5"), ("agent", "http_client", "10.0.0.8")];
-    let stalled = [("recent", "streams_failed", "4"), ("recent", "streams_stalled", "4"), ("total", "streams_failed", "4")];
+    let scraped = [
+        ("recent", "streams_http", "5"),
+        ("total", "streams_http", "5"),
+        ("agent", "http_client", "10.0.0.8"),
+    ];
+    let stalled = [
+        ("recent", "streams_failed", "4"),
+        ("recent", "streams_stalled", "4"),
+        ("total", "streams_failed", "4"),
+    ];
     for (values, kind, part) in [
         (foreign, "other-cluster", "thane join 10.0.0.9:7946"),
         (scraped, "http-on-gossip-port", "came from 10.0.0.8"),

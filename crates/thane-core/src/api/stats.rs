@@ -94,7 +94,7 @@ counters! {
     streams_undecryptable,
     /// TCP streams for a join that failed to connect, as to a seed that is not running yet.
     streams_seed_unreachable,
-    /// TCP streams for a join or a state exchange that connected, and then timed out.
+    /// TCP streams for a join or a state exchange that connected, and then stalled.
     streams_stalled,
     /// HTTP requests that were sent to the gossip port.
     streams_http,

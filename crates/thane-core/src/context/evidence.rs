@@ -27,7 +27,7 @@ impl Context {
         self.last_response = self.now;
         match way {
             AnswerWay::TcpOnly => {
-                self.tunnels.tcp_only_probes = self.tunnels.tcp_only_probes.saturating_add(1)
+                self.tunnels.tcp_only_probes = self.tunnels.tcp_only_probes.saturating_add(1);
             }
             AnswerWay::Direct | AnswerWay::Relayed => self.tunnels.tcp_only_probes = 0,
             AnswerWay::Tcp => {}

@@ -3,7 +3,7 @@
 //! Probes never use a tunnel, because they are how a node finds out whether UDP works. A tunnel is one-way, and is replaced
 //! after a fixed time, so that a connection that broke silently does not swallow packets for long.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::net::SocketAddr;
 use std::sync::Arc;
 
@@ -38,6 +38,8 @@ pub(crate) struct Tunnels {
     pub(crate) open: BTreeMap<Arc<str>, Tunnel>,
     /// The number of consecutive probes that were answered only over TCP.
     pub(crate) tcp_only_probes: u32,
+    /// Members that keep responding to probes through relays and over TCP, but not directly.
+    relayed: BTreeSet<Arc<str>>,
     /// When the last valid UDP packet arrived.
     pub(crate) last_datagram: Time,
     /// The member whose tunneled packet is being handled.
@@ -81,11 +83,25 @@ impl Context {
         self.doubts_udp() && silence >= self.config.probe_interval * TCP_ONLY_PROBES
     }
 
+    /// Records whether a probe that got an ack over UDP was answered over TCP too.
+    pub(crate) fn note_tcp_result(&mut self, name: &Arc<str>, is_answered: bool) {
+        let answer = self.table.find(name).and_then(|id| self.table[id].answered());
+        if is_answered && answer.is_some_and(|answer| u32::from(answer.relayed_in_a_row) >= TCP_ONLY_PROBES) {
+            self.tunnels
+                .relayed
+                .retain(|name| self.table.find(name).is_some_and(|id| self.table[id].is_live()));
+            self.tunnels.relayed.insert(name.clone());
+        } else {
+            self.tunnels.relayed.remove(name);
+        }
+    }
+
     /// Whether packets for this member must go through a tunnel.
     pub(crate) fn needs_tunnel(&self, id: MemberId) -> bool {
         let entry = &self.table[id];
         let is_blocked = self.doubts_udp()
             || entry.abilities.has(Capabilities::NO_UDP)
+            || self.tunnels.relayed.contains(&entry.name)
             || self.counters.probes_answered_by_tcp_only > 0
                 && entry.answered().is_some_and(|answer| answer.way == AnswerWay::TcpOnly);
         is_blocked

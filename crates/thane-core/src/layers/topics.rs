@@ -315,7 +315,7 @@ impl Layer for Topics {
     }
 
     fn raft_log(&self) -> Option<crate::layer::RaftLog> {
-        Some(crate::layer::RaftLog { id: self.log_id()?, voters: self.card()?.voters })
+        Some(crate::layer::RaftLog { id: self.log_id().unwrap_or(0), voters: self.card()?.voters })
     }
 
     fn on_message(&mut self, cx: &mut LayerContext<'_>, _from: SocketAddr, message: &[u8]) -> Heard {

@@ -9,6 +9,7 @@
 //! | `own_roll` | full state that is encoded and decoded once for all nodes in a process |
 
 pub(in crate::node) mod digests;
+mod join_queue;
 mod newcomers;
 mod own_roll;
 mod push_pull;
@@ -30,5 +31,6 @@ pub(in crate::node) struct AntiEntropy {
     own_roll: OwnRoll,
     /// The Raft log that the last admitted exchange named.
     heard_log: Option<RaftLog>,
+    join_queue: join_queue::JoinQueue,
     pub(in crate::node) last_comparison: Option<Comparison>,
 }

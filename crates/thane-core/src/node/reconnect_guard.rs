@@ -30,6 +30,7 @@ use crate::api::notice::{Level, Subsystem};
 use crate::api::output::{ExchangeError, OpId, StreamId};
 use crate::context::packets::Receiver;
 use crate::context::streams::{Purpose, Requirement};
+use crate::layer::VOTERS_MAX;
 use crate::membership::networks;
 use crate::util::encoded;
 
@@ -52,15 +53,16 @@ struct Overlap<'a> {
     addrs: BTreeSet<SocketAddr>,
 }
 
-/// The seeds of a node that is visited.
+/// The seeds and the voters of a node that is visited.
 #[derive(Debug, Default)]
 struct PeerSeeds {
     is_resolving: bool,
     addrs: Vec<String>,
+    voters: Vec<String>,
 }
 
 wire! {
-    struct PeerSeeds { is_resolving, addrs: Most<PLACES_MAX> }
+    struct PeerSeeds { is_resolving, addrs: Most<PLACES_MAX>, voters: Most<VOTERS_MAX> }
 }
 
 impl Node {
@@ -151,6 +153,14 @@ impl Node {
         if overlap.shared > 0 {
             return None;
         }
+        // A join would refuse these too, but only once both logs have been used.
+        let voters = self.active_voters();
+        if !voters.is_empty()
+            && !seeds.voters.is_empty()
+            && !voters.iter().any(|name| seeds.voters.contains(name))
+        {
+            return Some(format!("it has other voters: {}", seeds.voters.join(", ")));
+        }
         let has_no_seeds = seeds.addrs.is_empty() && !seeds.is_resolving;
         let is_seed = self.resolved_seeds().any(|addr| self.cx.is_own_address(addr));
         let difference = match required {
@@ -161,7 +171,7 @@ impl Node {
             Requirement::CommonSeeds { has_live_seed }
                 if overlap.has_peer_left && (has_live_seed || is_seed) =>
             {
-                "it has left this cluster"
+                "it has left this one"
             }
             // The first member of a cluster often has no seeds, and may have restarted without its disk.
             Requirement::CommonSeeds { has_live_seed: false }
@@ -190,7 +200,13 @@ impl Node {
             self.resolved_seeds().partition(|addr| theirs.contains(addr));
         // Some lists name all seeds except the node itself.
         let has_all = !common.is_empty() && only_ours.iter().all(|addr| *addr == peer);
-        has_all || common.iter().any(|addr| *addr != peer && !overlap.addrs.contains(addr))
+        // Another member had this address, so a longer list more likely belongs to another cluster.
+        let is_suspicious = !overlap.knows_peer && self.knew_address(peer) && theirs.len() > common.len();
+        has_all && !is_suspicious || common.iter().any(|addr| *addr != peer && !overlap.addrs.contains(addr))
+    }
+
+    fn knew_address(&self, addr: SocketAddr) -> bool {
+        self.knew_member_at(addr) || self.cx.table.iter().any(|(_, entry)| entry.reached_at() == addr)
     }
 
     fn overlap_with<'a>(&self, peer: SocketAddr, remote: &'a PushPull) -> Overlap<'a> {
@@ -259,7 +275,7 @@ impl Node {
     pub(super) fn answer_visit(&mut self, id: StreamId) {
         let current = self.refresh_seeds();
         let addrs = current.iter().flatten().map(SocketAddr::to_string).collect();
-        let seeds = PeerSeeds { is_resolving: current.is_none(), addrs };
+        let seeds = PeerSeeds { is_resolving: current.is_none(), addrs, voters: self.active_voters() };
         let message = self.state_with(false, &trailer::encode(Trailer::Seeds, &seeds));
         self.cx.write_records(id, Role::Acceptor, &message);
     }

@@ -50,6 +50,7 @@ impl Node {
             self.cx.rearm(id, self.cx.config.tcp_timeout);
         }
         let message = match &purpose {
+            Purpose::PushPull { join: true, op: Some(_) } => return self.begin_join_exchange(id),
             Purpose::PushPull { join, .. } => return self.write_state(id, Role::Dialer, *join),
             Purpose::Survey { .. } => empty_state(),
             Purpose::Inspect { required, .. } => reconnect_guard::inspection(*required),
@@ -80,7 +81,7 @@ impl Node {
     }
 
     /// Sends the whole state.
-    fn write_state(&mut self, id: StreamId, role: Role, join: bool) {
+    pub(super) fn write_state(&mut self, id: StreamId, role: Role, join: bool) {
         if self.cx.is_secure(id) {
             self.send_records_first(id);
             let message = self.whole_state(join);
@@ -646,7 +647,8 @@ impl Node {
         let took = self.cx.now.since(stream.begun);
         self.cx.measure(Measure::StateExchange, took.as_secs_f64());
         self.pause_after_exchange(took);
-        let is_stalled = stream.connected && matches!(result, Err(ExchangeError::TimedOut(_)));
+        // The peer's timeout may come first, and then it closes the stream.
+        let is_stalled = stream.connected && result.is_err() && took >= self.cx.config.tcp_timeout / 2;
         self.cx.counters.streams_stalled += u64::from(is_stalled && !stream.is_visit());
         match (&result, op) {
             // The search has its own report of seeds that are absent or in another cluster.
@@ -664,6 +666,7 @@ impl Node {
         let reconnected =
             matches!(stream.purpose, Purpose::PushPull { join: true, op: None }) && result.is_ok();
         if let Some(op) = op {
+            self.advance_join_queue();
             self.join_exchange_over(op, stream.peer, result);
         } else if reconnected {
             // Differs from Serf: it sends no join intent after a reconnect, so peers may keep listing the member as

@@ -97,7 +97,7 @@ async fn follow_seeds(agent: &Agent, settings: &Settings, start_seeds: Vec<Strin
     } else {
         agent.node.set_seeds(names).await;
     }
-    pending().await
+    pending::<()>().await;
 }
 
 /// Tries to join until it succeeds. Returns false after too many attempts.

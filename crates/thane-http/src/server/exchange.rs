@@ -65,19 +65,20 @@ impl Exchange {
     }
 }
 
-/// Whether a client stopped responding, rather than closing its connection. It is an extension of each request that both
-/// writes and asks for an event stream.
+/// Whether a client stopped responding, rather than closing its connection. It is an extension of each request from
+/// another machine that both writes and asks for an event stream.
 #[derive(Debug, Clone, Default)]
 pub struct Silence(Arc<AtomicBool>);
 
 impl Silence {
-    /// Whether the connection has timed out. The client may not know that yet.
+    /// Whether the connection has timed out or was reset. The client may not know that yet.
     pub fn has_ended_connection(&self) -> bool {
         self.0.load(Ordering::Relaxed)
     }
 
     pub(super) fn observe(&self, error: &io::Error) {
-        if !matches!(error.kind(), io::ErrorKind::ConnectionReset | io::ErrorKind::BrokenPipe) {
+        // A broken pipe follows the client's own close. A reset may come from a firewall.
+        if error.kind() != io::ErrorKind::BrokenPipe {
             self.0.store(true, Ordering::Relaxed);
         }
     }

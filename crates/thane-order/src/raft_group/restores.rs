@@ -47,6 +47,14 @@ impl<M: Member> RaftGroup<M> {
             RestoreStep::Part { id, offset, .. } if self.shared.upload().received(id) > offset => {
                 Ok(RestoreReply::Accepted)
             }
+            RestoreStep::Part { offset, bytes, .. }
+                if offset.saturating_add(bytes.len() as u64) > self.capacity() =>
+            {
+                Err(Error::invalid(format!(
+                    "the backup's consistent keys exceed the capacity of {} MiB; run 'thane voters resize' first",
+                    self.capacity() >> 20
+                )))
+            }
             RestoreStep::Part { .. } => Err(self.restore_failure(None)),
             RestoreStep::Commit { id, .. } => {
                 let revision = self.shared.replica.read(|keys| keys.start_of_epoch(id));
@@ -70,13 +78,17 @@ impl<M: Member> RaftGroup<M> {
         }
     }
 
+    fn capacity(&self) -> u64 {
+        self.shared.replica.read(ConsistentStore::bytes_max) as u64
+    }
+
     /// The error for a step that had no effect.
     fn restore_failure(&self, refusal: Option<Why>) -> Error {
         match refusal {
             Some(Why::Full) => Error::overloaded(format!(
                 "the backup and the keys that are held as locks exceed the capacity of {} MiB; release some locks, or \
             run 'thane voters resize'",
-                self.shared.replica.read(ConsistentStore::bytes_max) >> 20
+                self.capacity() >> 20
             )),
             Some(_) => Error::invalid("the backup contains an invalid key"),
             None => Error::conflict(

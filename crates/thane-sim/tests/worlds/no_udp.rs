@@ -88,6 +88,15 @@ fn gossip_reaches_and_leaves_a_member_without_udp() {
 }
 
 #[test]
+fn one_blocked_pair_uses_a_tunnel() {
+    let (mut world, hosts) = cluster(0, 4);
+    world.begin_fault(block_udp(Hosts::Only(vec![hosts[0]]), Hosts::Only(vec![hosts[1]]), true));
+    world.run_for(SECOND * 30);
+    let uses_tunnel = |host: &HostId| world.node(*host).unwrap().counters().packets_tunneled > 0;
+    assert_eq!(hosts.iter().map(uses_tunnel).collect::<Vec<_>>(), [true, true, false, false]);
+}
+
+#[test]
 fn a_cluster_without_udp_spreads_changes_and_detects_failures() {
     for (seed, size) in [(0, 3), (1, 8), (2, 100)] {
         let (mut world, hosts) = cluster(seed, size);

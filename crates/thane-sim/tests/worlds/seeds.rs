@@ -168,6 +168,22 @@ fn a_seed_address_that_another_cluster_has_taken_is_reported_and_not_merged() {
 }
 
 #[test]
+fn the_only_seed_address_may_be_reused_too() {
+    let mut site = Site::new(1);
+    let production = site.add("production", 3);
+    let staging = site.add("staging", 2);
+    site.start(&production, &production[..1]);
+    site.run(30);
+    site.world.crash(production[0], Crash::Machine);
+    site.run(60);
+    site.world.reuse_address(production[0], staging[0]);
+    site.set_seeds(&production, &staging[..1]);
+    site.start(&staging, &staging);
+    site.run(300);
+    site.assert_cluster(&staging);
+}
+
+#[test]
 fn a_seed_that_has_left_is_not_pulled_back() {
     let mut site = Site::new(1);
     let hosts = site.add("n", 4);

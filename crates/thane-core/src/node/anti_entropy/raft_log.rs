@@ -38,9 +38,22 @@ impl Node {
         )))
     }
 
-    fn raft_log(&self) -> Option<RaftLog> {
-        let is_live = |log: &RaftLog| log.voters.iter().any(|name| self.live_entry(name).is_some());
-        self.layers.raft_log().filter(is_live).or_else(|| self.anti_entropy.heard_log.clone().filter(is_live))
+    pub(super) fn raft_log(&self) -> Option<RaftLog> {
+        let mut logs = self.layers.raft_log().into_iter().chain(self.anti_entropy.heard_log.clone());
+        logs.find(|log| log.id != 0 && self.has_live_voter(log))
+    }
+
+    /// Returns this cluster's voters if one of them is alive, even if their log has no identity yet.
+    pub(in crate::node) fn active_voters(&self) -> Vec<String> {
+        self.layers
+            .raft_log()
+            .filter(|log| self.has_live_voter(log))
+            .map(|log| log.voters)
+            .unwrap_or_default()
+    }
+
+    fn has_live_voter(&self, log: &RaftLog) -> bool {
+        log.voters.iter().any(|name| self.live_entry(name).is_some())
     }
 
     fn live_entry(&self, name: &str) -> Option<&Entry> {

@@ -281,6 +281,7 @@ impl FailureDetector {
         let way = if probe.indirect { AnswerWay::Relayed } else { AnswerWay::Direct };
         if probe.indirect || !probe.waited {
             cx.note_answer(&probe.target, probe.sent, way);
+            cx.note_tcp_result(&probe.target, probe.tcp_answered);
         }
         self.ping_had_answer(cx, way == AnswerWay::Direct, &probe.target);
         if way == AnswerWay::Direct {

@@ -11,6 +11,8 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::net::SocketAddr;
 use std::time::Duration;
 
+use thane_wire::stream::StreamError;
+
 use crate::api::notice::{Level, Subsystem};
 use crate::api::output::{ExchangeError, JoinFailure, OpId, Outcome, Output};
 use crate::context::LifeState;
@@ -399,7 +401,14 @@ impl Node {
                 self.seeds.foreign.remove(&addr);
             }
             Some(error) => {
-                if self.seeds.foreign.insert(addr, error.to_string()).is_none() {
+                let error = match error {
+                    ExchangeError::Stream(StreamError::Ended(0)) => {
+                        "it closed the connection without a response, as an agent with another label does"
+                            .to_owned()
+                    }
+                    _ => error.to_string(),
+                };
+                if self.seeds.foreign.insert(addr, error.clone()).is_none() {
                     self.cx.notice(Level::Warn, Subsystem::Serf, "other_cluster", None, || {
                         format!("not merging with the seed {addr}: {error}; if the two clusters should be one, join that address")
                     });
