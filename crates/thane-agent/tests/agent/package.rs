@@ -139,6 +139,56 @@ fn the_unit_gives_only_a_file_from_init_to_its_user() {
     assert_eq!(String::from_utf8_lossy(&output.stdout), expected);
 }
 
+#[test]
+fn the_unit_reloads_only_a_valid_configuration() {
+    let directory = Directory::new("reload");
+    let path = directory.0.to_str().unwrap();
+    let agent = Agent::spawn(&[&format!("-config-dir={path}")]);
+    agent.wait_for("Log data will now stream in");
+    let pid = agent.id().to_string();
+    let arguments = fs::read_to_string(format!("/proc/{pid}/cmdline")).unwrap().replace('\0', " ");
+
+    let unit = packaged("thane.service").replace("\\\n", " ");
+    let start = unit.lines().find_map(|line| line.strip_prefix("ExecStart=")).unwrap();
+    // systemd stops at the first command that fails.
+    let commands: Vec<_> = unit.lines().filter_map(|line| line.strip_prefix("ExecReload=")).collect();
+    let script = commands.join(" && ").replace("kill", "echo");
+    // The agent plays the packaged service, and then a service whose flags were changed.
+    for (expected_start, text, is_valid) in [
+        (arguments.trim_end(), "log_level = 'warn'", true),
+        (arguments.trim_end(), "log_level = 'loud'", false),
+        (arguments.trim_end(), "node_name = 'a'\nvoters = ['a']", false),
+        ("other", "node_name = 'a'\nvoters = ['a']", true),
+        ("other", "log_level =", false),
+    ] {
+        directory.write("thane.toml", text);
+        let script = script
+            .replace("/usr/bin/thane $", concat!(env!("CARGO_BIN_EXE_thane"), " $"))
+            .replace(start, expected_start)
+            .replace("/etc/thane.d", path);
+        let output = Command::new("sh").args(["-c", &script]).env("MAINPID", &pid).output().unwrap();
+        let is_signaled = String::from_utf8_lossy(&output.stdout).contains("-HUP");
+        assert_eq!((output.status.success(), is_signaled), (is_valid, is_valid), "{text}: {output:?}");
+    }
+}
+
+#[test]
+fn dpkg_upgrades_without_a_prompt_and_keeps_the_configuration() {
+    if Command::new("dpkg").arg("--version").output().is_err() {
+        return eprintln!("dpkg is not installed");
+    }
+    let directory = Directory::new("upgrade");
+    let mut script = Command::new("sh");
+    script.arg("tests/agent/upgrade.sh").arg(&directory.0);
+    for (source, destination) in assets() {
+        if destination.starts_with("etc/") || source == "packaging/thane.toml" {
+            script.args([source, destination]);
+        }
+    }
+    let output = script.output().unwrap();
+    assert!(output.status.success(), "{}", String::from_utf8_lossy(&output.stderr));
+}
+
 /// Returns the package's assets as pairs of source and destination.
 fn assets() -> Vec<(String, String)> {
     let manifest = fs::read_to_string("Cargo.toml").unwrap();
