@@ -12,7 +12,7 @@ const SPACES = { key: 'store', consistent: 'consistent' };
  */
 export function editor(app, kind, name, found) {
   const plain = { autocapitalize: 'off', autocomplete: 'off', spellcheck: 'false' };
-  const [key, value] = [h('input', { type: 'text', required: true, ...plain }), h('textarea', { rows: 10, ...plain })];
+  const [key, value] = [h('input', { type: 'text', required: true, ...plain }), h('textarea', plain)];
   [key.value, value.value] = [name, found?.value ?? ''];
   // A text field reports every line ending as LF.
   const text = () => (found?.value.includes('\r\n') ? value.value.replaceAll('\n', '\r\n') : value.value);
@@ -24,10 +24,27 @@ export function editor(app, kind, name, found) {
 export const deletion = (app, kind, name, found) =>
   keyForm(app, kind, found, h('p', {}, 'Delete this key on all members? This cannot be undone.'), 'Delete', () => ({ key: name, delete: true }));
 
+/** Returns the syntax error, or nothing if `text` is valid JSON. */
+function jsonError(text) {
+  try {
+    JSON.parse(text);
+  } catch (error) {
+    return String(error);
+  }
+}
+
 function keyForm(app, kind, found, fields, verb, describe) {
+  const next = `Nothing was saved. Choose ${verb} again to proceed anyway.`;
   let seen = found;
+  /** The invalid JSON that the user has been warned about. */
+  let warned;
   return app.makeForm(fields, verb, async () => {
     const change = describe();
+    const error = !change.delete && !jsonError(seen?.value) && jsonError(change.value);
+    if (error && warned !== change.value) {
+      warned = change.value;
+      return [`The current value is valid JSON, but the new value is not. ${next}`, h('pre', {}, error)];
+    }
     const keys = [{ ...change, cas: seen?.version ?? '0', flags: (seen ?? found)?.flags }];
     const refused = await app.change('POST', 'thane/replace-keys', { space: SPACES[kind], keys });
     if (!refused) return app.go({ show: change.delete ? '' : `${kind}/${change.key}` });
@@ -38,7 +55,6 @@ function keyForm(app, kind, found, fields, verb, describe) {
     if (now?.session || (now?.fixed && !change.delete)) return `Another client has changed this key, and ${now.fixed}. Nothing was saved.`;
     // The user now sees the other change, so the next attempt may replace it.
     seen = now;
-    const next = `Nothing was saved. Choose ${verb} again to proceed anyway.`;
     return now ? [`Another client has changed this key. ${next} Its value is now:`, h('pre', {}, now.value)] : `Another client has deleted this key. ${next}`;
   });
 }

@@ -223,6 +223,9 @@ fn the_locks_view_shows_holders_waiters_and_stale_data_as_text() {
     }
     let _waiter = lock(&viewer);
     says(&mut browser, "(document.querySelector('.locks ol')?.textContent ?? '')", "viewer");
+    browser.js("location.hash = '#/members'");
+    let marked = "[...document.querySelectorAll('.role')].map((it) => it.parentNode.textContent).join()";
+    browser.wait(&format!("{marked} === 'voter voter'"), MAIN);
     browser.js("location.hash = '#/map'");
     says(&mut browser, MAIN, "consistent keys");
     browser.js("location.hash = '#/store?prefix=config/&show=consistent/config/motd'");

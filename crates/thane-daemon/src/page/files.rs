@@ -180,7 +180,7 @@ mod tests {
         served.sort_unstable();
         assert_eq!(served, found);
         let bytes: usize = FILES.iter().map(|file| file.compressed().len()).sum();
-        assert!(bytes < 45_000, "the page has {bytes} bytes");
+        assert!(bytes < 46_000, "the page has {bytes} bytes");
         let text = "/* a\n b */\n  /** @type {X} */ (x)\n // c\n /** d */\n'// e'";
         assert_eq!(slim(text), "/** @type {X} */ (x)\n'// e'");
     }

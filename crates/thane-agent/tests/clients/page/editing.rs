@@ -81,6 +81,7 @@ fn keys_are_edited_with_compare_and_set_on_a_narrow_screen() {
         says(&mut browser, SIDE, "because it is not text");
         assert_eq!(buttons(&mut browser), "Close,Delete,New key,New key");
         edit_during_another_change(&mut browser, place, &keys, &axe);
+        replace_json(&mut browser, place, &keys);
         create_and_delete(&mut browser, place, &keys);
     }
     // The page may still be reloading a key when the key is deleted.
@@ -112,6 +113,32 @@ fn edit_during_another_change(browser: &mut Browser, place: &str, keys: &Keys<'_
     click(browser, "aside", "Save");
     says(browser, SIDE, "Command line");
     assert_eq!(keys.export("app/db/")["value"], "mine");
+}
+
+fn replace_json(browser: &mut Browser, place: &str, keys: &Keys<'_>) {
+    keys.run(&["put", "app/json", "[1]"]);
+    click(browser, place, "json");
+    says(browser, SIDE, "[1]");
+    click(browser, "aside", "Edit");
+    enter(browser, "textarea", "[2]");
+    browser.look(1280, 800, false);
+    let field = "document.querySelector('textarea')";
+    browser.wait(&format!("{field}.offsetWidth > 700 && {field}.offsetHeight > 350"), SIDE);
+    browser.look(400, 800, false);
+    click(browser, "aside", "Save");
+    says(browser, SIDE, "Command line");
+
+    click(browser, "aside", "Edit");
+    // A warning applies only to the text that caused it.
+    for text in ["[3", "[3,"] {
+        enter(browser, "textarea", text);
+        click(browser, "aside", "Save");
+        says(browser, SIDE, "The current value is valid JSON");
+        assert_eq!(keys.export("app/json")["value"], "[2]");
+    }
+    click(browser, "aside", "Save");
+    says(browser, SIDE, "Command line");
+    assert_eq!(keys.export("app/json")["value"], "[3,");
 }
 
 fn create_and_delete(browser: &mut Browser, place: &str, keys: &Keys<'_>) {
