@@ -6,6 +6,10 @@ import (
 	"context"
 	"errors"
 	"fmt"
+	"net/http"
+	"net/http/httptest"
+	"net/http/httputil"
+	"net/url"
 	"os"
 	"path/filepath"
 	"strings"
@@ -153,7 +157,11 @@ func TestKeysAreTheOnesThatTheCommandUses(t *testing.T) {
 	settle()
 	const rules = readNodes + `key_prefix "cli/" { policy = "read" }`
 	stored := initCluster(t.TempDir(), "s")[0]
-	stored.flags = append(stored.flags, "-kv=store")
+	// With http_kv, Consul clients get the consistent keys, but the command stays on the store.
+	file := filepath.Join(stored.directory, "../prod/s.toml")
+	before, after, found := strings.Cut(string(must(os.ReadFile(file))), `kv = "consistent"`)
+	equal(t, found, true)
+	check(os.WriteFile(file, []byte(before+`http_kv = "order"`+after), 0o600))
 	stored.start()
 	defer stored.kill()
 	tokens := map[*agent][]string{dev: {""}, a: {a.token, createToken("cli", rules, a)}, stored: {createToken("cli", rules, stored)}}
@@ -166,6 +174,21 @@ func TestKeysAreTheOnesThatTheCommandUses(t *testing.T) {
 			equal(t, string(change.Value), "blue")
 			equal(t, list(keys, "cli/"), []thane.Entry{change.Entry})
 		}
+	}
+}
+
+func TestKeysAreInferredIfTheAgentDoesNotReportThem(t *testing.T) {
+	settle()
+	for _, agent := range []*agent{dev, a} {
+		proxy := httputil.NewSingleHostReverseProxy(must(url.Parse(agent.url())))
+		proxy.Transport = &http.Transport{TLSClientConfig: agent.config("").TLS}
+		routes := http.NewServeMux()
+		routes.Handle("/", proxy)
+		routes.Handle("/v1/thane/key-spaces", http.NotFoundHandler())
+		older := httptest.NewServer(routes)
+		defer older.Close()
+		agent.put("inferred", "1")
+		equal(t, len(list(must(thane.New(thane.Config{Address: older.URL, Token: agent.token})).Keys, "inferred")), 1)
 	}
 }
 
@@ -259,6 +282,26 @@ func TestAWatchReportsWhatChangedWhileItsAgentWasDown(t *testing.T) {
 		equal(t, got, map[string]string{"w/same": "old false", "w/changed": "new false", "w/deleted": " true"})
 		remove(space.near, "w/same")
 		equal(t, receive(t, changes), thane.Change{Entry: thane.Entry{Key: "w/same"}, Deleted: true})
+	}
+}
+
+func TestABatchIsPublishedInOrderUnlessItIsTooLarge(t *testing.T) {
+	settle()
+	mebibyte := make([]byte, 1<<20)
+	var tooMany [][]byte
+	for len(tooMany) < 6 {
+		tooMany = append(tooMany, mebibyte)
+	}
+	for _, agent := range []*agent{dev, a} {
+		check(agent.CreateTopic(ctx, "batch", nil))
+		check(agent.PublishMany(ctx, "batch", nil))
+		for problem, batch := range map[string][][]byte{"fewer messages": tooMany, "1048577 bytes": {nil, append(mebibyte, 0)}} {
+			var failure *thane.Error
+			equal(t, errors.As(agent.PublishMany(ctx, "batch", batch), &failure), true)
+			equal(t, []any{failure.Kind, strings.Contains(failure.Message, problem)}, []any{"invalid", true})
+		}
+		check(agent.PublishMany(ctx, "batch", [][]byte{[]byte("1"), nil, {0xff}}))
+		equal(t, payloads(read(t, agent.Client, "batch", thane.SubscribeOptions{}, 3)), "1\xff")
 	}
 }
 

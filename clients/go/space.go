@@ -62,8 +62,24 @@ func (c *Client) agentSpace(ctx context.Context) (space, error) {
 	return chosen, err
 }
 
-// readSetting infers the setting, which no public route reports.
 func (c *Client) readSetting(ctx context.Context) (space, error) {
+	var spaces struct{ Default string }
+	err := c.call(ctx, request{method: http.MethodGet, path: "key-spaces", timeout: silenceMax}, &spaces)
+	var failure *Error
+	switch {
+	case errors.As(err, &failure) && failure.Kind == "invalid": // The kind of a 404 for an unknown route.
+		return c.inferSetting(ctx)
+	case err != nil:
+		return "", err
+	case spaces.Default == "store":
+		return storeSpace, nil
+	default:
+		return consistentSpace, nil
+	}
+}
+
+// inferSetting is the fallback for agents without the key-spaces route, such as 0.1.1.
+func (c *Client) inferSetting(ctx context.Context) (space, error) {
 	// Consul's sessions exist only if /v1/kv has the consistent keys. This request needs no permission and no quorum.
 	err := c.call(ctx, request{method: http.MethodGet, path: "/v1/session/info/", timeout: silenceMax}, nil)
 	var failure *Error

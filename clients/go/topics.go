@@ -2,11 +2,16 @@ package thane
 
 import (
 	"context"
+	"encoding/base64"
+	"encoding/json"
 	"errors"
 	"fmt"
 	"net/http"
 	"net/url"
 )
+
+// bodyBytesMax is the maximum size of a request body that the agent accepts.
+const bodyBytesMax = 8 << 20
 
 // Message is a message from a topic.
 type Message struct {
@@ -55,6 +60,31 @@ func (c *Client) CreateTopic(ctx context.Context, topic string, settings map[str
 // Publish publishes a message to an existing topic. Repeating the call after [ErrInDoubt] may duplicate the message.
 func (c *Client) Publish(ctx context.Context, topic string, payload []byte) error {
 	return c.call(ctx, request{method: http.MethodPost, path: messagesPath(topic), body: payload}, nil)
+}
+
+// PublishMany publishes messages to an existing topic, in order and in one request. An empty list sends nothing.
+//
+// The request may have 8 MiB, which is just under 6 MiB of large payloads. If it is larger, PublishMany fails and publishes
+// nothing. After [ErrInDoubt], any number of the messages may have been published.
+func (c *Client) PublishMany(ctx context.Context, topic string, payloads [][]byte) error {
+	if len(payloads) == 0 {
+		return nil
+	}
+	documents := make([]struct {
+		Base64 string `json:"base64"`
+	}, len(payloads))
+	for i, payload := range payloads {
+		documents[i].Base64 = base64.StdEncoding.EncodeToString(payload)
+	}
+	body, err := json.Marshal(documents)
+	if err != nil {
+		return err
+	}
+	// The agent may close the connection before it has read a larger body, which would leave the write in doubt.
+	if len(body) > bodyBytesMax {
+		return invalid(fmt.Sprintf("the request has %d bytes, but the maximum is %d: publish fewer messages per call", len(body), bodyBytesMax))
+	}
+	return c.call(ctx, request{method: http.MethodPost, path: messagesPath(topic), body: body, isJSON: true}, nil)
 }
 
 // Subscribe calls handle for each message of a topic. If the topic does not exist, Subscribe waits for it. A message is

@@ -67,6 +67,8 @@ type request struct {
 	path  string
 	query url.Values
 	body  []byte
+	// isJSON marks the body as JSON, for routes that also accept raw bytes.
+	isJSON bool
 	// timeout applies in addition to the context, unless it is zero.
 	timeout time.Duration
 }
@@ -140,6 +142,9 @@ func (c *Client) send(ctx context.Context, r request, accept string) (*http.Resp
 		return nil, err
 	}
 	outgoing.Header.Set("Accept", accept)
+	if r.isJSON {
+		outgoing.Header.Set("Content-Type", "application/json")
+	}
 	if c.token != "" {
 		outgoing.Header.Set("Authorization", "Bearer "+c.token)
 	}

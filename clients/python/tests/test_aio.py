@@ -41,6 +41,13 @@ class Asyncio(ClusterTest):
         self.assertEqual({entry.key: entry.value for entry in entries if entry}, values)
 
     @on_both_agents
+    async def test_a_batch_is_published(self, agent: Agent, client: aio.Client) -> None:
+        await client.create_topic("aio-batch")
+        await client.publish_many("aio-batch", ["1", "2"])
+        async with client.subscribe("aio-batch") as messages:
+            self.assertEqual([(await anext(messages)).payload for _ in range(2)], [b"1", b"2"])
+
+    @on_both_agents
     async def test_canceled_reads_lose_nothing(self, agent: Agent, client: aio.Client) -> None:
         await client.create_topic("canceled")
         subscription = client.subscribe("canceled", start="now", cursor_file=agent.directory / "canceled.cursor")

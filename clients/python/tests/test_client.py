@@ -52,6 +52,7 @@ from thane import (
     ThaneError,
     UnavailableError,
 )
+from thane._transport import Query, Transport
 
 READ_NODES = 'node_prefix "" { policy = "read" }\n'
 
@@ -281,7 +282,10 @@ class Keys(ClusterTest):
         rules = READ_NODES + 'key_prefix "cli/" { policy = "read" }'
         stored = Cluster("s")
         self.addCleanup(stored.stop)
-        stored.agents[0].flags.append("-kv=store")
+        # With http_kv, Consul clients get the consistent keys, but the command stays on the store.
+        file = stored.files / "s.toml"
+        before, after = file.read_text().split('kv = "consistent"')
+        file.write_text(f'{before}http_kv = "order"{after}')
         stored.start()
         cases = [(dev, ""), (a, ""), (a, cluster.create_token("cli", rules))]
         cases.append((stored.agents[0], stored.create_token("cli", rules)))
@@ -293,6 +297,17 @@ class Keys(ClusterTest):
                 [Change(it.key, it.value, it.version) for it in retry(keys.list) if it.key == "cli/color"], [change]
             )
             self.assertEqual(change.value, b"blue")
+
+    def test_keys_are_inferred_if_the_agent_does_not_report_them(self) -> None:
+        call = Transport.call
+
+        def without_route(transport: Transport, method: str, path: str, query: Query | None = None) -> object:
+            return call(transport, method, path.replace("key-spaces", "unknown-route"), query)
+
+        for agent in [dev, a]:
+            retry(partial(agent.run, "kv", "put", "inferred", "1"))
+            with mock.patch.object(Transport, "call", without_route):
+                self.assertTrue(retry(partial(agent.connect().keys.get, "inferred")))
 
     def test_kv_is_the_store_and_warns_once_if_the_agent_uses_the_consistent_keys(self) -> None:
         for agent, warnings in [(dev, 0), (a, 1)]:
@@ -379,6 +394,18 @@ class Keys(ClusterTest):
 
 
 class Topics(ClusterTest):
+    def test_a_batch_is_published_in_order_unless_it_is_too_large(self) -> None:
+        for client in [dev.client, a.client]:
+            client.create_topic("batch")
+            client.publish_many("batch", [])
+            self.assertRaises(TypeError, client.publish_many, "batch", "text")
+            for problem, sizes in [("fewer messages", [2**20] * 6), ("1048577 bytes", [0, 2**20 + 1])]:
+                with self.assertRaisesRegex(ThaneError, problem) as failure:
+                    client.publish_many("batch", map(bytes, sizes))
+                self.assertEqual(failure.exception.kind, "invalid")
+            client.publish_many("batch", ["1", b"", b"\xff"])
+            self.assertEqual(payloads(take(client.subscribe("batch"), 3).result()), [b"1", b"", b"\xff"])
+
     def test_a_subscription_survives_the_death_of_its_agent(self) -> None:
         gaps: list[Gap] = []
         messages = a.client.subscribe("killed", start="now", on_gap=gaps.append)

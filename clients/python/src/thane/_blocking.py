@@ -209,6 +209,7 @@ class Client(_Wrapper[_client.Client]):
     transact = _request(_client.Client.transact)
     create_topic = _request(_client.Client.create_topic)
     publish = _request(_client.Client.publish)
+    publish_many = _request(_client.Client.publish_many)
     subscribe = _stream(_client.Client.subscribe)
     lock = _adapt(_client.Client.lock, lambda opening: Lock(complete(opening)))
     holder = _request(_client.Client.holder)

@@ -16,7 +16,7 @@ from ._runtime import Asyncio, Runtime
 from ._services import Services
 from ._settings import Settings
 from ._streams import Stream, Watch
-from ._topics import Gap, Message, Subscription, log_gap
+from ._topics import Gap, Message, Subscription, log_gap, publish_many
 from ._transport import Transport, escape, to_bytes
 
 
@@ -96,6 +96,14 @@ class Client:
     async def publish(self, topic: str, payload: bytes | str) -> None:
         """Publish a message to an existing topic. Repeating the call after an `InDoubtError` may duplicate it."""
         await self._transport.call("POST", f"topics/{escape(topic)}/messages", body=to_bytes(payload))
+
+    async def publish_many(self, topic: str, payloads: Iterable[bytes | str]) -> None:
+        """Publish messages to an existing topic, in order and in one request. An empty list sends nothing.
+
+        The request may have 8 MiB, which is just under 6 MiB of large payloads. If it is larger, raise `ThaneError` and
+        publish nothing. After an `InDoubtError`, any number of the messages may have been published.
+        """
+        await publish_many(self._transport, topic, payloads)
 
     def subscribe(
         self,

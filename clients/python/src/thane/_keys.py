@@ -169,7 +169,16 @@ class KeySetting:
 
 
 async def _read_setting(transport: Transport) -> str:
-    """Infer the setting, which no public route reports."""
+    try:
+        return STORE if (await transport.call("GET", "key-spaces"))["default"] == "store" else CONSISTENT
+    except ThaneError as error:
+        if error.kind != "invalid":  # The kind of a 404 for an unknown route.
+            raise
+    return await _infer_setting(transport)
+
+
+async def _infer_setting(transport: Transport) -> str:
+    """The fallback for agents without the key-spaces route, such as 0.1.1."""
     # Consul's sessions exist only if /v1/kv has the consistent keys. This request needs no permission and no quorum.
     try:
         await transport.call("GET", "/v1/session/info/")

@@ -1,19 +1,23 @@
-"""Subscriptions.
+"""Batches of messages, and subscriptions.
 
 A subscription uses long polls instead of a stream: only their responses carry error kinds, and the note that says a
 cursor could not be resumed exactly.
 """
 
-from base64 import b64decode
+import json
+from base64 import b64decode, b64encode
 from collections import deque
-from collections.abc import Callable
+from collections.abc import Callable, Iterable
 from dataclasses import dataclass
 from typing import Any
 
 from ._cursor import Position
 from ._errors import NotFoundError, ThaneError, UnavailableError
 from ._streams import Stream
-from ._transport import LONG_POLL, Backoff, Transport, duration, escape, log
+from ._transport import LONG_POLL, Backoff, JSONBody, Transport, duration, escape, log, to_bytes
+
+# Maximum size of a request body that the agent accepts.
+_BODY_BYTES_MAX = 8 << 20
 
 
 @dataclass(frozen=True)
@@ -43,6 +47,19 @@ class Gap:
     reason: str
     missing: int
     detail: str
+
+
+async def publish_many(transport: Transport, topic: str, payloads: Iterable[bytes | str]) -> None:
+    if isinstance(payloads, str):
+        raise TypeError("expected a list of payloads, not str: use publish for one message")
+    documents = [{"base64": b64encode(to_bytes(payload)).decode()} for payload in payloads]
+    body = JSONBody(json.dumps(documents, separators=(",", ":")).encode())
+    # The agent may close the connection before it has read a larger body, which would leave the write in doubt.
+    if len(body) > _BODY_BYTES_MAX:
+        problem = f"the request has {len(body)} bytes, but the maximum is {_BODY_BYTES_MAX}"
+        raise ThaneError(f"{problem}: publish fewer messages per call", "invalid")
+    if documents:
+        await transport.call("POST", f"topics/{escape(topic)}/messages", body=body)
 
 
 def log_gap(gap: Gap) -> None:

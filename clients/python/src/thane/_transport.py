@@ -47,6 +47,10 @@ def to_bytes(value: bytes | str) -> bytes:
         raise TypeError(f"expected str or bytes, not {type(value).__name__}") from None
 
 
+class JSONBody(bytes):
+    """A body that is marked as JSON, for routes that also accept raw bytes."""
+
+
 class Backoff:
     """Delays that double up to a maximum. They have jitter, so that clients do not all return together."""
 
@@ -154,6 +158,8 @@ class Transport:
         parameters = urlencode({name: value for name, value in query.items() if value is not None}, doseq=True)
         target = f"{path if is_consul else '/v1/thane/' + path}?{parameters}"
         headers = {"Host": self.settings.authority, "Accept": accept}
+        if isinstance(body, JSONBody):
+            headers["Content-Type"] = "application/json"
         if self.settings.token:
             headers["Authorization"] = f"Bearer {self.settings.token}"
 
