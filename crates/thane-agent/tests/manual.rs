@@ -435,7 +435,8 @@ fn with_scripts(session: &mut Session, flags: &str) {
     }
     let agent = format!("thane agent -node=a -bind={} -tag role=web {flags} &\nsleep 1", session.host);
     let mut ready = as_script(&[agent]);
-    ready.push_str("until thane topics create deploys; do sleep 0.1; done\ntouch ready\nfollow &\nwait\n");
+    ready.push_str("until thane topics create deploys; do sleep 0.1; done\ntouch ready\nfollow &\n");
+    ready.push_str("thane subscribe deploys -reconnect -from=oldest > printed &\nwait\n");
     session.start(&ready);
     let ready = session.folder.join("ready");
     wait_for("an agent with a topic", || ready.exists().then_some(()).ok_or_else(|| session.log()));
@@ -477,6 +478,10 @@ fn a_subscriber_gets_each_message_over_restarts_of_its_agent() {
     });
     publish("three");
     handled("one\ntwo\nthree\n");
+    wait_for("the subscriber that reconnects", || {
+        let found = fs::read_to_string(session.folder.join("printed")).unwrap_or_default();
+        if found == "one\ntwo\nthree\n" { Ok(()) } else { Err(format!("{found:?}: {}", session.log())) }
+    });
 }
 
 #[test]

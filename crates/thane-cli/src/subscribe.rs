@@ -8,19 +8,21 @@ use std::time::{Duration, Instant};
 use thane::ErrorCode;
 use thane::files::Claim;
 use thane::topics::PortableCursor;
-use thane_api::client::Client;
+use thane_api::client::{Client, ConnectError, RpcError};
 use thane_api::documents::topics::MessageDocument;
 use thane_term::exit::Exit;
 use thane_term::goflags::{FlagSet, Parsed};
 use thane_term::output::{Failure, Output, complain};
 use thane_wire::rpc::{Message, ReadTopic};
 
-use super::connection::{connect, failed, with_connection};
+use super::connection::{connect, failed, try_connect, with_connection};
 use super::encoding::{Format, as_json_line};
 use super::interrupt::when_interrupted;
+use super::signed_change::warn;
 
 /// How long one request waits for a message.
 const WAIT: Duration = Duration::from_secs(5);
+const RETRY_PAUSE: Duration = Duration::from_millis(500);
 
 pub fn flags() -> FlagSet {
     with_connection(FlagSet::new(
@@ -31,6 +33,7 @@ pub fn flags() -> FlagSet {
     .mixed()
     .string("from", "now", "Where to start: now, oldest, or a cursor from the output of -format=json.")
     .string("cursor-file", "", "Save the position in this file, and resume from it on the next run.")
+    .bool("reconnect", false, "Wait for the agent and the topic if they are unavailable, and resume after the last message.")
     .bool("portable", false, "With -format=json: print longer cursors that are also exact on other agents. Release 6973862 cannot read \
          them.")
     .int("count", 0, "Exit after this many messages; 0 means no limit.")
@@ -39,7 +42,7 @@ pub fn flags() -> FlagSet {
     .string("format", "text", "Output format: text, or json (one document per line).")
     .example("thane subscribe deploys")
     .example("thane subscribe deploys -from=oldest -count=1 -timeout=10s")
-    .example("thane subscribe deploys -cursor-file=/var/lib/app/deploys | ./deploy.sh")
+    .example("thane subscribe deploys -reconnect -cursor-file=/var/lib/app/deploys | ./deploy.sh")
 }
 
 pub fn run(parsed: &Parsed, output: &mut Output) -> Result<(), Failure> {
@@ -53,16 +56,22 @@ pub fn run(parsed: &Parsed, output: &mut Output) -> Result<(), Failure> {
     let saved_cursor = file.map(saved_cursor).transpose()?.flatten();
     let mut is_saved = saved_cursor.is_some();
     let mut from = saved_cursor.unwrap_or_else(|| parsed.string("from").to_owned());
-    let mut client = connect(parsed)?;
+    let reconnects = parsed.bool("reconnect");
+    if reconnects && parsed.bool("until-now") {
+        return Err(Failure::Usage("-reconnect and -until-now cannot be used together."));
+    }
+    let mut client = if reconnects { None } else { Some(connect(parsed)?) };
+    let mut is_waiting = false;
     when_interrupted(Exit::Success, None);
     let (mut shown, mut last) = (0, Instant::now());
     let shows_portable = parsed.bool("portable");
-    let is_portable = shows_portable || file.is_some();
+    let is_portable = shows_portable || file.is_some() || reconnects;
     let ends = parsed.bool("until-now");
-    let end = if ends { Some(latest(&mut client, topic)?) } else { None };
+    let end = client.as_mut().filter(|_| ends).map(|client| latest(client, topic)).transpose()?;
     loop {
         let left = match timeout {
-            _ if ends => Duration::ZERO,
+            // "now" must become a cursor before the connection can break.
+            _ if ends || reconnects && from == "now" => Duration::ZERO,
             Some(timeout) => timeout.saturating_sub(last.elapsed()).min(WAIT),
             None => WAIT,
         };
@@ -74,15 +83,35 @@ pub fn run(parsed: &Parsed, output: &mut Output) -> Result<(), Failure> {
             catches_up: false,
             portable: is_portable,
         };
-        let mut part = match client.call(&read) {
+        let response = match &mut client {
+            Some(client) => client.call(&read),
+            None => reconnect(parsed).and_then(|connected| client.insert(connected).call(&read)),
+        };
+        let mut part = match response {
             Ok(part) => part,
             Err(error) if error.code() == Some(ErrorCode::InvalidCursor) && has_vector(&from) => {
                 // Agents from earlier releases use only the time in the cursor.
                 from = without_vector(&from);
                 continue;
             }
+            Err(error)
+                if reconnects
+                    && may_pass(&error)
+                    && timeout.is_none_or(|timeout| last.elapsed() < timeout) =>
+            {
+                if output.is_closed() {
+                    return Err(Failure::OutputClosed);
+                }
+                if !std::mem::replace(&mut is_waiting, true) {
+                    warn(&format!("cannot read the topic: {error}; trying again"));
+                }
+                client = None;
+                std::thread::sleep(RETRY_PAUSE);
+                continue;
+            }
             Err(error) => return Err(failed("reading the topic", &error)),
         };
+        is_waiting = false;
         if !part.note.is_empty() {
             complain(&format!("Note: {}.\n", part.note));
         }
@@ -120,6 +149,24 @@ pub fn run(parsed: &Parsed, output: &mut Output) -> Result<(), Failure> {
                 parsed.duration("timeout")
             )));
         }
+    }
+}
+
+fn reconnect(parsed: &Parsed) -> Result<Client, RpcError> {
+    try_connect(parsed).map_err(|error| match error {
+        ConnectError::Dial(reason) => RpcError::Io(reason.to_string()),
+        ConnectError::Refused(error) => RpcError::Agent(error),
+        ConnectError::Lost(error) => error,
+    })
+}
+
+/// Whether waiting may help. An agent that has lost its data does not know the topic until it has rejoined.
+fn may_pass(error: &RpcError) -> bool {
+    use thane::ErrorKind::{NotFound, Overloaded, Unavailable, Unreachable};
+    match error {
+        RpcError::Agent(error) => matches!(error.kind(), NotFound | Overloaded | Unavailable | Unreachable),
+        RpcError::Closed | RpcError::Silent(_) | RpcError::Io(_) => true,
+        RpcError::Malformed(_) | RpcError::Unexpected => false,
     }
 }
 

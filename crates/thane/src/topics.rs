@@ -24,6 +24,7 @@
 
 #[doc(hidden)]
 pub mod authority;
+mod combining;
 mod history;
 mod notifications;
 mod orderer;
@@ -85,6 +86,7 @@ const CREATE_WAIT_MAX: Duration = Duration::from_secs(16);
 struct Shared {
     /// The FIFO queue of callers that are waiting until gossip can absorb more messages.
     turn: Mutex<()>,
+    queues: combining::Queues,
     /// See [`Node::track_highest_revision`].
     highest_revision: OnceLock<Box<dyn Fn() -> u64 + Send + Sync>>,
 }
@@ -398,15 +400,16 @@ impl Topic {
     /// Publishes directly or through the voters, as the topic requires.
     async fn route(&self, key: Option<Bytes>, payloads: Vec<Bytes>) -> Result<Published, CommandError> {
         self.node.ensure_admitted()?;
+        if payloads.is_empty() {
+            return Err(self.node.layer_error(Error::invalid("there is no message to publish")));
+        }
         if self.node.feature::<Orderer>().orders(&self.name)
             && let Some(outcome) = self.order(key.clone(), payloads.clone()).await
         {
             return outcome;
         }
         self.node.feature::<Notifications>().pacer.expedite();
-        let send = || async { Some(self.send(self.publish_command(payloads.clone())).await) };
-        let sent = self.node.in_turn(&self.node.feature::<Shared>().turn, send).await;
-        if let Some(published) = sent.unwrap_or(Err(CommandError::Stopped))? {
+        if let Some(published) = self.send_combined(payloads.clone()).await? {
             return Ok(published);
         }
         self.node.feature::<Orderer>().note(&self.name, true);
