@@ -103,7 +103,10 @@ const CLIENTS: [Client; 13] = [
     Client {
         name: "promtool",
         source: Source::InDebian("prometheus"),
-        tests: &["alerts::promtool_accepts_the_alert_rules_and_the_metrics"],
+        tests: &[
+            "alerts::promtool_accepts_the_alert_rules_and_the_metrics",
+            "alerts::a_healthy_cluster_from_init_fires_no_alert",
+        ],
     },
     Client {
         name: "nomad",

@@ -157,6 +157,11 @@ fn members_stay_out_of_the_voters_while_hosts_are_added_and_wiped() {
 }
 
 #[test]
+fn a_cluster_lives_through_two_years_of_absences_losses_and_replacements() {
+    on_hosts("years", include_str!("init/years.sh"));
+}
+
+#[test]
 fn the_files_are_private_and_only_env_has_the_administrators_token() {
     let directory = Directory::new("files");
     let answer = directory.init(&["-voters=a,b", "-voters=c"]);

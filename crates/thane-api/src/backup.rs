@@ -44,6 +44,8 @@ pub struct Backup {
     pub queries: Option<Vec<StoreKey>>,
     /// The signed policies, tokens and revocations.
     pub operator: Option<Vec<thane::access::Record>>,
+    /// The members that have been admitted and not removed, which belong to the section `operator`.
+    pub members: Vec<thane::identity::Admitted>,
     pub histories: Histories,
 }
 

@@ -4,6 +4,7 @@
 
 mod cells;
 mod dial;
+pub mod host_token;
 
 use std::collections::{BTreeMap, VecDeque};
 use std::io::{self, Read as _, Write as _};
@@ -11,13 +12,14 @@ use std::mem::MaybeUninit;
 use std::time::{Duration, Instant};
 
 use socket2::Socket;
+use thane::access::OperatorKey;
 use thane::{ErrorCode, ErrorKind, MemberFilter};
 use thane_term::hostport;
 use thane_wire::DecodeError;
 use thane_wire::coordinate::Coordinate;
 use thane_wire::rpc::{
-    Command, Incoming, KeyReply, Member, MemberList, Query, Record, Request, Response, ResponseBody,
-    ResponseDecoder, RpcCommand, Stats, TimeoutClass, encode_typed_handshake,
+    Command, Incoming, KeyReply, LoginOffer, Member, MemberList, Query, Record, Request, Response,
+    ResponseBody, ResponseDecoder, RpcCommand, Stats, TimeoutClass, encode_typed_handshake,
 };
 use thiserror::Error;
 
@@ -104,6 +106,7 @@ pub struct Client {
     answer_timeout: Duration,
     /// The cell that executes the commands, or `None` for the agent itself.
     cell: Option<String>,
+    login_offer: LoginOffer,
 }
 
 impl Client {
@@ -121,7 +124,8 @@ impl Client {
         let prepared = stream.set_write_timeout(Some(WRITE_TIMEOUT));
         prepared.map_err(|error| ConnectError::Lost(RpcError::io(&error)))?;
         let (decoder, pending) = (ResponseDecoder::new(), VecDeque::new());
-        let mut client = Self { stream, decoder, seq: 0, pending, answer_timeout, cell: None };
+        let login_offer = LoginOffer::default();
+        let mut client = Self { stream, decoder, seq: 0, pending, answer_timeout, cell: None, login_offer };
         client.greet(token).map_err(|error| match error {
             RpcError::Agent(error) => ConnectError::Refused(error),
             other => ConnectError::Lost(other),
@@ -143,10 +147,18 @@ impl Client {
     fn greet(&mut self, token: &str) -> Result<(), RpcError> {
         let response = self.exchange(Command::Handshake, encode_typed_handshake, TimeoutClass::Short)?;
         self.body_of(response)?;
-        if !token.is_empty() {
-            self.ask(&Request::Auth { key: token.to_owned() }, TimeoutClass::Short)?;
-        }
-        Ok(())
+        self.login_offer = self.decoder.login_offer().clone();
+        if token.is_empty() { Ok(()) } else { self.authenticate(token.to_owned()) }
+    }
+
+    fn authenticate(&mut self, key: String) -> Result<(), RpcError> {
+        self.ask(&Request::Auth { key }, TimeoutClass::Short).map(drop)
+    }
+
+    /// Authenticates as an administrator with the operator key. Returns whether the agent has accepted that.
+    pub fn log_in_with(&mut self, key: &OperatorKey) -> bool {
+        let challenge = &self.login_offer.challenge;
+        !challenge.is_empty() && self.authenticate(key.login(challenge)).is_ok()
     }
 
     /// Sends a user event to the cluster.

@@ -1,10 +1,13 @@
-//! Settings and file permissions that leave an agent open to others. The agent logs them at startup, and `doctor`
+//! Settings and files that leave an agent open to others, or that do not work as the operator intends. The agent logs them at startup, and `doctor`
 //! reports them until they are fixed.
 
 use std::net::{IpAddr, SocketAddr};
 use std::path::PathBuf;
+use std::time::SystemTime;
 
 use thane_term::secret_files::is_readable_by_others;
+
+use crate::expiry;
 
 /// The settings that decide who can reach an agent.
 #[derive(Debug, Clone, Default)]
@@ -21,6 +24,9 @@ pub struct Surface {
     pub secret_files: Vec<PathBuf>,
     /// Descriptions of the protective Consul settings that the agent ignores.
     pub lost_protections: Vec<String>,
+    /// The settings that lose to a file from `thane init`.
+    pub overrides: Vec<Exposure>,
+    pub tls: Option<thane_http::Tls>,
 }
 
 /// One way in which an agent is exposed.
@@ -38,7 +44,11 @@ impl Exposure {
     pub const SECRET_READABLE: &str = "secret-readable";
     pub const HTTP_OPEN: &str = "http-open";
     pub const CONSUL_IGNORED: &str = "consul-config-ignored";
-    pub const KINDS: [&str; 6] = [
+    pub const OVERRIDDEN: &str = "setting-overridden";
+    pub const CERTIFICATE: &str = "certificate-expiring";
+    pub const KINDS: [&str; 8] = [
+        Self::OVERRIDDEN,
+        Self::CERTIFICATE,
         Self::RPC_OPEN,
         Self::RPC_PLAINTEXT,
         Self::HTTP_OPEN,
@@ -50,6 +60,17 @@ impl Exposure {
     /// Advice for a Consul agent's configuration in the agent's own configuration directory.
     pub const CONSUL_REMEDY: &str = "Move the file to another directory, and translate it with \
         'thane migrate consul-config -out=DIR PATH'.";
+
+    /// Reports a certificate that has expired, or soon will.
+    pub fn of_certificate(tls: &thane_http::Tls) -> Option<Self> {
+        let now = SystemTime::now();
+        let end = tls.validity().filter(|validity| expiry::is_due(validity, now))?.end;
+        Some(Self {
+            kind: Self::CERTIFICATE,
+            what: format!("the HTTPS certificate {}", expiry::describe(end, now)),
+            remedy: "Renew the certificate in http_cert_file, and run 'thane reload'.".to_owned(),
+        })
+    }
 }
 
 impl Surface {
@@ -84,7 +105,10 @@ impl Surface {
             what: what.clone(),
             remedy: Exposure::CONSUL_REMEDY.to_owned(),
         });
-        rpc.into_iter().chain(http).chain(handlers).chain(files).chain(consul).collect()
+        let open = rpc.into_iter().chain(http).chain(handlers).chain(files).chain(consul);
+        open.chain(self.overrides.clone())
+            .chain(self.tls.as_ref().and_then(Exposure::of_certificate))
+            .collect()
     }
 
     fn rpc_exposure(&self, addr: SocketAddr) -> Exposure {

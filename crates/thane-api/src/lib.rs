@@ -12,6 +12,7 @@ pub mod cloud_join;
 pub mod distance;
 pub mod doctor;
 pub mod documents;
+pub mod expiry;
 pub mod exposure;
 pub mod key_space;
 pub mod places;

@@ -19,6 +19,7 @@ use self::target::Target;
 use super::connection::{connect, failed, with_connection};
 use super::encoding::{Format, as_json, with_format};
 use super::progress::Progress;
+use super::signed_change::{refuse_on_terminal, warn};
 use super::{Command, Run, remedy};
 
 /// The size of one part of an upload.
@@ -86,10 +87,14 @@ fn save(parsed: &Parsed, output: &mut Output) -> Result<(), Failure> {
         && let Ok(earlier) = open(name).and_then(|file| verify(name, file))
         && let Some(reason) = summary.discontinuity(&earlier)
     {
-        return Err(Failure::with_hint(
-            format!("'{name}' was not replaced, because the new backup {reason}."),
+        refuse_on_terminal(
+            &format!("the new backup for '{name}' {reason}"),
             "Check that the agent has joined the right cluster. To save its data anyway, name another file or add -force.",
-        ));
+        )?;
+        let previous = format!("{name}.previous");
+        std::fs::copy(name, &previous)
+            .map_err(|error| Failure::new(format!("Cannot write '{previous}': {error}")))?;
+        warn(&format!("the earlier backup is kept as '{previous}'"));
     }
     target.commit().map_err(unwritable)?;
     if format == Format::Text {

@@ -49,6 +49,15 @@ pub fn connect(parsed: &Parsed) -> Result<Client, Failure> {
     try_connect(parsed).map_err(|error| unconnected(parsed.string("rpc-addr"), &error))
 }
 
+/// Like [`connect`], for a command that a user who can read the agent's data directory may run without a token.
+pub(super) fn connect_as_host(parsed: &Parsed) -> Result<Client, Failure> {
+    let mut client = connect(parsed)?;
+    if token(parsed).is_empty() && cell(parsed).is_none() {
+        client.log_in_as_host(parsed.string("rpc-addr"));
+    }
+    Ok(client)
+}
+
 /// Like [`connect`], for a caller that acts on the cause of a failure.
 pub(super) fn try_connect(parsed: &Parsed) -> Result<Client, ConnectError> {
     Ok(Client::connect(parsed.string("rpc-addr"), &token(parsed))?.in_cell(cell(parsed).map(str::to_owned)))
@@ -119,7 +128,8 @@ fn hint(address: &str, error: &ConnectError) -> String {
             )
         }
         ConnectError::Refused(error) if error.message() == UNKNOWN_TOKEN => {
-            "The token is unknown, has expired or was revoked. 'thane acl list' shows the valid tokens."
+            "The token is unknown, has expired or was revoked. 'thane acl list' shows the valid tokens. With the operator \
+             key, 'thane acl token rotate admin' creates a new administrator's token."
                 .to_owned()
         }
         ConnectError::Refused(_) => format!(

@@ -9,9 +9,9 @@ use thane_api::doctor::{Report, Severity, SilentPeer, View, WireForm};
 use thane_term::goflags::{FlagSet, Parsed};
 use thane_term::output::{Failure, Output};
 use thane_term::terminal::Style;
-use thane_wire::rpc::{Diagnose, Explain, OrderStatus};
+use thane_wire::rpc::{Diagnose, ExamineMember, Explain, OrderStatus};
 
-use super::connection::{connect, connect_to, failed, with_connection};
+use super::connection::{connect_as_host, connect_to, failed, with_connection};
 use super::encoding::{Format, as_json, with_format};
 use super::explain::width;
 use super::fan_out::with_cells;
@@ -26,18 +26,37 @@ pub fn flags() -> FlagSet {
         "doctor [flags]", "Diagnose problems with an agent or its cluster",
         "Checks an agent and its cluster for common problems: failed or stuck members, ports blocked in one direction,\n\
          undecodable packets, mismatched keys, duplicate names, stalled hosts, growing queues, and more. Each finding\n\
-         includes a remedy. An agent knows only its own view of the cluster; use -peer-rpc to compare it with others.\n\n\
+         includes a remedy. An agent knows only its own view of the cluster; use -member to get another member's.\n\n\
          Exits with status 0 if there are no errors or warnings, and 1 if there are any or the agent cannot be queried.",
     ))))
+    .string("member", "", "Show the findings of this member instead. The agent fetches them, so the member never sees your token.")
     .list("peer-rpc", "RPC address of another agent in the cluster, whose view to compare. May be repeated.")
     .example("thane doctor")
+    .example("thane doctor -member=web-3")
     .example("thane doctor -peer-rpc=10.0.0.2:7373 -peer-rpc=10.0.0.3:7373")
 }
 
 pub fn run(parsed: &Parsed, output: &mut Output) -> Result<(), Failure> {
     let format = Format::of(parsed)?;
+    if parsed.is_set("member") && parsed.is_set("peer-rpc") {
+        return Err(Failure::Usage("-member and -peer-rpc cannot be used together."));
+    }
     let progress = Progress::start("querying the agent...");
-    let mut client = connect(parsed)?;
+    let mut client = connect_as_host(parsed)?;
+    if parsed.is_set("member") {
+        let request = ExamineMember { member: parsed.string("member").to_owned(), width: width() as u64 };
+        let findings = client.call(&request).map_err(|error| failed("requesting a diagnosis", &error))?;
+        drop(progress);
+        match format {
+            Format::Text => output.styled_lines(&findings.text, severity_colour)?,
+            Format::Json => output.line(&findings.json)?,
+        }
+        return if findings.problems.is_empty() {
+            Ok(())
+        } else {
+            Err(Failure::Aside(findings.problems + "."))
+        };
+    }
     let mut own = view(parsed.string("rpc-addr"), &mut client)?;
     let deadline = Instant::now() + FIRST_ELECTION_MAX;
     while own.awaits_voters() && Instant::now() < deadline {

@@ -12,7 +12,7 @@ use thane_term::output::{Failure, Output};
 use thane_term::terminal::{self, Style};
 use thane_wire::rpc::{EvidenceRecord, Explain, Explanation};
 
-use super::connection::{call, with_connection};
+use super::connection::{connect_as_host, failed, with_connection};
 use super::encoding::{Format, as_json, with_format};
 
 /// The width of text, unless the terminal or `COLUMNS` is narrower.
@@ -38,7 +38,8 @@ pub fn run(parsed: &Parsed, output: &mut Output) -> Result<(), Failure> {
     let [name] = parsed.args() else {
         return Err(Failure::Usage("Specify exactly one member name."));
     };
-    let explanation = call(parsed, &format!("explaining '{name}'"), &Explain { node: name.clone() })?;
+    let explanation = connect_as_host(parsed)?.call(&Explain { node: name.clone() });
+    let explanation = explanation.map_err(|error| failed(&format!("explaining '{name}'"), &error))?;
     match Format::of(parsed)? {
         Format::Text => print(&explanation, output)?,
         Format::Json => output.line(&as_json(&ExplanationDocument::of(&explanation))?)?,

@@ -7,12 +7,15 @@ use thane_term::format::{some_of, table};
 use thane_term::goflags::{FlagSet, Parsed};
 use thane_term::output::{Failure, Output, complain};
 use thane_term::terminal::Style;
-use thane_wire::rpc::{ForceKeyChange, KeyReply, ListCells, MemberStatus, Request, ResponseBody};
+use thane_wire::rpc::{
+    CheckKeyChange, ForceKeyChange, KeyReply, ListCells, MemberStatus, Request, ResponseBody,
+};
 
 use super::connection::{connect, with_connection};
 use super::encoding::{Format, as_json, with_format};
 use super::progress::Progress;
 use super::remedy::remedy;
+use super::signed_change::is_on_terminal;
 
 pub fn flags() -> FlagSet {
     with_format(with_connection(FlagSet::new(
@@ -20,7 +23,7 @@ pub fn flags() -> FlagSet {
         "Manages the encryption keys of all members. To rotate the key, install the new key, use it, and then remove \
          the old key. Wait for each step to succeed on all members before you start the next.\n\n\
          To avoid cutting members off, -use rejects a key that a live member does not have, and -remove rejects a key \
-         that a live member still encrypts with. A Thane agent also rejects both while members are down.",
+         that a live member still encrypts with. On a terminal, both are also rejected while members are down. A script gets a warning instead.",
     )))
     .string("install", "", "Add this base64 key to the keyring, without encrypting with it yet.")
     .string("use", "", "Encrypt with this key, which must be installed on all members.")
@@ -103,11 +106,23 @@ pub fn run(parsed: &Parsed, output: &mut Output) -> Result<(), Failure> {
         output.line(words.begin)?;
     }
     let progress = Progress::start("waiting for all members to respond");
-    let mut result = perform(&mut client, action);
-    // Only an agent that has refused the change is known to support the command that forces it.
+    let is_careful = is_on_terminal() && !parsed.bool("force");
+    let mut result = match action {
+        KeyAction::Use(_) | KeyAction::Remove(_) if is_careful && client.is_thane() => {
+            // An earlier release closes the connection after this command.
+            match connect(parsed)?.call(&CheckKeyChange) {
+                Err(RpcError::Agent(error)) if error.code() == Some(ErrorCode::MembersAbsent) => {
+                    Err(RpcError::Agent(error))
+                }
+                _ => perform(&mut client, action),
+            }
+        }
+        _ => perform(&mut client, action),
+    };
+    // Thane 0.1.1 refuses by itself, and only an agent that has refused is known to support the command that forces a change.
     if let (KeyAction::Use(key) | KeyAction::Remove(key), Err(RpcError::Agent(error))) = (action, &result)
         && error.code() == Some(ErrorCode::MembersAbsent)
-        && parsed.bool("force")
+        && !is_careful
     {
         let request =
             ForceKeyChange { key: key.to_owned(), is_removal: matches!(action, KeyAction::Remove(_)) };
@@ -122,8 +137,15 @@ pub fn run(parsed: &Parsed, output: &mut Output) -> Result<(), Failure> {
         Format::Text => print_result(&result, &words, output)?,
         Format::Json => document(&result, &words, &absent, output)?,
     }
-    if !absent.is_empty() {
-        complain(&absent_note(&absent, &words));
+    // The agent also names the members that have left recently.
+    let mut missed = absent;
+    if let (KeyAction::Use(_) | KeyAction::Remove(_), Ok((reply, None))) = (action, result) {
+        missed.extend(reply.messages.into_keys());
+        missed.sort();
+        missed.dedup();
+    }
+    if !missed.is_empty() {
+        complain(&absent_note(&missed, &words));
     }
     Ok(())
 }
@@ -292,6 +314,9 @@ fn print_result(result: &Reported, words: &Words, output: &mut Output) -> Result
 
 fn hint(error: &RpcError) -> &'static str {
     remedy(error).1.unwrap_or(match error {
+        RpcError::Agent(error) if error.kind() == thane::ErrorKind::Disabled => {
+            "This agent has no gossip key to manage."
+        }
         RpcError::Agent(_) => "Fix the errors that the members reported, then repeat this step.",
         _ => "Check the agent's log.",
     })

@@ -1,7 +1,7 @@
 //! `thane identity`: join tokens, and the identities of the members.
 
 pub(super) mod census;
-mod close;
+pub(super) mod close;
 mod revoke;
 
 use std::time::SystemTime;
@@ -17,7 +17,7 @@ use thane_wire::rpc::{IdentityList, ListIdentities};
 use super::connection::{call, with_connection};
 use super::encoding::{Format, as_json, with_format};
 use super::fan_out::with_cells;
-use super::signed_change::{read_key, warn, with_key_file};
+use super::signed_change::{SignedChange, read_key, warn, with_key_file, with_operator_key};
 use super::{Command, Run};
 
 /// The number of digits of a member's key, and of its token's ID, that the table of members shows.
@@ -28,6 +28,7 @@ pub const COMMANDS: &[Command] = &[
     Command { flags: close::flags, run: Run::Parsed(close::run) },
     Command { flags: list_flags, run: Run::PerCell(list) },
     Command { flags: revoke::flags, run: Run::Parsed(revoke::run) },
+    Command { flags: short_lived_flags, run: Run::Parsed(short_lived) },
     Command { flags: token_flags, run: Run::Parsed(token) },
 ];
 
@@ -57,6 +58,7 @@ fn token_flags() -> FlagSet {
         "Required. 'member' has no access to consistent keys and locks, 'locks' has, and 'voter' may also be a voter and \
          change the voters.",
     )
+    .bool("short-lived", false, "Let agents forget the token's members after a day's absence, as for an autoscaling group.")
     .example("thane identity token -operator-key=operator.key -role=member 'web-*' > web.token")
     .example("thane identity token -operator-key=operator.key -role=voter db-1 > db-1.token")
 }
@@ -70,11 +72,33 @@ fn token(parsed: &Parsed, output: &mut Output) -> Result<(), Failure> {
     }
     let failed = |error: Error| Failure::new(format!("Error creating the token: {error}"));
     let grant = Grant::new(names, parsed.string("role").parse().map_err(failed)?).map_err(failed)?;
+    let grant = grant.short_lived(parsed.bool("short-lived"));
     let token = read_key(parsed)?.join_token(&grant, SystemTime::now()).map_err(failed)?;
     token.to_secret_text().lines().try_for_each(|line| output.line(line))?;
     let (id, role) = (format_key(&token.id()), grant.role());
     complain(&for_terminal(&format!("Created token {id} for '{names}' with the role {role}.\n")));
     Ok(())
+}
+
+fn short_lived_flags() -> FlagSet {
+    with_operator_key(FlagSet::new(
+        "identity short-lived [flags] ID", "Let agents forget the absent members of a join token",
+        "Declares that the machines of a join token are discarded after use, as in an autoscaling group. Agents forget\n\
+         such a member after a day's absence. It can still return, unless the token has been closed by then.",
+    ))
+    .bool("off", false, "Remember the token's members again from now on.")
+    .example("thane identity short-lived -operator-key=operator.key ID")
+}
+
+fn short_lived(parsed: &Parsed, output: &mut Output) -> Result<(), Failure> {
+    let token = close::token_argument(parsed)?;
+    let is_on = !parsed.bool("off");
+    let change = SignedChange::begin_identities(parsed, "changing the token")?;
+    change.ensure_key_is_deployed(parsed, None)?;
+    let signed = change.key.set_short_lived(&change.known, &token, is_on);
+    change.submit(signed.map(|record| vec![record]))?;
+    let now = if is_on { "now" } else { "no longer" };
+    Ok(output.line(&format!("The members of token {} are {now} short-lived.", format_key(&token)))?)
 }
 
 fn list_flags() -> FlagSet {

@@ -5,7 +5,7 @@ use std::collections::BTreeMap;
 use thane_term::goflags::{FlagSet, Parsed};
 use thane_term::output::{Failure, Output};
 
-use super::connection::{connect, failed, with_connection};
+use super::connection::{connect_as_host, failed, with_connection};
 use super::encoding::{Format, as_json, with_format};
 use super::fan_out::with_cells;
 
@@ -18,7 +18,7 @@ pub fn flags() -> FlagSet {
 }
 
 pub fn run(parsed: &Parsed, output: &mut Output) -> Result<(), Failure> {
-    let stats = connect(parsed)?.stats().map_err(|error| failed("querying agent", &error))?;
+    let stats = connect_as_host(parsed)?.stats().map_err(|error| failed("querying agent", &error))?;
     let text = match Format::of(parsed)? {
         Format::Text => as_text(&stats),
         Format::Json => as_json(&stats)?,

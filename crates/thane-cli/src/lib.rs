@@ -27,6 +27,7 @@ pub mod force_leave;
 pub mod gossip_keys;
 pub mod identity;
 pub mod info;
+pub mod init_directory;
 pub mod interrupt;
 pub mod join;
 pub mod keygen;

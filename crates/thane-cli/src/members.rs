@@ -10,7 +10,7 @@ use thane_term::output::{Failure, Output, complain};
 use thane_term::terminal::Style;
 use thane_wire::rpc::{Member, Request, ResponseBody};
 
-use super::connection::{connect, failed, with_connection};
+use super::connection::{connect_as_host, failed, with_connection};
 use super::encoding::{Format, as_json, with_format};
 use super::fan_out::{self, with_cells};
 use super::tags::tag_map;
@@ -55,8 +55,9 @@ pub fn run(parsed: &Parsed, output: &mut Output) -> Result<(), Failure> {
     if fan_out::is_wanted(parsed)? {
         return of_cells(parsed, filter, output);
     }
-    let mut list =
-        connect(parsed)?.member_list(&filter).map_err(|error| failed("retrieving members", &error))?;
+    let mut list = connect_as_host(parsed)?
+        .member_list(&filter)
+        .map_err(|error| failed("retrieving members", &error))?;
     // Serf lists members in the order of its internal table, so no script can rely on the order.
     list.members.sort_by(|a, b| a.name.cmp(&b.name));
     let members = &list.members;

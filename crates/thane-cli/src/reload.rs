@@ -5,7 +5,7 @@ use thane_term::goflags::{FlagSet, Parsed};
 use thane_term::output::{Failure, Output};
 use thane_wire::rpc::Reload;
 
-use super::connection::{call, with_connection};
+use super::connection::{connect_as_host, failed, with_connection};
 use super::encoding::{Format, as_json, with_format};
 
 pub fn flags() -> FlagSet {
@@ -19,7 +19,9 @@ pub fn flags() -> FlagSet {
 
 pub fn run(parsed: &Parsed, output: &mut Output) -> Result<(), Failure> {
     let format = Format::of(parsed)?;
-    let reloaded = call(parsed, "reloading the configuration", &Reload)?;
+    let reloaded = connect_as_host(parsed)?
+        .call(&Reload)
+        .map_err(|error| failed("reloading the configuration", &error))?;
     if format == Format::Json {
         output.line(&as_json(&ReloadDocument::of(&reloaded))?)?;
     } else {

@@ -1,12 +1,12 @@
 //! The steps that `thane acl`, `thane identity` and `thane operator` share: fetch the agent's records, sign a change, and submit it.
 
 use std::collections::BTreeMap;
-use std::io::{self, ErrorKind, Read as _};
+use std::io::{self, ErrorKind, IsTerminal as _, Read as _};
 use std::path::Path;
 
 use thane::Error;
 use thane::access::{OperatorKey, OperatorPublicKey, Record, Snapshot};
-use thane_api::client::{Client, Remote, RpcError};
+use thane_api::client::{Client, ConnectError, Remote, RpcError};
 use thane_api::doctor::WireForm as _;
 use thane_api::doctor::diagnosis::Diagnosis;
 use thane_config::document::folder::{FILE_BYTES_MAX, contents};
@@ -20,7 +20,9 @@ use thane_wire::rpc::{
     ResponseBody, RpcCommand, Stats, SubmitOperatorRecords,
 };
 
-use super::connection::{connect, failed, from_environment, with_connection};
+use super::connection::{
+    connect, failed, from_environment, token, try_connect, unconnected, with_connection,
+};
 
 /// Adds the flags that select the agent and the operator key.
 pub fn with_operator_key(flags: FlagSet) -> FlagSet {
@@ -46,6 +48,8 @@ pub struct SignedChange {
     pub client: Client,
     /// Whether changes are signed, but not submitted.
     pub is_dry_run: bool,
+    /// Whether connections authenticate with the key instead of the token.
+    uses_key: bool,
     /// Describes the change in error messages.
     what: &'static str,
     /// The warnings of the previous step, which the next step does not repeat.
@@ -59,28 +63,65 @@ impl SignedChange {
         let key = read_key(parsed)?;
         let mut client = connect(parsed)?;
         let known = fetch(&mut client, what)?;
-        Ok(Self { key, known, client, is_dry_run: false, what, warned: Vec::new(), missed_cells: Vec::new() })
+        Ok(Self::new(key, known, client, what))
     }
 
-    /// Like [`Self::begin`], but fetches only the records about identities, which need no `acl` permission. The
-    /// command must have the flag `-dry-run`.
+    fn new(key: OperatorKey, known: Snapshot, client: Client, what: &'static str) -> Self {
+        Self {
+            key,
+            known,
+            client,
+            is_dry_run: false,
+            uses_key: false,
+            what,
+            warned: Vec::new(),
+            missed_cells: Vec::new(),
+        }
+    }
+
+    /// Like [`Self::begin`], but fetches only the records about identities, which need no `acl` permission.
     pub(super) fn begin_identities(parsed: &Parsed, what: &'static str) -> Result<Self, Failure> {
         let key = read_key(parsed)?;
         let mut client = connect(parsed)?;
         let known = fetch_pages(&mut client, what, |from| ListIdentityRecords { from })?;
-        let is_dry_run = parsed.bool("dry-run");
-        let change =
-            Self { key, known, client, is_dry_run, what, warned: Vec::new(), missed_cells: Vec::new() };
+        let change = Self { is_dry_run: parsed.is_on("dry-run"), ..Self::new(key, known, client, what) };
         change.warn_of_other_key();
         Ok(change)
     }
 
     /// Like [`Self::begin`], for a change to one policy or token.
     pub fn begin_edit(parsed: &Parsed, what: &'static str) -> Result<Self, Failure> {
-        let change = Self::begin(parsed, what)?;
-        change.ensure_key_is_deployed(parsed, None)?;
-        change.warn_of_other_key();
-        Ok(change)
+        Self::begin(parsed, what)?.checked(parsed)
+    }
+
+    /// Like [`Self::begin_edit`], but authenticates with the operator key if the agent does not accept the token.
+    pub(super) fn begin_with_any_token(parsed: &Parsed, what: &'static str) -> Result<Self, Failure> {
+        let key = read_key(parsed)?;
+        let refusal = match try_connect(parsed) {
+            Ok(mut client) => match fetch(&mut client, what) {
+                Ok(known) => return Self::new(key, known, client, what).checked(parsed),
+                Err(failure) => failure,
+            },
+            Err(error @ ConnectError::Refused(_)) => unconnected(parsed.string("rpc-addr"), &error),
+            Err(error) => return Err(unconnected(parsed.string("rpc-addr"), &error)),
+        };
+        let mut client = log_in(parsed, &key).ok_or(refusal)?;
+        let known = fetch(&mut client, what)?;
+        if !token(parsed).is_empty() {
+            warn("the agent does not accept your token for this, so the operator key was used instead");
+        }
+        Self { uses_key: true, ..Self::new(key, known, client, what) }.checked(parsed)
+    }
+
+    fn checked(self, parsed: &Parsed) -> Result<Self, Failure> {
+        self.ensure_key_is_deployed(parsed, None)?;
+        self.warn_of_other_key();
+        Ok(self)
+    }
+
+    /// Opens another connection with the same credentials.
+    pub(super) fn connect(&self, parsed: &Parsed) -> Result<Client, Failure> {
+        self.uses_key.then(|| log_in(parsed, &self.key)).flatten().map_or_else(|| connect(parsed), Ok)
     }
 
     /// Warns if the operator key may be about to be replaced.
@@ -96,7 +137,7 @@ impl SignedChange {
         }
     }
 
-    /// While the operator key is being replaced, fails if a live member other than `revoked` would reject the change.
+    /// While the operator key is being replaced, objects if a live member other than `revoked` would reject the change.
     pub(super) fn ensure_key_is_deployed(
         &self,
         parsed: &Parsed,
@@ -107,7 +148,7 @@ impl SignedChange {
             return Ok(());
         }
         let (own, ignored, mut lagging) = (own.to_string(), parsed.list("ignore-member"), Vec::new());
-        for diagnosis in diagnoses(&mut connect(parsed)?) {
+        for diagnosis in diagnoses(&mut self.connect(parsed)?) {
             let Diagnosis { operator_keys, survey, .. } = match diagnosis {
                 Ok(stats) => Diagnosis::from_wire(stats),
                 Err(error) => {
@@ -126,13 +167,13 @@ impl SignedChange {
         if lagging.is_empty() {
             return Ok(());
         }
-        Err(Failure::with_hint(
-            format!(
-                "Nothing was changed, because these members do not trust this operator key, and would reject the change: {}.",
+        refuse_on_terminal(
+            &format!(
+                "these members do not trust this operator key, and reject the change: {}",
                 lagging.join(", ")
             ),
             "Add the key to their operator_public_keys, and reload them. To proceed without one, add -ignore-member=NAME.",
-        ))
+        )
     }
 
     /// Submits the result of signing, and warns about the members and cells that the change has not reached.
@@ -173,6 +214,11 @@ impl SignedChange {
     pub(super) fn has_missed(&self, cell: &str) -> bool {
         self.missed_cells.iter().any(|missed| missed == cell || missed == "*")
     }
+}
+
+fn log_in(parsed: &Parsed, key: &OperatorKey) -> Option<Client> {
+    let mut client = Client::connect(parsed.string("rpc-addr"), "").ok()?;
+    client.log_in_with(key).then_some(client)
 }
 
 /// Returns the diagnosis of the agent, or of one agent in each cell.
@@ -224,9 +270,14 @@ fn fetch_pages<C: RpcCommand<Answer = OperatorRecordPage>>(
     }
 }
 
-pub(super) fn read_key(parsed: &Parsed) -> Result<OperatorKey, Failure> {
+/// Returns the path of the operator key, or an empty string.
+pub(super) fn key_file(parsed: &Parsed) -> String {
     let default = from_environment(&["THANE_OPERATOR_KEY"]).filter(|_| !parsed.is_set("operator-key"));
-    let file = default.as_deref().unwrap_or(parsed.string("operator-key"));
+    default.unwrap_or_else(|| parsed.string("operator-key").to_owned())
+}
+
+pub(super) fn read_key(parsed: &Parsed) -> Result<OperatorKey, Failure> {
+    let file = &key_file(parsed);
     if file.is_empty() {
         return Err(Failure::Usage("This command requires -operator-key or THANE_OPERATOR_KEY."));
     }
@@ -276,4 +327,18 @@ fn gaps(submission: &OperatorSubmission) -> Vec<String> {
 
 pub fn warn(text: &str) {
     complain(&format!("Warning: {}\n", for_terminal(text)));
+}
+
+/// Whether a person is running the command, as opposed to a script that expects the result of earlier releases.
+pub(super) fn is_on_terminal() -> bool {
+    io::stdout().is_terminal()
+}
+
+/// Stops a person from making a risky change. A script gets a warning instead.
+pub(super) fn refuse_on_terminal(risk: &str, remedy: &str) -> Result<(), Failure> {
+    if is_on_terminal() {
+        return Err(Failure::with_hint(format!("Nothing was changed, because {risk}."), remedy));
+    }
+    warn(risk);
+    Ok(())
 }

@@ -1,5 +1,6 @@
 //! `thane voters`: manages the members that run Raft.
 
+mod directory;
 mod resize;
 mod table;
 
@@ -14,9 +15,11 @@ use thane_term::goflags::{FlagSet, Parsed};
 use thane_term::output::{Failure, Output};
 use thane_wire::rpc::{ChangeOrder, Explain, ListSessions, LockEntry, OrderStatus, OrderVoter, SessionEntry};
 
+use self::directory::Change;
 use super::connection::{call, connect, failed, with_connection};
 use super::encoding::{Format, as_json, with_format};
 use super::fan_out::with_cell;
+use super::signed_change::with_key_file;
 use super::{Command, Run};
 
 /// The subcommands, sorted by name.
@@ -142,28 +145,34 @@ pub(super) fn change(parsed: &Parsed, output: &mut Output, change: &str, done: &
 }
 
 pub(super) fn add_flags() -> FlagSet {
-    with_connection(FlagSet::new(
+    with_key_file(with_connection(FlagSet::new(
         "voters add [flags] MEMBER", "Add a voter",
-        "Adds a member as a voter. The member must have a -data-dir, and catches up with the log before it votes.",
-    ))
+        "Adds a member as a voter. The member must have a -data-dir, and catches up with the log before it votes. If the\n\
+         operator key is in a directory from 'thane init', the command updates the voters in that directory.",
+    )))
     .mixed()
 }
 
 pub(super) fn add(parsed: &Parsed, output: &mut Output) -> Result<(), Failure> {
-    change(parsed, output, "add", "Added voter '{}'.")
+    change(parsed, output, "add", "Added voter '{}'.")?;
+    directory::update(parsed, Change::Added);
+    Ok(())
 }
 
 pub(super) fn remove_flags() -> FlagSet {
-    with_connection(FlagSet::new(
-        "voters remove [flags] MEMBER",
-        "Remove a voter",
-        "Removes a member from the voters. The remaining voters continue without it.",
-    ))
+    with_key_file(with_connection(FlagSet::new(
+        "voters remove [flags] MEMBER", "Remove a voter",
+        "Removes a member from the voters. The remaining voters continue without it. If the operator key is in a directory\n\
+         from 'thane init', the command updates the voters in that directory, and closes the voter's join token.",
+    )))
+    .bool("keep-token", false, "Leave the join token open, so that a machine with the same file can become the voter again.")
     .mixed()
 }
 
 pub(super) fn remove(parsed: &Parsed, output: &mut Output) -> Result<(), Failure> {
-    change(parsed, output, "remove", "Removed voter '{}'.")
+    change(parsed, output, "remove", "Removed voter '{}'.")?;
+    directory::update(parsed, Change::Removed);
+    Ok(())
 }
 
 pub(super) fn transfer_flags() -> FlagSet {

@@ -19,6 +19,7 @@ mod site;
 pub(crate) mod size;
 mod socket;
 mod stall_budget;
+mod tls;
 mod upload;
 
 use std::collections::BTreeMap;
@@ -26,8 +27,7 @@ use std::convert::Infallible;
 use std::future::poll_fn;
 use std::io;
 use std::net::{IpAddr, SocketAddr};
-use std::path::Path;
-use std::sync::{Arc, Mutex, RwLock};
+use std::sync::{Arc, Mutex};
 use std::task::Poll;
 use std::time::{Duration, Instant};
 
@@ -36,13 +36,10 @@ use axum::response::IntoResponse as _;
 use hyper::server::conn::http1;
 use hyper::service::service_fn;
 use hyper_util::rt::{TokioIo, TokioTimer};
-use rustls::pki_types::pem::PemObject;
-use rustls::pki_types::{CertificateDer, PrivateKeyDer};
 use thane::access::Client;
 use thane::notice_limit::NoticeLimit;
-use thane::sync::{lock, read_lock, write_lock};
+use thane::sync::lock;
 use tokio::task::JoinSet;
-use tokio_rustls::TlsAcceptor;
 
 use self::connection::{Connection, Transport};
 pub use self::declarations::{Declaration, DeclaredRoute};
@@ -55,6 +52,7 @@ pub use self::refusals::Refusal;
 use self::refusals::RefusalLog;
 pub use self::site::Site;
 pub use self::socket::{Listener, Socket};
+pub use self::tls::Tls;
 use crate::consul::prepared;
 use crate::{ApiError, ERROR_KIND};
 
@@ -85,50 +83,6 @@ impl Default for Limits {
             header_time: Duration::from_secs(120),
             handshake_time: Duration::from_secs(10),
         }
-    }
-}
-
-/// A certificate and its key. Clones share them, so that [`Tls::replace`] reaches a running server.
-#[derive(Clone)]
-pub struct Tls(Arc<RwLock<TlsAcceptor>>);
-
-impl std::fmt::Debug for Tls {
-    fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
-        f.write_str("Tls")
-    }
-}
-
-impl Tls {
-    /// Reads a certificate chain and its private key from PEM files.
-    ///
-    /// # Errors
-    /// If a file cannot be read or used. The message names the file.
-    pub fn read(certificate: &Path, key: &Path) -> Result<Self, String> {
-        let cannot =
-            |path: &Path, why: &dyn std::fmt::Display| format!("cannot use {}: {why}", path.display());
-        let chain = CertificateDer::pem_file_iter(certificate).and_then(Iterator::collect);
-        let chain: Vec<_> = chain.map_err(|error| cannot(certificate, &error))?;
-        if chain.is_empty() {
-            return Err(cannot(certificate, &"the file contains no certificate"));
-        }
-        let secret = PrivateKeyDer::from_pem_file(key).map_err(|error| cannot(key, &error))?;
-        let provider = Arc::new(rustls::crypto::aws_lc_rs::default_provider());
-        let config = rustls::ServerConfig::builder_with_provider(provider)
-            .with_safe_default_protocol_versions()
-            .and_then(|config| config.with_no_client_auth().with_single_cert(chain, secret));
-        let mut config = config.map_err(|error| cannot(certificate, &error))?;
-        config.alpn_protocols = vec![b"http/1.1".to_vec()];
-        Ok(Self(Arc::new(RwLock::new(TlsAcceptor::from(Arc::new(config))))))
-    }
-
-    /// Uses another certificate and key for all new connections. Open connections are not affected.
-    pub fn replace(&self, renewed: &Self) {
-        let renewed = renewed.acceptor();
-        *write_lock(&self.0) = renewed;
-    }
-
-    fn acceptor(&self) -> TlsAcceptor {
-        read_lock(&self.0).clone()
     }
 }
 

@@ -8,21 +8,21 @@ mod host;
 mod next_steps;
 
 use std::path::{self, Path};
+use std::time::SystemTime;
 
 use thane::topics::authority::VOTERS_MAX;
+use thane_cli::init_directory::{ENV_FILE, KEY_FILE, render_env};
 use thane_cli::signed_change::warn;
 use thane_daemon::agent::seeds::EXEC;
-use thane_term::format::{for_terminal, shell_word};
+use thane_term::format::for_terminal;
 use thane_term::goflags::{FlagSet, Parsed};
 use thane_term::hostport;
 use thane_term::output::{Failure, Output};
 
-use self::cluster::{Cluster, KEY_FILE};
+use self::cluster::Cluster;
 use self::host::{Host, Kind};
 use crate::new_files::{self, Access, NewFile};
 
-/// The file that sets up the administrator's shell.
-const ENV_FILE: &str = "env";
 /// The group of machines that every cluster has.
 const MEMBERS: &str = "member";
 
@@ -37,8 +37,10 @@ pub fn flags() -> FlagSet {
     .list("voters", "Node names of the voters, as a,b,c. Without voters, there are no locks and no consistent keys.")
     .list("seeds", "Addresses to join, separated by commas. Defaults to the voters' names.")
     .list("group", "Also write GROUP.toml: like member.toml, but with a separate join token.")
+    .bool("short-lived", false, "Let agents forget the machines of these groups after a day's absence, as for autoscaling groups.")
     .example("thane init -voters=a,b,c prod")
     .example("thane init -voters=d -group=web prod")
+    .example("thane init -group=workers -short-lived prod")
     .example("thane init -seeds=10.0.0.1,10.0.0.2 edge")
 }
 
@@ -51,6 +53,15 @@ pub fn run(parsed: &Parsed, output: &mut Output) -> Result<(), Failure> {
     let existing = Cluster::read(directory)?;
     let present = existing.as_ref().map_or(&[][..], |cluster| &cluster.hosts);
     let hosts = host::missing(wanted, present)?;
+    let groups = parsed.list("group").iter().flat_map(|names| names.split(',')).map(str::trim);
+    let short_lived: Vec<_> = groups.filter(|_| parsed.bool("short-lived")).collect();
+    let is_new_host = |name: &&str| hosts.iter().any(|host| host.name == *name);
+    if parsed.bool("short-lived") && (short_lived.is_empty() || !short_lived.iter().all(is_new_host)) {
+        return Err(Failure::with_hint(
+            "Nothing was written: -short-lived applies only to the new groups that -group names.",
+            "For an existing group, run 'thane identity short-lived' with the token ID in its file.",
+        ));
+    }
     if hosts.is_empty() {
         if existing.is_some_and(|cluster| !seeds.is_empty() && seeds != cluster.seeds) {
             return Err(Failure::with_hint(
@@ -81,7 +92,11 @@ pub fn run(parsed: &Parsed, output: &mut Output) -> Result<(), Failure> {
     } else if cluster.seeds.is_empty() {
         cluster.seeds.clone_from(&voters);
     }
-    let tokens = hosts.iter().map(|host| host.join_token(&cluster.key));
+    let tokens = hosts.iter().map(|host| {
+        cluster
+            .key
+            .join_token(&host.grant()?.short_lived(short_lived.contains(&&*host.name)), SystemTime::now())
+    });
     let tokens = tokens.collect::<Result<Vec<_>, _>>().map_err(|error| unsigned(&error))?;
     // In a running cluster, a new voter's name may belong to a member that is about to be promoted. That name is reserved
     // only when the voter joins. Changing the key space would hide the existing keys.
@@ -112,14 +127,7 @@ fn found(directory: &Path, files: &mut Vec<NewFile>) -> Result<Cluster, Failure>
     let key_path = path::absolute(directory.join(KEY_FILE)).map_err(|error| {
         Failure::new(format!("Cannot find the current directory: {}", hostport::error_text(&error)))
     })?;
-    let env = format!(
-        "# The administrator's credentials. Load them into a shell with the command '.', and keep them off the cluster's hosts.\n\
-         export THANE_TOKEN={admin_secret}\n\
-         export THANE_OPERATOR_KEY={}\n\
-         # This variable would take precedence over THANE_TOKEN.\n\
-         unset SERF_RPC_AUTH\n",
-        shell_word(&key_path)
-    );
+    let env = render_env(&admin_secret, &key_path);
     // These files come first, so that running the command again completes an interrupted run.
     files.extend([secret(KEY_FILE, cluster.key.to_secret_text()), secret(ENV_FILE, env)]);
     Ok(cluster)

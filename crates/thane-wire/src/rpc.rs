@@ -93,7 +93,7 @@ pub use response::{
 pub use services::*;
 pub use thane::{Forwarding, Handler, RpcCommand, Service, ThaneRequest, TimeoutClass};
 pub use topics::*;
-pub use typed_errors::{encode_typed_error, encode_typed_handshake, mark_stale};
+pub use typed_errors::{LoginOffer, encode_typed_error, encode_typed_handshake, mark_stale};
 
 /// The former name of [`TimeoutClass`].
 #[deprecated(note = "renamed to `TimeoutClass`")]

@@ -39,7 +39,7 @@ mod signing;
 mod token;
 
 pub use thane_core::identity::{
-    Admitted, Credential, Grant, IdentityCounters, IdentityReport, LastRefusal, MemberIdentity, Mode,
+    Admitted, Bans, Credential, Grant, IdentityCounters, IdentityReport, LastRefusal, MemberIdentity, Mode,
     PublicKey, Refusal, RefusedPeer, Revocation, Role, Standing, TokenInfo, is_listed,
 };
 

@@ -365,6 +365,28 @@ tests:
 
   - interval: 1m
     input_series:
+      - { series: 'thane_operator_tokens_expiring{job="thane",instance="a"}', values: 0+0x10 1+0x40 }
+      - { series: 'thane_http_certificate_expiring{job="thane",instance="a"}', values: 0+0x10 1+0x40 }
+    alert_rule_test:
+      - { alertname: ThaneTokenExpiring, eval_time: 10m, exp_alerts: [] }
+      - { alertname: ThaneCertificateExpiring, eval_time: 10m, exp_alerts: [] }
+      - alertname: ThaneTokenExpiring
+        eval_time: 25m
+        exp_alerts:
+          - exp_labels: { severity: warning, job: thane }
+            exp_annotations:
+              summary: "A long-lived ACL token expires soon."
+              description: "'thane doctor' names it. Renew it with 'thane acl token rotate'."
+      - alertname: ThaneCertificateExpiring
+        eval_time: 25m
+        exp_alerts:
+          - exp_labels: { severity: warning, job: thane, instance: a }
+            exp_annotations:
+              summary: "The HTTPS certificate of a has expired or expires soon."
+              description: "Renew it, and run 'thane reload'."
+
+  - interval: 1m
+    input_series:
       - { series: 'thane_packets_undecryptable_total{job="thane",instance="a"}', values: 0+0x10 1+1x40 }
     alert_rule_test:
       - { alertname: ThaneGossipKeyMismatch, eval_time: 10m, exp_alerts: [] }

@@ -243,6 +243,22 @@ groups:
           summary: "{{ $labels.instance }} runs without a gossip key."
           description: "Any host that can reach the agent can join the cluster. Configure a key."
 
+      - alert: ThaneTokenExpiring
+        expr: max by (job, cluster) (thane_operator_tokens_expiring) > 0
+        labels:
+          severity: warning
+        annotations:
+          summary: "A long-lived ACL token expires soon."
+          description: "'thane doctor' names it. Renew it with 'thane acl token rotate'."
+
+      - alert: ThaneCertificateExpiring
+        expr: thane_http_certificate_expiring == 1
+        labels:
+          severity: warning
+        annotations:
+          summary: "The HTTPS certificate of {{ $labels.instance }} has expired or expires soon."
+          description: "Renew it, and run 'thane reload'."
+
       - alert: ThaneGossipKeyMismatch
         expr: increase(thane_packets_undecryptable_total[10m]) > 0
         for: 5m

@@ -228,10 +228,7 @@ pub(crate) fn wait_until(what: &str, mut condition: impl FnMut() -> bool) {
 #[test]
 fn acl_names_the_settings_that_it_requires() {
     let (status, output) = Agent::spawn(&["-acl"]).wait();
-    assert!(
-        !status.success() && output.contains("set operator_public_keys and data_dir and rpc_auth"),
-        "{output}"
-    );
+    assert!(!status.success() && output.contains("set operator_public_keys and data_dir"), "{output}");
 }
 
 #[test]
@@ -257,13 +254,13 @@ fn dns_and_anonymous_clients_follow_their_policies_and_doctor_reports_the_gaps()
     let names = ["web.service.consul", "db.service.consul", "a.node.consul"];
     assert_eq!(names.map(|name| a.resolves(name)), [true; 3]);
     a.check("", "GET catalog/services -> 200 ={}\n GET thane/members -> 403");
-    assert!(a.run("", "members").unwrap_err().contains("Authentication required"));
+    assert!(a.run("", "services").unwrap_err().contains("Authentication required"));
 
     a.reload(ROOT, &json!({ "acl_dns_policy": "web", "acl_anonymous_policy": "discovery" }));
     assert_eq!(names.map(|name| a.resolves(name)), [false; 3]);
     a.check("", "GET catalog/services -> 200 db\n GET kv/a -> 403\n GET acl/token/self -> 403 ACL not found");
     a.check("mistyped", "GET catalog/services -> 403 =ACL not found");
-    assert!(a.run("", "members").unwrap().contains("alive"));
+    assert!(a.run("", "services").unwrap().contains("web"));
 
     let open = crate::topics::agent("open", Some(&a.agent), &[]);
     open.wait_for("[ERR] agent: this agent does not enforce ACLs, although a does");

@@ -9,7 +9,7 @@ use serde_json::Value;
 use crate::harness::Agent;
 use crate::http::Served;
 use crate::topics::agent;
-use crate::voters::{Folders, output_of, said, wait_until_said};
+use crate::voters::{Folders, output_of, refused_on_terminal, said, wait_until_said};
 
 fn voter(folders: &Folders, name: &str) -> Agent {
     let flags = [format!("-order-voters={name}"), format!("-data-dir={}", folders.of(name))];
@@ -166,12 +166,14 @@ fn the_data_of_another_cluster_replaces_neither_a_backup_nor_a_store() {
     fs::create_dir_all(folders.of("")).unwrap();
     run(&a, "kv put color blue");
     run(&a, &format!("backup save {file}"));
-    fails(&other, &format!("backup save {file}"), "has none of its keys");
+    refused_on_terminal(&other, &["backup", "save", &file], "has none of its keys");
     run(&other, "kv put size 1");
-    fails(&other, &format!("backup save {file}"), "has none of its keys");
+    refused_on_terminal(&other, &["backup", "save", &file], "has none of its keys");
     fails(&other, &format!("backup restore {file}"), r#"every key of this one (1 in all, such as "size")"#);
     run(&a, &format!("backup restore {file}"));
-    run(&other, &format!("backup save -force {file}"));
+    let earlier = fs::read(&file).unwrap();
+    run(&other, &format!("backup save {file}"));
+    assert_eq!(fs::read(format!("{file}.previous")).unwrap(), earlier, "a script loses nothing");
 }
 
 #[test]

@@ -2,7 +2,7 @@
 
 use crate::harness::Agent;
 use crate::topics::agent;
-use crate::voters::{Folders, said, wait_until_said};
+use crate::voters::{Folders, refused_on_terminal, said, wait_until_said};
 
 const OLD: &str = "cg8StVXbQJ0gPvMd9o7yrg==";
 const NEW: &str = "MDEyMzQ1Njc4OWFiY2RlZg==";
@@ -13,7 +13,7 @@ fn refused(agent: &Agent, words: &[&str], reason: &str) {
 }
 
 #[test]
-fn a_rotation_waits_for_a_member_that_has_left_and_survives_a_restart() {
+fn a_rotation_warns_of_a_member_that_has_left_and_survives_a_restart() {
     let folders = Folders::new("rotation");
     let (key, data) = (format!("-encrypt={OLD}"), format!("-data-dir={}", folders.of("a")));
     let a = agent("a", None, &[&key, &data]);
@@ -23,8 +23,9 @@ fn a_rotation_waits_for_a_member_that_has_left_and_survives_a_restart() {
     wait_until_said(&a, &["members", "-name=b"], "left");
     wait_until_said(&a, &["keys", "-install", NEW], "Successfully");
     for step in [["keys", "-use", NEW], ["keys", "-remove", OLD]] {
-        refused(&a, &step, "b (left)");
-        wait_until_said(&a, &[&step[..], &["-force"]].concat(), "Successfully");
+        refused_on_terminal(&a, &step, "b (left)");
+        let (_, text) = wait_until_said(&a, &step, "Successfully");
+        assert!(text.contains("Skipped failed members: b."), "{text}");
     }
     drop(a);
     let (_, keys) = wait_until_said(&agent("a", None, &[&key, &data]), &["keys", "-list"], "[1/1]");

@@ -156,6 +156,7 @@ fn requests_and_responses_match_their_schemas() {
         sleep(Duration::from_millis(50));
     }
     client.call(&agent, "200 GET /v1/thane/ready");
+    client.call(&agent, "200 GET /v1/thane/key-spaces");
 
     members_and_events(&mut client, &agent, &peer.address("Bind addr"));
     topics(&mut client, &agent);

@@ -11,7 +11,7 @@ use thane_wire::rpc::{ListOperatorRecords, Request, SubmitOperatorRecords, Thane
 
 use crate::harness::Agent;
 use crate::topics::agent;
-use crate::voters::{Folders, output_of, said, wait_until_said};
+use crate::voters::{Folders, output_of, refused_on_terminal, said, wait_until_said};
 
 /// An operator's files, and the data directories of the agents.
 struct Desk(Folders);
@@ -189,7 +189,8 @@ fn records_reach_other_cells_even_if_they_missed_the_command() {
     assert_eq!(desk.tokens(&us), ["early:valid"], "a new cell loads before it responds");
 
     wait_until_said(&eu, &["cells"], "2 cells");
-    desk.fails(&eu, "acl token revoke -operator-key=@new early", "would reject the change: b.");
+    let words = desk.words("acl token revoke -operator-key=@new early");
+    refused_on_terminal(&eu, &words.iter().map(String::as_str).collect::<Vec<_>>(), "reject the change: b.");
     desk.run(&eu, "acl token create -operator-key=@key -policy=admin late");
     assert_eq!(desk.tokens(&us), ["early:valid", "late:valid"]);
 
@@ -263,7 +264,9 @@ fn commands_forget_old_tokens_and_keep_the_valid_ones() {
     desk.run(&a, "backup save @after");
     let other = desk.start("other", None, &key, &[]);
     desk.add_old_tokens(&other, 1, None);
-    desk.fails(&other, "backup restore -only=operator @after", "would drop this cluster's token");
+    desk.run(&other, "backup restore -only=operator @after");
+    let valid = desk.tokens(&other).into_iter().filter(|token| token == "old:valid");
+    assert_eq!(valid.count(), 2, "the checkpoint drops no token that its signer has not seen");
     let lost = desk.start("lost", None, &key, &["-retry-join=127.0.0.1:1"]);
     desk.fails(&lost, "operator checkpoint -operator-key=@key", "has not reached the other members");
 }

@@ -46,6 +46,25 @@ pub(crate) fn said(agent: &Agent, words: &[&str]) -> (bool, String) {
     (output.status.success(), String::from_utf8(said).unwrap())
 }
 
+/// Runs a command on a terminal, where it must fail with this text.
+pub(crate) fn refused_on_terminal(agent: &Agent, words: &[&str], reason: &str) {
+    use rustix::pty::{OpenptFlags, grantpt, openpt, ptsname, unlockpt};
+    let ours = openpt(OpenptFlags::RDWR | OpenptFlags::NOCTTY | OpenptFlags::CLOEXEC).unwrap();
+    grantpt(&ours).and_then(|()| unlockpt(&ours)).unwrap();
+    let path = ptsname(&ours, Vec::new()).unwrap().into_string().unwrap();
+    let output = Command::new(env!("CARGO_BIN_EXE_thane"))
+        .args(words)
+        .env("SERF_RPC_ADDR", agent.address("RPC addr"))
+        .stdout(fs::File::create(path).unwrap())
+        .output()
+        .unwrap();
+    let mut shown = output.stderr;
+    // Linux reports the end of a terminal's output as an error.
+    _ = std::io::Read::read_to_end(&mut fs::File::from(ours), &mut shown);
+    let text = String::from_utf8_lossy(&shown);
+    assert!(!output.status.success() && text.contains(reason), "{words:?}: {text}");
+}
+
 /// Reruns a command until its output contains this text, and returns the whole output.
 pub(crate) fn wait_until_said(agent: &Agent, words: &[&str], wanted: &str) -> (bool, String) {
     let until = Instant::now() + 2 * DEADLINE;

@@ -23,10 +23,32 @@ restart d
 eventually has_followers 2
 
 echo "No file of a host has a token for the API."
-refused 'requires a token' on d env -u THANE_TOKEN thane members
+refused 'requires a token' on d env -u THANE_TOKEN thane kv get color
 for secret in $(cat prod/a.toml prod/member.toml | grep -oE '[A-Za-z0-9+/=:-]{32,}' | sort -u); do
     refused 'ACL not found' on d thane members -rpc-auth="$secret"
 done
+
+echo "Root on a host diagnoses and reloads its agent, and nothing more."
+as_root() { on d env -u THANE_TOKEN thane "$@"; }
+eventually prints '^d sees 4 members' as_root doctor
+for command in members 'explain a' info reload; do as_root $command; done
+refused 'host token' as_root doctor -member=a
+secret=$(cut -d: -f2 hosts/d/lib/thane/data/host-token | cut -d' ' -f1)
+for command in leave 'tags -set a=b' 'kv get color' 'acl list' 'identity list' 'keys -list' 'backup save saved'; do
+    refused 'Permission denied' on d env THANE_TOKEN="$secret" thane $command
+done
+refused 'ACL not found' on a thane members -rpc-auth="$secret"
+
+echo "A setting that loses to the generated file is reported, also through another agent."
+echo 'dns_addr = "127.0.0.1:53"' > hosts/d/etc/local.toml
+prints 'dns_addr in /etc/thane.d/local.toml has no effect' on d thane validate /etc/thane.d
+as_root reload
+refused 'zz-local.toml' thane doctor -member=d
+rm hosts/d/etc/local.toml
+
+echo "Identities count as encryption."
+prints 'encrypted = true' thane info
+refused 'identities encrypt' thane keys -list
 
 echo "A member uses locks and consistent keys, but cannot become a voter."
 eventually on d thane lock job -- true
@@ -34,11 +56,10 @@ on d thane kv -consistent put color blue
 refused 'role' thane voters add d
 
 echo "A member is promoted with a new file."
-thane init -voters=d -group=web prod
+thane init -voters=d -group=web prod > steps
 scp prod/d.toml d:/etc/thane.d/
 refused 'both set join_token' on d thane validate /etc/thane.d
-rm hosts/d/etc/member.toml
-restart d
+eval "$(grep 'scp prod/d.toml' steps)"
 eventually thane voters add d
 eventually has_followers 3
 
@@ -52,7 +73,6 @@ restart e
 eventually prints '^e .* alive' thane members
 
 echo "The administrator's token is replaced, and a wiped voter does not bring it back."
-refused 'lock yourself out' thane acl token revoke admin
 old=$THANE_TOKEN
 THANE_TOKEN=$(thane acl token create -policy=admin alice)
 thane acl token revoke admin

@@ -28,7 +28,7 @@ refused() {
 
 prints() { pattern=$1; shift; "$@" | grep -E -- "$pattern"; }
 
-on() { target=$1; shift; nsenter --target "$(cat "hosts/$target/pid")" --net --uts --mount --wd="$PWD" "$@"; }
+on() { target=$1; shift; nsenter --target "$(cat "hosts/$target/pid")" --net --uts --mount --wd="$PWD" env -u THANE_RPC_ADDR "$@"; }
 
 number=0
 for host in a b c d e; do
@@ -63,7 +63,8 @@ scp() { destination=${2#root@}; cp "$1" "hosts/${destination%%:/etc/thane.d/}/et
 
 ssh() {
     case $* in
-        '-fN -L 7373:127.0.0.1:7373 '*) tunnel=${4#root@} ;;
+        '-fN -L 17373:127.0.0.1:7373 -L 18500:127.0.0.1:8500 '*) tunnel=${6#root@} tunnel_addr=127.0.0.1:17373 ;;
+        *' rm -f /etc/thane.d/'*) target=${1#root@}; shift; on "$target" "$@" ;;
         *' systemctl restart thane') restart "${1#root@}" ;;
         *' dig @127.0.0.1 -p 8600 +short '*) eventually on "${1#root@}" python3 -c "$DIG" "$7"; cat last ;;
         *) echo "unknown use of ssh: $*"; exit 1 ;;
@@ -81,7 +82,9 @@ assert response[6:12] == b"\0\1" + bytes(4), response
 print(socket.inet_ntoa(response[-4:]))'
 
 # Once the tunnel is open, commands reach that host's loopback interface.
-thane() { if [ -n "$tunnel" ]; then on "$tunnel" thane "$@"; else command thane "$@"; fi; }
+thane() {
+    if [ -n "$tunnel" ] && [ "$THANE_RPC_ADDR" = "$tunnel_addr" ]; then on "$tunnel" thane "$@"; else command thane "$@"; fi
+}
 
 deploy() { scp "$1" "$2:/etc/thane.d/"; restart "$2"; }
 

@@ -146,12 +146,9 @@ fn sf_579_a_member_returns(kind: Kind) {
         let load = Load::start(&live);
         crash(cluster, &load, away, &live);
 
-        // The live members rotate the key. The switch has to be forced, and each step names the members that were skipped.
+        // The live members rotate the key. Each step names the members that were skipped.
         let [old, new] = [KEYS[0], KEYS[1]];
-        for program in BOTH {
-            live[0].cli(program, &["keys", "-use", new]).refused(&format!("{} (failed)", away.name()));
-        }
-        for flag in ["-install", "-force -use"] {
+        for flag in ["-install", "-use"] {
             let answer = step(cluster, live[0], Kind::Thane, flag, new);
             assert!(
                 answer.stderr.contains(&format!("Skipped failed members: {}. ", away.name())),

@@ -50,6 +50,7 @@ pub(super) enum Record {
     StoreHistory(Bytes),
     CatalogHistory(Bytes),
     QueriesHistory(Bytes),
+    Member(thane::identity::Admitted),
 }
 
 wire! {
@@ -69,7 +70,8 @@ wire! {
         13 Signed(record),
         14 StoreHistory(history),
         15 CatalogHistory(history),
-        16 QueriesHistory(history)
+        16 QueriesHistory(history),
+        17 Member(member)
     }
     struct StoreKey { key, value: Typed, expires, writes: Last }
     struct Message { publisher, number, time, payload }
@@ -131,6 +133,7 @@ pub(super) fn of(backup: Backup) -> Vec<Record> {
     if let Some(signed) = backup.operator {
         records.push(Record::Operator);
         records.extend(signed.into_iter().map(Record::Signed));
+        records.extend(backup.members.into_iter().map(Record::Member));
     }
     records
 }
@@ -163,6 +166,7 @@ impl Record {
             }
             Self::Operator => backup.operator = Some(Vec::new()),
             Self::Signed(record) => started(backup.operator.as_mut())?.push(record),
+            Self::Member(member) => backup.members.push(member),
             Self::StoreHistory(history) => backup.histories.store = Some(history),
             Self::CatalogHistory(history) => backup.histories.catalog = Some(history),
             Self::QueriesHistory(history) => backup.histories.queries = Some(history),

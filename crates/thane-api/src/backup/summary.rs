@@ -101,7 +101,10 @@ impl Summary {
             Record::Signed(record) => started(self.operator.as_mut())?.add("", record.as_bytes().len()),
             Record::Queries => self.queries = Some(Keys::default()),
             Record::Query(key) => started(self.queries.as_mut())?.add(&key.key, size(&key.value)),
-            Record::StoreHistory(_) | Record::CatalogHistory(_) | Record::QueriesHistory(_) => {}
+            Record::StoreHistory(_)
+            | Record::CatalogHistory(_)
+            | Record::QueriesHistory(_)
+            | Record::Member(_) => {}
             Record::Topics => self.topics = Some(Vec::new()),
             Record::Topic { name, .. } => {
                 started(self.topics.as_mut())?.push(Topic { name, messages: 0, bytes: 0 });

@@ -27,6 +27,7 @@ fn sample() -> Backup {
     let message = Message { publisher: "b".into(), number: 7, time: 1_798_000_000_000, payload: "v2".into() };
     let settings = [("order".to_owned(), "causal".to_owned())].into();
     Backup {
+        members: Vec::new(),
         manifest: Manifest {
             format: 1,
             created: "2026-12-23T04:26:40Z".to_owned(),
@@ -94,6 +95,11 @@ fn a_backup_is_read_as_it_was_written() {
     let without_data = Backup { manifest: sample().manifest, ..Backup::default() };
     for backup in [
         sample(),
+        Backup {
+            operator: Some(Vec::new()),
+            members: vec![thane::identity::Admitted::new("laptop".to_owned(), [1; 32], [2; 32])],
+            ..sample()
+        },
         sample_with_catalog(),
         sample_with_queries(),
         Backup { store: Some(Vec::new()), ..without_data.clone() },

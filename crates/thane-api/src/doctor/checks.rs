@@ -68,10 +68,7 @@ pub(super) fn all(own: &View, troubled: &[Explanation], peers: &[View]) -> Vec<F
 pub(super) fn unchecked(own: &View, peers: &[View]) -> Vec<String> {
     let mut unchecked = Vec::new();
     if peers.is_empty() && own.members.len() > 1 {
-        unchecked.push(
-            "other members' views: pass their agents' RPC addresses with -peer-rpc to compare them"
-                .to_owned(),
-        );
+        unchecked.push("other members' views: add -member=NAME to get a member's own findings".to_owned());
     }
     unchecked.extend(replicas::unchecked(own));
     if !own.diagnosis.health.encrypted && !identity::is_required(own) {

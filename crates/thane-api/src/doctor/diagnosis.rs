@@ -65,6 +65,12 @@ wire_form! {
         operator_keys: Texts,
         /// Missing policies that valid tokens name.
         policies_missing: Names,
+        /// The long-lived tokens that are due for renewal, and when each expires.
+        tokens_expiring: Texts,
+        /// The members whose wall clock is far from the others', and by how much.
+        clocks_off: Texts,
+        /// By join token: the number of its members that are gone, if that suggests an autoscaling group.
+        identity_departed: Numbers,
         exposure: Vec<Exposed>,
         /// The key space of this agent and of the members that were surveyed, as `-http-kv` spells it.
         http_kv: Texts,

@@ -1,8 +1,9 @@
-//! Checks of the operator records. `replicas` checks their freshness and capacity.
+//! Checks of the operator records, and of the clocks by which they expire. `replicas` checks their freshness and capacity.
 
 use thane_term::format::span;
 
 use super::counters::Counter;
+use super::diagnosis::Texts;
 use super::finding::{Finding, Severity, some_of};
 use super::view::View;
 
@@ -31,7 +32,7 @@ const REJECTIONS: [(Counter, &str, Severity, &str, &str); 3] = [
         "operator-records-full",
         Severity::Error,
         "the limit on records has been reached",
-        "No token or policy can be created. Revoke unused tokens, and forget old records with 'thane operator checkpoint'.",
+        "No token or policy can be created. Revoke unused tokens, and forget expired ones with 'thane operator checkpoint'.",
     ),
 ];
 
@@ -84,5 +85,25 @@ pub(super) fn checks(view: &View) -> Vec<Finding> {
         let remedy = "Find the tokens with 'thane acl list'. Set the policies, or revoke the tokens.";
         add(Severity::Note, "policy-missing", what, remedy);
     }
+    if !view.diagnosis.tokens_expiring.is_empty() {
+        let what = format!("these tokens expire soon: {}", described(&view.diagnosis.tokens_expiring));
+        let remedy = "Renew each with 'thane acl token rotate NAME', or revoke it if it is no longer used.";
+        add(Severity::Warning, "token-expiring", what, remedy);
+    }
+    for (token, count) in &view.diagnosis.identity_departed {
+        let what = format!("{name} remembers {count} absent members of the join token {token}");
+        let remedy = "If such machines never return, as in an autoscaling group, run 'thane identity short-lived' for the token.";
+        add(Severity::Note, "identity-group-grows", what, remedy);
+    }
+    if !view.diagnosis.clocks_off.is_empty() {
+        let what = format!("these members' clocks are far off: {}", described(&view.diagnosis.clocks_off));
+        let remedy = "Check NTP on these hosts. A wrong clock affects when tokens, certificates and keys with a TTL expire.";
+        findings.push(Finding::new(Severity::Warning, "clock-wrong", "cluster", what, remedy));
+    }
     findings
+}
+
+fn described(entries: &Texts) -> String {
+    let entries: Vec<_> = entries.iter().map(|(name, detail)| format!("{name} ({detail})")).collect();
+    some_of(&entries.iter().map(String::as_str).collect::<Vec<_>>())
 }

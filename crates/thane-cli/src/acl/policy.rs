@@ -9,7 +9,7 @@ use thane_term::output::{Failure, Output};
 
 use crate::connection::connect;
 use crate::operator::checkpoint::sign_if_due;
-use crate::signed_change::{SignedChange, fetch, read_text, warn, with_operator_key};
+use crate::signed_change::{SignedChange, fetch, read_text, refuse_on_terminal, warn, with_operator_key};
 
 pub(super) fn flags() -> FlagSet {
     with_operator_key(FlagSet::new(
@@ -69,13 +69,10 @@ fn delete(parsed: &Parsed, name: &str, output: &mut Output) -> Result<(), Failur
     let (users, signed) = (users.len(), change.key.delete_policy(&change.known, name, now));
     if signed.is_ok() && !gains.is_empty() && !parsed.bool("force") {
         gains.sort_unstable();
-        return Err(Failure::with_hint(
-            format!(
-                "Nothing was changed, because deleting '{name}' would give tokens more access: {}.",
-                gains.join("; ")
-            ),
+        refuse_on_terminal(
+            &format!("deleting '{name}' gives tokens more access: {}", gains.join("; ")),
             "Revoke these tokens or narrow their other policies first. If they should have that access, add -force.",
-        ));
+        )?;
     }
     change.submit(signed.map(|record| vec![record]))?;
     if users > 0 {

@@ -1,14 +1,15 @@
 //! `thane acl token`.
 
-use std::sync::Arc;
 use std::time::SystemTime;
 
-use thane::access::{NewToken, Token, UNKNOWN_TOKEN};
+use thane::Error;
+use thane::access::{NewToken, Record, UNKNOWN_TOKEN};
 use thane_api::client::{Client, ConnectError};
 use thane_term::goflags::{FlagSet, Parsed};
 use thane_term::output::{Failure, Output};
 
 use crate::connection::token;
+use crate::init_directory::InitDirectory;
 use crate::operator::checkpoint::sign_if_due;
 use crate::signed_change::{SignedChange, read_text, warn, with_operator_key};
 
@@ -17,16 +18,20 @@ const ADMIN: &str = "admin";
 
 pub(super) fn flags() -> FlagSet {
     with_operator_key(FlagSet::new(
-        "acl token create|revoke [flags] NAME", "Create or revoke a token",
+        "acl token create|rotate|revoke [flags] NAME", "Create, rotate or revoke a token",
         "'create' makes the token NAME and prints its secret, which cannot be shown again. Clients present it wherever\n\
          they would present rpc_auth. To change a token's policies or TTL, create it again with its -secret-file.\n\
-         'revoke' ends the token NAME permanently. Its name can be used again, but never reuse its secret.",
+         'revoke' ends the token NAME permanently. Its name can be used again, but never reuse its secret.\n\
+         'rotate' revokes the token NAME, and prints the secret of a new one with the same name, policies and TTL.\n\n\
+         'create' and 'rotate' need only the operator key, so 'rotate admin' also replaces a lost or expired token. If the\n\
+         key is in a directory from 'thane init', these commands update that directory.",
     ))
     .list("policy", "Name of a policy for the new token.")
     .duration("ttl", "How long the new token is valid. By default it never expires.")
     .string("secret-file", "", "File with an existing secret of at least 32 characters to keep, or - for standard input.")
     .example("thane acl token create -operator-key=operator.key -policy=vault vault-1")
     .example("thane acl token create -operator-key=operator.key -policy=admin -ttl=8h alice")
+    .example("thane acl token rotate -operator-key=prod/operator.key admin")
     .example("thane acl token revoke -operator-key=operator.key vault-1")
 }
 
@@ -34,15 +39,19 @@ pub(super) fn run(parsed: &Parsed, output: &mut Output) -> Result<(), Failure> {
     let words: Vec<_> = parsed.args().iter().map(String::as_str).collect();
     match words[..] {
         ["create", name] => create(parsed, name, output),
+        ["rotate", _] if parsed.is_set("secret-file") => {
+            Err(Failure::Usage("-secret-file applies only to 'create'."))
+        }
+        ["rotate", name] => rotate(parsed, name, output),
         ["revoke", _] if ["policy", "ttl", "secret-file"].iter().any(|flag| parsed.is_set(flag)) => {
             Err(Failure::Usage("-policy, -ttl and -secret-file apply only to 'create'."))
         }
         ["revoke", name] => revoke(parsed, name, output),
-        _ => Err(Failure::Usage("Specify 'create NAME' or 'revoke NAME'.")),
+        _ => Err(Failure::Usage("Specify 'create NAME', 'rotate NAME' or 'revoke NAME'.")),
     }
 }
 
-fn create(parsed: &Parsed, name: &str, output: &mut Output) -> Result<(), Failure> {
+fn new_token(parsed: &Parsed, name: &str) -> Result<NewToken, Failure> {
     let policies = parsed.list("policy").iter().flat_map(|names| names.split(','));
     let mut token = NewToken::generate(name, policies)
         .map_err(|error| Failure::new(format!("Error creating the token: {error}")))?;
@@ -51,22 +60,77 @@ fn create(parsed: &Parsed, name: &str, output: &mut Output) -> Result<(), Failur
     }
     // A negative TTL becomes zero, which is rejected.
     token.ttl = parsed.is_set("ttl").then(|| parsed.duration("ttl").to_std().unwrap_or_default());
+    Ok(token)
+}
 
-    let mut change = SignedChange::begin_edit(parsed, "creating the token")?;
-    let missing: Vec<_> =
-        token.policies.iter().filter(|policy| change.known.policy(policy).is_none()).collect();
+fn create(parsed: &Parsed, name: &str, output: &mut Output) -> Result<(), Failure> {
+    let token = new_token(parsed, name)?;
+    let mut change = SignedChange::begin_with_any_token(parsed, "creating the token")?;
     let signed = change.key.create_token(&change.known, &token, SystemTime::now());
     if signed.is_ok() {
         sign_if_due(parsed, &mut change)?;
     }
-    change.submit(signed.map(|record| vec![record]))?;
+    submit(parsed, &mut change, signed.map(|record| vec![record]), None)?;
+    report(parsed, &change, &token, output)
+}
+
+fn rotate(parsed: &Parsed, name: &str, output: &mut Output) -> Result<(), Failure> {
+    let mut token = new_token(parsed, name)?;
+    let mut change = SignedChange::begin_with_any_token(parsed, "rotating the token")?;
+    let known = &change.known;
+    let now = SystemTime::now();
+    let (policies, ttl) = match known.tokens().filter(|it| it.name == name).max_by_key(|it| it.signed) {
+        Some(old) => (old.policies.clone(), old.expires.and_then(|end| end.duration_since(old.signed).ok())),
+        None if name == ADMIN => (vec![ADMIN.to_owned()], None),
+        None => {
+            let problem = format!("There is no token named '{name}'.");
+            return Err(Failure::with_hint(problem, "'thane acl list' shows the tokens."));
+        }
+    };
+    token.ttl = token.ttl.or(ttl);
+    if !parsed.is_set("policy") {
+        token.policies = policies;
+    }
+    let is_in_env = InitDirectory::find(parsed).is_some_and(|directory| {
+        let current = directory.admin_token().and_then(|id| known.tokens().find(|it| it.id == id));
+        current.is_some_and(|it| it.name == name)
+            || name == ADMIN && current.is_none_or(|it| it.is_expired(now))
+    });
+    let signed = change.key.rotate_token(known, &token, now);
+    submit(parsed, &mut change, signed, is_in_env.then_some(&token.secret))?;
+    report(parsed, &change, &token, output)
+}
+
+/// Submits a change, and applies it to the directory from `thane init` if there is one.
+fn submit(
+    parsed: &Parsed,
+    change: &mut SignedChange,
+    signed: Result<Vec<Record>, Error>,
+    admin_secret: Option<&str>,
+) -> Result<(), Failure> {
+    change.submit_part(signed.clone())?;
+    if let Some(directory) = InitDirectory::find(parsed) {
+        admin_secret.inspect(|secret| directory.set_admin_token(secret));
+        directory.update_tokens(&[change.known.records(), &signed.unwrap_or_default()].concat());
+    }
+    Ok(())
+}
+
+/// Prints the secret of a token that has been submitted.
+fn report(
+    parsed: &Parsed,
+    change: &SignedChange,
+    token: &NewToken,
+    output: &mut Output,
+) -> Result<(), Failure> {
+    let name = &token.name;
     if token.ttl.is_some() && is_refused(parsed, &token.secret) {
         return Err(Failure::with_hint(
             format!("The token '{name}' has already expired, according to the agent's clock."),
             "Check -ttl and the clocks of both hosts. Then revoke the token, and create it again.",
         ));
     }
-    for policy in missing {
+    for policy in token.policies.iter().filter(|policy| change.known.policy(policy).is_none()) {
         warn(&format!("there is no policy named '{policy}', so it grants nothing until it is set"));
     }
     if token.policies.is_empty() {
@@ -83,20 +147,15 @@ fn is_refused(parsed: &Parsed, secret: &str) -> bool {
 }
 
 fn revoke(parsed: &Parsed, name: &str, output: &mut Output) -> Result<(), Failure> {
-    let change = SignedChange::begin_edit(parsed, "revoking the token")?;
-    // In a cluster from `thane init`, no agent has a root token to fall back on.
+    let mut change = SignedChange::begin_edit(parsed, "revoking the token")?;
     let now = SystemTime::now();
-    let is_other_admin = |it: &Arc<Token>| {
-        it.name != name && !it.is_expired(now) && it.policies.iter().any(|policy| policy == ADMIN)
-    };
     let is_own = change.known.token(&token(parsed), now).is_some_and(|own| own.name == name);
-    if name == ADMIN && is_own && !change.known.tokens().any(is_other_admin) {
-        return Err(Failure::with_hint(
-            "Nothing was changed, because you would lock yourself out: no other token has the policy 'admin'.",
-            "First create one with 'thane acl token create -policy=admin NAME'.",
-        ));
-    }
     let signed = change.key.revoke_token(&change.known, name, now);
-    change.submit(signed)?;
+    submit(parsed, &mut change, signed, None)?;
+    if is_own {
+        warn(
+            "you have revoked your own token; 'thane acl token rotate admin' creates one with the operator key",
+        );
+    }
     Ok(output.line(&format!("Revoked token '{name}'."))?)
 }

@@ -81,7 +81,7 @@ pub(super) fn run(parsed: &Parsed, output: &mut Output) -> Result<(), Failure> {
             "Find the token with 'thane identity list', and close it with 'thane identity close-token'.",
         ));
     };
-    close_token(&mut change, &token, Some(&member.name), output)
+    Ok(close_token(&mut change, &token, Some(&member.name))?.iter().try_for_each(|line| output.line(line))?)
 }
 
 /// Without a quorum, the voters could not even remove the revoked voter.

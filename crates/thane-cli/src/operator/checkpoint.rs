@@ -12,7 +12,7 @@ use thane_term::goflags::{FlagSet, Parsed};
 use thane_term::output::{Failure, Output};
 use thane_wire::rpc::{ListIdentities, OperatorCoverage, ReadOperatorCoverage, SubmitOperatorRecords};
 
-use crate::connection::{connect, failed};
+use crate::connection::failed;
 use crate::identity::census::{Census, list};
 use crate::signed_change::{SignedChange, fetch, warn, with_operator_key};
 
@@ -22,9 +22,9 @@ const AGE_MIN: Duration = Duration::from_secs(3600);
 
 pub(super) fn flags() -> FlagSet {
     with_operator_key(FlagSet::new(
-        "operator checkpoint [flags]", "Forget expired tokens, old revocations and deleted policies",
-        "Makes all agents forget the tokens that expired or were revoked, and the policies that were deleted, more than\n\
-         7 days ago. None of them can return. 'thane acl token create' and 'thane acl policy set' do this automatically.",
+        "operator checkpoint [flags]", "Forget expired tokens",
+        "Makes all agents forget the tokens that expired more than 7 days ago, even if they were revoked.\n\
+         'thane acl token create' and 'thane acl policy set' do this automatically.",
     ))
     .bool("dry-run", false, "Count the records without changing anything.")
     .duration("min-age", "Use this age instead of 7 days. It must be at least 1h.")
@@ -33,7 +33,7 @@ pub(super) fn flags() -> FlagSet {
         false,
         "Also invalidate the old join tokens that no listed member uses, even unused ones, and forget their revoked members.",
     )
-    .bool("force", false, "Ignore that the agent or a cell is cut off. Old records that the agent is missing are lost.")
+    .bool("force", false, "Ignore that the agent or a cell is cut off. Old join tokens that the agent is missing may be retired.")
     .example("thane operator checkpoint -operator-key=operator.key")
     .example("thane operator checkpoint -operator-key=operator.key -retire-join-tokens -dry-run")
 }
@@ -52,7 +52,7 @@ pub(super) fn run(parsed: &Parsed, output: &mut Output) -> Result<(), Failure> {
     }
     let in_use = parsed.bool("retire-join-tokens").then(|| tokens_in_use(parsed, &mut change)).transpose()?;
     let identities = in_use.as_ref().map(|in_use| Scope::Identities { in_use });
-    let scopes = [Scope::Tokens, Scope::Policies].into_iter().chain(identities);
+    let scopes = [Scope::Tokens].into_iter().chain(identities);
     let plans: Vec<_> = scopes.map(|scope| change.known.plan_checkpoint(scope, before(until, age))).collect();
     let forgotten: Vec<_> = plans.iter().flat_map(Plan::forgotten).collect();
     if forgotten.is_empty() {
@@ -74,27 +74,23 @@ pub(super) fn run(parsed: &Parsed, output: &mut Output) -> Result<(), Failure> {
     Ok(output.line(&format!("{forgot} {}.", counted(forgotten.len(), "record", "records")))?)
 }
 
-/// Signs the checkpoints that are due, before a change that adds a record. If that fails, the change still proceeds.
+/// Signs a checkpoint if one is due, before a change that adds a record. If that fails, the change still proceeds.
 pub(crate) fn sign_if_due(parsed: &Parsed, change: &mut SignedChange) -> Result<(), Failure> {
-    for scope in [Scope::Tokens, Scope::Policies] {
-        if change.known.plan_checkpoint(scope, before(SystemTime::now(), RETENTION)).is_due()
-            && let Err(reason) = sign_covered(change, scope)
-        {
-            warn(&format!(
-                "old operator records were not forgotten: {reason}; see 'thane operator checkpoint -h'"
-            ));
-            // An earlier release closes the connection after a command that it does not know.
-            change.client = connect(parsed)?;
-        }
+    if change.known.plan_checkpoint(Scope::Tokens, before(SystemTime::now(), RETENTION)).is_due()
+        && let Err(reason) = sign_covered(change)
+    {
+        warn(&format!("expired tokens were not forgotten: {reason}; see 'thane operator checkpoint -h'"));
+        // An earlier release closes the connection after a command that it does not know.
+        change.client = change.connect(parsed)?;
     }
     Ok(())
 }
 
 /// A gap only moves the horizon back, so that members that have failed recently do not block checkpoints.
-fn sign_covered(change: &mut SignedChange, scope: Scope<'_>) -> anyhow::Result<()> {
+fn sign_covered(change: &mut SignedChange) -> anyhow::Result<()> {
     let (until, gaps) = coverage(change)
         .map_err(|_failure| anyhow!("the agent is unavailable, or runs an earlier release"))?;
-    let plan = change.known.plan_checkpoint(scope, before(until, RETENTION));
+    let plan = change.known.plan_checkpoint(Scope::Tokens, before(until, RETENTION));
     if plan.forgotten().is_empty() && !gaps.is_empty() {
         bail!(gaps.join("; "));
     }

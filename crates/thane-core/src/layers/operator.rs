@@ -6,7 +6,7 @@
 //! records of unknown kinds are replicated like any other.
 //!
 //! * For each kind and ID, the highest serial wins. A revocation replaces its token permanently (`contents`).
-//! * A [checkpoint] makes members forget expired tokens, revocations and other history. Agents of earlier releases
+//! * A [checkpoint] makes members forget expired tokens and retired join tokens. Agents of earlier releases
 //!   forget nothing, so a replica that meets one compares a separate copy with it (`contents`).
 //! * Small records travel by gossip. After a large or bulk change, a member sends its digest to a few others, which
 //!   fetch the difference and then announce it in turn (`replica`).
@@ -43,7 +43,7 @@ use crate::api::output::StreamId;
 use crate::layer::{Heard, Layer, LayerContext, Talk};
 use crate::layers::replication::execute_judged;
 use crate::trust::record::LAYER;
-pub use crate::trust::record::{Record, SigningKey, kind};
+pub use crate::trust::record::{Record, SigningKey, is_login, kind};
 pub use crate::trust::signature::PublicKey;
 pub use crate::trust::{bodies, checkpoint, limits};
 

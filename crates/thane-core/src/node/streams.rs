@@ -339,6 +339,9 @@ impl Node {
     }
 
     pub(super) fn stream_ended(&mut self, id: StreamId) {
+        if self.ends_in_refusal(id) {
+            return;
+        }
         let Some(stream) = self.cx.streams.get(&id) else { return };
         // The side that opened a conversation may end it for its own reasons, such as a pause.
         let is_theirs = stream.purpose == Purpose::Inbound;
@@ -553,6 +556,9 @@ impl Node {
     }
 
     pub(super) fn stream_failed(&mut self, id: StreamId, failure: StreamFailure) {
+        if self.ends_in_refusal(id) {
+            return;
+        }
         let Some(stream) = self.cx.take_stream(id) else { return };
         self.cx.release_stream(id);
         let refused = matches!(failure, StreamFailure::Refused(_));

@@ -1,8 +1,12 @@
 //! Checkpoints: the operator's statements of which old records still matter.
 //!
-//! A revocation exists to keep its token from returning. A checkpoint takes over that job for any number of revocations:
-//! it has a *horizon* and a list of subjects, and a record at or before the horizon is valid only if its subject is
-//! listed. Members drop the other records, and reject them from then on. No member's clock is involved.
+//! Members drop the records that a checkpoint covers, and reject them from then on. No member's clock is involved.
+//!
+//! The checkpoint about *expiry* has only a *horizon*. It covers the tokens that had expired by then, and their revocations,
+//! so it cannot harm a token that its signer has not seen.
+//!
+//! All other checkpoints also have a list of subjects, and a record at or before the horizon is valid only if its subject is
+//! listed. This release signs such a checkpoint only to retire join tokens, but applies those of earlier releases too.
 //!
 //! * The list names subjects, not versions, so a later version or a revocation that the signer had not seen still counts.
 //! * All stored checkpoints apply. One replaces another only if it admits nothing that the other has forgotten, so a
@@ -18,16 +22,20 @@ use bytes::Bytes;
 use thane_wire::wire::{self, Most, wire};
 
 pub use self::plan::{Plan, RETENTION, Scope, is_live};
+use super::bodies::last_expiry;
 use super::grant::{member_hash, publisher_hash};
 use super::limits::KEYS_MAX;
 use super::record::{Record, kind};
 use super::signature::PublicKey;
 
 const VERSION: u32 = 1;
-/// Tokens are divided into this many parts, so that the list of a full table fits in records.
+/// The version of the checkpoint about expiry, which earlier releases store but do not apply.
+const EXPIRY_VERSION: u32 = 2;
+/// Lists of tokens are divided into this many parts.
 const TOKEN_PARTS: u8 = 8;
 const POLICY_PART: u8 = TOKEN_PARTS;
 const IDENTITY_PART: u8 = TOKEN_PARTS + 1;
+const EXPIRY_PART: u8 = TOKEN_PARTS + 2;
 /// A serial below this one, which is in 2004, comes from a clock that was never set.
 const CLOCK_SERIAL_MIN: u64 = 1 << 40;
 
@@ -65,7 +73,8 @@ impl Checkpoint {
     /// Decodes a record. Returns `None` for another kind, or a checkpoint of a later release.
     pub fn of(record: &Record) -> Option<Self> {
         let part = *record.id().first().filter(|_| record.kind() == kind::CHECKPOINT)?;
-        let body = wire::decode::<Body>(record.body()).ok().filter(|body| body.version == VERSION)?;
+        let version = if part == EXPIRY_PART { EXPIRY_VERSION } else { VERSION };
+        let body = wire::decode::<Body>(record.body()).ok().filter(|body| body.version == version)?;
         Some(Self { part, body, record: record.clone() })
     }
 
@@ -79,6 +88,10 @@ impl Checkpoint {
         self.part == IDENTITY_PART
     }
 
+    pub(crate) fn is_about_expiry(&self) -> bool {
+        self.part == EXPIRY_PART
+    }
+
     /// Returns whether it applies to the records of this signer. Once its own key is no longer trusted, it applies only
     /// to the keys that it names. It still keeps their revoked tokens out, but a stolen key cannot block a new key.
     pub fn binds(&self, signer: &PublicKey, trusted: &BTreeSet<PublicKey>) -> bool {
@@ -87,7 +100,10 @@ impl Checkpoint {
 
     /// Returns whether a member that has this checkpoint, and trusts these keys, drops the record.
     pub fn forgets(&self, record: &Record, trusted: &BTreeSet<PublicKey>) -> bool {
-        if record.kind() == kind::CHECKPOINT {
+        if self.is_about_expiry() {
+            // Its ID never changes, so a later one replaces it like any other record.
+            self.binds(record.signer(), trusted) && self.body.forgets(record)
+        } else if record.kind() == kind::CHECKPOINT {
             trusted.contains(self.record.signer()) && Self::of(record).is_some_and(|it| self.replaces(&it))
         } else {
             part_of(record) == Some(self.part)
@@ -109,6 +125,8 @@ impl Body {
     fn forgets(&self, record: &Record) -> bool {
         if !is_behind(record, self.horizon) {
             false
+        } else if self.version == EXPIRY_VERSION {
+            last_expiry(record) <= self.horizon.min(u64::MAX - 1)
         } else if record.kind() == kind::REVOKED_MEMBER {
             !self.may_admit(record)
         } else {

@@ -6,7 +6,7 @@ use thane_wire::secure::Refusal;
 
 use super::checkpoint::Checkpoint;
 use super::credential::{Admission, TokenRecord};
-use super::grant::{Role, is_listed, is_listed_publisher};
+use super::grant::{Admitted, Role, member_hash, publisher_hash, spares};
 use super::record::{Record, kind};
 use super::signature::PublicKey;
 
@@ -23,11 +23,33 @@ pub(crate) struct Directory {
     voters: BTreeSet<String>,
     /// Revocations stay in effect even if their operator key is removed.
     revoked: BTreeMap<PublicKey, Record>,
-    closed: BTreeMap<PublicKey, Record>,
+    /// By token, and by part if the token was closed in parts.
+    closed: BTreeMap<PublicKey, BTreeMap<Option<u8>, Record>>,
     /// The checkpoints about identities.
     checkpoints: Vec<Checkpoint>,
     digest: u64,
     revision: u64,
+}
+
+/// The members that a set of verified records shuts out.
+#[derive(Debug)]
+pub struct Bans(Directory);
+
+impl Bans {
+    /// Indexes the revoked members and closed tokens among these records.
+    pub fn of(records: &[Record]) -> Self {
+        let mut directory = Directory::default();
+        for record in records {
+            directory.store(record);
+        }
+        Self(directory)
+    }
+
+    /// Returns whether the member is revoked, or its token was closed without it.
+    pub fn exclude(&self, member: &Admitted) -> bool {
+        let admission = Admission { key: member.key, token: member.token, signature: [0; 64] };
+        self.0.ban(&member.name, &admission).is_some()
+    }
 }
 
 impl Directory {
@@ -47,8 +69,9 @@ impl Directory {
         let Admission { key, token, .. } = admission;
         match self.role(name, admission) {
             Err(Refusal::TokenClosed) => {
-                self.tokens.get(token).is_some_and(|token| token.grant.covers(name))
-                    && self.closed.get(token).is_some_and(|closed| is_listed_publisher(closed, name, key))
+                self.is_closed(token)
+                    && self.tokens.get(token).is_some_and(|token| token.grant.covers(name))
+                    && self.is_spared(token, &publisher_hash(name, key))
             }
             verdict => verdict.is_ok(),
         }
@@ -59,8 +82,18 @@ impl Directory {
         if self.revoked.contains_key(key) {
             return Some(Refusal::Revoked);
         }
-        let is_closed = self.closed.get(token).is_some_and(|closed| !is_listed(closed, name, key));
+        let is_closed = self.closed.contains_key(token) && !self.is_spared(token, &member_hash(name, key));
         is_closed.then_some(Refusal::TokenClosed)
+    }
+
+    fn is_spared(&self, token: &PublicKey, hash: &[u8; 32]) -> bool {
+        let Some(parts) = self.closed.get(token) else { return true };
+        [None, Some(hash[0])].iter().filter_map(|part| parts.get(part)).all(|closed| spares(closed, hash))
+    }
+
+    /// Returns whether a token is closed, in one record or in all of its parts.
+    pub(crate) fn is_closed(&self, token: &PublicKey) -> bool {
+        self.closed.get(token).is_some_and(|parts| parts.contains_key(&None) || parts.len() > u8::MAX.into())
     }
 
     /// Adds the record that a member has presented, unless its token is known. A known record wins, because the
@@ -70,14 +103,14 @@ impl Directory {
             Ok(())
         } else if !self.operators.contains(token.record.signer()) {
             Err(Refusal::UntrustedOperator)
+        } else if !token.record.has_valid_signature() {
+            Err(Refusal::Forged)
         } else if self.is_retired(token) {
             Err(Refusal::TokenClosed)
-        } else if token.record.has_valid_signature() {
+        } else {
             self.tokens.insert(token.id, token.clone());
             self.changed();
             Ok(())
-        } else {
-            Err(Refusal::Forged)
         }
     }
 
@@ -100,7 +133,10 @@ impl Directory {
             let stays = |record: &Record| !checkpoints.iter().any(|it| it.forgets(record, operators));
             self.tokens.retain(|_, token| operators.contains(token.record.signer()) && stays(&token.record));
             self.revoked.retain(|_, record| stays(record));
-            self.closed.retain(|_, record| stays(record));
+            self.closed.retain(|_, parts| {
+                parts.retain(|_, record| stays(record));
+                !parts.is_empty()
+            });
             self.checkpoints = checkpoints;
         }
         for record in records {
@@ -113,19 +149,23 @@ impl Directory {
 
     /// Returns whether the record is new.
     fn store(&mut self, record: &Record) -> bool {
-        let Ok(id) = PublicKey::try_from(&record.id()[..]) else { return false };
-        let bans = match record.kind() {
-            kind::REVOKED_MEMBER => &mut self.revoked,
-            kind::CLOSED_TOKEN => &mut self.closed,
-            _ if !self.operators.contains(record.signer()) => return false,
-            _ if self.tokens.get(&id).is_some_and(|known| known.record == *record) => return false,
-            _ => {
+        let Some((&id, part)) = record.id().split_first_chunk() else { return false };
+        let replaced = match (record.kind(), part) {
+            (kind::REVOKED_MEMBER, []) => self.revoked.insert(id, record.clone()),
+            (kind::CLOSED_TOKEN, [] | [_]) => {
+                self.closed.entry(id).or_default().insert(part.first().copied(), record.clone())
+            }
+            (kind::JOIN_TOKEN, []) if self.operators.contains(record.signer()) => {
+                if self.tokens.get(&id).is_some_and(|known| known.record == *record) {
+                    return false;
+                }
                 let Some(token) = TokenRecord::of(record) else { return self.tokens.remove(&id).is_some() };
                 self.tokens.insert(id, token);
                 return true;
             }
+            _ => return false,
         };
-        bans.insert(id, record.clone()).as_ref() != Some(record)
+        replaced.as_ref() != Some(record)
     }
 
     fn changed(&mut self) {
@@ -138,10 +178,15 @@ impl Directory {
 
     /// The records that other members would accept, with the checkpoints and revocations first.
     pub(crate) fn records(&self) -> impl Iterator<Item = &Record> {
+        self.bans().chain(self.tokens().map(|token| &token.record))
+    }
+
+    /// The subset of [`Directory::records`] that shuts members out.
+    pub(crate) fn bans(&self) -> impl Iterator<Item = &Record> {
         let checkpoints = self.checkpoints.iter().map(|checkpoint| &checkpoint.record);
-        let bans = checkpoints.chain(self.revoked.values()).chain(self.closed.values());
+        let closings = self.closed.values().flat_map(BTreeMap::values);
+        let bans = checkpoints.chain(self.revoked.values()).chain(closings);
         bans.filter(|record| self.operators.contains(record.signer()))
-            .chain(self.tokens().map(|token| &token.record))
     }
 
     /// A hash of [`Directory::records`].
@@ -166,7 +211,7 @@ impl Directory {
         &self.revoked
     }
 
-    pub(crate) fn closed(&self) -> &BTreeMap<PublicKey, Record> {
-        &self.closed
+    pub(crate) fn closed(&self) -> impl Iterator<Item = &PublicKey> {
+        self.closed.keys()
     }
 }

@@ -13,6 +13,9 @@ use super::record::{Record, SigningKey, kind};
 use super::signature::PublicKey;
 use crate::config::NAME_BYTES_MAX;
 
+/// Maximum number of members and former publishers in one `closed-token` record.
+const LISTED_MAX: usize = 8000;
+
 /// What a member may do. Each role includes the permissions of the roles listed before it.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub enum Role {
@@ -74,11 +77,39 @@ pub struct Grant {
     names: String,
     role: Role,
     excludes_voters: bool,
+    is_short_lived: bool,
 }
 
 wire! {
     enum Role { 1 Member, 2 Locks, 3 Voter }
-    struct Grant { names, role, excludes_voters: Last }
+    struct Admitted { name, key, token }
+}
+
+impl Wire for Grant {
+    fn write(&self, w: &mut Writer<'_>) {
+        w.str(&self.names);
+        self.role.write(w);
+        if self.excludes_voters || self.is_short_lived {
+            self.excludes_voters.write(w);
+            Last::<Plain>::write(&self.is_short_lived, w);
+        }
+    }
+
+    fn read(r: &mut Reader<'_>, field: &'static str) -> Result<Self, DecodeError> {
+        Ok(Self {
+            names: String::read(r, field)?,
+            role: Role::read(r, field)?,
+            excludes_voters: Last::<Plain>::read(r, field)?,
+            is_short_lived: Last::<Plain>::read(r, field)?,
+        })
+    }
+}
+
+impl Admitted {
+    /// Describes a member.
+    pub fn new(name: String, key: PublicKey, token: PublicKey) -> Self {
+        Self { name, key, token }
+    }
 }
 
 impl Grant {
@@ -95,7 +126,7 @@ impl Grant {
         } else if prefix.is_some() && role == Role::Voter {
             "must be exactly one name, because the role is voter; make one token for each voter".to_owned()
         } else {
-            return Ok(Self { names: names.to_owned(), role, excludes_voters: false });
+            return Ok(Self { names: names.to_owned(), role, excludes_voters: false, is_short_lived: false });
         };
         Err(Error::invalid(format!("the join token's name {names:?} {problem}")))
     }
@@ -104,14 +135,25 @@ impl Grant {
     /// member that knows a join token for it with the role [`Role::Voter`], so voters can be added after the grant is
     /// signed. Earlier releases admit every name.
     pub fn for_non_voters() -> Self {
-        Self { names: "*".to_owned(), role: Role::Locks, excludes_voters: true }
+        Self { names: "*".to_owned(), role: Role::Locks, excludes_voters: true, is_short_lived: false }
+    }
+
+    /// Sets whether the members are [short-lived](Self::is_short_lived).
+    #[must_use]
+    pub fn short_lived(self, is_short_lived: bool) -> Self {
+        Self { is_short_lived, ..self }
+    }
+
+    /// Whether the machines are discarded after use, as in an autoscaling group, so that agents may forget them.
+    pub fn is_short_lived(&self) -> bool {
+        self.is_short_lived
     }
 
     /// Decodes the body of a `join-token` record. Returns `None` for another kind, or a role from a later release.
     pub fn of(record: &Record) -> Option<Self> {
-        let Self { names, role, excludes_voters } =
+        let Self { names, role, excludes_voters, is_short_lived } =
             wire::decode(record.body()).ok().filter(|_| record.kind() == kind::JOIN_TOKEN)?;
-        Some(Self { excludes_voters, ..Self::new(&names, role).ok()? })
+        Some(Self { excludes_voters, is_short_lived, ..Self::new(&names, role).ok()? })
     }
 
     /// One name, or a prefix followed by `*`.
@@ -174,19 +216,52 @@ pub fn close_token_keeping_messages<'a>(
     publishers: impl IntoIterator<Item = (&'a str, &'a PublicKey)>,
     serial: u64,
 ) -> Result<Record, Error> {
+    operator.sign(kind::CLOSED_TOKEN, token, serial, sorted_hashes(members, publishers).as_flattened())
+}
+
+/// Like [`close_token_keeping_messages`], for any number of members. A list that is too long for one record is divided
+/// into 256 parts, each of which takes effect by itself. Earlier releases ignore parts, and leave the token open.
+///
+/// # Errors
+/// If there are millions of members.
+pub fn close_token_in_parts<'a>(
+    operator: &SigningKey,
+    token: &PublicKey,
+    members: impl IntoIterator<Item = (&'a str, &'a PublicKey)>,
+    publishers: impl IntoIterator<Item = (&'a str, &'a PublicKey)>,
+    serial: u64,
+) -> Result<Vec<Record>, Error> {
+    let hashes = sorted_hashes(members, publishers);
+    if hashes.len() <= LISTED_MAX {
+        return Ok(vec![operator.sign(kind::CLOSED_TOKEN, token, serial, hashes.as_flattened())?]);
+    }
+    let parts = (0..=u8::MAX).map(|part| {
+        let start = hashes.partition_point(|hash| hash[0] < part);
+        let end = hashes.partition_point(|hash| hash[0] <= part);
+        let id = [&token[..], &[part]].concat();
+        operator.sign(kind::CLOSED_TOKEN, &id, serial, hashes[start..end].as_flattened())
+    });
+    parts.collect()
+}
+
+fn sorted_hashes<'a>(
+    members: impl IntoIterator<Item = (&'a str, &'a PublicKey)>,
+    publishers: impl IntoIterator<Item = (&'a str, &'a PublicKey)>,
+) -> Vec<[u8; 32]> {
     let mut sorted: BTreeSet<_> = members.into_iter().map(|(name, key)| member_hash(name, key)).collect();
     sorted.extend(publishers.into_iter().map(|(name, key)| publisher_hash(name, key)));
-    operator.sign(kind::CLOSED_TOKEN, token, serial, &sorted.into_iter().flatten().collect::<Vec<_>>())
+    sorted.into_iter().collect()
 }
 
 /// Returns whether a `closed-token` record lets this member stay.
 pub fn is_listed(closed: &Record, name: &str, key: &PublicKey) -> bool {
-    closed.body().as_chunks().0.binary_search(&member_hash(name, key)).is_ok()
+    spares(closed, &member_hash(name, key))
 }
 
-/// Returns whether a `closed-token` record keeps this former member's messages valid.
-pub(super) fn is_listed_publisher(closed: &Record, name: &str, key: &PublicKey) -> bool {
-    closed.body().as_chunks().0.binary_search(&publisher_hash(name, key)).is_ok()
+/// Returns whether a `closed-token` record lists this hash, or is a part that does not cover it.
+pub(super) fn spares(closed: &Record, hash: &[u8; 32]) -> bool {
+    let part = closed.id().get(size_of::<PublicKey>());
+    part.is_some_and(|part| *part != hash[0]) || closed.body().as_chunks().0.binary_search(hash).is_ok()
 }
 
 /// Encodes a member's name and key, which a join token signs and a closed token lists.

@@ -1,13 +1,14 @@
 //! Limits of the operator records.
 
-/// Maximum number of records that trusted keys have signed. Checkpoints, revoked members and closed tokens do not count,
-/// so that a member can always be revoked, and a full table can always be emptied.
+/// Maximum number of fingerprints in one message. Earlier releases also limit policies, tokens and the revocations of tokens
+/// to this number.
 pub const RECORDS_MAX: u64 = 65_536;
-/// Maximum total size of those records.
+/// The total size to which earlier releases limit those records.
 pub const BYTES_MAX: u64 = 16 << 20;
-/// Maximum number of records that are not revocations. The last quarter is reserved for revocations.
+/// Maximum number of policies and tokens. Revocations, deletions and checkpoints do not count, so that access can always be
+/// withdrawn, and a full table can always be emptied.
 pub const GRANTS_MAX: u64 = RECORDS_MAX / 4 * 3;
-/// Maximum total size of the records that are not revocations.
+/// Maximum total size of the policies and tokens.
 pub const GRANT_BYTES_MAX: u64 = BYTES_MAX / 4 * 3;
 /// Records from other members may exceed the limits above by this factor. Otherwise full replicas would each keep
 /// different records, and a checkpoint from one replica would drop valid records of the others.

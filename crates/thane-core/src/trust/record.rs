@@ -34,9 +34,10 @@ pub mod kind {
     pub const JOIN_TOKEN: &str = "join-token";
     /// The revocation of a member. Its ID is the member's public key.
     pub const REVOKED_MEMBER: &str = "revoked-member";
-    /// Closes the join token with the same ID to all members that the record does not list.
+    /// Closes the join token with the same ID to all members that the record does not list. If one more byte follows the
+    /// ID, the record covers only the members whose hash starts with that byte.
     pub const CLOSED_TOKEN: &str = "closed-token";
-    /// A [checkpoint](crate::operator::checkpoint). Its ID is its part, followed by a hash of its body.
+    /// A [checkpoint](crate::operator::checkpoint). Its ID starts with its part.
     pub const CHECKPOINT: &str = "checkpoint";
 }
 
@@ -198,6 +199,11 @@ impl fmt::Debug for Record {
     }
 }
 
+/// Returns whether the signature is this key's [response](SigningKey::sign_login) to the challenge.
+pub fn is_login(key: &PublicKey, challenge: &[u8], signature: &[u8]) -> bool {
+    is_signed(key, Label::Login, challenge, signature)
+}
+
 /// An operator's private key.
 #[derive(Debug)]
 pub struct SigningKey(PrivateKey);
@@ -214,6 +220,11 @@ impl SigningKey {
     /// The key that verifies this key's signatures.
     pub fn public_key(&self) -> PublicKey {
         self.0.public()
+    }
+
+    /// Signs an agent's challenge, to prove possession of the key.
+    pub fn sign_login(&self, challenge: &[u8]) -> [u8; SIGNATURE_BYTES] {
+        self.0.sign(Label::Login, challenge)
     }
 
     /// Creates a record.

@@ -18,6 +18,7 @@ pub(crate) enum Label {
     Credential,
     Announcement,
     TopicKey,
+    Login,
 }
 
 impl Label {
@@ -28,6 +29,7 @@ impl Label {
             Self::Credential => "thane member credential 1",
             Self::Announcement => "thane member announcement 1",
             Self::TopicKey => "thane topic key endorsement 1",
+            Self::Login => "thane operator login 1",
         };
         [label.as_bytes(), statement].concat()
     }

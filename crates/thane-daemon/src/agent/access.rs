@@ -1,18 +1,20 @@
 //! The settings of access control, and how a start and a reload apply them.
 
-use std::path::PathBuf;
+use std::path::{self, Path, PathBuf};
 use std::sync::Arc;
 use std::time::Duration;
 
 use anyhow::{anyhow, bail};
 use thane::Node;
-use thane::access::{Authorizer, AuthorizerSettings, Enforcement, Record, kind};
+use thane::access::{Authorizer, AuthorizerSettings, Enforcement, Record};
+use thane_api::client::host_token;
 use tokio::task::spawn_blocking;
 use tokio::time::timeout;
 
 use super::config::Layer;
 use crate::audit_log::AuditLog;
 use crate::base64_key;
+use crate::operations::agent::HostToken;
 
 /// Maximum time to open the audit log, and to write its last lines at exit.
 const DISK_TIMEOUT: Duration = Duration::from_secs(2);
@@ -45,19 +47,11 @@ impl AccessSettings {
         let required = [
             ("operator_public_keys", !config.list("operator_public_keys").is_empty()),
             ("data_dir", config.text("data_dir").is_some()),
-            // Without any token, no client could create the first one.
-            (
-                "rpc_auth",
-                config.text("rpc_auth").is_some() || records.iter().any(|it| it.kind() == kind::TOKEN),
-            ),
         ];
         let missing: Vec<_> =
             required.into_iter().filter(|(_, is_set)| !is_set).map(|(key, _)| key).collect();
         if is_enforced && !missing.is_empty() {
-            bail!(
-                "Error: acl requires operator_public_keys, data_dir and rpc_auth; set {}",
-                missing.join(" and ")
-            );
+            bail!("Error: acl requires operator_public_keys and data_dir; set {}", missing.join(" and "));
         }
         Ok(Self {
             is_enforced,
@@ -93,6 +87,18 @@ impl AccessSettings {
         settings.audit = audit_log.map(|log| log as _);
         settings
     }
+}
+
+/// Writes a new host token to the data directory, for the RPC server at this address.
+pub(super) async fn issue_host_token(data_dir: &Path, rpc_addr: &str) -> anyhow::Result<HostToken> {
+    let mut bytes = [0; 32];
+    getrandom::fill(&mut bytes).map_err(|error| anyhow!("{error}"))?;
+    let secret = thane::identity::format_key(&bytes);
+    let path = path::absolute(data_dir.join(host_token::FILE))?;
+    let file = path.display().to_string();
+    let text = host_token::render(rpc_addr, &secret);
+    spawn_blocking(move || thane::files::replace(&path, text.as_bytes())).await??;
+    Ok(HostToken { secret, file })
 }
 
 /// The access control of a running agent.

@@ -18,8 +18,8 @@ use std::collections::BTreeMap;
 use anyhow::{anyhow, bail};
 pub(super) use files::{file_errors, understand};
 use keys::{ENCRYPTION, Form, KEYS, Kind};
-pub(super) use layer::Layer;
 use layer::Setting;
+pub(super) use layer::{Layer, Override};
 pub(super) use meant::flag_remedy;
 pub(super) use thane_config::document::folder::contents;
 use thane_config::document::{Value, hint, json, position};
@@ -93,6 +93,7 @@ pub(super) fn read(given: &Parsed) -> anyhow::Result<(Layer, Specs)> {
         config.merge(file);
     }
     config.merge(flags);
+    config.origins.clear();
     if is_dev && config.list("voters").is_empty() && config.list("order_voters").is_empty() {
         let name = config.text("node_name").map_or_else(host::name, str::to_owned);
         config.set("voters", Setting::List(vec![name]));

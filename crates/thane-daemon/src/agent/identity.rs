@@ -217,8 +217,3 @@ impl IdentitySettings {
         }
     }
 }
-
-/// Whether the node accepts only authenticated, encrypted traffic.
-pub(super) fn is_required(node: &Node) -> bool {
-    node.identities().is_some_and(|identities| identities.mode() == Mode::Required)
-}

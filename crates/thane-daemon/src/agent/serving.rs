@@ -227,11 +227,14 @@ impl Serving {
             servers.spawn(doctor::respond_to_surveys(Arc::clone(agent)));
         }
         servers.spawn(doctor::warn_of_hidden_keys(Arc::clone(agent), settings.data_dir.clone()));
-        if !agent.authorizer.is_enforcing() {
+        servers.spawn(doctor::respond_to_examinations(Arc::clone(backend)));
+        if agent.authorizer.is_enforcing() {
+            servers.spawn(doctor::follow_clocks(agent.node.clone()));
+        } else {
             servers.spawn(doctor::warn_if_open(agent.node.clone()));
         }
-        if let Some((identities, directory)) = agent.node.identities().zip(settings.data_dir.as_ref()) {
-            servers.spawn(agent.roster.open(identities, directory.join("recent-members.json")));
+        if let Some(directory) = settings.data_dir.clone().filter(|_| agent.node.identities().is_some()) {
+            servers.spawn(agent.roster.open(agent.node.clone(), directory));
         }
         if let Some(directory) = &settings.data_dir {
             servers.spawn(super::operator_keys::keep_signers(agent.node.clone(), directory.clone()));
@@ -279,6 +282,9 @@ impl Serving {
                 vec![api.answer_cells(), dns.map_err(|reason| anyhow!("Error starting DNS: {reason}"))?];
         }
         let tls = serving.read_tls()?;
+        if let Some((metrics, tls)) = agent.metrics.as_ref().zip(tls.as_ref()) {
+            metrics.report_certificate(tls);
+        }
         let listeners = match bound {
             Some(listeners) => listeners,
             None => serving.bind_http().await?,

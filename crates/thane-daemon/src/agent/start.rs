@@ -14,12 +14,12 @@ use thane_term::{host, hostport};
 use tokio::task::{JoinSet, spawn_blocking};
 use tracing::{info, warn};
 
-use super::access::AccessControl;
+use super::access::{AccessControl, issue_host_token};
 use super::banner::{self, Row};
 use super::file_limit::FileLimit;
 use super::serving::Serving;
 use super::settings::{Place, Settings};
-use super::{address, dev, identity, keyring_file};
+use super::{address, dev, keyring_file};
 use crate::events::deliver_events;
 use crate::events::hub::Timing;
 use crate::events::kv::Watched;
@@ -133,6 +133,15 @@ pub(super) async fn start(
     delivery.spawn(deliver_events(events, Arc::clone(&agent.hub), own_name, catalog));
     tokio::spawn(reap_orphans());
     let (rpc_addr, shown_rpc_addr) = (server.local_addr(), shown_rpc_addr(&settings.rpc_addr, &server));
+    if let Some(directory) = settings.data_dir.as_deref().filter(|_| agent.authorizer.is_enforcing()) {
+        let address = rpc_addr.map_or_else(|| settings.rpc_addr.clone(), |addr| addr.to_string());
+        match issue_host_token(directory, &address).await {
+            Ok(token) => _ = agent.host_token.set(token),
+            Err(reason) => {
+                warn!(target: "agent", "cannot write the host token, so 'thane doctor' needs an ACL token: {reason}")
+            }
+        }
+    }
     let mut clients = JoinSet::new();
     clients.spawn(server.run(backend));
     console.output("Serf agent running!");
@@ -451,7 +460,7 @@ fn rows(settings: &Settings, agent: &Agent, rpc_addr: String) -> Vec<Row> {
     }
     rows.extend([
         Row::quoted("RPC addr", rpc_addr),
-        Row::new("Encrypted", (settings.is_encrypted() || identity::is_required(node)).to_string()),
+        Row::new("Encrypted", (settings.is_encrypted() || node.requires_identities()).to_string()),
         Row::new("Snapshot", settings.snapshot_path.is_some().to_string()),
         Row::new("Profile", &settings.profile),
     ]);

@@ -1,10 +1,11 @@
 //! The agent's life cycle: start, wait for a reason to exit, and stop. (Serf: `command.go`, Run and handleSignals.)
 
 use std::sync::Arc;
-use std::time::Duration;
+use std::time::{Duration, SystemTime};
 
 use anyhow::{anyhow, bail};
 use thane::Stopped;
+use thane_api::expiry;
 use thane_api::exposure::{Exposure, Surface};
 use thane_term::exit::Exit;
 use thane_term::format::for_terminal;
@@ -415,6 +416,13 @@ impl Supervisor<'_> {
         if let Some(renewed) =
             read.map_err(|reason| anyhow!("{reason}; the previous certificate stays in use"))?
         {
+            let now = SystemTime::now();
+            if let Some(validity) = renewed.validity().filter(|validity| validity.end <= now) {
+                let expired = expiry::describe(validity.end, now);
+                bail!(
+                    "The HTTPS certificate in http_cert_file {expired}; the previous certificate stays in use"
+                );
+            }
             in_use.replace(&renewed);
         }
         Ok(None)
@@ -423,12 +431,23 @@ impl Supervisor<'_> {
     /// Logs how the current settings expose the agent, and records those settings for `doctor`.
     async fn warn_of_exposure(&self) {
         let Running { agent, rpc_addr, serving, .. } = &self.running;
+        let mut overrides = Vec::new();
+        for overridden in &self.latest.config.overrides {
+            let described = overridden.describe();
+            if overridden.is_by_generated_file {
+                overrides.push(described);
+            } else {
+                info!(target: "agent", "{}. {}", described.what, described.remedy);
+            }
+        }
         agent.surface.send_replace(Surface {
+            overrides,
+            tls: serving.tls.clone(),
             rpc_addr: *rpc_addr,
             http_addrs: serving.http_addrs.clone(),
             // A reload never removes the token.
             has_token: agent.authorizer.has_tokens(),
-            unencrypted_addr: (!self.settings.is_encrypted() && !super::identity::is_required(&agent.node))
+            unencrypted_addr: (!self.settings.is_encrypted() && !agent.node.requires_identities())
                 .then(|| agent.node.local_addr()),
             has_handlers: !self.latest.handlers.is_empty(),
             secret_files: self.latest.secret_files(),

@@ -61,7 +61,14 @@ fn examine(settings: anyhow::Result<Settings>, scope: Scope) -> Findings {
     };
     let (mut warnings, mut errors) = (settings.warnings.clone(), restart_errors(&settings));
     errors.extend(message(LogLevel::parse(&settings.log_level)));
-    errors.extend(message(settings.serving.read_tls()));
+    let tls = settings.serving.read_tls();
+    let expiring = tls.iter().flatten().filter_map(Exposure::of_certificate);
+    for Exposure { what, remedy, .. } in
+        expiring.chain(settings.config.overrides.iter().map(config::Override::describe))
+    {
+        warnings.push(format!("Warning: {what}. {remedy}"));
+    }
+    errors.extend(message(tls));
     let protocol = checked_protocol(settings.protocol).ok().flatten().unwrap_or(PROTOCOL_MAX);
     if let Err(reason) = check_tags(protocol, &settings.tags, &[]) {
         errors.push(format!("Invalid tags: {reason}; shorten or remove some of them"));

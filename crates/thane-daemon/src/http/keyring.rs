@@ -9,9 +9,7 @@ use thane_http::openapi::Document;
 use thane_http::openapi::schema::{
     base64, boolean, integer, list, map, named, object, one_of, string, timestamp,
 };
-use thane_wire::rpc::{
-    DistrustMemberKey, ForceKeyChange, KeyReply, MemberKey, MemberKeys, RenewMemberKey, TrustMemberKey,
-};
+use thane_wire::rpc::{DistrustMemberKey, MemberKey, MemberKeys, RenewMemberKey, TrustMemberKey};
 
 use super::openapi::{BYTES, common};
 use super::request::Request;
@@ -30,7 +28,7 @@ pub(super) fn routes(api: &mut Routes) {
         .details("If some members fail to respond, `error` is set.");
     api.post("/keyring", "Install an encryption key", install).rpc("install-key").with(keyring_change);
     api.put("/keyring", "Make an installed key the primary key", make_primary)
-        .rpc("use-key force-key-change")
+        .rpc("use-key force-key-change check-key-change")
         .with(guarded_change);
     api.delete("/keyring", "Remove an encryption key", remove)
         .rpc("remove-key force-key-change")
@@ -64,7 +62,7 @@ fn keyring_change(route: &mut Route) {
 }
 
 fn guarded_change(route: &mut Route) {
-    route.with(keyring_change).query("force", boolean(), "Make the change even if members are down.");
+    route.with(keyring_change).query("force", boolean(), "Deprecated: it has no effect.");
 }
 
 /// Lists the gossip keys. If some members did not respond, the document reports that.
@@ -74,15 +72,15 @@ async fn list_keys(mut caller: Caller) -> Reply {
 }
 
 async fn install(mut caller: Caller, request: Request) -> Reply {
-    change(&mut caller, KeyRequest::Install(&the_key(&request)?), &request).await
+    change(&mut caller, KeyRequest::Install(&the_key(&request)?)).await
 }
 
 async fn make_primary(mut caller: Caller, request: Request) -> Reply {
-    change(&mut caller, KeyRequest::Use(&the_key(&request)?), &request).await
+    change(&mut caller, KeyRequest::Use(&the_key(&request)?)).await
 }
 
 async fn remove(mut caller: Caller, request: Request) -> Reply {
-    change(&mut caller, KeyRequest::Remove(&the_key(&request)?), &request).await
+    change(&mut caller, KeyRequest::Remove(&the_key(&request)?)).await
 }
 
 #[derive(Deserialize)]
@@ -101,15 +99,8 @@ fn the_key(request: &Request) -> Result<String, Error> {
     if key.is_empty() { Err(Error::invalid("The body must be a key in base64.")) } else { Ok(key) }
 }
 
-async fn change(caller: &mut Caller, change: KeyRequest<'_>, request: &Request) -> Reply {
-    let reply = match change {
-        KeyRequest::Use(key) | KeyRequest::Remove(key) if request.flag("force")? => {
-            let is_removal = matches!(change, KeyRequest::Remove(_));
-            let nodes = caller.call(ForceKeyChange { key: key.to_owned(), is_removal }).await?;
-            KeyReply { nodes, responses: nodes, ..KeyReply::default() }
-        }
-        _ => caller.call(change).await?.into_result()?,
-    };
+async fn change(caller: &mut Caller, change: KeyRequest<'_>) -> Reply {
+    let reply = caller.call(change).await?.into_result()?;
     let listed = caller.call(ListMembers).await?;
     let failed = listed.members.iter().filter(|member| member.status == Status::Failed);
     let mut failed: Vec<String> = failed.map(|member| member.name.to_string()).collect();
@@ -149,7 +140,11 @@ fn schemas(api: &mut Document) {
                 map(integer()).nullable(),
                 "The number of members that have each key. Set only when listing.",
             )
-            .field("messages", map(string()), "Messages from individual members, by name.")
+            .field(
+                "messages",
+                map(string()),
+                "Messages from individual members, by name, and warnings about those that missed a change.",
+            )
             .field("nodes", integer(), "The number of members that were queried.")
             .field("responses", integer(), "")
             .field("errors", integer(), "")

@@ -57,13 +57,19 @@ pub(super) fn routes(api: &mut Routes) {
         .returns(object().field("from", string(), "").field("to", string(), "").field("rtt_ms", number(), ""))
         .errors("not-found");
     api.get("/doctor", "Diagnose the cluster from this agent's view", doctor)
-        .rpc("diagnose")
+        .rpc("diagnose examine-member")
+        .query("member", string(), "Return this member's findings instead.")
         .returns(named("Diagnosis"));
     api.get("/ready", "Check whether the agent is ready", ready)
         .rpc("ready")
         .details("Needs no token. The status is 503 until the agent's views are current and, on a voter, until it has caught up.")
         .returns(object().field("ready", boolean(), "Always true."));
     api.get("/info", "Get the agent's statistics, by section", info).rpc("stats").returns(map(map(string())));
+    api.get("/key-spaces", "Get the agent's key spaces", key_spaces).rpc("kv-spaces").returns(
+        object()
+            .field("default", one_of("store consistent"), "The `kv` setting, which `thane kv` follows.")
+            .field("consul", one_of("store consistent"), "The key space behind `/v1/kv`."),
+    );
     api.get("/tags", "Get the agent's tags", tags).returns(map(string()));
     api.put("/tags", "Set or delete tags", change_tags)
         .rpc("tags")
@@ -147,8 +153,14 @@ async fn known_coordinate(caller: &mut Caller, name: &str) -> Result<Coordinate,
     })
 }
 
-/// The findings of `thane doctor`, from this agent's view alone.
-async fn doctor(mut caller: Caller) -> Reply {
+/// The findings of `thane doctor`, from one member's view alone.
+async fn doctor(mut caller: Caller, request: Request) -> Reply {
+    if let Some(member) = request.optional("member") {
+        let findings =
+            caller.call(thane_wire::rpc::ExamineMember { member: member.to_owned(), width: 0 }).await?;
+        let parsed = serde_json::from_str::<serde_json::Value>(&findings.json);
+        return document(&parsed.map_err(|error| Error::internal(error.to_string()))?);
+    }
     document(&caller.call(Examine(AskForKeys::Now)).await?.report().document())
 }
 
@@ -157,6 +169,11 @@ async fn ready(caller: Caller) -> Reply {
         return Err(Error::unavailable("The agent is not ready.").into());
     }
     document(&serde_json::json!({ "ready": true }))
+}
+
+async fn key_spaces(mut caller: Caller) -> Reply {
+    let spaces = caller.call(thane_wire::rpc::ReadKeySpaces).await?;
+    document(&serde_json::json!({ "default": spaces.default, "consul": spaces.consul }))
 }
 
 async fn info(mut caller: Caller) -> Reply {

@@ -25,7 +25,6 @@ const COUNTERPARTS: &[(&str, Counterpart)] = &[
     ("auth", Exempt("each request carries its token")),
     ("stop", Exempt("a stream ends when its connection is closed")),
     ("page-address", Exempt("a client that speaks HTTP already has the address")),
-    ("kv-spaces", Exempt("each route names its key space")),
     ("kv-find", Exempt("only the hints of the command line need it")),
     ("reload", Consul(&["PUT /v1/agent/reload"])),
     ("list-services", Consul(&["GET /v1/catalog/services", "GET /v1/health/service/x"])),

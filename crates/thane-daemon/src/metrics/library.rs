@@ -33,7 +33,7 @@ impl Numbers {
         // Send the requests together, so that each thread has to wake up only once. Wakeups account for much of an idle
         // agent's CPU time.
         let store = node.kv();
-        let (counters, io, stats, unreachable, kv, measurements) = tokio::join!(
+        let (counters, io, mut stats, unreachable, kv, measurements) = tokio::join!(
             node.counters(),
             node.io_counters(),
             node.stats(),
@@ -41,6 +41,7 @@ impl Numbers {
             store.status(),
             node.take_measurements()
         );
+        stats.encrypted |= node.requires_identities();
         let tasks = agent.metrics().num_alive_tasks();
         // A node without a store reports an empty one.
         (

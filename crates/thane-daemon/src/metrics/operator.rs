@@ -4,11 +4,15 @@ use thane::access::Status;
 
 use super::text::Text;
 
+pub(super) fn write_expiring(text: &mut Text, tokens: usize) {
+    text.gauge("thane_operator_tokens_expiring", "Long-lived tokens that are due for renewal.", tokens);
+}
+
 pub(super) fn write(text: &mut Text, status: &Status) {
     for (name, help, value) in [
         (
             "thane_operator_records",
-            "Policies and tokens on this agent, including deleted and expired ones that are not forgotten yet.",
+            "Policies and tokens on this agent, including expired tokens that are not forgotten yet.",
             status.grants.records,
         ),
         (
@@ -24,7 +28,7 @@ pub(super) fn write(text: &mut Text, status: &Status) {
         ),
         (
             "thane_operator_revocations",
-            "Revocations on this agent.",
+            "Revocations and deleted policies on this agent.",
             status.all.records - status.grants.records,
         ),
         (

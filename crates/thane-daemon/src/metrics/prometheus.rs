@@ -276,7 +276,8 @@ fn stats(text: &mut Text, reading: &Reading) {
     text.labelled("thane_lamport_time", "Current value of each Lamport clock.", "clock", &clocks);
     let health = "Lifeguard's local health score. 0 is healthy, and higher values mean that this node is missing responses.";
     text.gauge("thane_health_score", health, stats.health_score);
-    let encrypted = "1 if this node encrypts its outgoing gossip, otherwise 0.";
+    let encrypted =
+        "1 if this node encrypts its outgoing gossip, with a gossip key or identities, otherwise 0.";
     text.gauge("thane_encrypted", encrypted, u8::from(stats.encrypted));
     text.gauge("thane_tasks", "Live tasks in the agent's async runtime.", reading.last.tasks);
 }

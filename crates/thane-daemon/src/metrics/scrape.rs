@@ -3,14 +3,17 @@
 //! A scrape reads only this agent's own state. It matters most when the cluster is in trouble, so it never contacts
 //! another member.
 
+use std::ops::Range;
 use std::sync::{Arc, OnceLock};
+use std::time::SystemTime;
 
 use thane::Node;
 use thane::access::Authorizer;
 use thane::cells::Links;
 use thane::services::Health;
+use thane_api::expiry;
 use thane_dns::RequestCounts;
-use thane_http::Observer;
+use thane_http::{Observer, Tls};
 use thane_services::{Counters, Registry};
 
 use super::raft::Raft;
@@ -28,6 +31,7 @@ pub(super) struct Sources {
     registry: OnceLock<Registry>,
     dns: OnceLock<RequestCounts>,
     http: OnceLock<HttpRequests>,
+    tls: OnceLock<Tls>,
 }
 
 impl Metrics {
@@ -48,6 +52,11 @@ impl Metrics {
         }
     }
 
+    /// Includes the expiry of the HTTPS certificate in every later scrape.
+    pub(crate) fn report_certificate(&self, tls: &Tls) {
+        self.shared.sources.tls.get_or_init(|| tls.clone());
+    }
+
     /// Returns the observer that counts the HTTP server's requests.
     pub(crate) fn http_observer(&self) -> Arc<dyn Observer> {
         Arc::new(self.shared.sources.http.get_or_init(HttpRequests::default).clone())
@@ -55,7 +64,7 @@ impl Metrics {
 
     /// Returns all metrics in Prometheus' format.
     pub(super) async fn scrape(&self) -> String {
-        let Sources { node, authorizer, registry, dns, http } = &self.shared.sources;
+        let Sources { node, authorizer, registry, dns, http, tls } = &self.shared.sources;
         let mut text = Text::default();
         if let Some(node) = node.get() {
             let (raft, replicas) = tokio::join!(Raft::read(node), Replicas::read(node));
@@ -66,6 +75,10 @@ impl Metrics {
             write_disk(&mut text, node.disk_write_time());
             if let Some(access) = node.access() {
                 operator::write(&mut text, &access.status());
+                operator::write_expiring(
+                    &mut text,
+                    expiry::due_tokens(&access.snapshot(), access.now()).count(),
+                );
             }
             if let Some(identities) = node.identities()
                 && let Ok(report) = identities.report().await
@@ -91,6 +104,9 @@ impl Metrics {
         if let Some(http) = http.get() {
             http.write(&mut text);
         }
+        if let Some(validity) = tls.get().and_then(Tls::validity) {
+            write_certificate(&mut text, &validity);
+        }
         if let Some(dns) = dns.get() {
             requests::write_dns(&mut text, dns);
         }
@@ -111,6 +127,18 @@ pub(super) fn write_links(text: &mut Text, links: &Links) {
     let help =
         "Longest smoothed round-trip time to a cell that this agent has called, or 0 if there is none.";
     text.gauge("thane_cell_round_trip_max_seconds", help, longest.as_secs_f64());
+}
+
+pub(super) fn write_certificate(text: &mut Text, validity: &Range<SystemTime>) {
+    let end = validity.end.duration_since(SystemTime::UNIX_EPOCH).unwrap_or_default();
+    let help = "When the HTTPS certificate expires, in seconds since 1970.";
+    text.gauge("thane_http_certificate_expiry_timestamp_seconds", help, end.as_secs());
+    let help = "1 if the HTTPS certificate has expired or is due for renewal, otherwise 0.";
+    text.gauge(
+        "thane_http_certificate_expiring",
+        help,
+        u8::from(expiry::is_due(validity, SystemTime::now())),
+    );
 }
 
 pub(super) fn write_disk(text: &mut Text, latest: std::time::Duration) {

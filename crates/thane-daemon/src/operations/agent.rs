@@ -94,8 +94,23 @@ pub(crate) struct Agent {
     /// Whether the key space has changed since an earlier run, which may have left keys behind.
     pub(crate) has_switched_space: AtomicBool,
     pub(crate) roster: super::identity::Roster,
+    pub(crate) host_token: OnceLock<HostToken>,
     /// The settings that decide who can reach this agent. A reload replaces them.
     pub(crate) surface: watch::Sender<Surface>,
+}
+
+/// The secret with which users who can read the data directory authenticate.
+pub(crate) struct HostToken {
+    pub(crate) secret: String,
+    /// The absolute path of its file.
+    pub(crate) file: String,
+}
+
+/// Hides the secret from logs.
+impl fmt::Debug for HostToken {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.write_str("HostToken(..)")
+    }
 }
 
 /// The progress of the agent's own leave.
@@ -135,6 +150,7 @@ impl Agent {
             key_space: None,
             has_switched_space: AtomicBool::new(false),
             roster: super::identity::Roster::default(),
+            host_token: OnceLock::new(),
             surface: watch::Sender::default(),
         }
     }
@@ -355,7 +371,7 @@ impl Agent {
             ("intent_queue", node.intent_queue.to_string()),
             ("event_queue", node.event_queue.to_string()),
             ("query_queue", node.query_queue.to_string()),
-            ("encrypted", node.encrypted.to_string()),
+            ("encrypted", (node.encrypted || self.node.requires_identities()).to_string()),
         ]);
         if let Some(resets) = node.coordinate_resets {
             serf.insert("coordinate_resets".to_owned(), resets.to_string());

@@ -2,26 +2,31 @@
 
 mod access;
 mod acl_coverage;
+mod clocks;
 mod diagnosis;
 mod hidden_keys;
 mod history;
 mod identity;
 mod operator;
 mod refused;
+mod remote;
 mod replicas;
 mod survey;
 
 use thane::Error;
 use thane::access::{Kind, Level};
+use thane_api::doctor::diagnosis::Diagnosis;
 use thane_api::doctor::{self, Report, WireForm};
 use thane_wire::rpc::{Diagnose, Explanation, OrderVoter, Stats};
 
 pub(crate) use self::acl_coverage::warn_if_open;
+pub(crate) use self::clocks::{SKEW_MAX, cluster_clock_ms, follow_clocks, read_clocks};
 pub(super) use self::diagnosis::Diagnostics;
 pub(crate) use self::diagnosis::{AskForKeys, add_silences};
 pub(crate) use self::hidden_keys::warn_of_hidden_keys;
 pub(super) use self::history::SAMPLE_INTERVAL;
-pub(crate) use self::survey::{absent_elsewhere, cluster_clock_ms, respond_to_surveys};
+pub(crate) use self::remote::respond_to_examinations;
+pub(crate) use self::survey::{SURVEYED_MAX, absent_elsewhere, respond_to_surveys, some_peers};
 use super::explain::explain;
 use super::{Backend, Context, Operation, View, order};
 use crate::events::event::rpc_member;
@@ -29,6 +34,7 @@ use crate::events::event::rpc_member;
 impl Operation for Diagnose {
     type Output = Stats;
     const VIEW: View = View::Cluster;
+    const IS_FOR_HOST: bool = true;
     const PERMISSION: Option<(Kind, Level)> = Some((Kind::Operator, Level::Read));
 
     async fn run(self, cx: Context<'_>) -> Result<Stats, Error> {
@@ -73,8 +79,11 @@ impl Operation for Examine {
 impl Backend {
     /// The result of [`Examine`], for the summary that all viewers of the web UI share.
     pub(crate) async fn examine(&self, ask: AskForKeys) -> Examination {
+        self.evaluate(Box::pin(self.diagnose(ask)).await).await
+    }
+
+    async fn evaluate(&self, diagnosis: Diagnosis) -> Examination {
         let node = &self.agent.node;
-        let diagnosis = Box::pin(self.diagnose(ask)).await;
         let members = self.members.now(node).await.members.iter().map(rpc_member).collect();
         let consistent_keys = diagnosis.replica_consistent.keys;
         let mut own = doctor::View::new("", diagnosis, members);

@@ -18,6 +18,7 @@ use super::{Context, Operation, View};
 impl Operation for Explain {
     type Output = Explanation;
     const VIEW: View = View::Cluster;
+    const IS_FOR_HOST: bool = true;
     const PERMISSION: Option<(Kind, Level)> = Some((Kind::Operator, Level::Read));
 
     async fn run(self, cx: Context<'_>) -> Result<Explanation, Error> {

@@ -5,7 +5,7 @@ use std::time::Duration;
 
 use thane::access::{Kind, Level, Need, Origin, Principal};
 use thane::{CommandError, Error, ErrorCode, Freshness, Node};
-use thane_wire::rpc::error_text;
+use thane_wire::rpc::{LoginOffer, error_text};
 
 use super::agent::Leaving;
 use super::watches::Watches;
@@ -24,6 +24,9 @@ pub(crate) trait Operation: Send + Sized {
     /// Whether the operation may wait for a long time. Such an operation is canceled as soon as the caller loses the
     /// permissions for it.
     const WAITS: bool = false;
+
+    /// Whether the operation diagnoses or reloads this agent, so that the host token may use it.
+    const IS_FOR_HOST: bool = false;
 
     /// The only permission that the operation needs, if that does not depend on the request. Otherwise, implement
     /// [`Operation::needs`].
@@ -98,6 +101,7 @@ pub(crate) struct Caller {
     watches: Watches,
     /// The view of the last operation that passed the checks.
     last_view: View,
+    challenge: Option<Box<[u8; 32]>>,
 }
 
 #[derive(Debug)]
@@ -115,6 +119,7 @@ impl Caller {
             identity: Identity::Known(principal),
             watches: Watches::default(),
             last_view: View::Cluster,
+            challenge: None,
         }
     }
 
@@ -125,12 +130,18 @@ impl Caller {
             identity: Identity::Unknown(origin),
             watches: Watches::default(),
             last_view: View::Cluster,
+            challenge: None,
         }
     }
 
     /// Checks an operation, and runs it.
     pub(crate) async fn call<O: Operation>(&mut self, operation: O) -> Result<O::Output, Error> {
         let principal = self.principal()?;
+        if principal.is_host() && !O::IS_FOR_HOST {
+            return Err(Error::denied(
+                "Permission denied: the host token only diagnoses and reloads its own agent",
+            ));
+        }
         // Even root can lose its access, when a reload replaces its token.
         let mut lasting_needs = (O::WAITS && self.backend.authorizer().has_tokens()).then(Vec::new);
         if principal.is_checked() {
@@ -178,9 +189,27 @@ impl Caller {
         Ok(principal)
     }
 
+    /// Lets this caller authenticate with the operator key or the host token, if ACLs are enforced.
+    pub(crate) fn offer_login(&mut self) -> Option<LoginOffer> {
+        let mut challenge = self.is_under_acl().then_some([0; 32])?;
+        getrandom::fill(&mut challenge).ok()?;
+        self.challenge = Some(Box::new(challenge));
+        let host_token_file = self.backend.agent.host_token.get().map(|token| token.file.clone());
+        Some(LoginOffer {
+            challenge: challenge.to_vec(),
+            host_token_file: host_token_file.unwrap_or_default(),
+        })
+    }
+
     /// Presents a token. A caller that has already authenticated keeps its access if it then presents a wrong token.
     pub(crate) fn authenticate(&mut self, token: &str, origin: &Origin) -> Result<(), Error> {
-        let principal = self.backend.authorizer().authenticate(token, origin).map_err(|error| {
+        let authorizer = self.backend.authorizer();
+        let host_token = self.backend.agent.host_token.get().map(|token| &*token.secret);
+        let principal = match &self.challenge {
+            Some(challenge) => authorizer.log_in(token, challenge, host_token, origin),
+            None => authorizer.authenticate(token, origin),
+        };
+        let principal = principal.map_err(|error| {
             // Serf treats an empty token like any other wrong one.
             if error.code() == Some(ErrorCode::AuthRequired) {
                 Error::denied(error_text::INVALID_AUTH_TOKEN)

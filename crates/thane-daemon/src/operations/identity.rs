@@ -4,9 +4,9 @@ mod roster;
 
 use std::collections::BTreeSet;
 
-use thane::access::{Kind, Level, Record, kind};
+use thane::access::{Kind, Level};
 use thane::identity::{
-    self, Identities, IdentityReport, Standing, format_key, is_identity_record, is_listed, parse_key,
+    self, Admitted, Bans, Identities, IdentityReport, Standing, format_key, is_identity_record, parse_key,
 };
 use thane::{Error, Freshness, Node, Status};
 use thane_api::documents::identity::{PUBLISHER, UNSIGNED, VALID};
@@ -16,7 +16,7 @@ use thane_wire::rpc::{
 };
 
 pub(crate) use self::roster::Roster;
-use super::doctor::absent_elsewhere;
+use super::doctor::{SURVEYED_MAX, absent_elsewhere};
 use super::operator::{access, page};
 use super::{Agent, Context, Operation, View};
 
@@ -33,7 +33,11 @@ impl Operation for ListIdentities {
 
     async fn run(self, cx: Context<'_>) -> Result<IdentityList, Error> {
         let node = cx.node();
-        let is_stale = matches!(access(node)?.freshness(), Freshness::Stale { .. });
+        let mut is_stale = matches!(access(node)?.freshness(), Freshness::Stale { .. });
+        let is_filtered = self != Self::default();
+        if is_filtered {
+            is_stale |= cx.agent().roster.copy_from_some(node, SURVEYED_MAX).await == Some(false);
+        }
         let report = identities(node)?.report().await?;
         let is_wanted = |entry: &MemberIdentity| {
             (self.member.is_empty()
@@ -44,9 +48,7 @@ impl Operation for ListIdentities {
                     || entry.identity == UNSIGNED)
         };
         let mut members: Vec<_> = report.members.iter().map(entry).collect();
-        if self != Self::default() {
-            add_unlisted(&mut members, cx.agent(), &report, &self.token).await?;
-        }
+        add_unlisted(&mut members, cx.agent(), &report, is_filtered.then_some(&self.token)).await?;
         members.retain(is_wanted);
         members.sort_by(|one, other| one.name.cmp(&other.name));
         let token = |token: &identity::TokenInfo| JoinTokenEntry {
@@ -71,20 +73,20 @@ impl Operation for ListIdentities {
     }
 }
 
-/// Adds the former publishers, the members from before a restart, and the absent members of this token that only other
-/// agents know. If the token were closed without listing them, the members could not rejoin, and new members would skip
-/// the publishers' messages.
+/// Adds the members that only the roster has. With a filter, also adds the former publishers, and the absent members of this
+/// token that only other agents know. If the token were closed without listing them, the members could not rejoin, and new
+/// members would skip the publishers' messages.
 async fn add_unlisted(
     members: &mut Vec<MemberIdentity>,
     agent: &Agent,
     report: &IdentityReport,
-    token: &str,
+    token: Option<&str>,
 ) -> Result<(), Error> {
     let node = &agent.node;
-    let remembered = agent.roster.unlisted().into_iter();
-    let mut unlisted: Vec<_> =
-        remembered.map(|(name, key, id)| (name, key, id, Status::Left, VALID)).collect();
-    let known = parse_key(token).and_then(|id| report.tokens.iter().find(|known| known.id == id));
+    let tokens: BTreeSet<_> = report.tokens.iter().filter(|it| it.grant.is_some()).map(|it| it.id).collect();
+    let remembered = agent.roster.unlisted().into_iter().filter(|it| tokens.contains(&it.token));
+    let mut unlisted: Vec<_> = remembered.map(|it| (it, Status::Left, VALID)).collect();
+    let known = token.and_then(parse_key).and_then(|id| report.tokens.iter().find(|known| known.id == id));
     if let Some(identity::TokenInfo { id, grant: Some(grant), .. }) = known {
         let absent = absent_elsewhere(node, *id).await;
         for (found, status, identity) in [
@@ -93,23 +95,21 @@ async fn add_unlisted(
             (absent.publishers, Status::Left, PUBLISHER),
         ] {
             let covered = found.into_iter().filter(|(name, _)| grant.covers(name));
-            unlisted.extend(covered.map(|(name, key)| (name, key, *id, status, identity)));
+            unlisted.extend(covered.map(|(name, key)| (Admitted::new(name, key, *id), status, identity)));
         }
     }
-    // Former members stay in the roster after their token has been closed without them.
-    let known = access(node)?.snapshot();
-    unlisted.retain(|(name, key, token, _, identity)| {
-        let closes = |it: &&Record| it.kind() == kind::CLOSED_TOKEN && it.id()[..] == token[..];
-        *identity != VALID || known.records().iter().find(closes).is_none_or(|it| is_listed(it, name, key))
-    });
-    let publishers = identities(node)?.publishers().await?.into_iter();
-    unlisted.extend(publishers.map(|it| (it.name, it.key, it.token, Status::Left, PUBLISHER)));
+    let bans = Bans::of(access(node)?.snapshot().records());
+    unlisted.retain(|(member, _, identity)| *identity != VALID || !bans.exclude(member));
+    if token.is_some() {
+        let publishers = identities(node)?.publishers().await?.into_iter();
+        unlisted.extend(publishers.map(|publisher| (publisher, Status::Left, PUBLISHER)));
+    }
 
     let identified = members.iter().filter(|member| !member.key.is_empty());
     let mut keys: BTreeSet<_> = report.revoked.iter().map(|revoked| revoked.key).collect();
     keys.extend(identified.clone().filter(|it| it.identity == VALID).filter_map(|it| parse_key(&it.key)));
     let names: BTreeSet<_> = identified.map(|member| member.name.clone()).collect();
-    for (name, key, token, status, identity) in unlisted {
+    for (Admitted { name, key, token, .. }, status, identity) in unlisted {
         // Another agent may still list a key that its member has since replaced.
         if (identity == PUBLISHER || !names.contains(&name)) && keys.insert(key) {
             let grant = report.tokens.iter().find(|it| it.id == token).and_then(|it| it.grant.as_ref());

@@ -4,16 +4,19 @@ use std::collections::BTreeMap;
 use std::sync::atomic::Ordering;
 
 use thane::access::{Kind, Level, Need};
-use thane::{Error, ErrorCode, Freshness, Key, KeyCommand, KeyReport, Node, Status};
+use thane::{Error, ErrorCode, Freshness, Key, KeyCommand, KeyReport, MemberFilter, Node, Status};
+use thane_term::format::some_of;
 use thane_wire::legacy_errors::is_empty_keyring;
-use thane_wire::rpc::{ForceKeyChange, KeyReply};
-use tracing::info;
+use thane_wire::rpc::{CheckKeyChange, ForceKeyChange, KeyReply};
+use tracing::{info, warn};
 
 use super::{Agent, Context, Operation, View, members};
 use crate::base64_key;
 
 /// The response to a key change from a member that has encryption disabled.
 const NOTHING_TO_CHANGE: &str = "No keyring to modify (encryption not enabled)";
+/// Replaces that response, and its equivalent for a listing, if identities are required.
+const USES_IDENTITIES: &str = "No gossip key (member identities encrypt all traffic)";
 /// Maximum number of absent members that an error names.
 const ABSENT_NAMED_MAX: usize = 20;
 
@@ -69,7 +72,13 @@ impl KeyRequest<'_> {
             Err(message) if report.errors == 0 => Some(Error::coded(ErrorCode::KeyringIncomplete, message)),
             Err(message) => Some(Error::conflict(message)),
         };
-        Ok(KeyOutcome { reply: to_reply(report, self), error })
+        let mut reply = to_reply(report, self);
+        for message in reply.messages.values_mut().filter(|_| node.requires_identities()) {
+            if message == NOTHING_TO_CHANGE || is_empty_keyring(message) {
+                USES_IDENTITIES.clone_into(message);
+            }
+        }
+        Ok(KeyOutcome { reply, error })
     }
 }
 
@@ -99,8 +108,26 @@ impl Operation for ForceKeyChange {
     async fn run(self, cx: Context<'_>) -> Result<u64, Error> {
         let request =
             if self.is_removal { KeyRequest::Remove(&self.key) } else { KeyRequest::Use(&self.key) };
-        ensure_connected(cx.agent()).await?;
-        Ok(request.send(cx.node()).await?.into_result()?.nodes)
+        Ok(request.run(cx).await?.into_result()?.nodes)
+    }
+}
+
+impl Operation for CheckKeyChange {
+    type Output = ();
+    const VIEW: View = View::Cluster;
+    const PERMISSION: Option<(Kind, Level)> = Some((Kind::Keyring, Level::Write));
+
+    async fn run(self, cx: Context<'_>) -> Result<(), Error> {
+        let absent = absent(&cx).await;
+        if absent.is_empty() {
+            return Ok(());
+        }
+        let message = format!(
+            "these members are down, and could be locked out when they return: {}; nothing was changed. Start them, or \
+             remove them with 'thane force-leave -prune'",
+            describe(&absent)
+        );
+        Err(Error::coded(ErrorCode::MembersAbsent, message))
     }
 }
 
@@ -115,23 +142,29 @@ impl Operation for KeyRequest<'_> {
     async fn run(self, cx: Context<'_>) -> Result<KeyOutcome, Error> {
         let node = cx.node();
         if self != Self::List && self.command()?.is_ok() && node.stats().await.encrypted {
-            ensure_connected(cx.agent()).await?;
-            if !matches!(self, Self::Install(_)) {
-                ensure_none_absent(&cx).await?;
-            }
+            ensure_joined(cx.agent()).await?;
         }
-        self.send(node).await
+        let mut outcome = self.send(node).await?;
+        if matches!(self, Self::Use(_) | Self::Remove(_)) && outcome.error.is_none() {
+            let absent = absent(&cx).await;
+            if !absent.is_empty() {
+                warn!(target: "agent", "these members have missed the key change, and could be locked out when they return: {}", describe(&absent));
+            }
+            let warnings =
+                absent.into_iter().map(|(name, status)| (name, format!("missed the change ({status})")));
+            outcome.reply.messages.extend(warnings);
+        }
+        Ok(outcome)
     }
 }
 
-/// Fails if the agent has not found its cluster, or has lost most of it. A change would then succeed on all members that
-/// the agent can see, and separate them from the rest.
-async fn ensure_connected(agent: &Agent) -> Result<(), Error> {
+/// Fails if the agent has not found its cluster. A change would then succeed on this agent alone, and separate it from
+/// members that no warning could name.
+async fn ensure_joined(agent: &Agent) -> Result<(), Error> {
     let node = &agent.node;
     node.ensure_admitted()?;
     let stats = node.stats().await;
-    let live = stats.members.saturating_sub(stats.failed + stats.left);
-    if live > stats.failed.max(1) {
+    if stats.members > 1 {
         return Ok(());
     }
     // The store knows whether other members are expected. Without it, only the progress of the join is known.
@@ -144,40 +177,38 @@ async fn ensure_connected(agent: &Agent) -> Result<(), Error> {
         return Ok(());
     }
     Err(Error::unavailable(
-        "this agent has not reached its cluster or is cut off from it, so the change would lock it out; nothing was \
-         changed. Use another agent, or remove members that are gone permanently with 'thane force-leave -prune'",
+        "this agent has not reached its cluster, so the change would lock it out; nothing was changed. Use another agent",
     ))
 }
 
-/// Fails if members are down that may return, because they would miss the change.
-async fn ensure_none_absent(cx: &Context<'_>) -> Result<(), Error> {
-    let (node, cells) = (cx.node(), cx.node().cells());
-    let describe = |member: &thane::Member| {
+/// Returns the name and status of the members in all cells that are down but may return.
+async fn absent(cx: &Context<'_>) -> Vec<(String, String)> {
+    let cells = cx.node().cells();
+    let mut absent = Vec::new();
+    let mut add = |prefix: &str, member: &thane::Member| {
         let name =
             if cx.principal.may(Kind::Node, &member.name, Level::Read) { &*member.name } else { "a member" };
-        format!("{name} ({})", member.status)
+        absent.push((format!("{prefix}{name}"), member.status.to_string()));
     };
-    let mut absent: Vec<_> = members::absent(node).await.iter().map(describe).collect();
-    for cell in cells.list().iter().filter(|cell| cells.own().is_some_and(|own| own.name != cell.name)) {
-        if cell.is_silent() {
-            absent.push(format!("cell {} (silent)", cell.name));
-        } else if cell.summary.failed > 0 {
-            absent.push(format!("{} in cell {} (failed)", cell.summary.failed, cell.name));
+    members::absent(cx.node()).await.iter().for_each(|member| add("", member));
+    let others = cells.list().into_iter().filter(|cell| cells.own().is_some_and(|own| own.name != cell.name));
+    let (silent, others): (Vec<_>, Vec<_>) = others.partition(thane::cells::Listing::is_silent);
+    let mut silent: Vec<_> = silent.into_iter().map(|cell| cell.name).collect();
+    let filter = MemberFilter { status: "failed|leaving|left".to_owned(), ..MemberFilter::default() };
+    let mut lists = cells.members(others.into_iter().map(|cell| cell.name), &filter);
+    while let Some((cell, members)) = lists.next().await {
+        match members {
+            Ok(members) => members.iter().for_each(|member| add(&format!("{cell}/"), member)),
+            Err(_unreachable) => silent.push(cell),
         }
     }
-    if absent.is_empty() {
-        return Ok(());
-    }
-    if let more @ 1.. = absent.len().saturating_sub(ABSENT_NAMED_MAX) {
-        absent.truncate(ABSENT_NAMED_MAX);
-        absent.push(format!("and {more} more"));
-    }
-    let message = format!(
-        "these members are down, and could be locked out when they return: {}; nothing was changed. Start them, or \
-         remove them with 'thane force-leave -prune'",
-        absent.join(", ")
-    );
-    Err(Error::coded(ErrorCode::MembersAbsent, message))
+    absent.extend(silent.into_iter().map(|cell| (format!("cell {cell}"), "silent".to_owned())));
+    absent
+}
+
+fn describe(absent: &[(String, String)]) -> String {
+    let described: Vec<_> = absent.iter().map(|(name, status)| format!("{name} ({status})")).collect();
+    some_of(&described, ABSENT_NAMED_MAX)
 }
 
 /// Synthesizes the members' responses to a key of invalid length. The core cannot represent such a key, so no query is

@@ -37,6 +37,7 @@ pub(crate) struct ListMembers;
 impl Operation for ListMembers {
     type Output = Arc<Listed>;
     const VIEW: View = View::Cluster;
+    const IS_FOR_HOST: bool = true;
 
     fn needs(&self, _agent: &Agent) -> Vec<Need<'_>> {
         vec![Need::list(Kind::Node, "")]
@@ -54,6 +55,7 @@ pub(crate) struct ListAllMembers;
 impl Operation for ListAllMembers {
     type Output = Arc<Listed>;
     const VIEW: View = View::Cluster;
+    const IS_FOR_HOST: bool = true;
     const PERMISSION: Option<(Kind, Level)> = Some((Kind::Operator, Level::Read));
 
     async fn run(self, cx: Context<'_>) -> Result<Self::Output, Error> {
@@ -68,6 +70,7 @@ pub(crate) struct FindMembers(pub(crate) MemberFilter);
 impl Operation for FindMembers {
     type Output = rpc::MemberList;
     const VIEW: View = View::Cluster;
+    const IS_FOR_HOST: bool = true;
 
     fn needs(&self, _agent: &Agent) -> Vec<Need<'_>> {
         vec![Need::list(Kind::Node, "")]

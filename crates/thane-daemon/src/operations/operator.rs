@@ -4,7 +4,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use thane::access::limits::PAGE_RECORDS_MAX;
-use thane::access::{Access, Kind, Level, Need, Record, Snapshot};
+use thane::access::{Access, Kind, Level, Need, Record, Snapshot, Token};
 use thane::identity::is_identity_record;
 use thane::{Error, Freshness, Node};
 use thane_term::format::span;
@@ -14,7 +14,7 @@ use thane_wire::rpc::{
 };
 use tracing::info;
 
-use super::doctor::cluster_clock_ms;
+use super::doctor::{SKEW_MAX, cluster_clock_ms, read_clocks};
 use super::{Agent, Context, Operation, View};
 
 /// A position in a listing is the snapshot's [`Snapshot::removals`] times this number, plus an index.
@@ -119,6 +119,7 @@ impl Operation for SubmitOperatorRecords {
         let records: Result<Vec<_>, _> = self.records.iter().map(|record| Record::decode(record)).collect();
         let records = records.map_err(|error| Error::invalid(format!("invalid operator record: {error}")))?;
         // Boxed, so that the futures of all other commands stay small.
+        Box::pin(ensure_signed_by_now(cx.node(), &records)).await?;
         let submitted = Box::pin(access(cx.node())?.submit(&records)).await?.ensure_accepted()?;
         match (&records[..], submitted.tally.new) {
             (_, 0) => {}
@@ -135,4 +136,24 @@ impl Operation for SubmitOperatorRecords {
             missed_cells: submitted.missed_cells,
         })
     }
+}
+
+/// Rejects a new token with a TTL whose signer's clock is ahead, because it would be valid for too long. No other record is
+/// checked, so that no clock can lock the operator out.
+async fn ensure_signed_by_now(node: &Node, records: &[Record]) -> Result<(), Error> {
+    let access = access(node)?;
+    let known = access.snapshot();
+    let submitted = Snapshot::new(known.keys().to_vec(), records.to_vec());
+    let is_new = |token: &Token| !known.tokens().any(|it| it.id == token.id && it.expires == token.expires);
+    let lead = |token: &Token| token.signed.duration_since(access.now()).ok().filter(|lead| *lead > SKEW_MAX);
+    let mut expiring = submitted.tokens().filter(|token| token.expires.is_some());
+    let Some(token) = expiring.find(|token| lead(token).is_some() && is_new(token)) else { return Ok(()) };
+    read_clocks(node).await;
+    lead(token).map_or(Ok(()), |lead| {
+        Err(Error::invalid(format!(
+            "the signer's clock is {} ahead of the cluster's, so the token {:?} would outlast its TTL; correct the wrong clock",
+            span(lead),
+            token.name
+        )))
+    })
 }

@@ -39,6 +39,7 @@ pub(super) async fn card(node: &Node) -> Result<Card, Error> {
 impl Operation for OrderStatus {
     type Output = Vec<OrderVoter>;
     const VIEW: View = View::Topics;
+    const IS_FOR_HOST: bool = true;
     const PERMISSION: Option<(Kind, Level)> = Some((Kind::Operator, Level::Read));
 
     async fn run(self, cx: Context<'_>) -> Result<Self::Output, Error> {

@@ -228,6 +228,7 @@ impl Session {
                     .await;
             }
             Request::Monitor { log_level } => return self.monitor(seq, &log_level).await,
+            Request::Handshake { version } => return self.handshake(seq, version),
             Request::Query(query) => return self.query(seq, query).await,
             Request::Leave => return self.leave(seq).await,
             Request::Members => return self.members(seq).await,
@@ -266,7 +267,6 @@ impl Session {
 
     async fn command_without_body(&mut self, request: Request) -> Result<(), Error> {
         match request {
-            Request::Handshake { version } => self.handshake(version),
             Request::Auth { key } => self.dispatcher.caller.authenticate(&key, &origin(&self.outbox)),
             Request::Stop { stop } => {
                 self.stop(stop);
@@ -292,7 +292,7 @@ impl Session {
         self.dispatcher.caller.call(operation).await
     }
 
-    fn handshake(&mut self, version: i32) -> Result<(), Error> {
+    fn handshake(&mut self, seq: u64, version: i32) -> Result<(), Error> {
         if version != VERSION {
             return Err(Error::invalid(error_text::UNSUPPORTED_VERSION));
         }
@@ -300,6 +300,14 @@ impl Session {
             return Err(Error::conflict(error_text::DUPLICATE_HANDSHAKE));
         }
         self.has_shaken_hands = true;
+        match self.has_typed_errors.then(|| self.dispatcher.caller.offer_login()).flatten() {
+            Some(offer) => {
+                let mut bytes = Vec::new();
+                offer.encode(seq, &mut bytes);
+                self.outbox.respond([bytes.into()]);
+            }
+            None => self.respond(seq, None),
+        }
         Ok(())
     }
 

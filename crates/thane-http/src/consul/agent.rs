@@ -132,7 +132,7 @@ async fn itself(State(api): State<Api>) -> Result<Response, ApiError> {
             "build": { "prerelease": "", "revision": "", "version": settings.consul_version },
             "consul": { "known_servers": voters.len().to_string(), "server": is_voter.to_string() },
             "serf_lan": {
-                "encrypted": stats.encrypted.to_string(),
+                "encrypted": (stats.encrypted || api.node().requires_identities()).to_string(),
                 "event_queue": stats.event_queue.to_string(),
                 "event_time": stats.event_time.to_string(),
                 "failed": stats.failed.to_string(),

@@ -2,14 +2,16 @@
 
 use std::convert::Infallible;
 use std::net::SocketAddr;
-use std::sync::Arc;
+use std::sync::{Arc, OnceLock};
 
 use axum::Router;
 use axum::body::{Body, HttpBody};
 use axum::extract::Request;
 use axum::http::request::Parts;
 use axum::http::{Method, StatusCode, header};
+use axum::middleware::{Next, from_fn};
 use axum::response::{IntoResponse, Response};
+use axum::routing::any;
 use thane::access::{Client, Principal};
 use tower_service::Service;
 
@@ -28,6 +30,8 @@ const METHODS: [&str; 5] = ["GET", "PUT", "POST", "DELETE", "PATCH"];
 #[derive(Debug, Clone)]
 pub struct Site {
     served: Arc<(Api, Router)>,
+    /// The same routes, without their handlers.
+    probe: Arc<OnceLock<Router>>,
     declarations: &'static [DeclaredRoute],
     observer: Option<Arc<dyn Observer>>,
     pub(super) drain: Drain,
@@ -38,6 +42,7 @@ impl Api {
     pub fn guard(&self, routes: Router) -> Site {
         Site {
             served: Arc::new((self.clone(), routes)),
+            probe: Arc::default(),
             declarations: &[],
             observer: None,
             drain: Drain::default(),
@@ -96,6 +101,23 @@ impl Site {
         find(access::DECLARATIONS).or_else(|| find(self.declarations))
     }
 
+    /// Returns the response for an unknown path or method, without running any handler.
+    async fn mismatch(&self, request: &Parts) -> Option<Response> {
+        let probe = self.probe.get_or_init(|| {
+            // A layer needs at least one route.
+            let routes = self.served.1.clone().route("/.probe", any(async || ()));
+            let found = from_fn(async |_: Request, _: Next| StatusCode::FORBIDDEN);
+            let routes = routes.route_layer(found).fallback(async || StatusCode::NOT_FOUND);
+            routes.method_not_allowed_fallback(async || StatusCode::METHOD_NOT_ALLOWED)
+        });
+        let Ok(response) = probe.clone().call(Request::from_parts(request.clone(), Body::empty())).await;
+        match response.status() {
+            StatusCode::NOT_FOUND => Some(response),
+            StatusCode::METHOD_NOT_ALLOWED => Some(wrong_method(&request.method, &response)),
+            _ => None,
+        }
+    }
+
     /// Runs a blocking query. If its principal changes, responds immediately with the result of the non-blocking
     /// request `plain_read` under the new rules.
     async fn block(
@@ -148,6 +170,12 @@ impl Site {
             Ok(common) => common,
             Err(refused) => return refused.into_response(),
         };
+        if declaration.is_none()
+            && principal.is_restricted()
+            && let Some(response) = Box::pin(self.mismatch(&parts)).await
+        {
+            return response;
+        }
         // A forwarded request is authorized by the member that serves it in the other cell.
         if common.other_cell.is_none()
             && principal.is_checked()

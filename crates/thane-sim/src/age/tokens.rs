@@ -93,14 +93,15 @@ impl Aging {
         self.sign(kind::TOKEN, &id, &wire::encode(&body)).map(|()| id)
     }
 
-    fn revoke(&mut self, host: HostId, id: &[u8; 32]) -> Result<(), Violation> {
+    fn revoke(&mut self, host: HostId, id: &[u8; 32], expires: u64) -> Result<(), Violation> {
         let body = RevocationBody { name: self.world.name(host).to_owned() };
-        self.sign(kind::REVOKED_TOKEN, id, &wire::encode(&body))
+        self.sign(kind::REVOKED_TOKEN, id, &wire::encode(&(body, expires)))
     }
 
     pub(super) fn issue_token(&mut self, host: HostId) -> Result<(), Violation> {
-        let id = self.create(host, Some(self.world.wall_clock(self.residents[0]) + LIFETIME_MS))?;
-        if self.rng.below(REVOKED) == 0 { self.revoke(host, &id) } else { Ok(()) }
+        let expires = self.world.wall_clock(self.residents[0]) + LIFETIME_MS;
+        let id = self.create(host, Some(expires))?;
+        if self.rng.below(REVOKED) == 0 { self.revoke(host, &id, expires) } else { Ok(()) }
     }
 
     pub(super) fn issue_lasting_token(&mut self, host: HostId) -> Result<(), Violation> {
@@ -109,7 +110,7 @@ impl Aging {
     }
 
     pub(super) fn revoke_lasting_token(&mut self, host: HostId) -> Result<(), Violation> {
-        self.tokens.lasting.take().map_or(Ok(()), |id| self.revoke(host, &id))
+        self.tokens.lasting.take().map_or(Ok(()), |id| self.revoke(host, &id, u64::MAX))
     }
 
     pub(super) fn sign_checkpoint_if_due(&mut self) -> Result<(), Violation> {

@@ -371,7 +371,9 @@ fn a_member_that_returns_after_a_checkpoint_brings_nothing_back() {
 
     cluster.start(2);
     let views = [0, 1, 2].map(|at| cluster.view(at));
-    let has_leaked = |view: &View| view.keys_and_records().1.iter().any(|record| record.id() == "leaked");
+    let has_leaked = |view: &View| {
+        view.keys_and_records().1.iter().any(|it| it.id() == "leaked" && it.kind() == kind::TOKEN)
+    };
     assert!(has_leaked(&views[2]), "the member has the token on its disk");
     assert!(cluster.world.run_until(Duration::from_secs(5), |_| {
         assert!(!views[..2].iter().any(has_leaked));

@@ -9,15 +9,13 @@ use base64::engine::general_purpose::STANDARD;
 use serde_json::Value as Json;
 use thane::access::{NewToken, OperatorKey, Snapshot};
 use thane::identity::{JoinToken, Role};
+use thane_cli::init_directory::KEY_FILE;
 use thane_cli::signed_change::read_text;
 use thane_config::document::{self, Entry, Format, Value, folder};
 use thane_term::hostport::error_text;
 use thane_term::output::Failure;
 
 use super::host::{Host, Kind};
-
-/// The file with the private operator key.
-pub(super) const KEY_FILE: &str = "operator.key";
 
 /// The settings that are the same in every cluster.
 const FIXED_SETTINGS: &str = r#"data_dir = "/var/lib/thane/data"
@@ -36,7 +34,7 @@ pub(super) struct Cluster {
     pub(super) key: OperatorKey,
     /// The hosts whose files are in the directory.
     pub(super) hosts: Vec<Host>,
-    /// The initial voters. The list never changes, because voters with different lists cannot start a log together.
+    /// The same in all files, because voters with different lists cannot start a log together. `thane voters` updates it.
     pub(super) voters: Vec<String>,
     pub(super) seeds: Vec<String>,
     pub(super) kv: String,

@@ -1,9 +1,6 @@
 //! The voters and the groups of machines, each of which has one configuration file.
 
-use std::time::SystemTime;
-
-use thane::access::OperatorKey;
-use thane::identity::{Grant, JoinToken, Role};
+use thane::identity::{Grant, Role};
 use thane_term::format::for_terminal;
 use thane_term::output::Failure;
 
@@ -45,12 +42,11 @@ impl Host {
         format!("{}.toml", self.name)
     }
 
-    pub(super) fn join_token(&self, key: &OperatorKey) -> Result<JoinToken, thane::Error> {
-        let grant = match self.kind {
-            Kind::Voter => Grant::new(&self.name, Role::Voter)?,
-            Kind::Group => Grant::for_non_voters(),
-        };
-        key.join_token(&grant, SystemTime::now())
+    pub(super) fn grant(&self) -> Result<Grant, thane::Error> {
+        match self.kind {
+            Kind::Voter => Grant::new(&self.name, Role::Voter),
+            Kind::Group => Ok(Grant::for_non_voters()),
+        }
     }
 
     fn describe(&self) -> String {

@@ -2,10 +2,10 @@
 
 use std::path::Path;
 
+use thane_cli::init_directory::{ENV_FILE, KEY_FILE};
 use thane_term::format::shell_word;
 
-use super::ENV_FILE;
-use super::cluster::{Cluster, KEY_FILE};
+use super::cluster::Cluster;
 use super::host::{Host, Kind};
 use crate::new_files::NewFile;
 
@@ -29,23 +29,35 @@ pub(super) fn describe(directory: &Path, files: &[NewFile], hosts: &[Host], clus
             Kind::Group => ("HOST", "    # any machine that is not a voter"),
         };
         let file = path(&host.file_name());
+        // The host may already run with a group's file.
+        let groups = cluster.hosts.iter().filter(|other| other.kind == Kind::Group);
+        let replaced: Vec<_> = groups.map(|group| format!("/etc/thane.d/{}", group.file_name())).collect();
+        let remove = if replaced.is_empty() {
+            String::new()
+        } else {
+            format!("ssh root@{target} rm -f {} && ", replaced.join(" "))
+        };
         lines.push(format!(
-            "     scp {file} root@{target}:/etc/thane.d/ && ssh root@{target} systemctl restart thane{note}"
+            "     scp {file} root@{target}:/etc/thane.d/ && {remove}ssh root@{target} systemctl restart thane{note}"
         ));
     }
+    let is_last = |name: &&str| hosts.iter().chain(&cluster.hosts).all(|host| *host.file_name() < **name);
+    let own_file = Some("zz-local.toml").filter(is_last).unwrap_or("~local.toml");
     lines.extend([
-        "\n   Without systemd, run: thane agent -config-file=FILE".to_owned(),
+        format!("\n   Put a host's own settings in /etc/thane.d/{own_file}, which is read last and therefore wins."),
+        "   Without systemd, run: thane agent -config-file=FILE".to_owned(),
         "3. Open a tunnel to the first host, and check the cluster:\n".to_owned(),
         format!(
-            "     ssh -fN -L 7373:127.0.0.1:7373 root@{}",
+            "     ssh -fN -L 17373:127.0.0.1:7373 -L 18500:127.0.0.1:8500 root@{}",
             cluster.voters.first().map_or("HOST", String::as_str)
         ),
-        format!("     . {}", path(ENV_FILE)),
+        format!("     . {} && export THANE_RPC_ADDR=127.0.0.1:17373", path(ENV_FILE)),
     ]);
     let joining =
         hosts.iter().filter(|host| host.kind == Kind::Voter && !cluster.voters.contains(&host.name));
     lines.extend(joining.map(|host| format!("     thane voters add {}", host.name)));
     lines.push("     thane doctor".to_owned());
+    lines.push("\n   The web UI is then at http://127.0.0.1:18500/ui/".to_owned());
     if cluster.seeds.is_empty() {
         lines.push("\nThese files have no seeds. Set retry_join in them, or run 'thane join ADDRESS' once on each new host.".to_owned());
     }

@@ -219,6 +219,11 @@ impl ResponseDecoder {
         self.class.stale_age
     }
 
+    /// The offer in the response that has just been returned. It is empty unless that was a handshake's.
+    pub fn login_offer(&self) -> &super::LoginOffer {
+        &self.class.login
+    }
+
     /// The expected value after a header: the body of a response, a record, or nothing.
     fn what_follows(&mut self, header: &ResponseHeader) -> Option<Follows> {
         let asked = self.expected.iter().position(|(seq, _)| *seq == header.seq);

@@ -110,7 +110,29 @@ pub struct EvidenceRecord {
     pub ltime: u64,
 }
 
+/// Asks another member for the findings of `thane doctor` from its own view.
+#[derive(Debug, Clone, PartialEq, Eq, Default)]
+pub struct ExamineMember {
+    /// The member's name.
+    pub member: String,
+    /// The number of columns to wrap the text at.
+    pub width: u64,
+}
+
+/// The response to [`ExamineMember`].
+#[derive(Debug, Clone, PartialEq, Eq, Default)]
+pub struct MemberFindings {
+    /// The report as text.
+    pub text: String,
+    /// The report as a JSON document.
+    pub json: String,
+    /// The numbers of errors and warnings in words. Empty if there are none.
+    pub problems: String,
+}
+
 wire! {
+    map ExamineMember { member: "Member", width: "Width" }
+    map MemberFindings { json: "JSON", problems: "Problems", text: "Text" }
     map Explain { node: "Node" }
     map Explanation {
         addr: "Addr", advice: "Advice", agent: "Agent", answered: "Answered", evidence: "Evidence", health: "Health",

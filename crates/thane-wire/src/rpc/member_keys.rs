@@ -51,6 +51,10 @@ pub struct MemberKey {
     pub trust: String,
 }
 
+/// Fails if a change of the gossip keys could lock out members that are down.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Default)]
+pub struct CheckKeyChange;
+
 wire! {
     map ForceKeyChange { key: "Key", is_removal: "Remove" }
     map TrustMemberKey { key: "Key", member: "Member" }

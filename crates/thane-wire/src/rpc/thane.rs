@@ -14,14 +14,14 @@ use super::consistent::{
     ChangeSession, ConsistentKey, ConsistentKeysStatus, ListSessions, LockTaken, ReadConsistentKeys,
     SessionEntry, TakeLock, WatchConsistentKeys, WriteConsistentKeys,
 };
-use super::explain::{Diagnose, Explain, Explanation};
+use super::explain::{Diagnose, ExamineMember, Explain, Explanation, MemberFindings};
 use super::identity::{IdentityList, ListIdentities, ListIdentityRecords};
 use super::kv::{
     FindKeys, KeyEntry, KeySpaces, KeyUpdates, KeysStatus, ReadKeySpaces, ReadKeys, WatchKeys, WriteKeys,
     Written,
 };
 use super::member_keys::{
-    DistrustMemberKey, ForceKeyChange, MemberKey, MemberKeys, RenewMemberKey, TrustMemberKey,
+    CheckKeyChange, DistrustMemberKey, ForceKeyChange, MemberKey, MemberKeys, RenewMemberKey, TrustMemberKey,
 };
 use super::migration::{MigratedEntry, ReadMigrated, ReplaceKeys, WriteMigrated};
 use super::operator::{
@@ -270,6 +270,8 @@ commands! {
     "consistent-status"   ConsistentKeysStatus -> BTreeMap<String, String>, Long => NeedsLocks;
     "ready"               CheckReady        -> bool as "Ready", Long;
     "list-tagged"         ListTagged        -> Vec<ServiceEntry> as "Services" => Allowed;
+    "examine-member"      ExamineMember     -> MemberFindings, Endless;
+    "check-key-change"    CheckKeyChange    -> (), Long;
 }
 
 fn response<C: RpcCommand>(seq: u64, answer: Result<C::Answer, String>) -> Vec<u8> {
@@ -299,7 +301,7 @@ macro_rules! nothing {
 }
 
 nothing! { (), Diagnose, ListTopics, MemberKeys, RenewMemberKey, OrderStatus, KeysStatus, ListSessions, PageAddress, Reload }
-nothing! { ReadOperatorCoverage, ReadKeySpaces, ConsistentKeysStatus, CheckReady }
+nothing! { ReadOperatorCoverage, ReadKeySpaces, ConsistentKeysStatus, CheckReady, CheckKeyChange }
 
 /// Maps the [`Request`] variants that predate the table to their request types. External code constructs and matches
 /// these variants.

@@ -2,7 +2,7 @@
 //!
 //! A client opts in by adding `"TypedErrors": true` to its handshake, which Serf agents ignore. The header of each
 //! failed response then has the field `ErrorKind`, and `ErrorCode` if there is a code. A response from a stale replica has
-//! `StaleMs`. Other clients get Serf's header.
+//! `StaleMs`. If ACLs are enforced, the response to the handshake has a [`LoginOffer`]. Other clients get Serf's header.
 
 use std::time::Duration;
 
@@ -14,6 +14,8 @@ const OPTION: &str = "TypedErrors";
 const KIND: &str = "ErrorKind";
 const CODE: &str = "ErrorCode";
 const STALE: &str = "StaleMs";
+const CHALLENGE: &str = "Challenge";
+const HOST_TOKEN_FILE: &str = "HostTokenFile";
 /// The first byte of Serf's header, a map with two fields.
 const PLAIN_HEADER: u8 = 0x82;
 
@@ -42,6 +44,24 @@ pub fn mark_stale(response: &mut Vec<u8>, age: Duration) {
     }
 }
 
+/// The ways to authenticate without an ACL token.
+#[derive(Debug, Clone, Default, PartialEq, Eq)]
+pub struct LoginOffer {
+    /// The bytes to sign with an operator key. They are valid for this connection only.
+    pub challenge: Vec<u8>,
+    /// The path of the file on the agent's host that contains the host token.
+    pub host_token_file: String,
+}
+
+impl LoginOffer {
+    /// Appends the response to a handshake.
+    pub fn encode(&self, seq: u64, out: &mut Vec<u8>) {
+        let mut w = Writer::rpc(out);
+        w.map(4).str(CHALLENGE).bytes(&self.challenge).str("Error").str("");
+        w.str(HOST_TOKEN_FILE).str(&self.host_token_file).str("Seq").uint(seq);
+    }
+}
+
 /// Whether the body of a handshake has the option. A malformed option counts as absent.
 pub(super) fn is_requested(handshake: &[u8]) -> bool {
     let mut is_requested = false;
@@ -53,11 +73,12 @@ pub(super) fn is_requested(handshake: &[u8]) -> bool {
 }
 
 /// The classification in a response header.
-#[derive(Debug, Clone, Copy, Default)]
+#[derive(Debug, Clone, Default)]
 pub(super) struct Class {
     kind: Option<ErrorKind>,
     code: Option<ErrorCode>,
     pub(super) stale_age: Option<Duration>,
+    pub(super) login: LoginOffer,
 }
 
 impl Class {
@@ -73,12 +94,14 @@ impl Class {
             KIND => class.kind = ErrorKind::from_name(r.str(key)?),
             CODE => class.code = ErrorCode::from_name(r.str(key)?),
             STALE => class.stale_age = Some(Duration::from_millis(r.u64(key)?)),
+            CHALLENGE => class.login.challenge = r.bytes(key)?.unwrap_or_default().to_vec(),
+            HOST_TOKEN_FILE => r.str(key)?.clone_into(&mut class.login.host_token_file),
         });
         if read.is_ok() { class } else { Self::default() }
     }
 
     /// Builds the error for this message. If there is no kind, classifies it by its message.
-    pub(super) fn error(self, message: &str) -> Error {
+    pub(super) fn error(&self, message: &str) -> Error {
         match (self.kind, self.code) {
             (Some(kind), Some(code)) => Error::coded(code, message).with_kind(kind),
             (Some(kind), None) => Error::new(kind, message),

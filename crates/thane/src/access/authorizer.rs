@@ -2,20 +2,26 @@
 
 use std::fmt;
 use std::sync::Arc;
-use std::time::SystemTime;
+use std::time::Duration;
 
 use thane_wire::rpc::error_text;
 use tokio::sync::watch;
 
 use super::audit::{Reason, Refusals};
+use super::keys::key_of_login;
 use super::principal::Identity;
-use super::{Access, Audit, AuditEntry, Origin, Principal, RefusalCounts, Rules, Token, TokenId};
+use super::{
+    Access, Audit, AuditEntry, Grant, Kind, Origin, Principal, RefusalCounts, Rule, Rules, Scope, Token,
+    TokenId,
+};
 use crate::{Error, ErrorCode, Freshness};
 
 /// Consul's response to an unknown, expired or revoked token. Its clients match on this text.
 pub const UNKNOWN_TOKEN: &str = "ACL not found";
 /// The policy for DNS, unless another one is configured.
 const DNS_POLICY: &str = "discovery";
+/// A token with a TTL is refused while the time of its signing is more than this far in the future.
+const SIGNED_AHEAD_MAX: Duration = Duration::from_secs(24 * 3600);
 
 /// The settings of an [`Authorizer`], which can change while it runs. `Debug` redacts the token.
 #[derive(Clone, Default)]
@@ -149,6 +155,34 @@ impl Authorizer {
         self.admit(credential, settings, origin)
     }
 
+    /// Like [`Authorizer::authenticate`], for a connection that may also use two other secrets if ACLs are enforced. The
+    /// [response](super::OperatorKey::login) of a trusted operator key to `challenge` grants the policy `admin`, whatever any
+    /// clock says. `host_token` results in a [host principal](Principal::is_host).
+    ///
+    /// # Errors
+    /// Like [`Authorizer::authenticate`].
+    pub fn log_in(
+        &self,
+        secret: &str,
+        challenge: &[u8; 32],
+        host_token: Option<&str>,
+        origin: &Origin,
+    ) -> Result<Principal, Error> {
+        let Some(access) = &self.0.access else { return self.authenticate(secret, origin) };
+        let is_trusted = |key: &_| access.snapshot().keys().contains(key);
+        let (identity, rules) = if let Some(key) = key_of_login(secret, challenge).filter(is_trusted) {
+            (Identity::Operator(key), policy(access, "admin")?)
+        } else if host_token.is_some_and(|token| is_same_secret(token, secret)) {
+            let grants =
+                [(Kind::Node, Grant::Read), (Kind::Operator, Grant::Read), (Kind::Agent, Grant::Write)];
+            let rules = grants.map(|(kind, grant)| Rule::new(kind, Scope::Prefix, "", grant));
+            (Identity::Host, Arc::new(rules.into_iter().collect()))
+        } else {
+            return self.authenticate(secret, origin);
+        };
+        Ok(Principal::new(self.clone(), self.settings(), identity, Some(rules), origin.clone()))
+    }
+
     /// Returns the principal of a DNS query.
     ///
     /// # Errors
@@ -214,16 +248,24 @@ pub(super) fn authentication_required() -> Error {
 }
 
 fn token(access: &Access, id: &TokenId) -> Result<Arc<Token>, Error> {
-    let (snapshot, now) = (access.snapshot(), SystemTime::now());
-    match snapshot.token_by_id(id, now) {
-        Some(token) if token.policies.iter().all(|name| snapshot.policy(name).is_some()) => {
-            return Ok(Arc::clone(token));
-        }
+    let snapshot = access.snapshot();
+    let now = access.now();
+    let token = match snapshot.token_by_id(id, now) {
+        Some(token) if token.policies.iter().all(|name| snapshot.policy(name).is_some()) => Arc::clone(token),
         None if snapshot.knows(id) => return Err(Error::denied(UNKNOWN_TOKEN)),
-        _ => ensure_loaded(access)?,
+        _ => {
+            ensure_loaded(access)?;
+            // The records may have arrived since the first lookup.
+            access.snapshot().token_by_id(id, now).cloned().ok_or_else(|| Error::denied(UNKNOWN_TOKEN))?
+        }
+    };
+    if token.expires.is_some() && token.signed > now + SIGNED_AHEAD_MAX {
+        return Err(Error::unavailable(
+            "cannot tell whether the token has expired, because it was signed in the future; correct this agent's clock, \
+             or create the token again on a machine with a correct clock",
+        ));
     }
-    // The records may have arrived between the first lookup and the call to `ensure_loaded`.
-    access.snapshot().token_by_id(id, now).cloned().ok_or_else(|| Error::denied(UNKNOWN_TOKEN))
+    Ok(token)
 }
 
 /// A policy that does not exist grants nothing.

@@ -2,10 +2,11 @@
 
 use std::collections::BTreeMap;
 use std::sync::{Arc, Mutex, OnceLock, RwLock, Weak};
+use std::time::{Instant, SystemTime};
 
 use bytes::Bytes;
 use thane_core::operator::command::{Notification, OnDisk, OperatorAnswer, OperatorCommand, Tally};
-use thane_core::operator::limits::{BYTES_MAX, GRANT_BYTES_MAX, GRANTS_MAX, KEYS_MAX, RECORDS_MAX};
+use thane_core::operator::limits::{GRANT_BYTES_MAX, GRANTS_MAX, KEYS_MAX};
 use thane_core::operator::{NUMBER, Record, Status, View};
 use thane_wire::wire;
 use tokio::sync::watch;
@@ -31,6 +32,8 @@ pub(super) struct Replica {
     changes: watch::Sender<()>,
     persisted: watch::Sender<OnDisk>,
     pub(super) serving: OnceLock<Serving>,
+    /// The time on the other members' clocks, and when it was read.
+    peer_time: RwLock<Option<(SystemTime, Instant)>>,
 }
 
 pub(crate) fn register(registry: &mut Registry, view: View) {
@@ -118,9 +121,8 @@ impl Submitted {
             )))
         } else if full > 0 {
             Err(Error::conflict(format!(
-                "no room for {full} of the records: the maximum is {RECORDS_MAX} records and {} MiB, of which policies \
-                 and tokens may use {GRANTS_MAX} and {} MiB; forget old records with 'thane operator checkpoint'",
-                BYTES_MAX >> 20,
+                "no room for {full} of the records: the maximum is {GRANTS_MAX} policies and tokens, and {} MiB; \
+                 forget expired tokens with 'thane operator checkpoint'",
                 GRANT_BYTES_MAX >> 20
             )))
         } else {
@@ -144,6 +146,18 @@ impl Access {
     /// Returns this member's current policies and tokens. It only clones an [`Arc`], except after a change.
     pub fn snapshot(&self) -> Arc<Snapshot> {
         self.replica.snapshot()
+    }
+
+    /// Returns the time by which tokens expire: the later of this member's clock and the [other members'](Self::set_peer_time).
+    pub fn now(&self) -> SystemTime {
+        let peer_time =
+            read_lock(&self.replica.peer_time).and_then(|(time, at)| time.checked_add(at.elapsed()));
+        SystemTime::now().max(peer_time.unwrap_or(SystemTime::UNIX_EPOCH))
+    }
+
+    /// Records the current time on the other members' clocks, so that a slow local clock cannot prolong tokens.
+    pub fn set_peer_time(&self, time: SystemTime) {
+        *write_lock(&self.replica.peer_time) = Some((time, Instant::now()));
     }
 
     /// Returns how current the records are. While they are loading, an unknown token may yet turn out to be valid. To

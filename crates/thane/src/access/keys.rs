@@ -5,13 +5,15 @@ use std::str::FromStr;
 
 use base64::Engine as _;
 use base64::engine::general_purpose::STANDARD;
-use thane_core::operator::{PublicKey, SigningKey};
+use thane_core::operator::{PublicKey, SigningKey, is_login};
 
 use crate::Error;
 use crate::system::random;
 
 /// The prefix of a private key's text form, so that the key cannot be mistaken for a public key or a gossip key.
 const PRIVATE_PREFIX: &str = "thane-operator-private-key-1:";
+/// The prefix of the response to a challenge, which a client presents in place of a token.
+const LOGIN_PREFIX: &str = "thane-operator-login-1:";
 
 /// The public half of an [`OperatorKey`]. Its text form is 32 bytes in base64.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash)]
@@ -69,6 +71,12 @@ impl OperatorKey {
         OperatorPublicKey(self.signing.public_key())
     }
 
+    /// Returns the secret that proves possession of this key to [`Authorizer::log_in`](super::Authorizer::log_in).
+    pub fn login(&self, challenge: &[u8]) -> String {
+        let proof = [&self.public_key().0[..], &self.signing.sign_login(challenge)].concat();
+        format!("{LOGIN_PREFIX}{}", STANDARD.encode(proof))
+    }
+
     /// Returns the contents of a key file, which [`str::parse`] reads. The public key is in a comment.
     pub fn to_secret_text(&self) -> String {
         format!("# public key: {}\n{PRIVATE_PREFIX}{}\n", self.public_key(), STANDARD.encode(self.seed))
@@ -91,6 +99,13 @@ impl fmt::Debug for OperatorKey {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         f.debug_struct("OperatorKey").field("public", &self.public_key()).finish_non_exhaustive()
     }
+}
+
+/// Returns the key that has made this [login](OperatorKey::login), if the secret is one and matches the challenge.
+pub(super) fn key_of_login(secret: &str, challenge: &[u8]) -> Option<OperatorPublicKey> {
+    let proof = STANDARD.decode(secret.strip_prefix(LOGIN_PREFIX)?).ok()?;
+    let (key, signature) = proof.split_first_chunk()?;
+    is_login(key, challenge, signature).then_some(OperatorPublicKey(*key))
 }
 
 fn decode(text: &str) -> Option<[u8; 32]> {

@@ -11,7 +11,8 @@ use thane_wire::rpc::error_text;
 use super::audit::Reason;
 use super::authorizer::{Credential, authentication_required};
 use super::{
-    Access, AuditEntry, Authorizer, AuthorizerSettings, Kind, Level, Need, Origin, Rules, Token, TokenId,
+    Access, AuditEntry, Authorizer, AuthorizerSettings, Kind, Level, Need, OperatorPublicKey, Origin, Rules,
+    Token, TokenId,
 };
 use crate::Error;
 
@@ -48,6 +49,8 @@ pub(super) enum Identity {
     Anonymous,
     Dns,
     Token(Arc<Token>),
+    Operator(OperatorPublicKey),
+    Host,
 }
 
 impl Principal {
@@ -98,13 +101,18 @@ impl Principal {
     /// Returns this principal for another request, unless the settings have changed or the token has expired. The previous
     /// request must have released it, because the two would share the record of what was hidden.
     pub(super) fn for_next_request(&mut self) -> Option<Self> {
-        if self.token().and_then(|token| token.expires).is_some_and(|expires| expires <= SystemTime::now()) {
+        if self.token().and_then(|token| token.expires).is_some_and(|expires| expires <= self.now()) {
             return None;
         }
         let this = Arc::get_mut(self.client.as_mut()?)?;
         *this.has_hidden.get_mut() = false;
         let is_current = Arc::ptr_eq(&this.authorizer.0.settings.borrow(), &this.settings);
         is_current.then(|| self.clone())
+    }
+
+    fn now(&self) -> SystemTime {
+        let access = self.client.as_ref().and_then(|this| this.authorizer.0.access.as_ref());
+        access.map_or_else(SystemTime::now, Access::now)
     }
 
     fn identity(&self) -> &Identity {
@@ -118,20 +126,29 @@ impl Principal {
     pub(super) fn credential(&self) -> Credential {
         match self.identity() {
             Identity::Root => Credential::Root,
-            Identity::Anonymous => Credential::Anonymous,
+            // Other cells cannot verify the last two.
+            Identity::Anonymous | Identity::Operator(_) | Identity::Host => Credential::Anonymous,
             Identity::Dns => Credential::Dns,
             Identity::Token(token) => Credential::Token(token.id),
         }
     }
 
-    /// The token's name, or `root`, `anonymous` or `dns`.
+    /// The token's name, or `root`, `anonymous`, `dns`, `(operator key)` or `(host)`.
     pub fn name(&self) -> &str {
         match self.identity() {
             Identity::Root => "root",
             Identity::Anonymous => "anonymous",
             Identity::Dns => "dns",
             Identity::Token(token) => &token.name,
+            Identity::Operator(_) => "(operator key)",
+            Identity::Host => "(host)",
         }
+    }
+
+    /// Whether the client has shown only that it can read this member's files. Rules cannot express what such a client may
+    /// do, so the application must limit it to diagnosing and reloading this member.
+    pub fn is_host(&self) -> bool {
+        matches!(self.identity(), Identity::Host)
     }
 
     /// The token, unless this is root or a client without one.
@@ -281,6 +298,13 @@ impl Principal {
     /// Returns the client's current principal, or `None` if `self` is certain to be up to date.
     fn newer(&self) -> Result<Option<Self>, Error> {
         let Some(this) = &self.client else { return Ok(None) };
+        match (&this.identity, &this.authorizer.0.access) {
+            (Identity::Operator(key), Some(access)) if !access.snapshot().keys().contains(key) => {
+                return Err(Error::denied("the operator key is no longer trusted"));
+            }
+            (Identity::Operator(_) | Identity::Host, _) => return Ok(None),
+            _ => {}
+        }
         let (settings, credential) = (this.authorizer.settings(), self.credential());
         if this.rules.is_none() && Arc::ptr_eq(&settings, &this.settings) {
             return Ok(None);
@@ -331,7 +355,7 @@ impl Principal {
             };
             let records_changed = async { records.as_mut()?.changed().await.ok() };
             let may_have_expired = async {
-                let left = expires?.duration_since(SystemTime::now()).unwrap_or_default();
+                let left = expires?.duration_since(self.now()).unwrap_or_default();
                 tokio::time::sleep(left.min(EXPIRY_CHECK_MAX)).await;
                 Some(())
             };

@@ -3,7 +3,7 @@
 use std::fmt;
 use std::time::{Duration, SystemTime};
 
-use thane_core::operator::bodies::{POLICIES_MAX, PolicyBody, RevocationBody, TokenBody};
+use thane_core::operator::bodies::{POLICIES_MAX, PolicyBody, RevocationBody, TokenBody, last_expiry};
 use thane_core::operator::checkpoint::{Checkpoint, Plan};
 use thane_core::operator::{Record, kind};
 use thane_wire::wire::{self, Wire};
@@ -144,7 +144,15 @@ impl OperatorKey {
         policies.sort_unstable();
         policies.dedup();
         let expires = token.ttl.map(|ttl| unix_ms(now).saturating_add(milliseconds(ttl)));
-        self.sign(known, kind::TOKEN, &id.0, &TokenBody { name: name.clone(), policies, expires }, now)
+        let body = TokenBody { name: name.clone(), policies, expires };
+        // If this version were forgotten before an earlier one expires, a member that returns would revive that one.
+        match find(known, kind::TOKEN, &id.0)
+            .map(last_expiry)
+            .filter(|earlier| *earlier > expires.unwrap_or(u64::MAX))
+        {
+            Some(earlier) => self.sign(known, kind::TOKEN, &id.0, &(body, earlier), now),
+            None => self.sign(known, kind::TOKEN, &id.0, &body, now),
+        }
     }
 
     /// Permanently revokes every token with this name. There can be several: expired ones, and ones that were created on
@@ -166,11 +174,31 @@ impl OperatorKey {
         if targets.is_empty() {
             return Err(Error::not_found(format!("there is no token named {name:?}")));
         }
-        let body = RevocationBody { name: name.to_owned() };
-        targets
-            .into_iter()
-            .map(|token| self.sign(known, kind::REVOKED_TOKEN, token.id(), &body, now))
-            .collect()
+        targets.into_iter().map(|token| self.revoke(known, token, now)).collect()
+    }
+
+    /// Replaces every token with this name by a token with a new secret. Returns the new token's record first.
+    ///
+    /// # Errors
+    /// If the token is invalid.
+    pub fn rotate_token(
+        &self,
+        known: &Snapshot,
+        token: &NewToken,
+        now: SystemTime,
+    ) -> Result<Vec<Record>, Error> {
+        let is_replaced = |it: &Record| it.kind() == kind::TOKEN && Snapshot::name_in(it) == token.name;
+        let (replaced, others): (Vec<_>, _) = known.records().iter().cloned().partition(is_replaced);
+        let created = self.create_token(&Snapshot::new(known.keys().to_vec(), others), token, now);
+        [created].into_iter().chain(replaced.iter().map(|it| self.revoke(known, it, now))).collect()
+    }
+
+    fn revoke(&self, known: &Snapshot, token: &Record, now: SystemTime) -> Result<Record, Error> {
+        let body = RevocationBody { name: Snapshot::name_in(token) };
+        match last_expiry(token) {
+            u64::MAX => self.sign(known, kind::REVOKED_TOKEN, token.id(), &body, now),
+            expires => self.sign(known, kind::REVOKED_TOKEN, token.id(), &(body, expires), now),
+        }
     }
 
     /// Signs every record that is in effect and has another signer, so that the other signers' keys can be removed.

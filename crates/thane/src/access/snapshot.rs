@@ -55,6 +55,8 @@ pub struct Token {
     pub policies: Vec<String>,
     /// When it stops being valid.
     pub expires: Option<SystemTime>,
+    /// When it was signed, according to the signer's clock.
+    pub signed: SystemTime,
     /// The merged rules of its policies.
     pub rules: Arc<Rules>,
 }
@@ -156,8 +158,8 @@ impl Snapshot {
     }
 
     /// Plans checkpoints for the records that were signed before `cutoff`, which is usually the
-    /// [`RETENTION`](super::checkpoint::RETENTION) before the present. The member must have all of those records:
-    /// any that it is missing are dropped from the cluster.
+    /// [`RETENTION`](super::checkpoint::RETENTION) before the present. To retire join tokens, the member must have
+    /// all of those records: any that it is missing are dropped from the cluster.
     pub fn plan_checkpoint(&self, scope: Scope<'_>, cutoff: SystemTime) -> Plan {
         let keys: Vec<_> = self.keys.iter().map(|key| key.0).collect();
         Plan::new(&keys, &self.records, scope, unix_ms(cutoff))
@@ -221,10 +223,10 @@ impl Snapshot {
         let read = |record: &Record| {
             let id = TokenId::of_record(record).filter(|id| !self.revoked.contains_key(id))?;
             let TokenBody { name, policies, expires } = wire::decode(record.body()).ok()?;
-            let expires =
-                expires.and_then(|ms| SystemTime::UNIX_EPOCH.checked_add(Duration::from_millis(ms)));
+            let expires = expires.and_then(time_at);
+            let signed = time_at(record.serial()).unwrap_or(SystemTime::UNIX_EPOCH);
             let rules = merged.entry(policies.clone()).or_insert_with(|| self.merge(&policies, unusable));
-            Some((id, Arc::new(Token { id, name, policies, expires, rules: Arc::clone(rules) })))
+            Some((id, Arc::new(Token { id, name, policies, expires, signed, rules: Arc::clone(rules) })))
         };
         self.in_effect(kind::TOKEN).filter_map(read).collect()
     }
@@ -242,6 +244,10 @@ impl Snapshot {
                 .collect(),
         )
     }
+}
+
+fn time_at(unix_ms: u64) -> Option<SystemTime> {
+    SystemTime::UNIX_EPOCH.checked_add(Duration::from_millis(unix_ms))
 }
 
 /// A revocation counts even if its body is unreadable.

@@ -69,6 +69,11 @@ impl Identities {
 }
 
 impl Node {
+    /// Whether this node refuses members without an identity, and therefore encrypts all of its traffic.
+    pub fn requires_identities(&self) -> bool {
+        self.identities().is_some_and(|identities| identities.mode() == Mode::Required)
+    }
+
     /// The identities of the members, or `None` without [`Builder::identity`](crate::Builder::identity).
     pub fn identities(&self) -> Option<Identities> {
         Some(Identities { credential: self.inner.admission.credential.clone()?, node: self.clone() })

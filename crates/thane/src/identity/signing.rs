@@ -5,6 +5,7 @@ use std::time::SystemTime;
 use thane_core::identity::{self, Grant, PublicKey};
 use thane_core::operator::checkpoint::Checkpoint;
 use thane_core::operator::{Record, kind};
+use thane_wire::wire;
 
 use super::JoinToken;
 use crate::Error;
@@ -76,5 +77,49 @@ impl OperatorKey {
     ) -> Result<Record, Error> {
         let serial = self.next_serial(known, kind::CLOSED_TOKEN, token, now)?;
         identity::close_token_keeping_messages(&self.signing, token, members, publishers, serial)
+    }
+
+    /// Like [`Self::close_token_keeping_messages`], for any number of members. Above 8,000, the result is several records,
+    /// which earlier releases ignore.
+    ///
+    /// # Errors
+    /// If `known` does not trust this key.
+    pub fn close_token_in_parts<'a>(
+        &self,
+        known: &Snapshot,
+        token: &PublicKey,
+        members: impl IntoIterator<Item = (&'a str, &'a PublicKey)>,
+        publishers: impl IntoIterator<Item = (&'a str, &'a PublicKey)>,
+        now: SystemTime,
+    ) -> Result<Vec<Record>, Error> {
+        // An interrupted attempt may have left parts behind.
+        let parts =
+            known.records().iter().filter(|it| it.kind() == kind::CLOSED_TOKEN && it.id().starts_with(token));
+        let first = self.next_serial(known, kind::CLOSED_TOKEN, token, now)?;
+        let serial = parts.map(|part| part.serial().saturating_add(1)).fold(first, u64::max);
+        identity::close_token_in_parts(&self.signing, token, members, publishers, serial)
+    }
+
+    /// Declares whether the members of a join token are [short-lived](Grant::is_short_lived).
+    ///
+    /// # Errors
+    /// If no member has used the token, or `known` does not trust this key.
+    pub fn set_short_lived(
+        &self,
+        known: &Snapshot,
+        token: &PublicKey,
+        is_short_lived: bool,
+    ) -> Result<Record, Error> {
+        let found = known.records().iter().find(|it| it.kind() == kind::JOIN_TOKEN && it.id()[..] == *token);
+        // A compromised agent could otherwise have any grant signed.
+        let found = found.filter(|it| *it.signer() == self.public_key().0 && it.has_valid_signature());
+        let Some((record, grant)) = found.and_then(|record| Some((record, Grant::of(record)?))) else {
+            return Err(Error::not_found(
+                "no member has joined with this token, or another operator key has signed it",
+            ));
+        };
+        // Checkpoints compare this serial with those of revocations, so it must stay close to the token's creation.
+        let serial = record.serial().saturating_add(1);
+        self.signing.sign(kind::JOIN_TOKEN, token, serial, &wire::encode(&grant.short_lived(is_short_lived)))
     }
 }

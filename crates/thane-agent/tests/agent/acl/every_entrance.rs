@@ -269,6 +269,7 @@ fn every_route_is_declared_and_reveals_nothing_to_an_empty_token() {
                 _ if is_open => response.status == 200,
                 "unknown" => is_refused,
                 _ if stem == "/v1/acl/token/self" => is_refused == token.is_empty(),
+                _ if stem == "/v1/thane/key-spaces" => is_refused == token.is_empty(),
                 _ if CONSTANT_ROUTES.contains(&stem) => is_refused || response.body == "[]",
                 _ if method == "GET" && *path == "/v1/thane/topics/{name}" => {
                     is_refused || response.status == 404

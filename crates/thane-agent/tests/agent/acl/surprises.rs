@@ -14,11 +14,12 @@ fn a_policy_that_restricts_a_token_is_deleted_only_deliberately() {
     let token = agent.token_with("app", "-policy=broad,limits,extra");
     agent.as_root("acl policy delete -operator-key=operator.key extra");
 
-    let refusal = agent.run(ROOT, "acl policy delete -operator-key=operator.key limits").unwrap_err();
-    assert!(refusal.contains(r#"'app' would no longer be limited by key_prefix "vault/""#), "{refusal}");
-    assert!(!refusal.contains("db"), "{refusal}");
+    let key = format!("-operator-key={}", operator.directory.join("operator.key").display());
+    let words = ["acl", "policy", "delete", &key, &format!("-rpc-auth={ROOT}"), "limits"];
+    let reason = r#"'app' would no longer be limited by key_prefix "vault/" { policy = "read" }."#;
+    crate::voters::refused_on_terminal(&agent.agent, &words, reason);
     agent.check(&token, "PUT kv/vault/a 1 -> 403");
-    agent.as_root("acl policy delete -operator-key=operator.key -force limits");
+    agent.as_root("acl policy delete -operator-key=operator.key limits");
     agent.run(&format!("\t{token}\n"), "kv put vault/a 1").unwrap();
 }
 

@@ -118,7 +118,7 @@ fn a_rebuilt_cluster_keeps_its_members_when_the_backup_closes_their_token() {
     let (mut first, second) = start();
     stop(second, "web-2", &first);
     // After a restart, only the agent's own file tells it about the member that is down.
-    let roster = site.path("web-1/recent-members.json");
+    let roster = site.path("web-1/admitted-members.json");
     wait_until("a saved roster", || fs::read_to_string(&roster).is_ok_and(|text| text.contains("web-2")));
     first.kill();
     let first = site.start("web-1", "web", None, "");
@@ -168,8 +168,12 @@ fn a_stolen_operator_key_is_replaced_while_the_cluster_keeps_its_quorum() {
 
     trust(&[&old, &new]);
     site.run(&db, "reload");
-    site.fails(&db, "identity revoke -operator-key=@new.key thief", "would reject the change: web.");
-    site.fails(&db, "operator resign -operator-key=@new.key -ignore-member=web", "the change: thief.");
+    for (line, reason) in [
+        ("identity revoke -operator-key=@new.key thief", "reject the change: web."),
+        ("operator resign -operator-key=@new.key -ignore-member=web", "the change: thief."),
+    ] {
+        crate::voters::refused_on_terminal(&db, &borrowed(&site.words(line)), reason);
+    }
     site.run(&web, "reload");
     stop(web, "web", &db);
     let revoked = site.run(&db, "identity revoke -operator-key=@new.key thief");

@@ -1,7 +1,7 @@
 //! Recent refusals in both directions: whether the cluster has shut this node out, and which hosts this node refuses.
 //!
-//! A refusal is not authenticated, and may come from a host of another cluster. It therefore counts only until the next
-//! proof that some member still admits this node.
+//! A refusal is not authenticated, and may come from any host that has taken a member's address. Only the signed records
+//! that follow a refusal can exclude this node lastingly.
 
 use std::collections::VecDeque;
 use std::net::SocketAddr;
@@ -58,10 +58,9 @@ pub(crate) fn is_ban(reason: Refusal) -> bool {
 }
 
 impl Refusals {
-    /// A ban counts immediately, because all members apply it. Any other refusal may be one peer's mistake, or the
-    /// result of a join to the wrong cluster, so it counts only while it is recent and the node has no live peer.
+    /// A bare refusal counts only while it is recent and the node has no live peer.
     pub(crate) fn exclusion(&self, now: Time, live_peers: usize) -> Option<Exclusion> {
-        let counts = |it: &LastRefusal| is_ban(it.reason) || live_peers == 0 && now.since(it.at) < MEMORY;
+        let counts = |it: &LastRefusal| live_peers == 0 && now.since(it.at) < MEMORY;
         let by_peer =
             self.unresolved.filter(counts).map(|it| Exclusion { reason: it.reason, by: Some(it.by) });
         self.own_ban.map(|reason| Exclusion { reason, by: None }).or(by_peer)
@@ -92,11 +91,12 @@ mod tests {
     const PEER: SocketAddr = SocketAddr::new(std::net::IpAddr::V4(std::net::Ipv4Addr::LOCALHOST), 7946);
 
     #[test]
-    fn only_a_ban_shuts_out_a_node_that_has_peers_and_only_a_ban_lasts() {
+    fn a_bare_refusal_neither_shuts_out_a_node_that_has_peers_nor_lasts() {
         let (soon, late) = (Time::ZERO + MEMORY / 2, Time::ZERO + MEMORY);
         for (reason, now, live_peers, expected) in [
-            (Refusal::Revoked, late, 3, true),
-            (Refusal::TokenClosed, late, 0, true),
+            (Refusal::Revoked, soon, 3, false),
+            (Refusal::Revoked, soon, 0, true),
+            (Refusal::TokenClosed, late, 0, false),
             (Refusal::UntrustedOperator, soon, 0, true),
             (Refusal::UntrustedOperator, soon, 1, false),
             (Refusal::OtherLabel, late, 0, false),

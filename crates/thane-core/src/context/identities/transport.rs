@@ -11,7 +11,7 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use thane_wire::packet::Checksum;
-use thane_wire::secure::{DATAGRAM_OVERHEAD, Greeting, Hello};
+use thane_wire::secure::{DATAGRAM_OVERHEAD, Greeting, Hello, Refusal};
 use thane_wire::stream::{Role, StreamDecoder};
 
 use super::{Identities, Peer};
@@ -53,12 +53,14 @@ pub(crate) struct StreamState {
     pub(crate) peer: Option<Arc<Peer>>,
     /// Whether the peer's operator records differ from this node's, and this node has not sent its records yet.
     pub(crate) owes_records: bool,
+    /// The ban that the acceptor has claimed. The stream stays open only for the records that prove it.
+    pub(crate) refusal: Option<Refusal>,
     pub(crate) writes: u32,
 }
 
 impl StreamState {
     pub(crate) fn new(id: StreamId, transport: Transport, expected: Option<Arc<str>>) -> Self {
-        Self { transport, driver_id: id, expected, peer: None, owes_records: false, writes: 0 }
+        Self { transport, driver_id: id, expected, peer: None, owes_records: false, refusal: None, writes: 0 }
     }
 }
 

@@ -4,8 +4,9 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use bytes::Bytes;
 
-use super::limits::{BYTES_MAX, GRANT_BYTES_MAX, GRANTS_MAX, PEER_FACTOR, RECORDS_MAX};
-use crate::trust::checkpoint::Checkpoint;
+use super::limits::{GRANT_BYTES_MAX, GRANTS_MAX, PEER_FACTOR};
+use super::messages::Forgetting;
+use crate::trust::checkpoint::{Checkpoint, is_live};
 use crate::trust::directory;
 use crate::trust::record::{Fingerprint, Record, kind};
 use crate::trust::signature::PublicKey;
@@ -42,9 +43,9 @@ impl Usage {
 pub struct Status {
     /// The records that trusted keys have signed, except for checkpoints.
     pub all: Usage,
-    /// The subset of `all` that excludes revocations.
+    /// The subset of `all` that excludes revocations and deleted policies. Only these records are limited.
     pub grants: Usage,
-    /// The subset of `all` that revokes members or closes join tokens. No limit applies to these records.
+    /// The subset of `all` that revokes members or closes join tokens.
     pub bans: Usage,
     /// The number of stored records whose key is no longer trusted.
     pub untrusted: u64,
@@ -65,13 +66,9 @@ pub struct Status {
 }
 
 impl Status {
-    /// Returns the limits on [`Status::grants`], which shrink once revocations exceed the share reserved for them.
+    /// Returns the limits on [`Status::grants`].
     pub fn grants_max(&self) -> Usage {
-        let revocations = self.all.minus(self.grants).minus(self.bans);
-        Usage {
-            records: GRANTS_MAX.min(RECORDS_MAX.saturating_sub(revocations.records)),
-            bytes: GRANT_BYTES_MAX.min(BYTES_MAX.saturating_sub(revocations.bytes)),
-        }
+        Usage { records: GRANTS_MAX, bytes: GRANT_BYTES_MAX }
     }
 }
 
@@ -155,6 +152,14 @@ impl Contents {
 
     pub(super) fn checkpoints(&self) -> &[Checkpoint] {
         &self.checkpoints
+    }
+
+    /// Returns what a replica must understand in order to forget the same records.
+    pub(super) fn forgetting(&self) -> Forgetting {
+        let needed = self.checkpoints.iter().map(|checkpoint| {
+            if checkpoint.is_about_expiry() { Forgetting::ByExpiry } else { Forgetting::ByList }
+        });
+        needed.max().unwrap_or_default()
     }
 
     /// Returns the records to compare with an earlier release.
@@ -331,32 +336,23 @@ impl Contents {
 
     /// A policy or token keeps its rank when its signing key is no longer trusted, so that an older version cannot
     /// return. The exception is an implausible serial, with which a stolen key could block the slot forever. A
-    /// revocation by an untrusted key loses to a revocation by a trusted key, because other members accept only the
-    /// latter.
+    /// revocation or checkpoint by an untrusted key loses to one by a trusted key, because other members accept only
+    /// the latter.
     fn rank<'a>(&self, record: &'a Record) -> (bool, bool, u64, &'a Bytes) {
         let is_final = record.is_revocation() && !self.lets_tokens_return;
-        let serial_counts =
-            self.is_trusted(record) || !record.is_revocation() && record.has_plausible_serial();
+        let keeps_rank = !record.is_revocation() && record.kind() != kind::CHECKPOINT;
+        let serial_counts = self.is_trusted(record) || keeps_rank && record.has_plausible_serial();
         (is_final, serial_counts, record.serial(), record.as_bytes())
     }
 
     fn has_room(&self, record: &Record, replaced: Option<&Record>, source: Source) -> bool {
-        if is_ban(record) || record.kind() == kind::CHECKPOINT {
-            return true;
-        }
-        if record.is_revocation() && replaced.is_some_and(|token| !token.is_revocation()) {
-            // Nothing may prevent the revocation of a stored token.
-            return true;
-        }
-        let freed = replaced.map(Usage::of).unwrap_or_default();
+        let freed = replaced.filter(|it| is_grant(it)).map(Usage::of).unwrap_or_default();
         let factor = if source == Source::Peer { PEER_FACTOR } else { 1 };
-        let fits = |used: Usage, records_max: u64, bytes_max: u64| {
-            let after = used.plus(Usage::of(record)).minus(freed);
-            after.records <= (records_max * factor).max(used.records)
-                && after.bytes <= (bytes_max * factor).max(used.bytes)
-        };
-        fits(self.status.all.minus(self.status.bans), RECORDS_MAX, BYTES_MAX)
-            && (record.is_revocation() || fits(self.status.grants, GRANTS_MAX, GRANT_BYTES_MAX))
+        let used = self.status.grants;
+        let after = used.plus(Usage::of(record)).minus(freed);
+        !is_grant(record)
+            || after.records <= (GRANTS_MAX * factor).max(used.records)
+                && after.bytes <= (GRANT_BYTES_MAX * factor).max(used.bytes)
     }
 
     fn index(&mut self, record: &Record) {
@@ -385,11 +381,19 @@ impl Contents {
             return;
         }
         self.status.all = total(self.status.all, Usage::of(record));
-        if !record.is_revocation() {
+        if is_grant(record) {
             self.status.grants = total(self.status.grants, Usage::of(record));
         } else if is_ban(record) {
             self.status.bans = total(self.status.bans, Usage::of(record));
         }
+    }
+}
+
+fn is_grant(record: &Record) -> bool {
+    match record.kind() {
+        kind::POLICY => is_live(record, 0),
+        kind::CHECKPOINT => false,
+        _ => !record.is_revocation(),
     }
 }
 

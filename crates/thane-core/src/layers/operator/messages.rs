@@ -2,7 +2,8 @@
 
 use std::sync::Arc;
 
-use thane_wire::wire::{Byte, Last, Most, wire};
+use thane_wire::DecodeError;
+use thane_wire::wire::{Byte, Form as _, Last, Most, Plain, Reader, Wire, Writer, wire};
 
 use super::contents::BUCKETS;
 use super::limits::{PAGE_RECORDS_MAX, RECORDS_MAX};
@@ -33,20 +34,46 @@ pub(super) struct Summary {
     pub(super) current: Option<Fingerprint>,
 }
 
+/// The kinds of checkpoints that a replica applies. Each includes those before it.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Default)]
+pub(super) enum Forgetting {
+    #[default]
+    Never,
+    ByList,
+    ByExpiry,
+}
+
+/// One `true` for each step up, so that an earlier release reads as many as it knows.
+impl Wire for Forgetting {
+    fn write(&self, w: &mut Writer<'_>) {
+        for _ in 0..*self as u8 {
+            w.bool(true);
+        }
+    }
+
+    fn read(r: &mut Reader<'_>, field: &'static str) -> Result<Self, DecodeError> {
+        Ok(match [Last::<Plain>::read(r, field)?, Last::<Plain>::read(r, field)?] {
+            [true, true] => Self::ByExpiry,
+            [true, false] => Self::ByList,
+            [false, _] => Self::Never,
+        })
+    }
+}
+
 /// A request in a [`Session`](super::Session). The responder keeps no state between requests.
 ///
-/// `forgets` shows that the sender applies checkpoints. It is set as soon as either side has a checkpoint.
+/// `forgets` shows which of the two sides' checkpoints the sender applies.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub(super) enum Request {
     Digest {
         digest: Fingerprint,
-        forgets: bool,
+        forgets: Forgetting,
     },
     /// The sums of the buckets from `first` to the last.
     Sums {
         first: u8,
         sums: Vec<Fingerprint>,
-        forgets: bool,
+        forgets: Forgetting,
     },
     /// Delivers records, and asks for others.
     Trade {
@@ -60,7 +87,7 @@ pub(super) enum Response {
     Digest {
         is_same: bool,
         is_current: bool,
-        forgets: bool,
+        forgets: Forgetting,
     },
     /// All of the responder's fingerprints in the buckets that differ, up to and including the bucket `last`.
     Offer {

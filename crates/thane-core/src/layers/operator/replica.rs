@@ -461,11 +461,13 @@ impl Replica {
                 Response::Digest {
                     is_same: contents.has_digest(&digest),
                     is_current: self.published.1 == Verdict::Current,
-                    forgets: forgets || !contents.checkpoints().is_empty(),
+                    forgets: forgets.max(contents.forgetting()),
                 }
             }
-            Request::Sums { first, sums, forgets: true } => session::offer(&self.view.read(), first, &sums),
-            Request::Sums { first, sums, forgets: false } => {
+            Request::Sums { first, sums, forgets } if forgets >= self.view.read().forgetting() => {
+                session::offer(&self.view.read(), first, &sums)
+            }
+            Request::Sums { first, sums, .. } => {
                 self.met_older_peer(cx);
                 session::offer(self.view.read().with_history(), first, &sums)
             }

@@ -11,7 +11,7 @@ use thane_wire::wire;
 
 use super::contents::Contents;
 use super::limits::PAGE_RECORDS_MAX;
-use super::messages::{Request, Response};
+use super::messages::{Forgetting, Request, Response};
 use super::view::View;
 use crate::trust::record::{Fingerprint, Record, page_len};
 
@@ -28,18 +28,10 @@ pub struct Session {
     wanted: Vec<Fingerprint>,
     to_deliver: Vec<Record>,
     is_peer_current: bool,
-    peer: Release,
+    /// The checkpoints that the other replica must apply, and after its first response those that it does apply.
+    forgets: Forgetting,
+    is_peer_older: bool,
     has_gaps: bool,
-}
-
-/// Whether the other replica applies checkpoints.
-#[derive(Debug, Clone, Copy, PartialEq, Eq)]
-enum Release {
-    /// It makes no difference, because neither replica has a checkpoint.
-    Either,
-    /// It does, unless its first response shows otherwise.
-    Forgetting,
-    Older,
 }
 
 /// The response that the last request calls for.
@@ -63,14 +55,15 @@ impl Session {
     /// Returns a new session and its first request.
     pub fn begin(view: &View) -> (Self, Bytes) {
         let contents = view.read();
-        let (digest, forgets) = (contents.digest(), !contents.checkpoints().is_empty());
+        let (digest, forgets) = (contents.digest(), contents.forgetting());
         let session = Self {
             awaiting: Awaiting::Digest,
             next_bucket: Some(0),
             wanted: Vec::new(),
             to_deliver: Vec::new(),
             is_peer_current: false,
-            peer: if forgets { Release::Forgetting } else { Release::Either },
+            forgets,
+            is_peer_older: false,
             has_gaps: false,
         };
         (session, wire::encode(&Request::Digest { digest, forgets }).into())
@@ -102,11 +95,8 @@ impl Session {
         let mut received = Vec::new();
         match (self.awaiting, response) {
             (Awaiting::Digest, Response::Digest { is_same, is_current, forgets }) => {
-                self.peer = match (self.peer, forgets) {
-                    (_, true) => Release::Forgetting,
-                    (Release::Either, false) => Release::Either,
-                    (_, false) => Release::Older,
-                };
+                self.is_peer_older = forgets < self.forgets;
+                self.forgets = forgets;
                 self.is_peer_current = is_current;
                 self.next_bucket = (!is_same).then_some(0);
             }
@@ -145,7 +135,7 @@ impl Session {
     /// Returns whether the other replica runs a release that ignores this replica's checkpoints. The caller must then
     /// send [`MetOlderPeer`](super::command::OperatorCommand::MetOlderPeer) before it merges records.
     pub fn is_peer_older(&self) -> bool {
-        self.peer == Release::Older
+        self.is_peer_older
     }
 
     fn side<'a>(&self, contents: &'a Contents) -> &'a Contents {
@@ -163,7 +153,7 @@ impl Session {
             let first = self.next_bucket?;
             self.awaiting = Awaiting::Offer { first };
             let sums = (first..=u8::MAX).map(|bucket| contents.sum(bucket)).collect();
-            return Some(Request::Sums { first, sums, forgets: self.peer != Release::Either });
+            return Some(Request::Sums { first, sums, forgets: self.forgets });
         }
         let wanted: Vec<_> = self.wanted.iter().take(PAGE_RECORDS_MAX).copied().collect();
         let records = self.to_deliver.drain(..page_len(self.to_deliver.iter())).collect();

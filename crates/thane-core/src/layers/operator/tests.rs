@@ -6,7 +6,7 @@ use thane_wire::wire;
 
 use super::contents::{Contents, Merged, Rejection};
 use super::limits::{GRANT_BYTES_MAX, PAGE_RECORDS_MAX, RECORD_BYTES_MAX};
-use super::messages::{Message, Request, Response, Summary};
+use super::messages::{Forgetting, Message, Request, Response, Summary};
 use super::*;
 
 impl Contents {
@@ -122,9 +122,11 @@ fn view_of(records: impl IntoIterator<Item = Record>) -> View {
 fn respond(view: &View, request: &Bytes) -> Bytes {
     let mut contents = view.write();
     let response = match wire::decode(request).unwrap() {
-        Request::Digest { digest, .. } => {
-            Response::Digest { is_same: digest == contents.digest(), is_current: true, forgets: false }
-        }
+        Request::Digest { digest, .. } => Response::Digest {
+            is_same: digest == contents.digest(),
+            is_current: true,
+            forgets: Forgetting::Never,
+        },
         Request::Sums { first, sums, .. } => session::offer(&contents, first, &sums),
         Request::Trade { records, wanted } => {
             for record in &records {
@@ -222,10 +224,10 @@ fn the_first_format_is_unchanged() {
         signed.as_bytes().to_vec(),
         signed.fingerprint().to_vec(),
         wire::encode(&Message::Compare(summary)),
-        wire::encode(&Request::Digest { digest: [7; 16], forgets: false }),
-        wire::encode(&Request::Sums { first: 255, sums: vec![[7; 16]], forgets: false }),
+        wire::encode(&Request::Digest { digest: [7; 16], forgets: Forgetting::Never }),
+        wire::encode(&Request::Sums { first: 255, sums: vec![[7; 16]], forgets: Forgetting::Never }),
         wire::encode(&Request::Trade { records: Vec::new(), wanted: vec![[7; 16]] }),
-        wire::encode(&Response::Digest { is_same: false, is_current: true, forgets: false }),
+        wire::encode(&Response::Digest { is_same: false, is_current: true, forgets: Forgetting::Never }),
         wire::encode(&Response::Offer { last: 9, buckets: vec![7], fingerprints: vec![[7; 16]] }),
         wire::encode(&Response::Traded { handled: 1, records: Vec::new(), rejected: 2 }),
         OperatorCommand::Trust { keys: vec![key(1).public_key()] }.encode().to_vec(),

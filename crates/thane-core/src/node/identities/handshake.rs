@@ -138,6 +138,10 @@ impl Node {
         let Some(stream) = self.cx.take_stream(id) else { return };
         self.report_refusal(stream.peer, hello, reason);
         self.cx.write_sealed(id, Hello::Refused(reason).frame());
+        // Only a credential of this operator gets as far as a ban. Its holder must also learn who else is banned.
+        if let Some(identities) = self.cx.identities.as_ref().filter(|_| is_ban(reason)) {
+            self.send_pages(id, &identities.directory.bans().cloned().collect::<Vec<_>>());
+        }
         self.cx.close(id);
     }
 
@@ -162,7 +166,36 @@ impl Node {
                 self.cx.confirm_keys(driver_id);
                 self.stream_connected(id);
             }
+            Err(ExchangeError::Refused(reason)) if is_ban(reason) => {
+                if let Some(state) = self.cx.stream_state_mut(id) {
+                    state.refusal = Some(reason);
+                }
+            }
             Err(error) => self.abort_stream(id, error),
+        }
+    }
+
+    /// Ends a stream whose acceptor has claimed a ban. Returns false for any other stream.
+    pub(in crate::node) fn ends_in_refusal(&mut self, id: StreamId) -> bool {
+        let Some(reason) = self.cx.stream_state(id).and_then(|state| state.refusal) else { return false };
+        self.abort_stream(id, ExchangeError::Refused(reason));
+        true
+    }
+
+    /// Reads the records that follow a refusal. The acceptor has not authenticated, so nothing else is accepted.
+    fn read_bans(&mut self, id: StreamId, mut bytes: &[u8]) {
+        while let Some((decoder, codec)) = self.cx.decoder_of(id) {
+            match decoder.push(codec, std::mem::take(&mut bytes)) {
+                Ok(None) => return,
+                Ok(Some(StreamMessage::Talk { layer: RECORDS_LAYER, message })) => {
+                    decoder.go_on();
+                    self.records_arrived(id, &message);
+                }
+                _ => {
+                    self.ends_in_refusal(id);
+                    return;
+                }
+            }
         }
     }
 
@@ -268,6 +301,10 @@ impl Node {
                 self.cx.confirm_keys(keys);
                 true
             }
+            Some(StreamState { refusal: Some(_), .. }) => {
+                self.read_bans(id, bytes);
+                false
+            }
             Some(StreamState { transport: Transport::Secure, .. }) => false,
             _ if identities.is_required => {
                 self.refuse_plain_stream(id, bytes);
@@ -302,7 +339,11 @@ impl Node {
             return;
         }
         let records = self.cx.identities.iter().flat_map(|identities| identities.directory.records());
-        for page in Record::pages(&records.cloned().collect::<Vec<_>>()) {
+        self.send_pages(id, &records.cloned().collect::<Vec<_>>());
+    }
+
+    fn send_pages(&mut self, id: StreamId, records: &[Record]) {
+        for page in Record::pages(records) {
             self.send_page(id, page);
         }
     }

@@ -154,12 +154,11 @@ impl Node {
             key: *key,
             name: String::from_utf8_lossy(record.body()).into_owned(),
         });
-        let ids: BTreeSet<_> =
-            directory.tokens().map(|token| &token.id).chain(directory.closed().keys()).collect();
+        let ids: BTreeSet<_> = directory.tokens().map(|token| &token.id).chain(directory.closed()).collect();
         let tokens = ids.into_iter().map(|id| TokenInfo {
             id: *id,
             grant: directory.token(id).map(|token| token.grant.clone()),
-            is_closed: directory.closed().contains_key(id),
+            is_closed: directory.is_closed(id),
         });
         Some(IdentityReport {
             mode: self.identity_mode(),

@@ -7,9 +7,9 @@ use bytes::Bytes;
 use thane_wire::{Error, wire};
 
 use super::{
-    Body, Hash, IDENTITY_PART, POLICY_PART, TOKEN_PARTS, VERSION, hash, is_behind, part_of, subject,
+    Body, EXPIRY_PART, EXPIRY_VERSION, Hash, IDENTITY_PART, VERSION, hash, is_behind, part_of, subject,
 };
-use crate::trust::bodies::{PolicyBody, TokenBody};
+use crate::trust::bodies::{PolicyBody, TokenBody, last_expiry};
 use crate::trust::grant::Grant;
 use crate::trust::record::{Record, SigningKey, kind};
 use crate::trust::signature::PublicKey;
@@ -29,9 +29,9 @@ const SKEW_MAX_MS: u64 = 24 * 3600 * 1000;
 /// The records that a [`Plan`] covers.
 #[derive(Debug, Clone, Copy)]
 pub enum Scope<'a> {
-    /// Forgets expired and revoked tokens.
+    /// Forgets expired tokens, and their revocations.
     Tokens,
-    /// Forgets deleted policies.
+    /// Forgets nothing, because a member that returns could revive a policy whose deletion has been forgotten.
     Policies,
     /// Retires the old join tokens that are not in use, **including those that have never been used**. Forgets their
     /// records, and the revocations of members that no remaining token admits.
@@ -41,42 +41,40 @@ pub enum Scope<'a> {
     },
 }
 
-/// The checkpoints for one scope, before they are signed.
+/// The checkpoint for one scope, before it is signed.
 #[derive(Debug)]
 pub struct Plan {
-    parts: BTreeMap<u8, Body>,
+    body: Body,
     forgotten: Vec<Record>,
     covered: usize,
 }
 
 impl Plan {
-    /// Plans checkpoints from a replica's trusted keys and stored records. The replica must have every record that was
-    /// signed before `cutoff_ms`, which is usually the [`RETENTION`] before the present, in milliseconds since 1970.
+    /// Plans a checkpoint from a replica's trusted keys and stored records. `cutoff_ms` is usually the [`RETENTION`] before
+    /// the present, in milliseconds since 1970. To retire join tokens, the replica must have every record from before then.
     pub fn new(keys: &[PublicKey], records: &[Record], scope: Scope<'_>, cutoff_ms: u64) -> Self {
-        let horizon = horizon(records, cutoff_ms);
-        let parts = match scope {
-            Scope::Tokens => 0..=TOKEN_PARTS - 1,
-            Scope::Policies => POLICY_PART..=POLICY_PART,
-            Scope::Identities { .. } => IDENTITY_PART..=IDENTITY_PART,
+        let mut body = Body {
+            version: EXPIRY_VERSION,
+            horizon: horizon(records, cutoff_ms),
+            keys: Vec::new(),
+            kept: Bytes::new(),
+            admitted: Bytes::new(),
         };
-        let mut plan = Self { parts: BTreeMap::new(), forgotten: Vec::new(), covered: 0 };
-        for part in parts {
-            let covered: Vec<_> = records.iter().filter(|record| part_of(record) == Some(part)).collect();
-            let (kept, admitted) = match scope {
-                Scope::Identities { in_use } => join_tokens(&covered, keys, in_use, horizon),
-                Scope::Tokens | Scope::Policies => {
-                    let stays = |record: &&Record| !is_behind(record, horizon) || is_live(record, horizon);
-                    (covered.iter().copied().filter(stays).collect(), Vec::new())
-                }
-            };
-            let kept = entries(kept.into_iter().map(|record| (subject(record), record.serial())));
-            let body =
-                Body { version: VERSION, horizon, keys: keys.to_vec(), kept, admitted: entries(admitted) };
-            plan.covered += covered.len();
-            plan.forgotten.extend(covered.into_iter().filter(|record| body.forgets(record)).cloned());
-            plan.parts.insert(part, body);
+        let mut covered = Vec::new();
+        match scope {
+            Scope::Tokens => covered.extend(records.iter().filter(|it| last_expiry(it) < u64::MAX)),
+            Scope::Policies => {}
+            Scope::Identities { in_use } => {
+                covered.extend(records.iter().filter(|it| part_of(it) == Some(IDENTITY_PART)));
+                let (kept, admitted) = join_tokens(&covered, keys, in_use, body.horizon);
+                body.version = VERSION;
+                body.keys = keys.to_vec();
+                body.kept = entries(kept.into_iter().map(|record| (subject(record), record.serial())));
+                body.admitted = entries(admitted);
+            }
         }
-        plan
+        let forgotten = covered.iter().copied().filter(|record| body.forgets(record)).cloned().collect();
+        Self { body, forgotten, covered: covered.len() }
     }
 
     /// The records that members will drop.
@@ -84,7 +82,7 @@ impl Plan {
         &self.forgotten
     }
 
-    /// Returns whether the checkpoints forget enough records to be worth signing unasked.
+    /// Returns whether the checkpoint forgets enough records to be worth signing unasked.
     pub fn is_due(&self) -> bool {
         self.forgotten.len() >= (self.covered / DUE_DIVISOR).clamp(DUE_MIN, DUE_MAX)
     }
@@ -92,7 +90,7 @@ impl Plan {
     /// Returns the records to submit, which are none if there is nothing to forget.
     ///
     /// # Errors
-    /// If more than about 10,000 subjects stay in one part, so that its list does not fit in a record, or if a
+    /// If more than about 10,000 subjects stay, so that their list does not fit in a record, or if a
     /// record to forget is forged.
     pub fn sign(&self, key: &SigningKey) -> Result<Vec<Record>, Error> {
         // A compromised replica could otherwise provoke a checkpoint whenever it likes.
@@ -101,11 +99,15 @@ impl Plan {
                 "a record has an invalid signature; do not trust the member that it came from",
             ));
         }
-        let sign = |(part, body): (&u8, &Body)| {
-            let encoded = wire::encode(body);
-            key.sign(kind::CHECKPOINT, &[&[*part][..], &hash(&encoded)].concat(), body.horizon, &encoded)
+        if self.forgotten.is_empty() {
+            return Ok(Vec::new());
+        }
+        let encoded = wire::encode(&self.body);
+        let id = match self.body.version {
+            EXPIRY_VERSION => vec![EXPIRY_PART],
+            _ => [&[IDENTITY_PART][..], &hash(&encoded)].concat(),
         };
-        self.parts.iter().filter(|_| !self.forgotten.is_empty()).map(sign).collect()
+        Ok(vec![key.sign(kind::CHECKPOINT, &id, self.body.horizon, &encoded)?])
     }
 }
 
@@ -135,11 +137,14 @@ fn join_tokens<'a>(
 ) -> (Vec<&'a Record>, Vec<(Hash, u64)>) {
     let of_kind = |kind| records.iter().copied().filter(move |record| record.kind() == kind);
     let mut closings: BTreeMap<_, _> = of_kind(kind::CLOSED_TOKEN).map(|it| (it.id(), it)).collect();
-    let (mut kept, mut admitted) = (Vec::new(), Vec::new());
+    let mut kept = Vec::new();
+    let mut admitted = Vec::new();
+    let mut retired = Vec::new();
     for token in of_kind(kind::JOIN_TOKEN) {
         let closing = closings.remove(token.id());
         let is_used = PublicKey::try_from(&token.id()[..]).is_ok_and(|id| in_use.contains(&id));
         if !is_used && [token].into_iter().chain(closing).all(|record| is_behind(record, horizon)) {
+            retired.push(token.id());
             continue;
         }
         kept.push(token);
@@ -151,8 +156,9 @@ fn join_tokens<'a>(
             admitted.push((hash(names.as_bytes()), token.serial().saturating_sub(SKEW_MAX_MS)));
         }
     }
-    // These tokens have never been used, so their serials are unknown, and may be after the horizon.
-    kept.extend(closings.into_values());
+    // The rest are parts, or close tokens that have never been used, whose serials may be after the horizon.
+    let is_retired = |closing: &Record| retired.iter().any(|id| closing.id().starts_with(id));
+    kept.extend(closings.into_values().filter(|it| !is_retired(it)));
     (kept, admitted)
 }
 

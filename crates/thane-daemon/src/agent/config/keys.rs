@@ -194,7 +194,7 @@ pub(super) const KEYS: &[Key] = &[
     Key::new(
         "acl",
         Kind::Bool,
-        "Enforce the policies of clients' tokens. Requires operator public keys, -data-dir, and rpc_auth or operator_records.",
+        "Enforce the policies of clients' tokens. Requires operator public keys and -data-dir.",
     )
     .flag(Topic::Apis, "acl"),
     Key::new("acl_anonymous_policy", Kind::Text, "Policy for requests without a token. By default, they are refused.")

@@ -3,6 +3,7 @@
 use std::collections::BTreeMap;
 use std::path::{Path, PathBuf};
 
+use thane_api::exposure::Exposure;
 use thane_term::goflags::{GoDuration, parse_duration};
 
 use super::consul::{Ignored, Protection};
@@ -46,6 +47,36 @@ pub(in crate::agent) struct Layer {
     pub(in crate::agent) secret_files: Vec<PathBuf>,
     /// The protective Consul settings in definition files.
     pub(super) ignored: Vec<Ignored>,
+    /// The file that each setting comes from, until all sources are merged.
+    pub(super) origins: BTreeMap<&'static str, PathBuf>,
+    pub(in crate::agent) overrides: Vec<Override>,
+}
+
+/// A setting in one file that has no effect, because a later file has another value.
+#[derive(Debug, Clone, PartialEq)]
+pub(in crate::agent) struct Override {
+    key: &'static str,
+    loser: PathBuf,
+    winner: PathBuf,
+    /// Whether the winner has a join token, like the files from `thane init`. That is hardly ever intended.
+    pub(in crate::agent) is_by_generated_file: bool,
+}
+
+impl Override {
+    pub(in crate::agent) fn describe(&self) -> Exposure {
+        let [loser, winner] = [&self.loser, &self.winner].map(|path| path.display());
+        let name = self.loser.file_name().unwrap_or_default().to_string_lossy();
+        let is_same_directory = self.loser.parent() == self.winner.parent();
+        let reversal =
+            if is_same_directory { format!("rename it to zz-{name}") } else { "pass it last".to_owned() };
+        Exposure {
+            kind: Exposure::OVERRIDDEN,
+            what: format!("{} in {loser} has no effect, because {winner} overrides it", self.key),
+            remedy: format!(
+                "The file that is read last wins. To use the value in {loser}, {reversal}. Otherwise remove the setting."
+            ),
+        }
+    }
 }
 
 impl Layer {
@@ -84,8 +115,9 @@ impl Layer {
         self.ignored.iter().filter(is_lost).map(|ignored| ignored.what.clone()).collect()
     }
 
-    /// Records the path of this source's file, if the file contains a secret.
+    /// Records the path of this source's file.
     pub(super) fn set_file(&mut self, file: &Path) {
+        self.origins = self.settings.keys().map(|name| (*name, file.to_owned())).collect();
         if KEYS.iter().any(|key| key.kind == Kind::Secret && self.text(key.name).is_some()) {
             self.secret_files.push(file.to_owned());
         }
@@ -93,6 +125,7 @@ impl Layer {
 
     /// Merges a later source into this one.
     pub(super) fn merge(&mut self, later: Self) {
+        let is_by_generated_file = later.text("join_token").is_some();
         self.warnings.extend(later.warnings);
         self.asked_in_vain.extend(later.asked_in_vain);
         self.secret_files.extend(later.secret_files);
@@ -107,7 +140,19 @@ impl Layer {
                     elements.extend(more);
                 }
                 (Some(Setting::Map(pairs)), Setting::Map(more)) => pairs.extend(more),
-                (_, setting) => {
+                (earlier, setting) => {
+                    let loser =
+                        self.origins.remove(name).filter(|_| earlier.is_some_and(|it| *it != setting));
+                    if let Some(winner) = later.origins.get(name) {
+                        self.origins.insert(name, winner.clone());
+                        let winner = winner.clone();
+                        self.overrides.extend(loser.map(|loser| Override {
+                            key: name,
+                            loser,
+                            winner,
+                            is_by_generated_file,
+                        }));
+                    }
                     self.settings.insert(name, setting);
                 }
             }

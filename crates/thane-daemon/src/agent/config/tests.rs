@@ -73,6 +73,19 @@ fn directories_are_read_by_name_in_the_order_of_bytes_and_not_deeper() {
 }
 
 #[test]
+fn a_setting_that_loses_to_another_file_is_reported() {
+    let files = [
+        ("local.toml", "http_addr = \"a:1\"\nbind = \"b\"\nretry_join = [\"c\"]\nlog_level = \"ERR\""),
+        ("member.toml", "http_addr = \"a:2\"\nbind = \"b\"\nretry_join = [\"d\"]\njoin_token = \"t\""),
+        ("zz.toml", "log_level = \"WARN\""),
+    ];
+    let config = layered(&files, &files.map(|(name, _)| name), &["-log-level=INFO"]).unwrap();
+    let [first, second] = &config.overrides[..] else { panic!("{:?}", config.overrides) };
+    assert!(first.is_by_generated_file && first.describe().what.starts_with("http_addr in "), "{first:?}");
+    assert!(!second.is_by_generated_file && second.describe().remedy.contains("zz-local.toml"), "{second:?}");
+}
+
+#[test]
 fn toml_has_the_same_keys_and_types() {
     let toml = "node_name = \"t\"\nprotocol = 4\nretry_interval = \"1m\"\nstart_join = [\"a\", \"b\"]\n\
                 enable_compression = false\n[tags]\nrole = \"web\"\n[mdns]\ndisable_ipv6 = true\n";

@@ -76,6 +76,8 @@ async fn every_metric() -> String {
         Some(&[]),
         thane::services::prepared::Counters::default(),
     );
+    operator::write_expiring(&mut text, 0);
+    scrape::write_certificate(&mut text, &(std::time::UNIX_EPOCH..std::time::UNIX_EPOCH));
     scrape::write_links(&mut text, &thane::cells::Links::default());
     scrape::write_disk(&mut text, std::time::Duration::ZERO);
     scrape::write_access(&mut text, &thane::access::Authorizer::default());

@@ -68,6 +68,7 @@ impl Operation for Leave {
 impl Operation for Reload {
     type Output = Reloaded;
     const VIEW: View = View::Cluster;
+    const IS_FOR_HOST: bool = true;
 
     fn needs(&self, agent: &Agent) -> Vec<Need<'_>> {
         vec![Need::write(Kind::Agent, agent.node.name().to_owned())]
@@ -123,6 +124,7 @@ pub(crate) struct ReadStats;
 impl Operation for ReadStats {
     type Output = Stats;
     const VIEW: View = View::Cluster;
+    const IS_FOR_HOST: bool = true;
 
     fn needs(&self, agent: &Agent) -> Vec<Need<'_>> {
         vec![Need::read(Kind::Agent, agent.node.name().to_owned())]

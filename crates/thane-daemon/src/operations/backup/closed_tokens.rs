@@ -7,7 +7,7 @@
 use std::collections::BTreeSet;
 
 use thane::access::{Record, Snapshot, kind};
-use thane::identity::{Grant, PublicKey, Role, Standing, format_key, is_listed, parse_key};
+use thane::identity::{Admitted, Bans, Grant, PublicKey, Role, Standing, format_key, parse_key};
 use thane::{Error, Node};
 use thane_api::documents::identity::{UNSIGNED, VALID};
 use thane_wire::rpc::{ListIdentities, MemberIdentity, MemberStatus};
@@ -33,13 +33,16 @@ impl Caller {
         ensure_revoked_stay_out(node, known, saved).await?;
         ensure_names_stay_free(node, known, saved).await?;
         let mut problems = Vec::new();
-        for closing in of_kind(kind::CLOSED_TOKEN).filter(|closing| takes_effect(known, closing)) {
-            let Ok(id) = closing.id()[..].try_into().map(|id| format_key(&id)) else { continue };
+        let bans = Bans::of(saved);
+        let closings = of_kind(kind::CLOSED_TOKEN).filter(|closing| takes_effect(known, closing));
+        for token in closings.filter_map(|closing| closing.id().first_chunk()).collect::<BTreeSet<_>>() {
+            let id = format_key(token);
             let request = ListIdentities { token: id.clone(), ..ListIdentities::default() };
             let list = self.call_if_enabled(request).await?;
             let is_expelled = |member: &&MemberIdentity| match parse_key(&member.key) {
                 Some(key) => {
-                    member.identity == VALID && !is_listed(closing, &member.name, &key) && !is_revoked(key)
+                    let admitted = Admitted::new(member.name.clone(), key, *token);
+                    member.identity == VALID && bans.exclude(&admitted) && !is_revoked(key)
                 }
                 None => member.identity == UNSIGNED && member.status != MemberStatus::Left,
             };
@@ -111,7 +114,8 @@ async fn ensure_names_stay_free(node: &Node, known: &Snapshot, saved: &[Record])
 
 /// Returns whether a closing is for a token that has been used here, and is later than any closing that the cluster has.
 fn takes_effect(known: &Snapshot, closing: &Record) -> bool {
-    let find = |kind| known.records().iter().find(|it| it.kind() == kind && it.id() == closing.id());
+    let find =
+        |kind| known.records().iter().find(|it| it.kind() == kind && closing.id().starts_with(it.id()));
     let prevails = |own: &Record| own == closing || known.trusts(own) && own.serial() > closing.serial();
     find(kind::JOIN_TOKEN).is_some() && !find(kind::CLOSED_TOKEN).is_some_and(prevails)
 }

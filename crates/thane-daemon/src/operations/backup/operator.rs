@@ -8,6 +8,7 @@ use thane::access::{Access, OperatorPublicKey, Record, Snapshot, kind};
 use thane_term::local_time::unix_ms;
 
 use super::restore::unsupported;
+use crate::operations::identity::Roster;
 use crate::operations::operator::access;
 use crate::operations::{Context, Operation, View};
 
@@ -20,6 +21,18 @@ impl Operation for OpenOperatorRecords {
 
     async fn run(self, cx: Context<'_>) -> Result<Access, Error> {
         access(cx.node())
+    }
+}
+
+/// Returns the admitted members.
+pub(super) struct OpenRoster;
+
+impl Operation for OpenRoster {
+    type Output = Roster;
+    const VIEW: View = View::Cluster;
+
+    async fn run(self, cx: Context<'_>) -> Result<Roster, Error> {
+        Ok(cx.agent().roster.clone())
     }
 }
 

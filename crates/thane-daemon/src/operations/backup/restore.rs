@@ -5,6 +5,7 @@ use std::time::Duration;
 
 use thane::access::{Access, Level, Need, Record};
 use thane::consistent::{ConsistentKv, KeysBackup};
+use thane::identity::Admitted;
 use thane::kv::Kv;
 use thane::services::{external, prepared};
 use thane::{Error, ErrorKind, Node};
@@ -16,11 +17,12 @@ use tokio::task::JoinHandle;
 use tokio::time::timeout;
 use tracing::{error, info};
 
-use super::operator::{self, OpenOperatorRecords};
+use super::operator::{self, OpenOperatorRecords, OpenRoster};
 use super::store::Section;
 use super::{
     OpenCatalog, OpenConsistentKeys, OpenNode, OpenTopics, Reserve, has_voters, in_background, store, topics,
 };
+use crate::operations::identity::Roster;
 use crate::operations::store::InspectStore;
 use crate::operations::{Caller, Consistency, migration};
 
@@ -85,6 +87,8 @@ struct Plan {
     catalog: Option<Section>,
     queries: Option<Section>,
     operator: Option<(Access, Vec<Record>)>,
+    roster: Roster,
+    members: Vec<Admitted>,
     topics: Option<(Node, Vec<TopicHistory>)>,
 }
 
@@ -174,6 +178,8 @@ impl Caller {
                     node.ensure_admitted()?;
                     Box::pin(self.ensure_members_stay(&node, &access.snapshot(), &records)).await?;
                     plan.operator = Some((access, records));
+                    plan.roster = self.call(OpenRoster).await?;
+                    plan.members = backup.members;
                 }
                 None if records.is_empty() => {}
                 None => {
@@ -347,6 +353,7 @@ impl Plan {
         if let Some((access, records)) = &self.operator {
             show("Restoring policies and tokens".to_owned());
             report.operator_records = Some(access.submit(records).await?.ensure_accepted()?.tally.new.into());
+            self.roster.import(self.members, &access.snapshot());
         }
         if let Some((node, saved)) = &self.topics {
             topics::restore(node, saved, report, show).await?;

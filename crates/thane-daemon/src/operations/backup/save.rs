@@ -9,7 +9,7 @@ use thane_api::backup::{Backup, BackupFile, Manifest};
 use thane_wire::rpc::BackupPart;
 use tokio::sync::OwnedSemaphorePermit;
 
-use super::operator::{self, OpenOperatorRecords};
+use super::operator::{self, OpenOperatorRecords, OpenRoster};
 use super::{
     OpenCatalog, OpenConsistentKeys, OpenNode, OpenTopics, Reserve, has_voters, in_background, store, topics,
 };
@@ -83,6 +83,7 @@ impl Caller {
             backup.queries = Some(store::saved(system, entries).await?);
         }
         backup.operator = access.as_ref().map(operator::saved);
+        backup.members = self.call(OpenRoster).await?.lasting();
         if backup.store.is_none() && backup.topics.is_none() && backup.catalog.is_none() && access.is_none() {
             return Err(Error::disabled(
                 "this agent has no data to back up: it runs with disable_kv and disable_topics",

@@ -62,6 +62,7 @@ impl Backend {
         identity::add(agent, &survey, &mut diagnosis).await;
         replicas::add(agent, &survey, &mut diagnosis).await;
         operator::add(node, &survey, &mut diagnosis);
+        diagnosis.clocks_off = super::clocks::far_off(node.name(), &survey.clocks);
         diagnosis.versions = survey.versions;
         let exposed = |Exposure { kind, what, remedy }| Exposed { kind: kind.to_owned(), what, remedy };
         diagnosis.exposure = agent.exposures().await.into_iter().map(exposed).collect();

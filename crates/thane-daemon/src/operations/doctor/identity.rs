@@ -1,11 +1,11 @@
 //! The sections of a diagnosis that describe member identities.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 
 use thane::Status;
 use thane::cells::GATEWAY_TAG;
-use thane::identity::{IdentityReport, Mode, Role, Standing};
-use thane_api::doctor::diagnosis::{Diagnosis, Identity};
+use thane::identity::{IdentityReport, Mode, Role, Standing, format_key};
+use thane_api::doctor::diagnosis::{Diagnosis, Identity, Numbers};
 
 use super::refused::RefusedHost;
 use super::survey::{Survey, http_kv_settings};
@@ -39,6 +39,7 @@ pub(super) async fn add(agent: &Agent, survey: &Survey, diagnosis: &mut Diagnosi
         }
     }
     diagnosis.identity_optional = survey.identity_optional.iter().cloned().collect();
+    diagnosis.identity_departed = growing_groups(agent, &report);
     let roles = roles(&report);
     // A host that has been given a new token may have joined through another agent.
     let has_joined = |name: &str| {
@@ -72,6 +73,19 @@ pub(super) async fn add(agent: &Agent, survey: &Survey, diagnosis: &mut Diagnosi
         let gateways = members.iter().filter(|member| member.tags().contains_key(GATEWAY_TAG));
         diagnosis.identity_gateways = gateways.map(|it| it.name.to_string()).filter(lacks_locks).collect();
     }
+}
+
+/// Counts the absent members of each join token that has far more of them than live members.
+fn growing_groups(agent: &Agent, report: &IdentityReport) -> Numbers {
+    const ABSENT_MIN: u64 = 32;
+    let alive = report.members.iter().filter(|member| member.status == Status::Alive);
+    let alive: BTreeSet<_> = alive.map(|member| &*member.name).collect();
+    let mut counts = BTreeMap::<_, [u64; 2]>::new();
+    for member in agent.roster.lasting() {
+        counts.entry(member.token).or_default()[usize::from(alive.contains(&*member.name))] += 1;
+    }
+    let growing = counts.into_iter().filter(|(_, [absent, live])| *absent >= ABSENT_MIN.max(2 * live));
+    growing.map(|(token, [absent, _])| (format_key(&token), absent)).collect()
 }
 
 fn roles(report: &IdentityReport) -> BTreeMap<&str, Role> {

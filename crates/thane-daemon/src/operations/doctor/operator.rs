@@ -1,10 +1,10 @@
 //! The parts of a diagnosis that describe the operator records.
 
 use std::collections::BTreeSet;
-use std::time::SystemTime;
 
 use thane::Node;
 use thane_api::doctor::diagnosis::Diagnosis;
+use thane_api::expiry;
 
 use super::replicas::usage;
 use super::survey::Survey;
@@ -31,7 +31,7 @@ pub(super) fn trusted_keys(node: &Node) -> String {
 
 pub(super) fn add(node: &Node, survey: &Survey, diagnosis: &mut Diagnosis) {
     let Some(access) = node.access() else { return };
-    let (status, snapshot, now) = (access.status(), access.snapshot(), SystemTime::now());
+    let (status, snapshot, now) = (access.status(), access.snapshot(), access.now());
     let replica = &mut diagnosis.replica_operator;
     (replica.records, replica.records_max) = usage(status.grants.records, status.grants_max().records);
     (replica.bytes, replica.bytes_max) = usage(status.grants.bytes, status.grants_max().bytes);
@@ -40,6 +40,9 @@ pub(super) fn add(node: &Node, survey: &Survey, diagnosis: &mut Diagnosis) {
     diagnosis.operator_keys.clone_from(&survey.operator_keys);
     diagnosis.operator_keys.insert(node.name().to_owned(), trusted_keys(node));
     diagnosis.records_untrusted = snapshot.untrusted().take(NAMES_MAX).collect();
+    let due = expiry::due_tokens(&snapshot, now).take(NAMES_MAX);
+    diagnosis.tokens_expiring =
+        due.map(|(token, end)| (token.name.clone(), expiry::describe(end, now))).collect();
 
     let named = snapshot.tokens().filter(|token| !token.is_expired(now)).flat_map(|token| &token.policies);
     let missing: BTreeSet<_> = named.filter(|policy| snapshot.policy(policy).is_none()).collect();

@@ -1,7 +1,7 @@
 //! Queries other agents for facts that only they know: their `-http-kv`, `-acl` and `-identity` settings, and the usage of the consistent keys.
 //!
 //! A tag could spread these settings to every member, but tags belong to the user. A survey is sent only for a
-//! diagnosis, a checkpoint or to close a join token, so it costs an idle agent nothing. Earlier releases reject the request without
+//! diagnosis, to read the clocks or to close a join token. Earlier releases reject the request without
 //! logging it, and Serf members never receive it.
 
 use std::collections::{BTreeMap, BTreeSet};
@@ -26,7 +26,7 @@ use crate::replicas::ConsistentUsage;
 /// The call service for surveys. The request is empty or a join token's ID, and the response is a [`Response`] in JSON.
 const SERVICE: u8 = 31;
 /// Maximum number of members in one survey. Each takes one of the node's connections for a few seconds, and Raft needs some too.
-const MEMBERS_MAX: usize = 32;
+pub(crate) const SURVEYED_MAX: usize = 32;
 /// Maximum number of members that have left, and of publishers, in one response, so that the response fits in a call.
 const FORMER_MAX: usize = 1024;
 /// Maximum time that a paused member can delay a diagnosis.
@@ -70,6 +70,8 @@ pub(crate) struct Absent {
 #[derive(Debug, Clone, Default)]
 pub(super) struct Survey {
     pub(super) versions: BTreeMap<String, String>,
+    /// How far each member's wall clock is ahead of this agent's, in milliseconds.
+    pub(super) clocks: BTreeMap<String, i64>,
     /// The `-http-kv` setting of each member that serves `/v1/kv`.
     pub(super) http_kv: BTreeMap<String, String>,
     /// The usage that the most advanced replica reported.
@@ -101,8 +103,9 @@ impl Surveys {
         let may_have_acls = node.acl_enforcement().await.into_values().any(|it| it != Enforcement::Open);
         let is_guarded = may_have_acls || node.identities().is_some();
         if !has_voters && agent.served_space() != Some(KeySpace::Consistent) && !is_guarded {
-            let versions = if ask == AskForKeys::Now { Survey::take(node).await.versions } else { [].into() };
-            return Survey { versions, ..Survey::default() };
+            let Survey { versions, clocks, .. } =
+                if ask == AskForKeys::Now { Survey::take(node).await } else { Survey::default() };
+            return Survey { versions, clocks, ..Survey::default() };
         }
         if ask == AskForKeys::Now {
             return Survey::take(node).await;
@@ -151,6 +154,8 @@ impl Survey {
         self.acl
             .insert(name.to_owned(), if enforces_acl { Enforcement::Enforced } else { Enforcement::Open });
         self.refused_hosts.extend(response.refused_hosts);
+        self.clocks
+            .extend(response.clock_ms.map(|ms| (name.to_owned(), ms.wrapping_sub(unix_ms()).cast_signed())));
         self.operator_keys.insert(name.to_owned(), response.operator_keys);
         self.versions.insert(name.to_owned(), response.version.unwrap_or_else(|| "0.1.0".to_owned()));
         self.skipped -= 1;
@@ -170,7 +175,7 @@ async fn live_peers(node: &Node) -> Vec<String> {
 /// left never learns of that member.
 pub(crate) async fn absent_elsewhere(node: &Node, token: PublicKey) -> Absent {
     let mut all = Absent::default();
-    for Response { absent, .. } in ask_some(node, &token).await {
+    for Response { absent, .. } in ask_some(node, &token, SURVEYED_MAX).await {
         all.failed_members.extend(absent.failed_members);
         all.left_members.extend(absent.left_members);
         all.publishers.extend(absent.publishers);
@@ -178,18 +183,23 @@ pub(crate) async fn absent_elsewhere(node: &Node, token: PublicKey) -> Absent {
     all
 }
 
-/// Returns the median of this agent's clock and those of other agents, in milliseconds since 1970. Of two clocks, the
-/// earlier one counts.
-pub(crate) async fn cluster_clock_ms(node: &Node) -> u64 {
-    let others = ask_some(node, &[]).await.into_iter().filter_map(|response| response.clock_ms);
-    let mut clocks: Vec<_> = others.chain([unix_ms()]).collect();
-    clocks.sort_unstable();
-    clocks[(clocks.len() - 1) / 2]
+/// Returns the wall clocks of up to `count` other agents, in milliseconds since 1970.
+pub(super) async fn clocks_elsewhere(node: &Node, count: usize) -> Vec<u64> {
+    ask_some(node, &[], count).await.into_iter().filter_map(|response| response.clock_ms).collect()
 }
 
-async fn ask_some(node: &Node, request: &[u8]) -> Vec<Response> {
+/// Returns up to `count` live members at random.
+pub(crate) async fn some_peers(node: &Node, count: usize) -> Vec<String> {
     let others = live_peers(node).await;
-    let asked = sample(others.iter().map(String::as_str).collect(), &[]);
+    sample(others.iter().map(String::as_str).collect(), &[])
+        .into_iter()
+        .take(count)
+        .map(str::to_owned)
+        .collect()
+}
+
+async fn ask_some(node: &Node, request: &[u8], count: usize) -> Vec<Response> {
+    let asked = some_peers(node, count).await;
     let bodies = join_all(asked.iter().map(|name| node.call(name, SERVICE, request.to_vec(), TIMEOUT))).await;
     bodies.into_iter().filter_map(|body| serde_json::from_slice(&body.ok()?).ok()).collect()
 }
@@ -213,8 +223,8 @@ async fn absent_here(
     };
     let publishers = identities.publishers().await.unwrap_or_default().into_iter();
     let publishers = publishers.filter(|it| it.token == wanted).map(|it| (it.name, it.key));
-    let remembered = agent.roster.unlisted().into_iter().filter(|(.., token)| token == wanted);
-    let remembered = remembered.map(|(name, key, _)| (name, key));
+    let remembered = agent.roster.unlisted().into_iter().filter(|it| it.token == wanted);
+    let remembered = remembered.map(|it| (it.name, it.key));
     Absent {
         failed_members: with_status(Status::Failed).collect(),
         left_members: with_status(Status::Left).chain(remembered).take(FORMER_MAX).collect(),
@@ -226,7 +236,7 @@ async fn absent_here(
 fn sample<'a>(mut members: Vec<&'a str>, voters: &[String]) -> Vec<&'a str> {
     let random = RandomState::new();
     members.sort_by_cached_key(|name| (!voters.iter().any(|voter| voter == name), random.hash_one(name)));
-    members.truncate(MEMBERS_MAX);
+    members.truncate(SURVEYED_MAX);
     members
 }
 
@@ -287,7 +297,7 @@ mod tests {
         let names: Vec<String> = (0..1000).map(|number| format!("node-{number}")).collect();
         let voters = [7, 500, 999].map(|number| names[number].clone());
         let asked = sample(names.iter().map(String::as_str).collect(), &voters);
-        assert_eq!(asked.len(), MEMBERS_MAX);
+        assert_eq!(asked.len(), SURVEYED_MAX);
         assert!(voters.iter().all(|voter| asked.contains(&voter.as_str())), "{asked:?}");
     }
 

@@ -254,6 +254,27 @@ fn a_member_that_missed_a_revocation_learns_of_it_in_its_first_exchange() {
 }
 
 #[test]
+fn members_that_were_banned_while_away_learn_of_it_from_the_refusal_and_refuse_each_other() {
+    let mut cluster = Cluster::new(&[Mode::Required; 4], |_| ());
+    for away in [2, 3] {
+        cluster.world.crash(host(away), Crash::Machine);
+        cluster.revoke(away);
+    }
+    cluster.world.run_for(60 * SECOND);
+    cluster.start(2, Mode::Required);
+    cluster.join(2, 0);
+    cluster.world.run_for(SECOND);
+    let report = cluster.node(2).identity_report().unwrap();
+    assert_eq!((report.own_refusal, report.revoked.len()), (Some(Refusal::Revoked), 2));
+
+    cluster.start(3, Mode::Required);
+    cluster.join(3, 2);
+    cluster.world.run_for(SECOND);
+    assert_eq!(cluster.status(2, "m3"), None);
+    assert_eq!(cluster.node(3).identity_report().unwrap().own_refusal, Some(Refusal::Revoked));
+}
+
+#[test]
 fn a_revoked_member_stays_out_after_a_checkpoint_has_forgotten_it() {
     const SERIAL: u64 = 1 << 41;
     let mut cluster = Cluster::new(&[Mode::Required; 4], |_| ());

@@ -126,7 +126,8 @@ fn delete_a_scattered_copy(cluster: &mut Cluster) -> usize {
     fill(cluster, 2 * KEYS, &"v".repeat(200));
     cluster.world.run_for(MINUTE);
     cluster.heal();
-    cluster.join(0);
+    let seed = cluster.world.addr(cluster.hosts[1]);
+    cluster.world.command(cluster.hosts[0], |node, now| node.join(now, &[seed], Replay::Ignore).unwrap());
     step_until(cluster, |cluster| cluster.view(1).len() > KEYS);
     cluster.world.crash(cluster.hosts[0], Crash::Process);
     cluster.world.run_for(MINUTE);

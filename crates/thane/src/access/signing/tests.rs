@@ -164,7 +164,8 @@ fn the_first_format_of_bodies_is_unchanged() {
     let mut bodies: Vec<_> = bench.records.iter().map(|record| hex(record.body())).collect();
     bench.revoke("t").unwrap();
     bodies.push(hex(bench.records[1].body()));
-    assert_eq!(bodies, ["c4070101c302a2612f", "a17491a170cf000001a3185c53e8", "a174"]);
+    // Earlier releases ignore the expiry time that follows the name in a revocation.
+    assert_eq!(bodies, ["c4070101c302a2612f", "a17491a170cf000001a3185c53e8", "a174cf000001a3185c53e8"]);
 }
 
 #[test]

@@ -4,7 +4,10 @@ use super::*;
 use crate::trust::bodies::{PolicyBody, TokenBody};
 use crate::trust::checkpoint::{Plan, Scope};
 use crate::trust::credential::JoinToken;
-use crate::trust::grant::{Grant, Role, close_token_keeping_messages, revoke_member};
+use crate::trust::directory::Bans;
+use crate::trust::grant::{
+    Admitted, Grant, Role, close_token_in_parts, close_token_keeping_messages, revoke_member,
+};
 use crate::{Capabilities, Config, Node, Seed, Time};
 
 /// Returns the serial of a day, counted from one in 2024.
@@ -55,6 +58,27 @@ fn checkpoint(view: &View, scope: Scope<'_>, cutoff: u64) -> Vec<Record> {
     records
 }
 
+/// Applies checkpoints about tokens and policies as Thane 0.1.1 signed them: only the listed records stay.
+fn checkpoint_by_list(view: &View, horizon: u64, staying: &[Record]) -> Vec<Record> {
+    let sha256 = |bytes: &[u8]| aws_lc_rs::digest::digest(&aws_lc_rs::digest::SHA256, bytes);
+    let entries =
+        staying.iter().map(|it| [&sha256(it.id()).as_ref()[..16], &it.serial().to_be_bytes()].concat());
+    let kept = Bytes::from_iter(entries.collect::<BTreeSet<_>>().into_iter().flatten());
+    let head = wire::encode(&((1u32, day(horizon)), view.keys_and_records().0));
+    let body = [head, wire::encode(&(kept, Bytes::new()))].concat();
+    let id = |part: u8| [&[part], &sha256(&body).as_ref()[..16]].concat();
+    let records: Vec<_> =
+        (0..=8).map(|part| key(1).sign(kind::CHECKPOINT, &id(part), day(horizon), &body).unwrap()).collect();
+    merge(view, &records);
+    records
+}
+
+/// Returns the record with the latest expiry of the versions that it replaces.
+fn replacing(record: &Record, body: &[u8], until: u64) -> Record {
+    let body = [body, &wire::encode(&day(until))].concat();
+    key(1).sign(record.kind(), record.id(), record.serial(), &body).unwrap()
+}
+
 /// Returns the records other than activity and checkpoints.
 fn held(view: &View) -> Vec<Record> {
     let records = view.keys_and_records().1.into_iter();
@@ -62,13 +86,49 @@ fn held(view: &View) -> Vec<Record> {
 }
 
 #[test]
-fn a_checkpoint_forgets_what_is_dead_and_keeps_it_out() {
+fn a_checkpoint_forgets_only_expired_tokens_and_rejects_nothing_else() {
+    let name = wire::encode(&"name".to_owned());
+    let shortened = token("c", 2, Some(3));
+    let staying = [
+        policy("q", 2, None),
+        token("a", 1, Some(11)),
+        revocation("b", 2),
+        replacing(&shortened, shortened.body(), 50),
+        replacing(&revocation("d", 2), &name, 50),
+    ];
+    let dead = [token("e", 2, Some(9)), replacing(&revocation("f", 2), &name, 9)];
+    let view = replica(20, &[&staying[..], &dead].concat());
+    assert_eq!(checkpoint(&view, Scope::Policies, 10), []);
+    let first = checkpoint(&view, Scope::Tokens, 10);
+    assert_eq!(held(&view), staying);
+    for (record, expected) in [
+        (token("f", 1, Some(9)), Merged::Forgotten),
+        (policy("q", 1, Some("")), Merged::Outdated),
+        (token("b", 1, None), Merged::Outdated),
+        (token("c", 1, Some(50)), Merged::Outdated),
+        (token("from another site", 1, None), Merged::New),
+        (token("also unseen", 1, Some(11)), Merged::New),
+        (policy("unseen", 1, Some("")), Merged::New),
+    ] {
+        assert_eq!(view.write().submit(&record), expected, "{record:?}");
+    }
+    let second = checkpoint(&view, Scope::Tokens, 15);
+    merge(&view, &first);
+    assert_eq!(view.read().of_kind(kind::CHECKPOINT).cloned().collect::<Vec<_>>(), second);
+    // This format is on disks, in backups and on the wire.
+    assert_eq!(
+        (hex(first[0].id()), hex(first[0].body())),
+        ("0a".to_owned(), "02cf000001928853180090c400c400".to_owned())
+    );
+}
+
+#[test]
+fn a_checkpoint_of_an_earlier_release_forgets_what_is_dead_and_keeps_it_out() {
     let staying =
         [policy("p", 1, Some("")), token("a", 1, None), token("b", 1, Some(11)), revocation("c", 11)];
     let dead = [policy("q", 2, None), token("d", 2, Some(9)), revocation("e", 2)];
     let view = replica(20, &[&staying[..], &dead].concat());
-    checkpoint(&view, Scope::Tokens, 10);
-    checkpoint(&view, Scope::Policies, 10);
+    checkpoint_by_list(&view, 10, &staying);
     assert_eq!(held(&view), staying);
     for earlier in [policy("q", 1, Some("")), token("d", 1, None), token("e", 1, None)].iter().chain(&dead) {
         assert_eq!(view.write().submit(earlier), Merged::Forgotten, "{earlier:?}");
@@ -80,8 +140,8 @@ fn a_checkpoint_forgets_what_is_dead_and_keeps_it_out() {
 #[test]
 fn a_checkpoint_replaces_its_predecessor_and_a_row_left_behind_stays_out() {
     let view = replica(30, &[token("a", 1, None), revocation("b", 2), revocation("c", 15)]);
-    let first = checkpoint(&view, Scope::Tokens, 10);
-    let second = checkpoint(&view, Scope::Tokens, 20);
+    let first = checkpoint_by_list(&view, 10, &[token("a", 1, None), revocation("c", 15)]);
+    let second = checkpoint_by_list(&view, 20, &[token("a", 1, None)]);
     merge(&view, &first);
     view.write().restore(token("b", 1, None));
     assert_eq!(view.read().of_kind(kind::CHECKPOINT).cloned().collect::<Vec<_>>(), second);
@@ -91,9 +151,9 @@ fn a_checkpoint_replaces_its_predecessor_and_a_row_left_behind_stays_out() {
 #[test]
 fn a_checkpoint_from_an_outdated_replica_revives_nothing() {
     let cluster = replica(20, &[revocation("leaked", 5)]);
-    let first = checkpoint(&cluster, Scope::Tokens, 10);
+    let first = checkpoint_by_list(&cluster, 10, &[]);
     let outdated = replica(40, &[token("leaked", 1, None), token("expired", 1, Some(2))]);
-    let second = checkpoint(&outdated, Scope::Tokens, 30);
+    let second = checkpoint_by_list(&outdated, 30, &[token("leaked", 1, None)]);
     merge(&cluster, &[second, vec![token("leaked", 1, None)]].concat());
     merge(&outdated, &first);
     assert_eq!((held(&cluster), held(&outdated)), (vec![], vec![]));
@@ -116,7 +176,7 @@ fn the_horizon_stays_within_what_the_signer_has_seen() {
 fn a_revocation_from_a_clock_in_1970_is_kept() {
     let undated = record(1, kind::REVOKED_TOKEN, "a", 5);
     let view = replica(20, &[undated.clone(), revocation("b", 1)]);
-    checkpoint(&view, Scope::Tokens, 10);
+    checkpoint_by_list(&view, 10, &[]);
     merge(&view, &[token("a", 15, None)]);
     assert_eq!(held(&view), [undated]);
 }
@@ -124,20 +184,21 @@ fn a_revocation_from_a_clock_in_1970_is_kept() {
 #[test]
 fn a_checkpoint_of_a_removed_key_binds_only_the_keys_of_its_time() {
     let view = replica(20, &[revocation("a", 2)]);
-    checkpoint(&view, Scope::Tokens, 10);
+    checkpoint_by_list(&view, 10, &[]);
     trust(&mut view.write(), &[2, 3]);
     assert_eq!(view.write().submit(&record(2, kind::TOKEN, "a", day(1))), Merged::Forgotten);
     assert_eq!(view.write().submit(&record(3, kind::TOKEN, "b", day(1))), Merged::New);
 }
 
 #[test]
-fn a_full_replica_accepts_member_revocations_checkpoints_and_the_records_of_peers() {
-    let view = replica(20, &[revocation("old", 1)]);
-    view.write().status.all.records += limits::RECORDS_MAX;
+fn a_full_replica_accepts_revocations_deletions_checkpoints_and_the_records_of_peers() {
+    let view = replica(20, &[token("old", 1, Some(2))]);
+    view.write().status.grants.records += limits::GRANTS_MAX;
     assert_eq!(view.write().submit(&token("a", 20, None)), Merged::Rejected(Rejection::Full));
     assert_eq!(view.write().merge(&token("a", 20, None), Source::Peer), Merged::New);
-    let bans = [kind::REVOKED_MEMBER, kind::CLOSED_TOKEN].map(|kind| record(1, kind, "m", day(20)));
-    for record in sign(&view, Scope::Tokens, 10).iter().chain(&bans) {
+    let bans = [kind::REVOKED_MEMBER, kind::CLOSED_TOKEN, kind::REVOKED_TOKEN]
+        .map(|kind| record(1, kind, "m", day(20)));
+    for record in sign(&view, Scope::Tokens, 10).iter().chain(&bans).chain([&policy("p", 20, None)]) {
         assert_eq!(view.write().submit(record), Merged::New, "{record:?}");
     }
 }
@@ -179,6 +240,26 @@ fn a_revoked_member_is_forgotten_only_if_no_join_token_admits_it() {
     }
 }
 
+#[test]
+fn a_token_with_too_many_members_for_one_record_is_closed_in_parts() {
+    let token = join_token(1, "*", 1);
+    let members: Vec<_> =
+        (0..9000).map(|number| Admitted::new(format!("m{number}"), [3; 32], token.id())).collect();
+    let (staying, unlisted) = members.split_at(8500);
+    let listed = staying.iter().map(|member| (member.name.as_str(), &member.key));
+    let parts = close_token_in_parts(&key(1), &token.id(), listed, [], day(2)).unwrap();
+    let bans = Bans::of(&parts);
+    assert!(!staying.iter().any(|it| bans.exclude(it)) && unlisted.iter().all(|it| bans.exclude(it)));
+    let interrupted = Bans::of(&parts[..100]);
+    assert!(!staying.iter().any(|it| interrupted.exclude(it)));
+
+    let view = replica(20, &[&parts[..], &[token.record().clone()]].concat());
+    checkpoint(&view, Scope::Identities { in_use: &BTreeSet::from([token.id()]) }, 10);
+    assert_eq!(held(&view).len(), 257);
+    checkpoint(&view, Scope::Identities { in_use: &BTreeSet::new() }, 10);
+    assert_eq!(held(&view), []);
+}
+
 /// Returns a node with these records, and its view.
 fn node_with(records: Vec<Record>) -> (Node, View) {
     let mut config = Config::lan("a", "127.0.0.1:7946".parse().unwrap());
@@ -195,7 +276,7 @@ fn node_with(records: Vec<Record>) -> (Node, View) {
 
 /// Returns the records of a replica that has applied a checkpoint, and a replica of an earlier release with one more token.
 fn mixed_releases() -> (Vec<Record>, View) {
-    let history = [token("a", 1, None), token("b", 1, Some(2)), revocation("c", 2)];
+    let history = [token("a", 1, None), token("b", 1, Some(2)), token("c", 2, Some(3))];
     let (current, older) = (replica(20, &history), replica(20, &history));
     // The earlier release stores a checkpoint without applying it.
     for record in checkpoint(&current, Scope::Tokens, 10) {
@@ -213,9 +294,11 @@ fn an_older_initiator_delivers_its_history_only_once() {
         let (mut session, first) = Session::begin(&older);
         let (mut next, mut count) = (Some(first), 0);
         while let Some(request) = next {
-            // The earlier release neither reads nor writes `forgets`.
+            // The earlier release applies only checkpoints with a list.
             let request = match wire::decode(&request).unwrap() {
-                Request::Sums { first, sums, .. } => Request::Sums { first, sums, forgets: false },
+                Request::Sums { first, sums, .. } => {
+                    Request::Sums { first, sums, forgets: Forgetting::ByList }
+                }
                 other => other,
             };
             let serve = OperatorCommand::Serve { request: wire::encode(&request).into() }.encode();
@@ -253,9 +336,9 @@ fn the_format_of_checkpoints_is_unchanged() {
     let encoded = [
         signed[0].as_bytes().to_vec(),
         wire::encode(&Message::Compare(summary)),
-        wire::encode(&Request::Digest { digest: [7; 16], forgets: true }),
-        wire::encode(&Request::Sums { first: 255, sums: vec![[7; 16]], forgets: true }),
-        wire::encode(&Response::Digest { is_same: false, is_current: true, forgets: true }),
+        wire::encode(&Request::Digest { digest: [7; 16], forgets: Forgetting::ByList }),
+        wire::encode(&Request::Sums { first: 255, sums: vec![[7; 16]], forgets: Forgetting::ByList }),
+        wire::encode(&Response::Digest { is_same: false, is_current: true, forgets: Forgetting::ByList }),
     ];
     let lines: Vec<_> = encoded.iter().map(|bytes| hex(bytes)).collect();
     assert_eq!(lines.join("\n"), include_str!("checkpoints.txt").trim_end());

@@ -1,0 +1,68 @@
+//! Fetches another member's findings over the gossip port, so that the client's token stays at the agent that it chose.
+
+use std::sync::Arc;
+use std::time::Duration;
+
+use thane::Error;
+use thane::access::{Kind, Level};
+use thane::calls::CallError;
+use thane_api::doctor::Severity;
+use thane_wire::rpc::{ExamineMember, MemberFindings};
+use thane_wire::wire;
+
+use super::AskForKeys;
+use crate::operations::{Backend, Context, Operation, View};
+
+const SERVICE: u8 = 29;
+/// A diagnosis may wait 30 s for the gossip keys of paused members.
+const TIMEOUT: Duration = Duration::from_secs(40);
+
+impl Operation for ExamineMember {
+    type Output = MemberFindings;
+    const VIEW: View = View::Cluster;
+    const PERMISSION: Option<(Kind, Level)> = Some((Kind::Operator, Level::Read));
+
+    async fn run(self, cx: Context<'_>) -> Result<MemberFindings, Error> {
+        if self.member == cx.node().name() {
+            return Ok(Box::pin(findings(cx.backend, self.width)).await);
+        }
+        match cx.node().call(&self.member, SERVICE, wire::encode(&self.width), TIMEOUT).await {
+            Ok(response) => wire::decode(&response).map_err(|error| Error::internal(error.to_string())),
+            Err(CallError::NoService(_)) => Err(Error::disabled(format!(
+                "{} runs an earlier release, or requires a token although its gossip is unencrypted; run 'thane doctor' on \
+                 its host",
+                self.member
+            ))),
+            Err(error) => Err(error.into()),
+        }
+    }
+}
+
+/// Sends this agent's findings to the members that ask for them, until the node stops.
+pub(crate) async fn respond_to_examinations(backend: Arc<Backend>) {
+    let node = &backend.agent.node;
+    // Any host could otherwise become a member, and bypass the token.
+    if backend.authorizer().has_tokens() && node.identities().is_none() && !node.stats().await.encrypted {
+        return;
+    }
+    let mut calls = node.answer_calls(SERVICE);
+    while let Some(call) = calls.next().await {
+        if let Ok(width) = wire::decode(&call.body) {
+            call.answer(wire::encode(&Box::pin(findings(&backend, width)).await));
+        }
+    }
+}
+
+async fn findings(backend: &Backend, width: u64) -> MemberFindings {
+    let mut diagnosis = backend.diagnose(AskForKeys::Now).await;
+    // A script's output may contain its host's secrets.
+    diagnosis.handler_failed.iter_mut().for_each(|failure| failure.output.clear());
+    let examination = backend.evaluate(diagnosis).await;
+    let report = examination.report();
+    let is_healthy = report.count(Severity::Error) + report.count(Severity::Warning) == 0;
+    MemberFindings {
+        text: report.as_text(width.clamp(20, 1000) as usize),
+        json: thane_term::format::json(&report.document()).unwrap_or_default(),
+        problems: if is_healthy { String::new() } else { report.summary() },
+    }
+}
