@@ -57,14 +57,15 @@ refused 'role' thane voters add d
 
 echo "A member is promoted with a new file."
 thane init -voters=d -group=web prod > steps
+scp prod/web.toml e:/etc/thane.d/
 scp prod/d.toml d:/etc/thane.d/
 refused 'both set join_token' on d thane validate /etc/thane.d
 eval "$(grep 'scp prod/d.toml' steps)"
 eventually thane voters add d
 eventually has_followers 3
+prints '^voters = \["a","b","c","d"\]' cat prod/web.toml
 
 echo "Groups have lost its name."
-scp prod/web.toml e:/etc/thane.d/
 echo 'node_name = "d"' > hosts/e/etc/name.toml
 restart e
 eventually prints "does not cover the member's name" cat hosts/e/log
