@@ -160,8 +160,10 @@ async fn inject(
     hold: Duration,
 ) -> Result<bool> {
     let served = fault.served();
-    // A job that is running when its agent fails must be stopped before the lock passes on.
-    let pin = if served.contains(&fault.target) { None } else { Some(workload.pin_job(fault.target).await?) };
+    // A job that is running when its agent fails must be stopped before the lock passes on. An agent with a hung
+    // disk keeps its lock, so its job would never end.
+    let keeps_lock = served.contains(&fault.target) || fault.kind == Kind::HangDisk;
+    let pin = if keeps_lock { None } else { Some(workload.pin_job(fault.target).await?) };
     let began = workload.now();
     fault.inject(cluster).await?;
     let during = workload.observe(format!("during {fault}"), &served, hold).await;

@@ -10,16 +10,16 @@ use thane_term::local_time::unix_ms;
 use tokio::time::sleep;
 use tracing::warn;
 
-use super::survey::{SURVEYED_MAX, clocks_elsewhere};
+use super::survey::{SURVEYED_MAX, clocks_elsewhere, some_peers};
 
 /// Maximum difference between two clocks that are considered to agree.
 pub(crate) const SKEW_MAX: Duration = Duration::from_secs(300);
 /// The number of members whose clocks are read for the expiry of tokens.
 const SAMPLED: usize = 5;
-/// The time until the next reading: if the clocks agree, if they do not, and if no member has responded.
+/// The time until the next reading: if the clocks agree, if they do not or no member responds, and without members.
 const INTERVAL: Duration = Duration::from_secs(3600);
-const SKEWED_INTERVAL: Duration = Duration::from_secs(20);
-const RETRY_INTERVAL: Duration = Duration::from_secs(2);
+const RETRY_INTERVAL: Duration = Duration::from_secs(20);
+const ALONE_INTERVAL: Duration = Duration::from_secs(2);
 
 /// Of the two values in the middle, the lower one counts.
 fn median<T: Ord + Copy>(mut values: Vec<T>) -> Option<T> {
@@ -55,7 +55,7 @@ pub(crate) async fn follow_clocks(node: Node) {
             }
         }
         let Some(skew) = read_clocks(&node).await else {
-            sleep(RETRY_INTERVAL).await;
+            sleep(if some_peers(&node, 1).await.is_empty() { ALONE_INTERVAL } else { RETRY_INTERVAL }).await;
             continue;
         };
         let is_skewed = skew > SKEW_MAX;
@@ -64,7 +64,7 @@ pub(crate) async fn follow_clocks(node: Node) {
                 later time; check NTP", span(skew));
         }
         was_skewed = is_skewed;
-        sleep(if is_skewed { SKEWED_INTERVAL } else { INTERVAL }).await;
+        sleep(if is_skewed { RETRY_INTERVAL } else { INTERVAL }).await;
     }
 }
 

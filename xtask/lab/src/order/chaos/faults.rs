@@ -119,7 +119,7 @@ impl Kind {
 
 #[derive(Debug)]
 pub(super) struct Fault {
-    kind: Kind,
+    pub(super) kind: Kind,
     role: Role,
     pub(super) target: usize,
     /// The voters other than the target.
