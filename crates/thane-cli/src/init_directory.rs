@@ -1,6 +1,6 @@
 //! Keeps a directory from `thane init` in step with its cluster, so that the cluster can be rebuilt from it.
 
-use std::fs;
+use std::fs::{self, File};
 use std::ops::Range;
 use std::path::{self, Path, PathBuf};
 
@@ -13,7 +13,7 @@ use thane::identity::JoinToken;
 use thane_config::document::folder;
 use thane_term::format::shell_word;
 use thane_term::goflags::Parsed;
-use thane_term::output::complain;
+use thane_term::output::{Failure, complain};
 
 use crate::signed_change::{key_file, warn};
 
@@ -40,6 +40,8 @@ pub(crate) struct InitDirectory {
     path: PathBuf,
     /// The path and text of each host's file.
     hosts: Vec<(PathBuf, String)>,
+    /// Makes concurrent commands take turns.
+    _lock: File,
 }
 
 impl InitDirectory {
@@ -49,11 +51,14 @@ impl InitDirectory {
         let key: OperatorKey = fs::read_to_string(&key_path).ok()?.parse().ok()?;
         let public_key = key.public_key().to_string();
         let path = key_path.parent()?.to_owned();
+        let lock = File::open(&key_path).ok()?;
+        // Some network file systems have no locks.
+        _ = lock.lock();
         let files = folder::documents(&path).ok()?.into_iter();
         let mut hosts: Vec<_> =
             files.filter_map(|file| Some((file.clone(), fs::read_to_string(file).ok()?))).collect();
         hosts.retain(|(_, text)| join_token(text).is_some() && text.contains(&public_key));
-        (!hosts.is_empty()).then_some(Self { path, hosts })
+        (!hosts.is_empty()).then_some(Self { path, hosts, _lock: lock })
     }
 
     /// Returns the ID of the token in [`ENV_FILE`].
@@ -63,19 +68,22 @@ impl InitDirectory {
         Some(TokenId::of(secret.trim().trim_matches(['"', '\''])))
     }
 
-    pub(crate) fn set_admin_token(&self, secret: &str) {
+    pub(crate) fn set_admin_token(&self, secret: &str) -> Result<(), Failure> {
         let path = self.path.join(ENV_FILE);
         let env = fs::read_to_string(&path).unwrap_or_default();
         let text = match env.lines().find(|line| line.starts_with(TOKEN_LINE)) {
             Some(line) => env.replace(line, &format!("{TOKEN_LINE}{secret}")),
             None => render_env(secret, &self.path.join(KEY_FILE)),
         };
-        match thane::files::replace(&path, text.as_bytes()) {
-            Ok(()) => {
-                complain(&format!("Updated the token in {0}. Load it again with: . {0}\n", shell_word(&path)))
-            }
-            Err(error) => warn(&format!("cannot update {}: {error}", path.display())),
-        }
+        let shown = shell_word(&path);
+        thane::files::replace(&path, text.as_bytes()).map_err(|error| {
+            Failure::with_hint(
+                format!("Cannot update {shown}: {error}."),
+                "Put the new token in that file yourself.",
+            )
+        })?;
+        complain(&format!("Updated the token in {shown}. Load it again with: . {shown}\n"));
+        Ok(())
     }
 
     /// Gives the hosts' files the administrator's token, and the current version of the tokens that they already have. Later
@@ -98,12 +106,17 @@ impl InitDirectory {
         });
     }
 
-    /// Replaces the voters, and the seeds if they are the voters' names.
-    pub(crate) fn update_voters(&self, voters: &[String]) {
+    /// Replaces the voters, and the seeds if they are the voters' names. `closing` closes the token of a former voter.
+    pub(crate) fn update_voters(&self, voters: &[String], closing: Option<&Record>) {
         let voters = Value::from(voters).to_string();
         self.edit(|text| {
             if list(text, "retry_join").ok() == Some(list(text, "voters")?) {
                 set_list(text, "retry_join", &voters)?;
+            }
+            if let Some(closing) = closing {
+                let mut encoded = list(text, "operator_records")?;
+                encoded.push(STANDARD.encode(closing.as_bytes()));
+                set_list(text, "operator_records", &format!("{:#}", Value::from(encoded)))?;
             }
             set_list(text, "voters", &voters)
         });

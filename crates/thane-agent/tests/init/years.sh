@@ -75,6 +75,7 @@ echo "All servers are lost, and are rebuilt from the directory and the backup."
 on_day 730
 for host in a b e; do rm -r hosts/$host/lib/thane/*; deploy prod/$host.toml $host; done
 eventually has_followers 2
+prints ' c +voter +closed' thane identity list
 for old in "$first" "$second"; do refused 'ACL not found' thane members -rpc-auth="$old"; done
 thane backup restore last.backup
 prints '^blue$' thane kv get color

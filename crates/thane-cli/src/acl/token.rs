@@ -16,6 +16,8 @@ use crate::signed_change::{SignedChange, read_text, warn, with_operator_key};
 /// The name of the built-in policy with all permissions, and of the token that `thane init` creates.
 const ADMIN: &str = "admin";
 
+type Signed = Result<Vec<Record>, Error>;
+
 pub(super) fn flags() -> FlagSet {
     with_operator_key(FlagSet::new(
         "acl token create|rotate|revoke [flags] NAME", "Create, rotate or revoke a token",
@@ -70,12 +72,14 @@ fn create(parsed: &Parsed, name: &str, output: &mut Output) -> Result<(), Failur
     if signed.is_ok() {
         sign_if_due(parsed, &mut change)?;
     }
-    submit(parsed, &mut change, signed.map(|record| vec![record]), None)?;
+    submit(parsed, &mut change, signed.map(|record| vec![record]))?;
     report(parsed, &change, &token, output)
 }
 
 fn rotate(parsed: &Parsed, name: &str, output: &mut Output) -> Result<(), Failure> {
     let mut token = new_token(parsed, name)?;
+    // A concurrent rotation must see this one's token.
+    let directory = InitDirectory::find(parsed);
     let mut change = SignedChange::begin_with_any_token(parsed, "rotating the token")?;
     let known = &change.known;
     let now = SystemTime::now();
@@ -91,29 +95,28 @@ fn rotate(parsed: &Parsed, name: &str, output: &mut Output) -> Result<(), Failur
     if !parsed.is_set("policy") {
         token.policies = policies;
     }
-    let is_in_env = InitDirectory::find(parsed).is_some_and(|directory| {
+    let with_env = directory.as_ref().filter(|directory| {
         let current = directory.admin_token().and_then(|id| known.tokens().find(|it| it.id == id));
         current.is_some_and(|it| it.name == name)
             || name == ADMIN && current.is_none_or(|it| it.is_expired(now))
     });
     let signed = change.key.rotate_token(known, &token, now);
-    submit(parsed, &mut change, signed, is_in_env.then_some(&token.secret))?;
-    report(parsed, &change, &token, output)
+    change.submit_part(signed.clone())?;
+    let saved = with_env.map_or(Ok(()), |directory| directory.set_admin_token(&token.secret));
+    update_directory(directory, &change, signed);
+    report(parsed, &change, &token, output).and(saved)
 }
 
-/// Submits a change, and applies it to the directory from `thane init` if there is one.
-fn submit(
-    parsed: &Parsed,
-    change: &mut SignedChange,
-    signed: Result<Vec<Record>, Error>,
-    admin_secret: Option<&str>,
-) -> Result<(), Failure> {
+fn submit(parsed: &Parsed, change: &mut SignedChange, signed: Signed) -> Result<(), Failure> {
     change.submit_part(signed.clone())?;
-    if let Some(directory) = InitDirectory::find(parsed) {
-        admin_secret.inspect(|secret| directory.set_admin_token(secret));
-        directory.update_tokens(&[change.known.records(), &signed.unwrap_or_default()].concat());
-    }
+    update_directory(InitDirectory::find(parsed), change, signed);
     Ok(())
+}
+
+fn update_directory(directory: Option<InitDirectory>, change: &SignedChange, submitted: Signed) {
+    if let Some(directory) = directory {
+        directory.update_tokens(&[change.known.records(), &submitted.unwrap_or_default()].concat());
+    }
 }
 
 /// Prints the secret of a token that has been submitted.
@@ -151,7 +154,7 @@ fn revoke(parsed: &Parsed, name: &str, output: &mut Output) -> Result<(), Failur
     let now = SystemTime::now();
     let is_own = change.known.token(&token(parsed), now).is_some_and(|own| own.name == name);
     let signed = change.key.revoke_token(&change.known, name, now);
-    submit(parsed, &mut change, signed, None)?;
+    submit(parsed, &mut change, signed)?;
     if is_own {
         warn(
             "you have revoked your own token; 'thane acl token rotate admin' creates one with the operator key",

@@ -3,6 +3,8 @@
 use std::collections::BTreeSet;
 use std::fs;
 
+use thane::access::{Record, kind};
+use thane::identity::PublicKey;
 use thane_term::goflags::Parsed;
 use thane_term::output::{Failure, complain};
 use thane_wire::rpc::{OrderStatus, VoterState};
@@ -31,30 +33,39 @@ pub(super) fn update(parsed: &Parsed, change: Change) {
 fn try_update(parsed: &Parsed, directory: &InitDirectory, change: Change) -> Result<(), Failure> {
     let [member] = parsed.args() else { return Ok(()) };
     let mut signed = SignedChange::begin_identities(parsed, WHAT)?;
-    // The shell may have the key of another cluster.
     if !signed.known.keys().contains(&signed.key.public_key()) {
-        return Ok(());
+        return Err(Failure::new(
+            "the operator key belongs to another cluster, so no directory was updated and no token closed.",
+        ));
     }
     let status = signed.client.call(&OrderStatus).map_err(|error| failed(WHAT, &error))?;
     // This agent may not have seen the change yet.
     let others = status.into_iter().filter(|it| it.state != VoterState::Learns && it.member != *member);
     let mut voters: BTreeSet<_> = others.map(|voter| voter.member).collect();
     voters.extend((change == Change::Added).then(|| member.clone()));
-    directory.update_voters(&Vec::from_iter(voters));
 
-    if change == Change::Removed
-        && !parsed.bool("keep-token")
-        && let Some((file, token)) = directory.file_of(member)
-    {
-        close_token(&mut signed, &token.id(), None)?;
-        let retired = file.with_extension("toml.removed");
-        fs::rename(file, &retired)
+    let retired =
+        directory.file_of(member).filter(|_| change == Change::Removed && !parsed.bool("keep-token"));
+    let closing = retired.as_ref().map(|(_, token)| close(parsed, &mut signed, &token.id())).transpose();
+    let record = closing.as_ref().ok().and_then(|record| record.as_ref()?.as_ref());
+    directory.update_voters(&Vec::from_iter(voters), record);
+    closing?;
+    if let Some((file, _)) = retired {
+        let renamed = file.with_extension("toml.removed");
+        fs::rename(file, &renamed)
             .map_err(|error| Failure::new(format!("Cannot rename {}: {error}.", file.display())))?;
         complain(&format!(
             "Closed the join token of '{member}', and renamed its file to {}. 'thane init -voters={member}' writes a new one.\n\
              If the machine is gone, also run: thane identity revoke {member}\n",
-            retired.display()
+            renamed.display()
         ));
     }
     Ok(())
+}
+
+/// Closes a token, and returns the record that does so.
+fn close(parsed: &Parsed, signed: &mut SignedChange, token: &PublicKey) -> Result<Option<Record>, Failure> {
+    close_token(signed, token, None)?;
+    let known = SignedChange::begin_identities(parsed, WHAT)?.known;
+    Ok(known.records().iter().find(|it| it.kind() == kind::CLOSED_TOKEN && it.id()[..] == *token).cloned())
 }

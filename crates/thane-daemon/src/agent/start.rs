@@ -138,7 +138,7 @@ pub(super) async fn start(
         match issue_host_token(directory, &address).await {
             Ok(token) => _ = agent.host_token.set(token),
             Err(reason) => {
-                warn!(target: "agent", "cannot write the host token, so 'thane doctor' needs an ACL token: {reason}")
+                warn!(target: "agent", "cannot write the host token, so 'thane doctor' needs an ACL token: {reason}");
             }
         }
     }

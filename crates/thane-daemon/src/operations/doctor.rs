@@ -20,7 +20,7 @@ use thane_api::doctor::{self, Report, WireForm};
 use thane_wire::rpc::{Diagnose, Explanation, OrderVoter, Stats};
 
 pub(crate) use self::acl_coverage::warn_if_open;
-pub(crate) use self::clocks::{SKEW_MAX, cluster_clock_ms, follow_clocks, read_clocks};
+pub(crate) use self::clocks::{cluster_clock_ms, excessive_lead, follow_clocks};
 pub(super) use self::diagnosis::Diagnostics;
 pub(crate) use self::diagnosis::{AskForKeys, add_silences};
 pub(crate) use self::hidden_keys::warn_of_hidden_keys;

@@ -35,9 +35,7 @@ impl Operation for ListIdentities {
         let node = cx.node();
         let mut is_stale = matches!(access(node)?.freshness(), Freshness::Stale { .. });
         let is_filtered = self != Self::default();
-        if is_filtered {
-            is_stale |= cx.agent().roster.copy_from_some(node, SURVEYED_MAX).await == Some(false);
-        }
+        is_stale |= cx.agent().roster.copy_from_some(node, SURVEYED_MAX).await == Some(false);
         let report = identities(node)?.report().await?;
         let is_wanted = |entry: &MemberIdentity| {
             (self.member.is_empty()

@@ -190,7 +190,8 @@ async fn absent(cx: &Context<'_>) -> Vec<(String, String)> {
             if cx.principal.may(Kind::Node, &member.name, Level::Read) { &*member.name } else { "a member" };
         absent.push((format!("{prefix}{name}"), member.status.to_string()));
     };
-    members::absent(cx.node()).await.iter().for_each(|member| add("", member));
+    let own = cells.own().map(|cell| format!("{}/", cell.name)).unwrap_or_default();
+    members::absent(cx.node()).await.iter().for_each(|member| add(&own, member));
     let others = cells.list().into_iter().filter(|cell| cells.own().is_some_and(|own| own.name != cell.name));
     let (silent, others): (Vec<_>, Vec<_>) = others.partition(thane::cells::Listing::is_silent);
     let mut silent: Vec<_> = silent.into_iter().map(|cell| cell.name).collect();

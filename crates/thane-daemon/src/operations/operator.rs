@@ -14,7 +14,7 @@ use thane_wire::rpc::{
 };
 use tracing::info;
 
-use super::doctor::{SKEW_MAX, cluster_clock_ms, read_clocks};
+use super::doctor::{cluster_clock_ms, excessive_lead};
 use super::{Agent, Context, Operation, View};
 
 /// A position in a listing is the snapshot's [`Snapshot::removals`] times this number, plus an index.
@@ -141,15 +141,12 @@ impl Operation for SubmitOperatorRecords {
 /// Rejects a new token with a TTL whose signer's clock is ahead, because it would be valid for too long. No other record is
 /// checked, so that no clock can lock the operator out.
 async fn ensure_signed_by_now(node: &Node, records: &[Record]) -> Result<(), Error> {
-    let access = access(node)?;
-    let known = access.snapshot();
+    let known = access(node)?.snapshot();
     let submitted = Snapshot::new(known.keys().to_vec(), records.to_vec());
     let is_new = |token: &Token| !known.tokens().any(|it| it.id == token.id && it.expires == token.expires);
-    let lead = |token: &Token| token.signed.duration_since(access.now()).ok().filter(|lead| *lead > SKEW_MAX);
-    let mut expiring = submitted.tokens().filter(|token| token.expires.is_some());
-    let Some(token) = expiring.find(|token| lead(token).is_some() && is_new(token)) else { return Ok(()) };
-    read_clocks(node).await;
-    lead(token).map_or(Ok(()), |lead| {
+    let expiring = submitted.tokens().filter(|token| token.expires.is_some() && is_new(token));
+    let Some(token) = expiring.max_by_key(|token| token.signed) else { return Ok(()) };
+    excessive_lead(node, token.signed).await.map_or(Ok(()), |lead| {
         Err(Error::invalid(format!(
             "the signer's clock is {} ahead of the cluster's, so the token {:?} would outlast its TTL; correct the wrong clock",
             span(lead),

@@ -270,7 +270,7 @@ commands! {
     "consistent-status"   ConsistentKeysStatus -> BTreeMap<String, String>, Long => NeedsLocks;
     "ready"               CheckReady        -> bool as "Ready", Long;
     "list-tagged"         ListTagged        -> Vec<ServiceEntry> as "Services" => Allowed;
-    "examine-member"      ExamineMember     -> MemberFindings, Endless;
+    "examine-member"      ExamineMember     -> MemberFindings, Endless => Allowed;
     "check-key-change"    CheckKeyChange    -> (), Long;
 }
 

@@ -150,9 +150,12 @@ impl Access {
 
     /// Returns the time by which tokens expire: the later of this member's clock and the [other members'](Self::set_peer_time).
     pub fn now(&self) -> SystemTime {
-        let peer_time =
-            read_lock(&self.replica.peer_time).and_then(|(time, at)| time.checked_add(at.elapsed()));
-        SystemTime::now().max(peer_time.unwrap_or(SystemTime::UNIX_EPOCH))
+        SystemTime::now().max(self.peer_time().unwrap_or(SystemTime::UNIX_EPOCH))
+    }
+
+    /// Returns the current time on the other members' clocks, if it has been set.
+    pub fn peer_time(&self) -> Option<SystemTime> {
+        read_lock(&self.replica.peer_time).and_then(|(time, at)| time.checked_add(at.elapsed()))
     }
 
     /// Records the current time on the other members' clocks, so that a slow local clock cannot prolong tokens.

@@ -8,6 +8,7 @@ use thane::access::{Access, OperatorPublicKey, Record, Snapshot, kind};
 use thane_term::local_time::unix_ms;
 
 use super::restore::unsupported;
+use crate::operations::doctor::SURVEYED_MAX;
 use crate::operations::identity::Roster;
 use crate::operations::operator::access;
 use crate::operations::{Context, Operation, View};
@@ -24,7 +25,7 @@ impl Operation for OpenOperatorRecords {
     }
 }
 
-/// Returns the admitted members.
+/// Returns the admitted members, including those that only other agents know.
 pub(super) struct OpenRoster;
 
 impl Operation for OpenRoster {
@@ -32,7 +33,11 @@ impl Operation for OpenRoster {
     const VIEW: View = View::Cluster;
 
     async fn run(self, cx: Context<'_>) -> Result<Roster, Error> {
-        Ok(cx.agent().roster.clone())
+        let roster = &cx.agent().roster;
+        if cx.node().identities().is_some() {
+            roster.copy_from_some(cx.node(), SURVEYED_MAX).await;
+        }
+        Ok(roster.clone())
     }
 }
 

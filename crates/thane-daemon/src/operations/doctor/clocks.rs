@@ -1,5 +1,6 @@
 //! Compares this agent's wall clock with the other members', because tokens expire by it.
 
+use std::cmp::Reverse;
 use std::collections::BTreeMap;
 use std::time::{Duration, SystemTime};
 
@@ -13,7 +14,7 @@ use tracing::warn;
 use super::survey::{SURVEYED_MAX, clocks_elsewhere, some_peers};
 
 /// Maximum difference between two clocks that are considered to agree.
-pub(crate) const SKEW_MAX: Duration = Duration::from_secs(300);
+const SKEW_MAX: Duration = Duration::from_secs(300);
 /// The number of members whose clocks are read for the expiry of tokens.
 const SAMPLED: usize = 5;
 /// The time until the next reading: if the clocks agree, if they do not or no member responds, and without members.
@@ -37,10 +38,22 @@ pub(crate) async fn cluster_clock_ms(node: &Node) -> u64 {
 
 /// Updates the [time by which tokens expire](thane::access::Access::now). Returns how far this agent's clock is from the
 /// other members', unless none has responded.
-pub(crate) async fn read_clocks(node: &Node) -> Option<Duration> {
+async fn read_clocks(node: &Node) -> Option<Duration> {
     let peer_ms = median(clocks_elsewhere(node, SAMPLED).await)?;
     node.access()?.set_peer_time(SystemTime::UNIX_EPOCH.checked_add(Duration::from_millis(peer_ms))?);
     Some(Duration::from_millis(peer_ms.abs_diff(unix_ms())))
+}
+
+/// Returns how far a time is ahead of the cluster's, if that is more than clocks may differ. Of two clocks, the later one counts.
+pub(crate) async fn excessive_lead(node: &Node, time: SystemTime) -> Option<Duration> {
+    let lead_over = |now| time.duration_since(now).ok().filter(|lead| *lead > SKEW_MAX);
+    let known = node.access()?.peer_time();
+    if known.is_some_and(|peer_time| lead_over(peer_time).is_none()) {
+        return None;
+    }
+    let clocks = clocks_elsewhere(node, SAMPLED).await.into_iter().chain([unix_ms()]);
+    let Reverse(now_ms) = median(clocks.map(Reverse).collect())?;
+    lead_over(SystemTime::UNIX_EPOCH.checked_add(Duration::from_millis(now_ms))?)
 }
 
 /// Keeps reading the other members' clocks while any token has a TTL.

@@ -33,6 +33,10 @@ impl Operation for ExamineMember {
                  its host",
                 self.member
             ))),
+            Err(CallError::NotSent(_)) => Err(Error::not_found(format!(
+                "{:?} is not a live Thane member of this cell; check the name with 'thane members'",
+                self.member
+            ))),
             Err(error) => Err(error.into()),
         }
     }

@@ -188,14 +188,12 @@ pub(super) async fn clocks_elsewhere(node: &Node, count: usize) -> Vec<u64> {
     ask_some(node, &[], count).await.into_iter().filter_map(|response| response.clock_ms).collect()
 }
 
-/// Returns up to `count` live members at random.
+/// Returns up to `count` live members: the voters, which tend to have run the longest, and others at random.
 pub(crate) async fn some_peers(node: &Node, count: usize) -> Vec<String> {
     let others = live_peers(node).await;
-    sample(others.iter().map(String::as_str).collect(), &[])
-        .into_iter()
-        .take(count)
-        .map(str::to_owned)
-        .collect()
+    let voters = node.authority().await.ok().flatten().map(|card| card.voters).unwrap_or_default();
+    let chosen = sample(others.iter().map(String::as_str).collect(), &voters);
+    chosen.into_iter().take(count).map(str::to_owned).collect()
 }
 
 async fn ask_some(node: &Node, request: &[u8], count: usize) -> Vec<Response> {

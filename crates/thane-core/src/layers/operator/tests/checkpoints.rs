@@ -63,7 +63,7 @@ fn checkpoint_by_list(view: &View, horizon: u64, staying: &[Record]) -> Vec<Reco
     let sha256 = |bytes: &[u8]| aws_lc_rs::digest::digest(&aws_lc_rs::digest::SHA256, bytes);
     let entries =
         staying.iter().map(|it| [&sha256(it.id()).as_ref()[..16], &it.serial().to_be_bytes()].concat());
-    let kept = Bytes::from_iter(entries.collect::<BTreeSet<_>>().into_iter().flatten());
+    let kept = entries.collect::<BTreeSet<_>>().into_iter().flatten().collect::<Bytes>();
     let head = wire::encode(&((1u32, day(horizon)), view.keys_and_records().0));
     let body = [head, wire::encode(&(kept, Bytes::new()))].concat();
     let id = |part: u8| [&[part], &sha256(&body).as_ref()[..16]].concat();

@@ -16,9 +16,11 @@ use crate::operations::doctor::some_peers;
 const SERVICE: u8 = 30;
 const PAGE_MAX: usize = 1024;
 const TIMEOUT: Duration = Duration::from_secs(2);
-/// The time between two copies, and between two attempts.
-const INTERVAL: Duration = Duration::from_secs(3600);
-const RETRY_INTERVAL: Duration = Duration::from_secs(2);
+/// The time between two copies doubles from the first value to the second, because the first peers may be as new as this agent.
+const INTERVAL_MIN: Duration = Duration::from_secs(1);
+const INTERVAL_MAX: Duration = Duration::from_secs(3600);
+/// The number of members that a routine copy asks.
+const PEERS: usize = 3;
 
 /// Asks for the members whose keys follow `after`, unless the other roster has the same digest.
 struct Request {
@@ -55,10 +57,11 @@ impl Roster {
     }
 
     pub(super) async fn copy_regularly(&self, node: &Node) -> ! {
+        let mut interval = INTERVAL_MIN;
         loop {
-            // One peer may be as new as this agent.
-            let is_copied = self.copy_from_some(node, 3).await == Some(true);
-            sleep(if is_copied { INTERVAL } else { RETRY_INTERVAL }).await;
+            let has_peers = self.copy_from_some(node, PEERS).await.is_some();
+            interval = if has_peers { INTERVAL_MAX.min(interval * 2) } else { INTERVAL_MIN };
+            sleep(interval).await;
         }
     }
 
