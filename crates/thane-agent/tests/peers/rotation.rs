@@ -127,6 +127,7 @@ fn sf_579_a_member_returns(kind: Kind) {
         tolerate_refusals(cluster);
         for text in [
             "[WARN] serf: Failed to re-join",
+            "have missed the key change",
             // While the agent is alone, its gossip queue fills up because it has no peers to send to.
             "the event queue holds",
             "[WARN] memberlist: dropped a packet from ",

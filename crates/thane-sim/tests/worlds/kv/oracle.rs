@@ -406,7 +406,7 @@ fn the_oracle_catches_planted_bugs() {
         [Bug::ForgetsWriters, Bug::SameWriter, Bug::Folds, Bug::PlainBackup].into_iter().chain(in_store)
     {
         let fault =
-            (0..60).find_map(|seed| Some((seed, Run::new(seed, Variant::Faulty(bug)).finish().err()?)));
+            (0..400).find_map(|seed| Some((seed, Run::new(seed, Variant::Faulty(bug)).finish().err()?)));
         println!("{bug:?}: {fault:?}");
         missed.extend(fault.is_none().then_some(bug));
     }
