@@ -8,18 +8,22 @@ use std::{fs, path::Path, process::Command};
 const VALUES: &str = "image.repository=localhost/thane,image.tag=first,voters.antiAffinity=preferred,\
                       voters.storage.size=1Gi,expose.rpc=true";
 
+pub(super) const CHART: &str = "charts/thane";
+/// The first released chart, whose installations must upgrade in place.
+pub(super) const FIRST_CHART: &str = "xtask/support/thane-0.1.1.tgz";
+
 pub(super) struct Installation {
     namespace: &'static str,
 }
 
 impl Installation {
     /// Installs the chart with additional values, in a namespace that enforces the strictest Pod Security Standard.
-    pub(super) fn create(namespace: &'static str, files: &Path, values: &str) -> Result<Self> {
+    pub(super) fn create(namespace: &'static str, chart: &str, files: &Path, values: &str) -> Result<Self> {
         let this = Self { namespace };
         this.kubectl(&format!("create namespace {namespace}"))?;
         this.kubectl(&format!("label namespace {namespace} pod-security.kubernetes.io/enforce=restricted"))?;
         this.store_secret(files)?;
-        this.apply(&format!("{VALUES},{values}"))?;
+        this.apply_chart(chart, &format!("{VALUES},{values}"))?;
         Ok(this)
     }
 
@@ -38,8 +42,12 @@ impl Installation {
 
     /// Changes values, and waits until all voters are updated and ready.
     pub(super) fn apply(&self, values: &str) -> Result<()> {
+        self.apply_chart(CHART, values)
+    }
+
+    fn apply_chart(&self, chart: &str, values: &str) -> Result<()> {
         let mut helm = Command::new(tools::helm()?);
-        helm.args(["upgrade", "--install", "--reuse-values", "thane", "charts/thane"]);
+        helm.args(["upgrade", "--install", "--reuse-values", "thane", chart]);
         output_of(helm.args(["--namespace", self.namespace, "--set", values]))?;
         self.wait_for("statefulset/thane")
     }

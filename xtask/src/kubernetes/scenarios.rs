@@ -1,7 +1,7 @@
 //! The procedures of docs/operations/kubernetes.md. Each starts and ends with three voters and one node agent.
 
 use super::{
-    installation::Installation,
+    installation::{CHART, FIRST_CHART, Installation},
     writer::{Writes, request, write_until},
 };
 use crate::{
@@ -40,8 +40,12 @@ impl Cluster {
     pub(super) fn install(program: PathBuf, pause_max: Duration) -> Result<Self> {
         let files = target_folder().join("kubernetes/files");
         let admin = Admin::init(&program, "-voters=thane-0,thane-1,thane-2 -seeds=thane-voters", &files)?;
-        let chart =
-            Installation::create("first", &files, "agents.enabled=true,agents.updateStrategy.type=OnDelete")?;
+        let chart = Installation::create(
+            "first",
+            FIRST_CHART,
+            &files,
+            "agents.enabled=true,agents.updateStrategy.type=OnDelete",
+        )?;
         eventually(|| admin.expect_alive(&rpc(&chart.agent_ip()?), 4))?;
         admin.run(&rpc(&chart.agent_ip()?), "ready -wait=1m")?;
         Ok(Self { program, admin, chart, pause_max })
@@ -63,7 +67,7 @@ impl Cluster {
         expect_refusal(admin.run(&rpc(&ip), "doctor"), "alive: 1 warning.")
     }
 
-    /// Replaces every voter, while the node agent serves a writer and a lock holder.
+    /// Upgrades the chart and replaces every voter, while the node agent serves a writer and a lock holder.
     fn upgrade(&self) -> Result<()> {
         let Self { admin, chart, pause_max, .. } = self;
         let ip = chart.agent_ip()?;
@@ -145,7 +149,7 @@ impl Cluster {
     /// A second installation stays separate, although it has the same names and the same Secret. It also covers HTTPS.
     fn isolation(&self) -> Result<()> {
         let Self { admin, chart, .. } = self;
-        let other = Installation::create("second", &admin.files, "expose.dns=true")?;
+        let other = Installation::create("second", CHART, &admin.files, "expose.dns=true")?;
         let (ours, theirs) = (chart.voter_ip(0)?, other.voter_ip(1)?);
         admin.run(&rpc(&ours), "kv put owner first")?;
         admin.run(&rpc(&theirs), "kv put owner second")?;
