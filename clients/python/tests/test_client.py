@@ -157,11 +157,13 @@ class Requests(ClusterTest):
                     watch = client.store.watch("forked")
                     next(watch)
                     if os.fork() == 0:
+                        assert lock.lost.is_set() and lock.lost.wait()
                         pickle.loads(pickle.dumps(client)).members()
                         client.store.put("forked", "child")
                         assert next(watch).value == b"child"
                         sys.exit()
                     assert os.wait()[1] == 0
+                    assert not lock.lost.is_set()
                     assert next(watch).value == b"child"
                     assert next(client.watch_holder("forked")).fence == lock.fence
                     assert client.services.lookup("forked")

@@ -25,11 +25,15 @@ class Expiry:
     def __init__(self, runtime: Runtime, deadline: float) -> None:
         self._runtime = runtime
         self._deadline = deadline
+        self._process = os.getpid()
 
     def set(self) -> None:
         self._runtime.stop()
 
     def is_set(self) -> bool:
+        # A forked child would not notice when its parent releases the lock.
+        if self._process != os.getpid():
+            return True
         if now() >= self._deadline:
             self.set()
         return self._runtime.is_stopped()
